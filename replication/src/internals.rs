@@ -36,4 +36,6 @@ pub use crate::transport::Limits;
 #[doc(inline)]
 pub use crate::wire::frame::{FRAME_BYTES_MAX, MEMBERS_MAX};
 #[doc(inline)]
+pub use crate::wire::fuzzing::{normalize_json_request, reencode_request, reencode_response};
+#[doc(inline)]
 pub use crate::wire::request::RECORDS_MAX;

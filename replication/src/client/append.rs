@@ -22,13 +22,16 @@ use cairnlog_engine::streams::StreamError;
 
 use super::cluster::Cluster;
 use super::error::ClientError;
+use super::net::Lane;
 use super::options::{Ack, Numbering};
 use super::producers::Producers;
 use super::retry::Idempotence;
 use crate::protocol::node_id::NodeId;
 use crate::wire::frame::{FRAME_BYTES_MAX, LENGTH_BYTES};
-use crate::wire::request::{Outcome, RECORDS_MAX, Reason, Response, Sequence};
+use crate::wire::messages::{Request, Response, StreamsAppend};
+use crate::wire::request::{Outcome, RECORDS_MAX, Reason, Sequence};
 use crate::wire::request_codec::{COUNT_BYTES, append_frame_bytes, encode_append};
+use crate::wire::timed::TIMED_VERSION;
 use crate::{Epoch, Lsn, LsnRange};
 
 /// The result of an append.
@@ -155,6 +158,26 @@ pub(crate) struct AppendAttempt {
     pub(crate) is_in_doubt: bool,
 }
 
+/// An append that is within the limits, and ready to be sent.
+pub(super) enum PreparedAppend {
+    Frame(Vec<u8>),
+    /// Also requests the time of its records, if the server supports that.
+    Timed(StreamsAppend),
+}
+
+impl PreparedAppend {
+    /// The frame for the server at the other end of `lane`.
+    pub(super) fn into_frame(self, lane: &Lane) -> Vec<u8> {
+        match self {
+            PreparedAppend::Frame(frame) => frame,
+            PreparedAppend::Timed(append) if lane.version() >= TIMED_VERSION => {
+                Request::TimedAppend(append).encode()
+            }
+            PreparedAppend::Timed(append) => Request::AppendToStreams(append).encode(),
+        }
+    }
+}
+
 /// Appends at the leader. `encode` creates the frame, which uses `sequence_count` sequence numbers
 /// of a producer.
 pub(super) async fn append_at_leader<T>(
@@ -164,9 +187,10 @@ pub(super) async fn append_at_leader<T>(
     encode: impl Fn(Option<Sequence>) -> Result<Vec<u8>, ClientError>,
     decode: DecodeAppended<T>,
 ) -> Result<T, ClientError> {
+    let prepare = |sequence| encode(sequence).map(PreparedAppend::Frame);
     let send = |sequence| {
         let attempt = AppendAttempt { sequence, is_in_doubt: false };
-        send_to_leader(cluster, attempt, &encode, decode)
+        send_to_leader(cluster, attempt, &prepare, decode)
     };
     match numbering {
         Numbering::Client => {
@@ -217,7 +241,7 @@ pub(super) async fn with_own_producer<T, F: Future<Output = Result<Completed<T>,
 pub(super) async fn send_to_leader<T>(
     cluster: &Arc<Cluster>,
     attempt: AppendAttempt,
-    encode: impl Fn(Option<Sequence>) -> Result<Vec<u8>, ClientError>,
+    prepare: impl Fn(Option<Sequence>) -> Result<PreparedAppend, ClientError>,
     decode: DecodeAppended<T>,
 ) -> Result<Completed<T>, ClientError> {
     let AppendAttempt { sequence, mut is_in_doubt } = attempt;
@@ -236,8 +260,9 @@ pub(super) async fn send_to_leader<T>(
             {
                 cluster.check_producer_not_forgotten(&target, producer_id, deadline).await?;
             }
-            let frame = encode(sequence)?;
+            let append = prepare(sequence)?;
             let lane = cluster.open_lane(&target, deadline).await?;
+            let frame = append.into_frame(&lane);
             is_sent = true;
             cluster.request_on_lane(lane, &target, frame, deadline).await
         };

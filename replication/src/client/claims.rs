@@ -15,11 +15,13 @@ use super::error::ClientError;
 use super::handle::Client;
 use super::retry::Idempotence;
 use super::stream_reader::{StreamReadOptions, StreamRecord};
-use super::streams::json_request;
 use crate::Epoch;
-use crate::wire::claims::{CLAIMS_VERSION, ClaimRequest, ClaimsPage, HeldClaim};
-use crate::wire::request::Response;
-use crate::wire::streams::{Claim, ClaimOptions, StreamRequest};
+use crate::wire::claims::{
+    CLAIMS_VERSION, ClaimsPage, HeldClaim, PassClaims, RenewClaim, TakeClaim,
+};
+use crate::wire::json::JsonRequest;
+use crate::wire::messages::{Request, Response};
+use crate::wire::streams::{Claim, ClaimOptions};
 
 /// With several logs: how long each leader may wait for records before the next log is polled.
 const WAIT_PER_LOG_MAX: Duration = Duration::from_millis(200);
@@ -180,11 +182,11 @@ impl Client {
         wait: Duration,
     ) -> Result<Option<Claim>, ClientError> {
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
-        let request = ClaimRequest::TakeClaim { wanted: wanted.clone(), wait_ms };
+        let request = JsonRequest::TakeClaim(TakeClaim { wanted: wanted.clone(), wait_ms });
         match self.request_about_claims::<Option<HeldClaim>>(&request).await? {
             ClaimResponse::Supported(held) => Ok(held.map(Claim::from)),
             ClaimResponse::Unsupported => {
-                let request = StreamRequest::Claim { wanted: wanted.clone(), wait_ms };
+                let request = JsonRequest::Claim { wanted: wanted.clone(), wait_ms };
                 self.request_about_streams(&request).await
             }
         }
@@ -229,11 +231,11 @@ impl Client {
         claim: &Claim,
         seconds: u64,
     ) -> Result<bool, ClientError> {
-        let request = ClaimRequest::RenewClaim { held: claim.clone().into(), seconds };
+        let request = JsonRequest::RenewClaim(RenewClaim { held: claim.clone().into(), seconds });
         match self.request_about_claims(&request).await? {
             ClaimResponse::Supported(is_still_held) => Ok(is_still_held),
             ClaimResponse::Unsupported => {
-                self.request_about_streams(&StreamRequest::KeepClaim(claim.clone(), seconds)).await
+                self.request_about_streams(&JsonRequest::KeepClaim(claim.clone(), seconds)).await
             }
         }
     }
@@ -246,24 +248,22 @@ impl Client {
         epoch: Epoch,
         skip: usize,
     ) -> Result<ClaimsPage, ClientError> {
-        let request = json_request(&ClaimRequest::PassClaims { epoch: epoch.get(), skip });
+        let request =
+            Request::json(JsonRequest::PassClaims(PassClaims { epoch: epoch.get(), skip }));
         self.cluster.request_from_server(address, &request).await.and_then(decode)
     }
 
     async fn request_about_claims<T: DeserializeOwned>(
         &self,
-        request: &ClaimRequest,
+        request: &JsonRequest,
     ) -> Result<ClaimResponse<T>, ClientError> {
         if self.cluster.version_of_leader().is_some_and(|version| version < CLAIMS_VERSION) {
             return Ok(ClaimResponse::Unsupported);
         }
 
-        let idempotence = match request {
-            // If the response is lost, the records stay claimed, and a retry would claim more.
-            ClaimRequest::TakeClaim { .. } => Idempotence::NotIdempotent,
-            _ => Idempotence::Idempotent,
-        };
-        match self.cluster.request_from_leader(&json_request(request), idempotence, decode).await {
+        let idempotence = Idempotence::of_json(request);
+        let request = Request::json(request.clone());
+        match self.cluster.request_from_leader(&request, idempotence, decode).await {
             // A redirect may lead to an older server, which refuses the request without an effect.
             // If the request was refused for another reason, the fallback request fails in the same
             // way.

@@ -19,7 +19,8 @@
 
 use super::options::{ReadOptions, Visibility};
 use super::record::Record;
-use crate::wire::request::{Reason, Request};
+use crate::wire::messages::LogRead;
+use crate::wire::request::Reason;
 use crate::{Epoch, Lsn, LsnRange};
 
 /// Which records a reader has returned, and which it still has to return.
@@ -81,7 +82,7 @@ impl Cursor {
     }
 
     /// The request for the next server.
-    pub(super) fn request(&self) -> Request {
+    pub(super) fn request(&self) -> LogRead {
         let ReadOptions { mut from, to, mut count, mut min_lsn, visibility, follows, .. } =
             self.remaining;
         if self.has_returned_records {
@@ -93,7 +94,7 @@ impl Cursor {
             from = Some(last.lsn);
             count = count.map(|count| count.saturating_add(1));
         }
-        Request::Read { from, to, count, min_lsn, visibility: visibility.into(), follows }
+        LogRead { from, to, count, min_lsn, visibility: visibility.into(), follows }
     }
 
     /// Handles a received record. Returns `None` if the caller already has it, or needs no more
@@ -266,10 +267,10 @@ mod tests {
         let options = ReadOptions { count: Some(5), ..ReadOptions::default() };
         let mut cursor = Cursor::new(options);
         let fresh = cursor.request();
-        assert!(matches!(fresh, Request::Read { from: None, min_lsn: None, .. }));
+        assert!(matches!(fresh, LogRead { from: None, min_lsn: None, .. }));
         cursor.handle_record(record(7)).expect("the first");
         let request = cursor.request();
-        let Request::Read { from, count, min_lsn, .. } = request else { panic!("{request:?}") };
+        let LogRead { from, count, min_lsn, .. } = request;
         assert_eq!((from, count, min_lsn), (Some(Lsn::new(7)), Some(5), Some(Lsn::new(8))));
         assert!(!cursor.is_node_lagging(Some(&Reason::OutOfRange(Lsn::new(1)..Lsn::new(6)))));
         let trimmed = Reason::OutOfRange(Lsn::new(9)..Lsn::new(20));
@@ -311,7 +312,7 @@ mod tests {
             assert!(cursor.try_omit_last_record(Some(&reason)));
             assert!(!cursor.try_omit_last_record(Some(&reason)), "now it is the next one");
             let request = cursor.request();
-            assert!(matches!(request, Request::Read { from, .. } if from == Some(Lsn::new(8))));
+            assert!(matches!(request, LogRead { from, .. } if from == Some(Lsn::new(8))));
         }
     }
 
@@ -330,7 +331,7 @@ mod tests {
         assert_eq!(skipping.handle_removed(lsns(9, 12)), Err(RecordMismatch::Gap));
         assert_eq!(skipping.handle_removed(lsns(7, 12)), Ok(()));
         let request = skipping.request();
-        let Request::Read { from, count, min_lsn, .. } = request else { panic!("{request:?}") };
+        let LogRead { from, count, min_lsn, .. } = request;
         assert_eq!((from, count, min_lsn), (Some(Lsn::new(12)), Some(2), Some(Lsn::new(12))));
         assert_eq!(skipping.handle_removed(lsns(12, 14)), Ok(()));
         assert_eq!(skipping.handle_record(record(14)), Ok(Some(record(14))));

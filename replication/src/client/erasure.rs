@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use serde::de::DeserializeOwned;
-
 use super::error::ClientError;
 use super::handle::Client;
-use super::retry::Idempotence;
-use super::streams::{decode_json, json_request};
+use super::streams::decode_json;
 use crate::Lsn;
-use crate::wire::erasure::{Copies, ErasureRequest, LogErasure, NodeErasure};
+use crate::wire::erasure::{Copies, LogErasure, NodeErasure};
+use crate::wire::json::JsonRequest;
+use crate::wire::messages::Request;
 
 impl Client {
     /// Makes every node of this client's log, and the leader's backup, erase the records that have
@@ -36,7 +35,7 @@ impl Client {
     /// There is no leader, or compaction is not on yet and a node may not support it.
     pub async fn start_erasure(&self, dead_for: Duration) -> Result<Option<Lsn>, ClientError> {
         let dead_for_ms = u64::try_from(dead_for.as_millis()).unwrap_or(u64::MAX);
-        self.request_about_erasure(&ErasureRequest::StartErasure { dead_for_ms }).await
+        self.request_about_streams(&JsonRequest::StartErasure { dead_for_ms }).await
     }
 
     /// How far each node and the backup have come with an erasure. The leader asks them. Call this
@@ -46,7 +45,7 @@ impl Client {
     /// # Errors
     /// There is no leader. A node that does not respond is no error: its progress has the reason.
     pub async fn erasure(&self, end_lsn: Lsn, copies: Copies) -> Result<LogErasure, ClientError> {
-        self.request_about_erasure(&ErasureRequest::LogErasure { end_lsn, copies }).await
+        self.request_about_streams(&JsonRequest::LogErasure { end_lsn, copies }).await
     }
 
     /// How far the node at this address has come with an erasure. Does not retry.
@@ -59,7 +58,7 @@ impl Client {
         end_lsn: Lsn,
         copies: Copies,
     ) -> Result<NodeErasure, ClientError> {
-        let request = ErasureRequest::NodeErasure { node_id: None, end_lsn, copies };
+        let request = JsonRequest::NodeErasure { node_id: None, end_lsn, copies };
         self.request_node_erasure(server, &request).await
     }
 
@@ -69,8 +68,8 @@ impl Client {
     /// # Errors
     /// There is no leader, or it has an older version.
     pub async fn branches_keeping(&self, stream: &str) -> Result<Vec<String>, ClientError> {
-        let request = ErasureRequest::BranchesKeeping { stream: Some(stream.to_owned()) };
-        self.request_about_erasure(&request).await
+        let request = JsonRequest::BranchesKeeping { stream: Some(stream.to_owned()) };
+        self.request_about_streams(&request).await
     }
 
     /// Like [`branches_keeping`](Self::branches_keeping), for all deleted streams.
@@ -78,23 +77,16 @@ impl Client {
     /// # Errors
     /// There is no leader, or it has an older version.
     pub async fn branches_keeping_any(&self) -> Result<Vec<String>, ClientError> {
-        self.request_about_erasure(&ErasureRequest::BranchesKeeping { stream: None }).await
+        self.request_about_streams(&JsonRequest::BranchesKeeping { stream: None }).await
     }
 
     pub(crate) async fn request_node_erasure(
         &self,
         server: &str,
-        request: &ErasureRequest,
+        request: &JsonRequest,
     ) -> Result<NodeErasure, ClientError> {
-        let response = self.cluster.request_from_server(server, &json_request(request)).await;
+        let response =
+            self.cluster.request_from_server(server, &Request::json(request.clone())).await;
         response.and_then(decode_json).map_err(ClientError::into_not_done)
-    }
-
-    async fn request_about_erasure<T: DeserializeOwned>(
-        &self,
-        request: &ErasureRequest,
-    ) -> Result<T, ClientError> {
-        let request = json_request(request);
-        self.cluster.request_from_leader(&request, Idempotence::Idempotent, decode_json).await
     }
 }

@@ -20,7 +20,7 @@ use crate::Lsn;
 use crate::backup;
 use crate::protocol::members::MembershipChange;
 use crate::transport::{Endpoint, Limits, Security};
-use crate::wire::request::{Request, Response};
+use crate::wire::messages::{Request, Response};
 
 /// A backup searches for the leader for this long, and then begins at any node.
 #[cfg(feature = "server")]

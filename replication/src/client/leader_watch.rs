@@ -21,8 +21,8 @@ use super::cluster::{Cluster, decode_and_check};
 use super::error::{ClientError, Why};
 use crate::Epoch;
 use crate::protocol::node_id::NodeId;
-use crate::wire::request::{Reason, Request, Response};
-use crate::wire::request_codec::encode_request;
+use crate::wire::messages::{Request, Response};
+use crate::wire::request::Reason;
 
 /// How a client embedded in a node learns of new leaders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ pub(super) async fn watch_leaders(weak_cluster: Weak<Cluster>, server: String) {
         drop(cluster);
 
         if let Ok(mut lane) = lane {
-            lane.send(encode_request(&Request::WatchLeader));
+            lane.send(Request::WatchLeader.encode());
             loop {
                 let frame = tokio::select! {
                     Ok(()) = lineage_changes.changed() => {

@@ -23,7 +23,8 @@ use super::error::ClientError;
 use super::handle::Client;
 use super::net::Quic;
 use crate::transport::{Endpoint, LOG_MAX};
-use crate::wire::streams::{LISTED_MAX, LogChange, LogLimits, NewLogs, StreamRequest};
+use crate::wire::json::JsonRequest;
+use crate::wire::streams::{LISTED_MAX, LogChange, LogLimits, NewLogs};
 
 /// Capacity of the cache that maps stream names to logs.
 const CACHED_STREAMS_MAX: usize = 1000;
@@ -140,7 +141,7 @@ impl Client {
 
     async fn fetch_log_list(&self) -> Result<LogList, ClientError> {
         let (list, _is_newest): (LogList, bool) =
-            self.request_about_streams(&StreamRequest::Logs).await?;
+            self.request_about_streams(&JsonRequest::Logs).await?;
         Ok(list)
     }
 
@@ -211,7 +212,7 @@ impl Client {
     /// The servers refuse the request, and report why. The same request may be retried, and then
     /// completes a partial change.
     pub async fn add_logs(&self, logs: &NewLogs) -> Result<LogChange, ClientError> {
-        self.request_about_streams(&StreamRequest::AddLogs(logs.clone())).await
+        self.request_about_streams(&JsonRequest::AddLogs(logs.clone())).await
     }
 
     /// Changes the limits of a log. A dry run only reports what that would do.
@@ -219,7 +220,7 @@ impl Client {
     /// # Errors
     /// As for [`add_logs`](Self::add_logs).
     pub async fn set_log(&self, limits: &LogLimits) -> Result<LogChange, ClientError> {
-        self.request_about_streams(&StreamRequest::SetLog(limits.clone())).await
+        self.request_about_streams(&JsonRequest::SetLog(limits.clone())).await
     }
 
     /// Returns the connections for the target log, if `error` is a redirect to another log.

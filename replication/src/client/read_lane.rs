@@ -13,8 +13,10 @@ use super::retry::Route;
 use crate::transport::COMPACTION_VERSION;
 use crate::wire::envelopes::RecordForm;
 use crate::wire::gaps::AtGap;
-use crate::wire::request::{Outcome, Request, Response};
-use crate::wire::request_codec::encode_request;
+use crate::wire::json::{JsonBody, JsonRequest};
+use crate::wire::messages::{LogRead, Request, Response};
+use crate::wire::request::Outcome;
+use crate::wire::streams::StreamRead;
 
 /// What a reader does once it has read all available records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,11 +87,27 @@ impl ReadLane {
         Ok(())
     }
 
-    pub(super) fn send(&self, request: &Request) -> Result<(), ClientError> {
-        let mut frame = encode_request(request);
+    /// Requests records of the log, with the newest kind of read that the server supports.
+    pub(super) fn send_log_read(&self, read: LogRead) -> Result<(), ClientError> {
+        self.send(&match (self.form(), self.at_gap()) {
+            (RecordForm::Body, _) => Request::Read(read),
+            (RecordForm::Whole, AtGap::Fail) => Request::WholeRead(read),
+            (RecordForm::Whole, AtGap::SendMarker) => Request::ReadWithGaps(read),
+        })
+    }
+
+    /// Requests records of a stream, with their envelopes if the server supports them.
+    pub(super) fn send_stream_read(&self, read: StreamRead) -> Result<(), ClientError> {
+        let body = JsonBody::new(JsonRequest::Read(read));
+        self.send(&match self.form() {
+            RecordForm::Body => Request::Streams(body),
+            RecordForm::Whole => Request::WholeStreamRead(body),
+        })
+    }
+
+    fn send(&self, request: &Request) -> Result<(), ClientError> {
+        let frame = request.encode();
         self.cluster.check_version(self.route.target(), &frame)?;
-        self.form().request_in(&mut frame);
-        self.at_gap().request_in(&mut frame);
         if let Some(open) = &self.open {
             open.lane.send(frame);
         }

@@ -32,7 +32,8 @@ use super::net::BoxFuture;
 use super::options::ReadOptions;
 use super::read_lane::{AtEnd, ReadLane};
 pub use super::record::Record;
-use crate::wire::request::{Outcome, Reason, Response, WireRecord};
+use crate::wire::messages::Response;
+use crate::wire::request::{Outcome, Reason, WireRecord};
 use crate::{Lsn, LsnRange};
 
 /// Reads records in order. Continues at another server if the connection breaks.
@@ -296,7 +297,7 @@ impl Fetcher {
         if !self.lane.is_open() {
             self.lane.open(deadline).await?;
             self.check_log()?;
-            self.lane.send(&self.cursor.request())?;
+            self.lane.send_log_read(self.cursor.request())?;
         }
 
         let deadline = if self.cursor.follows() { None } else { Some(deadline) };

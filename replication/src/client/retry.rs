@@ -15,6 +15,7 @@
 use std::time::Duration;
 
 use super::error::{ClientError, Why};
+use crate::wire::json::JsonRequest;
 use crate::wire::request::{Outcome, Reason, Sequence};
 
 /// Whether sending a request twice has the same effect as sending it once.
@@ -28,6 +29,14 @@ impl Idempotence {
     /// An append is idempotent if it has a sequence number.
     pub(super) fn of_append(sequence: Option<Sequence>) -> Idempotence {
         if sequence.is_some() { Idempotence::Idempotent } else { Idempotence::NotIdempotent }
+    }
+
+    pub(super) fn of_json(request: &JsonRequest) -> Idempotence {
+        match request {
+            // If the response is lost, the records stay claimed, and a retry would claim more.
+            JsonRequest::Claim { .. } | JsonRequest::TakeClaim(_) => Idempotence::NotIdempotent,
+            _ => Idempotence::Idempotent,
+        }
     }
 
     /// Whether a request may be sent again after this error.

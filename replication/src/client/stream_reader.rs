@@ -21,12 +21,13 @@ use super::handle::Client;
 use super::read_lane::{AtEnd, ReadLane};
 use super::reader::Record;
 use super::retry::Idempotence;
-use super::streams::{decode_json, json_request};
+use super::streams::decode_json;
 use crate::Lsn;
 use crate::setters::setters;
-use crate::wire::envelopes::TimestampRequest;
-use crate::wire::request::{Response, WireRecord};
-use crate::wire::streams::{StreamRead, StreamReadBegins, StreamRequest, StreamStart};
+use crate::wire::json::JsonRequest;
+use crate::wire::messages::{Request, Response};
+use crate::wire::request::WireRecord;
+use crate::wire::streams::{StreamRead, StreamReadBegins, StreamStart};
 
 /// How many times a reader follows a redirect to another log. Redirects are rare: a stream moves
 /// from log to log only if it is deleted and created again.
@@ -98,12 +99,9 @@ impl Client {
         info: &StreamInfo,
         timestamp: u64,
     ) -> Result<u64, ClientError> {
-        let search = TimestampRequest::SequenceAtTimestamp {
-            stream: info.name.clone(),
-            id: info.id,
-            timestamp,
-        };
-        let request = json_request(&search);
+        let search =
+            JsonRequest::SequenceAtTimestamp { stream: info.name.clone(), id: info.id, timestamp };
+        let request = Request::json(search);
         match self.cluster.request_from_leader(&request, Idempotence::Idempotent, decode_json).await
         {
             Ok(sequence) => Ok(info.sequences.end.min(sequence)),
@@ -272,7 +270,7 @@ impl StreamReader {
         if !self.lane.is_open() {
             self.lane.open(deadline).await?;
             self.next_on_lane = None;
-            self.lane.send(&json_request(&StreamRequest::Read(self.remaining.clone())))?;
+            self.lane.send_stream_read(self.remaining.clone())?;
         }
 
         let waits_for_new_records = self.remaining.follows && self.next_on_lane.is_some();

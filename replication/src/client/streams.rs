@@ -16,8 +16,8 @@ use cairnlog_engine::streams::{
 };
 
 use super::append::{
-    Acknowledged, AppendAttempt, Appended, Completed, append_at_leader, send_to_leader,
-    with_own_producer,
+    Acknowledged, AppendAttempt, Appended, Completed, PreparedAppend, append_at_leader,
+    send_to_leader, with_own_producer,
 };
 use super::appender::Appender;
 use super::cluster::{check_response, decode_and_check};
@@ -29,12 +29,14 @@ use super::retry::Idempotence;
 pub use super::stream_reader::{StreamReadOptions, StreamReader, StreamRecord};
 use crate::protocol::node_id::NodeId;
 use crate::wire::frame::{FRAME_BYTES_MAX, LENGTH_BYTES};
-use crate::wire::listing::{LIST_PAGES_VERSION, ListRequest};
-use crate::wire::prefix::{Located, PrefixRequest, Scan, Scanned};
-use crate::wire::request::{RECORDS_MAX, Request, Response, Sequence};
-use crate::wire::request_codec::encode_request;
-use crate::wire::streams::{Committed, LISTED_MAX, StreamPart, StreamRequest};
-use crate::wire::timed::{TimedAppended, convert_to_timed};
+use crate::wire::json::JsonRequest;
+use crate::wire::listing::LIST_PAGES_VERSION;
+use crate::wire::messages::{Request, Response, StreamsAppend};
+use crate::wire::prefix::{Located, Scan, Scanned};
+use crate::wire::request::{RECORDS_MAX, Sequence};
+use crate::wire::request_codec::streams_append_frame_bytes;
+use crate::wire::streams::{Committed, LISTED_MAX, StreamPart};
+use crate::wire::timed::TimedAppended;
 use crate::{Epoch, LsnRange};
 
 /// An append to streams uses one sequence number of its producer, however many records it has.
@@ -226,7 +228,10 @@ impl Client {
             &self.cluster,
             options.numbering,
             SEQUENCES_PER_APPEND,
-            |sequence| encode_appends(options.ack, sequence, appends),
+            |sequence| {
+                let append = checked_append(options.ack, sequence, appends)?;
+                Ok(Request::AppendToStreams(append).encode())
+            },
             decode_appended,
         )
         .await;
@@ -257,12 +262,8 @@ impl Client {
         ack: Ack,
         attempt: AppendAttempt,
     ) -> Result<Completed<AppendedToStreams>, ClientError> {
-        let encode = |sequence| {
-            let mut frame = encode_appends(ack, sequence, appends)?;
-            convert_to_timed(&mut frame);
-            Ok(frame)
-        };
-        match send_to_leader(&self.cluster, attempt, encode, decode_timed_appended).await {
+        let prepare = |sequence| checked_append(ack, sequence, appends).map(PreparedAppend::Timed);
+        match send_to_leader(&self.cluster, attempt, prepare, decode_timed_appended).await {
             Ok(mut completed) => {
                 fill_missing_positions(appends, &mut completed.appended);
                 Ok(completed)
@@ -279,7 +280,7 @@ impl Client {
         let (route, _) = self.cluster.route_to_leader();
         let mut lane = self.cluster.open_lane(route.target(), self.cluster.deadline()).await?;
 
-        let frame = encode_request(&json_request(&StreamRequest::WatchCommits));
+        let frame = Request::json(JsonRequest::WatchCommits).encode();
         self.cluster.check_version(route.target(), &frame)?;
         lane.send(frame);
 
@@ -293,7 +294,7 @@ impl Client {
 
     /// Asks the leader to scan its log for the records of all streams under a prefix.
     pub(crate) async fn scan_at_leader(&self, scan: Scan) -> Result<Scanned<Located>, ClientError> {
-        let request = json_request(&PrefixRequest::ScanPrefix(scan));
+        let request = Request::json(JsonRequest::ScanPrefix(scan));
         self.cluster.request_from_leader(&request, Idempotence::Idempotent, decode_json).await
     }
 
@@ -303,7 +304,7 @@ impl Client {
         stream: &str,
         kind: StreamUse,
     ) -> Result<StreamInfo, ClientError> {
-        self.request_about_streams(&StreamRequest::Look { stream: stream.to_owned(), kind }).await
+        self.request_about_streams(&JsonRequest::Look { stream: stream.to_owned(), kind }).await
     }
 
     /// Describes a stream.
@@ -322,7 +323,7 @@ impl Client {
         &self,
         stream: &str,
     ) -> Result<StreamInfo, ClientError> {
-        self.request_about_streams(&StreamRequest::Info { stream: stream.to_owned() }).await
+        self.request_about_streams(&JsonRequest::Info { stream: stream.to_owned() }).await
     }
 
     /// Describes up to `max` streams whose names begin with `prefix`, by name. To get the next
@@ -367,8 +368,8 @@ impl Client {
         max: usize,
     ) -> Result<StreamPage, ClientError> {
         if self.cluster.version_of_leader().is_none_or(|version| version >= LIST_PAGES_VERSION) {
-            let page = ListRequest::ListPage { prefix: prefix.clone(), after: after.clone(), max };
-            let request = json_request(&page);
+            let page = JsonRequest::ListPage { prefix: prefix.clone(), after: after.clone(), max };
+            let request = Request::json(page);
             let response =
                 self.cluster.request_from_leader(&request, Idempotence::Idempotent, decode_json);
             match response.await {
@@ -378,8 +379,7 @@ impl Client {
                 result => return result,
             }
         }
-        let streams =
-            self.request_about_streams(&StreamRequest::List { prefix, after, max }).await?;
+        let streams = self.request_about_streams(&JsonRequest::List { prefix, after, max }).await?;
         Ok(StreamPage { streams, is_partial: false })
     }
 
@@ -389,7 +389,7 @@ impl Client {
     /// # Errors
     /// No leader was found before the deadline.
     pub async fn log_consumers(&self) -> Result<Vec<ConsumerInfo>, ClientError> {
-        self.request_about_streams(&StreamRequest::LogConsumers).await
+        self.request_about_streams(&JsonRequest::LogConsumers).await
     }
 
     /// Whether expiry of streams and their records is enabled. After a restore it is suspended
@@ -398,20 +398,17 @@ impl Client {
     /// # Errors
     /// No leader was found before the deadline.
     pub async fn streams_expire(&self) -> Result<bool, ClientError> {
-        self.request_about_streams(&StreamRequest::Expires).await
+        self.request_about_streams(&JsonRequest::Expires).await
     }
 
     /// Sends a request to the leader of this client's log, and decodes the JSON in the response.
     pub(crate) async fn request_about_streams<T: for<'a> serde::Deserialize<'a>>(
         &self,
-        request: &StreamRequest,
+        request: &JsonRequest,
     ) -> Result<T, ClientError> {
-        let idempotence = match request {
-            // If the response is lost, the records stay claimed, and a retry would claim more.
-            StreamRequest::Claim { .. } => Idempotence::NotIdempotent,
-            _ => Idempotence::Idempotent,
-        };
-        self.cluster.request_from_leader(&json_request(request), idempotence, decode_json).await
+        let idempotence = Idempotence::of_json(request);
+        let request = Request::json(request.clone());
+        self.cluster.request_from_leader(&request, idempotence, decode_json).await
     }
 }
 
@@ -437,20 +434,15 @@ pub(super) fn decode_json<T: for<'a> serde::Deserialize<'a>>(
     }
 }
 
-/// Wraps a request as JSON into a [`Request::Streams`].
-pub(super) fn json_request(request: &impl serde::Serialize) -> Request {
-    Request::Streams(serde_json::to_string(request).expect("plain data serializes"))
-}
-
-/// Encodes an append to streams as a frame.
+/// Builds the fields of an append to streams.
 ///
 /// # Errors
 /// The append is over a limit.
-fn encode_appends(
+fn checked_append(
     ack: Ack,
     sequence: Option<Sequence>,
     appends: &[StreamAppend<'_>],
-) -> Result<Vec<u8>, ClientError> {
+) -> Result<StreamsAppend, ClientError> {
     let records: usize = appends.iter().map(|append| append.record_bytes().len()).sum();
     if records > RECORDS_MAX {
         return Err(ClientError::invalid(format!(
@@ -459,15 +451,15 @@ fn encode_appends(
     }
 
     let parts = appends.iter().map(StreamPart::of).collect();
-    let frame = encode_request(&Request::AppendToStreams { ack: ack.into(), sequence, parts });
+    let append = StreamsAppend { ack: ack.into(), sequence, parts };
 
-    let bytes = frame.len() - LENGTH_BYTES;
+    let bytes = streams_append_frame_bytes(&append) - LENGTH_BYTES;
     if bytes > FRAME_BYTES_MAX {
         let text =
             format!("an append of {bytes} bytes exceeds the limit of {FRAME_BYTES_MAX} bytes");
         return Err(ClientError::invalid(text));
     }
-    Ok(frame)
+    Ok(append)
 }
 
 fn decode_appended(response: Response) -> Result<Acknowledged<AppendedToStreams>, ClientError> {
@@ -526,7 +518,7 @@ mod tests {
     use crate::client::net::Lane;
     use crate::client::options::ClientConfig;
     use crate::client::test_cluster::Fake;
-    use crate::wire::timed::{TIMED_VERSION, is_timed};
+    use crate::wire::timed::TIMED_VERSION;
 
     /// The connection that the client has for an address may have replaced that of the lane.
     #[tokio::test(start_paused = true)]
@@ -534,14 +526,15 @@ mod tests {
         let cluster = Cluster::new(ClientConfig::new(["a"]), Box::new(Fake::new()));
         for version in [TIMED_VERSION - 1, TIMED_VERSION] {
             let append = StreamAppend::to("orders").record("a pear");
-            let mut frame = encode_appends(Ack::Quorum, None, &[append]).expect("it is valid");
-            convert_to_timed(&mut frame);
+            let append = checked_append(Ack::Quorum, None, &[append]).expect("it is valid");
 
             let (lane, mut network) = Lane::pair(version);
+            let frame = PreparedAppend::Timed(append).into_frame(&lane);
             let response = cluster.request_on_lane(lane, "a", frame, cluster.deadline()).await;
             assert!(response.is_err(), "nobody responds");
             let sent = network.requests.try_recv().expect("the request was sent");
-            assert_eq!(is_timed(&sent), version == TIMED_VERSION);
+            let sent = Request::decode(&sent[LENGTH_BYTES..]).expect("it is a request");
+            assert_eq!(matches!(sent, Request::TimedAppend(_)), version == TIMED_VERSION);
         }
     }
 

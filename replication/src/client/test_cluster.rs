@@ -14,8 +14,8 @@ use crate::protocol::lineages::Lineages;
 use crate::protocol::node_id::NodeId;
 use crate::transport::{LINEAGES_VERSION, STREAMS_VERSION};
 use crate::wire::frame::LENGTH_BYTES;
-use crate::wire::request::{Failure, Outcome, Reason, Request, Response, Sequence, WireRecord};
-use crate::wire::request_codec::{decode_request, encode_response};
+use crate::wire::messages::{LogRead, Request, Response};
+use crate::wire::request::{Failure, Outcome, Reason, Sequence, WireRecord};
 use crate::{Epoch, Lsn, LsnRange};
 
 /// A name with several nodes.
@@ -200,7 +200,7 @@ impl Link for Node {
 impl Node {
     async fn serve(self, mut sent: mpsc::UnboundedReceiver<Vec<u8>>, answers: ResponseSender) {
         while let Some(frame) = sent.recv().await {
-            let request = decode_request(&frame[LENGTH_BYTES..]).expect("a client sends requests");
+            let request = Request::decode(&frame[LENGTH_BYTES..]).expect("a client sends requests");
             if self.answer(request, &answers).await.is_err() {
                 let _ = answers.send(Err("the cable was cut".to_owned())).await;
                 return;
@@ -227,7 +227,7 @@ impl Node {
                     AppendFate::NoResponse => return Ok(()),
                 }
             }
-            Request::Read { from, follows, .. } => {
+            Request::Read(LogRead { from, follows, .. }) => {
                 self.note("read");
                 let at_end = if follows { AtEnd::Wait } else { AtEnd::Stop };
                 return self.read(from, at_end, answers).await;
@@ -248,7 +248,7 @@ impl Node {
                 mine.merge(own.map_or(0, |(own, _)| *own), &theirs);
                 Response::Lineages(mine.clone())
             }),
-            Request::Copy(_) | Request::ChangeMember(_) | Request::AppendToStreams { .. } => {
+            Request::Copy(_) | Request::ChangeMember(_) | Request::AppendToStreams(_) => {
                 failed(Outcome::Final, Reason::Invalid)
             }
             Request::Streams(_) => {
@@ -266,6 +266,7 @@ impl Node {
                 self.fake.read(|world| world.leader = Some(self.address.clone()));
                 Response::Json("{}".to_owned())
             }
+            newer => panic!("the version of this node does not support {newer:?}"),
         };
         self.say(&response, answers).await
     }
@@ -297,7 +298,7 @@ impl Node {
         if !self.fake.read(|world| world.up.contains(&self.address)) {
             return Err(Broken);
         }
-        let frame = encode_response(response).split_off(LENGTH_BYTES);
+        let frame = response.encode().split_off(LENGTH_BYTES);
         answers.send(Ok(VecDeque::from([frame]))).await.map_err(|_| Broken)
     }
 

@@ -20,7 +20,8 @@ use tokio::time::Instant;
 use super::cluster::Cluster;
 use super::error::ClientError;
 use super::retry::{Idempotence, Route};
-use crate::wire::request::{Outcome, Reason, Request, Response, Visibility};
+use crate::wire::messages::{LogRead, Request, Response};
+use crate::wire::request::{Outcome, Reason, Visibility};
 use crate::{Lsn, LsnRange};
 
 struct RecordTime {
@@ -176,14 +177,14 @@ impl Search<'_> {
         from: Option<Lsn>,
         visibility: Visibility,
     ) -> Result<Response, ClientError> {
-        let request = Request::Read {
+        let request = Request::Read(LogRead {
             from,
             to: None,
             count: Some(1),
             min_lsn: None,
             visibility,
             follows: false,
-        };
+        });
         match self.request(&request).await? {
             response @ (Response::Records(_) | Response::End(_)) => Ok(response),
             _ => Err(ClientError::retryable("the server sent an unexpected response to a read")),

@@ -1,8 +1,9 @@
-//! Deprecated names in the modules `client`, `server` and `status`.
+//! Frozen names in the modules `client`, `server`, `status` and `wire`.
 //!
-//! They exist only so that programs written for version 0.1.0 still compile. Each type here has a
-//! successor of the same name at the crate root, which may gain fields and variants. These types
-//! keep their shape, convert to and from their successors, and do nothing else.
+//! They exist so that programs written for version 0.1.0 still compile. Each type here has a
+//! successor, which may gain fields and variants: a private one in `wire`, or else the type of the
+//! same name at the crate root. These types keep their shape, and convert to and from their
+//! successors.
 #![allow(deprecated, reason = "they use each other")]
 
 /// Defines a struct with public fields, and the conversions to and from the struct at the crate
@@ -47,3 +48,4 @@ pub(crate) mod client;
 pub(crate) mod server;
 #[cfg(feature = "server")]
 pub(crate) mod status;
+pub(crate) mod wire;

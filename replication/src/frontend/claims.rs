@@ -27,8 +27,9 @@ use crate::events::now_ms;
 use crate::node::failure;
 use crate::node::work::turns::Turns;
 use crate::node::work::{CopiedRecords, Grant, RecordCopies};
+use crate::wire::json::JsonRequest;
 use crate::wire::request::{Outcome, Reason};
-use crate::wire::streams::{Claim, ClaimOptions, StreamRequest};
+use crate::wire::streams::{Claim, ClaimOptions};
 
 /// The maximum number of requests that wait for records at the same time. Further workers take
 /// turns.
@@ -397,7 +398,7 @@ impl LogHandle {
             }
         };
         drop(node);
-        client.request_about_streams(&StreamRequest::OpenClaims(stream.to_owned())).await
+        client.request_about_streams(&JsonRequest::OpenClaims(stream.to_owned())).await
     }
 }
 

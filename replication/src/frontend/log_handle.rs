@@ -28,8 +28,9 @@ use crate::client::handle::Client;
 use crate::node::read::watch::{StreamWatch, StreamWatches};
 use crate::node::{LocalNode, Log};
 use crate::protocol::node_id::NodeId;
+use crate::wire::json::JsonRequest;
 use crate::wire::request::Visibility;
-use crate::wire::streams::{Committed, StreamRequest};
+use crate::wire::streams::Committed;
 
 /// The maximum number of concurrent reads of one log.
 const READS_MAX: usize = 16;
@@ -196,7 +197,7 @@ impl LogHandle {
             (pending.newest_read, pending.uses.clone())
         };
         let use_count = uses.len();
-        let result = node.client().request_about_streams(&StreamRequest::CommitLsn { uses }).await;
+        let result = node.client().request_about_streams(&JsonRequest::CommitLsn { uses }).await;
         // Remove the uses only after the response, so that the next request reports them if this
         // read is cancelled. They are removed after an error too: the client has already retried,
         // and the reads that they belong to receive that error.

@@ -17,7 +17,7 @@ use super::log_handle::LogHandle;
 use super::route::{LocalRetry, Need, Route, local_log, route, with_time_limit};
 use crate::client::error::ClientError;
 use crate::client::logs::log_numbers_for_prefix;
-use crate::wire::streams::StreamRequest;
+use crate::wire::json::JsonRequest;
 
 /// The end of the records that were acknowledged before an operation began, for each log that can
 /// contain streams with the operation's prefix.
@@ -99,7 +99,7 @@ impl LogHandle {
                 return result.map(|logs| logs.list);
             }
         };
-        match client.request_about_streams::<(LogList, bool)>(&StreamRequest::Logs).await {
+        match client.request_about_streams::<(LogList, bool)>(&JsonRequest::Logs).await {
             Ok((logs, _)) => Ok(Arc::new(logs)),
             // A leader of an older version rejects the request. Such a cluster has only one log.
             Err(ClientError::Final(_)) => Ok(Arc::default()),

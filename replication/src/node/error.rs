@@ -7,7 +7,8 @@ use super::config::ServerConfig;
 use super::requests::json;
 use crate::driver::storage::StorageError;
 use crate::transport::TransportError;
-use crate::wire::request::{Failure, Outcome, Reason, Response};
+use crate::wire::messages::Response;
+use crate::wire::request::{Failure, Outcome, Reason};
 use crate::wire::streams::StreamRefusal;
 
 /// Why a server did not start or had to stop.

@@ -11,7 +11,8 @@ use cairnlog_engine::streams::StreamError;
 use super::LocalNode;
 use crate::status::parsed::ParsedStatus;
 use crate::wire::claims::ClaimsPage;
-use crate::wire::erasure::{ErasureRequest, NodeErasure};
+use crate::wire::erasure::NodeErasure;
+use crate::wire::json::JsonRequest;
 use crate::wire::request::Outcome;
 
 /// The response to a request to another node.
@@ -36,12 +37,12 @@ pub(crate) trait OtherNodes: Any + Send + Sync {
         skip: usize,
     ) -> Reply<'a, ClaimsPage>;
 
-    /// Sends an [`ErasureRequest::NodeErasure`] to the node at this address.
+    /// Sends an [`JsonRequest::NodeErasure`] to the node at this address.
     fn erasure_of<'a>(
         &self,
         node: &'a Arc<LocalNode>,
         address: &'a str,
-        request: ErasureRequest,
+        request: JsonRequest,
     ) -> Reply<'a, NodeErasure>;
 }
 

@@ -1,100 +1,43 @@
-//! Maps the requests of clients about streams and claims to the operations of the log, and their
-//! results to JSON. `server` serves the requests that have several responses.
+//! Adapts operations of the log to the JSON requests of clients. These handlers fail unless
+//! this node is the leader. `server/session.rs` maps each request to its handler.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::Epoch;
-use cairnlog_engine::streams::{ReplicaStreams, StreamUse};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::streams::{ConsumerInfo, ReplicaStreams, StreamUse};
 
+use super::Log;
 use super::error::RequestError;
 use super::read::cursor::check_id;
-use super::{Log, failure};
-use crate::wire::claims::{ClaimRequest, HeldClaim};
-use crate::wire::envelopes::TimestampRequest;
-use crate::wire::request::{Outcome, Reason, Response};
-use crate::wire::streams::{Claim, ClaimOptions, StreamRequest};
+use crate::wire::claims::HeldClaim;
+use crate::wire::request::Failure;
+use crate::wire::streams::{Claim, ClaimOptions};
 
 pub(crate) fn json(value: &impl serde::Serialize) -> String {
     serde_json::to_string(value).expect("strings and numbers always serialize")
 }
 
 impl Log {
-    /// Serves a request about streams. Fails unless this node is the leader.
-    pub(crate) async fn respond_about_streams(
-        self: &Arc<Self>,
-        request: StreamRequest,
-    ) -> Result<Response, RequestError> {
-        let text = match request {
-            StreamRequest::Info { stream } => {
-                json(&self.describe_stream(&stream, StreamUse::Look).await?)
-            }
-            StreamRequest::Look { stream, kind } => {
-                json(&self.describe_stream(&stream, kind).await?)
-            }
-            StreamRequest::List { prefix, after, max } => {
-                self.list_in_one_response(prefix, after, max).await?
-            }
-            StreamRequest::CommitLsn { uses } => json(&self.confirmed_commit(&uses).await?),
-            StreamRequest::LogConsumers => {
-                let consumers = self.leader_view(ReplicaStreams::log_consumers).await?;
-                json(&consumers.unwrap_or_default())
-            }
-            StreamRequest::Expires => {
-                let expires = self.leader_view(ReplicaStreams::expires).await?;
-                // A log without streams reports that expiry is active.
-                json(&expires.unwrap_or(true))
-            }
-            StreamRequest::Logs => {
-                let logs = self.committed_logs().await?;
-                json(&(&*logs.list, logs.is_newest))
-            }
-            StreamRequest::Claim { wanted, wait_ms } => {
-                json(&self.claim_for_client(wanted, wait_ms).await?)
-            }
-            StreamRequest::KeepClaim(claim, seconds) => {
-                json(&self.keep_claim(claim, seconds).await?)
-            }
-            StreamRequest::OpenClaims(stream) => json(&self.open_claims(stream).await?),
-            // `server` handles these requests itself, so they are invalid here.
-            StreamRequest::Read(_)
-            | StreamRequest::WatchCommits
-            | StreamRequest::AddLogs(_)
-            | StreamRequest::SetLog(_) => {
-                let text = "protocol error: the client sent a request on the wrong kind of QUIC \
-                            stream";
-                return Err(failure(Outcome::Final, Reason::Invalid, text).into());
-            }
-        };
-        Ok(Response::Json(text))
+    /// The consumers of the whole log.
+    pub(crate) async fn log_consumers(self: &Arc<Self>) -> Result<Vec<ConsumerInfo>, Failure> {
+        let consumers = self.leader_view(ReplicaStreams::log_consumers).await?;
+        Ok(consumers.unwrap_or_default())
     }
 
-    /// Serves a request of a client or node that supports the holders of claims.
-    pub(crate) async fn respond_about_claims(
-        self: &Arc<Self>,
-        request: ClaimRequest,
-    ) -> Result<Response, RequestError> {
-        let text = match request {
-            ClaimRequest::TakeClaim { wanted, wait_ms } => {
-                let claim = self.claim_for_client(wanted, wait_ms).await?;
-                json(&claim.map(HeldClaim::from))
-            }
-            ClaimRequest::RenewClaim { held, seconds } => {
-                json(&self.keep_claim(held.into(), seconds).await?)
-            }
-            ClaimRequest::PassClaims { epoch, skip } => {
-                json(&self.pass_claims(Epoch::new(epoch), skip).await?)
-            }
-        };
-        Ok(Response::Json(text))
+    /// Whether streams and their records expire. True for a log without streams.
+    pub(crate) async fn streams_expire(self: &Arc<Self>) -> Result<bool, Failure> {
+        let expires = self.leader_view(ReplicaStreams::expires).await?;
+        Ok(expires.unwrap_or(true))
     }
 
-    /// Serves a search by stream time. Fails unless this node is the leader.
-    pub(crate) async fn respond_about_timestamps(
+    /// The sequence number of the first record with at least this stream time.
+    pub(crate) async fn search_stream_time(
         self: &Arc<Self>,
-        request: TimestampRequest,
-    ) -> Result<Response, RequestError> {
-        let TimestampRequest::SequenceAtTimestamp { stream, id, timestamp } = request;
+        stream: String,
+        id: Lsn,
+        timestamp: u64,
+    ) -> Result<u64, RequestError> {
         // This fails if the stream does not exist, and waits until its records are committed.
         self.describe_stream(&stream, StreamUse::Look).await?;
         let search = self.with_streams(move |streams| {
@@ -103,19 +46,28 @@ impl Log {
             sequence
         });
         match search.await {
-            Ok(sequence) => Ok(Response::Json(json(&sequence))),
+            Ok(sequence) => Ok(sequence),
             Err(RequestError::Refused(error)) => Err(self.committed_refusal(error).await),
             Err(error) => Err(error),
         }
     }
 
     /// Grants a claim without its records. The client reads the records itself, from any node.
-    async fn claim_for_client(
+    pub(crate) async fn claim_for_client(
         self: &Arc<Self>,
         wanted: ClaimOptions,
         wait_ms: u64,
     ) -> Result<Option<Claim>, RequestError> {
         let grant = self.claim(wanted, Duration::from_millis(wait_ms), None).await?;
         Ok(grant.map(|grant| grant.claim))
+    }
+
+    /// Grants a claim to a client that supports the holders of claims.
+    pub(crate) async fn held_claim_for_client(
+        self: &Arc<Self>,
+        wanted: ClaimOptions,
+        wait_ms: u64,
+    ) -> Result<Option<HeldClaim>, RequestError> {
+        Ok(self.claim_for_client(wanted, wait_ms).await?.map(HeldClaim::from))
     }
 }

@@ -22,7 +22,8 @@ use super::{CommittedLogs, Log, failure};
 use crate::admission::{Append, Content, Rejection};
 use crate::transport::{BATCHES_VERSION, COMPACTION_VERSION, STREAMS_VERSION};
 use crate::wire::envelopes::ENVELOPES_VERSION;
-use crate::wire::request::{Ack, Failure, Outcome, Reason, Response, Visibility};
+use crate::wire::messages::Response;
+use crate::wire::request::{Ack, Failure, Outcome, Reason, Visibility};
 use crate::wire::streams::StreamRefusal;
 
 /// An upper bound for the memory that the append of an operation needs, even of a list of logs.

@@ -30,8 +30,8 @@ use crate::admission::{Append, Content};
 use crate::node::append::{SubmittedAppend, TimedResponse, no_response};
 use crate::node::{Log, failure};
 use crate::transport::{LaneReceiver, LaneSender, TransportError};
-use crate::wire::request::{Failure, Outcome, Reason, Request, Response};
-use crate::wire::request_codec::{decode_request, encode_response};
+use crate::wire::messages::{Request, Response};
+use crate::wire::request::{Failure, Outcome, Reason};
 use crate::wire::streams::StreamPart;
 use crate::wire::timed::{ResponseFormat, TimedAppended};
 
@@ -71,10 +71,10 @@ pub(super) async fn serve(
     client: &Arc<Client>,
     request: Request,
     budget: RequestBudget,
-    format: ResponseFormat,
     sender: LaneSender,
     mut receiver: LaneReceiver,
 ) -> Result<(), TransportError> {
+    let format = ResponseFormat::of(&request);
     let (queue, queue_receiver) = channel(PENDING_GROUPS_MAX);
     let responding =
         tokio::spawn(send_responses(Arc::clone(client), format, sender, queue_receiver));
@@ -144,7 +144,7 @@ fn decode(
     budget: RequestBudget,
     limits: &Config,
 ) -> Result<Received, TransportError> {
-    let request = decode_request(frame).map_err(TransportError::Frame)?;
+    let request = Request::decode_subsequent(frame).map_err(TransportError::Frame)?;
     Ok(Received { group: Group::of(request, limits), budget })
 }
 
@@ -292,7 +292,7 @@ async fn send_responses(
             }
         };
 
-        frames.extend(responses.iter().map(encode_response));
+        frames.extend(responses.iter().map(Response::encode));
         if frames.len() >= RESPONSES_PER_WRITE {
             flush(&client, &mut sender, &mut frames).await?;
         }

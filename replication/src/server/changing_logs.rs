@@ -29,7 +29,8 @@ use crate::node::config::Coordination;
 use crate::node::{CommittedLogs, Log, failure};
 use crate::protocol::members::MembershipChange;
 use crate::transport::{LOG_MAX, LOGS_VERSION};
-use crate::wire::request::{Failure, Outcome, Reason, Response};
+use crate::wire::messages::Response;
+use crate::wire::request::{Failure, Outcome, Reason};
 use crate::wire::streams::{LogChange, LogLimits, NewLogs};
 
 /// Maximum number of logs in a cluster, including log 1.

@@ -14,7 +14,8 @@ use crate::backup::serve_copy_request;
 use crate::node::{Log, failure};
 use crate::transport::{LaneSender, TransportError};
 use crate::wire::envelopes::RecordForm;
-use crate::wire::request::{CopyPart, Outcome, Reason, Response};
+use crate::wire::messages::Response;
+use crate::wire::request::{CopyPart, Outcome, Reason};
 
 /// Memory reserved for a response. A response is usually about 1 MiB, and longer only if it
 /// contains a long record.

@@ -15,7 +15,8 @@
 
 use cairnlog_engine::{Config, Lsn};
 
-use crate::wire::request::{Ack, Request, Sequence};
+use crate::wire::messages::{Request, StreamsAppend};
+use crate::wire::request::{Ack, Sequence};
 use crate::wire::streams::StreamPart;
 
 /// Maximum total size of a group's records. A group of this size fits in a segment of the minimum
@@ -54,8 +55,8 @@ impl Group {
                     expected_lsn.is_none() && !records.is_empty() && are_within_limit;
                 Some(Group { is_groupable, ..Group::to_log(ack, expected_lsn, sequence, records) })
             }
-            Request::AppendToStreams { ack, sequence, parts } => {
-                Some(Group::to_streams(ack, sequence, parts))
+            Request::AppendToStreams(append) | Request::TimedAppend(append) => {
+                Some(Group::to_streams(append))
             }
             _ => None,
         }
@@ -80,7 +81,8 @@ impl Group {
         }
     }
 
-    fn to_streams(ack: Ack, sequence: Option<Sequence>, parts: Vec<StreamPart>) -> Group {
+    fn to_streams(append: StreamsAppend) -> Group {
+        let StreamsAppend { ack, sequence, parts } = append;
         Group {
             ack,
             expected_lsn: None,

@@ -24,8 +24,8 @@ use crate::client::options::ClientConfig;
 use crate::node::other_nodes::{OtherNodes, RemoteError, Reply};
 use crate::node::{CommittedLogs, LocalNode};
 use crate::wire::claims::ClaimsPage;
-use crate::wire::erasure::{ErasureRequest, NodeErasure};
-use crate::wire::streams::StreamRequest;
+use crate::wire::erasure::NodeErasure;
+use crate::wire::json::JsonRequest;
 
 /// The time limit for a request to other nodes, including changes of the leader.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
@@ -71,7 +71,7 @@ impl OtherNodes for NodeClient {
         &self,
         node: &'a Arc<LocalNode>,
         address: &'a str,
-        request: ErasureRequest,
+        request: JsonRequest,
     ) -> Reply<'a, NodeErasure> {
         Box::pin(async move { Ok(node.client().request_node_erasure(address, &request).await?) })
     }
@@ -179,7 +179,7 @@ impl LocalNode {
     /// Requests the list of logs from the leader, which is another node. `None` if it does not
     /// respond.
     pub(crate) async fn request_logs(&self, client: &Client) -> Option<CommittedLogs> {
-        let request = client.request_about_streams::<(LogList, bool)>(&StreamRequest::Logs);
+        let request = client.request_about_streams::<(LogList, bool)>(&JsonRequest::Logs);
         match timeout(LIST_DEADLINE, request).await.ok()? {
             Ok((list, is_newest)) => Some(CommittedLogs { list: Arc::new(list), is_newest }),
             // A leader of an older version has one log.

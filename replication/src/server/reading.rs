@@ -31,7 +31,8 @@ use crate::node::{Log, failure};
 use crate::transport::{LaneSender, TransportError};
 use crate::wire::envelopes::RecordForm;
 use crate::wire::gaps::{AtGap, push_marker};
-use crate::wire::request::{Failure, Outcome, Reason, Response, Visibility};
+use crate::wire::messages::{LogRead, Response};
+use crate::wire::request::{Failure, Outcome, Reason, Visibility};
 use crate::wire::request_codec::RecordsFrame;
 use crate::wire::streams::{StreamRead, StreamReadBegins, StreamStart};
 
@@ -39,19 +40,6 @@ use crate::wire::streams::{StreamRead, StreamReadBegins, StreamStart};
 const RESPONSE_RECORDS_MAX: usize = 16384;
 /// An upper bound for the metadata of one record in a response, with the marker of a gap before it.
 const RECORD_OVERHEAD_BYTES: usize = 64;
-
-/// The requested records of the log.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ReadRequest {
-    pub(super) from: Option<Lsn>,
-    pub(super) to: Option<Lsn>,
-    pub(super) count: Option<u64>,
-    pub(super) min_lsn: Option<Lsn>,
-    pub(super) visibility: Visibility,
-    pub(super) follows: bool,
-    pub(super) form: RecordForm,
-    pub(super) at_gap: AtGap,
-}
 
 /// Why a read ends early.
 pub(super) enum ReadError {
@@ -92,10 +80,12 @@ pub(super) fn response(result: Result<Lsn, ReadError>) -> Result<Response, Trans
 pub(super) async fn read(
     log: &Arc<Log>,
     client: &Client,
-    wanted: ReadRequest,
+    wanted: LogRead,
+    form: RecordForm,
+    at_gap: AtGap,
     sender: &mut LaneSender,
 ) -> Result<Lsn, ReadError> {
-    let ReadRequest { from, to, visibility, follows, .. } = wanted;
+    let LogRead { from, to, visibility, follows, .. } = wanted;
     match visibility {
         Visibility::Linearizable => log.confirm_leadership().await?,
         // A read that follows the log gets the missing records when they arrive.
@@ -151,11 +141,11 @@ pub(super) async fn read(
             continue;
         }
 
-        let cursor = match wanted.at_gap {
+        let cursor = match at_gap {
             AtGap::Fail => RecordCursor::of_log(start..end),
             AtGap::SendMarker => RecordCursor::of_log_skipping_gaps(start..end),
         };
-        match send_records(log, client, cursor, wanted.form, &mut records_left, sender).await {
+        match send_records(log, client, cursor, form, &mut records_left, sender).await {
             Ok((cursor, _)) if cursor.next_lsn() > Some(start) => next = cursor.next_lsn(),
             Ok(_) => {
                 let text = "the log was truncated during the read";

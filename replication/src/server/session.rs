@@ -13,12 +13,15 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_engine::Epoch;
+use cairnlog_engine::streams::StreamUse;
+use serde::Serialize;
 use tokio::time::timeout;
 
 use super::memory::{Client, Holds, PART_BYTES, RequestBudget};
-use super::reading::ReadRequest;
 use super::{Process, appending, copying, reading};
 use crate::events::{Event, EventKind};
+use crate::node::error::RequestError;
 use crate::node::peers::dial::lifetime;
 use crate::node::requests::json;
 use crate::node::{Log, failure};
@@ -26,16 +29,13 @@ use crate::protocol::lineages::Lineages;
 use crate::transport::{
     Accepted, ClientConnection, Lane, LaneReceiver, LaneSender, TransportError,
 };
-use crate::wire::claims::ClaimRequest;
-use crate::wire::envelopes::{RecordForm, TimestampRequest};
-use crate::wire::erasure::ErasureRequest;
+use crate::wire::claims::{PassClaims, RenewClaim, TakeClaim};
+use crate::wire::envelopes::RecordForm;
 use crate::wire::gaps::AtGap;
-use crate::wire::listing::ListRequest;
-use crate::wire::prefix::PrefixRequest;
-use crate::wire::request::{Failure, Outcome, Reason, Request, Response};
-use crate::wire::request_codec::{decode_request, encode_response};
-use crate::wire::streams::{Committed, LogChange, StreamRequest};
-use crate::wire::timed::take_response_format;
+use crate::wire::json::JsonRequest;
+use crate::wire::messages::{Request, Response};
+use crate::wire::request::{Failure, Outcome, Reason};
+use crate::wire::streams::Committed;
 
 /// How long a new lane may wait for memory. Later lanes of the same connection queue behind it.
 const LANE_MEMORY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -202,41 +202,48 @@ async fn serve_lane(
     if timeout(FIRST_REQUEST_TIMEOUT, receiver.next_length()).await.is_err() {
         return Ok(());
     }
-    let (mut frame, budget) = match receive(client, &mut receiver).await? {
+    let (frame, budget) = match receive(client, &mut receiver).await? {
         NextFrame::Frame { frame, budget } => (frame, budget),
         NextFrame::Finished => return Ok(()),
         NextFrame::OutOfMemory(busy) => {
             return send_last_response(&mut sender, &Response::Failed(busy)).await;
         }
     };
-    let format = take_response_format(&mut frame);
-    let at_gap = AtGap::take_from(&mut frame);
-    let form = RecordForm::take_from(&mut frame);
-    let request = decode_request(&frame).map_err(TransportError::Frame)?;
+    let request = Request::decode(&frame).map_err(TransportError::Frame)?;
     drop(frame);
 
     let Some(log) = process.node.log() else {
-        return match response_without_log(process, &request) {
+        return match response_without_log(process, request) {
             Some(response) => send_last_response(&mut sender, &response).await,
             None => sender.finish().await,
         };
     };
 
+    let form = request.record_form();
     let response = match request {
-        request @ (Request::Append { .. } | Request::AppendToStreams { .. }) => {
-            return appending::serve(log, client, request, budget, format, sender, receiver).await;
+        Request::Append { .. } | Request::AppendToStreams(_) | Request::TimedAppend(_) => {
+            return appending::serve(log, client, request, budget, sender, receiver).await;
         }
-        Request::Read { from, to, count, min_lsn, visibility, follows } => {
-            let wanted =
-                ReadRequest { from, to, count, min_lsn, visibility, follows, form, at_gap };
+        Request::Read(wanted) | Request::WholeRead(wanted) => {
             drop(budget);
-            reading::response(reading::read(log, client, wanted, &mut sender).await)?
+            let result = reading::read(log, client, wanted, form, AtGap::Fail, &mut sender).await;
+            reading::response(result)?
         }
-        Request::Streams(request) => {
+        Request::ReadWithGaps(wanted) => {
             drop(budget);
-            serve_json_request(process, log, client, &request, form, &mut sender).await?
+            let at_gap = AtGap::SendMarker;
+            reading::response(reading::read(log, client, wanted, form, at_gap, &mut sender).await)?
         }
-        Request::Copy(part) => return copying::serve(log, client, part, form, &mut sender).await,
+        Request::Streams(body) | Request::WholeStreamRead(body) => {
+            drop(budget);
+            match body.into_request() {
+                Ok(request) => serve_json(process, log, client, request, form, &mut sender).await?,
+                Err(unsupported) => Response::Failed(unsupported),
+            }
+        }
+        Request::Copy(part) | Request::WholeCopy(part) => {
+            return copying::serve(log, client, part, form, &mut sender).await;
+        }
         Request::WatchLeader => return watch_leader(log, &mut sender).await,
         Request::NextSequence { producer_id, ack } => {
             let next = until_disconnect(&sender, log.next_sequence(producer_id, ack)).await?;
@@ -252,7 +259,7 @@ async fn serve_lane(
 
 /// The response of a node that has no open log, such as a witness or a node that is still joining.
 /// `None` if the lane ends without a response.
-fn response_without_log(process: &Process, request: &Request) -> Option<Response> {
+fn response_without_log(process: &Process, request: Request) -> Option<Response> {
     if process.is_log_nonexistent() {
         let text = format!("there is no log {}", process.node.site.log_number());
         return Some(Response::Failed(failure(Outcome::Final, Reason::Invalid, text)));
@@ -261,10 +268,13 @@ fn response_without_log(process: &Process, request: &Request) -> Option<Response
         Request::Status => return Some(status(process)),
         Request::Lineages(_) => return Some(Response::Lineages(Lineages::default())),
         Request::WatchLeader => return None,
-        Request::Streams(text) => !matches!(serde_json::from_str(text), Ok(StreamRequest::Read(_))),
-        Request::Append { .. } | Request::AppendToStreams { .. } | Request::NextSequence { .. } => {
-            true
+        Request::Streams(body) | Request::WholeStreamRead(body) => {
+            !matches!(body.into_request(), Ok(JsonRequest::Read(_)))
         }
+        Request::Append { .. }
+        | Request::AppendToStreams(_)
+        | Request::TimedAppend(_)
+        | Request::NextSequence { .. } => true,
         _ => false,
     };
     let refusal =
@@ -276,83 +286,95 @@ fn status(process: &Process) -> Response {
     Response::Json(process.status().to_json().to_string())
 }
 
-/// Serves a [`Request::Streams`], whose JSON is one of several types. Returns the last response,
-/// which the caller sends.
-async fn serve_json_request(
+/// Serves a JSON request. Returns the last response, which the caller sends.
+async fn serve_json(
     process: &Arc<Process>,
     log: &Arc<Log>,
     client: &Client,
-    request: &str,
-    form: RecordForm,
-    sender: &mut LaneSender,
-) -> Result<Response, TransportError> {
-    if let Ok(PrefixRequest::ScanPrefix(scan)) = serde_json::from_str(request) {
-        let located = until_disconnect(sender, log.locate(scan, client.read_budget())).await?;
-        return Ok(located.map_or_else(Response::from, |located| Response::Json(json(&located))));
-    }
-
-    // If the JSON matches none of the types, report the parse error for `StreamRequest`, the most
-    // common type.
-    let error = match serde_json::from_str::<StreamRequest>(request) {
-        Ok(request) => {
-            return serve_stream_request(process, log, client, request, form, sender).await;
-        }
-        Err(error) => error,
-    };
-
-    if let Ok(request) = serde_json::from_str::<ClaimRequest>(request) {
-        let result = until_disconnect(sender, log.respond_about_claims(request)).await?;
-        return Ok(result.unwrap_or_else(Response::from));
-    }
-
-    if let Ok(request) = serde_json::from_str::<TimestampRequest>(request) {
-        let result = until_disconnect(sender, log.respond_about_timestamps(request)).await?;
-        return Ok(result.unwrap_or_else(Response::from));
-    }
-
-    if let Ok(ListRequest::ListPage { prefix, after, max }) = serde_json::from_str(request) {
-        let page = until_disconnect(sender, log.list_page(prefix, after, max)).await?;
-        return Ok(page.map_or_else(Response::Failed, |page| Response::Json(json(&page))));
-    }
-
-    if let Ok(request) = serde_json::from_str::<ErasureRequest>(request) {
-        let response = log.respond_about_erasure(&process.node, request);
-        return Ok(until_disconnect(sender, response).await?.unwrap_or_else(Response::from));
-    }
-
-    let text = format!("this version does not know the request: {error}");
-    Ok(Response::Failed(failure(Outcome::Final, Reason::Invalid, text)))
-}
-
-async fn serve_stream_request(
-    process: &Arc<Process>,
-    log: &Arc<Log>,
-    client: &Client,
-    request: StreamRequest,
+    request: JsonRequest,
     form: RecordForm,
     sender: &mut LaneSender,
 ) -> Result<Response, TransportError> {
     match request {
-        StreamRequest::Read(read) => {
+        JsonRequest::Read(read) => {
             reading::response(reading::read_stream(log, client, read, form, sender).await)
         }
-        StreamRequest::WatchCommits => {
+        JsonRequest::ScanPrefix(scan) => run(sender, log.locate(scan, client.read_budget())).await,
+        JsonRequest::SequenceAtTimestamp { stream, id, timestamp } => {
+            run(sender, log.search_stream_time(stream, id, timestamp)).await
+        }
+        JsonRequest::CommitLsn { uses } => run(sender, log.confirmed_commit(&uses)).await,
+        JsonRequest::WatchCommits => {
             report_commits(log, sender).await?;
             Ok(Response::Failed(log.not_leading()))
         }
-        StreamRequest::AddLogs(logs) => Ok(log_change_response(process.add_logs(&logs).await)),
-        StreamRequest::SetLog(limits) => Ok(log_change_response(process.set_log(&limits).await)),
-        request => {
-            let result = until_disconnect(sender, log.respond_about_streams(request)).await?;
-            Ok(result.unwrap_or_else(Response::from))
+
+        JsonRequest::Info { stream } => {
+            run(sender, log.describe_stream(&stream, StreamUse::Look)).await
         }
+        JsonRequest::Look { stream, kind } => run(sender, log.describe_stream(&stream, kind)).await,
+        JsonRequest::List { prefix, after, max } => {
+            let list =
+                until_disconnect(sender, log.list_in_one_response(prefix, after, max)).await?;
+            Ok(list.map_or_else(Response::Failed, Response::Json))
+        }
+        JsonRequest::ListPage { prefix, after, max } => {
+            run(sender, log.list_page(prefix, after, max)).await
+        }
+        JsonRequest::LogConsumers => run(sender, log.log_consumers()).await,
+        JsonRequest::Expires => run(sender, log.streams_expire()).await,
+
+        JsonRequest::Logs => {
+            let logs = until_disconnect(sender, log.committed_logs()).await?;
+            Ok(logs.map_or_else(Response::Failed, |logs| {
+                Response::Json(json(&(&*logs.list, logs.is_newest)))
+            }))
+        }
+        // A change of the logs continues if its client disconnects.
+        JsonRequest::AddLogs(logs) => Ok(json_response(process.add_logs(&logs).await)),
+        JsonRequest::SetLog(limits) => Ok(json_response(process.set_log(&limits).await)),
+
+        JsonRequest::Claim { wanted, wait_ms } => {
+            run(sender, log.claim_for_client(wanted, wait_ms)).await
+        }
+        JsonRequest::TakeClaim(TakeClaim { wanted, wait_ms }) => {
+            run(sender, log.held_claim_for_client(wanted, wait_ms)).await
+        }
+        JsonRequest::KeepClaim(claim, seconds) => run(sender, log.keep_claim(claim, seconds)).await,
+        JsonRequest::RenewClaim(RenewClaim { held, seconds }) => {
+            run(sender, log.keep_claim(held.into(), seconds)).await
+        }
+        JsonRequest::OpenClaims(stream) => run(sender, log.open_claims(stream)).await,
+        JsonRequest::PassClaims(PassClaims { epoch, skip }) => {
+            run(sender, log.pass_claims(Epoch::new(epoch), skip)).await
+        }
+
+        JsonRequest::StartErasure { dead_for_ms } => {
+            run(sender, log.start_erasure(Duration::from_millis(dead_for_ms))).await
+        }
+        JsonRequest::LogErasure { end_lsn, copies } => {
+            run(sender, log.log_erasure(&process.node, end_lsn, copies)).await
+        }
+        JsonRequest::NodeErasure { node_id, end_lsn, copies } => {
+            run(sender, log.erasure_for_client(node_id, end_lsn, copies)).await
+        }
+        JsonRequest::BranchesKeeping { stream } => run(sender, log.branches_keeping(stream)).await,
     }
 }
 
-fn log_change_response(result: Result<LogChange, Failure>) -> Response {
+/// Runs the handler of a JSON request, unless the client disconnects first. Returns the response.
+async fn run<T: Serialize, E: Into<RequestError>>(
+    sender: &LaneSender,
+    handler: impl Future<Output = Result<T, E>>,
+) -> Result<Response, TransportError> {
+    // Passing the future itself would add its size to the task of every lane once more.
+    until_disconnect(sender, pin!(handler)).await.map(json_response)
+}
+
+fn json_response<T: Serialize, E: Into<RequestError>>(result: Result<T, E>) -> Response {
     match result {
-        Ok(change) => Response::Json(json(&change)),
-        Err(failure) => Response::Failed(failure),
+        Ok(value) => Response::Json(json(&value)),
+        Err(error) => Response::from(error.into()),
     }
 }
 
@@ -429,7 +451,7 @@ pub(super) async fn send_response(
     sender: &mut LaneSender,
     response: &Response,
 ) -> Result<(), TransportError> {
-    sender.send(encode_response(response)).await
+    sender.send(response.encode()).await
 }
 
 /// Sends the last response, and finishes the lane.

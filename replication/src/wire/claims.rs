@@ -1,7 +1,5 @@
-//! Requests about claims, sent as JSON in a `Request::Streams`.
-//!
-//! A *claim* is a lease that gives one worker a range of a stream's records. Its *holder* is a
-//! token that distinguishes the claim from later claims of the same records.
+//! The fields of requests about claims, and their responses. Unlike other JSON requests, these
+//! ignore unknown fields.
 //!
 //! Servers and clients before [`CLAIMS_VERSION`] refuse unknown fields. So the JSON of a [`Claim`]
 //! cannot change, and [`HeldClaim`] carries the newer fields beside it.
@@ -13,24 +11,30 @@ use serde::{Deserialize, Serialize};
 
 use super::streams::{Claim, ClaimOptions};
 
-/// The first protocol version that supports [`ClaimRequest`].
+/// The first protocol version that supports [`TakeClaim`], [`RenewClaim`] and [`PassClaims`].
 pub(crate) const CLAIMS_VERSION: u8 = 9;
 /// An error about an overlong name quotes this many of its characters.
 const QUOTED_CHARS: usize = 32;
 
-/// A request about claims. All but `TakeClaim` are idempotent.
+/// Which records a worker wants, and how long it waits for them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum ClaimRequest {
-    /// Claims records for a worker. Returns a [`HeldClaim`], or `null` if there is no work for
-    /// `wait_ms`.
-    TakeClaim { wanted: ClaimOptions, wait_ms: u64 },
-    /// Renews a claim for `seconds`. Returns whether the worker still holds it.
-    RenewClaim { held: HeldClaim, seconds: u64 },
-    /// The new leader of `epoch` fetches the claims of a former leader, skipping the first `skip`.
-    /// Returns a [`ClaimsPage`]. A request for the empty page at the end confirms that all claims
-    /// have arrived.
-    PassClaims { epoch: u64, skip: usize },
+pub(crate) struct TakeClaim {
+    pub(crate) wanted: ClaimOptions,
+    pub(crate) wait_ms: u64,
+}
+
+/// The claim to renew, and the new duration of its lease.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RenewClaim {
+    pub(crate) held: HeldClaim,
+    pub(crate) seconds: u64,
+}
+
+/// The epoch of a new leader, and how many claims it has already fetched.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PassClaims {
+    pub(crate) epoch: u64,
+    pub(crate) skip: usize,
 }
 
 /// A claim with the fields that its own JSON leaves out.
@@ -108,6 +112,7 @@ fn check_length(name: &str, error: impl FnOnce(String) -> StreamError) -> Result
 mod tests {
     use super::*;
     use crate::golden_tests::assert_kept;
+    use crate::wire::json::JsonRequest;
 
     fn claim() -> Claim {
         Claim {
@@ -131,9 +136,9 @@ mod tests {
         let passed =
             PassedClaim { held: claim().into(), left_ms: Some(5), length_ms: 6, failed_to: 7 };
         let examples = [
-            json(ClaimRequest::TakeClaim { wanted, wait_ms: 1 }),
-            json(ClaimRequest::RenewClaim { held: claim().into(), seconds: 2 }),
-            json(ClaimRequest::PassClaims { epoch: 3, skip: 4 }),
+            json(JsonRequest::TakeClaim(TakeClaim { wanted, wait_ms: 1 })),
+            json(JsonRequest::RenewClaim(RenewClaim { held: claim().into(), seconds: 2 })),
+            json(JsonRequest::PassClaims(PassClaims { epoch: 3, skip: 4 })),
             json(ClaimsPage { claims: vec![passed], next_lsn: Lsn::new(8) }),
         ];
         assert_kept("claims", examples);

@@ -1,31 +1,19 @@
 //! How envelopes (keys, headers and timestamps) travel between clients and nodes.
 //!
-//! The enums `Request` and `Response` are public and exhaustive, so they cannot get variants or
-//! fields. Instead, the bytes of a record have one of two [forms](RecordForm):
+//! The bytes of a record have one of two [forms](RecordForm):
 //!
 //! - In an append, a part whose description has `"envelopes": true` has whole records. Older
 //!   servers refuse that field.
-//! - A read gets whole records if its frame has the kind [`WHOLE_READ_KIND`] or
-//!   [`WHOLE_STREAM_READ_KIND`] in place of the usual one. So older clients get bodies.
+//! - A read gets whole records only with a kind of its own, such as `Request::WholeRead`. So older
+//!   clients get bodies.
 //! - A backup copies batches, which cannot be reduced to bodies. So from a log with envelopes it
-//!   gets them only with [`WHOLE_COPY_KIND`].
+//!   gets them only with `Request::WholeCopy`.
 
 use bytes::Bytes;
-use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{Envelope, EnvelopeError};
-use serde::{Deserialize, Serialize};
-
-use super::frame::{LENGTH_BYTES, replace_kind};
 
 /// The first protocol version that supports envelopes, commands and the options of streams.
 pub(crate) const ENVELOPES_VERSION: u8 = 11;
-/// The kinds of `Request::Read`, `Request::Copy` and `Request::Streams`.
-const READ_KIND: u32 = 34;
-const COPY_KIND: u32 = 41;
-const STREAMS_KIND: u32 = 43;
-pub(super) const WHOLE_READ_KIND: u32 = 45;
-const WHOLE_STREAM_READ_KIND: u32 = 46;
-const WHOLE_COPY_KIND: u32 = 47;
 /// Takes the place of the envelope of a plain record: a length of 0.
 const NO_ENVELOPE: &[u8] = &[0];
 
@@ -77,68 +65,38 @@ impl RecordForm {
         bytes::Buf::advance(record, prefix_bytes);
         Ok(Bytes::new())
     }
-
-    /// Makes the request of a read or a backup ask for this form. `frame` includes the length
-    /// prefix.
-    pub(crate) fn request_in(self, frame: &mut [u8]) {
-        if self == RecordForm::Whole {
-            let frame = &mut frame[LENGTH_BYTES..];
-            replace_kind(frame, READ_KIND, WHOLE_READ_KIND);
-            replace_kind(frame, STREAMS_KIND, WHOLE_STREAM_READ_KIND);
-            replace_kind(frame, COPY_KIND, WHOLE_COPY_KIND);
-        }
-    }
-
-    /// Returns the form that the first frame of a lane asks for, and converts the frame to a plain
-    /// request. `frame` excludes the length prefix.
-    pub(crate) fn take_from(frame: &mut [u8]) -> RecordForm {
-        let is_whole = replace_kind(frame, WHOLE_READ_KIND, READ_KIND)
-            || replace_kind(frame, WHOLE_STREAM_READ_KIND, STREAMS_KIND)
-            || replace_kind(frame, WHOLE_COPY_KIND, COPY_KIND);
-        if is_whole { RecordForm::Whole } else { RecordForm::Body }
-    }
-}
-
-/// An idempotent request to the leader, as JSON in a `Request::Streams`. Leaders before
-/// [`ENVELOPES_VERSION`] refuse it as invalid.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub(crate) enum TimestampRequest {
-    /// The response is the sequence number of the first record with at least this stream time.
-    /// `id` is the id that the stream must have.
-    SequenceAtTimestamp { stream: String, id: Lsn, timestamp: u64 },
 }
 
 #[cfg(test)]
 mod tests {
+    use cairnlog_engine::Lsn;
     use cairnlog_engine::streams::NewRecord;
 
     use super::*;
     use crate::golden_tests::assert_kept;
-    use crate::wire::request::{CopyPart, Request, Visibility};
-    use crate::wire::request_codec::{decode_request, encode_request};
+    use crate::wire::frame::LENGTH_BYTES;
+    use crate::wire::json::{JsonBody, JsonRequest};
+    use crate::wire::messages::{LogRead, Request};
+    use crate::wire::request::{CopyPart, Visibility};
 
-    fn reads() -> [Request; 3] {
+    fn reads(form: RecordForm) -> [Request; 3] {
         let visibility = Visibility::Committed;
-        let read = Request::Read {
-            from: None,
-            to: None,
-            count: None,
-            min_lsn: None,
-            visibility,
-            follows: true,
-        };
-        [read, Request::Streams("{}".to_owned()), Request::Copy(CopyPart::State)]
+        let read =
+            LogRead { from: None, to: None, count: None, min_lsn: None, visibility, follows: true };
+        let json = JsonBody::parse("{}".to_owned());
+        let part = CopyPart::State;
+        match form {
+            RecordForm::Body => [Request::Read(read), Request::Streams(json), Request::Copy(part)],
+            RecordForm::Whole => {
+                [Request::WholeRead(read), Request::WholeStreamRead(json), Request::WholeCopy(part)]
+            }
+        }
     }
 
     #[test]
     fn envelope_bytes_stay() {
-        let [read, stream_read, copy] = reads().map(|request| {
-            let mut frame = encode_request(&request);
-            RecordForm::Whole.request_in(&mut frame);
-            frame
-        });
-        let search = TimestampRequest::SequenceAtTimestamp {
+        let [read, stream_read, copy] = reads(RecordForm::Whole).map(|request| request.encode());
+        let search = JsonRequest::SequenceAtTimestamp {
             stream: "a".to_owned(),
             id: Lsn::new(1),
             timestamp: 2,
@@ -156,13 +114,12 @@ mod tests {
     }
 
     #[test]
-    fn a_server_learns_the_form_and_gets_the_plain_request() {
-        for request in reads() {
-            for form in [RecordForm::Body, RecordForm::Whole] {
-                let mut frame = encode_request(&request);
-                form.request_in(&mut frame);
-                assert_eq!(RecordForm::take_from(&mut frame[LENGTH_BYTES..]), form);
-                assert_eq!(decode_request(&frame[LENGTH_BYTES..]), Ok(request.clone()));
+    fn a_server_learns_the_form_from_the_request() {
+        for form in [RecordForm::Body, RecordForm::Whole] {
+            for request in reads(form) {
+                let decoded = Request::decode(&request.encode()[LENGTH_BYTES..]).unwrap();
+                assert_eq!(decoded.record_form(), form);
+                assert_eq!(decoded, request);
             }
         }
     }

@@ -1,7 +1,5 @@
-//! Requests that erase dead records, and their responses. All are JSON in their frames.
-//!
-//! A record is *dead* if it was deleted, has expired or was trimmed. An *erasure* removes
-//! everything that was dead at one LSN, its `end_lsn`, from the files of all nodes and the backup.
+//! The responses to requests about an erasure, which removes everything that was dead at one LSN,
+//! its `end_lsn`, from the files of all nodes and the backup. All are JSON in their frames.
 //!
 //! Bounds: a response lists at most [`NAMES_MAX`] copies of each node, or branches.
 
@@ -11,24 +9,6 @@ use serde::{Deserialize, Serialize};
 
 /// The maximum length of a list of names.
 pub(crate) const NAMES_MAX: usize = 100;
-
-/// An idempotent request in a `Request::Streams`. Nodes before protocol version 12 refuse it as
-/// invalid.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub(crate) enum ErasureRequest {
-    /// To the leader: erases what has been dead for this long. The response is the `end_lsn`, or
-    /// null if the log has no record of that age.
-    StartErasure { dead_for_ms: u64 },
-    /// To the leader, which asks the other nodes. The response is a [`LogErasure`].
-    LogErasure { end_lsn: Lsn, copies: Copies },
-    /// To any node. It refuses the request if `node_id` is that of another node. The response is a
-    /// [`NodeErasure`].
-    NodeErasure { node_id: Option<u64>, end_lsn: Lsn, copies: Copies },
-    /// To the leader. The response is a list of the branches that keep this deleted stream, or
-    /// any deleted stream.
-    BranchesKeeping { stream: Option<String> },
-}
 
 /// What a node does with its [copies](ErasureProgress::copies) of erased records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -161,15 +141,16 @@ pub struct LogErasure {
 mod tests {
     use super::*;
     use crate::golden_tests::assert_kept;
+    use crate::wire::json::JsonRequest;
 
     #[test]
     fn erasure_bytes_stay() {
         let end_lsn = Lsn::new(7);
         let requests = [
-            ErasureRequest::StartErasure { dead_for_ms: 5 },
-            ErasureRequest::LogErasure { end_lsn, copies: Copies::Keep },
-            ErasureRequest::NodeErasure { node_id: Some(2), end_lsn, copies: Copies::Delete },
-            ErasureRequest::BranchesKeeping { stream: Some("a".to_owned()) },
+            JsonRequest::StartErasure { dead_for_ms: 5 },
+            JsonRequest::LogErasure { end_lsn, copies: Copies::Keep },
+            JsonRequest::NodeErasure { node_id: Some(2), end_lsn, copies: Copies::Delete },
+            JsonRequest::BranchesKeeping { stream: Some("a".to_owned()) },
         ];
         let requests =
             requests.map(|request| (format!("{request:?}"), serde_json::to_vec(&request).unwrap()));

@@ -13,6 +13,8 @@
 //!
 //! Bounds: [`FRAME_BYTES_MAX`].
 
+use cairnlog_engine::format::layout::unknown;
+
 use crate::layout::{Decoder, Layout};
 use crate::protocol::message::Message;
 
@@ -57,16 +59,10 @@ pub(super) fn finish(mut frame: Vec<u8>) -> Vec<u8> {
     frame
 }
 
-/// Gives a frame another kind, if it has `old_kind`. Returns whether it had. `frame` excludes the
-/// length prefix.
-pub(super) fn replace_kind(frame: &mut [u8], old_kind: u32, new_kind: u32) -> bool {
-    match frame.first_chunk_mut() {
-        Some(kind) if *kind == old_kind.to_le_bytes() => {
-            *kind = new_kind.to_le_bytes();
-            true
-        }
-        _ => false,
-    }
+/// Refuses the next message as unknown if its kind exceeds `kind_max`. Consumes no bytes.
+pub(crate) fn check_kind(decoder: &Decoder<'_>, kind_max: u32) -> Result<(), Fault> {
+    let kind: u32 = decoder.clone().take()?;
+    if kind > kind_max { Err(unknown(&kind.to_le_bytes())) } else { Ok(()) }
 }
 
 /// Decodes a message. `frame` excludes the length prefix.

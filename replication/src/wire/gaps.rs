@@ -1,6 +1,6 @@
-//! Reads of a log in which compaction has left *gaps*: ranges of LSNs whose records are removed.
+//! Reads of a log in which compaction has left gaps.
 //!
-//! A client that supports gaps sends its read with a kind of its own. The responses then have
+//! A client that supports gaps sends a `Request::ReadWithGaps`. The responses then have
 //! [whole](super::envelopes::RecordForm::Whole) records, and a *marker* in the place of each gap.
 //! A marker is a record without any bytes, which no whole record is. Its LSN is the start of the
 //! gap, and its time field holds the end. The client decides whether a gap is an error.
@@ -10,12 +10,8 @@
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::{Lsn, LsnRange};
 
-use super::envelopes::WHOLE_READ_KIND;
-use super::frame::{LENGTH_BYTES, replace_kind};
 use super::request::WireRecord;
 use super::request_codec::RecordsFrame;
-
-const MARKED_READ_KIND: u32 = 48;
 
 /// What a server does when a read of the log reaches a gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,20 +21,6 @@ pub(crate) enum AtGap {
 }
 
 impl AtGap {
-    /// Adds this choice to the request of a read of whole records. `frame` includes the length
-    /// prefix.
-    pub(crate) fn request_in(self, frame: &mut [u8]) {
-        if self == AtGap::SendMarker {
-            replace_kind(&mut frame[LENGTH_BYTES..], WHOLE_READ_KIND, MARKED_READ_KIND);
-        }
-    }
-
-    /// Undoes [`AtGap::request_in`], and returns the choice. `frame` excludes the length prefix.
-    pub(crate) fn take_from(frame: &mut [u8]) -> AtGap {
-        let is_marked = replace_kind(frame, MARKED_READ_KIND, WHOLE_READ_KIND);
-        if is_marked { AtGap::SendMarker } else { AtGap::Fail }
-    }
-
     /// The gap that a received record marks, if it is a marker.
     pub(crate) fn gap_of(self, record: &WireRecord) -> Option<LsnRange> {
         let is_marker = self == AtGap::SendMarker && record.data.is_empty();

@@ -1,8 +1,9 @@
 //! Encodes messages as bytes.
 //!
-//! [`frame`] encodes the messages between nodes. [`request`] defines the messages between clients
-//! and nodes, and [`request_codec`] encodes them. Decoding never panics, and checks each declared
-//! length against the input before it allocates.
+//! [`frame`] encodes the messages between nodes. `messages` and `json` declare and encode those
+//! between clients and nodes, and [`request_codec`] builds their frames from borrowed records. The
+//! other modules have the fields and responses of one feature each. Decoding never panics, and
+//! checks each declared length against the input before it allocates.
 
 #![cfg_attr(not(feature = "server"), allow(dead_code, reason = "only a node encodes responses"))]
 
@@ -10,8 +11,11 @@ pub(crate) mod claims;
 pub(crate) mod envelopes;
 pub(crate) mod erasure;
 pub mod frame;
+pub(crate) mod fuzzing;
 pub(crate) mod gaps;
+pub(crate) mod json;
 pub(crate) mod listing;
+pub(crate) mod messages;
 pub(crate) mod prefix;
 pub mod request;
 pub mod request_codec;

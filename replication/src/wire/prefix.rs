@@ -1,18 +1,9 @@
 //! The request to scan the records of all streams whose names start with a prefix. A node sends it
-//! to the leader if its own copy of the log is missing or lags. It is JSON in a `Request::Streams`.
-//! The response locates the records, and the node then gets their content with ordinary reads of
-//! the log.
+//! to the leader if its own replica is missing or lags. The response locates the records, and the
+//! node then gets their content with ordinary reads of the log.
 
 use cairnlog_engine::Lsn;
 use serde::{Deserialize, Serialize};
-
-/// An idempotent request about a prefix. Leaders before version 9 refuse it as invalid.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum PrefixRequest {
-    /// The response is a [`Scanned`] of [`Located`] records.
-    ScanPrefix(Scan),
-}
 
 /// The parameters of a prefix scan over one log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +57,7 @@ pub(crate) struct Located {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::json::JsonRequest;
 
     /// Nodes of different versions exchange these texts.
     #[test]
@@ -73,7 +65,7 @@ mod tests {
         let prefix = "a/".to_owned();
         let scan = Scan { prefix, from: Lsn::new(1), lineage: 2, records_max: 3, bytes_max: 4 };
         assert_eq!(
-            serde_json::to_string(&PrefixRequest::ScanPrefix(scan)).unwrap(),
+            serde_json::to_string(&JsonRequest::ScanPrefix(scan)).unwrap(),
             r#"{"scan_prefix":{"prefix":"a/","from":1,"lineage":2,"records_max":3,"bytes_max":4}}"#
         );
         let records = vec![Located { stream: "a/b".to_owned(), sequence: 5, lsn: Lsn::new(6) }];

@@ -1,45 +1,18 @@
-//! The client protocol: requests and responses, with their wire tags and fields. `request_codec`
-//! encodes them as frames.
-//!
-//! In `layout!`, the number before a variant is its tag on the wire, and `as` selects the encoding
-//! of a field. An *epoch* is like a Raft term. A *lineage* is one history of the log; a restore or
-//! a forced recovery starts a new one.
-//!
-//! A client and a node share *lanes*: bidirectional QUIC streams that carry frames. The first
-//! request on a lane determines what the lane is used for. A lane for appending carries any number
-//! of appends, and their responses come in order. Every other request has a lane of its own.
-//!
-//! | request | responses |
-//! | --- | --- |
-//! | [`Request::Append`] | one [`Response::Appended`] |
-//! | [`Request::AppendToStreams`] | one [`Response::AppendedToStreams`] |
-//! | [`Request::Read`] | any number of [`Response::Records`], then [`Response::End`] |
-//! | a read of a stream | one [`Response::Json`], then as for [`Request::Read`] |
-//! | [`Request::WatchLeader`] | one [`Response::Leader`] for each change of the leader |
-//! | [`Request::NextSequence`] | one [`Response::NextSequence`] |
-//! | [`Request::Lineages`] | one [`Response::Lineages`] |
-//! | [`Request::Copy`] | one [`Response::Copied`] |
-//! | all others | one [`Response::Json`] |
-//!
-//! If a request fails, its last response is [`Response::Failed`] or [`Response::StreamRefused`].
+//! The fields and limits of the client protocol. `messages` declares the requests and responses
+//! that have these fields.
 //!
 //! Bounds: [`RECORDS_MAX`], [`ADDRESS_BYTES_MAX`], [`TEXT_BYTES_MAX`].
 
 use bytes::Bytes;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::LogPosition;
-use cairnlog_engine::streams::StreamPlace;
 use cairnlog_engine::{Lsn, LsnRange};
 
 use super::frame::FRAME_BYTES_MAX;
-use super::streams::StreamPart;
-use crate::layout::{Checked, Text, UpTo, layout};
-use crate::protocol::lineages::Lineages;
-use crate::protocol::members::MembershipChange;
+use crate::layout::{Checked, Text, layout};
 use crate::protocol::node_id::NodeId;
-#[cfg(doc)]
-use crate::wire::streams::{StreamRefusal, StreamRequest};
 
+pub use crate::compat::wire::{Request, Response};
 pub use crate::protocol::message::ADDRESS_BYTES_MAX;
 
 /// Maximum number of records in a request or response.
@@ -111,72 +84,6 @@ layout! {
         },
     }
 
-    /// A request of a client.
-    #[derive(Clone, Debug, PartialEq, Eq)]
-    pub enum Request: u32 {
-        /// Appends records atomically.
-        33 => Append {
-            /// When to respond.
-            ack: Ack,
-            /// Append only if the first record gets this LSN.
-            expected_lsn: Option<Lsn>,
-            /// The producer, if the append may be retried.
-            sequence: Option<Sequence>,
-            /// The records.
-            records: Vec<Vec<u8>> as UpTo<RECORDS_MAX, Checked>,
-        },
-        /// Reads records.
-        34 => Read {
-            /// The first LSN; `None` for the oldest record kept.
-            from: Option<Lsn>,
-            /// The LSN to stop before.
-            to: Option<Lsn>,
-            /// Maximum number of records to send.
-            count: Option<u64>,
-            /// Wait until this node has all records before this LSN, to read one's own writes from
-            /// another node.
-            min_lsn: Option<Lsn>,
-            /// Which records to send.
-            visibility: Visibility,
-            /// Wait for new records at the end.
-            follows: bool,
-        },
-        /// Asks for the next sequence number of a producer.
-        37 => NextSequence {
-            /// The producer.
-            producer_id: u128,
-            /// Respond after all its appended records have reached this level.
-            ack: Ack,
-        },
-        /// Reports the leader, and every change of node or epoch.
-        38 => WatchLeader,
-        /// Asks for the node's status.
-        35 => Status,
-        /// Exchanges what the client and the node know of the log's lineages.
-        40 => Lineages(Lineages),
-        /// Asks for a part of the log as it is on disk.
-        41 => Copy(CopyPart),
-        /// Makes this node the leader.
-        36 => Promote {
-            /// Only report what would happen.
-            dry_run: bool,
-        },
-        /// Adds or removes a voting member. Only a leader does this.
-        39 => ChangeMember(MembershipChange),
-        /// Appends to streams atomically. Since version 7.
-        42 => AppendToStreams {
-            /// When to respond.
-            ack: Ack,
-            /// The producer, if the append may be retried. The append uses one sequence number,
-            /// however many records it has.
-            sequence: Option<Sequence>,
-            /// The records for each stream.
-            parts: Vec<StreamPart> as UpTo<RECORDS_MAX>,
-        },
-        /// A request about streams: a [`StreamRequest`] as JSON. Since version 7.
-        43 => Streams(String as Text<JSON_BYTES_MAX>),
-    }
-
     /// One record.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct WireRecord {
@@ -189,61 +96,6 @@ layout! {
         /// The content. It shares a buffer of about 512 KiB with the other records of its response,
         /// so copy it if you keep it for long.
         pub data: Bytes as Checked,
-    }
-
-    /// A response of a node.
-    #[derive(Clone, Debug, PartialEq, Eq)]
-    pub enum Response: u32 {
-        /// The records are in the log.
-        65 => Appended {
-            /// Their LSNs.
-            lsns: LsnRange,
-            /// The epoch of the leader.
-            epoch: Epoch,
-            /// The level reached: the requested one, or a lower one if the server degrades.
-            ack: Ack,
-            /// The replicas that are known to have the records; empty for `buffered`.
-            replicas: Vec<NodeId> as UpTo<{ usize::MAX }>,
-        },
-        /// Some records; more follow.
-        66 => Records(Vec<WireRecord> as UpTo<RECORDS_MAX>),
-        /// The next sequence number of a producer; 0 if the log has no record from that producer.
-        70 => NextSequence(u64),
-        /// The leader, as far as the responding node knows.
-        71 => Leader {
-            /// The epoch.
-            epoch: Epoch,
-            /// The node.
-            node: NodeId,
-            /// Its address for clients.
-            address: String as Text<ADDRESS_BYTES_MAX>,
-        },
-        /// A JSON document.
-        67 => Json(String as Text<JSON_BYTES_MAX>),
-        /// The log of the node, and its lineages.
-        72 => Lineages(Lineages),
-        /// The part of the log; `None` if the node does not have it.
-        73 => Copied(Option<Bytes> as Option<Checked>),
-        /// The end of the records. The next one will have this LSN.
-        68 => End(Lsn),
-        /// The request failed, or its outcome is unknown.
-        69 => Failed(Failure),
-        /// The append to streams is in the log.
-        74 => AppendedToStreams {
-            /// The LSNs of its records, including those that change streams.
-            lsns: LsnRange,
-            /// The epoch of the leader.
-            epoch: Epoch,
-            /// As for [`Response::Appended`].
-            ack: Ack,
-            /// As for [`Response::Appended`].
-            replicas: Vec<NodeId> as UpTo<{ usize::MAX }>,
-            /// For each part, the position of its records in the stream.
-            places: Vec<StreamPlace> as UpTo<{ usize::MAX }, StreamPlaceLayout>,
-        },
-        /// A stream has rejected the request. Nothing was done, and a retry does not help. Contains
-        /// a [`StreamRefusal`] as JSON.
-        75 => StreamRefused(String as Text<JSON_BYTES_MAX>),
     }
 
     /// What a client can do after a failure.
@@ -307,24 +159,3 @@ layout! {
 /// these errors, because older nodes send them without a [`Reason`] of their own, and could not
 /// decode a new one. `ClientError::needs_upgrade` tests for it.
 pub(crate) const UPGRADE_ADVICE: &str = ": upgrade it";
-
-/// The encoding of a [`StreamPlace`]: the range of sequence numbers, the LSN of the newest record,
-/// and the number of the request.
-struct StreamPlaceLayout;
-
-/// The wire value of `StreamPlace::request` if that field is `None`.
-const NO_REQUEST: u64 = u64::MAX;
-
-layout! {
-    impl Layout<StreamPlace> for StreamPlaceLayout as (u64, u64, Lsn, u64) {
-        |position| {
-            let sequences = &position.sequences;
-            let request = position.request.unwrap_or(NO_REQUEST);
-            (sequences.start, sequences.end, position.last_lsn, request)
-        },
-        |(start, end, last_lsn, request)| {
-            let request = (request != NO_REQUEST).then_some(request);
-            Ok(StreamPlace::new(start..end, last_lsn, request))
-        }
-    }
-}

@@ -1,30 +1,20 @@
-//! Encodes and decodes the frames of client requests and responses.
+//! Builds the frames that carry records, with one copy of each record, and predicts their lengths.
 //!
-//! A frame has the same format as between nodes (see `frame`): length, kind, fields. The kinds of
-//! requests, responses and node messages do not overlap, so a frame sent on the wrong *lane* (QUIC
-//! stream) is refused. `request` declares the kinds and fields.
-//!
-//! Invariants
-//!  CODEC-1. Every message survives a round trip, except that long strings are truncated.
-//!      Tests: `every_message_comes_back`, `texts_are_cut`.
-//!  CODEC-2. No input causes a panic, and every decoded message encodes to the same bytes.
-//!      Tests: `any_bytes`, and fuzzing.
-//!  CODEC-3. A record that was changed in transit is detected. Test: `records_are_checked`.
-//!  CODEC-4. Nodes and clients of released versions understand every frame.
-//!      Test: `request_bytes_stay`.
-//!
-//! Bounds: [`FRAME_BYTES_MAX`](super::frame::FRAME_BYTES_MAX) bytes, [`RECORDS_MAX`] records.
+//! Each builder encodes a request or response of `messages` without records, and then adds borrowed
+//! records to its frame.
 
-use bytes::Bytes;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamAppend;
 
 use super::envelopes::RecordForm;
-use super::frame::{Fault, LENGTH_BYTES, begin, finish};
-use super::request::{Ack, RECORDS_MAX, Request, Response, Sequence};
+use super::frame::{LENGTH_BYTES, begin, finish};
+use super::messages::{Request, Response, StreamsAppend};
+use super::request::{Ack, Sequence};
 use super::streams::StreamPart;
-use crate::layout::{Checked, Decoder, put, put_count};
+use crate::layout::{Checked, Layout, put, put_count};
+
+pub use crate::compat::wire::{decode_request, decode_response, encode_request, encode_response};
 
 /// The size of the message kind, which follows the length prefix.
 const KIND_BYTES: usize = 4;
@@ -49,13 +39,27 @@ const KIND_STREAMS: u8 = 43;
 /// The longest possible frame for appending these records, in bytes with the length prefix.
 ///
 /// Check it against [`FRAME_BYTES_MAX`](super::frame::FRAME_BYTES_MAX), and the number of records
-/// against [`RECORDS_MAX`], before sending. The receiver refuses a frame that exceeds one of these
-/// limits.
+/// against [`RECORDS_MAX`](super::request::RECORDS_MAX), before sending. The receiver refuses a
+/// frame that exceeds one of these limits.
 pub fn append_frame_bytes<R: AsRef<[u8]>>(records: &[R]) -> usize {
     records
         .iter()
         .map(|record| RECORD_HEADER_BYTES + record.as_ref().len())
         .fold(APPEND_HEADER_BYTES, usize::saturating_add)
+}
+
+/// The exact length of the frame of an append to streams, in bytes with the length prefix.
+pub(crate) fn streams_append_frame_bytes(append: &StreamsAppend) -> usize {
+    let mut bytes = LENGTH_BYTES + KIND_BYTES + StreamsAppend::BYTES_MIN;
+    if append.sequence.is_some() {
+        bytes += Sequence::BYTES_MIN;
+    }
+    for part in &append.parts {
+        bytes += StreamPart::BYTES_MIN + part.description.len();
+        bytes +=
+            part.records.iter().map(|record| RECORD_HEADER_BYTES + record.len()).sum::<usize>();
+    }
+    bytes
 }
 
 /// The name of the feature that a request needs, if the oldest servers lack that feature.
@@ -68,17 +72,9 @@ pub(crate) fn required_feature(frame: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// Encodes a request as a frame, including the length prefix.
+/// Encodes a `Request::Append` from borrowed records as a frame, including the length prefix.
 ///
-/// Never fails: a request over the limits becomes a frame that every node refuses.
-#[must_use]
-pub fn encode_request(request: &Request) -> Vec<u8> {
-    finish(begin(request, 0))
-}
-
-/// Encodes a [`Request::Append`] from borrowed records as a frame, including the length prefix.
-///
-/// Never fails; see [`encode_request`].
+/// Never fails: an append over the limits becomes a frame that every node refuses.
 pub fn encode_append<R: AsRef<[u8]>>(
     ack: Ack,
     expected_lsn: Option<Lsn>,
@@ -121,11 +117,11 @@ impl StreamFrames {
         };
         // A request without a sequence and without parts ends with the count of its parts, at the
         // offset that a sequence would have.
-        let bare = begin(&Request::AppendToStreams { ack, sequence: None, parts: Vec::new() }, 0);
+        let bare = StreamsAppend { ack, sequence: None, parts: Vec::new() };
         let parts = vec![StreamPart { description, records: Vec::new() }];
         StreamFrames {
-            header: begin(&Request::AppendToStreams { ack, sequence, parts }, 0),
-            sequence_offset: bare.len() - COUNT_BYTES,
+            header: begin(&Request::AppendToStreams(StreamsAppend { ack, sequence, parts }), 0),
+            sequence_offset: Request::AppendToStreams(bare).encode().len() - COUNT_BYTES,
             form,
         }
     }
@@ -182,44 +178,7 @@ impl StreamFrames {
     }
 }
 
-/// Decodes a request. `frame` excludes the length prefix.
-///
-/// # Errors
-/// See [`Fault`]. Close the lane.
-pub fn decode_request(frame: &[u8]) -> Result<Request, Fault> {
-    let mut decoder = Decoder::new(frame);
-    let request = decoder.take()?;
-    if let Request::AppendToStreams { parts, .. } = &request
-        && parts.iter().map(|part| part.records.len()).sum::<usize>() > RECORDS_MAX
-    {
-        return Err(Fault::Field);
-    }
-    decoder.end()?;
-    Ok(request)
-}
-
-/// Encodes a response as a frame, including the length prefix. Long strings are truncated.
-///
-/// Never fails: a response over the limits becomes a frame that every client refuses.
-#[must_use]
-pub fn encode_response(response: &Response) -> Vec<u8> {
-    finish(begin(response, 0))
-}
-
-/// Decodes a response. `frame` excludes the length prefix. The response's records share the frame's
-/// memory.
-///
-/// # Errors
-/// See [`Fault`]. Close the lane.
-pub fn decode_response(frame: &Bytes) -> Result<Response, Fault> {
-    let mut decoder = Decoder::new(frame);
-    decoder.owner = Some(frame);
-    let response = decoder.take()?;
-    decoder.end()?;
-    Ok(response)
-}
-
-/// Builds a [`Response::Records`] frame and copies each record once.
+/// Builds a `Response::Records` frame and copies each record once.
 #[derive(Debug)]
 pub struct RecordsFrame {
     frame: Vec<u8>,

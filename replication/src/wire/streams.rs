@@ -1,14 +1,9 @@
-//! Requests about streams, their responses, and their errors. All are JSON in their frames, so that
-//! they can gain fields.
-//!
-//! A *stream* is a named sequence of records within a log, and a cluster can have several logs. A
-//! *claim* is a lease that gives one worker a range of a stream's records. The description of each
-//! request ends with its response type.
+//! The fields of requests about streams, their responses, and their errors. All but the records are
+//! JSON in their frames, so that they can gain fields.
 
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::StreamUse;
 use cairnlog_engine::streams::{StreamAppend, StreamError};
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +11,8 @@ use super::envelopes::RecordForm;
 use super::request::{JSON_BYTES_MAX, RECORDS_MAX};
 use crate::layout::{Checked, Text, UpTo, layout};
 use crate::setters::setters;
+
+pub use crate::compat::wire::StreamRequest;
 
 /// Maximum number of streams in one response.
 pub(crate) const LISTED_MAX: usize = 10_000;
@@ -63,68 +60,6 @@ impl StreamPart {
 
 fn form_of(append: &StreamAppend<'_>) -> RecordForm {
     if append.has_envelopes() { RecordForm::Whole } else { RecordForm::Body }
-}
-
-/// A request about streams, or about the logs that have them. All but `Claim` are idempotent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum StreamRequest {
-    /// Describe a stream: a `StreamInfo`.
-    Info {
-        /// Its name.
-        stream: String,
-    },
-    /// Describe a stream, and record that it was accessed: a `StreamInfo`.
-    Look {
-        /// Its name.
-        stream: String,
-        /// The kind of access to record.
-        kind: StreamUse,
-    },
-    /// How far the leader has committed: a [`Committed`] that covers everything acknowledged at
-    /// `quorum` so far.
-    CommitLsn {
-        /// The streams that are being read.
-        uses: Vec<(String, StreamUse)>,
-    },
-    /// Send a [`Committed`] at once, and another one whenever the leader has committed more.
-    WatchCommits,
-    /// List streams by name: `StreamInfo`s without their options. A list that exceeds a frame is
-    /// refused.
-    List {
-        /// List only streams whose names start with this prefix.
-        #[serde(default)]
-        prefix: String,
-        /// Begin after this name.
-        #[serde(default)]
-        after: Option<String>,
-        /// Maximum number of streams in the response.
-        max: usize,
-    },
-    /// The consumers of the whole log: `ConsumerInfo`s.
-    LogConsumers,
-    /// Whether streams and their records expire.
-    Expires,
-    /// The list of logs, and whether the responding log knows that its list is the newest one.
-    Logs,
-    /// Read records.
-    Read(StreamRead),
-    /// Create logs for a prefix of streams: a [`LogChange`].
-    AddLogs(NewLogs),
-    /// Change the limits of a log: a [`LogChange`].
-    SetLog(LogLimits),
-    /// Get records for a worker: a [`Claim`], or `null` if there is no work for `wait_ms`. A retry
-    /// claims different records.
-    Claim {
-        /// What the worker wants.
-        wanted: ClaimOptions,
-        /// Longest time to wait, in milliseconds.
-        wait_ms: u64,
-    },
-    /// Renew a claim for this many seconds. The response is whether the worker still holds it.
-    KeepClaim(Claim, u64),
-    /// The claims of the stream with this name, each with the milliseconds until it expires.
-    OpenClaims(String),
 }
 
 /// Which records a worker wants, and for how long.
@@ -343,26 +278,27 @@ fn deserialize_if_supported<'de, D: serde::Deserializer<'de>>(
 mod tests {
     use super::*;
     use crate::golden_tests::assert_kept;
-    use cairnlog_engine::streams::{StreamAppend, StreamSettings};
+    use crate::wire::json::JsonRequest;
+    use cairnlog_engine::streams::{StreamAppend, StreamSettings, StreamUse};
 
     fn json(value: impl Serialize + std::fmt::Debug) -> (String, Vec<u8>) {
         (format!("{value:?}"), serde_json::to_vec(&value).unwrap())
     }
 
-    fn requests() -> Vec<StreamRequest> {
+    fn requests() -> Vec<JsonRequest> {
         let stream = || "orders/ü".to_owned();
         let read = |from| StreamRead { stream: stream(), from, ..StreamRead::default() };
         let uses = [StreamUse::Look, StreamUse::Read, StreamUse::Append];
         let mut all = vec![
-            StreamRequest::Info { stream: stream() },
-            StreamRequest::CommitLsn { uses: uses.map(|kind| (stream(), kind)).into() },
-            StreamRequest::WatchCommits,
-            StreamRequest::List { prefix: "orders/".to_owned(), after: Some(stream()), max: 7 },
-            StreamRequest::List { prefix: String::new(), after: None, max: 7 },
-            StreamRequest::LogConsumers,
-            StreamRequest::Expires,
-            StreamRequest::Logs,
-            StreamRequest::Read(StreamRead {
+            JsonRequest::Info { stream: stream() },
+            JsonRequest::CommitLsn { uses: uses.map(|kind| (stream(), kind)).into() },
+            JsonRequest::WatchCommits,
+            JsonRequest::List { prefix: "orders/".to_owned(), after: Some(stream()), max: 7 },
+            JsonRequest::List { prefix: String::new(), after: None, max: 7 },
+            JsonRequest::LogConsumers,
+            JsonRequest::Expires,
+            JsonRequest::Logs,
+            JsonRequest::Read(StreamRead {
                 id: Some(Lsn::new(3)),
                 count: Some(4),
                 min_lsn: Some(Lsn::new(5)),
@@ -370,9 +306,9 @@ mod tests {
                 ..read(StreamStart::Sequence(6))
             }),
         ];
-        all.extend(uses.map(|kind| StreamRequest::Look { stream: stream(), kind }));
+        all.extend(uses.map(|kind| JsonRequest::Look { stream: stream(), kind }));
         let starts = [StreamStart::Oldest, StreamStart::TimeMs(8), StreamStart::End];
-        all.extend(starts.map(|from| StreamRequest::Read(read(from))));
+        all.extend(starts.map(|from| JsonRequest::Read(read(from))));
         let folder = "debug/".to_owned();
         let seconds = Some(1);
         let bytes = Some(2);
@@ -384,20 +320,20 @@ mod tests {
             confirm: Some(4),
             lost: None,
         };
-        all.push(StreamRequest::AddLogs(new.clone()));
-        all.push(StreamRequest::AddLogs(NewLogs { lost: Some(2), ..new }));
+        all.push(JsonRequest::AddLogs(new.clone()));
+        all.push(JsonRequest::AddLogs(NewLogs { lost: Some(2), ..new }));
         let retain_seconds = seconds;
         let retain_bytes = bytes;
-        all.push(StreamRequest::SetLog(LogLimits {
+        all.push(JsonRequest::SetLog(LogLimits {
             log: 2,
             retain_seconds,
             retain_bytes,
             confirm: true,
         }));
         let claim = Claim { stream: stream(), id: "a-3".to_owned(), to: 4, ..Claim::default() };
-        all.push(StreamRequest::Claim { wanted: ClaimOptions::of_folder("c", "a/"), wait_ms: 5 });
-        all.push(StreamRequest::Claim { wanted: ClaimOptions::of_stream("c", "a"), wait_ms: 0 });
-        all.extend([StreamRequest::KeepClaim(claim, 6), StreamRequest::OpenClaims(stream())]);
+        all.push(JsonRequest::Claim { wanted: ClaimOptions::of_folder("c", "a/"), wait_ms: 5 });
+        all.push(JsonRequest::Claim { wanted: ClaimOptions::of_stream("c", "a"), wait_ms: 0 });
+        all.extend([JsonRequest::KeepClaim(claim, 6), JsonRequest::OpenClaims(stream())]);
         all
     }
 
@@ -468,6 +404,15 @@ mod tests {
         let begins = json(StreamReadBegins { id: Lsn::new(1), first_sequence: 2 });
         let all = requests.chain(appends).chain(errors).chain([committed, begins]);
         assert_kept("streams", all);
+    }
+
+    #[test]
+    fn the_released_enum_has_the_same_json() {
+        for request in requests() {
+            let text = serde_json::to_string(&request).unwrap();
+            let released: StreamRequest = serde_json::from_str(&text).unwrap();
+            assert_eq!(json(released), json(request));
+        }
     }
 
     #[test]

@@ -1,11 +1,8 @@
-//! An append to streams whose response includes the time of the records. A node sends this *timed
-//! request* when it forwards an append from an API such as HTTP to the leader.
+//! The response to a [`Request::TimedAppend`], which includes the time of the records. A node sends
+//! that request when it forwards the append of a front end to the leader.
 //!
-//! The enums `Request` and `Response` are public and exhaustive, so a new variant would be a
-//! breaking change. Instead, the frame is that of `Request::AppendToStreams` with the kind
-//! [`TIMED_KIND`], and the response is a [`TimedAppended`] in a `Response::Json`. A leader that
-//! does not know the time sends the plain response. Only the first request on a *lane* (a client's
-//! QUIC stream) may have this kind.
+//! The response is a [`TimedAppended`] in a [`Response::Json`]. A leader that does not know the
+//! time sends the plain [`Response::AppendedToStreams`].
 
 use std::ops::Range;
 
@@ -15,15 +12,12 @@ use cairnlog_engine::streams::StreamPlace;
 use cairnlog_engine::{Lsn, LsnRange};
 use serde::{Deserialize, Serialize};
 
-use super::frame::{LENGTH_BYTES, replace_kind};
-use super::request::{Ack, Response};
+use super::messages::{Request, Response};
+use super::request::Ack;
 use crate::protocol::node_id::NodeId;
 
 /// The first protocol version that supports the timed request. Older servers close the connection.
 pub(crate) const TIMED_VERSION: u8 = 9;
-/// The kind of `Request::AppendToStreams`.
-const PLAIN_KIND: u32 = 42;
-const TIMED_KIND: u32 = 44;
 
 /// Whether the responses to the appends of a lane include the time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,26 +26,14 @@ pub(crate) enum ResponseFormat {
     Timed,
 }
 
-/// Turns an append to streams into the timed request. `frame` includes the length prefix.
-pub(crate) fn convert_to_timed(frame: &mut [u8]) {
-    replace_kind(&mut frame[LENGTH_BYTES..], PLAIN_KIND, TIMED_KIND);
-}
-
-/// Whether a frame is the timed request. `frame` includes the length prefix.
-pub(crate) fn is_timed(frame: &[u8]) -> bool {
-    frame[LENGTH_BYTES..].starts_with(&TIMED_KIND.to_le_bytes())
-}
-
-/// Turns the timed request into the plain request. `frame` excludes the length prefix. Returns
-/// false for any other frame, and leaves that frame unchanged.
-pub(crate) fn convert_to_plain(frame: &mut [u8]) -> bool {
-    replace_kind(frame, TIMED_KIND, PLAIN_KIND)
-}
-
-/// Returns the response format that the first frame of a lane asks for, and converts the frame to a
-/// plain request. `frame` excludes the length prefix.
-pub(crate) fn take_response_format(frame: &mut [u8]) -> ResponseFormat {
-    if convert_to_plain(frame) { ResponseFormat::Timed } else { ResponseFormat::Plain }
+impl ResponseFormat {
+    /// The format that the first request of a lane selects.
+    pub(crate) fn of(request: &Request) -> ResponseFormat {
+        match request {
+            Request::TimedAppend(_) => ResponseFormat::Timed,
+            _ => ResponseFormat::Plain,
+        }
+    }
 }
 
 /// The fields of `Response::AppendedToStreams`, and the time of the records.
@@ -137,11 +119,11 @@ impl TimedAppended {
 mod tests {
     use super::*;
     use crate::golden_tests::assert_kept;
-    use crate::wire::request::Request;
-    use crate::wire::request_codec::{decode_request, encode_request, encode_response};
+    use crate::wire::frame::{Fault, LENGTH_BYTES};
+    use crate::wire::messages::StreamsAppend;
 
-    fn request() -> Request {
-        Request::AppendToStreams { ack: Ack::Quorum, sequence: None, parts: Vec::new() }
+    fn append() -> StreamsAppend {
+        StreamsAppend { ack: Ack::Quorum, sequence: None, parts: Vec::new() }
     }
 
     fn response() -> Response {
@@ -156,22 +138,20 @@ mod tests {
 
     #[test]
     fn timed_bytes_stay() {
-        let mut frame = encode_request(&request());
-        convert_to_timed(&mut frame);
+        let frame = Request::TimedAppend(append()).encode();
         let timed = TimedAppended::add_time(response(), 9);
         let Response::Json(text) = timed else { panic!("{timed:?}") };
         assert_kept("timed", [("TimedAppend", frame), ("TimedAppended", text.into_bytes())]);
     }
 
     #[test]
-    fn a_timed_request_becomes_the_plain_one() {
-        let mut frame = encode_request(&request());
-        assert!(!convert_to_plain(&mut frame[LENGTH_BYTES..]));
-        convert_to_timed(&mut frame);
-        assert!(is_timed(&frame));
-        assert!(convert_to_plain(&mut frame[LENGTH_BYTES..]));
-        assert_eq!(decode_request(&frame[LENGTH_BYTES..]), Ok(request()));
-        assert!(!convert_to_plain(&mut [44]), "the frame is shorter than a kind");
+    fn a_timed_request_has_the_fields_of_the_plain_one() {
+        let plain = Request::AppendToStreams(append());
+        let timed = Request::TimedAppend(append());
+        assert_eq!(ResponseFormat::of(&plain), ResponseFormat::Plain);
+        assert_eq!(ResponseFormat::of(&timed), ResponseFormat::Timed);
+        assert_eq!(Request::decode(&timed.encode()[LENGTH_BYTES..]), Ok(timed));
+        assert_eq!(Request::decode(&[44]), Err(Fault::Short), "the frame is shorter than a kind");
     }
 
     #[test]
@@ -179,6 +159,6 @@ mod tests {
         let Response::Json(text) = TimedAppended::add_time(response(), 9) else { panic!() };
         let timed: TimedAppended = serde_json::from_str(&text).unwrap();
         assert_eq!(timed.time_ms, 9);
-        assert_eq!(encode_response(&timed.into_plain()), encode_response(&response()));
+        assert_eq!(timed.into_plain().encode(), response().encode());
     }
 }

@@ -213,8 +213,7 @@ mod tests {
 
     use super::*;
     use crate::client::appender::InFlightBudget;
-    use crate::wire::request::Request;
-    use crate::wire::request_codec::encode_request;
+    use crate::wire::messages::{Request, StreamsAppend};
     use crate::wire::streams::StreamPart;
 
     fn description() -> String {
@@ -229,7 +228,7 @@ mod tests {
     fn frame(first: u64, records: &[Vec<u8>]) -> Vec<u8> {
         let parts = vec![StreamPart { description: description(), records: records.to_vec() }];
         let sequence = sequence(first);
-        encode_request(&Request::AppendToStreams { ack: Ack::Quorum, sequence, parts })
+        Request::AppendToStreams(StreamsAppend { ack: Ack::Quorum, sequence, parts }).encode()
     }
 
     fn take_frames(grouper: &mut Grouper) -> Vec<Vec<u8>> {

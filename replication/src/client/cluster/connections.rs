@@ -27,8 +27,7 @@ use crate::client::net::{Cause, ConnectError, Lane, Link};
 use crate::client::retry::Route;
 use crate::client::slow_connect::{self, LastAttempt};
 use crate::transport::LINEAGES_VERSION;
-use crate::wire::request::{Request, Response};
-use crate::wire::request_codec::encode_request;
+use crate::wire::messages::{Request, Response};
 
 /// The connect timeout is this duration or [`CONNECT_ROUND_TRIPS`] round trips, whichever is
 /// longer.
@@ -238,7 +237,7 @@ impl Cluster {
             }
 
             let has_later_lineage = update.known.len() > 1;
-            let frame = encode_request(&Request::Lineages(update.clone()));
+            let frame = Request::Lineages(update.clone()).encode();
             let step_deadline = deadline.min(Instant::now() + self.connect_timeout());
             let lane = timeout_at(step_deadline, link.open()).await;
             let response = match lane {

@@ -14,11 +14,11 @@ use crate::client::options::Ack;
 use crate::client::retry::{Idempotence, Route};
 use crate::transport::STREAMS_VERSION;
 use crate::wire::envelopes::RecordForm;
-use crate::wire::frame::LENGTH_BYTES;
-use crate::wire::request::{Outcome, Request, Response, UPGRADE_ADVICE};
-use crate::wire::request_codec::{decode_response, encode_request, required_feature};
+use crate::wire::json::UNSUPPORTED_PREFIX;
+use crate::wire::messages::{Request, Response};
+use crate::wire::request::{Outcome, UPGRADE_ADVICE};
+use crate::wire::request_codec::required_feature;
 use crate::wire::streams::StreamRefusal;
-use crate::wire::timed::{TIMED_VERSION, convert_to_plain, is_timed};
 
 impl Cluster {
     /// Sends one request on its own lane and returns the response.
@@ -33,10 +33,10 @@ impl Cluster {
         deadline: Instant,
     ) -> Result<Response, ClientError> {
         let lane = self.open_lane(address, deadline).await?;
-        let mut frame = encode_request(request);
-        if matches!(request, Request::Copy(_)) {
-            RecordForm::for_server(lane.version()).request_in(&mut frame);
-        }
+        let frame = match (request, RecordForm::for_server(lane.version())) {
+            (Request::Copy(part), RecordForm::Whole) => Request::WholeCopy(*part).encode(),
+            _ => request.encode(),
+        };
         self.request_on_lane(lane, address, frame, deadline).await
     }
 
@@ -68,14 +68,9 @@ impl Cluster {
         &self,
         mut lane: Lane,
         address: &str,
-        mut frame: Vec<u8>,
+        frame: Vec<u8>,
         deadline: Instant,
     ) -> Result<Response, ClientError> {
-        // A timed append also requests the timestamp of its records. Older servers do not
-        // support that, so they get the plain append.
-        if is_timed(&frame) && lane.version() < TIMED_VERSION {
-            convert_to_plain(&mut frame[LENGTH_BYTES..]);
-        }
         self.check_version(address, &frame)?;
         lane.send(frame);
 
@@ -200,8 +195,7 @@ impl Cluster {
 /// parse error with advice to upgrade.
 pub(in crate::client) fn explain_old_version(address: &str, error: ClientError) -> ClientError {
     let ClientError::Final(why) = &error else { return error };
-    // A server adds this prefix if it cannot parse a request about streams.
-    let text = why.text.trim_start_matches("this version does not know the request: ");
+    let text = why.text.trim_start_matches(UNSUPPORTED_PREFIX);
     let serde_prefixes = ["unknown field `", "unknown variant `"];
     let unsupported =
         serde_prefixes.iter().find_map(|prefix| text.strip_prefix(prefix)?.split('`').next());
@@ -248,7 +242,7 @@ pub(in crate::client) fn check_response(response: Response) -> Result<Response, 
 /// # Errors
 /// The failure or refusal in the response. If the response is malformed, the outcome is unknown.
 pub(in crate::client) fn decode_and_check(frame: Vec<u8>) -> Result<Response, ClientError> {
-    match decode_response(&frame.into()) {
+    match Response::decode(&frame.into()) {
         Ok(response) => check_response(response),
         Err(fault) => {
             Err(ClientError::unknown(format!("cannot decode the server's response: {fault}")))

@@ -6,7 +6,9 @@ use super::*;
 use crate::client::net::Cause;
 use crate::client::retry::Idempotence;
 use crate::client::test_cluster::{Fake, NAME};
-use crate::wire::request::{CopyPart, Outcome, Request};
+use crate::wire::json::JsonRequest;
+use crate::wire::messages::Request;
+use crate::wire::request::{CopyPart, Outcome};
 
 /// Nodes `a` and `b`, both down.
 fn nodes_down(causes: [Cause; 2]) -> Fake {
@@ -92,7 +94,7 @@ async fn ask_new(fake: &Fake, servers: &[&str], request: &Request) -> (ClientErr
 
 #[tokio::test(start_paused = true)]
 async fn a_request_that_all_servers_lack_is_refused_at_once() {
-    let list = Request::Streams("{}".to_owned());
+    let list = Request::json(JsonRequest::Logs);
     for (request, feature) in [(list, "streams"), (Request::Copy(CopyPart::State), "backups")] {
         for (servers, down) in
             [(&["a", "b", "c"][..], None), (&["a", "b"], Some("a")), (&[NAME], None)]

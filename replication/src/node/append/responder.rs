@@ -14,7 +14,8 @@ use tokio::sync::oneshot;
 use crate::admission::{Acknowledgement, Acknowledger, Caller, PendingAppend, Rejection, Reply};
 use crate::node::error::RequestError;
 use crate::node::{Log, failure};
-use crate::wire::request::{Failure, Outcome, Reason, Response};
+use crate::wire::messages::Response;
+use crate::wire::request::{Failure, Outcome, Reason};
 
 /// The maximum number of appends that the task receives from its queue at once.
 const RECEIVE_BATCH_MAX: usize = 256;

@@ -7,7 +7,8 @@ use super::*;
 use crate::Server;
 use crate::admission::{Acknowledger, ProducerState};
 use crate::server::handle::tests::{RECORD_BYTES, leads, log, record, start_on};
-use crate::wire::request::{Ack, Response, Sequence};
+use crate::wire::messages::Response;
+use crate::wire::request::{Ack, Sequence};
 
 /// An append whose write has started. The admitter does not learn the result by itself.
 pub(crate) struct StartedWrite(Acknowledger<ResponseSender>);

@@ -24,54 +24,51 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::backup::{BackupPlace, StoreError};
-use crate::node::error::RequestError;
-use crate::node::requests::json;
 use crate::node::{LocalNode, Log, failure};
 use crate::protocol::node_id::NodeId;
 use crate::wire::erasure::ErasureState::{Blocked, Waiting};
 use crate::wire::erasure::{
-    BackupErasure, Copies, ErasureProgress, ErasureRequest, LogErasure, NAMES_MAX, NodeErasure,
+    BackupErasure, Copies, ErasureProgress, LogErasure, NAMES_MAX, NodeErasure,
 };
-use crate::wire::request::{Ack, Failure, Outcome, Reason, Response};
+use crate::wire::json::JsonRequest;
+use crate::wire::request::{Ack, Failure, Outcome, Reason};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Log {
-    /// Serves a request about an erasure. `node` is the owner of this log.
-    pub(crate) async fn respond_about_erasure(
+    /// The progress of this node. Fails if `node_id` is that of another node.
+    pub(crate) async fn erasure_for_client(
         self: &Arc<Self>,
-        node: &Arc<LocalNode>,
-        request: ErasureRequest,
-    ) -> Result<Response, RequestError> {
-        let text = match request {
-            ErasureRequest::StartErasure { dead_for_ms } => {
-                json(&self.start_erasure(Duration::from_millis(dead_for_ms)).await?)
-            }
-            ErasureRequest::LogErasure { end_lsn, copies } => {
-                json(&self.log_erasure(node, end_lsn, copies).await?)
-            }
-            ErasureRequest::NodeErasure { node_id, end_lsn, copies } => {
-                let own_id = self.site.config.node.get();
-                if let Some(other_id) = node_id.filter(|node_id| *node_id != own_id) {
-                    let text = format!("node {own_id} has the address of node {other_id}");
-                    return Err(failure(Outcome::Final, Reason::Invalid, text).into());
-                }
-                json(&self.own_erasure(end_lsn, copies).await?)
-            }
-            ErasureRequest::BranchesKeeping { stream } => {
-                let names = self.leader_view(move |streams| match &stream {
-                    Some(stream) => streams.branches_keeping(stream, NAMES_MAX),
-                    None => streams.branches_keeping_any(NAMES_MAX),
-                });
-                json(&names.await?.unwrap_or_default())
-            }
-        };
-        Ok(Response::Json(text))
+        node_id: Option<u64>,
+        end_lsn: Lsn,
+        copies: Copies,
+    ) -> Result<NodeErasure, Failure> {
+        let own_id = self.site.config.node.get();
+        if let Some(other_id) = node_id.filter(|node_id| *node_id != own_id) {
+            let text = format!("node {own_id} has the address of node {other_id}");
+            return Err(failure(Outcome::Final, Reason::Invalid, text));
+        }
+        self.own_erasure(end_lsn, copies).await
+    }
+
+    /// On the leader: the branches that keep this deleted stream, or any deleted stream.
+    pub(crate) async fn branches_keeping(
+        self: &Arc<Self>,
+        stream: Option<String>,
+    ) -> Result<Vec<String>, Failure> {
+        let names = self.leader_view(move |streams| match &stream {
+            Some(stream) => streams.branches_keeping(stream, NAMES_MAX),
+            None => streams.branches_keeping_any(NAMES_MAX),
+        });
+        Ok(names.await?.unwrap_or_default())
     }
 
     /// On the leader: appends the operation, and returns its `end_lsn`. That LSN is committed, so
     /// it means the same under later leaders.
-    async fn start_erasure(self: &Arc<Self>, dead_for: Duration) -> Result<Option<Lsn>, Failure> {
+    pub(crate) async fn start_erasure(
+        self: &Arc<Self>,
+        dead_for: Duration,
+    ) -> Result<Option<Lsn>, Failure> {
         let mut end_lsn = self.wait_until_all_committed().await?;
         let mut search_error = None;
         if dead_for.is_zero() && self.has_streams() {
@@ -146,7 +143,7 @@ impl Log {
     }
 
     /// On the leader: the progress of all nodes and of the backup.
-    async fn log_erasure(
+    pub(crate) async fn log_erasure(
         self: &Arc<Self>,
         node: &Arc<LocalNode>,
         end_lsn: Lsn,
@@ -229,7 +226,7 @@ impl Log {
             return Err(reason.to_owned());
         }
         let address = self.site.address_of(node).ok_or("its address is unknown")?;
-        let request = ErasureRequest::NodeErasure { node_id: Some(node.get()), end_lsn, copies };
+        let request = JsonRequest::NodeErasure { node_id: Some(node.get()), end_lsn, copies };
         let response = own.other_nodes().erasure_of(own, &address, request);
         match timeout(RESPONSE_TIMEOUT + 10 * self.site.config.round_trip, response).await {
             Ok(Ok(response)) => Ok(response),

@@ -20,7 +20,8 @@ use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 use crate::status::report::Role;
 use crate::wire::frame::MEMBERS_MAX;
-use crate::wire::request::{Failure, Outcome, Reason, Response};
+use crate::wire::messages::Response;
+use crate::wire::request::{Failure, Outcome, Reason};
 
 /// The longest time for which a request waits for its change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);

@@ -15,7 +15,8 @@ use crate::driver::event::Event;
 use crate::node::{Log, failure};
 use crate::protocol::members::vote_quorum;
 use crate::status::report::{Role, Status};
-use crate::wire::request::{Outcome, Reason, Response};
+use crate::wire::messages::Response;
+use crate::wire::request::{Outcome, Reason};
 
 /// A candidate wins or abandons its election within this time.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);

@@ -59,7 +59,7 @@ impl Log {
 
     /// On the leader: records the uses of streams that a follower reports, and returns a commit LSN
     /// after all records that any node has acknowledged at `quorum` so far.
-    pub(in crate::node) async fn confirmed_commit(
+    pub(crate) async fn confirmed_commit(
         self: &Arc<Self>,
         uses: &[(String, StreamUse)],
     ) -> Result<Committed, Failure> {

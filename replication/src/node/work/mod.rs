@@ -28,7 +28,8 @@ use super::{Log, failure};
 use crate::admission::{Append, Content};
 use crate::transport::LOGS_VERSION;
 use crate::wire::claims::CLAIMS_VERSION;
-use crate::wire::request::{Ack, Failure, Outcome, Reason, Response, UPGRADE_ADVICE};
+use crate::wire::messages::Response;
+use crate::wire::request::{Ack, Failure, Outcome, Reason, UPGRADE_ADVICE};
 use crate::wire::streams::{Claim, ClaimOptions};
 use claims::{Claims, Found, SearchPage};
 

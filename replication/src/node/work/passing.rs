@@ -218,7 +218,7 @@ impl LocalNode {
 impl Log {
     /// Responds to the leader of `epoch` with a page of the claims from an earlier epoch. When this
     /// node returns the empty page that marks the end, it discards its claims.
-    pub(in crate::node) async fn pass_claims(
+    pub(crate) async fn pass_claims(
         self: &Arc<Self>,
         epoch: Epoch,
         skip: usize,

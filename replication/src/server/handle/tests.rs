@@ -13,7 +13,7 @@ use cairnlog_engine::streams::{StreamAppend, StreamSettings};
 use super::*;
 use crate::admission::{Append, Content};
 use crate::node::Log;
-use crate::wire::request::Response;
+use crate::wire::messages::Response;
 use crate::{Ack, AppendOptions, Client, ClientConfig};
 
 /// Only a few records of this size fit in a segment.

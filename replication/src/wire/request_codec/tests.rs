@@ -1,16 +1,19 @@
 //! Tests of the bytes of requests and responses: CODEC-1 to CODEC-3, and that a count is checked
-//! before memory is allocated for it.
+//! before memory is allocated for it. They reach the codec of `messages` through the released
+//! enums, and so test the conversions too.
 
 use super::*;
 use crate::golden_tests::assert_kept;
 use crate::protocol::lineages::Lineages;
 use crate::protocol::members::MembershipChange;
 use crate::protocol::node_id::NodeId;
-use crate::wire::frame::length;
+use crate::wire::frame::{Fault, length};
 use crate::wire::request::{
-    ADDRESS_BYTES_MAX, CopyPart, Failure, Outcome, Reason, TEXT_BYTES_MAX, Visibility, WireRecord,
+    ADDRESS_BYTES_MAX, CopyPart, Failure, Outcome, RECORDS_MAX, Reason, Request, Response,
+    TEXT_BYTES_MAX, Visibility, WireRecord,
 };
 use crate::wire::streams::StreamPart;
+use bytes::Bytes;
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::streams::StreamPlace;
 

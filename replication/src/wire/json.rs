@@ -1,0 +1,163 @@
+//! The requests that are JSON in their frames. A node that lacks such a request responds with a
+//! failure, whereas a frame of an unknown kind makes it close the connection.
+//!
+//! Invariants
+//!  JSON-REQUEST-1. Unsupported JSON is refused in the words of released versions, because clients
+//!      read from these words what a node lacks. Test: `unsupported_json_keeps_its_refusal`.
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::streams::StreamUse;
+use serde::{Deserialize, Serialize};
+
+use super::claims::{PassClaims, RenewClaim, TakeClaim};
+use super::erasure::Copies;
+use super::prefix::Scan;
+use super::request::{Failure, JSON_BYTES_MAX, Outcome, Reason};
+use super::streams::{Claim, ClaimOptions, LogLimits, NewLogs, StreamRead, StreamRequest};
+use crate::layout::{Decoder, Layout, Malformed, Sink, Text};
+
+/// Precedes the parse error in the refusal of unsupported JSON.
+pub(crate) const UNSUPPORTED_PREFIX: &str = "this version does not know the request: ";
+
+/// A request about streams, claims, logs or erasures. All but `Claim` and `TakeClaim` are
+/// idempotent. Each description includes the type of the response.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(crate) enum JsonRequest {
+    /// Describe a stream: a `StreamInfo`.
+    Info {
+        /// Its name.
+        stream: String,
+    },
+    /// Describe a stream, and record that it was accessed: a `StreamInfo`.
+    Look {
+        /// Its name.
+        stream: String,
+        /// The kind of access to record.
+        kind: StreamUse,
+    },
+    /// How far the leader has committed: a `Committed` that covers everything acknowledged at
+    /// `quorum` so far.
+    CommitLsn {
+        /// The streams that are being read.
+        uses: Vec<(String, StreamUse)>,
+    },
+    /// Send a `Committed` at once, and another one whenever the leader has committed more.
+    WatchCommits,
+    /// List streams by name: `StreamInfo`s without their options. A list that exceeds a frame is
+    /// refused.
+    List {
+        /// List only streams whose names start with this prefix.
+        #[serde(default)]
+        prefix: String,
+        /// Begin after this name.
+        #[serde(default)]
+        after: Option<String>,
+        /// Maximum number of streams in the response.
+        max: usize,
+    },
+    /// The consumers of the whole log: `ConsumerInfo`s.
+    LogConsumers,
+    /// Whether streams and their records expire.
+    Expires,
+    /// The list of logs, and whether the responding log knows that its list is the newest one.
+    Logs,
+    /// Read records.
+    Read(StreamRead),
+    /// Create logs for a prefix of streams: a `LogChange`.
+    AddLogs(NewLogs),
+    /// Change the limits of a log: a `LogChange`.
+    SetLog(LogLimits),
+    /// Get records for a worker: a [`Claim`], or `null` if there is no work for `wait_ms`. A retry
+    /// claims different records.
+    Claim {
+        /// What the worker wants.
+        wanted: ClaimOptions,
+        /// Longest time to wait, in milliseconds.
+        wait_ms: u64,
+    },
+    /// Renew a claim for this many seconds. The response is whether the worker still holds it.
+    KeepClaim(Claim, u64),
+    /// The claims of the stream with this name, each with the milliseconds until it expires.
+    OpenClaims(String),
+
+    // Since protocol version 9.
+    /// Claim records for a worker: a `HeldClaim`, or `null` if there is no work for `wait_ms`.
+    TakeClaim(TakeClaim),
+    /// Renew a claim. The response is whether the worker still holds it.
+    RenewClaim(RenewClaim),
+    /// A new leader fetches the claims of a former leader: a `ClaimsPage`. A request for the empty
+    /// page at the end confirms that all claims have arrived.
+    PassClaims(PassClaims),
+    /// Locate the records of all streams under a prefix: a `Scanned` of `Located` records.
+    ScanPrefix(Scan),
+
+    // Since protocol version 11.
+    /// The sequence number of the first record with at least this stream time. `id` is the id that
+    /// the stream must have.
+    SequenceAtTimestamp { stream: String, id: Lsn, timestamp: u64 },
+    /// Like `List`, but the response is a `StreamPage`, which always fits into a frame.
+    ListPage { prefix: String, after: Option<String>, max: usize },
+
+    // Since protocol version 12.
+    /// To the leader: erases what has been dead for this long. The response is the `end_lsn`, or
+    /// null if the log has no record of that age.
+    StartErasure { dead_for_ms: u64 },
+    /// To the leader, which asks the other nodes. The response is a `LogErasure`.
+    LogErasure { end_lsn: Lsn, copies: Copies },
+    /// To any node. It refuses the request if `node_id` is that of another node. The response is a
+    /// `NodeErasure`.
+    NodeErasure { node_id: Option<u64>, end_lsn: Lsn, copies: Copies },
+    /// To the leader. The response is a list of the branches that keep this deleted stream, or
+    /// any deleted stream.
+    BranchesKeeping { stream: Option<String> },
+}
+
+/// The JSON text of a frame, and the request that it contains. Any text is a valid body.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct JsonBody {
+    text: String,
+    /// Boxed, so that an append does not have the size of the largest JSON request.
+    request: Box<Result<JsonRequest, Failure>>,
+}
+
+impl JsonBody {
+    pub(crate) fn new(request: JsonRequest) -> JsonBody {
+        let text = serde_json::to_string(&request).expect("plain data serializes");
+        JsonBody { text, request: Box::new(Ok(request)) }
+    }
+
+    pub(crate) fn parse(text: String) -> JsonBody {
+        let request = serde_json::from_str(&text).map_err(|error| refusal_of(&text, error));
+        JsonBody { text, request: Box::new(request) }
+    }
+
+    /// The request, or the response to it if this version does not support it.
+    pub(crate) fn into_request(self) -> Result<JsonRequest, Failure> {
+        *self.request
+    }
+
+    pub(crate) fn into_text(self) -> String {
+        self.text
+    }
+}
+
+/// JSON-REQUEST-1. The error of serde contains the names of the enum and of all its variants, so
+/// the words come from the frozen [`StreamRequest`].
+fn refusal_of(text: &str, error: serde_json::Error) -> Failure {
+    let error = serde_json::from_str::<StreamRequest>(text).err().unwrap_or(error);
+    let text = format!("{UNSUPPORTED_PREFIX}{error}");
+    Failure { outcome: Outcome::Final, reason: Reason::Invalid, text }
+}
+
+impl Layout for JsonBody {
+    const BYTES_MIN: usize = Text::<JSON_BYTES_MAX>::BYTES_MIN;
+
+    fn put(body: &JsonBody, out: &mut impl Sink) {
+        Text::<JSON_BYTES_MAX>::put(&body.text, out);
+    }
+
+    fn take(from: &mut Decoder<'_>) -> Result<JsonBody, Malformed> {
+        Text::<JSON_BYTES_MAX>::take(from).map(JsonBody::parse)
+    }
+}
