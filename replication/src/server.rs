@@ -1,8 +1,7 @@
-//! The server: a process that runs one *node* for each log of a cluster, and serves clients.
+//! The server: a process that runs one node for each log of a cluster, and serves clients.
 //!
 //! A cluster can have several logs, numbered from 1. Log 1 stores the list of the others, each of
-//! which holds the streams under one name prefix. A *witness* is a node that votes but stores no
-//! records.
+//! which holds the streams under one name prefix.
 //!
 //! The crate root re-exports what programs use; this module's own public names are deprecated,
 //! except for [`Coordination`] and [`ServerError`].

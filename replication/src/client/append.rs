@@ -1,8 +1,5 @@
 //! A single append: its limits and retries. Pipelined appends are in `appender`.
 //!
-//! A *producer* is the id under which records get sequence numbers, which make appends idempotent.
-//! An append is *in doubt* if an earlier attempt may have been stored.
-//!
 //! Invariants
 //!  CLIENT-APPEND-1. An append with an unknown outcome is retried only with a sequence number.
 //!      Tests: `an_unknown_append_is_not_repeated`, `a_sequence_makes_a_repeat_safe`.

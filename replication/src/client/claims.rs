@@ -1,6 +1,5 @@
-//! Distributes the records of streams among the workers of a consumer, as in a work queue. A
-//! *claim* is a lease that gives one worker a range of a stream's records. The streams may be
-//! spread over several logs, each with its own leader.
+//! Distributes the records of streams among the workers of a consumer, as in a work queue. The
+//! streams may be spread over several logs, each with its own leader.
 //!
 //! Invariants
 //!  CLIENT-CLAIMS-1. A log that is down does not keep a worker from the records of the other logs.

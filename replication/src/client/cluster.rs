@@ -1,9 +1,5 @@
 //! The view of the cluster that all calls of a client share: connections and the known leader.
 //!
-//! A *route* is the order in which one call tries the servers. A *lane* is a bidirectional QUIC
-//! stream between a client and a node. A *lineage* is one history of a log; a restore or a forced
-//! recovery starts a new one.
-//!
 //! All calls share the last known leader, and one connection for each address. Each call does its
 //! own retries. This file tracks the leader and builds routes, `connections` connects and opens
 //! lanes, `requests` sends requests on them, and `deadlines` computes the time limits of calls.

@@ -258,13 +258,13 @@ impl Client {
             }
 
             let request = Request::Copy(part);
-            let copy = cluster.request_from_any(&mut route, &request, |response| match response {
+            let call = cluster.request_from_any(&mut route, &request, |response| match response {
                 Response::Copied(part) => Ok(part),
                 _ => Err(ClientError::unknown(
                     "the server sent an unexpected response to a backup request",
                 )),
             });
-            runtime.block_on(copy).map_err(|error| backup::SourceError::Server(error.to_string()))
+            runtime.block_on(call).map_err(|error| backup::SourceError::Server(error.to_string()))
         }))
     }
 

@@ -1,9 +1,8 @@
 //! Tracks which log each server stores, and which lineages of that log the server knows.
 //!
-//! A *lineage* is one history of a log; a restore or a forced recovery starts a new one. A server
-//! of the old lineage must stop accepting appends, but it may be unable to reach the nodes of the
-//! new one. So clients gossip: a client sends the lineages that it knows before it first uses a
-//! server, and again whenever it learns of a new one.
+//! After a restore or a forced recovery, a server of the old lineage must stop accepting appends,
+//! but it may be unable to reach the nodes of the new one. So clients gossip: a client sends the
+//! lineages that it knows before it first uses a server, and again whenever it learns of a new one.
 //!
 //! Invariants
 //!  CLIENT-LINEAGES-1. A client that knows a later lineage opens no lane to a server that has not

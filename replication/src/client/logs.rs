@@ -1,8 +1,7 @@
 //! Routes requests to the log that stores a stream, by following redirects between logs.
 //!
-//! A cluster can have several logs, numbered from 1. Log 1 stores the list of the other logs, each
-//! of which holds the streams under one name prefix. A log responds with a redirect if a stream
-//! belongs to another log. A `Cluster` holds the connections for one log.
+//! A log responds with a redirect if a stream belongs to another log. A `Cluster` holds the
+//! connections for one log.
 //!
 //! Invariants
 //!  CLIENT-LOGS-1. A request goes to another log only after the previous log has definitely

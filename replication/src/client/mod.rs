@@ -1,7 +1,6 @@
 //! The client of a cluster.
 //!
-//! A *lane* is a bidirectional QUIC stream between a client and a node. A *lineage* is one history
-//! of a log; a restore or a forced recovery starts a new one.
+//! An append is *in doubt* if an earlier attempt may have been stored.
 //!
 //! The crate root re-exports what programs use; this module's own public names are deprecated.
 //!

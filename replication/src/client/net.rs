@@ -1,8 +1,6 @@
 //! The client's view of the network: two small traits, so that tests can replace the servers, and a
 //! lane as a pair of queues.
 //!
-//! A *lane* is a bidirectional QUIC stream between a client and a node.
-//!
 //! Two tasks move frames between the queues and QUIC, because a partial send or receive must
 //! not be cancelled. They end with the [`Lane`]. Both directions are batched: frames that arrive
 //! together are queued as one group, and queued requests are sent in one write.

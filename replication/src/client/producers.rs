@@ -1,5 +1,5 @@
-//! The producers that a client creates for itself. As in Kafka, a *producer* is an id under which
-//! records get sequence numbers, which makes appends idempotent.
+//! The producers that a client creates for itself. Their sequence numbers make its appends
+//! idempotent.
 //!
 //! Idle producers are pooled. So sequential appends share one producer, while concurrent appends
 //! each get their own and do not wait for each other. This file also switches an appender (a

@@ -1,6 +1,5 @@
-//! Connection handling shared by log readers and stream readers. A reader receives its records
-//! on a *lane*, a QUIC stream to one server. After a failure, it opens a new lane to the next
-//! server.
+//! Connection handling shared by log readers and stream readers. A reader receives its records on a
+//! lane to one server. After a failure, it opens a new lane to the next server.
 
 use std::sync::Arc;
 

@@ -1,8 +1,6 @@
 //! Reads records in order, and continues at another server when a lane breaks. `cursor` decides
 //! which records the caller gets.
 //!
-//! A *lane* is a bidirectional QUIC stream between a client and a node.
-//!
 //! Invariants
 //!  CLIENT-READER-1. After a change of server, no record is missing or returned twice.
 //!      Tests: `a_reader_survives_broken_lanes`, `a_follower_goes_on_elsewhere`.

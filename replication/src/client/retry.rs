@@ -1,6 +1,6 @@
 //! Decides whether, where and when a failed request is retried. No I/O and no clock; the caller
-//! provides random numbers. A [`Route`] is the order in which one call tries the servers. A *hint*
-//! is the address of the presumed leader, which takes precedence over that order.
+//! provides random numbers. A *hint* is the address of the presumed leader, which takes precedence
+//! over that order.
 //!
 //! Invariants
 //!  RETRY-1. A request that may have been carried out is retried only if it is idempotent. A

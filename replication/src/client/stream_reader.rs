@@ -1,8 +1,5 @@
 //! Reads the records of one stream in order, and continues at another server when a lane breaks.
 //!
-//! A *stream* is a named sequence of records within a log, and a *consumer* is a named position in
-//! it. A *lane* is a bidirectional QUIC stream between a client and a node.
-//!
 //! Invariants
 //!  STREAM-READER-1. A reader gets every record of its stream once, in order, also after a change
 //!      of server. Test: `a_reader_survives_failover` in `tests/streams.rs`.

@@ -1,9 +1,6 @@
 //! Appends to streams, and describes them. `stream_reader` reads them, and `claims` distributes
 //! their records among workers.
 //!
-//! A *stream* is a named sequence of records within a log, and a cluster can have several logs. A
-//! *front end* is an API of a server, such as HTTP, which uses this client to reach the leader.
-//!
 //! Bounds: an append must fit into one frame.
 
 use std::fmt;

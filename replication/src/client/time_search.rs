@@ -48,7 +48,7 @@ pub(super) async fn lsn_at_time(cluster: &Cluster, time_ms: u64) -> Result<Lsn, 
         }
 
         // Unreadable records are skipped only after all servers were tried, because another server
-        // may have an intact copy.
+        // may have an intact replica.
         search.skips_unreadable = failed_reads >= cluster.config.servers.len();
         let error = error.with_outcome(Outcome::Retryable);
         cluster.back_off(&mut search.route, error, &mut search.deadline).await?;

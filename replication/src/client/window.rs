@@ -1,9 +1,5 @@
 //! The send window of a pipelined appender: its queued and in-flight appends.
 //!
-//! A *lane* is a bidirectional QUIC stream between a client and a node. An append is *in doubt* if
-//! an earlier attempt may have been stored. A *producer* is the id under which appends get sequence
-//! numbers, which make them idempotent.
-//!
 //! The window decides which appends are sent, and which are retried or failed if the server rejects
 //! an append, the lane breaks or the deadline expires. No I/O and no clock: the task in `appender`
 //! drives it.

@@ -1,5 +1,5 @@
-//! Serves a *lane* (a client's QUIC stream) that carries appends. The appends are submitted in
-//! order, and get their responses in order.
+//! Serves a lane that carries appends. The appends are submitted in order, and get their responses
+//! in order.
 //!
 //! One task receives the appends and submits them to the log, in groups (`group`). A second task
 //! sends the responses, so that many appends can be in flight.

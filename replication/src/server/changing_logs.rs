@@ -1,9 +1,7 @@
 //! Handles the operator commands that change the set of logs or their members: `log add`, `log
 //! set`, and `member`.
 //!
-//! A cluster can have several logs, numbered from 1. Log 1 stores the list of the others, each of
-//! which holds the streams under one name prefix. In the code and in messages, that prefix is also
-//! called the log's *folder*.
+//! Released names and messages call the prefix of a log its `folder`.
 //!
 //! A log is added in two steps. First the log is entered in the list, and all members of log 1
 //! create it. Then the log is assigned its prefix. The request is idempotent: a retry after a
@@ -121,8 +119,8 @@ impl Process {
         }
     }
 
-    /// Checks that new logs may replace the log `lost`, which requires that no member has a copy of
-    /// that log.
+    /// Checks that new logs may replace the log `lost`, which requires that no member has a replica
+    /// of that log.
     async fn check_log_is_lost(
         &self,
         list: &LogList,
@@ -147,24 +145,24 @@ impl Process {
         let node = self.node_of(lost);
         let site = &self.node.site;
         // A closed log still has its directory.
-        let mut node_with_copy = site.directories().contains(&lost).then_some(site.config.node);
+        let mut node_with_replica = site.directories().contains(&lost).then_some(site.config.node);
         let members = self.node.log().map(|log| log.protocol_status().members).unwrap_or_default();
         for member in members {
             if member == site.config.node {
                 continue;
             }
             let address = site.address_of(member).unwrap_or_default();
-            let copy = node.copied_bytes(&address).await.map_err(|error| {
+            let replica_bytes = node.copied_bytes(&address).await.map_err(|error| {
                 refused(format!(
                     "cannot verify that log {lost} is lost: node {member} may still have a \
                      replica, and the request to it failed: {error}"
                 ))
             })?;
-            if copy.is_some() && node_with_copy.is_none() {
-                node_with_copy = Some(member);
+            if replica_bytes.is_some() && node_with_replica.is_none() {
+                node_with_replica = Some(member);
             }
         }
-        match node_with_copy {
+        match node_with_replica {
             Some(node) => Err(refused(format!("log {lost} is not lost: node {node} has a copy"))),
             None => Ok(()),
         }

@@ -1,8 +1,8 @@
 //! Groups of appends that are written together.
 //!
-//! A [`Group`] combines appends that arrived together on one *lane* (a client's QUIC stream). Most
-//! of the cost of a short append is fixed: reserving capacity, locking the log, and tracking the
-//! acknowledgement. A group pays that cost once. Each append still gets a response of its own.
+//! A [`Group`] combines appends that arrived together on one lane. Most of the cost of a short
+//! append is fixed: reserving capacity, locking the log, and tracking the acknowledgement. A group
+//! pays that cost once. Each append still gets a response of its own.
 //!
 //! Invariants
 //!  GROUP-1. A group has the same effect as its appends submitted individually: only appends with

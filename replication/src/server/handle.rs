@@ -1,7 +1,7 @@
 //! [`Server`], and how it starts. The module `shutdown` stops it.
 //!
-//! A server runs one *node* for each log of the cluster. This file starts the node of log 1, and
-//! `logs` starts the others. A *witness* is a node that votes but stores no records.
+//! A server runs one node for each log of the cluster. This file starts the node of log 1, and
+//! `logs` starts the others.
 
 use std::future::ready;
 use std::io::ErrorKind;

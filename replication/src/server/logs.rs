@@ -1,13 +1,10 @@
 //! Opens and supervises the logs other than log 1, and applies their retention limits.
 //!
-//! A cluster can have several logs, numbered from 1. Log 1 stores the list of the others, each of
-//! which holds the streams under one name prefix. Each log also keeps a copy of the list, from
-//! which it can be recovered. A log is listed without its prefix (`folder`) while it is being
-//! created.
+//! Log 1 stores the list of logs. Each other log stores it too, so that it can be recovered. A log
+//! is listed without its prefix (`folder`) while it is being created.
 //!
-//! A server runs one *node* per log, with its own directory `logs/N`, storage, event loop and
-//! *register* (the store that grants epochs). A *witness* is a node that votes but stores no
-//! records. `changing_logs` changes the list.
+//! A server runs one node per log, with its own directory `logs/N`, storage, event loop and
+//! register. `changing_logs` changes the list.
 //!
 //! Invariants
 //!  SERVER-LOGS-1. A log is created only while log 1 lists it without a prefix. Later it is only
@@ -237,7 +234,7 @@ pub(super) async fn manage_logs(
     }
 }
 
-/// Opens a log, and keeps its copy of the list and its retention limits in sync with log 1. If
+/// Opens a log, and keeps its list of logs and its retention limits in sync with log 1. If
 /// opening fails, retries.
 async fn supervise(weak_process: Weak<Process>, mut slot: NodeSlot, if_missing: IfMissing) {
     let number = slot.node.site.log_number();
@@ -271,7 +268,7 @@ async fn supervise(weak_process: Weak<Process>, mut slot: NodeSlot, if_missing: 
     }
 }
 
-/// The size of this node's copy of a closed log. If the disk hangs, returns `UNKNOWN_BYTES`, so
+/// The size of this node's replica of a closed log. If the disk hangs, returns `UNKNOWN_BYTES`, so
 /// that the log is not mistaken for lost.
 async fn local_copy_bytes(directory: PathBuf) -> u64 {
     let measuring = tokio::task::spawn_blocking(move || segment_bytes(&directory));
@@ -324,7 +321,7 @@ async fn delays_readiness(node: &Arc<LocalNode>, started: Instant) -> bool {
     if !is_leaderless {
         return true;
     }
-    // A node without a copy does not know the leader, even if there is one.
+    // A node without a replica does not know the leader, even if there is one.
     node.log().is_none() && node.newest_logs().await.is_some()
 }
 
@@ -461,14 +458,14 @@ impl Process {
         for number in numbers {
             let node = self.node_of(number);
             let is_opening = match node.log() {
-                Some(copy) => copy.has_streams() && copy.logs().is_none(),
+                Some(replica) => replica.has_streams() && replica.logs().is_none(),
                 None => !node.is_closed(),
             };
             if is_opening {
                 return;
             }
-            // The copy here may be the only one that is left.
-            lists.extend(node.log().and_then(|copy| copy.logs()));
+            // The replica here may be the only one that is left.
+            lists.extend(node.log().and_then(|replica| replica.logs()));
             match node.newest_logs().await {
                 Some(newest) => lists.push(newest.list),
                 None => unresponsive.push(number),
@@ -501,7 +498,7 @@ impl Process {
         if !log.leads() || !log.needs_logs(&list) {
             return;
         }
-        // This node's copy of log 1 may lag, and the log may have been rolled back.
+        // This node's replica of log 1 may lag, and the log may have been rolled back.
         if let Some(committed) = self.node.newest_logs().await
             && committed.is_newest
         {

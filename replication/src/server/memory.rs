@@ -6,9 +6,8 @@
 //! responds, so QUIC flow control slows the client down. Connections between nodes do not use this
 //! memory.
 //!
-//! A *lane* is a bidirectional QUIC stream between a client and a node. A *window* is the
-//! flow-control limit of a connection, and a *budget* is memory reserved for a request or a
-//! response.
+//! A *window* is the flow-control limit of a connection, and a *budget* is memory reserved for a
+//! request or a response.
 //!
 //! The table gives the size of each share, in units of 1/[`PARTS`] of the limit. A slow client can
 //! hold memory of the first four shares for a long time. The last share is held only during a disk
@@ -485,19 +484,19 @@ impl Client {
         transfer: impl Future<Output = Result<T, TransportError>>,
     ) -> Result<T, TransportError> {
         // Data on other lanes counts as activity only while a frame is incomplete.
-        let received_pieces =
+        let received_frames =
             || if holds == Holds::Frame { self.connection.received_pieces() } else { 0 };
         let mut transfer = pin!(transfer);
         let mut idle_checks = 0;
-        let mut frames_before = received_pieces();
+        let mut frames_before = received_frames();
         while idle_checks < IDLE_CHECKS_MAX {
             if let Ok(result) = timeout(IDLE_CHECK_INTERVAL, &mut transfer).await {
                 return result;
             }
             let is_needed = self.is_needed_by_others(holds);
-            let is_active = received_pieces() >= frames_before + PACKETS_PER_PART;
+            let is_active = received_frames() >= frames_before + PACKETS_PER_PART;
             if is_active {
-                frames_before = received_pieces();
+                frames_before = received_frames();
             }
             idle_checks = if is_needed && !is_active { idle_checks + 1 } else { 0 };
         }

@@ -1,9 +1,6 @@
 //! The network client of a node. It reaches the leader of the node's log, whichever node that is,
 //! and the other nodes by their addresses.
 //!
-//! A server has one *node* for each of its logs. A *witness* is a node that votes but stores no
-//! records.
-//!
 //! `node` sends its requests through [`OtherNodes`], which this file implements. `server` and
 //! `frontend` use the client itself.
 

@@ -1,8 +1,5 @@
 //! Sends records of the log and of streams to clients.
 //!
-//! A read that *follows* waits for new records at the end, like `tail -f`. A *budget* is a
-//! reservation of the memory that all clients share.
-//!
 //! `node::read` decides which records are visible to a client on this node, and reads them on
 //! blocking threads.
 //!

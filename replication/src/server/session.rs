@@ -1,9 +1,5 @@
 //! Accepts connections, and dispatches the requests of clients to their handlers.
 //!
-//! A *lane* is a bidirectional QUIC stream between a client and a node. It carries one request, or
-//! a sequence of appends. A *lineage* is one history of a log; a restore or a forced recovery
-//! starts a new one.
-//!
 //! Client input never causes a panic: the server either responds or closes the connection.
 //!
 //! Bounds: the transport limits the lanes of a connection, the log limits pending appends, and

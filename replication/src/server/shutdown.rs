@@ -1,9 +1,6 @@
 //! Shuts a server down gracefully: hands leadership over, finishes the requests in flight, closes
 //! the connections, and syncs and closes the logs.
 //!
-//! A server has one *node* for each of its logs. A *claim* is a worker's lease on records of a
-//! stream, and the *register* of a log is the store that grants its epochs.
-//!
 //! Bounds: every wait for clients or for a disk has a time limit, because either may hang.
 
 use std::io;

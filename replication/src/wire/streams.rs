@@ -166,7 +166,7 @@ pub struct NewLogs {
     pub retain_bytes: Option<u64>,
     /// The number of the first new log, which makes the request idempotent. `None` is a dry run.
     pub confirm: Option<u32>,
-    /// A log of this prefix that the new logs replace, because no node has a copy of it any more.
+    /// A log of this prefix that the new logs replace, because no node has a replica of it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost: Option<u32>,
 }

@@ -1,8 +1,7 @@
 //! The task of an appender: sends its frames to the leader, and returns the results.
 //!
-//! An *appender* is a pipeline of appends. Its task owns the *lane*, the QUIC stream to the
-//! presumed leader. `window` decides what to send, to retry or to fail, and `retry` chooses the
-//! server.
+//! The task owns the lane to the presumed leader. `window` decides what to send, to retry or to
+//! fail, and `retry` chooses the server.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,12 +1,10 @@
 //! Connects to servers, and opens lanes on the connections.
 //!
-//! A *lane* is a bidirectional QUIC stream between a client and a node. If a connection fails or
-//! has reached its limit of lanes, the client forgets it and connects again when needed. A full
-//! connection stays open for its existing lanes.
+//! If a connection fails or has reached its limit of lanes, the client forgets it and connects
+//! again when needed. A full connection stays open for its existing lanes.
 //!
-//! A *lineage* is one history of a log; a restore or a forced recovery starts a new one. Before it
-//! opens a lane, the client sends the server any lineages that the server does not know, so that a
-//! superseded server stops.
+//! Before it opens a lane, the client sends the server any lineages that the server does not know,
+//! so that a superseded server stops.
 //!
 //! Bounds: an attempt to connect takes at most [`Cluster::connect_timeout`]. There is one
 //! connection for each known address, and more only if more lanes are open than a server accepts on

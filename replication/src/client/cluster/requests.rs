@@ -1,7 +1,4 @@
 //! Sends unary requests, with or without retries, and decodes the responses.
-//!
-//! A *lane* is a bidirectional QUIC stream between a client and a node. A *route* is the order in
-//! which one call tries the servers.
 
 use std::sync::Arc;
 

@@ -1,10 +1,6 @@
 //! Describes how adding a log or changing its limits would affect users, before an operator
 //! confirms it.
 //!
-//! A cluster can have several logs, numbered from 1. Log 1 stores the list of the others, each of
-//! which holds the streams under one name prefix. A *consumer* is a named position in a stream or
-//! in a whole log.
-//!
 //! Bounds: at most [`STREAMS_COUNTED_MAX`] streams of each log are examined.
 
 use std::collections::BTreeSet;
