@@ -9,7 +9,7 @@
 
 #![allow(clippy::big_endian_bytes, reason = "Kafka's protocol is big-endian")]
 
-use crate::kafka_wire::{Batch, BatchWriter, FetchedRecord, Record};
+use cairnlog_kafka::wire::{Batch, BatchWriter, FetchedRecord, Record};
 
 /// A greater limit reaches no more code, and is slow.
 const BYTES_MAX: usize = 256 << 10;

@@ -8,8 +8,7 @@
 //!  K5. The start of a Produce has the header of the whole request.
 
 use bytes::Bytes;
-
-use crate::kafka_wire::{decode_request, decode_start_of_produce, supported_versions};
+use cairnlog_kafka::wire::{decode_request, decode_start_of_produce, supported_versions};
 
 /// Checks K1 to K5.
 pub fn check(bytes: &[u8]) {

@@ -8,9 +8,8 @@
 //!      refused for a limit exceeds that limit.
 //!  P4. What the reference encodes is accepted, unless it exceeds a limit.
 
+use cairnlog_http::wire::append_input::{AppendInput, MESSAGE_BYTES_MAX, ParseError};
 use prost::Message;
-
-use crate::wire::append_input::{AppendInput, MESSAGE_BYTES_MAX, ParseError};
 
 /// So low that short inputs reach it.
 const RECORDS_MAX: usize = 4;

@@ -9,8 +9,10 @@
 //!      and otherwise does not depend on the limit.
 //!  S6. An encoded message is decoded unchanged with each codec. A terminal frame is refused.
 
-use crate::wire::codec::{Codec, DecompressError};
-use crate::wire::frame::{self, Frame, FrameDecoder, FrameError, PAYLOAD_BYTES_MAX, Progress};
+use cairnlog_http::wire::codec::{Codec, DecompressError};
+use cairnlog_http::wire::frame::{
+    self, Frame, FrameDecoder, FrameError, PAYLOAD_BYTES_MAX, Progress,
+};
 
 const HEAD_BYTES: usize = 4;
 /// Compressing a longer message again reaches no more code, and is slow.

@@ -1,13 +1,13 @@
 //! Runs the corpus of every target with any compiler: seeds, and inputs that once failed. The
-//! targets that crash a log also get random inputs.
+//! targets that crash a log, and the group coordinator, also get random inputs.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use arbitrary::{Arbitrary, Unstructured};
 use cairnlog_fuzz::{
-    batch, envelope, frame, image, kafka_batch, kafka_request, operations, producers, protobuf,
-    protocol, request, root, session, states, streams,
+    batch, durable, envelope, frame, groups, image, kafka_batch, kafka_request, operations,
+    producers, protobuf, protocol, request, root, s2, session, states, streams,
 };
 
 fn replay(target: &str, run: impl Fn(&[u8])) {
@@ -73,6 +73,21 @@ fn kafka_request_decode() {
 #[test]
 fn kafka_batch_decode() {
     replay("kafka_batch_decode", kafka_batch::check);
+}
+
+#[test]
+fn s2_decode() {
+    replay("s2_decode", s2::check);
+}
+
+#[test]
+fn durable_decode() {
+    replay("durable_decode", durable::check);
+}
+
+#[test]
+fn group_ops() {
+    replay("group_ops", groups::check);
 }
 
 #[test]
@@ -149,4 +164,9 @@ fn random_engine_ops() {
 #[test]
 fn random_state_ops() {
     run_random("state_ops", states::check);
+}
+
+#[test]
+fn random_group_ops() {
+    run_random("group_ops", |bytes: &[u8; RANDOM_INPUT_BYTES]| groups::check(bytes));
 }

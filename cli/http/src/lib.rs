@@ -32,8 +32,19 @@ mod monitoring;
 mod page;
 mod s2;
 mod site;
-mod wire;
+// Public for the fuzz targets.
+#[doc(hidden)]
+pub mod wire;
 
 pub use connections::raise_open_files;
 pub use monitoring::NodeSnapshot;
 pub use site::{Site, SiteConfig};
+
+/// The parsers of requests, for the fuzz targets.
+#[doc(hidden)]
+pub mod fuzzing {
+    pub use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
+
+    pub use crate::durable::fuzzing as durable;
+    pub use crate::s2::fuzzing as s2;
+}

@@ -25,7 +25,6 @@ mod broker;
 mod cluster;
 mod configs;
 mod connection;
-mod coordinator;
 mod fetch;
 mod groups;
 mod listener;
@@ -37,7 +36,12 @@ mod produce;
 mod refusal;
 mod requests;
 mod topics;
-mod wire;
+
+// Public for the fuzz targets.
+#[doc(hidden)]
+pub mod coordinator;
+#[doc(hidden)]
+pub mod wire;
 
 pub use broker::BrokerConfig;
 pub use cluster::PROTOCOL;

@@ -88,11 +88,13 @@ pub(super) fn ack(headers: &HeaderMap) -> Result<Ack, HttpError> {
 
 /// Identifies a request of an idempotent producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Producer<'a> {
-    pub(super) id: &'a str,
-    pub(super) epoch: u64,
+pub struct Producer<'a> {
+    /// `Producer-Id`.
+    pub id: &'a str,
+    /// `Producer-Epoch`.
+    pub epoch: u64,
     /// The request's sequence number within the epoch (`Producer-Seq`).
-    pub(super) number: u64,
+    pub number: u64,
 }
 
 /// Parses the three `Producer-*` headers. `None` if the request has none of them.

@@ -19,6 +19,8 @@ mod create;
 mod cursor;
 mod events;
 mod fork;
+#[doc(hidden)]
+pub mod fuzzing;
 mod headers;
 mod long_poll;
 mod messages;

@@ -32,6 +32,8 @@ mod basins;
 mod claim;
 mod errors;
 mod frames;
+#[doc(hidden)]
+pub mod fuzzing;
 mod json_object;
 mod log_records;
 mod management;

@@ -43,9 +43,10 @@ impl fmt::Display for Position {
 
 /// How the body and the headers of a record are represented as JSON strings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Format {
+pub enum Format {
     /// As text. Bytes that are not UTF-8 become U+FFFD.
     Text,
+    /// As base64 with padding.
     Base64,
 }
 

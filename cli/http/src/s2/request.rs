@@ -237,9 +237,13 @@ pub(super) async fn json_body<T: DeserializeOwned>(
         return Ok(JsonBody { value: None, received });
     }
 
-    text_lengths::check(received.bytes())?;
-    match serde_json::from_slice(received.bytes()) {
-        Ok(value) => Ok(JsonBody { value: Some(value), received }),
+    Ok(JsonBody { value: Some(parse_json(received.bytes())?), received })
+}
+
+pub(super) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpError> {
+    text_lengths::check(body)?;
+    match serde_json::from_slice(body) {
+        Ok(value) => Ok(value),
         Err(error) if error.is_data() => Err(HttpError::invalid(error.to_string())),
         Err(error) => {
             Err(HttpError::bad_request(format!("the request body is not valid JSON: {error}"))

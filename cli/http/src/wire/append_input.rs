@@ -13,13 +13,13 @@
 use prost::DecodeError;
 use prost::encoding::{self, DecodeContext, WireType};
 
-pub(crate) const MESSAGE_BYTES_MAX: usize = 2 << 20;
+pub const MESSAGE_BYTES_MAX: usize = 2 << 20;
 
 /// The name and the value of a header.
 type HeaderPair<'a> = (&'a [u8], &'a [u8]);
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum ParseError {
+pub enum ParseError {
     /// The message exceeds [`MESSAGE_BYTES_MAX`].
     TooLong {
         bytes: usize,
@@ -39,17 +39,14 @@ pub(crate) enum ParseError {
 
 /// An append to one stream. It borrows from its message.
 #[derive(Debug, Default)]
-pub(crate) struct AppendInput<'a> {
-    pub(crate) records: Vec<AppendRecord<'a>>,
-    pub(crate) match_seq_num: Option<u64>,
-    pub(crate) fencing_token: Option<&'a str>,
+pub struct AppendInput<'a> {
+    pub records: Vec<AppendRecord<'a>>,
+    pub match_seq_num: Option<u64>,
+    pub fencing_token: Option<&'a str>,
 }
 
 impl<'a> AppendInput<'a> {
-    pub(crate) fn parse(
-        message: &'a [u8],
-        records_max: usize,
-    ) -> Result<AppendInput<'a>, ParseError> {
+    pub fn parse(message: &'a [u8], records_max: usize) -> Result<AppendInput<'a>, ParseError> {
         if message.len() > MESSAGE_BYTES_MAX {
             return Err(ParseError::TooLong { bytes: message.len() });
         }
@@ -78,26 +75,26 @@ impl<'a> AppendInput<'a> {
 }
 
 #[derive(Debug)]
-pub(crate) struct AppendRecord<'a> {
+pub struct AppendRecord<'a> {
     /// The whole record, whose headers have been validated.
     message: &'a [u8],
-    pub(crate) timestamp: Option<u64>,
-    pub(crate) body: &'a [u8],
-    pub(crate) header_summary: HeaderSummary,
+    pub timestamp: Option<u64>,
+    pub body: &'a [u8],
+    pub header_summary: HeaderSummary,
 }
 
 /// What the checks of a record need to know about its headers, so that they need not be parsed
 /// again for each check.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct HeaderSummary {
-    pub(crate) count: usize,
+pub struct HeaderSummary {
+    pub count: usize,
     /// The length of all names and values.
-    pub(crate) bytes: usize,
-    pub(crate) has_empty_name: bool,
+    pub bytes: usize,
+    pub has_empty_name: bool,
 }
 
 impl HeaderSummary {
-    pub(crate) fn with(self, (name, value): HeaderPair<'_>) -> HeaderSummary {
+    pub fn with(self, (name, value): HeaderPair<'_>) -> HeaderSummary {
         HeaderSummary {
             count: self.count + 1,
             bytes: self.bytes + name.len() + value.len(),
@@ -126,14 +123,14 @@ impl<'a> AppendRecord<'a> {
         Ok(record)
     }
 
-    pub(crate) fn headers(&self) -> Headers<'a> {
+    pub fn headers(&self) -> Headers<'a> {
         Headers { fields: Fields(self.message), remaining: self.header_summary.count }
     }
 }
 
 /// The headers of a record that [`AppendRecord::parse`] has accepted.
 #[derive(Clone)]
-pub(crate) struct Headers<'a> {
+pub struct Headers<'a> {
     fields: Fields<'a>,
     remaining: usize,
 }

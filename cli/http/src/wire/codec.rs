@@ -11,18 +11,18 @@ use flate2::write::GzEncoder;
 use zstd::zstd_safe::{self, zstd_sys::ZSTD_ErrorCode};
 
 /// Shorter responses and frames are not compressed.
-pub(crate) const COMPRESSED_BYTES_MIN: u16 = 1024;
+pub const COMPRESSED_BYTES_MIN: u16 = 1024;
 /// The fastest of the ordinary levels.
 const ZSTD_LEVEL: i32 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Codec {
+pub enum Codec {
     Gzip,
     Zstd,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum DecompressError {
+pub enum DecompressError {
     /// The message exceeds the caller's limit.
     TooLong,
     /// Contains the reason.
@@ -31,7 +31,7 @@ pub(crate) enum DecompressError {
 
 impl Codec {
     /// `None` if the message is short, or does not become shorter.
-    pub(crate) fn compress(self, message: &[u8]) -> Option<Vec<u8>> {
+    pub fn compress(self, message: &[u8]) -> Option<Vec<u8>> {
         if message.len() < usize::from(COMPRESSED_BYTES_MIN) {
             return None;
         }
@@ -48,7 +48,7 @@ impl Codec {
     }
 
     /// Decompresses a message of at most `bytes_max` bytes.
-    pub(crate) fn decompress(
+    pub fn decompress(
         self,
         compressed: &[u8],
         bytes_max: usize,

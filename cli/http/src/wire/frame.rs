@@ -20,16 +20,16 @@ use super::codec::Codec;
 /// The length and the flags.
 const HEAD_BYTES: usize = 4;
 /// The most that the length of a frame may say.
-pub(crate) const FRAME_BYTES_MAX: usize = 2 << 20;
+pub const FRAME_BYTES_MAX: usize = 2 << 20;
 /// The limit of a frame's message, also after decompression.
-pub(crate) const PAYLOAD_BYTES_MAX: usize = FRAME_BYTES_MAX - 1;
+pub const PAYLOAD_BYTES_MAX: usize = FRAME_BYTES_MAX - 1;
 
 const TERMINAL_FLAG: u8 = 0x80;
 const ZSTD_FLAG: u8 = 0x20;
 const GZIP_FLAG: u8 = 0x40;
 
 /// The frame for a message of at most [`PAYLOAD_BYTES_MAX`]. It is compressed if that pays.
-pub(crate) fn encode(message: &[u8], codec: Option<Codec>) -> Vec<u8> {
+pub fn encode(message: &[u8], codec: Option<Codec>) -> Vec<u8> {
     match codec.and_then(|codec| Some((codec, codec.compress(message)?))) {
         Some((Codec::Zstd, compressed)) => with_head(ZSTD_FLAG, &compressed),
         Some((Codec::Gzip, compressed)) => with_head(GZIP_FLAG, &compressed),
@@ -38,7 +38,7 @@ pub(crate) fn encode(message: &[u8], codec: Option<Codec>) -> Vec<u8> {
 }
 
 /// The frame that ends a session with an error.
-pub(crate) fn encode_terminal(status: u16, json: &str) -> Vec<u8> {
+pub fn encode_terminal(status: u16, json: &str) -> Vec<u8> {
     with_head(TERMINAL_FLAG, &[&status.to_be_bytes(), json.as_bytes()].concat())
 }
 
@@ -49,15 +49,15 @@ fn with_head(flags: u8, payload: &[u8]) -> Vec<u8> {
 
 /// A frame from a client.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Frame {
+pub struct Frame {
     /// What the payload is compressed with.
-    pub(crate) codec: Option<Codec>,
-    pub(crate) payload: Vec<u8>,
+    pub codec: Option<Codec>,
+    pub payload: Vec<u8>,
 }
 
 /// Why the head of a frame is refused.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum FrameError {
+pub enum FrameError {
     /// The length is 0, although it counts the flags.
     NoFlags,
     /// The length exceeds [`FRAME_BYTES_MAX`].
@@ -71,7 +71,7 @@ pub(crate) enum FrameError {
 
 /// What the caller of [`FrameDecoder::decode`] has to do next.
 #[derive(Debug)]
-pub(crate) enum Progress {
+pub enum Progress {
     /// All input is consumed, and the frame is not complete.
     NeedsInput,
     /// The next call allocates this many more bytes for the frame's payload.
@@ -81,7 +81,7 @@ pub(crate) enum Progress {
 
 /// Collects a frame from input that arrives in pieces.
 #[derive(Debug, Default)]
-pub(crate) struct FrameDecoder {
+pub struct FrameDecoder {
     head: [u8; HEAD_BYTES],
     /// How much of `head` has arrived.
     head_bytes: usize,
@@ -92,14 +92,14 @@ pub(crate) struct FrameDecoder {
 
 impl FrameDecoder {
     /// The declared length of the payload. Call this only when the head has been accepted.
-    pub(crate) fn payload_bytes(&self) -> usize {
+    pub fn payload_bytes(&self) -> usize {
         let [high, middle, low, _flags] = self.head;
         payload_length([high, middle, low]).unwrap_or(0)
     }
 
     /// Consumes bytes from the start of `input`, at most to the end of the frame. After a complete
     /// frame, the decoder holds no buffer, and is ready for the next one.
-    pub(crate) fn decode(&mut self, input: &mut &[u8]) -> Result<Progress, FrameError> {
+    pub fn decode(&mut self, input: &mut &[u8]) -> Result<Progress, FrameError> {
         while self.head_bytes < HEAD_BYTES
             && let Some(byte) = input.split_off_first()
         {

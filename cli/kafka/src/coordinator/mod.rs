@@ -27,7 +27,7 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 
 use group::{Context, Group, State};
-pub(crate) use messages::*;
+pub use messages::*;
 
 /// A group, with what was found after its last change.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ struct Entry {
 
 /// All groups, for as long as this node leads.
 #[derive(Debug)]
-pub(crate) struct Coordinator {
+pub struct Coordinator {
     settings: Settings,
     adoption_end_ms: u64,
     ids_given: u64,
@@ -52,7 +52,7 @@ pub(crate) struct Coordinator {
 }
 
 impl Coordinator {
-    pub(crate) fn new(settings: Settings, now_ms: u64) -> Coordinator {
+    pub fn new(settings: Settings, now_ms: u64) -> Coordinator {
         Coordinator {
             adoption_end_ms: now_ms.saturating_add(settings.adoption_ms),
             settings,
@@ -65,7 +65,7 @@ impl Coordinator {
     }
 
     /// The answer comes from `poll_answer`, now or after a later call.
-    pub(crate) fn handle_join(&mut self, ticket: Ticket, join: Join, now_ms: u64) {
+    pub fn handle_join(&mut self, ticket: Ticket, join: Join, now_ms: u64) {
         let adoptable = self.is_adoptable(&join.member_id, now_ms);
         let id = if join.member_id.is_empty() {
             self.new_id(join.session_timeout_ms)
@@ -83,7 +83,7 @@ impl Coordinator {
     }
 
     /// The answer comes from `poll_answer`, now or after a later call.
-    pub(crate) fn handle_sync(&mut self, ticket: Ticket, sync: SyncRequest<'_>, now_ms: u64) {
+    pub fn handle_sync(&mut self, ticket: Ticket, sync: SyncRequest<'_>, now_ms: u64) {
         let result = self.hear(sync.member, now_ms).and_then(|_| {
             self.change(sync.member.group, now_ms, |group, context| {
                 group.sync(ticket, &sync, context)
@@ -94,7 +94,7 @@ impl Coordinator {
         }
     }
 
-    pub(crate) fn handle_heartbeat(
+    pub fn handle_heartbeat(
         &mut self,
         member: MemberRef<'_>,
         now_ms: u64,
@@ -106,11 +106,7 @@ impl Coordinator {
     }
 
     /// Ignores the generation. An instance id without a member id removes that static member.
-    pub(crate) fn handle_leave(
-        &mut self,
-        member: MemberRef<'_>,
-        now_ms: u64,
-    ) -> Result<(), GroupError> {
+    pub fn handle_leave(&mut self, member: MemberRef<'_>, now_ms: u64) -> Result<(), GroupError> {
         check_name(member.group)?;
         match self.change(member.group, now_ms, |group, context| group.leave(member, context)) {
             Err(GroupError::UnknownMemberId) if self.is_adoptable(member.member_id, now_ms) => {
@@ -121,11 +117,7 @@ impl Coordinator {
     }
 
     /// Says whether the commit may be stored. A commit without a member needs an empty group.
-    pub(crate) fn handle_commit(
-        &mut self,
-        member: MemberRef<'_>,
-        now_ms: u64,
-    ) -> Result<(), GroupError> {
+    pub fn handle_commit(&mut self, member: MemberRef<'_>, now_ms: u64) -> Result<(), GroupError> {
         if member.generation < 0 && member.member_id.is_empty() {
             return match self.check_empty(member.group, now_ms) {
                 Err(GroupError::NonEmptyGroup) => Err(GroupError::UnknownMemberId),
@@ -138,12 +130,12 @@ impl Coordinator {
         }
     }
 
-    pub(crate) fn is_adopting(&self, now_ms: u64) -> bool {
+    pub fn is_adopting(&self, now_ms: u64) -> bool {
         now_ms < self.adoption_end_ms
     }
 
     /// During adoption, a group may only look empty.
-    pub(crate) fn check_empty(&self, group: &str, now_ms: u64) -> Result<(), GroupError> {
+    pub fn check_empty(&self, group: &str, now_ms: u64) -> Result<(), GroupError> {
         if self.is_adopting(now_ms) {
             return Err(GroupError::LoadInProgress);
         }
@@ -154,7 +146,7 @@ impl Coordinator {
     }
 
     /// Ends sessions and waits that are due.
-    pub(crate) fn handle_time(&mut self, now_ms: u64) {
+    pub fn handle_time(&mut self, now_ms: u64) {
         if now_ms < self.due_ms {
             return;
         }
@@ -173,16 +165,16 @@ impl Coordinator {
     }
 
     /// Any `handle_*` call can make answers ready, also for other tickets.
-    pub(crate) fn poll_answer(&mut self) -> Option<(Ticket, Answer)> {
+    pub fn poll_answer(&mut self) -> Option<(Ticket, Answer)> {
         self.answers.pop_front()
     }
 
-    pub(crate) fn describe(&self, group: &str) -> Option<GroupDescription> {
+    pub fn describe(&self, group: &str) -> Option<GroupDescription> {
         self.groups.get(group).map(|entry| entry.group.describe())
     }
 
     /// All groups, ordered by name.
-    pub(crate) fn list(&self) -> Vec<GroupSummary> {
+    pub fn list(&self) -> Vec<GroupSummary> {
         self.groups.iter().map(|(name, entry)| entry.group.summary(name)).collect()
     }
 

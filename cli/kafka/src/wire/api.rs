@@ -11,11 +11,11 @@ const API_VERSIONS_KEY: i16 = 18;
 
 /// What every request begins with.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct RequestHeader {
-    pub(crate) api_key: i16,
-    pub(crate) version: i16,
-    pub(crate) correlation_id: i32,
-    pub(crate) client_id: String,
+pub struct RequestHeader {
+    pub api_key: i16,
+    pub version: i16,
+    pub correlation_id: i32,
+    pub client_id: String,
 }
 
 /// The body of a response.
@@ -45,8 +45,7 @@ macro_rules! apis {
         $request:ty, $response:ty;)*) => {
         /// The body of a request.
         #[derive(Clone, Debug, PartialEq)]
-        #[allow(dead_code, reason = "some answers do not depend on the request's fields")]
-        pub(crate) enum Request {
+        pub enum Request {
             $($name($request),)*
             /// ApiVersions in a version above ours. It is answered in version 0.
             UnsupportedApiVersions,
@@ -97,7 +96,7 @@ apis! {
 }
 
 /// The versions that ApiVersions advertises.
-pub(crate) fn supported_versions() -> Vec<ApiVersion> {
+pub fn supported_versions() -> Vec<ApiVersion> {
     APIS.iter()
         .map(|api| ApiVersion {
             api_key: api.key,
@@ -108,7 +107,7 @@ pub(crate) fn supported_versions() -> Vec<ApiVersion> {
 }
 
 /// Decodes a frame without its four bytes of length. Bytes behind the request are ignored.
-pub(crate) fn decode_request(frame: Bytes) -> Result<(RequestHeader, Request), DecodeError> {
+pub fn decode_request(frame: Bytes) -> Result<(RequestHeader, Request), DecodeError> {
     decode_request_within(frame, ELEMENTS_MAX)
 }
 
@@ -127,7 +126,7 @@ pub(crate) fn decode_request_within(
 
 /// Decodes the start of a frame, if that is a Produce for one partition. The request then has no
 /// records.
-pub(crate) fn decode_start_of_produce(start: Bytes) -> Option<(RequestHeader, ProduceRequest)> {
+pub fn decode_start_of_produce(start: Bytes) -> Option<(RequestHeader, ProduceRequest)> {
     let reader = &mut Reader::new(start, 0);
     let (header, _) = decode_header(reader).ok()?;
     if header.api_key != PRODUCE_KEY || header.version < 3 {

@@ -9,7 +9,7 @@ pub(super) const ELEMENTS_MAX: usize = 32_768;
 
 /// Why a frame is no request that we can answer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum DecodeError {
+pub enum DecodeError {
     Truncated,
     InvalidLength,
     TooManyElements { elements_max: usize },

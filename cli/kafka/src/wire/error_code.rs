@@ -2,7 +2,7 @@
 
 /// An error code of Kafka's protocol. The constants have Kafka's names.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) struct ErrorCode(pub(crate) i16);
+pub struct ErrorCode(pub(crate) i16);
 
 impl ErrorCode {
     pub(crate) const UNKNOWN_SERVER_ERROR: Self = Self(-1);

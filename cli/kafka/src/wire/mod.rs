@@ -1,7 +1,10 @@
 //! The codec of Kafka's protocol: requests, responses and record batches. It does no I/O.
 //!
-//! No input makes it panic, and no number from the wire sizes an allocation without a limit. The
-//! fuzz crate compiles this directory from its source, so it uses nothing else of the program.
+//! No input makes it panic, and no number from the wire sizes an allocation without a limit.
+//!
+//! That limit is why the codec is ours. The crate `kafka-protocol` has none for the elements of a
+//! request, so a server could not reserve a request's memory before decoding it. The tests compare
+//! our bytes with that crate's (`oracle`).
 
 #![allow(clippy::big_endian_bytes, reason = "Kafka's protocol is big-endian")]
 
@@ -16,14 +19,13 @@ mod oracle;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::error_code::ErrorCode;
-#[allow(unused_imports, reason = "the program and the fuzz crate each name only a part")]
-pub(crate) use self::{
-    api::{
-        Request, RequestHeader, Response, decode_request, decode_request_within,
-        decode_start_of_produce, encode_response, supported_versions,
-    },
-    batch::{Batch, BatchError, BatchWriter, FetchedRecord, Headers, Record, UNPACKED_BYTES_MAX},
-    decode::DecodeError,
-    messages::*,
+pub use self::api::{
+    Request, RequestHeader, decode_request, decode_start_of_produce, supported_versions,
 };
+pub(crate) use self::api::{Response, decode_request_within, encode_response};
+pub use self::batch::{
+    Batch, BatchError, BatchWriter, FetchedRecord, Headers, Record, UNPACKED_BYTES_MAX,
+};
+pub use self::decode::DecodeError;
+pub use self::error_code::ErrorCode;
+pub use self::messages::*;

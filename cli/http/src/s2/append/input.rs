@@ -54,14 +54,14 @@ pub(super) struct Part {
 #[serde(deny_unknown_fields, expecting = "an object such as {\"body\": \"text\"}")]
 pub(super) struct Record {
     #[serde(default, deserialize_with = "deserialize_body")]
-    body: Vec<u8>,
+    pub(super) body: Vec<u8>,
     #[serde(default, deserialize_with = "deserialize_key")]
-    key: Option<Vec<u8>>,
+    pub(super) key: Option<Vec<u8>>,
     #[serde(default)]
-    headers: HeaderList,
-    timestamp: Option<u64>,
+    pub(super) headers: HeaderList,
+    pub(super) timestamp: Option<u64>,
     #[serde(default)]
-    tombstone: bool,
+    pub(super) tombstone: bool,
 }
 
 impl Record {

@@ -8,6 +8,7 @@
 
 mod acknowledgement;
 mod batch;
+pub(super) mod fuzzing;
 mod headers;
 mod input;
 mod session;

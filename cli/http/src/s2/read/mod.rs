@@ -11,7 +11,7 @@
 mod events;
 mod live;
 mod once;
-mod query;
+pub(super) mod query;
 mod session;
 mod tail;
 

@@ -11,7 +11,7 @@ use crate::s2::request::QueryFields;
 
 /// Where a client wants a read to begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Start {
+pub(in crate::s2) enum Start {
     Sequence(u64),
     /// At the first record whose stream time is at least this value, in milliseconds since 1970.
     Time(u64),
@@ -21,21 +21,21 @@ pub(super) enum Start {
 
 /// The query of a read.
 #[derive(Debug)]
-pub(super) struct Query {
-    pub(super) start: Start,
+pub(in crate::s2) struct Query {
+    pub(in crate::s2) start: Start,
     /// Whether a start beyond the tail is clamped to the tail instead of being rejected.
-    clamp_to_tail: bool,
-    pub(super) records_max: Option<u64>,
+    pub(in crate::s2) clamp_to_tail: bool,
+    pub(in crate::s2) records_max: Option<u64>,
     /// The limit on the size of the records, including S2's fixed overhead for each record.
-    pub(super) metered_bytes_max: Option<u64>,
+    pub(in crate::s2) metered_bytes_max: Option<u64>,
     /// Only records before this stream time are read.
-    pub(super) until_ms: Option<u64>,
+    pub(in crate::s2) until_ms: Option<u64>,
     /// How long to wait for records.
-    pub(super) wait_seconds: Option<u64>,
+    pub(in crate::s2) wait_seconds: Option<u64>,
 }
 
 impl Query {
-    pub(super) fn parse(uri: &Uri) -> Result<Query, HttpError> {
+    pub(in crate::s2) fn parse(uri: &Uri) -> Result<Query, HttpError> {
         let mut fields = QueryFields::of(uri)?;
         let seq_num = fields.take_number("seq_num")?;
         let timestamp = fields.take_number("timestamp")?;

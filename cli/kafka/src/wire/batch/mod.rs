@@ -20,12 +20,12 @@ use std::borrow::Cow;
 use std::fmt;
 
 use self::compression::{Codec, ZSTD_WINDOW_LOG_MAX};
-pub(crate) use self::record::{Headers, Record};
-pub(crate) use self::writer::{BatchWriter, FetchedRecord};
+pub use self::record::{Headers, Record};
+pub use self::writer::{BatchWriter, FetchedRecord};
 use super::ErrorCode;
 
 /// The most bytes to which one batch may unpack.
-pub(crate) const UNPACKED_BYTES_MAX: usize = 16 << 20;
+pub const UNPACKED_BYTES_MAX: usize = 16 << 20;
 const RECORDS_MAX: u32 = 65_536;
 /// The limit for the headers of one record, which is the same over HTTP.
 const HEADERS_MAX: usize = 349_525;
@@ -44,7 +44,7 @@ const CONTROL: i16 = 0x20;
 
 /// Why a producer's batch is refused.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum BatchError {
+pub enum BatchError {
     /// The bytes are not exactly one batch.
     Length,
     Magic(u8),
@@ -64,7 +64,7 @@ pub(crate) enum BatchError {
 }
 
 impl BatchError {
-    pub(crate) fn code(&self) -> ErrorCode {
+    pub fn code(&self) -> ErrorCode {
         match self {
             Self::Checksum => ErrorCode::CORRUPT_MESSAGE,
             Self::TooLarge { .. } | Self::TooManyRecords | Self::TooManyHeaders(_) => {
@@ -81,7 +81,7 @@ impl BatchError {
     }
 
     /// Whether [`Batch::unpack`] stopped at its limit of bytes, so that a greater one may help.
-    pub(crate) fn is_too_large(&self) -> bool {
+    pub fn is_too_large(&self) -> bool {
         matches!(self, Self::TooLarge { .. })
     }
 }
@@ -121,12 +121,12 @@ impl std::error::Error for BatchError {}
 
 /// A producer's batch whose head and checksum are valid. Its records are not yet checked.
 #[derive(Clone, Debug)]
-pub(crate) struct Batch<'a> {
+pub struct Batch<'a> {
     /// -1 without idempotence.
-    pub(crate) producer_id: i64,
-    pub(crate) producer_epoch: i16,
-    pub(crate) base_sequence: i32,
-    pub(crate) record_count: u32,
+    pub producer_id: i64,
+    pub producer_epoch: i16,
+    pub base_sequence: i32,
+    pub record_count: u32,
     base_timestamp: i64,
     codec: Option<Codec>,
     packed: &'a [u8],
@@ -134,7 +134,7 @@ pub(crate) struct Batch<'a> {
 
 impl<'a> Batch<'a> {
     /// Checks that the bytes are exactly one batch, outside any transaction.
-    pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, BatchError> {
+    pub fn parse(bytes: &'a [u8]) -> Result<Self, BatchError> {
         // Older formats have their magic at the same place, and can be shorter than our head.
         match bytes.get(MAGIC_AT) {
             Some(&MAGIC) => {}
@@ -181,12 +181,12 @@ impl<'a> Batch<'a> {
         })
     }
 
-    pub(crate) fn is_compressed(&self) -> bool {
+    pub fn is_compressed(&self) -> bool {
         self.codec.is_some()
     }
 
     /// The bytes of the records. The limit holds for an uncompressed batch too.
-    pub(crate) fn unpack(&self, bytes_max: usize) -> Result<Cow<'a, [u8]>, BatchError> {
+    pub fn unpack(&self, bytes_max: usize) -> Result<Cow<'a, [u8]>, BatchError> {
         match self.codec {
             Some(codec) => codec.decompress(self.packed, bytes_max).map(Cow::Owned),
             None if self.packed.len() > bytes_max => Err(BatchError::TooLarge { bytes_max }),
@@ -195,7 +195,7 @@ impl<'a> Batch<'a> {
     }
 
     /// Checks and returns the records in what [`Self::unpack`] gave.
-    pub(crate) fn records<'b>(&self, unpacked: &'b [u8]) -> Result<Vec<Record<'b>>, BatchError> {
+    pub fn records<'b>(&self, unpacked: &'b [u8]) -> Result<Vec<Record<'b>>, BatchError> {
         let mut rest = unpacked;
         let mut records = Vec::new();
         for _ in 0..self.record_count {

@@ -4,12 +4,12 @@ use super::{BatchError, HEADERS_MAX};
 
 /// A producer's record.
 #[derive(Clone, Debug)]
-pub(crate) struct Record<'b> {
+pub struct Record<'b> {
     /// Negative if the producer gave none.
-    pub(crate) timestamp: i64,
-    pub(crate) key: Option<&'b [u8]>,
-    pub(crate) value: Option<&'b [u8]>,
-    pub(crate) headers: Headers<'b>,
+    pub timestamp: i64,
+    pub key: Option<&'b [u8]>,
+    pub value: Option<&'b [u8]>,
+    pub headers: Headers<'b>,
 }
 
 impl<'b> Record<'b> {
@@ -45,7 +45,7 @@ impl<'b> Record<'b> {
 
 /// The names and values of a record's headers, in their order and with repeats.
 #[derive(Clone, Debug)]
-pub(crate) struct Headers<'b> {
+pub struct Headers<'b> {
     /// Exactly `count` valid headers.
     rest: &'b [u8],
     count: usize,

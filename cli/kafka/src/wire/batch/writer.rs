@@ -15,18 +15,18 @@ const MARKER_VALUE: [u8; 6] = [0; 6];
 
 /// A stored record, without its headers.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct FetchedRecord<'a> {
-    pub(crate) offset: u64,
-    pub(crate) timestamp: u64,
+pub struct FetchedRecord<'a> {
+    pub offset: u64,
+    pub timestamp: u64,
     /// Whether the timestamp is the server's, which Kafka calls LogAppendTime.
-    pub(crate) is_arrival_time: bool,
-    pub(crate) key: Option<&'a [u8]>,
-    pub(crate) value: Option<&'a [u8]>,
+    pub is_arrival_time: bool,
+    pub key: Option<&'a [u8]>,
+    pub value: Option<&'a [u8]>,
 }
 
 /// Joins records of consecutive offsets into batches.
 #[derive(Debug, Default)]
-pub(crate) struct BatchWriter {
+pub struct BatchWriter {
     bytes: Vec<u8>,
     open: Option<OpenBatch>,
 }
@@ -45,7 +45,7 @@ struct OpenBatch {
 impl BatchWriter {
     /// Appends a record. Invalid UTF-8 in a header's name is replaced, and a timestamp above
     /// `i64::MAX` is lowered to that, because either would stop a consumer.
-    pub(crate) fn push<'h>(
+    pub fn push<'h>(
         &mut self,
         record: FetchedRecord<'_>,
         headers: impl Iterator<Item = (&'h [u8], Option<&'h [u8]>)> + Clone,
@@ -54,7 +54,7 @@ impl BatchWriter {
     }
 
     /// Fills an offset with a commit marker, which clients hide and step past.
-    pub(crate) fn push_marker(&mut self, offset: u64, timestamp: u64) {
+    pub fn push_marker(&mut self, offset: u64, timestamp: u64) {
         let (key, value) = (Some(&MARKER_KEY[..]), Some(&MARKER_VALUE[..]));
         let marker = FetchedRecord { offset, timestamp, is_arrival_time: false, key, value };
         self.push_with(CONTROL | TRANSACTIONAL, marker, std::iter::empty());
@@ -62,15 +62,15 @@ impl BatchWriter {
     }
 
     /// The length of what [`Self::finish`] would return.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    pub(crate) fn finish(mut self) -> Vec<u8> {
+    pub fn finish(mut self) -> Vec<u8> {
         self.close();
         self.bytes
     }

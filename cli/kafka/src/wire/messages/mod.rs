@@ -10,9 +10,8 @@ macro_rules! message {
         $($field:ident: $type:ty $([$versions:pat $(, null $null:pat)?])? $(= $default:expr)?,)*
     }) => {
         #[derive(Clone, Debug, PartialEq)]
-        #[allow(dead_code, reason = "the layout needs every field, and the server reads only some")]
-        pub(crate) struct $name {
-            $(pub(crate) $field: $type,)*
+        pub struct $name {
+            $(pub $field: $type,)*
         }
 
         impl Default for $name {
@@ -80,9 +79,9 @@ mod connection;
 mod groups;
 mod records;
 
-pub(crate) use self::admin::*;
-pub(crate) use self::connection::*;
-pub(crate) use self::groups::*;
-pub(crate) use self::records::*;
+pub use self::admin::*;
+pub use self::connection::*;
+pub use self::groups::*;
+pub use self::records::*;
 use super::decode::{Decode, DecodeError, Reader};
 use super::encode::{Encode, Writer};
