@@ -2,7 +2,7 @@
 //!
 //! Properties
 //!  S1. Decoding and decompressing never panic.
-//!  S2. The frames, and how the body ends, do not depend on the pieces in which the body arrives.
+//!  S2. The frames, and how the body ends, do not depend on the blocks in which the body arrives.
 //!  S3. The frames are the bytes of the body, in order, and each is within the limit.
 //!  S4. The decoder announces all memory of a frame, and at most twice the bytes that have arrived.
 //!  S5. A decompressed message is within the limit. It is refused if the limit is one byte short,
@@ -25,12 +25,12 @@ enum End {
     Refused(FrameError),
 }
 
-/// Checks S1 to S6. The first byte selects a length for the pieces, and the rest is the body.
+/// Checks S1 to S6. The first byte selects a length for the blocks, and the rest is the body.
 pub fn check(bytes: &[u8]) {
-    let Some((piece_bytes, body)) = bytes.split_first() else { return };
+    let Some((block_bytes, body)) = bytes.split_first() else { return };
     let (frames, end) = decode(body, usize::MAX);
-    for piece_bytes in [1, usize::from(*piece_bytes) + 2] {
-        let (other_frames, other_end) = decode(body, piece_bytes);
+    for block_bytes in [1, usize::from(*block_bytes) + 2] {
+        let (other_frames, other_end) = decode(body, block_bytes);
         assert_eq!((&other_frames, &other_end), (&frames, &end), "S2");
     }
 
@@ -49,21 +49,21 @@ pub fn check(bytes: &[u8]) {
     check_round_trip(body);
 }
 
-/// Decodes a body that arrives in pieces of this length, and checks S4.
-fn decode(body: &[u8], piece_bytes: usize) -> (Vec<Frame>, End) {
+/// Decodes a body that arrives in blocks of this length, and checks S4.
+fn decode(body: &[u8], block_bytes: usize) -> (Vec<Frame>, End) {
     let mut decoder = FrameDecoder::default();
     let mut frames = Vec::new();
     let mut end = End::BetweenFrames;
     // Both count from the start of the current frame.
     let mut arrived_bytes = 0;
     let mut announced_bytes = 0;
-    for mut piece in body.chunks(piece_bytes) {
-        arrived_bytes += piece.len();
-        while !piece.is_empty() {
+    for mut block in body.chunks(block_bytes) {
+        arrived_bytes += block.len();
+        while !block.is_empty() {
             end = End::InsideFrame;
-            match decoder.decode(&mut piece) {
+            match decoder.decode(&mut block) {
                 Err(error) => return (frames, End::Refused(error)),
-                Ok(Progress::NeedsInput) => assert!(piece.is_empty(), "S3"),
+                Ok(Progress::NeedsInput) => assert!(block.is_empty(), "S3"),
                 Ok(Progress::NeedsMemory(bytes)) => {
                     announced_bytes += bytes;
                     assert!(bytes > 0 && announced_bytes <= 2 * arrived_bytes, "S4");
@@ -73,7 +73,7 @@ fn decode(body: &[u8], piece_bytes: usize) -> (Vec<Frame>, End) {
                     assert_eq!(frame.payload.capacity(), announced_bytes, "S4");
                     frames.push(frame);
                     end = End::BetweenFrames;
-                    arrived_bytes = piece.len();
+                    arrived_bytes = block.len();
                     announced_bytes = 0;
                 }
             }

@@ -23,7 +23,7 @@ const KEY_TYPE_GROUP: i8 = 0;
 
 /// `None` if the list of topics is unavailable. The response has no error code for that, and an
 /// empty list would make groups drop their partitions. For the same reason, a topic that no leader
-/// can confirm is described from this node's copy.
+/// can confirm is described from this node's replica.
 pub(super) async fn metadata(
     client: &Client,
     version: i16,

@@ -104,9 +104,9 @@ pub(super) struct Context {
     pub(super) last: LogPosition,
     pub(super) flow: u64,
     pub(super) members: Members,
-    /// Number of the next piece. It is sent as the bytes of the piece, so that the disk can
+    /// Number of the next write. It is sent as the bytes of the write, so that the disk can
     /// identify them.
-    pub(super) piece: u64,
+    pub(super) write: u64,
 }
 
 impl PromiseInput {
@@ -252,7 +252,7 @@ impl MessageInput {
                 after: position(&after.place(context)).into(),
                 end: end.place(context),
                 commit_lsn: lsn(*commit_lsn),
-                bytes: context.piece.to_le_bytes().to_vec(),
+                bytes: context.write.to_le_bytes().to_vec(),
             },
             MessageInput::Ack { flow, durable } => {
                 Message::Ack { flow: flow.number(context), durable: durable.place(context) }

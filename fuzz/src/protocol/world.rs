@@ -30,15 +30,15 @@ const WINDOW_BYTES: u64 = 2048;
 struct Connection {
     /// Streams that the peer offered, with the promise of each.
     offered: BTreeMap<u64, Promise>,
-    /// The newest of these flows, and the end of the pieces received on it.
+    /// The newest of these flows, and the end of the writes received on it.
     inbound: (u64, Option<LogPosition>),
-    /// The newest flow to the peer: its number, its start, and the end of each piece sent.
+    /// The newest flow to the peer: its number, its start, and the end of each write sent.
     outbound: Option<(u64, Vec<LogPosition>)>,
     is_ready: bool,
 }
 
-/// A piece received on a flow.
-struct Piece {
+/// A write received on a flow.
+struct ReceivedWrite {
     after: (u64, u64),
     end: LogPosition,
 }
@@ -51,9 +51,9 @@ pub(super) struct World {
     operations: VecDeque<Operation>,
     lookups: VecDeque<Lookup>,
     connections: BTreeMap<NodeId, Connection>,
-    /// Received pieces by number.
-    pieces: BTreeMap<u64, Piece>,
-    /// Ends of the pieces that the disk accepted, and positions of truncations.
+    /// Received writes by number.
+    writes: BTreeMap<u64, ReceivedWrite>,
+    /// Ends of the writes that the disk accepted, and positions of truncations.
     accepted: Vec<LogPosition>,
     /// The flow offered last, with its sender. The node may truncate its log for it.
     offered: (NodeId, u64),
@@ -105,7 +105,7 @@ impl World {
             operations: VecDeque::new(),
             lookups: VecDeque::new(),
             connections: BTreeMap::new(),
-            pieces: BTreeMap::new(),
+            writes: BTreeMap::new(),
             accepted: Vec::new(),
             offered: (OWN, 0),
             pending_cuts: BTreeMap::new(),
@@ -164,7 +164,7 @@ impl World {
     }
 
     fn message(&mut self, from: NodeId, message: &MessageInput) {
-        let piece = self.pieces.len() as u64;
+        let write = self.writes.len() as u64;
         let Some(connection) = self.connections.get(&from) else { return };
         let sent = connection.outbound.as_ref();
         let is_outbound = matches!(
@@ -185,18 +185,18 @@ impl World {
             last: last.unwrap_or(self.disk.durable()),
             flow,
             members: self.disk.members.clone(),
-            piece,
+            write,
         };
         // Other nodes can send only what a frame can carry.
         let Ok(message) = decode(&encode(&message.message(&context))[LENGTH_BYTES..]) else {
             return;
         };
-        self.remember(from, &message, piece);
+        self.remember(from, &message, write);
         self.node.handle_message(self.now_ms, from, message, &self.disk.summary());
     }
 
     /// Records what the checks need from a message.
-    fn remember(&mut self, from: NodeId, message: &Message, piece: u64) {
+    fn remember(&mut self, from: NodeId, message: &Message, write: u64) {
         let is_member = |summary: &Summary| self.disk.members.counts(from, summary.incarnation);
         let connection = self.connections.get_mut(&from).expect("the peer is connected");
         match message {
@@ -213,7 +213,7 @@ impl World {
             }
             Message::Batches { after, end, .. } => {
                 connection.inbound.1 = Some(*end);
-                self.pieces.insert(piece, Piece { after: (*after).into(), end: *end });
+                self.writes.insert(write, ReceivedWrite { after: (*after).into(), end: *end });
             }
             // If a member answers twice, the lesser log counts.
             Message::Vote { promised, summary, .. }
@@ -285,11 +285,11 @@ impl World {
             }
             Some(Operation::Append(bytes)) => {
                 let number = bytes.first_chunk().map(|number| u64::from_le_bytes(*number));
-                let piece = &self.pieces[&number.expect("a piece starts with its number")];
-                if refused || !self.disk.append(piece.after, piece.end) {
+                let write = &self.writes[&number.expect("a write starts with its number")];
+                if refused || !self.disk.append(write.after, write.end) {
                     self.node.handle_append_failed();
                 } else {
-                    self.accepted.push(piece.end);
+                    self.accepted.push(write.end);
                     self.node.handle_durable(self.disk.durable(), &self.disk.summary());
                 }
             }

@@ -1,6 +1,6 @@
 //! Decompresses the body of a request while it arrives.
 //!
-//! A gzip body may be a concatenation of separately compressed pieces, which RFC 1952 calls
+//! A gzip body may be a concatenation of separately compressed blocks, which RFC 1952 calls
 //! members.
 //!
 //! Bounds: a gzip body has at most [`MEMBERS_MAX`] members, of which [`EMPTY_MEMBERS_MAX`] may be

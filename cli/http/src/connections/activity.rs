@@ -1,8 +1,5 @@
 //! Tracks the requests in flight on a connection, so that the server can choose which connection to
 //! close.
-//!
-//! A *sweep* is the periodic check of all connections for idleness. A *write* is a request whose
-//! method may change something, such as POST.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};

@@ -1,7 +1,6 @@
 //! Limits on the number and the duration of connections, which apply across all threads.
 //!
-//! Idle time is measured in *sweeps*: periodic checks of all connections. The *head* of a request
-//! is its request line and headers.
+//! Idle time is measured in sweeps.
 
 use std::time::Duration;
 

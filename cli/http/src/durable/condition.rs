@@ -89,7 +89,7 @@ pub(super) async fn apply_conditions<'a>(
 /// The ETags in all headers with this name.
 fn etags_in(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
     let lists = headers.get_all(name).into_iter().filter_map(|list| list.to_str().ok());
-    // Proxies that compress a response mark its ETag as weak (`W/`). The mark is ignored, because
+    // Proxies that compress a response mark its ETag as weak (`W/`). That is ignored, because
     // these ETags identify a state of the stream and not the bytes of a response.
     lists.flat_map(|list| list.split(',')).map(|etag| etag.trim().trim_start_matches("W/"))
 }

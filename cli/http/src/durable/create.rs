@@ -1,8 +1,7 @@
 //! Handles PUT in the Durable Streams protocol: creates a stream. The request is idempotent: it
 //! also succeeds if the stream exists with the same configuration.
 //!
-//! The new stream may be a *fork*, which begins with the records of an existing *source* stream.
-//! The storage layer calls a fork a branch.
+//! The new stream may be a fork of an existing stream (see `fork`).
 
 use axum::body::Body;
 use axum::http::header::{CONTENT_TYPE, HOST, IF_MATCH, LOCATION};

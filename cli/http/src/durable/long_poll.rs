@@ -1,8 +1,7 @@
 //! Long polling in the Durable Streams protocol (`live=long-poll`): a read that waits until the
 //! stream contains records after its offset.
 //!
-//! Each response includes a *cursor*: a number that the client puts into its next URL, so that
-//! caches can tell successive polls apart.
+//! Each response includes a cursor, so that caches can tell successive polls apart.
 //!
 //! Bounds: a poll waits for at most [`WAIT_MAX`]. Then the client polls again.
 

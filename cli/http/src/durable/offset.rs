@@ -5,8 +5,8 @@
 //! offset from a deleted stream of the same name, or from before a restore. Offsets of one stream
 //! sort in order, also when compared as strings.
 //!
-//! The fingerprint includes the *lineage* of the log: a number that identifies the log's history,
-//! and changes when a rollback or a restore may have put different records at the same LSNs.
+//! The fingerprint includes the lineage of the log, because a rollback or a restore may put
+//! different records at the same LSNs.
 
 use std::fmt;
 

@@ -1,6 +1,5 @@
-//! `/v1/log/claim`: uses streams as work queues. A *claim* is a lease on a range of records that a
-//! consumer has not processed yet. A worker uses this route to obtain, renew or release a claim. It
-//! completes the claim with an append that commits the consumer's position.
+//! `/v1/log/claim`: uses streams as work queues. A worker uses this route to obtain, renew or
+//! release a claim. It completes the claim with an append that commits the consumer's position.
 
 use std::ops::{ControlFlow, RangeInclusive};
 use std::time::Duration;

@@ -154,23 +154,23 @@ mod tests {
 
     use super::*;
 
-    /// A reader of a body whose pieces each arrive after a pause in seconds. The body never ends.
-    fn reader(pieces: Vec<(u64, Vec<u8>)>, memory: &MemoryBudget) -> FrameReader {
-        let pieces = stream::iter(pieces).then(|(seconds, bytes)| async move {
+    /// A reader of a body whose blocks each arrive after a pause in seconds. The body never ends.
+    fn reader(blocks: Vec<(u64, Vec<u8>)>, memory: &MemoryBudget) -> FrameReader {
+        let blocks = stream::iter(blocks).then(|(seconds, bytes)| async move {
             sleep(Duration::from_secs(seconds)).await;
             Ok::<_, Infallible>(bytes)
         });
-        FrameReader::new(Body::from_stream(pieces.chain(stream::pending())), memory)
+        FrameReader::new(Body::from_stream(blocks.chain(stream::pending())), memory)
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_frame_has_a_minute_from_its_first_byte() {
         let frame = frame::encode(b"green", None);
         let (first, rest) = frame.split_at(1);
-        let mut pieces = vec![(3600, first.to_vec()), (59, rest.to_vec())];
+        let mut blocks = vec![(3600, first.to_vec()), (59, rest.to_vec())];
         // The bytes of the second frame keep arriving, but too slowly.
-        pieces.extend(frame.iter().map(|byte| (25, vec![*byte])));
-        let mut reader = reader(pieces, &MemoryBudget::default());
+        blocks.extend(frame.iter().map(|byte| (25, vec![*byte])));
+        let mut reader = reader(blocks, &MemoryBudget::default());
         assert_eq!(reader.next_message().await.unwrap().unwrap(), "green");
 
         let started = Instant::now();

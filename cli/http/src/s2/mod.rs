@@ -16,7 +16,8 @@
 //!
 //! The records of one stream can also be sent as `protobuf`, and in sessions of `frames`.
 //!
-//! S2 groups streams into *basins*, which map to prefixes of stream names here.
+//! S2 groups streams into *basins*, which map to prefixes of stream names here. The *tail* of a
+//! stream is its current end.
 //!
 //! A request that uses an unsupported S2 feature, such as an encryption key, is rejected, so that
 //! no data is silently dropped.
@@ -69,7 +70,7 @@ const ACCOUNT_PATHS: [&str; 2] = ["/v1/metrics", "/v1/locations"];
 /// The maximum number of records in a batch. Each response, event or single-stream append carries
 /// one batch.
 const BATCH_RECORDS_MAX: usize = 1000;
-/// The maximum size of a batch in *metered* bytes, which include a fixed overhead for each record.
+/// The maximum size of a batch in metered bytes (see `whole`).
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The longest time for which a response waits for records. Many proxies give up after 50 or 60 s.
 const WAIT_SECONDS_MAX: u64 = 30;

@@ -1,7 +1,5 @@
 //! Validates and parses the parts that all requests of the S2 API share: headers, the query string,
 //! and a JSON body.
-//!
-//! S2 groups streams into *basins*. On this server, a basin is a prefix of stream names.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

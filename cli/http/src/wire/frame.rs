@@ -79,7 +79,7 @@ pub enum Progress {
     Complete(Frame),
 }
 
-/// Collects a frame from input that arrives in pieces.
+/// Collects a frame from input that arrives in blocks.
 #[derive(Debug, Default)]
 pub struct FrameDecoder {
     head: [u8; HEAD_BYTES],

@@ -2,9 +2,9 @@
 //!
 //! No input makes it panic, and no number from the wire sizes an allocation without a limit.
 //!
-//! That limit is why the codec is ours. The crate `kafka-protocol` has none for the elements of a
-//! request, so a server could not reserve a request's memory before decoding it. The tests compare
-//! our bytes with that crate's (`oracle`).
+//! That limit is why the codec is ours. The crate `kafka-protocol` allocates each array with the
+//! length that its sender declares, so a request of a few bytes could exhaust a server's memory.
+//! The tests compare our bytes with that crate's (`oracle`).
 
 #![allow(clippy::big_endian_bytes, reason = "Kafka's protocol is big-endian")]
 

@@ -2,8 +2,8 @@
 //! they are committed.
 //!
 //! Records are read in chunks. Each chunk becomes a data event, followed by a control event with
-//! the next offset and a *cursor*, which is a number that the client puts into its next URL to
-//! bypass caches. A chunk of only tombstones and commands becomes just the control event.
+//! the next offset and a cursor. A chunk of only tombstones and commands becomes just the control
+//! event.
 //!
 //! Invariants
 //!  SSE-1. If an append closes a stream, live readers receive its records before they are told that

@@ -1,5 +1,4 @@
-//! The response to a successful append in the S2 API. It has one acknowledgement for each
-//! *part*, which is the portion of an append that goes to one stream.
+//! The response to a successful append in the S2 API. It has one acknowledgement for each part.
 //!
 //! Nothing here may fail: the append is already stored, and an error would make the client send it
 //! again.

@@ -1,8 +1,7 @@
 //! The JSON bodies of appends in the S2 API.
 //!
-//! An append to several streams consists of one *part* for each stream. Besides adding records, a
-//! part can commit the position of a consumer. A worker uses this to store its results atomically
-//! with completing its *claim*, which is a lease on a range of input records.
+//! A part can both add records and commit the position of a consumer. A worker uses this to store
+//! its results atomically with completing its claim.
 //!
 //! Bounds: list lengths are checked during parsing, not afterwards, because a short record occupies
 //! 20 times as much memory once it is parsed.

@@ -1,9 +1,6 @@
 //! Live reads of the S2 API: sends the records of a stream as server-sent events, one batch in each
 //! event, as they are committed.
 //!
-//! The *tail* is the current end of the stream. *Metered* bytes are the size of the records plus a
-//! fixed overhead for each, which is how S2 measures its limits.
-//!
 //! Invariants
 //!  S2EVENTS-1. The response ends with `[DONE]` only if the read is complete, and not after an
 //!      error, because a client treats `[DONE]` as the end of the stream. Test:

@@ -1,5 +1,5 @@
 //! What events and read sessions have in common: a read that delivers batches as their records are
-//! committed, and reports the *tail* (the current end of the stream) while none arrive.
+//! committed, and reports the tail while none arrive.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! A non-streaming read of the S2 API: responds with one batch of records and the *tail* (the
-//! current end of the stream). The client can ask to wait for records first.
+//! A non-streaming read of the S2 API: responds with one batch of records and the tail. The client
+//! can ask to wait for records first.
 //!
 //! Invariants
 //!  S2ONCE-1. The records and the tail in a response are consistent: both come from the same lookup

@@ -1,5 +1,4 @@
 //! Parses the query string of a read in the S2 API, and finds the record at which the read begins.
-//! The *tail* is the current end of the stream.
 
 use axum::http::Uri;
 use cairnlog_replication::StreamInfo;

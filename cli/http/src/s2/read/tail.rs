@@ -1,5 +1,5 @@
-//! The *tail* of a stream in the S2 API: the sequence number of its next record, and the timestamp
-//! of its last record.
+//! Reports the tail of a stream in the S2 API: the sequence number of its next record, and the
+//! timestamp of its last record.
 
 use axum::http::StatusCode;
 use cairnlog_replication::frontend::NodeStreams;

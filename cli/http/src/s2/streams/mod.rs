@@ -1,9 +1,8 @@
 //! Stream management in the S2 API: lists, creates and deletes streams, and reads and changes their
 //! configuration.
 //!
-//! Stream names in requests and responses are relative to a *basin*, which is S2's term for a group
-//! of streams. On this server, a basin is a prefix of stream names.
-//! A created basin has defaults for its new streams, and can have them created `on_demand`.
+//! Stream names in requests and responses are relative to a basin. A created basin has defaults for
+//! its new streams, and can have them created `on_demand`.
 
 pub(super) mod config;
 mod on_demand;
