@@ -76,6 +76,17 @@ static PROGRAM: Subject = Subject {
     ],
 };
 
+static HTTP: Subject = Subject {
+    package: "cairnlog-http",
+    kind: Kind::FrontEnd,
+    folder: "cli/http",
+    // A unit test includes a page of the manual, which is in `cli`.
+    made_of: &["engine", "replication", "cli"],
+    without: &[],
+    env: &[],
+    mutations: &[sessions::FRAMES],
+};
+
 /// The simulated clusters.
 const CLUSTERS: &str = "cluster::no_promise_is_broken";
 
@@ -83,6 +94,7 @@ const CLUSTERS: &str = "cluster::no_promise_is_broken";
 fn every_mutation_has_its_texts() {
     REPLICATION.check_texts();
     PROGRAM.check_texts();
+    HTTP.check_texts();
 }
 
 #[test]
@@ -90,10 +102,11 @@ fn every_mutation_has_its_texts() {
 fn every_mutation_has_its_test() {
     REPLICATION.check_tests();
     PROGRAM.check_tests();
+    HTTP.check_tests();
 }
 
 #[test]
 #[ignore = "deep: takes hours"]
 fn every_mutation_is_noticed() {
-    mutation::check_all(&[&REPLICATION, &PROGRAM]);
+    mutation::check_all(&[&REPLICATION, &PROGRAM, &HTTP]);
 }

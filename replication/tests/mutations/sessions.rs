@@ -153,20 +153,6 @@ pub(super) const SESSIONS: &[Mutation] = &[
         test: "all::bad_messages_are_refused",
     },
     Mutation {
-        what: "sessions: a frame may take an hour",
-        edits: &[(
-            "../http/src/s2/frames.rs",
-            "timeout(FRAME_TIME_MAX,",
-            "timeout(60 * FRAME_TIME_MAX,",
-        )],
-        test: "unit::a_frame_has_a_minute_from_its_first_byte",
-    },
-    Mutation {
-        what: "sessions: a complete frame does not count against the budget",
-        edits: &[("../http/src/s2/frames.rs", "reservation.attach_to(payload)", "payload.into()")],
-        test: "unit::only_frames_hold_memory",
-    },
-    Mutation {
         what: "sessions: a session that nobody reads keeps its memory",
         edits: &[(
             APPEND_SESSION,
@@ -183,5 +169,19 @@ pub(super) const SESSIONS: &[Mutation] = &[
             ".initial_stream_window_size(HTTP2_CONNECTION_WINDOW_BYTES)",
         )],
         test: "all::a_stalled_session_does_not_block_its_connection",
+    },
+];
+
+/// The unit tests of `cli/http` notice these.
+pub(super) const FRAMES: &[Mutation] = &[
+    Mutation {
+        what: "sessions: a frame may take an hour",
+        edits: &[("s2/frames.rs", "timeout(FRAME_TIME_MAX,", "timeout(60 * FRAME_TIME_MAX,")],
+        test: "unit::a_frame_has_a_minute_from_its_first_byte",
+    },
+    Mutation {
+        what: "sessions: a complete frame does not count against the budget",
+        edits: &[("s2/frames.rs", "reservation.attach_to(payload)", "payload.into()")],
+        test: "unit::only_frames_hold_memory",
     },
 ];

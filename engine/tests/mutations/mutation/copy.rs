@@ -16,7 +16,7 @@ pub(super) struct PackageCopy {
 
 impl PackageCopy {
     pub(super) fn make(subject: &'static Subject) -> PackageCopy {
-        let name = format!("mutations-{}", subject.folder);
+        let name = format!("mutations-{}", subject.folder.replace('/', "-"));
         let copy =
             PackageCopy { subject, folder: Path::new(env!("CARGO_TARGET_TMPDIR")).join(name) };
         let packages = [&[subject.folder], subject.made_of].concat();
@@ -94,6 +94,7 @@ impl PackageCopy {
         cargo.arg("--no-default-features");
         match self.subject.kind {
             Kind::Library => cargo.args(["--features", "sim"]),
+            Kind::FrontEnd => &mut cargo,
             Kind::Program => cargo.args(["--features", "kafka"]),
         };
         match binary {

@@ -42,9 +42,11 @@ pub(super) struct Mutation {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-#[allow(dead_code, reason = "the engine's tests have no subject that is a program")]
+#[allow(dead_code, reason = "the engine's tests have only a library as their subject")]
 pub(super) enum Kind {
     Library,
+    /// A library of the program. It has no feature `sim`.
+    FrontEnd,
     /// Its tests start the program from cargo's target directory, which holds only the last build.
     /// So all its mutations must be inside the bodies of functions. Each must name a single test:
     /// the first failure kills the test binary, and other tests would leave their servers running.
@@ -235,7 +237,7 @@ impl Subject {
         let one_for_each_test: BTreeMap<_, _> =
             mutations.iter().map(|mutation| (mutation.test, *mutation)).collect();
         let margin = match self.kind {
-            Kind::Library => HANG_MARGIN,
+            Kind::Library | Kind::FrontEnd => HANG_MARGIN,
             Kind::Program => PROGRAM_HANG_MARGIN,
         };
         let time_limits = Mutex::new(BTreeMap::new());
