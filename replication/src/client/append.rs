@@ -9,6 +9,9 @@
 //!      `numbers_count_on`, `an_append_without_effect_keeps_its_producer`.
 //!  CLIENT-APPEND-4. The first append of a producer is retried only if the servers have not
 //!      forgotten the producer. Test: `a_first_append_in_doubt_is_not_stored_twice`.
+//!  CLIENT-APPEND-5. The announcement of a leader does not turn a refusal into an unknown outcome,
+//!      if the node that got the append before refuses it too. Test:
+//!      `a_refusal_stays_final_if_the_leader_is_announced_first`.
 //!
 //! Bounds: an append must fit into one frame, and ends by the call's deadline.
 
@@ -16,6 +19,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use cairnlog_engine::streams::StreamError;
+use tokio::time::Instant;
 
 use super::cluster::Cluster;
 use super::error::ClientError;
@@ -247,9 +251,11 @@ pub(super) async fn send_to_leader<T>(
     cluster.watch_leaders();
     let mut deadline = cluster.deadline();
     let (mut route, mut known_epoch) = cluster.route_to_leader();
+    // The lane of the only attempt in doubt, if its response may still arrive.
+    let mut left_lane = None;
     loop {
         let target = route.target().to_owned();
-        let mut is_sent = false;
+        let mut sent_on = None;
         let request = async {
             // CLIENT-APPEND-4.
             if let Some(Sequence { producer_id, first: 0 }) = sequence
@@ -258,17 +264,19 @@ pub(super) async fn send_to_leader<T>(
                 cluster.check_producer_not_forgotten(&target, producer_id, deadline).await?;
             }
             let append = prepare(sequence)?;
-            let lane = cluster.open_lane(&target, deadline).await?;
-            let frame = append.into_frame(&lane);
-            is_sent = true;
+            let lane = sent_on.insert(cluster.open_lane(&target, deadline).await?);
+            let frame = append.into_frame(lane);
             cluster.request_on_lane(lane, &target, frame, deadline).await
         };
         let response = tokio::select! {
-            response = request => response,
+            response = request => {
+                sent_on = None;
+                response
+            }
             change = cluster.wait_for_other_leader(&target, known_epoch), if sequence.is_some() => {
                 known_epoch = change.epoch;
                 let error = change.into_error();
-                Err(if is_sent { error } else { error.into_not_done() })
+                Err(if sent_on.is_some() { error } else { error.into_not_done() })
             }
         };
 
@@ -287,21 +295,42 @@ pub(super) async fn send_to_leader<T>(
             Err(error) => error,
         };
         if !idempotence.allows_retry(&error) {
-            // If an earlier attempt is in doubt, the outcome is unknown. The exception is a
-            // redirect to a newer log: it proves that no attempt was stored in this log.
-            if is_in_doubt && !is_redirect_to_newer_log(&error, cluster.config.log) {
-                return Err(error.with_outcome(Outcome::Unknown));
+            if is_in_doubt {
+                return Err(refusal_after_doubt(cluster, error, left_lane, deadline).await);
             }
             return Err(error);
         }
 
-        is_in_doubt |= error.outcome() == Outcome::Unknown;
+        if error.outcome() == Outcome::Unknown {
+            left_lane = sent_on.filter(|_| !is_in_doubt);
+            is_in_doubt = true;
+        }
         let backoff_result = cluster.back_off(&mut route, error, &mut deadline).await;
         cluster.handle_leader_failure(&target, &route);
         if let Err(error) = backoff_result {
             return Err(if is_in_doubt { error.with_outcome(Outcome::Unknown) } else { error });
         }
     }
+}
+
+/// The error of an append that was refused while an earlier attempt is in doubt. The outcome is
+/// unknown, unless something proves that no attempt was stored in this log: a redirect to a newer
+/// log, or a refusal on `left_lane` (CLIENT-APPEND-5).
+async fn refusal_after_doubt(
+    cluster: &Cluster,
+    refusal: ClientError,
+    left_lane: Option<Lane>,
+    deadline: Instant,
+) -> ClientError {
+    if is_redirect_to_newer_log(&refusal, cluster.config.log) {
+        return refusal;
+    }
+    if let Some(lane) = left_lane
+        && cluster.is_refused_on(lane, deadline).await
+    {
+        return refusal;
+    }
+    refusal.with_outcome(Outcome::Unknown)
 }
 
 fn is_redirect_to_newer_log(error: &ClientError, own_log: u32) -> bool {

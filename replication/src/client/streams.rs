@@ -525,9 +525,9 @@ mod tests {
             let append = StreamAppend::to("orders").record("a pear");
             let append = checked_append(Ack::Quorum, None, &[append]).expect("it is valid");
 
-            let (lane, mut network) = Lane::pair(version);
+            let (mut lane, mut network) = Lane::pair(version);
             let frame = PreparedAppend::Timed(append).into_frame(&lane);
-            let response = cluster.request_on_lane(lane, "a", frame, cluster.deadline()).await;
+            let response = cluster.request_on_lane(&mut lane, "a", frame, cluster.deadline()).await;
             assert!(response.is_err(), "nobody responds");
             let sent = network.requests.try_recv().expect("the request was sent");
             let sent = Request::decode(&sent[LENGTH_BYTES..]).expect("it is a request");

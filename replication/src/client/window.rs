@@ -215,6 +215,13 @@ impl<G> Window<G> {
         if head.is_in_doubt { head.frame.as_deref() } else { None }
     }
 
+    /// Records that no earlier attempt of the first append was stored.
+    pub(super) fn clear_first_doubt(&mut self) {
+        if let Some(head) = self.pending.front_mut() {
+            head.is_in_doubt = false;
+        }
+    }
+
     /// Sets a new deadline for the first append, for example because it had to wait for the
     /// acknowledgement of the append before it.
     pub(super) fn renew_deadline(&mut self, deadline: Instant) {

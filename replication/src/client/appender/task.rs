@@ -39,6 +39,9 @@ pub(super) struct AppenderTask {
     submissions: Option<mpsc::UnboundedReceiver<Submission>>,
     results: mpsc::UnboundedSender<AppendResult>,
     lane: Option<Lane>,
+    /// The lane that was left for an announced leader, if it has the only earlier attempt of the
+    /// first append. Its response can still prove that this attempt was not stored.
+    left_lane: Option<Lane>,
     opening_lane: Option<BoxFuture<'static, Result<Lane, ClientError>>>,
     /// Pause before the next lane is opened.
     pause: Duration,
@@ -84,6 +87,7 @@ impl AppenderTask {
             submissions: Some(submissions),
             results,
             lane: None,
+            left_lane: None,
             opening_lane: None,
             pause: Duration::ZERO,
             epoch,
@@ -111,22 +115,45 @@ impl AppenderTask {
                     self.opening_lane = None;
                 }
                 Event::LaneOpened(Err(error)) => self.switch_server(error),
-                Event::Response(frame) => self.handle_response(frame),
+                Event::Response(frame) => {
+                    if let Some(left_lane) = self.left_lane.take() {
+                        self.settle_doubt(left_lane, &frame).await;
+                    }
+                    self.handle_response(frame);
+                }
                 Event::LaneBroken { reason } => {
                     let text =
                         format!("the connection to {} was lost: {reason}", self.route.target());
                     self.window.handle_broken_lane(&text);
                     self.switch_server(ClientError::retryable(text));
                 }
-                Event::LeaderChanged(change) => {
-                    self.epoch = change.epoch;
-                    let error = change.into_error();
-                    self.window.handle_broken_lane(&error.to_string());
-                    self.switch_server(error);
-                }
+                Event::LeaderChanged(change) => self.handle_leader_change(change),
                 Event::DeadlinePassed => self.handle_deadline(),
                 Event::BothHalvesDropped => return,
             }
+        }
+    }
+
+    fn handle_leader_change(&mut self, change: LeaderChange) {
+        self.epoch = change.epoch;
+        let error = change.into_error();
+        let was_in_doubt = self.window.frame_in_doubt().is_some();
+        let lane = self.lane.take();
+        self.window.handle_broken_lane(&error.to_string());
+        self.switch_server(error);
+        if !was_in_doubt && self.window.frame_in_doubt().is_some() {
+            self.left_lane = lane;
+        }
+    }
+
+    /// CLIENT-APPEND-5. If `response` refuses the first append for good, checks whether its earlier
+    /// attempt was refused too.
+    async fn settle_doubt(&mut self, left_lane: Lane, response: &[u8]) {
+        let Some(deadline) = self.window.deadline() else { return };
+        let is_final = decode_and_check(response.to_vec())
+            .is_err_and(|error| error.outcome() == Outcome::Final);
+        if is_final && self.cluster.is_refused_on(left_lane, deadline).await {
+            self.window.clear_first_doubt();
         }
     }
 
@@ -334,6 +361,7 @@ impl AppenderTask {
         let last_error = self.last_error.take().map(|error| self.route.last_error(error));
         self.window.handle_deadline(last_error);
         self.lane = None;
+        self.left_lane = None;
         self.opening_lane = None;
     }
 
@@ -350,6 +378,7 @@ impl AppenderTask {
     /// Drops the lane after a failure, and continues at the next target of the route.
     fn switch_server(&mut self, error: ClientError) {
         self.lane = None;
+        self.left_lane = None;
         self.opening_lane = None;
 
         let failed_target = self.route.target().to_owned();

@@ -239,7 +239,9 @@ impl Cluster {
             let step_deadline = deadline.min(Instant::now() + self.connect_timeout());
             let lane = timeout_at(step_deadline, link.open()).await;
             let response = match lane {
-                Ok(Ok(lane)) => self.request_on_lane(lane, address, frame, step_deadline).await,
+                Ok(Ok(mut lane)) => {
+                    self.request_on_lane(&mut lane, address, frame, step_deadline).await
+                }
                 _ => Err(ClientError::retryable(format!("{address} does not respond"))),
             };
 

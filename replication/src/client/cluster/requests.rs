@@ -1,8 +1,9 @@
 //! Sends unary requests, with or without retries, and decodes the responses.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Cluster, State};
 use crate::client::error::ClientError;
@@ -17,6 +18,10 @@ use crate::wire::request::{Outcome, UPGRADE_ADVICE};
 use crate::wire::request_codec::required_feature;
 use crate::wire::streams::StreamRefusal;
 
+/// The minimum time that [`Cluster::is_refused_on`] waits. A follower refuses at once, but a lost
+/// leader never responds.
+const LATE_REFUSAL_WAIT_MIN: Duration = Duration::from_secs(1);
+
 impl Cluster {
     /// Sends one request on its own lane and returns the response.
     ///
@@ -29,12 +34,12 @@ impl Cluster {
         request: &Request,
         deadline: Instant,
     ) -> Result<Response, ClientError> {
-        let lane = self.open_lane(address, deadline).await?;
+        let mut lane = self.open_lane(address, deadline).await?;
         let frame = match (request, RecordForm::for_server(lane.version())) {
             (Request::Copy(part), RecordForm::Whole) => Request::WholeCopy(*part).encode(),
             _ => request.encode(),
         };
-        self.request_on_lane(lane, address, frame, deadline).await
+        self.request_on_lane(&mut lane, address, frame, deadline).await
     }
 
     /// Sends a request to one server, within the deadline of a new call. The request must be
@@ -63,7 +68,7 @@ impl Cluster {
     /// the request was sent has an unknown outcome.
     pub(in crate::client) async fn request_on_lane(
         &self,
-        mut lane: Lane,
+        lane: &mut Lane,
         address: &str,
         frame: Vec<u8>,
         deadline: Instant,
@@ -83,6 +88,15 @@ impl Cluster {
                 Err(error.with_outcome(Outcome::Unknown))
             }
         }
+    }
+
+    /// Whether the next response on a lane proves that its request had no effect. The caller has
+    /// left the lane without that response, because another leader was announced.
+    pub(in crate::client) async fn is_refused_on(&self, mut lane: Lane, deadline: Instant) -> bool {
+        let wait = LATE_REFUSAL_WAIT_MIN.max(3 * self.config.round_trip);
+        let deadline = deadline.min(Instant::now() + wait);
+        let Ok(Ok(frame)) = timeout_at(deadline, lane.receive()).await else { return false };
+        decode_and_check(frame).is_err_and(|error| error.outcome() != Outcome::Unknown)
     }
 
     /// Sends a request to the leader, follows leader changes, and retries until the deadline.

@@ -82,6 +82,47 @@ async fn a_new_leader_is_followed_at_once() {
     assert_eq!(fake.texts().len(), 6, "nothing is there twice");
 }
 
+/// The errors of a single append and of an appender, which both expect a wrong LSN. The new client
+/// sends both to node `a`, and learns that `b` leads before `a` responds.
+async fn refusals_after_an_announcement(fake: &Fake) -> [ClientError; 2] {
+    fake.with(|world| world.takes = Duration::from_millis(100));
+    let client = client(fake).await;
+    let options = AppendOptions { expected_lsn: Some(Lsn::new(9)), ..AppendOptions::default() };
+    let record = records(&["x"]);
+    let mut appender = client.appender(options).await.expect("nodes are up");
+    appender.submit(&record).await.expect("there is room");
+    let announcement = async {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        fake.with(|world| {
+            assert_eq!(world.asked, ["append a", "append a"]);
+            world.told = Some(leader_change(Epoch::new(1), "b".to_owned()));
+        });
+    };
+    let (single, ()) = tokio::join!(client.append(&record, options), announcement);
+    let pipelined = appender.next().await.expect("it is in flight");
+    [single, pipelined].map(|result| result.expect_err("the log is empty"))
+}
+
+/// CLIENT-APPEND-5.
+#[tokio::test(start_paused = true)]
+async fn a_refusal_stays_final_if_the_leader_is_announced_first() {
+    for error in refusals_after_an_announcement(&Fake::new()).await {
+        assert_eq!(error.outcome(), Outcome::Final, "{error:?}");
+        assert_eq!(error.kind(), ErrorKind::UnexpectedLsn(Lsn::FIRST));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_append_to_a_silent_old_leader_stays_in_doubt() {
+    let fake = Fake::new();
+    fake.with(|world| world.cut_off = Some("a".to_owned()));
+    let began = tokio::time::Instant::now();
+    for error in refusals_after_an_announcement(&fake).await {
+        assert_eq!(error.outcome(), Outcome::Unknown, "{error:?}");
+    }
+    assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
+}
+
 /// A question does not wait for a lost leader either, and the process of a node tells its client of
 /// the next one.
 #[tokio::test(start_paused = true)]
