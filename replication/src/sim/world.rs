@@ -26,6 +26,8 @@ mod damage;
 mod disasters;
 mod disk_thread;
 mod event_loop;
+#[cfg(test)]
+mod failover_tests;
 mod faults;
 mod lineages;
 mod machine;

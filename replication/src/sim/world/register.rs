@@ -42,6 +42,8 @@ pub(super) struct Register {
     grants: BTreeMap<Epoch, NodeId>,
     /// The nodes that get no responses.
     disconnected: BTreeSet<NodeId>,
+    /// Whether each request and response arrives, after 1 ms.
+    is_reliable: bool,
 }
 
 /// A request to the register. To acquire an epoch, a node reads the register and then replaces it.
@@ -89,6 +91,11 @@ impl RegisterClient for SimRegisterClient {
 }
 
 impl Register {
+    #[cfg(test)]
+    pub(super) fn reliable() -> Register {
+        Register { is_reliable: true, ..Register::default() }
+    }
+
     /// Whether a single node may have committed records.
     pub(super) fn has_sole_member(&self) -> bool {
         self.content.sets.iter().any(|members| members.len() == 1)
@@ -106,6 +113,9 @@ impl World {
 
     /// When a request or a response that is sent now arrives.
     fn pick_register_arrival_ms(&mut self) -> u64 {
+        if self.register_mut().is_reliable {
+            return self.now_ms + 1;
+        }
         let is_slow = self.random.per_mille(SLOW_PER_MILLE);
         self.now_ms + self.random.below(if is_slow { SLOW_DELAY_MS_MAX } else { DELAY_MS_MAX })
     }
@@ -128,7 +138,8 @@ impl World {
         request: RegisterRequest,
     ) {
         self.trace(node, || format!("asks the register: {request:?}"));
-        let is_lost = (!self.is_healed() && self.random.per_mille(LOST_PER_MILLE))
+        let may_be_lost = !self.is_healed() && !self.register_mut().is_reliable;
+        let is_lost = (may_be_lost && self.random.per_mille(LOST_PER_MILLE))
             || self.register_mut().disconnected.contains(&node);
         self.report.faults += u64::from(is_lost);
 
