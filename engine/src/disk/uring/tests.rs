@@ -6,16 +6,17 @@ use super::*;
 use crate::disk::{Aligned, Appendable, BackendChoice, Disk, OsDisk};
 use crate::{Config, Log};
 
+const NO_RING: &str = "this test needs io_uring: set the sysctl kernel.io_uring_disabled to 0, \
+                       and allow its calls in the seccomp profile of a container";
+
 /// A new ring can be disabled, and then refuses requests until it is enabled.
 #[test]
+#[ignore = "needs io_uring"]
 fn a_write_that_is_submitted_late_completes_once() {
     let path = std::env::temp_dir().join(format!("cairnlog-late-{}", std::process::id()));
     let disk = OsDisk::open(&path, true, BackendChoice::Blocking).unwrap();
     let file = disk.create("file", 8192).unwrap();
-    let Ok(ring) = IoUring::builder().setup_r_disabled().build(ENTRIES) else {
-        println!("skipped: there is no io_uring here");
-        return;
-    };
+    let ring = IoUring::builder().setup_r_disabled().build(ENTRIES).expect(NO_RING);
     let mut queue = UringQueue::with_ring(ring).unwrap();
     for id in 0..2 {
         let mut buffer = Appendable::alone(4096);
@@ -95,15 +96,14 @@ fn forbid_entering(errno: Errno) -> bool {
 
 /// RING-5.
 #[test]
+#[ignore = "needs io_uring"]
 fn blocking_calls_replace_a_ring_that_cannot_be_entered() {
     for errno in [Errno::PERM, Errno::NOSYS, Errno::AGAIN] {
         let path = std::env::temp_dir().join(format!("cairnlog-enter-{}", std::process::id()));
         let in_sandbox = || {
             let probed_before = OsDisk::open(&path, true, BackendChoice::Auto).unwrap();
-            if IoUring::new(ENTRIES).is_err() || !forbid_entering(errno) {
-                println!("skipped: there is no io_uring or no seccomp here");
-                return;
-            }
+            IoUring::new(ENTRIES).expect(NO_RING);
+            assert!(forbid_entering(errno), "this test needs a kernel with seccomp filters");
             probed_before.write_queue().unwrap();
             assert_eq!(probed_before.backend_name(), "blocking");
             assert!(OsDisk::open(&path, false, BackendChoice::Uring).is_err());
