@@ -110,7 +110,7 @@ fn append(log: &Log, method: usize, group: &[Vec<u8>]) {
 
 /// The bytes that the current code writes.
 fn written_now() -> (SimDisk, Vec<Appended>) {
-    let still = Arc::new(FixedDisk::new(SimDisk::new(1)));
+    let still = Arc::new(FixedDisk::new(&SimDisk::new(1)));
     let appended = append_all(&still);
     (still.disk.clone(), appended)
 }
@@ -233,7 +233,7 @@ fn newest(name: &str, content: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "creates the fixture; run it only for a new format version"]
+#[ignore = "tool: creates the fixture; run it only for a new format version"]
 fn write_the_fixture() {
     let (disk, _) = written_now();
     std::fs::create_dir_all(fixture()).expect("the source can be written");

@@ -8,9 +8,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
-use cairnlog_engine::disk::{Access, Disk, DiskFile, Entry, WriteQueue};
+use cairnlog_engine::disk::{Access, Aligned, Disk, DiskFile};
 use cairnlog_engine::*;
 
+use crate::common::hooked::{Call, HookedDisk, Hooks};
 use crate::common::{config as small, sim, within};
 
 fn scratch(name: &str) -> PathBuf {
@@ -19,10 +20,9 @@ fn scratch(name: &str) -> PathBuf {
     path
 }
 
-/// A disk with hooks in front of a simulated one.
-#[derive(Debug)]
-struct HookedDisk {
-    inner: SimDisk,
+/// Faults that the simulated disk does not have itself.
+#[derive(Debug, Default)]
+struct Faults {
     skip_directory_syncs: AtomicBool,
     on_list: Mutex<Option<Hook>>,
     /// The one file that this user must not open.
@@ -34,67 +34,23 @@ impl std::fmt::Debug for Hook {
         f.write_str("Hook")
     }
 }
-impl HookedDisk {
-    fn new(inner: &SimDisk) -> Arc<HookedDisk> {
-        Arc::new(HookedDisk {
-            inner: inner.clone(),
-            skip_directory_syncs: AtomicBool::new(false),
-            on_list: Mutex::new(None),
-            forbidden: Mutex::new(""),
-        })
-    }
-}
-impl Disk for HookedDisk {
-    fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        self.inner.lock()
-    }
-    fn is_locked(&self) -> io::Result<bool> {
-        self.inner.is_locked()
-    }
-    fn list(&self) -> io::Result<Vec<Entry>> {
-        if let Some(hook) = self.on_list.lock().unwrap().take() {
-            (hook.0)();
+impl Hooks for Faults {
+    fn before(&self, call: Call<'_>) -> io::Result<()> {
+        match call {
+            Call::List => {
+                if let Some(hook) = self.on_list.lock().unwrap().take() {
+                    (hook.0)();
+                }
+                Ok(())
+            }
+            Call::Open(name) if *self.forbidden.lock().unwrap() == name => {
+                Err(io::ErrorKind::PermissionDenied.into())
+            }
+            Call::SyncDirectory if self.skip_directory_syncs.load(Ordering::SeqCst) => {
+                Err(io::Error::other("the process was killed here"))
+            }
+            _ => Ok(()),
         }
-        self.inner.list()
-    }
-    fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
-        self.inner.create(name, bytes)
-    }
-    fn open(&self, name: &str, access: Access) -> io::Result<Arc<dyn DiskFile>> {
-        if *self.forbidden.lock().unwrap() == name {
-            return Err(io::ErrorKind::PermissionDenied.into());
-        }
-        self.inner.open(name, access)
-    }
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.inner.rename(from, to)
-    }
-    fn remove(&self, name: &str) -> io::Result<()> {
-        self.inner.remove(name)
-    }
-    fn sync_directory(&self) -> io::Result<()> {
-        if self.skip_directory_syncs.load(Ordering::SeqCst) {
-            return Err(io::Error::other("the process was killed here"));
-        }
-        self.inner.sync_directory()
-    }
-    fn write_queue(&self) -> io::Result<Box<dyn WriteQueue>> {
-        self.inner.write_queue()
-    }
-    fn self_test(&self, file: &dyn DiskFile, bytes: u64) -> io::Result<()> {
-        self.inner.self_test(file, bytes)
-    }
-    fn now_ms(&self) -> u64 {
-        self.inner.now_ms()
-    }
-    fn random_id(&self) -> io::Result<u128> {
-        self.inner.random_id()
-    }
-    fn describe(&self) -> String {
-        self.inner.describe()
-    }
-    fn backend_name(&self) -> &'static str {
-        "hooked"
     }
 }
 
@@ -104,11 +60,11 @@ impl Disk for HookedDisk {
 #[test]
 fn a_prepared_segment_of_a_killed_process_is_synced() {
     let disk = SimDisk::new(1);
-    let hooked = HookedDisk::new(&disk);
+    let hooked = Arc::new(HookedDisk::<Faults>::new(&disk));
     let (log, _) = Log::open_on(hooked.clone(), small()).unwrap();
     log.append(b"first").unwrap();
     // From here on every directory sync fails, as if the process had been killed just before it.
-    hooked.skip_directory_syncs.store(true, Ordering::SeqCst);
+    hooked.hooks.skip_directory_syncs.store(true, Ordering::SeqCst);
     // Segment 2 is prepared already. Fill segment 1, so that segment 3 is prepared and its sync
     // fails.
     let record = vec![7; 15 << 10];
@@ -116,7 +72,7 @@ fn a_prepared_segment_of_a_killed_process_is_synced() {
     while log.append(&record).is_ok() {}
     assert!(disk.files().iter().any(|f| f.ends_with("3.seg")), "{:?}", disk.files());
     drop(log);
-    hooked.skip_directory_syncs.store(false, Ordering::SeqCst);
+    hooked.hooks.skip_directory_syncs.store(false, Ordering::SeqCst);
     // A new process on the same machine, without a power cut.
     let (log, _) = Log::open_on(sim(&disk), small()).unwrap();
     // On a full disk no later segment can be created, which would also sync the directory.
@@ -132,24 +88,78 @@ fn a_prepared_segment_of_a_killed_process_is_synced() {
     assert!(report.end_lsn > acked, "acknowledged {acked}, kept below {}", report.end_lsn);
 }
 
+/// Makes the file of segment 2 a [`SlowFile`].
+#[derive(Debug, Default)]
+struct SlowSecondSegment {
+    is_written: Arc<AtomicBool>,
+}
+
+impl Hooks for SlowSecondSegment {
+    fn wrap(&self, name: &str, _: Access, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
+        if name.ends_with("2.seg.tmp") {
+            Arc::new(SlowFile { file, is_written: Arc::clone(&self.is_written) })
+        } else {
+            file
+        }
+    }
+}
+
+/// A file that must be filled with zeros to get its space, and takes 100 ms for each write.
+#[derive(Debug)]
+struct SlowFile {
+    file: Arc<dyn DiskFile>,
+    is_written: Arc<AtomicBool>,
+}
+
+impl DiskFile for SlowFile {
+    fn as_any(&self) -> &dyn Any {
+        self.file.as_any()
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.file.read_at(bytes, offset)
+    }
+
+    fn read_direct_at(&self, bytes: &mut Aligned, offset: u64) -> io::Result<usize> {
+        self.file.read_direct_at(bytes, offset)
+    }
+
+    fn is_preallocated(&self) -> bool {
+        false
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.is_written.store(true, Ordering::SeqCst);
+        std::thread::sleep(Duration::from_millis(100));
+        self.file.write_at(bytes, offset)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.file.sync()
+    }
+}
+
 /// A close must not wait until the next segment, of up to 4 GiB, is filled with zeros.
 #[test]
 fn a_close_does_not_wait_for_the_next_segment() {
-    let is_dropped = |seed| {
-        let disk = SimDisk::new(seed);
-        let config = Config::with_segment_bytes((32 + 8 * seed) << 20);
-        let (log, _) = Log::open_with_threads_on(sim(&disk), config).unwrap();
+    within(120, || {
+        let disk = SimDisk::new(1);
+        let slow = Arc::new(HookedDisk::<SlowSecondSegment>::new(&disk));
+        // The zeros take 256 writes, which is 25 s.
+        let config = Config::with_segment_bytes(64 << 20);
+        let (log, _) = Log::open_with_threads_on(slow.clone(), config).unwrap();
         log.append(b"one").unwrap();
-        let has = |end| disk.files().iter().any(|name| name.ends_with(end));
-        while !has("2.seg") && !has("2.seg.tmp") {
-            // On a busy machine, a thread that yields may not run again until the segment is ready.
-            std::thread::sleep(Duration::from_micros(100));
+        while !slow.hooks.is_written.load(Ordering::SeqCst) {
+            std::thread::sleep(Duration::from_millis(1));
         }
         log.close().unwrap();
-        !has("2.seg") && !has("2.seg.tmp")
-    };
-    // In some runs the segment is ready before the close, so each run has a longer one.
-    assert!((0..40).any(is_dropped));
+        let files = disk.files();
+        assert!(!files.iter().any(|name| name.contains("2.seg")), "{files:?}");
+    });
 }
 
 /// An append must not be acknowledged after a failed directory sync, even if a later sync succeeds.
@@ -343,12 +353,12 @@ fn a_trim_during_an_open_of_a_reader_is_not_damage() {
     for _ in 0..12 {
         log.append(&record).unwrap();
     }
-    let hooked = HookedDisk::new(&disk);
+    let hooked = Arc::new(HookedDisk::<Faults>::new(&disk));
     let trimmer = Arc::clone(&log);
     let trim = move || {
         trimmer.trim(Lsn::new(6)).unwrap();
     };
-    *hooked.on_list.lock().unwrap() = Some(Hook(Box::new(trim)));
+    *hooked.hooks.on_list.lock().unwrap() = Some(Hook(Box::new(trim)));
     let reader = LogReader::open_on(hooked.clone()).unwrap();
     assert_eq!(*reader.verdict(), Verdict::Clean, "readable: {:?}", reader.range());
 }
@@ -604,7 +614,7 @@ fn an_idle_disk_is_not_stalled() {
 #[test]
 fn a_reserve_of_another_user_is_replaced() {
     let disk = SimDisk::new(1);
-    let hooked = HookedDisk::new(&disk);
+    let hooked = Arc::new(HookedDisk::<Faults>::new(&disk));
     let mut config = small();
     config.fork_reserve_bytes = 8192;
     let (log, _) = Log::open_on(hooked.clone(), config.clone()).unwrap();
@@ -612,7 +622,7 @@ fn a_reserve_of_another_user_is_replaced() {
     log.close().unwrap();
     let reserve = "fork.reserve";
     assert!(disk.files().iter().any(|file| file == reserve), "{:?}", disk.files());
-    *hooked.forbidden.lock().unwrap() = reserve;
+    *hooked.hooks.forbidden.lock().unwrap() = reserve;
     config.fork_reserve_bytes = 0;
     let (log, report) = Log::open_on(hooked.clone(), config).unwrap();
     assert_eq!(report.verdict, Verdict::Clean);

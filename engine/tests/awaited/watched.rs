@@ -6,20 +6,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, ThreadId};
 
-use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::disk::{Access, Aligned, Disk, DiskFile, Entry, WriteQueue};
+use cairnlog_engine::disk::{Access, Aligned, DiskFile};
 
 use super::block_on;
+use crate::common::hooked::{Call, HookedDisk, Hooks};
 
 /// Counts the files that are opened for reading, and the reads of them.
-#[derive(Clone, Debug)]
-pub(super) struct WatchedDisk {
-    disk: SimDisk,
-    uses: Arc<Uses>,
-}
+pub(super) type WatchedDisk = HookedDisk<Arc<Uses>>;
 
 #[derive(Debug, Default)]
-struct Uses {
+pub(super) struct Uses {
     executor: OnceLock<ThreadId>,
     by_executor: AtomicU64,
     by_others: AtomicU64,
@@ -35,16 +31,12 @@ impl Uses {
 }
 
 impl WatchedDisk {
-    pub(super) fn new(disk: &SimDisk) -> WatchedDisk {
-        WatchedDisk { disk: disk.clone(), uses: Arc::default() }
-    }
-
     /// Runs a task that needs the disk, and checks that only other threads read it meanwhile.
     pub(super) fn run<T>(&self, task: impl Future<Output = T>) -> T {
-        self.uses.executor.set(thread::current().id()).unwrap();
+        self.hooks.executor.set(thread::current().id()).unwrap();
         let output = block_on(task);
-        assert_eq!(self.uses.by_executor.load(Ordering::SeqCst), 0, "the executor used the disk");
-        assert!(self.uses.by_others.load(Ordering::SeqCst) > 0, "the task needed no disk");
+        assert_eq!(self.hooks.by_executor.load(Ordering::SeqCst), 0, "the executor used the disk");
+        assert!(self.hooks.by_others.load(Ordering::SeqCst) > 0, "the task needed no disk");
         output
     }
 }
@@ -59,69 +51,20 @@ pub(super) async fn yields<T>(what: &str, task: impl Future<Output = T>) -> T {
     output
 }
 
-impl Disk for WatchedDisk {
-    fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        self.disk.lock()
+impl Hooks for Arc<Uses> {
+    fn before(&self, call: Call<'_>) -> io::Result<()> {
+        if matches!(call, Call::List | Call::Create | Call::Open(_)) {
+            self.note();
+        }
+        Ok(())
     }
 
-    fn is_locked(&self) -> io::Result<bool> {
-        self.disk.is_locked()
-    }
-
-    fn list(&self) -> io::Result<Vec<Entry>> {
-        self.uses.note();
-        self.disk.list()
-    }
-
-    fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
-        self.uses.note();
-        self.disk.create(name, bytes)
-    }
-
-    fn open(&self, name: &str, access: Access) -> io::Result<Arc<dyn DiskFile>> {
-        self.uses.note();
-        let file = self.disk.open(name, access)?;
-        Ok(match access {
-            Access::Read => Arc::new(WatchedFile { file, uses: Arc::clone(&self.uses) }),
+    fn wrap(&self, _: &str, access: Access, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
+        match access {
+            Access::Read => Arc::new(WatchedFile { file, uses: Arc::clone(self) }),
             // The write queue accepts only files of the simulated disk.
             Access::Write => file,
-        })
-    }
-
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.disk.rename(from, to)
-    }
-
-    fn remove(&self, name: &str) -> io::Result<()> {
-        self.disk.remove(name)
-    }
-
-    fn sync_directory(&self) -> io::Result<()> {
-        self.disk.sync_directory()
-    }
-
-    fn write_queue(&self) -> io::Result<Box<dyn WriteQueue>> {
-        self.disk.write_queue()
-    }
-
-    fn self_test(&self, file: &dyn DiskFile, bytes: u64) -> io::Result<()> {
-        self.disk.self_test(file, bytes)
-    }
-
-    fn now_ms(&self) -> u64 {
-        self.disk.now_ms()
-    }
-
-    fn random_id(&self) -> io::Result<u128> {
-        self.disk.random_id()
-    }
-
-    fn describe(&self) -> String {
-        self.disk.describe()
-    }
-
-    fn backend_name(&self) -> &'static str {
-        self.disk.backend_name()
+        }
     }
 }
 

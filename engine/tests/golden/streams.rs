@@ -48,7 +48,7 @@ fn open(disk: Arc<dyn Disk>) -> StreamLog {
 
 /// Uses every operation.
 fn written_now(contents: Contents) -> SimDisk {
-    let still = Arc::new(FixedDisk::new(SimDisk::new(1)));
+    let still = Arc::new(FixedDisk::new(&SimDisk::new(1)));
     let log = open(Arc::clone(&still) as Arc<dyn Disk>);
     let settings = StreamSettings::default().content_type("text/plain").retain_bytes(1 << 20);
     log.create("orders/eu", settings.clone()).expect("it is new");
@@ -247,7 +247,7 @@ fn the_format_of_streams_is_unchanged() {
 }
 
 #[test]
-#[ignore = "creates missing fixtures; run it only for a new format version"]
+#[ignore = "tool: creates missing fixtures; run it only for a new format version"]
 fn write_the_fixture_with_streams() {
     for (fixture_name, contents) in FIXTURES.into_iter().chain([COMPACTED_FIXTURE]) {
         if fixture(fixture_name).exists() {

@@ -4,19 +4,16 @@ use std::any::Any;
 use std::io;
 use std::sync::Arc;
 
-use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::disk::{Access, Aligned, Disk, DiskFile, Entry, WriteQueue};
+use cairnlog_engine::disk::{Access, Aligned, DiskFile};
 use parking_lot::{Condvar, Mutex};
 
+use crate::common::hooked::{HookedDisk, Hooks};
+
 /// In a segment file, only those zeros are written without being made durable at once.
-#[derive(Clone, Debug)]
-pub(super) struct HeldZeros {
-    disk: SimDisk,
-    gate: Arc<Gate>,
-}
+pub(super) type HeldZeros = HookedDisk<Arc<Gate>>;
 
 #[derive(Debug, Default)]
-struct Gate {
+pub(super) struct Gate {
     state: Mutex<GateState>,
     changed: Condvar,
 }
@@ -30,98 +27,38 @@ struct GateState {
 }
 
 impl HeldZeros {
-    pub(super) fn new(disk: &SimDisk) -> HeldZeros {
-        HeldZeros { disk: disk.clone(), gate: Arc::default() }
-    }
-
     pub(super) fn zero_bytes(&self) -> u64 {
-        self.gate.state.lock().zero_bytes
+        self.hooks.state.lock().zero_bytes
     }
 
     /// Delays all zeros after the start of a file, until [`HeldZeros::release`].
     pub(super) fn hold(&self) {
-        let mut state = self.gate.state.lock();
+        let mut state = self.hooks.state.lock();
         state.is_closed = true;
         state.has_held = false;
     }
 
     pub(super) fn has_held(&self) -> bool {
-        self.gate.state.lock().has_held
+        self.hooks.state.lock().has_held
     }
 
     pub(super) fn wait_until_held(&self) {
-        self.gate.changed.wait_while(&mut self.gate.state.lock(), |state| !state.has_held);
+        self.hooks.changed.wait_while(&mut self.hooks.state.lock(), |state| !state.has_held);
     }
 
     pub(super) fn release(&self) {
-        self.gate.state.lock().is_closed = false;
-        self.gate.changed.notify_all();
-    }
-
-    fn wrap(&self, name: &str, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
-        if name.ends_with(".seg") || name.ends_with(".seg.tmp") {
-            Arc::new(SegmentFile { file, gate: Arc::clone(&self.gate) })
-        } else {
-            file
-        }
+        self.hooks.state.lock().is_closed = false;
+        self.hooks.changed.notify_all();
     }
 }
 
-impl Disk for HeldZeros {
-    fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        self.disk.lock()
-    }
-
-    fn is_locked(&self) -> io::Result<bool> {
-        self.disk.is_locked()
-    }
-
-    fn list(&self) -> io::Result<Vec<Entry>> {
-        self.disk.list()
-    }
-
-    fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.wrap(name, self.disk.create(name, bytes)?))
-    }
-
-    fn open(&self, name: &str, access: Access) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.wrap(name, self.disk.open(name, access)?))
-    }
-
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.disk.rename(from, to)
-    }
-
-    fn remove(&self, name: &str) -> io::Result<()> {
-        self.disk.remove(name)
-    }
-
-    fn sync_directory(&self) -> io::Result<()> {
-        self.disk.sync_directory()
-    }
-
-    fn write_queue(&self) -> io::Result<Box<dyn WriteQueue>> {
-        self.disk.write_queue()
-    }
-
-    fn self_test(&self, file: &dyn DiskFile, bytes: u64) -> io::Result<()> {
-        self.disk.self_test(file, bytes)
-    }
-
-    fn now_ms(&self) -> u64 {
-        self.disk.now_ms()
-    }
-
-    fn random_id(&self) -> io::Result<u128> {
-        self.disk.random_id()
-    }
-
-    fn describe(&self) -> String {
-        self.disk.describe()
-    }
-
-    fn backend_name(&self) -> &'static str {
-        self.disk.backend_name()
+impl Hooks for Arc<Gate> {
+    fn wrap(&self, name: &str, _: Access, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
+        if name.ends_with(".seg") || name.ends_with(".seg.tmp") {
+            Arc::new(SegmentFile { file, gate: Arc::clone(self) })
+        } else {
+            file
+        }
     }
 }
 
