@@ -24,6 +24,7 @@ mod producers;
 mod quorum;
 mod reading;
 mod retention;
+mod runner;
 mod servers;
 mod streams;
 mod weather;

@@ -6,14 +6,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::common::clocked::clocked_tests;
-use crate::common::{cluster, electing, node, some_leader, start_again, start_all, until};
+use crate::common::{
+    cluster, electing, node, some_leader, start_again, start_all, start_cluster, until, until_ready,
+};
 use cairnlog_engine::{LogReader, Lsn};
 use cairnlog_replication::backup::{
     BackupUrl, Copier, RestoreOptions, Target, open_store, read_manifest, restore,
 };
 use cairnlog_replication::{
-    Ack, AppendOptions, Client, ClientConfig, Coordination, NewLogs, ReadOptions, Server,
-    ServerConfig, Status, StreamAppend, StreamSettings, StreamUse,
+    Ack, AppendOptions, Client, ClientConfig, NewLogs, ReadOptions, Server, ServerConfig, Status,
+    StreamAppend, StreamSettings, StreamUse,
 };
 
 clocked_tests!(
@@ -72,7 +74,7 @@ async fn retention_waits_for_the_backup() {
     assert!(status.age_ms > 0 && status.end_lsn == 0, "{status:?}");
     std::fs::remove_file(folder.path().join("backup")).unwrap();
     until("the backup has everything", || backup_end(&server) == 621).await;
-    assert_eq!(server.status().backup.unwrap().error, None);
+    until("the error is gone", || server.status().backup.unwrap().error.is_none()).await;
     append(&client, 20, 10).await;
     until("the oldest records are deleted", || server.status().first_lsn > 1).await;
     client.close().await;
@@ -158,7 +160,7 @@ async fn a_backup_that_is_gone_is_not_begun_again() {
         config.backup = Some(url_of(folder.path()));
         config.backup_interval = Duration::from_millis(50);
     }
-    let mut servers = start_all(&configs).await;
+    let mut servers = start_cluster(&configs).await;
     let client = client_of(&servers, folder.path()).await;
     append(&client, 200, 100).await;
     until("all know the backup", || servers.iter().all(|server| backup_end(server) == 201)).await;
@@ -175,6 +177,7 @@ async fn a_backup_that_is_gone_is_not_begun_again() {
     std::fs::remove_file(&known).unwrap();
     servers.insert(stopped, start_again(&configs[stopped]).await);
     until("the others have told it", || known.exists()).await;
+    until_ready(&servers).await;
     let fails = |server: &Server| {
         let error = server.status().backup.unwrap().error;
         error.is_some_and(|error| error.contains("`manifest.json` has disappeared"))
@@ -189,7 +192,7 @@ async fn a_backup_that_is_gone_is_not_begun_again() {
     std::fs::remove_dir(&mounted).unwrap();
     std::fs::rename(&disk, &mounted).unwrap();
     until("the backup continues", || backup_end(&servers[next]) == 401).await;
-    assert_eq!(servers[next].status().backup.unwrap().error, None);
+    until("the error is gone", || servers[next].status().backup.unwrap().error.is_none()).await;
     let store = open_store(&url_of(folder.path()), Duration::ZERO).unwrap();
     assert_eq!(read_manifest(&*store).unwrap().spans.len(), 1);
     client.close().await;
@@ -224,18 +227,16 @@ async fn read_all(client: &Client) -> Vec<StoredRecord> {
 
 async fn a_new_leader_continues_and_a_restore_makes_a_cluster() {
     let folder = tempfile::tempdir().unwrap();
-    let mut configs = cluster(folder.path(), 3);
+    let mut configs = electing(folder.path(), 3);
     for config in &mut configs {
-        config.coordination = Coordination::Quorum;
         config.backup = Some(url_of(folder.path()));
         config.backup_interval = Duration::from_millis(50);
     }
-    let mut servers = start_all(&configs).await;
+    let mut servers = start_cluster(&configs).await;
     let client = client_of(&servers, folder.path()).await;
     append(&client, 200, 100).await;
     until("a node backs up", || servers.iter().any(|server| backup_end(server) == 201)).await;
-    let leads = |server: &Server| server.status().leader == Some(server.status().node_id);
-    let first = servers.iter().position(leads).unwrap();
+    let first = some_leader(&servers).await;
     servers.remove(first).shutdown().await.unwrap();
     append(&client, 200, 100).await;
     until("another node continues", || servers.iter().any(|server| backup_end(server) == 401))
@@ -254,16 +255,13 @@ async fn a_new_leader_continues_and_a_restore_makes_a_cluster() {
     });
     assert_eq!(copied.await.unwrap().end_lsn, Lsn::new(401));
 
-    let mut renewed = cluster(&folder.path().join("new"), 3);
+    let renewed = electing(&folder.path().join("new"), 3);
     let options = RestoreOptions::default().with_target(Target::Lsn(Lsn::new(307)));
     for (store, directory) in [(&store, &renewed[1].directory), (&other, &folder.path().join("r"))]
     {
         let restored = restore(&**store, directory, options.with_node(node(2)), &mut |_| ());
         assert!(restored.unwrap().is_server);
         assert_eq!(LogReader::open(directory).unwrap().range().end, Lsn::new(307));
-    }
-    for config in &mut renewed {
-        config.coordination = Coordination::Quorum;
     }
     // The old nodes continue without the new ones.
     let others = start_all(&renewed).await;

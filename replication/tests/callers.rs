@@ -27,18 +27,21 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::time::timeout;
 
-use crate::common::clocked::clocked_tests;
+use crate::common::clocked::{assert_in_time, clocked_tests};
 use crate::common::{
-    append, append_somewhere, ask, ask_over, cluster, connect, leader, node, promote, some_leader,
-    start_again, start_all, until,
+    append, append_somewhere, ask, ask_over, cluster, connect, leader, node, promote,
+    settled_leader, some_leader, start_again, start_all, start_cluster, until, until_ready,
 };
 
 clocked_tests!(
     i4_other_protocols_are_refused,
+    #[ignore = "alone: compares two latencies"]
     i5_idle_clients_do_not_delay_others,
     i6_unread_answers_do_not_delay_others,
     i5_endless_requests_leave_room_for_others,
+    #[ignore = "alone: each append has a connection that ends within 1 s"]
     s3_connections_end_after_their_lifetime,
+    #[ignore = "alone: a stall of 500 ms causes an election"]
     s3_a_connection_is_replaced_before_it_ends,
     s3_a_node_of_another_cluster_is_refused,
     a_second_server_with_a_number_is_refused,
@@ -159,9 +162,10 @@ async fn i4_other_protocols_are_refused() {
     let asked = Instant::now();
     let refused = endpoint.connect(server.local_addr(), "node-1.cairnlog").unwrap().await;
     assert!(matches!(refused, Err(quinn::ConnectionError::ConnectionClosed(_))), "{refused:?}");
-    assert!(asked.elapsed() < Duration::from_secs(2), "{:?}", asked.elapsed());
+    let elapsed = asked.elapsed();
     call(&out.path().join("client"), &server).await.unwrap();
     assert!(matches!(server.accept().await, Some(Accepted::Client(_))));
+    assert_in_time("the refusal", elapsed, Duration::from_secs(2));
 }
 
 /// I5: 300 idle clients, and one that appends.
@@ -170,33 +174,25 @@ async fn i5_idle_clients_do_not_delay_others() {
     let server = start_again(&cluster(folder.path(), 1)[0]).await;
     until("the node leads", || server.status().is_ready).await;
     let busy = connect(folder.path(), &server).await;
-    let rate = async || {
+    let time_per_append = async || {
         let began = Instant::now();
-        let mut appended = 0;
+        let mut appended = 0_u32;
         while began.elapsed() < Duration::from_secs(2) {
             let answers = ask_over(&busy, append(Ack::Quorum, "x")).await;
             assert!(!matches!(answers[..], [Response::Failed(_)]), "{answers:?}");
             appended += 1;
         }
-        appended
+        began.elapsed() / appended
     };
-    let before = rate().await;
+    let before = time_per_append().await;
     let security = Security::from_folder(&folder.path().join("tls/client")).unwrap();
     let idle = Endpoint::client(&security, &Limits::default()).unwrap();
     let mut connections = Vec::new();
     while connections.len() < 300 {
         connections.push(idle.connect_server(&server.local_addr().to_string()).await.unwrap());
     }
-    let mut beside = rate().await;
-    for _ in 0..4 {
-        // The disk may hang for most of a round, so several rounds are tried.
-        if beside <= before / 5 {
-            beside = rate().await;
-        }
-    }
-    println!("{before} appends alone, {beside} beside {} idle clients", connections.len());
     // All idle clients run on this machine too.
-    assert!(beside > before / 5, "{beside} of {before}");
+    assert_in_time("an append beside idle clients", time_per_append().await, 5 * before);
 }
 
 /// I5: endless requests use up the memory that clients share. Further ones get `Busy`.
@@ -323,8 +319,7 @@ async fn s3_connections_end_after_their_lifetime() {
     let folder = tempfile::tempdir().unwrap();
     let mut configs = cluster(folder.path(), 3);
     configs.iter_mut().for_each(|config| config.connection_lifetime = Duration::from_secs(1));
-    let servers = start_all(&configs).await;
-    until("a node leads", || leader(&servers).is_some()).await;
+    let servers = start_cluster(&configs).await;
     let led = &servers[some_leader(&servers).await];
     let until_closed = Instant::now();
     let connection = connect(folder.path(), led).await;
@@ -359,7 +354,7 @@ async fn s3_a_connection_is_replaced_before_it_ends() {
         leader.is_some_and(|leader| !leader.degraded && leader.followers.len() == 1)
     };
     until("both replicas count", both_count).await;
-    let epoch = servers[0].status().epoch;
+    let epoch = servers[settled_leader(&servers).await].status().epoch;
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(8) {
         for status in servers.iter().map(|server| server.status()) {
@@ -375,7 +370,7 @@ async fn s3_a_connection_is_replaced_before_it_ends() {
 async fn s3_a_node_of_another_cluster_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let configs = cluster(folder.path(), 3);
-    let servers = start_all(&configs).await;
+    let servers = start_cluster(&configs).await;
     until("node 1 leads", || leader(&servers) == Some(0)).await;
     promote(folder.path(), &servers, 1).await;
     until("it has heard who leads", || servers[0].status().leader == Some(2)).await;
@@ -412,15 +407,18 @@ async fn a_second_server_with_a_number_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let mut configs = cluster(folder.path(), 3);
     let (sender, events) = queue(1024, Level::Warn);
-    configs.iter_mut().for_each(|config| config.coordination = Coordination::Quorum);
+    for config in &mut configs {
+        config.coordination = Coordination::Quorum;
+        // A busy machine must cause no election.
+        config.heartbeat_interval = Duration::from_millis(300);
+    }
     configs[2].events = Some(sender);
-    let mut servers = start_all(&configs).await;
-    until("node 3 is ready", || servers[2].status().is_ready).await;
+    let mut servers = start_cluster(&configs).await;
     let led = some_leader(&servers).await;
     if led != 1 {
         promote(folder.path(), &servers, 1).await;
     }
-    let epoch = servers[1].status().epoch;
+    let epoch = servers[settled_leader(&servers).await].status().epoch;
     let mut second = configs[0].clone();
     second.directory = folder.path().join("second");
     second.listen = UdpSocket::bind(ANY).unwrap().local_addr().unwrap();
@@ -462,8 +460,7 @@ async fn differing_settings_are_reported() {
 async fn a_copied_server_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let configs = cluster(folder.path(), 2);
-    let mut servers = start_all(&configs).await;
-    until("node 2 is ready", || servers[1].status().is_ready).await;
+    let mut servers = start_cluster(&configs).await;
     servers.remove(1).shutdown().await.unwrap();
     let mut copy = configs[1].clone();
     copy.directory = folder.path().join("copy");
@@ -472,7 +469,7 @@ async fn a_copied_server_is_refused() {
         std::fs::copy(entry.path(), copy.directory.join(entry.file_name())).unwrap();
     }
     servers.push(start_again(&configs[1]).await);
-    until("node 2 is ready again", || servers[1].status().is_ready).await;
+    until_ready(&servers).await;
     copy.listen = UdpSocket::bind(ANY).unwrap().local_addr().unwrap();
     let copy = start_again(&copy).await;
     let first = configs[1].listen.to_string();

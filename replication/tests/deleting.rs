@@ -8,7 +8,7 @@ use cairnlog_replication::{
 };
 
 use crate::common::clocked::clocked_tests;
-use crate::common::{electing, start_all, until};
+use crate::common::{electing, start_all, start_cluster, until, until_committed};
 
 clocked_tests!(
     retention_finishes_in_a_quiet_cluster,
@@ -60,9 +60,10 @@ async fn retention_finishes_in_a_quiet_cluster() {
     for config in &mut configs {
         config.engine.retain_seconds = Some(2);
     }
-    let servers = start_all(&configs).await;
+    let servers = start_cluster(&configs).await;
     let client = client(folder.path(), &configs).await;
     fill(&client, "events", 40).await;
+    until_committed(&servers).await;
     until("every node has one segment", || servers.iter().all(has_one_segment)).await;
     let sequences = client.stream_info("events").await.unwrap().sequences;
     assert!(sequences.start > 30 && sequences.end == 40, "{sequences:?}");
@@ -109,13 +110,14 @@ async fn the_stream_that_keeps_removed_records_is_named() {
     change(&client, StreamAppend::to("debug").deleting()).await;
     until("the status names the stream", || summary().held_back.is_some()).await;
     assert!(summary().held_back.unwrap().starts_with("stream contracts still needs"));
-    assert_eq!(summary().dead_bytes, 40 * RECORD_BYTES as u64);
+    until("the removed records are counted", || summary().dead_bytes == 40 * RECORD_BYTES as u64)
+        .await;
 
     change(&client, StreamAppend::to("contracts").trimming(1)).await;
     until("the node has one segment", || has_one_segment(&servers[0])).await;
     until("the figure follows", || summary().dead_bytes < SEGMENT_BYTES).await;
     assert!(summary().dead_bytes.is_multiple_of(RECORD_BYTES as u64), "{:?}", summary());
-    assert_eq!(summary().held_back, None);
+    until("no stream is named", || summary().held_back.is_none()).await;
     client.close().await;
     stop_all(servers).await;
 }

@@ -18,7 +18,9 @@ use cairnlog_replication::{
 };
 
 use crate::common::clocked::clocked_tests;
-use crate::common::{ask, electing, read_all, some_leader, start_again, start_all, until};
+use crate::common::{
+    ask, electing, read_all, some_leader, start_again, start_all, start_cluster, until,
+};
 
 clocked_tests!(
     envelopes_reach_every_node_and_survive_a_restart,
@@ -98,7 +100,7 @@ async fn append_first_envelope(client: &Client, part: StreamAppend<'_>) {
 async fn envelopes_reach_every_node_and_survive_a_restart() {
     let folder = tempfile::tempdir().unwrap();
     let configs = electing(folder.path(), 3);
-    let servers = start_all(&configs).await;
+    let servers = start_cluster(&configs).await;
     let client = client_of(folder.path(), &configs).await;
     append_first_envelope(&client, three_records("orders")).await;
     let second_log =
@@ -138,7 +140,7 @@ async fn envelopes_reach_every_node_and_survive_a_restart() {
 async fn a_new_leader_keeps_stream_time_and_the_fence() {
     let folder = tempfile::tempdir().unwrap();
     let configs = electing(folder.path(), 3);
-    let mut servers = start_all(&configs).await;
+    let mut servers = start_cluster(&configs).await;
     let client = client_of(folder.path(), &configs).await;
     let dated = |timestamp| StreamAppend::to("s").whole(NewRecord::new("x").timestamp(timestamp));
     append_first_envelope(&client, dated(900).creating(StreamSettings::default())).await;
@@ -171,11 +173,15 @@ async fn a_new_leader_keeps_stream_time_and_the_fence() {
 async fn the_level_waits_for_every_node() {
     let folder = tempfile::tempdir().unwrap();
     let configs = electing(folder.path(), 3);
-    let mut servers = start_all(&configs).await;
+    let mut servers = start_cluster(&configs).await;
     let client = client_of(folder.path(), &configs).await;
     let create = StreamAppend::to("other").creating(StreamSettings::default());
     append_first_envelope(&client, create).await;
 
+    until("each node has a roster", || {
+        configs.iter().all(|config| config.directory.join("roster").exists())
+    })
+    .await;
     let follower = (some_leader(&servers).await + 1) % 3;
     servers.remove(follower).shutdown().await.unwrap();
     stop_all(servers).await;

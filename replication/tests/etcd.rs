@@ -1,7 +1,6 @@
 //! The register in a real etcd, by itself and with servers that use it for elections.
 //!
-//! Needs the feature `etcd`, which `cargo test` of the workspace enables. Without the program
-//! `etcd` these tests are skipped, and say so.
+//! Needs the program `etcd`, and the feature `etcd`, which `cargo test` of the workspace enables.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -17,15 +16,19 @@ use cairnlog_replication::events::{Entry, EventKind, Level};
 use cairnlog_replication::protocol::members::{Members, Sets};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 
-use crate::common::clocked::clocked_tests;
+use crate::common::clocked::{assert_in_time, clocked_tests};
 use crate::common::etcd::Etcd;
 use crate::common::{
-    append_somewhere, cluster, leader, node, read_all, some_leader, start_again, start_all, until,
+    append_somewhere, cluster, during, leader, node, read_all, settled_leader, some_leader,
+    start_again, start_cluster, until,
 };
 
 clocked_tests!(
+    #[ignore = "needs etcd"]
     one_working_endpoint_is_enough,
+    #[ignore = "needs etcd"]
     etcd_and_nodes_show_certificates,
+    #[ignore = "needs etcd"]
     servers_elect_a_leader_with_etcd,
 );
 
@@ -44,6 +47,7 @@ fn register(epoch: u64) -> Register {
 
 /// T1.
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_key_in_etcd_holds_the_register() {
     let etcd = Etcd::start();
     let one = store(&[&etcd.url]);
@@ -89,17 +93,16 @@ async fn one_working_endpoint_is_enough() {
     let began = Instant::now();
     let held = store.read().await.unwrap();
     assert_eq!(held, Versioned::default());
-    let first = began.elapsed();
     assert_eq!(store.compare_and_set(held.version, register(1)).await.unwrap(), Outcome::Set);
     assert_eq!(store.read().await.unwrap().register, register(1));
-    println!("the first read took {first:?}, the other calls {:?}", began.elapsed() - first);
-    assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
+    let three_calls = began.elapsed();
     // The silent endpoint determines how long the error takes.
     etcd.kill();
     let began = Instant::now();
     let error = store.read().await.unwrap_err().to_string();
-    assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
     assert!(error.contains(&gone.to_string()), "{error}");
+    assert_in_time("three calls", three_calls, Duration::from_secs(1));
+    assert_in_time("the error", began.elapsed(), Duration::from_secs(4));
 }
 
 /// Writes a certificate for 127.0.0.1 and its authority, as `Security` reads them.
@@ -152,6 +155,7 @@ fn change_users(etcd: &Etcd, path: &str, body: &str) {
 
 /// T6.
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_user_has_a_password() {
     let folder = tempfile::tempdir().unwrap();
     let password = folder.path().join("password");
@@ -212,7 +216,7 @@ async fn servers_elect_a_leader_with_etcd() {
         config.coordination = Coordination::Register(Arc::new(store(&[&etcd.url])));
         config.events = Some(sender.clone());
     }
-    let mut servers = start_all(&configs).await;
+    let mut servers = start_cluster(&configs).await;
     append_somewhere(folder.path(), &servers, "one").await;
     let gone = some_leader(&servers).await;
     servers.remove(gone).shutdown().await.unwrap();
@@ -223,8 +227,8 @@ async fn servers_elect_a_leader_with_etcd() {
     until("the node has all records", || servers[gone].status().commit_lsn == 3).await;
 
     assert!(!is_said());
+    let led = settled_leader(&servers).await;
     etcd.kill();
-    let led = some_leader(&servers).await;
     let epoch = servers[led].status().epoch;
     for number in 0..50 {
         append_somewhere(folder.path(), &servers, &format!("record {number}")).await;
@@ -232,8 +236,7 @@ async fn servers_elect_a_leader_with_etcd() {
     }
     assert_eq!((leader(&servers), servers[led].status().epoch), (Some(led), epoch));
     servers.remove(led).shutdown().await.unwrap();
-    tokio::time::sleep(Duration::from_millis(2500)).await;
-    assert_eq!(leader(&servers), None);
+    during(Duration::from_millis(2500), "no node leads", || leader(&servers).is_none()).await;
     until("an event reports it", is_said).await;
     etcd.start_again();
     append_somewhere(folder.path(), &servers, "with it").await;

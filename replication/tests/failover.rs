@@ -8,16 +8,17 @@ use cairnlog_replication::Role;
 use cairnlog_replication::coordination::{ConfigStore, MemoryStore};
 use cairnlog_replication::{Coordination, ServerConfig};
 
-use crate::common::clocked::clocked_tests;
+use crate::common::clocked::{assert_in_time, clocked_tests};
 use crate::common::{
-    append_somewhere, cluster, leader, promote, read_all, some_leader, start_again, start_all,
-    until,
+    append_somewhere, cluster, during, leader, promote, read_all, read_at_least, settled_leader,
+    some_leader, start_again, start_all, start_cluster, until,
 };
 
 clocked_tests!(
     a_lost_leader_is_replaced,
     without_the_register_no_other_node_leads,
     an_operator_changes_the_leader,
+    #[ignore = "alone: three nodes stop within 3 s"]
     a_leader_hands_over_before_it_stops,
 );
 
@@ -35,7 +36,7 @@ fn configs(folder: &Path, store: &Arc<MemoryStore>, heartbeat_ms: u64) -> Vec<Se
 async fn a_lost_leader_is_replaced() {
     let folder = tempfile::tempdir().unwrap();
     let store = Arc::new(MemoryStore::default());
-    let configs = configs(folder.path(), &store, 50);
+    let configs = configs(folder.path(), &store, 200);
     let mut servers = start_all(&configs).await;
     let mut all = Vec::new();
     for round in 0..4 {
@@ -81,9 +82,8 @@ async fn a_lost_leader_is_replaced() {
 async fn without_the_register_no_other_node_leads() {
     let folder = tempfile::tempdir().unwrap();
     let store = Arc::new(MemoryStore::default());
-    let mut servers = start_all(&configs(folder.path(), &store, 200)).await;
-    until("a node leads", || leader(&servers).is_some()).await;
-    let led = some_leader(&servers).await;
+    let mut servers = start_cluster(&configs(folder.path(), &store, 200)).await;
+    let led = settled_leader(&servers).await;
     store.set_answers(false);
     let epoch = servers[led].status().epoch;
     for number in 0..50 {
@@ -92,8 +92,7 @@ async fn without_the_register_no_other_node_leads() {
     }
     assert_eq!((leader(&servers), servers[led].status().epoch), (Some(led), epoch));
     servers.remove(led).shutdown().await.unwrap();
-    tokio::time::sleep(Duration::from_millis(2500)).await;
-    assert_eq!(leader(&servers), None);
+    during(Duration::from_millis(2500), "no node leads", || leader(&servers).is_none()).await;
     store.set_answers(true);
     until("another node leads", || leader(&servers).is_some()).await;
     append_somewhere(folder.path(), &servers, "later").await;
@@ -108,8 +107,7 @@ async fn without_the_register_no_other_node_leads() {
 async fn an_operator_changes_the_leader() {
     let folder = tempfile::tempdir().unwrap();
     let store = Arc::new(MemoryStore::default());
-    let mut servers = start_all(&configs(folder.path(), &store, 200)).await;
-    until("a node leads", || leader(&servers).is_some()).await;
+    let mut servers = start_cluster(&configs(folder.path(), &store, 200)).await;
     append_somewhere(folder.path(), &servers, "one").await;
     let wanted = (some_leader(&servers).await + 1) % 3;
     promote(folder.path(), &servers, wanted).await;
@@ -122,7 +120,10 @@ async fn an_operator_changes_the_leader() {
     }
     until("it steps down", || alone.status().role == Role::Follower).await;
     assert!(!alone.status().is_ready);
-    assert_eq!(read_all(folder.path(), &alone).await.first().map(String::as_str), Some("one"));
+    assert_eq!(
+        read_at_least(folder.path(), &alone, 1).await.first().map(String::as_str),
+        Some("one")
+    );
     alone.shutdown().await.unwrap();
 }
 
@@ -131,16 +132,15 @@ async fn an_operator_changes_the_leader() {
 async fn a_leader_hands_over_before_it_stops() {
     let folder = tempfile::tempdir().unwrap();
     let store = Arc::new(MemoryStore::default());
-    let mut servers = start_all(&configs(folder.path(), &store, 1000)).await;
+    let mut servers = start_cluster(&configs(folder.path(), &store, 1000)).await;
     append_somewhere(folder.path(), &servers, "one").await;
-    until("all nodes follow", || servers.iter().all(|server| server.status().is_ready)).await;
+    let led = settled_leader(&servers).await;
     let started = Instant::now();
-    let led = some_leader(&servers).await;
     servers.remove(led).shutdown().await.unwrap();
     append_somewhere(folder.path(), &servers, "two").await;
     let stopping: Vec<_> = servers.into_iter().map(|s| tokio::spawn(s.shutdown())).collect();
     for stopped in stopping {
         stopped.await.unwrap().unwrap();
     }
-    assert!(started.elapsed() < Duration::from_secs(3), "{:?}", started.elapsed());
+    assert_in_time("stopping all nodes", started.elapsed(), Duration::from_secs(3));
 }

@@ -12,7 +12,7 @@ use cairnlog_replication::{
 };
 
 use crate::common::clocked::clocked_tests;
-use crate::common::{electing, promote, some_leader, start_again, start_all, until};
+use crate::common::{electing, promote, start_again, start_cluster, until};
 
 clocked_tests!(
     a_wiped_node_catches_up_through_gaps_and_leads,
@@ -61,8 +61,7 @@ impl Cluster {
         for config in &mut configs {
             config.engine = Config::with_segment_bytes(128 << 10);
         }
-        let mut servers = start_all(&configs).await;
-        some_leader(&servers).await;
+        let mut servers = start_cluster(&configs).await;
         promote(folder, &servers, 0).await;
         until("all nodes are ready", || servers.iter().all(|server| server.status().is_ready))
             .await;

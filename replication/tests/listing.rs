@@ -9,7 +9,7 @@ use cairnlog_replication::{
     StreamInfo, StreamSettings,
 };
 
-use crate::common::{ask, electing, node, some_leader, start_all};
+use crate::common::{ask, electing, node, some_leader, start_all, start_cluster};
 
 fn names(count: usize) -> Vec<String> {
     (0..count).map(|number| format!("notes/{number:04}")).collect()
@@ -40,8 +40,7 @@ async fn large_notes_do_not_shorten_a_list() {
         config.witness = Some(node(3));
         config.engine.segment_bytes = 4 << 20;
     }
-    let servers = start_all(&configs).await;
-    some_leader(&servers).await;
+    let servers = start_cluster(&configs).await;
     let client = client_of(folder.path(), &configs).await;
 
     // JSON has 6 bytes for each byte of the last 100 streams' notes. All notes take 50 MB.

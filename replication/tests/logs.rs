@@ -16,7 +16,7 @@ use cairnlog_replication::{
 };
 
 use crate::common::clocked::clocked_tests;
-use crate::common::{electing, node, some_leader, start_again, start_all, until};
+use crate::common::{electing, node, some_leader, start_again, start_all, until, until_committed};
 
 clocked_tests!(
     a_folder_has_a_log_of_its_own,
@@ -445,6 +445,10 @@ async fn every_node_has_every_log() {
         let missing = look(&streams, "debug/api/none").await.unwrap_err();
         assert!(matches!(missing, ClientError::Stream(StreamError::Unknown(_))), "{missing:?}");
     }
+    until("all nodes have all logs", || {
+        servers.iter().all(|server| has_members(&server.status(), 2, 3))
+    })
+    .await;
     let away = servers.remove(2);
     away.shutdown().await.unwrap();
     assert_eq!(create(&servers[0].streams(), "debug/later").await.unwrap(), 2);
@@ -577,6 +581,10 @@ async fn a_lost_log_is_replaced() {
     let refused = client.add_logs(&wish).await.unwrap_err().to_string();
     assert!(refused.contains("has a copy"), "{refused}");
     client.close().await;
+    until("all nodes have all logs", || {
+        servers.iter().all(|server| has_members(&server.status(), 2, 3))
+    })
+    .await;
     for server in servers {
         server.shutdown().await.unwrap();
     }
@@ -646,6 +654,11 @@ async fn one_node_goes_on_with_the_newest_list() {
     wish.confirm = Some(2);
     assert!(client.add_logs(&wish).await.unwrap().is_done);
     client.close().await;
+    // A quorum has the list, but node 1 need not be part of it.
+    until_committed(&servers).await;
+    let log_2 = |server: &Server| server.status().logs.remove(0).status;
+    let list_lsn = servers.iter().map(|server| log_2(server).end_lsn).max().unwrap();
+    until("log 2 of node 1 has the list", || log_2(&servers[0]).commit_lsn >= list_lsn).await;
     for server in servers {
         server.shutdown().await.unwrap();
     }

@@ -7,7 +7,7 @@ mod receipts;
 mod responses;
 
 use std::ops::ControlFlow;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairnlog_replication::{
     Ack, ClaimOptions, ClientError, NodeStreams, Server, StreamAppend, StreamError, StreamInfo,
@@ -15,10 +15,11 @@ use cairnlog_replication::{
 };
 use tokio::time::timeout;
 
-use crate::common::clocked::clocked_tests;
+use crate::common::clocked::{assert_in_time, clocked_tests};
 use crate::common::relay::{Weather, relay};
 use crate::common::{
-    cluster, electing as configs, node, promote, some_leader, start_again, start_all, until,
+    cluster, electing as configs, node, promote, some_leader, start_again, start_all,
+    start_cluster, until, until_committed, until_ready,
 };
 
 clocked_tests!(
@@ -65,8 +66,7 @@ fn of(servers: &[Server]) -> Vec<NodeStreams> {
 async fn every_node_has_what_was_acknowledged() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path(), 3);
-    let mut servers = start_all(&configs).await;
-    some_leader(&servers).await;
+    let mut servers = start_cluster(&configs).await;
     create(&servers[0].streams(), "a", StreamSettings::default()).await;
     let mut all = Vec::new();
     for number in 0..60 {
@@ -108,7 +108,7 @@ async fn every_node_has_what_was_acknowledged() {
 async fn a_node_that_is_behind_reads_elsewhere() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path(), 3);
-    let mut servers = start_all(&configs).await;
+    let mut servers = start_cluster(&configs).await;
     let leader = some_leader(&servers).await;
     create(&servers[leader].streams(), "a", StreamSettings::default()).await;
     let away = (leader + 1) % 3;
@@ -127,8 +127,9 @@ async fn a_node_that_is_behind_reads_elsewhere() {
 async fn a_stopping_node_finishes_appends() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path(), 3);
-    let mut servers = start_all(&configs).await;
+    let mut servers = start_cluster(&configs).await;
     for round in 0..3_usize {
+        until_ready(&servers).await;
         let leader = some_leader(&servers).await;
         let name = format!("s{round}");
         create(&servers[leader].streams(), &name, StreamSettings::default()).await;
@@ -176,8 +177,7 @@ async fn a_stopping_node_finishes_appends() {
 /// WATCH-1.
 async fn a_watch_is_woken_by_its_stream() {
     let folder = tempfile::tempdir().unwrap();
-    let servers = start_all(&configs(folder.path(), 3)).await;
-    some_leader(&servers).await;
+    let servers = start_cluster(&configs(folder.path(), 3)).await;
     let streams = of(&servers);
     for name in ["a", "b"] {
         create(&streams[0], name, StreamSettings::default()).await;
@@ -189,6 +189,7 @@ async fn a_watch_is_woken_by_its_stream() {
         append(streams, "a", "one").await;
         timeout(Duration::from_secs(20), changed).await.expect("a record of its own stream");
         // The watch may have begun before the record was committed here.
+        until_committed(&servers).await;
         while timeout(Duration::from_millis(300), watch.changed()).await.is_ok() {}
         let changed = watch.changed();
         append(streams, "b", "two").await;
@@ -198,25 +199,32 @@ async fn a_watch_is_woken_by_its_stream() {
         append(streams, "a", "three").await;
         timeout(Duration::from_secs(20), changed).await.expect("a record behind a trimmed one");
     }
+    until_committed(&servers).await;
     let info = look(&streams[1], "a").await;
     let watch = streams[1].watch(&info);
     let changed = watch.changed();
     streams[2].append(&[StreamAppend::to("a").deleting()], Ack::Quorum).await.unwrap();
     timeout(Duration::from_secs(20), changed).await.expect("the end of its stream");
+    until_committed(&servers).await;
     let gone = streams[1].read(&info, 0, (), |(), _| ControlFlow::Break(())).await;
     assert!(matches!(gone, Err(ClientError::Stream(StreamError::Deleted(_)))), "{gone:?}");
 }
 
 async fn a_stream_in_use_does_not_expire() {
     let folder = tempfile::tempdir().unwrap();
-    let servers = start_all(&configs(folder.path(), 3)).await;
-    some_leader(&servers).await;
+    let servers = start_cluster(&configs(folder.path(), 3)).await;
     let streams = of(&servers);
+    let mut last_use = Instant::now();
     for name in ["used", "unused"] {
         create(&streams[0], name, StreamSettings::default().expire_idle_seconds(2)).await;
     }
     for round in 0..16 {
-        streams[round % 3].look("used", StreamUse::Read).await.unwrap();
+        let asked = Instant::now();
+        let used = streams[round % 3].look("used", StreamUse::Read).await;
+        // After a longer pause, the stream may rightly have expired.
+        assert_in_time("the next use", last_use.elapsed(), Duration::from_secs(2));
+        used.unwrap();
+        last_use = asked;
         tokio::time::sleep(Duration::from_millis(250)).await;
     }
     for streams in &streams {
@@ -231,8 +239,7 @@ async fn a_witness_passes_on() {
     let folder = tempfile::tempdir().unwrap();
     let mut configs = configs(folder.path(), 3);
     configs.iter_mut().for_each(|config| config.witness = Some(node(3)));
-    let servers = start_all(&configs).await;
-    some_leader(&servers).await;
+    let servers = start_cluster(&configs).await;
     let streams = servers[2].streams();
     create(&streams, "a", StreamSettings::default()).await;
     for text in ["one", "two"] {
@@ -247,7 +254,7 @@ async fn a_witness_passes_on() {
 /// some.
 async fn many_workers_wait_at_a_follower() {
     let folder = tempfile::tempdir().unwrap();
-    let servers = start_all(&configs(folder.path(), 3)).await;
+    let servers = start_cluster(&configs(folder.path(), 3)).await;
     let leader = some_leader(&servers).await;
     let streams = servers[(leader + 1) % 3].streams();
     create(&streams, "a", StreamSettings::default()).await;
@@ -283,8 +290,9 @@ async fn a_request_leaves_a_lost_leader() {
     configs[0].peers.insert(node(1), vec![lost]);
     let servers = start_all(&configs).await;
     promote(folder.path(), &servers, 0).await;
+    until_ready(&servers).await;
     create(&servers[0].streams(), "a", StreamSettings::default()).await;
-    until("all follow", || servers.iter().all(|server| server.status().is_ready)).await;
+    until_ready(&servers).await;
     let streams = of(&servers);
     let requests = async {
         tokio::join!(

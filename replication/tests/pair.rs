@@ -11,10 +11,10 @@ use cairnlog_replication::coordination::{ConfigStore, MemoryStore, Register};
 use cairnlog_replication::wire::request::{Ack, Outcome, Request, Response, Visibility};
 use cairnlog_replication::{Coordination, Server, ServerConfig};
 
-use crate::common::clocked::clocked_tests;
+use crate::common::clocked::{assert_in_time, clocked_tests};
 use crate::common::relay::{Weather, relay};
 use crate::common::{
-    append, append_somewhere, ask, ask_over, cluster, connect_at, leader, node, read_all,
+    append, append_somewhere, ask, ask_over, cluster, connect_at, during, leader, node, read_all,
     some_leader, start_again, start_all, until,
 };
 
@@ -153,8 +153,14 @@ async fn an_outdated_replica_does_not_lead() {
     append_somewhere(folder.path(), &servers, "1").await;
     servers.remove(0).shutdown().await.unwrap();
     servers.insert(0, start_again(&configs[left_out]).await);
-    tokio::time::sleep(Duration::from_secs(4)).await;
-    assert_eq!(leader(&servers), None, "it lacks a record that the other replica acknowledged");
+    let lacks = "it lacks a record that the other replica acknowledged";
+    let stays_behind = || servers[0].status().role != Role::Leader;
+    until("it learns from the register that it was left out", || {
+        assert!(stays_behind(), "{lacks}");
+        servers[0].status().not_ready_because.is_some_and(|why| why.contains("continued alone"))
+    })
+    .await;
+    during(Duration::from_secs(4), lacks, stays_behind).await;
     servers.push(start_again(&configs[alone]).await);
     append_somewhere(folder.path(), &servers, "2").await;
     end_with(folder.path(), servers, &["0", "1", "2"]).await;
@@ -194,12 +200,15 @@ async fn a_new_leader_reports_no_record_as_missing() {
     let configs = configs(folder, 2, &Coordination::Register(store));
     let mut servers = start_all(&configs).await;
     until_both_count(&servers).await;
+    let both_counted = Instant::now();
     let led = some_leader(&servers).await;
     let records = ["0", "1", "2"].map(|text| text.as_bytes().to_vec()).to_vec();
     let append = Request::Append { ack: Ack::Quorum, expected_lsn: None, sequence: None, records };
     let appended = ask(folder, &servers[led], append).await;
     let [Response::Appended { replicas, .. }] = &appended[..] else { panic!("{appended:?}") };
-    assert_eq!(replicas.len(), 2, "the machine stood still: {appended:?}");
+    // A leader continues alone if the other replica is silent for 15 heartbeat intervals.
+    assert_in_time("the append", both_counted.elapsed(), 15 * configs[0].heartbeat_interval);
+    assert_eq!(replicas.len(), 2, "{appended:?}");
     let gone = servers.remove(led);
     let ending = tokio::spawn(async move { gone.shutdown().await });
     let from = Some(Lsn::new(3));

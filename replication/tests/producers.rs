@@ -19,7 +19,7 @@ use cairnlog_replication::{Server, ServerConfig};
 use crate::common::clocked::clocked_tests;
 use crate::common::{
     append, ask, ask_over, cluster, connect, leader, promote, read_all, start_again, start_all,
-    until,
+    start_cluster, until,
 };
 
 clocked_tests!(
@@ -74,7 +74,7 @@ async fn send_and_forget(connection: &ClientConnection, request: Request) {
 
 async fn a_retry_gets_the_original_lsn() {
     let folder = tempfile::tempdir().unwrap();
-    let servers = start_all(&cluster(folder.path(), 3)).await;
+    let servers = start_cluster(&cluster(folder.path(), 3)).await;
     until("node 1 leads", || leader(&servers) == Some(0)).await;
     let gap = |next| (Outcome::Final, Reason::Gap(next));
     // The connection closes before the answer arrives.
@@ -123,7 +123,7 @@ async fn records_below_quorum_do_not_count_as_done() {
     let folder = tempfile::tempdir().unwrap();
     let mut configs = cluster(folder.path(), 3);
     configs.iter_mut().for_each(|c| c.degrade_after = Some(Duration::from_secs(8)));
-    let mut servers = start_all(&configs).await;
+    let mut servers = start_cluster(&configs).await;
     until("node 1 leads", || leader(&servers) == Some(0)).await;
     ask(folder.path(), &servers[0], pair(7, 0, Ack::Quorum)).await;
     assert_eq!(next_sequence(folder.path(), &servers[0], 7).await, Response::NextSequence(2));
@@ -202,7 +202,7 @@ async fn grouped_appends_are_answered_one_by_one() {
 async fn every_leader_knows_the_producers() {
     let folder = tempfile::tempdir().unwrap();
     let configs = cluster(folder.path(), 3);
-    let mut servers = start_all(&configs).await;
+    let mut servers = start_cluster(&configs).await;
     until("node 1 leads", || leader(&servers) == Some(0)).await;
     let mut first = 0;
     for index in [0, 1, 2, 0] {
@@ -261,7 +261,7 @@ async fn every_leader_knows_the_producers() {
 async fn truncated_records_can_be_appended_again() {
     let folder = tempfile::tempdir().unwrap();
     let configs = cluster(folder.path(), 3);
-    let mut servers = start_all(&configs).await;
+    let mut servers = start_cluster(&configs).await;
     until("node 1 leads", || leader(&servers) == Some(0)).await;
     let kept = ask(folder.path(), &servers[0], pair(1, 0, Ack::All)).await;
     assert_eq!(appended(&kept), lsns(1, 3));

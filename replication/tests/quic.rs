@@ -386,6 +386,7 @@ fn runtime() -> tokio::runtime::Runtime {
 
 /// The other node disappears without closing the connection.
 #[test]
+#[ignore = "alone: measures the idle timeout"]
 fn a_silent_peer_is_disconnected() {
     let files = certificates();
     let here = runtime();

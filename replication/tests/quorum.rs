@@ -13,8 +13,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::common::clocked::clocked_tests;
 use crate::common::{
-    append, append_somewhere, ask, cluster, connect, leader, promote, read_all, some_leader,
-    start_again, start_all, until,
+    append, append_somewhere, ask, connect, electing, leader, promote, read_all, settled_leader,
+    some_leader, start_again, start_all, start_cluster, until,
 };
 
 clocked_tests!(
@@ -31,18 +31,8 @@ clocked_tests!(
     an_isolated_voter_stops_campaigning,
 );
 
-/// Slow heartbeats, because the machine may be busy.
 fn configs(folder: &Path) -> Vec<ServerConfig> {
-    configs_of(folder, 3)
-}
-
-fn configs_of(folder: &Path, nodes: u64) -> Vec<ServerConfig> {
-    let mut configs = cluster(folder, nodes);
-    for config in &mut configs {
-        config.heartbeat_interval = Duration::from_millis(100);
-        config.coordination = Coordination::Quorum;
-    }
-    configs
+    electing(folder, 3)
 }
 
 async fn shut_down(servers: Vec<Server>) {
@@ -85,10 +75,15 @@ async fn nodes_elect_a_leader() {
 /// A client that watches a follower learns of each new leader.
 async fn clients_learn_of_each_new_leader() {
     let folder = tempfile::tempdir().unwrap();
-    let mut servers = start_all(&configs(folder.path())).await;
-    until("a node leads", || leader(&servers).is_some()).await;
-    let led = some_leader(&servers).await;
+    let mut servers = start_cluster(&configs(folder.path())).await;
+    let led = settled_leader(&servers).await;
     let watched = &servers[(led + 1) % 3];
+    let status = servers[led].status();
+    until("the follower knows the leader", || {
+        let known = watched.status();
+        known.epoch == status.epoch && known.leader == Some(status.node_id)
+    })
+    .await;
     let connection = connect(folder.path(), watched).await;
     let (mut sender, mut receiver) = connection.open().await.unwrap().split();
     sender.send(encode_request(&Request::WatchLeader)).await.unwrap();
@@ -99,7 +94,6 @@ async fn clients_learn_of_each_new_leader() {
             other => panic!("{other:?}"),
         }
     };
-    let status = servers[led].status();
     let address = servers[led].local_addr().to_string();
     assert_eq!(told().await, (status.epoch, status.node_id, address));
     servers.remove(led).shutdown().await.unwrap();
@@ -113,7 +107,7 @@ async fn clients_learn_of_each_new_leader() {
 async fn a_wiped_node_votes_again() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path());
-    let mut servers = start_all(&configs).await;
+    let mut servers = start_cluster(&configs).await;
     append_somewhere(folder.path(), &servers, "0").await;
     for round in 1..=2 {
         // In one of the rounds this is the leader.
@@ -129,9 +123,7 @@ async fn a_wiped_node_votes_again() {
         append_somewhere(folder.path(), &servers, &round.to_string()).await;
     }
     // The wiped nodes are a quorum of the log and of the voters.
-    let whole: Vec<bool> =
-        servers.iter().map(|server| server.status().role == Role::Leader).collect();
-    let gone = whole.iter().position(|leads| *leads).unwrap();
+    let gone = some_leader(&servers).await;
     servers.remove(gone).shutdown().await.unwrap();
     append_somewhere(folder.path(), &servers, "3").await;
     let led = some_leader(&servers).await;
@@ -168,10 +160,10 @@ async fn change(folder: &Path, servers: &[Server], wish: MembershipChange, membe
 /// the rest survive the next loss.
 async fn members_are_added_and_removed() {
     let folder = tempfile::tempdir().unwrap();
-    let configs = configs_of(folder.path(), 4);
+    let configs = electing(folder.path(), 4);
     let mut before = configs[..3].to_vec();
     before.iter_mut().for_each(|config| config.peers.retain(|node, _| node.get() < 4));
-    let mut servers = start_all(&before).await;
+    let mut servers = start_cluster(&before).await;
     append_somewhere(folder.path(), &servers, "0").await;
     servers.push(start_again(&configs[3]).await);
     until("it gets the records as a learner", || servers[3].status().commit_lsn == 2).await;
@@ -220,13 +212,13 @@ async fn members_are_added_and_removed() {
 /// replaced it.
 async fn a_lost_node_is_replaced() {
     let folder = tempfile::tempdir().unwrap();
-    let configs = configs_of(folder.path(), 4);
+    let configs = electing(folder.path(), 4);
     let naming = |index: usize, nodes: &[u64]| {
         let mut config = configs[index].clone();
         config.peers.retain(|node, _| nodes.contains(&node.get()));
         config
     };
-    let servers = start_all(&[0, 1, 2].map(|index| naming(index, &[1, 2, 3]))).await;
+    let servers = start_cluster(&[0, 1, 2].map(|index| naming(index, &[1, 2, 3]))).await;
     append_somewhere(folder.path(), &servers, "0").await;
     shut_down(servers).await;
     let mut servers = start_all(&[0, 1].map(|index| naming(index, &[1, 2]))).await;
@@ -272,10 +264,10 @@ async fn a_manual_cluster_changes_to_quorum() {
 /// The other nodes are not configured with the new address, but direct clients to it.
 async fn a_node_changes_its_address() {
     let folder = tempfile::tempdir().unwrap();
-    let mut configs = configs_of(folder.path(), 4);
+    let mut configs = electing(folder.path(), 4);
     let moved_to = configs.pop().unwrap().listen;
     configs.iter_mut().for_each(|config| config.peers.retain(|node, _| node.get() < 4));
-    let mut servers = start_all(&configs).await;
+    let mut servers = start_cluster(&configs).await;
     append_somewhere(folder.path(), &servers, "0").await;
     let config = &mut configs[2];
     config.listen = moved_to;
@@ -300,7 +292,7 @@ async fn a_node_changes_its_address() {
 async fn a_lost_copy_of_the_register_is_replaced() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path());
-    let mut servers = start_all(&configs).await;
+    let mut servers = start_cluster(&configs).await;
     append_somewhere(folder.path(), &servers, "0").await;
     for (round, damage) in [remove, overwrite].into_iter().enumerate() {
         let hurt = (some_leader(&servers).await + 1) % 3;
@@ -336,7 +328,7 @@ fn overwrite(control: &Path) {
 async fn an_isolated_voter_stops_campaigning() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path());
-    let mut servers = start_all(&configs).await;
+    let mut servers = start_cluster(&configs).await;
     append_somewhere(folder.path(), &servers, "0").await;
     let others = servers.split_off(1);
     shut_down(others).await;
@@ -390,7 +382,8 @@ async fn a_lone_server_becomes_a_cluster() {
     assert!(matches!(&answers[..], [Response::Appended { ack: Ack::Local, .. }]), "{answers:?}");
     servers.extend(start_all(&configs[1..]).await);
     until("all are ready", || servers.iter().all(|server| server.status().is_ready)).await;
-    assert!(servers.iter().all(|server| server.status().members == [1, 2, 3]));
+    until("all are members", || servers.iter().all(|server| server.status().members == [1, 2, 3]))
+        .await;
     append_somewhere(folder.path(), &servers, "together").await;
     servers.remove(0).shutdown().await.unwrap();
     append_somewhere(folder.path(), &servers, "without the first").await;
@@ -416,7 +409,7 @@ fn copy_all(from: &Path, to: &Path) {
 async fn restored_nodes_continue_together() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path());
-    let mut servers = start_all(&configs).await;
+    let mut servers = start_cluster(&configs).await;
     let copy_of = |index: usize| folder.path().join(format!("copy-{index}"));
     for (index, config) in configs.iter().enumerate() {
         append_somewhere(folder.path(), &servers, &format!("{index}")).await;

@@ -8,8 +8,8 @@ use cairnlog_replication::wire::request::{Ack, Outcome, Reason, Request, Respons
 
 use crate::common::clocked::clocked_tests;
 use crate::common::{
-    append, ask, ask_over, cluster, connect, leader, node, read, read_all, start_again, start_all,
-    until,
+    append, ask, ask_over, cluster, connect, leader, node, read, read_all, start_again,
+    start_cluster, until, until_committed,
 };
 
 clocked_tests!(
@@ -35,7 +35,7 @@ fn ended(answers: &[Response]) -> (usize, Option<&Response>) {
 async fn a_node_that_catches_up_does_not_end_a_read_early() {
     let folder = tempfile::tempdir().unwrap();
     let configs = cluster(folder.path(), 3);
-    let mut servers = start_all(&configs).await;
+    let mut servers = start_cluster(&configs).await;
     until("node 1 leads", || leader(&servers) == Some(0)).await;
     let connection = connect(folder.path(), &servers[0]).await;
     let records = vec![vec![7; 60_000]; 16];
@@ -73,7 +73,7 @@ async fn a_node_that_catches_up_does_not_end_a_read_early() {
 /// record does not exist.
 async fn only_the_leader_reports_a_missing_record() {
     let folder = tempfile::tempdir().unwrap();
-    let servers = start_all(&cluster(folder.path(), 3)).await;
+    let servers = start_cluster(&cluster(folder.path(), 3)).await;
     until("node 1 leads", || leader(&servers) == Some(0)).await;
     ask(folder.path(), &servers[0], append(Ack::All, "one")).await;
     until("the follower knows the leader", || servers[1].status().leader == Some(1)).await;
@@ -133,8 +133,9 @@ async fn records_before_the_damage_can_be_read() {
     config.engine.parity = false;
     let servers = [start_again(&config).await];
     until("the node leads", || leader(&servers) == Some(0)).await;
+    let connection = connect(folder.path(), &servers[0]).await;
     for _ in 0..300 {
-        ask(folder.path(), &servers[0], append(Ack::Local, &"x".repeat(10_000))).await;
+        ask_over(&connection, append(Ack::Local, &"x".repeat(10_000))).await;
     }
     let [server] = servers;
     server.shutdown().await.unwrap();
@@ -158,7 +159,7 @@ async fn records_before_the_damage_can_be_read() {
 /// may have new records.
 async fn a_tail_leaves_a_partitioned_node() {
     let folder = tempfile::tempdir().unwrap();
-    let mut servers = start_all(&cluster(folder.path(), 3)).await;
+    let mut servers = start_cluster(&cluster(folder.path(), 3)).await;
     until("node 1 leads", || leader(&servers) == Some(0)).await;
     ask(folder.path(), &servers[0], append(Ack::All, "one")).await;
     let connection = connect(folder.path(), &servers[2]).await;
@@ -185,9 +186,10 @@ async fn a_tail_leaves_a_partitioned_node() {
 /// records that replace them.
 async fn a_reader_of_lost_records_gets_an_error() {
     let folder = tempfile::tempdir().unwrap();
-    let servers = start_all(&cluster(folder.path(), 3)).await;
+    let servers = start_cluster(&cluster(folder.path(), 3)).await;
     until("node 1 leads", || leader(&servers) == Some(0)).await;
     ask(folder.path(), &servers[0], append(Ack::All, "one")).await;
+    until_committed(&servers).await;
     until("the follower knows the leader", || servers[1].status().leader == Some(1)).await;
     for (server, outcome) in servers.iter().zip([Outcome::Final, Outcome::Retryable]) {
         // A reader that was connected, or one that comes back with the LSN that it noted.
@@ -220,7 +222,7 @@ async fn a_reader_of_lost_records_gets_an_error() {
 /// Other requests wait for the memory that these appends use.
 async fn abandoned_appends_hold_no_memory() {
     let folder = tempfile::tempdir().unwrap();
-    let mut servers = start_all(&cluster(folder.path(), 2)).await;
+    let mut servers = start_cluster(&cluster(folder.path(), 2)).await;
     until("node 1 leads", || leader(&servers) == Some(0)).await;
     ask(folder.path(), &servers[0], append(Ack::Quorum, "one")).await;
     servers.pop().unwrap().shutdown().await.unwrap();

@@ -9,7 +9,10 @@ use cairnlog_replication::wire::request::{Ack, Request, Response, Visibility};
 use cairnlog_replication::{Server, ServerConfig};
 
 use crate::common::clocked::clocked_tests;
-use crate::common::{append, ask_over, cluster, connect, leader, start_again, start_all, until};
+use crate::common::{
+    append, ask_over, cluster, connect, leader, start_again, start_all, start_cluster, until,
+    until_committed,
+};
 
 clocked_tests!(a_read_starts_at_the_oldest_record, retention_for_a_stopped_follower_is_bounded,);
 
@@ -77,9 +80,10 @@ async fn a_read_starts_at_the_oldest_record() {
 async fn retention_for_a_stopped_follower_is_bounded() {
     let folder = tempfile::tempdir().unwrap();
     let configs = small(folder.path(), 10 * SEGMENT_BYTES);
-    let mut servers = start_all(&configs).await;
+    let mut servers = start_cluster(&configs).await;
     until("node 1 leads", || leader(&servers) == Some(0)).await;
     append_segments(folder.path(), &servers[0], 1).await;
+    until_committed(&servers).await;
     until("the follower has all records", || third(&servers[0]).behind_bytes == 0).await;
     servers.pop().unwrap().shutdown().await.unwrap();
     append_segments(folder.path(), &servers[0], 4).await;
@@ -112,7 +116,8 @@ async fn retention_for_a_stopped_follower_is_bounded() {
         append_segments(folder.path(), &servers[0], 4).await;
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
-    assert!(servers[0].status().events.contains(&("follower_let_go", 1)));
+    until("one event reports it", || servers[0].status().events.contains(&("follower_let_go", 1)))
+        .await;
     for server in servers {
         server.shutdown().await.unwrap();
     }

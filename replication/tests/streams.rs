@@ -10,7 +10,10 @@ use cairnlog_replication::{
 };
 
 use crate::common::clocked::clocked_tests;
-use crate::common::{ask, electing as configs, some_leader, start_again, start_all, until};
+use crate::common::{
+    ask, electing as configs, some_leader, start_again, start_all, start_cluster, until,
+    until_ready,
+};
 
 clocked_tests!(
     one_server_keeps_streams,
@@ -159,8 +162,11 @@ async fn a_retry_gets_the_first_answer() {
 async fn every_node_must_know_streams() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path(), 3);
-    let mut servers = start_all(&configs).await;
-    some_leader(&servers).await;
+    let mut servers = start_cluster(&configs).await;
+    until("each node has a roster", || {
+        configs.iter().all(|config| config.directory.join("roster").exists())
+    })
+    .await;
     servers.pop().unwrap().shutdown().await.unwrap();
     servers.pop().unwrap().shutdown().await.unwrap();
     servers.pop().unwrap().shutdown().await.unwrap();
@@ -174,9 +180,7 @@ async fn every_node_must_know_streams() {
     let refused = client.create_stream("a", StreamSettings::default()).await.unwrap_err();
     assert!(refused.to_string().contains("node 3"), "{refused}");
     servers.push(start_again(&configs[2]).await);
-    let leader = some_leader(&servers).await;
-    until("all are connected", || servers[leader].status().followers.iter().all(|f| f.connected))
-        .await;
+    until_ready(&servers).await;
     client.create_stream("a", StreamSettings::default()).await.unwrap();
     // The log uses this id for operations on streams.
     let reserved = u128::from_le_bytes(*b"\0\0\0\0\0\0\0\0CLoperat");
@@ -206,8 +210,7 @@ async fn a_reader_survives_failover() {
     const RECORDS: usize = 60;
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path(), 3);
-    let mut servers = start_all(&configs).await;
-    some_leader(&servers).await;
+    let mut servers = start_cluster(&configs).await;
     let client = client(folder.path(), &configs).await;
     let names = ["a", "b", "c"];
     for name in names {
@@ -238,8 +241,7 @@ async fn a_stream_appender_survives_failover() {
     const APPENDS: u64 = 3000;
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path(), 3);
-    let mut servers = start_all(&configs).await;
-    some_leader(&servers).await;
+    let mut servers = start_cluster(&configs).await;
     let client = client(folder.path(), &configs).await;
     let options = AppendOptions::default();
     let missing = client.stream_appender("a", options).await;
@@ -338,8 +340,7 @@ async fn a_new_node_gets_the_streams() {
     for config in &mut configs {
         config.engine.retain_bytes = Some(2 << 20);
     }
-    let mut servers = start_all(&configs).await;
-    some_leader(&servers).await;
+    let mut servers = start_cluster(&configs).await;
     let client = client(folder.path(), &configs).await;
     client.create_stream("old", StreamSettings::default()).await.unwrap();
     client.append_to_stream("old", &["early"]).await.unwrap();

@@ -100,6 +100,15 @@ pub(crate) async fn start_all(configs: &[ServerConfig]) -> Vec<Server> {
     servers
 }
 
+/// Starts all nodes of a cluster, and waits until each is ready. A leader alone is not enough for
+/// most tests: the first stream needs all nodes, and a node that is still joining replaces no
+/// other.
+pub(crate) async fn start_cluster(configs: &[ServerConfig]) -> Vec<Server> {
+    let servers = start_all(configs).await;
+    until_ready(&servers).await;
+    servers
+}
+
 pub(crate) async fn until(what: &str, mut ready: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !ready() {
@@ -108,15 +117,56 @@ pub(crate) async fn until(what: &str, mut ready: impl FnMut() -> bool) {
     }
 }
 
+/// Checks again and again that a condition holds, for at least this time.
+pub(crate) async fn during(time: Duration, what: &str, mut holds: impl FnMut() -> bool) {
+    // Many short pauses, so that a stall of the machine does not count as time.
+    for _ in 0..time.as_millis() / 20 {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        assert!(holds(), "{what}");
+    }
+}
+
+pub(crate) async fn until_ready(servers: &[Server]) {
+    until("all nodes are ready", || servers.iter().all(|server| server.status().is_ready)).await;
+}
+
+/// Waits until each node has all records of log 1, and knows that they are committed.
+pub(crate) async fn until_committed(servers: &[Server]) {
+    let end_lsn = servers.iter().map(|server| server.status().end_lsn).max().unwrap();
+    until("all nodes know that the records are committed", || {
+        let mut statuses = servers.iter().map(Server::status);
+        statuses.all(|status| status.commit_lsn.min(status.durable_lsn) >= end_lsn)
+    })
+    .await;
+}
+
+/// The ready leader of the latest epoch. An earlier one may not know yet that it was replaced.
 pub(crate) fn leader(servers: &[Server]) -> Option<usize> {
-    let ready = |s: &Server| s.status().role == Role::Leader && s.status().is_ready;
-    servers.iter().position(ready)
+    let statuses = servers.iter().map(Server::status).enumerate();
+    let leaders = statuses.filter(|(_, status)| status.role == Role::Leader && status.is_ready);
+    leaders.max_by_key(|(_, status)| status.epoch).map(|(index, _)| index)
 }
 
 /// Waits for a leader.
 pub(crate) async fn some_leader(servers: &[Server]) -> usize {
-    until("a node leads", || leader(servers).is_some()).await;
-    leader(servers).unwrap_or_else(|| panic!("the leader stepped down at once"))
+    let mut found = None;
+    until("a node leads", || {
+        found = leader(servers);
+        found.is_some()
+    })
+    .await;
+    found.unwrap()
+}
+
+/// Waits for an elected leader that keeps its epoch. Before the register has marked the epoch as
+/// active, a leader may have to take a later one.
+pub(crate) async fn settled_leader(servers: &[Server]) -> usize {
+    until_ready(servers).await;
+    until("the register knows the epoch", || {
+        leader(servers).is_some_and(|led| servers[led].status().failover_ms.is_some())
+    })
+    .await;
+    some_leader(servers).await
 }
 
 pub(crate) async fn connect(folder: &Path, server: &Server) -> ClientConnection {
@@ -160,18 +210,29 @@ pub(crate) fn read(visibility: Visibility) -> Request {
 
 /// The records that a node shows, once it knows the end of the log.
 pub(crate) async fn read_all(folder: &Path, server: &Server) -> Vec<String> {
-    let deadline = Instant::now() + Duration::from_secs(5);
+    read_at_least(folder, server, usize::MAX).await
+}
+
+/// The records that a node shows, once it shows `count` of them or knows the end of the log.
+pub(crate) async fn read_at_least(folder: &Path, server: &Server, count: usize) -> Vec<String> {
+    let deadline = Instant::now() + PATIENCE;
     loop {
-        let answers = ask(folder, server, read(Visibility::Committed)).await;
-        let is_all = matches!(answers.last(), Some(Response::End(_)));
-        if is_all || Instant::now() > deadline {
-            let records = answers.into_iter().filter_map(|answer| match answer {
-                Response::Records(records) => Some(records),
-                _ => None,
-            });
-            let texts = records.flatten().map(|record| String::from_utf8(record.data.into()));
-            return texts.map(Result::unwrap).collect();
+        let mut texts = Vec::new();
+        let mut end = None;
+        for answer in ask(folder, server, read(Visibility::Committed)).await {
+            match answer {
+                Response::Records(records) => {
+                    let read = records.into_iter().map(|record| record.data.into());
+                    texts.extend(read.map(|bytes| String::from_utf8(bytes).unwrap()));
+                }
+                other => end = Some(other),
+            }
         }
+        if matches!(end, Some(Response::End(_))) || texts.len() >= count {
+            return texts;
+        }
+        assert!(Instant::now() < deadline, "{} records, then {end:?}", texts.len());
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 

@@ -15,7 +15,7 @@ use cairnlog_replication::{
 
 use super::{append, create, look, of, texts};
 use crate::common::clocked::clocked_tests;
-use crate::common::{electing, some_leader, start_again, start_all, until};
+use crate::common::{electing, some_leader, start_again, start_cluster};
 
 clocked_tests!(
     a_basin_needs_its_whole_prefix,
@@ -122,11 +122,9 @@ async fn only_adoption_takes_over_streams() {
 /// BASINS-3.
 async fn every_node_has_the_newest_defaults() {
     let folder = tempfile::tempdir().unwrap();
-    let servers = start_all(&electing(folder.path(), 3)).await;
+    let servers = start_cluster(&electing(folder.path(), 3)).await;
     let leader = some_leader(&servers).await;
     let nodes = of(&servers);
-    // The level of the log rises only when all nodes are connected.
-    until("all nodes are ready", || servers.iter().all(|server| server.status().is_ready)).await;
     adopt(&nodes[leader]).await;
 
     for seconds in 1..=30 {

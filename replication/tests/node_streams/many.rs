@@ -5,7 +5,7 @@ use cairnlog_replication::{Ack, OptionsChange, StreamAppend, StreamSettings, Str
 
 use super::{create, look, of, texts};
 use crate::common::clocked::clocked_tests;
-use crate::common::{electing as configs, some_leader, start_all};
+use crate::common::{electing as configs, start_cluster};
 
 clocked_tests!(many_streams_read_like_single_ones,);
 
@@ -26,8 +26,7 @@ impl MergedVisitor for Texts {
 /// MANY-1.
 async fn many_streams_read_like_single_ones() {
     let folder = tempfile::tempdir().unwrap();
-    let servers = start_all(&configs(folder.path(), 3)).await;
-    some_leader(&servers).await;
+    let servers = start_cluster(&configs(folder.path(), 3)).await;
     let nodes = of(&servers);
     let mut names: Vec<String> = (0..5).map(|number| format!("s{number}")).collect();
     for name in &names {

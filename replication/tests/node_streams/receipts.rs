@@ -10,7 +10,7 @@ use cairnlog_replication::{
 };
 
 use crate::common::clocked::clocked_tests;
-use crate::common::{electing, some_leader, start_again, start_all, until};
+use crate::common::{electing, some_leader, start_again, start_all, start_cluster, until};
 
 #[expect(dead_code, reason = "the test calls `run` instead of `main`")]
 #[path = "../../examples/frontend.rs"]
@@ -57,8 +57,7 @@ fn client_connections(server: &Server) -> u64 {
 
 async fn a_receipt_has_the_time_and_the_tails_on_every_node() {
     let folder = tempfile::tempdir().unwrap();
-    let servers = start_all(&electing(folder.path(), 3)).await;
-    some_leader(&servers).await;
+    let servers = start_cluster(&electing(folder.path(), 3)).await;
     for (index, server) in servers.iter().enumerate() {
         let streams = server.streams();
         let [jobs, mails, empty] = ["jobs", "mails", "empty"].map(|name| format!("{name}/{index}"));
@@ -94,7 +93,7 @@ async fn a_receipt_has_the_time_and_the_tails_on_every_node() {
 /// can only come from the response.
 async fn the_leader_reports_the_time_to_a_follower() {
     let folder = tempfile::tempdir().unwrap();
-    let servers = start_all(&electing(folder.path(), 3)).await;
+    let servers = start_cluster(&electing(folder.path(), 3)).await;
     let leader = some_leader(&servers).await;
     let streams = servers[(leader + 1) % 3].streams();
     append(&streams, "a", &[]).await;
@@ -121,7 +120,7 @@ async fn only_an_append_of_one_part_has_a_time_of_creation() {
 
 async fn a_retry_gets_the_time_of_the_first_attempt() {
     let folder = tempfile::tempdir().unwrap();
-    let servers = start_all(&electing(folder.path(), 3)).await;
+    let servers = start_cluster(&electing(folder.path(), 3)).await;
     let leader = servers[some_leader(&servers).await].streams();
     append(&leader, "sales", &[]).await;
 
@@ -165,7 +164,7 @@ fn stream_times(receipt: &Receipt) -> [Option<u64>; 2] {
 
 async fn a_retry_of_a_producer_gets_stream_times() {
     let folder = tempfile::tempdir().unwrap();
-    let servers = start_all(&electing(folder.path(), 3)).await;
+    let servers = start_cluster(&electing(folder.path(), 3)).await;
     let leader = servers[some_leader(&servers).await].streams();
     create_in_the_future(&leader, "plans").await;
 
@@ -183,7 +182,7 @@ async fn a_retry_of_a_producer_gets_stream_times() {
 async fn a_retry_after_a_failover_gets_stream_times() {
     let folder = tempfile::tempdir().unwrap();
     let configs = electing(folder.path(), 3);
-    let mut servers = start_all(&configs).await;
+    let mut servers = start_cluster(&configs).await;
     let created = create_in_the_future(&servers[0].streams(), "plans").await;
     let index = some_leader(&servers).await;
     let leader = servers.remove(index);
@@ -229,7 +228,7 @@ async fn a_cursor_continues_after_its_last_record() {
 
 async fn a_claim_has_its_records_on_every_node() {
     let folder = tempfile::tempdir().unwrap();
-    let servers = start_all(&electing(folder.path(), 3)).await;
+    let servers = start_cluster(&electing(folder.path(), 3)).await;
     let leader = servers[some_leader(&servers).await].streams();
     append(&leader, "jobs/done", &[]).await;
     let receipt = append(&leader, "jobs/open", &["a", "b", "c"]).await;
@@ -272,7 +271,7 @@ async fn many_claims_at_once_have_their_records() {
 
 async fn open_claims_are_equal_on_every_node() {
     let folder = tempfile::tempdir().unwrap();
-    let servers = start_all(&electing(folder.path(), 3)).await;
+    let servers = start_cluster(&electing(folder.path(), 3)).await;
     let leader = servers[some_leader(&servers).await].streams();
     append(&leader, "jobs/a", &["one"]).await;
     let wanted = ClaimOptions::of_folder("mailer", "jobs/").with_seconds(600);

@@ -13,7 +13,7 @@ use cairnlog_replication::{
 use tokio::time::Instant;
 
 use crate::common::clocked::clocked_tests;
-use crate::common::{electing, node, some_leader, start_again, start_all, until};
+use crate::common::{electing, node, some_leader, start_again, start_cluster, until};
 
 clocked_tests!(
     a_retry_gets_the_tails_of_its_commit,
@@ -43,8 +43,7 @@ async fn alone(folder: &Path) -> Server {
 async fn with_witness(folder: &Path) -> Vec<Server> {
     let mut configs = electing(folder, 3);
     configs.iter_mut().for_each(|config| config.witness = Some(node(3)));
-    let servers = start_all(&configs).await;
-    some_leader(&servers).await;
+    let servers = start_cluster(&configs).await;
     servers
 }
 
@@ -185,7 +184,7 @@ async fn an_append_keeps_its_time_when_its_stream_is_gone() {
 /// The others may have a newer leader, which has acknowledged more.
 async fn a_node_without_a_majority_lists_nothing() {
     let folder = tempfile::tempdir().unwrap();
-    let mut servers = start_all(&electing(folder.path(), 3)).await;
+    let mut servers = start_cluster(&electing(folder.path(), 3)).await;
     let leader = servers.remove(some_leader(&servers).await);
     let streams = leader.streams();
     fill(&streams, "shop/a", &["one"]).await;
@@ -207,7 +206,7 @@ async fn a_node_without_a_majority_lists_nothing() {
 async fn a_lagging_node_reads_a_prefix_through_the_leader() {
     let folder = tempfile::tempdir().unwrap();
     let configs = electing(folder.path(), 3);
-    let mut servers = start_all(&configs).await;
+    let mut servers = start_cluster(&configs).await;
     let leader = some_leader(&servers).await;
     fill(&servers[leader].streams(), "shop/a", &["one"]).await;
     let away = (leader + 1) % 3;
