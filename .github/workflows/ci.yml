@@ -35,9 +35,9 @@ jobs:
         with:
           persist-credentials: false
       - name: Engine
-        run: cargo test --locked --no-fail-fast -p cairnlog-engine --lib --test all
+        run: cargo test --locked --no-fail-fast -p cairnlog-engine --lib --test all -- --include-ignored --skip write_the_fixture
       - name: Client and server over QUIC
-        run: cargo test --locked --no-fail-fast -p cairnlog-replication --test quic
+        run: cargo test --locked --no-fail-fast -p cairnlog-replication --test quic -- --include-ignored
       - name: A cluster that loses its leader
         if: runner.os == 'macOS'
         run: cargo run --locked -p cairnlog -- demo

@@ -1,6 +1,6 @@
 //! The log on simulated and real disks. These tests are one program, so that cargo builds it once
 //! and runs them in parallel. `cargo test -p cairnlog-engine --test all explorer::` runs those of
-//! one file.
+//! one file; `-- --include-ignored` adds the slow ones.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod awaited;

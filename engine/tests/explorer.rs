@@ -20,7 +20,8 @@ use crate::common::{Model, Random, Stopped, config, config_of};
 
 fn explorer(test: &str) -> Explorer {
     let options = if cfg!(debug_assertions) { "" } else { "--release " };
-    let command = format!("cargo test {options}-p cairnlog-engine --test all {test}");
+    let command =
+        format!("cargo test {options}-p cairnlog-engine --test all {test} -- --include-ignored");
     Explorer::new(&command)
 }
 
@@ -267,6 +268,7 @@ fn all_operations_with_a_cut_at_each() {
 
 /// PREWRITE-1.
 #[test]
+#[ignore = "slow"]
 fn a_growing_log_with_a_cut_at_each_operation() {
     let explorer = explorer("a_growing_log_with_a_cut_at_each_operation").seeds(1..10_000);
     let explorer = explorer.outcomes(10).second_cuts(1).states_wanted(states_wanted());
@@ -381,6 +383,7 @@ impl Scenario for FailedSyncs {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failed_syncs_at_every_operation() {
     let explorer = explorer("failed_syncs_at_every_operation").seeds(1..17).outcomes(4);
     explore(&explorer.cut_every(stride(8)), &FailedSyncs);
@@ -415,6 +418,7 @@ impl Scenario for Killed {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_successor_of_a_killed_process_at_every_operation() {
     let explorer = explorer("a_successor_of_a_killed_process_at_every_operation");
     explore(&explorer.seeds(1..60).outcomes(2).cut_every(stride(12)), &Killed);
@@ -464,6 +468,7 @@ impl Scenario for Recycled {
 
 /// C11.
 #[test]
+#[ignore = "slow"]
 fn recycled_files_at_every_operation() {
     let explorer = explorer("recycled_files_at_every_operation").outcomes(8).second_cuts(1);
     explore(&explorer.seeds(1..3).cut_every(stride(12)), &Recycled);
@@ -522,12 +527,19 @@ impl Scenario for Packing {
 
 /// C3.
 #[test]
+#[ignore = "slow"]
 fn packing_with_a_cut_at_each_operation() {
     let explorer = explorer("packing_with_a_cut_at_each_operation").seeds(1..10_000).outcomes(8);
     let explorer = explorer.second_cuts(1).states_wanted(states_wanted());
     let spread = if states_wanted() < 50_000 { 17 } else { 1 };
     let report = explore(&explorer.cut_every(spread), &Packing);
     assert!(report.distinct_states >= states_wanted() || is_replay());
+}
+
+#[test]
+fn packing_with_a_few_cuts() {
+    let explorer = explorer("packing_with_a_few_cuts").seeds(1..2).outcomes(2);
+    explore(&explorer.cut_every(17), &Packing);
 }
 
 /// Only two batches in flight, so that every possible outcome can be checked.
@@ -561,6 +573,7 @@ impl TwoTickets {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_outcome_of_two_tickets() {
     let bound = if cfg!(debug_assertions) { 40 } else { 20_000 };
     let explorer = explorer("every_outcome_of_two_tickets").every_outcome(bound).outcomes(4);

@@ -108,6 +108,7 @@ fn segments_and_reserve_grow_with_the_log() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_largest_record_gets_a_longer_segment() {
     let large = vec![7; RECORD_BYTES_MAX];
     for records in [[large.clone(), vec![1]], [vec![1], large]] {
@@ -136,6 +137,7 @@ fn records_near_the_length_of_a_segment_fit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_disk_at_any_step_refuses_records_and_poisons_nothing() {
     let mut random = Random(1);
     for free_bytes in (0..3 * MIB).step_by(96 << 10) {

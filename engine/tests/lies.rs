@@ -119,6 +119,7 @@ fn a_lost_write_of_a_superblock_copy_loses_nothing() {
 
 /// D10.
 #[test]
+#[ignore = "slow"]
 fn a_misdirected_write_is_detected() {
     for offset in [0, 512, 1024, 20 << 10] {
         let what = format!("to offset {offset} of the first segment");
@@ -131,6 +132,7 @@ fn a_misdirected_write_is_detected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_misdirected_to_the_watermark_is_detected() {
     for nth in 1..200 {
         let disk = SimDisk::new(1);
@@ -203,6 +205,7 @@ fn an_unreadable_copy_is_replaced_by_the_other() {
 
 /// D1: a record whose write was short is not acknowledged, and no other record is lost.
 #[test]
+#[ignore = "slow"]
 fn a_short_write_poisons() {
     let mut poisoned = 0;
     for nth in 1..200 {

@@ -130,6 +130,7 @@ fn inspected(disk: &SimDisk) -> Vec<String> {
 
 /// PACKEDFILE-1.
 #[test]
+#[ignore = "slow"]
 fn damage_of_a_packed_segment() {
     let TwoForms { packed: whole, end, .. } = plain_and_packed();
     let name = file_name(2);
@@ -231,6 +232,7 @@ fn damage_beyond_parity_is_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_truncation_into_a_packed_segment() {
     let TwoForms { packed: whole, end, .. } = plain_and_packed();
     for lsn in (1..end.get()).step_by(3) {
@@ -280,6 +282,7 @@ fn damaged_in_the_middle() -> DamagedLog {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_truncation_removes_the_damage_of_a_packed_segment() {
     let DamagedLog { disk: damaged, config, damaged_lsn } = damaged_in_the_middle();
     let records = |log: &Log, end: Lsn| -> Vec<Vec<u8>> {
@@ -336,6 +339,7 @@ fn packing_frees_a_full_disk() {
 /// A log that has filled its disk gets room when packing is turned on, although clients take each
 /// free byte at once.
 #[test]
+#[ignore = "slow"]
 fn packing_goes_on_beside_appends() {
     let disk = SimDisk::new(1);
     let mut config = packing();
@@ -364,6 +368,7 @@ fn packing_goes_on_beside_appends() {
 
 /// C3, with packing and the reuse of files.
 #[test]
+#[ignore = "slow"]
 fn a_power_cut_at_every_operation_of_packing() {
     let run = |disk: &SimDisk, model: &mut Model| -> Result<(), crate::common::Stopped> {
         let log = model.open(disk, &packing())?;
@@ -412,6 +417,7 @@ fn unpack(disk: &SimDisk) -> Result<(), String> {
 
 /// PACKING-3. C3, with unpacking.
 #[test]
+#[ignore = "slow"]
 fn an_interrupted_unpack_can_be_repeated() {
     let says_packed = |disk: &SimDisk| disk.read_file("superblock")[4..8] == [4, 0, 1, 1];
     let TwoForms { plain, packed: whole, end } = plain_and_packed();

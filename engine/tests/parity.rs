@@ -90,6 +90,7 @@ fn flip(disk: &SimDisk, name: &str, byte: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn d6_a_flipped_bit_in_any_block_is_corrected_and_repaired() {
     let (whole, end) = sealed_log();
     let mut mended_reads = 0;
@@ -141,6 +142,7 @@ fn d6_damage_of_the_parity_is_repaired() {
 
 /// D4: with parity, an unreadable sector of a sealed segment costs no record.
 #[test]
+#[ignore = "slow"]
 fn d4_an_unreadable_sector_of_a_sealed_segment_loses_nothing() {
     let (whole, end) = sealed_log();
     for segment in 1..=3 {
@@ -299,6 +301,7 @@ fn parity_is_removed_with_its_segment() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_power_cut_while_parity_is_written() {
     let run = |disk: &SimDisk| -> Option<()> {
         let (log, _) = open(disk).ok()?;
@@ -332,6 +335,7 @@ fn a_power_cut_while_parity_is_written() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_power_cut_while_a_segment_is_repaired() {
     let (whole, end) = sealed_log();
     let name = file_name(2);
@@ -371,6 +375,7 @@ fn a_power_cut_while_a_segment_is_repaired() {
 
 /// C9: a manual scrub beside the log's own one must not rename a file that the other still writes.
 #[test]
+#[ignore = "slow"]
 fn a_power_cut_while_two_scrub_at_once() {
     let (whole, end) = sealed_log();
     let name = file_name(2);
@@ -571,6 +576,7 @@ fn d12_changed_records_are_detected() {
 
 /// Background parity and repair on real files, with a segment of more than one slab.
 #[test]
+#[ignore = "slow"]
 fn a_real_log_writes_parity_and_repairs_in_the_background() {
     let directory = std::env::temp_dir().join(format!("cairnlog-parity-{}", std::process::id()));
     let _ = std::fs::remove_dir_all(&directory);

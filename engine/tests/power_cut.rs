@@ -58,17 +58,20 @@ fn cut_everywhere(depth: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cut_at_every_operation_with_several_writes_in_flight() {
     cut_everywhere(4);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cut_at_every_operation_with_one_write_in_flight() {
     cut_everywhere(1);
 }
 
 /// C8. A second power cut during each operation of a recovery.
 #[test]
+#[ignore = "slow"]
 fn crash_during_recovery() {
     let config = config();
     let operations = operations_of_workload(&config, 4);
@@ -167,6 +170,7 @@ fn left_torn_in_the_cache(seed: u64) -> (SimDisk, Model) {
 /// unfinished cut, loses power at each operation. The cut must not count as evidence that bytes in
 /// the cache are durable.
 #[test]
+#[ignore = "slow"]
 fn an_unfinished_cut_is_not_evidence() {
     let open = |disk: &SimDisk| Log::open_on(Arc::new(disk.clone()), config());
     let is_torn = |seed: &u64| {
@@ -196,6 +200,7 @@ fn an_unfinished_cut_is_not_evidence() {
 
 /// A power cut during each operation of an open that rewrites the end of the log.
 #[test]
+#[ignore = "slow"]
 fn a_power_cut_while_the_tail_is_rewritten() {
     let config = config();
     let operations = operations_of_workload(&config, 4);

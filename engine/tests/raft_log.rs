@@ -74,14 +74,16 @@ fn ok<T, E: Debug>(future: impl Future<Output = Result<T, E>>) -> T {
 
 /// Defines each test for all versions of openraft.
 macro_rules! for_each_version {
-    ($($test:ident)*) => {
+    ($($(#[$attribute:meta])* $test:ident)*) => {
         $(mod $test {
             #[test]
+            $(#[$attribute])*
             fn v0_9() {
                 super::$test::<crate::raft_log::v0_9::Log>();
             }
 
             #[test]
+            $(#[$attribute])*
             fn v0_10() {
                 super::$test::<crate::raft_log::v0_10::Log>();
             }

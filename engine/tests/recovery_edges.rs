@@ -8,6 +8,7 @@ use crate::common::{config as small, sim};
 
 /// A power cut while a footer is written must not leave a trailer without its index.
 #[test]
+#[ignore = "slow"]
 fn a_torn_footer_is_not_damage() {
     let mut damaged = Vec::new();
     for seed in 0..1000 {

@@ -210,6 +210,7 @@ fn a_sync_reports_dropped_buffered_records() {
 /// A power cut while footers are written can leave an unsealed segment between sealed ones. It must
 /// be sealed, so that retention can drop it.
 #[test]
+#[ignore = "slow"]
 fn an_unsealed_segment_between_sealed_ones_is_sealed() {
     let record = vec![7; 15 << 10];
     let mut stuck = Vec::new();
@@ -248,6 +249,7 @@ fn an_unsealed_segment_between_sealed_ones_is_sealed() {
 /// A torn tail across two segments must not be reported as damage. The unused end of a segment does
 /// not count as bytes in flight.
 #[test]
+#[ignore = "slow"]
 fn a_torn_tail_across_two_segments_is_not_damage() {
     let mut config = Config::with_segment_bytes(1 << 20);
     config.record_bytes_max = 300 << 10;
@@ -299,6 +301,7 @@ fn a_prepared_file_after_a_gap_is_not_damage() {
 
 /// `verify` and `LogReader` beside a busy writer must not report damage.
 #[test]
+#[ignore = "slow"]
 fn verify_during_writes_reports_no_damage() {
     let path = scratch("verify");
     let mut config = Config::with_segment_bytes(64 << 20);
@@ -539,6 +542,7 @@ fn two_threads_can_use_a_log_without_threads() {
 
 /// A tail must get the last record even if the log is closed at that moment.
 #[test]
+#[ignore = "slow"]
 fn a_tail_gets_the_last_record() {
     within(120, || {
         let mut missed = 0;
@@ -587,6 +591,7 @@ fn a_close_does_not_wait_for_the_watermark() {
 
 /// A disk that was idle for longer than the deadline is not stalled.
 #[test]
+#[ignore = "slow"]
 fn an_idle_disk_is_not_stalled() {
     let scratch = scratch("idle");
     let mut config = Config::with_segment_bytes(64 << 10);

@@ -182,6 +182,7 @@ fn an_intact_log_needs_no_repair() {
 
 /// D6 and D7: any damaged batch, in a sealed segment or in the active one.
 #[test]
+#[ignore = "slow"]
 fn lost_records_are_an_error_and_the_rest_is_served() {
     let ClosedLog { disk: whole, batches, end } = closed_log(Parity::Off);
     for (number, batch) in batches.iter().enumerate() {
@@ -331,6 +332,7 @@ fn d9_both_superblock_copies_damaged() {
 /// The next open would truncate a torn tail. A repair reports no loss for it, even if the next
 /// segment was started. Released versions started it while the last batches were written.
 #[test]
+#[ignore = "slow"]
 fn a_torn_tail_is_no_loss() {
     let run = |cut: Option<u64>| {
         let disk = SimDisk::new(1);
@@ -479,12 +481,14 @@ fn damaged_twice() -> DamagedLog {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_power_cut_during_a_repair() {
     let DamagedLog { disk: damaged, lost, end } = damaged_twice();
     cut_at_every_operation(&damaged, &[2, 3], &[lost], end);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_power_cut_during_a_repair_from_parity() {
     let ClosedLog { disk: damaged, end, .. } = closed_log(Parity::On);
     for segment in [2, 3] {
@@ -497,6 +501,7 @@ fn a_power_cut_during_a_repair_from_parity() {
 /// C9: parity can rebuild one part of a segment, but not another. A power cut during the repair
 /// loses no further records.
 #[test]
+#[ignore = "slow"]
 fn a_power_cut_during_a_partial_repair_from_parity() {
     let mut config = config(Parity::On);
     config.segment_bytes = 8 << 20;

@@ -379,6 +379,7 @@ fn diverged_records_are_kept_in_a_fork() {
 
 /// C9: after a power cut the replica has the old log or the new one, with the matching checkpoint.
 #[test]
+#[ignore = "slow"]
 fn a_power_cut_at_every_operation_of_an_installation() {
     let mut old = 0;
     let mut new = 0;

@@ -322,6 +322,7 @@ fn another_process_goes_on_after_a_trim() {
 
 /// A restored log has no index. It is built in parts, because all of it may not fit into memory.
 #[test]
+#[ignore = "slow"]
 fn a_long_index_is_built_in_parts() {
     let disk = SimDisk::new(1);
     let log = open(&disk);

@@ -119,6 +119,7 @@ fn a_log_can_be_truncated_repeatedly() {
 /// Cuts the power at every operation of a truncation: between batches, in the middle of one, and
 /// across segments. Every second time it also cuts the power during recovery.
 #[test]
+#[ignore = "slow"]
 fn a_power_cut_at_every_operation_of_a_truncation() {
     let config = config();
     let FilledLog { disk, log, .. } = new_log(&config);
@@ -290,6 +291,7 @@ fn checkpoints_after_the_cut_are_removed() {
 /// After a power cut, the kept records of a batch may exist only in the fork. If the fork is
 /// damaged, the log does not open, and nothing is changed.
 #[test]
+#[ignore = "slow"]
 fn a_log_that_needs_a_damaged_fork_does_not_open() {
     let config = config();
     let mut refusals = 0;
@@ -349,6 +351,7 @@ fn kept_records_are_restored_beyond_the_limits() {
 /// A torn tail is zeroed only after the cut was recorded. When the log is open, the superblock
 /// contains no cut.
 #[test]
+#[ignore = "slow"]
 fn the_cut_of_a_torn_tail_is_recorded_first() {
     let config = config();
     let torn = |seed: u64| {

@@ -1,6 +1,6 @@
 //! Servers and clients in one process, on real disks and networks. All tests are one program, so
 //! that they wait side by side. `cargo test -p cairnlog-replication --test all
-//! quorum::` runs those of one file.
+//! quorum::` runs those of one file; `-- --include-ignored` adds those of the second tier.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod backup;

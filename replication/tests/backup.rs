@@ -231,6 +231,7 @@ fn find_every_damaged_object(objects: Objects) {
 
 /// A segment of several objects. All but its first one are read straight from the file.
 #[test]
+#[ignore = "slow"]
 fn a_long_segment_is_copied_without_damage() {
     let folder = tempfile::tempdir().unwrap();
     let directory = folder.path().join("log");

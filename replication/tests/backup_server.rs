@@ -20,7 +20,9 @@ use cairnlog_replication::{
 
 clocked_tests!(
     retention_waits_for_the_backup,
+    #[ignore = "slow"]
     a_new_leader_continues_and_a_restore_makes_a_cluster,
+    #[ignore = "slow"]
     a_backup_that_is_gone_is_not_begun_again,
     all_logs_are_restored,
 );

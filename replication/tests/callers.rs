@@ -34,17 +34,22 @@ use crate::common::{
 };
 
 clocked_tests!(
+    #[ignore = "slow"]
     i4_other_protocols_are_refused,
     #[ignore = "alone: compares two latencies"]
     i5_idle_clients_do_not_delay_others,
+    #[ignore = "slow"]
     i6_unread_answers_do_not_delay_others,
     i5_endless_requests_leave_room_for_others,
     #[ignore = "alone: each append has a connection that ends within 1 s"]
     s3_connections_end_after_their_lifetime,
     #[ignore = "alone: a stall of 500 ms causes an election"]
     s3_a_connection_is_replaced_before_it_ends,
+    #[ignore = "slow"]
     s3_a_node_of_another_cluster_is_refused,
+    #[ignore = "slow"]
     a_second_server_with_a_number_is_refused,
+    #[ignore = "slow"]
     a_copied_server_is_refused,
     differing_settings_are_reported,
 );
@@ -259,6 +264,7 @@ async fn i6_unread_answers_do_not_delay_others() {
 
 /// M1: a long append that waits for memory does not fill the window that the running one needs.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn long_appends_of_one_client_do_not_block_each_other() {
     let folder = tempfile::tempdir().unwrap();
     let mut config = cluster(folder.path(), 1).remove(0);

@@ -104,6 +104,7 @@ fn node_with(limits: &Limits) -> FakeNode {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn appends_and_reads() {
     let FakeNode { endpoint: _endpoint, address, log } = node();
     let client = Client::connect(ClientConfig::new([&address])).await.unwrap();
@@ -138,6 +139,7 @@ async fn appends_and_reads() {
 
 /// Each reader has more data waiting than one connection had room for.
 #[tokio::test]
+#[ignore = "slow"]
 async fn paused_readers_do_not_delay_appends() {
     let FakeNode { endpoint: _endpoint, address, log } = node();
     append(&log, vec![vec![7; 1 << 20]; 40]);
@@ -160,6 +162,7 @@ async fn paused_readers_do_not_delay_appends() {
 
 /// Each appender keeps its lane, and a connection is limited to two.
 #[tokio::test]
+#[ignore = "slow"]
 async fn lanes_over_the_limit_use_another_connection() {
     let FakeNode { endpoint: _endpoint, address, log } =
         node_with(&Limits { lanes_max: 2, ..Limits::default() });

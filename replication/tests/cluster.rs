@@ -2,6 +2,8 @@
 //! network partitions, and disks that are slow, full or wiped. Clients append at all ack levels,
 //! retry idempotent appends, use streams with conditions, and commit positions.
 //!
+//! These variables apply to the slow tests, which `-- --ignored` runs:
+//!
 //! | variable | meaning |
 //! | --- | --- |
 //! | `CAIRNLOG_SEEDS` | number of seeds |
@@ -117,6 +119,7 @@ fn broken_by(panic: &(dyn Any + Send)) -> Broken {
 
 /// P1, P6, P7, P10. The faults include C10, K9 and N4, and K8 in clusters of five.
 #[test]
+#[ignore = "slow"]
 fn no_promise_is_broken() {
     if let Some(seed) = variable("CAIRNLOG_SEED") {
         println!("{:?}", run_of(traced_if_requested(world(seed))).unwrap());
@@ -173,6 +176,7 @@ fn run_compacting(seed: u64) -> Result<CompactionReport, Broken> {
 
 /// The same faults and promises, while clients delete streams, and nodes compact and erase.
 #[test]
+#[ignore = "slow"]
 fn compaction_loses_no_living_record() {
     if let Some(seed) = variable("CAIRNLOG_SEED") {
         println!("{:?}", run_compacting(seed).unwrap());
@@ -221,6 +225,7 @@ fn run_with_retention(seed: u64) -> Result<RetentionReport, Broken> {
 
 /// The same faults and promises, while leaders trim and delete streams by their limits.
 #[test]
+#[ignore = "slow"]
 fn retention_removes_only_what_is_due() {
     if let Some(seed) = variable("CAIRNLOG_SEED") {
         println!("{:?}", run_with_retention(seed).unwrap());
@@ -240,8 +245,20 @@ fn retention_removes_only_what_is_due() {
     }
 }
 
+/// The short form of the tests above: too few runs to reach their rare cases.
+#[test]
+fn a_few_clusters_of_each_kind_keep_their_promises() {
+    for seed in 1..=3 {
+        let statistics = run(seed).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
+        assert!(statistics.cluster.acknowledged > 0, "seed {seed} made no progress");
+    }
+    run_compacting(1).unwrap();
+    run_with_retention(1).unwrap();
+}
+
 /// WORLD-1.
 #[test]
+#[ignore = "slow"]
 fn the_same_seed_gives_the_same_run() {
     for seed in [3, 4, 6] {
         assert_eq!(run(seed).unwrap(), run(seed).unwrap());
@@ -252,6 +269,7 @@ fn the_same_seed_gives_the_same_run() {
 
 /// Most nodes are lost, an operator continues the log with another one, and the lost nodes return.
 #[test]
+#[ignore = "slow"]
 fn a_continued_log_stops_the_old_cluster() {
     let seeds = variable("CAIRNLOG_SEEDS").unwrap_or(if cfg!(debug_assertions) { 8 } else { 100 });
     let mut old = 0;

@@ -11,8 +11,10 @@ use crate::common::clocked::clocked_tests;
 use crate::common::{electing, start_all, start_cluster, until, until_committed};
 
 clocked_tests!(
+    #[ignore = "slow"]
     retention_finishes_in_a_quiet_cluster,
     retention_finishes_in_a_quiet_log_without_streams,
+    #[ignore = "slow"]
     the_stream_that_keeps_removed_records_is_named,
 );
 

@@ -23,8 +23,10 @@ use crate::common::{
 };
 
 clocked_tests!(
+    #[ignore = "slow"]
     envelopes_reach_every_node_and_survive_a_restart,
     a_new_leader_keeps_stream_time_and_the_fence,
+    #[ignore = "slow"]
     the_level_waits_for_every_node,
     an_appender_mixes_plain_and_whole_records,
     an_invalid_record_is_refused_and_takes_no_offset,

@@ -15,10 +15,11 @@ use crate::common::{
 };
 
 clocked_tests!(
+    #[ignore = "slow"]
     a_lost_leader_is_replaced,
+    #[ignore = "slow"]
     without_the_register_no_other_node_leads,
     an_operator_changes_the_leader,
-    #[ignore = "alone: three nodes stop within 3 s"]
     a_leader_hands_over_before_it_stops,
 );
 

@@ -16,7 +16,9 @@ use crate::common::{electing, promote, start_again, start_cluster, until};
 
 clocked_tests!(
     a_wiped_node_catches_up_through_gaps_and_leads,
+    #[ignore = "slow"]
     a_log_that_ends_inside_a_gap_catches_up_and_leads,
+    #[ignore = "slow"]
     a_forced_promotion_goes_back_to_before_the_catch_up,
 );
 

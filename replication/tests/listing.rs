@@ -33,6 +33,7 @@ async fn list_without_pages(folder: &Path, server: &Server, max: usize) -> Respo
 
 /// LISTING-1.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn large_notes_do_not_shorten_a_list() {
     let folder = tempfile::tempdir().unwrap();
     let mut configs = electing(folder.path(), 3);
@@ -83,6 +84,7 @@ async fn large_notes_do_not_shorten_a_list() {
 
 /// LISTING-1.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_list_beyond_one_frame_needs_pages() {
     let folder = tempfile::tempdir().unwrap();
     let mut configs = electing(folder.path(), 1);

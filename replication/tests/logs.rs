@@ -27,10 +27,15 @@ clocked_tests!(
     a_log_keeps_what_its_limits_say,
     a_folder_moves_to_newer_logs,
     a_log_that_was_cut_back_gets_the_newest_list,
+    #[ignore = "slow"]
     every_node_has_every_log,
+    #[ignore = "slow"]
     members_change_in_all_logs,
+    #[ignore = "slow"]
     two_nodes_and_a_witness_have_several_logs,
+    #[ignore = "slow"]
     a_lost_log_is_replaced,
+    #[ignore = "slow"]
     one_node_goes_on_with_the_newest_list,
     a_server_on_all_addresses_reaches_itself,
     a_client_finds_the_log_of_a_stream,

@@ -406,6 +406,7 @@ fn check(cluster: Cluster) {
 
 /// The model finds a planted bug.
 #[test]
+#[ignore = "slow"]
 fn a_planted_bug_is_found() {
     let cluster =
         Cluster { nodes: 2, epochs: 4, records: 1, wipes: 0, is_pair: true, forgets: true };
@@ -415,6 +416,7 @@ fn a_planted_bug_is_found() {
 
 /// K5, K8.
 #[test]
+#[ignore = "slow"]
 fn three_replicas_and_a_wiped_disk() {
     check(Cluster {
         nodes: 3,

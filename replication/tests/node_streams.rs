@@ -23,13 +23,17 @@ use crate::common::{
 };
 
 clocked_tests!(
+    #[ignore = "slow"]
     every_node_has_what_was_acknowledged,
     a_node_that_is_behind_reads_elsewhere,
+    #[ignore = "slow"]
     a_stopping_node_finishes_appends,
     a_watch_is_woken_by_its_stream,
+    #[ignore = "slow"]
     a_stream_in_use_does_not_expire,
     a_witness_passes_on,
     a_request_leaves_a_lost_leader,
+    #[ignore = "slow"]
     many_workers_wait_at_a_follower,
 );
 

@@ -19,11 +19,16 @@ use crate::common::{
 };
 
 clocked_tests!(
+    #[ignore = "slow"]
     one_replica_continues_with_a_witness,
+    #[ignore = "slow"]
     one_replica_continues_with_an_external_register,
+    #[ignore = "slow"]
     the_leader_restores_a_lost_register,
     a_witness_may_be_wiped,
+    #[ignore = "slow"]
     an_outdated_replica_does_not_lead,
+    #[ignore = "slow"]
     a_witness_of_an_older_cluster_starts_over,
     a_new_leader_reports_no_record_as_missing,
     a_replica_that_shuts_down_does_not_continue_alone,

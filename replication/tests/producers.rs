@@ -24,10 +24,12 @@ use crate::common::{
 
 clocked_tests!(
     a_retry_gets_the_original_lsn,
+    #[ignore = "slow"]
     records_below_quorum_do_not_count_as_done,
     grouped_appends_are_answered_one_by_one,
     every_leader_knows_the_producers,
     truncated_records_can_be_appended_again,
+    #[ignore = "slow"]
     a_forgotten_producer_is_refused,
     a_producer_table_ahead_of_the_log_admits_nothing,
     a_trimmed_log_goes_back_with_its_producers,

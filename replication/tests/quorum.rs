@@ -20,14 +20,22 @@ use crate::common::{
 clocked_tests!(
     nodes_elect_a_leader,
     clients_learn_of_each_new_leader,
+    #[ignore = "slow"]
     a_wiped_node_votes_again,
+    #[ignore = "slow"]
     members_are_added_and_removed,
+    #[ignore = "slow"]
     a_lost_node_is_replaced,
+    #[ignore = "slow"]
     a_manual_cluster_changes_to_quorum,
     a_lone_server_becomes_a_cluster,
+    #[ignore = "slow"]
     restored_nodes_continue_together,
+    #[ignore = "slow"]
     a_node_changes_its_address,
+    #[ignore = "slow"]
     a_lost_copy_of_the_register_is_replaced,
+    #[ignore = "slow"]
     an_isolated_voter_stops_campaigning,
 );
 

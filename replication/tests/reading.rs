@@ -13,12 +13,17 @@ use crate::common::{
 };
 
 clocked_tests!(
+    #[ignore = "slow"]
     a_node_that_catches_up_does_not_end_a_read_early,
     only_the_leader_reports_a_missing_record,
+    #[ignore = "slow"]
     records_before_the_damage_can_be_read,
+    #[ignore = "slow"]
     records_of_any_length_can_be_read,
     a_tail_leaves_a_partitioned_node,
+    #[ignore = "slow"]
     a_reader_of_lost_records_gets_an_error,
+    #[ignore = "slow"]
     abandoned_appends_hold_no_memory,
 );
 

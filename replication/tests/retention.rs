@@ -14,7 +14,11 @@ use crate::common::{
     until_committed,
 };
 
-clocked_tests!(a_read_starts_at_the_oldest_record, retention_for_a_stopped_follower_is_bounded,);
+clocked_tests!(
+    a_read_starts_at_the_oldest_record,
+    #[ignore = "slow"]
+    retention_for_a_stopped_follower_is_bounded,
+);
 
 const SEGMENT_BYTES: u64 = 64 << 10;
 const RECORD_BYTES: usize = 8 << 10;

@@ -21,6 +21,7 @@ clocked_tests!(
     an_abandoned_append_ends_only_its_lane,
     three_nodes_replicate_and_change_the_leader,
     linearizable_reads_need_a_lease,
+    #[ignore = "slow"]
     a_leader_without_a_quorum_degrades_if_configured,
     a_node_with_a_new_disk_counts_again,
     #[ignore = "alone: a client that stalls for 200 ms is cut off"]

@@ -18,8 +18,11 @@ use crate::common::{
 clocked_tests!(
     one_server_keeps_streams,
     a_retry_gets_the_first_answer,
+    #[ignore = "slow"]
     every_node_must_know_streams,
+    #[ignore = "slow"]
     a_reader_survives_failover,
+    #[ignore = "slow"]
     a_new_node_gets_the_streams,
     a_stream_appender_survives_failover,
     an_invalid_append_fails_no_earlier_one,

@@ -17,6 +17,7 @@ use crate::common::{
 clocked_tests!(
     #[ignore = "alone: a stall of 200 ms causes an election"]
     loss_and_jitter_cause_no_change_of_leader,
+    #[ignore = "slow"]
     distant_nodes_elect_a_leader,
 );
 

@@ -120,6 +120,7 @@ fn tickets_are_complete_at_a_settled_event() {
 
 /// A dropped log completes its writes in flight, and their tickets.
 #[test]
+#[ignore = "slow"]
 fn dropping_the_log_completes_its_tickets() {
     for (backend, name) in [(BackendChoice::Blocking, "drop-b"), (BackendChoice::Auto, "drop-a")] {
         let scratch = Scratch::new(name);

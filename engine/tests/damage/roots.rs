@@ -67,6 +67,7 @@ fn one_damaged_superblock_copy_is_repaired() {
 /// The damaged copy is rewritten before the intact one changes, so a power cut always leaves one
 /// intact.
 #[test]
+#[ignore = "slow"]
 fn a_power_cut_while_a_superblock_copy_is_repaired() {
     for copy in 0..2 {
         for seed in 0..16 {

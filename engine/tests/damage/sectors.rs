@@ -22,6 +22,7 @@ use super::fixture::{
 ///     Nothing panics, readers return no wrong bytes, and every lost record is reported. The first
 ///     and last three sectors of a file get all three kinds of damage, the others one of them.
 #[test]
+#[ignore = "slow"]
 fn every_damaged_sector_is_detected() {
     let fixture = Fixture::new(1);
     let sector = usize::try_from(BLOCK_BYTES).expect("64-bit targets");

@@ -138,7 +138,9 @@ fn explore(work: Work, test: &str) {
         "{uncut:?}"
     );
 
-    let explorer = Explorer::new(&format!("cargo test -p cairnlog-engine --test all {test}"));
+    let explorer = Explorer::new(&format!(
+        "cargo test -p cairnlog-engine --test all {test} -- --include-ignored"
+    ));
     let explorer = match std::env::var("CAIRNLOG_STATES").ok().and_then(|text| text.parse().ok()) {
         Some(states) => explorer.seeds(1..u64::MAX).states_wanted(states).outcomes(12),
         None => explorer.seeds(1..3).outcomes(3),
@@ -152,18 +154,32 @@ fn explore(work: Work, test: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_power_cut_at_every_operation_of_a_compaction() {
     explore(Work::Compaction, "a_power_cut_at_every_operation_of_a_compaction");
 }
 
 /// ERASING-2.
 #[test]
+#[ignore = "slow"]
 fn a_power_cut_at_every_operation_of_an_erasure() {
     explore(Work::Erasure, "a_power_cut_at_every_operation_of_an_erasure");
 }
 
+#[test]
+fn a_few_power_cuts_during_compaction_and_erasure() {
+    let command = "cargo test -p cairnlog-engine --test all horizon::crashes::a_few_power_cuts";
+    let explorer = Explorer::new(command).seeds(1..2).outcomes(3).cut_every(7);
+    for work in [Work::Compaction, Work::Erasure] {
+        let explored = explorer.explore(&Removal::new(work));
+        let report = explored.unwrap_or_else(|failure| panic!("{work:?}: {failure}"));
+        println!("{work:?}: {report}");
+    }
+}
+
 /// Each operation fails in one run. The process goes on as far as it can, and then loses power.
 #[test]
+#[ignore = "slow"]
 fn each_change_of_the_disk_fails_once_during_an_erasure() {
     use OperationKind::{Create, Remove, Rename, Sync, SyncDirectory, Write};
     let removal = Removal::new(Work::Erasure);

@@ -90,12 +90,14 @@ fn one_fault(kind: OperationKind, nth: u64, error: io::ErrorKind, between: Betwe
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_create_fails() {
     every_fault(OperationKind::Create, io::ErrorKind::Other, Between::NewProcess);
     every_fault(OperationKind::Create, io::ErrorKind::StorageFull, Between::PowerCut);
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_open_fails() {
     every_fault(OperationKind::Open, io::ErrorKind::Other, Between::NewProcess);
     every_fault(OperationKind::Open, io::ErrorKind::StorageFull, Between::PowerCut);
@@ -120,6 +122,7 @@ fn each_list_fails() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_read_fails() {
     every_fault(OperationKind::Read, io::ErrorKind::Other, Between::NewProcess);
     every_fault(OperationKind::Read, io::ErrorKind::StorageFull, Between::PowerCut);
@@ -133,16 +136,19 @@ fn each_submit_fails() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_write_fails_before_a_new_process() {
     every_fault(OperationKind::Write, io::ErrorKind::Other, Between::NewProcess);
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_write_fails_before_a_power_cut() {
     every_fault(OperationKind::Write, io::ErrorKind::Other, Between::PowerCut);
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_write_finds_a_full_disk() {
     every_fault(OperationKind::Write, io::ErrorKind::StorageFull, Between::AnyPowerCut);
 }

@@ -213,6 +213,7 @@ fn one_hang(kind: OperationKind, nth: u64) -> Ended {
 }
 
 #[test]
+#[ignore = "slow"]
 fn d19_each_operation_hangs() {
     use OperationKind::{
         Create, List, Open, Read, Remove, Rename, Submit, Sync, SyncDirectory, Write,

@@ -170,11 +170,24 @@ impl<S: Store> Scenario for Work<S> {
     }
 }
 
-for_each_version! { a_power_cut_keeps_a_prefix_of_the_writes }
+for_each_version! {
+    a_few_power_cuts_keep_a_prefix_of_the_writes
+    #[ignore = "slow"]
+    a_power_cut_keeps_a_prefix_of_the_writes
+}
+
+const COMMAND: &str =
+    "cargo test -p cairnlog-engine --test all raft_log::power_cut -- --include-ignored";
+
+fn a_few_power_cuts_keep_a_prefix_of_the_writes<S: Store>() {
+    let explorer = Explorer::new(COMMAND).seeds(1..2).outcomes(3).cut_every(7);
+    let report = explorer.explore(&Work::<S>(PhantomData));
+    println!("{}", report.unwrap_or_else(|failure| panic!("{failure}")));
+}
 
 fn a_power_cut_keeps_a_prefix_of_the_writes<S: Store>() {
     let seeds = if cfg!(debug_assertions) { 1..3 } else { 1..20 };
-    let explorer = Explorer::new("cargo test -p cairnlog-engine --test all raft_log::power_cut");
+    let explorer = Explorer::new(COMMAND);
     let report = explorer.seeds(seeds).outcomes(4).second_cuts(1).explore(&Work::<S>(PhantomData));
     let report = report.unwrap_or_else(|failure| panic!("{failure}"));
     println!("{report}");

@@ -410,6 +410,7 @@ fn a_checkpoint_before_the_last_segment_is_kept() {
 /// DAMAGE-2. C9. After the power cut the log is damaged as before, or reports the loss.
 /// All damaged bytes are kept.
 #[test]
+#[ignore = "slow"]
 fn a_power_cut_at_every_operation_of_discarding_damage() {
     let mut unchanged = 0;
     let mut discarded = 0;
@@ -535,6 +536,7 @@ fn other_errors_discard_nothing() {
 
 /// DAMAGE-2, on a disk that loses more batches while damage is being discarded.
 #[test]
+#[ignore = "slow"]
 fn further_damage_while_damage_is_discarded() {
     let mut lost = 0;
     for damage in [Damage::Flip, Damage::Zeros] {

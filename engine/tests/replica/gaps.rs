@@ -370,6 +370,7 @@ fn cut_power_during_catch_up(cluster: &Cluster, start: &SimDisk, step: usize) {
 
 /// CATCH-UP-3.
 #[test]
+#[ignore = "slow"]
 fn a_power_cut_at_every_operation_of_a_catch_up() {
     let cluster = Cluster::with(config(), 8, 4);
     cut_power_during_catch_up(&cluster, &cluster.absent, 1);
@@ -380,6 +381,7 @@ fn a_power_cut_at_every_operation_of_a_catch_up() {
 
 /// WRITER-5: each gap is longer than `inflight_bytes_max`.
 #[test]
+#[ignore = "slow"]
 fn the_batch_after_a_long_gap_waits() {
     let mut config = config_of(2 << 20);
     config.inflight_bytes_max = 300 << 10;

@@ -15,6 +15,7 @@ use crate::common::{Parity, config};
 
 /// D6: a flipped bit in any sector: in batches, between them, in the header or in the footer.
 #[test]
+#[ignore = "slow"]
 fn d6_damage_without_parity_is_repaired_from_another_replica() {
     let [node, other] = pair(Parity::Off);
     let mut found = 0;

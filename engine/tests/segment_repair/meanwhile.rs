@@ -11,6 +11,7 @@ use crate::common::Parity;
 
 /// SEGMENT-REPAIR-3.
 #[test]
+#[ignore = "slow"]
 fn a_power_cut_while_a_segment_is_repaired() {
     let [node, other] = pair(Parity::Off);
     let config = node.config.clone();

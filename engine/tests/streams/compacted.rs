@@ -336,6 +336,7 @@ fn dead_bytes_fall_with_compaction() {
 /// Every six hours, 100 streams begin. One stays for ever, and the others expire. Nothing is called
 /// but appends.
 #[test]
+#[ignore = "slow"]
 fn files_level_off_with_few_long_lived_streams() {
     const UNDO_HOURS: u64 = 24;
     const APPENDS_PER_HOUR: u64 = 12;

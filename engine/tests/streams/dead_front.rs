@@ -403,9 +403,10 @@ impl Scenario for ComeAndGo {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_power_cut_while_the_front_goes() {
     let test = "a_power_cut_while_the_front_goes";
-    let command = format!("cargo test -p cairnlog-engine --test all {test}");
+    let command = format!("cargo test -p cairnlog-engine --test all {test} -- --include-ignored");
     let asked = std::env::var("CAIRNLOG_STATES").ok().and_then(|text| text.parse().ok());
     let wanted: u64 = asked.unwrap_or(600);
     let spread = if wanted < 50_000 { 3 } else { 1 };

@@ -184,6 +184,7 @@ fn random_history(seed: u64) -> StreamLog {
 
 /// STAMPING-1. A search also agrees with a scan.
 #[test]
+#[ignore = "slow"]
 fn stream_time_never_goes_back() {
     for seed in 0..150 {
         let log = random_history(seed);

@@ -386,6 +386,7 @@ fn number_in(variable: &str) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_compacted_log_equals_its_twin() {
     let cases = number_in("CAIRNLOG_STATES").unwrap_or(40);
     let first_seed = number_in("CAIRNLOG_SEED").unwrap_or(1);

@@ -227,6 +227,7 @@ fn a_scrub_does_not_repair_a_truncated_segment() {
 
 /// A scrub must not report blocks as damaged that a truncation zeroes.
 #[test]
+#[ignore = "slow"]
 fn a_scrub_ignores_truncated_blocks() {
     let directory = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("cut-under-scrub");
     let _ = std::fs::remove_dir_all(&directory);

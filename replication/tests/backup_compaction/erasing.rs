@@ -140,6 +140,7 @@ fn a_store_that_forbids_deletion_never_counts_as_erased() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_interrupted_erasure_leaves_all_living_records() {
     let fixture = Fixture::with_deleted_stream();
     let end_lsn = append_erasure(&fixture);
@@ -267,6 +268,7 @@ fn a_failed_copy_keeps_the_object_that_another_one_is_about_to_list() {
 
 /// Appends, trims and deletes at random, between copies, prunes and erasures.
 #[test]
+#[ignore = "slow"]
 fn a_backup_has_the_living_records_of_its_twin() {
     let seeds = std::env::var("CAIRNLOG_SEEDS").map_or(2, |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {

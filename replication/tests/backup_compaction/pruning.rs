@@ -85,6 +85,7 @@ fn a_prune_keeps_what_a_consumer_of_the_log_has_not_read() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pruned_backup_levels_off() {
     let fixture = Fixture::paused();
     fixture.turn_compaction_on();
@@ -104,6 +105,7 @@ fn a_pruned_backup_levels_off() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_interrupted_prune_leaves_all_living_records() {
     let fixture = Fixture::with_deleted_stream();
     let complete = fixture.clone_backup();

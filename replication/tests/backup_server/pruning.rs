@@ -15,7 +15,11 @@ use super::{alone, backup_end, client_of, url_of};
 use crate::common::clocked::clocked_tests;
 use crate::common::{start_again, until};
 
-clocked_tests!(a_backup_levels_off_without_an_operator, a_failed_prune_is_reported);
+clocked_tests!(
+    #[ignore = "slow"]
+    a_backup_levels_off_without_an_operator,
+    a_failed_prune_is_reported,
+);
 
 const SEGMENT_BYTES: u64 = 64 << 10;
 /// Each log, and the prefix of its streams.

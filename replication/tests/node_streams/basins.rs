@@ -20,6 +20,7 @@ use crate::common::{electing, some_leader, start_again, start_cluster};
 clocked_tests!(
     a_basin_needs_its_whole_prefix,
     only_adoption_takes_over_streams,
+    #[ignore = "slow"]
     every_node_has_the_newest_defaults,
     concurrent_changes_of_a_basin_are_all_kept,
     only_a_created_basin_is_deleted,

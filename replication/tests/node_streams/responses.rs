@@ -20,8 +20,10 @@ clocked_tests!(
     a_producer_finds_the_log_of_its_stream,
     a_description_stays_with_its_stream,
     an_append_keeps_its_time_when_its_stream_is_gone,
+    #[ignore = "slow"]
     a_node_without_a_majority_lists_nothing,
     a_lagging_node_reads_a_prefix_through_the_leader,
+    #[ignore = "slow"]
     a_witness_reads_a_prefix,
     a_client_lists_all_logs_or_fails,
     a_long_name_gets_a_short_refusal,
