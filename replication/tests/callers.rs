@@ -29,7 +29,7 @@ use tokio::time::timeout;
 
 use crate::common::clocked::{assert_in_time, clocked_tests};
 use crate::common::{
-    append, append_somewhere, ask, ask_over, cluster, connect, leader, node, promote,
+    append, append_somewhere, ask, ask_over, cluster, connect, during, leader, node, promote,
     settled_leader, some_leader, start_again, start_all, start_cluster, until, until_ready,
 };
 
@@ -440,8 +440,10 @@ async fn a_second_server_with_a_number_is_refused() {
     };
     until("node 3 names the second server", || names(&events, &own)).await;
     until("the second server names the first", || names(&told, &first)).await;
-    let because = second.status().not_ready_because.unwrap();
-    assert!(because.contains(&first), "{because}");
+    during(Duration::from_secs(1), "the reason stays while the second server dials again", || {
+        second.status().not_ready_because.is_some_and(|because| because.contains(&first))
+    })
+    .await;
     assert_eq!(servers[1].status().epoch, epoch, "it disturbs no one");
     servers.remove(1).shutdown().await.unwrap();
     append_somewhere(folder.path(), &servers, "without the leader").await;

@@ -92,11 +92,15 @@ impl Peers {
     async fn receive_messages(&self, connection: &PeerConnection, session: &Session) {
         let peer = connection.peer();
         let mut is_first = true;
+        let mut is_accepted = false;
         while let Ok(message) = connection.receive().await {
-            if is_first {
+            // The introduction ends with a clock. The peer sends it before it decides.
+            let is_introduction = is_first && matches!(message, Message::Clock { .. });
+            is_first = false;
+            if !is_introduction && !is_accepted {
                 // The peer has accepted this node, so clear any earlier conflict over its node id.
                 self.state.lock().number_taken_by = None;
-                is_first = false;
+                is_accepted = true;
             }
             match message {
                 Message::Clock { time_ms } => self.clocks.set_peer_clock(peer, time_ms),
