@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use crate::common::clocked::clocked_tests;
 use crate::common::{
-    cluster, electing, node, some_leader, start_again, start_all, start_cluster, until, until_ready,
+    cluster, electing, node, some_leader, start_again, start_all, start_cluster, until,
+    until_committed, until_ready,
 };
 use cairnlog_engine::{LogReader, Lsn};
 use cairnlog_replication::backup::{
@@ -243,6 +244,7 @@ async fn a_new_leader_continues_and_a_restore_makes_a_cluster() {
     append(&client, 200, 100).await;
     until("another node continues", || servers.iter().any(|server| backup_end(server) == 401))
         .await;
+    until_committed(&servers).await;
     let all = read_all(&client).await;
     let store = open_store(&url_of(folder.path()), Duration::ZERO).unwrap();
     assert_eq!(read_manifest(&*store).unwrap().spans.len(), 1);
@@ -269,6 +271,7 @@ async fn a_new_leader_continues_and_a_restore_makes_a_cluster() {
     let others = start_all(&renewed).await;
     let new_client = client_of(&others, &folder.path().join("new")).await;
     append(&new_client, 20, 100).await;
+    until_committed(&others).await;
     assert_eq!(read_all(&new_client).await[..306], all[..306]);
     until("all nodes have it", || others.iter().all(|server| server.status().is_ready)).await;
     append(&client, 20, 100).await;

@@ -20,6 +20,7 @@ use cairnlog_replication::{
 use crate::common::clocked::clocked_tests;
 use crate::common::{
     ask, electing, read_all, some_leader, start_again, start_all, start_cluster, until,
+    until_committed,
 };
 
 clocked_tests!(
@@ -47,6 +48,7 @@ async fn append(client: &Client, part: StreamAppend<'_>) -> Result<u64, ClientEr
     Ok(appended.places[0].sequences.start)
 }
 
+/// Reads from any node. A follower may lag, so wait until all nodes have the records.
 async fn records_of(client: &Client, stream: &str) -> Vec<Record> {
     let mut reader = client.read_stream(stream, StreamReadOptions::default()).await.unwrap();
     let mut records = Vec::new();
@@ -109,13 +111,9 @@ async fn envelopes_reach_every_node_and_survive_a_restart() {
         NewLogs { folder: "debug/".to_owned(), count: 1, confirm: Some(2), ..NewLogs::default() };
     assert!(client.add_logs(&second_log).await.unwrap().is_done);
     append_first_envelope(&client, three_records("debug/a")).await;
+    until_committed(&servers).await;
     assert_three_records(&records_of(&client, "debug/a").await);
 
-    let end_lsn = servers[some_leader(&servers).await].status().end_lsn;
-    until("every node has the records", || {
-        servers.iter().all(|server| server.status().commit_lsn >= end_lsn)
-    })
-    .await;
     for node in 0..configs.len() {
         let client = client_of(folder.path(), &configs[node..=node]).await;
         assert_three_records(&records_of(&client, "orders").await);
@@ -123,7 +121,12 @@ async fn envelopes_reach_every_node_and_survive_a_restart() {
     }
 
     stop_all(servers).await;
-    let servers = start_all(&configs).await;
+    let servers = start_cluster(&configs).await;
+    until("log 2 is ready", || {
+        servers.iter().all(|server| server.status().logs.iter().any(|log| log.status.is_ready))
+    })
+    .await;
+    until_committed(&servers).await;
     for stream in ["orders", "debug/a"] {
         assert_eq!(client.stream_info(stream).await.unwrap().sequences, 0..3);
         assert_three_records(&records_of(&client, stream).await);
@@ -161,6 +164,7 @@ async fn a_new_leader_keeps_stream_time_and_the_fence() {
     assert_eq!(append(&client, dated(300).with_fencing_token("writer-1")).await.unwrap(), 2);
     assert_eq!(append(&client, dated(1500)).await.unwrap(), 3);
 
+    until_committed(&servers).await;
     let records = records_of(&client, "s").await;
     let times: Vec<u64> = records.iter().map(Record::stream_time_ms).collect();
     assert_eq!(times, [900, 1000, 1000, 1500]);
@@ -202,6 +206,7 @@ async fn the_level_waits_for_every_node() {
 
     servers.push(start_again(&configs[follower]).await);
     append_first_envelope(&client, three_records("orders")).await;
+    until_committed(&servers).await;
     assert_three_records(&records_of(&client, "orders").await);
     client.close().await;
     stop_all(servers).await;

@@ -624,7 +624,8 @@ async fn a_lost_log_is_replaced() {
     let client = connect(&servers[some_leader(&servers).await], Some(folder.path())).await;
     let refused = client.add_logs(&wish).await.unwrap_err().to_string();
     assert!(refused.contains("node 3 has a copy"), "{refused}");
-    std::fs::remove_dir_all(&copies[2]).unwrap();
+    // In one step, because the node keeps trying to open the directory, and creates files in it.
+    std::fs::rename(&copies[2], folder.path().join("removed")).unwrap();
     wish.confirm = Some(4);
     let deadline = Instant::now() + Duration::from_secs(60);
     while let Err(error) = client.add_logs(&wish).await {
@@ -661,9 +662,6 @@ async fn one_node_goes_on_with_the_newest_list() {
     client.close().await;
     // A quorum has the list, but node 1 need not be part of it.
     until_committed(&servers).await;
-    let log_2 = |server: &Server| server.status().logs.remove(0).status;
-    let list_lsn = servers.iter().map(|server| log_2(server).end_lsn).max().unwrap();
-    until("log 2 of node 1 has the list", || log_2(&servers[0]).commit_lsn >= list_lsn).await;
     for server in servers {
         server.shutdown().await.unwrap();
     }

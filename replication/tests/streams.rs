@@ -12,7 +12,7 @@ use cairnlog_replication::{
 use crate::common::clocked::clocked_tests;
 use crate::common::{
     ask, electing as configs, some_leader, start_again, start_all, start_cluster, until,
-    until_ready,
+    until_committed, until_ready,
 };
 
 clocked_tests!(
@@ -219,6 +219,7 @@ async fn a_reader_survives_failover() {
     for name in names {
         client.create_stream(name, StreamSettings::default()).await.unwrap();
     }
+    until_committed(&servers).await;
     let readers = names.map(|name| tokio::spawn(follow(client.clone(), name.to_owned(), RECORDS)));
     for n in 0..RECORDS {
         if n % 20 == 10 {

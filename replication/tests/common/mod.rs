@@ -130,12 +130,20 @@ pub(crate) async fn until_ready(servers: &[Server]) {
     until("all nodes are ready", || servers.iter().all(|server| server.status().is_ready)).await;
 }
 
-/// Waits until each node has all records of log 1, and knows that they are committed.
+/// Waits until each node has all records of all logs, and knows that they are committed.
 pub(crate) async fn until_committed(servers: &[Server]) {
-    let end_lsn = servers.iter().map(|server| server.status().end_lsn).max().unwrap();
+    let logs_of = |server: &Server| {
+        let mut first = server.status();
+        let others = std::mem::take(&mut first.logs).into_iter().map(|log| log.status);
+        std::iter::once(first).chain(others)
+    };
     until("all nodes know that the records are committed", || {
-        let mut statuses = servers.iter().map(Server::status);
-        statuses.all(|status| status.commit_lsn.min(status.durable_lsn) >= end_lsn)
+        let ends: Vec<u64> = logs_of(&servers[0]).map(|log| log.end_lsn).collect();
+        servers.iter().all(|server| {
+            let visible = logs_of(server).map(|log| log.commit_lsn.min(log.durable_lsn));
+            visible.eq(ends.iter().copied())
+                && logs_of(server).map(|log| log.end_lsn).eq(ends.iter().copied())
+        })
     })
     .await;
 }
