@@ -69,6 +69,8 @@ mod shared;
 mod stream_log;
 mod stream_reader;
 mod table;
+#[cfg(test)]
+mod test_random;
 
 pub use append::new_record::NewRecord;
 pub use append::{StreamAppend, StreamPlace};

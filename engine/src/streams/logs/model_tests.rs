@@ -21,6 +21,7 @@ use crate::streams::error::StreamError;
 use crate::streams::operation::Operation;
 use crate::streams::operation::settings::StreamSettings;
 use crate::streams::table::StreamTable;
+use crate::streams::test_random::Random;
 
 const NAMES: [&str; 10] =
     ["a/x", "a/y", "a/b/x", "a/b/y", "s/1", "s/1/i", "s/2", "s/3", "s/3/i", "t"];
@@ -57,23 +58,6 @@ enum Fault {
     CutLogBegins,
     /// A log asks the older ones before it has the list that gives the stream to it.
     ListComesLater,
-}
-
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: usize) -> usize {
-        self.0 = self.0.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
-        usize::try_from(self.0 >> 33).unwrap() % end
-    }
-
-    fn is(&mut self, one_in: usize) -> bool {
-        self.below(one_in) == 0
-    }
-
-    fn of<T: Copy>(&mut self, all: &[T]) -> T {
-        all[self.below(all.len())]
-    }
 }
 
 /// A log with the tables of its replicas.
@@ -222,7 +206,7 @@ impl World {
 
     fn any_log(&mut self) -> u32 {
         let numbers: Vec<u32> = self.logs.keys().copied().collect();
-        self.random.of(&numbers)
+        self.random.pick(&numbers)
     }
 
     fn log(&mut self, number: u32) -> &mut OneLog {
@@ -231,7 +215,7 @@ impl World {
 
     /// Gives a folder to new logs. They take the place of a lost one.
     fn add_logs(&mut self) {
-        let (mut folder, mut count) = self.random.of(&FOLDERS);
+        let (mut folder, mut count) = self.random.pick(&FOLDERS);
         let first = &self.logs[&1];
         let mut list = LogList::clone(&list_of(&first.leader));
         if !first.has_newest_list(&first.leader) || list.logs.len() > 6 {
@@ -239,7 +223,7 @@ impl World {
         }
         list.version += 1;
         let newest = list.logs.last().map_or(1, |log| log.number);
-        if self.has_fault(Fault::NamesGoBack) && newest > 2 && self.random.is(2) {
+        if self.has_fault(Fault::NamesGoBack) && newest > 2 && self.random.one_in(2) {
             list.logs.pop();
             let number = 1;
             let line = first.line.clone();
@@ -269,7 +253,7 @@ impl World {
     /// Copies the list of log 1 to another log, which may begin with it.
     fn copy_list(&mut self) {
         let first = &self.logs[&1];
-        let is_behind = self.random.is(2);
+        let is_behind = self.random.one_in(2);
         let table = if self.has_fault(Fault::ListIsNotCommitted) {
             &first.leader
         } else if is_behind {
@@ -281,7 +265,7 @@ impl World {
         if !first.has_newest_list(table) || list.logs.is_empty() {
             return;
         }
-        let number = list.logs[self.random.below(list.logs.len())].number;
+        let number = list.logs[self.random.index_below(list.logs.len())].number;
         // A list that is behind is not the newest one, which a log needs after a cut.
         let is_cut = |log: &OneLog| !log.has_newest_list(&log.leader);
         let needs_newest = self.logs.get(&number).is_some_and(is_cut);
@@ -322,8 +306,8 @@ impl World {
 
     /// A node looks for the log of new streams, and that asks the older ones.
     fn prepare_begin(&mut self) {
-        let mut names = vec![self.random.of(&NAMES)];
-        let other = self.random.of(&NAMES);
+        let mut names = vec![self.random.pick(&NAMES)];
+        let other = self.random.pick(&NAMES);
         let list = list_of(&self.logs[&1].behind);
         let (number, source) = match self.random.below(3) {
             0 if other != names[0] => {
@@ -364,7 +348,7 @@ impl World {
         if self.begins.is_empty() {
             return Ok(());
         }
-        let at = self.random.below(self.begins.len());
+        let at = self.random.index_below(self.begins.len());
         let Begin { log, names, source } = self.begins.swap_remove(at);
         let fault = self.fault;
         let Some(log) = self.logs.get_mut(&log) else { return Ok(()) };
@@ -406,7 +390,7 @@ impl World {
 
     fn delete(&mut self) {
         let number = self.any_log();
-        let name = self.random.of(&NAMES);
+        let name = self.random.pick(&NAMES);
         // It may not exist.
         let _ = self.log(number).append(&[StreamAppend::to(name).deleting()]);
     }
@@ -428,7 +412,7 @@ impl World {
 
     fn catch_up(&mut self) {
         let number = self.any_log();
-        let is_whole = self.random.is(2);
+        let is_whole = self.random.one_in(2);
         let log = self.logs.get_mut(&number).unwrap();
         let end_lsn = log.committed.end_lsn();
         let next_lsn = log.behind.end_lsn().next().min(end_lsn);
@@ -438,7 +422,7 @@ impl World {
     fn cut_back(&mut self) {
         let number = self.any_log();
         let end_lsn = self.logs[&number].committed.end_lsn().get();
-        let kept = 1 + self.random.below(usize::try_from(end_lsn).unwrap()) as u64;
+        let kept = 1 + self.random.below(end_lsn);
         self.log(number).cut_back(Lsn::new(kept));
         // All nodes were stopped for that.
         self.begins.clear();
@@ -464,7 +448,7 @@ impl World {
 
     /// A node with an old list looks for a stream.
     fn look_up(&mut self) -> Result<(), String> {
-        let name = self.random.of(&NAMES);
+        let name = self.random.pick(&NAMES);
         let mut list = list_of(&self.logs[&1].behind);
         'again: loop {
             for number in list.logs_with(name) {
@@ -502,8 +486,8 @@ impl World {
                 let number = self.any_log();
                 self.log(number).fail_over();
             }
-            97 if self.random.is(4) => self.cut_back(),
-            98 if self.random.is(8) => self.lose(),
+            97 if self.random.one_in(4) => self.cut_back(),
+            98 if self.random.one_in(8) => self.lose(),
             _ => self.find_newest_list(),
         }
         Ok(())

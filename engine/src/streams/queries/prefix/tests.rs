@@ -13,25 +13,13 @@ use crate::read::LogItem;
 use crate::record::BatchBytes;
 use crate::streams::batch::for_each_record;
 use crate::streams::replica_streams::IndexFlush;
+use crate::streams::test_random::Random;
 use crate::streams::{StreamAppend, StreamLog, StreamSettings};
 
 const NAMES: [&str; 8] = ["a", "a/1", "a/2", "a/b/1", "a/b/2", "ab", "b/1", "busy"];
 const PREFIXES: [&str; 6] = ["", "a", "a/", "a/b/", "b/1", "none/"];
 const NO_LIMITS: (usize, usize) = (usize::MAX, usize::MAX);
 const HTTP_LIMITS: (usize, usize) = (1000, 1 << 20);
-
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
-        (self.0 >> 33) % end
-    }
-
-    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
-        choices[usize::try_from(self.below(choices.len() as u64)).unwrap()]
-    }
-}
 
 #[derive(Debug, PartialEq, Eq)]
 struct Found {
