@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
-use cairnlog_engine::disk::{Access, Aligned, Disk, DiskFile};
+use cairnlog_engine::disk::{Access, Aligned, DiskFile};
 use cairnlog_engine::*;
 
 use crate::common::hooked::{Call, HookedDisk, Hooks};

@@ -45,8 +45,7 @@ async fn alone(folder: &Path) -> Server {
 async fn with_witness(folder: &Path) -> Vec<Server> {
     let mut configs = electing(folder, 3);
     configs.iter_mut().for_each(|config| config.witness = Some(node(3)));
-    let servers = start_cluster(&configs).await;
-    servers
+    start_cluster(&configs).await
 }
 
 async fn fill(streams: &NodeStreams, name: &str, records: &[&str]) -> AppendedToStreams {
