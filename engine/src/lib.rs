@@ -183,7 +183,7 @@ pub mod internals {
     pub use crate::jobs::{Job, Jobs};
     pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
     pub use crate::streams::server::{
-        DueOperation, FolderRecord, LivingCheck, LivingStreams, MergeStep, MissingRecords,
+        AllDue, DueOperation, FolderRecord, LivingCheck, LivingStreams, MergeStep, MissingRecords,
         Prerequisite, ReplayedTable, ReplicaStreams, SavedStreams, StreamChange, StreamPage,
         StreamSubmission, StreamTime, StreamUse, TOPIC_NOTE, has_deletion, is_server_stream,
         read_merged, skip_streams,

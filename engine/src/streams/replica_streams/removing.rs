@@ -5,7 +5,7 @@ use crate::Lsn;
 use crate::error::IoFailure;
 use crate::streams::compaction::{CompactionStatus, Erasure, TableInputs};
 use crate::streams::error::StreamError;
-use crate::streams::retention::expiry::DueOperation;
+use crate::streams::retention::expiry::{AllDue, DueOperation};
 
 impl ReplicaStreams {
     /// Finds the next operations that the settings of streams require. A leader appends them with
@@ -18,10 +18,9 @@ impl ReplicaStreams {
         Ok(self.retention.due())
     }
 
-    /// Finds all operations that the settings of streams require now. A stream that cannot be read
-    /// is left out, and the last such error is returned too.
+    /// Finds all operations that the settings of streams require now.
     #[must_use]
-    pub fn all_due(&self) -> (Vec<DueOperation>, Option<StreamError>) {
+    pub fn all_due(&self) -> AllDue {
         self.retention.all_due()
     }
 

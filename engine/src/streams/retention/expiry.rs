@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use self::ages::{RENEWALS_PER_IDLE_LIMIT, idle_limit_ms, is_past_limit};
 pub use self::due::DueOperation;
+pub use self::scan::AllDue;
 use self::scan::Round;
 use super::StreamRetention;
 use super::clock::{ClockReading, TrustedClock};

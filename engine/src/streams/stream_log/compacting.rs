@@ -8,6 +8,7 @@ use crate::streams::compaction::{CompactionStatus, CompactionWait, Erasure};
 use crate::streams::error::StreamError;
 use crate::streams::operation::Operation;
 use crate::streams::retention::clock::CLOCK_JUMP_MAX_MS;
+use crate::streams::retention::expiry::AllDue;
 
 /// How often an erasure tries to end the active segment. On a full disk, the first attempt only
 /// frees the space for the next segment.
@@ -100,7 +101,7 @@ impl StreamLog {
         }
         let refusals = shared.lock_state().refusal_count();
         self.streams.follow()?;
-        let (operations, search_error) = self.streams.all_due();
+        let AllDue { operations, search_error } = self.streams.all_due();
         for due in operations {
             while !self.streams.try_submit_due(self.streams.led(), &due)? {
                 shared.sync(Some(refusals))?;

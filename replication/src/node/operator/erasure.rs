@@ -17,7 +17,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::internals::DueOperation;
+use cairnlog_engine::internals::{AllDue, DueOperation};
 use cairnlog_engine::streams::{ReplicaStreams, StreamAppend, StreamError};
 use cairnlog_engine::{Epoch, Lsn};
 use tokio::task::JoinSet;
@@ -34,6 +34,14 @@ use crate::wire::json::JsonRequest;
 use crate::wire::request::{Ack, Failure, Outcome, Reason};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The result of [`Log::enforce_all_limits`].
+struct EnforcedLimits {
+    /// A commit LSN after all trims and deletions.
+    end_lsn: Lsn,
+    /// The error of a stream that was left out.
+    search_error: Option<StreamError>,
+}
 
 impl Log {
     /// The progress of this node. Fails if `node_id` is that of another node.
@@ -72,7 +80,9 @@ impl Log {
         let mut end_lsn = self.wait_until_all_committed().await?;
         let mut search_error = None;
         if dead_for.is_zero() && self.has_streams() {
-            (end_lsn, search_error) = self.enforce_all_limits().await?;
+            let enforced = self.enforce_all_limits().await?;
+            end_lsn = enforced.end_lsn;
+            search_error = enforced.search_error;
         }
         if !dead_for.is_zero() {
             let search = self.run_blocking(move |log| log.engine().lsn_at_age(dead_for)).await?;
@@ -98,13 +108,12 @@ impl Log {
         Ok(Some(end_lsn))
     }
 
-    /// On the leader: appends all trims and deletions that are due, and returns a commit LSN after
-    /// them. Also returns the error of a stream that was left out.
-    async fn enforce_all_limits(self: &Arc<Self>) -> Result<(Lsn, Option<StreamError>), Failure> {
+    /// On the leader: appends all trims and deletions that are due, and waits for their commit.
+    async fn enforce_all_limits(self: &Arc<Self>) -> Result<EnforcedLimits, Failure> {
         let (epoch, _) = self.wait_for_leader_streams().await?;
         let lane = self.new_lane();
         let search = self.with_streams(|streams| Ok::<_, StreamError>(streams.all_due()));
-        let (operations, search_error) = search.await?;
+        let AllDue { operations, search_error } = search.await?;
         let mut pending = VecDeque::from(operations);
         loop {
             let log = Arc::clone(self);
@@ -118,7 +127,7 @@ impl Log {
             // A failed write discards them too.
             lane.check_refusals().map_err(|error| self.stream_failure(&error.into()))?;
             if pending.is_empty() {
-                return Ok((end_lsn, search_error));
+                return Ok(EnforcedLimits { end_lsn, search_error });
             }
         }
     }

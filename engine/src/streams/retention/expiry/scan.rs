@@ -28,6 +28,15 @@ const CANDIDATES_MAX: usize = 1000;
 /// The number of streams that are cloned while the table stays locked.
 const CLONES_PER_LOCK: usize = 64;
 
+/// What the settings of all streams require at one moment.
+#[derive(Debug)]
+pub struct AllDue {
+    /// The operations to append, in this order.
+    pub operations: Vec<DueOperation>,
+    /// The error of the last stream that was left out, because it could not be read.
+    pub search_error: Option<StreamError>,
+}
+
 /// The progress of one round.
 #[derive(Debug)]
 pub(super) struct Round {
@@ -90,12 +99,12 @@ impl StreamRetention {
     }
 
     /// Runs a whole round now.
-    pub(in crate::streams) fn all_due(&self) -> (Vec<DueOperation>, Option<StreamError>) {
+    pub(in crate::streams) fn all_due(&self) -> AllDue {
         let mut round = self.begin_round();
         while round.next_id.is_some() {
             self.scan(&mut round);
         }
-        (round.take_operations(), round.error)
+        AllDue { operations: round.take_operations(), search_error: round.error }
     }
 
     /// Reads the clocks, and looks up which records are older than each limit in use.
