@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use super::issued::token::IssuedToken;
 use super::network::TrustedNetwork;
 use super::permissions::Permissions;
+use super::tokens::issued::IssuedToken;
 use super::tokens::{TokenFile, TokenFileError, TokenHandle};
 
 /// How a client is connected.

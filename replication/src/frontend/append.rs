@@ -6,15 +6,11 @@
 //!      this node and on any later leader, so it is stored once. Test:
 //!      `every_node_has_what_was_acknowledged` in tests/node_streams.rs.
 //!
-//! Bounds: if the cluster has several logs, at most [`IN_FLIGHT_BYTES_MAX`] are in flight to each.
+//! Bounds: if the cluster has several logs, at most `IN_FLIGHT_BYTES_MAX` are in flight to each.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use cairnlog_engine::streams::StreamAppend;
-use parking_lot::Mutex;
-use tokio::runtime::{self, Handle};
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use super::NodeStreams;
@@ -26,56 +22,9 @@ use crate::client::append::{AppendAttempt, Completed, SequenceUse};
 use crate::client::error::ClientError;
 use crate::client::options::Ack;
 use crate::client::streams::{AppendedToStreams, appended_from_response};
-use crate::node::append::{Responder, TimedResponse};
-use crate::node::{LocalNode, Log};
+use crate::node::LocalNode;
+use crate::node::append::TimedResponse;
 use crate::wire::request::{Outcome, Sequence};
-
-/// The most bytes of appends in flight to one of several logs. It is half of the memory that the
-/// HTTP server has for requests, so a log whose disk hangs leaves memory for the other logs.
-const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
-
-/// What the appends to one log share.
-#[derive(Debug)]
-pub(super) struct AppendState {
-    /// One permit for each byte in flight.
-    in_flight_bytes: Semaphore,
-    /// The tasks that deliver the responses: one for each runtime that appends, so that one wake-up
-    /// of its thread completes many appends.
-    responders: Mutex<HashMap<runtime::Id, Responder>>,
-}
-
-impl AppendState {
-    pub(super) fn new() -> AppendState {
-        AppendState {
-            in_flight_bytes: Semaphore::new(IN_FLIGHT_BYTES_MAX),
-            responders: Mutex::default(),
-        }
-    }
-
-    /// Counts the bytes of an append to log `number` as in flight, until the permit is dropped.
-    fn reserve(&self, number: u32, bytes: usize) -> Result<SemaphorePermit<'_>, ClientError> {
-        let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
-        self.in_flight_bytes.try_acquire_many(permits).map_err(|_| {
-            ClientError::retryable(format!(
-                "the appends in flight to log {number} have reached the limit of {} MiB: try again",
-                IN_FLIGHT_BYTES_MAX >> 20
-            ))
-        })
-    }
-
-    /// The task that responds to the appends of the current runtime. Starts it if there is none.
-    fn responder(&self, log: &Arc<Log>) -> Responder {
-        let runtime = Handle::current().id();
-        let mut responders = self.responders.lock();
-        if let Some(responder) = responders.get(&runtime)
-            && !responder.has_ended()
-        {
-            return responder.clone();
-        }
-        responders.retain(|_, responder| !responder.has_ended());
-        responders.entry(runtime).or_insert_with(|| Responder::spawn(log)).clone()
-    }
-}
 
 impl NodeStreams {
     /// Appends to streams of one log atomically, and waits for the ack level. A part can also

@@ -3,18 +3,17 @@
 //!
 //! Invariants
 //!  WORKERS-1. Waiting workers with equal options share one request to the leader of each log, and
-//!      at most [`WAITING_REQUESTS_MAX`] such requests wait at a time: a connection between nodes
+//!      at most `WAITING_REQUESTS_MAX` such requests wait at a time: a connection between nodes
 //!      has only 256 QUIC streams. Test: `many_workers_wait_at_a_follower` in
 //!      tests/node_streams.rs.
 //!
-//! Bounds: for each log, [`COPIED_CLAIMS_MAX`] claims hold copies of their records at a time.
+//! Bounds: for each log, `COPIED_CLAIMS_MAX` claims hold copies of their records at a time.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_engine::streams::{StreamInfo, StreamUse};
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::log_handle::{LogHandle, request_permit};
@@ -25,22 +24,10 @@ use crate::client::error::ClientError;
 use crate::client::handle::Client;
 use crate::events::now_ms;
 use crate::node::failure;
-use crate::node::work::turns::Turns;
 use crate::node::work::{CopiedRecords, Grant, RecordCopies};
 use crate::wire::json::JsonRequest;
 use crate::wire::request::{Outcome, Reason};
 use crate::wire::streams::{Claim, ClaimOptions};
-
-/// The maximum number of requests that wait for records at the same time. Further workers take
-/// turns.
-const WAITING_REQUESTS_MAX: usize = 64;
-/// The maximum number of claims per log for which the leader holds copied records in memory. For
-/// additional claims, the records are read from the log again, as on a follower.
-const COPIED_CLAIMS_MAX: usize = 16;
-/// The longest time for which one request waits for records.
-const REQUEST_WAIT: Duration = Duration::from_secs(1);
-/// Replaces [`REQUEST_WAIT`] while other workers may be waiting for their turn.
-const BUSY_REQUEST_WAIT: Duration = Duration::from_millis(100);
 
 /// The [text](crate::Why::text) of the retryable error with which
 /// [`NodeStreams::claim_with_records`] reports that this node lags behind the leader.
@@ -64,31 +51,6 @@ pub struct OpenClaim {
     pub claim: Claim,
     /// The time until the claim expires, in milliseconds.
     pub left_ms: u64,
-}
-
-/// Limits the requests of the workers that wait for records.
-#[derive(Debug)]
-pub(super) struct WaitingWorkers {
-    turns: Turns,
-    /// One permit for each request that waits.
-    wait_permits: Semaphore,
-    /// One permit for each claim that holds copies of its records.
-    copy_permits: Arc<Semaphore>,
-}
-
-impl WaitingWorkers {
-    pub(super) fn new() -> WaitingWorkers {
-        WaitingWorkers {
-            turns: Turns::default(),
-            wait_permits: Semaphore::new(WAITING_REQUESTS_MAX),
-            copy_permits: Arc::new(Semaphore::new(COPIED_CLAIMS_MAX)),
-        }
-    }
-
-    /// How long a request with a permit may wait for records.
-    fn wait_max(&self) -> Duration {
-        if self.wait_permits.available_permits() == 0 { BUSY_REQUEST_WAIT } else { REQUEST_WAIT }
-    }
 }
 
 /// The logs that may have records for a worker.

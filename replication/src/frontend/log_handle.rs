@@ -20,8 +20,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::append::AppendState;
-use super::claims::WaitingWorkers;
+use super::log_limits::{AppendState, WaitingWorkers};
 use super::route::{Need, Route, route};
 use crate::client::error::ClientError;
 use crate::client::handle::Client;

@@ -125,6 +125,7 @@ mod incoming;
 mod issued;
 mod live;
 mod log_handle;
+mod log_limits;
 mod many;
 mod memory;
 mod monitor;
@@ -138,7 +139,6 @@ mod read;
 mod read_index;
 mod receipt;
 pub(crate) mod released;
-mod resources;
 mod route;
 mod scope;
 mod session;
@@ -160,11 +160,11 @@ pub use access::{AccessError, AccessPolicy, Caller};
 pub use basins::{BasinConfig, BasinError, BasinInfo, ReconfiguredBasin, StreamConfig};
 pub use chunks::{
     Chunk, ChunkError, ChunkReader, ChunkRequest, Cutoff, Encoder, LastRecord, ReadLimits,
+    Resources,
 };
 pub use claims::{ClaimedRecords, NODE_LAGS, OpenClaim};
 pub use incoming::IncomingRequest;
 pub use issued::TokenError;
-pub use issued::token::{IssuedToken, TokenRequest};
 pub use live::PollOutcome;
 pub use many::MergedVisitor;
 pub use memory::{MemoryBudget, MemoryExhausted, Reservation};
@@ -176,8 +176,8 @@ pub use permissions::{Permission, PermissionDenied, Permissions};
 pub use prefix::{PrefixBatch, PrefixPosition, PrefixReader, PrefixRecord};
 pub use read::{ReadCursor, ReadProgress, RecordView};
 pub use receipt::{PartReceipt, Receipt, Tail};
-pub use resources::Resources;
 pub use scope::{GroupAccess, NameSet, Operation, OperationGroups, ROOT_BASIN, Scope};
 pub use session::{Delivered, ReadSession, SessionLimits, SessionStep};
+pub use tokens::issued::{IssuedToken, TokenRequest};
 pub use tokens::{InvalidTokens, RandomUnavailable, Token, TokenFileError, Tokens};
 pub use tree::TreeEntry;

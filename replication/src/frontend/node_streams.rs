@@ -21,9 +21,9 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::StreamWatch;
-use super::issued::TokenCache;
 use super::log_handle::{LogHandle, shutting_down};
 use super::route::{Need, Route, local_log, route, with_time_limit};
+use super::tokens::cache::TokenCache;
 use crate::client::error::ClientError;
 use crate::client::logs::{LogSearch, log_numbers_for_prefix};
 use crate::node::LocalNode;

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
-use super::issued::token::IssuedToken;
 use super::scope::{NameSet, Operation};
+use super::tokens::issued::IssuedToken;
 use super::tokens::{Token, TokenHandle};
 
 /// A kind of operation on a stream. No permission implies another one.

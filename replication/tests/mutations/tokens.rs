@@ -5,7 +5,7 @@ use super::Mutation;
 const ACCESS: &str = "../../replication/src/frontend/access.rs";
 const DESCRIBE: &str = "../../replication/src/frontend/describe.rs";
 const ISSUED: &str = "../../replication/src/frontend/issued/mod.rs";
-const CACHE: &str = "../../replication/src/frontend/issued/cache.rs";
+const CACHE: &str = "../../replication/src/frontend/tokens/cache.rs";
 const LIVE: &str = "../../replication/src/frontend/live.rs";
 const PERMISSIONS: &str = "../../replication/src/frontend/permissions.rs";
 const SCOPE: &str = "../../replication/src/frontend/scope.rs";

@@ -6,6 +6,7 @@
 
 mod builder;
 mod reader;
+mod resources;
 mod shared;
 
 use std::hash::Hash;
@@ -15,7 +16,7 @@ use cairnlog_engine::Lsn;
 use thiserror::Error;
 
 pub use self::reader::ChunkReader;
-pub(super) use self::shared::SharedReads;
+pub use self::resources::Resources;
 use super::memory::{MemoryExhausted, Reservation};
 use super::{PermissionDenied, ReadProgress, RecordView, TokenError};
 use crate::client::error::ClientError;

@@ -12,9 +12,7 @@
 //!      [`CONFIRMATION_AGE_MAX`], and calls a token unknown only after it has asked that leader.
 //!      Test: `a_node_without_a_leader_accepts_no_token`.
 
-mod cache;
 mod error;
-pub(super) mod token;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,14 +21,13 @@ use cairnlog_engine::streams::StreamError;
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
-pub(super) use self::cache::TokenCache;
 pub use self::error::TokenError;
-use self::token::{IssuedToken, TokenRequest, generate_secret, id_in_secret};
 use super::NodeStreams;
 use super::access::{AccessError, AccessPolicy, Caller};
 use super::notes::Note;
 use super::permissions::Permissions;
 use super::tokens::hash_of;
+use super::tokens::issued::{IssuedToken, TokenRequest, generate_secret, id_in_secret};
 use crate::client::error::ClientError;
 use crate::events::now_ms;
 

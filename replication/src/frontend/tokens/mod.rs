@@ -11,7 +11,9 @@
 //!  TOKENS-3. A waiting reader gets no more records once its token is revoked.
 //!      Test: `a_revoked_token_reads_no_more` in cli/tests/http.rs.
 
+pub(super) mod cache;
 mod file;
+pub(super) mod issued;
 mod list;
 #[cfg(test)]
 mod tests;

@@ -6,9 +6,9 @@ use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 
+use super::{RandomUnavailable, hash_of, hashes_are_equal, random_text};
 use crate::events::now_ms;
 use crate::frontend::scope::{NameSet, Scope};
-use crate::frontend::tokens::{RandomUnavailable, hash_of, hashes_are_equal, random_text};
 
 /// Tells such a secret from one of the token file, which never has a dot.
 const SECRET_PREFIX: &str = "cairnlog_issued.";
@@ -40,7 +40,7 @@ impl TokenRequest {
     }
 
     /// Returns the expiry of the token, or a sentence about the first mistake.
-    pub(super) fn check(&self, now_ms: u64) -> Result<u64, String> {
+    pub(in crate::frontend) fn check(&self, now_ms: u64) -> Result<u64, String> {
         check_id(&self.id)?;
         let scope = &self.scope;
         if !scope.reads() && !scope.writes() {
@@ -108,11 +108,11 @@ pub struct IssuedToken {
     /// Whether the scope's prefix of streams is put before each name in the token's requests.
     pub auto_prefix_streams: bool,
     /// The SHA-256 hash of the secret.
-    pub(super) sha256: String,
+    pub(in crate::frontend) sha256: String,
     /// The hash of the secret of the token that issued this one.
     pub(in crate::frontend) issuer_sha256: String,
     /// The digest of the lineage of log 1 in which the token was issued.
-    pub(super) lineage: u32,
+    pub(in crate::frontend) lineage: u32,
 }
 
 impl IssuedToken {
@@ -161,7 +161,7 @@ impl IssuedToken {
 
 /// A new secret: the id, with which a node finds the token, and 32 random bytes. It needs no
 /// escaping in a header or a URL.
-pub(super) fn generate_secret(id: &str) -> Result<String, RandomUnavailable> {
+pub(in crate::frontend) fn generate_secret(id: &str) -> Result<String, RandomUnavailable> {
     Ok(format!("{SECRET_PREFIX}{}.{}", BASE64_URL_SAFE_NO_PAD.encode(id), random_text()?))
 }
 

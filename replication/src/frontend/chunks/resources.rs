@@ -1,7 +1,7 @@
 //! The budgets and shared reads that all front ends of a process have in common.
 
-use super::chunks::SharedReads;
-use super::memory::MemoryBudget;
+use super::shared::SharedReads;
+use crate::frontend::memory::MemoryBudget;
 
 /// What the connections of all front ends share. Create one value for the process, and give each
 /// front end a clone: the limits then hold for all protocols together.

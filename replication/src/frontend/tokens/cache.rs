@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
-use super::token::IssuedToken;
+use super::issued::IssuedToken;
 use crate::client::error::ClientError;
 
 /// How long a token is used before it is read again.
@@ -49,7 +49,7 @@ impl TokenCache {
 
     /// Waits until `secret` may be looked up. One that was valid before needs no turn, so guessed
     /// secrets do not delay it.
-    pub(super) async fn wait_for_turn(
+    pub(in crate::frontend) async fn wait_for_turn(
         &self,
         id: &str,
         secret: &str,
@@ -68,13 +68,18 @@ impl TokenCache {
         }
     }
 
-    pub(super) fn get(&self, id: &str) -> Option<Arc<IssuedToken>> {
+    pub(in crate::frontend) fn get(&self, id: &str) -> Option<Arc<IssuedToken>> {
         self.entries.lock().get(id).filter(|entry| entry.is_fresh())?.token.clone()
     }
 
     /// Stores what is known about `id`, unless something newer is. So a slow read does not bring
     /// back a token that this node has revoked meanwhile.
-    pub(super) fn put(&self, id: &str, token: Option<Arc<IssuedToken>>, as_of: Instant) {
+    pub(in crate::frontend) fn put(
+        &self,
+        id: &str,
+        token: Option<Arc<IssuedToken>>,
+        as_of: Instant,
+    ) {
         let mut entries = self.entries.lock();
         if entries.get(id).is_some_and(|entry| entry.as_of > as_of) {
             return;
