@@ -12,7 +12,7 @@ const TEST_LINES_MAX: usize = 900;
 /// The `max_width` of rustfmt.
 const COLUMNS_MAX: usize = 100;
 
-/// Modules of each crate, lowest first: a module imports only from those before it. A reader who
+/// Modules of a folder, lowest first: a module imports only from those before it. A reader who
 /// follows a record from `Log::append` to the disk goes down the engine's list once.
 const ENGINE: &str = "setters sync lsn epoch stats disk format config segment_lengths error
     events jobs directory wal record segment checkpoint epoch_history recovery log read consumer
@@ -20,6 +20,32 @@ const ENGINE: &str = "setters sync lsn epoch stats disk format config segment_le
 const REPLICATION: &str =
     "setters layout text_file ticks protocol wire transport coordination events driver producers
     admission status lineage backup node client server frontend internals sim";
+const STREAMS: &str =
+    "error names logs operation batch index table replay shared reading compaction
+    retention replica_streams append checkpoint queries stream_log stream_reader";
+const FRONTEND: &str = "memory incoming network scope tokens permissions access monitor route
+    log_limits log_handle node_streams notes issued append receipt ordered describe consumers tree
+    basins read read_index prefix many claims chunks live session released";
+
+/// A folder whose modules are in an order.
+struct OrderedFolder {
+    /// The file that declares the modules.
+    root: &'static str,
+    /// How the folder's own crate begins a path to one of them.
+    prefix: &'static str,
+    order: &'static str,
+}
+
+const ORDERED_FOLDERS: &[OrderedFolder] = &[
+    OrderedFolder { root: "engine/src/lib.rs", prefix: "crate::", order: ENGINE },
+    OrderedFolder { root: "engine/src/streams/mod.rs", prefix: "crate::streams::", order: STREAMS },
+    OrderedFolder { root: "replication/src/lib.rs", prefix: "crate::", order: REPLICATION },
+    OrderedFolder {
+        root: "replication/src/frontend/mod.rs",
+        prefix: "crate::frontend::",
+        order: FRONTEND,
+    },
+];
 
 /// Layers of `cli/http/src`, lowest first. Modules of one layer do not import from each other.
 const HTTP: &[&[&str]] = &[
@@ -137,6 +163,35 @@ fn labels_of_invariants_are_unique() {
     assert!(files_by_label.is_empty(), "defined more than once: {files_by_label:#?}");
 }
 
+/// The streams decide which records are destroyed, so the message of an assertion, or a test,
+/// repeats the label of each of their invariants.
+#[test]
+fn invariants_of_streams_are_checked() {
+    let files = all();
+    let mut unchecked = Vec::new();
+    for (_, text) in files.iter().filter(|(name, _)| name.starts_with("engine/src/streams/")) {
+        unchecked.extend(text.lines().filter_map(defined_label));
+    }
+    assert!(unchecked.len() > 40, "the labels were found");
+
+    for (name, text) in &files {
+        if !name.starts_with("engine/") || name.contains("/mutations/") {
+            continue;
+        }
+        let mut is_in_tests = is_test(name);
+        for line in text.lines() {
+            is_in_tests |= line == "mod tests {";
+            let checking =
+                if is_in_tests { line } else { line.split("//").next().unwrap_or_default() };
+            let words = checking.split(|c: char| !c.is_alphanumeric() && c != '-');
+            for word in words.filter(|word| word.contains('-')) {
+                unchecked.retain(|label| *label != word);
+            }
+        }
+    }
+    assert!(unchecked.is_empty(), "no assertion and no test repeats {unchecked:?}");
+}
+
 /// `autotests` is off, so cargo ignores a file that nothing names.
 #[test]
 fn every_test_file_runs() {
@@ -165,26 +220,34 @@ fn the_top_folder_stays_small() {
     }
 }
 
+/// The chain of `super::` that leads to a folder from the file with this path in it.
+fn up_to_folder(path: &str) -> String {
+    "super::".repeat(path.trim_end_matches("/mod.rs").split('/').count())
+}
+
 #[test]
 fn imports_point_downward() {
-    for (package, order) in [("engine", ENGINE), ("replication", REPLICATION)] {
-        let folder = format!("{package}/src/");
-        let root = fs::read_to_string(root().join(&folder).join("lib.rs")).expect("a crate root");
-        let exports = exports(&root);
+    for OrderedFolder { root: root_file, prefix, order } in ORDERED_FOLDERS {
+        let folder = root_file.trim_end_matches(|c| c != '/');
+        let exports = exports(&fs::read_to_string(root().join(root_file)).expect(root_file));
         let mut edges = 0;
         for (name, text) in all() {
-            let Some(path) = name.strip_prefix(&folder) else { continue };
+            let Some(path) = name.strip_prefix(folder) else { continue };
             let module = path.split(['/', '.']).next().unwrap_or_default();
             // `compat` keeps deprecated names, which the current modules re-export.
-            let is_exempt = path.contains("interleavings") || ["lib", "compat"].contains(&module);
+            let is_exempt =
+                path.contains("interleavings") || ["lib", "mod", "compat"].contains(&module);
             if is_test(&name) || is_exempt {
                 continue;
             }
             let rank = |module: &str| order.split_whitespace().position(|known| known == module);
             let own = rank(module)
                 .unwrap_or_else(|| panic!("{name}: give {module} its place in the order"));
-            for import in names_after(&text, "crate::") {
-                let from = exports.get(&import).unwrap_or(&import);
+            let mut imports = names_after(&text, prefix);
+            imports.extend(names_after(&text, &up_to_folder(path)));
+            for import in imports {
+                let is_module = rank(&import).is_some();
+                let from = exports.get(&import).filter(|_| !is_module).unwrap_or(&import);
                 let Some(other) = rank(from) else { continue };
                 edges += 1;
                 assert!(
@@ -193,7 +256,7 @@ fn imports_point_downward() {
                 );
             }
         }
-        assert!(edges > 100, "the imports of {package} were found");
+        assert!(edges > 100, "the imports of {folder} were found");
     }
 }
 
@@ -219,12 +282,9 @@ fn http_imports_point_downward() {
         let layer = HTTP.iter().position(|modules| modules.contains(&module));
         layer.unwrap_or_else(|| panic!("give http::{module} its layer, or import from a module"))
     };
-    // The chain of `super::` that leads from a file to `http`.
-    let up_to_http =
-        |path: &str| "super::".repeat(path.trim_end_matches("/mod.rs").split('/').count());
 
     let absolute = names_in_http(|_| "crate::".to_owned());
-    let relative = names_in_http(up_to_http);
+    let relative = names_in_http(up_to_folder);
     let mut edges = 0;
     for (path, imports) in absolute.iter().chain(&relative) {
         let module = path.split(['/', '.']).next().unwrap_or_default();
@@ -283,12 +343,12 @@ fn kafka_uses_only_the_api_for_front_ends() {
     assert!(imports > 20, "the imports were found");
 }
 
-/// Names that a crate root exports, with the module that each comes from.
+/// Names that the root of a folder exports, with the module that each comes from.
 fn exports(root: &str) -> BTreeMap<String, String> {
     let uses = root.split("pub use ").skip(1).filter_map(|rest| rest.split(';').next());
     let named = uses.filter(|path| !path.starts_with("crate::{") && !path.contains('*'));
     let pairs = named.flat_map(|path| {
-        let path = path.trim_start_matches("crate::");
+        let path = path.trim_start_matches("crate::").trim_start_matches("super::");
         let (module, names) = path.split_once("::").unwrap_or((path, ""));
         words(names).map(move |name| (name.to_owned(), module.to_owned()))
     });

@@ -198,6 +198,7 @@ fn one_append_writes_to_several_streams_or_to_none() {
 }
 
 /// Otherwise a power cut could take away why an append was refused.
+/// STREAM-LOG-2.
 #[test]
 fn a_refusal_waits_for_what_it_rests_on() {
     let log = open(&SimDisk::new(1));

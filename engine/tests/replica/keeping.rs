@@ -163,6 +163,7 @@ fn segments_are_kept_for_other_replicas() {
 }
 
 /// D4 of `streams::dead_front`: without a limit in bytes.
+/// RECLAIM-4.
 #[test]
 fn dead_records_wait_for_others() {
     let mut config = replica_config();

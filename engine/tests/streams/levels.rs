@@ -186,6 +186,7 @@ fn checkpoints_of_all_levels() -> Vec<(Vec<u8>, u8)> {
 }
 
 /// Otherwise an older version would open the log before its next batch arrives.
+/// COPIED-1.
 #[test]
 fn a_snapshot_raises_the_level_before_it_is_installed() {
     let prepared = Node::new(2, LOG);

@@ -208,6 +208,7 @@ fn the_commits_of_a_consumer_do_not_keep_reads_out_of_the_log() {
     assert!(!leader.note_read());
 }
 
+/// EXPIRY-6.
 #[test]
 fn retention_reaches_the_streams_after_many_busy_ones() {
     let leader = Leader::with(StreamSettings::default());
@@ -300,4 +301,17 @@ fn a_checkpoint_ahead_of_the_known_commit_costs_no_record() {
         leader.pass_seconds(2);
     }
     assert_eq!(leader.readable("a"), Some(3..4));
+}
+
+/// STREAMS-2.
+#[test]
+fn a_durable_record_is_not_read_before_its_commit() {
+    let leader = Leader::with(StreamSettings::default());
+    leader.submit(StreamAppend::to("a").record("new"));
+    leader.node.log().sync().unwrap();
+    let records = leader.streams.read("a", 0).unwrap();
+    assert!(records.map(|record| record.unwrap().sequence).eq(0..3));
+
+    leader.commit();
+    assert_eq!(leader.readable("a"), Some(0..4));
 }

@@ -45,6 +45,7 @@ fn old_records_and_idle_streams_are_removed() {
 }
 
 /// A record that is appended after the jump has the wrong date itself.
+/// EXPIRY-1.
 #[test]
 fn a_clock_that_jumps_empties_no_stream() {
     let disk = SimDisk::new(1);
@@ -83,6 +84,7 @@ fn a_long_stream_loses_its_oldest_records() {
 }
 
 /// S4. Otherwise the restored data would be gone at once.
+/// EXPIRY-2.
 #[test]
 fn a_restored_log_keeps_expired_streams() {
     let disk = SimDisk::new(1);
@@ -209,6 +211,7 @@ fn one_append_keeps_the_limits() {
     );
 }
 
+/// EXPIRY-3.
 #[test]
 fn an_outage_is_not_idleness() {
     let disk = SimDisk::new(1);

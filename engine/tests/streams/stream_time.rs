@@ -182,7 +182,7 @@ fn random_history(seed: u64) -> StreamLog {
     log
 }
 
-/// STAMPING-1. A search also agrees with a scan.
+/// STAMPING-1, and STAMPING-2 on which it rests. A search also agrees with a scan.
 #[test]
 #[ignore = "slow"]
 fn stream_time_never_goes_back() {
