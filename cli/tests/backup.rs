@@ -308,8 +308,9 @@ fn a_server_that_starts_reports_no_failed_backup() {
 }
 
 #[test]
+#[ignore = "needs moto"]
 fn a_backup_in_a_bucket_catches_up_after_an_outage() {
-    let Some(moto) = Moto::start() else { return };
+    let moto = Moto::start();
     let scratch = Scratch::new();
     let url = format!("s3://{}/one/log", crate::moto::BUCKET);
     let mut command = serve(&scratch.log());
@@ -357,8 +358,9 @@ fn with_keys_in<'a>(command: &'a mut Command, moto: &Moto, keys: &Path) -> &'a m
 }
 
 #[test]
+#[ignore = "needs moto"]
 fn a_server_uses_new_keys_at_once() {
-    let Some(moto) = Moto::start() else { return };
+    let moto = Moto::start();
     let scratch = Scratch::new();
     let keys = scratch.path().join("keys");
     let write_keys = |id: &str| {
@@ -387,8 +389,9 @@ fn a_server_uses_new_keys_at_once() {
 
 /// Object Lock, cold storage, no right to delete, and conditions that are ignored.
 #[test]
+#[ignore = "needs moto"]
 fn a_bucket_says_what_it_does_not_do() {
-    let Some(moto) = Moto::start() else { return };
+    let moto = Moto::start();
     let scratch = Scratch::new();
     let log = &*scratch.log();
     append(log, lines_of(1..6));

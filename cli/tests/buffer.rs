@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use crate::common::releases::release_of_format_4;
 use crate::common::serving::{Node, eventually};
 use crate::common::{
     Running, Scratch, answer, assert_code, bare, cairnlog, contents, feed, of_program,
@@ -228,9 +229,10 @@ fn damage_costs_only_the_damaged_lines() {
 
 /// LINEBUFFER-4, in older segments: only the reader finds the damage.
 #[test]
+#[ignore = "needs root"]
 fn damage_in_sealed_segments_is_passed() {
     let target = Target::start(PLACES[1]);
-    let Some(disk) = Mounted::in_memory(target.scratch.path(), 16 << 20) else { return };
+    let disk = Mounted::in_memory(target.scratch.path(), 16 << 20);
     let buffer = disk.folder().join("buffer");
     let all = long_lines(0..9000);
     target.keep(&buffer, &all);
@@ -274,10 +276,11 @@ fn a_damaged_log_that_is_no_buffer_stays() {
 
 /// BUFFERDIR-2.
 #[test]
+#[ignore = "needs root"]
 fn a_small_disk_is_enough() {
     for (place, disk_bytes) in [(PLACES[0], 3 << 20), (PLACES[1], 20 << 20)] {
         let target = Target::start(place);
-        let Some(disk) = Mounted::in_memory(target.scratch.path(), disk_bytes) else { return };
+        let disk = Mounted::in_memory(target.scratch.path(), disk_bytes);
         let all = long_lines(0..u32::try_from(disk_bytes / 800).unwrap());
         target.send(&disk.folder().join("buffer"), &all);
         target.send(&disk.folder().join("buffer"), "again\n");
@@ -287,9 +290,10 @@ fn a_small_disk_is_enough() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_disk_without_room_is_named() {
     let target = Target::start(PLACES[1]);
-    let Some(disk) = Mounted::in_memory(target.scratch.path(), 8 << 20) else { return };
+    let disk = Mounted::in_memory(target.scratch.path(), 8 << 20);
     let buffer = disk.folder().join("buffer");
     let filler = disk.folder().join("filler");
     std::fs::write(&filler, vec![1; 7 << 20]).unwrap();
@@ -314,8 +318,9 @@ fn a_disk_without_room_is_named() {
 }
 
 #[test]
+#[ignore = "needs release 0.1.0"]
 fn a_buffer_of_the_release_is_sent() {
-    let Some(released) = crate::versions::release_of_format_4() else { return };
+    let released = release_of_format_4();
     for place in PLACES {
         let target = Target::start(place);
         let buffer = target.path("buffer");

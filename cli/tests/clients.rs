@@ -3,7 +3,6 @@
 //! a browser.
 //!
 //! `.ci/clients DIR` installs these programs, and the variable `TEST_CLIENTS` names the folder.
-//! Without it, the tests are skipped, and say so.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod common;
@@ -26,12 +25,12 @@ mod web_ui;
 use std::fs;
 use std::io::Read;
 use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 
 use crate::common::serving::Node;
-use crate::common::{Random, Scratch, answer, bare, cairnlog};
+use crate::common::{Random, Scratch, answer, bare, cairnlog, needs};
 use crate::replicas::{Cluster, Loopback};
 use axum::http::StatusCode;
 use ring::digest::{SHA256, digest};
@@ -39,19 +38,10 @@ use routes::Site;
 use serde_json::Value;
 use visits::{Language, Visit, visits};
 
-/// The folder with programs of others, if there is one.
-fn programs() -> Option<PathBuf> {
-    let folder = std::env::var_os("TEST_CLIENTS").map(PathBuf::from);
-    if folder.is_none() {
-        eprintln!("skipped: TEST_CLIENTS names no folder made by .ci/clients");
-    }
-    folder
-}
-
 /// `node` in a folder where it finds the packages.
 fn node(scratch: &Scratch, programs: &Path, script: &str) -> Command {
     symlink(programs.join("node_modules"), scratch.path().join("node_modules")).unwrap();
-    let mut node = Command::new("node");
+    let mut node = needs::program("node", "nodejs");
     node.arg(script).current_dir(scratch.path());
     node
 }
@@ -103,10 +93,8 @@ fn every_refusal_is_explained() {
 
 /// HTTP/2, https and a token, as the manual has them.
 #[test]
+#[ignore = "needs curl"]
 fn curl_reaches_a_protected_server() {
-    if programs().is_none() {
-        return;
-    }
     let scratch = Scratch::new();
     let tls = scratch.path().join("tls");
     let tokens = scratch.path().join("tokens.toml");
@@ -120,7 +108,7 @@ fn curl_reaches_a_protected_server() {
     server.wait_until_ready();
     let port = server.http.rsplit(':').next().unwrap();
     let url = format!("https://localhost:{port}/v1/stream/orders/eu");
-    let mut curl = Command::new("curl");
+    let mut curl = needs::program("curl", "curl");
     curl.args(["-s", "-X", "PUT", "-d", "an apple", "-H", "Content-Type: text/plain", &url]);
     curl.arg("--cacert").arg(tls.join("ca/ca.pem")).args(["-w", "%{http_version} %{http_code}"]);
     let output = answer(curl.args(["--oauth2-bearer", secret.trim()]));
@@ -133,8 +121,9 @@ static PROCESSORS: Mutex<()> = Mutex::new(());
 
 /// A follower is asked, which passes most requests on.
 #[test]
+#[ignore = "needs outside clients"]
 fn the_protocol_is_kept() {
-    let Some(programs) = programs() else { return };
+    let programs = needs::clients();
     let _turn = PROCESSORS.lock();
     let cluster = Cluster::automatic(Loopback, &[]);
     let leader = cluster.leader();
@@ -151,12 +140,10 @@ fn the_protocol_is_kept() {
 }
 
 #[test]
+#[ignore = "needs outside clients"]
 fn the_page_works() {
-    let Some(programs) = programs() else { return };
-    if Command::new("chromium").arg("--version").output().is_err() {
-        eprintln!("skipped: the program chromium is not installed");
-        return;
-    }
+    let programs = needs::clients();
+    needs::program("chromium", "chromium");
     let scratch = Scratch::new();
     let packages = Scratch::new();
     let mut serve = cairnlog("serve", &scratch.log());
@@ -172,8 +159,9 @@ const JSON: &str = "Content-Type: application/json";
 const TEXT: &str = "Content-Type: text/plain; charset=utf-8";
 
 #[test]
+#[ignore = "needs outside clients"]
 fn every_client_reads_20_mb() {
-    let Some(programs) = programs() else { return };
+    let programs = needs::clients();
     let _turn = PROCESSORS.lock();
     let site = Site::new();
     let scratch = Scratch::new();
@@ -220,10 +208,8 @@ fn every_client_reads_20_mb() {
 
 /// Also if a proxy speaks HTTP/2 with the client.
 #[test]
+#[ignore = "needs curl, nginx and haproxy"]
 fn a_cut_answer_never_counts_as_whole() {
-    if programs().is_none() {
-        return;
-    }
     let _turn = PROCESSORS.lock();
     let mut site = Site::new();
     let mut random = Random::new();
@@ -233,7 +219,7 @@ fn a_cut_answer_never_counts_as_whole() {
     let whole = 4 * part.len();
     let authority = site.authority();
     let read = |(route, flag): (&routes::Route, &'static str)| {
-        let mut curl = Command::new("curl");
+        let mut curl = needs::program("curl", "curl");
         curl.args(["-s", "--noproxy", "*", "--cacert", &authority, flag]);
         let curl = curl.arg(format!("{}/v1/stream/text", route.url)).stdout(Stdio::piped());
         let mut curl = curl.spawn().unwrap();
@@ -255,8 +241,9 @@ fn a_cut_answer_never_counts_as_whole() {
 
 /// The Durable Streams programs of cli/docs/clients.md follow a stream, and append to it.
 #[test]
+#[ignore = "needs outside clients"]
 fn every_client_outlives_a_restart() {
-    let Some(programs) = programs() else { return };
+    let programs = needs::clients();
     let mut site = Site::new();
     let scratch = Scratch::new();
     let authority = site.authority();
@@ -300,8 +287,9 @@ fn every_client_outlives_a_restart() {
 
 /// The web page in cli/docs/clients.md misses no record, and shows none twice.
 #[test]
+#[ignore = "needs outside clients"]
 fn the_page_of_the_manual_continues() {
-    let Some(programs) = programs() else { return };
+    let programs = needs::clients();
     let mut site = Site::new();
     let scratch = Scratch::new();
     let authority = site.authority();

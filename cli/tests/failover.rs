@@ -18,9 +18,9 @@ use crate::load::{Load, check};
 use crate::replicas::{Cluster, Loopback, NODES};
 use rustix::process::Signal;
 
-/// The longest allowed time without an acknowledgement. An idle machine needs a twentieth of it. On
+/// The longest allowed time without an acknowledgement, under full load and beside other tests. On
 /// a slow disk, nodes first store the records that they have received.
-const GAP_MAX: Duration = Duration::from_secs(50);
+const GAP_MAX: Duration = Duration::from_secs(15);
 /// For measurements the leader leads this long before it is killed.
 const SETTLED: Duration = Duration::from_secs(2);
 
@@ -30,8 +30,9 @@ fn k1_a_killed_leader_is_replaced() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn k1_a_killed_leader_is_replaced_with_etcd() {
-    let Some(etcd) = Etcd::start() else { return };
+    let etcd = Etcd::start();
     kill_leaders_of_three(&["--coordination", "etcd", "--etcd", &etcd.url]);
 }
 
@@ -48,9 +49,28 @@ fn k1_one_of_two_continues_with_a_witness() {
     }
 }
 
+/// Row K1. The README's quarter of a second is for an optimized build.
+#[test]
+#[ignore = "alone: bounds the time of a failover"]
+fn a_failover_takes_less_than_a_second() {
+    let mut cluster = Cluster::automatic(Loopback, &["--segment-bytes", "16MiB"]);
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    let load = Load::with_lines(cluster.client("append", &[1, 2, 3]), 1);
+    let mut gaps: Vec<Duration> = (0..5).map(|_| replace_leader(&mut cluster, &load)).collect();
+    let acknowledged = load.end();
+    let leader = cluster.leader();
+    cluster.wait_until_equal(leader);
+    check(&cluster.read(leader), &acknowledged);
+
+    gaps.sort_unstable();
+    assert!(gaps[gaps.len() / 2] < Duration::from_secs(1), "the median of {gaps:?}");
+    // An election may need a second round.
+    assert!(gaps.iter().all(|gap| *gap < Duration::from_secs(3)), "{gaps:?}");
+}
+
 /// Row K1 with a log for each node. The logs of the other nodes go on.
 #[test]
-#[ignore = "for measurements, with CAIRNLOG_ROUNDS"]
+#[ignore = "deep: measures, with CAIRNLOG_ROUNDS"]
 fn k1_one_of_three_logs_waits() {
     let mut cluster = Cluster::automatic(Loopback, segment());
     cluster.nodes.values().for_each(Node::wait_until_ready);
@@ -97,7 +117,7 @@ fn an_idle_log_serves_reads_and_replaces_its_leader() {
 
 /// Measures whether one port is enough: log 1 takes all appends that it can.
 #[test]
-#[ignore = "for measurements, with CAIRNLOG_ROUNDS"]
+#[ignore = "deep: measures, with CAIRNLOG_ROUNDS"]
 fn k1_a_log_beside_a_busy_one_waits() {
     let mut cluster = Cluster::automatic(Loopback, &["--retain-bytes", "1GiB"]);
     cluster.nodes.values().for_each(Node::wait_until_ready);
@@ -175,19 +195,24 @@ fn kill_leaders(cluster: &mut Cluster<Loopback>) -> Vec<u64> {
     // The first kill must not come before every node can vote.
     cluster.nodes.values().for_each(Node::wait_until_ready);
     let load = Load::start(cluster.client("append", &[1, 2, 3]));
-    let mut gaps = Vec::new();
-    for _ in 0..rounds().unwrap_or(3) {
-        let leader = leader_of_all(cluster);
-        let killed = Instant::now();
-        cluster.kill(leader);
-        let next = cluster.leader();
-        cluster.wait_for_records(next, 500);
-        gaps.push(load.longest_gap_since(killed));
-        cluster.start(leader);
-        cluster.nodes[&leader].wait_until_ready();
-    }
-    check_gaps(gaps);
+    check_gaps((0..rounds().unwrap_or(3)).map(|_| replace_leader(cluster, &load)).collect());
     load.end()
+}
+
+/// Kills the leader, and starts it again when another node leads. Returns the longest time without
+/// an acknowledgement in between.
+fn replace_leader(cluster: &mut Cluster<Loopback>, load: &Load) -> Duration {
+    let leader = leader_of_all(cluster);
+    let killed = Instant::now();
+    cluster.kill(leader);
+    let next = cluster.leader();
+    cluster.wait_for_records(next, 500);
+    // A gap counts only when an acknowledgement has ended it.
+    load.wait_for(1);
+    let gap = load.longest_gap_since(killed);
+    cluster.start(leader);
+    cluster.nodes[&leader].wait_until_ready();
+    gap
 }
 
 /// Waits until every node is in service, and records of this epoch are committed: until then only a

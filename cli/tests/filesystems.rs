@@ -1,6 +1,4 @@
 //! The command on a full ext4, XFS or btrfs, mounted from an image file.
-//!
-//! Skipped with a message without root, loop devices, or the programs that make the file system.
 
 use std::path::Path;
 
@@ -12,9 +10,8 @@ const LEFT_BYTES: u64 = 24 << 20;
 
 fn a_full_disk_is_no_failure(kind: &str) {
     let scratch = Scratch::new();
-    if let Some(mounted) = Mounted::new(scratch.path(), kind) {
-        appends_resume_in(mounted.folder(), kind);
-    }
+    let mounted = Mounted::new(scratch.path(), kind);
+    appends_resume_in(mounted.folder(), kind);
 }
 
 fn appends_resume_in(folder: &Path, kind: &str) {
@@ -45,35 +42,40 @@ fn appends_resume_in(folder: &Path, kind: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn d5_ext4_is_full() {
     a_full_disk_is_no_failure("ext4");
 }
 
 #[test]
+#[ignore = "needs root"]
 fn d5_xfs_is_full() {
     a_full_disk_is_no_failure("xfs");
 }
 
 /// btrfs copies on write: every write needs free space, unless the file is written in place.
 #[test]
+#[ignore = "needs root"]
 fn d5_btrfs_is_full() {
     a_full_disk_is_no_failure("btrfs");
 }
 
 /// With several devices, btrfs needs free space for each write, also inside a prepared segment.
 #[test]
+#[ignore = "needs root"]
 fn d5_a_mirrored_btrfs_is_full() {
     let scratch = Scratch::new();
-    let Some(mut mirrored) = Mirrored::new(scratch.path()) else { return };
+    let mut mirrored = Mirrored::new(scratch.path());
     mirrored.with_devices(2, |folder| appends_resume_in(folder, "mirrored btrfs"));
 }
 
 /// D12. A device was missing while records were appended. Its copies are old, and still valid in
 ///      themselves.
 #[test]
+#[ignore = "needs root"]
 fn a_mirrored_btrfs_returns_no_old_copies() {
     let scratch = Scratch::new();
-    let Some(mut mirrored) = Mirrored::new(scratch.path()) else { return };
+    let mut mirrored = Mirrored::new(scratch.path());
     let append = |folder: &Path, text: &str| {
         let lines = text.repeat(200);
         let mut command = cairnlog("append", &folder.join("log"));
@@ -95,9 +97,10 @@ fn a_mirrored_btrfs_returns_no_old_copies() {
 
 /// The removed records need room, because they are kept.
 #[test]
+#[ignore = "needs root"]
 fn a_rollback_without_room_removes_nothing() {
     let scratch = Scratch::new();
-    let Some(mounted) = Mounted::new(scratch.path(), "ext4") else { return };
+    let mounted = Mounted::new(scratch.path(), "ext4");
     let log = mounted.folder().join("log");
     let filler = mounted.folder().join("filler");
     let lines = format!("{}\n", "x".repeat(1000)).repeat(50_000);
@@ -118,12 +121,13 @@ fn a_rollback_without_room_removes_nothing() {
 
 /// With `data=journal`, ext4 accepts `O_DIRECT` and uses the page cache.
 #[test]
+#[ignore = "needs root"]
 fn doctor_sees_through_o_direct() {
     let scratch = Scratch::new();
     for (options, expected) in [("loop", "true"), ("loop,data=journal", "false")] {
         let folder = scratch.path().join(expected);
         std::fs::create_dir(&folder).unwrap();
-        let Some(mounted) = Mounted::with_options(&folder, "ext4", options) else { return };
+        let mounted = Mounted::with_options(&folder, "ext4", options);
         let checked = answer(cairnlog("doctor", mounted.folder()).args(["--format", "json"]));
         let checked = String::from_utf8(checked).unwrap();
         assert!(checked.contains(&format!("\"direct\":{expected}")), "{options}: {checked}");
@@ -132,9 +136,10 @@ fn doctor_sees_through_o_direct() {
 
 /// Such a device refuses direct access to blocks of 4 KiB.
 #[test]
+#[ignore = "needs root and a kernel for sectors of 16 KiB"]
 fn a_log_works_on_sectors_of_16_kib() {
     let scratch = Scratch::new();
-    let Some(mounted) = Mounted::with_sectors(scratch.path(), 16 << 10) else { return };
+    let mounted = Mounted::with_sectors(scratch.path(), 16 << 10);
     let checked = answer(cairnlog("doctor", mounted.folder()).args(["--format", "json"]));
     assert!(String::from_utf8(checked).unwrap().contains("\"direct\":false"));
     let log = mounted.folder().join("log");

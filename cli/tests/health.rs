@@ -12,7 +12,9 @@ use std::process::{Command, Output};
 use serde_json::Value;
 
 use crate::common::serving::{Node, eventually, text};
-use crate::common::{SEGMENT, Scratch, answer, assert_code, bare, cairnlog, complaint, feed};
+use crate::common::{
+    SEGMENT, Scratch, answer, assert_code, bare, cairnlog, complaint, feed, needs,
+};
 use crate::mounted::{Mounted, free_bytes};
 use crate::replicas::{Cluster, Loopback};
 
@@ -95,9 +97,10 @@ fn a_log_that_is_closed_on_one_node_shows_everywhere() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_second_disk_that_fills_up_after_a_start_is_named() {
     let scratch = Scratch::new();
-    let Some(disk) = Mounted::new(scratch.path(), "xfs") else { return };
+    let disk = Mounted::new(scratch.path(), "xfs");
     let mut cluster = Cluster::automatic(Loopback, &["--segment-bytes", "1MiB"]);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     fs::create_dir(cluster.directory(3).join("logs")).unwrap();
@@ -105,7 +108,11 @@ fn a_second_disk_that_fills_up_after_a_start_is_named() {
     cluster.add_log(2, "scans/");
     cluster.kill(3);
     let length = (free_bytes(disk.folder()) - (3 << 20)).to_string();
-    answer(Command::new("fallocate").args(["-l", &length]).arg(disk.folder().join("filler")));
+    answer(
+        needs::program("fallocate", "util-linux")
+            .args(["-l", &length])
+            .arg(disk.folder().join("filler")),
+    );
     let lines = format!("{}\n", "s".repeat(999)).repeat(8000);
     let mut append = cluster.client("append", &[1, 2]);
     assert_code(&feed(append.args(["--stream", "scans/1", "--create"]), lines.as_bytes()), 0);

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::common::serving::{Node, TIMEOUT, eventually};
-use crate::common::{Scratch, answer, assert_code, bare, cairnlog, complaint, feed};
+use crate::common::{Scratch, answer, assert_code, bare, cairnlog, complaint, feed, needs};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, crypto};
@@ -393,13 +393,14 @@ fn writes_have_conditions() {
 }
 
 fn pack(text: &[u8]) -> Vec<u8> {
-    let packed = feed(Command::new("gzip").stdout(Stdio::piped()), text);
+    let packed = feed(needs::program("gzip", "gzip").stdout(Stdio::piped()), text);
     assert_code(&packed, 0);
     packed.stdout
 }
 
 /// Programs that ship logs compress them.
 #[test]
+#[ignore = "needs gzip"]
 fn requests_may_be_compressed() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
@@ -478,6 +479,7 @@ fn answers_suit_browsers() {
 
 /// Also if it is sent in many pieces.
 #[test]
+#[ignore = "needs gzip"]
 fn a_compressed_answer_is_whole() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
@@ -499,7 +501,8 @@ fn a_compressed_answer_is_whole() {
         assert_eq!(read.header("content-encoding"), Some("gzip"));
         let file = scratch.path().join("answer");
         fs::write(&file, &read.2).unwrap();
-        let text = answer(Command::new("gzip").arg("-dc").stdin(fs::File::open(&file).unwrap()));
+        let text =
+            answer(needs::program("gzip", "gzip").arg("-dc").stdin(fs::File::open(&file).unwrap()));
         assert!(text == whole.as_bytes(), "{} of {} bytes", text.len(), whole.len());
         assert!(ask_modern(&node, &path, &[]).text() == whole);
         // In HTTP/1.0, only the length tells a part from the whole.
@@ -635,6 +638,7 @@ fn slow_readers_share_their_memory() {
 
 /// I9: also after a long record.
 #[test]
+#[ignore = "alone: reads 8 MiB in 3 s"]
 fn readers_that_wait_hold_no_memory() {
     // Together they had all the memory of answers.
     const READERS: usize = 16;

@@ -6,7 +6,9 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use crate::common::serving::Node;
-use crate::common::{Scratch, answer, append, assert_code, bare, cairnlog, complaint, lines_of};
+use crate::common::{
+    Scratch, answer, append, assert_code, bare, cairnlog, complaint, lines_of, needs,
+};
 
 fn packaged(name: &str) -> (PathBuf, String) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging").join(name);
@@ -140,15 +142,14 @@ fn owners(folder: &Path, found: &mut Vec<(PathBuf, u32, u32)>) {
 /// An operator repairs the log of a server as root. The server runs as another user, and has to
 /// read the log afterwards.
 #[test]
+#[ignore = "needs root"]
 fn files_of_root_belong_to_the_user_of_the_server() {
     const SERVER: (u32, u32) = (7401, 7402);
     let scratch = Scratch::new();
     let state = scratch.path().join("state");
     fs::create_dir(&state).unwrap();
-    if chown(&state, Some(SERVER.0), Some(SERVER.1)).is_err() {
-        eprintln!("skipped: only root can give a folder to another user");
-        return;
-    }
+    needs::root();
+    chown(&state, Some(SERVER.0), Some(SERVER.1)).unwrap();
     let log = state.join("log");
     append(&log, lines_of(1..30_001));
     answer(bare("stream").args(["create", "orders", "--dir"]).arg(&log));

@@ -6,7 +6,7 @@
 //! cli/docs/reference.md, which is generated from the same texts.
 //!
 //! A script has its own network, mounts and processes, so examples use their real addresses and
-//! paths. Where `unshare` is not allowed, the tests are skipped, and print that.
+//! paths.
 
 mod programs;
 
@@ -15,7 +15,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::common::Scratch;
+use crate::common::{Scratch, needs};
 
 /// The longest time for the script of a page, on a machine that runs other tests too.
 const SCRIPT_SECONDS_MAX: &str = "600";
@@ -30,6 +30,7 @@ macro_rules! pages {
         const PAGES: &[&str] = &[$($page),*];
         $(
             #[test]
+            #[ignore = "needs root and the programs of the examples"]
             fn $name() {
                 run_examples($page, stringify!($name));
             }
@@ -120,25 +121,13 @@ fn examples_of(page: &str) -> Vec<Example> {
 
 /// `unshare` with the flags for a private network, mounts and processes.
 fn isolated() -> Command {
-    let mut unshare = Command::new("unshare");
-    if !rustix::process::geteuid().is_root() {
-        unshare.arg("--map-root-user");
-    }
+    needs::root();
+    let mut unshare = needs::program("unshare", "util-linux");
     unshare.args(["--net", "--mount", "--pid", "--mount-proc", "--kill-child"]);
     unshare
 }
 
-fn can_isolate() -> bool {
-    let mut probe = isolated();
-    probe.args(["sh", "-c", "ip link set lo up && command -v curl jq"]);
-    probe.output().is_ok_and(|output| output.status.success())
-}
-
 fn run_examples(page: &str, script: &str) {
-    if !can_isolate() {
-        eprintln!("skipped: the examples need `unshare`, `ip`, `curl` and `jq`");
-        return;
-    }
     let examples = examples_of(&fs::read_to_string(root().join(page)).unwrap());
     let scratch = Scratch::new();
     let files = scratch.path().join("examples");
@@ -167,9 +156,6 @@ fn run_examples(page: &str, script: &str) {
     let status = bash.status().unwrap();
     let transcript = String::from_utf8_lossy(&fs::read(transcript_path).unwrap()).into_owned();
     assert!(status.success(), "{script}.sh ended with {status}:\n{transcript}");
-    for line in transcript.lines().filter(|line| line.starts_with("skipped: ")) {
-        eprintln!("{line}");
-    }
 
     let was_used = |example: &&Example| files.join(format!("{}.used", example.name)).exists();
     let unused = examples.iter().filter(|example| !was_used(example));

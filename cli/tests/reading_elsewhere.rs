@@ -55,9 +55,10 @@ impl Events {
 
 /// FOLLOWING-1.
 #[test]
+#[ignore = "needs root"]
 fn live_readers_leave_a_full_follower() {
     let scratch = Scratch::new();
-    let Some(disk) = Mounted::in_memory(scratch.path(), 24 << 20) else { return };
+    let disk = Mounted::in_memory(scratch.path(), 24 << 20);
     let flags = ["--segment-bytes", "1MiB", "--coordination", "manual", "--pack", "off"];
     let mut cluster = Cluster::prepared(Loopback, &flags);
     std::fs::create_dir(disk.folder().join("log")).unwrap();

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{
     SEGMENT, Scratch, answer, append, assert_code, bare, cairnlog, complaint, contents, feed,
-    lines_of,
+    lines_of, needs,
 };
 use crate::replicas::{Cluster, Loopback};
 use serde_json::Value;
@@ -106,13 +106,14 @@ fn checked(log: &Path, stream: &str, file: &Path) -> Vec<String> {
     let mut read = cairnlog("read", log);
     let named = (!stream.is_empty()).then_some(["--stream", stream]);
     let records = answer(read.args(["--format", "json"]).args(named.into_iter().flatten()));
-    let mut python = Command::new("python3");
+    let mut python = needs::program("python3", "python3");
     python.args(["-c", program]).arg(file).stdout(std::process::Stdio::piped());
     let said = text(feed(&mut python, &records));
     said.lines().map(|line| line.splitn(4, ' ').nth(3).unwrap().to_owned()).collect()
 }
 
 #[test]
+#[ignore = "needs python3"]
 fn digests_show_replaced_records() {
     let scratch = Scratch::new();
     let log = &*scratch.log();

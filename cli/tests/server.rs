@@ -249,17 +249,17 @@ fn an_ignored_hangup_stays_ignored() {
 
 /// A server without requests in progress does not wait for clients that are gone.
 #[test]
+#[ignore = "alone: a server must stop in 2 s"]
 fn an_idle_server_ends_at_once() {
     let scratch = Scratch::new();
-    let times = (0..5).map(|_| {
+    for _ in 0..5 {
         let node = serve(&scratch.log());
         text(feed(&mut to(&node, "append"), b"one\n"));
         let start = Instant::now();
         node.stop();
-        start.elapsed()
-    });
-    // The disk may delay an end now and then. Waiting for clients would take 3 s each time.
-    assert!(times.into_iter().any(|time| time < Duration::from_secs(2)));
+        // Waiting for clients would take 3 s.
+        assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
+    }
 }
 
 #[test]

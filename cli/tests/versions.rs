@@ -2,7 +2,7 @@
 //!
 //! `.ci/released FILE` builds the released program, and the variable `RELEASED_CAIRNLOG` names it.
 //! `FORMAT_4_CAIRNLOG` and `FORMAT_3_CAIRNLOG` name earlier releases, which `.ci/deep upgrade`
-//! builds too. A test whose program is missing is skipped, and says so.
+//! builds too.
 
 mod basins;
 mod compaction;
@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crate::common::releases::{release_of_format_3, release_of_format_4, released};
 use crate::common::serving::{Node, TIMEOUT, eventually};
 use crate::common::{
     SEGMENT, Scratch, answer, assert_code, bare, cairnlog, complaint, feed, of_program,
@@ -101,33 +102,11 @@ fn send(node: &str, method: &str, headers: &str, body: &str) -> Result<(), Strin
     }
 }
 
-/// The program of the last release.
-pub(crate) fn released() -> Option<PathBuf> {
-    program_in("RELEASED_CAIRNLOG")
-}
-
-/// The program of release 0.1.0, which has neither keys and headers nor compaction.
-pub(crate) fn release_of_format_4() -> Option<PathBuf> {
-    program_in("FORMAT_4_CAIRNLOG")
-}
-
-/// The program of the release that has streams, but only one log.
-fn release_of_format_3() -> Option<PathBuf> {
-    program_in("FORMAT_3_CAIRNLOG")
-}
-
-fn program_in(variable: &str) -> Option<PathBuf> {
-    let program = std::env::var_os(variable).map(PathBuf::from);
-    if program.is_none() {
-        eprintln!("skipped: {variable} names no program made by .ci/released");
-    }
-    program
-}
-
 /// It does not tell how long a line may be, and lacks newer parts of requests.
 #[test]
+#[ignore = "deep: needs the release of format 3"]
 fn an_old_server_takes_what_it_can() {
-    let Some(released) = release_of_format_3() else { return };
+    let released = release_of_format_3();
     let scratch = Scratch::new();
     let mut serve = cairnlog("serve", &scratch.log());
     serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]).args(SEGMENT);
@@ -185,8 +164,9 @@ fn lines_for_two_segments(letter: &str) -> String {
 
 /// The release gives 64 MiB to each segment, and this version less to the first ones.
 #[test]
+#[ignore = "needs release 0.1.0"]
 fn an_old_release_continues_a_log_that_started_small() {
-    let Some(released) = release_of_format_4() else { return };
+    let released = release_of_format_4();
     let scratch = Scratch::new();
     let new = |command: &str| cairnlog(command, &scratch.log());
     let old = |command: &str| of_program(&released, &new(command));
@@ -203,8 +183,9 @@ fn an_old_release_continues_a_log_that_started_small() {
 }
 
 #[test]
+#[ignore = "needs release 0.1.0"]
 fn an_old_release_follows_and_leads_a_log_that_started_small() {
-    let Some(released) = release_of_format_4() else { return };
+    let released = release_of_format_4();
     let mut cluster = Cluster::prepared(Loopback, &[]);
     cluster.programs.insert(3, released);
     cluster.start_all();
@@ -228,8 +209,9 @@ fn an_old_release_follows_and_leads_a_log_that_started_small() {
 /// The old node keeps records that the new ones have dropped. Each kind leads once, and fills the
 /// other.
 #[test]
+#[ignore = "deep: needs the release of format 3"]
 fn only_new_nodes_drop_dead_records() {
-    let Some(released) = release_of_format_3() else { return };
+    let released = release_of_format_3();
     let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
     cluster.programs.insert(1, released);
     cluster.start(1);
@@ -288,8 +270,9 @@ fn only_new_nodes_drop_dead_records() {
 
 /// The old node knows no lists of logs, so the cluster keeps one log until it is upgraded.
 #[test]
+#[ignore = "deep: needs the release of format 3"]
 fn an_old_node_refuses_further_logs() {
-    let Some(released) = release_of_format_3() else { return };
+    let released = release_of_format_3();
     let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
     cluster.programs.insert(3, released);
     cluster.start_all();
@@ -326,14 +309,16 @@ fn an_old_node_refuses_further_logs() {
 }
 
 #[test]
+#[ignore = "needs the last release"]
 fn k10_nodes_of_two_versions_lose_nothing() {
-    let Some(released) = released() else { return };
+    let released = released();
     upgrade_under_load(released);
 }
 
 #[test]
+#[ignore = "needs release 0.1.0"]
 fn an_upgrade_may_skip_a_release() {
-    let Some(released) = release_of_format_4() else { return };
+    let released = release_of_format_4();
     upgrade_under_load(released);
 }
 

@@ -15,7 +15,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::common::serving::{Node, TIMEOUT, eventually, text};
-use crate::common::{Random, Scratch, answer, assert_code, bare, cairnlog, complaint};
+use crate::common::{Random, Scratch, answer, assert_code, bare, cairnlog, complaint, needs};
 use crate::replicas::{Cluster, Loopback};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -310,46 +310,12 @@ fn work_badly(worker: u64, addresses: &Mutex<Vec<String>>, is_over: &AtomicBool)
     }
 }
 
-/// Runs the example of the manual in several threads: it stores results in a database. Some of them
-/// die, or are late.
-const DATABASE: &str = r#"
-import json, random, sys, threading, time, urllib.error, urllib.request
-def ask(path, body):
-    address = random.choice(open("addresses").read().split())
-    try:
-        url, data = f"http://{address}/v1/log/{path}", json.dumps(body).encode()
-        return json.load(urllib.request.urlopen(urllib.request.Request(url, data), timeout=60))
-    except urllib.error.HTTPError as refusal:
-        assert refusal.code in (412, 503, 504), refusal.read()
-        return {} if refusal.code == 412 else None
-def post(path, body):
-    if path == "claim":
-        body.update(seconds=1, wait=1)
-    elif (fate := random.randrange(6)) == 0:
-        raise InterruptedError  # it dies
-    elif fate == 1:
-        time.sleep(1.5)
-    while True:
-        try:
-            if (answer := ask(path, body)) is not None:
-                return answer
-        except OSError:
-            pass
-        time.sleep(0.05)
-def work():
-    while True:
-        try:
-            exec(sys.argv[1], {"post": post})
-        except Exception as error:
-            if not isinstance(error, InterruptedError):
-                print(error, flush=True)
-for _ in range(int(sys.argv[2])):
-    threading.Thread(target=work).start()
-"#;
+const DATABASE: &str = include_str!("programs/database_workers.py");
 
 /// Each record has one result in the log, and one in a database, though workers die or are late,
 /// and the leader is killed twice.
 #[test]
+#[ignore = "needs python3"]
 fn each_record_has_one_result() {
     // The variable `TEST_WORK_STREAMS` chooses another number, for example 200.
     let streams = std::env::var("TEST_WORK_STREAMS").map_or(50, |number| number.parse().unwrap());
@@ -370,12 +336,12 @@ fn each_record_has_one_result() {
     };
     tell(&cluster);
     let manual = include_str!("../docs/queues.md").split("```python\n").nth(2).unwrap();
-    let mut python = Command::new("python3");
+    let mut python = needs::program("python3", "python3");
     python.args(["-c", DATABASE, manual.split("```").next().unwrap(), &count.to_string()]);
     let mut database = python.current_dir(scratch.path()).spawn().unwrap();
     let rows = || {
         let count = "import sqlite3; print(sqlite3.connect('mails.db').execute('SELECT count(*) FROM mails').fetchone()[0])";
-        let mut python = Command::new("python3");
+        let mut python = needs::program("python3", "python3");
         text(python.args(["-c", count]).current_dir(scratch.path()).output().unwrap())
     };
     let is_over = AtomicBool::new(false);
@@ -394,7 +360,7 @@ fn each_record_has_one_result() {
         let node = &cluster.nodes[&cluster.leader()];
         let begun = Instant::now();
         let mut mails = Vec::new();
-        while begun.elapsed() < 6 * TIMEOUT {
+        while begun.elapsed() < 6 * TIMEOUT && database.try_wait().unwrap().is_none() {
             let path = format!("streams/mails/records?seq_num={}", mails.len());
             let found = ask(&node.http, &format!("GET /v1/{path}"), "", "");
             if let Some((200, found)) = found {
@@ -409,6 +375,7 @@ fn each_record_has_one_result() {
         workers.into_iter().for_each(|worker| worker.join().unwrap());
         mails
     });
+    assert_eq!(database.try_wait().unwrap(), None, "a worker of the database has failed");
     database.kill().unwrap();
     database.wait().unwrap();
     assert_eq!(rows().trim(), all.to_string());

@@ -77,8 +77,9 @@ fn a_server_prunes_its_backup() {
 }
 
 #[test]
+#[ignore = "needs moto"]
 fn a_prune_compacts_a_bucket() {
-    let Some(moto) = Moto::start() else { return };
+    let moto = Moto::start();
     let scratch = Scratch::new();
     let url = format!("s3://{BUCKET}/compacted");
     write_streams(&scratch.log());

@@ -268,6 +268,7 @@ fn a_cluster_gets_a_lost_log_back_from_the_backup() {
         eventually("a copy with all records", || {
             let mut read = cairnlog("read", &cluster.directory(number));
             let read = read.args(["--stream", "eu/a"]).output().unwrap();
+            assert!(lines_of(0..60).as_bytes().starts_with(&read.stdout), "{read:?}");
             if text_of(&read.stdout) == lines_of(0..60) { Ok(()) } else { Err(format!("{read:?}")) }
         });
     }

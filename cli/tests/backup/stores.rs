@@ -10,8 +10,9 @@ use crate::common::{Scratch, append, cairnlog, feed, lines_of};
 use crate::moto::{BUCKET, Moto};
 
 #[test]
+#[ignore = "needs moto"]
 fn prune_needs_no_bulk_deletion() {
-    let Some(moto) = Moto::start() else { return };
+    let moto = Moto::start();
     let scratch = Scratch::new();
     let url = format!("s3://{BUCKET}/pruned");
     let deletions = Arc::new(AtomicUsize::new(0));
@@ -35,8 +36,9 @@ fn prune_needs_no_bulk_deletion() {
 }
 
 #[test]
+#[ignore = "needs moto"]
 fn verify_notices_a_move_to_cold_storage() {
-    let Some(moto) = Moto::start() else { return };
+    let moto = Moto::start();
     let scratch = Scratch::new();
     let url = format!("s3://{BUCKET}/cold");
     append(&scratch.log(), lines_of(1..6));
@@ -52,8 +54,9 @@ fn verify_notices_a_move_to_cold_storage() {
 }
 
 #[test]
+#[ignore = "needs moto"]
 fn plain_http_needs_no_ca_certificates() {
-    let Some(moto) = Moto::start() else { return };
+    let moto = Moto::start();
     let scratch = Scratch::new();
     let url = format!("s3://{BUCKET}/plain");
     let empty = Scratch::new();

@@ -8,8 +8,8 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 use crate::common::serving::Node;
-use crate::common::{Scratch, bare, cairnlog};
-use crate::{PROCESSORS, node, programs};
+use crate::common::{Scratch, bare, cairnlog, needs};
+use crate::{PROCESSORS, node};
 
 fn python(programs: &Path, script: &str) -> Command {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients/kafka");
@@ -29,8 +29,9 @@ fn passes(command: &mut Command) -> bool {
 
 /// The libraries share a server and run side by side, since they mostly wait for their groups.
 #[test]
+#[ignore = "needs outside clients"]
 fn every_library_uses_topics_and_groups() {
-    let Some(programs) = programs() else { return };
+    let programs = needs::clients();
     let scratch = Scratch::new();
     let mut serve = cairnlog("serve", &scratch.log());
     serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--kafka", "127.0.0.1:0"]);
@@ -72,15 +73,16 @@ fn check_history(programs: &Path, arguments: &[&str]) {
 
 /// A leader is killed and a leader is paused, before all nodes restart.
 #[test]
+#[ignore = "needs outside clients"]
 fn no_record_is_lost_or_stored_twice() {
-    let Some(programs) = programs() else { return };
+    let programs = needs::clients();
     check_history(&programs, &["0"]);
 }
 
 #[test]
-#[ignore = "takes ten minutes, and needs nft and network namespaces: .ci/deep kafka"]
+#[ignore = "deep: takes ten minutes"]
 fn no_record_is_lost_or_stored_twice_in_a_long_history() {
-    let programs = programs().expect("the programs of .ci/clients");
+    let programs = needs::clients();
     let seconds = std::env::var("CAIRNLOG_KAFKA_SECONDS").unwrap_or_else(|_| "600".to_owned());
     check_history(&programs, &[&seconds, "--cut-off"]);
 }

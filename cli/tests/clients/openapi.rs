@@ -6,9 +6,9 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::{PROCESSORS, programs};
+use super::PROCESSORS;
 use crate::common::serving::Node;
-use crate::common::{Scratch, answer, bare, cairnlog};
+use crate::common::{Scratch, answer, bare, cairnlog, needs};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/openapi");
 /// The number of random requests for each operation. The fuzzer adds about 1,000 requests with
@@ -61,9 +61,10 @@ impl Server {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn the_description_is_served_without_a_token() {
     let server = Server::start();
-    let mut curl = Command::new("curl");
+    let mut curl = needs::program("curl", "curl");
     curl.args(["-si", "--noproxy", "*", "-H", "Origin: https://editor.example.com"]);
     let response = answer(curl.arg(format!("{}/openapi.yaml", server.url)));
     let response = String::from_utf8(response).unwrap();
@@ -75,8 +76,9 @@ fn the_description_is_served_without_a_token() {
 }
 
 #[test]
+#[ignore = "needs outside clients"]
 fn the_description_has_every_route() {
-    let Some(programs) = programs() else { return };
+    let programs = needs::clients();
     let server = Server::start();
     let mut script = server.script(&programs, "routes.py");
     script.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/http/src"));
@@ -84,16 +86,18 @@ fn the_description_has_every_route() {
 }
 
 #[test]
+#[ignore = "needs outside clients"]
 fn every_operation_gives_its_documented_responses() {
-    let Some(programs) = programs() else { return };
+    let programs = needs::clients();
     let server = Server::start();
     let script = server.script(&programs, "responses.py");
     server.check(script);
 }
 
 #[test]
+#[ignore = "needs outside clients"]
 fn generated_requests_get_documented_responses() {
-    let Some(programs) = programs() else { return };
+    let programs = needs::clients();
     let _turn = PROCESSORS.lock();
     let server = Server::start();
     let setting = |name, default: &str| std::env::var(name).unwrap_or_else(|_| default.to_owned());

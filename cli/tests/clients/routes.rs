@@ -3,12 +3,12 @@
 
 use std::fs;
 use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use super::{examples, page};
 use crate::common::serving::{Node, eventually};
-use crate::common::{Scratch, answer, assert_code, bare, cairnlog, feed};
+use crate::common::{Scratch, answer, assert_code, bare, cairnlog, feed, needs};
 
 /// What Debian's `haproxy.cfg` has.
 const HAPROXY_DEFAULTS: &str = "
@@ -129,7 +129,7 @@ impl Site {
         body: &str,
     ) -> [Vec<u8>; 2] {
         [OPEN, GUARDED].map(|host| {
-            let mut curl = Command::new("curl");
+            let mut curl = needs::program("curl", "curl");
             curl.args(["-sS", "--fail-with-body", "--noproxy", "*", "-X", method, "-H"]);
             curl.arg(format!("Authorization: Bearer {}", self.token));
             curl.args(headers.iter().flat_map(|header| ["-H", header]));
@@ -204,12 +204,7 @@ listen plain
     fn start_proxy(&mut self, name: &str, flags: &[&str], config: &str, host: u8) {
         let file = self.path(&format!("{name}.conf"));
         fs::write(&file, config).unwrap();
-        let path = format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default());
-        let mut proxy = Command::new(name);
-        let Ok(child) = proxy.env("PATH", path).args(flags).arg(file).spawn() else {
-            eprintln!("skipped: the program {name} is not installed");
-            return;
-        };
+        let child = needs::program(name, name).args(flags).arg(file).spawn().unwrap();
         self.proxies.push(Proxy(child));
         self.add_route(&format!("{name}, plain"), "http", host);
         self.add_route(&format!("{name}, as in the manual"), "https", host + 1);

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::common::serving::Node;
-use crate::common::{Scratch, answer, bare, cairnlog};
+use crate::common::{Scratch, answer, bare, cairnlog, needs};
+use crate::node;
 use crate::replicas::{Cluster, Loopback};
-use crate::{node, programs};
 
 /// One topic, with a program for each SDK.
 struct Topic {
@@ -40,7 +40,7 @@ const TOKENS: Topic = Topic {
 
 impl Topic {
     fn run_on_one_node(&self) {
-        let Some(programs) = programs() else { return };
+        let programs = needs::clients();
         let scratch = Scratch::new();
         let (flags, issuer) = self.prepare_access(&scratch);
         let mut serve = cairnlog("serve", &scratch.log());
@@ -51,7 +51,7 @@ impl Topic {
     }
 
     fn run_on_a_follower(&self) {
-        let Some(programs) = programs() else { return };
+        let programs = needs::clients();
         let scratch = Scratch::new();
         let (flags, issuer) = self.prepare_access(&scratch);
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
@@ -89,31 +89,37 @@ impl Topic {
 }
 
 #[test]
+#[ignore = "needs outside clients"]
 fn the_sdks_have_sessions_with_one_node() {
     SESSIONS.run_on_one_node();
 }
 
 #[test]
+#[ignore = "needs outside clients"]
 fn the_sdks_have_sessions_with_a_follower() {
     SESSIONS.run_on_a_follower();
 }
 
 #[test]
+#[ignore = "needs outside clients"]
 fn the_sdks_manage_basins_at_one_node() {
     BASINS.run_on_one_node();
 }
 
 #[test]
+#[ignore = "needs outside clients"]
 fn the_sdks_manage_basins_at_a_follower() {
     BASINS.run_on_a_follower();
 }
 
 #[test]
+#[ignore = "needs outside clients"]
 fn the_sdks_issue_tokens_at_one_node() {
     TOKENS.run_on_one_node();
 }
 
 #[test]
+#[ignore = "needs outside clients"]
 fn the_sdks_issue_tokens_at_a_follower() {
     TOKENS.run_on_a_follower();
 }

@@ -8,8 +8,8 @@ use std::process::{Child, Command};
 
 use super::routes::{Route, Site};
 use super::{examples, page};
-use crate::common::Scratch;
 use crate::common::serving::{eventually, within};
+use crate::common::{Scratch, needs};
 
 /// What runs the programs of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,7 +166,7 @@ impl Visit {
         let mut command = match self.client.language {
             Language::Shell => Command::new("bash"),
             Language::Python => Command::new(programs.join("venv/bin/python")),
-            Language::Node | Language::Browser => Command::new("node"),
+            Language::Node | Language::Browser => needs::program("node", "nodejs"),
         };
         if self.client.language == Language::Browser {
             let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/browser.mjs");
@@ -233,23 +233,11 @@ impl Drop for Running<'_> {
 
 /// Every client on every way to a server.
 pub(crate) fn visits(site: &Site, scratch: &Scratch, programs: &Path) -> Vec<Visit> {
-    let clients = CLIENTS.iter().filter(|client| {
-        let needed = match client.language {
-            Language::Shell => "jq",
-            Language::Python => return true,
-            Language::Node => "node",
-            Language::Browser => "chromium",
-        };
-        let is_there = Command::new(needed).arg("--version").output().is_ok();
-        if !is_there {
-            eprintln!(
-                "skipped: {} needs the program {needed}, which is not installed",
-                client.name
-            );
-        }
-        is_there
-    });
-    let pairs = clients.flat_map(|client| site.routes.iter().map(move |route| (client, route)));
+    needs::program("jq", "jq");
+    needs::program("node", "nodejs");
+    needs::program("chromium", "chromium");
+    let pairs =
+        CLIENTS.iter().flat_map(|client| site.routes.iter().map(move |route| (client, route)));
     let visits = pairs.map(|(client, route)| {
         let folder = scratch.path().join(format!("{} by {}", client.name, route.name));
         fs::create_dir(&folder).unwrap();

@@ -3,14 +3,14 @@
 
 use std::io::{Write, read_to_string};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
+use crate::common::releases::release_of_format_4;
 use crate::common::serving::{Node, TIMEOUT, eventually};
-use crate::common::{Scratch, answer, bare, cairnlog};
+use crate::common::{Scratch, answer, bare, cairnlog, needs};
 use crate::replicas::{Cluster, Loopback};
 
 const ANY_PORTS: [&str; 4] = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
@@ -254,13 +254,22 @@ fn consumers_whose_records_are_all_removed_rank_last() {
     node.stop();
 }
 
-/// With `FORMAT_4_CAIRNLOG`, the nodes that store the log run release 0.1.0.
 #[test]
 fn a_witness_lists_the_tree_and_refers_to_other_nodes_for_consumers() {
+    check_witness(Cluster::prepared(Loopback, &["--witness", "3"]));
+}
+
+#[test]
+#[ignore = "needs release 0.1.0"]
+fn a_witness_lists_the_tree_of_older_nodes() {
+    let released = release_of_format_4();
     let mut cluster = Cluster::prepared(Loopback, &["--witness", "3"]);
-    if let Some(released) = std::env::var_os("FORMAT_4_CAIRNLOG").map(PathBuf::from) {
-        cluster.programs = [(1, released.clone()), (2, released)].into();
-    }
+    cluster.programs = [(1, released.clone()), (2, released)].into();
+    check_witness(cluster);
+}
+
+/// Starts the nodes, of which node 3 is the witness.
+fn check_witness(mut cluster: Cluster<Loopback>) {
     cluster.start_all();
     let writer = Browser::of(&cluster.nodes[&cluster.leader()]);
     for stream in ["a/1", "a/2", "b"] {
@@ -274,12 +283,10 @@ fn a_witness_lists_the_tree_and_refers_to_other_nodes_for_consumers() {
 
 /// Prepares the cluster that `page-cluster.test.mjs` describes, and runs that script.
 #[test]
+#[ignore = "needs outside clients"]
 fn a_browser_shows_the_cluster() {
-    let Some(programs) = super::programs() else { return };
-    if Command::new("chromium").arg("--version").output().is_err() {
-        eprintln!("skipped: the program chromium is not installed");
-        return;
-    }
+    let programs = needs::clients();
+    needs::program("chromium", "chromium");
     let _turn = super::PROCESSORS.lock();
     let scratch = Scratch::new();
     let file = scratch.path().join("tokens.toml");

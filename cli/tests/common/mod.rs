@@ -2,7 +2,9 @@
 //! while they run.
 #![allow(dead_code, reason = "each test crate uses some of it")]
 
+pub(crate) mod needs;
 pub(crate) mod processes;
+pub(crate) mod releases;
 pub(crate) mod serving;
 
 use std::io::{BufRead, BufReader, Read, Write};

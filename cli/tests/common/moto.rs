@@ -2,8 +2,7 @@
 //! relay that the test can close, because the server keeps its objects in memory only. The relay
 //! can refuse and change requests, as other stores do.
 //!
-//! `None` without the program: on `PATH`, or the one that the variable `MOTO_SERVER` names. The
-//! test is then skipped, and says so.
+//! The program is on `PATH`, or the variable `MOTO_SERVER` has its path.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -21,19 +20,17 @@ pub(crate) struct Moto {
 }
 
 impl Moto {
-    pub(crate) fn start() -> Option<Moto> {
+    pub(crate) fn start() -> Moto {
         let program = std::env::var_os("MOTO_SERVER").unwrap_or_else(|| "moto_server".into());
         let address = free_address();
         let port = address.port().to_string();
         let mut command = Command::new(program);
         command.args(["-H", "127.0.0.1", "-p", &port]).envs(variables(address));
-        let Ok(server) = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn() else {
-            eprintln!("skipped: the program moto_server is not installed");
-            return None;
-        };
+        let spawned = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        let server = spawned.expect("this test needs moto_server: pip install 'moto[server]'");
         let moto = Moto { server, relay: Relay::start(address) };
         eventually("a bucket", || make_bucket(address).map_err(|error| error.to_string()));
-        Some(moto)
+        moto
     }
 
     /// Sets the address of the store and its keys. Without keys, a command could ask for those of

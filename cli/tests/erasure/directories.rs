@@ -52,9 +52,10 @@ fn a_directory_and_its_backup_are_erased() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_directory_is_erased_on_a_full_disk() {
     let scratch = Scratch::new();
-    let Some(mounted) = Mounted::in_memory(scratch.path(), 8 << 20) else { return };
+    let mounted = Mounted::in_memory(scratch.path(), 8 << 20);
     let log = &*mounted.folder().join("log");
     let orders = records("an order", 200);
     for (stream, lines) in [("orders", &orders), (CUSTOMER, &records(MARKER, 35_000))] {

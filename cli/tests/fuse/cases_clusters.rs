@@ -49,12 +49,14 @@ fn is_replaced_with(fault: impl Fn(&Mount), said: &str) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d5_a_leader_on_a_full_disk_is_replaced() {
     let fault = |mount: &Mount| mount.device.faults(|faults| faults.bytes_max = Some(1 << 20));
     is_replaced_with(fault, " warn hands_over: ");
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d18_a_leader_on_a_slow_disk_is_replaced() {
     let delay = Duration::from_millis(300);
     let fault = |mount: &Mount| mount.device.faults(|faults| faults.delay = Some(delay));
@@ -64,6 +66,7 @@ fn d18_a_leader_on_a_slow_disk_is_replaced() {
 /// A follower with a full disk hears its leader but stores no records. Its readers are sent to
 /// another node.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d5_a_reader_leaves_a_follower_on_a_full_disk() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
@@ -86,6 +89,7 @@ fn d5_a_reader_leaves_a_follower_on_a_full_disk() {
 /// A sector in the newest segment of a follower stays unreadable. The follower fetches its records
 /// from the leader.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d4_a_node_with_an_unreadable_sector_recovers() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
@@ -122,6 +126,7 @@ fn d4_a_node_with_an_unreadable_sector_recovers() {
 /// A sector in the node's voting state stays unreadable. The node votes again, and another node may
 /// fail.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d4_a_voter_with_an_unreadable_sector_recovers() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
@@ -152,6 +157,7 @@ fn d4_a_voter_with_an_unreadable_sector_recovers() {
 
 /// Each write and each sync takes 100 ms, on all nodes.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d18_nodes_on_slow_disks_elect_a_leader() {
     under_each_driver(|backend| {
         let mounts = [(); 3].map(|()| Mount::that_hangs(Way::Cached));
@@ -177,7 +183,7 @@ fn d18_nodes_on_slow_disks_elect_a_leader() {
 
 /// Measures appends to one log, and to two on different disks.
 #[test]
-#[ignore = "for measurements, with CAIRNLOG_ROUNDS"]
+#[ignore = "deep: measures, with CAIRNLOG_ROUNDS"]
 fn a_second_disk_doubles_the_rate() {
     under_each_driver(|backend| {
         let disks = [(), ()].map(|()| Mount::new(Store::default(), Way::Direct));

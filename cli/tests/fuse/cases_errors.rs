@@ -63,11 +63,13 @@ fn program_is_poisoned(operation: Operation) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d2_eio_on_write_ends_the_program() {
     program_is_poisoned(Operation::Write);
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d3_eio_on_fsync_ends_the_program() {
     program_is_poisoned(Operation::Sync);
 }
@@ -88,6 +90,7 @@ fn wait_until_quiet(mount: &Mount) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d3_eio_on_fsync_is_final() {
     under_each_driver(|backend| {
         for together in [1, 4] {
@@ -114,6 +117,7 @@ fn d3_eio_on_fsync_is_final() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d1_short_write_is_completed() {
     under_each_driver(|backend| {
         let uring = backend == Backend::Uring;
@@ -181,6 +185,7 @@ fn read_on(
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d4_eio_on_read_of_a_sealed_segment() {
     under_each_driver(|backend| {
         let SegmentedLog { mount, mut model, starts } = segments(backend);
@@ -229,6 +234,7 @@ fn d4_eio_on_read_of_a_sealed_segment() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d4_eio_at_the_end_of_the_log_is_no_torn_tail() {
     under_each_driver(|backend| {
         let SegmentedLog { mount, mut model, .. } = segments(backend);
@@ -246,6 +252,7 @@ fn d4_eio_at_the_end_of_the_log_is_no_torn_tail() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d20_read_only_remount() {
     under_each_driver(|backend| {
         for durable_write in [DurableWrite::Dsync, DurableWrite::WriteThenSync] {

@@ -21,6 +21,7 @@ use cairnlog_engine::errors::{AppendError, OpenError};
 const DESCRIPTORS_MAX: u32 = 60;
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d5_enospc_is_retryable_and_appends_resume() {
     under_each_driver(|backend| {
         for durable_write in [DurableWrite::Dsync, DurableWrite::WriteThenSync] {
@@ -54,6 +55,7 @@ fn d5_enospc_is_retryable_and_appends_resume() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d5_a_log_on_a_full_disk_opens_and_reads() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Direct);
@@ -83,6 +85,7 @@ fn d5_a_log_on_a_full_disk_opens_and_reads() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d5_the_program_reports_a_full_disk() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
@@ -104,6 +107,7 @@ fn d5_the_program_reports_a_full_disk() {
 /// While room comes and goes, the log never holds a line without the lines before it. Otherwise the
 /// next run, which continues after the last stored line, would leave a gap.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d5_a_repeated_import_leaves_no_gap() {
     under_each_driver(|backend| {
         let input: Vec<String> = (0..2500).map(|number| line(0, number)).collect();
@@ -151,6 +155,7 @@ impl Drop for Raise<'_> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d5_ordered_tickets_leave_no_gap() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Direct);
@@ -183,6 +188,7 @@ fn d5_ordered_tickets_leave_no_gap() {
 
 /// Runs with 4 descriptors, then 5, and so on, until they are enough.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d21_emfile() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
@@ -219,6 +225,7 @@ fn d21_emfile() {
 
 /// Commands that only read must not report damage when they cannot open a file.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d21_emfile_is_no_damage() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
@@ -264,6 +271,7 @@ fn look(mount: &Mount, there: Vec<String>, new: &[String], printed: &[usize]) ->
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn s6_a_second_process_is_refused_until_the_first_one_dies() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
@@ -280,6 +288,7 @@ fn s6_a_second_process_is_refused_until_the_first_one_dies() {
 /// A server on a full disk reports it, and reports when there is room again. Appends wait until
 /// then.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d5_a_server_on_a_full_disk_reports_it_and_resumes() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);

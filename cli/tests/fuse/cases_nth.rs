@@ -111,6 +111,7 @@ fn fail_each(operation: Operation, effect: Effect) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d2_each_write_fails() {
     under_each_driver(|backend| {
         let ends = Each::new(Operation::Write, EIO, backend).run();
@@ -119,6 +120,7 @@ fn d2_each_write_fails() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d5_writes_find_no_room() {
     under_each_driver(|backend| {
         let mut each = Each::new(Operation::Write, ENOSPC, backend);
@@ -132,6 +134,7 @@ fn d5_writes_find_no_room() {
 /// `FOPEN_DIRECT_IO`), or leaves out a piece if the rest is short too (through the page cache), and
 /// reports success. No program could detect that.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d1_short_writes_are_completed() {
     under_each_driver(|backend| {
         let mut each = Each::new(Operation::Write, Effect::Short, backend);
@@ -145,6 +148,7 @@ fn d1_short_writes_are_completed() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d3_each_sync_fails() {
     under_each_driver(|backend| {
         let mut each = Each::new(Operation::Sync, EIO, backend);
@@ -155,11 +159,13 @@ fn d3_each_sync_fails() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d3_c7_each_sync_of_the_directory_fails() {
     fail_each(Operation::SyncDirectory, EIO);
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d4_reads_fail() {
     under_each_driver(|backend| {
         let mut each = Each::new(Operation::Read, EIO, backend);
@@ -169,6 +175,7 @@ fn d4_reads_fail() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d4_opens_fail() {
     under_each_driver(|backend| {
         let mut each = Each::new(Operation::Open, EIO, backend);
@@ -178,36 +185,43 @@ fn d4_opens_fail() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d4_each_listing_fails() {
     fail_each(Operation::List, EIO);
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d5_each_allocation_finds_no_room() {
     fail_each(Operation::Allocate, ENOSPC);
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d5_each_create_finds_no_room() {
     fail_each(Operation::Create, ENOSPC);
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d5_each_rename_finds_no_room() {
     fail_each(Operation::Rename, ENOSPC);
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d2_each_rename_fails() {
     fail_each(Operation::Rename, EIO);
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d2_each_unlink_fails() {
     fail_each(Operation::Unlink, EIO);
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn c2_c4_the_power_goes_in_each_write() {
     under_each_driver(|backend| {
         // Chance decides which bytes remain. Rarely, no batch is torn.
@@ -219,6 +233,7 @@ fn c2_c4_the_power_goes_in_each_write() {
 
 /// Row C6.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn c2_c3_the_power_goes_in_syncs() {
     under_each_driver(|backend| {
         let mut each = Each::new(Operation::Sync, Effect::PowerOff, backend);
@@ -229,6 +244,7 @@ fn c2_c3_the_power_goes_in_syncs() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn c5_c7_c9_the_power_goes_in_each_directory_change() {
     under_each_driver(|backend| {
         for operation in [

@@ -82,16 +82,19 @@ fn rounds(backend: Backend, cut: fn(u64) -> Option<Lost>) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn c1_kill_9_loses_nothing_acknowledged() {
     under_each_driver(|backend| rounds(backend, |_| None));
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn c2_power_cut_loses_only_what_was_not_acknowledged() {
     under_each_driver(|backend| rounds(backend, |_| Some(Lost::All)));
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn c3_power_cut_keeps_any_sectors_and_kills_come_between() {
     under_each_driver(|backend| {
         rounds(backend, |round| (!round.is_multiple_of(3)).then_some(Lost::Some));
@@ -100,6 +103,7 @@ fn c3_power_cut_keeps_any_sectors_and_kills_come_between() {
 
 /// Row D1. The disk ignores `RWF_DSYNC` without saying so. The self-test of the log must notice it.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d1_records_are_synced_if_the_disk_ignores_dsync() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Direct);
@@ -119,6 +123,7 @@ fn d1_records_are_synced_if_the_disk_ignores_dsync() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn c7_directory_sync_before_ack() {
     under_each_driver(|backend| {
         for way in [Way::Cached, Way::Direct] {
@@ -158,6 +163,7 @@ fn torn(backend: Backend, nth: u64, random: &mut Random, model: &mut Model) -> M
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn c8_power_cuts_during_recovery() {
     under_each_driver(|backend| {
         let mut random = Random::new();

@@ -26,6 +26,7 @@ use crate::fuse::workload::{Model, config};
 const A_WHILE: Duration = Duration::from_millis(250);
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d18_slow_disk_stays_bounded() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Direct);
@@ -57,6 +58,7 @@ fn d18_slow_disk_stays_bounded() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d19_a_hung_disk_acknowledges_nothing_until_it_answers() {
     under_each_driver(|backend| {
         let mount = Mount::that_hangs(Way::Direct);
@@ -90,6 +92,7 @@ fn d19_a_hung_disk_acknowledges_nothing_until_it_answers() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d19_a_deadline_turns_a_hung_disk_into_an_error() {
     under_each_driver(|backend| {
         let mount = Mount::that_hangs(Way::Direct);
@@ -123,6 +126,7 @@ fn d19_a_deadline_turns_a_hung_disk_into_an_error() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d19_a_log_on_a_hung_disk_can_be_closed() {
     under_each_driver(|backend| {
         let mount = Mount::that_hangs(Way::Direct);
@@ -155,6 +159,7 @@ fn d19_a_log_on_a_hung_disk_can_be_closed() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d19_a_hung_disk_that_dies_poisons_the_log() {
     under_each_driver(|backend| {
         let mount = Mount::that_hangs(Way::Cached);
@@ -177,6 +182,7 @@ fn d19_a_hung_disk_that_dies_poisons_the_log() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d19_a_hung_read_delays_no_append() {
     under_each_driver(|backend| {
         let mount = Mount::that_hangs(Way::Direct);
@@ -201,6 +207,7 @@ fn d19_a_hung_read_delays_no_append() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d19_hung_disk_under_the_program() {
     under_each_driver(|backend| {
         let mount = Mount::that_hangs(Way::Cached);
@@ -228,6 +235,7 @@ fn d19_hung_disk_under_the_program() {
 /// Records of a client wait for a segment that cannot be prepared. The server answers other
 /// requests meanwhile, and stores the records when the disk answers.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d19_a_server_on_a_hung_disk_goes_on() {
     under_each_driver(|backend| {
         let mount = Mount::that_hangs(Way::Direct);
@@ -266,6 +274,7 @@ fn d19_a_server_on_a_hung_disk_goes_on() {
 
 /// The disk of log 2 hangs. Log 1 goes on, and the server still stops in order.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d19_a_hung_second_disk_stops_one_log() {
     under_each_driver(|backend| {
         let mount = Mount::that_hangs(Way::Direct);

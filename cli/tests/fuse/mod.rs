@@ -1,8 +1,7 @@
 //! Tests with disk faults. A FUSE file system loses power, fails, fills up, slows down, hangs or
 //! turns read-only below the `cairnlog` binary and below the engine, with both disk drivers.
 //!
-//! The name of a test starts with its row in `FAULTS.md`. The tests need root and `/dev/fuse`;
-//! otherwise they print a message and pass.
+//! The name of a test starts with its row in `FAULTS.md`. The tests need root and `/dev/fuse`.
 
 mod backend;
 mod cases_clusters;

@@ -17,7 +17,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Once, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use rustix::io::ReadWriteFlags;
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 use rustix::thread::UnshareFlags;
 
-use crate::common::Random;
+use crate::common::{Random, needs};
 use crate::fuse::backend::Backend;
 use crate::fuse::faults::Operation;
 use crate::fuse::filesystem::{CachedDsync, Device, Served, Way};
@@ -41,9 +41,8 @@ const SERVERS_OF_HUNG: usize = 12;
 
 /// All devices, for the watchdog.
 static DEVICES: Mutex<Vec<Weak<Device>>> = Mutex::new(Vec::new());
-/// Whether `O_DSYNC` of a write has to make it durable (see `filesystem`), or the reason why FUSE
-/// does not work here.
-static DSYNC_COUNTS: OnceLock<Result<bool, String>> = OnceLock::new();
+/// Whether `O_DSYNC` of a write has to make it durable (see `filesystem`).
+static DSYNC_COUNTS: OnceLock<bool> = OnceLock::new();
 
 /// A mounted file system. Unmounted when it is dropped.
 #[derive(Debug)]
@@ -65,7 +64,7 @@ impl Mount {
     }
 
     fn with_servers(store: Store, way: Way, servers: usize) -> Mount {
-        let dsync_counts = *DSYNC_COUNTS.get().expect("in a case").as_ref().expect("FUSE is here");
+        let dsync_counts = *DSYNC_COUNTS.get().expect("in a case");
         let cached_dsync = if dsync_counts { CachedDsync::ByFlag } else { CachedDsync::BySync };
         let mounted = Mount::try_new(store, way, cached_dsync, servers);
         mounted.expect("it could be mounted before")
@@ -134,12 +133,11 @@ impl Drop for Mount {
     }
 }
 
-/// Runs a test with each disk driver, or prints why it is skipped.
+/// Runs a test with each disk driver.
 pub(crate) fn under_each_driver(case: impl Fn(Backend)) {
     for backend in Backend::selected() {
-        if let Some(_guard) = guarded() {
-            case(backend);
-        }
+        let _guard = guarded();
+        case(backend);
     }
 }
 
@@ -165,23 +163,17 @@ while [ -e "/proc/$0" ] && ! grep -q '^State:.*Z' "/proc/$0/status"; do sleep 0.
 grep '^cairnlog-tests ' /proc/self/mounts | while read -r _ path _; do umount -f -l "$path"; done
 "#;
 
-/// Moves this thread to its own mount namespace and starts the watchdog. Returns `None` if FUSE
-/// does not work here.
-fn guarded() -> Option<Guard> {
+/// Moves this thread to its own mount namespace and starts the watchdog. Panics if FUSE does not
+/// work here.
+fn guarded() -> Guard {
+    needs::root();
     // SAFETY: only the mount namespace (and with it the working directory) is unshared, no
     // descriptors.
     let unshared = unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNS) };
     let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
     let is_private = unshared.and_then(|()| rustix::mount::mount_change("/", private));
-    let found = DSYNC_COUNTS.get_or_init(|| {
-        is_private.map_err(|error| format!("no mount namespace: {error}"))?;
-        probe().map_err(|error| format!("no file system can be mounted: {error}"))
-    });
-    if let Err(reason) = found {
-        static SAID: Once = Once::new();
-        SAID.call_once(|| report(&format!("skipped: FUSE does not work here: {reason}")));
-        return None;
-    }
+    is_private.expect("this test needs a mount namespace");
+    DSYNC_COUNTS.get_or_init(|| probe().expect("this test needs /dev/fuse: run `modprobe fuse`"));
     let (ended, watched) = channel();
     std::thread::spawn(move || {
         if watched.recv_timeout(CASE_MAX) == Err(RecvTimeoutError::Timeout) {
@@ -198,7 +190,7 @@ fn guarded() -> Option<Guard> {
     shell.args(["-c", SHELL, &std::process::id().to_string()]);
     shell.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     // Without the shell, only a test that is killed from outside may leave a mount behind.
-    Some(Guard { _ended: ended, shell: shell.spawn().ok() })
+    Guard { _ended: ended, shell: shell.spawn().ok() }
 }
 
 /// Whether the kernel sends no FSYNC after a write with `RWF_DSYNC`.

@@ -4,12 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{KEPT_RECORDS, compact, write_streams};
+use crate::common::releases::released;
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{
     SEGMENT, Scratch, answer, assert_code, bare, cairnlog, contents, feed, of_program,
 };
 use crate::replicas::{Cluster, Loopback};
-use crate::versions::released;
 
 fn checkpoint_files(directory: &Path) -> Vec<PathBuf> {
     let mut paths: Vec<PathBuf> =
@@ -161,8 +161,9 @@ fn a_server_repairs_flipped_bits_in_all_checkpoints() {
 
 /// CHECKPOINT-PARITY-1.
 #[test]
+#[ignore = "needs the last release"]
 fn an_erasure_by_the_last_release_leaves_no_parity() {
-    let Some(released) = released() else { return };
+    let released = released();
     let scratch = Scratch::new();
     let log = scratch.log();
     write_streams(&log);

@@ -65,6 +65,7 @@ fn nodes_without_a_usable_checkpoint_fetch_one() {
             let read = cluster.client("read --stream kept", &[number]).output().unwrap();
             let is_repaired = status["damaged_segments"].as_array().is_some_and(Vec::is_empty)
                 && status["compaction"]["on"] == true;
+            assert!(expected.as_bytes().starts_with(&read.stdout), "node {number}: other records");
             let is_read = read.stdout == expected.as_bytes();
             if is_repaired && is_read { Ok(()) } else { Err(status.to_string()) }
         });

@@ -318,6 +318,7 @@ fn exchange(client: &mut Client, node: &Node, random: &mut Random) -> Result<(),
 /// Every client has its own streams, so that a seed does the same each time. `CAIRNLOG_REQUESTS` is
 /// the number of connections.
 #[test]
+#[ignore = "needs gzip"]
 fn every_request_gets_a_whole_answer() {
     let cases = std::env::var("CAIRNLOG_REQUESTS").map_or(CASES, |text| text.parse().unwrap());
     let scratch = Scratch::new();

@@ -4,9 +4,9 @@ use kafka_protocol::error::ResponseError as Error;
 
 use super::KAFKA;
 use super::client::{Connection, batch_of, numbered, produce_request, record};
+use crate::common::releases::release_of_format_4;
 use crate::common::serving::{Node, eventually};
 use crate::replicas::{Cluster, Loopback};
-use crate::versions::release_of_format_4;
 
 #[test]
 fn acks_1_waits_for_a_majority() {
@@ -63,8 +63,9 @@ fn a_node_without_a_leader_sends_clients_to_the_others() {
 }
 
 #[test]
+#[ignore = "needs release 0.1.0"]
 fn batches_wait_until_the_last_old_node_is_upgraded() {
-    let Some(released) = release_of_format_4() else { return };
+    let released = release_of_format_4();
     let mut cluster = Cluster::prepared(Loopback, &["--coordination", "manual"]);
     cluster.programs.insert(3, released);
     cluster.start_with(1, &KAFKA);
@@ -85,9 +86,10 @@ fn batches_wait_until_the_last_old_node_is_upgraded() {
     cluster.nodes.remove(&3).unwrap().stop();
     cluster.programs.clear();
     cluster.start_with(3, &KAFKA);
-    eventually("the batch", || match produce(&cluster.nodes[&2]) {
-        (0, 0) => Ok(()),
+    let offset = eventually("the batch", || match produce(&cluster.nodes[&2]) {
+        (0, offset) => Ok(offset),
         refused => Err(format!("{refused:?}")),
     });
+    assert_eq!(offset, 0);
     assert_eq!(cluster.status(1)["format_level"], 7);
 }

@@ -34,17 +34,13 @@ VARIES='age_ms [0-9]+' run check-a-backup
 VARIES='checkpoints [0-9]+' run verify-its-integrity
 
 moto=${MOTO_SERVER:-moto_server}
-if command -v "$moto" >/dev/null; then
-    export AWS_ACCESS_KEY_ID=a-key AWS_SECRET_ACCESS_KEY=a-secret AWS_ENDPOINT_URL=http://127.0.0.1:9000 AWS_EC2_METADATA_DISABLED=true
-    "$moto" -H 127.0.0.1 -p 9000 >moto.log 2>&1 &
-    eventually curl --fail --request PUT "$AWS_ENDPOINT_URL/logs"
-    run back-up-to-s3
-    cairnlog restore --from s3://logs/orders --dir from-bucket
-    equal "$(cairnlog read --dir from-bucket | tail -n 1)" 1000
-else
-    code back-up-to-s3 >/dev/null
-    echo "skipped: back-up-to-s3: the program moto_server is not installed"
-fi
+needs "$moto" "moto[server] with pip"
+export AWS_ACCESS_KEY_ID=a-key AWS_SECRET_ACCESS_KEY=a-secret AWS_ENDPOINT_URL=http://127.0.0.1:9000 AWS_EC2_METADATA_DISABLED=true
+"$moto" -H 127.0.0.1 -p 9000 >moto.log 2>&1 &
+eventually curl --fail --request PUT "$AWS_ENDPOINT_URL/logs"
+run back-up-to-s3
+cairnlog restore --from s3://logs/orders --dir from-bucket
+equal "$(cairnlog read --dir from-bucket | tail -n 1)" 1000
 
 set_local_time 14:03
 cairnlog stream delete orders/eu

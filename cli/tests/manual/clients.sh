@@ -7,15 +7,14 @@ bodies() {
 }
 
 run clients
-if has_clients python javascript the-s2-sdks.1 the-s2-sdks.2; then
-    run python
-    run javascript
-    run the-s2-sdks.1
-    run the-s2-sdks.2
-    equal "$(bodies orders/18)" "a lemon,paid"
-    equal "$(bodies orders/19)" "a lime,paid,shipped"
-    equal "$(bodies outbox)" "order 18 was placed,order 19 was placed"
-fi
+needs_clients
+run python
+run javascript
+run the-s2-sdks.1
+run the-s2-sdks.2
+equal "$(bodies orders/18)" "a lemon,paid"
+equal "$(bodies orders/19)" "a lime,paid,shipped"
+equal "$(bodies outbox)" "order 18 was placed,order 19 was placed"
 
 run durable-streams-clients
 run durable-streams-curl.1

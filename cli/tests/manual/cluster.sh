@@ -51,15 +51,12 @@ equal "$(cairnlog read)" "$(seq 11)"
 remove_cluster 2 3
 
 run etcd
-if command -v etcd >/dev/null; then
-    etcd --data-dir etcd 2>etcd.log &
-    for node in 1 2; do start $node; done
-    for node in 1 2; do ready $node; done
-    echo 1 | cairnlog append
-    remove_cluster 1 2
-else
-    echo "skipped: the program etcd is not installed"
-fi
+needs etcd etcd-server
+etcd --data-dir etcd 2>etcd.log &
+for node in 1 2; do start $node; done
+for node in 1 2; do ready $node; done
+echo 1 | cairnlog append
+remove_cluster 1 2
 
 for node in 1 2; do configure $node; done
 for node in 1 2; do start $node; done

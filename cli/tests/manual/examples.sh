@@ -7,7 +7,6 @@
 # A script starts in an empty directory, and ends at its first failed command. Its processes are killed when it ends.
 
 set -eo pipefail
-ip link set lo up
 PATH=$(dirname "$PROGRAM"):$PATH
 for variable in $(compgen -e | grep -iE '^(CAIRNLOG_|AWS_)|_proxy$' | grep -v '^CAIRNLOG_BACKEND$'); do unset "$variable"; done
 export TZ=UTC
@@ -21,6 +20,21 @@ fail() {
     echo "failed: $*" >&2
     exit 1
 }
+
+# needs PROGRAM PACKAGE: fails unless the program is installed.
+needs() {
+    command -v "$1" >/dev/null || fail "this test needs the program $1: install the package $2"
+}
+
+# Fails unless the libraries for Python and JavaScript are installed.
+needs_clients() {
+    [[ -n ${TEST_CLIENTS:-} ]] || fail "this test needs outside clients: run '.ci/clients DIR', and set TEST_CLIENTS=DIR"
+}
+
+needs ip iproute2
+needs curl curl
+needs jq jq
+ip link set lo up
 
 # equal ACTUAL EXPECTED
 equal() {
@@ -61,14 +75,6 @@ elsewhere() {
     [[ -e $CLONE/$2 ]] || fail "there is no test $2"
 }
 
-# Succeeds if the libraries for Python and JavaScript are installed. Otherwise it skips the examples that it is given.
-has_clients() {
-    [[ -z ${TEST_CLIENTS:-} ]] || return 0
-    for name in "$@"; do example_files "$name" >/dev/null; done
-    echo "skipped: $*: TEST_CLIENTS names no folder made by .ci/clients"
-    return 1
-}
-
 # Masks what differs between runs: dates, timestamps, ids, and whatever the regular expression in VARIES matches.
 masked() {
     sed -E -e 's/[0-9]{4}-[0-9]{2}-[0-9]{2}[T ][0-9:.]+( UTC|Z|[+-][0-9:]+)?/DATE/g' \
@@ -106,11 +112,11 @@ run() {
         set -eo pipefail
         ;;
     python)
-        has_clients "$1" || return 0
+        needs_clients
         python "$example_files.code" >>"$example_files.actual" 2>&1 || example_exits+=($?)
         ;;
     js)
-        has_clients "$1" || return 0
+        needs_clients
         cp "$example_files.code" example.mjs
         node example.mjs >>"$example_files.actual" 2>&1 || example_exits+=($?)
         ;;

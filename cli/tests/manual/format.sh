@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # engine/FORMAT.md. Its program accepts a digest file, and detects a replaced record.
 
+needs python3 python3
 printf '50 to Bob\n100 to Ada\n' | cairnlog append --dir log --stream payments --create
 cairnlog digest --dir log --stream payments --file payments.txt
 code digest-files.1 >check_digests.py

@@ -1,11 +1,7 @@
 # shellcheck shell=bash
 # The examples of cli/docs/kafka.md.
 
-if ! command -v kcat >/dev/null; then
-    for name in start containers-and-clusters topics-and-streams access; do code "$name" >/dev/null; done
-    echo "skipped: the examples of cli/docs/kafka.md need kcat"
-    exit 0
-fi
+needs kcat kcat
 
 stop_server() {
     kill %%

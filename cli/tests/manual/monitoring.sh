@@ -2,11 +2,8 @@
 # Runs the examples of cli/docs/monitoring.md. tests/contract.rs checks the metrics and links in the alerting rules.
 
 code alerts >alerts.yaml
-if command -v promtool >/dev/null; then
-    promtool check rules alerts.yaml
-else
-    echo "skipped: the syntax of the alerting rules: promtool is not installed"
-fi
+needs promtool prometheus
+promtool check rules alerts.yaml
 
 cairnlog serve --dir log 2>events &
 eventually cairnlog ready

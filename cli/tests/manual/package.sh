@@ -16,17 +16,15 @@
 machines=$(dirname "$EXAMPLES")/machines
 mkdir -p "$machines"/{etc,lib/cairnlog,srv}
 touch "$machines/lib/cairnlog-program"
-# Users other than root cannot read some files, and no example needs those.
-cp -a /etc/. "$machines/etc" 2>/dev/null || true
+cp -a /etc/. "$machines/etc"
 mkdir -p "$machines/etc/cairnlog"
 mount --bind "$machines/etc" /etc
 mount --bind "$machines/lib" /var/lib
 mount --bind "$machines/srv" /srv
 chmod 755 /etc /var/lib /srv
 
-# In a user namespace, only user 0 exists.
 service_user=7400
-chown $service_user:$service_user /var/lib/cairnlog 2>/dev/null || service_user=0
+chown $service_user:$service_user /var/lib/cairnlog
 sed -i '/^cairnlog:/d' /etc/passwd /etc/group
 echo "cairnlog:x:$service_user:$service_user::/var/lib/cairnlog:/usr/sbin/nologin" >>/etc/passwd
 echo "cairnlog:x:$service_user:" >>/etc/group

@@ -21,7 +21,7 @@ mod readme_client {
     }
 
     #[test]
-    #[ignore = "the script of its page runs it"]
+    #[ignore = "tool: the script of its page runs it"]
     fn run() {
         main().unwrap();
     }
@@ -39,7 +39,7 @@ mod readme_engine {
     }
 
     #[test]
-    #[ignore = "the script of its page runs it"]
+    #[ignore = "tool: the script of its page runs it"]
     fn run() {
         main().unwrap();
     }
@@ -62,7 +62,7 @@ mod client_append {
     }
 
     #[test]
-    #[ignore = "the script of its page runs it"]
+    #[ignore = "tool: the script of its page runs it"]
     fn run() {
         main().unwrap();
     }
@@ -91,7 +91,7 @@ mod client_streams {
     }
 
     #[tokio::test]
-    #[ignore = "the script of its page runs it"]
+    #[ignore = "tool: the script of its page runs it"]
     async fn run() {
         let client = super::connect().await;
         order(&client).await.unwrap();
@@ -117,7 +117,7 @@ mod client_appender {
     }
 
     #[tokio::test]
-    #[ignore = "the script of its page runs it"]
+    #[ignore = "tool: the script of its page runs it"]
     async fn run() {
         let client = super::connect().await;
         let orders: Vec<String> = (1..=2500).map(|number| number.to_string()).collect();

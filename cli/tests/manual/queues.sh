@@ -28,20 +28,18 @@ run dead-letter-queue
 # The unit runs the same command.
 unit_command=$(code as-a-service | sed -n 's~^ExecStart=/usr/bin/~~p')
 equal "${unit_command/\/usr\/local\/bin/.}" "$(code a-worker-in-a-shell)"
-if command -v systemd-analyze >/dev/null; then
-    code as-a-service | sed "s~/usr/bin/cairnlog~$PROGRAM~" >mailer.service
-    equal "$(systemd-analyze verify ./mailer.service 2>&1 | grep mailer.service)" ""
-fi
+needs systemd-analyze systemd
+code as-a-service | sed "s~/usr/bin/cairnlog~$PROGRAM~" >mailer.service
+equal "$(systemd-analyze verify ./mailer.service 2>&1 | grep mailer.service)" ""
 
 has_rows() {
     [[ $(python -c 'import sqlite3; print(*sqlite3.connect("mails.db").execute("SELECT count(*) FROM mails").fetchone())') == "$1" ]]
 }
 
-if has_clients a-worker-in-python.1 a-worker-in-python.2; then
-    code a-worker-in-python.1 >mailer.py
-    { sed '/^while True:/,$d' mailer.py && code a-worker-in-python.2; } >archive.py
-    for worker in mailer mailer archive archive; do python $worker.py & done
-    for order in 1 2 3; do printf '%s\n' 'a plum' 'a fig' | cairnlog append --stream orders/$order --create; done
-    eventually has_records mails 12
-    eventually has_rows 13
-fi
+needs_clients
+code a-worker-in-python.1 >mailer.py
+{ sed '/^while True:/,$d' mailer.py && code a-worker-in-python.2; } >archive.py
+for worker in mailer mailer archive archive; do python $worker.py & done
+for order in 1 2 3; do printf '%s\n' 'a plum' 'a fig' | cairnlog append --stream orders/$order --create; done
+eventually has_records mails 12
+eventually has_rows 13

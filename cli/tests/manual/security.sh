@@ -7,15 +7,15 @@ kill %1 && wait %1
 # The page continues after its token is revoked, and repeats no record.
 run issued-tokens.1
 server=$!
-if has_clients issued-tokens.2 issued-tokens.3; then
-    code issued-tokens.2 >app.mjs
-    code issued-tokens.3 >inbox.html
-    node app.mjs >app.log 2>&1 &
-    eventually curl -sf http://127.0.0.1:8000/
-    cp "$CLONE/cli/tests/clients/inbox-browser.mjs" .
-    node inbox-browser.mjs
-    kill $!
-fi
+needs_clients
+needs chromium chromium
+code issued-tokens.2 >app.mjs
+code issued-tokens.3 >inbox.html
+node app.mjs >app.log 2>&1 &
+eventually curl -sf http://127.0.0.1:8000/
+cp "$CLONE/cli/tests/clients/inbox-browser.mjs" .
+node inbox-browser.mjs
+kill $!
 kill $server && wait $server
 
 ip address add 172.17.0.2/32 dev lo

@@ -36,7 +36,7 @@ struct Chaos {
     cluster: Cluster<Network>,
     random: Random,
     /// `None` if no such file system can be mounted here.
-    disk: Option<Mounted>,
+    disk: Mounted,
 }
 
 impl Chaos {
@@ -44,15 +44,13 @@ impl Chaos {
         let mut cluster = Cluster::automatic(network, &SEGMENT);
         cluster.leader();
         let disk = Mounted::new(scratch.path(), "ext4");
-        if let Some(disk) = &disk {
-            cluster.kill(SMALL);
-            let directory = cluster.directory(SMALL);
-            let log = disk.folder().join("log");
-            std::fs::remove_dir_all(&directory).unwrap();
-            std::fs::create_dir(&log).unwrap();
-            std::os::unix::fs::symlink(log, directory).unwrap();
-            cluster.start(SMALL);
-        }
+        cluster.kill(SMALL);
+        let directory = cluster.directory(SMALL);
+        let log = disk.folder().join("log");
+        std::fs::remove_dir_all(&directory).unwrap();
+        std::fs::create_dir(&log).unwrap();
+        std::os::unix::fs::symlink(log, directory).unwrap();
+        cluster.start(SMALL);
         cluster.add_log(2, FOLDERS[0]);
         cluster.add_log(3, FOLDERS[1]);
         Chaos { cluster, random, disk }
@@ -156,7 +154,7 @@ impl Chaos {
 
     /// Fills a disk for some time.
     fn fill(&mut self) {
-        let Some(disk) = &self.disk else { return };
+        let disk = &self.disk;
         println!("fill {SMALL}");
         let folder = File::open(disk.folder()).unwrap();
         let path = disk.folder().join("filler");
@@ -217,13 +215,13 @@ impl Chaos {
 }
 
 #[test]
-#[ignore = "runs for CAIRNLOG_CHAOS_SECONDS, at least 40 s"]
+#[ignore = "deep: runs for CAIRNLOG_CHAOS_SECONDS, at least 40 s"]
 fn n5_n6_k1_k2_k4_k5_k7_d5_chaos() {
     let start = Instant::now();
     let seconds = number("CAIRNLOG_CHAOS_SECONDS").unwrap_or(0);
     let mut seed = number("CAIRNLOG_CHAOS_SEED");
     for clusters in 1.. {
-        let Some(network) = network() else { return };
+        let network = network();
         let random = seed.take().map_or_else(Random::new, Random::of);
         let scratch = Scratch::new();
         let is_over = || start.elapsed() >= Duration::from_secs(seconds);

@@ -72,8 +72,9 @@ impl Drop for Tail {
 }
 
 #[test]
+#[ignore = "needs root and network namespaces"]
 fn n9_a_client_continues_after_a_lost_link() {
-    let Some(cluster) = three_nodes(&SEGMENT) else { return };
+    let cluster = three_nodes(&SEGMENT);
     let tail = Tail::start(&cluster, Host::Client);
     let producer = Producer::start(&cluster, "a", Host::Client);
     let steady = Producer::start(&cluster, "b", Host::Other);
@@ -115,8 +116,9 @@ fn n9_a_client_continues_after_a_lost_link() {
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
 #[test]
+#[ignore = "needs root and network namespaces"]
 fn n9_an_append_without_network_reports_an_unknown_outcome() {
-    let Some(cluster) = three_nodes(&SEGMENT) else { return };
+    let cluster = three_nodes(&SEGMENT);
     let mut command = cluster.client("append", &[1, 2, 3]);
     command.arg("--print-lsn").stdin(Stdio::piped());
     let mut child = cluster.placement.at(Host::Client, || command.spawn()).unwrap();

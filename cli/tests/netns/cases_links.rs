@@ -23,8 +23,9 @@ const LOSSY_MOST: Duration = Duration::from_secs(30);
 const LOSSY_LEAST: Duration = Duration::from_secs(6);
 
 #[test]
+#[ignore = "needs root and network namespaces"]
 fn n1_a_fifth_of_all_packets_is_lost() {
-    let Some(cluster) = three_nodes(&SEGMENT) else { return };
+    let cluster = three_nodes(&SEGMENT);
     let producer = Producer::start(&cluster, "a", Host::Client);
     producer.wait_for(100, HEALED);
     cluster.placement.set(&one_way(&ALL, &ALL, Fault::Lose(20)));
@@ -43,8 +44,9 @@ fn n1_a_fifth_of_all_packets_is_lost() {
 }
 
 #[test]
+#[ignore = "needs root and network namespaces"]
 fn n3_n8_damaged_and_doubled_packets_change_nothing() {
-    let Some(cluster) = three_nodes(&SEGMENT) else { return };
+    let cluster = three_nodes(&SEGMENT);
     let producer = Producer::start(&cluster, "a", Host::Client);
     let mut rules = one_way(&ALL, &ALL, Fault::Damage(5));
     rules.extend(one_way(&ALL, &ALL, Fault::Duplicate(20)));
@@ -61,8 +63,9 @@ fn n3_n8_damaged_and_doubled_packets_change_nothing() {
 const SHORT_BYTES: u32 = 1240;
 
 #[test]
+#[ignore = "needs root and network namespaces"]
 fn n1_long_packets_are_lost() {
-    let Some(cluster) = three_nodes(&SEGMENT) else { return };
+    let cluster = three_nodes(&SEGMENT);
     let producer = Producer::with(&cluster, "a", Host::Client, 4 << 10);
     producer.wait_for(500, HEALED);
     cluster.placement.set(&one_way(&ALL, &ALL, Fault::DropLong(SHORT_BYTES)));
@@ -88,8 +91,9 @@ const BACKLOG_BYTES: u64 = 48 << 20;
 const MEMORY_BYTES: u64 = 40 << 20;
 
 #[test]
+#[ignore = "needs root and network namespaces"]
 fn n7_a_slow_follower_delays_no_append() {
-    let Some(cluster) = three_nodes(&SLOW_FLAGS) else { return };
+    let cluster = three_nodes(&SLOW_FLAGS);
     let producer = Producer::with(&cluster, "a", Host::Client, SLOW_RECORD_BYTES);
     producer.wait_for(100, HEALED);
     let memory_before = memory_bytes(&cluster, 1);
@@ -142,8 +146,9 @@ fn n7_a_slow_follower_delays_no_append() {
 
 /// Rows N7 and I6.
 #[test]
+#[ignore = "needs root and network namespaces"]
 fn n7_a_slow_reader_takes_no_memory() {
-    let Some(cluster) = three_nodes(&SLOW_FLAGS) else { return };
+    let cluster = three_nodes(&SLOW_FLAGS);
     let producer = Producer::with(&cluster, "a", Host::Other, SLOW_RECORD_BYTES);
     producer.wait_for(100, HEALED);
     let memory_before = memory_bytes(&cluster, 1);
@@ -188,9 +193,9 @@ fn memory_bytes(cluster: &Cluster<Network>, number: usize) -> u64 {
 
 /// Measures appends to one log, and to three that have their leaders on different nodes.
 #[test]
-#[ignore = "for measurements, with CAIRNLOG_ROUNDS"]
+#[ignore = "deep: measures, with CAIRNLOG_ROUNDS"]
 fn n7_three_logs_share_slow_links() {
-    let Some(network) = network() else { return };
+    let network = network();
     let cluster = Cluster::automatic(network, &["--retain-bytes", "1GiB"]);
     cluster.leader();
     cluster.make_three_logs();

@@ -52,8 +52,9 @@ fn append_locally(cluster: &Cluster<Network>, host: Host, number: usize, lines: 
 }
 
 #[test]
+#[ignore = "needs root and network namespaces"]
 fn n5_a_leader_without_followers_acknowledges_nothing_until_they_return() {
-    let Some(cluster) = three_nodes(&SEGMENT) else { return };
+    let cluster = three_nodes(&SEGMENT);
     let producer = Producer::start(&cluster, "a", Host::Client);
     producer.wait_for(300, HEALED);
     cluster.placement.set(&both_ways(&[LEADER], &FOLLOWERS, Fault::Cut));
@@ -85,8 +86,9 @@ fn n5_a_leader_without_followers_acknowledges_nothing_until_they_return() {
 }
 
 #[test]
+#[ignore = "needs root and network namespaces"]
 fn n5_an_isolated_follower_delays_no_append() {
-    let Some(cluster) = three_nodes(&SEGMENT) else { return };
+    let cluster = three_nodes(&SEGMENT);
     let producer = Producer::start(&cluster, "a", Host::Client);
     producer.wait_for(300, HEALED);
     let lonely = [Host::Node(3)];
@@ -116,8 +118,9 @@ fn n5_an_isolated_follower_delays_no_append() {
 }
 
 #[test]
+#[ignore = "needs root and network namespaces"]
 fn n5_k7_the_majority_side_of_a_partition_gets_a_new_leader() {
-    let Some(cluster) = three_nodes(&SEGMENT) else { return };
+    let cluster = three_nodes(&SEGMENT);
     let old = Producer::start(&cluster, "old", Host::Client);
     let new = Producer::start(&cluster, "new", Host::Other);
     old.wait_for(300, HEALED);
@@ -172,7 +175,7 @@ fn forked(cluster: &Cluster<Network>, number: usize) -> String {
 
 /// Cuts one direction between the leader and its followers.
 fn one_way_partition(from: &[Host], to: &[Host]) {
-    let Some(cluster) = three_nodes(&SEGMENT) else { return };
+    let cluster = three_nodes(&SEGMENT);
     let producer = Producer::start(&cluster, "a", Host::Client);
     producer.wait_for(300, HEALED);
     let epoch = cluster.status(1)["epoch"].clone();
@@ -194,18 +197,21 @@ fn one_way_partition(from: &[Host], to: &[Host]) {
 }
 
 #[test]
+#[ignore = "needs root and network namespaces"]
 fn n6_n9_a_leader_that_cannot_send() {
     one_way_partition(&[LEADER], &FOLLOWERS);
 }
 
 #[test]
+#[ignore = "needs root and network namespaces"]
 fn n6_n9_a_leader_that_cannot_receive() {
     one_way_partition(&FOLLOWERS, &[LEADER]);
 }
 
 #[test]
+#[ignore = "needs root and network namespaces"]
 fn k3_two_followers_die_and_come_back() {
-    let Some(mut cluster) = three_nodes(&SEGMENT) else { return };
+    let mut cluster = three_nodes(&SEGMENT);
     let producer = Producer::start(&cluster, "a", Host::Client);
     producer.wait_for(300, HEALED);
     cluster.kill(2);
@@ -227,8 +233,9 @@ fn k3_two_followers_die_and_come_back() {
 }
 
 #[test]
+#[ignore = "needs root and network namespaces"]
 fn n10_a_paused_leader_becomes_a_follower() {
-    let Some(cluster) = three_nodes(&SEGMENT) else { return };
+    let cluster = three_nodes(&SEGMENT);
     let producer = Producer::start(&cluster, "a", Host::Client);
     producer.wait_for(300, HEALED);
     cluster.nodes[&1].signal(Signal::STOP);
@@ -244,8 +251,9 @@ fn n10_a_paused_leader_becomes_a_follower() {
 }
 
 #[test]
+#[ignore = "needs root and network namespaces"]
 fn n5_an_isolated_node_cannot_be_promoted() {
-    let Some(cluster) = three_nodes(&SEGMENT) else { return };
+    let cluster = three_nodes(&SEGMENT);
     let producer = Producer::start(&cluster, "a", Host::Client);
     producer.wait_for(300, HEALED);
     let lonely = [Host::Node(3)];

@@ -69,8 +69,9 @@ fn disturb(cluster: &mut Cluster<Network>, random: &mut Random) {
 }
 
 #[test]
+#[ignore = "needs root and network namespaces"]
 fn n1_n5_n6_n10_k1_k2_k7_a_storm() {
-    let Some(mut cluster) = three_nodes(&SEGMENT) else { return };
+    let mut cluster = three_nodes(&SEGMENT);
     let mut random = match number("CAIRNLOG_STORM_SEED") {
         Some(seed) => Random::of(seed),
         None => Random::new(),

@@ -3,7 +3,7 @@
 //! damaged, duplicated or delayed.
 //!
 //! The name of a test starts with its row in `FAULTS.md`. The tests need root, `ip`, `tc`, `nft`
-//! and `unshare`; otherwise they print a message and pass.
+//! and `unshare`.
 //!
 //! Every test checks that no record acknowledged at `quorum` is missing on any node; that the log
 //! has no foreign records, and duplicates only where a client was told that the outcome is unknown;

@@ -19,6 +19,7 @@ use std::time::Duration;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 
+use crate::common::needs;
 use crate::replicas::{Cluster, NODES, Placement};
 
 /// After the end of a network fault everything must work again within this time. A connection is
@@ -329,14 +330,13 @@ impl Placement for Network {
     }
 }
 
-/// Makes a network, or prints why it is not possible here.
-pub(crate) fn network() -> Option<Network> {
-    Network::new()
-        .inspect_err(|reason| eprintln!("skipped: network namespaces do not work here: {reason}"))
-        .ok()
+/// Makes a network. Panics if that is not possible here.
+pub(crate) fn network() -> Network {
+    needs::root();
+    Network::new().expect("this test needs network namespaces, iproute2 and nftables")
 }
 
 /// Three nodes with a network between them. Node 1 leads.
-pub(crate) fn three_nodes(flags: &[&str]) -> Option<Cluster<Network>> {
-    network().map(|network| Cluster::new(network, flags))
+pub(crate) fn three_nodes(flags: &[&str]) -> Cluster<Network> {
+    Cluster::new(network(), flags)
 }

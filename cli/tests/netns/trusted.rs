@@ -40,11 +40,13 @@ fn send(network: &Network, from: Host, request: &str, headers: &[&str]) -> (u16,
 
 /// ACCESS-1, ORIGIN-1, ORIGIN-2.
 #[test]
+#[ignore = "needs root and network namespaces"]
 fn a_trusted_network_needs_no_token() {
-    let Some(network) = network() else { return };
-    // A server on `[::]` sees its IPv4 clients as IPv4-mapped addresses.
+    let network = network();
     let has_ipv6 = network.at(SERVER, || std::net::TcpListener::bind("[::]:0").is_ok());
-    for http in ["0.0.0.0:7480", "[::]:7480"].into_iter().take(if has_ipv6 { 2 } else { 1 }) {
+    assert!(has_ipv6, "this test needs a kernel with IPv6");
+    // A server on `[::]` sees its IPv4 clients as IPv4-mapped addresses.
+    for http in ["0.0.0.0:7480", "[::]:7480"] {
         let scratch = Scratch::new();
         let node = serve(&network, &scratch, &["--http", http]);
         node.wait_for_log(&[" warning: ", "10.77.4.0/24, fd00::/8", "without a token"]);
@@ -74,8 +76,9 @@ fn a_trusted_network_needs_no_token() {
 
 /// ACCESS-2.
 #[test]
+#[ignore = "needs root and network namespaces"]
 fn a_trusted_network_sends_tokens_without_tls() {
-    let Some(network) = network() else { return };
+    let network = network();
     let scratch = Scratch::new();
     let file = scratch.path().join("tokens.toml");
     let file = file.to_str().unwrap();

@@ -46,6 +46,7 @@ fn two_runs_take_turns() {
 }
 
 #[test]
+#[ignore = "needs python3"]
 fn both_checkers_accept_a_name_that_ends_with_a_space() {
     let scratch = Scratch::new();
     let log = &*scratch.log();

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::{Value, json};
 
 use super::{ask, ask_with, bodies, bodies_of, event, field, follow, get, open, records, serve};
+use crate::common::releases::release_of_format_4;
 use crate::common::serving::{Node, eventually};
 use crate::common::{Scratch, answer, bare};
 use crate::replicas::{Cluster, Loopback};
@@ -325,8 +326,9 @@ fn a_witness_answers_for_several_logs() {
 }
 
 #[test]
+#[ignore = "needs release 0.1.0"]
 fn a_witness_answers_with_released_leaders() {
-    let Some(released) = crate::versions::release_of_format_4() else { return };
+    let released = release_of_format_4();
     let mut cluster = Cluster::prepared(Loopback, &["--witness", "3"]);
     cluster.programs = [(1, released.clone()), (2, released)].into();
     a_witness_answers(&mut cluster);

@@ -1,23 +1,23 @@
 //! Basins beside a node of release 0.1.0, which has none.
 
-use std::process::Command;
-
-use super::{lead, release_of_format_4};
-use crate::common::answer;
+use super::lead;
+use crate::common::releases::release_of_format_4;
 use crate::common::serving::{Node, eventually};
+use crate::common::{answer, needs};
 use crate::replicas::{Cluster, Loopback};
 
 /// The body of the response, followed by its status.
 fn request(node: &Node, method: &str, path: &str, body: &str) -> String {
-    let mut curl = Command::new("curl");
+    let mut curl = needs::program("curl", "curl");
     curl.args(["-s", "--noproxy", "*", "-w", "%{http_code}", "-X", method, "-d", body]);
     curl.args(["-H", "s2-basin: web-shop", &format!("http://{}/v1/{path}", node.http)]);
     String::from_utf8(answer(&mut curl)).unwrap()
 }
 
 #[test]
+#[ignore = "needs release 0.1.0"]
 fn a_basin_works_without_creation_beside_an_old_node() {
-    let Some(released) = release_of_format_4() else { return };
+    let released = release_of_format_4();
     let mut cluster = Cluster::prepared(Loopback, &[]);
     cluster.programs.insert(3, released);
     cluster.start_all();

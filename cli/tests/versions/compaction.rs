@@ -1,14 +1,16 @@
 //! Release 0.1.0 beside compaction (format level 6).
 
-use super::{lead, release_of_format_4};
+use super::lead;
+use crate::common::releases::release_of_format_4;
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{Scratch, assert_code, bare, cairnlog, complaint, contents, feed, of_program};
 use crate::gaps::{KEPT_RECORDS, compact, gaps_in, lsns_of, serve, write_streams};
 use crate::replicas::{Cluster, Loopback};
 
 #[test]
+#[ignore = "needs release 0.1.0"]
 fn old_clients_use_the_streams_of_a_compacted_log_and_stop_at_gaps() {
-    let Some(released) = release_of_format_4() else { return };
+    let released = release_of_format_4();
     let scratch = Scratch::new();
     write_streams(&scratch.log());
     compact(&scratch.log());
@@ -47,8 +49,9 @@ fn old_clients_use_the_streams_of_a_compacted_log_and_stop_at_gaps() {
 }
 
 #[test]
+#[ignore = "needs release 0.1.0"]
 fn an_old_release_refuses_a_compacted_directory() {
-    let Some(released) = release_of_format_4() else { return };
+    let released = release_of_format_4();
     let scratch = Scratch::new();
     write_streams(&scratch.log());
     compact(&scratch.log());
@@ -63,8 +66,9 @@ fn an_old_release_refuses_a_compacted_directory() {
 }
 
 #[test]
+#[ignore = "needs release 0.1.0"]
 fn an_old_node_prevents_compaction_until_it_is_upgraded() {
-    let Some(released) = release_of_format_4() else { return };
+    let released = release_of_format_4();
     let mut cluster = Cluster::prepared(Loopback, &[]);
     cluster.programs.insert(3, released.clone());
     cluster.start_with(1, &["--compact", "on"]);

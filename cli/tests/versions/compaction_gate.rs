@@ -1,13 +1,15 @@
 //! A node of release 0.1.0 keeps a log from compaction (format level 6).
 
-use super::{lead, release_of_format_4};
+use super::lead;
+use crate::common::releases::release_of_format_4;
 use crate::common::serving::{Node, eventually};
 use crate::common::{Scratch, assert_code, complaint, feed, of_program};
 use crate::replicas::{Cluster, Loopback};
 
 #[test]
+#[ignore = "needs release 0.1.0"]
 fn compaction_waits_until_the_last_old_node_is_upgraded() {
-    let Some(released) = release_of_format_4() else { return };
+    let released = release_of_format_4();
     let mut cluster = Cluster::prepared(Loopback, &[]);
     cluster.programs.insert(3, released.clone());
     cluster.start_with(1, &["--compact", "on"]);
@@ -53,8 +55,9 @@ fn compaction_waits_until_the_last_old_node_is_upgraded() {
 }
 
 #[test]
+#[ignore = "needs release 0.1.0"]
 fn a_log_with_compaction_refuses_an_old_node() {
-    let Some(released) = release_of_format_4() else { return };
+    let released = release_of_format_4();
     let mut cluster = Cluster::new(Loopback, &[]);
     eventually("an erasure", || {
         feed(&mut cluster.client("append --stream orders --create", &[1]), b"one\n");

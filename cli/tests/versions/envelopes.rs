@@ -5,7 +5,8 @@ use std::process::{Command, Output};
 use cairnlog_engine::Config;
 use cairnlog_engine::streams::{OptionsChange, StreamAppend, StreamLog, StreamSettings};
 
-use super::{lead, release_of_format_4};
+use super::lead;
+use crate::common::releases::release_of_format_4;
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{
     Scratch, answer, assert_code, bare, cairnlog, complaint, contents, feed, of_program,
@@ -24,8 +25,9 @@ fn append_with_header(mut append: Command) -> Output {
 }
 
 #[test]
+#[ignore = "needs release 0.1.0"]
 fn a_header_is_refused_until_the_last_old_node_is_upgraded() {
-    let Some(released) = release_of_format_4() else { return };
+    let released = release_of_format_4();
     let mut cluster = Cluster::prepared(Loopback, &[]);
     cluster.programs.insert(3, released.clone());
     cluster.start_all();
@@ -66,8 +68,9 @@ fn a_header_is_refused_until_the_last_old_node_is_upgraded() {
 
 /// Node 2 has not raised the level itself: it got the level with the batches of node 1.
 #[test]
+#[ignore = "needs release 0.1.0"]
 fn a_promoted_follower_refuses_an_old_node() {
-    let Some(released) = release_of_format_4() else { return };
+    let released = release_of_format_4();
     let mut cluster = Cluster::new(Loopback, &[]);
     eventually("an append with a header", || {
         let output = append_with_header(cluster.client("append", &[1]));
@@ -84,8 +87,9 @@ fn a_promoted_follower_refuses_an_old_node() {
 }
 
 #[test]
+#[ignore = "needs release 0.1.0"]
 fn an_old_release_refuses_a_log_and_a_backup_with_envelopes() {
-    let Some(released) = release_of_format_4() else { return };
+    let released = release_of_format_4();
     let scratch = Scratch::new();
     let log = scratch.log();
     let backup = scratch.path().join("backup");
@@ -114,8 +118,9 @@ fn an_old_release_refuses_a_log_and_a_backup_with_envelopes() {
 }
 
 #[test]
+#[ignore = "needs release 0.1.0"]
 fn streams_are_listed_across_versions() {
-    let Some(released) = release_of_format_4() else { return };
+    let released = release_of_format_4();
     let scratch = Scratch::new();
     let start = |serve: &mut Command| {
         let node = Node::start(serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]));

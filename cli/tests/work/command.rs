@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{Worker, bodies, get, order, post, serve};
 use crate::common::serving::{Node, eventually};
-use crate::common::{Scratch, answer, assert_code, bare};
+use crate::common::{Scratch, answer, assert_code, bare, needs};
 
 /// A server, and a directory in which commands leave files.
 struct Shop {
@@ -237,6 +237,7 @@ fn endless_output_fails_at_the_limit() {
 }
 
 #[test]
+#[ignore = "needs setsid"]
 fn a_command_that_asks_on_the_terminal_fails_at_once() {
     let shop = Shop::open();
     order(&shop.node, 1, &["a"]);
@@ -248,7 +249,7 @@ fn a_command_that_asks_on_the_terminal_fails_at_once() {
     let terminal = File::from(rustix::fs::open(&*name, flags, Mode::empty()).unwrap());
     let flags = ["--once", "--timeout", "60", "--failed", "aside", "--attempts", "1"];
     let work = shop.work(&flags, "read -r password </dev/tty");
-    let mut at_terminal = Command::new("setsid");
+    let mut at_terminal = needs::program("setsid", "util-linux");
     at_terminal.args(["--ctty", "--wait"]).arg(work.get_program()).args(work.get_args());
     let said = said(&at_terminal.stdin(terminal).output().unwrap());
     assert!(said.contains("it tried to use the terminal"), "{said}");

@@ -1,0 +1,24 @@
+//! The programs of earlier releases. Each function panics if its program is missing.
+
+use std::path::PathBuf;
+
+/// The program of the last release.
+pub(crate) fn released() -> PathBuf {
+    program_in("RELEASED_CAIRNLOG", ".ci/released FILE")
+}
+
+/// The program of release 0.1.0, which has neither keys and headers nor compaction.
+pub(crate) fn release_of_format_4() -> PathBuf {
+    program_in("FORMAT_4_CAIRNLOG", ".ci/released FILE 68c60d38")
+}
+
+/// The program of the release that has streams, but only one log.
+pub(crate) fn release_of_format_3() -> PathBuf {
+    program_in("FORMAT_3_CAIRNLOG", ".ci/released FILE dcf672bf")
+}
+
+fn program_in(variable: &str, build: &str) -> PathBuf {
+    let program = PathBuf::from(std::env::var_os(variable).unwrap_or_default());
+    assert!(program.is_file(), "this test needs a release: run `{build}`, and set {variable}=FILE");
+    program
+}
