@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::common::serving::{Node, eventually, text};
+use crate::common::serving::{ANY_PORTS, Node, eventually, text};
 use crate::common::{
     Running, SEGMENT, Scratch, answer, append, assert_code, bare, cairnlog, complaint, feed,
     lines_of,
@@ -179,16 +179,10 @@ fn text_of(bytes: &[u8]) -> String {
 }
 
 /// A server on free ports, alone.
-fn serve(log: &Path) -> Command {
+fn serve_command(log: &Path) -> Command {
     let mut serve = cairnlog("serve", log);
-    serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]).args(SEGMENT);
+    serve.args(ANY_PORTS).args(SEGMENT);
     serve
-}
-
-fn client(command: &str, node: &Node) -> Command {
-    let mut client = bare(command);
-    client.args(["--server", &node.quic]);
-    client
 }
 
 #[test]
@@ -197,10 +191,9 @@ fn a_server_is_backed_up_and_its_oldest_records_pruned() {
     let log = &*scratch.log();
     let url = &*scratch.path().join("backup");
     for (first, end) in [(1, 20_001), (20_001, 40_001)] {
-        let node = Node::start(&mut serve(log));
-        node.wait_until_ready();
-        text(feed(&mut client("append", &node), lines_of(first..end).as_bytes()));
-        assert_eq!(back_up(&mut client("backup", &node), url), end);
+        let node = Node::start_ready(&mut serve_command(log));
+        text(feed(&mut node.client("append"), lines_of(first..end).as_bytes()));
+        assert_eq!(back_up(&mut node.client("backup"), url), end);
         // The server takes a checkpoint when it stops.
         node.stop();
         assert_eq!(back_up(&mut cairnlog("backup", log), url), end);
@@ -219,10 +212,9 @@ fn a_server_is_backed_up_and_its_oldest_records_pruned() {
     let said = refusal(restore(&restored, url).args(["--to-lsn", "100"]), 1);
     assert!(said.contains("the possible end LSNs are 40001 to 40001"), "{said}");
     object(&mut restore(&restored, url), 0);
-    let node = Node::start(&mut serve(&restored));
-    node.wait_until_ready();
-    text(feed(&mut client("append", &node), b"new\n"));
-    let records = text(client("read", &node).output().unwrap());
+    let node = Node::start_ready(&mut serve_command(&restored));
+    text(feed(&mut node.client("append"), b"new\n"));
+    let records = text(node.client("read").output().unwrap());
     assert!(records.ends_with("\n40000\nnew\n"), "{records}");
     node.stop();
 }
@@ -232,24 +224,23 @@ fn all_logs_of_a_server_have_one_backup() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
     let url = &*scratch.path().join("backup");
-    let node = Node::start(&mut serve(log));
-    node.wait_until_ready();
+    let node = Node::start_ready(&mut serve_command(log));
     let add = ["add", "--folder", "debug/", "--confirm", "2", "--server", &node.quic];
     answer(bare("log").args(add));
     for (number, stream) in [("1", "orders"), ("2", "debug/api")] {
-        let mut append = client("append", &node);
+        let mut append = node.client("append");
         append.args(["--log", number, "--stream", stream, "--create"]);
         text(feed(&mut append, format!("{stream} 1\n").as_bytes()));
     }
     let other = |answer: &Value| answer["logs"][0]["end_lsn"].as_u64().filter(|end| *end > 1);
     let copy = |command: &mut Command| object(command.arg("--to").arg(url), 0);
-    let copied = copy(&mut client("backup", &node));
+    let copied = copy(&mut node.client("backup"));
     assert!(other(&copied).is_some(), "{copied}");
     // Both streams come back, wherever they were.
     let mut back = restore(&scratch.path().join("streams"), url);
     back.args(["--server", &node.quic, "--stream", "debug/api", "--as", "api"]);
     answer(&mut back);
-    let again = answer(client("read", &node).args(["--stream", "api"]));
+    let again = answer(node.client("read").args(["--stream", "api"]));
     assert_eq!(text_of(&again), "debug/api 1\n");
     node.stop();
 
@@ -313,12 +304,11 @@ fn a_backup_in_a_bucket_catches_up_after_an_outage() {
     let moto = Moto::start();
     let scratch = Scratch::new();
     let url = format!("s3://{}/one/log", crate::moto::BUCKET);
-    let mut command = serve(&scratch.log());
+    let mut command = serve_command(&scratch.log());
     let command = command.args(["--backup-to", &url, "--backup-interval-seconds", "1"]);
-    let node = Node::start(moto.reached_by(command));
-    node.wait_until_ready();
+    let node = Node::start_ready(moto.reached_by(command));
     let append = |first, end| {
-        text(feed(&mut client("append", &node), lines_of(first..end).as_bytes()));
+        text(feed(&mut node.client("append"), lines_of(first..end).as_bytes()));
     };
     let wait_for = |what: &str, is_so: &dyn Fn(&Value) -> bool| {
         eventually(what, || match backup_status(&node) {
@@ -368,17 +358,16 @@ fn a_server_uses_new_keys_at_once() {
         std::fs::write(&keys, text).unwrap();
     };
     write_keys("spring");
-    let mut command = serve(&scratch.log());
+    let mut command = serve_command(&scratch.log());
     let url = format!("s3://{}/rotated", crate::moto::BUCKET);
     command.args(["--backup-to", &url, "--backup-interval-seconds", "1"]);
-    let node = Node::start(with_keys_in(&mut command, &moto, &keys));
-    node.wait_until_ready();
+    let node = Node::start_ready(with_keys_in(&mut command, &moto, &keys));
     for (season, end) in [("spring", 6), ("summer", 11), ("autumn", 16)] {
         write_keys(season);
         moto.decide(move |head| {
             (!head.contains(&format!("Credential={season}/"))).then_some("ExpiredToken")
         });
-        text(feed(&mut client("append", &node), lines_of(end - 5..end).as_bytes()));
+        text(feed(&mut node.client("append"), lines_of(end - 5..end).as_bytes()));
         eventually("a whole backup", || match backup_status(&node) {
             status if status["end_lsn"] == end && status["error"].is_null() => Ok(()),
             status => Err(status.to_string()),
@@ -449,10 +438,10 @@ fn a_backup_that_a_server_wrote_is_not_begun_by_hand() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
     let url = &*scratch.path().join("backup");
-    let mut command = serve(log);
+    let mut command = serve_command(log);
     let node = Node::start(command.arg("--backup-to").arg(url));
     node.wait_for_log(&[" warn warning: ", "so a new backup was started"]);
-    text(feed(&mut client("append", &node), b"one\n"));
+    text(feed(&mut node.client("append"), b"one\n"));
     node.stop();
     std::fs::remove_dir_all(url).unwrap();
     let said = refusal(cairnlog("backup", log).arg("--to").arg(url), 2);

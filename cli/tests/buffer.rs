@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use crate::common::releases::release_of_format_4;
-use crate::common::serving::{Node, eventually};
+use crate::common::serving::{Node, eventually, serve};
 use crate::common::{
     Running, Scratch, answer, assert_code, bare, cairnlog, contents, feed, of_program,
 };
@@ -26,9 +26,7 @@ struct Target {
 impl Target {
     fn start(place: &'static [&'static str]) -> Target {
         let scratch = Scratch::new();
-        let mut serve = cairnlog("serve", &scratch.log());
-        let node = Node::start(serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]));
-        node.wait_until_ready();
+        let node = serve(&scratch, &[]);
         let target = Target { scratch, node, place };
         if !place.is_empty() {
             answer(target.command("append").arg("--create"));

@@ -1,10 +1,9 @@
 //! `read --since` and `--until`, from a directory and from a server.
 
-use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::common::serving::{Node, text};
+use crate::common::serving::{serve_directory, text};
 use crate::common::{Running, Scratch, append, assert_code, bare, cairnlog, complaint, feed};
 use chrono::{DateTime, SecondsFormat, TimeDelta, Utc};
 
@@ -98,17 +97,10 @@ fn a_directory_is_read_by_time() {
     check_follow(cairnlog("read", directory), append);
 }
 
-fn serve(directory: &Path) -> Node {
-    let addresses = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
-    let node = Node::start(cairnlog("serve", directory).args(addresses));
-    node.wait_until_ready();
-    node
-}
-
 #[test]
 fn a_server_is_read_by_time() {
     let scratch = Scratch::new();
-    let node = serve(&scratch.log());
+    let node = serve_directory(&scratch.log(), &[]);
     let client = |command: &str| {
         let mut client = bare(command);
         client.args(["--server", &node.quic]);

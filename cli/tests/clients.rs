@@ -29,7 +29,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 
-use crate::common::serving::Node;
+use crate::common::serving::{Node, serve};
 use crate::common::{Random, Scratch, answer, bare, cairnlog, needs};
 use crate::replicas::{Cluster, Loopback};
 use axum::http::StatusCode;
@@ -104,8 +104,7 @@ fn curl_reaches_a_protected_server() {
     let secret = String::from_utf8(answer(&mut token)).unwrap();
     let mut serve = cairnlog("serve", &scratch.log());
     serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--token-file"]).arg(tokens);
-    let server = Node::start(serve.arg("--tls-dir").arg(tls.join("node-1")));
-    server.wait_until_ready();
+    let server = Node::start_ready(serve.arg("--tls-dir").arg(tls.join("node-1")));
     let port = server.http.rsplit(':').next().unwrap();
     let url = format!("https://localhost:{port}/v1/stream/orders/eu");
     let mut curl = needs::program("curl", "curl");
@@ -146,9 +145,7 @@ fn the_page_works() {
     needs::program("chromium", "chromium");
     let scratch = Scratch::new();
     let packages = Scratch::new();
-    let mut serve = cairnlog("serve", &scratch.log());
-    let server = Node::start(serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]));
-    server.wait_until_ready();
+    let server = serve(&scratch, &[]);
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/page.test.mjs");
     let mut test = node(&packages, &programs, script);
     answer(test.env("SERVER_URL", format!("http://{}", server.http)));

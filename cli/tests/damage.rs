@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::common::serving::{Node, eventually};
+use crate::common::serving::{ANY_PORTS, Node, eventually};
 use crate::common::{
     Running, SEGMENT, Scratch, answer, append, assert_code, bare, cairnlog, complaint, contents,
     feed, lines_of,
@@ -467,9 +467,7 @@ fn a_server_reports_damage_like_a_directory() {
     let serve = || {
         let mut serve = cairnlog("serve", &scratch.log());
         serve.args(SEGMENT).args(["--parity", "off"]);
-        let node = Node::start(serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]));
-        node.wait_until_ready();
-        node
+        Node::start_ready(serve.args(ANY_PORTS))
     };
     let to = |node: &Node, command| {
         let mut client = bare(command);

@@ -18,8 +18,8 @@ use cairnlog_replication::{
 use serde_json::{Value, json};
 
 use self::search::search;
-use crate::common::serving::{Node, eventually, text};
-use crate::common::{SEGMENT, Scratch, answer, assert_code, bare, cairnlog, complaint, feed};
+use crate::common::serving::{Node, eventually, serve_short_segments, text};
+use crate::common::{SEGMENT, Scratch, answer, assert_code, cairnlog, complaint, feed};
 use crate::replicas::{Cluster, Loopback, logs_of};
 
 /// In every record of the customer.
@@ -72,20 +72,6 @@ fn assert_erased(folder: &Path) {
     assert_eq!(search(folder, CUSTOMER), []);
 }
 
-fn start_server(directory: &Path, flags: &[&str]) -> Node {
-    let mut serve = cairnlog("serve", directory);
-    serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]).args(SEGMENT).args(flags);
-    let node = Node::start(&mut serve);
-    node.wait_until_ready();
-    node
-}
-
-fn client(command: &str, node: &Node) -> Command {
-    let mut client = bare(command);
-    client.args(["--server", &node.quic]);
-    client
-}
-
 /// Runs `work` with a Rust client of a server without certificates.
 fn with_client(node: &Node, work: impl AsyncFnOnce(&Client)) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -105,14 +91,14 @@ fn nice_in(stat: &str) -> &str {
 fn compaction_has_the_priority_of_the_server() {
     let scratch = Scratch::new();
     let flags = ["--compact", "on", "--scrub-bytes-per-second", "32KiB"];
-    let node = start_server(&scratch.log(), &flags);
-    append_to(client("append", &node), "orders", "first");
+    let node = serve_short_segments(&scratch.log(), &flags);
+    append_to(node.client("append"), "orders", "first");
     eventually("compaction", || {
         let status: Value = serde_json::from_str(&node.status()).unwrap();
         if status["compaction"]["on"] == true { Ok(()) } else { Err(status.to_string()) }
     });
     // At this rate, the sealed segments keep the scrub busy for minutes.
-    append_to(client("append", &node), "orders", &records("order", 40_000));
+    append_to(node.client("append"), "orders", &records("order", 40_000));
 
     let process = Path::new("/proc").join(node.id().to_string());
     let own = std::fs::read_to_string(process.join("stat")).unwrap();
@@ -326,10 +312,10 @@ fn an_erasure_waits_for_a_consumer_across_a_failover() {
 #[test]
 fn a_mistyped_name_erases_nothing() {
     let scratch = Scratch::new();
-    let node = start_server(&scratch.log(), &[]);
-    answer(client("log add", &node).args(["--prefix", "eu/", "--confirm", "2"]));
-    append_to(client("append", &node), CUSTOMER, MARKER);
-    let erase = |args: &[&str]| client("stream erase", &node).args(args).output().unwrap();
+    let node = serve_short_segments(&scratch.log(), &[]);
+    answer(node.client("log add").args(["--prefix", "eu/", "--confirm", "2"]));
+    append_to(node.client("append"), CUSTOMER, MARKER);
+    let erase = |args: &[&str]| node.client("stream erase").args(args).output().unwrap();
 
     let explained = erase(&[CUSTOMER]);
     assert_code(&explained, 1);
@@ -343,7 +329,7 @@ fn a_mistyped_name_erases_nothing() {
     let young = text(erase(&["--dead-for", "1d", "--confirm"]));
     assert_eq!(young, "log 1    no record is old enough\nlog 2    no record is old enough\n");
 
-    assert_eq!(read(client("read", &node), CUSTOMER).trim_end(), MARKER);
+    assert_eq!(read(node.client("read"), CUSTOMER).trim_end(), MARKER);
     let status: Value = serde_json::from_str(&node.status()).unwrap();
     assert!(logs_of(&status).all(|log| log["format_level"] == 4), "{status}");
 }
@@ -351,8 +337,8 @@ fn a_mistyped_name_erases_nothing() {
 #[test]
 fn a_branch_is_named_until_it_is_deleted() {
     let scratch = Scratch::new();
-    let node = start_server(&scratch.log(), &[]);
-    append_to(client("append", &node), CUSTOMER, MARKER);
+    let node = serve_short_segments(&scratch.log(), &[]);
+    append_to(node.client("append"), CUSTOMER, MARKER);
     with_client(&node, async |client| {
         for (branch, source) in [("draft", CUSTOMER), ("copy", "draft")] {
             let create = StreamAppend::to(branch).creating_new(StreamSettings::default());
@@ -360,32 +346,32 @@ fn a_branch_is_named_until_it_is_deleted() {
             client.append_to_streams(&create, AppendOptions::default()).await.unwrap();
         }
     });
-    answer(client("stream delete", &node).arg("draft"));
+    answer(node.client("stream delete").arg("draft"));
 
-    let mut erase = client("stream erase", &node);
+    let mut erase = node.client("stream erase");
     let report = printed(erase.args([CUSTOMER, "--format", "json"]).args(PATIENT), 1);
     let report: Value = serde_json::from_str(&report).unwrap();
     assert_eq!([&report["erased"], &report["branches"]], [&json!(false), &json!(["copy"])]);
     assert_eq!(report["results"][0]["state"], "erased", "{report}");
-    assert_eq!(read(client("read", &node), "copy").trim_end(), MARKER);
+    assert_eq!(read(node.client("read"), "copy").trim_end(), MARKER);
 
-    answer(client("stream erase", &node).arg("copy").args(PATIENT));
+    answer(node.client("stream erase").arg("copy").args(PATIENT));
     assert_erased(&scratch.log());
 }
 
 #[test]
 fn settings_that_prevent_an_erasure_are_named() {
     let scratch = Scratch::new();
-    let node = start_server(&scratch.log(), &["--level-max", "5", "--compact", "true"]);
-    append_to(client("append", &node), CUSTOMER, MARKER);
+    let node = serve_short_segments(&scratch.log(), &["--level-max", "5", "--compact", "true"]);
+    append_to(node.client("append"), CUSTOMER, MARKER);
     let reason = "compaction and erasure need format level 6, but `level_max` is 5";
-    let lines = printed(client("stream erase", &node).arg(CUSTOMER).args(PATIENT), 1);
+    let lines = printed(node.client("stream erase").arg(CUSTOMER).args(PATIENT), 1);
     assert!(lines.starts_with("log 1    not erased: ") && lines.contains(reason), "{lines}");
     node.wait_for_log(&["warning", "`compact` is set", reason]);
     node.stop();
 
-    let node = start_server(&scratch.log(), &["--level-max", "6", "--compact", "false"]);
-    let lines = printed(client("stream erase", &node).args(PATIENT), 1);
+    let node = serve_short_segments(&scratch.log(), &["--level-max", "6", "--compact", "false"]);
+    let lines = printed(node.client("stream erase").args(PATIENT), 1);
     assert!(lines.starts_with("node 1   not erased: compaction is paused"), "{lines}");
     assert_ne!(search(&scratch.log(), MARKER), []);
 }
@@ -393,14 +379,14 @@ fn settings_that_prevent_an_erasure_are_named() {
 #[test]
 fn copies_stay_without_an_erasure() {
     let scratch = Scratch::new();
-    let node = start_server(&scratch.log(), &[]);
-    append_to(client("append", &node), "orders", "one");
-    append_to(client("append", &node), "orders", MARKER);
+    let node = serve_short_segments(&scratch.log(), &[]);
+    append_to(node.client("append"), "orders", "one");
+    append_to(node.client("append"), "orders", MARKER);
     node.stop();
     answer(cairnlog("rollback", &scratch.log()).args(["--to-lsn", "3"]));
 
-    let node = start_server(&scratch.log(), &[]);
-    append_to(client("append", &node), "orders", "two");
+    let node = serve_short_segments(&scratch.log(), &[]);
+    append_to(node.client("append"), "orders", "two");
     with_client(&node, async |client| {
         let early = client.erasure_of(&node.quic, Lsn::MAX, Copies::Delete).await.unwrap();
         assert_eq!((early.node_id, early.progress.state), (1, ErasureState::Waiting));

@@ -14,8 +14,8 @@ use std::process::Command;
 use cairnlog_engine::Config;
 use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamSettings};
 
-use crate::common::serving::{Node, text};
-use crate::common::{SEGMENT, append, cairnlog};
+use crate::common::append;
+use crate::common::serving::text;
 use crate::replicas::by_lsn;
 
 /// The number of records in the stream `kept`.
@@ -58,14 +58,6 @@ pub(crate) fn compact(directory: &Path) {
     let erasure = log.erase().unwrap();
     assert!(erasure.is_complete(), "{erasure:?}");
     log.close().unwrap();
-}
-
-pub(crate) fn serve(directory: &Path, flags: &[&str]) -> Node {
-    let mut serve = cairnlog("serve", directory);
-    serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]).args(SEGMENT).args(flags);
-    let node = Node::start(&mut serve);
-    node.wait_until_ready();
-    node
 }
 
 /// The LSNs of the records that a `read` prints.

@@ -7,11 +7,11 @@ mod commit;
 mod jobs;
 
 use std::fs;
-use std::process::{Command, Output};
+use std::process::Output;
 
 use serde_json::Value;
 
-use crate::common::serving::{Node, eventually, text};
+use crate::common::serving::{Node, eventually, serve_short_segments, text};
 use crate::common::{
     SEGMENT, Scratch, answer, assert_code, bare, cairnlog, complaint, feed, needs,
 };
@@ -148,27 +148,13 @@ fn a_node_without_connections_does_not_claim_that_the_others_are_down() {
     wait_for_text(&["no connection to nodes 1, 2 yet"], || stderr(&ready(&cluster.nodes[&3], &[])));
 }
 
-fn serve(scratch: &Scratch) -> Node {
-    let mut command = cairnlog("serve", &scratch.log());
-    command.args(SEGMENT).args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
-    let node = Node::start(&mut command);
-    node.wait_until_ready();
-    node
-}
-
-fn to(node: &Node, command: &str) -> Command {
-    let mut command = bare(command);
-    command.args(["--server", &node.quic]);
-    command
-}
-
 /// A single server with the streams `billing`, `cold/1` in log 2, and `hot/1` in log 3.
 fn serve_three_logs(scratch: &Scratch) -> Node {
-    let node = serve(scratch);
-    answer(to(&node, "log add").args(["--folder", "cold/", "--confirm", "2"]));
-    answer(to(&node, "log add").args(["--folder", "hot/", "--confirm", "3"]));
+    let node = serve_short_segments(&scratch.log(), &[]);
+    answer(node.client("log add").args(["--folder", "cold/", "--confirm", "2"]));
+    answer(node.client("log add").args(["--folder", "hot/", "--confirm", "3"]));
     for name in ["billing", "cold/1", "hot/1"] {
-        assert_code(&feed(to(&node, "append").args(["--stream", name, "--create"]), b"x\n"), 0);
+        assert_code(&feed(node.client("append").args(["--stream", name, "--create"]), b"x\n"), 0);
     }
     node
 }
@@ -182,12 +168,13 @@ fn names(output: &Output) -> Vec<String> {
 fn streams_are_listed_while_a_log_is_down() {
     let scratch = Scratch::new();
     let node = serve_three_logs(&scratch);
-    let list = |node: &Node, flags: &[&str]| to(node, "stream list").args(flags).output().unwrap();
+    let list =
+        |node: &Node, flags: &[&str]| node.client("stream list").args(flags).output().unwrap();
     assert_eq!(names(&list(&node, &[])), ["billing", "cold/1", "hot/1"]);
     assert_eq!(names(&list(&node, &["--log", "1"])), ["billing"]);
     node.stop();
     fs::remove_dir_all(scratch.log().join("logs/2")).unwrap();
-    let node = serve(&scratch);
+    let node = serve_short_segments(&scratch.log(), &[]);
     node.wait_for_log(&["log_closed", "log=2"]);
 
     let partial = list(&node, &[]);
@@ -203,7 +190,7 @@ fn streams_are_listed_while_a_log_is_down() {
     let unaffected = list(&node, &["--prefix", "hot/"]);
     assert_code(&unaffected, 0);
     assert_eq!(names(&unaffected), ["hot/1"]);
-    let json = text(to(&node, "log list").args(["--format", "json"]).output().unwrap());
+    let json = text(node.client("log list").args(["--format", "json"]).output().unwrap());
     let second: Value = serde_json::from_str(json.lines().nth(1).unwrap()).unwrap();
     assert_eq!(second["problems"][0]["kind"], "not_ready", "{second}");
 }
@@ -214,9 +201,9 @@ fn commands_for_one_log_name_the_others() {
     let scratch = Scratch::new();
     let node = serve_three_logs(&scratch);
     for command in ["read", "stream log-consumers", "promote --dry-run"] {
-        let output = to(&node, command).output().unwrap();
+        let output = node.client(command).output().unwrap();
         assert!(stderr(&output).contains(NOTE), "{command}: {output:?}");
-        let chosen = to(&node, command).args(["--log", "1"]).output().unwrap();
+        let chosen = node.client(command).args(["--log", "1"]).output().unwrap();
         assert_eq!(stderr(&chosen), "", "{command}");
     }
     node.stop();

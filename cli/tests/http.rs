@@ -16,21 +16,16 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::common::serving::{Node, TIMEOUT, eventually};
-use crate::common::{Scratch, answer, assert_code, bare, cairnlog, complaint, feed, needs};
+use crate::common::serving::{ANY_PORTS, Node, TIMEOUT, eventually, serve};
+use crate::common::{
+    Scratch, add_token, answer, assert_code, bare, cairnlog, complaint, feed, needs,
+};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, crypto};
 
-const ANY_PORTS: [&str; 4] = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
 const TEXT: (&str, &str) = ("content-type", "text/plain");
 const JSON: (&str, &str) = ("content-type", "application/json");
-
-fn serve(scratch: &Scratch, flags: &[&str]) -> Node {
-    let node = Node::start(cairnlog("serve", &scratch.log()).args(ANY_PORTS).args(flags));
-    node.wait_until_ready();
-    node
-}
 
 /// An answer: its code, its head, and its body.
 #[derive(Debug)]
@@ -102,9 +97,7 @@ fn ask_modern(node: &Node, path: &str, headers: &[(&str, &str)]) -> Answer {
 }
 
 fn token(file: &Path, arguments: &[&str]) -> String {
-    let mut token = bare("token");
-    let secret = answer(token.args(arguments).arg("--file").arg(file));
-    format!("Bearer {}", String::from_utf8(secret).unwrap().trim())
+    format!("Bearer {}", add_token(file, arguments))
 }
 
 /// S8.

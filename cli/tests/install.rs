@@ -5,7 +5,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-use crate::common::serving::Node;
+use crate::common::serving::{ANY_PORTS, Node, serve};
 use crate::common::{
     Scratch, answer, append, assert_code, bare, cairnlog, complaint, lines_of, needs,
 };
@@ -103,11 +103,9 @@ fn every_command_has_a_manual_page() {
 #[test]
 fn ready_needs_no_certificate() {
     let scratch = Scratch::new();
-    let addresses = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
     let ask = |http: &str| bare("ready").env("CAIRNLOG_HTTP", http).output().unwrap();
 
-    let alone = Node::start(cairnlog("serve", &scratch.log()).args(addresses));
-    alone.wait_until_ready();
+    let alone = serve(&scratch, &[]);
     let output = ask(&alone.http);
     assert_code(&output, 0);
     assert_eq!(output.stdout, b"ready\n");
@@ -121,7 +119,7 @@ fn ready_needs_no_certificate() {
     let tls = scratch.path().join("tls");
     answer(bare("cert").args(["dev", "--nodes", "1", "--out"]).arg(&tls));
     let mut command = cairnlog("serve", &scratch.path().join("node-1"));
-    command.args(addresses).arg("--tls-dir").arg(tls.join("node-1"));
+    command.args(ANY_PORTS).arg("--tls-dir").arg(tls.join("node-1"));
     let waits = Node::start(command.args(["--peer", "1=127.0.0.1:1 2=127.0.0.1:2 3=127.0.0.1:3"]));
     let output = ask(&waits.http);
     assert_code(&output, 1);
@@ -167,9 +165,7 @@ fn files_of_root_belong_to_the_user_of_the_server() {
     answer(cairnlog("restore", &state.join("new/log")).arg("--from").arg(&backup));
     answer(cairnlog("backup", &log).arg("--to").arg(state.join("backup")));
     answer(bare("token mobile").args(["--read", "a/", "--file"]).arg(state.join("tokens")));
-    let addresses = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
-    let server = Node::start(cairnlog("serve", &log).args(addresses));
-    server.wait_until_ready();
+    let server = Node::start_ready(cairnlog("serve", &log).args(ANY_PORTS));
     server.stop();
 
     let mut found = Vec::new();

@@ -25,17 +25,13 @@ use serde_json::{Value, json};
 use self::client::{
     Connection, batch_of, fetch_request, numbered, produce_request, record, records_in, text, topic,
 };
-use crate::common::serving::Node;
+use crate::common::serving::{Node, serve};
 use crate::common::{Scratch, answer, bare, cairnlog, contents, feed};
 
 const KAFKA: [&str; 2] = ["--kafka", "127.0.0.1:0"];
 
 fn start(scratch: &Scratch, flags: &[&str]) -> Node {
-    let mut serve = cairnlog("serve", &scratch.log());
-    serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--segment-bytes", "4MiB"]);
-    let node = Node::start(serve.args(KAFKA).args(flags));
-    node.wait_until_ready();
-    node
+    serve(scratch, &[&["--segment-bytes", "4MiB"], &KAFKA[..], flags].concat())
 }
 
 /// Runs a command such as `stream create NAME` against the node.

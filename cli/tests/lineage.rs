@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
 use std::process::Stdio;
 
-use crate::common::serving::{Node, eventually, text};
+use crate::common::serving::{Node, eventually, serve_directory, text};
 use crate::common::{Running, SEGMENT, Scratch, answer, assert_code, bare, cairnlog, feed};
 use crate::replicas::{Cluster, Loopback};
 use serde_json::Value;
@@ -90,8 +90,7 @@ fn another_cluster_is_given_up(mut cluster: Cluster<Loopback>, copy: &Path) {
     answer(cairnlog("promote", copy).arg("--force"));
     let mut serve = cairnlog("serve", copy);
     serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--node-id", "2"]);
-    let other = Node::start(serve.arg("--tls-dir").arg(cluster.certificates("node-2")));
-    other.wait_until_ready();
+    let other = Node::start_ready(serve.arg("--tls-dir").arg(cluster.certificates("node-2")));
     let gone = (1..=3).find(|number| !cluster.nodes.contains_key(number)).unwrap();
     cluster.start(gone);
     let addresses = cluster.addresses.join(",");
@@ -168,13 +167,6 @@ fn an_appender_learns_of_lost_records() {
     assert_eq!(lines, ["one", "four"]);
 }
 
-fn serve_alone(directory: &Path) -> Node {
-    let mut command = cairnlog("serve", directory);
-    let node = Node::start(command.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]));
-    node.wait_until_ready();
-    node
-}
-
 /// Until an operator resumes it, each start, the status and a metric say that nothing expires.
 #[test]
 fn a_continued_log_says_that_streams_do_not_expire() {
@@ -186,7 +178,7 @@ fn a_continued_log_says_that_streams_do_not_expire() {
         let status: Value = serde_json::from_str(&node.status()).unwrap();
         status["streams"]["expiry_paused_because"].clone()
     };
-    let node = serve_alone(&scratch.log());
+    let node = serve_directory(&scratch.log(), &[]);
     stream(&node, &["create", "sessions", "--expire-idle", "90d"]);
     eventually("the log notes that streams expire", || {
         let status: Value = serde_json::from_str(&node.status()).unwrap();
@@ -195,7 +187,7 @@ fn a_continued_log_says_that_streams_do_not_expire() {
     assert_eq!(paused(&node), Value::Null);
     node.stop();
     answer(cairnlog("promote", &scratch.log()).arg("--force"));
-    let node = serve_alone(&scratch.log());
+    let node = serve_directory(&scratch.log(), &[]);
     node.wait_for_log(&[" warn expiry_paused: ", "`cairnlog stream resume-expiry`"]);
     eventually("the status says it", || match paused(&node) {
         Value::String(text) if text.contains("`cairnlog stream resume-expiry`") => Ok(()),
@@ -206,7 +198,7 @@ fn a_continued_log_says_that_streams_do_not_expire() {
     assert!(status.contains("stream expiry is paused: "), "{status}");
     stream(&node, &["resume-expiry"]);
     node.stop();
-    let node = serve_alone(&scratch.log());
+    let node = serve_directory(&scratch.log(), &[]);
     eventually("nothing is paused", || match paused(&node) {
         Value::Null => Ok(()),
         other => Err(other.to_string()),

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::serving::{Node, eventually, text};
+use crate::common::serving::{ANY_PORTS, Node, eventually, text};
 use crate::common::{Scratch, answer, bare, cairnlog, feed};
 use cairnlog_replication::transport::{
     ClientConnection, Endpoint, LaneReceiver, LaneSender, Limits, Security, TransportError,
@@ -85,10 +85,9 @@ async fn storm(
 fn a_storm_stays_below_the_bound() {
     let scratch = Scratch::new();
     let mut command = cairnlog("serve", &scratch.log());
-    command.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
+    command.args(ANY_PORTS);
     let bound = BOUND_BYTES.to_string();
-    let node = Node::start(command.args(["--client-memory-bytes", &bound]));
-    node.wait_until_ready();
+    let node = Node::start_ready(command.args(["--client-memory-bytes", &bound]));
     let to = |name: &str| {
         let mut command = bare(name);
         command.args(["--server", &node.quic]);

@@ -3,10 +3,9 @@
 mod digests;
 
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
-use crate::common::serving::{Node, eventually, text};
+use crate::common::serving::{ANY_PORTS, Node, eventually, text};
 use crate::common::{
     SEGMENT, Scratch, answer, append, assert_code, bare, cairnlog, complaint, contents, feed,
     lines_of, needs,
@@ -185,12 +184,7 @@ fn digests_show_replaced_records() {
 fn digests_of_a_server_are_those_of_its_directory() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
-    let node = Node::start(
-        cairnlog("serve", log)
-            .args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"])
-            .args(SEGMENT),
-    );
-    node.wait_until_ready();
+    let node = Node::start_ready(cairnlog("serve", log).args(ANY_PORTS).args(SEGMENT));
     let place = ["--server", &*node.quic];
     let add = |flags: &[&str], input: String| {
         let mut append = bare("append");
@@ -216,25 +210,14 @@ fn digests_of_a_server_are_those_of_its_directory() {
     assert_eq!(compare(&place, &[&stream], &[]).0, 0);
 }
 
-fn client(node: &Node, command: &str) -> Command {
-    let mut client = bare(command);
-    client.args(["--server", &node.quic]);
-    client
-}
-
 /// The server's checkpoint has later records than the log after the rollback.
 #[test]
 fn a_server_knows_the_producers_of_that_moment() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
-    let serve = || {
-        let addresses = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
-        let node = Node::start(cairnlog("serve", log).args(addresses).args(SEGMENT));
-        node.wait_until_ready();
-        node
-    };
+    let serve = || Node::start_ready(cairnlog("serve", log).args(ANY_PORTS).args(SEGMENT));
     let import = |node: &Node, name: &str, input: &str| {
-        let mut append = client(node, "append");
+        let mut append = node.client("append");
         text(feed(append.args(["--producer", name, "--print-lsn"]), input.as_bytes()))
     };
     let node = serve();
@@ -252,7 +235,7 @@ fn a_server_knows_the_producers_of_that_moment() {
     // The first producer continues after its third record, and the second one begins again.
     assert_eq!(import(&node, "second", "a\nb\n"), "4\n5\n");
     assert_eq!(import(&node, "first", &lines_of(1..6)), "1\n2\n3\n6\n7\n");
-    assert_eq!(text(client(&node, "read").output().unwrap()), "1\n2\n3\na\nb\n4\n5\n");
+    assert_eq!(text(node.client("read").output().unwrap()), "1\n2\n3\na\nb\n4\n5\n");
     node.stop();
 }
 
@@ -326,14 +309,9 @@ fn a_rollback_is_undone_with_its_streams() {
 fn a_server_has_its_records_again() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
-    let serve = || {
-        let addresses = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
-        let node = Node::start(cairnlog("serve", log).args(addresses).args(SEGMENT));
-        node.wait_until_ready();
-        node
-    };
+    let serve = || Node::start_ready(cairnlog("serve", log).args(ANY_PORTS).args(SEGMENT));
     let import = |node: &Node, flags: &[&str], lines: std::ops::Range<u64>| {
-        text(feed(client(node, "append").args(flags), lines_of(lines).as_bytes()))
+        text(feed(node.client("append").args(flags), lines_of(lines).as_bytes()))
     };
     let node = serve();
     import(&node, &["--stream", "visits", "--create"], 0..100);
@@ -353,7 +331,7 @@ fn a_server_has_its_records_again() {
     let node = serve();
     assert_eq!(import(&node, &["--producer", "shop", "--print-lsn"], 0..500), imported);
     import(&node, &["--stream", "visits"], 2000..2001);
-    let mut read = client(&node, "read");
+    let mut read = node.client("read");
     let visits = text(read.args(["--stream", "visits"]).output().unwrap());
     assert_eq!(visits, lines_of(0..2001));
     node.stop();

@@ -6,41 +6,24 @@ mod sessions;
 mod tokens;
 mod whole;
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Read};
 use std::net::TcpStream;
 
-use crate::common::serving::{Node, TIMEOUT};
-use crate::common::{Scratch, answer, bare, cairnlog, complaint};
+use crate::common::http::{self, Response};
+use crate::common::serving::{Node, serve};
+use crate::common::{Scratch, answer, bare, complaint};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-pub(crate) fn serve(scratch: &Scratch, flags: &[&str]) -> Node {
-    let mut serve = cairnlog("serve", &scratch.log());
-    let node =
-        Node::start(serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]).args(flags));
-    node.wait_until_ready();
-    node
-}
-
 fn open(node: &Node, method: &str, path: &str, headers: &str, body: &str) -> BufReader<TcpStream> {
-    let mut stream = TcpStream::connect(&node.http).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let length = body.len();
-    // In one piece: after many short ones, the kernel would send a long body slowly.
-    let request = format!(
-        "{method} /v1/{path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
-    );
-    stream.write_all(request.as_bytes()).unwrap();
-    BufReader::new(stream)
+    BufReader::new(http::open(&node.http, &format!("{method} /v1/{path}"), headers, body).unwrap())
 }
 
 /// The status and the JSON of an answer; `null` without a body.
 fn ask_with(node: &Node, method: &str, path: &str, headers: &str, body: &str) -> (u16, Value) {
-    let mut text = String::new();
-    open(node, method, path, headers, body).read_to_string(&mut text).unwrap();
-    let (head, body) = text.split_once("\r\n\r\n").unwrap();
-    let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-    (status, if body.is_empty() { Value::Null } else { serde_json::from_str(body).expect(body) })
+    let Response { status, body, .. } =
+        Response::read(open(node, method, path, headers, body)).unwrap();
+    (status, if body.is_empty() { Value::Null } else { serde_json::from_str(&body).expect(&body) })
 }
 
 pub(crate) fn ask(node: &Node, method: &str, path: &str, body: Value) -> (u16, Value) {

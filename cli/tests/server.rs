@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::common::serving::{Node, TIMEOUT, eventually, text};
+use crate::common::serving::{ANY_PORTS, Node, TIMEOUT, eventually, serve_short_segments, text};
 use crate::common::{
     Running, SEGMENT, Scratch, answer, append, assert_code, bare, cairnlog, complaint, contents,
     feed, has_time, in_front, lines_of,
@@ -16,37 +16,23 @@ use rcgen::{CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, K
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-const ANY_PORTS: [&str; 4] = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
-
-fn serve(directory: &Path) -> Node {
-    let node = Node::start(cairnlog("serve", directory).args(ANY_PORTS).args(SEGMENT));
-    node.wait_until_ready();
-    node
-}
-
 fn status_of(node: &Node) -> Value {
     serde_json::from_str(&node.status()).unwrap()
-}
-
-fn to(node: &Node, command: &str) -> Command {
-    let mut client = bare(command);
-    client.args(["--server", &node.quic]);
-    client
 }
 
 #[test]
 fn numbers_come_back() {
     let scratch = Scratch::new();
-    let node = serve(&scratch.log());
+    let node = serve_short_segments(&scratch.log(), &[]);
     let numbers = lines_of(1..50_001);
-    let output = feed(to(&node, "append").arg("--print-lsn"), numbers.as_bytes());
+    let output = feed(node.client("append").arg("--print-lsn"), numbers.as_bytes());
     assert_eq!(text(output), numbers);
-    assert_eq!(answer(&mut to(&node, "read")), numbers.as_bytes());
-    let some = answer(to(&node, "read").args(["--from", "7", "--to", "900", "--count", "3"]));
+    assert_eq!(answer(&mut node.client("read")), numbers.as_bytes());
+    let some = answer(node.client("read").args(["--from", "7", "--to", "900", "--count", "3"]));
     assert_eq!(some, b"7\n8\n9\n");
     // The same records through the server and from its directory, before and after it ends.
     let json = ["--format", "json"];
-    let through = answer(to(&node, "read").args(json));
+    let through = answer(node.client("read").args(json));
     assert!(through == answer(cairnlog("read", &scratch.log()).args(json)));
     node.stop();
     assert!(through == answer(cairnlog("read", &scratch.log()).args(json)));
@@ -58,16 +44,16 @@ fn numbers_come_back() {
 #[test]
 fn a_named_input_gets_its_lsns_again() {
     let scratch = Scratch::new();
-    let node = serve(&scratch.log());
+    let node = serve_short_segments(&scratch.log(), &[]);
     let input = scratch.path().join("input");
     let import = |lines: String| {
         std::fs::write(&input, lines).unwrap();
-        let mut command = to(&node, "append");
+        let mut command = node.client("append");
         command.args(["--producer", "import", "--print-lsn", "--input"]).arg(&input);
         command.output().unwrap()
     };
     assert_eq!(import(lines_of(1..601)).stdout, lines_of(1..601).as_bytes());
-    answer(to(&node, "append").stdin(std::fs::File::open(&input).unwrap()));
+    answer(node.client("append").stdin(std::fs::File::open(&input).unwrap()));
     let lsns = lines_of((1..601).chain(1201..1401));
     for _ in 0..2 {
         let output = import(lines_of(1..801));
@@ -85,14 +71,14 @@ fn a_named_input_gets_its_lsns_again() {
 #[test]
 fn a_file_and_any_bytes_come_back() {
     let scratch = Scratch::new();
-    let node = serve(&scratch.log());
+    let node = serve_short_segments(&scratch.log(), &[]);
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../Cargo.lock");
-    answer(to(&node, "append").arg("--input").arg(&path));
-    assert_eq!(answer(&mut to(&node, "read")), std::fs::read(path).unwrap());
+    answer(node.client("append").arg("--input").arg(&path));
+    assert_eq!(answer(&mut node.client("read")), std::fs::read(path).unwrap());
     let before = status_of(&node)["end_lsn"].as_u64().unwrap();
     let bytes: Vec<u8> = (0..=255).filter(|byte| *byte != b'\n').collect();
-    text(feed(&mut to(&node, "append"), &bytes));
-    let mut read = to(&node, "read");
+    text(feed(&mut node.client("append"), &bytes));
+    let mut read = node.client("read");
     let found = answer(read.args(["--from", &before.to_string()]));
     assert_eq!(found, [&bytes[..], b"\n"].concat());
 }
@@ -101,8 +87,8 @@ fn a_file_and_any_bytes_come_back() {
 fn what_arrived_is_acknowledged_at_once() {
     for ack in ["buffered", "local", "quorum", "all"] {
         let scratch = Scratch::new();
-        let node = serve(&scratch.log());
-        let mut command = to(&node, "append");
+        let node = serve_short_segments(&scratch.log(), &[]);
+        let mut command = node.client("append");
         let mut running = Running::start(command.args(["--print-lsn", "--ack", ack]));
         running.write("one\n");
         assert_eq!(running.read_line(), "1\n", "{ack}");
@@ -120,17 +106,17 @@ fn what_arrived_is_acknowledged_at_once() {
 #[test]
 fn readers_follow() {
     let scratch = Scratch::new();
-    let node = serve(&scratch.log());
-    let mut following = Running::start(to(&node, "read").args(["--follow", "--count", "4"]));
+    let node = serve_short_segments(&scratch.log(), &[]);
+    let mut following = Running::start(node.client("read").args(["--follow", "--count", "4"]));
     for (line, others) in [("one\n", "two\n"), ("three\n", "four\n")] {
-        text(feed(&mut to(&node, "append"), line.as_bytes()));
+        text(feed(&mut node.client("append"), line.as_bytes()));
         assert_eq!(following.read_line(), line);
-        text(feed(&mut to(&node, "append"), others.as_bytes()));
+        text(feed(&mut node.client("append"), others.as_bytes()));
         assert_eq!(following.read_line(), others);
     }
     assert_eq!(following.end(), Some(0));
     // A reader whose output is closed ends by itself.
-    let mut unheard = Running::start(to(&node, "read").arg("--follow"));
+    let mut unheard = Running::start(node.client("read").arg("--follow"));
     assert_eq!(unheard.read_line(), "one\n");
     unheard.close_stdout();
     assert_eq!(unheard.end(), Some(0));
@@ -139,9 +125,9 @@ fn readers_follow() {
 #[test]
 fn status_and_health_checks_answer() {
     let scratch = Scratch::new();
-    let node = serve(&scratch.log());
-    text(feed(&mut to(&node, "append"), lines_of(1..11).as_bytes()));
-    let json = text(to(&node, "status").args(["--format", "json"]).output().unwrap());
+    let node = serve_short_segments(&scratch.log(), &[]);
+    text(feed(&mut node.client("append"), lines_of(1..11).as_bytes()));
+    let json = text(node.client("status").args(["--format", "json"]).output().unwrap());
     for status in [status_of(&node), serde_json::from_str::<Value>(&json).unwrap()] {
         assert_eq!(status["node_id"], 1, "{status}");
         assert_eq!(status["role"], "leader", "{status}");
@@ -153,7 +139,7 @@ fn status_and_health_checks_answer() {
         assert_eq!(status["degraded"], false, "{status}");
         assert!(status["epoch"].as_u64().unwrap() >= 1, "{status}");
     }
-    assert!(text(to(&node, "status").output().unwrap()).contains("leader"));
+    assert!(text(node.client("status").output().unwrap()).contains("leader"));
     assert_eq!(node.get("/livez").unwrap().0, 200);
     let (code, metrics) = node.get("/metrics").unwrap();
     assert_eq!(code, 200);
@@ -166,11 +152,11 @@ fn status_and_health_checks_answer() {
 #[test]
 fn connections_are_measured() {
     let scratch = Scratch::new();
-    let node = serve(&scratch.log());
+    let node = serve_short_segments(&scratch.log(), &[]);
     for (ack, writers, in_flight) in [("buffered", 1, 1), ("quorum", 3, 8)] {
         let writers = format!("{writers}");
         let in_flight = format!("{in_flight}");
-        let mut command = to(&node, "bench");
+        let mut command = node.client("bench");
         command.args(["--format", "json", "--seconds", "2", "--ack", ack]);
         command.args(["--writers", &writers, "--in-flight", &in_flight]);
         let answer: Value = serde_json::from_slice(&answer(&mut command)).unwrap();
@@ -196,7 +182,7 @@ fn signals_end_the_server_cleanly() {
         let node = Node::start(&mut in_front(&command));
         assert_eq!(hear(), "READY=1");
         // Records in memory become durable when the server ends.
-        text(feed(to(&node, "append").args(["--ack", "buffered"]), b"one\ntwo\n"));
+        text(feed(node.client("append").args(["--ack", "buffered"]), b"one\ntwo\n"));
         // `timeout` signals the process and its process group: two signals at the same time count
         // as one.
         (0..2).for_each(|_| node.signal(signal));
@@ -253,8 +239,8 @@ fn an_ignored_hangup_stays_ignored() {
 fn an_idle_server_ends_at_once() {
     let scratch = Scratch::new();
     for _ in 0..5 {
-        let node = serve(&scratch.log());
-        text(feed(&mut to(&node, "append"), b"one\n"));
+        let node = serve_short_segments(&scratch.log(), &[]);
+        text(feed(&mut node.client("append"), b"one\n"));
         let start = Instant::now();
         node.stop();
         // Waiting for clients would take 3 s.
@@ -267,8 +253,8 @@ fn a_kill_loses_nothing_acknowledged() {
     let scratch = Scratch::new();
     let mut acknowledged = Vec::new();
     for round in 0..5 {
-        let node = serve(&scratch.log());
-        let mut running = Running::start(to(&node, "append").arg("--print-lsn"));
+        let node = serve_short_segments(&scratch.log(), &[]);
+        let mut running = Running::start(node.client("append").arg("--print-lsn"));
         let lines: Vec<String> = (0..2000).map(|number| format!("{round} {number}")).collect();
         running.write(&(lines.join("\n") + "\n"));
         for line in &lines[..500] {
@@ -290,9 +276,9 @@ fn a_kill_loses_nothing_acknowledged() {
 fn a_directory_has_one_owner() {
     let scratch = Scratch::new();
     append(&scratch.log(), "one\n");
-    let node = serve(&scratch.log());
+    let node = serve_short_segments(&scratch.log(), &[]);
     // Records that were in the directory are served.
-    assert_eq!(answer(&mut to(&node, "read")), b"one\n");
+    assert_eq!(answer(&mut node.client("read")), b"one\n");
     assert_code(&feed(&mut cairnlog("append", &scratch.log()), b"two\n"), 2);
     let mut second = cairnlog("serve", &scratch.log());
     let output = second.args(ANY_PORTS).args(["--log-format", "json"]).output().unwrap();
@@ -366,17 +352,17 @@ fn wrong_certificates_are_reported() {
         command
     };
     for (folder, whose) in [("node-2", "node 2"), ("client", "no name like node-N.cairnlog")] {
-        let output = serve(folder).output().unwrap();
+        let output = serve_short_segments(folder, &[]).output().unwrap();
         assert_code(&output, 2);
         assert!(complaint(&output).contains(whose), "{output:?}");
     }
-    let node = Node::start(&mut serve("node-1"));
+    let node = Node::start(&mut serve_short_segments("node-1", &[]));
     let start = Instant::now();
-    let output = feed(&mut to(&node, "append"), b"one\n");
+    let output = feed(&mut node.client("append"), b"one\n");
     assert_code(&output, 2);
     assert!(complaint(&output).contains("--tls-dir"), "{output:?}");
     assert!(start.elapsed() < Duration::from_secs(20), "the connection was retried");
-    answer(to(&node, "status").arg("--tls-dir").arg(made.join("client")));
+    answer(node.client("status").arg("--tls-dir").arg(made.join("client")));
     node.stop();
 }
 
@@ -437,7 +423,7 @@ fn certificates_warn_before_they_end() {
             .1
             .contains("cairnlog_certificate_end_seconds{certificate=\"own\"} ")
     );
-    let output = to(&node, "status").arg("--tls-dir").arg(client).output().unwrap();
+    let output = node.client("status").arg("--tls-dir").arg(client).output().unwrap();
     assert!(complaint(&output).contains("client: the certificate in cert.pem expires in 10 days"));
     let line = text(output);
     assert!(
@@ -450,8 +436,8 @@ fn certificates_warn_before_they_end() {
 #[test]
 fn status_is_shown_again_and_again() {
     let scratch = Scratch::new();
-    let node = serve(&scratch.log());
-    let mut watching = Running::start(to(&node, "status").arg("--watch"));
+    let node = serve_short_segments(&scratch.log(), &[]);
+    let mut watching = Running::start(node.client("status").arg("--watch"));
     for part in ["node 1 leads, epoch 1", "records/s  "].repeat(2) {
         loop {
             let line = watching.read_line();
@@ -510,7 +496,7 @@ fn events_as_json_are_objects_one_a_line() {
     };
     let node = with(&["--log-format", "json", "--log-level", "debug"]);
     node.wait_for_log(&["\"event\":\"leads\""]);
-    text(feed(&mut to(&node, "append"), b"one\n"));
+    text(feed(&mut node.client("append"), b"one\n"));
     node.wait_for_log(&["\"event\":\"client_gone\""]);
     let lines = node.log_lines();
     for line in &lines {

@@ -5,13 +5,11 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::common::serving::{Node, eventually};
+use crate::common::serving::{ANY_PORTS, Node, eventually, serve, serve_short_segments};
 use crate::common::{
     SEGMENT, Scratch, answer, assert_code, bare, cairnlog, complaint, feed, lines_of,
 };
 use serde_json::Value;
-
-const ANY_PORTS: [&str; 4] = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
 
 /// `cairnlog stream COMMAND NAME PLACE`
 fn stream(command: &str, name: &str, place: &[&str]) -> Command {
@@ -209,8 +207,7 @@ fn a_bad_line_costs_no_other_one(place: &[&str]) {
 #[test]
 fn a_late_bad_line_keeps_the_order() {
     let scratch = Scratch::new();
-    let node = Node::start(cairnlog("serve", &scratch.log()).args(ANY_PORTS).args(SEGMENT));
-    node.wait_until_ready();
+    let node = serve_short_segments(&scratch.log(), &[]);
     let place = ["--server", &node.quic];
     answer(stream("create", "app", &place).args(["--content-type", "application/json"]));
 
@@ -240,8 +237,7 @@ fn bench_appends_to_a_stream() {
     let flags = ["--stream", "load", "--in-flight", "8", "--record-bytes", "9", "--seconds", "0.1"];
     assert!(refused(cairnlog("bench", &scratch.log()).args(flags), 2).contains("--server"));
 
-    let node = Node::start(cairnlog("serve", &scratch.log()).args(ANY_PORTS).args(SEGMENT));
-    node.wait_until_ready();
+    let node = serve_short_segments(&scratch.log(), &[]);
     let place = ["--server", &node.quic];
     assert_code(&on("bench", &place).args(flags).output().unwrap(), 0);
     let first = answer(on("read", &place).args(["--stream", "load", "--count", "1"]));
@@ -266,11 +262,7 @@ fn a_directory_has_streams() {
 #[test]
 fn a_server_has_streams_and_gets_some_back() {
     let scratch = Scratch::new();
-    let start = || {
-        let node = Node::start(cairnlog("serve", &scratch.log()).args(ANY_PORTS).args(SEGMENT));
-        node.wait_until_ready();
-        node
-    };
+    let start = || serve_short_segments(&scratch.log(), &[]);
     let node = start();
     streams_work(&["--server", &node.quic]);
     // An empty range needs no answer.
@@ -311,8 +303,7 @@ fn a_server_has_streams_and_gets_some_back() {
 #[test]
 fn exactly_one_stream_comes_back() {
     let scratch = Scratch::new();
-    let node = Node::start(cairnlog("serve", &scratch.log()).args(ANY_PORTS));
-    node.wait_until_ready();
+    let node = serve(&scratch, &[]);
     let place = ["--server", &node.quic];
     let backup_to = |name: &str| {
         let url = scratch.path().join(name);
@@ -351,8 +342,7 @@ fn a_server_warns_of_records_that_are_removed_early() {
     let scratch = Scratch::new();
     let mut serve = cairnlog("serve", &scratch.log());
     let limits = ["--retain-seconds", "60", "--retain-bytes", "256KiB"];
-    let node = Node::start(serve.args(ANY_PORTS).args(SEGMENT).args(limits));
-    node.wait_until_ready();
+    let node = Node::start_ready(serve.args(ANY_PORTS).args(SEGMENT).args(limits));
     let place = ["--server", &*node.quic];
     for (name, seconds) in [("short", "59"), ("books", "2d")] {
         answer(&mut stream("create", name, &[&place[..], &["--keep-for", seconds]].concat()));
@@ -399,8 +389,7 @@ fn a_server_warns_of_records_that_are_removed_early() {
 #[test]
 fn a_reader_of_a_directory_ends_with_its_stream() {
     let scratch = Scratch::new();
-    let node = Node::start(cairnlog("serve", &scratch.log()).args(ANY_PORTS));
-    node.wait_until_ready();
+    let node = serve(&scratch, &[]);
     let place = ["--server", &*node.quic];
     let append = |lines: &[u8]| {
         text(feed(on("append", &place).args(["--stream", "a", "--create"]), lines));
@@ -453,8 +442,7 @@ fn a_reader_of_a_directory_ends_if_nothing_can_come() {
 #[test]
 fn an_offset_belongs_to_one_stream() {
     let scratch = Scratch::new();
-    let node = Node::start(cairnlog("serve", &scratch.log()).args(ANY_PORTS));
-    node.wait_until_ready();
+    let node = serve(&scratch, &[]);
     let place = ["--server", &*node.quic];
     let append = || {
         text(feed(on("append", &place).args(["--stream", "a", "--create"]), b"x\n"));
@@ -509,8 +497,7 @@ fn a_trim_keeps_what_a_consumer_of_the_log_needs() {
 fn expired_chats_free_their_space() {
     let scratch = Scratch::new();
     let mut serve = cairnlog("serve", &scratch.log());
-    let node = Node::start(serve.args(ANY_PORTS).args(SEGMENT).args(["--undo-seconds", "1"]));
-    node.wait_until_ready();
+    let node = Node::start_ready(serve.args(ANY_PORTS).args(SEGMENT).args(["--undo-seconds", "1"]));
     let place = ["--server", &node.quic];
     answer(&mut stream("create", "clock", &place));
     let lines = format!("{}\n", "z".repeat(9000)).repeat(50);
@@ -534,11 +521,7 @@ fn expired_chats_free_their_space() {
 #[test]
 fn a_folder_gets_a_log_of_its_own() {
     let scratch = Scratch::new();
-    let start = || {
-        let node = Node::start(cairnlog("serve", &scratch.log()).args(ANY_PORTS).args(SEGMENT));
-        node.wait_until_ready();
-        node
-    };
+    let start = || serve_short_segments(&scratch.log(), &[]);
     let node = start();
     let log = |node: &Node, args: &[&str]| {
         let mut log = bare("log");

@@ -10,7 +10,7 @@ use std::process::{Child, ChildStderr, ChildStdin, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use crate::common::processes::{send_signal, wait_until_idle};
-use crate::common::serving::{Node, eventually};
+use crate::common::serving::{ANY_PORTS, Node, eventually};
 use crate::common::{
     SEGMENT, Scratch, answer, assert_code, bare, cairnlog, feed, in_front, lines_of,
 };
@@ -176,8 +176,7 @@ fn ctrl_c_says_how_many_records_are_stored() {
 fn ctrl_c_counts_on_servers_too() {
     let scratch = Scratch::new();
     let mut serve = cairnlog("serve", &scratch.log());
-    let node = Node::start(serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]));
-    node.wait_until_ready();
+    let node = Node::start_ready(serve.args(ANY_PORTS));
     let append = || {
         let mut command = bare("append");
         command.args(["--server", &node.quic]);
@@ -300,8 +299,7 @@ const PLACES: [&[&str]; 2] = [&[], &["--stream", "audit"]];
 /// Starts a server with a stream. `listen`: an address that it had before, or any.
 fn serve(log: &Path, listen: &str) -> Node {
     let mut serve = cairnlog("serve", log);
-    let node = Node::start(serve.args(["--listen", listen, "--http", "127.0.0.1:0"]));
-    node.wait_until_ready();
+    let node = Node::start_ready(serve.args(["--listen", listen, "--http", "127.0.0.1:0"]));
     answer(to(&node.quic, "append", PLACES[1]).arg("--create"));
     node
 }
@@ -482,9 +480,7 @@ fn kept_lines_stay_with_their_stream() {
 fn a_line_over_the_limit_of_the_servers_is_skipped() {
     let scratch = Scratch::new();
     let mut serve = cairnlog("serve", &scratch.log());
-    let node =
-        Node::start(serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]).args(SEGMENT));
-    node.wait_until_ready();
+    let node = Node::start_ready(serve.args(ANY_PORTS).args(SEGMENT));
     answer(to(&node.quic, "append", PLACES[1]).arg("--create"));
     let status = answer(&mut to(&node.quic, "status", &["--format", "json"]));
     let status: serde_json::Value = serde_json::from_slice(&status).unwrap();

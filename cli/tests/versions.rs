@@ -9,8 +9,6 @@ mod compaction;
 mod compaction_gate;
 mod envelopes;
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,8 +16,9 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crate::common::http::exchange;
 use crate::common::releases::{release_of_format_3, release_of_format_4, released};
-use crate::common::serving::{Node, TIMEOUT, eventually};
+use crate::common::serving::{ANY_PORTS, Node, eventually};
 use crate::common::{
     SEGMENT, Scratch, answer, assert_code, bare, cairnlog, complaint, feed, of_program,
 };
@@ -80,25 +79,15 @@ fn post(node: &str, number: u64) -> Result<(), String> {
     send(node, "POST", &producer, &order(number))
 }
 
-/// Sends a request about the stream. Fails if it may be repeated.
+/// Sends a request about the stream. Returns an error if it may be retried.
 fn send(node: &str, method: &str, headers: &str, body: &str) -> Result<(), String> {
-    let ask = || {
-        let mut stream = TcpStream::connect(node)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        write!(
-            stream,
-            "{method} /v1/stream/orders HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
-             Content-Type: application/json\r\n{headers}Content-Length: {}\r\n\r\n{body}",
-            body.len()
-        )?;
-        let mut text = String::new();
-        stream.read_to_string(&mut text)?;
-        Ok(text)
-    };
-    let text = ask().map_err(|error: std::io::Error| error.to_string())?;
-    match text.split(' ').nth(1) {
-        Some("200" | "201" | "204") => Ok(()),
-        _ => Err(format!("{node}: {text}")),
+    let headers = format!("Content-Type: application/json\r\n{headers}");
+    let response = exchange(node, &format!("{method} /v1/stream/orders"), &headers, body);
+    let response = response.map_err(|error| error.to_string())?;
+    match response.status {
+        200 | 201 | 204 => Ok(()),
+        500.. => Err(format!("{node}: {response:?}")),
+        _ => panic!("{node}: {response:?}"),
     }
 }
 
@@ -109,9 +98,8 @@ fn an_old_server_takes_what_it_can() {
     let released = release_of_format_3();
     let scratch = Scratch::new();
     let mut serve = cairnlog("serve", &scratch.log());
-    serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]).args(SEGMENT);
-    let node = Node::start(&mut of_program(&released, &serve));
-    node.wait_until_ready();
+    serve.args(ANY_PORTS).args(SEGMENT);
+    let node = Node::start_ready(&mut of_program(&released, &serve));
     let to = |command: &str, args: &[&str]| -> Command {
         let mut command = bare(command);
         command.args(args).args(["--server", &node.quic]);

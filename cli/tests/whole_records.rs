@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::common::serving::{Node, eventually, text};
+use crate::common::serving::{Node, eventually, serve_directory, text};
 use crate::common::{SEGMENT, Scratch, answer, assert_code, bare, cairnlog, complaint, feed};
 use crate::replicas::{Cluster, Loopback};
 use cairnlog_engine::Config;
@@ -60,14 +60,6 @@ impl<'a> Place<'a> {
     }
 }
 
-fn serve(directory: &Path, flags: &[&str]) -> Node {
-    let mut serve = cairnlog("serve", directory);
-    serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]).args(flags);
-    let node = Node::start(&mut serve);
-    node.wait_until_ready();
-    node
-}
-
 fn append_embedded(directory: &Path, appends: &[StreamAppend<'_>]) {
     let log = StreamLog::open(directory, Config::default()).unwrap();
     for append in appends {
@@ -113,7 +105,7 @@ fn on_both_places(check: impl Fn(Place<'_>)) {
 
     let served = scratch.path().join("served");
     create_orders(&served);
-    let node = serve(&served, &[]);
+    let node = serve_directory(&served, &[]);
     check(Place::server(&node));
     node.stop();
 }
@@ -158,7 +150,7 @@ fn a_copy_through_json_is_exact() {
 #[test]
 fn a_line_may_be_longer_than_its_record() {
     let scratch = Scratch::new();
-    let node = serve(&scratch.log(), &SEGMENT);
+    let node = serve_directory(&scratch.log(), &SEGMENT);
     let place = Place::server(&node);
     let escaped = json!({"key": "k", "data": "\u{1}".repeat(20_000)});
     let too_long = json!({"key": "k".repeat(100_000), "data": ""});
@@ -232,7 +224,7 @@ fn level_max_refuses_envelopes_and_status_shows_the_level() {
     let scratch = Scratch::new();
     let file = scratch.path().join("cairnlog.toml");
     fs::write(&file, "level_max = 4\n").unwrap();
-    let node = serve(&scratch.log(), &["--config", file.to_str().unwrap()]);
+    let node = serve_directory(&scratch.log(), &["--config", file.to_str().unwrap()]);
     let place = Place::server(&node);
     assert_code(&place.append_json("orders", r#"{"data":"plain"}"#), 0);
     let refused = place.append_json("orders", KEYED);
@@ -241,7 +233,7 @@ fn level_max_refuses_envelopes_and_status_shows_the_level() {
     assert!(!place.print("status").contains("locked out"));
     node.stop();
 
-    let node = serve(&scratch.log(), &[]);
+    let node = serve_directory(&scratch.log(), &[]);
     let place = Place::server(&node);
     assert_code(&place.append_json("orders", KEYED), 0);
     assert_eq!(place.objects("status")[0]["format_level"], 5);
@@ -258,7 +250,7 @@ fn level_max_refuses_envelopes_and_status_shows_the_level() {
 #[test]
 fn a_digest_file_keeps_its_version() {
     let scratch = Scratch::new();
-    let node = serve(&scratch.log(), &[]);
+    let node = serve_directory(&scratch.log(), &[]);
     let directory = scratch.path().join("other");
     for place in [Place::server(&node), Place::directory(&directory)] {
         let files = Scratch::new();
@@ -343,7 +335,7 @@ fn a_restored_stream_keeps_envelopes_and_options() {
 
     let backup = scratch.path().join("backup");
     answer(cairnlog("backup", &directory).arg("--to").arg(&backup));
-    let node = serve(&scratch.path().join("served"), &[]);
+    let node = serve_directory(&scratch.path().join("served"), &[]);
     let place = Place::server(&node);
     let mut restore = place.command("restore --as old/");
     restore.args(["--stream", ""]).arg("--from").arg(&backup);
@@ -362,7 +354,7 @@ fn a_restored_stream_keeps_envelopes_and_options() {
 fn a_worker_gets_envelopes_and_a_dead_letter_keeps_them() {
     let scratch = Scratch::new();
     create_orders(&scratch.log());
-    let node = serve(&scratch.log(), &[]);
+    let node = serve_directory(&scratch.log(), &[]);
     let place = Place::server(&node);
 
     let mut work = place.command("work --once --stream orders --consumer copier --format json");
@@ -429,7 +421,7 @@ fn commands_leave_out_reserved_streams() {
     let verdict = text(place.command("verify").arg("--against").arg(&digests).output().unwrap());
     assert!(verdict.contains("1 of 1 digests match") && !verdict.contains(RESERVED), "{verdict}");
 
-    let node = serve(&directory, &[]);
+    let node = serve_directory(&directory, &[]);
     let place = Place::server(&node);
     check(place);
     let streams = eventually("a count of the streams", || {
@@ -454,7 +446,7 @@ fn commands_leave_out_reserved_streams() {
 #[test]
 fn json_lines_keep_their_order_with_many_batches_in_flight() {
     let scratch = Scratch::new();
-    let node = serve(&scratch.log(), &SEGMENT);
+    let node = serve_directory(&scratch.log(), &SEGMENT);
     let place = Place::server(&node);
     place.print("stream create events --content-type application/json");
 

@@ -5,7 +5,7 @@ mod claims;
 mod command;
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
 use std::process::{Child, Command};
 use std::sync::Mutex;
@@ -14,36 +14,16 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::common::serving::{Node, TIMEOUT, eventually, text};
-use crate::common::{Random, Scratch, answer, assert_code, bare, cairnlog, complaint, needs};
+use crate::common::http::{exchange, open};
+use crate::common::serving::{Node, TIMEOUT, eventually, serve, text};
+use crate::common::{Random, Scratch, answer, assert_code, bare, complaint, needs};
 use crate::replicas::{Cluster, Loopback};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-fn serve(scratch: &Scratch, flags: &[&str]) -> Node {
-    let mut serve = cairnlog("serve", &scratch.log());
-    let node =
-        Node::start(serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]).args(flags));
-    node.wait_until_ready();
-    node
-}
-
-fn open(address: &str, request: &str, headers: &str, body: &str) -> std::io::Result<TcpStream> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    let length = body.len();
-    write!(
-        stream,
-        "{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
-    )?;
-    Ok(stream)
-}
-
 fn ask(address: &str, request: &str, headers: &str, body: &str) -> Option<(u16, Value)> {
-    let mut text = String::new();
-    open(address, request, headers, body).ok()?.read_to_string(&mut text).ok()?;
-    let (head, body) = text.split_once("\r\n\r\n")?;
-    Some((head.split(' ').nth(1)?.parse().ok()?, serde_json::from_str(body).ok()?))
+    let response = exchange(address, request, headers, body).ok()?;
+    Some((response.status, serde_json::from_str(&response.body).ok()?))
 }
 
 /// A request to `/v1/log/` that must get an answer.

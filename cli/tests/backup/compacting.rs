@@ -1,9 +1,9 @@
 //! Backups of a compacted log: from a server, in a bucket, and for single streams.
 
-use super::{back_up, backup, client, object, refusal, restore};
-use crate::common::serving::{eventually, text};
+use super::{back_up, backup, object, refusal, restore};
+use crate::common::serving::{eventually, serve_short_segments, text};
 use crate::common::{Scratch, cairnlog, feed};
-use crate::gaps::{KEPT_RECORDS, compact, serve, write_log, write_streams};
+use crate::gaps::{KEPT_RECORDS, compact, write_log, write_streams};
 use crate::moto::{BUCKET, Moto};
 
 fn kept_records() -> String {
@@ -16,8 +16,8 @@ fn a_stream_is_restored_from_the_backup_of_a_compacted_server() {
     let url = &*scratch.path().join("backup");
     write_streams(&scratch.log());
     compact(&scratch.log());
-    let node = serve(&scratch.log(), &[]);
-    back_up(&mut client("backup", &node), url);
+    let node = serve_short_segments(&scratch.log(), &[]);
+    back_up(&mut node.client("backup"), url);
     let listed = object(&mut backup("list", url), 0);
     let range = &listed["ranges"][0];
     let horizon_lsn = range["horizon_lsn"].as_u64().unwrap();
@@ -27,15 +27,15 @@ fn a_stream_is_restored_from_the_backup_of_a_compacted_server() {
     let restored = &*scratch.path().join("restored");
     let said = refusal(restore(restored, url).args(["--to-lsn", "20"]), 1);
     assert!(said.contains(&format!("records before LSN {horizon_lsn} were compacted")), "{said}");
-    let mut single = client("restore", &node);
+    let mut single = node.client("restore");
     single.arg("--dir").arg(restored).arg("--from").arg(url);
     text(single.args(["--stream", "kept", "--as", "copy"]).output().unwrap());
-    let copy = client("read", &node).args(["--stream", "copy"]).output().unwrap();
+    let copy = node.client("read").args(["--stream", "copy"]).output().unwrap();
     assert_eq!(text(copy), kept_records());
     node.stop();
 
-    let node = serve(restored, &[]);
-    let kept = client("read", &node).args(["--stream", "kept"]).output().unwrap();
+    let node = serve_short_segments(restored, &[]);
+    let kept = node.client("read").args(["--stream", "kept"]).output().unwrap();
     assert_eq!(text(kept), kept_records());
 }
 
@@ -46,11 +46,11 @@ fn a_server_sends_the_checkpoint_at_its_horizon() {
     write_log(&scratch.log());
     compact(&scratch.log());
     // The server takes a later checkpoint when it stops.
-    let node = serve(&scratch.log(), &[]);
-    text(feed(&mut client("append", &node), b"later\n"));
+    let node = serve_short_segments(&scratch.log(), &[]);
+    text(feed(&mut node.client("append"), b"later\n"));
     node.stop();
-    let node = serve(&scratch.log(), &[]);
-    back_up(&mut client("backup", &node), url);
+    let node = serve_short_segments(&scratch.log(), &[]);
+    back_up(&mut node.client("backup"), url);
     let range = &object(&mut backup("list", url), 0)["ranges"][0];
     assert_eq!(range["checkpoints"], 2, "{range}");
     assert_eq!(range["restorable_from_lsn"], range["horizon_lsn"], "{range}");
@@ -68,7 +68,7 @@ fn a_server_prunes_its_backup() {
     flags.extend(["--backup-keep-for", "1s", "--compact", "on", "--undo-seconds", "1"]);
     // The backup has the dead records before the server can remove them.
     back_up(&mut cairnlog("backup", &scratch.log()), &url);
-    let node = serve(&scratch.log(), &flags);
+    let node = serve_short_segments(&scratch.log(), &flags);
     eventually("the server has compacted the backup", || {
         std::fs::metadata(url.join("compacted.json")).map_err(|error| error.to_string())
     });

@@ -1,6 +1,6 @@
 //! Restores that cannot give what the user has asked for, and restores into smaller segments.
 
-use super::{back_up, client, object, read, refusal, restore, serve, text_of};
+use super::{back_up, object, read, refusal, restore, serve_command, text_of};
 use crate::common::serving::{Node, text};
 use crate::common::{Scratch, answer, append, cairnlog, feed, lines_of};
 
@@ -34,19 +34,18 @@ fn a_stream_is_copied_into_small_segments_or_not_at_all() {
         text(feed(&mut command, records.as_bytes()));
     }
     back_up(&mut cairnlog("backup", &scratch.log()), url);
-    let node = Node::start(&mut serve(&scratch.path().join("small")));
-    node.wait_until_ready();
+    let node = Node::start_ready(&mut serve_command(&scratch.path().join("small")));
     let copy = |stream: &str| {
         let mut command = restore(&scratch.path().join("restored"), url);
         command.args(["--server", &node.quic, "--stream", stream, "--as", stream]);
         command
     };
     answer(&mut copy("short"));
-    assert_eq!(text_of(&answer(client("read", &node).args(["--stream", "short"]))), short);
+    assert_eq!(text_of(&answer(node.client("read").args(["--stream", "short"]))), short);
 
     let said = refusal(&mut copy("long"), 2);
     assert!(said.contains("over the limit") && said.contains("was not copied"), "{said}");
-    let listed = text_of(&answer(&mut client("stream list", &node)));
+    let listed = text_of(&answer(&mut node.client("stream list")));
     assert!(listed.starts_with("short ") && listed.lines().count() == 1, "{listed}");
     node.stop();
 }

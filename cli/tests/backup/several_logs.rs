@@ -5,29 +5,27 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::{backup, client, object, refusal, restore, serve, text_of};
+use super::{backup, object, refusal, restore, serve_command, text_of};
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{SEGMENT, Scratch, answer, cairnlog, feed, lines_of};
 use crate::replicas::{Cluster, Loopback};
 
 fn start(directory: &Path) -> Node {
-    let node = Node::start(&mut serve(directory));
-    node.wait_until_ready();
-    node
+    Node::start_ready(&mut serve_command(directory))
 }
 
 fn add_log(node: &Node, number: &str, folder: &str, flags: &[&str]) {
-    answer(client("log add", node).args(["--folder", folder, "--confirm", number]).args(flags));
+    answer(node.client("log add").args(["--folder", folder, "--confirm", number]).args(flags));
 }
 
 fn fill(node: &Node, stream: &str, records: u64) {
-    let mut append = client("append", node);
+    let mut append = node.client("append");
     append.args(["--stream", stream, "--create"]);
     text(feed(&mut append, lines_of(0..records).as_bytes()));
 }
 
 fn records_in(node: &Node, stream: &str) -> usize {
-    text_of(&answer(client("read", node).args(["--stream", stream]))).lines().count()
+    text_of(&answer(node.client("read").args(["--stream", stream]))).lines().count()
 }
 
 /// A stopped server with `orders` and `eu/early` in log 1, `eu/a` in log 2 and `us/a` in log 3.
@@ -164,7 +162,7 @@ fn a_restored_log_keeps_its_old_records() {
     fill(&node, "audit/b", 1);
     node.stop();
     let node = start(&restored);
-    answer(client("log set", &node).args(["2", "--retain-seconds", "1", "--confirm"]));
+    answer(node.client("log set").args(["2", "--retain-seconds", "1", "--confirm"]));
     let has_deleted = |nth: usize| {
         let status: Value = serde_json::from_str(&node.status()).unwrap();
         let log = &status["logs"][nth];
@@ -175,10 +173,10 @@ fn a_restored_log_keeps_its_old_records() {
     fill(&node, "fresh/a", RECORDS);
     eventually("the new log deletes", || has_deleted(1));
     assert_eq!(records_in(&node, "audit/a") as u64, RECORDS);
-    let plan = answer(client("log set", &node).args(["2", "--retain-seconds", "2"]));
+    let plan = answer(node.client("log set").args(["2", "--retain-seconds", "2"]));
     assert!(text_of(&plan).contains("stream resume-expiry"));
 
-    answer(&mut client("stream resume-expiry", &node));
+    answer(&mut node.client("stream resume-expiry"));
     eventually("the restored log deletes", || has_deleted(0));
     node.stop();
 }
@@ -197,9 +195,9 @@ fn a_lost_log_is_restored_alone() {
 
     fs::remove_dir_all(log.join("logs/2")).unwrap();
     let node = start(log);
-    let plan = answer(client("log add", &node).args(["--folder", "eu/", "--lost", "2"]));
+    let plan = answer(node.client("log add").args(["--folder", "eu/", "--lost", "2"]));
     assert!(text_of(&plan).contains("--log 2 --node-id 1`"), "{}", text_of(&plan));
-    let said = refusal(client("log add", &node).args(["--folder", "__cairnlog/"]), 2);
+    let said = refusal(node.client("log add").args(["--folder", "__cairnlog/"]), 2);
     assert!(said.contains("is reserved"), "{said}");
     node.stop();
 

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::{back_up, backup, client, object, refusal, serve};
+use super::{back_up, backup, object, refusal, serve_command};
 use crate::common::serving::{Node, text};
 use crate::common::{Scratch, append, cairnlog, feed, lines_of};
 use crate::moto::{BUCKET, Moto};
@@ -22,9 +22,8 @@ fn prune_needs_no_bulk_deletion() {
         head.starts_with("POST").then_some("NotImplemented")
     });
     for _ in 0..2 {
-        let node = Node::start(&mut serve(&scratch.log()));
-        node.wait_until_ready();
-        text(feed(&mut client("append", &node), lines_of(0..15_000).as_bytes()));
+        let node = Node::start_ready(&mut serve_command(&scratch.log()));
+        text(feed(&mut node.client("append"), lines_of(0..15_000).as_bytes()));
         // The server takes a checkpoint when it stops.
         node.stop();
         back_up(moto.reached_by(&mut cairnlog("backup", &scratch.log())), &url);

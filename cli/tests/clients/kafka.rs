@@ -35,8 +35,7 @@ fn every_library_uses_topics_and_groups() {
     let scratch = Scratch::new();
     let mut serve = cairnlog("serve", &scratch.log());
     serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--kafka", "127.0.0.1:0"]);
-    let server = Node::start(&mut serve);
-    server.wait_until_ready();
+    let server = Node::start_ready(&mut serve);
     let status: Value = serde_json::from_str(&server.status()).unwrap();
     let address = status["advertised"]["kafka"][0].as_str().unwrap();
 

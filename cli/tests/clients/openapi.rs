@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::PROCESSORS;
+use crate::common::http::{Response, exchange};
 use crate::common::serving::Node;
 use crate::common::{Scratch, answer, bare, cairnlog, needs};
 
@@ -35,8 +36,7 @@ impl Server {
 
         let mut serve = cairnlog("serve", &scratch.log());
         serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--token-file"]);
-        let node = Node::start(serve.arg(tokens));
-        node.wait_until_ready();
+        let node = Node::start_ready(serve.arg(tokens));
         let url = format!("http://{}", node.http);
         Server { node, url, token, scratch }
     }
@@ -61,14 +61,11 @@ impl Server {
 }
 
 #[test]
-#[ignore = "needs curl"]
 fn the_description_is_served_without_a_token() {
     let server = Server::start();
-    let mut curl = needs::program("curl", "curl");
-    curl.args(["-si", "--noproxy", "*", "-H", "Origin: https://editor.example.com"]);
-    let response = answer(curl.arg(format!("{}/openapi.yaml", server.url)));
-    let response = String::from_utf8(response).unwrap();
-    let (head, body) = response.split_once("\r\n\r\n").unwrap();
+    let origin = "Origin: https://editor.example.com\r\n";
+    let Response { head, body, .. } =
+        exchange(&server.node.http, "GET /openapi.yaml", origin, "").unwrap();
     assert!(head.contains("\r\ncontent-type: application/yaml\r\n"), "{head}");
     assert!(head.contains("\r\naccess-control-allow-origin: *\r\n"), "{head}");
     assert_eq!(body, include_str!("../../http/openapi.yaml"));

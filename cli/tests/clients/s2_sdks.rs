@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::common::serving::Node;
+use crate::common::serving::{ANY_PORTS, Node};
 use crate::common::{Scratch, answer, bare, cairnlog, needs};
 use crate::node;
 use crate::replicas::{Cluster, Loopback};
@@ -44,7 +44,7 @@ impl Topic {
         let scratch = Scratch::new();
         let (flags, issuer) = self.prepare_access(&scratch);
         let mut serve = cairnlog("serve", &scratch.log());
-        serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]).args(flags);
+        serve.args(ANY_PORTS).args(flags);
         let server = Node::start(&mut serve);
         self.run_sdks(&programs, &server, &issuer);
         server.stop();

@@ -1,19 +1,14 @@
 //! The private routes of the web UI: the tree of prefixes, the consumers by lag, and the details of
 //! a stream. The last test uses them in a browser.
 
-use std::io::{Write, read_to_string};
-use std::net::TcpStream;
-use std::path::Path;
-
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
+use crate::common::http::exchange;
 use crate::common::releases::release_of_format_4;
-use crate::common::serving::{Node, TIMEOUT, eventually};
-use crate::common::{Scratch, answer, bare, cairnlog, needs};
+use crate::common::serving::{Node, eventually, serve};
+use crate::common::{Scratch, add_token, answer, bare, needs};
 use crate::replicas::{Cluster, Loopback};
-
-const ANY_PORTS: [&str; 4] = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
 
 /// An HTTP client of one node.
 struct Browser<'a> {
@@ -28,18 +23,11 @@ impl Browser<'_> {
 
     /// Returns the status and the body of the response.
     fn send(&self, method: &str, path: &str, body: &str) -> (u16, String) {
-        let mut stream = TcpStream::connect(&self.node.http).unwrap();
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let authorization = self.token.map(|token| format!("Authorization: Bearer {token}\r\n"));
-        let request = format!(
-            "{method} {path} HTTP/1.0\r\nHost: localhost\r\n{}Content-Length: {}\r\n\r\n{body}",
-            authorization.unwrap_or_default(),
-            body.len()
-        );
-        stream.write_all(request.as_bytes()).unwrap();
-        let response = read_to_string(stream).unwrap();
-        let (head, body) = response.split_once("\r\n\r\n").unwrap();
-        (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
+        let headers = authorization.unwrap_or_default();
+        let response =
+            exchange(&self.node.http, &format!("{method} {path}"), &headers, body).unwrap();
+        (response.status, response.body)
     }
 
     /// Retries a request while the cluster is unavailable, and returns the JSON of its response.
@@ -91,17 +79,6 @@ impl Browser<'_> {
     fn consumers(&self, search: &str, field: &str) -> Value {
         self.column("lag", ("search", search), "consumers", field)
     }
-}
-
-fn serve(scratch: &Scratch, flags: &[&str]) -> Node {
-    let node = Node::start(cairnlog("serve", &scratch.log()).args(ANY_PORTS).args(flags));
-    node.wait_until_ready();
-    node
-}
-
-fn token(file: &Path, arguments: &[&str]) -> String {
-    let secret = answer(bare("token").args(arguments).arg("--file").arg(file));
-    String::from_utf8(secret).unwrap().trim().to_owned()
 }
 
 #[test]
@@ -179,9 +156,9 @@ fn malformed_queries_and_other_methods_are_rejected() {
 fn a_token_sees_only_its_prefixes() {
     let scratch = Scratch::new();
     let file = scratch.path().join("tokens.toml");
-    let admin = token(&file, &["admin", "--read", "", "--append", "", "--manage", ""]);
-    let narrow = token(&file, &["narrow", "--read", "shop/eu/", "--read", "shop/us/o"]);
-    let blind = token(&file, &["blind", "--append", ""]);
+    let admin = add_token(&file, &["admin", "--read", "", "--append", "", "--manage", ""]);
+    let narrow = add_token(&file, &["narrow", "--read", "shop/eu/", "--read", "shop/us/o"]);
+    let blind = add_token(&file, &["blind", "--append", ""]);
     let node = serve(&scratch, &["--token-file", file.to_str().unwrap()]);
     let admin = Browser { node: &node, token: Some(&admin) };
     let streams =
@@ -290,8 +267,8 @@ fn a_browser_shows_the_cluster() {
     let _turn = super::PROCESSORS.lock();
     let scratch = Scratch::new();
     let file = scratch.path().join("tokens.toml");
-    let admin = token(&file, &["admin", "--read", "", "--append", "", "--manage", ""]);
-    let narrow = token(&file, &["narrow", "--read", "eu/"]);
+    let admin = add_token(&file, &["admin", "--read", "", "--append", "", "--manage", ""]);
+    let narrow = add_token(&file, &["narrow", "--read", "eu/"]);
 
     let mut cluster = Cluster::automatic(Loopback, &["--token-file", file.to_str().unwrap()]);
     cluster.add_log(2, "eu/");

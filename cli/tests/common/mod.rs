@@ -2,6 +2,7 @@
 //! while they run.
 #![allow(dead_code, reason = "each test crate uses some of it")]
 
+pub(crate) mod http;
 pub(crate) mod needs;
 pub(crate) mod processes;
 pub(crate) mod releases;
@@ -103,6 +104,12 @@ pub(crate) fn append(directory: &Path, input: impl AsRef<[u8]>) -> Vec<u8> {
     let output = feed(command.args(SEGMENT).arg("--print-lsn"), input.as_ref());
     assert_code(&output, 0);
     output.stdout
+}
+
+/// Adds a token to a file with `cairnlog token ARGUMENTS`. Returns its secret.
+pub(crate) fn add_token(file: &Path, arguments: &[&str]) -> String {
+    let secret = answer(bare("token").args(arguments).arg("--file").arg(file));
+    String::from_utf8(secret).unwrap().trim().to_owned()
 }
 
 pub(crate) fn assert_code(output: &Output, code: i32) {

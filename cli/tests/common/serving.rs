@@ -1,7 +1,8 @@
 //! Servers that run while a test talks to them.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
+use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
@@ -9,8 +10,12 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
+use super::http::Response;
 use super::processes::send_signal;
+use super::{SEGMENT, Scratch, bare, cairnlog};
 
+/// The flags with which `serve` takes free ports on the loopback interface.
+pub(crate) const ANY_PORTS: [&str; 4] = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
 /// After this time a test fails instead of waiting on.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// But only after this many attempts: the machine may have been too busy to run the test.
@@ -41,6 +46,21 @@ pub(crate) fn within<T>(
     unreachable!("the loop has no end")
 }
 
+/// Starts a single server on free ports, and waits until it is ready.
+pub(crate) fn serve_directory(directory: &Path, flags: &[&str]) -> Node {
+    Node::start_ready(cairnlog("serve", directory).args(ANY_PORTS).args(flags))
+}
+
+/// [`serve_directory`] for the log of a temporary directory.
+pub(crate) fn serve(scratch: &Scratch, flags: &[&str]) -> Node {
+    serve_directory(&scratch.log(), flags)
+}
+
+/// [`serve_directory`] with the segments of [`SEGMENT`].
+pub(crate) fn serve_short_segments(directory: &Path, flags: &[&str]) -> Node {
+    serve_directory(directory, &[&SEGMENT[..], flags].concat())
+}
+
 /// A running server. It is killed when this is dropped.
 pub(crate) struct Node {
     child: Child,
@@ -66,6 +86,13 @@ impl Node {
         };
         node.quic = behind("QUIC ", "\"quic\":\"");
         node.http = behind("HTTP http://", "\"http\":\"");
+        node
+    }
+
+    /// Starts a server, and waits until it is ready.
+    pub(crate) fn start_ready(command: &mut Command) -> Node {
+        let node = Node::start(command);
+        node.wait_until_ready();
         node
     }
 
@@ -111,6 +138,13 @@ impl Node {
         self.said.lock().unwrap().clone()
     }
 
+    /// `cairnlog COMMAND --server ADDRESS`, for this server.
+    pub(crate) fn client(&self, command: &str) -> Command {
+        let mut client = bare(command);
+        client.args(["--server", &self.quic]);
+        client
+    }
+
     /// The process id.
     pub(crate) fn id(&self) -> u32 {
         self.child.id()
@@ -151,14 +185,10 @@ impl Node {
             let mut stream = TcpStream::connect(&self.http)?;
             stream.set_read_timeout(Some(most))?;
             write!(stream, "GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n")?;
-            let mut text = String::new();
-            stream.read_to_string(&mut text)?;
-            Ok(text)
+            Response::read(stream)
         };
-        let text = ask().map_err(|error: std::io::Error| error.to_string())?;
-        let (head, body) = text.split_once("\r\n\r\n").ok_or("no answer")?;
-        let code = head.split(' ').nth(1).and_then(|code| code.parse().ok()).ok_or("no code")?;
-        Ok((code, body.to_owned()))
+        let response = ask().map_err(|error| error.to_string())?;
+        Ok((response.status, response.body))
     }
 
     /// `/status` as text. Tests that parse JSON do it themselves.

@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::directories::append;
 use super::search::search;
-use super::{CUSTOMER, MARKER, append_to, interleave, printed, read, records, start_server};
-use crate::common::serving::eventually;
+use super::{CUSTOMER, MARKER, append_to, interleave, printed, read, records};
+use crate::common::serving::{eventually, serve_short_segments};
 use crate::common::{Scratch, answer, assert_code, cairnlog, complaint};
 
 #[test]
@@ -62,7 +62,7 @@ fn other_commands_do_not_compact() {
 #[test]
 fn compact_refuses_a_server_and_a_log_without_streams() {
     let scratch = Scratch::new();
-    start_server(&scratch.log(), &[]).stop();
+    serve_short_segments(&scratch.log(), &[]).stop();
     let refused = cairnlog("compact", &scratch.log()).output().unwrap();
     assert_code(&refused, 2);
     assert!(complaint(&refused).contains("Start it with `--compact on`"), "{refused:?}");

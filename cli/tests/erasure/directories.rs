@@ -6,10 +6,9 @@ use std::process::Command;
 use super::repeating::next_command;
 use super::search::search;
 use super::{
-    ALL, CUSTOMER, MARKER, PATIENT, append_to, assert_erased, client, interleave, printed, read,
-    records, start_server,
+    ALL, CUSTOMER, MARKER, PATIENT, append_to, assert_erased, interleave, printed, read, records,
 };
-use crate::common::serving::eventually;
+use crate::common::serving::{eventually, serve_short_segments};
 use crate::common::{SEGMENT, Scratch, answer, assert_code, cairnlog, complaint};
 use crate::mounted::Mounted;
 use crate::replicas::{Cluster, Loopback};
@@ -111,12 +110,12 @@ fn a_stopped_server_is_erased_in_all_logs() {
     let log = &*scratch.log();
     let backup = scratch.path().join("backup");
     let flags = ["--node-id", "2", "--backup-to", backup.to_str().unwrap()];
-    let node = start_server(log, &flags);
-    answer(client("log add", &node).args(["--prefix", "eu/", "--confirm", "2"]));
+    let node = serve_short_segments(log, &flags);
+    answer(node.client("log add").args(["--prefix", "eu/", "--confirm", "2"]));
     let customer = format!("eu/{CUSTOMER}");
-    let orders = interleave(|| client("append", &node), &customer, "eu/orders");
-    append_to(client("append", &node), CUSTOMER, MARKER);
-    answer(client("stream delete", &node).arg(CUSTOMER));
+    let orders = interleave(|| node.client("append"), &customer, "eu/orders");
+    append_to(node.client("append"), CUSTOMER, MARKER);
+    answer(node.client("stream delete").arg(CUSTOMER));
     eventually("a backup of both logs", || {
         let paths = [log.join("backups.json"), backup.join("logs/2/manifest.json")];
         if paths.iter().all(|path| path.exists()) { Ok(()) } else { Err(format!("{paths:?}")) }
@@ -134,9 +133,9 @@ fn a_stopped_server_is_erased_in_all_logs() {
 
     answer(erase(log).arg("--backup").arg(&backup));
     assert_erased(scratch.path());
-    let node = start_server(log, &flags);
-    assert!(read(client("read", &node), "eu/orders") == orders);
-    append_to(client("append", &node), "eu/orders", "one more");
+    let node = serve_short_segments(log, &flags);
+    assert!(read(node.client("read"), "eu/orders") == orders);
+    append_to(node.client("append"), "eu/orders", "one more");
 }
 
 #[test]

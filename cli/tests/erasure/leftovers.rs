@@ -1,7 +1,8 @@
 //! Records that an erasure could overlook: in other partitions and backups, or not yet trimmed.
 
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use cairnlog_engine::Config;
 use cairnlog_engine::streams::{OptionsChange, StreamAppend, StreamLog, StreamSettings};
@@ -11,12 +12,36 @@ use serde_json::{Value, json};
 
 use super::repeating::next_command;
 use super::search::search;
-use super::{
-    ALL, CUSTOMER, MARKER, PATIENT, append_to, assert_erased, client, printed, read, start_server,
-};
-use crate::common::serving::eventually;
+use super::{ALL, CUSTOMER, MARKER, PATIENT, append_to, assert_erased, printed, read};
+use crate::common::serving::{Node, eventually, serve_short_segments};
 use crate::common::{Scratch, answer, cairnlog};
 use crate::replicas::{Cluster, Loopback};
+
+/// A log that commands reach through its server, if it has one.
+struct Target {
+    directory: PathBuf,
+    server: Option<Node>,
+}
+
+impl Target {
+    fn command(&self, name: &str) -> Command {
+        match &self.server {
+            Some(node) => node.client(name),
+            None => cairnlog(name, &self.directory),
+        }
+    }
+}
+
+/// Runs `test` twice, each time on a new log that `write` has filled.
+fn without_and_with_a_server(write: fn(&Path), test: impl Fn(&Target)) {
+    for has_server in [false, true] {
+        let scratch = Scratch::new();
+        let directory = scratch.log();
+        write(&directory);
+        let server = has_server.then(|| serve_short_segments(&directory, &[]));
+        test(&Target { directory, server });
+    }
+}
 
 /// Writes the topic `visits` with four partitions, and two streams that only look like partitions.
 fn write_topic(directory: &Path) {
@@ -36,63 +61,49 @@ fn write_topic(directory: &Path) {
 
 #[test]
 fn other_partitions_are_listed_until_they_are_deleted() {
-    for has_server in [false, true] {
-        let scratch = Scratch::new();
-        write_topic(&scratch.log());
-        let node = has_server.then(|| start_server(&scratch.log(), &[]));
-        let command = |name| match &node {
-            Some(node) => client(name, node),
-            None => cairnlog(name, &scratch.log()),
-        };
-        printed(command("stream erase visits~old").args(PATIENT), 0);
-        let report = printed(command("stream erase visits~2 --format json").args(PATIENT), 1);
+    without_and_with_a_server(write_topic, |log| {
+        printed(log.command("stream erase visits~old").args(PATIENT), 0);
+        let report = printed(log.command("stream erase visits~2 --format json").args(PATIENT), 1);
         let report: Value = serde_json::from_str(&report).unwrap();
         assert_eq!(report["partitions"], json!(["visits", "visits~1", "visits~3"]));
 
-        let mut lines = printed(command("stream erase visits").args(PATIENT), 1);
+        let mut lines = printed(log.command("stream erase visits").args(PATIENT), 1);
         for partition in ["visits~3", "visits~1"] {
             lines = printed(&mut next_command(&lines), 1);
             assert!(lines.contains(&format!("the partition {partition} keeps")), "{lines}");
-            assert_eq!(read(command("read"), partition).trim_end(), MARKER);
-            answer(command("stream delete").arg(partition));
+            assert_eq!(read(log.command("read"), partition).trim_end(), MARKER);
+            answer(log.command("stream delete").arg(partition));
         }
         printed(&mut next_command(&lines), 0);
-        assert_erased(&scratch.log());
-        assert_eq!(read(command("read"), "visits~4"), "stays\n");
-    }
+        assert_erased(&log.directory);
+        assert_eq!(read(log.command("read"), "visits~4"), "stays\n");
+    });
 }
 
 #[test]
 fn partitions_are_listed_after_the_first_is_gone() {
-    for has_server in [false, true] {
-        let scratch = Scratch::new();
-        write_topic(&scratch.log());
-        let node = has_server.then(|| start_server(&scratch.log(), &[]));
-        let command = |name| match &node {
-            Some(node) => client(name, node),
-            None => cairnlog(name, &scratch.log()),
-        };
-        answer(&mut command("stream delete visits~4"));
-        printed(command("stream erase visits").args(PATIENT), 1);
-        let report = printed(command("stream erase visits~2 --format json").args(PATIENT), 1);
+    without_and_with_a_server(write_topic, |log| {
+        answer(&mut log.command("stream delete visits~4"));
+        printed(log.command("stream erase visits").args(PATIENT), 1);
+        let report = printed(log.command("stream erase visits~2 --format json").args(PATIENT), 1);
         let report: Value = serde_json::from_str(&report).unwrap();
         assert_eq!(report["partitions"], json!(["visits~1", "visits~3"]));
 
-        let lines = printed(command("stream erase visits~1").args(PATIENT), 1);
+        let lines = printed(log.command("stream erase visits~1").args(PATIENT), 1);
         printed(&mut next_command(&lines), 1);
-        printed(command("stream erase visits~3").args(PATIENT), 0);
-        assert_erased(&scratch.log());
-    }
+        printed(log.command("stream erase visits~3").args(PATIENT), 0);
+        assert_erased(&log.directory);
+    });
 }
 
 #[test]
 fn the_backup_of_the_leader_cannot_be_skipped() {
     let scratch = Scratch::new();
     let backup = serve_with_backup(&scratch, "present");
-    let node = start_server(&scratch.log(), &["--backup-to", &backup]);
-    let mut erase = client("stream erase", &node);
+    let node = serve_short_segments(&scratch.log(), &["--backup-to", &backup]);
+    let mut erase = node.client("stream erase");
     printed(erase.args([CUSTOMER, "--skip-backup", &format!("{backup}/")]).args(PATIENT), 1);
-    assert_eq!(read(client("read", &node), CUSTOMER).trim_end(), MARKER);
+    assert_eq!(read(node.client("read"), CUSTOMER).trim_end(), MARKER);
     assert_ne!(search(Path::new(&backup), MARKER), []);
 }
 
@@ -109,8 +120,8 @@ fn wait_for_backup(directory: &Path, backup: &str) {
 fn serve_with_backup(scratch: &Scratch, name: &str) -> String {
     let backup = scratch.path().join(name).display().to_string();
     let flags = ["--backup-to", &backup, "--backup-interval-seconds", "1"];
-    let node = start_server(&scratch.log(), &flags);
-    append_to(client("append", &node), CUSTOMER, MARKER);
+    let node = serve_short_segments(&scratch.log(), &flags);
+    append_to(node.client("append"), CUSTOMER, MARKER);
     wait_for_backup(&scratch.log(), &backup);
     node.stop();
     backup
@@ -121,9 +132,9 @@ fn remembered_backups_are_listed_until_they_are_named() {
     for is_running in [false, true] {
         let scratch = Scratch::new();
         let [spring, summer] = ["spring", "summer"].map(|name| serve_with_backup(&scratch, name));
-        let node = start_server(&scratch.log(), &[]);
-        answer(client("log add", &node).args(["--prefix", "eu/", "--confirm", "2"]));
-        let mut erase = client("stream erase", &node);
+        let node = serve_short_segments(&scratch.log(), &[]);
+        answer(node.client("log add").args(["--prefix", "eu/", "--confirm", "2"]));
+        let mut erase = node.client("stream erase");
         if !is_running {
             node.stop();
             erase = cairnlog("stream erase", &scratch.log());
@@ -177,13 +188,13 @@ fn a_backup_that_only_a_follower_remembers_is_listed() {
 #[test]
 fn a_server_trims_before_it_erases() {
     let scratch = Scratch::new();
-    let node = start_server(&scratch.log(), &[]);
-    answer(&mut client("stream create clicks --keep-for 1s", &node));
+    let node = serve_short_segments(&scratch.log(), &[]);
+    answer(&mut node.client("stream create clicks --keep-for 1s"));
     for _ in 0..3 {
-        append_to(client("append", &node), "clicks", MARKER);
+        append_to(node.client("append"), "clicks", MARKER);
         // The record expires by time alone.
         std::thread::sleep(std::time::Duration::from_millis(1010));
-        answer(client("stream erase", &node).args(PATIENT));
+        answer(node.client("stream erase").args(PATIENT));
         assert_erased(&scratch.log());
     }
 }
@@ -243,18 +254,11 @@ fn write_expired_streams(directory: &Path) {
 
 #[test]
 fn records_that_expired_in_a_closed_log_are_erased() {
-    for has_server in [false, true] {
-        let scratch = Scratch::new();
-        write_expired_streams(&scratch.log());
-        let node = has_server.then(|| start_server(&scratch.log(), &[]));
-        let command = |name| match &node {
-            Some(node) => client(name, node),
-            None => cairnlog(name, &scratch.log()),
-        };
-        answer(command("stream erase").args(PATIENT));
-        assert_erased(&scratch.log());
-        assert_eq!(read(command("read"), "monthly"), "stays\n");
-    }
+    without_and_with_a_server(write_expired_streams, |log| {
+        answer(log.command("stream erase").args(PATIENT));
+        assert_erased(&log.directory);
+        assert_eq!(read(log.command("read"), "monthly"), "stays\n");
+    });
 }
 
 #[test]

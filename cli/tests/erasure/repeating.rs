@@ -7,11 +7,8 @@ use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamSettings};
 use serde_json::Value;
 
 use super::search::search;
-use super::{
-    CUSTOMER, MARKER, PATIENT, append_to, assert_erased, client, interleave, printed, read,
-    start_server,
-};
-use crate::common::serving::eventually;
+use super::{CUSTOMER, MARKER, PATIENT, append_to, assert_erased, interleave, printed, read};
+use crate::common::serving::{eventually, serve_short_segments};
 use crate::common::{Scratch, answer, assert_code, bare, cairnlog};
 
 /// The command in the last line of a report, with time for a slow machine.
@@ -29,15 +26,15 @@ fn next_command_within(report: &str, seconds: &str) -> Command {
 #[test]
 fn the_next_command_confirms_an_erasure_in_a_busy_log() {
     let scratch = Scratch::new();
-    let node = start_server(&scratch.log(), &[]);
-    answer(client("log add", &node).args(["--prefix", "eu/", "--confirm", "2"]));
-    append_to(client("append", &node), "eu/orders", "one");
-    append_to(client("append", &node), CUSTOMER, MARKER);
+    let node = serve_short_segments(&scratch.log(), &[]);
+    answer(node.client("log add").args(["--prefix", "eu/", "--confirm", "2"]));
+    append_to(node.client("append"), "eu/orders", "one");
+    append_to(node.client("append"), CUSTOMER, MARKER);
     let commit = |next: &str| {
-        answer(client("stream commit-log", &node).args(["--consumer", "audit", "--next", next]));
+        answer(node.client("stream commit-log").args(["--consumer", "audit", "--next", next]));
     };
     commit("1");
-    let erase = || client("stream erase", &node);
+    let erase = || node.client("stream erase");
     let first = printed(erase().args([CUSTOMER, "--confirm", "--timeout", "1"]), 1);
     assert!(first.contains(" --resume 1=") && first.contains(",2="), "{first}");
     eventually("an erasure that waits for the consumer", || {
@@ -49,8 +46,8 @@ fn the_next_command_confirms_an_erasure_in_a_busy_log() {
     // The consumer reads past the erasure, but never reaches the end of the log.
     let status: Value = serde_json::from_str(&node.status()).unwrap();
     commit(&status["commit_lsn"].to_string());
-    append_to(client("append", &node), "later", "text of a later customer");
-    answer(client("stream delete", &node).arg("later"));
+    append_to(node.client("append"), "later", "text of a later customer");
+    answer(node.client("stream delete").arg("later"));
     let second = printed(&mut next_command(&first), 0);
     assert!(second.starts_with("node 1   erased\nresumed  covers only what "), "{second}");
     assert_erased(&scratch.log());
@@ -84,9 +81,9 @@ fn the_next_command_fails_while_a_branch_keeps_records() {
     for has_server in [false, true] {
         let scratch = Scratch::new();
         write_branches(&scratch);
-        let node = has_server.then(|| start_server(&scratch.log(), &[]));
+        let node = has_server.then(|| serve_short_segments(&scratch.log(), &[]));
         let command = |name| match &node {
-            Some(node) => client(name, node),
+            Some(node) => node.client(name),
             None => cairnlog(name, &scratch.log()),
         };
 
@@ -107,10 +104,10 @@ fn the_next_command_fails_while_a_branch_keeps_records() {
 #[test]
 fn dead_for_erases_on_a_server_only_after_that_time() {
     let scratch = Scratch::new();
-    let node = start_server(&scratch.log(), &[]);
-    let orders = interleave(|| client("append", &node), CUSTOMER, "orders");
-    answer(client("stream delete", &node).arg(CUSTOMER));
-    let erase = |age| answer(client("stream erase", &node).args(PATIENT).args(["--dead-for", age]));
+    let node = serve_short_segments(&scratch.log(), &[]);
+    let orders = interleave(|| node.client("append"), CUSTOMER, "orders");
+    answer(node.client("stream delete").arg(CUSTOMER));
+    let erase = |age| answer(node.client("stream erase").args(PATIENT).args(["--dead-for", age]));
     erase("1h");
     assert_ne!(search(&scratch.log(), MARKER), []);
 
@@ -119,5 +116,5 @@ fn dead_for_erases_on_a_server_only_after_that_time() {
         let hits = search(&scratch.log(), MARKER);
         if hits.is_empty() { Ok(()) } else { Err(format!("{hits:?}")) }
     });
-    assert!(read(client("read", &node), "orders") == orders);
+    assert!(read(node.client("read"), "orders") == orders);
 }

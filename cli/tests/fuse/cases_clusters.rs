@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::common::serving::{Node, eventually, text};
+use crate::common::serving::{ANY_PORTS, Node, eventually, text};
 use crate::common::{answer, assert_code, bare, cairnlog, feed};
 use crate::fuse::backend::Backend;
 use crate::fuse::faults::{Faults, Unreadable};
@@ -192,7 +192,7 @@ fn a_second_disk_doubles_the_rate() {
         std::fs::create_dir_all(&second).unwrap();
         rustix::mount::mount_bind(disks[1].path(), &second).unwrap();
         let mut serve = cairnlog("serve", &directory);
-        serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
+        serve.args(ANY_PORTS);
         serve.args(["--segment-bytes", "16MiB", "--retain-bytes", "64MiB", "--backend"]);
         let server = Node::start(serve.arg(backend.flag()));
         let client = |command: &str| {

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::common::serving::{Node, eventually};
+use crate::common::serving::{ANY_PORTS, Node, eventually};
 use crate::common::{Random, assert_code, bare, cairnlog, feed, lines_of};
 use crate::fuse::faults::Faults;
 use crate::fuse::filesystem::Way;
@@ -294,9 +294,8 @@ fn d5_a_server_on_a_full_disk_reports_it_and_resumes() {
         let mount = Mount::new(Store::default(), Way::Cached);
         let mut serve = cairnlog("serve", &mount.log());
         serve.args(["--segment-bytes", "64KiB", "--backend", backend.flag()]);
-        serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
-        let node = Node::start(&mut serve);
-        node.wait_until_ready();
+        serve.args(ANY_PORTS);
+        let node = Node::start_ready(&mut serve);
         mount.device.faults(|faults| faults.bytes_max = Some(1 << 20));
         let mut client = bare("append");
         client.args(["--server", &node.quic, "--ack", "local"]);

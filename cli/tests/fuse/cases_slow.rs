@@ -13,7 +13,7 @@ use cairnlog_engine::errors::{AppendError, OpenError};
 use cairnlog_engine::{Log, Lsn};
 use rustix::process::Signal;
 
-use crate::common::serving::{Node, eventually};
+use crate::common::serving::{ANY_PORTS, Node, eventually};
 use crate::common::{Random, Running, Scratch, assert_code, bare, cairnlog, feed, lines_of};
 use crate::fuse::faults::{Faults, Operation};
 use crate::fuse::filesystem::Way;
@@ -241,9 +241,8 @@ fn d19_a_server_on_a_hung_disk_goes_on() {
         let mount = Mount::that_hangs(Way::Direct);
         let mut serve = cairnlog("serve", &mount.log());
         serve.args(["--segment-bytes", "64KiB", "--backend", backend.flag()]);
-        serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
-        let node = Node::start(&mut serve);
-        node.wait_until_ready();
+        serve.args(ANY_PORTS);
+        let node = Node::start_ready(&mut serve);
         mount.device.faults(|faults| faults.held.extend([Operation::Write, Operation::Create]));
         let mut client = bare("append");
         client.args(["--server", &node.quic, "--ack", "buffered"]);
@@ -285,8 +284,7 @@ fn d19_a_hung_second_disk_stops_one_log() {
         std::os::unix::fs::symlink(mount.log(), logs.join("2")).unwrap();
         let mut serve = cairnlog("serve", &scratch.log());
         serve.args(["--segment-bytes", "64KiB", "--backend", backend.flag()]);
-        let node = Node::start(serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]));
-        node.wait_until_ready();
+        let node = Node::start_ready(serve.args(ANY_PORTS));
         let ask = |command: &str, args: &[&str]| {
             let mut command = bare(command);
             command.args(args).args(["--server", &node.quic]);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::{KEPT_RECORDS, compact, write_streams};
 use crate::common::releases::released;
-use crate::common::serving::{Node, eventually, text};
+use crate::common::serving::{ANY_PORTS, Node, eventually, text};
 use crate::common::{
     SEGMENT, Scratch, answer, assert_code, bare, cairnlog, contents, feed, of_program,
 };
@@ -134,7 +134,7 @@ fn a_server_without_its_streams_is_not_ready() {
         assert_code(&cairnlog("repair", &log).arg("--confirm").output().unwrap(), 1);
 
         let mut serve = cairnlog("serve", &log);
-        serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]).args(SEGMENT);
+        serve.args(ANY_PORTS).args(SEGMENT);
         let node = Node::start(&mut serve);
         node.wait_for_log(&[" error tables_failed: ", ".checkpoint", "restore a backup"]);
         node.wait_for_log(&[" info leads: "]);

@@ -5,17 +5,16 @@ use std::fs;
 use serde_json::Value;
 
 use super::build_script::commit_of;
-use super::{serve, to};
-use crate::common::serving::text;
+use crate::common::serving::{serve_short_segments, text};
 use crate::common::{Scratch, bare};
 
 #[test]
 fn version_and_status_have_the_same_commit() {
     let scratch = Scratch::new();
-    let node = serve(&scratch);
-    let json = text(to(&node, "status").args(["--format", "json"]).output().unwrap());
+    let node = serve_short_segments(&scratch.log(), &[]);
+    let json = text(node.client("status").args(["--format", "json"]).output().unwrap());
     let status: Value = serde_json::from_str(&json).unwrap();
-    let table = text(to(&node, "status").output().unwrap());
+    let table = text(node.client("status").output().unwrap());
     let printed = text(bare("--version").output().unwrap());
     let version = env!("CARGO_PKG_VERSION");
     let commit = env!("BUILD_COMMIT");

@@ -4,8 +4,8 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use super::{Answer, TEXT, ask, connect, node_ask, request, serve, token};
-use crate::common::serving::{Node, eventually};
+use super::{Answer, TEXT, ask, connect, node_ask, request, token};
+use crate::common::serving::{Node, eventually, serve};
 use crate::common::{Scratch, answer, bare};
 
 /// Sends the head of a request, and waits until the server has authorized it and asks for the body.

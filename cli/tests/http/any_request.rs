@@ -7,8 +7,8 @@ use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use super::{connect, pack, serve};
-use crate::common::serving::{Node, TIMEOUT};
+use super::{connect, pack};
+use crate::common::serving::{Node, TIMEOUT, serve};
 use crate::common::{Random, Scratch};
 
 /// Connections of all [`CLIENTS`].

@@ -12,9 +12,9 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 
 use super::any_request::Head;
-use super::{TEXT, ask, connect, serve};
+use super::{TEXT, ask, connect};
 use crate::common::Scratch;
-use crate::common::serving::{Node, eventually};
+use crate::common::serving::{Node, eventually, serve};
 
 const CONNECTIONS: u64 = 16;
 const ROUNDS: u64 = 10;

@@ -3,9 +3,9 @@
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpStream;
 
-use super::{Answer, JSON, TEXT, ask, connect, request, serve};
+use super::{Answer, JSON, TEXT, ask, connect, request};
 use crate::common::Scratch;
-use crate::common::serving::{Node, eventually};
+use crate::common::serving::{Node, eventually, serve};
 use crate::memory::{SERVER_BYTES_MAX, peak_bytes};
 
 #[test]

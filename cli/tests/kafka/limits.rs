@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::client::{Connection, batch_of, fetch_request, produce_request, record, text};
 use super::{KAFKA, run, start};
 use crate::common::Scratch;
-use crate::common::serving::eventually;
+use crate::common::serving::{eventually, serve};
 use crate::memory::{SERVER_BYTES_MAX, peak_bytes};
 
 const APPEND: i8 = 2;
@@ -100,7 +100,7 @@ fn stalled_producers_block_no_others() {
 fn consumers_of_a_long_record_stay_within_the_memory() {
     const RECORD_BYTES: usize = 11 << 20;
     let scratch = Scratch::new();
-    let node = crate::s2::serve(&scratch, &KAFKA);
+    let node = serve(&scratch, &KAFKA);
     let mut kafka = Connection::to(&node);
     assert_eq!(kafka.create("a", 1, &[]), 0);
     assert_eq!(kafka.produce("a", 0, &record(&"x".repeat(RECORD_BYTES))).0, 0);

@@ -4,8 +4,8 @@ use std::io::Read;
 
 use serde_json::{Value, json};
 
-use super::{ask, ask_with, bodies, event, field, follow, get, open, records, serve};
-use crate::common::serving::{Node, eventually};
+use super::{ask, ask_with, bodies, event, field, follow, get, open, records};
+use crate::common::serving::{Node, eventually, serve};
 use crate::common::{Scratch, answer, bare};
 use crate::replicas::{Cluster, Loopback, logs_of};
 

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
 
-use super::{ask, ask_with, bodies, bodies_of, event, field, follow, get, open, records, serve};
+use super::{ask, ask_with, bodies, bodies_of, event, field, follow, get, open, records};
 use crate::common::releases::release_of_format_4;
-use crate::common::serving::{Node, eventually};
+use crate::common::serving::{Node, eventually, serve};
 use crate::common::{Scratch, answer, bare};
 use crate::replicas::{Cluster, Loopback};
 

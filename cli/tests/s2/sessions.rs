@@ -15,8 +15,8 @@ use prost::Message;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::{ask, ask_with, bodies, get, serve};
-use crate::common::serving::{Node, TIMEOUT, eventually};
+use super::{ask, ask_with, bodies, get};
+use crate::common::serving::{Node, TIMEOUT, eventually, serve};
 use crate::common::{Scratch, answer, bare};
 use crate::replicas::{Cluster, Loopback};
 

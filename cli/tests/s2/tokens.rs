@@ -9,8 +9,8 @@ use cairnlog_replication::events::now_ms;
 use chrono::DateTime;
 use serde_json::{Value, json};
 
-use super::{ask_with, bodies, open, records, serve};
-use crate::common::serving::{Node, TIMEOUT, eventually, text};
+use super::{ask_with, bodies, open, records};
+use crate::common::serving::{Node, TIMEOUT, eventually, serve, text};
 use crate::common::{Scratch, answer, bare, cairnlog};
 use crate::replicas::{Cluster, Loopback};
 

@@ -6,8 +6,8 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
-use super::{ask, ask_with, bodies, bodies_of, event, field, follow, get, records, serve};
-use crate::common::serving::{Node, TIMEOUT};
+use super::{ask, ask_with, bodies, bodies_of, event, field, follow, get, records};
+use crate::common::serving::{Node, TIMEOUT, serve};
 use crate::common::{Scratch, answer, bare};
 
 const BASE64: &str = "s2-format: base64\r\n";

@@ -1,17 +1,16 @@
 //! Basins beside a node of release 0.1.0, which has none.
 
 use super::lead;
+use crate::common::http::exchange;
 use crate::common::releases::release_of_format_4;
 use crate::common::serving::{Node, eventually};
-use crate::common::{answer, needs};
 use crate::replicas::{Cluster, Loopback};
 
 /// The body of the response, followed by its status.
 fn request(node: &Node, method: &str, path: &str, body: &str) -> String {
-    let mut curl = needs::program("curl", "curl");
-    curl.args(["-s", "--noproxy", "*", "-w", "%{http_code}", "-X", method, "-d", body]);
-    curl.args(["-H", "s2-basin: web-shop", &format!("http://{}/v1/{path}", node.http)]);
-    String::from_utf8(answer(&mut curl)).unwrap()
+    let request = format!("{method} /v1/{path}");
+    let response = exchange(&node.http, &request, "s2-basin: web-shop\r\n", body).unwrap();
+    format!("{}{}", response.body, response.status)
 }
 
 #[test]

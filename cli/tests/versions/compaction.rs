@@ -2,9 +2,9 @@
 
 use super::lead;
 use crate::common::releases::release_of_format_4;
-use crate::common::serving::{Node, eventually, text};
+use crate::common::serving::{Node, eventually, serve_short_segments, text};
 use crate::common::{Scratch, assert_code, bare, cairnlog, complaint, contents, feed, of_program};
-use crate::gaps::{KEPT_RECORDS, compact, gaps_in, lsns_of, serve, write_streams};
+use crate::gaps::{KEPT_RECORDS, compact, gaps_in, lsns_of, write_streams};
 use crate::replicas::{Cluster, Loopback};
 
 #[test]
@@ -16,7 +16,7 @@ fn old_clients_use_the_streams_of_a_compacted_log_and_stop_at_gaps() {
     compact(&scratch.log());
     let lsns = lsns_of(&mut cairnlog("read", &scratch.log()));
     let gaps = gaps_in(&lsns);
-    let node = serve(&scratch.log(), &[]);
+    let node = serve_short_segments(&scratch.log(), &[]);
     let old = |command: &str| of_program(&released, bare(command).args(["--server", &node.quic]));
 
     assert_code(&feed(&mut old("append --stream kept"), b"from the release\n"), 0);

@@ -7,7 +7,7 @@ use cairnlog_engine::streams::{OptionsChange, StreamAppend, StreamLog, StreamSet
 
 use super::lead;
 use crate::common::releases::release_of_format_4;
-use crate::common::serving::{Node, eventually, text};
+use crate::common::serving::{ANY_PORTS, Node, eventually, text};
 use crate::common::{
     Scratch, answer, assert_code, bare, cairnlog, complaint, contents, feed, of_program,
 };
@@ -122,11 +122,7 @@ fn an_old_release_refuses_a_log_and_a_backup_with_envelopes() {
 fn streams_are_listed_across_versions() {
     let released = release_of_format_4();
     let scratch = Scratch::new();
-    let start = |serve: &mut Command| {
-        let node = Node::start(serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]));
-        node.wait_until_ready();
-        node
-    };
+    let start = |serve: &mut Command| Node::start_ready(serve.args(ANY_PORTS));
     let list = |node: &Node| {
         let mut list = bare("stream");
         list.args(["list", "--server", &node.quic]);

@@ -9,8 +9,8 @@ use rustix::process::{Pid, Signal, getpgid, kill_process, kill_process_group};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use serde_json::{Value, json};
 
-use super::{Worker, bodies, get, order, post, serve};
-use crate::common::serving::{Node, eventually};
+use super::{Worker, bodies, get, order, post};
+use crate::common::serving::{Node, eventually, serve};
 use crate::common::{Scratch, answer, assert_code, bare, needs};
 
 /// A server, and a directory in which commands leave files.
