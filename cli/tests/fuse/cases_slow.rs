@@ -17,7 +17,7 @@ use crate::common::serving::{ANY_PORTS, Node, eventually};
 use crate::common::{Random, Running, Scratch, assert_code, bare, cairnlog, feed, lines_of};
 use crate::fuse::faults::{Faults, Operation};
 use crate::fuse::filesystem::Way;
-use crate::fuse::mount::{Mount, under_each_driver};
+use crate::fuse::mount::{Mount, guarded, under_each_driver};
 use crate::fuse::program::{append, lines_in};
 use crate::fuse::store::{Lost, Store};
 use crate::fuse::workload::{Model, config};
@@ -315,7 +315,9 @@ fn d19_a_hung_second_disk_stops_one_log() {
 /// An orchestrator kills a node that does not answer its probes, so that it would never finish its
 /// recovery.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn d19_probes_answer_while_the_log_opens() {
+    let _guard = guarded();
     let mount = Mount::that_hangs(Way::Direct);
     // An address that no other test uses.
     let http =

@@ -142,7 +142,7 @@ pub(crate) fn under_each_driver(case: impl Fn(Backend)) {
 }
 
 /// The watchdog of a test. It ends when this is dropped.
-struct Guard {
+pub(crate) struct Guard {
     _ended: Sender<()>,
     shell: Option<Child>,
 }
@@ -165,7 +165,7 @@ grep '^cairnlog-tests ' /proc/self/mounts | while read -r _ path _; do umount -f
 
 /// Moves this thread to its own mount namespace and starts the watchdog. Panics if FUSE does not
 /// work here.
-fn guarded() -> Guard {
+pub(crate) fn guarded() -> Guard {
     needs::root();
     // SAFETY: only the mount namespace (and with it the working directory) is unshared, no
     // descriptors.
