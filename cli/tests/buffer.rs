@@ -102,6 +102,7 @@ fn said(output: &Output) -> String {
 
 /// MARK-1.
 #[test]
+#[ignore = "slow"]
 fn a_copy_of_a_buffer_loses_no_line() {
     for place in PLACES {
         let target = Target::start(place);
@@ -148,6 +149,7 @@ fn lines_that_two_buffers_have_are_stored_once() {
 
 /// Several machines start from one image, and take turns.
 #[test]
+#[ignore = "slow"]
 fn copies_run_side_by_side() {
     for place in PLACES {
         let target = Target::start(place);
@@ -207,6 +209,7 @@ fn assert_only_reported_lines_are_lost(output: &Output, all: &str, stored: &str)
 
 /// LINEBUFFER-4, in the newest segment: the log does not open as it is.
 #[test]
+#[ignore = "slow"]
 fn damage_costs_only_the_damaged_lines() {
     for place in PLACES {
         let target = Target::start(place);

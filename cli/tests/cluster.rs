@@ -43,6 +43,7 @@ fn a_file_is_on_every_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follower_dies_and_comes_back() {
     let mut cluster = three_nodes();
     let load = Load::start(cluster.client("append", &[1, 2, 3]));
@@ -81,6 +82,7 @@ fn a_leader_dies_and_another_is_promoted() {
 
 /// Row C10 with killed processes. The simulator cuts the power.
 #[test]
+#[ignore = "slow"]
 fn all_die_at_once() {
     let mut cluster = three_nodes();
     let load = Load::start(cluster.client("append", &[1, 2, 3]));
@@ -179,6 +181,7 @@ fn a_second_signal_does_not_wait_for_answers() {
 
 /// The appending command is killed too, and runs again without knowing which records were stored.
 #[test]
+#[ignore = "slow"]
 fn a_named_input_is_stored_once_after_crashes() {
     let mut cluster = three_nodes();
     let scratch = Scratch::new();
@@ -260,6 +263,7 @@ fn inspected(command: &mut Command) -> Value {
 /// The follower replaces its log by the leader's. It also gets the table of producers: when it
 /// leads, it recognizes appends that are sent again.
 #[test]
+#[ignore = "slow"]
 fn k2_a_follower_too_far_behind_replaces_its_log() {
     let mut cluster = Cluster::new(Loopback, &KEEPING_LITTLE);
     let first = numbered_lines("first", 20, 100);
@@ -386,6 +390,7 @@ fn d6_damage_on_one_node_is_repaired_from_the_others() {
 /// Rows D7 and D11 in a cluster: a node whose newest records are damaged or lost keeps running, and
 /// does not count until it has fetched them. The damaged files stay beside its log.
 #[test]
+#[ignore = "slow"]
 fn d7_a_damaged_node_fetches_lost_records() {
     for (damaged, is_lost) in [(3, false), (1, true)] {
         let mut cluster = three_nodes();
@@ -459,6 +464,7 @@ fn d7_a_damaged_node_fetches_lost_records() {
 
 /// Events report the leader, lost and restored connections, and degraded acknowledgements.
 #[test]
+#[ignore = "slow"]
 fn events_are_written_to_standard_error() {
     let flags = [&SEGMENT[..], &["--degrade-after-ms", "10000"]].concat();
     let mut cluster = Cluster::new(Loopback, &flags);
@@ -502,6 +508,7 @@ fn events_are_written_to_standard_error() {
 /// The leader keeps removed records for a member that is away, and the followers keep what their
 /// leader keeps.
 #[test]
+#[ignore = "slow"]
 fn removed_records_wait_for_a_member() {
     let flags =
         [&SEGMENT[..], &["--undo-seconds", "1", "--retain-for-followers-bytes", "0"]].concat();
@@ -552,6 +559,7 @@ fn removed_records_wait_for_a_member() {
 /// Each of three nodes leads a log, and is killed once. One loses its disk for another log. All
 /// streams stay where they are.
 #[test]
+#[ignore = "slow"]
 fn streams_of_three_logs_survive_each_node() {
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
     cluster.nodes.values().for_each(Node::wait_until_ready);

@@ -32,37 +32,44 @@ const VICTIM: usize = 1;
 const PAUSE: Duration = Duration::from_millis(300);
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_with_a_flipped_bit() {
     for_each_file(3, Damage::FlippedBit, check_cluster);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_with_a_short_file() {
     for_each_file(3, Damage::CutShort, check_cluster);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_with_a_missing_file() {
     for_each_file(3, Damage::Missing, check_cluster);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_single_server_with_a_flipped_bit() {
     for_each_file(1, Damage::FlippedBit, check_single_server);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_single_server_with_a_short_file() {
     for_each_file(1, Damage::CutShort, check_single_server);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_single_server_with_a_missing_file() {
     for_each_file(1, Damage::Missing, check_single_server);
 }
 
 /// The newest segment has no parity, and only sealed segments are repaired from other nodes.
 #[test]
+#[ignore = "slow"]
 fn a_running_leader_reports_and_repairs_its_newest_segment() {
     let mut cluster = Cluster::automatic(Loopback, &[]);
     let mut append = cluster.client("append --ack all", &[1, 2, 3]);

@@ -190,6 +190,7 @@ fn make_fork(cluster: &mut Cluster<Loopback>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_marker_leaves_every_file_of_a_cluster_and_its_backup() {
     let scratch = Scratch::new();
     let backup = scratch.path().join("backup");
@@ -255,6 +256,7 @@ fn a_marker_leaves_every_file_of_a_cluster_and_its_backup() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_is_down_erases_later() {
     let mut cluster = compacting_cluster(&[]);
     let orders = interleave(|| cluster.client("append", &ALL), CUSTOMER, "orders");
@@ -288,6 +290,7 @@ fn a_witness_is_not_asked() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_erasure_waits_for_a_consumer_across_a_failover() {
     let mut cluster = compacting_cluster(&[]);
     append_to(cluster.client("append", &ALL), CUSTOMER, MARKER);

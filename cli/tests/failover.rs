@@ -18,25 +18,27 @@ use crate::load::{Load, check};
 use crate::replicas::{Cluster, Loopback, NODES};
 use rustix::process::Signal;
 
-/// The longest allowed time without an acknowledgement, under full load and beside other tests. On
-/// a slow disk, nodes first store the records that they have received.
-const GAP_MAX: Duration = Duration::from_secs(15);
+/// The longest allowed time without an acknowledgement under full load, when nodes first have to
+/// store the records that they have received.
+const GAP_MAX: Duration = Duration::from_secs(10);
 /// For measurements the leader leads this long before it is killed.
 const SETTLED: Duration = Duration::from_secs(2);
 
 #[test]
+#[ignore = "alone: bounds the time without an acknowledgement"]
 fn k1_a_killed_leader_is_replaced() {
     kill_leaders_of_three(&[]);
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "alone: bounds the time without an acknowledgement, and needs etcd"]
 fn k1_a_killed_leader_is_replaced_with_etcd() {
     let etcd = Etcd::start();
     kill_leaders_of_three(&["--coordination", "etcd", "--etcd", &etcd.url]);
 }
 
 #[test]
+#[ignore = "alone: bounds the time without an acknowledgement"]
 fn k1_one_of_two_continues_with_a_witness() {
     let mut cluster = Cluster::automatic(Loopback, &[&SEGMENT[..], &["--witness", "3"]].concat());
     let acknowledged = kill_leaders(&mut cluster);
@@ -242,6 +244,7 @@ fn check_gaps(mut gaps: Vec<Duration>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn k4_all_nodes_restart_and_elect_a_leader() {
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
     let leader = cluster.leader();
@@ -265,6 +268,7 @@ fn k4_all_nodes_restart_and_elect_a_leader() {
 
 /// Row K10: leadership is handed over several times. No append fails.
 #[test]
+#[ignore = "alone: bounds the time without an acknowledgement"]
 fn k10_leadership_is_handed_over() {
     let cluster = Cluster::automatic(Loopback, segment());
     cluster.nodes.values().for_each(Node::wait_until_ready);
@@ -302,6 +306,7 @@ fn hand_over(cluster: &Cluster<Loopback>, leader: usize) {
 /// Row K10: each node is stopped and started again, as for an upgrade. A leader hands over first.
 /// No append fails.
 #[test]
+#[ignore = "slow"]
 fn k10_nodes_are_restarted_one_after_the_other() {
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
     cluster.nodes.values().for_each(Node::wait_until_ready);

@@ -49,6 +49,7 @@ fn row_of(table: &str, node: usize, log: usize) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_log_that_is_closed_on_one_node_shows_everywhere() {
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
     cluster.add_log(2, "audit/");
@@ -165,6 +166,7 @@ fn names(output: &Output) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn streams_are_listed_while_a_log_is_down() {
     let scratch = Scratch::new();
     let node = serve_three_logs(&scratch);
@@ -196,6 +198,7 @@ fn streams_are_listed_while_a_log_is_down() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_for_one_log_name_the_others() {
     const NOTE: &str = "this command covers only log 1, not logs 2, 3";
     let scratch = Scratch::new();

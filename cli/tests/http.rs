@@ -176,6 +176,7 @@ fn node_ask(node: &Node, path: &str, token: &str) -> String {
 
 /// S8, TOKENS-2.
 #[test]
+#[ignore = "slow"]
 fn a_changed_file_is_used() {
     let scratch = Scratch::new();
     let file = scratch.path().join("tokens.toml");
@@ -549,6 +550,7 @@ fn what_a_proxy_passes_on_has_a_length() {
 
 /// While memory is scarce.
 #[test]
+#[ignore = "slow"]
 fn a_long_record_is_whole_in_parts() {
     // Together their answers have more bytes than the memory for answers.
     const READERS: usize = 12;
@@ -604,6 +606,7 @@ fn refused_requests_let_streams_expire() {
 
 /// I6.
 #[test]
+#[ignore = "slow"]
 fn slow_readers_share_their_memory() {
     const READERS: usize = 160;
     // The answers, the batches from which they are copied, and what the allocator keeps.
@@ -787,6 +790,7 @@ fn open_files_are_enough() {
 
 /// I9: readers that wait cost little, and delay no other client.
 #[test]
+#[ignore = "slow"]
 fn many_readers_wait() {
     const READERS: usize = 600;
     const READER_KB_MAX: usize = 32;

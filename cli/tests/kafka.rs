@@ -108,6 +108,7 @@ fn nothing_overtakes_a_retry() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_final_refusal_stops_only_its_batch() {
     let scratch = Scratch::new();
     let node = start(&scratch, &[]);
@@ -217,6 +218,7 @@ fn a_command_of_s2_is_fetched_as_a_marker() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn damage_stops_only_its_partition() {
     let scratch = Scratch::new();
     let node = start(&scratch, &["--scrub-bytes-per-second", "0"]);
@@ -336,6 +338,7 @@ fn a_topic_without_its_first_partition_is_not_replaced() {
 
 /// Together, their frames exceed the memory for requests.
 #[test]
+#[ignore = "slow"]
 fn many_large_requests_do_not_wait_for_each_other() {
     let scratch = Scratch::new();
     let node = start(&scratch, &[]);

@@ -68,11 +68,13 @@ fn printed_lsns_survive_with_the_best_driver() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn printed_lsns_survive_with_the_blocking_driver() {
     printed_lsns_survive("blocking");
 }
 
 #[test]
+#[ignore = "slow"]
 fn printed_lsns_survive_with_the_portable_driver() {
     printed_lsns_survive("portable");
 }

@@ -15,6 +15,7 @@ fn append(cluster: &Cluster<Loopback>, numbers: &[usize], lines: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_survivor_continues_and_old_nodes_join_it() {
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
     let leader = cluster.leader();

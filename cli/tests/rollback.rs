@@ -383,6 +383,7 @@ fn add_members(cluster: &Cluster<Loopback>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_log_of_a_cluster_goes_back() {
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
     cluster.leader();

@@ -240,6 +240,7 @@ fn changes_refuse_conditions_of_the_other_door() {
 
 /// A long body is refused before its values fill the memory.
 #[test]
+#[ignore = "slow"]
 fn refused_appends_take_little_memory() {
     const MOST_BYTES: u64 = 64 << 20;
     let scratch = Scratch::new();

@@ -150,6 +150,7 @@ fn status_and_health_checks_answer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn connections_are_measured() {
     let scratch = Scratch::new();
     let node = serve_short_segments(&scratch.log(), &[]);
@@ -273,6 +274,7 @@ fn a_kill_loses_nothing_acknowledged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_directory_has_one_owner() {
     let scratch = Scratch::new();
     append(&scratch.log(), "one\n");
@@ -451,6 +453,7 @@ fn status_is_shown_again_and_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn usage_is_checked() {
     let scratch = Scratch::new();
     for args in [
@@ -520,6 +523,7 @@ fn events_as_json_are_objects_one_a_line() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_scrub_keeps_its_interval() {
     let scratch = Scratch::new();
     append(&scratch.log(), lines_of(1..40_001));

@@ -338,6 +338,7 @@ fn exactly_one_stream_comes_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_warns_of_records_that_are_removed_early() {
     let scratch = Scratch::new();
     let mut serve = cairnlog("serve", &scratch.log());
@@ -494,6 +495,7 @@ fn a_trim_keeps_what_a_consumer_of_the_log_needs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn expired_chats_free_their_space() {
     let scratch = Scratch::new();
     let mut serve = cairnlog("serve", &scratch.log());

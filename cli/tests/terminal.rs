@@ -324,6 +324,7 @@ fn lines_at(place: &[&str], address: &str) -> String {
 
 /// Row N9, and OUTAGE-1.
 #[test]
+#[ignore = "slow"]
 fn a_service_outlives_an_outage() {
     let scratch = Scratch::new();
     let node = serve(&scratch.log(), "127.0.0.1:0");
@@ -477,6 +478,7 @@ fn kept_lines_stay_with_their_stream() {
 
 /// The servers have short segments, and take no line that is longer.
 #[test]
+#[ignore = "slow"]
 fn a_line_over_the_limit_of_the_servers_is_skipped() {
     let scratch = Scratch::new();
     let mut serve = cairnlog("serve", &scratch.log());

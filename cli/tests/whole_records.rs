@@ -444,6 +444,7 @@ fn commands_leave_out_reserved_streams() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn json_lines_keep_their_order_with_many_batches_in_flight() {
     let scratch = Scratch::new();
     let node = serve_directory(&scratch.log(), &SEGMENT);

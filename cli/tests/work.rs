@@ -140,6 +140,7 @@ fn wrong_claims_are_refused() {
 
 /// H10, H13, S2PREFIX-1.
 #[test]
+#[ignore = "slow"]
 fn a_folder_is_followed() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);

@@ -81,6 +81,7 @@ fn verify_covers_all_logs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn streams_and_digests_are_found_in_any_log() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
@@ -144,6 +145,7 @@ fn backup_verify_names_the_log_whose_manifest_is_damaged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restored_log_keeps_its_old_records() {
     const RECORDS: u64 = 30_000;
     let scratch = Scratch::new();
@@ -225,6 +227,7 @@ fn a_lost_log_is_restored_alone() {
 
 /// The steps of cli/docs/sharding.md.
 #[test]
+#[ignore = "slow"]
 fn a_cluster_gets_a_lost_log_back_from_the_backup() {
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
     cluster.leader();

@@ -57,6 +57,7 @@ fn unfinished_erasure(cluster: &Cluster<Loopback>) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_that_is_down_blocks_only_an_erasure() {
     let mut cluster = new_cluster();
     stop_all(&mut cluster);
@@ -77,6 +78,7 @@ fn a_member_that_is_down_blocks_only_an_erasure() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_outdated_roster_vouches_for_nobody() {
     let mut cluster = new_cluster();
     stop_all(&mut cluster);
@@ -95,6 +97,7 @@ fn an_outdated_roster_vouches_for_nobody() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_removed_node_blocks_nothing() {
     let mut cluster = new_cluster();
     cluster.kill(2);
@@ -122,6 +125,7 @@ fn a_removed_node_blocks_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_erasure_waits_for_a_configured_standby() {
     let mut cluster = new_cluster();
     start_fourth(&mut cluster);

@@ -88,6 +88,7 @@ fn a_consumer_of_a_directory_is_named() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dead_for_erases_only_after_that_time() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
@@ -105,6 +106,7 @@ fn dead_for_erases_only_after_that_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stopped_server_is_erased_in_all_logs() {
     let scratch = Scratch::new();
     let log = &*scratch.log();

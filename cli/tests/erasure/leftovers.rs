@@ -60,6 +60,7 @@ fn write_topic(directory: &Path) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn other_partitions_are_listed_until_they_are_deleted() {
     without_and_with_a_server(write_topic, |log| {
         printed(log.command("stream erase visits~old").args(PATIENT), 0);
@@ -81,6 +82,7 @@ fn other_partitions_are_listed_until_they_are_deleted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn partitions_are_listed_after_the_first_is_gone() {
     without_and_with_a_server(write_topic, |log| {
         answer(&mut log.command("stream delete visits~4"));
@@ -128,6 +130,7 @@ fn serve_with_backup(scratch: &Scratch, name: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn remembered_backups_are_listed_until_they_are_named() {
     for is_running in [false, true] {
         let scratch = Scratch::new();
@@ -166,6 +169,7 @@ fn a_backup_from_before_a_rollback_is_listed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_that_only_a_follower_remembers_is_listed() {
     let scratch = Scratch::new();
     let backup = scratch.path().join("backup").display().to_string();
@@ -186,6 +190,7 @@ fn a_backup_that_only_a_follower_remembers_is_listed() {
 
 /// The routine scan runs once a second, so it seldom falls between the expiry and the erasure.
 #[test]
+#[ignore = "slow"]
 fn a_server_trims_before_it_erases() {
     let scratch = Scratch::new();
     let node = serve_short_segments(&scratch.log(), &[]);
@@ -253,6 +258,7 @@ fn write_expired_streams(directory: &Path) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn records_that_expired_in_a_closed_log_are_erased() {
     without_and_with_a_server(write_expired_streams, |log| {
         answer(log.command("stream erase").args(PATIENT));
@@ -262,6 +268,7 @@ fn records_that_expired_in_a_closed_log_are_erased() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_erasure_trims_nothing_by_age_while_expiry_is_paused() {
     let scratch = Scratch::new();
     let [backup, restored] = ["backup", "restored"].map(|name| scratch.path().join(name));

@@ -24,6 +24,7 @@ fn next_command_within(report: &str, seconds: &str) -> Command {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_next_command_confirms_an_erasure_in_a_busy_log() {
     let scratch = Scratch::new();
     let node = serve_short_segments(&scratch.log(), &[]);
@@ -77,6 +78,7 @@ fn write_branches(scratch: &Scratch) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_next_command_fails_while_a_branch_keeps_records() {
     for has_server in [false, true] {
         let scratch = Scratch::new();
@@ -102,6 +104,7 @@ fn the_next_command_fails_while_a_branch_keeps_records() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dead_for_erases_on_a_server_only_after_that_time() {
     let scratch = Scratch::new();
     let node = serve_short_segments(&scratch.log(), &[]);

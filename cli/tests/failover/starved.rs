@@ -36,6 +36,7 @@ impl Drop for EndOnDrop<'_> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn k11_starved_nodes_replace_a_dead_leader() {
     let mut cluster = Cluster::automatic(Loopback, &[]);
     cluster.nodes.values().for_each(Node::wait_until_ready);

@@ -83,16 +83,19 @@ fn assert_heals_from_peers(append: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_trimmed_node_fetches_its_streams() {
     assert_heals_from_peers("append --stream orders --create");
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_trimmed_node_fetches_its_producers() {
     assert_heals_from_peers("append");
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_without_tables_supplies_the_records_that_only_it_has() {
     let mut cluster = trimmed_cluster("append --stream orders --create");
     cluster.wait_until_equal(cluster.leader());
@@ -111,6 +114,7 @@ fn a_node_without_tables_supplies_the_records_that_only_it_has() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_idle_leader_replaces_the_checkpoints_that_a_new_disk_needs() {
     let mut cluster = trimmed_cluster("append --stream orders --create");
     cluster.kill(3);

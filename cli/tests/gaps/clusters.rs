@@ -88,6 +88,7 @@ impl Drop for Follower {
 
 /// Any two of the three nodes are a quorum, so no step depends on a change of the membership.
 #[test]
+#[ignore = "slow"]
 fn a_read_continues_at_a_node_with_other_gaps() {
     let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
     let start = |cluster: &mut Cluster<Loopback>, node| {

@@ -35,6 +35,7 @@ fn wait_until_erased(cluster: &Cluster<Loopback>, number: usize) {
 /// Node 2 loses all checkpoints of its compacted log. Node 3 has not compacted, and loses its
 /// checkpoints and a segment that the others have compacted, so it cannot replay its own log.
 #[test]
+#[ignore = "slow"]
 fn nodes_without_a_usable_checkpoint_fetch_one() {
     let mut cluster = Cluster::new(Loopback, &SEGMENT);
     for _ in 0..ROUNDS {

@@ -61,6 +61,7 @@ fn assert_digest_holds(source: &Path, other: &Path, file: &Path, flags: &[&str])
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_compacted_log_has_the_digests_of_its_twin() {
     let cases = std::env::var("CAIRNLOG_STATES").map_or(3, |cases| cases.parse().unwrap());
     for seed in 1..=cases {

@@ -12,6 +12,7 @@ fn job(status: &Value, name: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_the_leader_reports_the_retention_of_streams() {
     let cluster = Cluster::automatic(Loopback, &SEGMENT);
     let mut append = cluster.client("append", &[1, 2, 3]);
@@ -38,6 +39,7 @@ fn only_the_leader_reports_the_retention_of_streams() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_scrub_that_fails_at_one_segment_is_a_problem_and_checks_the_others() {
     let flags = ["--segment-bytes", "1MiB", "--scrub-interval-seconds", "1", "--pack", "off"];
     // With compaction on, the scrub has the normal priority, which a loaded machine needs.

@@ -22,6 +22,7 @@ fn begin(node: &Node, method: &str, path: &str, token: &str, body: &str) -> TcpS
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_request_that_waits_does_not_outlast_its_token() {
     let scratch = Scratch::new();
     let file = scratch.path().join("tokens.toml");

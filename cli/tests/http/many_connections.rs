@@ -92,6 +92,7 @@ fn send_together(stream: &TcpStream, appends: &[Append]) -> Vec<u16> {
 
 /// The server answers the requests of a connection in their order, so no number is missing.
 #[test]
+#[ignore = "slow"]
 fn appends_of_many_connections_keep_their_order() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);

@@ -78,6 +78,7 @@ fn poll(node: &Node, path: &str, found: &mut Found<'_>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_reader_gets_the_log() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);

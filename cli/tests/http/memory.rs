@@ -9,6 +9,7 @@ use crate::common::serving::{Node, eventually, serve};
 use crate::memory::{SERVER_BYTES_MAX, peak_bytes};
 
 #[test]
+#[ignore = "slow"]
 fn stalled_bodies_block_no_others() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
@@ -52,6 +53,7 @@ fn response_bytes(node: &Node, request: &str) -> Result<u64, String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn readers_of_a_long_record_stay_within_the_memory() {
     const RECORD_BYTES: usize = 12 << 20;
     let scratch = Scratch::new();

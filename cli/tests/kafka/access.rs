@@ -22,6 +22,7 @@ fn log_in(node: &Node, secret: &str) -> Result<Connection, String> {
 
 /// KAFKACONN-2.
 #[test]
+#[ignore = "slow"]
 fn a_connection_has_the_present_permissions_of_its_token() {
     let scratch = Scratch::new();
     let file = scratch.path().join("tokens.toml");

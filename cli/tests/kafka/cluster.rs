@@ -9,6 +9,7 @@ use crate::common::serving::{Node, eventually};
 use crate::replicas::{Cluster, Loopback};
 
 #[test]
+#[ignore = "slow"]
 fn acks_1_waits_for_a_majority() {
     let mut cluster = Cluster::new(Loopback, &KAFKA);
     let mut kafka = Connection::to(&cluster.nodes[&1]);
@@ -28,6 +29,7 @@ fn acks_1_waits_for_a_majority() {
 
 /// A group whose topic seems to have no partitions gives up its assignments.
 #[test]
+#[ignore = "slow"]
 fn a_node_without_a_leader_still_describes_its_topics() {
     let mut cluster = Cluster::new(Loopback, &KAFKA);
     let mut follower = Connection::to(&cluster.nodes[&2]);
@@ -44,6 +46,7 @@ fn a_node_without_a_leader_still_describes_its_topics() {
 
 /// The node cannot tell whether the others have ended, or have a leader and are out of its reach.
 #[test]
+#[ignore = "slow"]
 fn a_node_without_a_leader_sends_clients_to_the_others() {
     let mut cluster = Cluster::automatic(Loopback, &KAFKA);
     // Node 3 has to be a follower, because only a follower remembers the leader that it has lost.

@@ -85,6 +85,7 @@ fn offsets_are_positions() {
 /// GROUPS-1. The topic is in log 2, which is younger than the first coordinator, and is used
 /// through a follower of log 1.
 #[test]
+#[ignore = "slow"]
 fn the_next_coordinator_adopts_a_member() {
     let mut cluster =
         Cluster::automatic(Loopback, &[KAFKA, PATIENT, ["--segment-bytes", "1MiB"]].concat());

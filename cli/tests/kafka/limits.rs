@@ -57,6 +57,7 @@ fn retention_needs_the_policy_delete() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn too_many_headers_or_changes_are_refused_with_the_limit() {
     let scratch = Scratch::new();
     let node = start(&scratch, &[]);
@@ -97,6 +98,7 @@ fn stalled_producers_block_no_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn consumers_of_a_long_record_stay_within_the_memory() {
     const RECORD_BYTES: usize = 11 << 20;
     let scratch = Scratch::new();

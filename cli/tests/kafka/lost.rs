@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "slow"]
 fn a_lost_record_is_an_error_that_clients_show() {
     let scratch = Scratch::new();
     let flags = ["--parity", "off", "--pack", "off"];

@@ -46,6 +46,7 @@ fn append(node: &Node, stream: &str, bodies: &[&str]) -> (u16, Value) {
 
 /// S2ONCE-1.
 #[test]
+#[ignore = "slow"]
 fn a_read_describes_one_state() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
@@ -78,6 +79,7 @@ fn a_read_of_removed_records_is_not_at_the_end() {
 
 /// S2API-2.
 #[test]
+#[ignore = "slow"]
 fn a_creation_does_not_depend_on_what_follows() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
@@ -180,6 +182,7 @@ fn a_read_from_a_time_skips_older_records_that_arrive_later() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_reader_that_waits_keeps_its_stream() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
@@ -248,6 +251,7 @@ fn refusals_quote_little() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_gzip_body_has_a_limited_number_of_members() {
     const EMPTY: [u8; 20] = [31, 139, 8, 0, 0, 0, 0, 0, 0, 3, 3, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     /// The letter `a`.
@@ -303,6 +307,7 @@ fn a_witness_answers(cluster: &mut Cluster<Loopback>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_witness_answers_for_several_logs() {
     let mut cluster = Cluster::prepared(Loopback, &["--witness", "3"]);
     a_witness_answers(&mut cluster);

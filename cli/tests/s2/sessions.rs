@@ -459,6 +459,7 @@ fn declared_lengths_take_no_memory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_waiting_reader_gets_the_tail_at_once_and_again() {
     let scratch = Scratch::new();
     let node = serve_tea(&scratch);

@@ -482,6 +482,7 @@ fn a_revocation_ends_events_and_sessions() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_open_read_follows_the_entry_of_its_issuer() {
     let scratch = Scratch::new();
     let (node, secret) = serve_with_issuer(&scratch);
@@ -532,6 +533,7 @@ fn a_slow_body_does_not_outlast_a_revocation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_expired_token_is_refused_and_leaves_the_log() {
     let scratch = Scratch::new();
     let (node, secret) = serve_with_issuer(&scratch);
@@ -576,6 +578,7 @@ fn a_rollback_revives_no_token() {
 
 /// ISSUED-2, and READ-INDEX-1 of the API for front ends.
 #[test]
+#[ignore = "slow"]
 fn a_node_that_a_rollback_has_left_behind_accepts_no_old_token() {
     let scratch = Scratch::new();
     let file = token_file(&scratch);
@@ -608,6 +611,7 @@ fn a_node_that_a_rollback_has_left_behind_accepts_no_old_token() {
 
 /// ISSUED-3.
 #[test]
+#[ignore = "slow"]
 fn a_node_without_a_leader_accepts_no_token() {
     let scratch = Scratch::new();
     let file = token_file(&scratch);

@@ -5,11 +5,11 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::{Worker, ask, bodies, get, order, post, serve};
-use crate::common::serving::{Node, eventually};
+use super::{Worker, ask, bodies, get, order, post};
+use crate::common::releases::release_of_format_4;
+use crate::common::serving::{Node, eventually, serve};
 use crate::common::{Scratch, answer, bare, of_program};
 use crate::replicas::{Cluster, Loopback, NODES};
-use crate::versions::release_of_format_4;
 
 /// Retries a request until a leader responds.
 fn post_to_leader(node: &Node, path: &str, body: &Value) -> (u16, Value) {
@@ -67,6 +67,7 @@ fn an_expired_claim_gets_412() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_worker_ends_its_command_when_its_claim_is_lost() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
@@ -210,8 +211,9 @@ fn work_with(cluster: &Cluster<Loopback>, program: Option<&Path>, stream: &str) 
 }
 
 #[test]
+#[ignore = "needs release 0.1.0"]
 fn workers_and_nodes_of_two_versions_work_together() {
-    let Some(released) = release_of_format_4() else { return };
+    let released = release_of_format_4();
     let mut cluster = Cluster::prepared(Loopback, &[]);
     cluster.programs.insert(1, released.clone());
     cluster.start_all();

@@ -225,6 +225,7 @@ fn a_run_ends_with_its_process() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn endless_output_fails_at_the_limit() {
     let shop = Shop::open();
     for (number, script, limit) in [(1, "yes", "65536 lines"), (2, "cat /dev/zero", "32 MiB")] {
@@ -381,6 +382,7 @@ fn a_worker_stops_before_a_run_whose_result_is_in_another_log() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_worker_without_a_server_says_so_and_can_be_ended() {
     let shop = Shop::open();
     order(&shop.node, 1, &["one quince"]);

@@ -23,6 +23,7 @@ fn one_frame_each(bodies: &[&str]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_append_without_a_leader_gets_503() {
     let (mut cluster, mut session) = cluster_with_session(2);
     cluster.nodes.remove(&1).unwrap().stop();
@@ -34,6 +35,7 @@ fn an_append_without_a_leader_gets_503() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn appends_in_doubt_get_504_and_are_not_repeated() {
     let (mut cluster, mut session) = cluster_with_session(1);
     cluster.kill(2);
@@ -56,6 +58,7 @@ fn appends_in_doubt_get_504_and_are_not_repeated() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_a_session_without_doubt_is_drained() {
     let (mut cluster, mut in_doubt) = cluster_with_session(1);
     let mut idle = Exchange::appending(&cluster.nodes[&1]);

@@ -119,6 +119,7 @@ async fn a_stalled_session_does_not_block_its_connection() {
 
 /// S2APPENDS-1 and S2APPENDS-2.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_client_that_reads_late_learns_what_was_stored() {
     let scratch = Scratch::new();
     let node = serve_tea(&scratch);
