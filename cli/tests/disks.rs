@@ -4,7 +4,3 @@
 
 mod common;
 mod fuse;
-#[path = "common/load.rs"]
-mod load;
-#[path = "common/replicas.rs"]
-mod replicas;

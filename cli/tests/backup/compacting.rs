@@ -1,10 +1,10 @@
 //! Backups of a compacted log: from a server, in a bucket, and for single streams.
 
 use super::{back_up, backup, object, refusal, restore};
+use crate::common::moto::{BUCKET, Moto};
 use crate::common::serving::{eventually, serve_short_segments, text};
 use crate::common::{Scratch, cairnlog, feed};
 use crate::gaps::{KEPT_RECORDS, compact, write_log, write_streams};
-use crate::moto::{BUCKET, Moto};
 
 fn kept_records() -> String {
     (0..KEPT_RECORDS).map(|number| format!("kept {number}\n")).collect()

@@ -11,13 +11,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use crate::common::moto::Moto;
+use crate::common::replicas::{Cluster, Loopback, Placement as _};
 use crate::common::serving::{ANY_PORTS, Node, eventually, text};
 use crate::common::{
     Running, SEGMENT, Scratch, answer, append, assert_code, bare, cairnlog, complaint, feed,
     lines_of,
 };
-use crate::moto::Moto;
-use crate::replicas::{Cluster, Loopback, Placement as _};
 use serde_json::Value;
 
 /// The JSON object that a command prints.
@@ -303,7 +303,7 @@ fn a_server_that_starts_reports_no_failed_backup() {
 fn a_backup_in_a_bucket_catches_up_after_an_outage() {
     let moto = Moto::start();
     let scratch = Scratch::new();
-    let url = format!("s3://{}/one/log", crate::moto::BUCKET);
+    let url = format!("s3://{}/one/log", crate::common::moto::BUCKET);
     let mut command = serve_command(&scratch.log());
     let command = command.args(["--backup-to", &url, "--backup-interval-seconds", "1"]);
     let node = Node::start_ready(moto.reached_by(command));
@@ -359,7 +359,7 @@ fn a_server_uses_new_keys_at_once() {
     };
     write_keys("spring");
     let mut command = serve_command(&scratch.log());
-    let url = format!("s3://{}/rotated", crate::moto::BUCKET);
+    let url = format!("s3://{}/rotated", crate::common::moto::BUCKET);
     command.args(["--backup-to", &url, "--backup-interval-seconds", "1"]);
     let node = Node::start_ready(with_keys_in(&mut command, &moto, &keys));
     for (season, end) in [("spring", 6), ("summer", 11), ("autumn", 16)] {
@@ -384,7 +384,7 @@ fn a_bucket_says_what_it_does_not_do() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
     append(log, lines_of(1..6));
-    let to = |name: &str| format!("s3://{}/{name}", crate::moto::BUCKET);
+    let to = |name: &str| format!("s3://{}/{name}", crate::common::moto::BUCKET);
     let backup_to = |name: &str| {
         let mut command = cairnlog("backup", log);
         moto.reached_by(command.args(["--to", &to(name)]));

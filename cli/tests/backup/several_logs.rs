@@ -6,9 +6,9 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::{backup, object, refusal, restore, serve_command, text_of};
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{SEGMENT, Scratch, answer, cairnlog, feed, lines_of};
-use crate::replicas::{Cluster, Loopback};
 
 fn start(directory: &Path) -> Node {
     Node::start_ready(&mut serve_command(directory))

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::{back_up, backup, object, refusal, serve_command};
+use crate::common::moto::{BUCKET, Moto};
 use crate::common::serving::{Node, text};
 use crate::common::{Scratch, append, cairnlog, feed, lines_of};
-use crate::moto::{BUCKET, Moto};
 
 #[test]
 #[ignore = "needs moto"]

@@ -1,5 +1,5 @@
 //! Kafka's client libraries with their default settings: each from the creation of a topic to its
-//! deletion, and together on three nodes that fail. The programs are in `kafka/`.
+//! deletion, and together on three nodes that fail. The programs are in `programs/kafka/`.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::common::{Scratch, bare, cairnlog, needs};
 use crate::{PROCESSORS, node};
 
 fn python(programs: &Path, script: &str) -> Command {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients/kafka");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/programs/kafka");
     let mut python = Command::new(programs.join("venv/bin/python"));
     // Without `-B`, imports would leave files among the sources.
     python.arg("-B").arg(folder.join(script));
@@ -41,7 +41,8 @@ fn every_library_uses_topics_and_groups() {
 
     let packages = Scratch::new();
     let script = "with-kafkajs.mjs";
-    fs::write(packages.path().join(script), include_str!("kafka/with-kafkajs.mjs")).unwrap();
+    fs::write(packages.path().join(script), include_str!("../programs/kafka/with-kafkajs.mjs"))
+        .unwrap();
     let libraries = [
         python(&programs, "with_confluent.py"),
         python(&programs, "with_kafka_python.py"),

@@ -5,21 +5,14 @@
 //! `.ci/clients DIR` installs these programs, and the variable `TEST_CLIENTS` names the folder.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+#[path = "../common/mod.rs"]
 mod common;
 #[cfg(feature = "kafka")]
-#[path = "clients/kafka.rs"]
 mod kafka;
-#[path = "clients/openapi.rs"]
 mod openapi;
-#[path = "common/replicas.rs"]
-mod replicas;
-#[path = "clients/routes.rs"]
 mod routes;
-#[path = "clients/s2_sdks.rs"]
 mod s2_sdks;
-#[path = "clients/visits.rs"]
 mod visits;
-#[path = "clients/web_ui.rs"]
 mod web_ui;
 
 use std::fs;
@@ -29,9 +22,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 
-use crate::common::serving::{Node, serve};
+use crate::common::replicas::{Cluster, Loopback};
+use crate::common::serving::Node;
 use crate::common::{Random, Scratch, answer, bare, cairnlog, needs};
-use crate::replicas::{Cluster, Loopback};
 use axum::http::StatusCode;
 use ring::digest::{SHA256, digest};
 use routes::Site;
@@ -129,27 +122,13 @@ fn the_protocol_is_kept() {
     let (_, follower) = cluster.nodes.iter().find(|(number, _)| **number != leader).unwrap();
     follower.wait_until_ready();
     let scratch = Scratch::new();
-    let suite = include_str!("clients/conformance.test.mjs");
+    let suite = include_str!("../programs/durable/conformance.test.mjs");
     fs::write(scratch.path().join("conformance.test.mjs"), suite).unwrap();
     let mut vitest = node(&scratch, &programs, "node_modules/vitest/vitest.mjs");
     vitest.args(["run", "conformance.test.mjs", "--testTimeout", "60000", "--reporter", "dot"]);
     let output = vitest.env("SERVER_URL", format!("http://{}", follower.http)).output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && said.contains("332 passed"), "{said}");
-}
-
-#[test]
-#[ignore = "needs outside clients"]
-fn the_page_works() {
-    let programs = needs::clients();
-    needs::program("chromium", "chromium");
-    let scratch = Scratch::new();
-    let packages = Scratch::new();
-    let server = serve(&scratch, &[]);
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/page.test.mjs");
-    let mut test = node(&packages, &programs, script);
-    answer(test.env("SERVER_URL", format!("http://{}", server.http)));
-    server.stop();
 }
 
 const JSON: &str = "Content-Type: application/json";

@@ -1,4 +1,4 @@
-//! Holds `openapi.yaml` against a real server (OPENAPI-1), with the scripts in `openapi/`.
+//! Holds `openapi.yaml` against a real server (OPENAPI-1), with the scripts in `programs/openapi/`.
 //!
 //! `TEST_OPENAPI_EXAMPLES=400` makes the fuzzer run longer, and `TEST_OPENAPI_SEED` changes its
 //! requests.
@@ -11,7 +11,7 @@ use crate::common::http::{Response, exchange};
 use crate::common::serving::Node;
 use crate::common::{Scratch, answer, bare, cairnlog, needs};
 
-const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/openapi");
+const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/openapi");
 /// The number of random requests for each operation. The fuzzer adds about 1,000 requests with
 /// boundary values.
 const DEFAULT_EXAMPLES: &str = "40";

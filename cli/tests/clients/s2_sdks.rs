@@ -5,10 +5,10 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{ANY_PORTS, Node};
 use crate::common::{Scratch, answer, bare, cairnlog, needs};
 use crate::node;
-use crate::replicas::{Cluster, Loopback};
 
 /// One topic, with a program for each SDK.
 struct Topic {
@@ -20,20 +20,20 @@ struct Topic {
 }
 
 const SESSIONS: Topic = Topic {
-    javascript: include_str!("s2-sessions.test.mjs"),
-    python: include_str!("s2_sessions.py"),
+    javascript: include_str!("../programs/s2/s2-sessions.test.mjs"),
+    python: include_str!("../programs/s2/s2_sessions.py"),
     second_log: "python-zstd/",
     needs_issuer: false,
 };
 const BASINS: Topic = Topic {
-    javascript: include_str!("s2-basins.test.mjs"),
-    python: include_str!("s2_basins.py"),
+    javascript: include_str!("../programs/s2/s2-basins.test.mjs"),
+    python: include_str!("../programs/s2/s2_basins.py"),
     second_log: "python-shop/eu/",
     needs_issuer: false,
 };
 const TOKENS: Topic = Topic {
-    javascript: include_str!("s2-tokens.test.mjs"),
-    python: include_str!("s2_tokens.py"),
+    javascript: include_str!("../programs/s2/s2-tokens.test.mjs"),
+    python: include_str!("../programs/s2/s2_tokens.py"),
     second_log: "tasks-of-node/",
     needs_issuer: true,
 };

@@ -169,7 +169,7 @@ impl Visit {
             Language::Node | Language::Browser => needs::program("node", "nodejs"),
         };
         if self.client.language == Language::Browser {
-            let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/browser.mjs");
+            let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/durable/browser.mjs");
             command.arg(script);
         }
         for name in ["CURL_CA_BUNDLE", "REQUESTS_CA_BUNDLE", "SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS"]

@@ -2,9 +2,9 @@
 
 use std::process::Output;
 
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{SEGMENT, answer, assert_code, bare, complaint, feed};
-use crate::replicas::{Cluster, Loopback};
 
 /// Repeats a command until it succeeds.
 fn succeed(cluster: &Cluster<Loopback>, command: &str) {

@@ -5,9 +5,9 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
 use std::process::Stdio;
 
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve_directory, text};
 use crate::common::{Running, SEGMENT, Scratch, answer, assert_code, bare, cairnlog, feed};
-use crate::replicas::{Cluster, Loopback};
 use serde_json::Value;
 
 fn append(cluster: &Cluster<Loopback>, numbers: &[usize], lines: &str) {
@@ -80,7 +80,7 @@ fn a_survivor_continues_and_old_nodes_join_it() {
     cluster.kill(cluster.leader());
     append(&cluster, &[1, 2, 3], "five\n");
     let records = cluster.read(cluster.leader());
-    let lines: Vec<String> = crate::replicas::by_lsn(&records).into_values().collect();
+    let lines: Vec<String> = crate::common::replicas::by_lsn(&records).into_values().collect();
     assert_eq!(lines, ["one", "two", "three", "four", "five"]);
     another_cluster_is_given_up(cluster, &scratch.log());
 }
@@ -119,7 +119,8 @@ fn another_cluster_is_given_up(mut cluster: Cluster<Loopback>, copy: &Path) {
     cluster.start(3);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     append(&cluster, &[1, 2, 3], "seven\n");
-    let lines: Vec<String> = crate::replicas::by_lsn(&cluster.read(1)).into_values().collect();
+    let lines: Vec<String> =
+        crate::common::replicas::by_lsn(&cluster.read(1)).into_values().collect();
     assert!(lines.starts_with(&["one", "two", "three", "four", "five"].map(str::to_owned)));
     assert_eq!(lines.last().unwrap(), "seven");
     // The other one returns, and is refused.
@@ -164,7 +165,8 @@ fn an_appender_learns_of_lost_records() {
     appending.stderr.take().unwrap().read_to_string(&mut said).unwrap();
     assert!(said.contains("sequence numbers: the log expects 1 next"), "{said}");
     append(&cluster, &[3], "four\n");
-    let lines: Vec<String> = crate::replicas::by_lsn(&cluster.read(3)).into_values().collect();
+    let lines: Vec<String> =
+        crate::common::replicas::by_lsn(&cluster.read(3)).into_values().collect();
     assert_eq!(lines, ["one", "four"]);
 }
 

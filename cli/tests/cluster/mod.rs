@@ -3,15 +3,18 @@
 //! all nodes are identical.
 
 mod absent;
+mod failover;
+mod lineage;
+mod reading_elsewhere;
 
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::Command;
 
+use crate::common::load::{Load, check};
+use crate::common::replicas::{Cluster, Loopback, NODES, by_lsn, newest_batches};
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{SEGMENT, Scratch, answer, assert_code, bare, cairnlog, feed};
-use crate::load::{Load, check};
-use crate::replicas::{Cluster, Loopback, NODES, by_lsn, newest_batches};
 use rustix::process::Signal;
 use serde_json::Value;
 

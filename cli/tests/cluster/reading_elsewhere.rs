@@ -6,10 +6,10 @@ use std::net::TcpStream;
 use std::os::unix::fs::{FileExt, symlink};
 use std::time::{Duration, Instant};
 
+use crate::common::mounted::Mounted;
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::Node;
 use crate::common::{Running, Scratch, answer, assert_code, bare, contents, feed};
-use crate::mounted::Mounted;
-use crate::replicas::{Cluster, Loopback};
 
 fn create(cluster: &Cluster<Loopback>, stream: &str) {
     let mut command = bare("stream");

@@ -6,12 +6,12 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use crate::common::mounted::{Mounted, free_bytes};
 use crate::common::releases::release_of_format_4;
 use crate::common::serving::{Node, eventually, serve};
 use crate::common::{
     Running, Scratch, answer, assert_code, bare, cairnlog, contents, feed, of_program,
 };
-use crate::mounted::{Mounted, free_bytes};
 
 /// The log itself, and a stream.
 const PLACES: [&[&str]; 2] = [&[], &["--stream", "events"]];

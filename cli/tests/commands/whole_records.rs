@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve_directory, text};
 use crate::common::{SEGMENT, Scratch, answer, assert_code, bare, cairnlog, complaint, feed};
-use crate::replicas::{Cluster, Loopback};
 use cairnlog_engine::Config;
 use cairnlog_engine::streams::{
     Command as StreamCommand, NewRecord, OptionsChange, StreamAppend, StreamLog, StreamSettings,

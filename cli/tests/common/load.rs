@@ -1,6 +1,5 @@
 //! A steady stream of appends to a cluster while a test disturbs it, and the check of what is
 //! stored afterwards.
-#![allow(dead_code, reason = "each test crate uses some of it")]
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
@@ -10,8 +9,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use crate::common::replicas::by_lsn;
 use crate::common::serving::{eventually, text};
-use crate::replicas::by_lsn;
 
 /// Appends lines with `--ack quorum` until it is stopped, or an append fails.
 pub(crate) struct Load {

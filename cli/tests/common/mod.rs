@@ -3,9 +3,13 @@
 #![allow(dead_code, reason = "each test crate uses some of it")]
 
 pub(crate) mod http;
+pub(crate) mod load;
+pub(crate) mod moto;
+pub(crate) mod mounted;
 pub(crate) mod needs;
 pub(crate) mod processes;
 pub(crate) mod releases;
+pub(crate) mod replicas;
 pub(crate) mod serving;
 
 use std::io::{BufRead, BufReader, Read, Write};

@@ -1,5 +1,4 @@
 //! A real file system in an image file, mounted through a loop device.
-#![allow(dead_code, reason = "each test crate uses some of it")]
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -2,7 +2,6 @@
 //!
 //! Shared by tests on the loopback interface and tests with a simulated network; [`Placement`] is
 //! the difference.
-#![allow(dead_code, reason = "each test crate uses some of it")]
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -8,10 +8,10 @@ use super::search::search;
 use super::{
     ALL, CUSTOMER, MARKER, PATIENT, append_to, assert_erased, interleave, printed, read, records,
 };
+use crate::common::mounted::Mounted;
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{eventually, serve_short_segments};
 use crate::common::{SEGMENT, Scratch, answer, assert_code, cairnlog, complaint};
-use crate::mounted::Mounted;
-use crate::replicas::{Cluster, Loopback};
 
 pub(super) fn append(directory: &Path) -> Command {
     let mut append = cairnlog("append", directory);

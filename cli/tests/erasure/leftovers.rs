@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 use super::repeating::next_command;
 use super::search::search;
 use super::{ALL, CUSTOMER, MARKER, PATIENT, append_to, assert_erased, printed, read};
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve_short_segments};
 use crate::common::{Scratch, answer, cairnlog};
-use crate::replicas::{Cluster, Loopback};
 
 /// A log that commands reach through its server, if it has one.
 struct Target {

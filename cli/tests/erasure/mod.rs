@@ -18,9 +18,9 @@ use cairnlog_replication::{
 use serde_json::{Value, json};
 
 use self::search::search;
+use crate::common::replicas::{Cluster, Loopback, logs_of};
 use crate::common::serving::{Node, eventually, serve_short_segments, text};
 use crate::common::{SEGMENT, Scratch, answer, assert_code, cairnlog, complaint, feed};
-use crate::replicas::{Cluster, Loopback, logs_of};
 
 /// In every record of the customer.
 const MARKER: &str = "MARKER-7f3a-Ann-Smith";

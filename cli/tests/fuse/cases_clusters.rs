@@ -4,6 +4,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::common::load::{Load, check, rate};
+use crate::common::replicas::{Cluster, Loopback, newest_batches};
 use crate::common::serving::{ANY_PORTS, Node, eventually, text};
 use crate::common::{answer, assert_code, bare, cairnlog, feed};
 use crate::fuse::backend::Backend;
@@ -11,8 +13,6 @@ use crate::fuse::faults::{Faults, Unreadable};
 use crate::fuse::filesystem::Way;
 use crate::fuse::mount::{Mount, under_each_driver};
 use crate::fuse::store::Store;
-use crate::load::{Load, check, rate};
-use crate::replicas::{Cluster, Loopback, newest_batches};
 
 /// Three nodes. The log of node 1 is on this file system. On a busy machine, short heartbeats would
 /// come too late, and another node would lead before the fault has an effect.

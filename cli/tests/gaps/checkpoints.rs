@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use super::{KEPT_RECORDS, compact, write_streams};
 use crate::common::releases::released;
-use crate::common::serving::{ANY_PORTS, Node, eventually, text};
+use crate::common::replicas::{Cluster, Loopback};
+use crate::common::serving::{ANY_PORTS, Node, eventually, serve_short_segments, text};
 use crate::common::{
     SEGMENT, Scratch, answer, assert_code, bare, cairnlog, contents, feed, of_program,
 };
-use crate::replicas::{Cluster, Loopback};
 
 fn checkpoint_files(directory: &Path) -> Vec<PathBuf> {
     let mut paths: Vec<PathBuf> =
@@ -157,7 +157,7 @@ fn a_server_repairs_flipped_bits_in_all_checkpoints() {
     write_streams(&log);
     compact(&log);
     damage_checkpoints(&log, flip_bit);
-    let node = super::serve(&log, &[]);
+    let node = serve_short_segments(&log, &[]);
     node.wait_for_log(&[" checkpoint_damaged: ", ".horizon", "repaired"]);
     wait_until_verified(&log);
     node.stop();
@@ -190,7 +190,7 @@ fn an_erasure_by_the_last_release_leaves_no_parity() {
     }
 
     // After the upgrade, the checkpoints of the release get parity.
-    let node = super::serve(&log, &[]);
+    let node = serve_short_segments(&log, &[]);
     eventually("parity", || {
         let is_long = |path: &PathBuf| fs::metadata(path).is_ok_and(|file| file.len() > 8192);
         checkpoint_files(&log).iter().all(is_long).then_some(()).ok_or_else(String::new)

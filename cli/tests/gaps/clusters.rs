@@ -7,9 +7,9 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use serde_json::Value;
 
 use super::lsns_of;
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, TIMEOUT, eventually, text};
 use crate::common::{SEGMENT, feed};
-use crate::replicas::{Cluster, Loopback};
 
 const ROUNDS: usize = 4;
 

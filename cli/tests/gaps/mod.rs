@@ -15,8 +15,8 @@ use cairnlog_engine::Config;
 use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamSettings};
 
 use crate::common::append;
+use crate::common::replicas::by_lsn;
 use crate::common::serving::text;
-use crate::replicas::by_lsn;
 
 /// The number of records in the stream `kept`.
 pub(crate) const KEPT_RECORDS: usize = 20;

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::Path;
 
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{SEGMENT, feed};
-use crate::replicas::{Cluster, Loopback};
 
 /// The number of rounds in which both streams get records. Together they fill several segments.
 const ROUNDS: usize = 4;

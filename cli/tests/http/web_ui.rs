@@ -1,14 +1,14 @@
 //! The private routes of the web UI: the tree of prefixes, the consumers by lag, and the details of
-//! a stream. The last test uses them in a browser.
+//! a stream.
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use crate::common::http::exchange;
 use crate::common::releases::release_of_format_4;
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve};
-use crate::common::{Scratch, add_token, answer, bare, needs};
-use crate::replicas::{Cluster, Loopback};
+use crate::common::{Scratch, add_token, answer, bare};
 
 /// An HTTP client of one node.
 struct Browser<'a> {
@@ -256,31 +256,4 @@ fn check_witness(mut cluster: Cluster<Loopback>) {
     assert_eq!(witness.tree(""), json!(["a/", "b"]));
     let (status, reason) = witness.send("GET", "/page/api/lag", "");
     assert!(status == 503 && reason.contains("use another node"), "{status} {reason}");
-}
-
-/// Prepares the cluster that `page-cluster.test.mjs` describes, and runs that script.
-#[test]
-#[ignore = "needs outside clients"]
-fn a_browser_shows_the_cluster() {
-    let programs = needs::clients();
-    needs::program("chromium", "chromium");
-    let _turn = super::PROCESSORS.lock();
-    let scratch = Scratch::new();
-    let file = scratch.path().join("tokens.toml");
-    let admin = add_token(&file, &["admin", "--read", "", "--append", "", "--manage", ""]);
-    let narrow = add_token(&file, &["narrow", "--read", "eu/"]);
-
-    let mut cluster = Cluster::automatic(Loopback, &["--token-file", file.to_str().unwrap()]);
-    cluster.add_log(2, "eu/");
-    cluster.lead(1, 1);
-    cluster.lead(2, 1);
-    let mut create = cluster.client("stream create", &[1]);
-    create.args(["eu/orders", "--content-type", "application/json", "--keep-for", "36h"]);
-    answer(create.args(["--keep-bytes", "1GiB", "--expire-idle", "7d"]));
-    cluster.kill(3);
-
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/page-cluster.test.mjs");
-    let mut test = super::node(&scratch, &programs, script);
-    test.env("SERVER_URL", format!("http://{}", cluster.nodes[&2].http));
-    answer(test.env("TOKEN", admin).env("NARROW_TOKEN", narrow));
 }

@@ -5,8 +5,8 @@ use kafka_protocol::error::ResponseError as Error;
 use super::KAFKA;
 use super::client::{Connection, batch_of, numbered, produce_request, record};
 use crate::common::releases::release_of_format_4;
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
-use crate::replicas::{Cluster, Loopback};
 
 #[test]
 #[ignore = "slow"]

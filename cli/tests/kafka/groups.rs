@@ -10,8 +10,8 @@ use kafka_protocol::messages::{
 use super::client::{Connection, fetch_request, numbered, record, records_in, text};
 use super::{KAFKA, run, start};
 use crate::common::Scratch;
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::eventually;
-use crate::replicas::{Cluster, Loopback};
 
 /// Keeps a busy machine from causing elections.
 const PATIENT: [&str; 2] = ["--heartbeat-ms", "400"];

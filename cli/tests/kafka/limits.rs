@@ -14,7 +14,7 @@ use super::client::{Connection, batch_of, fetch_request, produce_request, record
 use super::{KAFKA, run, start};
 use crate::common::Scratch;
 use crate::common::serving::{eventually, serve};
-use crate::memory::{SERVER_BYTES_MAX, peak_bytes};
+use crate::server::memory::{SERVER_BYTES_MAX, peak_bytes};
 
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;

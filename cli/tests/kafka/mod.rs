@@ -210,7 +210,7 @@ fn a_command_of_s2_is_fetched_as_a_marker() {
     let fence = json!({"records": [{"headers": [["", "fence"]], "body": "token"}]});
     for offset in [0, 2] {
         assert_eq!(kafka.produce("a", 0, &record("x")), (0, offset));
-        assert_eq!(crate::s2::ask(&node, "POST", "streams/a/records", fence.clone()).0, 200);
+        assert_eq!(crate::http::s2::ask(&node, "POST", "streams/a/records", fence.clone()).0, 200);
     }
     let fetched = records_in(&kafka.fetch(fetch_request("a", &[0], 1 << 20))[0]);
     let kinds: Vec<_> = fetched.iter().map(|record| (record.offset, record.control)).collect();

@@ -1,14 +1,14 @@
 //! Runs the examples of the manual and of `--help` as they are printed.
 //!
-//! Each page has a script in `tests/manual`. The script prepares what the page assumes, runs the
-//! page's examples with the functions of `tests/manual/examples.sh`, and checks their effects. A
-//! test fails if its script leaves out an example. The examples of `--help` are those of
+//! Each page has a script in `programs/manual/`. The script prepares what the page assumes, runs
+//! the page's examples with the functions of `examples.sh`, and checks their effects. A test fails
+//! if its script leaves out an example. The examples of `--help` are those of
 //! cli/docs/reference.md, which is generated from the same texts.
 //!
 //! A script has its own network, mounts and processes, so examples use their real addresses and
 //! paths.
 
-mod programs;
+mod rust_examples;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -143,7 +143,7 @@ fn run_examples(page: &str, script: &str) {
         }
     }
 
-    let scripts = root().join("cli/tests/manual");
+    let scripts = root().join("cli/tests/programs/manual");
     let transcript_path = scratch.path().join("transcript");
     let transcript = fs::File::create(&transcript_path).unwrap();
     let mut bash = isolated();

@@ -15,14 +15,14 @@ use rustix::fs::{FallocateFlags, fallocate, syncfs};
 use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::common::mounted::Mounted;
+use crate::common::replicas::{Cluster, NODES, Placement as _, logs_of};
 use crate::common::serving::{eventually, within};
 use crate::common::{Random, SEGMENT, Scratch};
-use crate::mounted::Mounted;
 use crate::netns::cases_storms::{draw, number};
 use crate::netns::network::{Fault, HEALED, Host, Network, Rule, both_ways, network, one_way};
 use crate::netns::producer::{Producer, agreed_leader, compare};
 use crate::netns::streams::{FOLDERS, StreamLoad};
-use crate::replicas::{Cluster, NODES, Placement as _, logs_of};
 
 /// For one cluster.
 const ROUNDS: u64 = 12;

@@ -10,10 +10,10 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::common::SEGMENT;
+use crate::common::replicas::{Cluster, by_lsn};
 use crate::common::serving::within;
 use crate::netns::network::{Fault, HEALED, Host, Network, both_ways, three_nodes};
 use crate::netns::producer::{Producer, compare};
-use crate::replicas::{Cluster, by_lsn};
 
 const NODES: [Host; 3] = [Host::Node(1), Host::Node(2), Host::Node(3)];
 /// Longer than the idle timeout of a connection.

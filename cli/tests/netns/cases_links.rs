@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use crate::common::load::rate;
+use crate::common::replicas::{Cluster, NODES, Placement};
 use crate::common::serving::{text, within};
 use crate::common::{Running, SEGMENT};
-use crate::load::rate;
 use crate::netns::cases_storms::number;
 use crate::netns::network::{Fault, HEALED, Host, Network, network, one_way, three_nodes};
 use crate::netns::producer::{Producer, compare};
-use crate::replicas::{Cluster, NODES, Placement};
 
 /// All nodes and the client.
 const ALL: [Host; 4] = [Host::Node(1), Host::Node(2), Host::Node(3), Host::Client];

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::common::replicas::Cluster;
 use crate::common::serving::{text, within};
 use crate::common::{SEGMENT, cairnlog, feed};
 use crate::netns::network::{
     Fault, HEALED, Host, LEADER, Network, both_ways, one_way, three_nodes,
 };
 use crate::netns::producer::{Producer, agreed_leader, compare};
-use crate::replicas::Cluster;
 
 const LONG: Duration = Duration::from_secs(10);
 const FOLLOWERS: [Host; 2] = [Host::Node(2), Host::Node(3)];

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
+use crate::common::replicas::{Cluster, NODES};
 use crate::common::serving::eventually;
 use crate::common::{Random, SEGMENT};
 use crate::netns::network::{Fault, HEALED, Host, Network, Rule, three_nodes};
 use crate::netns::producer::{Producer, agreed_leader, compare};
-use crate::replicas::{Cluster, NODES};
 
 const ROUNDS: u64 = 6;
 /// The longest round. The idle timeout of a connection is between the shortest and the longest one.

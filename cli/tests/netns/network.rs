@@ -20,7 +20,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 
 use crate::common::needs;
-use crate::replicas::{Cluster, NODES, Placement};
+use crate::common::replicas::{Cluster, NODES, Placement};
 
 /// After the end of a network fault everything must work again within this time. A connection is
 /// closed after 1.5 s of silence, the next attempt starts within 1 s, and takes up to 2 s. The rest

@@ -16,10 +16,10 @@ use cairnlog_replication::{
     Ack, AppendOptions, Appended, Client, ClientConfig, ClientError, Outcome,
 };
 
+use crate::common::replicas::{Cluster, NODES, by_lsn};
 use crate::common::serving::{TIMEOUT, within};
 use crate::netns::network::{HEALED, Host, Network};
 use crate::netns::streams::MARK;
-use crate::replicas::{Cluster, NODES, by_lsn};
 
 const IN_FLIGHT: usize = 32;
 /// Slow enough to leave the machine to the nodes.

@@ -15,10 +15,10 @@ use cairnlog_replication::{
     StreamSettings,
 };
 
+use crate::common::replicas::Cluster;
 use crate::common::serving::{TIMEOUT, within};
 use crate::netns::network::{Host, Network};
 use crate::netns::producer::DEADLINE;
-use crate::replicas::Cluster;
 
 /// Every record begins with it.
 pub(crate) const MARK: &str = "in a stream ";

@@ -5,12 +5,12 @@ mod digests;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{ANY_PORTS, Node, eventually, text};
 use crate::common::{
     SEGMENT, Scratch, answer, append, assert_code, bare, cairnlog, complaint, contents, feed,
     lines_of, needs,
 };
-use crate::replicas::{Cluster, Loopback};
 use serde_json::Value;
 
 /// `cairnlog rollback` with these flags. Must succeed.
@@ -100,7 +100,7 @@ fn compare(place: &[&str], files: &[&Path], flags: &[&str]) -> (i32, String) {
 
 /// What the program in the manual says about each line of a file.
 fn checked(log: &Path, stream: &str, file: &Path) -> Vec<String> {
-    let manual = include_str!("../../engine/FORMAT.md");
+    let manual = include_str!("../../../engine/FORMAT.md");
     let program = manual.split("```python\n").nth(1).unwrap().split("```").next().unwrap();
     let mut read = cairnlog("read", log);
     let named = (!stream.is_empty()).then_some(["--stream", stream]);
@@ -367,7 +367,8 @@ fn a_cluster_goes_back() {
     cluster.wait_until_equal(2);
     add_members(&cluster);
     append(&cluster, "four\n");
-    let lines: Vec<String> = crate::replicas::by_lsn(&cluster.read(1)).into_values().collect();
+    let lines: Vec<String> =
+        crate::common::replicas::by_lsn(&cluster.read(1)).into_values().collect();
     assert_eq!(lines, ["one", "two", "four"]);
 }
 

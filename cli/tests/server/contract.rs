@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::eventually;
 use crate::common::{SEGMENT, Scratch, answer, assert_code, bare, feed};
-use crate::replicas::{Cluster, Loopback};
 use cairnlog_engine::answers::{Archive, JobStatus};
 use cairnlog_engine::streams::{CompactionStatus, CompactionWait, StreamsSummary};
 use cairnlog_replication::events::EventKind;
 use cairnlog_replication::{BackupStatus, CertificateStatus, MismatchStatus, Role, Status};
 use serde_json::Value;
 
-const PAGE: &str = include_str!("../docs/monitoring.md");
+const PAGE: &str = include_str!("../../docs/monitoring.md");
 
 /// The table under a headline: its rows, each a list of cells. The first cell is without
 /// backquotes.

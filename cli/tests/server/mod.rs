@@ -1,6 +1,12 @@
 //! A single server: records are returned unchanged, as with a directory. Health checks, signals,
 //! and `kill -9`.
 
+mod contract;
+mod health;
+mod install;
+pub(crate) mod memory;
+mod predecessor;
+
 use std::io::{BufRead, BufReader};
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -354,11 +360,11 @@ fn wrong_certificates_are_reported() {
         command
     };
     for (folder, whose) in [("node-2", "node 2"), ("client", "no name like node-N.cairnlog")] {
-        let output = serve_short_segments(folder, &[]).output().unwrap();
+        let output = serve(folder).output().unwrap();
         assert_code(&output, 2);
         assert!(complaint(&output).contains(whose), "{output:?}");
     }
-    let node = Node::start(&mut serve_short_segments("node-1", &[]));
+    let node = Node::start(&mut serve("node-1"));
     let start = Instant::now();
     let output = feed(&mut node.client("append"), b"one\n");
     assert_code(&output, 2);

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use cairnlog_engine::{Config, Log};
 
+use crate::common::replicas::{Loopback, Placement};
 use crate::common::serving::Node;
 use crate::common::{Scratch, cairnlog};
-use crate::replicas::{Loopback, Placement};
 
 /// How long the predecessor takes to end. It exceeds the engine's own wait for the lock.
 const ENDING_TIME: Duration = Duration::from_millis(1300);

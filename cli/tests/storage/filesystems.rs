@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use crate::common::mounted::{Mirrored, Mounted, free_bytes};
 use crate::common::{Scratch, answer, assert_code, cairnlog, complaint, feed};
-use crate::mounted::{Mirrored, Mounted, free_bytes};
 
 /// Free bytes that are left for the log.
 const LEFT_BYTES: u64 = 24 << 20;

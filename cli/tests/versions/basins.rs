@@ -3,8 +3,8 @@
 use super::lead;
 use crate::common::http::exchange;
 use crate::common::releases::release_of_format_4;
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
-use crate::replicas::{Cluster, Loopback};
 
 /// The body of the response, followed by its status.
 fn request(node: &Node, method: &str, path: &str, body: &str) -> String {

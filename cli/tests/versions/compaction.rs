@@ -2,10 +2,10 @@
 
 use super::lead;
 use crate::common::releases::release_of_format_4;
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve_short_segments, text};
 use crate::common::{Scratch, assert_code, bare, cairnlog, complaint, contents, feed, of_program};
 use crate::gaps::{KEPT_RECORDS, compact, gaps_in, lsns_of, write_streams};
-use crate::replicas::{Cluster, Loopback};
 
 #[test]
 #[ignore = "needs release 0.1.0"]

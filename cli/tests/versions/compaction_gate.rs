@@ -2,9 +2,9 @@
 
 use super::lead;
 use crate::common::releases::release_of_format_4;
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
 use crate::common::{Scratch, assert_code, complaint, feed, of_program};
-use crate::replicas::{Cluster, Loopback};
 
 #[test]
 #[ignore = "needs release 0.1.0"]

@@ -7,11 +7,11 @@ use cairnlog_engine::streams::{OptionsChange, StreamAppend, StreamLog, StreamSet
 
 use super::lead;
 use crate::common::releases::release_of_format_4;
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{ANY_PORTS, Node, eventually, text};
 use crate::common::{
     Scratch, answer, assert_code, bare, cairnlog, complaint, contents, feed, of_program,
 };
-use crate::replicas::{Cluster, Loopback};
 
 const STREAM: [&str; 3] = ["--stream", "orders", "--create"];
 

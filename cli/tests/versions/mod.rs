@@ -17,13 +17,13 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crate::common::http::exchange;
+use crate::common::load::{Load, check};
 use crate::common::releases::{release_of_format_3, release_of_format_4, released};
+use crate::common::replicas::{Cluster, Loopback, NODES};
 use crate::common::serving::{ANY_PORTS, Node, eventually};
 use crate::common::{
     SEGMENT, Scratch, answer, assert_code, bare, cairnlog, complaint, feed, of_program,
 };
-use crate::load::{Load, check};
-use crate::replicas::{Cluster, Loopback, NODES};
 
 /// Numbered appends to a stream, over HTTP at each node in turn. Each is repeated until a node
 /// confirms it.

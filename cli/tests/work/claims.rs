@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 
 use super::{Worker, ask, bodies, get, order, post};
 use crate::common::releases::release_of_format_4;
+use crate::common::replicas::{Cluster, Loopback, NODES};
 use crate::common::serving::{Node, eventually, serve};
 use crate::common::{Scratch, answer, bare, of_program};
-use crate::replicas::{Cluster, Loopback, NODES};
 
 /// Retries a request until a leader responds.
 fn post_to_leader(node: &Node, path: &str, body: &Value) -> (u16, Value) {

@@ -15,9 +15,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::common::http::{exchange, open};
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, TIMEOUT, eventually, serve, text};
 use crate::common::{Random, Scratch, answer, assert_code, bare, complaint, needs};
-use crate::replicas::{Cluster, Loopback};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -291,7 +291,7 @@ fn work_badly(worker: u64, addresses: &Mutex<Vec<String>>, is_over: &AtomicBool)
     }
 }
 
-const DATABASE: &str = include_str!("programs/database_workers.py");
+const DATABASE: &str = include_str!("../programs/database_workers.py");
 
 /// Each record has one result in the log, and one in a database, though workers die or are late,
 /// and the leader is killed twice.
@@ -316,7 +316,7 @@ fn each_record_has_one_result() {
         *addresses.lock().unwrap() = known;
     };
     tell(&cluster);
-    let manual = include_str!("../docs/queues.md").split("```python\n").nth(2).unwrap();
+    let manual = include_str!("../../docs/queues.md").split("```python\n").nth(2).unwrap();
     let mut python = needs::program("python3", "python3");
     python.args(["-c", DATABASE, manual.split("```").next().unwrap(), &count.to_string()]);
     let mut database = python.current_dir(scratch.path()).spawn().unwrap();

@@ -11,11 +11,11 @@ mod starved;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use crate::common::load::{Load, check};
+use crate::common::replicas::{Cluster, Loopback, NODES};
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{SEGMENT, answer, assert_code, feed};
 use crate::etcd::Etcd;
-use crate::load::{Load, check};
-use crate::replicas::{Cluster, Loopback, NODES};
 use rustix::process::Signal;
 
 /// The longest allowed time without an acknowledgement under full load, when nodes first have to

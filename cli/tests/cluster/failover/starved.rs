@@ -8,8 +8,8 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use crate::common::feed;
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, within};
-use crate::replicas::{Cluster, Loopback};
 
 /// How long a node runs before it is stopped again.
 const RUNS: Duration = Duration::from_millis(60);

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use super::{Answer, JSON, TEXT, ask, connect, request};
 use crate::common::Scratch;
 use crate::common::serving::{Node, eventually, serve};
-use crate::memory::{SERVER_BYTES_MAX, peak_bytes};
+use crate::server::memory::{SERVER_BYTES_MAX, peak_bytes};
 
 #[test]
 #[ignore = "slow"]

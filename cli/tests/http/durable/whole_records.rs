@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::replicas::{Cluster, Loopback};
+use crate::common::replicas::{Cluster, Loopback};
 
 const BASE64: (&str, &str) = ("s2-format", "base64");
 const CLOSE: (&str, &str) = ("stream-closed", "true");

@@ -5,9 +5,9 @@ use std::io::Read;
 use serde_json::{Value, json};
 
 use super::{ask, ask_with, bodies, event, field, follow, get, open, records};
+use crate::common::replicas::{Cluster, Loopback, logs_of};
 use crate::common::serving::{Node, eventually, serve};
 use crate::common::{Scratch, answer, bare};
-use crate::replicas::{Cluster, Loopback, logs_of};
 
 const BASIN: &str = "basins/web-shop";
 const IN_BASIN: &str = "s2-basin: web-shop\r\n";

@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use super::{ask, ask_with, bodies, bodies_of, event, field, follow, get, open, records};
 use crate::common::releases::release_of_format_4;
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve};
 use crate::common::{Scratch, answer, bare};
-use crate::replicas::{Cluster, Loopback};
 
 /// The whole response, with its head.
 fn exchange(node: &Node, method: &str, path: &str, headers: &str, body: &str) -> String {

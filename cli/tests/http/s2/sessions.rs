@@ -16,9 +16,9 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{ask, ask_with, bodies, get};
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, TIMEOUT, eventually, serve};
 use crate::common::{Scratch, answer, bare};
-use crate::replicas::{Cluster, Loopback};
 
 const SESSION: &str = "Content-Type: s2s/proto\r\n";
 const PROTOBUF: &str = "Content-Type: application/protobuf\r\nAccept: application/x-protobuf\r\n";

@@ -10,9 +10,9 @@ use chrono::DateTime;
 use serde_json::{Value, json};
 
 use super::{ask_with, bodies, open, records};
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, TIMEOUT, eventually, serve, text};
 use crate::common::{Scratch, answer, bare, cairnlog};
-use crate::replicas::{Cluster, Loopback};
 
 const EVERYTHING: [&str; 7] = ["--read", "", "--append", "", "--manage", "", "--issue"];
 const EVENTS: &str = "Accept: text/event-stream\r\n";

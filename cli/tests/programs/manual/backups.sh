@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # Runs the examples of cli/docs/backups.md on a cluster of three nodes.
 
-# shellcheck source=cli/tests/manual/package.sh
-source "$CLONE/cli/tests/manual/package.sh"
+# shellcheck source=cli/tests/programs/manual/package.sh
+source "$CLONE/cli/tests/programs/manual/package.sh"
 
 # backup_is_complete_after TIME_MS
 backup_is_complete_after() {

@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # The example of cli/docs/compaction.md, on a single server from the Debian package.
 
-# shellcheck source=cli/tests/manual/package.sh
-source "$CLONE/cli/tests/manual/package.sh"
+# shellcheck source=cli/tests/programs/manual/package.sh
+source "$CLONE/cli/tests/programs/manual/package.sh"
 on 1
 systemctl start cairnlog
 eventually cairnlog ready

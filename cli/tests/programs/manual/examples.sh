@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The functions with which the script of a page runs its examples. See tests/manual.rs.
+# The functions with which the script of a page runs its examples. See tests/manual/mod.rs.
 #
 # An example is called SECTION.N: the anchor of its section, and its number among the fenced blocks of that section that are not
 # `text`. `.1` may be left out. A `text` block after an example is its expected output.
@@ -127,12 +127,12 @@ run() {
     compare_output "$example_files"
 }
 
-# run_rust EXAMPLE MODULE: runs a Rust example, which that module of programs.rs must contain.
+# run_rust EXAMPLE MODULE: runs a Rust example, which that module of rust_examples.rs must contain.
 run_rust() {
     local files
     files=$(example_files "$1")
-    [[ $(tr -d '[:space:]' <"$CLONE/cli/tests/manual/programs.rs") == *"mod$2{$(tr -d '[:space:]' <"$files.code")"* ]] \
-        || fail "the module $2 of programs.rs does not begin with the example $1"
-    "$TEST_PROGRAM" --ignored --nocapture --exact "manual::programs::$2::run" | tee "$files.actual"
+    [[ $(tr -d '[:space:]' <"$CLONE/cli/tests/manual/rust_examples.rs") == *"mod$2{$(tr -d '[:space:]' <"$files.code")"* ]] \
+        || fail "the module $2 of rust_examples.rs does not begin with the example $1"
+    "$TEST_PROGRAM" --ignored --nocapture --exact "manual::rust_examples::$2::run" | tee "$files.actual"
     grep -q ' 1 passed' "$files.actual"
 }

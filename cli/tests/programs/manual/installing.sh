@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # Runs the examples of cli/docs/installing.md that need no build, container or Kubernetes.
 
-# shellcheck source=cli/tests/manual/package.sh
-source "$CLONE/cli/tests/manual/package.sh"
+# shellcheck source=cli/tests/programs/manual/package.sh
+source "$CLONE/cli/tests/programs/manual/package.sh"
 
 elsewhere cargo.1 .ci/deep
 

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Runs the examples of cli/docs/monitoring.md. tests/contract.rs checks the metrics and links in the alerting rules.
+# Runs the examples of cli/docs/monitoring.md. tests/server/contract.rs checks the metrics and links in the alerting rules.
 
 code alerts >alerts.yaml
 needs promtool prometheus

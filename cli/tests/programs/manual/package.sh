@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Stands in for machines with the Debian package, for pages whose examples use `systemctl`. A script sources this file first:
 #
-#   source "$CLONE/cli/tests/manual/package.sh"
+#   source "$CLONE/cli/tests/programs/manual/package.sh"
 #   start_cluster 3        # or `on 1; systemctl start cairnlog` for a single server with the settings of the package
 #   on 2                   # the following commands and examples run on machine 2
 #   configure 'pack = true'
@@ -10,7 +10,7 @@
 # They also share one loopback interface, so machine N serves HTTP at 127.0.0.N:7480, and CAIRNLOG_HTTP points there.
 
 # The mounts below hide system directories. `unshare --pid --mount-proc` makes them private, and then process 1 is this script's parent.
-[[ $PPID == 1 && $(cat /proc/1/comm) == timeout ]] || fail "package.sh needs the namespaces that tests/manual.rs creates"
+[[ $PPID == 1 && $(cat /proc/1/comm) == timeout ]] || fail "package.sh needs the namespaces that tests/manual/mod.rs creates"
 [[ $(findmnt --noheadings --output PROPAGATION /) == private ]] || fail "the mounts of this script are not private"
 
 machines=$(dirname "$EXAMPLES")/machines

@@ -13,7 +13,7 @@ code issued-tokens.2 >app.mjs
 code issued-tokens.3 >inbox.html
 node app.mjs >app.log 2>&1 &
 eventually curl -sf http://127.0.0.1:8000/
-cp "$CLONE/cli/tests/clients/inbox-browser.mjs" .
+cp "$CLONE/cli/tests/programs/manual/inbox-browser.mjs" .
 node inbox-browser.mjs
 kill $!
 kill $server && wait $server

@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # The examples of cli/docs/sharding.md, on a single server from the Debian package.
 
-# shellcheck source=cli/tests/manual/package.sh
-source "$CLONE/cli/tests/manual/package.sh"
+# shellcheck source=cli/tests/programs/manual/package.sh
+source "$CLONE/cli/tests/programs/manual/package.sh"
 on 1
 systemctl start cairnlog
 eventually cairnlog ready

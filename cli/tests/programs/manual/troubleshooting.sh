@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # Runs the examples of cli/docs/troubleshooting.md. The script causes each failure, and then follows the page.
 
-# shellcheck source=cli/tests/manual/package.sh
-source "$CLONE/cli/tests/manual/package.sh"
+# shellcheck source=cli/tests/programs/manual/package.sh
+source "$CLONE/cli/tests/programs/manual/package.sh"
 
 # has_logged EVENT
 has_logged() {

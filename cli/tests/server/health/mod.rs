@@ -1,6 +1,6 @@
 //! Every tool covers all logs on all nodes, or says which ones it leaves out.
 
-#[path = "../build.rs"]
+#[path = "../../../build.rs"]
 #[allow(dead_code, reason = "only cargo calls its `main`")]
 mod build_script;
 mod commit;
@@ -11,12 +11,12 @@ use std::process::Output;
 
 use serde_json::Value;
 
+use crate::common::mounted::{Mounted, free_bytes};
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve_short_segments, text};
 use crate::common::{
     SEGMENT, Scratch, answer, assert_code, bare, cairnlog, complaint, feed, needs,
 };
-use crate::mounted::{Mounted, free_bytes};
-use crate::replicas::{Cluster, Loopback};
 
 fn ready(node: &Node, flags: &[&str]) -> Output {
     bare("ready").args(["--http", &node.http]).args(flags).output().unwrap()

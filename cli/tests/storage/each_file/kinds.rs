@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::slice;
 
 use super::servers::SEGMENT_BYTES;
-use crate::replicas::newest_batches;
+use crate::common::replicas::newest_batches;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Damage {

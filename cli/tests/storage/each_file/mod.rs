@@ -7,9 +7,7 @@
 //!
 //! `TEST_DAMAGED_FILES=watermark,.parity` runs only the cases with one of these texts.
 
-#[path = "each_file/kinds.rs"]
 mod kinds;
-#[path = "each_file/servers.rs"]
 mod servers;
 
 use std::fs::{self, File};
@@ -20,9 +18,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::common::replicas::{Cluster, Loopback, newest_batches};
 use crate::common::serving::{Node, eventually};
 use crate::common::{Running, assert_code, bare, cairnlog, feed};
-use crate::replicas::{Cluster, Loopback, newest_batches};
 use kinds::{Case, Content, Damage, cases_in};
 use servers::{STREAMS, Servers, succeeds};
 

@@ -8,9 +8,9 @@ use cairnlog_engine::LogReader;
 use rustix::process::Signal;
 
 use super::{VICTIM, readiness};
+use crate::common::replicas::{Loopback, Placement};
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{Scratch, answer, assert_code, bare, cairnlog, feed};
-use crate::replicas::{Loopback, Placement};
 
 pub(super) const SEGMENT_BYTES: u64 = 128 << 10;
 /// The streams that keep their records, in log 1 and in the compacted log 2.

@@ -5,9 +5,9 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{Exchange, frames, input, read_all, record};
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::eventually;
-use crate::replicas::{Cluster, Loopback};
-use crate::s2::{ask, bodies, get};
+use crate::http::s2::{ask, bodies, get};
 
 /// A cluster that node 1 leads, and a session on node `number` that has stored the record `a`.
 fn cluster_with_session(number: usize) -> (Cluster<Loopback>, Exchange) {

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::{AppendAck, TERMINAL, frames, input, record, serve_tea};
 use crate::common::Scratch;
 use crate::common::serving::{Node, TIMEOUT};
-use crate::s2::get;
+use crate::http::s2::get;
 
 /// Less than one acknowledgement, so the server soon has to wait for a client that does not read.
 const RESPONSE_WINDOW_BYTES: u32 = 16;

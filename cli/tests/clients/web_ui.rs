@@ -1,0 +1,47 @@
+//! The web UI in a browser, with the scripts in `programs/web_ui/`.
+
+use crate::common::replicas::{Cluster, Loopback};
+use crate::common::serving::serve;
+use crate::common::{Scratch, add_token, answer, needs};
+use crate::{PROCESSORS, node};
+
+#[test]
+#[ignore = "needs outside clients"]
+fn the_page_works() {
+    let programs = needs::clients();
+    needs::program("chromium", "chromium");
+    let scratch = Scratch::new();
+    let packages = Scratch::new();
+    let server = serve(&scratch, &[]);
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/page.test.mjs");
+    let mut test = node(&packages, &programs, script);
+    answer(test.env("SERVER_URL", format!("http://{}", server.http)));
+    server.stop();
+}
+
+/// Prepares the cluster that `page-cluster.test.mjs` describes, and runs that script.
+#[test]
+#[ignore = "needs outside clients"]
+fn a_browser_shows_the_cluster() {
+    let programs = needs::clients();
+    needs::program("chromium", "chromium");
+    let _turn = PROCESSORS.lock();
+    let scratch = Scratch::new();
+    let file = scratch.path().join("tokens.toml");
+    let admin = add_token(&file, &["admin", "--read", "", "--append", "", "--manage", ""]);
+    let narrow = add_token(&file, &["narrow", "--read", "eu/"]);
+
+    let mut cluster = Cluster::automatic(Loopback, &["--token-file", file.to_str().unwrap()]);
+    cluster.add_log(2, "eu/");
+    cluster.lead(1, 1);
+    cluster.lead(2, 1);
+    let mut create = cluster.client("stream create", &[1]);
+    create.args(["eu/orders", "--content-type", "application/json", "--keep-for", "36h"]);
+    answer(create.args(["--keep-bytes", "1GiB", "--expire-idle", "7d"]));
+    cluster.kill(3);
+
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/page-cluster.test.mjs");
+    let mut test = node(&scratch, &programs, script);
+    test.env("SERVER_URL", format!("http://{}", cluster.nodes[&2].http));
+    answer(test.env("TOKEN", admin).env("NARROW_TOKEN", narrow));
+}

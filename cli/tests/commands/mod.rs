@@ -1,0 +1,12 @@
+//! The commands as people and scripts use them: input, output, messages and exit codes.
+
+mod bench;
+mod buffer;
+mod by_time;
+mod connecting;
+mod demo;
+mod directory;
+mod streams;
+mod terminal;
+mod whole_records;
+mod written_files;
