@@ -125,11 +125,17 @@ pub(crate) fn assert_code(output: &Output, code: i32) {
 
 /// Returns standard error, which must be one line: a message, or of `serve` an event with its time.
 pub(crate) fn complaint(output: &Output) -> String {
-    let talk = String::from_utf8(output.stderr.clone()).unwrap();
+    let lines = std::str::from_utf8(&output.stderr).unwrap().split_inclusive('\n');
+    let talk: String = lines.filter(|line| !warns_of_open_files(line)).collect();
     let is_event = has_time(&talk) && talk.contains(" error failed: ");
     assert!((talk.starts_with("cairnlog: ") || is_event) && talk.ends_with('\n'), "{talk}");
     assert_eq!(talk.lines().count(), 1, "{talk}");
     talk
+}
+
+/// Whether a line is the warning with which `serve` starts if the user may open only few files.
+pub(crate) fn warns_of_open_files(line: &str) -> bool {
+    line.contains("warning") && line.contains("the limit on open files is ")
 }
 
 /// Whether a line begins with a time such as `2026-01-31T23:59:59.999Z`.

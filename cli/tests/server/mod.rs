@@ -16,7 +16,7 @@ use std::time::{Duration, Instant, SystemTime};
 use crate::common::serving::{ANY_PORTS, Node, TIMEOUT, eventually, serve_short_segments, text};
 use crate::common::{
     Running, SEGMENT, Scratch, answer, append, assert_code, bare, cairnlog, complaint, contents,
-    feed, has_time, in_front, lines_of,
+    feed, has_time, in_front, lines_of, warns_of_open_files,
 };
 use rcgen::{CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair};
 use rustix::process::{Pid, Signal, kill_process};
@@ -217,6 +217,7 @@ fn every_line_has_a_time_and_a_node() {
     assert!(child.wait().unwrap().success());
     let names_node = |line: &String| line.contains("node 3, ") || line.ends_with(" node_id=3");
     assert!(said.iter().all(|line| has_time(line) && names_node(line)), "{said:#?}");
+    said.retain(|line| !warns_of_open_files(line));
     assert!(said[0].contains("CAIRNLOG_RETAIN_BYTES"), "{said:#?}");
     let version = format!(" info starting: cairnlog {}, node 3, ", env!("CARGO_PKG_VERSION"));
     assert!(said[1].contains(&version), "{said:#?}");
@@ -507,12 +508,13 @@ fn events_as_json_are_objects_one_a_line() {
     node.wait_for_log(&["\"event\":\"leads\""]);
     text(feed(&mut node.client("append"), b"one\n"));
     node.wait_for_log(&["\"event\":\"client_gone\""]);
-    let lines = node.log_lines();
+    let mut lines = node.log_lines();
     for line in &lines {
         for part in ["\"time\":\"20", "Z\"", "\"level\":\"", "\"text\":\"", "\"node_id\":1"] {
             assert!(line.contains(part) && line.ends_with('}'), "{part} in {line}");
         }
     }
+    lines.retain(|line| !warns_of_open_files(line));
     assert!(lines[0].contains("\"event\":\"starting\"") && lines[0].contains("\"version\":"));
     assert!(lines[1].contains("\"event\":\"opened\"") && lines[1].contains("\"end_lsn\":1"));
     assert!(lines.iter().any(|line| line.contains("\"event\":\"client_connected\"")));
