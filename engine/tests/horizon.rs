@@ -1,5 +1,4 @@
-//! The durability of compaction and erasure in one directory. The *horizon* is the LSN of the
-//! checkpoint by which dead records are removed.
+//! The durability of compaction and erasure in one directory.
 
 mod checkpoints;
 mod crashes;

@@ -1,6 +1,6 @@
 //! `work`: runs the user's command on the records of streams, as one of several queue workers.
 //!
-//! A *run* is one execution of the command.
+//! A *run of the command* is one execution of it.
 //!
 //! This file connects to the servers and requests claims. The submodules do the rest:
 //! - `processing` handles one claim, up to its commit.

@@ -1,5 +1,5 @@
-//! The digest files of a *twin*, a copy of a random log that is never compacted, hold for the
-//! compacted log. `CAIRNLOG_STATES` sets the number of cases.
+//! The digest files of an uncompacted copy of a random log hold for the compacted log.
+//! `CAIRNLOG_STATES` sets the number of cases.
 
 use std::fs;
 use std::path::Path;

@@ -6,9 +6,6 @@
 //! responds, so QUIC flow control slows the client down. Connections between nodes do not use this
 //! memory.
 //!
-//! A *window* is the flow-control limit of a connection, and a *budget* is memory reserved for a
-//! request or a response.
-//!
 //! The table gives the size of each share, in units of 1/[`PARTS`] of the limit. A slow client can
 //! hold memory of the first four shares for a long time. The last share is held only during a disk
 //! read, which never waits for a client.

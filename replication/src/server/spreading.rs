@@ -1,6 +1,6 @@
 //! Balances the leaders of several logs across the nodes.
 //!
-//! Each log has an order of preferred leaders: log *k* starts with the *k*-th member and wraps
+//! Each log has an order of preferred leaders: log `k` starts with the `k`-th member and wraps
 //! around. A leader hands over to the most preferred node that ranks above it and has been caught
 //! up for `spreads_after` (60 s). If that node gives the leadership back while it is still running,
 //! its disk was full or slow, so the next wait is twice as long, up to [`WAIT_MAX`]. A leader that

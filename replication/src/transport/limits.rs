@@ -1,6 +1,6 @@
 //! Limits for the memory and time of connections, and their translation to quinn's settings.
 //!
-//! A *window* is QUIC's flow-control limit on bytes in flight.
+//! A *QUIC window* is the flow-control limit on bytes in flight.
 //!
 //! Invariants
 //!  QUIC-LIMITS-1. Between nodes, a QUIC stream that is not read never blocks another stream on the

@@ -1,7 +1,7 @@
 //! Accepts HTTP connections, and limits their number, so that health probes get a response even if
 //! clients are slow or numerous (row I5 of tests/FAULTS.md).
 //!
-//! A *write* is a request whose method may change something, such as POST. A *sweep* is the
+//! A *write request* is one whose method may change something, such as POST. A *sweep* is the
 //! periodic check of all connections for idleness.
 //!
 //! When a new connection would exceed the limit, an old connection is closed:

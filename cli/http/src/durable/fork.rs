@@ -1,7 +1,7 @@
-//! Forks of the Durable Streams protocol: new streams that begin with the records of a *source*
+//! Forks of the Durable Streams protocol: new streams that begin with the records of a source
 //! stream. This module turns the `Stream-Fork*` headers of a PUT into a fork point.
 //!
-//! The storage layer calls such a stream a *branch*. It is unrelated to the storage layer's own
+//! The storage layer calls such a stream a branch. It is unrelated to the storage layer's own
 //! forks, which hold records that were truncated from a log.
 
 use std::ops::ControlFlow;

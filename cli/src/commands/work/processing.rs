@@ -1,8 +1,8 @@
 //! Processes one claim: runs the user's command on its records, and commits them or releases them.
 //!
 //! The claim is renewed in the background. It usually needs one run. If its records do not fit into
-//! one input (see [`records_for_next_run`]), it is split into *parts*, each with its own run and
-//! commit. A record that keeps failing goes to the dead-letter stream, `--failed`.
+//! one input (see [`records_for_next_run`]), it needs several runs, each with its own commit. A
+//! record that keeps failing goes to the dead-letter stream, `--failed`.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Searches the index for the batches of several streams at once, in the order of the log.
 //!
-//! One search covers one *part* of the index: a file, or some of the entries in memory. The caller
+//! One search covers one *part of the index*: a file, or some of the entries in memory. The caller
 //! searches again where the result ends.
 //!
 //! Invariants

@@ -1,10 +1,10 @@
 //! The list of logs, which decides the log that a stream belongs to.
 //!
-//! Each log has its own leader, directory and limits. An operator assigns a *prefix* of stream
-//! names, which ends with a `/`, to a *group* of new logs. The stored field for the prefix is
-//! `folder`. Within a group, the hash of the *shard key*, which is the component of the name after
-//! the prefix, selects the log. Log 1 stores all other streams. Each log has a copy of the list in
-//! its table, and creates only the streams that the list assigns to it.
+//! Each log has its own leader, directory and limits. An operator assigns a prefix of stream names,
+//! which ends with a `/`, to a new *group of logs*. The stored field for the prefix is `folder`.
+//! Within a group, the hash of the *shard key*, which is the component of the name after the
+//! prefix, selects the log. Log 1 stores all other streams. Each log has a copy of the list in its
+//! table, and creates only the streams that the list assigns to it.
 //!
 //! Invariants
 //!  LOGS-1. The name of a new stream decides its log. The longest prefix wins, and among equal

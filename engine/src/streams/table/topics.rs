@@ -1,5 +1,5 @@
-//! The set of *topics*: the streams with the note [`TOPIC_NOTE`]. It lets a server list them
-//! without a scan of a million other streams.
+//! The set of topics, which are recognized by [`TOPIC_NOTE`]. It lets a server list them without a
+//! scan of a million other streams.
 //!
 //! The set is derived from the streams, so checkpoints do not store it.
 

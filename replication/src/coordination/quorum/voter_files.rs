@@ -1,9 +1,9 @@
 //! Finds and opens the files of this node's voter, and detects corruption.
 //!
 //! The id of a node's first voter is derived from the incarnation, so that all nodes of a new
-//! cluster can compute the id. A damaged voter may have forgotten votes. It is *retired*: its
-//! folder is renamed, and its successor gets a random id and must ask to join the group. If the
-//! disk cannot read a file, the caller decides how long to keep retrying.
+//! cluster can compute the id. A damaged voter may have forgotten votes. It becomes a *retired
+//! voter*: its folder is renamed, and its successor gets a random id and must ask to join the
+//! group. If the disk cannot read a file, the caller decides how long to keep retrying.
 //!
 //! Invariants
 //!  VOTER-FILES-1. Only corrupt or missing data retires a voter at once.

@@ -1,5 +1,5 @@
-//! The *facts* that nodes exchange when they connect: pairs of a name and a value that describe the
-//! settings and the identity of a server.
+//! The *peer facts* that nodes exchange when they connect: pairs of a name and a value that
+//! describe the settings and the identity of a server.
 //!
 //! This file defines the names and values in
 //! [`Message::About`](crate::protocol::message::Message::About), and finds the settings that differ

@@ -1,6 +1,5 @@
-//! Handles appends in the S2 API: to one stream, or atomically to several streams. A multi-stream
-//! append consists of one *part* for each stream, and a part can also commit the position of a
-//! consumer.
+//! Handles appends in the S2 API: to one stream, or atomically to several streams. Each part can
+//! also commit the position of a consumer.
 //!
 //! Bounds: as in S2, an append to one stream is limited to `BATCH_RECORDS_MAX` records and
 //! `BATCH_BYTES_MAX` bytes. An append to several streams is subject only to the general request

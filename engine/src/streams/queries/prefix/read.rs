@@ -1,7 +1,7 @@
 //! Reads one page of the records of a prefix, with the index or by scanning the log.
 //!
 //! The index costs a lookup for each stream, and a scan costs the bytes of the unrelated batches,
-//! which are *wasted*. Neither cost is known ahead, so a read has a *budget* for the index:
+//! which are *wasted*. Neither cost is known ahead, so a read has an *index budget*:
 //! [`INITIAL_BUDGET_BYTES`], plus the bytes that it has wasted. While the index would exceed the
 //! budget, the read scans, and it tries the index again whenever the budget has doubled. So a
 //! prefix with few streams uses the index at once, and a prefix that fills the log is scanned.

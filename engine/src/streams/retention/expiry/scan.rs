@@ -1,4 +1,4 @@
-//! Finds the trims and deletions that are due. A *round* visits all streams in the order of their
+//! Finds the trims and deletions that are due. Each round visits all streams in the order of their
 //! ids, in one or more *scans*.
 //!
 //! Invariants, with tests in tests/streams/retention.rs
