@@ -1,16 +1,5 @@
 //! The settings and limits of a log, with their defaults and the checks between them. The name of
 //! each size or time contains its unit.
-//!
-//! Terms:
-//! - A segment is *sealed* once it is complete and receives no more batches.
-//! - The *scrub* is the background task that verifies sealed segments.
-//! - *Parity* is redundant data beside a sealed segment, from which damaged blocks can be rebuilt.
-//! - A *fork* is a file in which a truncation saves the records that it removes.
-//! - A *lineage* is one history of a replicated log. Replicas of different lineages never exchange
-//!   records.
-//! - A log is *poisoned* after a failed write or sync, and acknowledges nothing until it is
-//!   reopened.
-//! - The *embedder* is the program that uses this crate.
 
 use crate::disk::{BackendChoice, DurableWrite};
 use crate::format::batch::{HEADER_BYTES, LENGTH_MAX, RECORD_PREFIX_BYTES};

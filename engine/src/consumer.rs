@@ -3,12 +3,6 @@
 //! `position` validates and commits positions. `directory::consumer_files` reads and writes the
 //! file that stores a position.
 //!
-//! Terms:
-//! - A *trim* removes the oldest records, whereas a *truncation* removes the newest ones, from an
-//!   LSN called the *cut*.
-//! - The *superblock* is the file with the log's durable metadata, such as its ids and its first
-//!   LSN.
-//!
 //! Invariants, with tests in tests/consumers.rs
 //!  CONSUMER-1. A trim keeps every record that a consumer has not committed. Retention by bytes and
 //!     age does not wait for consumers. Test: `a_trim_waits_for_consumers`.

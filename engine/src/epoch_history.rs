@@ -1,14 +1,8 @@
 //! The epochs of the log, and where each of them started.
 //!
 //! Two replicas compare their [`EpochHistory`] to find where their logs diverge. The history is
-//! derived from the log: the engine's checkpoint (the *table of segments*) lists the epochs, and an
-//! open adds those of later batches.
-//!
-//! An epoch is the term of one leader, and an *epoch start* is the batch without records that opens
-//! it. A *lost range* is a marker batch that a repair writes in place of records that it cannot
-//! recover. A *cut* is a truncation point, which the superblock records until the truncation is
-//! finished. Old data after the cut is *void*: it is ignored even if its checksums are valid.
-//! *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt.
+//! derived from the log: the segment table lists the epochs, and an open adds those of later
+//! batches.
 //!
 //! Invariants
 //!  EPOCHS-1. Epochs and LSNs increase, even in a forged log. Test: `only_growing_epochs`.

@@ -1,11 +1,5 @@
 //! One error type for each kind of operation. Each variant says what the caller should do next. Bad
 //! bytes from disks and users become errors, never panics.
-//!
-//! Terms:
-//! - The *superblock* is the file with the log's durable metadata, such as its ids and its first
-//!   LSN.
-//! - The *cell* is a small durable value that the application can store with the log.
-//! - A *fork* is a file in which a truncation saves the records that it removes.
 
 mod recovery_report;
 

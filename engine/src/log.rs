@@ -3,14 +3,6 @@
 //! Opens and closes a log and owns its threads. Appending is in `append` and `committer`, reading
 //! in `read`, and background work in `maintenance`.
 //!
-//! Terms
-//!  - A *ticket* is the caller's handle to an append that is not durable yet.
-//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
-//!  - The *superblock* is the log's metadata file.
-//!  - The *scrub* is the background task that verifies and repairs sealed segments.
-//!  - A *fork file* preserves the records that a truncation removes. It is unrelated to fork(2).
-//!  - A *run* tags consecutive records of a batch with their producer or stream.
-//!
 //! Threads: any number of threads use a [`Log`]. Unless it was opened with `open_on`, the log
 //! starts its own threads, which write submitted batches, maintain and scrub segments, and detect a
 //! stalled disk. The threads exit when the log is dropped.

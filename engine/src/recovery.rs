@@ -1,12 +1,11 @@
 //! Recovery: restores a log after a crash so that it accepts appends, and returns a verdict.
 //!
-//! The *verdict* is recovery's conclusion: the log is clean, has a torn tail, is damaged, or has
-//! lost durable records. Each batch contains the checksum of its predecessor, so the batches form a
-//! *chain*. A `Chain` value is a position in that chain: what the next batch must match. *Evidence*
-//! is anything on disk that proves that records were once durable. A header found beyond the end of
-//! the chain is *recognized* if it is valid, and its log id, segment and offset match where it was
-//! found. A *cut* is a truncation point, which the superblock records until the truncation is
-//! finished. Old data after the cut is *void*: it is ignored even if its checksums are valid.
+//! Terms of this module:
+//!  - A segment file is *started* once a header or a batch has been written to it. Files after the
+//!    last segment of the log are *unused*.
+//!  - A header beyond the end of the chain is *recognized* if it is valid, and its log id, segment
+//!    and offset match where it was found.
+//!  - *Leftovers* are blocks after the end of the log that start with a header of this log.
 //!
 //! This file holds the decision table ([`decide`], DURABILITY.md), which yields the verdict.
 //! `recovery::examine` reads the directory, and `recovery::cut` removes what follows the end of the

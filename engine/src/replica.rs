@@ -1,18 +1,10 @@
 //! The storage side of replication. A [`Replica`] is a log that persists promises, starts an epoch
-//! only when told to lead, and stores pieces of the leader's log. The replication crate decides who
-//! leads and what is sent.
+//! only when told to lead, and stores the leader's writes: segment headers and batches, byte for
+//! byte as on the leader's disk. The replication crate decides who leads and what is sent.
 //!
-//! Terms:
-//! - A *promise* corresponds to a vote in Raft: the replica rejects leaders of earlier epochs
-//!   (terms) from then on.
-//! - A *piece* is a segment header or a sequence of batches, byte for byte as on the disk.
-//! - A *lineage* is one history of a replicated log. Replicas of different lineages never exchange
-//!   records.
-//! - The *superblock* is the file with the log's durable metadata, such as its ids and its first
-//!   LSN.
-//! - A *fork* is a file in which a truncation saves the records that it removes.
-//! - A segment is *sealed* once it is complete and receives no more batches.
-//! - The *scrub* is the background task that verifies sealed segments.
+//! An epoch corresponds to a term in Raft, and a [`Promise`] to a vote. Replicas exchange records
+//! only within one history of the log, which a [`NewLineage`] ends. [The format](crate::format)
+//! describes the files, such as the superblock and forks.
 //!
 //! Invariants
 //!  REPLICA-1. A promise is in both copies of the superblock before it is acknowledged, and

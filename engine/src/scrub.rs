@@ -2,10 +2,6 @@
 //! damage before a reader runs into it. The scrub thread also packs and compacts old segments
 //! (`packing`, `compacting`).
 //!
-//! A *sealed* segment is complete, and no longer written to. A segment's *digest* is a hash of its
-//! records. *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A
-//! segment that has both is *protected*. To *pack* a segment is to compress it.
-//!
 //! A *round* checks all sealed segments. This file runs one on request, and `round` the periodic
 //! ones. `thread` shares the scrub thread among its jobs, `segment` scrubs one segment,
 //! `checkpoints` the checkpoints, and `pace` limits the rate. `offline::repair` works on logs that
@@ -25,8 +21,8 @@
 //!
 //! Bounds: one piece, one batch and the parity encoder; slabs only during a repair;
 //! `scrub_bytes_per_second`.
-//! Threads: the scrub thread, and callers that request a scrub. They take turns: the *turn* is the
-//! lock `Scrub::turn`. A log without threads scrubs only on request.
+//! Threads: the scrub thread, and callers that request a scrub, one at a time under the lock
+//! `Scrub::turn`. A log without threads scrubs only on request.
 //! Crash: may leave temporary files, which the next open removes.
 
 mod checkpoints;

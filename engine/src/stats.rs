@@ -1,13 +1,4 @@
 //! Counters of an open log, for an embedder's own metrics.
-//!
-//! Terms:
-//! - A segment is *sealed* once it is complete and receives no more batches.
-//! - The *scrub* is the background task that verifies sealed segments.
-//! - *Parity* is redundant data beside a sealed segment, from which damaged blocks can be rebuilt.
-//! - A *packed* segment is one whose file was replaced by a compressed file.
-//! - A log is *poisoned* after a failed write or sync, and acknowledges nothing until it is
-//!   reopened.
-//! - The *embedder* is the program that uses this crate.
 
 use crate::sync::plain::Mutex;
 use crate::{Epoch, Lsn};

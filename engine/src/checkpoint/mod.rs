@@ -1,12 +1,7 @@
 //! Checkpoint files: a state at one LSN, so that recovery does not need earlier records.
 //!
-//! A *cut* is a truncation point, which the superblock records until the truncation is finished.
-//! Old data after the cut is *void*: it is ignored even if its checksums are valid.
-//!
-//! There are two kinds (`format::checkpoint`). The engine's own checkpoint, the *table of
-//! segments*, lists the complete (*sealed*) segments, so that the time to open does not depend on
-//! the length of the log. A *state* checkpoint holds the application's state at an exact LSN. `log`
-//! creates both kinds, and `schedule` decides when. `writer` and `reader` handle a single file, and
+//! `log` creates both kinds of `format::checkpoint`: the segment table, and checkpoints of the
+//! application's state. `schedule` decides when. `writer` and `reader` handle a single file, and
 //! this module lists, selects and removes checkpoints.
 //!
 //! Invariants

@@ -1,8 +1,5 @@
 //! Reads a checkpoint file, and verifies each piece before it returns the content.
 //!
-//! A checkpoint is a snapshot of some state at one LSN. Its content is stored in *pieces* of 64
-//! KiB, each with its own checksum, so that it can be streamed without holding all of it in memory.
-//!
 //! The checkpoint at the horizon of compaction has a second file with the same bytes. What is
 //! damaged in the first file is read from the second. What neither file has intact is rebuilt from
 //! parity.

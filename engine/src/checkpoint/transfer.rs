@@ -1,8 +1,7 @@
 //! Transfers: checkpoints that came from another replica with a snapshot.
 //!
 //! A received file is stored under a `.transfer` name, so that recovery ignores it. Once the
-//! superblock (the log's durable metadata) records that the snapshot is installed, the file is
-//! renamed to a regular checkpoint.
+//! superblock records that the snapshot is installed, the file is renamed to a regular checkpoint.
 
 use std::io;
 

@@ -2,8 +2,8 @@
 //!
 //! The invariants are listed in `checkpoint`.
 //!
-//! A checkpoint is a snapshot of some state at one LSN. The caller's `save` function streams the
-//! content into a temporary file, which is synced and then renamed into place.
+//! The caller's `save` function streams the content into a temporary file, which is synced and then
+//! renamed into place.
 
 use std::io::{self, Write};
 use std::sync::Arc;

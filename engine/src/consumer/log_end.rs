@@ -2,13 +2,6 @@
 //!
 //! While the log is open in this process, that information comes from memory. Otherwise it comes
 //! from the directory.
-//!
-//! Terms:
-//! - A *trim* removes the oldest records, whereas a *truncation* removes the newest ones, from an
-//!   LSN called the *cut*.
-//! - A *fork* is a file in which a truncation saves the records that it removes.
-//! - The *superblock* is the file with the log's durable metadata, such as its ids and its first
-//!   LSN.
 
 use std::sync::{Arc, Weak};
 

@@ -1,9 +1,5 @@
 //! Builds and classifies the names of the files in a log's directory. Files with other names are
 //! reported and left alone. No name is taken from a record or from user input.
-//!
-//! The *superblock* holds the log's identity and durable metadata. The *watermark* file records up
-//! to which LSN the log was durable. A *fork* file preserves the records that a truncation removed.
-//! *Parity* is Reed-Solomon data for repairing a segment.
 
 use crate::format::bytes::parse_number;
 use crate::format::checkpoint::{self, Kind};

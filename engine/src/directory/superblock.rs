@@ -1,8 +1,7 @@
-//! The superblock file, which holds the log's identity and the metadata that must survive any
-//! crash. It contains two copies, so that a torn write cannot destroy both.
+//! Reads and writes the superblock file. It contains two copies, so that a torn write cannot
+//! destroy both.
 //!
-//! The file also stores the *requirements*, which an engine must support to open the log: a feature
-//! *level*, and whether segments may be compressed (*packed*).
+//! The file also stores the [`Requirements`], which an engine must support to open the log.
 //!
 //! This module fixes the order of the writes. A change writes copy 0, syncs, writes copy 1, syncs,
 //! and is acknowledged after both. At open the newer valid copy wins, and the other one is

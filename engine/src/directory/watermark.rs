@@ -1,9 +1,6 @@
-//! The watermark file, which records up to which LSN this node's log was durable. (It is not
-//! Kafka's high watermark.)
+//! Reads and writes the watermark file.
 //!
-//! Recovery uses the watermark to tell a torn final write from the loss of durable records. No
-//! append waits for the file, and losing it loses no record. Its two blocks are written
-//! alternately. Layout: FORMAT.md, "Watermark".
+//! Its two blocks are written alternately. Layout: FORMAT.md, "Watermark".
 //!
 //! Crash: the block that was being written may be torn; the other one is intact.
 

@@ -4,6 +4,9 @@
 //! All I/O goes through [`Disk`]. The same engine code therefore runs on [`OsDisk`] and, with the
 //! feature `sim`, on a simulated disk with power cuts. This folder has the only unsafe code of the
 //! workspace.
+//!
+//! The *medium* is the persistent storage, as opposed to the page cache. A *name* is a directory
+//! entry.
 
 mod backend;
 mod buffer;

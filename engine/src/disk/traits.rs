@@ -9,8 +9,7 @@
 //!    of its flags. A short write is completed or becomes an error.
 //!  - Symbolic links are not followed, and only regular files are opened.
 //!
-//! A *name* is a directory entry. The *medium* is the persistent storage, as opposed to the page
-//! cache. An error is *final* if the operation must not be retried.
+//! After a final error, the operation must not be retried.
 
 use std::any::Any;
 use std::fmt;

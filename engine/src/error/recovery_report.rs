@@ -1,7 +1,4 @@
 //! What an open has found at the end of the log, and what it has done about it.
-//!
-//! The *watermark* is a small file in which the writer periodically stores how far the log is
-//! durable and committed.
 
 use std::fmt;
 

@@ -4,14 +4,8 @@
 //! and verifies their checksums. `recovery` and `wal::scan` decide whether a batch continues the
 //! log.
 //!
-//! A batch is a header, its records, its runs, and padding to a block boundary.
-//!
-//! - A *run* assigns consecutive records to one producer or stream.
-//! - An *envelope* precedes the body of a record that has a key, headers or a timestamp.
-//! - An *epoch start* is a batch without records that opens an epoch (a leader's term).
-//! - A *lost range* is a marker batch that stands in for records that a repair could not recover.
-//! - A *compacted* batch lacks the dead records of its original, and covers the *gap* after it.
-//! - A log's *level* is a number that determines which format features the log may use.
+//! A batch is a header, its records, the runs that assign them to producers and streams, and
+//! padding to a block boundary. [The format](crate::format) describes each kind of batch.
 //!
 //! Invariants
 //!  BATCH-1. In a header that decodes, `length` is a multiple of 512, is at most `LENGTH_MAX`, and

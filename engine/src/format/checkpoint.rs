@@ -3,8 +3,7 @@
 //! Layout: FORMAT.md, "Checkpoints". `format::table` decodes the content of the engine's own
 //! checkpoints.
 //!
-//! A checkpoint is a snapshot of some state at one LSN, so that recovery need not replay earlier
-//! records. A checksum for each *piece* of 64 KiB lets a reader verify the content as it streams.
+//! A checksum for each chunk of 64 KiB lets a reader verify the content as it streams.
 //!
 //! Invariants
 //!  PIECE-1. A piece is rejected if it comes from another checkpoint or another position. Its

@@ -1,10 +1,8 @@
 //! Removes dead records from a sequence of batches. Performs no I/O. Layout: FORMAT.md,
 //! "Compaction".
 //!
-//! A *compacted* batch has the position, epoch and time of one original batch. It also covers the
-//! batches after it that have no living record: the *gap*. A *run* is an entry at the end of a
-//! batch that assigns consecutive records to a producer or a stream, or marks them as operations or
-//! as one atomic append.
+//! A compacted batch has the position, epoch and time of one original batch. It also covers the gap
+//! after it: the batches that have no living record.
 //!
 //! Invariants
 //!  COMPACTED-1. Living records keep their LSN, epoch, time, sequence number and bytes.

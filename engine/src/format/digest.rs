@@ -2,9 +2,7 @@
 //!
 //! Layout: FORMAT.md, "Digest and parity".
 //!
-//! The *digest* is a BLAKE3 hash that is computed when a segment is complete. It detects records
-//! that have changed even though their checksums are valid. A *run* is an entry at the end of a
-//! batch that assigns consecutive records to one producer or stream.
+//! The hash is BLAKE3. It detects records that have changed even though their checksums are valid.
 
 use super::batch::{BatchHeader, ProducerRun, Records, producer_runs};
 use super::stream_runs::{StreamRun, stream_runs};

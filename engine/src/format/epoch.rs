@@ -1,7 +1,6 @@
 //! The entry with which checkpoints and the superblock record where an epoch started.
 //!
-//! An epoch is the term of one leader, and an *epoch start* is the batch without records that opens
-//! it. Replicas compare their lists of epochs to find where their logs diverge.
+//! Replicas compare their lists of epochs to find where their logs diverge.
 
 use super::batch::EpochStart;
 use super::limits::all_below_count_max;

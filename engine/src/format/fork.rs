@@ -3,9 +3,6 @@
 //!
 //! A fork has a header block and then the batches exactly as they were in the segments. Layout:
 //! FORMAT.md, "Forks".
-//!
-//! A *lineage* identifies an unbroken succession of leaders; a forced promotion starts a new one.
-//! An *incarnation* is the random id of one replica's directory.
 
 use super::bytes::{open_block, parse_number, put_block};
 use super::limits::{COUNT_MAX, block_bytes_are_possible};

@@ -1,9 +1,8 @@
-//! The format of *packed* (compressed) segments. The uncompressed (*plain*) segment is split into
-//! *frames* of up to 64 KiB, which are compressed separately so that a read can start anywhere.
-//! Backup objects use the same frames.
+//! The format of packed segments. The plain segment is split into frames of up to 64 KiB, which are
+//! compressed separately so that a read can start anywhere. Backup objects use the same frames.
 //!
-//! A packed file contains a header, the frames, a table of the frames, Reed-Solomon *parity* for
-//! repairs, and a *tail* with spare copies of the table and the header.
+//! A packed file contains a header, the frames, a table of the frames, parity, and a *tail* with
+//! spare copies of the table and the header.
 //!
 //! Layout: FORMAT.md, "Packed segments" and "Backups". `crate::segment::packed` reads such a file,
 //! `crate::segment::rewriter` writes it.

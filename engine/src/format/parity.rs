@@ -2,11 +2,9 @@
 //!
 //! Layout: FORMAT.md, "Digest and parity". `crate::segment::parity` computes the parity.
 //!
-//! *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A segment is
-//! divided into *units* of 4 KiB, and up to 1024 units form a *slab*, which has its own parity
-//! units. A table with a checksum for each unit locates the damage. A segment's *digest* is a hash
-//! of its records. A *packed* (compressed) segment contains its parity instead of having a separate
-//! file.
+//! A segment is divided into units of 4 KiB, and up to 1024 units form a slab, which has its own
+//! Reed-Solomon parity units. A table with a checksum for each unit locates the damage. A packed
+//! segment contains its parity instead of having a separate file.
 //!
 //! Invariants
 //!  PARITYFILE-1. Header and checksums are stored at both ends of the file, so that damage in one

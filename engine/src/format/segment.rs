@@ -2,10 +2,6 @@
 //!
 //! Layout: FORMAT.md, "Segments".
 //!
-//! A segment is *sealed* once it is complete. Its footer then holds a sparse index of its batches,
-//! followed by the *trailer*, a block that summarizes the segment. A batch's *link* is the checksum
-//! that the next batch stores as its `prev_checksum`.
-//!
 //! Invariants
 //!  SEGMENTFORMAT-1. The end of the batches (`data_end`) depends only on the segment's length and
 //!      block size. So every replica starts the next segment at the same position.

@@ -1,8 +1,7 @@
 //! The content of a *sparse* frame: batches of a compacted segment, without their padding and
 //! without the gaps between them. Layout: FORMAT.md, "Packed segments".
 //!
-//! A *frame* is the unit of compression in a packed segment. A frame of its own for each short
-//! batch would take several times the space of the records.
+//! A frame of its own for each short batch would take several times the space of the records.
 
 use super::batch::{BatchHeader, HEADER_BYTES};
 use super::bytes::{to_u64, to_usize};

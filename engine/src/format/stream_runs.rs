@@ -1,9 +1,8 @@
 //! How a batch records which streams its records belong to, which records are operations on streams
 //! (such as create or delete), and which records were appended atomically.
 //!
-//! A *run* is an entry at the end of a batch that assigns consecutive records to one producer.
-//! Streams reuse these entries, with reserved ids that no producer can have. Layout: FORMAT.md,
-//! "Streams".
+//! Streams reuse the runs that assign records to producers, with reserved ids that no producer can
+//! have. Layout: FORMAT.md, "Streams".
 
 use super::batch::{BatchHeader, ProducerRun, runs};
 use crate::{Lsn, LsnRange};

@@ -3,14 +3,6 @@
 //! This module encodes one copy. The file `superblock` has two, [`COPY_BYTES`] apart.
 //! `crate::directory::superblock` chooses the valid copy and orders the writes. Layout: FORMAT.md,
 //! "Superblock".
-//!
-//! A *cut* is a truncation point, which the superblock records until the truncation is finished.
-//! Old data after the cut is *void*: it is ignored even if its checksums are valid. A *fork* is a
-//! file that preserves the records that a truncation removed from the log. An *incarnation* is the
-//! random id of one replica's directory. A *lineage* identifies an unbroken succession of leaders;
-//! a forced promotion starts a new one. A log's *level* is the set of format features that it may
-//! use. A batch's *link* is the checksum that the next batch must refer to. The *cell* is a small
-//! value that the application stores durably.
 
 use super::batch::EpochStart;
 use super::bytes::{open_block_of, put_block, seal_block, to_u32, to_usize};

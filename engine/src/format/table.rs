@@ -1,12 +1,9 @@
-//! The content of the engine's own checkpoint: the sealed segments and the epochs of the log.
+//! The content of the segment table: the sealed segments and the epochs of the log.
 //!
 //! With this table, the log can be opened without reading its sealed segments. Layout: FORMAT.md,
 //! "Checkpoints".
 //!
 //! Size: 152 bytes per segment (at most 2^26), and 80 bytes per epoch (at most `EPOCHS_MAX`).
-//!
-//! A *sealed* segment is complete and no longer written to. Its *trailer* is the block at its end
-//! that summarizes it. An epoch is the term of one leader.
 
 use super::bytes::{to_u64, to_usize};
 use super::layout::{Decoder, Layout, put};

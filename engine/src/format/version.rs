@@ -1,14 +1,11 @@
 //! Magic numbers, the format version, and the reasons why an on-disk structure is rejected.
 //!
-//! A *lost range* is a marker batch that a repair writes in place of records that it cannot
-//! recover. A *packed* segment is compressed.
-//!
 //! The engine reads the versions [`VERSION_MIN`]`..=`[`VERSION`], in lost ranges also version 2,
 //! and in the superblock also versions 3 and 4. It refuses newer files and does not change them.
 //!
-//! A log's *level* says which features it may use, and each level includes the lower ones. The
-//! level is raised when a feature is first used. Superblocks (the log's metadata) and batches
-//! record it, so that an older engine refuses the log instead of misreading it.
+//! Each level of the format includes the features of the lower ones. A log's level is raised when a
+//! feature is first used. Superblocks and batches record it, so that an older engine refuses the
+//! log instead of misreading it.
 
 use super::layout::Malformed;
 

@@ -5,16 +5,6 @@
 //! a refusal after `State::refusal_count` returned `count`. This keeps a caller from appending
 //! later records after earlier ones were rolled back.
 //!
-//! Terms
-//!  - A *refusal* rolls back records that were accepted but could not be written, for example on a
-//!    full disk.
-//!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
-//!    a Raft commit.
-//!  - A *run* tags consecutive records of a batch with their producer or stream.
-//!  - The *turn* is a lock that serializes calls in a log that has no threads of its own.
-//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
-//!  - The *open batch* is the batch that currently collects records.
-//!
 //! Threads: any number of appenders.
 
 use super::commit_thread::{PIPELINE_BYTES, should_wake_commit_thread};

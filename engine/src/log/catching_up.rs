@@ -1,9 +1,8 @@
-//! A replica that catches up through compacted segments. It cannot rebuild a state from them, so it
-//! first receives a checkpoint that is ahead of its log. That checkpoint becomes its *horizon*.
+//! Lets a replica catch up through compacted segments. It cannot rebuild a state from them, so it
+//! first receives a checkpoint that is ahead of its log. That checkpoint becomes its horizon.
 //!
-//! The *way back* is the LSN at which the log ended when the first such checkpoint arrived. Up to
-//! there, the replica can still rebuild its state from its own checkpoints. A *transfer* is a
-//! received checkpoint that is not installed yet.
+//! The LSN at which the log ended when the first such checkpoint arrived is stored as its way back.
+//! Up to there, the replica can still rebuild its state from its own checkpoints.
 //!
 //! Invariants
 //!  CATCH-UP-1. A compacted batch is accepted only with a checkpoint at or after its horizon.

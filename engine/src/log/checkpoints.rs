@@ -1,11 +1,5 @@
 //! Writes checkpoints of the application's state, and keeps trimming from dropping the records that
-//! those checkpoints need. Also writes the *segment table*, an internal checkpoint that lists the
-//! sealed segments so that the log opens faster.
-//!
-//! Terms
-//!  - The *reserve* is a preallocated file whose space is used when the disk is full.
-//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
-//!  - A *rollback* restores streams to an earlier time, at most `undo_seconds` ago.
+//! those checkpoints need. Also writes the segment table.
 //!
 //! Invariants
 //!  CHECKPOINTS-1. A segment is retained if it has records at or after the oldest kept checkpoint,

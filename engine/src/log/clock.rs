@@ -1,8 +1,7 @@
 //! The wall clock that timestamps the batches of a log.
 //!
-//! A truncation inside a batch removes the whole batch, and then *restores* the records before the
-//! truncation point by appending them again. The restored records must keep their timestamp, so the
-//! clock is frozen at that timestamp until they are written.
+//! A truncation restores the first records of a split batch by appending them again. They must keep
+//! their timestamp, so the clock is frozen at that timestamp until they are written.
 
 use std::sync::OnceLock;
 

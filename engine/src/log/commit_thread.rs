@@ -5,14 +5,6 @@
 //! background threads are disabled, the caller that waits for a ticket runs this loop instead.
 //! The module `committer` chooses the driver, and the invariants listed there also apply here.
 //!
-//! Terms
-//!  - The *driver* is the one thread that currently submits writes to the disk.
-//!  - A *ticket* is the caller's handle to an append that is not durable yet.
-//!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
-//!    a Raft commit.
-//!  - The *open* batch still accepts records. A *ready* batch is closed but not yet submitted to
-//!    the disk. Both kinds are *pending*.
-//!
 //! Threads: one thread at a time runs the loop.
 
 use super::committer::DISK_FULL_PAUSE;

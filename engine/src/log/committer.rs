@@ -8,16 +8,6 @@
 //!  - The commit thread writes the batches of non-blocking appends (tickets and buffered records).
 //!    It keeps several writes in flight.
 //!
-//! Terms
-//!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
-//!    a Raft commit.
-//!  - A *ticket* is the caller's handle to an append that is not durable yet.
-//!  - A *refusal* rolls back records that were accepted but could not be written, for example on a
-//!    full disk.
-//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
-//!  - A *lost range* is a placeholder that an offline repair writes for records that it could not
-//!    recover.
-//!
 //! Invariants
 //!  COMMITTER-1. At most one thread drives. Asserted in `start_driving`.
 //!  COMMITTER-2. When the driver stops, nothing is pending, or a waiting thread was asked to write,

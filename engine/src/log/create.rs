@@ -1,8 +1,6 @@
 //! Checks and locks a directory before its log is opened, and creates a new log. The lock ensures
 //! that only one process writes to the directory.
 //!
-//! The *superblock* is the log's metadata file.
-//!
 //! Crash: the kernel releases the lock of a process that dies. Its last writes may still be in
 //! flight, so [`take_lock`] waits for them.
 

@@ -1,11 +1,10 @@
 //! Opens a replica whose log is damaged or has lost durable records, by discarding everything from
 //! the damage on.
 //!
-//! This module decides when that is allowed. It changes only the superblock (the log's metadata
-//! file), where it stores two things: a *cut*, which is a pending truncation at the end of the
-//! intact part, and a `Missing` marker, which says that records were lost. Recovery then moves the
-//! files after the cut aside, and never overwrites them (`recovery::cut`). The replication crate
-//! decides what a replica with missing records may do.
+//! This module decides when that is allowed. It changes only the superblock, where it stores two
+//! things: a cut at the end of the intact part, and a `Missing` marker, which says that records
+//! were lost. Recovery then moves the files after the cut aside, and never overwrites them
+//! (`recovery::cut`). The replication crate decides what a replica with missing records may do.
 //!
 //! Invariants
 //!  DAMAGE-1. Only a replica discards damage, because other replicas may have the records, and only

@@ -2,10 +2,6 @@
 //! the log, and records that the directory has none left. `stale_bytes` clears the unused parts of
 //! the files that stay.
 //!
-//! A *spare* is the file of a dropped segment, kept for reuse. A *fork* is a file in which a
-//! truncation has saved the records that it removed. A *transfer* is a checkpoint that another
-//! replica has sent.
-//!
 //! Invariants
 //!  ERASING-1. While an erasure is pending, no file becomes a spare, and no spare is reused.
 //!  ERASING-2. The erased LSN is stored only after all removals and zeros are durable. Test:

@@ -7,17 +7,6 @@
 //! Maintenance owns all files except the segment that is being appended to. There it writes only
 //! zeros, to a range that the writer has given to it.
 //!
-//! Terms
-//!  - The *superblock* is the log's metadata file.
-//!  - The *watermark* is a small file that records how far the log is durable, so that recovery can
-//!    tell lost records from a torn tail. It is not Kafka's high watermark.
-//!  - The *reserve* is a preallocated file whose space is used when the disk is full.
-//!  - The *age horizon* is the latest wall-clock time that retention trusts.
-//!  - A *spare* is the file of a dropped segment, kept for reuse as a new segment.
-//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
-//!  - The *segment table* is a file that lists the sealed segments, so that opening the log need
-//!    not read each of them.
-//!
 //! A crash can leave behind a temporary file, an unused prepared segment, a segment without a
 //! footer, or a dropped segment that is not unlinked yet. The next open handles all of these.
 //!

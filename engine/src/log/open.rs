@@ -3,13 +3,6 @@
 //! Opening checks the directory, locks it, reads the log and decides where it ends. Only then does
 //! it change the directory.
 //!
-//! Terms
-//!  - The *superblock* is the log's metadata file.
-//!  - The *watermark* is a small file that records how far the log is durable, so that recovery can
-//!    tell lost records from a torn tail. It is not Kafka's high watermark.
-//!  - The *scrub* is the background task that verifies and repairs sealed segments.
-//!  - *Parity* is redundant data from which a damaged segment can be repaired.
-//!
 //! Crash: opening can be interrupted at any point, and the next open finds the same records. If the
 //! superblock was never completely written, the log is created again.
 

@@ -1,8 +1,8 @@
 //! Keeps a sequence of appends free of gaps, even when the disk is full.
 //!
-//! On a full disk the log *refuses* batches that it had already accepted: it rolls them back, and
-//! their tickets fail. A later batch, submitted before the caller saw that error, could still
-//! succeed and leave a gap. [`OrderedAppender`] prevents the gap by rejecting all later batches.
+//! On a full disk the log refuses batches that it had already accepted, and their tickets fail. A
+//! later batch, submitted before the caller saw that error, could still succeed and leave a gap.
+//! [`OrderedAppender`] prevents the gap by rejecting all later batches.
 //!
 //! Invariant: the log contains a prefix of the records submitted through a handle.
 //!

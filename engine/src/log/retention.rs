@@ -4,12 +4,7 @@
 //! a checkpoint that is being written. A segment that a consumer has not read is protected from an
 //! explicit trim, but not from the size and age limits.
 //!
-//! Terms
-//!  - The *superblock* is the log's metadata file.
-//!  - The *age horizon* is the latest wall-clock time that retention trusts.
-//!  - A *spare* is the file of a dropped segment, kept for reuse as a new segment.
-//!  - *Parity* is redundant data from which a damaged segment can be repaired.
-//!  - A segment is *due* if the limits or a trim call for dropping it.
+//! A segment is *due* if the limits or a trim call for dropping it.
 //!
 //! Invariants
 //!  RETENTION-1. The trim point is durable in both copies of the superblock before a file is

@@ -1,9 +1,4 @@
-//! The state that the *scrub* shares with the rest of an open log. The scrub (`crate::scrub`) is
-//! the background task that verifies, repairs and compresses sealed segments.
-//!
-//! Terms
-//!  - A *packed* segment is a compressed one.
-//!  - The *reserve* is a preallocated file whose space is used when the disk is full.
+//! The state that `crate::scrub` shares with the rest of an open log.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -3,12 +3,6 @@
 //! The other files of `log` add methods to [`LogShared`]: `append` and `committer` implement the
 //! append path, and `maintenance` implements the background work.
 //!
-//! Terms
-//!  - The *superblock* is the log's metadata file.
-//!  - The *scrub* is the background task that verifies and repairs sealed segments.
-//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
-//!  - The disk has *stalled* if an operation gets no response within `stall_deadline_ms`.
-//!
 //! Locks are taken in this order:
 //! 1. `CheckpointControl::turn`, which is held while a checkpoint is written;
 //! 2. `Scrub::turn`, which is held while a segment is scrubbed;

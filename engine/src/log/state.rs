@@ -1,13 +1,5 @@
 //! The state of the append path, which the lock `LogShared::state` guards: the writer, which thread
 //! drives it, and whether the log accepts records.
-//!
-//! Terms
-//!  - The *driver* is the one thread that currently submits writes to the disk.
-//!  - A *refusal* rolls back records that were accepted but could not be written, for example on a
-//!    full disk.
-//!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
-//!    a Raft commit.
-//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
 
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;

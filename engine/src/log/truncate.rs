@@ -5,14 +5,6 @@
 //! (`cut_point`), copy the removed records to a fork (`save_fork`), record the cut, and then let
 //! recovery finish it as after a crash. The in-memory state is rebuilt from the result of recovery.
 //!
-//! Terms
-//!  - A *fork* is a file that preserves the records that a truncation removes.
-//!  - A *cut* is a truncation point. It is stored in the superblock until the truncation is
-//!    complete.
-//!  - A batch is *split* if a truncation keeps only its first records. The whole batch is removed,
-//!    and those records are then *restored* from the fork.
-//!  - The *superblock* is the log's metadata file.
-//!
 //! Invariants
 //!  TRUNCATE-1. The log does not change until the fork and its directory entry are durable. Test:
 //!      `a_power_cut_at_every_operation_of_a_truncation`.
@@ -28,8 +20,7 @@
 //!      `kept_records_stay_readable_during_a_truncation`.
 //!  TRUNCATE-6. An append to streams is kept or removed atomically. Test:
 //!      `a_truncation_splits_no_append_to_streams`.
-//!  TRUNCATE-7. No truncation goes before the *horizon*: the LSN of the checkpoint by which
-//!      compaction removes records. Test: `no_rollback_goes_before_the_horizon`.
+//!  TRUNCATE-7. No truncation goes before the horizon. Test: `no_rollback_goes_before_the_horizon`.
 //!
 //! A crash leaves either the old log, perhaps with a temporary file, or the truncated log.
 //!

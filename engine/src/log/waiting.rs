@@ -1,15 +1,6 @@
 //! Waits until records are durable, or until the log has capacity for more. Threads block, and
 //! tasks are woken. `committer` decides which thread writes meanwhile.
 //!
-//! Terms
-//!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
-//!    a Raft commit.
-//!  - A *refusal* rolls back records that were accepted but could not be written, for example on a
-//!    full disk.
-//!  - A *ticket* is the caller's handle to an append that is not durable yet.
-//!  - The *turn* is a lock that serializes calls in a log that has no threads of its own.
-//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
-//!
 //! Invariants
 //!  WAITING-1. No task blocks its thread on the disk, or on another thread that waits for the disk.
 //!      Test: `tasks_wait_for_room_without_blocking`.

@@ -1,7 +1,7 @@
-//! Detects a disk that does not respond within
+//! Detects a *stalled* disk, which does not respond within
 //! [`Config::stall_deadline_ms`](crate::Config::stall_deadline_ms). Also detects files that were
 //! removed or renamed: writes to them succeed, but the next open does not find them. Both faults
-//! *poison* the log: it rejects all changes until it is reopened.
+//! poison the log.
 //!
 //! Invariants
 //!  STALL-1. The watching thread never uses the disk, and never waits for a lock that is held

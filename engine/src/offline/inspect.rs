@@ -3,13 +3,6 @@
 //! [`inspect`] never writes. For anything that it cannot decode, it reports the reason (a
 //! [`Fault`]), and continues at the next valid block.
 //!
-//! The *superblock* is the file with the log's identity and durable metadata. The *watermark* is a
-//! small file that records up to which LSN the log was durable (it is not Kafka's high watermark).
-//! A segment is *sealed* once it is complete and has a footer: an index of its batches, and a
-//! summary block called the *trailer*. *Parity* is Reed-Solomon data from which damaged parts of a
-//! segment can be rebuilt. A *fork* is a file that preserves the records that a truncation removed
-//! from the log.
-//!
 //! Bounds: memory for one read buffer.
 
 use std::io;

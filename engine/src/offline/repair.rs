@@ -4,13 +4,6 @@
 //! and `salvage` reads them. `checkpoints` finds the unusable checkpoints. `plan` decides what to
 //! do, and `rebuild` writes the new files. A torn tail needs no repair: the next open removes it.
 //!
-//! The *superblock* is the file with the log's identity and durable metadata. Its *user cell* is a
-//! small value that the application stores there. An *incarnation* is the random id of one
-//! replica's directory. *Parity* is Reed-Solomon data from which damaged parts of a segment can be
-//! rebuilt. A *lost range* is a marker batch that a repair writes in place of records that it
-//! cannot recover. The *verdict* is recovery's conclusion: the log is clean, has a torn tail, is
-//! damaged, or has lost durable records.
-//!
 //! Invariants
 //!  REPAIR-1. Planning changes nothing. A repair keeps a copy of every file that it replaces,
 //!      in the log's directory. Test: `what_is_replaced_is_kept`.

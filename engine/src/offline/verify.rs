@@ -1,12 +1,5 @@
 //! Verifies a log without changing it.
 //!
-//! The *verdict* is recovery's conclusion: the log is clean, has a torn tail, is damaged, or has
-//! lost durable records. A segment is *sealed* once it is complete and has a footer: an index of
-//! its batches, and a summary block called the *trailer*. A segment's *digest* is a hash of its
-//! records. *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A
-//! *fork* is a file that preserves the records that a truncation removed from the log. An *extent*
-//! summarizes a segment's batches: where they end, their count and their times.
-//!
 //! [`verify`] reads every batch of every segment, bypassing the page cache. It checks the batch's
 //! checksums, its link to the previous batch, and its stored segment number and offset. It
 //! compares footers with batches, reports the verdict of recovery, and continues after damage as

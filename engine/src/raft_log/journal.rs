@@ -9,11 +9,8 @@
 //! the log. The trim stops at the record with the purge or at the oldest remaining entry, whichever
 //! comes first.
 //!
-//! Terms:
-//! - The *state* is the Raft metadata besides the entries: the vote, and the committed and purged
-//!   log ids.
-//! - A *ticket* is a handle that completes when the submitted records are durable.
-//! - The *cell* is a small durable value that the application can store with the log.
+//! The *state* is the Raft metadata besides the entries: the vote, and the committed and purged log
+//! ids.
 //!
 //! Invariants
 //!  JOURNAL-1. The indexes of the entries have no gaps. Checked in `Memory::add_entry`, also at

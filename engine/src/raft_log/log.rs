@@ -8,9 +8,6 @@
 //! `purge` are written with the next record, so a restart may return older values.
 //!
 //! The application chooses how values are encoded. A log must be read with the codec that wrote it.
-//!
-//! Terms:
-//! - A *ticket* is a handle that completes when the submitted records are durable.
 
 use std::fmt::Debug;
 use std::io;

@@ -1,10 +1,6 @@
 //! The in-memory part of the journal, which stores a Raft log as records of a [`Log`]: the LSN of
 //! each entry, the newest entries, and the state.
 //!
-//! Terms:
-//! - The *state* is the Raft metadata besides the entries: the vote, and the committed and purged
-//!   log ids.
-//!
 //! Bounds: 8 bytes for each entry that is not purged. The newest entries take
 //! [`RECENT_BYTES_MAX`], or more while they are not durable.
 

@@ -1,7 +1,4 @@
 //! Undoes a truncation: appends the records of its fork to the log again.
-//!
-//! Terms:
-//! - A *fork* is a file in which a truncation saves the records that it removes.
 
 use std::io;
 

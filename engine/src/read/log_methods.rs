@@ -1,10 +1,5 @@
 //! The read methods of [`Log`]: by LSN, by range, by time, and as a tail that waits for new
 //! records.
-//!
-//! Terms:
-//! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
-//! - Records are *lost* if a repair has discarded them because they were damaged. Their LSNs remain
-//!   as a gap.
 
 use std::ops::{Bound, RangeBounds};
 

@@ -6,12 +6,6 @@
 //! syncs those records first, because a killed writer may not have done so. If that sync fails, it
 //! shows only the proven records, followed by an error.
 //!
-//! Terms:
-//! - The *watermark* is a small file in which the writer periodically stores how far the log is
-//!   durable and committed.
-//! - The *superblock* is the file with the log's durable metadata, such as its ids and its first
-//!   LSN.
-//!
 //! Invariants
 //!  LOG-READER-1. A reader returns all records that were durable when it opened the log, or an
 //!     error. Tests: tests/reader_end.rs.

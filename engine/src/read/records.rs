@@ -1,12 +1,5 @@
 //! Iterates over the durable records of an open log or a [`LogReader`](crate::LogReader).
 //!
-//! Terms:
-//! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
-//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
-//!   as operations on streams, as one atomic append, or as the work of one producer.
-//! - A *trim* removes the oldest records, whereas a *truncation* removes the newest ones, from an
-//!   LSN called the *cut*.
-//!
 //! Bounds: memory for one batch, and for the buffers of the cursor that reads the segment. An async
 //! reader also holds the batches that were read ahead.
 

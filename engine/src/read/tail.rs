@@ -1,9 +1,5 @@
 //! Tails: readers that wait for new records at the end of the log, in a thread or an async task.
 //!
-//! Terms:
-//! - A log is *poisoned* after a failed write or sync, and acknowledges nothing until it is
-//!   reopened.
-//!
 //! Invariants
 //!  TAIL-1. A tail returns every durable record before it reports the end or the failure of the
 //!     log. Test: `a_tail_gets_the_last_record` in tests/regression.rs.

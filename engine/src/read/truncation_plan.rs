@@ -1,9 +1,5 @@
 //! A dry run of a truncation: reports where the log would end, and how much disk space the fork
 //! would need. Also lists the checkpoints, which limit how far a log can be truncated.
-//!
-//! Terms:
-//! - A *fork* is a file in which a truncation saves the records that it removes.
-//! - The *embedder* is the program that uses this crate.
 
 use super::log_reader::LogReader;
 use crate::segment::Segment;

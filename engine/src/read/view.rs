@@ -1,13 +1,5 @@
 //! A uniform view of a log for readers: either a log that this process has open, or the snapshot
 //! of a directory that another process may write. Also searches a view by time and by producer.
-//!
-//! Terms:
-//! - The *superblock* is the file with the log's durable metadata, such as its ids and its first
-//!   LSN.
-//! - A *trim* removes the oldest records, whereas a *truncation* removes the newest ones, from an
-//!   LSN called the *cut*.
-//! - Records are *lost* if a repair has discarded them because they were damaged. Their LSNs remain
-//!   as a gap.
 
 use std::sync::Arc;
 

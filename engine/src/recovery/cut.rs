@@ -1,11 +1,5 @@
 //! Removes everything after the end of the log, so that no later recovery finds it valid.
 //!
-//! A *cut* is a truncation point, which the superblock records until the truncation is finished.
-//! Old data after the cut is *void*: it is ignored even if its checksums are valid. The *watermark*
-//! file records up to which LSN the log was durable. *Leftovers* are blocks after the end of the
-//! log that start with a header of this log. A *sealed* segment is complete and has a footer, whose
-//! last block is the *trailer*. To *renew* a segment is to copy it to a fresh file.
-//!
 //! This module performs steps 2 and 3 of a truncation (DURABILITY.md, "Truncate"): record the cut,
 //! remove files, zero blocks, sync. `log::open` records that the cut is finished with its next
 //! change of the superblock. `recovery` decides whether a tail is torn, and `segment::fork` saves

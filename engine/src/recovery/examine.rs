@@ -1,15 +1,6 @@
 //! The read-only first phase of recovery. It finds out which segments exist, where the log ends,
-//! and whether anything on disk proves that the log was once longer. Such proof is called
-//! *evidence*. All reads bypass the page cache.
-//!
-//! Each batch contains the checksum of its predecessor, so the batches form a *chain*. A `Chain`
-//! value is a position in that chain: what the next batch must match. A segment is *sealed* once it
-//! is complete and has a footer: an index of its batches, and a summary block called the *trailer*.
-//! A *cut* is a truncation point, which the superblock records until the truncation is finished.
-//! Old data after the cut is *void*: it is ignored even if its checksums are valid. The *watermark*
-//! is a small file that records up to which LSN the log was durable (it is not Kafka's high
-//! watermark). A segment file is *started* once a header or a batch has been written to it. The
-//! *decision table* in `recovery` turns the facts collected here into a verdict.
+//! and whether there is evidence that the log was once longer. The decision table in `recovery`
+//! turns these facts into a verdict. All reads bypass the page cache.
 //!
 //! [`examine`] loads the sealed segments from the engine's checkpoint (`sealed`). For the other
 //! segments it reads the header and the footer (`ends`), and it scans the batches only if there is

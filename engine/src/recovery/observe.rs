@@ -2,11 +2,7 @@
 //!
 //! The invariants of `recovery::examine` hold for the result.
 //!
-//! Readers in other processes and the offline tools use this instead of a full recovery. An
-//! *examination* is one read-only pass over the directory. The *verdict* is recovery's conclusion:
-//! the log is clean, has a torn tail, is damaged, or has lost durable records. The *superblock* is
-//! the file with the log's identity and durable metadata. The *watermark* is a small file that
-//! records up to which LSN the log was durable (it is not Kafka's high watermark).
+//! Readers in other processes and the offline tools use this instead of a full recovery.
 //!
 //! Bounds: [`ATTEMPTS_MAX`] examinations, [`REFRESH_INTERVAL`] apart.
 

@@ -1,7 +1,4 @@
-//! Rewrites an unsealed segment to a fresh file with the same batches.
-//!
-//! This is called *renewing* the segment. An *unsealed* segment is one that has no footer yet,
-//! because it was still being written.
+//! *Renews* an unsealed segment: rewrites it to a fresh file with the same batches.
 //!
 //! A fresh file is needed if readers hold the old file, if the old file must be kept, or if the
 //! disk cannot read or write one of its blocks. Without `O_DIRECT`, opening the log rewrites all

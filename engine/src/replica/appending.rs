@@ -4,16 +4,6 @@
 //! The writer in `wal` decides which pieces are accepted, but never blocks. This module waits for
 //! buffer capacity and for new segments, and then retries.
 //!
-//! Terms:
-//! - A *piece* is a segment header or a sequence of batches, byte for byte as on the disk.
-//! - A *promise* corresponds to a vote in Raft: the replica rejects leaders of earlier epochs
-//!   (terms) from then on.
-//! - A *ticket* is a handle that completes when the submitted records are durable.
-//! - The *format level* records which features a log uses, so that older versions refuse to open
-//!   it.
-//! - Records are *lost* if a repair has discarded them because they were damaged. Their LSNs remain
-//!   as a gap.
-//!
 //! Threads: one thread appends pieces. Pieces from several threads do no harm, because those that
 //! do not continue the log are refused.
 

@@ -1,8 +1,7 @@
 //! Replaces a checkpoint that this replica needs, and cannot make from its own log, by that of
 //! another replica. The caller moves the bytes.
 //!
-//! The *horizon* is the LSN of the checkpoint by which dead records are removed. A log needs the
-//! checkpoint of another replica in two cases:
+//! A log needs the checkpoint of another replica in two cases:
 //! - A damaged segment can only be repaired with batches of a later horizon. The damage may keep
 //!   this replica from ever reaching that LSN by itself.
 //! - It has dropped or compacted records, and all checkpoints after them are damaged or missing.

@@ -1,12 +1,5 @@
 //! Read-only access to a replica's directory, for copying its log. Another process may have the log
 //! open meanwhile.
-//!
-//! Terms:
-//! - The *watermark* is a small file in which the writer periodically stores how far the log is
-//!   durable and committed.
-//! - The *superblock* is the file with the log's durable metadata, such as its ids and its first
-//!   LSN.
-//! - The *embedder* is the program that uses this crate.
 
 use std::path::Path;
 

@@ -1,17 +1,8 @@
 //! Starts a new lineage of a replicated log.
 //!
 //! A new lineage starts when one replica continues alone, because the others are permanently lost,
-//! or when it continues without its newest records. An operator decides that.
-//!
-//! Terms:
-//! - A *lineage* is one history of a replicated log. Replicas of different lineages never exchange
-//!   records.
-//! - The *cell* is a small durable value that the application can store with the log.
-//! - A *promise* corresponds to a vote in Raft: the replica rejects leaders of earlier epochs
-//!   (terms) from then on.
-//! - A *fork* is a file in which a truncation saves the records that it removes.
-//! - The *superblock* is the file with the log's durable metadata, such as its ids and its first
-//!   LSN.
+//! or when it continues without its newest records. An operator decides that. Replicas of different
+//! lineages never exchange records.
 //!
 //! Crash: the directory has either the old lineage with all its records, or the new lineage.
 //! Tests: `a_new_lineage_survives_a_power_cut`, `a_power_cut_at_every_operation_of_a_rollback`.

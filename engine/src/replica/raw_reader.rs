@@ -2,14 +2,6 @@
 //! for followers that lag. The newest pieces are sent from the in-memory replication buffer
 //! instead.
 //!
-//! Terms:
-//! - A *piece* is a segment header or a sequence of batches, byte for byte as on the disk.
-//! - A segment is *sealed* once it is complete and receives no more batches.
-//! - A *packed* segment is one whose file was replaced by a compressed file.
-//! - A *gap* is a range of batches that compaction has removed.
-//! - The *link* of a position is the checksum of the batch that precedes the position.
-//! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
-//!
 //! Invariants
 //!  RAW-READER-1. A reader starts only at a position that this log contains.
 //!     Test: `a_position_of_another_log_is_refused`.

@@ -6,18 +6,12 @@
 //! the damage that parity can rebuild, and `offline::repair` works on logs that no process has
 //! open. `compacted` has what differs if a replica has compacted the segment.
 //!
-//! Terms:
-//! - A segment is *sealed* once it is complete and receives no more batches.
-//! - *Parity* is redundant data beside a sealed segment, from which damaged blocks can be rebuilt.
-//! - The *scrub* is the background task that verifies sealed segments.
-//!
 //! Invariants
 //!  SEGMENT-REPAIR-1. A batch from another replica is accepted only if it continues this log, by
 //!     log id, segment, offset, LSN, checksum, epoch and time.
 //!     Test: `batches_that_do_not_fit_are_refused`.
 //!  SEGMENT-REPAIR-2. The new file replaces the old one only if it holds what was sealed: the same
-//!     last batch, the same trailer (the summary at the end of the file) and, if known, the same
-//!     digest (the hash of the records).
+//!     last batch, the same trailer and, if known, the same digest.
 //!     Test: `batches_of_another_history_are_refused`.
 //!  SEGMENT-REPAIR-3. Before the replacement, the new file is synced and read back, and the old
 //!     file is backed up, unless the segment already has a backup. Tests:

@@ -6,22 +6,14 @@
 //! snapshot, and its old content is invalid. Recovery then removes that content, as after a
 //! truncation. The replication crate decides when to install a snapshot.
 //!
-//! Terms:
-//! - The *superblock* is the file with the log's durable metadata, such as its ids and its first
-//!   LSN.
-//! - A *fork* is a file in which a truncation saves the records that it removes.
-//! - A *promise* corresponds to a vote in Raft: the replica rejects leaders of earlier epochs
-//!   (terms) from then on.
-//!
 //! Invariants, tested by `a_refused_snapshot_changes_nothing` in tests/snapshot_install.rs
 //!  REPLICA-SNAPSHOT-1. A snapshot is refused if the log contains its position, or has committed
 //!      records after that position.
 //!  REPLICA-SNAPSHOT-2. Records that the other log may not have are copied to a fork before any
 //!      change.
-//!  REPLICA-SNAPSHOT-3. A *transfer*, which is a checkpoint received from another replica, is
-//!      renamed into place only after all its bytes are durable. It is used only after the
-//!      superblock refers to it, because recovery would otherwise conclude from its LSN that this
-//!      log has lost durable records.
+//!  REPLICA-SNAPSHOT-3. A transfer is renamed into place only after all its bytes are durable. It
+//!      is used only after the superblock refers to it, because recovery would otherwise conclude
+//!      from its LSN that this log has lost durable records.
 //!
 //! Threads: like a truncation, an installation blocks appends, checkpoints and truncations.
 //! Crash: a crash leaves the new log, or the old log and perhaps a transfer that the next open

@@ -1,10 +1,6 @@
 //! Compacts one sealed segment of an open log: replaces its file by one without the dead records.
 //! `streams::compaction` decides which segments, and when.
 //!
-//! The *horizon* is the LSN of the checkpoint that says which records are dead. A segment's
-//! *digest* is a hash of its records. The scrub's *turn* is the lock that lets one thread at a time
-//! check or rewrite segments.
-//!
 //! Invariants
 //!  COMPACTING-1. The horizon is in the superblock before a record is removed by it. Otherwise a
 //!      rollback could revive a stream without its records.

@@ -2,10 +2,6 @@
 //!
 //! The rate is `Config::scrub_bytes_per_second` while the log is idle. While records are appended,
 //! the rate is lower, and grows with the number of segments that wait for the scrub.
-//!
-//! The *scrub* is the background thread that verifies old segments, computes their repair data
-//! (*parity*) and compresses (*packs*) them. The scrub's *turn* is the lock that lets one thread at
-//! a time check or rewrite segments.
 
 use std::cell::Cell;
 use std::io;

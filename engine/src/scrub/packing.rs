@@ -1,14 +1,8 @@
-//! Compresses (*packs*) old segments to save disk space, and makes them *plain* again before a
-//! truncation or a downgrade. Packing changes no segment number, LSN or offset.
+//! Packs old segments to save disk space, and makes them plain again before a truncation or a
+//! downgrade. Packing changes no segment number, LSN or offset.
 //!
 //! A segment is ready for packing if it is sealed, has its digest, is followed by a committed
 //! record, and is not the newest sealed segment.
-//!
-//! A *sealed* segment is complete, and no longer written to. A segment's *digest* is a hash of its
-//! records. *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt.
-//! Packing runs in the scrub, the background check of segments. The scrub's *turn* is the lock that
-//! lets one thread at a time check or rewrite segments. The *superblock* is the file with the log's
-//! identity and durable metadata.
 //!
 //! Invariants
 //!  PACKING-1. The superblock records that there may be packed segments before the first one is

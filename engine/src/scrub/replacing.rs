@@ -1,8 +1,6 @@
 //! Puts a rewritten file in the place of a sealed segment, for packing and for compaction.
 //!
-//! A *packed* segment is stored compressed, and contains its *parity*: the data from which damage
-//! is repaired. A plain segment has a separate parity file. The *reserve* is a preallocated file
-//! whose space is used when the disk is full.
+//! A packed segment contains its parity, whereas a plain one has a separate parity file.
 //!
 //! Threads: the holder of the scrub's turn. The invariants are listed in `packing`.
 

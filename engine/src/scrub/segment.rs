@@ -2,13 +2,6 @@
 //! and parity if they are missing.
 //!
 //! The caller holds the scrub's turn. The invariants are listed in `scrub`.
-//!
-//! The *scrub* is the background check of stored segments. A *sealed* segment is complete, and no
-//! longer written to. A segment's *digest* is a hash of its records. *Parity* is Reed-Solomon data
-//! from which damaged parts of a segment can be rebuilt. To *protect* a segment is to compute both.
-//! A segment is divided into *units* of 4 KiB, and up to 1024 units form a *slab*, which has its
-//! own parity units. A *packed* segment is stored compressed, and a *plain* one uncompressed. The
-//! scrub's *turn* is the lock that lets one thread at a time check or rewrite segments.
 
 use std::io;
 

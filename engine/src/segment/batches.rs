@@ -4,10 +4,8 @@
 //! really on disk. `cursor` builds on the window for readers of records. `assembler` verifies bytes
 //! that its caller has read.
 //!
-//! Each batch contains the checksum of its predecessor, so the batches form a *chain*. A `Chain`
-//! value is a position in that chain: what the next batch must match. A `Fault` says why bytes are
-//! not a valid batch. Functions that return `io::Result<Result<_, _>>` use the outer error for a
-//! failed read, and the inner error for bytes that were read but are invalid.
+//! Functions that return `io::Result<Result<_, _>>` use the outer error for a failed read, and the
+//! inner error for bytes that were read but are invalid.
 //!
 //! Invariants
 //!  BATCHES-1. A failed read returns an error, and never raises a signal: no file is mapped into

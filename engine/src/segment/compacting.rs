@@ -1,9 +1,6 @@
 //! Writes a sealed segment to a new, packed file without its dead records, and predicts how long
 //! that file would be. `format::compacted` decides what stays.
 //!
-//! A segment's *digest* is a hash of its records, taken when the segment was sealed. A *packed*
-//! segment is stored compressed.
-//!
 //! Invariants
 //!  SEGMENT-COMPACTING-1. The old file has its known digest, and the living records that are read
 //!      back from the new file equal those of the old one. Otherwise a flipped bit would get a

@@ -1,10 +1,8 @@
-//! The footer that is written when a segment is complete (*sealed*): a sparse index of its batches,
-//! followed by the *trailer*, a block that summarizes the segment.
+//! Builds and reads the footer of a sealed segment: the sparse index of its batches, and the
+//! trailer.
 //!
 //! The index is derived from the batches. A reader that follows an entry verifies the batch that it
 //! finds.
-//!
-//! An *extent* summarizes a segment's batches: where they end, their count and their times.
 //!
 //! Invariants
 //!  FOOTER-1. Entries ascend in LSN, offset and time. Asserted in `add_entry`.

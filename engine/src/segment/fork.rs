@@ -1,8 +1,8 @@
-//! Writes and checks forks: copies of the records that a truncation discards.
+//! Writes and checks fork files (`format::fork`).
 //!
-//! A truncation may discard the only copy of some records, so it first saves them in a *fork* file
-//! (`format::fork`), which `reader` can read later. The *reserve* is a preallocated file that is
-//! turned into the fork if the disk is full. `log::truncate` decides which records are discarded.
+//! A truncation may discard records that no other replica has, so it first saves them in a fork,
+//! which `reader` can read later. If the disk is full, the reserve is turned into the fork.
+//! `log::truncate` decides which records are discarded.
 //!
 //! Invariants
 //!  FORK-1. A fork is synced before it is renamed to its final name, and no record is discarded

@@ -2,11 +2,8 @@
 //!
 //! `wal::writer` writes segments, and `log::maintenance` creates and drops them.
 //!
-//! A segment is *sealed* once it is complete and has a footer: an index of its batches, and a
-//! summary block called the *trailer*. A sealed segment later gets a *digest*, a hash of its
-//! records, and *parity*, from which damage can be repaired. A *packed* segment is stored
-//! compressed, and a *plain* one uncompressed. A *retired* segment has been removed from the log,
-//! and its file may be recycled for a new segment.
+//! A *retired* segment has been removed from the log, and its file may be recycled for a new
+//! segment.
 //!
 //! Invariants
 //!  SEGMENT-1. A retired segment hands out no new file handles, and its file is reused only after

@@ -3,11 +3,6 @@
 //! Maps segment numbers to [`Segment`]. `wal::writer` writes the segments, and `log::maintenance`
 //! creates and drops them.
 //!
-//! A segment is *sealed* once it is complete and has a footer: an index of its batches, and a
-//! summary block called the *trailer*. A sealed segment is *protected* once the background check
-//! (the scrub) has computed its *digest*, a hash of its records, and its *parity*, from which
-//! damage can be repaired. A *packed* segment is stored compressed, and a *plain* one uncompressed.
-//!
 //! Invariants
 //!  SEGMENTS-1. The numbers in the table are consecutive. Asserted in `add_to`.
 //!

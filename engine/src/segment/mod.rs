@@ -1,10 +1,5 @@
 //! Segments: the files that hold the batches of a log.
 //!
-//! A segment is *sealed* once it is complete and has a footer: an index of its batches, and a
-//! summary block called the *trailer*. A *packed* segment is stored compressed, and a *plain* one
-//! uncompressed. *Parity* is Reed-Solomon data from which damaged parts of a segment can be
-//! rebuilt.
-//!
 //! | module | owns |
 //! | --- | --- |
 //! | `list`, `handle` | the segments of an open log, and the state of each |

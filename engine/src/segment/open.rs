@@ -2,10 +2,6 @@
 //!
 //! [`open_segment`] is the one place that knows how a segment is stored. Its callers read the same
 //! bytes at the same offsets from both kinds of file.
-//!
-//! A *packed* segment is stored compressed, and a *plain* one uncompressed. A packed file starts
-//! with a header, and contains a table of its compressed frames and its *parity*: Reed-Solomon data
-//! from which damaged parts of the file can be rebuilt.
 
 use std::io;
 use std::sync::Arc;

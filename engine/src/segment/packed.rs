@@ -1,12 +1,8 @@
-//! Presents a packed (compressed) segment as if it were the plain (uncompressed) file, with the
-//! same bytes at the same offsets, so that readers need not know the difference.
+//! Presents a packed segment as if it were the plain file, with the same bytes at the same offsets,
+//! so that readers need not know the difference.
 //!
 //! `open` decides whether a file is packed, `parity` rebuilds damaged parts, and `rewriter` writes
-//! packed files.
-//!
-//! A packed file consists of a header, *frames* of up to 64 KiB that are compressed separately, a
-//! table of the frames, Reed-Solomon *parity* for repairs, and a *tail* with spare copies of the
-//! table and the header.
+//! packed files. `format::packed` has their layout.
 //!
 //! Invariants
 //!  PACKEDFILE-1. A damaged frame reads as zeros. Zeros are not a valid batch, so readers detect

@@ -1,10 +1,5 @@
 //! Parity of sealed segments: loads it, checks a segment against it, and rebuilds damaged units.
 //!
-//! *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A segment is
-//! divided into *units* of 4 KiB, and up to 1024 units form a *slab*, which has its own parity
-//! units. A *packed* segment is stored compressed, and a *plain* one uncompressed. The *scrub* is
-//! the background check of stored segments.
-//!
 //! A plain segment has a separate parity file (`format::parity`), whereas a packed segment embeds
 //! its parity. `writer` computes it, and `rebuilt_file` rebuilds units during reads. `scrub`
 //! decides when parity is written, and replaces damaged segments.

@@ -1,15 +1,8 @@
 //! Writes a segment to a new file, plain or packed, batch by batch.
 //!
 //! Repair, compression and recovery all replace a segment this way. The caller supplies the
-//! batches, which come from the old file, from its parity (redundant data for repairs) or from
-//! another replica. After the [`Rewriter`] has finished, the caller renames the new file over the
-//! old one.
-//!
-//! A *packed* segment is stored compressed, and a *plain* one uncompressed. A segment is *sealed*
-//! once it is complete and has a footer: an index of its batches, and a summary block called the
-//! *trailer*. A *lost range* is a marker batch that a repair writes in place of records that it
-//! cannot recover. An *extent* summarizes a segment's batches: where they end, their count and
-//! their times.
+//! batches, which come from the old file, from its parity or from another replica. After the
+//! [`Rewriter`] has finished, the caller renames the new file over the old one.
 //!
 //! Invariants
 //!  REWRITER-1. A finished file was synced and read back.

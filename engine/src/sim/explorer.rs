@@ -2,12 +2,6 @@
 //!
 //! `SimDisk` decides what can survive a cut. The [`Scenario`] decides what must be true afterwards.
 //!
-//! Terms:
-//! - A *cut* is a simulated power failure at one disk operation.
-//! - An *outcome* of a cut is one choice of which unsynced writes survive.
-//! - *Evidence* is what the scenario had acknowledged before the cut. The check compares the
-//!   recovered disk with it.
-//!
 //! Invariants
 //!  EXPLORER-1. The same settings and code check the same states and report the same first failure,
 //!     with any number of threads. Test: `the_number_of_threads_changes_no_result`.

@@ -3,7 +3,8 @@
 //! A [`SimDisk`] is a disk in memory. After a power cut it keeps what was durable, and an arbitrary
 //! subset of the unsynced writes. An [`Explorer`] runs a [`Scenario`] on it once for each
 //! operation, cuts the power there, and checks many or all of the states that the cut can leave. It
-//! reports a failure with a command that reproduces exactly that state.
+//! reports a failure with a command that reproduces exactly that state. An *outcome* of a power cut
+//! is one choice of which unsynced writes survive.
 //!
 //! The code under test is yours: a state machine on [`Log::open_on`](crate::Log::open_on), or any
 //! code on the [`Disk`](crate::disk::Disk) trait. `examples/crash_lab.rs` is a tutorial: a small

@@ -4,10 +4,6 @@
 //! during recovery. `cut` is the number of the disk operation at which the power fails, counted
 //! from 1. A second `cut` counts from the first operation of the recovery. `outcome` is `N` for the
 //! Nth random outcome, or `xN` for the Nth outcome of the exhaustive enumeration.
-//!
-//! Terms:
-//! - A *cut* is a simulated power failure at one disk operation.
-//! - An *outcome* of a cut is one choice of which unsynced writes survive.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,8 +1,4 @@
 //! What an exploration returns: its report, or the failure that it has found.
-//!
-//! Terms:
-//! - A *cut* is a simulated power failure at one disk operation.
-//! - An *outcome* of a cut is one choice of which unsynced writes survive.
 
 use std::fmt;
 

@@ -2,11 +2,8 @@
 //! applies durable records to the state, and saves the state in checkpoints. The parent module
 //! lists the invariants.
 //!
-//! Terms:
-//! - A *ticket* is a handle that completes when the submitted records are durable.
-//!
-//! Threads: appenders, tasks that wait for tickets, and the checkpoint thread. The *turn* is a
-//! lock: only its holder applies records or saves the state.
+//! Threads: appenders, tasks that wait for tickets, and the checkpoint thread. Only the holder of
+//! the lock `turn` applies records or saves the state.
 //! Lock order: `schedule`, `turn`, `applied`, `task_reader`.
 
 use std::borrow::Cow;

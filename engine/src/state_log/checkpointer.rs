@@ -1,8 +1,4 @@
 //! Starts and stops the thread that takes the checkpoints of a [`StateLog`](super::StateLog).
-//!
-//! Terms:
-//! - A log is *poisoned* after a failed write or sync, and acknowledges nothing until it is
-//!   reopened.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

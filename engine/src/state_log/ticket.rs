@@ -1,4 +1,4 @@
-//! The ticket (completion handle) for an append to a [`StateLog`](super::StateLog).
+//! The ticket for an append to a [`StateLog`](super::StateLog).
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,7 +1,4 @@
 //! Defers wake-ups until the writing thread has released the lock on the writer.
-//!
-//! A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to a
-//! Raft commit.
 
 use super::commit::Commit;
 use super::progress::PendingWakers;

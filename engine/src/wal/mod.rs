@@ -8,9 +8,6 @@
 //! - [`raw::parse`] checks the bytes that a follower receives, and splits them into writes.
 //! - [`tail_cache::TailCache`] holds the newest batches for readers.
 //! - [`replication_buffer::ReplicationBuffer`] holds the newest writes, for followers.
-//!
-//! A *batch* is a group of records that is written atomically. An LSN (log sequence number) is the
-//! index of a record in the log.
 
 pub(crate) mod commit;
 pub(crate) mod finished_commits;

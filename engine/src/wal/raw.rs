@@ -3,11 +3,6 @@
 //! Headers and bodies are checked here, before any lock is taken. The writer decides whether a
 //! piece continues this log.
 //!
-//! Terms
-//!  - A *piece* is the content of one write: a segment header, or consecutive batches.
-//!  - A *lost range* is a placeholder that an offline repair writes for records that it could not
-//!    recover.
-//!
 //! Bounds: one copy of the bytes, in whole blocks, and the idle buffers of [`ReceiveBuffer`].
 
 use crate::disk::{Appendable, Pool, Shared};

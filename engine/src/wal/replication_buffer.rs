@@ -4,8 +4,6 @@
 //! Holds segment headers and batches in log order, durable or not. A reader that needs older pieces
 //! reads the segments instead.
 //!
-//! A *piece* is the content of one write: a segment header, or consecutive batches.
-//!
 //! Invariants
 //!  REPLICATION-BUFFER-1. Pieces follow each other without a gap. Asserted in `push`.
 //!  REPLICATION-BUFFER-2. No event is sent under the lock `LogShared::state`, because the woken

@@ -4,15 +4,6 @@
 //! The rules are specified in FORMAT.md. Recovery, readers and the `verify` and `inspect` commands
 //! all use them. This module does no I/O.
 //!
-//! Terms
-//!  - The *superblock* is the log's metadata file.
-//!  - A *lost range* is a placeholder that an offline repair writes for records that it could not
-//!    recover.
-//!  - Each batch stores the checksum of its predecessor, called the *link*, so the batches form a
-//!    chain.
-//!  - A *cut* is a truncation that is not complete yet. It *voids* the old batches after the
-//!    truncation point, which may still be on the disk.
-//!
 //! Invariants
 //!  CHAIN-1. A batch accepted by [`Chain::accept`] carries its own address (log, segment, offset,
 //!      LSN), continues the checksum chain, has no older epoch than its predecessor, and is not

@@ -1,11 +1,4 @@
 //! Inputs and outputs of the [`Writer`](super::writer::Writer).
-//!
-//! Terms
-//!  - An *epoch start* is the batch without records that opens an epoch (a Raft term).
-//!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
-//!    a Raft commit.
-//!  - A *refusal* rolls back records that were accepted but could not be written, for example on a
-//!    full disk.
 
 use std::ops::Range;
 use std::sync::Arc;

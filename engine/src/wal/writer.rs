@@ -6,17 +6,10 @@
 //! segment. Files are opaque handles, and time is an argument.
 //!
 //! A record is first in the *open* batch (`open_batch`). Closing the batch assigns its position in
-//! a segment (`assign`) and makes it a *ready* write. The write is then *in flight* until it and
-//! all earlier writes have completed. A follower adds ready writes directly (`replicated`).
-//! `disk_full` handles writes that fail because the disk is full. `prewrite` plans the zeros that
-//! are written ahead of the batches.
-//!
-//! Terms
-//!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
-//!    a Raft commit.
-//!  - An *epoch start* is the batch without records that opens an epoch (a Raft term).
-//!  - A *prepared* segment is a file that is allocated in advance to become the next segment.
-//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
+//! a segment (`assign`) and makes it a *ready* write. Open and ready batches are *pending*. A write
+//! is then *in flight* until it and all earlier writes have completed. A follower adds ready writes
+//! directly (`replicated`). `disk_full` handles writes that fail because the disk is full.
+//! `prewrite` plans the zeros that are written ahead of the batches.
 //!
 //! Invariants
 //!  WRITER-1. LSNs are dense: a batch starts where its predecessor ended. Asserted in

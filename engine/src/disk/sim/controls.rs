@@ -9,10 +9,6 @@
 //! until the test clears it. A restart clears all faults except unreadable and broken sectors, the
 //! limit of free space, `set_copy_on_write` and `set_direct_reads`.
 //!
-//! Terms
-//!  - The *medium* is the persistent storage, as opposed to the page cache.
-//!  - A *name* is a directory entry.
-//!
 //! Invariants, tested in `fault_tests`
 //!  INJECT-1. An operation that fails because the disk is full or read-only changes nothing. Tests:
 //!      `a_full_disk_keeps_its_names`, `a_read_only_disk`.

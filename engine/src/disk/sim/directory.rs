@@ -1,9 +1,5 @@
 //! The simulated disk as the engine sees it: directory operations, the writer's lock, clocks and
 //! random IDs.
-//!
-//! Terms
-//!  - The *generation* counts restarts and killed processes. A handle is valid for one generation.
-//!  - A `Step` is the simulated outcome of an operation: success, or a fault.
 
 use std::any::Any;
 use std::fmt;

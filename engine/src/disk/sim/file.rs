@@ -3,12 +3,6 @@
 //!
 //! A file has at most `FILE_BYTES_MAX` bytes. A failed write may be partly stored. A write
 //! with invalid arguments is not stored at all.
-//!
-//! Terms
-//!  - The *medium* is the persistent storage, as opposed to the page cache.
-//!  - The *generation* counts restarts and killed processes. A handle is valid for one generation.
-//!  - A `Step` is the simulated outcome of an operation: success, or a fault.
-//!  - An `Image` holds the content of a file, with every unsynced version of each sector.
 
 use std::any::Any;
 use std::fmt;

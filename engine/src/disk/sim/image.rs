@@ -3,8 +3,6 @@
 //!
 //! This module decides which versions become durable and which are lost.
 //!
-//! The *medium* is the persistent storage, as opposed to the page cache.
-//!
 //! Invariants
 //!  IMAGE-1. `durable` changes only by a completed durable write, by a sync, or when a test
 //!           modifies the file directly. Test: `a_durable_write_covers_only_itself`.

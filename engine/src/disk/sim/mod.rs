@@ -1,7 +1,7 @@
 //! A simulated disk in memory whose power can be cut. It replaces [`OsDisk`](super::OsDisk) in
 //! tests.
 //!
-//! The *medium* is the simulated persistent storage, as opposed to the page cache. The model:
+//! The model:
 //!  - A sector ([`SECTOR_BYTES`]) is written completely or not at all. A write of several sectors
 //!    can be torn between any of them.
 //!  - After a power cut, each sector has its durable bytes or any version written since. Of the

@@ -1,5 +1,5 @@
-//! The entries (*names*) of the simulated directory: the current ones, the durable ones, and the
-//! unsynced changes between the two.
+//! The entries of the simulated directory: the current ones, the durable ones, and the unsynced
+//! changes between the two.
 //!
 //! Invariants
 //!  SIMNAMES-1. A change is applied completely or not at all, and only to the file it was made for.

@@ -5,8 +5,6 @@
 //! sector independently would almost never keep or lose a whole write. [`Choices`] enumerates all
 //! outcomes instead.
 //!
-//! The *medium* is the persistent storage, as opposed to the page cache.
-//!
 //! Invariants
 //!  OUTCOME-1. The enumeration visits each sequence of choices once, provided that the same choices
 //!      lead to the same next decision. Asserted in `Choices::choose`.

@@ -5,10 +5,6 @@
 //! an error. The queue holds `depth` writes and rejects more, like a full io_uring. A power cut
 //! makes `wait` fail; `completions` then contains the writes that completed earlier.
 //!
-//! Terms
-//!  - The *generation* counts restarts and killed processes. A handle is valid for one generation.
-//!  - A `Step` is the simulated outcome of an operation: success, or a fault.
-//!
 //! Invariants
 //!  SIMQUEUE-1. Each accepted write completes once if the caller waits for it and the power stays
 //!      on. Test: `a_queue_completes_in_any_order`.

@@ -4,12 +4,8 @@
 //! Every operation starts with [`State::begin`], which counts it, adds it to the trace, and applies
 //! any power cut or fault that is due. `directory` and `file` then perform the operation.
 //!
-//! Terms
-//!  - The *generation* counts restarts and killed processes. A handle is valid for one generation.
-//!  - A `Step` is the simulated outcome of an operation: success, or a fault.
-//!  - The *medium* is the persistent storage, as opposed to the page cache.
-//!  - The *trace* is a running hash of all operations, with which tests check that a run is
-//!    deterministic.
+//! The *generation* counts restarts and killed processes. A handle is valid for one generation. The
+//! *trace* is a running hash of all operations, with which tests check that a run is deterministic.
 //!
 //! Invariants
 //!  SIMDISK-1. A handle from before a restart changes nothing. Test:

@@ -1,9 +1,9 @@
-//! Overwrites *stale bytes* with zeros: whatever a plain (uncompressed) segment file has outside
-//! its batches and its footer. They come from the dropped segment that used the file before, or
-//! from torn and refused writes.
+//! Overwrites *stale bytes* with zeros: whatever a plain segment file has outside its batches and
+//! its footer. They come from the dropped segment that used the file before, or from torn and
+//! refused writes.
 //!
-//! The *reserve* is a preallocated file that a truncation renames and fills with the discarded
-//! records. A power cut may keep those records and lose the rename.
+//! The reserve can have them too: a truncation renames it and fills it with the discarded records,
+//! and a power cut may keep those records and lose the rename.
 //!
 //! Invariants
 //!  STALE-1. Zeros never overwrite a batch: no write is in flight or starts while they are written.

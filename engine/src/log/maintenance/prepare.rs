@@ -1,7 +1,5 @@
 //! Prepares the file of the next segment: reuses a spare file, or allocates a new one.
 //!
-//! A *spare* is the file of a dropped segment, kept for reuse as a new segment.
-//!
 //! Invariants
 //!  PREPARE-1. A segment file is renamed to its final name only after its length and its content
 //!      are synced. The writer gets the segment after the directory is synced.

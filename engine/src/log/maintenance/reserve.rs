@@ -1,7 +1,7 @@
-//! Keeps the *reserve*: a preallocated file whose space is used when the disk is full.
+//! Creates the reserve, and lends its space when the disk is full.
 //!
-//! A truncation saves the records that it removes in the reserve. Packing (compressing) a segment
-//! and writing a checkpoint delete the reserve, to use its space for a while.
+//! A truncation saves the records that it removes in the reserve. Packing a segment and writing a
+//! checkpoint delete the reserve, to use its space for a while.
 //!
 //! Invariants
 //!  RESERVE-1. The reserve is deleted under the maintenance lock. Otherwise a segment that is being

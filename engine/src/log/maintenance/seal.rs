@@ -1,5 +1,5 @@
 //! Seals segments that will get no more batches: zeroes the unused space after the last batch, and
-//! writes the *footer*, which consists of an index and a trailer block.
+//! writes the footer.
 //!
 //! Invariants
 //!  SEAL-1. A segment is sealed only after everything in it is durable.

@@ -1,12 +1,4 @@
 //! Removes the files that a crash has left behind, and collects those that can be reused.
-//!
-//! Terms
-//!  - A *spare* is the file of a dropped segment, kept for reuse as a new segment.
-//!  - A *prepared* segment is a file that is allocated in advance to become the next segment.
-//!  - The *reserve* is a preallocated file whose space is used when the disk is full.
-//!  - *Parity* is redundant data from which a damaged segment can be repaired.
-//!  - A *packed* segment is a compressed one.
-//!  - The *superblock* is the log's metadata file.
 
 use std::io;
 

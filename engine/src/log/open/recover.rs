@@ -1,16 +1,5 @@
 //! Recovers a log that is being opened: finds its end, removes everything after that end, and
 //! stores the new epoch. This file orders the steps, and `crate::recovery` implements them.
-//!
-//! Terms
-//!  - The *superblock* is the log's metadata file.
-//!  - The *watermark* is a small file that records how far the log is durable, so that recovery can
-//!    tell lost records from a torn tail. It is not Kafka's high watermark.
-//!  - A *cut* is a truncation point. It is stored in the superblock until the truncation is
-//!    complete.
-//!  - A *fork* is a file that preserves the records that a truncation removes.
-//!  - A batch is *split* if a truncation keeps only its first records. The whole batch is removed,
-//!    and those records are then *restored* from the fork.
-//!  - The *age horizon* is the latest wall-clock time that retention trusts.
 
 use super::Opening;
 use crate::directory::file_names::{Name, classify};

@@ -1,7 +1,4 @@
 //! Keeps segments that retention or a trim would drop, as long as a lagging follower needs them.
-//!
-//! *Dead* records were deleted, expired or trimmed in their streams, but still occupy space in the
-//! log.
 
 use crate::segment::Segment;
 use crate::sync::atomic::{AtomicU64, Ordering};

@@ -1,5 +1,5 @@
 //! Tells the application which checkpoints to take so that the log can drop segments that are
-//! *due*, that is, past their retention limit.
+//! due.
 //!
 //! A log keeps two checkpoints by default, and all records from the older one on. A replica also
 //! keeps a checkpoint from before its newest segment. Checkpoints are normally triggered by

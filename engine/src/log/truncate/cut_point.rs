@@ -1,13 +1,4 @@
 //! Finds the point at which a log is cut, and makes sure that recovery can read the log up to it.
-//!
-//! Terms
-//!  - A *cut* is a truncation point. It is stored in the superblock until the truncation is
-//!    complete.
-//!  - A batch is *split* if a truncation keeps only its first records. The whole batch is removed,
-//!    and those records are then *restored* from the fork.
-//!  - A *fork* is a file that preserves the records that a truncation removes.
-//!  - *Parity* is redundant data from which a damaged segment can be repaired.
-//!  - A *packed* segment is a compressed one.
 
 use crate::disk::Access;
 use crate::format::stream_runs::align_to_append_start;

@@ -1,8 +1,4 @@
 //! Stops appends, checkpoints and background work while the log is truncated.
-//!
-//! Terms
-//!  - The *turn* is a lock that serializes calls in a log that has no threads of its own.
-//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
 
 use crate::log::append::Turn;
 use crate::log::maintenance::Maintenance;

@@ -1,13 +1,5 @@
-//! Copies the records that a truncation removes to a file, called a *fork*, so that an operator can
-//! still read them.
-//!
-//! Terms
-//!  - A *cut* is a truncation point. It is stored in the superblock until the truncation is
-//!    complete.
-//!  - A batch is *split* if a truncation keeps only its first records. The whole batch is removed,
-//!    and those records are then *restored* from the fork.
-//!  - *Parity* is redundant data from which a damaged segment can be repaired.
-//!  - The *superblock* is the log's metadata file.
+//! Copies the records that a truncation removes to a fork file, so that an operator can still read
+//! them.
 
 use std::cmp::Ordering;
 

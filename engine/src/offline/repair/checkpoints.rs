@@ -1,10 +1,6 @@
 //! Finds the checkpoints that a repair rewrites or sets aside: damaged files, and checkpoints whose
 //! table of streams is not what the records before them result in.
 //!
-//! The *horizon* is the LSN before which compaction may have removed records. The checkpoint there
-//! has a second copy. The *survey* is the pass that divides each segment into intact and lost
-//! pieces.
-//!
 //! Bounds: one table of streams. The records from the oldest usable checkpoint on are read once.
 
 use std::io;

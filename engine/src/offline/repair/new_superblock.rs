@@ -1,12 +1,6 @@
 //! Derives a superblock from the other files, for a directory that has lost both copies.
 //!
 //! This module only reads. `repair::rebuild` writes the result.
-//!
-//! The *superblock* holds the log's identity and durable metadata, in two copies. A log cannot be
-//! opened without it. A *trailer* is the summary block at the end of a complete segment. The
-//! *watermark* is a small file that records up to which LSN the log was durable (it is not Kafka's
-//! high watermark). A *lineage* identifies an unbroken succession of leaders; a forced promotion
-//! starts a new one.
 
 use std::io;
 use std::sync::Arc;

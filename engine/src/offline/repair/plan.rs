@@ -2,12 +2,8 @@
 //!
 //! Planning only reads. `repair::rebuild` carries out the plan.
 //!
-//! The *survey* is the read-only pass that divides each segment into intact and lost *pieces*. The
-//! *verdict* is recovery's conclusion: the log is clean, has a torn tail, is damaged, or has lost
-//! durable records. *Evidence* is anything on disk that proves that records were once durable. The
-//! *superblock* is the file with the log's identity and durable metadata. A *copy* is a directory
-//! that was copied while its log was being written. Its log is ended early, at a truncation point
-//! (*cut*) before the first missing record.
+//! If a directory was copied while its log was being written, the plan ends the log early, with a
+//! cut before the first missing record.
 
 use super::checkpoints::RepairableFile;
 use super::survey::{Survey, Surveyed, Tail};

@@ -1,11 +1,5 @@
 //! Writes the new files of a repaired log and replaces the damaged ones.
 //!
-//! The *superblock* is the file with the log's identity and durable metadata. *Parity* is
-//! Reed-Solomon data from which damaged parts of a segment can be rebuilt. The *table of segments*
-//! is the engine's own checkpoint, which lists the sealed segments. A *lost range* is a marker
-//! batch that a repair writes in place of records that it cannot recover. A *cut* is a truncation
-//! point that the next open carries out.
-//!
 //! The order of the steps makes a repair crash-safe. For each segment, the new file is written,
 //! synced and read back, and a copy of the old file is saved. Next, the files derived from the old
 //! one are removed, and the new file is renamed into place. A new superblock is written last,

@@ -3,9 +3,6 @@
 //! `repair::survey` decides what is damaged, so a repair marks as lost exactly the records that are
 //! reported as lost here.
 //!
-//! The *survey* is the read-only pass that divides each segment into intact and lost *pieces*. A
-//! *lost range* is a marker batch that a repair writes in place of records that it cannot recover.
-//!
 //! Bounds: one read buffer, one batch, and the result of the survey.
 
 use std::ops::Range;

@@ -1,14 +1,5 @@
 //! Finds everything valid in a damaged log.
 //!
-//! A *lost range* is a marker batch that a repair writes in place of records that it cannot
-//! recover. *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A
-//! segment is *sealed* once it is complete and has a footer: an index of its batches, and a summary
-//! block called the *trailer*. The *ends* of a segment are its header and its footer. Each batch
-//! contains the checksum of its predecessor, so the batches form a *chain*. A `Chain` value is a
-//! position in that chain: what the next batch must match. A *cut* is a truncation point, which the
-//! superblock records until the truncation is finished. Old data after the cut is *void*: it is
-//! ignored even if its checksums are valid.
-//!
 //! The *survey* is one pass over all segments that continues after damage. Valid batches keep their
 //! positions, and each damaged part becomes a lost range (`walk`). The survey only reads. It
 //! bypasses the page cache, and rebuilds what it can from parity. `repair::rebuild` writes the

@@ -2,8 +2,7 @@
 //! every record that is alive in that checkpoint. Streams also need a checkpoint if the log has
 //! dropped its oldest segments.
 //!
-//! The *horizon* is the LSN before which compaction may have removed records. Only a checkpoint
-//! from there on can restore the streams.
+//! Only a checkpoint at or after the horizon can restore the streams.
 
 use std::io::{self, BufReader};
 

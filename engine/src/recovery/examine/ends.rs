@@ -2,12 +2,6 @@
 //!
 //! If either is damaged, both are rebuilt from parity. Without parity, a damaged header is derived
 //! from the trailer. This module changes nothing on disk.
-//!
-//! The *trailer* is the last block of a complete (*sealed*) segment, and summarizes it. *Parity* is
-//! Reed-Solomon data from which damaged parts of a segment can be rebuilt. A *cut* is a truncation
-//! point, which the superblock records until the truncation is finished. Old data after the cut is
-//! *void*: it is ignored even if its checksums are valid. A segment is *started* once it has a
-//! header or a batch.
 
 use std::io;
 use std::sync::Arc;

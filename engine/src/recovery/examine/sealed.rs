@@ -1,14 +1,7 @@
-//! Accepts the sealed segments that the engine's checkpoint lists.
+//! Accepts the sealed segments that the segment table lists.
 //!
-//! The file of a listed segment is opened only to find epochs that the checkpoint lacks, or if the
+//! The file of a listed segment is opened only to find epochs that the table lacks, or if the
 //! length of the file leaves in doubt whether it is packed.
-//!
-//! A *sealed* segment is complete, and no longer written to. The checkpoint, called the *table*,
-//! lists these segments, so that opening a long log does not have to read each of them. A *packed*
-//! segment is stored compressed, and a *plain* one uncompressed. A *cut* is a truncation point,
-//! which the superblock records until the truncation is finished. Old data after the cut is *void*:
-//! it is ignored even if its checksums are valid. An epoch is the term of one leader, and an *epoch
-//! start* is the batch without records that opens it.
 
 use std::io;
 

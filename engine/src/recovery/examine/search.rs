@@ -3,12 +3,7 @@
 //! The headers that it recognizes are the input of the decision table: they show that a write was
 //! torn, or that records before them were durable and are now damaged. The search never writes.
 //!
-//! A header is *recognized* if it is valid and belongs to this log at the address where it was
-//! found. The decision table in `recovery` turns the collected facts into a verdict. A *cut* is a
-//! truncation point, which the superblock records until the truncation is finished. Old data after
-//! the cut is *void*: it is ignored even if its checksums are valid. Files after the last segment
-//! of the log are called *unused*. Headers after the end are recorded as *leftovers*, to be zeroed
-//! later.
+//! It also records the leftovers, which `recovery::cut` zeroes later.
 
 use std::io;
 use std::ops::Range;

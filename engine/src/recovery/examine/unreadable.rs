@@ -1,13 +1,6 @@
 //! Decides whether an unreadable block at or after the end of the log is harmless, is damage, or is
 //! an I/O error.
 //!
-//! A *cut* is a truncation point, which the superblock records until the truncation is finished.
-//! Old data after the cut is *void*: it is ignored even if its checksums are valid. *Evidence* is
-//! anything on disk that proves that records were once durable. The *verdict* is recovery's
-//! conclusion: the log is clean, has a torn tail, is damaged, or has lost durable records. The
-//! *chain* is the sequence of valid batches. A segment is *started* once it has a header or a
-//! batch.
-//!
 //! The rules are in DURABILITY.md, "Unreadable blocks". An unreadable block cannot be dismissed as
 //! a torn write, because a torn write leaves readable bytes, and the block may hide evidence. It is
 //! ignored only if readable blocks show that nothing was written there, or if it lies after an

@@ -1,8 +1,7 @@
 //! Repairs a segment that this replica or the supplier of its batches has compacted.
 //!
 //! Replicas compact independently, so the result need not equal the old file. All batches are
-//! fetched, and only their chain and the bounds of the segment are checked. The *horizon* is the
-//! LSN of the checkpoint by which dead records are removed.
+//! fetched, and only their chain and the bounds of the segment are checked.
 //!
 //! Invariants
 //!  COMPACTED-REPAIR-1. A compacted batch is accepted only if the horizon of this log is at or

@@ -1,12 +1,7 @@
 //! Verifies a sealed segment that arrives in pieces of any length, and computes its digest.
 //!
-//! This module does no I/O: the scrub (the background check of segments) reads the pieces, and
-//! computes the parity from the same bytes.
-//!
-//! A *sealed* segment is complete, and no longer written to. A segment's *digest* is a hash of its
-//! records. Each batch contains the checksum of its predecessor, so the batches form a *chain*. A
-//! `Chain` value is a position in that chain: what the next batch must match. A *lost range* is a
-//! marker batch that a repair writes in place of records that it cannot recover.
+//! This module does no I/O: the scrub reads the pieces, and computes the parity from the same
+//! bytes.
 //!
 //! Bounds: one batch, or one piece if that is longer.
 

@@ -2,11 +2,6 @@
 //!
 //! A [`Cursor`] reads sealed segments through the page cache, and its records share the buffer that
 //! was read. If a batch is damaged, the cursor rebuilds it from parity in memory.
-//!
-//! A *sealed* segment is complete, and no longer written to. *Parity* is Reed-Solomon data from
-//! which damaged parts of a segment can be rebuilt. Each batch contains the checksum of its
-//! predecessor, so the batches form a *chain*. A `Chain` value is a position in that chain: what
-//! the next batch must match.
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! Reads a *fork*: a file that preserves the records that a truncation removed from the log, so
-//! that an operator can still recover them.
+//! Reads a fork file, so that an operator can recover the records that a truncation removed.
 //!
 //! Invariants
 //!  FORKREADER-1. Records are read in order and from intact batches. Damage is an error, and is

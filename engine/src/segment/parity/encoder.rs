@@ -5,10 +5,6 @@
 //! units as there are parity units, applies the inverse FFT to the chunk, and XORs the result into
 //! a running sum. One FFT of the final sum yields the parity.
 //!
-//! Parity is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A segment is
-//! divided into *units* of 4 KiB, and up to 1024 units form a *slab*, which has its own parity
-//! units.
-//!
 //! Invariants
 //!  ENCODER-1. The parity equals that of the crate's own encoder.
 //!      Test: `parity_is_that_of_the_crate`.

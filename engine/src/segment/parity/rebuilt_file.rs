@@ -1,9 +1,6 @@
 //! A read-only view of a damaged segment, which rebuilds damaged units from parity in memory.
 //!
-//! *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A segment is
-//! divided into *units* of 4 KiB, and up to 1024 units form a *slab*, which has its own parity
-//! units. A packed (compressed) segment *embeds* its parity in its own file. The view lets readers
-//! continue before the file itself is repaired.
+//! The view lets readers continue before the file itself is repaired.
 //!
 //! Bounds: one slab (4 MiB).
 

@@ -2,10 +2,6 @@
 //!
 //! The caller creates the file, and gives it its final name after [`ParityWriter::finish`].
 //!
-//! *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A segment is
-//! divided into *units* of 4 KiB, and up to 1024 units form a *slab*, which has its own parity
-//! units. The file also stores a checksum of each unit, to locate damage.
-//!
 //! Bounds: one `SlabEncoder`.
 
 use std::io;

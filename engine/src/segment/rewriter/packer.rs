@@ -1,10 +1,5 @@
 //! Writes a packed file: the compressed frames of a segment, their table, and the parity.
 //!
-//! A *packed* file is the compressed form of a segment. Each *frame* holds up to 64 KiB of the
-//! segment and is compressed separately, so that reads can start anywhere. *Parity* is Reed-Solomon
-//! data from which damaged parts of a segment can be rebuilt. A segment's *digest* is a hash of its
-//! records.
-//!
 //! Bounds: one piece of [`PIECE_BYTES`], the table of frames, and a `ParityWriter`.
 
 use std::io;

@@ -1,9 +1,7 @@
 //! Assigns a segment and an offset to each batch, in the active segment or in the next one, and
 //! queues their writes.
 //!
-//! Terms
-//!  - A *prepared* segment is a file that is allocated in advance to become the next segment.
-//!  - To *roll* is to switch from the active segment to the prepared one.
+//! To *roll* is to switch from the active segment to the prepared one.
 
 use std::sync::Arc;
 

@@ -1,14 +1,9 @@
 //! Handles writes that fail because the disk is full, even though their segment was preallocated.
 //!
 //! File systems that always copy on write (ZFS, bcachefs) need new space for each write. If there
-//! is no space, the records of the write are *refused*: they are rolled back, and their appenders
+//! is no space, the records of the write are refused: they are rolled back, and their appenders
 //! get an error. If followers may have read the records from the replication buffer, a leader
 //! instead retries the write until there is free space.
-//!
-//! Terms
-//!  - An *epoch start* is the batch without records that opens an epoch (a Raft term).
-//!  - A *prepared* segment is a file that is allocated in advance to become the next segment.
-//!  - A *position* of a consumer is its committed offset, which is stored as a record in the log.
 //!
 //! Invariants
 //!  FULL-1. After records were refused, the next batch gets the position of the first refused one.

@@ -1,10 +1,4 @@
 //! The open batch: collects records in the writer's buffer, and encodes the batch when it closes.
-//!
-//! Terms
-//!  - A *run* tags consecutive records of a batch with their producer or stream.
-//!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
-//!    a Raft commit.
-//!  - An *epoch start* is the batch without records that opens an epoch (a Raft term).
 
 use std::sync::Arc;
 

@@ -1,13 +1,6 @@
 //! The follower's write path. A follower stores the leader's bytes unchanged, at the same segment
 //! and offset, after validating them with the same rules as recovery.
 //!
-//! Terms
-//!  - A *piece* is the content of one write: a segment header, or consecutive batches.
-//!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
-//!    a Raft commit.
-//!  - A *lost range* is a placeholder that an offline repair writes for records that it could not
-//!    recover.
-//!
 //! Invariants
 //!  REPLICATED-1. An accepted piece continues the log: address, LSN, checksum chain and epoch.
 //!      Test: `batches_that_do_not_continue_the_log_are_refused`.

@@ -1,9 +1,6 @@
 //! Walks over one segment, and divides it into intact and lost pieces.
 //!
-//! A repair copies the intact pieces, and replaces each lost piece with a *lost range*: a marker
-//! batch that tells readers which records are gone. Each batch contains the checksum of its
-//! predecessor, so the batches form a *chain*. A `Chain` value is a position in that chain: what
-//! the next batch must match. A batch's *link* is the checksum that the next batch must refer to.
+//! A repair copies the intact pieces, and replaces each lost piece with a lost range.
 //!
 //! Invariants
 //!  WALK-1. The pieces of a segment are in order, do not overlap, and cover the segment from its
