@@ -39,7 +39,7 @@ pub(crate) struct EpochHistory {
 }
 
 impl EpochHistory {
-    /// Builds the history from the epochs `listed` in a table of segments. Keeps those that started
+    /// Builds the history from the epochs `listed` in a segment table. Keeps those that started
     /// before the end of `segments` and that `cut` did not discard.
     ///
     /// `first` is the epoch in which the log starts. If the table lists segments but not `first`,

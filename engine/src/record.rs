@@ -149,7 +149,7 @@ pub(crate) enum BatchBytes {
     /// In a write buffer, as one of the newest batches.
     Hot(Shared),
     /// In this range of a larger read from the disk.
-    Piece(Arc<Aligned>, Range<usize>),
+    Chunk(Arc<Aligned>, Range<usize>),
     /// In an allocation of its own.
     Read(Arc<[u8]>),
 }
@@ -159,7 +159,7 @@ impl Deref for BatchBytes {
     fn deref(&self) -> &[u8] {
         match self {
             BatchBytes::Hot(shared) => shared,
-            BatchBytes::Piece(piece, range) => &piece[range.clone()],
+            BatchBytes::Chunk(chunk, range) => &chunk[range.clone()],
             BatchBytes::Read(bytes) => bytes,
         }
     }
@@ -182,7 +182,7 @@ impl KeptBytes {
             BatchBytes::Hot(hot) => {
                 KeptBytes { bytes: BatchBytes::Read(hot[part.clone()].into()), part }
             }
-            BatchBytes::Piece(..) | BatchBytes::Read(_) => {
+            BatchBytes::Chunk(..) | BatchBytes::Read(_) => {
                 KeptBytes { bytes: batch.clone(), part: 0..batch.len() }
             }
         }
@@ -307,7 +307,7 @@ mod tests {
     fn kept_bytes(record: &Record) -> usize {
         match &record.batch {
             BatchBytes::Hot(_) => panic!("the record at {} keeps a write buffer", record.lsn),
-            BatchBytes::Piece(piece, _) => piece.len(),
+            BatchBytes::Chunk(chunk, _) => chunk.len(),
             BatchBytes::Read(bytes) => bytes.len(),
         }
     }

@@ -382,8 +382,8 @@ impl Replica {
         self.shared().horizon_lsn()
     }
 
-    /// Reads the pieces after `from`, a `(segment, offset)` pair, from the in-memory replication
-    /// buffer. They may not be durable yet. Only the first piece may exceed `bytes_max`.
+    /// Reads the writes after `from`, a `(segment, offset)` pair, from the in-memory replication
+    /// buffer. They may not be durable yet. Only the first write may exceed `bytes_max`.
     #[must_use]
     pub fn read_buffer(&self, from: (u64, u64), bytes_max: usize) -> BufferRead {
         self.shared().replication_buffer.read(from, bytes_max)
@@ -470,7 +470,7 @@ impl Replica {
 
     /// Starts the repair of a damaged sealed segment with data of other replicas.
     /// [`SegmentRepair::wanted`] returns the missing range, and [`Replica::read_range`] reads it on
-    /// another node. Reads this replica's copy of the segment.
+    /// another node. Reads this replica's file of the segment.
     ///
     /// # Errors
     /// See [`SegmentRepairError`].

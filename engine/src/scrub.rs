@@ -19,7 +19,7 @@
 //!      Tests: `a_scrubbed_segment_can_be_recycled`, `a_scrub_ignores_truncated_blocks`.
 //!  SCRUB-5. One thread at a time scrubs a segment. Test: `a_power_cut_while_two_scrub_at_once`.
 //!
-//! Bounds: one piece, one batch and the parity encoder; slabs only during a repair;
+//! Bounds: one chunk, one batch and the parity encoder; slabs only during a repair;
 //! `scrub_bytes_per_second`.
 //! Threads: the scrub thread, and callers that request a scrub, one at a time under the lock
 //! `Scrub::turn`. A log without threads scrubs only on request.
@@ -50,8 +50,8 @@ use crate::sync::atomic::Ordering;
 use crate::sync::{Arc, MutexGuard};
 use crate::{ChangeError, Corruption, Fault, IoFailure, Log, Lsn, ReadError};
 
-/// The size of each read (a *piece*).
-const PIECE_BYTES: usize = 32 << 10;
+/// The size of each read.
+const CHUNK_BYTES: usize = 32 << 10;
 /// The pause before the scrub retries what has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long the scrub yields when a repair or a truncation is waiting for the turn.

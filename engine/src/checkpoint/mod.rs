@@ -39,7 +39,7 @@ pub use reader::CheckpointReader;
 pub(crate) use reader::{check_file, content, newest};
 pub use schedule::CheckpointSchedule;
 pub(crate) use transfer::{install, open_transfer, remove_transfers, transfer_exists};
-pub(crate) use writer::{ErrorLatchingWriter, PieceWriter, copy_unnamed, write};
+pub(crate) use writer::{ChunkWriter, ErrorLatchingWriter, copy_unnamed, write};
 
 /// The LSNs of all checkpoints of a kind, newest first, valid or not.
 pub(crate) fn list(disk: &dyn Disk, kind: Kind) -> io::Result<Vec<Lsn>> {
@@ -60,7 +60,7 @@ pub(crate) struct Table {
     pub(crate) notes: Vec<String>,
 }
 
-/// Reads the newest valid table of segments, and finds the highest LSN that any checkpoint proves
+/// Reads the newest valid segment table, and finds the highest LSN that any checkpoint proves
 /// to have been durable. Ignores checkpoints that cover records which an unfinished truncation
 /// discarded.
 pub(crate) fn newest_table(

@@ -1,4 +1,4 @@
-//! The parity of a checkpoint. It has the format of a segment's parity, and follows the last piece
+//! The parity of a checkpoint. It has the format of a segment's parity, and follows the last chunk
 //! in the checkpoint's own file. Versions without this parity ignore those bytes.
 //!
 //! Invariant CHECKPOINT-PARITY-1. Parity can reproduce the names of streams, so it has no file of
@@ -27,7 +27,7 @@ pub(crate) enum Protection {
     Parity,
 }
 
-/// Adds the parity to a file that has its header and all pieces. The caller syncs the file.
+/// Adds the parity to a file that has its header and all chunks. The caller syncs the file.
 pub(super) fn append(file: &Arc<dyn DiskFile>, header: &CheckpointHeader) -> io::Result<()> {
     let start = header.file_bytes();
     if start > DATA_BYTES_MAX {

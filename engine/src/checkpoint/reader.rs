@@ -1,4 +1,4 @@
-//! Reads a checkpoint file, and verifies each piece before it returns the content.
+//! Reads a checkpoint file, and verifies each chunk before it returns the content.
 //!
 //! The checkpoint at the horizon of compaction has a second file with the same bytes. What is
 //! damaged in the first file is read from the second. What neither file has intact is rebuilt from
@@ -13,7 +13,7 @@ use crate::directory::files::read_blocks;
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::error::fault_of;
 use crate::format::checkpoint::{
-    HEADER_BYTES, Kind, PIECE_BYTES, file_name, open_piece, piece_offset,
+    HEADER_BYTES, Kind, PIECE_BYTES, chunk_offset, file_name, open_chunk,
 };
 use crate::format::{CheckpointHeader, to_usize};
 use crate::{Fault, Lsn};
@@ -21,7 +21,7 @@ use crate::{Fault, Lsn};
 /// How many times to open a checkpoint whose file keeps being replaced during the open.
 const OPEN_ATTEMPTS_MAX: u32 = 4;
 
-/// An open checkpoint, whose content is read through [`Read`]. Every piece is verified before it is
+/// An open checkpoint, whose content is read through [`Read`]. Every chunk is verified before it is
 /// returned.
 #[derive(Debug)]
 pub struct CheckpointReader {
@@ -31,12 +31,12 @@ pub struct CheckpointReader {
     /// Whether the files may have parity that this reader does not use yet.
     has_untried_parity: bool,
     pub(crate) header: CheckpointHeader,
-    /// The start value of the pieces' checksums.
+    /// The start value of the chunks' checksums.
     seed: u32,
-    next_piece_number: u64,
-    /// The piece that was read last.
-    piece: Aligned,
-    /// The content in `piece` that was not returned yet.
+    next_chunk_number: u64,
+    /// The chunk that was read last.
+    chunk: Aligned,
+    /// The content in `chunk` that was not returned yet.
     unread: std::ops::Range<usize>,
     passed_over: Vec<String>,
 }
@@ -104,8 +104,8 @@ impl CheckpointReader {
             has_untried_parity: false,
             seed: header.seed(),
             header,
-            next_piece_number: 0,
-            piece: Aligned::zeroed(PIECE_BYTES),
+            next_chunk_number: 0,
+            chunk: Aligned::zeroed(PIECE_BYTES),
             unread: 0..0,
             passed_over: Vec::new(),
         })
@@ -137,26 +137,26 @@ impl CheckpointReader {
     }
 
     /// Verifies all of the content. If it is valid, the reader goes back to its start. Calls
-    /// `progress` for each piece.
+    /// `progress` for each chunk.
     pub(crate) fn check(&mut self, progress: &dyn Fn()) -> io::Result<()> {
-        while self.load_next_piece()? {
+        while self.load_next_chunk()? {
             progress();
         }
-        self.next_piece_number = 0;
+        self.next_chunk_number = 0;
         self.unread = 0..0;
         Ok(())
     }
 
-    /// Reads and verifies the next piece. Returns false if no piece is left.
-    fn load_next_piece(&mut self) -> io::Result<bool> {
-        let content_bytes = self.header.piece_content_bytes(self.next_piece_number);
+    /// Reads and verifies the next chunk. Returns false if no chunk is left.
+    fn load_next_chunk(&mut self) -> io::Result<bool> {
+        let content_bytes = self.header.chunk_content_bytes(self.next_chunk_number);
         if content_bytes == 0 {
             return Ok(false);
         }
-        let offset = piece_offset(self.next_piece_number);
+        let offset = chunk_offset(self.next_chunk_number);
         let mut load_from = |file: &dyn DiskFile| -> io::Result<()> {
-            let filled = file.read_direct_at(&mut self.piece, offset)?;
-            open_piece(&self.piece[..filled], content_bytes, self.next_piece_number, self.seed)?;
+            let filled = file.read_direct_at(&mut self.chunk, offset)?;
+            open_chunk(&self.chunk[..filled], content_bytes, self.next_chunk_number, self.seed)?;
             Ok(())
         };
         if let Err(error) = load_from(&*self.file)
@@ -166,10 +166,10 @@ impl CheckpointReader {
                 return Err(error);
             }
             self.use_parity();
-            return self.load_next_piece();
+            return self.load_next_chunk();
         }
         self.unread = 0..content_bytes;
-        self.next_piece_number += 1;
+        self.next_chunk_number += 1;
         Ok(true)
     }
 
@@ -183,12 +183,12 @@ impl CheckpointReader {
         }
     }
 
-    /// Adds the checkpoint's LSN and the piece number to an error that reports damage.
+    /// Adds the checkpoint's LSN and the chunk number to an error that reports damage.
     fn describe_fault(&self, error: io::Error) -> io::Error {
         let Some(fault) = fault_of(&error) else { return error };
         let lsn = self.lsn();
-        let piece = self.next_piece_number;
-        let message = format!("the checkpoint at LSN {lsn} is corrupt in chunk {piece}: {fault}");
+        let chunk = self.next_chunk_number;
+        let message = format!("the checkpoint at LSN {lsn} is corrupt in chunk {chunk}: {fault}");
         io::Error::new(io::ErrorKind::InvalidData, message)
     }
 }
@@ -196,14 +196,14 @@ impl CheckpointReader {
 impl Read for CheckpointReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         if self.unread.is_empty() {
-            let has_piece = self.load_next_piece().map_err(|error| self.describe_fault(error))?;
-            if !has_piece {
+            let has_chunk = self.load_next_chunk().map_err(|error| self.describe_fault(error))?;
+            if !has_chunk {
                 return Ok(0);
             }
         }
         let copied = out.len().min(self.unread.len());
         let from = self.unread.start;
-        out[..copied].copy_from_slice(&self.piece[from..from + copied]);
+        out[..copied].copy_from_slice(&self.chunk[from..from + copied]);
         self.unread.start += copied;
         Ok(copied)
     }
@@ -232,7 +232,7 @@ pub(crate) struct IntactFile {
 }
 
 /// Verifies one file of a checkpoint as it is on the disk, with its parity. Calls `progress` after
-/// each piece that was read.
+/// each chunk that was read.
 pub(crate) fn check_file(
     disk: &dyn Disk,
     name: &str,
@@ -251,7 +251,7 @@ pub(crate) fn check_file(
 }
 
 /// The newest valid checkpoint among `lsns` (newest first), and why newer ones were skipped. Calls
-/// `progress` after each piece that was read.
+/// `progress` after each chunk that was read.
 pub(crate) fn newest(
     disk: &dyn Disk,
     kind: Kind,

@@ -96,13 +96,13 @@ fn of_another_log_is_passed_over() {
 
 /// `newest` shows threads that wait for it that the disk still answers.
 #[test]
-fn every_piece_is_progress() {
+fn every_chunk_is_progress() {
     let disk = SimDisk::new(1);
     write_one(&disk, 5, 3 * PIECE_CONTENT_BYTES).unwrap();
-    let pieces = Cell::new(0);
+    let chunks = Cell::new(0);
     let (found, _) =
-        newest(&disk, Kind::State, &[Lsn::new(5)], 1, &|| pieces.set(pieces.get() + 1));
-    assert!(found.is_some() && pieces.get() >= 3, "{pieces:?}");
+        newest(&disk, Kind::State, &[Lsn::new(5)], 1, &|| chunks.set(chunks.get() + 1));
+    assert!(found.is_some() && chunks.get() >= 3, "{chunks:?}");
 }
 
 /// C9: an old or the new checkpoint is valid at any time.

@@ -1,4 +1,4 @@
-//! Writes a checkpoint file atomically, in pieces that each have a checksum.
+//! Writes a checkpoint file atomically, in chunks that each have a checksum.
 //!
 //! The invariants are listed in `checkpoint`.
 //!
@@ -14,8 +14,8 @@ use crate::directory::files::{DirectoryInDoubt, NewFile};
 use crate::disk::{Aligned, Disk, DiskFile};
 use crate::error::is_full;
 use crate::format::checkpoint::{
-    HEADER_BYTES, PIECE_BYTES, PIECE_CONTENT_BYTES, file_name, piece_bytes, piece_offset,
-    seal_piece,
+    HEADER_BYTES, PIECE_BYTES, PIECE_CONTENT_BYTES, chunk_bytes, chunk_offset, file_name,
+    seal_chunk,
 };
 use crate::format::{CheckpointHeader, to_u64};
 
@@ -55,7 +55,7 @@ fn write_unnamed<'a>(
     save: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
 ) -> io::Result<NewFile<'a>> {
     let file = NewFile::create(disk, name, to_u64(HEADER_BYTES))?;
-    let mut writer = PieceWriter::new(Arc::clone(&file), &header);
+    let mut writer = ChunkWriter::new(Arc::clone(&file), &header);
     let mut out = ErrorLatchingWriter::new(&mut writer);
     let saved = save(&mut out);
     out.end(saved)?;
@@ -115,46 +115,46 @@ fn copy_error(error: &io::Error) -> io::Error {
 
 /// Writes the content of a checkpoint to a file that does not have its final name yet.
 #[derive(Debug)]
-pub(crate) struct PieceWriter {
+pub(crate) struct ChunkWriter {
     file: Arc<dyn DiskFile>,
-    /// The start value of the pieces' checksums.
+    /// The start value of the chunks' checksums.
     seed: u32,
-    /// The number of the piece that is being filled.
-    piece_number: u64,
-    piece: Aligned,
-    /// Bytes of content in `piece`.
+    /// The number of the chunk that is being filled.
+    chunk_number: u64,
+    chunk: Aligned,
+    /// Bytes of content in `chunk`.
     filled: usize,
-    /// Bytes of content in the pieces that were written.
+    /// Bytes of content in the chunks that were written.
     content_bytes: u64,
 }
 
-impl PieceWriter {
-    pub(crate) fn new(file: Arc<dyn DiskFile>, header: &CheckpointHeader) -> PieceWriter {
+impl ChunkWriter {
+    pub(crate) fn new(file: Arc<dyn DiskFile>, header: &CheckpointHeader) -> ChunkWriter {
         let seed = header.seed();
-        let piece = Aligned::zeroed(PIECE_BYTES);
-        PieceWriter { file, seed, piece_number: 0, piece, filled: 0, content_bytes: 0 }
+        let chunk = Aligned::zeroed(PIECE_BYTES);
+        ChunkWriter { file, seed, chunk_number: 0, chunk, filled: 0, content_bytes: 0 }
     }
 
-    fn flush_piece(&mut self) -> io::Result<()> {
+    fn flush_chunk(&mut self) -> io::Result<()> {
         if self.filled == 0 {
             return Ok(());
         }
-        let bytes = piece_bytes(self.filled);
-        seal_piece(&mut self.piece[..bytes], self.filled, self.piece_number, self.seed);
-        self.file.write_at(&self.piece[..bytes], piece_offset(self.piece_number))?;
+        let bytes = chunk_bytes(self.filled);
+        seal_chunk(&mut self.chunk[..bytes], self.filled, self.chunk_number, self.seed);
+        self.file.write_at(&self.chunk[..bytes], chunk_offset(self.chunk_number))?;
         self.content_bytes += to_u64(self.filled);
-        self.piece_number += 1;
+        self.chunk_number += 1;
         self.filled = 0;
         Ok(())
     }
 
-    /// Writes the last piece, the header and the parity, and syncs the file.
+    /// Writes the last chunk, the header and the parity, and syncs the file.
     pub(crate) fn finish(
         mut self,
         header: &mut CheckpointHeader,
         protection: Protection,
     ) -> io::Result<()> {
-        self.flush_piece()?;
+        self.flush_chunk()?;
         header.content_bytes = self.content_bytes;
         let mut block = Aligned::zeroed(HEADER_BYTES);
         header.encode(&mut block);
@@ -170,19 +170,19 @@ impl PieceWriter {
     }
 }
 
-impl Write for PieceWriter {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let accepted = bytes.len().min(PIECE_CONTENT_BYTES - self.filled);
-        self.piece[self.filled..self.filled + accepted].copy_from_slice(&bytes[..accepted]);
+        self.chunk[self.filled..self.filled + accepted].copy_from_slice(&bytes[..accepted]);
         self.filled += accepted;
         if self.filled == PIECE_CONTENT_BYTES {
-            self.flush_piece()?;
+            self.flush_chunk()?;
         }
         Ok(accepted)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        // Only the last piece may be partial, so `finish` writes it.
+        // Only the last chunk may be partial, so `finish` writes it.
         Ok(())
     }
 }

@@ -101,8 +101,8 @@ pub(crate) fn to_usize(bytes: u64) -> usize {
     usize::try_from(bytes).expect("the engine runs on 64-bit targets")
 }
 
-/// Splits a range into pieces of at most `bytes_max`, and yields each piece's offset and length.
-pub(crate) fn pieces(range: Range<u64>, bytes_max: usize) -> impl Iterator<Item = (u64, usize)> {
+/// Splits a range into chunks of at most `bytes_max`, and yields each chunk's offset and length.
+pub(crate) fn chunks(range: Range<u64>, bytes_max: usize) -> impl Iterator<Item = (u64, usize)> {
     let end = range.end;
     range.step_by(bytes_max).map(move |offset| (offset, to_usize(end - offset).min(bytes_max)))
 }

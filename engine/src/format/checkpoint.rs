@@ -1,4 +1,4 @@
-//! Checkpoint files: a header block, then the content in pieces with their own checksums.
+//! Checkpoint files: a header block, then the content in chunks with their own checksums.
 //!
 //! Layout: FORMAT.md, "Checkpoints". `format::table` decodes the content of the engine's own
 //! checkpoints.
@@ -6,9 +6,9 @@
 //! A checksum for each chunk of 64 KiB lets a reader verify the content as it streams.
 //!
 //! Invariants
-//!  PIECE-1. A piece is rejected if it comes from another checkpoint or another position. Its
-//!      checksum covers the identity of the checkpoint and the number of the piece.
-//!      Test: `a_piece_from_another_place_is_refused`.
+//!  CHUNK-1. A chunk is rejected if it comes from another checkpoint or another position. Its
+//!      checksum covers the identity of the checkpoint and the number of the chunk.
+//!      Test: `a_chunk_from_another_place_is_refused`.
 
 use super::bytes::{
     CHECKSUM_BYTES, checksum, open_block, parse_number, put_block, to_u32, to_u64, to_usize,
@@ -20,15 +20,15 @@ use crate::{Epoch, Lsn, layout};
 
 /// The size of the header block.
 pub const HEADER_BYTES: usize = 4096;
-/// The size of a piece on disk. The last piece can be shorter.
+/// The size of a chunk on disk. The last chunk can be shorter.
 pub const PIECE_BYTES: usize = 64 << 10;
-/// How much content a full piece holds.
-pub const PIECE_CONTENT_BYTES: usize = PIECE_BYTES - PIECE_TAIL_BYTES;
-/// Each piece ends with the length of its content and its checksum.
-const PIECE_TAIL_BYTES: usize = 8;
+/// How much content a full chunk holds.
+pub const PIECE_CONTENT_BYTES: usize = PIECE_BYTES - CHUNK_TAIL_BYTES;
+/// Each chunk ends with the length of its content and its checksum.
+const CHUNK_TAIL_BYTES: usize = 8;
 const CHECKSUM_AT: usize = HEADER_BYTES - 4;
-/// The length of every piece is a multiple of this.
-const PIECE_ALIGNMENT: usize = 4096;
+/// The length of every chunk is a multiple of this.
+const CHUNK_ALIGNMENT: usize = 4096;
 
 layout! {
     /// The kind of a checkpoint.
@@ -91,9 +91,9 @@ impl CheckpointHeader {
         put_block(MAGIC_CHECKPOINT, VERSION, self, block, CHECKSUM_AT);
     }
 
-    /// The start value for the checksums of the pieces. It differs between checkpoints, so a piece
+    /// The start value for the checksums of the chunks. It differs between checkpoints, so a chunk
     /// from another checkpoint fails verification. It does not cover `content_bytes`, which is
-    /// unknown until all pieces are written.
+    /// unknown until all chunks are written.
     pub(crate) fn seed(&self) -> u32 {
         let mut bytes = Vec::new();
         put(&(self.kind, self.log_id, self.lsn, self.epoch, self.time_ms), &mut bytes);
@@ -114,67 +114,67 @@ impl CheckpointHeader {
     /// Length of the file.
     #[must_use]
     pub fn file_bytes(&self) -> u64 {
-        let full_pieces = self.content_bytes / to_u64(PIECE_CONTENT_BYTES);
+        let full_chunks = self.content_bytes / to_u64(PIECE_CONTENT_BYTES);
         let rest_bytes = to_usize(self.content_bytes % to_u64(PIECE_CONTENT_BYTES));
-        let last_piece_bytes = if rest_bytes == 0 { 0 } else { piece_bytes(rest_bytes) };
-        to_u64(HEADER_BYTES) + full_pieces * to_u64(PIECE_BYTES) + to_u64(last_piece_bytes)
+        let last_chunk_bytes = if rest_bytes == 0 { 0 } else { chunk_bytes(rest_bytes) };
+        to_u64(HEADER_BYTES) + full_chunks * to_u64(PIECE_BYTES) + to_u64(last_chunk_bytes)
     }
 
-    /// Bytes of content in a piece; 0 after the last piece.
-    pub(crate) fn piece_content_bytes(&self, number: u64) -> usize {
+    /// Bytes of content in a chunk; 0 after the last chunk.
+    pub(crate) fn chunk_content_bytes(&self, number: u64) -> usize {
         let start = number.saturating_mul(to_u64(PIECE_CONTENT_BYTES));
         let rest = self.content_bytes.saturating_sub(start);
         to_usize(rest.min(to_u64(PIECE_CONTENT_BYTES)))
     }
 }
 
-/// The offset of a piece in the file.
-pub(crate) fn piece_offset(number: u64) -> u64 {
+/// The offset of a chunk in the file.
+pub(crate) fn chunk_offset(number: u64) -> u64 {
     to_u64(HEADER_BYTES) + number * to_u64(PIECE_BYTES)
 }
 
-/// Length in the file of a piece with this much content.
-pub(crate) fn piece_bytes(content_bytes: usize) -> usize {
-    (content_bytes + PIECE_TAIL_BYTES).next_multiple_of(PIECE_ALIGNMENT)
+/// Length in the file of a chunk with this much content.
+pub(crate) fn chunk_bytes(content_bytes: usize) -> usize {
+    (content_bytes + CHUNK_TAIL_BYTES).next_multiple_of(CHUNK_ALIGNMENT)
 }
 
-/// Completes a piece: writes zeros after the content, and the content's length and the checksum in
+/// Completes a chunk: writes zeros after the content, and the content's length and the checksum in
 /// the last 8 bytes.
-pub(crate) fn seal_piece(piece: &mut [u8], content_bytes: usize, number: u64, seed: u32) {
-    let tail_at = piece.len() - PIECE_TAIL_BYTES;
+pub(crate) fn seal_chunk(chunk: &mut [u8], content_bytes: usize, number: u64, seed: u32) {
+    let tail_at = chunk.len() - CHUNK_TAIL_BYTES;
     assert!(content_bytes <= tail_at, "the content leaves room for its checksum");
-    let checksum_at = piece.len() - CHECKSUM_BYTES;
-    piece[content_bytes..tail_at].fill(0);
-    piece[tail_at..checksum_at].copy_from_slice(&to_u32(content_bytes).to_le_bytes());
-    let checksum = piece_checksum(&piece[..checksum_at], number, seed);
-    piece[checksum_at..].copy_from_slice(&checksum.to_le_bytes());
+    let checksum_at = chunk.len() - CHECKSUM_BYTES;
+    chunk[content_bytes..tail_at].fill(0);
+    chunk[tail_at..checksum_at].copy_from_slice(&to_u32(content_bytes).to_le_bytes());
+    let checksum = chunk_checksum(&chunk[..checksum_at], number, seed);
+    chunk[checksum_at..].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// Checks a piece and returns its content.
+/// Checks a chunk and returns its content.
 ///
 /// # Errors
 /// [`Fault::Checksum`], [`Fault::Field`] if the length differs, or [`Fault::Short`] if the file is
 /// too short.
-pub(crate) fn open_piece(
-    piece: &[u8],
+pub(crate) fn open_chunk(
+    chunk: &[u8],
     content_bytes: usize,
     number: u64,
     seed: u32,
 ) -> Result<&[u8], Fault> {
-    let Some(piece) = piece.get(..piece_bytes(content_bytes)) else { return Err(Fault::Short) };
-    let tail_at = piece.len() - PIECE_TAIL_BYTES;
-    let checksum_at = piece.len() - CHECKSUM_BYTES;
-    let (length, checksum): (u32, u32) = Decoder::new(&piece[tail_at..]).take()?;
-    if checksum != piece_checksum(&piece[..checksum_at], number, seed) {
+    let Some(chunk) = chunk.get(..chunk_bytes(content_bytes)) else { return Err(Fault::Short) };
+    let tail_at = chunk.len() - CHUNK_TAIL_BYTES;
+    let checksum_at = chunk.len() - CHECKSUM_BYTES;
+    let (length, checksum): (u32, u32) = Decoder::new(&chunk[tail_at..]).take()?;
+    if checksum != chunk_checksum(&chunk[..checksum_at], number, seed) {
         return Err(Fault::Checksum);
     }
     if length != to_u32(content_bytes) {
         return Err(Fault::Field);
     }
-    Ok(&piece[..content_bytes])
+    Ok(&chunk[..content_bytes])
 }
 
-fn piece_checksum(bytes: &[u8], number: u64, seed: u32) -> u32 {
+fn chunk_checksum(bytes: &[u8], number: u64, seed: u32) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&seed.to_le_bytes());
     hasher.update(&number.to_le_bytes());
@@ -211,21 +211,21 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_from_another_place_is_refused() {
-        let mut piece = vec![0; piece_bytes(11)];
-        piece[..11].copy_from_slice(b"hello world");
-        seal_piece(&mut piece, 11, 4, 99);
-        assert_eq!(open_piece(&piece, 11, 4, 99), Ok(&b"hello world"[..]));
-        assert_eq!(open_piece(&piece, 11, 5, 99), Err(Fault::Checksum));
-        assert_eq!(open_piece(&piece, 11, 4, 98), Err(Fault::Checksum));
-        assert_eq!(open_piece(&piece, 12, 4, 99), Err(Fault::Field));
-        assert_eq!(open_piece(&piece[..4095], 11, 4, 99), Err(Fault::Short));
-        for bit in 0..piece.len() * 8 {
-            piece[bit / 8] ^= 1 << (bit % 8);
-            assert!(open_piece(&piece, 11, 4, 99).is_err(), "bit {bit} was not detected");
-            piece[bit / 8] ^= 1 << (bit % 8);
+    fn a_chunk_from_another_place_is_refused() {
+        let mut chunk = vec![0; chunk_bytes(11)];
+        chunk[..11].copy_from_slice(b"hello world");
+        seal_chunk(&mut chunk, 11, 4, 99);
+        assert_eq!(open_chunk(&chunk, 11, 4, 99), Ok(&b"hello world"[..]));
+        assert_eq!(open_chunk(&chunk, 11, 5, 99), Err(Fault::Checksum));
+        assert_eq!(open_chunk(&chunk, 11, 4, 98), Err(Fault::Checksum));
+        assert_eq!(open_chunk(&chunk, 12, 4, 99), Err(Fault::Field));
+        assert_eq!(open_chunk(&chunk[..4095], 11, 4, 99), Err(Fault::Short));
+        for bit in 0..chunk.len() * 8 {
+            chunk[bit / 8] ^= 1 << (bit % 8);
+            assert!(open_chunk(&chunk, 11, 4, 99).is_err(), "bit {bit} was not detected");
+            chunk[bit / 8] ^= 1 << (bit % 8);
         }
-        assert!(open_piece(&vec![0; PIECE_BYTES], 0, 0, 0).is_err(), "zeros must be invalid");
+        assert!(open_chunk(&vec![0; PIECE_BYTES], 0, 0, 0).is_err(), "zeros must be invalid");
     }
 
     #[test]
@@ -234,12 +234,12 @@ mod tests {
             let header = header(to_u64(content));
             let mut bytes = HEADER_BYTES;
             for number in 0.. {
-                let content = header.piece_content_bytes(number);
+                let content = header.chunk_content_bytes(number);
                 if content == 0 {
                     break;
                 }
-                assert_eq!(to_u64(bytes), piece_offset(number));
-                bytes += piece_bytes(content);
+                assert_eq!(to_u64(bytes), chunk_offset(number));
+                bytes += chunk_bytes(content);
             }
             assert_eq!(header.file_bytes(), to_u64(bytes), "{content}");
         }

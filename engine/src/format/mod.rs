@@ -28,7 +28,7 @@ pub mod watermark;
 
 // Re-exports of the most widely used items.
 pub(crate) use batch::{BatchHeader, EpochStart, ProducerRun};
-pub(crate) use bytes::{pieces, to_u64, to_usize};
+pub(crate) use bytes::{chunks, to_u64, to_usize};
 pub(crate) use checkpoint::CheckpointHeader;
 pub(crate) use digest::DigestWriter;
 pub(crate) use limits::{

@@ -26,13 +26,13 @@ impl LogShared {
         if !is_all_durable || state.writer.is_poisoned() || age_ms < IDLE_MS {
             return;
         }
-        // These pieces are durable, so a follower that still needs them gets them from the disk.
-        let pieces = self.replication_buffer.take_pieces();
+        // These writes are durable, so a follower that still needs them gets them from the disk.
+        let writes = self.replication_buffer.take_writes();
         let pool = state.writer.pool().clone();
         drop(state);
 
-        // The pieces go first, because their buffers return to the pools.
-        drop(pieces);
+        // The writes go first, because their buffers return to the pools.
+        drop(writes);
         pool.release_idle();
         self.receive_buffer.release_idle();
     }

@@ -234,7 +234,7 @@ fn verify_segment(
     if is_before_horizon
         && let Some(own) = read_summary(&*file, &segment.header, &segment.extent())?
     {
-        // The table of segments may describe the file that compaction has replaced.
+        // The segment table may describe the file that compaction has replaced.
         segment.set_summary(own);
     }
     let expected = segment.extent();

@@ -29,7 +29,7 @@ use crate::directory::watermark::WatermarkStore;
 use crate::disk::{Access, Aligned, Disk, DiskFile, Entry};
 use crate::error::if_readable;
 use crate::format::checkpoint::Kind;
-use crate::format::{Cut, CutKind, Superblock, Watermark, file_name, pieces, to_u64, to_usize};
+use crate::format::{Cut, CutKind, Superblock, Watermark, chunks, file_name, to_u64, to_usize};
 use crate::segment::packed::PackedFile;
 
 use crate::Verdict;
@@ -221,7 +221,7 @@ fn zero_after_cut(disk: &dyn Disk, examined: &mut Examined) -> Result<(), IoFail
     assert!(examined.end.offset == last.extent().end_offset, "CUT-2: zeros follow the last batch");
     let file_bytes = last.header.segment_bytes;
     let zeros = Aligned::zeroed(to_usize(file_bytes).min(CHUNK_BYTES));
-    for (offset, length) in pieces(examined.end.offset..file_bytes, CHUNK_BYTES) {
+    for (offset, length) in chunks(examined.end.offset..file_bytes, CHUNK_BYTES) {
         file.write_at(&zeros[..length], offset).map_err(failed)?;
     }
     file.sync().map_err(failed)

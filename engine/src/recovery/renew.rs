@@ -99,7 +99,7 @@ fn renew_selected(
 }
 
 /// Replaces the file of an unsealed segment with a fresh copy of its batches, followed by zeros.
-/// Calls `progress` after each piece. The caller syncs the directory.
+/// Calls `progress` after each chunk. The caller syncs the directory.
 pub(crate) fn renew(
     disk: &dyn Disk,
     segment: &Segment,

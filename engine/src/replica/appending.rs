@@ -1,10 +1,10 @@
-//! The appends that only a replica makes: pieces copied from another replica, markers for records
+//! The appends that only a replica makes: writes received from another replica, markers for records
 //! that the other replica has lost, and the batch that starts a leader's epoch.
 //!
-//! The writer in `wal` decides which pieces are accepted, but never blocks. This module waits for
+//! The writer in `wal` decides which writes are accepted, but never blocks. This module waits for
 //! buffer capacity and for new segments, and then retries.
 //!
-//! Threads: one thread appends pieces. Pieces from several threads do no harm, because those that
+//! Threads: one thread appends writes. Writes from several threads do no harm, because those that
 //! do not continue the log are refused.
 
 use super::{Promise, PromiseError, Replica, stored_promise};
@@ -21,12 +21,12 @@ use crate::segment_lengths::segment_bytes_reaching;
 use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
 use crate::wal::commit::Commit;
-use crate::wal::raw::{RawPiece, greatest_horizon_lsn, parse};
+use crate::wal::raw::{RawWrite, greatest_horizon_lsn, parse};
 use crate::wal::scan::{Chain, LogPosition};
 use crate::wal::writer::RawPush;
 use crate::{Lsn, Ticket};
 
-/// Why a piece of another replica's log was not appended.
+/// Why bytes of another replica's log were not appended.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RawError {
@@ -57,7 +57,7 @@ pub enum RawError {
     /// This replica leads. Nothing was appended.
     #[error("this replica is the leader, so it accepts no data from another replica")]
     Leads,
-    /// The log did not accept the piece; see [`AppendError`].
+    /// The log did not accept the bytes; see [`AppendError`].
     #[error(transparent)]
     Append(#[from] AppendError),
 }
@@ -177,17 +177,17 @@ impl Replica {
         }
     }
 
-    /// Appends pieces of another replica's log, as returned by [`Replica::read_buffer`] and
+    /// Appends bytes of another replica's log, as returned by [`Replica::read_buffer`] and
     /// [`RawReader`](super::RawReader), at the same positions. They are durable when this returns.
     ///
     /// # Errors
     /// See [`RawError`].
     pub fn append_raw(&self, bytes: &[u8]) -> Result<(), RawError> {
         let shared = self.shared();
-        let pieces = self.parse_raw(bytes)?;
+        let writes = self.parse_raw(bytes)?;
         let _guard = shared.poison_on_panic();
         let _turn = shared.take_turn();
-        let (state, ticket) = self.push_all(&pieces)?;
+        let (state, ticket) = self.push_all(&writes)?;
         Ok(shared.drive_or_wait(state, &ticket.commit)?)
     }
 
@@ -197,11 +197,11 @@ impl Replica {
     /// As for [`Replica::append_raw`]. Errors of the write are reported by the ticket.
     pub fn submit_raw(&self, bytes: &[u8]) -> Result<Ticket, RawError> {
         let shared = self.shared();
-        let pieces = self.parse_raw(bytes)?;
+        let writes = self.parse_raw(bytes)?;
         let _guard = shared.poison_on_panic();
         let _turn = shared.take_turn();
-        let (state, ticket) = self.push_all(&pieces)?;
-        // If another thread is already driving writes, it picks up these pieces too.
+        let (state, ticket) = self.push_all(&writes)?;
+        // If another thread is already driving writes, it picks up these too.
         let is_idle = !state.has_driver();
         drop(state);
         if is_idle {
@@ -210,47 +210,47 @@ impl Replica {
         Ok(ticket)
     }
 
-    /// Verifies and copies pieces, and raises the format level of the log to what they need.
-    fn parse_raw(&self, bytes: &[u8]) -> Result<Vec<RawPiece>, RawError> {
+    /// Verifies and copies writes, and raises the format level of the log to what they need.
+    fn parse_raw(&self, bytes: &[u8]) -> Result<Vec<RawWrite>, RawError> {
         let shared = self.shared();
         let config = &shared.config;
         let copy = |bytes: &[u8]| shared.receive_buffer.copy(bytes);
-        let pieces = parse(bytes, config.block_bytes, config.inflight_bytes_max, copy);
-        let pieces = pieces.map_err(RawError::Refused)?;
+        let writes = parse(bytes, config.block_bytes, config.inflight_bytes_max, copy);
+        let writes = writes.map_err(RawError::Refused)?;
 
-        let newest_epoch = pieces.iter().filter_map(RawPiece::epoch).max().unwrap_or(Epoch::NONE);
+        let newest_epoch = writes.iter().filter_map(RawWrite::epoch).max().unwrap_or(Epoch::NONE);
         if newest_epoch > shared.epoch() {
             return Err(RawError::Unpromised { epoch: newest_epoch, promised: self.promised() });
         }
 
         // CATCH-UP-1.
-        let horizon_lsn = pieces.iter().map(RawPiece::horizon_lsn).max().unwrap_or(Lsn::NONE);
+        let horizon_lsn = writes.iter().map(RawWrite::horizon_lsn).max().unwrap_or(Lsn::NONE);
         if horizon_lsn > shared.accepted_horizon_lsn() {
             return Err(RawError::NeedsCheckpoint { horizon_lsn });
         }
 
         let level = shared.level.load(Ordering::Acquire);
-        let needed_level = pieces.iter().map(|piece| piece.level(level)).max();
-        // From now on, versions that do not support these pieces must not open the log.
+        let needed_level = writes.iter().map(|write| write.level(level)).max();
+        // From now on, versions that do not support these writes must not open the log.
         shared.raise_level(needed_level.unwrap_or(level)).map_err(to_raw_error)?;
-        Ok(pieces)
+        Ok(writes)
     }
 
-    /// Queues pieces for writing. Returns the locked state, and one ticket for all pieces.
-    fn push_all(&self, pieces: &[RawPiece]) -> Result<(StateGuard<'_>, Ticket), RawError> {
+    /// Queues writes. Returns the locked state, and one ticket for all of them.
+    fn push_all(&self, writes: &[RawWrite]) -> Result<(StateGuard<'_>, Ticket), RawError> {
         let mut state = self.lock_as_follower()?;
         let start_lsn = state.writer.end_lsn();
         let mut last_commit = None;
-        for piece in pieces {
-            if matches!(piece, RawPiece::Segment(..)) && self.shared().is_catching_up() {
+        for write in writes {
+            if matches!(write, RawWrite::Segment(..)) && self.shared().is_catching_up() {
                 state = self.pack_before_next_segment(state)?;
             }
             let commit = Arc::new(Commit::default());
-            state = self.push_raw(state, piece, &commit)?;
+            state = self.push_raw(state, write, &commit)?;
             last_commit = Some(commit);
         }
 
-        let last_commit = last_commit.expect("there is at least one piece");
+        let last_commit = last_commit.expect("there is at least one write");
         let records = to_usize(state.writer.end_lsn().since(start_lsn));
         Ok((state, Ticket::new(self.shared(), (start_lsn, last_commit), records)))
     }
@@ -283,26 +283,26 @@ impl Replica {
         self.shared().pack_compacted_segments()
     }
 
-    /// The LSN of the checkpoint that a replica needs before it accepts these pieces of this log; 0
-    /// if none of them is compacted.
+    /// The LSN of the checkpoint that a replica needs before it accepts these batches of this log;
+    /// 0 if none of them is compacted.
     #[must_use]
     pub fn horizon_of(&self, pieces: &[u8]) -> Lsn {
         greatest_horizon_lsn(pieces, self.shared().config.block_bytes)
     }
 
-    /// Queues one piece. Unlocks the state while it waits for a segment or for capacity.
+    /// Queues one write. Unlocks the state while it waits for a segment or for capacity.
     fn push_raw<'a>(
         &'a self,
         mut state: StateGuard<'a>,
-        piece: &RawPiece,
+        write: &RawWrite,
         commit: &Arc<Commit>,
     ) -> Result<StateGuard<'a>, RawError> {
         let shared = self.shared();
         loop {
-            match state.writer.push_raw(piece, commit) {
+            match state.writer.push_raw(write, commit) {
                 RawPush::Pushed => return Ok(state),
                 RawPush::Refused(fault) => {
-                    // The earlier pieces were accepted, so the commit thread must still write them.
+                    // The earlier writes were accepted, so the commit thread must still perform them.
                     drop(state);
                     shared.commit_waker.wake_if_sleeping();
                     return Err(RawError::Refused(fault));
@@ -318,7 +318,7 @@ impl Replica {
         }
     }
 
-    /// Locks the state for appending pieces. Waits while appends are paused, and fails if this
+    /// Locks the state for appending writes. Waits while appends are paused, and fails if this
     /// replica leads or the log is closed.
     fn lock_as_follower(&self) -> Result<StateGuard<'_>, RawError> {
         let mut state = self.shared().lock_state();
@@ -366,7 +366,7 @@ impl Replica {
     }
 }
 
-/// The error for pieces whose format level could not be stored in the superblock.
+/// The error for writes whose format level could not be stored in the superblock.
 fn to_raw_error(error: ChangeError) -> RawError {
     RawError::Append(match error {
         ChangeError::Full(failure) => AppendError::Full(failure),

@@ -22,7 +22,7 @@
 use std::io::{self, Write};
 
 use super::Replica;
-use crate::checkpoint::{CheckpointReader, PieceWriter, Protection};
+use crate::checkpoint::{CheckpointReader, ChunkWriter, Protection};
 use crate::directory::file_names::{SEGMENT_REPAIR_SUFFIX, transfer_name};
 use crate::directory::files::remove_if_exists;
 use crate::error::{ChangeError, IoFailure};
@@ -122,7 +122,7 @@ impl Replica {
             .and_then(|()| shared.disk.create(&name, to_u64(HEADER_BYTES)))
             .map_err(|error| write_error(lsn, error))?;
         let header = shared.checkpoint_header(Kind::State, lsn);
-        let writer = PieceWriter::new(file, &header);
+        let writer = ChunkWriter::new(file, &header);
         let file = TemporaryFile { shared: Arc::clone(shared), name };
         Ok(CheckpointRepair { file, header, writer })
     }
@@ -134,7 +134,7 @@ impl Replica {
 pub struct CheckpointRepair {
     file: TemporaryFile,
     header: CheckpointHeader,
-    writer: PieceWriter,
+    writer: ChunkWriter,
 }
 
 impl CheckpointRepair {

@@ -1,5 +1,5 @@
-//! Reads the durable log from the disk, as verified pieces for another replica. The leader uses it
-//! for followers that lag. The newest pieces are sent from the in-memory replication buffer
+//! Reads the durable log from the disk, as verified writes for another replica. The leader uses it
+//! for followers that lag. The newest writes are sent from the in-memory replication buffer
 //! instead.
 //!
 //! Invariants
@@ -32,11 +32,11 @@ use crate::wal::scan::{Chain, LogPosition};
 /// The size that most batches stay below. Used only to reserve buffer capacity.
 const TYPICAL_BATCH_BYTES_MAX: usize = 2 << 20;
 
-/// Pieces of the log, for [`Replica::append_raw`](crate::replica::Replica::append_raw) on another
-/// node.
+/// Segment headers and batches, for [`Replica::append_raw`](crate::replica::Replica::append_raw) on
+/// another node.
 #[derive(Clone, Debug)]
 pub struct Raw {
-    /// The position after the pieces.
+    /// The position after the bytes.
     pub end: LogPosition,
     /// Segment headers and whole batches, as on disk.
     pub bytes: Vec<u8>,
@@ -46,11 +46,11 @@ pub struct Raw {
 #[derive(Debug)]
 pub struct RawReader {
     view: View,
-    /// The position after the last piece that was returned.
+    /// The position after the last write that was returned.
     position: LogPosition,
     /// `None` at the start of the log, before its first segment.
     current: Option<OpenSegment>,
-    /// The first piece, if the reader starts inside a gap: a batch that covers the rest of it.
+    /// The first write, if the reader starts inside a gap: a batch that covers the rest of it.
     rest_of_gap: Option<OwnedBatch>,
 }
 
@@ -196,7 +196,7 @@ impl RawReader {
         Some((segment.number(), segment.extent().end_offset))
     }
 
-    /// The next pieces, all of one segment. Stops after the batch that reaches `bytes_max` bytes,
+    /// The next bytes, all of one segment. Stops after the batch that reaches `bytes_max` bytes,
     /// so the result may be longer. `None` if nothing more is durable.
     ///
     /// # Errors

@@ -46,10 +46,10 @@ use crate::segment::parity::rebuilt;
 use crate::segment::rewriter::{Rewriter, Sealing};
 use crate::segment::{Segment, check_header_and_footer, footer, open_segment};
 use crate::sync::Arc;
-use crate::wal::raw::{RawPiece, copy_unpooled, parse};
+use crate::wal::raw::{RawWrite, copy_unpooled, parse};
 use crate::wal::scan::LogPosition;
 
-/// After a read error, the file is read again in pieces of this size.
+/// After a read error, the file is read again in chunks of this size.
 const RETRY_READ_BYTES: usize = 512;
 
 /// Why a segment could not be repaired, or why supplied data was rejected. The log stays usable,
@@ -107,7 +107,7 @@ pub enum RepairedSegment {
 pub struct SegmentRepair {
     shared: Arc<LogShared>,
     segment: Arc<Segment>,
-    /// A reader for the local copy. `None` if that copy is missing, failed its digest check, or a
+    /// A reader for the local file. `None` if that file is missing, failed its digest check, or a
     /// replica has compacted the segment.
     local: Option<Window>,
     /// The new file.
@@ -166,7 +166,7 @@ impl SegmentRepair {
         let file = remove_if_exists(&*shared.disk, &name)
             .and_then(|()| shared.disk.create(&name, segment.header.segment_bytes));
         let file = file.map_err(map_segment_error("make a copy of", number))?;
-        let local = open_local_copy(shared, &segment).map(Window::direct);
+        let local = open_local_file(shared, &segment).map(Window::direct);
         let header = (!segment.header_is_derived).then(|| segment.header.clone());
         Ok(SegmentRepair {
             shared: Arc::clone(shared),
@@ -207,12 +207,12 @@ impl SegmentRepair {
     }
 
     fn accept(&mut self, bytes: &[u8]) -> Result<(), SegmentRepairError> {
-        let pieces = parse(bytes, self.rewriter.chain.block_bytes, usize::MAX, copy_unpooled);
-        let pieces = pieces.map_err(SegmentRepairError::Refused)?;
-        for piece in pieces {
-            match piece {
-                RawPiece::Segment(header, _) => self.accept_header(header)?,
-                RawPiece::Batches(headers, bytes) => {
+        let writes = parse(bytes, self.rewriter.chain.block_bytes, usize::MAX, copy_unpooled);
+        let writes = writes.map_err(SegmentRepairError::Refused)?;
+        for write in writes {
+            match write {
+                RawWrite::Segment(header, _) => self.accept_header(header)?,
+                RawWrite::Batches(headers, bytes) => {
                     let start = headers.first().map_or(0, |first| first.offset);
                     for header in headers {
                         if header.is_compacted() {
@@ -304,7 +304,7 @@ impl SegmentRepair {
         (header.end_offset() <= end_offset).then(|| (header, bytes.to_vec()))
     }
 
-    /// The offset of the next valid batch header in the local copy, which is where the damage ends.
+    /// The offset of the next valid batch header in the local file, which is where the damage ends.
     fn next_local_header_offset(&mut self, end_offset: u64) -> Option<u64> {
         let chain = &self.rewriter.chain;
         let start = chain.offset + u64::from(chain.block_bytes);
@@ -326,7 +326,7 @@ impl SegmentRepair {
         Ok(written.map_err(map_segment_error("make a copy of", header.segment))?)
     }
 
-    /// Abandons the repair and marks the local copy as untrusted. Call this if no other replica has
+    /// Abandons the repair and marks the local file as untrusted. Call this if no other replica has
     /// the wanted range, which suggests that the local batches before that range are wrong. The
     /// next repair of the segment fetches everything from other replicas.
     pub fn ignore_local_copy(self) {
@@ -467,9 +467,9 @@ impl Drop for SegmentRepair {
     }
 }
 
-/// Opens the local copy of a segment. Damaged blocks are rebuilt from parity, if there is any.
-/// `None` if the copy is missing, may be compacted, or failed its digest check.
-fn open_local_copy(shared: &LogShared, segment: &Segment) -> Option<Arc<dyn DiskFile>> {
+/// Opens the local file of a segment. Damaged blocks are rebuilt from parity, if there is any.
+/// `None` if the file is missing, may be compacted, or failed its digest check.
+fn open_local_file(shared: &LogShared, segment: &Segment) -> Option<Arc<dyn DiskFile>> {
     if shared.may_have_compacted(segment) {
         return None;
     }
@@ -533,7 +533,7 @@ impl LogShared {
     }
 
     /// Marks the segment as damaged because its batches, although valid, differ from the sealed
-    /// ones. The next repair then ignores the local copy.
+    /// ones. The next repair then ignores the local file.
     fn mark_digest_mismatch(&self, segment: &Arc<Segment>) {
         self.record_segment_damage(segment, segment.damage(0, Fault::Digest));
     }

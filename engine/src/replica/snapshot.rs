@@ -23,7 +23,7 @@
 use std::io::{self, Write};
 
 use super::{Replica, WantedCheckpoint};
-use crate::checkpoint::{self, CheckpointReader, PieceWriter, remove_transfers};
+use crate::checkpoint::{self, CheckpointReader, ChunkWriter, remove_transfers};
 use crate::directory::file_names::{TEMPORARY_SUFFIX, transfer_name};
 use crate::epoch::Epoch;
 use crate::error::{ChangeError, IoFailure};
@@ -267,7 +267,7 @@ fn reset_to_empty_log(
 pub struct TransferWriter {
     shared: Arc<LogShared>,
     header: CheckpointHeader,
-    writer: PieceWriter,
+    writer: ChunkWriter,
 }
 
 impl TransferWriter {
@@ -279,7 +279,7 @@ impl TransferWriter {
             .disk
             .create(&temporary_name(lsn), to_u64(HEADER_BYTES))
             .map_err(|error| transfer_write_error(lsn, error))?;
-        let writer = PieceWriter::new(file, &header);
+        let writer = ChunkWriter::new(file, &header);
         Ok(TransferWriter { shared: Arc::clone(shared), header, writer })
     }
 

@@ -5,7 +5,7 @@
 //! copy. A file without parity gets it. A checkpoint that cannot be repaired stops counting as
 //! kept, and is removed when the application has written a newer one.
 //!
-//! Bounds: one piece of a checkpoint; the pace of the scrub.
+//! Bounds: one chunk of a checkpoint; the pace of the scrub.
 
 use std::io;
 

@@ -81,7 +81,7 @@ impl LogShared {
     }
 
     /// Takes the digest and the footer of a segment before the horizon from its file, because the
-    /// table of segments may be older. Returns false if the file has to be checked instead.
+    /// segment table may be older. Returns false if the file has to be checked instead.
     pub(super) fn load_own_summary(&self, segment: &Arc<Segment>) -> io::Result<bool> {
         let file = self.open_for_scrub(segment)?;
         let Some(summary) = read_summary(&*file, &segment.header, &segment.extent())? else {

@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::io;
 use std::time::{Duration, Instant};
 
-use super::PIECE_BYTES;
+use super::CHUNK_BYTES;
 use super::replacing::interrupted;
 use crate::disk::{Aligned, DiskFile};
 use crate::format::to_u64;
@@ -17,7 +17,7 @@ use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
 
 /// While records are appended, the scrub runs at its rate divided by this number. An append may
-/// have to wait while the scrub reads and checks one piece. The rate must be low enough that fewer
+/// have to wait while the scrub reads and checks one chunk. The rate must be low enough that fewer
 /// than 1 in 100 appends wait, or the p99 latency rises.
 pub(super) const BUSY_DIVISOR: u64 = 32;
 
@@ -30,10 +30,10 @@ const BACKLOG_SEGMENTS: u64 = 256;
 /// another thread is waiting for the turn.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// Limits the rate of one piece of background work.
+/// Limits the rate of one background job.
 pub(crate) struct Pace<'a> {
     shared: &'a LogShared,
-    /// When the next piece may be read.
+    /// When the next chunk may be read.
     next_read_at: Cell<Instant>,
     /// The log's batch count at the previous read. If the count has grown, records are being
     /// appended.
@@ -42,7 +42,7 @@ pub(crate) struct Pace<'a> {
     unpaced_bytes: Cell<u64>,
 }
 
-/// A file that is read in small pieces at a limited rate, so that other requests do not have to
+/// A file that is read in small chunks at a limited rate, so that other requests do not have to
 /// wait for a long read.
 pub(super) struct PacedFile<'a> {
     pace: Pace<'a>,
@@ -51,12 +51,12 @@ pub(super) struct PacedFile<'a> {
 }
 
 impl PacedFile<'_> {
-    /// Reads the next piece, and pads it with zeros at the end of the file. Then waits as long as
+    /// Reads the next chunk, and pads it with zeros at the end of the file. Then waits as long as
     /// the rate limit requires.
-    pub(super) fn read(&self, piece: &mut Aligned, offset: u64) -> io::Result<()> {
-        let filled = self.file.read_direct_at(piece, offset)?;
+    pub(super) fn read(&self, chunk: &mut Aligned, offset: u64) -> io::Result<()> {
+        let filled = self.file.read_direct_at(chunk, offset)?;
         self.pace.shared.report_scrub_progress();
-        piece[filled..].fill(0);
+        chunk[filled..].fill(0);
         self.pace.pause(to_u64(filled));
         Ok(())
     }
@@ -78,7 +78,7 @@ impl PacedFile<'_> {
 }
 
 impl Pace<'_> {
-    /// Counts bytes that were read or written, and pauses after each piece.
+    /// Counts bytes that were read or written, and pauses after each chunk.
     ///
     /// # Errors
     /// `Interrupted` if the log is stopping.
@@ -90,11 +90,11 @@ impl Pace<'_> {
         }
     }
 
-    /// Returns whether the bytes have completed a piece, which is followed by a pause.
+    /// Returns whether the bytes have completed a chunk, which is followed by a pause.
     fn count(&self, bytes: u64) -> bool {
         self.shared.report_scrub_progress();
         self.unpaced_bytes.set(self.unpaced_bytes.get() + bytes);
-        let is_complete = self.unpaced_bytes.get() >= to_u64(PIECE_BYTES);
+        let is_complete = self.unpaced_bytes.get() >= to_u64(CHUNK_BYTES);
         if is_complete {
             self.pause(self.unpaced_bytes.take());
         }

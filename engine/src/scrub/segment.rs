@@ -6,7 +6,7 @@
 use std::io;
 
 use super::pace::PacedFile;
-use super::{Outcome, PIECE_BYTES, RETRY_PAUSE};
+use super::{CHUNK_BYTES, Outcome, RETRY_PAUSE};
 use crate::Corruption;
 use crate::Fault;
 use crate::directory::file_names::SCRUB_SUFFIX;
@@ -15,7 +15,7 @@ use crate::disk::{Aligned, DiskFile};
 use crate::error::none_if_missing_or_damaged;
 use crate::events::event;
 use crate::format::parity::{self, Layout, UNIT_BYTES};
-use crate::format::{Digest, file_name, pieces, to_u64};
+use crate::format::{Digest, chunks, file_name, to_u64};
 use crate::log::shared::LogShared;
 use crate::segment::batches::Assembler;
 use crate::segment::parity::{Parity, ParityWriter, SLAB_BYTES, rebuilt};
@@ -120,7 +120,7 @@ impl LogShared {
 
     /// Whether the segment is still part of the log. If not, its file may have been recycled, and
     /// the bytes that were read mean nothing. Takes the maintenance lock, because a truncation
-    /// writes to files before it changes the table of segments.
+    /// writes to files before it changes the list of segments.
     fn is_still_in_log(&self, segment: &Arc<Segment>) -> io::Result<bool> {
         let _maintenance = self.lock_maintenance_with_timeout().map_err(io::Error::other)?;
         Ok(self.segments.has(segment))
@@ -191,18 +191,18 @@ impl LogShared {
         let mut assembler = Assembler::new(segment);
         let layout = Layout::of(segment.header.segment_bytes);
         let paced = self.paced(segment, &**file);
-        let mut piece = Aligned::zeroed(PIECE_BYTES);
-        for (offset, bytes) in (0..layout.slabs()).flat_map(|slab| slab_pieces(layout, slab)) {
-            if paced.read(&mut piece, offset).is_err() {
+        let mut chunk = Aligned::zeroed(CHUNK_BYTES);
+        for (offset, bytes) in (0..layout.slabs()).flat_map(|slab| slab_chunks(layout, slab)) {
+            if paced.read(&mut chunk, offset).is_err() {
                 // Retry once: the path to the disk may be failing over.
                 self.disk.pause(RETRY_PAUSE);
-                if paced.read(&mut piece, offset).is_err() {
+                if paced.read(&mut chunk, offset).is_err() {
                     return Ok(Scan::Damaged(assembler.damage(Fault::Unreadable)));
                 }
             }
-            assembler.add(&piece[..bytes]);
+            assembler.add(&chunk[..bytes]);
             if let Some(writer) = &mut writer {
-                writer.add(&piece[..bytes])?;
+                writer.add(&chunk[..bytes])?;
             }
             if !paced.should_continue() {
                 return Ok(Scan::Interrupted);
@@ -218,7 +218,7 @@ impl LogShared {
             let (_, trailer) = footer(&segment.header, &assembled.extent, &assembled.index);
             segment.set_summary(Summary { trailer, extent: assembled.extent });
         }
-        // Only a replica reports a damaged header or footer, because it can fetch a copy.
+        // Only a replica reports a damaged header or footer, because it can fetch them again.
         if self.config.is_replica {
             if segment.header_is_derived {
                 return Ok(Scan::Damaged(segment.damage(0, Fault::Checksum)));
@@ -264,12 +264,12 @@ fn compare_with_parity(
     parity: &Parity,
 ) -> Comparison {
     let mut damaged_units = 0;
-    let mut piece = Aligned::zeroed(PIECE_BYTES);
+    let mut chunk = Aligned::zeroed(CHUNK_BYTES);
     for slab in 0..parity.layout.slabs() {
         let mut is_intact = true;
-        for (offset, bytes) in slab_pieces(parity.layout, slab) {
-            let read = paced.read(&mut piece, offset);
-            is_intact &= read.is_ok() && parity.matches_at(offset, &piece[..bytes]);
+        for (offset, bytes) in slab_chunks(parity.layout, slab) {
+            let read = paced.read(&mut chunk, offset);
+            is_intact &= read.is_ok() && parity.matches_at(offset, &chunk[..bytes]);
             if !paced.should_continue() {
                 return Comparison::Interrupted;
             }
@@ -284,10 +284,10 @@ fn compare_with_parity(
     Comparison::Repairable { damaged_units }
 }
 
-/// Offset and length of each piece of a slab. Each piece consists of complete units.
-fn slab_pieces(layout: Layout, slab: usize) -> impl Iterator<Item = (u64, usize)> {
+/// Offset and length of each chunk of a slab. Each chunk consists of complete units.
+fn slab_chunks(layout: Layout, slab: usize) -> impl Iterator<Item = (u64, usize)> {
     let start = to_u64(slab * SLAB_BYTES);
-    pieces(start..start + to_u64(layout.data_units(slab) * UNIT_BYTES), PIECE_BYTES)
+    chunks(start..start + to_u64(layout.data_units(slab) * UNIT_BYTES), CHUNK_BYTES)
 }
 
 /// The outcome for a segment whose records are valid, but are not those that were sealed.

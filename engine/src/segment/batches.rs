@@ -36,7 +36,7 @@ pub(crate) use cursor::{Cursor, ReadMode, read_batch, segment_open_error};
 const SCAN_BYTES: u64 = 1 << 20;
 /// The read size through the page cache. This much data stays in the CPU cache until its batches
 /// are verified.
-const PIECE_BYTES: u64 = 128 << 10;
+const CHUNK_BYTES: u64 = 128 << 10;
 /// A read is assumed to have missed the page cache if it takes longer than this, and is also slower
 /// than [`CACHED_BYTES_PER_US_MIN`].
 const CACHED_READ_TIME_MAX: Duration = Duration::from_micros(200);
@@ -96,7 +96,7 @@ pub(crate) struct Window {
     file: Arc<dyn DiskFile>,
     path: ReadPath,
     /// The usual read size. A batch that is larger is still read with a single call.
-    piece_bytes: usize,
+    chunk_bytes: usize,
     /// The bytes that were read last. Records that were returned may still share the buffer.
     buffer: Arc<Aligned>,
     /// The offset of `buffer` in the file.
@@ -141,15 +141,15 @@ impl Window {
     pub(crate) fn with_path(file: Arc<dyn DiskFile>, path: ReadPath) -> Window {
         let bytes_max = match path {
             ReadPath::Direct => SCAN_BYTES,
-            ReadPath::PageCache => PIECE_BYTES,
+            ReadPath::PageCache => CHUNK_BYTES,
         };
         // A small file needs no large buffer. An error of `len` can be ignored here: the first read
         // will report the problem.
-        let piece_bytes = file.len().map_or(bytes_max, |bytes| bytes.clamp(1, bytes_max));
+        let chunk_bytes = file.len().map_or(bytes_max, |bytes| bytes.clamp(1, bytes_max));
         Window {
             file,
             path,
-            piece_bytes: to_usize(piece_bytes).next_multiple_of(ALIGNMENT),
+            chunk_bytes: to_usize(chunk_bytes).next_multiple_of(ALIGNMENT),
             buffer: Arc::new(Aligned::zeroed(1)),
             start: 0,
             filled: 0,
@@ -196,21 +196,21 @@ impl Window {
 
     /// How much to read if `bytes` bytes are requested.
     fn size_with_readahead(&self, bytes: usize) -> ReadSize {
-        let piece_bytes = self.piece_bytes;
+        let chunk_bytes = self.chunk_bytes;
         if self.path == ReadPath::Direct {
             // A large batch is usually followed by more of them, so keep a large buffer.
             return ReadSize::whole_buffer(
-                bytes.next_multiple_of(piece_bytes).max(self.buffer.len()),
+                bytes.next_multiple_of(chunk_bytes).max(self.buffer.len()),
             );
         }
-        let reads_ahead = piece_bytes > ALIGNMENT;
-        if !reads_ahead || bytes <= piece_bytes / 2 {
-            return ReadSize::whole_buffer(bytes.next_multiple_of(piece_bytes));
+        let reads_ahead = chunk_bytes > ALIGNMENT;
+        if !reads_ahead || bytes <= chunk_bytes / 2 {
+            return ReadSize::whole_buffer(bytes.next_multiple_of(chunk_bytes));
         }
 
         // The next batch is probably large too. It would not fit into the rest of the buffer, and
         // would be read again from its start, so only its header is read ahead.
-        let buffer_bytes = (bytes + 1).next_multiple_of(piece_bytes);
+        let buffer_bytes = (bytes + 1).next_multiple_of(chunk_bytes);
         ReadSize { buffer_bytes, read_bytes: buffer_bytes.min(bytes + ALIGNMENT) }
     }
 
@@ -308,7 +308,7 @@ impl Window {
         };
         let from = to_usize(header.offset - self.start);
         let range = from..from + to_usize(u64::from(header.length));
-        Ok(Ok((header, BatchBytes::Piece(Arc::clone(&self.buffer), range))))
+        Ok(Ok((header, BatchBytes::Chunk(Arc::clone(&self.buffer), range))))
     }
 
     /// Like [`Window::next_shared_batch`], but bypasses the buffer and the page cache, which may

@@ -21,7 +21,7 @@ use crate::format::bytes::{checksum, round_up, to_u32};
 use crate::format::segment::{
     INDEX_INTERVAL_BYTES, IndexEntry, decode_index, encode_index, index_bytes,
 };
-use crate::format::{BatchHeader, SegmentHeader, Trailer, pieces, to_u64, to_usize};
+use crate::format::{BatchHeader, SegmentHeader, Trailer, chunks, to_u64, to_usize};
 use crate::{Fault, Lsn};
 
 /// A sparse index of one segment.
@@ -147,7 +147,7 @@ pub(crate) fn read_index(
 }
 
 /// The read size of [`check_header_and_footer`].
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Compares the parts of a segment file that surround its batches with what they should contain.
 /// Returns the offset and the fault of the first mismatch, or `None` if all match.
@@ -167,7 +167,7 @@ pub(crate) fn check_header_and_footer(
     }
 
     let Some(index) = index else { return Ok(None) };
-    for (offset, length) in pieces(extent.end_offset..header.data_end(), PIECE_BYTES) {
+    for (offset, length) in chunks(extent.end_offset..header.data_end(), CHUNK_BYTES) {
         if !is_all_zeros(&read_blocks(file, offset, length)?) {
             return Ok(Some((offset, Fault::Field)));
         }

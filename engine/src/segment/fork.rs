@@ -11,7 +11,7 @@
 //!  FORK-2. A fork never replaces another one, which may be the only copy of its records.
 //!      Test: `two_forks_of_one_position_are_both_kept`.
 //!
-//! Bounds: one buffer of [`PIECE_BYTES`]; a fork is at most `Config::fork_bytes_max` long.
+//! Bounds: one buffer of [`CHUNK_BYTES`]; a fork is at most `Config::fork_bytes_max` long.
 //! Crash: may leave a temporary file, which the next open removes.
 
 mod reader;
@@ -27,7 +27,7 @@ use crate::directory::files::{
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::error::is_full;
 use crate::format::fork::{ForkHeader, HEADER_BYTES, file_name};
-use crate::format::{BatchHeader, Restore, pieces, to_u64, to_usize};
+use crate::format::{BatchHeader, Restore, chunks, to_u64, to_usize};
 use crate::record::BatchBytes;
 use crate::segment::batches::Window;
 use crate::{Epoch, Fault, IoFailure, Lsn};
@@ -35,7 +35,7 @@ use crate::{Epoch, Fault, IoFailure, Lsn};
 pub use reader::{ForkError, ForkReader};
 
 /// The buffer size for copying and checking.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// The discarded part of one segment file.
 pub(crate) struct Part {
@@ -92,7 +92,7 @@ fn stored_bytes(header: &BatchHeader) -> u64 {
 }
 
 /// Writes `parts` to a fork file, makes it durable, and returns its name. Fills in the content
-/// length and the content checksum in the header. Calls `progress` after each piece.
+/// length and the content checksum in the header. Calls `progress` after each chunk.
 ///
 /// # Errors
 /// If the disk fails. At most a temporary file is left behind. After a failed sync of the
@@ -138,21 +138,21 @@ fn write_content(
     progress: &dyn Fn(),
 ) -> io::Result<()> {
     let mut checksum = crc32fast::Hasher::new();
-    let mut piece = Aligned::zeroed(PIECE_BYTES);
+    let mut chunk = Aligned::zeroed(CHUNK_BYTES);
     let mut target_offset = to_u64(HEADER_BYTES);
     for part in parts {
         // Save whatever is readable: `LenientFile` returns zeros for unreadable blocks.
         let block_bytes = to_usize(u64::from(header.block_bytes));
         let source = LenientFile::new(Arc::clone(&part.file), block_bytes);
-        for (source_offset, length) in part.ranges().flat_map(|range| pieces(range, PIECE_BYTES)) {
-            if length != piece.len() {
-                piece = Aligned::zeroed(length);
+        for (source_offset, length) in part.ranges().flat_map(|range| chunks(range, CHUNK_BYTES)) {
+            if length != chunk.len() {
+                chunk = Aligned::zeroed(length);
             }
-            if source.read_direct_at(&mut piece, source_offset)? < length {
+            if source.read_direct_at(&mut chunk, source_offset)? < length {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            checksum.update(&piece);
-            file.write_at(&piece, target_offset)?;
+            checksum.update(&chunk);
+            file.write_at(&chunk, target_offset)?;
             progress();
             target_offset += to_u64(length);
         }
@@ -211,10 +211,10 @@ pub(crate) fn check(disk: &dyn Disk, log_id: u128, lsn: Lsn, epoch: Epoch) -> io
         return Err(Fault::ForeignLog.into());
     }
     let mut checksum = crc32fast::Hasher::new();
-    let mut piece = Aligned::zeroed(PIECE_BYTES);
-    for (offset, length) in pieces(0..header.content_bytes, PIECE_BYTES) {
-        let filled = file.read_direct_at(&mut piece, to_u64(HEADER_BYTES) + offset)?;
-        checksum.update(piece[..filled].get(..length).ok_or(Fault::Short)?);
+    let mut chunk = Aligned::zeroed(CHUNK_BYTES);
+    for (offset, length) in chunks(0..header.content_bytes, CHUNK_BYTES) {
+        let filled = file.read_direct_at(&mut chunk, to_u64(HEADER_BYTES) + offset)?;
+        checksum.update(chunk[..filled].get(..length).ok_or(Fault::Short)?);
     }
     if checksum.finalize() == header.content_checksum { Ok(()) } else { Err(Fault::Body.into()) }
 }

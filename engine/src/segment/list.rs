@@ -21,7 +21,7 @@ use crate::sync::{Arc, Mutex, RwLock};
 /// How many sealed segments have their index cached in memory, for random reads.
 const INDEXES_MAX: usize = 64;
 
-/// The table of segments.
+/// The segments of an open log, by number.
 #[derive(Debug, Default)]
 pub(crate) struct Segments {
     table: RwLock<BTreeMap<u64, Arc<Segment>>>,

@@ -22,7 +22,7 @@ use crate::disk::{Aligned, Disk, DiskFile};
 use crate::format::batch::{Kind, Lost, finish};
 use crate::format::packed::{FRAME_BYTES, HEADER_BYTES};
 use crate::format::sparse_frame::without_padding;
-use crate::format::{BatchHeader, Cut, Digest, SegmentHeader, file_name, pieces, to_u64, to_usize};
+use crate::format::{BatchHeader, Cut, Digest, SegmentHeader, chunks, file_name, to_u64, to_usize};
 use crate::segment::batches::Window;
 use crate::segment::footer;
 use crate::segment::{Extent, Index, Segment, Summary, check_header_and_footer};
@@ -209,7 +209,7 @@ impl Rewriter {
 
     /// Writes the header, zeros after the last batch and, if the segment is sealed, its footer.
     /// Then syncs the file, and reads it back, because the disk may have lost a write. Calls
-    /// `progress` with the length of each piece.
+    /// `progress` with the length of each chunk.
     pub(crate) fn finish(
         &mut self,
         header: &SegmentHeader,
@@ -224,7 +224,7 @@ impl Rewriter {
         let is_sealed = sealing == Sealing::Sealed;
         let zeros_end = if is_sealed { header.data_end() } else { header.segment_bytes };
         let zeros = Aligned::zeroed(WRITE_BUFFER_BYTES);
-        for (offset, length) in pieces(self.extent.end_offset..zeros_end, WRITE_BUFFER_BYTES) {
+        for (offset, length) in chunks(self.extent.end_offset..zeros_end, WRITE_BUFFER_BYTES) {
             self.write(&zeros[..length], offset)?;
             progress(to_u64(length));
         }

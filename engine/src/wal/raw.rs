@@ -1,7 +1,7 @@
 //! Parses the raw log bytes that a follower receives from its leader.
 //!
 //! Headers and bodies are checked here, before any lock is taken. The writer decides whether a
-//! piece continues this log.
+//! write continues this log.
 //!
 //! Bounds: one copy of the bytes, in whole blocks, and the idle buffers of [`ReceiveBuffer`].
 
@@ -13,48 +13,48 @@ use crate::format::{BatchHeader, SegmentHeader, to_usize};
 use crate::sync::plain::Mutex;
 use crate::{Epoch, Fault, Lsn};
 
-/// Size of the buffers that small pieces share.
+/// Size of the buffers that small writes share.
 const BUFFER_BYTES: usize = 512 << 10;
 /// Maximum number of idle buffers.
 const BUFFERS_MAX: usize = 2;
-/// Longer pieces get their own allocation. They would often not fit in the rest of a shared buffer,
+/// Longer writes get their own allocation. They would often not fit in the rest of a shared buffer,
 /// and that space would be wasted.
 const SHARED_BYTES_MAX: usize = BUFFER_BYTES / 8;
 
-/// A part of a segment.
+/// What a follower stores with one write: a segment header, or consecutive batches.
 #[derive(Debug)]
-pub(crate) enum RawPiece {
+pub(crate) enum RawWrite {
     /// The header block of a segment.
     Segment(SegmentHeader, Shared),
     /// Consecutive whole batches.
     Batches(Vec<BatchHeader>, Shared),
 }
 
-impl RawPiece {
+impl RawWrite {
     pub(super) fn bytes(&self) -> &Shared {
         match self {
-            RawPiece::Segment(_, bytes) | RawPiece::Batches(_, bytes) => bytes,
+            RawWrite::Segment(_, bytes) | RawWrite::Batches(_, bytes) => bytes,
         }
     }
 
-    /// The newest epoch in this piece.
+    /// The newest epoch in this write.
     pub(crate) fn epoch(&self) -> Option<Epoch> {
         match self {
-            RawPiece::Segment(header, _) => Some(header.epoch),
-            RawPiece::Batches(headers, _) => headers.iter().map(|header| header.epoch).max(),
+            RawWrite::Segment(header, _) => Some(header.epoch),
+            RawWrite::Batches(headers, _) => headers.iter().map(|header| header.epoch).max(),
         }
     }
 
-    /// The greatest horizon of a compacted batch in this piece; 0 without such a batch.
+    /// The greatest horizon of a compacted batch in this write; 0 without such a batch.
     pub(crate) fn horizon_lsn(&self) -> Lsn {
-        let RawPiece::Batches(headers, _) = self else { return Lsn::NONE };
+        let RawWrite::Batches(headers, _) = self else { return Lsn::NONE };
         headers.iter().map(BatchHeader::horizon_lsn).max().unwrap_or(Lsn::NONE)
     }
 
-    /// The format level (the version of the on-disk format) that the log needs to store this piece.
+    /// The format level that the log needs to store this write.
     /// It is never below `current_level`.
     pub(crate) fn level(&self, current_level: u8) -> u8 {
-        let RawPiece::Batches(headers, bytes) = self else { return current_level };
+        let RawWrite::Batches(headers, bytes) = self else { return current_level };
         let first_offset = headers.first().map_or(0, |header| header.offset);
 
         let mut level = current_level;
@@ -75,8 +75,8 @@ impl RawPiece {
     }
 }
 
-/// Copies received bytes into aligned memory. Small pieces share a buffer: a separate allocation
-/// would cost more than all other processing of the piece.
+/// Copies received bytes into aligned memory. Small writes share a buffer: a separate allocation
+/// would cost more than all other processing of the write.
 pub(crate) struct ReceiveBuffer {
     pool: Pool,
     current: Mutex<Option<Appendable>>,
@@ -104,7 +104,7 @@ impl ReceiveBuffer {
         copy
     }
 
-    /// Returns the buffers that no piece uses to the system.
+    /// Returns the buffers that no write uses to the system.
     pub(crate) fn release_idle(&self) {
         self.pool.release_idle();
     }
@@ -117,37 +117,36 @@ pub(crate) fn copy_unpooled(bytes: &[u8]) -> Shared {
     buffer.freeze()
 }
 
-/// Copies received bytes with `copy`, and splits them into pieces. A piece with several batches has
-/// at most `piece_bytes_max` bytes: the piece becomes one write, and recovery accepts a torn write
-/// only up to that length.
+/// Copies received bytes with `copy`, and splits them into writes. A write with several batches has
+/// at most `write_bytes_max` bytes: recovery accepts a torn write only up to that length.
 pub(crate) fn parse(
     bytes: &[u8],
     block_bytes: u32,
-    piece_bytes_max: usize,
+    write_bytes_max: usize,
     copy: impl FnOnce(&[u8]) -> Shared,
-) -> Result<Vec<RawPiece>, Fault> {
+) -> Result<Vec<RawWrite>, Fault> {
     let block_length = to_usize(u64::from(block_bytes));
     if bytes.is_empty() || !bytes.len().is_multiple_of(block_length) {
         return Err(Fault::Short);
     }
 
     let bytes = copy(bytes);
-    let mut pieces = Vec::new();
+    let mut writes = Vec::new();
     let mut start = 0;
     while start < bytes.len() {
-        let piece = if is_segment_header(&bytes[start..]) {
+        let write = if is_segment_header(&bytes[start..]) {
             let header = SegmentHeader::decode(&bytes[start..])?;
             if header.block_bytes != block_bytes {
                 return Err(Fault::Field);
             }
-            RawPiece::Segment(header, bytes.slice(start..start + block_length))
+            RawWrite::Segment(header, bytes.slice(start..start + block_length))
         } else {
-            parse_batches(&bytes, start, block_length, piece_bytes_max)?
+            parse_batches(&bytes, start, block_length, write_bytes_max)?
         };
-        start += piece.bytes().len();
-        pieces.push(piece);
+        start += write.bytes().len();
+        writes.push(write);
     }
-    Ok(pieces)
+    Ok(writes)
 }
 
 /// The greatest horizon of a compacted batch in bytes that were already verified; 0 without such a
@@ -175,14 +174,14 @@ fn parse_batches(
     bytes: &Shared,
     start: usize,
     block_length: usize,
-    piece_bytes_max: usize,
-) -> Result<RawPiece, Fault> {
+    write_bytes_max: usize,
+) -> Result<RawWrite, Fault> {
     let mut headers = Vec::new();
     let mut end = start;
     while end < bytes.len() && !is_segment_header(&bytes[end..]) {
         let header = BatchHeader::decode(&bytes[end..])?;
         let batch_end = end + to_usize(u64::from(header.length));
-        if !headers.is_empty() && batch_end - start > piece_bytes_max {
+        if !headers.is_empty() && batch_end - start > write_bytes_max {
             break;
         }
 
@@ -202,5 +201,5 @@ fn parse_batches(
             break;
         }
     }
-    Ok(RawPiece::Batches(headers, bytes.slice(start..end)))
+    Ok(RawWrite::Batches(headers, bytes.slice(start..end)))
 }

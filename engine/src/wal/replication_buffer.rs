@@ -1,16 +1,16 @@
 //! Keeps the newest writes in memory, so that a leader can send them to followers in parallel with
 //! its own disk write.
 //!
-//! Holds segment headers and batches in log order, durable or not. A reader that needs older pieces
+//! Holds segment headers and batches in log order, durable or not. A reader that needs older writes
 //! reads the segments instead.
 //!
 //! Invariants
-//!  REPLICATION-BUFFER-1. Pieces follow each other without a gap. Asserted in `push`.
+//!  REPLICATION-BUFFER-1. Writes follow each other without a gap. Asserted in `push`.
 //!  REPLICATION-BUFFER-2. No event is sent under the lock `LogShared::state`, because the woken
 //!                        thread would immediately block on that lock. Test:
 //!                        `readers_of_the_buffer_are_notified`.
 //!
-//! Bounds: `bytes_max` bytes of pieces, not counting evicted pieces that readers still hold.
+//! Bounds: `bytes_max` bytes of writes, not counting evicted writes that readers still hold.
 //!
 //! Threads: the writer pushes; any number of threads read.
 
@@ -25,9 +25,9 @@ use crate::sync::atomic::{AtomicBool, Ordering};
 /// A segment's header block, or whole batches.
 #[derive(Clone, Debug)]
 pub struct BufferedPiece {
-    /// The position at which this piece starts, which is the end of the previous piece.
+    /// The position at which this write starts, which is the end of the previous write.
     pub(crate) after: LogPosition,
-    /// The position after this piece.
+    /// The position after this write.
     pub end: LogPosition,
     /// The bytes as on disk.
     pub bytes: Shared,
@@ -36,11 +36,11 @@ pub struct BufferedPiece {
 /// What the buffer holds after a position.
 #[derive(Debug)]
 pub enum BufferRead {
-    /// The next pieces.
+    /// The next writes.
     Pieces(Vec<BufferedPiece>),
     /// Nothing yet: the position is the end of the log.
     AtEnd,
-    /// No piece in memory starts at the position: read the segments.
+    /// No write in memory starts at the position: read the segments.
     Gone,
 }
 
@@ -49,7 +49,7 @@ pub enum BufferRead {
 /// [`Replica::notify`]: crate::Replica::notify
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogEvent {
-    /// New pieces are in the buffer.
+    /// New writes are in the buffer.
     Placed,
     /// More records are durable, or records were refused because no segment was available. The
     /// ticket of each record has its result.
@@ -66,14 +66,14 @@ pub(crate) type Notify = Box<dyn Fn(LogEvent) + Send + Sync>;
 pub(crate) struct ReplicationBuffer {
     bytes_max: usize,
     state: Mutex<State>,
-    /// Set when a piece is pushed, and cleared when the readers are notified.
+    /// Set when a write is pushed, and cleared when the readers are notified.
     is_unannounced: AtomicBool,
     notify: OnceLock<Notify>,
 }
 
 #[derive(Default)]
 struct State {
-    pieces: VecDeque<BufferedPiece>,
+    writes: VecDeque<BufferedPiece>,
     bytes: usize,
     end: LogPosition,
     /// How far any reader has read since the last restart. Followers may have the data up to here.
@@ -106,7 +106,7 @@ impl ReplicationBuffer {
         self.notify.set(notify).is_ok()
     }
 
-    /// Adds a piece. Readers are notified by [`ReplicationBuffer::announce`].
+    /// Adds a write. Readers are notified by [`ReplicationBuffer::announce`].
     pub(crate) fn push(&self, end: LogPosition, bytes: &Shared) {
         if self.bytes_max == 0 {
             return;
@@ -119,10 +119,10 @@ impl ReplicationBuffer {
             "REPLICATION-BUFFER-1: {end:?} must follow {after:?}"
         );
         state.bytes += bytes.len();
-        state.pieces.push_back(BufferedPiece { after, end, bytes: bytes.clone() });
+        state.writes.push_back(BufferedPiece { after, end, bytes: bytes.clone() });
 
         while state.bytes > self.bytes_max {
-            let Some(dropped) = state.pieces.pop_front() else { break };
+            let Some(dropped) = state.writes.pop_front() else { break };
             state.bytes -= dropped.bytes.len();
         }
         drop(state);
@@ -130,14 +130,14 @@ impl ReplicationBuffer {
         self.is_unannounced.store(true, Ordering::SeqCst);
     }
 
-    /// Notifies the readers if pieces were pushed since the last call.
+    /// Notifies the readers if writes were pushed since the last call.
     pub(crate) fn announce(&self) {
         if self.take_unannounced() {
             self.send_event(LogEvent::Placed);
         }
     }
 
-    /// Returns whether pieces were pushed since the last call of this method or of
+    /// Returns whether writes were pushed since the last call of this method or of
     /// [`ReplicationBuffer::announce`]. The caller then notifies the readers.
     pub(crate) fn take_unannounced(&self) -> bool {
         // Check with a plain load first: an unconditional swap would make appending threads contend
@@ -152,22 +152,22 @@ impl ReplicationBuffer {
         }
     }
 
-    /// Removes all pieces, which must be durable: readers then get them from the segments.
-    pub(crate) fn take_pieces(&self) -> VecDeque<BufferedPiece> {
+    /// Removes all writes, which must be durable: readers then get them from the segments.
+    pub(crate) fn take_writes(&self) -> VecDeque<BufferedPiece> {
         let mut state = self.state.lock();
         state.bytes = 0;
-        std::mem::take(&mut state.pieces)
+        std::mem::take(&mut state.writes)
     }
 
-    /// Drops the pieces of a sealed segment, and of the earlier ones.
+    /// Drops the writes of a sealed segment, and of the earlier ones.
     pub(crate) fn evict_through(&self, segment: u64) {
         let mut state = self.state.lock();
-        let count = state.pieces.partition_point(|piece| piece.end.segment <= segment);
-        let dropped_bytes: usize = state.pieces.drain(..count).map(|piece| piece.bytes.len()).sum();
+        let count = state.writes.partition_point(|write| write.end.segment <= segment);
+        let dropped_bytes: usize = state.writes.drain(..count).map(|write| write.bytes.len()).sum();
         state.bytes -= dropped_bytes;
     }
 
-    /// Drops all pieces. The log ends at `end` from now on.
+    /// Drops all writes. The log ends at `end` from now on.
     pub(crate) fn restart(&self, end: LogPosition) {
         let mut state = self.state.lock();
         *state = State { end, ..State::default() };
@@ -184,7 +184,7 @@ impl ReplicationBuffer {
         is_unread
     }
 
-    /// The pieces after the position `from`, which is a segment and an offset: at least one piece,
+    /// The writes after the position `from`, which is a segment and an offset: at least one write,
     /// and at most `bytes_max` bytes if there are several.
     pub(crate) fn read(&self, from: (u64, u64), bytes_max: usize) -> BufferRead {
         let (segment, offset) = from;
@@ -194,23 +194,23 @@ impl ReplicationBuffer {
         if from == Address::of(state.end) {
             return BufferRead::AtEnd;
         }
-        let first = state.pieces.binary_search_by_key(&from, |piece| Address::of(piece.after));
+        let first = state.writes.binary_search_by_key(&from, |write| Address::of(write.after));
         let Ok(first) = first else { return BufferRead::Gone };
 
-        let mut pieces = Vec::new();
+        let mut writes = Vec::new();
         let mut bytes = 0;
-        for piece in state.pieces.range(first..) {
-            bytes += piece.bytes.len();
-            if !pieces.is_empty() && bytes > bytes_max {
+        for write in state.writes.range(first..) {
+            bytes += write.bytes.len();
+            if !writes.is_empty() && bytes > bytes_max {
                 break;
             }
-            pieces.push(piece.clone());
+            writes.push(write.clone());
         }
 
-        if let Some(last) = pieces.last() {
+        if let Some(last) = writes.last() {
             state.read_end = state.read_end.max(Address::of(last.end));
         }
-        BufferRead::Pieces(pieces)
+        BufferRead::Pieces(writes)
     }
 }
 
@@ -225,24 +225,24 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_pieces_follow_each_other() {
-        let pieces_buffer = ReplicationBuffer::new(3 * 512, LogPosition::default());
+    fn the_newest_writes_follow_each_other() {
+        let newest = ReplicationBuffer::new(3 * 512, LogPosition::default());
         let mut buffer = Appendable::alone(5 * 512);
         let positions = [(1, 512), (1, 1024), (1, 1536), (2, 512), (2, 1024)];
         for (segment, offset) in positions {
             buffer.pad_to(512);
-            pieces_buffer.push(position(segment, offset), &buffer.freeze());
+            newest.push(position(segment, offset), &buffer.freeze());
         }
-        assert!(matches!(pieces_buffer.read((0, 0), 9000), BufferRead::Gone));
-        assert!(matches!(pieces_buffer.read((1, 700), 9000), BufferRead::Gone));
-        assert!(matches!(pieces_buffer.read((2, 1024), 9000), BufferRead::AtEnd));
-        let BufferRead::Pieces(pieces) = pieces_buffer.read((1, 1024), 1024) else {
+        assert!(matches!(newest.read((0, 0), 9000), BufferRead::Gone));
+        assert!(matches!(newest.read((1, 700), 9000), BufferRead::Gone));
+        assert!(matches!(newest.read((2, 1024), 9000), BufferRead::AtEnd));
+        let BufferRead::Pieces(writes) = newest.read((1, 1024), 1024) else {
             panic!("they are there")
         };
-        assert_eq!(pieces.iter().map(|p| p.end.offset).collect::<Vec<_>>(), [1536, 512]);
-        assert_eq!(pieces[1].after, position(1, 1536));
-        pieces_buffer.restart(position(1, 512));
-        assert!(matches!(pieces_buffer.read((1, 512), 1), BufferRead::AtEnd));
-        assert!(matches!(pieces_buffer.read((2, 512), 1), BufferRead::Gone));
+        assert_eq!(writes.iter().map(|write| write.end.offset).collect::<Vec<_>>(), [1536, 512]);
+        assert_eq!(writes[1].after, position(1, 1536));
+        newest.restart(position(1, 512));
+        assert!(matches!(newest.read((1, 512), 1), BufferRead::AtEnd));
+        assert!(matches!(newest.read((2, 512), 1), BufferRead::Gone));
     }
 }

@@ -38,7 +38,7 @@ mod prewrite;
 mod replicated;
 
 pub(crate) use open_batch::payload_bytes;
-pub(crate) use prewrite::ZERO_PIECE_BYTES;
+pub(crate) use prewrite::ZERO_CHUNK_BYTES;
 pub(crate) use replicated::RawPush;
 
 use std::collections::VecDeque;

@@ -44,7 +44,7 @@ pub(super) const GUARDING: &[Mutation] = &[
         test: "all::horizon::checkpoints::the_horizon_outlives_newer_checkpoints",
     },
     Mutation {
-        what: "horizon: a damaged piece is not read from the second copy",
+        what: "horizon: a damaged chunk is not read from the second copy",
         edits: &[("checkpoint/reader.rs", "copy: Some(copy.file)", "copy: None")],
         test: "all::horizon::checkpoints::each_file_of_the_horizon_replaces_the_other",
     },

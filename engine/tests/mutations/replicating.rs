@@ -43,8 +43,8 @@ pub(super) const REPLICATING: &[Mutation] = &[
         what: "replica: old data of a recycled file stays after the last batch",
         edits: &[(
             "log/maintenance/seal.rs",
-            "in pieces(extent.end_offset..header.data_end(), CLEARED_PIECE_BYTES) {",
-            "in pieces(extent.end_offset..extent.end_offset, ZERO_PIECE_BYTES) {",
+            "in chunks(extent.end_offset..header.data_end(), CLEARED_CHUNK_BYTES) {",
+            "in chunks(extent.end_offset..extent.end_offset, CLEARED_CHUNK_BYTES) {",
         )],
         test: "all::replica::replicas_are_identical",
     },

@@ -11,8 +11,8 @@
 //!  STALE-2. The parity of a segment is durably removed before a byte of the segment changes.
 //!      Otherwise the scrub would restore the stale bytes.
 //!
-//! Bounds: reads every unused byte once, and writes only pieces that are not zeros yet. Appends
-//! wait for one piece at a time.
+//! Bounds: reads every unused byte once, and writes only chunks that are not zeros yet. Appends
+//! wait for one chunk at a time.
 
 use std::io;
 use std::ops::Range;
@@ -21,13 +21,13 @@ use crate::directory::file_names::{Name, classify};
 use crate::directory::files::{is_all_zeros, read_blocks, remove_if_exists};
 use crate::disk::{Access, Aligned, DiskFile};
 use crate::error::if_readable;
-use crate::format::{Cut, file_name, parity, pieces, to_u64, to_usize};
+use crate::format::{Cut, chunks, file_name, parity, to_u64, to_usize};
 use crate::log::shared::{LogShared, POLL_PAUSE};
 use crate::segment::batches::Window;
 use crate::segment::{Segment, open_segment};
 use crate::sync::{Arc, pause};
 use crate::wal::scan::{Chain, LogPosition};
-use crate::wal::writer::ZERO_PIECE_BYTES;
+use crate::wal::writer::ZERO_CHUNK_BYTES;
 
 /// How long to wait for the writes in flight.
 const DRAIN_MS_MAX: u64 = 10_000;
@@ -77,12 +77,12 @@ impl LogShared {
 
         let file_bytes = file.len()?;
         let start = unwritten_offset(end).min(file_bytes);
-        for (offset, length) in pieces(start..file_bytes, ZERO_PIECE_BYTES) {
+        for (offset, length) in chunks(start..file_bytes, ZERO_CHUNK_BYTES) {
             self.reset_maintenance_stall_timer();
-            let piece = offset..offset + to_u64(length);
-            if !is_clear(&*file, &piece)? {
+            let chunk = offset..offset + to_u64(length);
+            if !is_clear(&*file, &chunk)? {
                 let (_held, end) = self.hold_writes()?;
-                write_zeros(&*file, unwritten_offset(end).max(piece.start)..piece.end)?;
+                write_zeros(&*file, unwritten_offset(end).max(chunk.start)..chunk.end)?;
             }
         }
         Ok(())
@@ -113,7 +113,7 @@ impl LogShared {
         if segment.packed_bytes().is_some() {
             return Ok(());
         }
-        let stale = self.stale_pieces(segment, may_have_gaps)?;
+        let stale = self.stale_chunks(segment, may_have_gaps)?;
         if stale.is_empty() {
             return Ok(());
         }
@@ -138,16 +138,16 @@ impl LogShared {
         self.segments.handle_parity_removed(segment);
         self.sync_directory()?;
         let file = self.disk.open(&file_name(segment.number()), Access::Write)?;
-        for piece in stale {
+        for chunk in stale {
             self.reset_maintenance_stall_timer();
             let _held = self.hold_writes()?;
-            write_zeros(&*file, piece)?;
+            write_zeros(&*file, chunk)?;
         }
         Ok(())
     }
 
-    /// The pieces of a segment that have stale bytes, except after the end of the log.
-    fn stale_pieces(&self, segment: &Segment, may_have_gaps: bool) -> io::Result<Vec<Range<u64>>> {
+    /// The chunks of a segment that have stale bytes, except after the end of the log.
+    fn stale_chunks(&self, segment: &Segment, may_have_gaps: bool) -> io::Result<Vec<Range<u64>>> {
         let file = open_segment(&*self.disk, segment.number(), Access::Read)?;
         // The extent of a sealed segment is final, so the order of these two lines matters.
         let is_sealed = segment.is_sealed();
@@ -155,10 +155,10 @@ impl LogShared {
         let pace = self.pace();
         let mut stale = Vec::new();
         let mut check = |unused: Range<u64>| {
-            for (offset, length) in pieces(unused, ZERO_PIECE_BYTES) {
-                let piece = offset..offset + to_u64(length);
-                if !is_clear(&*file, &piece)? {
-                    stale.push(piece);
+            for (offset, length) in chunks(unused, ZERO_CHUNK_BYTES) {
+                let chunk = offset..offset + to_u64(length);
+                if !is_clear(&*file, &chunk)? {
+                    stale.push(chunk);
                 }
                 pace.report(to_u64(length))?;
             }
@@ -204,16 +204,16 @@ impl LogShared {
     }
 }
 
-/// Whether a piece reads as zeros. An unreadable one may become readable again, so it does not.
-fn is_clear(file: &dyn DiskFile, piece: &Range<u64>) -> io::Result<bool> {
-    let bytes = if_readable(read_blocks(file, piece.start, to_usize(piece.end - piece.start)))?;
+/// Whether a chunk reads as zeros. An unreadable one may become readable again, so it does not.
+fn is_clear(file: &dyn DiskFile, chunk: &Range<u64>) -> io::Result<bool> {
+    let bytes = if_readable(read_blocks(file, chunk.start, to_usize(chunk.end - chunk.start)))?;
     Ok(bytes.is_some_and(|bytes| is_all_zeros(&bytes)))
 }
 
-/// Durably fills a piece with zeros. An empty or reversed range is left alone.
-fn write_zeros(file: &dyn DiskFile, piece: Range<u64>) -> io::Result<()> {
-    if piece.is_empty() {
+/// Durably fills a chunk with zeros. An empty or reversed range is left alone.
+fn write_zeros(file: &dyn DiskFile, chunk: Range<u64>) -> io::Result<()> {
+    if chunk.is_empty() {
         return Ok(());
     }
-    file.write_durable_at(&Aligned::zeroed(to_usize(piece.end - piece.start)), piece.start)
+    file.write_durable_at(&Aligned::zeroed(to_usize(chunk.end - chunk.start)), chunk.start)
 }

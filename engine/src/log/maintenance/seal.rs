@@ -12,14 +12,14 @@ use std::io;
 use super::Maintenance;
 use crate::disk::{Aligned, DiskFile};
 use crate::events::event;
-use crate::format::{SegmentHeader, file_name, pieces, to_u64, to_usize};
+use crate::format::{SegmentHeader, chunks, file_name, to_u64, to_usize};
 use crate::log::shared::LogShared;
 use crate::recovery::{OldFile, renew};
 use crate::segment::{Extent, Segment, footer};
 use crate::{IoFailure, is_of_the_medium};
 
 /// The unused space of a segment is cleared with durable writes of this size.
-const CLEARED_PIECE_BYTES: usize = 1 << 20;
+const CLEARED_CHUNK_BYTES: usize = 1 << 20;
 
 impl LogShared {
     /// Seals each segment that will never be appended to again.
@@ -81,7 +81,7 @@ fn write_footer(
 ) -> io::Result<()> {
     // A recycled file has old data after the last batch, and the segment must be the same on every
     // replica.
-    for (offset, length) in pieces(extent.end_offset..header.data_end(), CLEARED_PIECE_BYTES) {
+    for (offset, length) in chunks(extent.end_offset..header.data_end(), CLEARED_CHUNK_BYTES) {
         file.write_durable_at(&Aligned::zeroed(length), offset)?;
     }
 

@@ -6,10 +6,10 @@ use std::ops::Range;
 
 use super::Maintenance;
 use crate::disk::{Aligned, DiskFile};
-use crate::format::{pieces, to_u64, to_usize};
+use crate::format::{chunks, to_u64, to_usize};
 use crate::log::shared::LogShared;
 use crate::wal::steps::Prewrite;
-use crate::wal::writer::ZERO_PIECE_BYTES;
+use crate::wal::writer::ZERO_CHUNK_BYTES;
 
 /// A round of maintenance writes at most this many ranges to the active segment, so that its other
 /// steps also run while the log keeps pace with the zeros.
@@ -72,20 +72,20 @@ impl LogShared {
     }
 }
 
-/// Fills a range with zeros. Calls `before_next_piece` between two writes, and stops if it fails.
+/// Fills a range with zeros. Calls `before_next_chunk` between two writes, and stops if it fails.
 fn write_zeros(
     file: &dyn DiskFile,
     offsets: Range<u64>,
-    mut before_next_piece: impl FnMut() -> io::Result<()>,
+    mut before_next_chunk: impl FnMut() -> io::Result<()>,
 ) -> io::Result<()> {
     if offsets.is_empty() {
         return Ok(());
     }
-    let bytes = (offsets.end - offsets.start).min(to_u64(ZERO_PIECE_BYTES));
+    let bytes = (offsets.end - offsets.start).min(to_u64(ZERO_CHUNK_BYTES));
     let zeros = Aligned::zeroed(to_usize(bytes));
-    for (offset, length) in pieces(offsets.clone(), ZERO_PIECE_BYTES) {
+    for (offset, length) in chunks(offsets.clone(), ZERO_CHUNK_BYTES) {
         if offset > offsets.start {
-            before_next_piece()?;
+            before_next_chunk()?;
         }
         file.write_at(&zeros[..length], offset)?;
     }

@@ -114,7 +114,7 @@ impl LogShared {
                 _ => file,
             };
             let extent = segment.extent();
-            // The table of segments may not know yet that a segment is compacted.
+            // The segment table may not know yet that a segment is compacted.
             let may_have_gaps = segment.header.base_lsn < self.horizon_lsn();
             let progress = || self.reset_maintenance_stall_timer();
             parts.push(Part::new(file, start..extent.end_offset, may_have_gaps, &progress));

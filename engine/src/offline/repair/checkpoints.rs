@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::plan::Plan;
-use super::survey::{Piece, Surveyed};
+use super::survey::{Region, Surveyed};
 use crate::Lsn;
 use crate::checkpoint::{self, CheckpointReader};
 use crate::directory::file_names::{Name, classify};
@@ -120,8 +120,8 @@ fn for_each_batch(
     for segment in segments.iter().filter(|segment| segment.end.lsn > lsn) {
         let Some(source) = &segment.source else { continue };
         let mut window = Window::direct(Arc::clone(source));
-        for piece in &segment.pieces {
-            let Piece::Intact(offsets) = piece else { continue };
+        for region in &segment.regions {
+            let Region::Intact(offsets) = region else { continue };
             let mut offset = offsets.start;
             while offset < offsets.end {
                 let (header, batch) = window.intact_batch_at(offset, |_| Ok(()))??;

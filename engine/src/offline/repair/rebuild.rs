@@ -13,7 +13,7 @@ use std::sync::Arc;
 use super::RepairError;
 use super::checkpoints::RepairableFile;
 use super::plan::{EarlyEnd, Plan};
-use super::survey::{Piece, Surveyed};
+use super::survey::{Region, Surveyed};
 use crate::checkpoint::{CheckpointReader, Protection};
 use crate::directory::files::{NewFile, copy, keep, remove_if_exists, rename_aside};
 use crate::directory::superblock::{FILE_NAME, SuperblockStore};
@@ -33,7 +33,7 @@ use crate::{IoFailure, checkpoint};
 /// Carries out a plan. Returns the names under which the replaced files are kept.
 pub(super) fn carry_out(disk: &dyn Disk, plan: &Plan) -> Result<Vec<String>, RepairError> {
     let mut kept = Vec::new();
-    // This comes first, because rewriting a segment deletes all tables of segments, including
+    // This comes first, because rewriting a segment deletes all segment tables, including
     // damaged ones that should be preserved.
     for name in plan.damaged_files.iter().chain(&plan.mismatching_checkpoints) {
         let new_name =
@@ -118,7 +118,7 @@ fn rebuild_segment(
     if let Some(source) = rebuilt_source
         && let Some(parity) = sufficient_parity(disk, segment, &**source)?
     {
-        // Every byte is restored, so the parity and the tables of segments stay valid.
+        // Every byte is restored, so the parity and the segment tables stay valid.
         let file = NewFile::create(disk, &name, segment_bytes)?;
         parity.restore(&**source, &**file, &|| ())?;
         keep(disk, &name, kept)?;
@@ -134,7 +134,7 @@ fn rebuild_segment(
         file.publish()?;
     }
     let file = NewFile::create(disk, &name, segment_bytes)?;
-    write_pieces(plan, segment, &file)?;
+    write_regions(plan, segment, &file)?;
     // If parity was used, the old file was already backed up above.
     if rebuilt_source.is_none() {
         keep(disk, &name, kept)?;
@@ -180,17 +180,17 @@ fn rename_durably(disk: &dyn Disk, file: NewFile<'_>) -> io::Result<()> {
 }
 
 /// Writes what is left of a segment, with a lost range in place of each damaged part.
-fn write_pieces(plan: &Plan, segment: &Surveyed, file: &Arc<dyn DiskFile>) -> io::Result<()> {
+fn write_regions(plan: &Plan, segment: &Surveyed, file: &Arc<dyn DiskFile>) -> io::Result<()> {
     let header = &segment.header;
     let mut rewriter = Rewriter::new(Arc::clone(file), header, plan.superblock.cut);
-    for piece in &segment.pieces {
-        match piece {
-            Piece::Intact(offsets) => {
+    for region in &segment.regions {
+        match region {
+            Region::Intact(offsets) => {
                 let source =
-                    segment.source.as_ref().expect("a segment with intact pieces has a file");
+                    segment.source.as_ref().expect("a segment with intact regions has a file");
                 rewriter.copy(&mut Window::direct(Arc::clone(source)), offsets.end, &|_| Ok(()))?;
             }
-            Piece::Lost(loss) => {
+            Region::Lost(loss) => {
                 let chain = &rewriter.chain;
                 // The epoch is greater than that of any cut, so that no cut makes this batch void.
                 let epoch = plan.superblock.promised_epoch.max(chain.epoch).next();

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::plan::Plan;
-use super::survey::{Piece, Surveyed};
+use super::survey::{Region, Surveyed};
 use super::{RepairError, check_not_locked};
 use crate::disk::{Disk, DiskFile};
 use crate::format::{BatchHeader, file_name};
@@ -42,12 +42,12 @@ pub struct Salvage {
     batch: Option<BatchRecords>,
 }
 
-/// A piece of a segment, with the file to read it from.
+/// A region of a segment, with the file to read it from.
 #[derive(Debug)]
 struct Part {
     segment: u64,
     source: Option<Arc<dyn DiskFile>>,
-    piece: Piece,
+    region: Region,
 }
 
 /// A range of intact batches that is being read.
@@ -75,10 +75,10 @@ impl Salvage {
     pub fn open_on(disk: &dyn Disk, from: Lsn) -> Result<Salvage, RepairError> {
         check_not_locked(disk)?;
         let mut parts = Vec::new();
-        for Surveyed { header, source, pieces, end, .. } in Plan::make(disk)?.segments {
+        for Surveyed { header, source, regions, end, .. } in Plan::make(disk)?.segments {
             if end.lsn > from {
-                for piece in pieces {
-                    parts.push(Part { segment: header.segment, source: source.clone(), piece });
+                for region in regions {
+                    parts.push(Part { segment: header.segment, source: source.clone(), region });
                 }
             }
         }
@@ -138,10 +138,10 @@ impl Salvage {
 
     /// Starts reading a part. If the part is lost, returns the lost LSNs.
     fn start_part(&mut self, part: Part) -> Option<LsnRange> {
-        let Part { segment, source, piece } = part;
-        match piece {
-            Piece::Lost(loss) => Some(loss.lsns()),
-            Piece::Intact(offsets) => {
+        let Part { segment, source, region } = part;
+        match region {
+            Region::Lost(loss) => Some(loss.lsns()),
+            Region::Intact(offsets) => {
                 self.current_range = source.map(|file| IntactRange {
                     segment,
                     window: Window::direct(file),

@@ -35,7 +35,7 @@ use crate::{Config, Epoch, LogPosition, Lsn};
 
 /// A part of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Piece {
+pub(crate) enum Region {
     /// Valid batches at these offsets.
     Intact(Range<u64>),
     Lost(Loss),
@@ -74,7 +74,7 @@ pub(crate) struct Surveyed {
     /// possibly rebuilt from parity.
     pub(crate) source_has_ends: bool,
     pub(crate) sealing: Sealing,
-    pub(crate) pieces: Vec<Piece>,
+    pub(crate) regions: Vec<Region>,
     /// The end of the segment, which the next batch must continue.
     pub(crate) end: Chain,
     /// The format level that the intact batches need.
@@ -86,9 +86,9 @@ pub(crate) struct Surveyed {
 impl Surveyed {
     /// The damaged parts, in order.
     pub(crate) fn lost(&self) -> impl Iterator<Item = &Loss> {
-        self.pieces.iter().filter_map(|piece| match piece {
-            Piece::Lost(loss) => Some(loss),
-            Piece::Intact(_) => None,
+        self.regions.iter().filter_map(|region| match region {
+            Region::Lost(loss) => Some(loss),
+            Region::Intact(_) => None,
         })
     }
 
@@ -401,7 +401,7 @@ impl Survey<'_> {
             end: walk.end(&header),
             level: walk.level(),
             horizon_lsn: walk.horizon_lsn(),
-            pieces: walk.into_pieces(),
+            regions: walk.into_regions(),
             header,
         })
     }

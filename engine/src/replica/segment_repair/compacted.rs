@@ -46,7 +46,7 @@ impl SegmentRepair {
         Err(SegmentRepairError::NeedsCheckpoint(lsn.max(horizon_lsn)))
     }
 
-    /// Stops using the local copy, because no digest could confirm its batches. Returns true if the
+    /// Stops using the local file, because no digest could confirm its batches. Returns true if the
     /// repair has to begin again at the first batch.
     pub(super) fn discard_local_batches(&mut self) -> bool {
         if self.local.take().is_none() || self.rewriter.extent.batch_count == 0 {

@@ -1,9 +1,9 @@
-//! Verifies a sealed segment that arrives in pieces of any length, and computes its digest.
+//! Verifies a sealed segment that arrives in chunks of any length, and computes its digest.
 //!
-//! This module does no I/O: the scrub reads the pieces, and computes the parity from the same
+//! This module does no I/O: the scrub reads the chunks, and computes the parity from the same
 //! bytes.
 //!
-//! Bounds: one batch, or one piece if that is longer.
+//! Bounds: one batch, or one chunk if that is longer.
 
 use crate::format::batch::HEADER_BYTES;
 use crate::format::{Cut, Digest, DigestWriter, to_usize};

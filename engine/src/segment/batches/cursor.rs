@@ -194,7 +194,7 @@ pub(crate) fn read_batch(
     // Pass `OtherProcess` instead of `mode`, to force a read through the page cache. The next two
     // lines turn off read-ahead and prefetching.
     let mut cursor = Cursor::at(disk, segment, ReadMode::OtherProcess, chain)?;
-    cursor.window.piece_bytes = ALIGNMENT;
+    cursor.window.chunk_bytes = ALIGNMENT;
     cursor.window.prefetch_limit = 0;
     if let Ok(batch) = cursor.next_without_repair() {
         return Ok(batch);

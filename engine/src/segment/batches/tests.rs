@@ -40,7 +40,7 @@ impl DiskFile for CountingFile {
 #[test]
 fn large_batches_are_read_once() {
     const BATCHES: usize = 20;
-    let piece_bytes = to_usize(PIECE_BYTES);
+    let chunk_bytes = to_usize(CHUNK_BYTES);
     for batch_bytes in [68 << 10, 128 << 10, 1 << 20, (1 << 20) + ALIGNMENT] {
         let file = Arc::new(CountingFile::default());
         let mut window = Window::with_path(file.clone(), ReadPath::PageCache);
@@ -49,11 +49,11 @@ fn large_batches_are_read_once() {
             assert_eq!(window.get(to_u64(offset), ALIGNMENT).unwrap()[0], byte_at(offset));
             let batch = window.get(to_u64(offset), batch_bytes).unwrap();
             assert_eq!(batch[batch_bytes - 1], byte_at(offset + batch_bytes - 1));
-            assert!(window.buffer.len() <= batch_bytes + piece_bytes);
+            assert!(window.buffer.len() <= batch_bytes + chunk_bytes);
         }
 
         let read_bytes = file.read_bytes.load(Ordering::Relaxed);
-        let read_bytes_max = BATCHES * (batch_bytes + ALIGNMENT) + piece_bytes;
+        let read_bytes_max = BATCHES * (batch_bytes + ALIGNMENT) + chunk_bytes;
         assert!(read_bytes <= read_bytes_max, "{read_bytes} for batches of {batch_bytes}");
     }
 }

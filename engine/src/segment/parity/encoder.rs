@@ -1,7 +1,7 @@
 //! Computes the parity units of a slab while its data units arrive one after the other.
 //!
 //! The encoder of `reed-solomon-simd` holds a whole slab (4 MiB) in memory. To use less memory,
-//! this encoder calls the crate's transforms directly. It collects a *chunk* of about as many data
+//! this encoder calls the crate's transforms directly. It collects a chunk of about as many data
 //! units as there are parity units, applies the inverse FFT to the chunk, and XORs the result into
 //! a running sum. One FFT of the final sum yields the parity.
 //!

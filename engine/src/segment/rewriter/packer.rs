@@ -1,6 +1,6 @@
 //! Writes a packed file: the compressed frames of a segment, their table, and the parity.
 //!
-//! Bounds: one piece of [`PIECE_BYTES`], the table of frames, and a `ParityWriter`.
+//! Bounds: one chunk of [`CHUNK_BYTES`], the table of frames, and a `ParityWriter`.
 
 use std::io;
 use std::ops::Range;
@@ -13,14 +13,14 @@ use crate::format::BatchHeader;
 use crate::format::bytes::to_u32;
 use crate::format::packed::{FRAME_BYTES, Frame, HEADER_BYTES, LEVEL, PackedHeader, put_table};
 use crate::format::sparse_frame::batches_in;
-use crate::format::{Digest, DigestWriter, SegmentHeader, pieces, to_u64, to_usize};
+use crate::format::{Digest, DigestWriter, SegmentHeader, chunks, to_u64, to_usize};
 use crate::segment::Extent;
 use crate::segment::packed::PackedFile;
 use crate::segment::parity::ParityWriter;
 use crate::sync::Arc;
 
 /// The I/O size for writing frames, and for reading them back to compute the parity.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Compresses the bytes of a segment into the frames of a packed file.
 pub(super) struct Packer {
@@ -79,7 +79,7 @@ impl Packer {
                 self.frames.push(frame);
             }
         }
-        if self.pending.len() >= PIECE_BYTES { self.write_pending(file) } else { Ok(()) }
+        if self.pending.len() >= CHUNK_BYTES { self.write_pending(file) } else { Ok(()) }
     }
 
     /// Adds a batch of a compacted segment, without its padding.
@@ -120,23 +120,23 @@ impl Packer {
         let Packer { compressor, pending, pending_offset, .. } = self;
         let frame = Frame::pack(compressor, &content, offsets.start, pending, *pending_offset)?;
         self.frames.push(Frame { plain_bytes: to_u32(spanned_bytes), ..frame });
-        if self.pending.len() >= PIECE_BYTES { self.write_pending(file) } else { Ok(()) }
+        if self.pending.len() >= CHUNK_BYTES { self.write_pending(file) } else { Ok(()) }
     }
 
     /// Writes the complete blocks in `pending`, and leaves the remainder there. Writes must be
     /// aligned to blocks of `HEADER_BYTES`.
     fn write_pending(&mut self, file: &dyn DiskFile) -> io::Result<()> {
-        let mut piece = Aligned::zeroed(self.pending.len() / HEADER_BYTES * HEADER_BYTES);
-        let rest = self.pending.split_off(piece.len());
-        piece.copy_from_slice(&self.pending);
-        file.write_at(&piece, self.pending_offset)?;
-        self.pending_offset += to_u64(piece.len());
+        let mut chunk = Aligned::zeroed(self.pending.len() / HEADER_BYTES * HEADER_BYTES);
+        let rest = self.pending.split_off(chunk.len());
+        chunk.copy_from_slice(&self.pending);
+        file.write_at(&chunk, self.pending_offset)?;
+        self.pending_offset += to_u64(chunk.len());
         self.pending = rest;
         Ok(())
     }
 
     /// Writes the frame table, header, tail and parity. Returns a view that reads the new file as
-    /// the uncompressed segment. Calls `progress` with the length of each piece that it reads back.
+    /// the uncompressed segment. Calls `progress` with the length of each chunk that it reads back.
     pub(super) fn finish(
         mut self,
         file: &Arc<dyn DiskFile>,
@@ -182,10 +182,10 @@ impl Packer {
 
         // The parity starts at `parity_at`, and protects all `parity_at` bytes before it.
         let mut parity = ParityWriter::new(Arc::clone(file), parity_at, parity_at);
-        for (offset, length) in pieces(0..parity_at, PIECE_BYTES) {
-            let mut piece = Aligned::zeroed(length);
-            file.read_direct_at(&mut piece, offset)?;
-            parity.add(&piece)?;
+        for (offset, length) in chunks(0..parity_at, CHUNK_BYTES) {
+            let mut chunk = Aligned::zeroed(length);
+            file.read_direct_at(&mut chunk, offset)?;
+            parity.add(&chunk)?;
             progress(to_u64(length));
         }
         parity.finish(segment, extent.end_lsn, digest)?;

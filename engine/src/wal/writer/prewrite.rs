@@ -27,10 +27,10 @@ const HEAVY_LOAD_BYTES: usize = 128 << 10;
 const AVERAGED_WRITES: usize = 16;
 /// A program that opens the log for fewer writes than this gains nothing from zeros.
 const WRITES_BEFORE_ZEROS: u64 = 6;
-/// `Config::prewrite_bytes` is written in at least this many pieces.
-const PIECES: u64 = 8;
+/// `Config::prewrite_bytes` is written in at least this many chunks.
+const CHUNKS: u64 = 8;
 /// The largest write of zeros. The sync of an append can wait for one such write.
-pub(crate) const ZERO_PIECE_BYTES: usize = 256 << 10;
+pub(crate) const ZERO_CHUNK_BYTES: usize = 256 << 10;
 /// A `written_end` beyond the end of any segment.
 const NO_MORE_ZEROS: u64 = COUNT_MAX;
 
@@ -116,13 +116,13 @@ impl Writer {
         }
 
         let block_bytes = u64::from(self.config.block_bytes);
-        let piece_bytes = (self.config.prewrite_bytes / PIECES).clamp(1, to_u64(ZERO_PIECE_BYTES));
-        let piece_bytes = piece_bytes.min(active.bytes).next_multiple_of(block_bytes);
+        let chunk_bytes = (self.config.prewrite_bytes / CHUNKS).clamp(1, to_u64(ZERO_CHUNK_BYTES));
+        let chunk_bytes = chunk_bytes.min(active.bytes).next_multiple_of(block_bytes);
         // If the log has overtaken the zeros, they start a little ahead, so that the next batches
         // need not wait for them.
-        let margin_bytes = (piece_bytes / PIECES).next_multiple_of(block_bytes);
+        let margin_bytes = (chunk_bytes / CHUNKS).next_multiple_of(block_bytes);
         let start = self.prewriting.written_end.max(active.offset + margin_bytes);
-        let end = (start + piece_bytes).min(active.data_end);
+        let end = (start + chunk_bytes).min(active.data_end);
         if start >= end || end - active.offset > self.config.prewrite_bytes {
             return None;
         }

@@ -2,7 +2,7 @@
 //! and offset, after validating them with the same rules as recovery.
 //!
 //! Invariants
-//!  REPLICATED-1. An accepted piece continues the log: address, LSN, checksum chain and epoch.
+//!  REPLICATED-1. An accepted write continues the log: address, LSN, checksum chain and epoch.
 //!      Test: `batches_that_do_not_continue_the_log_are_refused`.
 //!  REPLICATED-2. A segment begins where the leader began it, and has the same length.
 
@@ -13,7 +13,7 @@ use crate::Fault;
 use crate::disk::Shared;
 use crate::format::{BatchHeader, SegmentHeader, to_usize};
 use crate::wal::commit::Commit;
-use crate::wal::raw::RawPiece;
+use crate::wal::raw::RawWrite;
 use crate::wal::scan::Chain;
 use crate::wal::steps::{ActiveSegment, Content};
 use crate::wal::tail_cache::CachedBatch;
@@ -21,26 +21,26 @@ use crate::wal::tail_cache::CachedBatch;
 /// Result of [`Writer::push_raw`].
 #[derive(Debug)]
 pub(crate) enum RawPush {
-    /// The write of the piece is queued.
+    /// The write is queued.
     Pushed,
     /// Prepare the next segment with this length, then push again.
     NeedSegment(u64),
     /// Too many bytes are in flight: wait until some are durable, then push again.
     Backlogged,
-    /// The piece does not continue the log.
+    /// The write does not continue the log.
     Refused(Fault),
 }
 
 impl Writer {
-    /// Queues the write of a piece. `commit` succeeds when the piece is durable.
-    pub(crate) fn push_raw(&mut self, piece: &RawPiece, commit: &Arc<Commit>) -> RawPush {
-        assert!(!self.leads && self.open.is_none(), "a leader accepts no pieces of others");
-        if self.is_backlogged(piece.bytes().len()) {
+    /// Queues a write of the leader. `commit` succeeds when it is durable.
+    pub(crate) fn push_raw(&mut self, write: &RawWrite, commit: &Arc<Commit>) -> RawPush {
+        assert!(!self.leads && self.open.is_none(), "a leader accepts no writes of others");
+        if self.is_backlogged(write.bytes().len()) {
             return RawPush::Backlogged;
         }
 
-        match piece {
-            RawPiece::Segment(header, _) => {
+        match write {
+            RawWrite::Segment(header, _) => {
                 if let Err(fault) = self.check_segment_header(header) {
                     return RawPush::Refused(fault);
                 }
@@ -49,14 +49,14 @@ impl Writer {
                 };
                 self.roll(next, header.clone());
             }
-            RawPiece::Batches(headers, bytes) => {
+            RawWrite::Batches(headers, bytes) => {
                 if let Err(fault) = self.push_batches(headers, bytes) {
                     return RawPush::Refused(fault);
                 }
             }
         }
 
-        self.ready.back_mut().expect("the piece was just queued").commit = Some(Arc::clone(commit));
+        self.ready.back_mut().expect("the write was just queued").commit = Some(Arc::clone(commit));
         RawPush::Pushed
     }
 

@@ -1,15 +1,15 @@
-//! Walks over one segment, and divides it into intact and lost pieces.
+//! Walks over one segment, and divides it into intact and lost regions.
 //!
-//! A repair copies the intact pieces, and replaces each lost piece with a lost range.
+//! A repair copies the intact regions, and replaces each lost region with a lost range.
 //!
 //! Invariants
-//!  WALK-1. The pieces of a segment are in order, do not overlap, and cover the segment from its
+//!  WALK-1. The regions of a segment are in order, do not overlap, and cover the segment from its
 //!      first LSN to its end. Asserted in `Walk::push_lost`.
 
 use std::io;
 use std::ops::Range;
 
-use super::{Loss, Piece, Surveyed};
+use super::{Loss, Region, Surveyed};
 use crate::Lsn;
 use crate::format::batch::{BatchHeader, Lost, level_of};
 use crate::format::stream_runs::stream_runs;
@@ -29,10 +29,10 @@ pub(super) struct End {
     pub(super) link: u32,
 }
 
-/// The state of a walk over one segment: the current position, and the pieces found so far.
+/// The state of a walk over one segment: the current position, and the regions found so far.
 pub(super) struct Walk {
     chain: Chain,
-    pieces: Vec<Piece>,
+    regions: Vec<Region>,
     level: u8,
     horizon_lsn: Lsn,
 }
@@ -41,7 +41,7 @@ impl Walk {
     pub(super) fn at(header: &SegmentHeader, cut: Cut) -> Walk {
         Walk {
             chain: Chain::at_segment(header, cut),
-            pieces: Vec::new(),
+            regions: Vec::new(),
             level: LEVEL_MIN,
             horizon_lsn: Lsn::NONE,
         }
@@ -63,11 +63,11 @@ impl Walk {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.pieces.is_empty()
+        self.regions.is_empty()
     }
 
-    pub(super) fn into_pieces(self) -> Vec<Piece> {
-        self.pieces
+    pub(super) fn into_regions(self) -> Vec<Region> {
+        self.regions
     }
 
     /// Follows the chain of batches up to its first fault.
@@ -119,15 +119,15 @@ impl Walk {
             end: self.end(&header),
             level: self.level,
             horizon_lsn: self.horizon_lsn,
-            pieces: self.pieces,
+            regions: self.regions,
             header,
         }
     }
 
     fn push_intact(&mut self, offsets: Range<u64>) {
-        match self.pieces.last_mut() {
-            Some(Piece::Intact(last)) if last.end == offsets.start => last.end = offsets.end,
-            _ => self.pieces.push(Piece::Intact(offsets)),
+        match self.regions.last_mut() {
+            Some(Region::Intact(last)) if last.end == offsets.start => last.end = offsets.end,
+            _ => self.regions.push(Region::Intact(offsets)),
         }
     }
 
@@ -135,7 +135,7 @@ impl Walk {
         let offset = self.chain.offset;
         let base_lsn = self.chain.lsn;
         assert!(lost.end_offset > offset && lost.end_lsn >= base_lsn, "a walk goes forward");
-        self.pieces.push(Piece::Lost(Loss { offset, base_lsn, lost }));
+        self.regions.push(Region::Lost(Loss { offset, base_lsn, lost }));
         self.chain.offset = lost.end_offset;
         self.chain.lsn = lost.end_lsn;
         self.chain.checksum = Some(lost.link);
