@@ -170,17 +170,17 @@ pub(super) const KEEPING: &[Mutation] = &[
                 "keep(disk, &name, kept)?; return rename_durably(disk, file);",
                 "return rename_durably(disk, file);",
             ),
-            ("offline/repair/rebuild.rs", "if rebuilt_source.is_none() {", "if false {"),
+            (
+                "offline/repair/rebuild.rs",
+                "keep(disk, &name, kept)?; return install_changed_segment(",
+                "return install_changed_segment(",
+            ),
         ],
         test: "all::repair::what_is_replaced_is_kept",
     },
     Mutation {
         what: "repair: parity is removed before the repaired segment is durable",
-        edits: &[(
-            "offline/repair/rebuild.rs",
-            "if let Some(source) = rebuilt_source {",
-            "let rebuilt_source = rebuilt_source.filter(|_| false); if let Some(source) = rebuilt_source {",
-        )],
+        edits: &[("offline/repair/rebuild.rs", "interim_file.publish()?;", "drop(interim_file);")],
         test: "all::repair::a_power_cut_during_a_partial_repair_from_parity",
     },
     Mutation {

@@ -21,9 +21,7 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::none_if_missing_or_damaged;
 use crate::format::checkpoint::{Kind, file_name as checkpoint_name};
 use crate::format::superblock::Requirements;
-use crate::format::{
-    CompactionState, Missing, SegmentHeader, Superblock, Truncations, file_name, parity,
-};
+use crate::format::{CompactionState, Missing, Superblock, Truncations, file_name, parity};
 use crate::segment::batches::Window;
 use crate::segment::parity::Parity;
 use crate::segment::rewriter::{Rewriter, lost_range};
@@ -33,8 +31,8 @@ use crate::{IoFailure, checkpoint};
 /// Carries out a plan. Returns the names under which the replaced files are kept.
 pub(super) fn carry_out(disk: &dyn Disk, plan: &Plan) -> Result<Vec<String>, RepairError> {
     let mut kept = Vec::new();
-    // This comes first, because rewriting a segment deletes all segment tables, including
-    // damaged ones that should be preserved.
+    // Set the unusable files aside first. A damaged segment table may be among them, and
+    // `remove_derived_files` would delete it without keeping it (REPAIR-1).
     for name in plan.damaged_files.iter().chain(&plan.mismatching_checkpoints) {
         let new_name =
             rename_aside(disk, name).map_err(|error| IoFailure::new("rename", name, error))?;
@@ -55,14 +53,7 @@ pub(super) fn carry_out(disk: &dyn Disk, plan: &Plan) -> Result<Vec<String>, Rep
     }
 
     if plan.has_new_superblock() {
-        let failed = |error| IoFailure::new("repair", FILE_NAME, error);
-        keep(disk, FILE_NAME, &mut kept).map_err(failed)?;
-        remove_if_exists(disk, FILE_NAME).map_err(failed)?;
-        let requirements = Requirements { level: plan.level, ..Requirements::NONE };
-        // Nothing counts as erased, so the next open repeats the last erasure.
-        let compaction =
-            CompactionState { horizon_lsn: plan.horizon_lsn, ..CompactionState::default() };
-        SuperblockStore::create_compacted(disk, plan.superblock.clone(), requirements, compaction)?;
+        replace_superblock(disk, plan, &mut kept)?;
     } else if plan.early_end.is_some() || plan.clears_data_loss() {
         let mut superblock = SuperblockStore::open(disk)?;
         superblock.repair_copies(disk)?;
@@ -72,7 +63,25 @@ pub(super) fn carry_out(disk: &dyn Disk, plan: &Plan) -> Result<Vec<String>, Rep
     Ok(kept)
 }
 
-/// Records the accepted loss, or the early end of a copied log.
+/// Replaces a superblock that has no valid copy by the one that the plan has derived.
+fn replace_superblock(
+    disk: &dyn Disk,
+    plan: &Plan,
+    kept: &mut Vec<String>,
+) -> Result<(), RepairError> {
+    let failed = |error| IoFailure::new("repair", FILE_NAME, error);
+    keep(disk, FILE_NAME, kept).map_err(failed)?;
+    remove_if_exists(disk, FILE_NAME).map_err(failed)?;
+    let requirements = Requirements { level: plan.level, ..Requirements::NONE };
+    // Nothing counts as erased, so the next open repeats the last erasure.
+    let compaction =
+        CompactionState { horizon_lsn: plan.horizon_lsn, ..CompactionState::default() };
+    SuperblockStore::create_compacted(disk, plan.superblock.clone(), requirements, compaction)?;
+    Ok(())
+}
+
+/// Updates an intact superblock: where the log of a copied directory ends, and whether this replica
+/// still has to fetch lost records.
 fn apply_to_superblock(plan: &Plan, superblock: &mut Superblock) {
     if plan.accepts_loss {
         // Forget that this replica has lost records, so that it counts towards quorums again.
@@ -85,6 +94,7 @@ fn apply_to_superblock(plan: &Plan, superblock: &mut Superblock) {
         let count = superblock.truncations.count + 1;
         superblock.truncations = Truncations { count, last_lsn: cut.lsn };
         if !plan.accepts_loss {
+            // The replica does not count towards quorums until it has these records again.
             let end_lsn = reached_lsn.max(superblock.missing.end_lsn);
             superblock.missing = Missing { end_lsn, epoch: cut.epoch };
         }
@@ -104,42 +114,53 @@ fn rebuild_checkpoint(
     rename_durably(disk, file)
 }
 
-/// Replaces the file of a segment, and adds the name of the old file's copy to `kept`.
+/// Replaces the file of a segment, and adds the name of the old file's copy to `kept`. The method
+/// depends on whether parity rebuilds none, all or some of the damage.
 fn rebuild_segment(
     disk: &dyn Disk,
     plan: &Plan,
     segment: &Surveyed,
     kept: &mut Vec<String>,
 ) -> io::Result<()> {
-    let SegmentHeader { segment: number, segment_bytes, .. } = segment.header;
-    let name = file_name(number);
-    let rebuilt_source = segment.source.as_ref().filter(|_| segment.uses_parity);
+    let name = file_name(segment.header.segment);
+    let create_file = || NewFile::create(disk, &name, segment.header.segment_bytes);
 
-    if let Some(source) = rebuilt_source
-        && let Some(parity) = sufficient_parity(disk, segment, &**source)?
-    {
-        // Every byte is restored, so the parity and the segment tables stay valid.
-        let file = NewFile::create(disk, &name, segment_bytes)?;
-        parity.restore(&**source, &**file, &|| ())?;
+    // Reads from `source` return the old file with the blocks that parity can rebuild.
+    let Some(source) = segment.source.as_deref().filter(|_| segment.uses_parity) else {
+        // Parity rebuilds nothing: write the intact batches, with lost ranges between them.
+        let file = create_file()?;
+        write_regions(plan, segment, &file)?;
+        keep(disk, &name, kept)?;
+        return install_changed_segment(disk, segment, file);
+    };
+
+    if let Some(parity) = sufficient_parity(disk, segment, source)? {
+        // Parity restores every byte, so it stays valid, and so do the segment tables.
+        let file = create_file()?;
+        parity.restore(source, &**file, &|| ())?;
         keep(disk, &name, kept)?;
         return rename_durably(disk, file);
     }
 
-    if let Some(source) = rebuilt_source {
-        // First persist everything that parity can rebuild, because the parity file is removed
-        // below.
-        let file = NewFile::create(disk, &name, segment_bytes)?;
-        copy(&**source, &**file)?;
-        keep(disk, &name, kept)?;
-        file.publish()?;
-    }
-    let file = NewFile::create(disk, &name, segment_bytes)?;
+    // Parity rebuilds only some blocks, and is removed before the final file is in place. A crash
+    // between those two steps would lose the rebuilt blocks, so an interim file stores them first.
+    let interim_file = create_file()?;
+    copy(source, &**interim_file)?;
+    keep(disk, &name, kept)?;
+    interim_file.publish()?;
+
+    let file = create_file()?;
     write_regions(plan, segment, &file)?;
-    // If parity was used, the old file was already backed up above.
-    if rebuilt_source.is_none() {
-        keep(disk, &name, kept)?;
-    }
-    remove_derived_files(disk, number)?;
+    install_changed_segment(disk, segment, file)
+}
+
+/// Puts `file` in the place of a segment whose original bytes it does not reproduce.
+fn install_changed_segment(
+    disk: &dyn Disk,
+    segment: &Surveyed,
+    file: NewFile<'_>,
+) -> io::Result<()> {
+    remove_derived_files(disk, segment.header.segment)?;
     rename_durably(disk, file)
 }
 
@@ -179,7 +200,7 @@ fn rename_durably(disk: &dyn Disk, file: NewFile<'_>) -> io::Result<()> {
     disk.sync_directory()
 }
 
-/// Writes what is left of a segment, with a lost range in place of each damaged part.
+/// Writes what is left of a segment, with a lost range in place of each damaged region.
 fn write_regions(plan: &Plan, segment: &Surveyed, file: &Arc<dyn DiskFile>) -> io::Result<()> {
     let header = &segment.header;
     let mut rewriter = Rewriter::new(Arc::clone(file), header, plan.superblock.cut);

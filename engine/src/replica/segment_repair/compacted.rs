@@ -35,8 +35,12 @@ impl LogShared {
 }
 
 impl SegmentRepair {
-    /// Fails unless the log has reached its horizon, and that is at or after `lsn`. The replica
-    /// then wants the checkpoint of another one for a later attempt (COMPACTED-REPAIR-1).
+    /// Checks that this log may store batches that were compacted with the horizon `lsn`: its own
+    /// horizon must be at least `lsn`, and its durable records must reach that horizon
+    /// (COMPACTED-REPAIR-1).
+    ///
+    /// If not, this attempt fails, and requests a checkpoint from another replica. That checkpoint
+    /// raises the horizon (`checkpoint_repair`), so that a later attempt succeeds.
     pub(super) fn require_horizon(&self, lsn: Lsn) -> Result<(), SegmentRepairError> {
         let horizon_lsn = self.shared.horizon_lsn();
         if (lsn..=self.shared.progress.durable_lsn()).contains(&horizon_lsn) {
