@@ -14,6 +14,7 @@ mod checkpoints;
 mod clock;
 pub(crate) mod commit_thread;
 pub(crate) mod committer;
+mod compaction_control;
 mod create;
 mod damage;
 mod damaged_checkpoints;
@@ -63,9 +64,10 @@ use crate::{
 };
 
 pub(crate) use checkpoints::Placement;
+pub use compaction_control::CompactionHolds;
 pub(crate) use create::{first_superblock, take_lock};
-pub use horizon::CompactionHolds;
 pub use ordered_appender::OrderedAppender;
+pub(crate) use retention::Retention;
 pub use retention::{DropReason, Dropped};
 pub use ticket::Ticket;
 pub use truncate::Truncated;
@@ -366,7 +368,7 @@ impl Log {
     /// [`ChangeError::OutOfRange`] if `lsn` is past `durable_lsn`, `ChangeError::Poisoned` if the
     /// log has failed.
     pub fn trim(&self, lsn: Lsn) -> Result<Lsn, ChangeError> {
-        self.shared.trim_with_reason(lsn, DropReason::Trim)
+        self.shared.retention.trim(&self.shared, lsn, DropReason::Trim)
     }
 
     /// Changes [`Config::retain_bytes`] and [`Config::retain_seconds`] until the log is closed.
@@ -380,7 +382,7 @@ impl Log {
         retain_seconds: Option<u64>,
     ) -> Result<(), ConfigError> {
         Config { retain_bytes, retain_seconds, ..self.shared.config.clone() }.check()?;
-        self.shared.retention_state.set_limits(RetentionLimits { retain_bytes, retain_seconds });
+        self.shared.retention.set_limits(RetentionLimits { retain_bytes, retain_seconds });
         Ok(())
     }
 
@@ -389,7 +391,7 @@ impl Log {
     /// merged into one entry. Only the newest 64 entries are kept. Does not wait for the disk.
     #[must_use]
     pub fn take_dropped(&self) -> Vec<Dropped> {
-        self.shared.retention_state.take_dropped()
+        self.shared.retention.take_dropped()
     }
 
     /// Removes every record from `lsn` on, so that the next append gets this LSN. Use this when the

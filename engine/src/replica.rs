@@ -359,14 +359,14 @@ impl Replica {
     /// [`u64::MAX`] retains nothing; this is the initial state without
     /// [`Config::awaits_retain_from`].
     pub fn retain_from(&self, segment: u64, bytes_max: u64) {
-        self.shared().retention.set(segment, bytes_max);
+        self.shared().retention.followers().set(segment, bytes_max);
     }
 
     /// Keeps the dead (deleted, expired or trimmed) records of streams from this LSN on, because
     /// another replica may need them; see [`Config::undo_seconds`]. There is no limit in bytes.
     /// [`Lsn::MAX`] keeps none; this is the initial state.
     pub fn retain_dead_from(&self, lsn: Lsn) {
-        self.shared().retention.dead_lsn.store(lsn.get(), Ordering::Release);
+        self.shared().retention.followers().keep_dead_from(lsn);
     }
 
     /// Says which segments compaction has to leave as they are. With

@@ -67,7 +67,8 @@ impl LogShared {
         let awaits_packing = segment.extent().is_compacted() && segment.packed_bytes().is_none();
         !is_known_damaged
             && !awaits_packing
-            && (has_free_space || (self.shrinks_segments() && segment.digest().is_none()))
+            && (has_free_space
+                || (self.compaction.shrinks_segments(&self.config) && segment.digest().is_none()))
     }
 
     /// Protects every sealed segment that is not protected yet, as far as that is possible.

@@ -113,7 +113,10 @@ impl Log {
     /// As for [`Log::trim`].
     pub async fn trim_async(&self, lsn: Lsn) -> Result<Lsn, ChangeError> {
         let shared = Arc::clone(&self.shared);
-        self.shared.offload(move || shared.trim_with_reason(lsn, DropReason::Trim)).finish().await
+        self.shared
+            .offload(move || shared.retention.trim(&shared, lsn, DropReason::Trim))
+            .finish()
+            .await
     }
 
     /// Like [`Log::close`], for async code. If the future is dropped after its first poll, the log

@@ -8,13 +8,15 @@
 //!  CATCH-UP-1. A compacted batch is accepted only with a checkpoint at or after its horizon.
 //!      Test: `a_compacted_batch_needs_its_checkpoint`.
 //!  CATCH-UP-2. Until the log reaches that checkpoint, the replica does not lead, and removes no
-//!      checkpoint and no record. Test: `a_replica_keeps_its_way_back`.
+//!      checkpoint and no record. Asserted in `retention::assert_droppable`. Test:
+//!      `a_replica_keeps_its_way_back`.
 //!  CATCH-UP-3. A transfer is renamed into place only after the superblock refers to it. Otherwise
 //!      recovery would conclude from its LSN that the log has lost durable records. Test:
 //!      `a_power_cut_at_every_operation_of_a_catch_up`.
 //!
 //! Crash: the next open finishes an installation that the superblock records.
 
+use super::horizon::{Horizon, remove_state_before};
 use super::maintenance::Maintenance;
 use super::shared::LogShared;
 use crate::checkpoint;
@@ -36,20 +38,20 @@ impl CompactionState {
     }
 }
 
-impl LogShared {
+impl Horizon {
     /// Whether the log has yet to reach its horizon, or still keeps its way back (CATCH-UP-2).
-    pub(crate) fn is_catching_up(&self) -> bool {
-        self.way_back_lsn() > Lsn::NONE || self.progress.durable_lsn() < self.horizon_lsn()
+    pub(super) fn is_catching_up(&self, log: &LogShared) -> bool {
+        self.has_way_back() || log.progress.durable_lsn() < self.lsn(log)
     }
 
     /// Makes the finished transfer at `lsn` a checkpoint of this log, and its horizon. The log must
     /// have the format level of compaction.
-    pub(crate) fn install_checkpoint(&self, lsn: Lsn) -> Result<(), ChangeError> {
-        let _guard = self.poison_on_panic();
-        let _one_at_a_time = self.checkpoints.turn.lock();
-        let _turn = self.take_turn();
-        let mut maintenance = self.lock_maintenance_for_change()?;
-        let horizon_lsn = self.horizon_lsn();
+    pub(crate) fn install_checkpoint(&self, log: &LogShared, lsn: Lsn) -> Result<(), ChangeError> {
+        let _guard = log.poison_on_panic();
+        let _one_at_a_time = log.checkpoints.turn.lock();
+        let _turn = log.take_turn();
+        let mut maintenance = log.lock_maintenance_for_change()?;
+        let horizon_lsn = self.lsn(log);
         if lsn < horizon_lsn {
             return Err(ChangeError::Outdated { lsn, newest_lsn: horizon_lsn });
         }
@@ -58,7 +60,7 @@ impl LogShared {
             return Err(ChangeError::Trimmed { lsn, first_lsn });
         }
 
-        let end_lsn = self.progress.durable_lsn();
+        let end_lsn = log.progress.durable_lsn();
         let stored = maintenance.superblock.change_with_compaction(|superblock, state| {
             // A replica that is still behind an earlier checkpoint keeps the way back that it has.
             if end_lsn >= horizon_lsn {
@@ -67,33 +69,37 @@ impl LogShared {
             }
             superblock.beginning.state_lsn = lsn;
         });
-        stored.map_err(|failure| self.handle_superblock_failure(failure))?;
-        checkpoint::install(&*self.disk, lsn).map_err(|failure| self.poison_with(failure))?;
+        stored.map_err(|failure| log.handle_superblock_failure(failure))?;
+        checkpoint::install(&*log.disk, lsn).map_err(|failure| log.poison_with(failure))?;
 
         maintenance.damaged_checkpoints.retain(|damaged| *damaged != lsn);
         maintenance.checkpoints.retain(|known| *known != lsn);
         let index = maintenance.checkpoints.partition_point(|known| *known > lsn);
         maintenance.checkpoints.insert(index, lsn);
-        self.compaction.refresh(&maintenance.superblock);
-        event!(INFO, self.disk, "installed the checkpoint of another replica", lsn = lsn);
-        self.threads.background.raise();
+        self.refresh(&maintenance.superblock);
+        event!(INFO, log.disk, "installed the checkpoint of another replica", lsn = lsn);
+        log.threads.background.raise();
         Ok(())
     }
 
     /// Gives up the way back and the earlier checkpoints, if the log has reached the received one.
-    pub(super) fn finish_catch_up(&self, maintenance: &mut Maintenance) -> Result<(), IoFailure> {
-        let lsn = self.horizon_lsn();
+    pub(super) fn finish_catch_up(
+        &self,
+        log: &LogShared,
+        maintenance: &mut Maintenance,
+    ) -> Result<(), IoFailure> {
+        let lsn = self.lsn(log);
         let state = maintenance.superblock.compaction();
         let is_adopted = state.horizon_lsn >= lsn && state.way_back_lsn == Lsn::NONE;
-        if is_adopted || self.progress.durable_lsn() < lsn {
+        if is_adopted || log.progress.durable_lsn() < lsn {
             return Ok(());
         }
         maintenance
             .superblock
             .change_with_compaction(|superblock, state| state.adopt_received(superblock))?;
-        self.compaction.refresh(&maintenance.superblock);
+        self.refresh(&maintenance.superblock);
         // The next open removes what stays after an error.
-        let _ = self.remove_state_before(maintenance, lsn);
+        let _ = remove_state_before(log, maintenance, lsn);
         Ok(())
     }
 
@@ -102,17 +108,17 @@ impl LogShared {
     ///
     /// # Errors
     /// [`ChangeError::NoWayBack`] if no state can be rebuilt at any LSN of the log.
-    pub(crate) fn way_back(&self) -> Result<Option<Lsn>, ChangeError> {
-        let end_lsn = self.progress.durable_lsn();
-        let horizon_lsn = self.horizon_lsn();
+    pub(crate) fn way_back(&self, log: &LogShared) -> Result<Option<Lsn>, ChangeError> {
+        let end_lsn = log.progress.durable_lsn();
+        let horizon_lsn = self.lsn(log);
         if end_lsn >= horizon_lsn {
             return Ok(None);
         }
-        let state = self.lock_maintenance().superblock.compaction();
+        let state = log.lock_maintenance().superblock.compaction();
         if state.way_back_lsn > Lsn::NONE {
             return Ok(Some(state.way_back_lsn).filter(|lsn| *lsn < end_lsn));
         }
-        let has_gaps = self.segments.all().iter().any(|segment| segment.extent().is_compacted());
+        let has_gaps = log.segments.all().iter().any(|segment| segment.extent().is_compacted());
         if has_gaps || state.horizon_lsn > end_lsn {
             return Err(ChangeError::NoWayBack { end_lsn, horizon_lsn });
         }

@@ -3,8 +3,8 @@
 //!
 //! Invariants
 //!  CHECKPOINTS-1. A segment is retained if it has records at or after the oldest kept checkpoint,
-//!      or the checkpoint in progress. Tests: `trim_stops_at_the_oldest_checkpoint`,
-//!      `the_records_after_an_unfinished_checkpoint_stay`.
+//!      or the checkpoint in progress. Asserted in `retention::assert_droppable`. Tests:
+//!      `trim_stops_at_the_oldest_checkpoint`, `the_records_after_an_unfinished_checkpoint_stay`.
 //!  CHECKPOINTS-2. A checkpoint covers durable records only. Checked in `LogShared::checkpoint`.
 //!  CHECKPOINTS-3. A damaged checkpoint does not count as kept. A new checkpoint at the same LSN
 //!                 overwrites it, and no older checkpoint is removed in its place.
@@ -52,8 +52,6 @@ pub(crate) struct CheckpointControl {
     pub(crate) pending_lsn: AtomicU64,
     /// A rollback must be possible at least back to this LSN. 0 until the LSN is known.
     pub(crate) undo_lsn: AtomicU64,
-    /// The end LSN of a segment that is past its retention limit, but could not be dropped.
-    pub(super) due_lsn: AtomicU64,
     /// Records were removed from streams below this LSN, and their space can be reclaimed as soon
     /// as a checkpoint covers it. 0 if the newest checkpoint covers all removals.
     pub(crate) unsaved_lsn: AtomicU64,
@@ -71,7 +69,6 @@ impl Default for CheckpointControl {
             turn: Mutex::new(()),
             pending_lsn: AtomicU64::new(NO_PENDING_CHECKPOINT),
             undo_lsn: AtomicU64::new(0),
-            due_lsn: AtomicU64::new(0),
             unsaved_lsn: AtomicU64::new(0),
             is_replacement_due: AtomicBool::new(false),
             is_scrub_due: AtomicBool::new(true),
@@ -210,10 +207,10 @@ impl LogShared {
 
     /// Like [`LogShared::remove_checkpoints_before`], but keeps those that compaction needs.
     fn remove_spare_checkpoints(&self, maintenance: &mut Maintenance, lsn: Lsn) {
-        if self.way_back_lsn() > Lsn::NONE {
+        if self.horizon.has_way_back() {
             return;
         }
-        let needed = self.checkpoints_for_compaction();
+        let needed = self.horizon.needed_checkpoints(self);
         maintenance.checkpoints.retain(|known| {
             let stays = *known >= lsn || needed.contains(known);
             if !stays {
@@ -279,7 +276,7 @@ impl LogShared {
         maintenance.damaged_checkpoints.retain(|damaged| *damaged != lsn);
         self.end_reserve_loan(&mut maintenance);
         // A replica that catches up keeps its own checkpoints (CATCH-UP-2).
-        if placement == Placement::Earlier || self.way_back_lsn() > Lsn::NONE {
+        if placement == Placement::Earlier || self.horizon.has_way_back() {
             maintenance.checkpoints.retain(|known| *known != lsn);
             let index = maintenance.checkpoints.partition_point(|known| *known > lsn);
             maintenance.checkpoints.insert(index, lsn);
@@ -291,6 +288,21 @@ impl LogShared {
         // Segments that older checkpoints needed can be dropped now.
         self.threads.background.raise();
         Ok(())
+    }
+
+    /// Writes the checkpoint at `lsn` to one of its two files. The caller holds the turn of
+    /// checkpoints.
+    pub(crate) fn copy_checkpoint(&self, lsn: Lsn, name: &str) -> io::Result<()> {
+        let original = CheckpointReader::open(&*self.disk, Kind::State, lsn, self.log_id)?;
+        let protection = self.checkpoint_protection();
+        let file = checkpoint::copy_unnamed(&*self.disk, name, original, protection)?;
+        let maintenance = self.lock_maintenance_for_change().map_err(io::Error::other)?;
+        if !maintenance.checkpoints.contains(&lsn) {
+            // Retention or a truncation has removed the checkpoint, and it must not come back.
+            return Ok(());
+        }
+        file.rename()?;
+        self.sync_directory()
     }
 
     /// Notes that the newest checkpoint is intact, so that the scrub can remove the damaged ones.
@@ -317,13 +329,13 @@ impl LogShared {
     fn register_and_prune(&self, maintenance: &mut Maintenance, lsn: Lsn) {
         // Damaged checkpoints do not count.
         let kept = self.config.checkpoints_kept + maintenance.damaged_checkpoints.len();
-        let has_undo = self.undo_seconds().is_some() && self.has_streams();
+        let has_undo = self.compaction.undo_seconds(&self.config).is_some() && self.has_streams();
         // `u64::MAX` selects only the newest known checkpoint, so nothing extra is kept.
         let undo_lsn =
             if has_undo { self.checkpoints.undo_lsn.load(Ordering::SeqCst) } else { u64::MAX };
         let mut pinned = maintenance.checkpoints_for_undo(undo_lsn.into());
-        pinned.extend(self.checkpoints_for_compaction());
-        if undo_lsn == 0 && self.is_compaction_on() {
+        pinned.extend(self.horizon.needed_checkpoints(self));
+        if undo_lsn == 0 && self.compaction.is_on() {
             // Just after an open, the two for a rollback are not known. They follow the one at the
             // horizon. If each restart lost them, the horizon would never advance.
             pinned.extend(maintenance.checkpoints.iter().rev().take(3));

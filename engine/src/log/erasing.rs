@@ -14,6 +14,7 @@ mod stale_bytes;
 use std::io;
 use std::time::Duration;
 
+use super::horizon::remove_state_before;
 use super::maintenance::Maintenance;
 use super::shared::LogShared;
 use crate::directory::file_names::{
@@ -30,7 +31,8 @@ impl Log {
     /// jump of the wall clock by at most an hour. A downtime counts as such a jump.
     #[must_use]
     pub fn trusted_time_ms(&self) -> u64 {
-        self.shared().age_horizon_ms(&self.shared().lock_maintenance())
+        let maintenance = self.shared().lock_maintenance();
+        maintenance.trusted_clock.now_ms(self.shared(), &maintenance.superblock)
     }
 
     /// The first record that is at most this old, or else the end of the log. `None` if the wall
@@ -98,7 +100,7 @@ impl LogShared {
         }
         let names = self.disk.names()?;
 
-        self.remove_state_before(&mut maintenance, self.horizon_lsn())?;
+        remove_state_before(self, &mut maintenance, self.horizon_lsn())?;
         self.remove_spares(&mut maintenance)?;
         let first_segment = maintenance.superblock.current().first_segment;
         for name in names.iter().filter(|name| self.is_leftover(name, first_segment)) {

@@ -20,7 +20,7 @@ mod zeros;
 use std::io;
 use std::time::Duration;
 
-use super::retention::NewestBatch;
+use super::retention::TrustedClock;
 use super::shared::LogShared;
 use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
@@ -67,10 +67,7 @@ pub(crate) struct Maintenance {
     /// When to check next that the directory and its files were not moved or deleted, on the clock
     /// of `Disk::elapsed_ms`.
     pub(crate) next_entry_check_ms: u64,
-    pub(super) newest_batch: NewestBatch,
-    /// When the age horizon was last stored, or the log was opened, on the clock of
-    /// `Disk::elapsed_ms`.
-    pub(crate) horizon_stored_at_ms: u64,
+    pub(super) trusted_clock: TrustedClock,
 
     /// The benchmark that chooses between `RWF_DSYNC` and `fdatasync` has not run yet.
     pub(crate) self_test_pending: bool,
@@ -191,10 +188,10 @@ impl LogShared {
     fn run_required_steps(&self, maintenance: &mut Maintenance) -> Result<bool, IoFailure> {
         let sealed = self
             .seal_finished_segments(maintenance)
-            .and_then(|()| self.finish_catch_up(maintenance));
+            .and_then(|()| self.horizon.finish_catch_up(self, maintenance));
         // Retention may free the space that these steps lack.
         if sealed.as_ref().err().is_none_or(IoFailure::is_full) {
-            let retained = self.apply_retention(maintenance);
+            let retained = self.retention.apply_limits(self, maintenance);
             self.jobs.record_round(Job::LogRetention, &retained);
             retained?;
         }
@@ -270,11 +267,11 @@ impl LogShared {
         }
     }
 
-    /// Stores the segment table if it is due, the age horizon, and a durable watermark.
+    /// Stores the segment table if it is due, the trusted time, and a durable watermark.
     fn store_at_close(&self, maintenance: &mut Maintenance) -> Result<(), IoFailure> {
         self.write_segment_table_if_due(maintenance, UNLISTED_SEGMENTS_MAX_AT_CLOSE)?;
-        if self.depends_on_record_age() {
-            self.store_horizon(maintenance)?;
+        if self.retention.depends_on_record_age(&self.config) {
+            maintenance.trusted_clock.store(self, &mut maintenance.superblock)?;
         }
         // A replica can learn of a commit after its watermark has become durable.
         let stored = &mut maintenance.stored_watermark;

@@ -20,11 +20,12 @@ use super::Log;
 use super::checkpoints::CheckpointControl;
 use super::clock::Clock;
 use super::commit_thread::CommitWaker;
+use super::compaction_control::CompactionControl;
 use super::create::{check_directory, check_identity, create, random_id, take_lock};
-use super::horizon::CompactionControl;
+use super::horizon::Horizon;
 use super::maintenance::{Maintenance, StoredWatermark};
 use super::owner::Owner;
-use super::retention::{FollowerRetention, NewestBatch, RetentionState};
+use super::retention::{Retention, TrustedClock};
 use super::scrub_state::Scrub;
 use super::shared::LogShared;
 use super::signals::ThreadSignals;
@@ -207,8 +208,7 @@ impl Opening {
             prepared: cleaned.prepared,
             leader_segment: None,
             next_entry_check_ms: 0,
-            newest_batch: NewestBatch::default(),
-            horizon_stored_at_ms: self.disk.elapsed_ms(),
+            trusted_clock: TrustedClock::new(self.disk.elapsed_ms()),
             self_test_pending: self.config.durable_write.is_none(),
             reserve_pending: self.config.fork_reserve_bytes > 0,
             reserve_bytes: 0,
@@ -249,11 +249,6 @@ impl Opening {
         let epochs = found.epochs.clone();
         let (segments, maintenance) = self.maintenance(found, cleaned)?;
         let segments = build_segment_list(segments, &config);
-        let follower_retention = if config.awaits_retain_from {
-            FollowerRetention::keeping_all()
-        } else {
-            FollowerRetention::keeping_none()
-        };
 
         Ok(LogShared {
             jobs: Jobs::new(Arc::clone(&disk)),
@@ -266,6 +261,7 @@ impl Opening {
                 IoFailure::new("set up the detection of", "process forks", error)
             })?,
             state: Mutex::new(State::new(writer)),
+            horizon: Horizon::new(&maintenance.superblock),
             compaction: CompactionControl::new(&maintenance.superblock, config.awaits_retain_from),
             maintenance: Mutex::new(maintenance),
             segments,
@@ -279,8 +275,7 @@ impl Opening {
             commit_lsn: AtomicU64::new(commit_lsn.get()),
             level: AtomicU8::new(level),
             lacks_space: AtomicBool::new(false),
-            retention: follower_retention,
-            retention_state: RetentionState::new(&config),
+            retention: Retention::new(&config),
             progress: Progress::new(durable.lsn),
             truncations_at_open,
             counters: Counters::default(),

@@ -7,26 +7,28 @@
 //! A segment is *due* if the limits or a trim call for dropping it.
 //!
 //! Invariants
-//!  RETENTION-1. The trim point is durable in both copies of the superblock before a file is
-//!      dropped. The active segment is never dropped.
-//!  RETENTION-2. A replica drops only committed records, and keeps the last committed one. Test:
-//!      `a_replica_trims_only_what_is_committed`.
+//!  RETENTION-1. The trim point is durable in the superblock before a file is dropped: in both
+//!      copies, unless the disk is full. Only the oldest segment is dropped, and never the active
+//!      one. Asserted in `assert_droppable` and `remove_files`.
+//!  RETENTION-2. A replica drops only committed records, and keeps the last committed one. Asserted
+//!      in `assert_droppable`. Test: `a_replica_trims_only_what_is_committed`.
 //!
-//! Threads: the holder of the lock `LogShared::maintenance`.
+//! Threads: any. Only the holder of the lock `LogShared::maintenance` drops segments.
 
 mod age;
 mod dropped;
 mod followers;
 mod needed_checkpoints;
+mod trusted_clock;
 
-pub(super) use age::NewestBatch;
 pub use dropped::{DropReason, Dropped};
-pub(crate) use followers::FollowerRetention;
+pub(super) use trusted_clock::TrustedClock;
 
 use std::io;
 
 use age::{Expiry, FutureDatedSegments};
 use dropped::DroppedList;
+use followers::FollowerRetention;
 
 use super::maintenance::Maintenance;
 use super::shared::LogShared;
@@ -40,7 +42,7 @@ use crate::format::superblock::StoredLogStart;
 use crate::format::version::LEVEL_COMPACTION;
 use crate::format::{file_name, parity};
 use crate::segment::Segment;
-use crate::sync::atomic::Ordering;
+use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::sync::{Arc, Mutex};
 use crate::{ChangeError, Config, IoFailure, Lsn};
 
@@ -51,21 +53,32 @@ pub(super) struct RetentionLimits {
     pub(super) retain_seconds: Option<u64>,
 }
 
-/// The state of retention that is not guarded by the lock `LogShared::maintenance`.
+/// Decides which segments an open log drops, and drops them. The parameter `log` of its methods is
+/// the log that owns it.
 #[derive(Debug)]
-pub(super) struct RetentionState {
+pub(crate) struct Retention {
     limits: Mutex<RetentionLimits>,
-    dropped: DroppedList,
+    followers: FollowerRetention,
     future_dated: FutureDatedSegments,
+    /// The end LSN of a segment that is due, but could not be dropped.
+    due_lsn: AtomicU64,
+    dropped: DroppedList,
 }
 
-impl RetentionState {
-    pub(super) fn new(config: &Config) -> RetentionState {
+impl Retention {
+    pub(super) fn new(config: &Config) -> Retention {
         let Config { retain_bytes, retain_seconds, .. } = *config;
-        RetentionState {
+        let followers = if config.awaits_retain_from {
+            FollowerRetention::keeping_all()
+        } else {
+            FollowerRetention::keeping_none()
+        };
+        Retention {
             limits: Mutex::new(RetentionLimits { retain_bytes, retain_seconds }),
-            dropped: DroppedList::default(),
+            followers,
             future_dated: FutureDatedSegments::default(),
+            due_lsn: AtomicU64::new(0),
+            dropped: DroppedList::default(),
         }
     }
 
@@ -81,40 +94,53 @@ impl RetentionState {
     pub(super) fn take_dropped(&self) -> Vec<Dropped> {
         self.dropped.take()
     }
-}
 
-impl LogShared {
+    /// What is retained for other replicas.
+    pub(crate) fn followers(&self) -> &FollowerRetention {
+        &self.followers
+    }
+
+    /// Whether anything in the log can expire. The trusted time is stored only in that case.
+    pub(super) fn depends_on_record_age(&self, config: &Config) -> bool {
+        config.depends_on_record_age() || self.limits().retain_seconds.is_some()
+    }
+
     /// Drops the oldest segments while the log exceeds its size or age limit.
-    pub(super) fn apply_retention(&self, maintenance: &mut Maintenance) -> Result<(), IoFailure> {
-        let limits = self.retention_state.limits();
+    pub(super) fn apply_limits(
+        &self,
+        log: &LogShared,
+        maintenance: &mut Maintenance,
+    ) -> Result<(), IoFailure> {
+        let limits = self.limits();
         let RetentionLimits { retain_bytes, retain_seconds } = limits;
-        self.store_horizon_if_due(maintenance)?;
+        let clock = &mut maintenance.trusted_clock;
+        clock.store_if_due(log, &mut maintenance.superblock)?;
         if retain_bytes.is_none() && retain_seconds.is_none() {
             return Ok(());
         }
 
-        let horizon_ms = self.age_horizon_ms(maintenance);
-        let now_ms = horizon_ms.min(self.estimate_leader_time_ms(maintenance));
-        let segments = self.segments.all();
+        let trusted_ms = clock.now_ms(log, &maintenance.superblock);
+        let now_ms = trusted_ms.min(clock.estimate_leader_time_ms(log));
+        let segments = log.segments.all();
         let expiry = match retain_seconds {
-            Some(seconds) => self.expiry(&segments, seconds, horizon_ms, now_ms),
+            Some(seconds) => self.expiry(log, &segments, seconds, trusted_ms, now_ms),
             None => Expiry::default(),
         };
 
-        let total_bytes = self.total_segment_bytes(segments.iter());
+        let total_bytes = total_segment_bytes(log, segments.iter());
         let excess_bytes = retain_bytes.map_or(0, |limit| total_bytes.saturating_sub(limit));
         let expired_bytes =
-            self.total_segment_bytes(segments.iter().take_while(|segment| expiry.covers(segment)));
+            total_segment_bytes(log, segments.iter().take_while(|segment| expiry.covers(segment)));
         // Both limits drop segments from the front of the log, so the larger amount satisfies both.
         let mut due_bytes = excess_bytes.max(expired_bytes);
 
-        while let Some(segment) = self.segments.first() {
-            if self.retention_state.limits() != limits {
+        while let Some(segment) = log.segments.first() {
+            if self.limits() != limits {
                 // Each drop waits for the disk. The next round decides by the new limits.
                 break;
             }
-            let is_needed = segment.extent().end_lsn > self.trim_limit(maintenance);
-            let is_retained = self.retention.keeps(segment.number(), due_bytes);
+            let is_needed = segment.extent().end_lsn > trim_limit(log, maintenance);
+            let is_retained = self.followers.keeps(segment.number(), due_bytes);
             if due_bytes == 0 || is_retained || !segment.is_sealed() {
                 break;
             }
@@ -124,117 +150,89 @@ impl LogShared {
                 break;
             }
 
-            due_bytes = due_bytes.saturating_sub(self.counted_bytes(&segment));
+            due_bytes = due_bytes.saturating_sub(counted_bytes(log, &segment));
             let reason = if expiry.covers(&segment) {
                 DropReason::RetainSeconds
             } else {
                 DropReason::RetainBytes
             };
-            self.drop_oldest_segment(maintenance, &segment, reason)?;
-            self.prepare_segment_if_missing(maintenance);
+            self.drop_oldest_segment(log, maintenance, &segment, reason)?;
+            log.prepare_segment_if_missing(maintenance);
         }
         Ok(())
     }
 
-    /// Segments with records at or after this LSN are not dropped.
-    fn trim_limit(&self, maintenance: &Maintenance) -> Lsn {
-        if self.way_back_lsn() > Lsn::NONE {
-            // The replica may have to go back to its own checkpoints (CATCH-UP-2).
-            return Lsn::NONE;
-        }
-        let committed_lsn = if self.config.is_replica {
-            // Keep the last committed record. Everything before it is committed, including batches
-            // without records, and is therefore identical on all replicas. Any point where another
-            // replica diverges is therefore in a retained segment.
-            Lsn::new(self.commit_lsn().get().saturating_sub(1))
-        } else {
-            Lsn::MAX
-        };
-
-        // As long as nothing has been removed, the state can be rebuilt from the records if a
-        // checkpoint is damaged. So dropping starts only when there is a second checkpoint to fall
-        // back on.
-        let has_all_records = self.horizon_lsn() == Lsn::NONE
-            && self.segments.first().is_none_or(|first| first.header.base_lsn == Lsn::FIRST);
-        let checkpoints_needed = if has_all_records { CHECKPOINTS_KEPT_MIN } else { 1 };
-        if self.config.trim_needs_checkpoint
-            && maintenance.intact_checkpoints().count() < checkpoints_needed
-        {
-            return Lsn::NONE;
-        }
-
-        let pending_checkpoint_lsn = Lsn::new(self.checkpoints.pending_lsn.load(Ordering::SeqCst));
-        self.first_lsn_for_restore(maintenance).min(pending_checkpoint_lsn).min(committed_lsn)
-    }
-
     /// Drops whole segments that end at or before `lsn`. Returns the new first LSN. With
     /// [`DropReason::Dead`], the caller has already checked what followers need.
-    pub(crate) fn trim_with_reason(
+    pub(crate) fn trim(
         &self,
+        log: &LogShared,
         lsn: Lsn,
         reason: DropReason,
     ) -> Result<Lsn, ChangeError> {
-        let mut maintenance =
-            self.lock_maintenance_with_timeout().map_err(ChangeError::Poisoned)?;
-        let durable_lsn = self.progress.durable_lsn();
+        let mut maintenance = log.lock_maintenance_with_timeout().map_err(ChangeError::Poisoned)?;
+        let durable_lsn = log.progress.durable_lsn();
         if lsn > durable_lsn {
             return Err(ChangeError::OutOfRange { lsn, durable_lsn });
         }
-        self.check_changes_allowed()?;
+        log.check_changes_allowed()?;
 
         let truncations = maintenance.superblock.current().truncations;
-        let needed_lsn = consumer_files::oldest_lsn(&*self.disk, self.log_id, &truncations);
+        let needed_lsn = consumer_files::oldest_lsn(&*log.disk, log.log_id, &truncations);
         // Keep everything if the positions of the consumers cannot be read.
         let needed_lsn = needed_lsn.unwrap_or(Lsn::FIRST);
-        let lsn = lsn.min(self.trim_limit(&maintenance)).min(needed_lsn);
+        let lsn = lsn.min(trim_limit(log, &maintenance)).min(needed_lsn);
 
-        let trimmed = self.drop_before(&mut maintenance, lsn, reason);
+        let trimmed = self.drop_before(log, &mut maintenance, lsn, reason);
         drop(maintenance);
-        trimmed.map_err(|failure| self.handle_superblock_failure(failure))
+        trimmed.map_err(|failure| log.handle_superblock_failure(failure))
     }
 
     /// Drops the segments that end at or before `lsn`, unless followers need them. Returns the new
     /// first LSN.
     fn drop_before(
         &self,
+        log: &LogShared,
         maintenance: &mut Maintenance,
         lsn: Lsn,
         reason: DropReason,
     ) -> Result<Lsn, IoFailure> {
-        self.seal_finished_segments(maintenance)?;
-        let segments = self.segments.all();
+        log.seal_finished_segments(maintenance)?;
+        let segments = log.segments.all();
         let due_segments = segments.iter().take_while(|segment| segment.extent().end_lsn <= lsn);
-        let mut due_bytes = self.total_segment_bytes(due_segments);
+        let mut due_bytes = total_segment_bytes(log, due_segments);
 
-        while let Some(segment) = self.segments.first() {
+        while let Some(segment) = log.segments.first() {
             let is_retained =
-                reason != DropReason::Dead && self.retention.keeps(segment.number(), due_bytes);
+                reason != DropReason::Dead && self.followers.keeps(segment.number(), due_bytes);
             if segment.extent().end_lsn > lsn || is_retained || !segment.is_sealed() {
                 break;
             }
-            due_bytes = due_bytes.saturating_sub(self.counted_bytes(&segment));
-            self.drop_oldest_segment(maintenance, &segment, reason)?;
+            due_bytes = due_bytes.saturating_sub(counted_bytes(log, &segment));
+            self.drop_oldest_segment(log, maintenance, &segment, reason)?;
             // Appends may need a new segment meanwhile.
-            self.prepare_segment_if_missing(maintenance);
+            log.prepare_segment_if_missing(maintenance);
         }
         Ok(maintenance.superblock.current().first_lsn)
     }
 
-    /// Drops the oldest segment, which is sealed and has a successor.
+    /// Drops the oldest segment: first from the superblock, then from memory and from the disk.
     fn drop_oldest_segment(
         &self,
+        log: &LogShared,
         maintenance: &mut Maintenance,
         segment: &Arc<Segment>,
         reason: DropReason,
     ) -> Result<(), IoFailure> {
-        self.reset_maintenance_stall_timer();
+        assert_droppable(log, maintenance, segment);
+        log.reset_maintenance_stall_timer();
         let extent = segment.extent();
         let first_lsn = extent.end_lsn;
         let first_segment = segment.number() + 1;
-        self.remove_checkpoints_before(maintenance, first_lsn);
+        log.remove_checkpoints_before(maintenance, first_lsn);
 
-        let first_epoch = self.epochs.lock().find(extent.last_epoch).copied();
-        self.change_with_horizon(maintenance, |superblock| {
+        let first_epoch = log.epochs.lock().find(extent.last_epoch).copied();
+        maintenance.trusted_clock.store_with(log, &mut maintenance.superblock, |superblock| {
             superblock.first_epoch = first_epoch;
             superblock.beginning = StoredLogStart {
                 offset: extent.end_offset,
@@ -247,79 +245,135 @@ impl LogShared {
             superblock.first_segment = first_segment;
         })?;
 
-        self.refresh_front(maintenance);
-        self.epochs.lock().trim(first_lsn, first_segment);
-        let removed = self.segments.remove_first();
+        log.refresh_front(maintenance);
+        log.epochs.lock().trim(first_lsn, first_segment);
+        let removed = log.segments.remove_first();
         assert_eq!(removed.map(|removed| removed.number()), Some(segment.number()));
-        self.scrub.forget(segment.number());
-        self.retention_state.dropped.add(segment.header.base_lsn, &extent, reason);
+        log.scrub.forget(segment.number());
+        self.dropped.add(segment.header.base_lsn, &extent, reason);
         event!(
             INFO,
-            self.disk,
+            log.disk,
             "deleted the oldest segment",
             segment = segment.number(),
             first_lsn = first_lsn,
         );
 
         let name = file_name(segment.number());
-        match self.remove_files(maintenance, segment, &name) {
+        match remove_files(log, maintenance, segment, &name) {
             // The segment is no longer part of the log, so a missing file is not an error.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result.map_err(|error| IoFailure::new("drop", &name, error)),
         }
     }
+}
 
-    /// Deletes the parity of a dropped segment. The segment file is kept as a spare if possible,
-    /// and deleted otherwise.
-    fn remove_files(
-        &self,
-        maintenance: &mut Maintenance,
-        segment: &Segment,
-        name: &str,
-    ) -> io::Result<()> {
-        remove_if_exists(&*self.disk, &parity::file_name(segment.number()))?;
+/// Segments with records at or after this LSN are not dropped.
+fn trim_limit(log: &LogShared, maintenance: &Maintenance) -> Lsn {
+    if log.horizon.has_way_back() {
+        // The replica may have to go back to its own checkpoints (CATCH-UP-2).
+        return Lsn::NONE;
+    }
+    let committed_lsn = if log.config.is_replica {
+        // Keep the last committed record. Everything before it is committed, including batches
+        // without records, and is therefore identical on all replicas. Any point where another
+        // replica diverges is therefore in a retained segment.
+        Lsn::new(log.commit_lsn().get().saturating_sub(1))
+    } else {
+        Lsn::MAX
+    };
 
-        let is_wanted = maintenance.spares.len() < self.config.spare_segments_max
-            && segment.header.segment_bytes == self.config.segment_bytes
-            && segment.packed_bytes().is_none()
-            && !self.is_erasure_pending();
-        let has_no_readers = segment.retire();
-        // If the rename fails, the file is removed: a full disk may have no space for a new
-        // directory entry, and dropping a segment must free space.
-        if is_wanted
-            && has_no_readers
-            && self.try_make_spare(name, segment.number()).unwrap_or(false)
-        {
-            maintenance.spares.push(segment.number());
-            return Ok(());
-        }
-        self.disk.remove(name)
+    // As long as nothing has been removed, the state can be rebuilt from the records if a
+    // checkpoint is damaged. So dropping starts only when there is a second checkpoint to fall
+    // back on.
+    let has_all_records = log.horizon_lsn() == Lsn::NONE
+        && log.segments.first().is_none_or(|first| first.header.base_lsn == Lsn::FIRST);
+    let checkpoints_needed = if has_all_records { CHECKPOINTS_KEPT_MIN } else { 1 };
+    if log.config.trim_needs_checkpoint
+        && maintenance.intact_checkpoints().count() < checkpoints_needed
+    {
+        return Lsn::NONE;
     }
 
-    /// Renames the file of a segment to a spare. Returns false if a reader in another process has
-    /// locked the file (PREPARE-2).
-    fn try_make_spare(&self, name: &str, number: u64) -> io::Result<bool> {
-        let file = self.disk.open(name, Access::Write)?;
-        // The lock is held until `file` is dropped, after the rename.
-        if !file.try_lock_exclusive()? {
-            return Ok(false);
-        }
-        self.disk.rename(name, &spare_name(number))?;
-        Ok(true)
-    }
+    let pending_checkpoint_lsn = Lsn::new(log.checkpoints.pending_lsn.load(Ordering::SeqCst));
+    log.first_lsn_for_restore(maintenance).min(pending_checkpoint_lsn).min(committed_lsn)
+}
 
-    fn total_segment_bytes<'a>(&self, segments: impl Iterator<Item = &'a Arc<Segment>>) -> u64 {
-        segments.map(|segment| self.counted_bytes(segment)).sum()
-    }
+/// Stops before a segment that is still needed is dropped.
+///
+/// The caller has chosen the segment by [`trim_limit`], and has held the lock on `maintenance`
+/// since. No limit checked here can fall under that lock. So only a bug makes an assertion fail,
+/// and never a race or the content of a file.
+fn assert_droppable(log: &LogShared, maintenance: &Maintenance, segment: &Segment) {
+    let oldest = log.segments.first().map(|oldest| oldest.number());
+    assert_eq!(oldest, Some(segment.number()), "RETENTION-1: only the oldest segment is dropped");
+    assert!(segment.is_sealed(), "RETENTION-1: the active segment stays");
 
-    /// The size of a segment for retention. A packed or compacted segment counts at its original
-    /// size. But an erasure ends a segment early, and the space that this leaves unused must not
-    /// push living records out.
-    fn counted_bytes(&self, segment: &Segment) -> u64 {
-        let header = &segment.header;
-        if self.level.load(Ordering::Acquire) < LEVEL_COMPACTION || !segment.is_sealed() {
-            return header.segment_bytes;
-        }
-        header.segment_bytes - header.data_end().saturating_sub(segment.extent().end_offset)
+    let end_lsn = segment.extent().end_lsn;
+    if log.config.is_replica {
+        assert!(end_lsn < log.commit_lsn(), "RETENTION-2: the last committed record stays");
     }
+    assert!(!log.horizon.has_way_back(), "CATCH-UP-2: the records of the way back stay");
+
+    let pending_lsn = Lsn::new(log.checkpoints.pending_lsn.load(Ordering::SeqCst));
+    let kept_lsns = maintenance.intact_checkpoints().take(log.config.checkpoints_kept);
+    for lsn in kept_lsns.chain([pending_lsn]) {
+        assert!(end_lsn <= lsn, "CHECKPOINTS-1: the records after the checkpoint at {lsn} stay");
+    }
+}
+
+/// Deletes the parity of a dropped segment. The segment file is kept as a spare if possible,
+/// and deleted otherwise.
+fn remove_files(
+    log: &LogShared,
+    maintenance: &mut Maintenance,
+    segment: &Segment,
+    name: &str,
+) -> io::Result<()> {
+    let stored = maintenance.superblock.current();
+    assert!(segment.number() < stored.first_segment, "RETENTION-1: the trim point is stored first");
+    remove_if_exists(&*log.disk, &parity::file_name(segment.number()))?;
+
+    let is_wanted = maintenance.spares.len() < log.config.spare_segments_max
+        && segment.header.segment_bytes == log.config.segment_bytes
+        && segment.packed_bytes().is_none()
+        && !log.compaction.is_erasure_pending();
+    let has_no_readers = segment.retire();
+    // If the rename fails, the file is removed: a full disk may have no space for a new
+    // directory entry, and dropping a segment must free space.
+    if is_wanted && has_no_readers && try_make_spare(log, name, segment.number()).unwrap_or(false) {
+        maintenance.spares.push(segment.number());
+        return Ok(());
+    }
+    log.disk.remove(name)
+}
+
+/// Renames the file of a segment to a spare. Returns false if a reader in another process has
+/// locked the file (PREPARE-2).
+fn try_make_spare(log: &LogShared, name: &str, number: u64) -> io::Result<bool> {
+    let file = log.disk.open(name, Access::Write)?;
+    // The lock is held until `file` is dropped, after the rename.
+    if !file.try_lock_exclusive()? {
+        return Ok(false);
+    }
+    log.disk.rename(name, &spare_name(number))?;
+    Ok(true)
+}
+
+fn total_segment_bytes<'a>(
+    log: &LogShared,
+    segments: impl Iterator<Item = &'a Arc<Segment>>,
+) -> u64 {
+    segments.map(|segment| counted_bytes(log, segment)).sum()
+}
+
+/// The size of a segment for retention. A packed or compacted segment counts at its original
+/// size. But an erasure ends a segment early, and the space that this leaves unused must not
+/// push living records out.
+fn counted_bytes(log: &LogShared, segment: &Segment) -> u64 {
+    let header = &segment.header;
+    if log.level.load(Ordering::Acquire) < LEVEL_COMPACTION || !segment.is_sealed() {
+        return header.segment_bytes;
+    }
+    header.segment_bytes - header.data_end().saturating_sub(segment.extent().end_offset)
 }

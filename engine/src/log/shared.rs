@@ -1,7 +1,8 @@
 //! The state that all parts of an open log share, and the methods that lock it.
 //!
 //! The other files of `log` add methods to [`LogShared`]: `append` and `committer` implement the
-//! append path, and `maintenance` implements the background work.
+//! append path, and `maintenance` implements the background work. [`Retention`] and [`Horizon`]
+//! keep their state to themselves.
 //!
 //! Locks are taken in this order:
 //! 1. `CheckpointControl::turn`, which is held while a checkpoint is written;
@@ -19,9 +20,10 @@ use std::time::Duration;
 use super::checkpoints::CheckpointControl;
 use super::clock::Clock;
 use super::commit_thread::CommitWaker;
-use super::horizon::CompactionControl;
+use super::compaction_control::CompactionControl;
+use super::horizon::Horizon;
 use super::maintenance::Maintenance;
-use super::retention::{FollowerRetention, RetentionState};
+use super::retention::Retention;
 use super::scrub_state::Scrub;
 use super::signals::ThreadSignals;
 use super::state::{State, StateGuard};
@@ -106,15 +108,14 @@ pub(crate) struct LogShared {
     /// Records below this LSN are committed, as far as this replica knows. Read it with
     /// [`LogShared::commit_lsn`].
     pub(crate) commit_lsn: AtomicU64,
-    /// The segments that are retained for lagging followers.
-    pub(crate) retention: FollowerRetention,
 
     // Background work.
     pub(crate) jobs: Jobs,
     pub(crate) maintenance: Mutex<Maintenance>,
-    pub(super) retention_state: RetentionState,
+    pub(crate) retention: Retention,
     pub(crate) scrub: Scrub,
     pub(crate) checkpoints: CheckpointControl,
+    pub(crate) horizon: Horizon,
     pub(crate) compaction: CompactionControl,
     pub(crate) threads: ThreadSignals,
     /// The timers that detect a stalled disk.
@@ -150,6 +151,16 @@ impl LogShared {
         }
     }
 
+    /// The horizon of compaction, or 0 without one; see [`Horizon::lsn`].
+    pub(crate) fn horizon_lsn(&self) -> Lsn {
+        self.horizon.lsn(self)
+    }
+
+    /// Whether this replica is catching up through compacted segments.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        self.horizon.is_catching_up(self)
+    }
+
     pub(crate) fn set_epoch(&self, epoch: Epoch) {
         self.epoch.store(epoch.get(), Ordering::Release);
     }
@@ -163,10 +174,12 @@ impl LogShared {
         *self.front.lock()
     }
 
-    /// Copies the position before the first segment, and the horizon, from the superblock.
+    /// Copies the position before the first segment, the horizon and the erased LSN from
+    /// the superblock.
     pub(crate) fn refresh_front(&self, maintenance: &Maintenance) {
         let front = LogPosition::before_first_segment(maintenance.superblock.current());
         *self.front.lock() = front;
+        self.horizon.refresh(&maintenance.superblock);
         self.compaction.refresh(&maintenance.superblock);
     }
 

@@ -354,14 +354,13 @@ impl LogShared {
         let (segments, renewed) = opening.maintenance(found, cleaned)?;
 
         *maintenance = Maintenance {
-            horizon_stored_at_ms: maintenance.horizon_stored_at_ms,
+            trusted_clock: maintenance.trusted_clock.after_truncation(),
             self_test_pending: maintenance.self_test_pending,
             damaged_checkpoints: std::mem::take(&mut maintenance.damaged_checkpoints),
             ..renewed
         };
 
         self.refresh_front(maintenance);
-        self.compaction.refresh(&maintenance.superblock);
         self.segments.handle_truncated(segments);
         self.scrub.clear_damage_from(self.segments.sealed_end());
         self.set_epoch(epoch);

@@ -243,7 +243,7 @@ impl Journal {
     /// Trims records that the durable state does not need.
     async fn trim(&self) -> Result<(), RaftLogError> {
         if let Some(lsn) = self.take_due_trim() {
-            self.run_in_worker(move |log| log.trim_with_reason(lsn, DropReason::Trim)).await?;
+            self.run_in_worker(move |log| log.retention.trim(&log, lsn, DropReason::Trim)).await?;
         }
         Ok(())
     }

@@ -225,7 +225,7 @@ impl Replica {
 
         // CATCH-UP-1.
         let horizon_lsn = writes.iter().map(RawWrite::horizon_lsn).max().unwrap_or(Lsn::NONE);
-        if horizon_lsn > shared.accepted_horizon_lsn() {
+        if horizon_lsn > shared.horizon.accepted_lsn() {
             return Err(RawError::NeedsCheckpoint { horizon_lsn });
         }
 
@@ -302,7 +302,7 @@ impl Replica {
             match state.writer.push_raw(write, commit) {
                 RawPush::Pushed => return Ok(state),
                 RawPush::Refused(fault) => {
-                    // The earlier writes were accepted, so the commit thread must still perform them.
+                    // The commit thread must still perform the earlier writes, which were accepted.
                     drop(state);
                     shared.commit_waker.wake_if_sleeping();
                     return Err(RawError::Refused(fault));

@@ -55,7 +55,7 @@ impl Replica {
     pub fn wanted_checkpoint(&self) -> Option<WantedCheckpoint> {
         let shared = self.shared();
         let start_lsn = shared.first_replayable_lsn();
-        let requested_lsn = shared.requested_horizon();
+        let requested_lsn = shared.horizon.requested_lsn(shared);
         if (start_lsn <= Lsn::FIRST && requested_lsn.is_none()) || shared.is_catching_up() {
             return None;
         }
@@ -157,9 +157,9 @@ impl CheckpointRepair {
         shared.checkpoint(lsn, Placement::Earlier, &mut |out| {
             io::copy(&mut received, out).map(drop)
         })?;
-        if shared.horizon_lsn() > Lsn::NONE || shared.requested_horizon().is_some() {
-            shared.raise_horizon(lsn)?;
-            shared.forget_requested_horizon();
+        if shared.horizon_lsn() > Lsn::NONE || shared.horizon.requested_lsn(shared).is_some() {
+            shared.horizon.raise(shared, lsn)?;
+            shared.horizon.forget_request();
         }
         Ok(())
     }

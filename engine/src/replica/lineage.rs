@@ -50,7 +50,7 @@ impl Replica {
     /// # Errors
     /// [`ChangeError::NoWayBack`] if the replica has no state from before the catch-up.
     pub fn way_back(&self) -> Result<Option<Lsn>, ChangeError> {
-        self.shared().way_back()
+        self.shared().horizon.way_back(self.shared())
     }
 
     /// Like [`Replica::begin_lineage`], and turns this replica into a standalone log:

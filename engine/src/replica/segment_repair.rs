@@ -446,7 +446,7 @@ impl SegmentRepair {
         shared.find_older_epochs(maintenance, None);
         shared.scrub.forget(self.segment.number());
         // Other repairs that need a checkpoint say so at their next attempt.
-        shared.forget_requested_horizon();
+        shared.horizon.forget_request();
 
         let mut counters = shared.counters.lock();
         counters.segments_spliced += 1;

@@ -155,7 +155,7 @@ impl LogShared {
         }
         // On a full disk, continue only for a plain segment that is going to be packed: packing
         // frees space, and requires the digest.
-        if !has_free_space && (is_packed || !self.shrinks_segments()) {
+        if !has_free_space && (is_packed || !self.compaction.shrinks_segments(&self.config)) {
             return Ok(Outcome::Interrupted);
         }
         if is_packed {

@@ -151,13 +151,13 @@ impl LogShared {
     /// The scrub thread. Runs until no work is left, compaction is turned on, or the log stops.
     fn run_scrub_thread(&self) {
         let _guard = self.poison_on_panic();
-        let compacts = self.is_compaction_on();
+        let compacts = self.compaction.is_on();
         if !compacts {
             set_thread_nice(NICE);
         }
         let mut unprotected = VecDeque::new();
         // Only a privileged thread can raise its priority again, so a new one takes over.
-        while self.can_scrub_continue() && compacts == self.is_compaction_on() {
+        while self.can_scrub_continue() && compacts == self.compaction.is_on() {
             let has_more = self.is_scrubbing() && self.do_segment_work(&mut unprotected);
             if self.run_job_step() || has_more {
                 continue;

@@ -11,8 +11,8 @@ pub(super) const CATCHING_UP: &[Mutation] = &[
         what: "catching up: a compacted batch needs no checkpoint",
         edits: &[(
             "replica/appending.rs",
-            "if horizon_lsn > shared.accepted_horizon_lsn() {",
-            "if false && horizon_lsn > shared.accepted_horizon_lsn() {",
+            "if horizon_lsn > shared.horizon.accepted_lsn() {",
+            "if false && horizon_lsn > shared.horizon.accepted_lsn() {",
         )],
         test: "all::replica::gaps::a_compacted_batch_needs_its_checkpoint",
     },
@@ -30,7 +30,7 @@ pub(super) const CATCHING_UP: &[Mutation] = &[
         what: "catching up: the replica prunes its own checkpoints",
         edits: &[(
             "log/checkpoints.rs",
-            "if placement == Placement::Earlier || self.way_back_lsn() > Lsn::NONE {",
+            "if placement == Placement::Earlier || self.horizon.has_way_back() {",
             "if placement == Placement::Earlier {",
         )],
         test: WAY_BACK,
@@ -75,7 +75,10 @@ pub(super) const CATCHING_UP: &[Mutation] = &[
     },
     Mutation {
         what: "catching up: retention drops the segments of the way back",
-        edits: &[("log/retention.rs", "if self.way_back_lsn() > Lsn::NONE {", "if false {")],
+        edits: &[
+            ("log/retention.rs", "if log.horizon.has_way_back() {", "if false {"),
+            ("log/retention.rs", "assert_droppable(log, maintenance, segment);", ""),
+        ],
         test: WAY_BACK,
     },
     Mutation {

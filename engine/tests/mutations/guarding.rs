@@ -38,7 +38,7 @@ pub(super) const GUARDING: &[Mutation] = &[
         what: "horizon: its checkpoint is pruned",
         edits: &[(
             "log/checkpoints.rs",
-            "pinned.extend(self.checkpoints_for_compaction());",
+            "pinned.extend(self.horizon.needed_checkpoints(self));",
             "pinned.clear();",
         )],
         test: "all::horizon::checkpoints::the_horizon_outlives_newer_checkpoints",
@@ -147,10 +147,14 @@ pub(super) const GUARDING: &[Mutation] = &[
         edits: &[
             (
                 "log/horizon.rs",
-                "match self.copy_checkpoint(lsn, &horizon_name(lsn)) {",
+                "match log.copy_checkpoint(lsn, &horizon_name(lsn)) {",
                 "match io::Result::Ok(()) {",
             ),
-            ("streams/compaction/mod.rs", "let _ = self.shared.ensure_horizon_copy();", ""),
+            (
+                "streams/compaction/mod.rs",
+                "let _ = self.shared.horizon.ensure_both_files(&self.shared);",
+                "",
+            ),
         ],
         test: "all::horizon::checkpoints::each_file_of_the_horizon_replaces_the_other",
     },

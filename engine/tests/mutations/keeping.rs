@@ -342,53 +342,65 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "checkpoints: records without a checkpoint are trimmed",
         edits: &[(
             "log/retention.rs",
-            "if self.config.trim_needs_checkpoint && maintenance.intact_checkpoints().count() < checkpoints_needed {",
+            "if log.config.trim_needs_checkpoint && maintenance.intact_checkpoints().count() < checkpoints_needed {",
             "if false && maintenance.intact_checkpoints().count() < checkpoints_needed {",
         )],
         test: "all::checkpoints::nothing_is_trimmed",
     },
     Mutation {
         what: "checkpoints: a trim passes the one that is being taken",
-        edits: &[(
-            "log/retention.rs",
-            "first_lsn_for_restore(maintenance).min(pending_checkpoint_lsn)",
-            "first_lsn_for_restore(maintenance)",
-        )],
+        edits: &[
+            (
+                "log/retention.rs",
+                "first_lsn_for_restore(maintenance).min(pending_checkpoint_lsn)",
+                "first_lsn_for_restore(maintenance)",
+            ),
+            ("log/retention.rs", "assert_droppable(log, maintenance, segment);", ""),
+        ],
         test: "all::checkpoints::the_records_after_an_unfinished_checkpoint_stay",
     },
     Mutation {
         what: "checkpoints: a trim passes the oldest one",
-        edits: &[(
-            "log/retention.rs",
-            "let lsn = lsn.min(self.trim_limit(&maintenance)).min(needed_lsn);",
-            "let lsn = lsn.min(needed_lsn);",
-        )],
+        edits: &[
+            (
+                "log/retention.rs",
+                "let lsn = lsn.min(trim_limit(log, &maintenance)).min(needed_lsn);",
+                "let lsn = lsn.min(needed_lsn);",
+            ),
+            ("log/retention.rs", "assert_droppable(log, maintenance, segment);", ""),
+        ],
         test: "all::checkpoints::trim_stops",
     },
     Mutation {
         what: "checkpoints: a trim goes up to the newest one",
-        edits: &[(
-            "log/checkpoints.rs",
-            "chain(before_active_segment).min()",
-            "chain(before_active_segment).max()",
-        )],
+        edits: &[
+            (
+                "log/checkpoints.rs",
+                "chain(before_active_segment).min()",
+                "chain(before_active_segment).max()",
+            ),
+            ("log/retention.rs", "assert_droppable(log, maintenance, segment);", ""),
+        ],
         test: "all::checkpoints::trim_stops",
     },
     Mutation {
         what: "checkpoints: retention passes the oldest one",
-        edits: &[(
-            "log/retention.rs",
-            "let is_needed = segment.extent().end_lsn > self.trim_limit(maintenance);",
-            "let is_needed = false;",
-        )],
+        edits: &[
+            (
+                "log/retention.rs",
+                "let is_needed = segment.extent().end_lsn > trim_limit(log, maintenance);",
+                "let is_needed = false;",
+            ),
+            ("log/retention.rs", "assert_droppable(log, maintenance, segment);", ""),
+        ],
         test: "all::checkpoints::retention_stops",
     },
     Mutation {
         what: "consumers: a trim does not wait for them",
         edits: &[(
             "log/retention.rs",
-            "let lsn = lsn.min(self.trim_limit(&maintenance)).min(needed_lsn);",
-            "let lsn = lsn.min(self.trim_limit(&maintenance));",
+            "let lsn = lsn.min(trim_limit(log, &maintenance)).min(needed_lsn);",
+            "let lsn = lsn.min(trim_limit(log, &maintenance));",
         )],
         test: "all::consumers::a_trim_waits_for_consumers",
     },

@@ -42,7 +42,7 @@ pub(super) const PACKING: &[Mutation] = &[
         what: "packing: retention counts packed lengths",
         edits: &[(
             "log/retention.rs",
-            "    segments.map(|segment| self.counted_bytes(segment)).sum()",
+            "    segments.map(|segment| counted_bytes(log, segment)).sum()",
             "    segments.map(|segment| segment.file_bytes()).sum()",
         )],
         test: "all::packing::retention_keeps_the_same_records",

@@ -73,20 +73,26 @@ pub(super) const REPLICATING: &[Mutation] = &[
     },
     Mutation {
         what: "replica: uncommitted records are trimmed",
-        edits: &[(
-            "log/retention.rs",
-            "let committed_lsn = if self.config.is_replica {",
-            "let committed_lsn = if false {",
-        )],
+        edits: &[
+            (
+                "log/retention.rs",
+                "let committed_lsn = if log.config.is_replica {",
+                "let committed_lsn = if false {",
+            ),
+            ("log/retention.rs", "assert_droppable(log, maintenance, segment);", ""),
+        ],
         test: "all::replica::keeping::a_replica_trims_only",
     },
     Mutation {
         what: "replica: the last committed record is trimmed",
-        edits: &[(
-            "log/retention.rs",
-            "Lsn::new(self.commit_lsn().get().saturating_sub(1))",
-            "self.commit_lsn()",
-        )],
+        edits: &[
+            (
+                "log/retention.rs",
+                "Lsn::new(log.commit_lsn().get().saturating_sub(1))",
+                "log.commit_lsn()",
+            ),
+            ("log/retention.rs", "assert_droppable(log, maintenance, segment);", ""),
+        ],
         test: "all::replica::keeping::a_replica_trims_only",
     },
     Mutation {

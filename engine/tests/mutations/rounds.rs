@@ -115,7 +115,7 @@ pub(super) const ROUNDS: &[Mutation] = &[
         what: "rounds: a restart loses the checkpoints of the undo window",
         edits: &[(
             "log/checkpoints.rs",
-            "if undo_lsn == 0 && self.is_compaction_on() {",
+            "if undo_lsn == 0 && self.compaction.is_on() {",
             "if false {",
         )],
         test: "all::horizon::rounds::frequent_restarts",
@@ -167,8 +167,8 @@ pub(super) const ROUNDS: &[Mutation] = &[
     Mutation {
         what: "rounds: an erasure by age uses a time that is no longer stored",
         edits: &[(
-            "log/retention/age.rs",
-            "stored_ms > 0 && self.depends_on_record_age()",
+            "log/retention/trusted_clock.rs",
+            "stored_ms > 0 && log.retention.depends_on_record_age(&log.config)",
             "stored_ms > 0",
         )],
         test: "all::clock::a_time_that_is_no_longer_stored_does_not_count",

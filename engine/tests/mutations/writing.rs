@@ -45,10 +45,11 @@ pub(super) const WRITING: &[Mutation] = &[
         edits: &[
             ("log/retention.rs", "superblock.first_lsn = first_lsn;", "let _ = &superblock;"),
             ("log/retention.rs", "superblock.first_segment = first_segment;", ""),
+            ("log/retention.rs", "segment.number() < stored.first_segment", "true"),
             (
                 "log/retention.rs",
-                "match self.remove_files(maintenance, segment, &name) {",
-                "let removed = self.remove_files(maintenance, segment, &name); \
+                "match remove_files(log, maintenance, segment, &name) {",
+                "let removed = remove_files(log, maintenance, segment, &name); \
                  if !matches!(&removed, Err(error) if error.kind() != io::ErrorKind::NotFound) { \
                  maintenance.superblock.change(|superblock| { superblock.first_lsn = first_lsn; \
                  superblock.first_segment = first_segment; })?; } \

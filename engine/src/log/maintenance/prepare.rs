@@ -195,7 +195,7 @@ impl LogShared {
         wanted: UnusedSegment,
     ) -> io::Result<PreparedSegment> {
         let UnusedSegment { number, bytes } = wanted;
-        if self.is_erasure_pending() {
+        if self.compaction.is_erasure_pending() {
             // ERASING-1. The new file may need their space.
             self.remove_spares(maintenance)?;
         }

@@ -54,7 +54,7 @@ impl LogShared {
     /// Creates the reserve before a new segment can use up its space. On a full disk, packing frees
     /// space, but needs the reserve to do so.
     pub(super) fn make_reserve_for_packing(&self) -> io::Result<()> {
-        let needs_reserve = self.shrinks_segments()
+        let needs_reserve = self.compaction.shrinks_segments(&self.config)
             && self.config.fork_reserve_bytes > 0
             && self.segments.len() > NEW_LOG_SEGMENTS_MAX;
         if needs_reserve {

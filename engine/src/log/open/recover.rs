@@ -75,10 +75,9 @@ impl Opening {
     ) -> Result<(), IoFailure> {
         let inflight_bytes_max = self.config.inflight_bytes_max as u64;
         let depends_on_record_age = self.config.depends_on_record_age();
-        // A log without a stored horizon starts with the time of its last batch, or with the
+        // A log without a stored trusted time starts with the time of its last batch, or with the
         // current time.
-        let age_horizon_ms =
-            if found.end.time_ms > 0 { found.end.time_ms } else { self.disk.now_ms() };
+        let trusted_ms = if found.end.time_ms > 0 { found.end.time_ms } else { self.disk.now_ms() };
         let end_lsn = found.end.lsn;
 
         self.superblock.change(|superblock| {
@@ -92,7 +91,7 @@ impl Opening {
             superblock.start_counter = report.start_counter;
             superblock.inflight_bytes_max = inflight_bytes_max;
             if superblock.age_horizon_ms == 0 && depends_on_record_age {
-                superblock.age_horizon_ms = age_horizon_ms;
+                superblock.age_horizon_ms = trusted_ms;
             }
         })
     }

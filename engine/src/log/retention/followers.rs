@@ -1,5 +1,6 @@
 //! Keeps segments that retention or a trim would drop, as long as a lagging follower needs them.
 
+use crate::Lsn;
 use crate::segment::Segment;
 use crate::sync::atomic::{AtomicU64, Ordering};
 
@@ -12,17 +13,17 @@ pub(crate) struct FollowerRetention {
     /// The most bytes that may be retained only for followers.
     bytes_max: AtomicU64,
     /// Dead records from this LSN on are retained, because the leader still stores them.
-    pub(crate) dead_lsn: AtomicU64,
+    dead_lsn: AtomicU64,
 }
 
 impl FollowerRetention {
     /// Keeps all segments until [`FollowerRetention::set`] is called.
-    pub(crate) fn keeping_all() -> FollowerRetention {
+    pub(super) fn keeping_all() -> FollowerRetention {
         FollowerRetention::new(0, u64::MAX)
     }
 
     /// Keeps no segment until [`FollowerRetention::set`] is called.
-    pub(crate) fn keeping_none() -> FollowerRetention {
+    pub(super) fn keeping_none() -> FollowerRetention {
         FollowerRetention::new(u64::MAX, 0)
     }
 
@@ -40,10 +41,15 @@ impl FollowerRetention {
         self.segment.store(segment, Ordering::Release);
     }
 
+    /// Keeps the dead records from `lsn` on.
+    pub(crate) fn keep_dead_from(&self, lsn: Lsn) {
+        self.dead_lsn.store(lsn.get(), Ordering::Release);
+    }
+
     /// Whether `segment` must be kept for a follower. `due_bytes` is the total that retention wants
     /// to drop, including this segment. If it exceeds `bytes_max`, the follower is too far behind
     /// to wait for.
-    pub(crate) fn keeps(&self, segment: u64, due_bytes: u64) -> bool {
+    pub(super) fn keeps(&self, segment: u64, due_bytes: u64) -> bool {
         segment >= self.segment.load(Ordering::Acquire)
             && due_bytes <= self.bytes_max.load(Ordering::Acquire)
     }

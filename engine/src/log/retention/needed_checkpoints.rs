@@ -14,6 +14,7 @@
 //!  NEEDED-1. A checkpoint is requested only if it is needed to free space. Test:
 //!      `a_log_that_drops_nothing_takes_no_extra_checkpoints`.
 
+use super::{Retention, trim_limit};
 use crate::Lsn;
 use crate::checkpoint::{self, CheckpointReader};
 use crate::format::checkpoint::Kind;
@@ -33,15 +34,18 @@ impl Log {
             return true;
         }
         let unsaved_lsn = Lsn::new(shared.checkpoints.unsaved_lsn.load(Ordering::Acquire));
-        if unsaved_lsn == Lsn::NONE && !shared.has_due_segment() {
+        if unsaved_lsn == Lsn::NONE && !shared.retention.has_due_segment(shared) {
             return false;
         }
         let maintenance = shared.lock_maintenance();
         let newest_lsn = maintenance.intact_checkpoints().next().unwrap_or(Lsn::FIRST);
         // Records were removed from streams, and no checkpoint covers the removal yet.
-        let has_unsaved_removals = newest_lsn < unsaved_lsn.min(shared.committed_end());
+        let has_unsaved_removals = newest_lsn < unsaved_lsn.min(committed_end(shared));
         has_unsaved_removals
-            || shared.unblocking_checkpoint_lsn(&maintenance).is_some_and(|lsn| newest_lsn <= lsn)
+            || shared
+                .retention
+                .unblocking_checkpoint_lsn(shared, &maintenance)
+                .is_some_and(|lsn| newest_lsn <= lsn)
     }
 
     /// Returns the LSN at which a checkpoint older than the newest one is needed before segments
@@ -50,11 +54,11 @@ impl Log {
     #[must_use]
     pub fn needs_earlier_checkpoint(&self) -> Option<Lsn> {
         let shared = &self.shared;
-        if !shared.has_due_segment() {
+        if !shared.retention.has_due_segment(shared) {
             return None;
         }
         let maintenance = shared.lock_maintenance();
-        let lsn = shared.unblocking_checkpoint_lsn(&maintenance)?;
+        let lsn = shared.retention.unblocking_checkpoint_lsn(shared, &maintenance)?;
         let has_later = maintenance.intact_checkpoints().any(|known| known > lsn);
         let exists = maintenance.intact_checkpoints().any(|known| known == lsn);
         (has_later && !exists && lsn >= shared.horizon_lsn()).then_some(lsn)
@@ -74,33 +78,33 @@ impl Log {
     }
 }
 
-impl LogShared {
+impl Retention {
     /// Records that the segment that ends at `end_lsn` is due, but could not be dropped.
     pub(crate) fn record_undroppable_segment(&self, end_lsn: Lsn) {
-        self.checkpoints.due_lsn.store(end_lsn.get(), Ordering::Release);
+        self.due_lsn.store(end_lsn.get(), Ordering::Release);
     }
 
     /// Whether the oldest segment is due and could not be dropped. Does not lock `maintenance`,
     /// whose holder may wait for the disk.
-    fn has_due_segment(&self) -> bool {
-        let due_lsn = Lsn::new(self.checkpoints.due_lsn.load(Ordering::Acquire));
-        self.segments.first().is_some_and(|first| first.extent().end_lsn == due_lsn)
-    }
-
-    /// The end of the records that are both committed and durable here.
-    fn committed_end(&self) -> Lsn {
-        self.commit_lsn().min(self.progress.durable_lsn())
+    fn has_due_segment(&self, log: &LogShared) -> bool {
+        let due_lsn = Lsn::new(self.due_lsn.load(Ordering::Acquire));
+        log.segments.first().is_some_and(|first| first.extent().end_lsn == due_lsn)
     }
 
     /// The LSN at which a checkpoint would release the segment that is due: the start of the newest
     /// segment with a committed record. `None` if no checkpoint would help.
-    fn unblocking_checkpoint_lsn(&self, maintenance: &Maintenance) -> Option<Lsn> {
-        let due_lsn = Lsn::new(self.checkpoints.due_lsn.load(Ordering::Acquire));
-        if !self.has_due_segment() || due_lsn <= self.trim_limit(maintenance) {
+    fn unblocking_checkpoint_lsn(&self, log: &LogShared, maintenance: &Maintenance) -> Option<Lsn> {
+        let due_lsn = Lsn::new(self.due_lsn.load(Ordering::Acquire));
+        if !self.has_due_segment(log) || due_lsn <= trim_limit(log, maintenance) {
             return None;
         }
-        let last_committed_lsn = Lsn::new(self.committed_end().get().saturating_sub(1));
-        let start_lsn = self.segments.find(last_committed_lsn)?.header.base_lsn;
+        let last_committed_lsn = Lsn::new(committed_end(log).get().saturating_sub(1));
+        let start_lsn = log.segments.find(last_committed_lsn)?.header.base_lsn;
         (due_lsn <= start_lsn).then_some(start_lsn)
     }
+}
+
+/// The end of the records that are both committed and durable here.
+fn committed_end(log: &LogShared) -> Lsn {
+    log.commit_lsn().min(log.progress.durable_lsn())
 }

@@ -46,7 +46,7 @@ impl SegmentRepair {
         if (lsn..=self.shared.progress.durable_lsn()).contains(&horizon_lsn) {
             return Ok(());
         }
-        self.shared.request_horizon(self.segment.number(), lsn);
+        self.shared.horizon.request(self.segment.number(), lsn);
         Err(SegmentRepairError::NeedsCheckpoint(lsn.max(horizon_lsn)))
     }
 
@@ -102,9 +102,9 @@ impl SegmentRepair {
         let source = Arc::clone(&self.rewriter.file);
         let progress = |_| shared.report_rewrite_progress();
         // COMPACTED-REPAIR-2. An unfinished erasure never returns to a segment that it has passed.
-        let is_erased = self.segment.header.base_lsn < shared.erased_lsn();
+        let is_erased = self.segment.header.base_lsn < shared.compaction.erased_lsn();
         if is_erased || self.segment.extent().is_compacted() {
-            let living = shared.living_at_horizon(self.segment.number())?;
+            let living = shared.horizon.living_records(shared, self.segment.number())?;
             return write_compacted(&*shared.disk, fetched, source, digest, &living, &progress);
         }
         Ok((rewrite(&*shared.disk, fetched, source, Storage::Packed, &progress)?, digest))

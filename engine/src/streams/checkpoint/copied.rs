@@ -57,7 +57,7 @@ impl ReplicaStreams {
             .and_then(|mut transfer| StreamTable::needed_level(&mut transfer))
             .map_err(|error| ChangeError::NotTaken(failed(error)))?;
         shared.raise_level(level.max(LEVEL_COMPACTION))?;
-        shared.install_checkpoint(lsn)
+        shared.horizon.install_checkpoint(shared, lsn)
     }
 
     /// Raises the format level of the log to what its newest checkpoint needs. Call it after saving

@@ -111,7 +111,7 @@ impl Compactor {
         });
         let job: Weak<Compactor> = Arc::downgrade(&compactor);
         *shared.scrub.job.lock() = Some(job);
-        *shared.compaction.read_living.lock() = Some(round::living_at_horizon);
+        shared.horizon.set_living_reader(round::living_at_horizon);
         compactor
     }
 
@@ -140,7 +140,10 @@ impl Compactor {
 
     /// The `end_lsn` of the erasure that this directory has not finished, if there is one.
     fn pending_erasure(&self) -> Option<Lsn> {
-        self.inputs.lock().erase_lsn.filter(|end_lsn| *end_lsn > self.shared.erased_lsn())
+        self.inputs
+            .lock()
+            .erase_lsn
+            .filter(|end_lsn| *end_lsn > self.shared.compaction.erased_lsn())
     }
 
     pub(super) fn status(&self) -> CompactionStatus {
@@ -149,7 +152,7 @@ impl Compactor {
             is_on: erase_lsn.is_some(),
             horizon_lsn: self.shared.horizon_lsn(),
             erase_lsn: erase_lsn.unwrap_or(Lsn::NONE),
-            erased_lsn: self.shared.erased_lsn(),
+            erased_lsn: self.shared.compaction.erased_lsn(),
             ..self.status.lock().clone()
         }
     }
@@ -182,7 +185,7 @@ impl Compactor {
             self.due_ms.store(0, Ordering::SeqCst);
             return true;
         }
-        self.shared.pin_checkpoint(Lsn::NONE);
+        self.shared.horizon.pin_checkpoint(Lsn::NONE);
         self.pause(work.erasure_wait.clone(), result.err());
         // Inputs that have changed during the step may have made the next one due.
         if *self.inputs.lock() != inputs {
@@ -204,7 +207,7 @@ impl Compactor {
             return Err(CompactionWait::CatchUp);
         }
         // The copy is missing after a full disk. A failure is repeated with the next round.
-        let _ = self.shared.ensure_horizon_copy();
+        let _ = self.shared.horizon.ensure_both_files(&self.shared);
         let before = self.checkpoint_limits(inputs);
         if let Some(end_lsn) = self.pending_erasure()
             && work.erasure_wait.is_none()

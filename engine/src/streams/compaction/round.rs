@@ -183,7 +183,7 @@ impl Round {
         };
         if check.step(shared, view)? {
             self.check = None;
-            shared.raise_horizon(lsn).map_err(failure)?;
+            shared.horizon.raise(shared, lsn).map_err(failure)?;
         }
         Ok(())
     }
@@ -243,7 +243,7 @@ fn count(status: &mut CompactionStatus, old_bytes: u64, new_bytes: u64) {
 
 /// Reads the living records from a checkpoint, and keeps that checkpoint from being pruned.
 pub(super) fn read_living(shared: &LogShared, lsn: Lsn) -> Result<LivingStreams, CompactionWait> {
-    shared.pin_checkpoint(lsn);
+    shared.horizon.pin_checkpoint(lsn);
     let living = CheckpointReader::open(&*shared.disk, Kind::State, lsn, shared.log_id)
         .and_then(|reader| LivingStreams::read(&mut BufReader::new(reader)))
         // If the checkpoint is damaged, the next round has to use another one.

@@ -310,7 +310,7 @@ impl ReplicaStreams {
         let lsns = first.header.base_lsn..first.extent().end_lsn;
 
         // Compaction needs no segment to be dropped, but stops at a consumer anywhere in the log.
-        if self.log.shared().is_compaction_on() {
+        if self.log.shared().compaction.is_on() {
             return match self.compaction().waits_for {
                 Some(CompactionWait::Consumer(name)) => Some(Holder::LogConsumer(name)),
                 _ => self.consumer_before(lsns.end),

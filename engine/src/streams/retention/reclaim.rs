@@ -35,6 +35,7 @@ use crate::format::checkpoint::Kind;
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::jobs::Job;
 use crate::log::DropReason;
+use crate::log::Retention;
 use crate::log::shared::LogShared;
 use crate::read::LogItem;
 use crate::streams::error::StreamError;
@@ -146,7 +147,7 @@ impl StreamRetention {
     /// `erasure_lsn` is the LSN that a checkpoint has to reach for an erasure, or 0.
     pub(in crate::streams) fn drop_dead(&self, erasure_lsn: Lsn) -> Option<u64> {
         let shared = self.log.shared();
-        let undo_ms = shared.undo_seconds()?.saturating_mul(1000);
+        let undo_ms = shared.compaction.undo_seconds(&shared.config)?.saturating_mul(1000);
         let is_disk_full = shared.lacks_space.load(Ordering::Acquire);
         // On a full disk, checkpoint as soon as possible, because only that can free space.
         let checkpoint_interval_ms = if is_disk_full {
@@ -187,7 +188,9 @@ impl StreamRetention {
     /// undone.
     pub(in crate::streams) fn reclaim_now(&self) -> Result<Lsn, StreamError> {
         let shared = self.log.shared();
-        let Some(undo_seconds) = shared.undo_seconds() else { return Ok(Lsn::NONE) };
+        let Some(undo_seconds) = shared.compaction.undo_seconds(&shared.config) else {
+            return Ok(Lsn::NONE);
+        };
         let _guard = shared.poison_on_panic();
         let mut state = self.reclaim.lock();
         let pass = Pass {
@@ -230,7 +233,7 @@ impl StreamRetention {
         let dead_segments = segments.iter().take_while(|segment| {
             segment.is_sealed()
                 && segment.extent().end_lsn <= needed_lsn
-                && (pass.is_disk_full || !shared.retention.keeps_dead_segment(segment))
+                && (pass.is_disk_full || !shared.retention.followers().keeps_dead_segment(segment))
         });
         let Some(last_dead) = dead_segments.last() else {
             return Ok(());
@@ -247,13 +250,13 @@ impl StreamRetention {
         let consumed_lsn = self.streams.with_table(StreamTable::consumed_lsn);
         let dead_lsn = confirmed_lsn.min(consumed_lsn);
         state.assert_may_drop(dead_lsn);
-        shared.trim_with_reason(dead_lsn, DropReason::Dead)?;
+        shared.retention.trim(shared, dead_lsn, DropReason::Dead)?;
         if let Some(remaining) = shared.segments.first()
             && remaining.extent().end_lsn <= dead_lsn
         {
             // A dead segment remains, because it cannot be dropped until another checkpoint is
             // taken.
-            shared.record_undroppable_segment(remaining.extent().end_lsn);
+            shared.retention.record_undroppable_segment(remaining.extent().end_lsn);
         }
         Ok(())
     }
@@ -316,7 +319,7 @@ impl StreamRetention {
             state.irreversible_lsn = state.irreversible_lsn.max(checkpoint_lsn);
         }
         let window_start_lsn =
-            view.lsn_at_time_or_damage(shared.trusted_time_ms().saturating_sub(pass.undo_ms))?;
+            view.lsn_at_time_or_damage(Retention::now_ms(shared).saturating_sub(pass.undo_ms))?;
         let undo_lsn = window_start_lsn.max(state.irreversible_lsn).max(shared.horizon_lsn());
         state.undo_lsn = undo_lsn;
         shared.checkpoints.undo_lsn.store(undo_lsn.get(), Ordering::SeqCst);
