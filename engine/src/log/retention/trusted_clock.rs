@@ -85,9 +85,8 @@ impl TrustedClock {
         store: &mut SuperblockStore,
     ) -> Result<(), IoFailure> {
         let time_ms = self.time_to_store_ms(log, store);
-        let stored_ms = store.current().age_horizon_ms;
-        if log.retention.depends_on_record_age(&log.config) && time_ms >= stored_ms + STORE_STEP_MS
-        {
+        let due_ms = store.current().age_horizon_ms.saturating_add(STORE_STEP_MS);
+        if log.retention.depends_on_record_age(&log.config) && time_ms >= due_ms {
             self.store(log, store)?;
         }
         Ok(())
