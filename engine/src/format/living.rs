@@ -1,7 +1,7 @@
 //! The set of records that are alive at one LSN. Compaction keeps these, and removes the other
 //! records of streams.
 //!
-//! `streams::living` builds the set from a checkpoint, and `compacted` applies it to batches.
+//! `LivingStreams` builds the set from a checkpoint, and `compacted` applies it to batches.
 //!
 //! Bounds: 32 bytes for each stream, and 24 more for each source of a branch.
 

@@ -13,7 +13,7 @@
 //!      Test: `a_checkpoint_before_the_last_segment_is_kept`.
 //!  CHECKPOINTS-5. Two more checkpoints are kept for a rollback: the newest one that is older than
 //!      `undo_seconds`, and its successor, which will replace it. These two only stop
-//!      `streams::reclaim` from dropping segments. Trims and retention still drop those segments,
+//!      `streams::retention` from dropping segments. Trims and retention still drop those segments,
 //!      and then remove the two checkpoints as well. Test:
 //!      `a_rollback_brings_deleted_streams_back`.
 //!
