@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use super::cluster::Cluster;
 use super::error::ClientError;
 use super::retry::{Idempotence, Route};
+use crate::status::parsed::ParsedStatus;
 use crate::wire::messages::{LogRead, Request, Response};
 use crate::wire::request::{Outcome, Reason, Visibility};
 use crate::{Lsn, LsnRange};
@@ -75,7 +76,7 @@ impl Search<'_> {
             return Ok(skipped.end);
         }
         // TIME-SEARCH-3. The server reports a gap as if the log began behind it.
-        let first_lsn = self.status().await?["first_lsn"].as_u64().map_or(skipped.end, Lsn::new);
+        let first_lsn = self.status().await?.first_lsn.map_or(skipped.end, Lsn::new);
         let start = skipped.start.max(first_lsn);
         if start >= skipped.end {
             return Ok(skipped.end);
@@ -191,18 +192,18 @@ impl Search<'_> {
         }
     }
 
-    async fn status(&mut self) -> Result<serde_json::Value, ClientError> {
+    async fn status(&mut self) -> Result<ParsedStatus, ClientError> {
         let Response::Json(status) = self.request(&Request::Status).await? else {
             return Err(ClientError::retryable(
                 "the server sent an unexpected response to a status request",
             ));
         };
-        Ok(serde_json::from_str(&status).unwrap_or_default())
+        Ok(ParsedStatus::from_text(&status))
     }
 
     /// Records below this LSN are committed, as far as the server knows.
     async fn commit_lsn(&mut self) -> Result<Lsn, ClientError> {
-        let commit_lsn = self.status().await?["commit_lsn"].as_u64().map(Lsn::new);
+        let commit_lsn = self.status().await?.commit_lsn.map(Lsn::new);
         commit_lsn.ok_or_else(|| {
             ClientError::retryable("the server's status lacks the field `commit_lsn`")
         })
