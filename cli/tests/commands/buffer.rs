@@ -100,7 +100,7 @@ fn said(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// MARK-1.
+/// BOOKMARK-1.
 #[test]
 #[ignore = "slow"]
 fn a_copy_of_a_buffer_loses_no_line() {
