@@ -28,7 +28,7 @@ use crate::segment::batches::Window;
 use crate::segment::fork;
 use crate::segment::open_segment;
 use crate::segment::{Extent, Segment, read_index, read_summary};
-use crate::streams::living_check::MissingRecords;
+use crate::streams::server::MissingRecords;
 use crate::wal::scan::Chain;
 use crate::{Corruption, Fault, IoFailure, Lsn, LsnRange, OpenError, Verdict, checkpoint};
 

@@ -16,7 +16,7 @@ use crate::format::BatchHeader;
 use crate::format::checkpoint::Kind;
 use crate::format::version::LEVEL_STREAMS;
 use crate::segment::batches::Window;
-use crate::streams::checkpoint_audit::CheckpointAudit;
+use crate::streams::CheckpointAudit;
 
 /// A damaged file whose content can be rebuilt from parity, or from the second copy.
 pub(super) struct RepairableFile {

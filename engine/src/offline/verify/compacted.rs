@@ -13,7 +13,7 @@ use crate::format::checkpoint::{Kind, file_name};
 use crate::format::version::LEVEL_STREAMS;
 use crate::format::{BatchHeader, Superblock};
 use crate::recovery::read_superblock;
-use crate::streams::living_check::LivingCheck;
+use crate::streams::server::LivingCheck;
 use crate::{Fault, Lsn, checkpoint};
 
 /// The horizon that the superblock has now.

@@ -3,7 +3,7 @@
 //! `saving` writes the current table, and `earlier` the table of a past LSN. `copied` installs the
 //! checkpoint of another replica or of a backup. `audit` finds a wrong checkpoint for a repair.
 
-pub(crate) mod audit;
+pub(super) mod audit;
 mod copied;
 mod earlier;
 pub(super) mod saving;

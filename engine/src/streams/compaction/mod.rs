@@ -19,7 +19,7 @@
 
 mod check;
 pub(super) mod living;
-pub(crate) mod living_check;
+pub(super) mod living_check;
 mod planning;
 pub(super) mod replayed_table;
 mod requests;
