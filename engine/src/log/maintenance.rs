@@ -146,6 +146,13 @@ impl LogShared {
 
         self.run_optional_steps(&mut maintenance);
         let result = self.run_required_steps(&mut maintenance);
+        // A full disk is not fatal: the next round retries the remaining steps. Any other failure
+        // poisons the log before another thread gets the lock.
+        if let Err(failure) = &result
+            && !failure.is_full()
+        {
+            self.fail(failure.clone());
+        }
         drop(maintenance);
 
         if self.has_threads {
@@ -158,15 +165,7 @@ impl LogShared {
             self.report_packing();
         }
 
-        match result {
-            Ok(needs_another_round) => needs_another_round,
-            // A full disk is not fatal: the next round retries the remaining steps.
-            Err(failure) if failure.is_full() => false,
-            Err(failure) => {
-                self.fail(failure);
-                false
-            }
-        }
+        result.unwrap_or(false)
     }
 
     /// Runs the steps of a round that may fail without harm.
@@ -297,7 +296,9 @@ impl LogShared {
         &self,
         change: impl FnOnce(&mut SuperblockStore) -> Result<T, IoFailure>,
     ) -> Result<T, ChangeError> {
-        let changed = change(&mut self.lock_maintenance_for_change()?.superblock);
+        let mut maintenance = self.lock_maintenance_for_change()?;
+        let changed = change(&mut maintenance.superblock);
+        // Poison under the lock: its next holder must not trust a superblock that was not stored.
         changed.map_err(|failure| self.handle_superblock_failure(failure))
     }
 

@@ -184,7 +184,7 @@ impl Retention {
         let lsn = lsn.min(trim_limit(log, &maintenance)).min(needed_lsn);
 
         let trimmed = self.drop_before(log, &mut maintenance, lsn, reason);
-        drop(maintenance);
+        // Poison under the lock: its next holder must not trust a superblock that was not stored.
         trimmed.map_err(|failure| log.handle_superblock_failure(failure))
     }
 
