@@ -17,6 +17,7 @@ mod kafka;
 mod manual;
 #[cfg(target_os = "linux")]
 mod netns;
+mod permissions;
 mod rollback;
 mod server;
 mod storage;

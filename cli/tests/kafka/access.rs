@@ -3,22 +3,12 @@
 use std::fs;
 use std::io::Read;
 
-use bytes::Bytes;
 use kafka_protocol::error::ResponseError as Error;
-use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 
-use super::client::{Connection, batch_of, produce_request, record, text};
+use super::client::{Connection, batch_of, log_in, produce_request, record};
 use super::start;
-use crate::common::serving::{Node, eventually};
+use crate::common::serving::eventually;
 use crate::common::{Scratch, answer, bare};
-
-fn log_in(node: &Node, secret: &str) -> Result<Connection, String> {
-    let mut kafka = Connection::to(node);
-    kafka.call(1, SaslHandshakeRequest::default().with_mechanism(text("PLAIN")));
-    let credentials = Bytes::from(format!("\0user\0{}", secret.trim()));
-    let response = kafka.call(2, SaslAuthenticateRequest::default().with_auth_bytes(credentials));
-    if response.error_code == 0 { Ok(kafka) } else { Err(format!("{response:?}")) }
-}
 
 /// KAFKACONN-2.
 #[test]

@@ -19,7 +19,7 @@ use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProdu
 use kafka_protocol::messages::{
     CreateTopicsRequest, FetchRequest, ListOffsetsRequest, MetadataRequest, MetadataResponse,
     OffsetCommitRequest, OffsetFetchRequest, ProduceRequest, RequestHeader, ResponseHeader,
-    TopicName,
+    SaslAuthenticateRequest, SaslHandshakeRequest, TopicName,
 };
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, StrBytes};
 use kafka_protocol::records::{
@@ -29,7 +29,7 @@ use serde_json::Value;
 
 use crate::common::serving::{Node, TIMEOUT};
 
-pub(super) trait Request: Encodable + HeaderVersion {
+pub(crate) trait Request: Encodable + HeaderVersion {
     const KEY: i16;
     type Response: Decodable + HeaderVersion;
 }
@@ -63,18 +63,26 @@ requests! {
     CreatePartitions: CreatePartitionsRequest, CreatePartitionsResponse;
     IncrementalAlterConfigs: IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse;
     DescribeCluster: DescribeClusterRequest, DescribeClusterResponse;
+    ApiVersions: ApiVersionsRequest, ApiVersionsResponse;
+    InitProducerId: InitProducerIdRequest, InitProducerIdResponse;
+    LeaveGroup: LeaveGroupRequest, LeaveGroupResponse;
+    DescribeGroups: DescribeGroupsRequest, DescribeGroupsResponse;
+    DeleteRecords: DeleteRecordsRequest, DeleteRecordsResponse;
+    DescribeConfigs: DescribeConfigsRequest, DescribeConfigsResponse;
+    AlterConfigs: AlterConfigsRequest, AlterConfigsResponse;
+    DescribeLogDirs: DescribeLogDirsRequest, DescribeLogDirsResponse;
 }
 
-pub(super) fn text(text: &str) -> StrBytes {
+pub(crate) fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-pub(super) fn topic(name: &str) -> TopicName {
+pub(crate) fn topic(name: &str) -> TopicName {
     text(name).into()
 }
 
 /// A record with this value, of a producer that is not idempotent.
-pub(super) fn record(value: &str) -> Record {
+pub(crate) fn record(value: &str) -> Record {
     Record {
         transactional: false,
         control: false,
@@ -97,14 +105,14 @@ pub(super) fn numbered(value: &str, sequence: i32) -> Record {
     Record { producer_id: 7, producer_epoch: 0, sequence, ..record(value) }
 }
 
-pub(super) fn batch_of(record: &Record) -> Vec<u8> {
+pub(crate) fn batch_of(record: &Record) -> Vec<u8> {
     let mut bytes = BytesMut::new();
     let options = RecordEncodeOptions { version: 2, compression: Compression::None };
     RecordBatchEncoder::encode(&mut bytes, [record], &options).unwrap();
     bytes.into()
 }
 
-pub(super) fn produce_request(name: &str, partition: i32, batch: Vec<u8>) -> ProduceRequest {
+pub(crate) fn produce_request(name: &str, partition: i32, batch: Vec<u8>) -> ProduceRequest {
     let data =
         PartitionProduceData::default().with_index(partition).with_records(Some(batch.into()));
     let data = TopicProduceData::default().with_name(topic(name)).with_partition_data(vec![data]);
@@ -112,7 +120,7 @@ pub(super) fn produce_request(name: &str, partition: i32, batch: Vec<u8>) -> Pro
 }
 
 /// A request for the partitions 0, 1, ... of a topic, from these offsets on.
-pub(super) fn fetch_request(name: &str, offsets: &[i64], partition_bytes: i32) -> FetchRequest {
+pub(crate) fn fetch_request(name: &str, offsets: &[i64], partition_bytes: i32) -> FetchRequest {
     let partitions = (0..).zip(offsets).map(|(index, offset)| {
         let partition = FetchPartition::default().with_partition(index);
         partition.with_fetch_offset(*offset).with_partition_max_bytes(partition_bytes)
@@ -127,14 +135,14 @@ pub(super) fn records_in(partition: &PartitionData) -> Vec<Record> {
     sets.into_iter().flat_map(|set| set.records).collect()
 }
 
-pub(super) struct Connection {
+pub(crate) struct Connection {
     pub(super) socket: TcpStream,
     /// The versions of the requests without a response.
     versions: VecDeque<i16>,
 }
 
 impl Connection {
-    pub(super) fn to(node: &Node) -> Connection {
+    pub(crate) fn to(node: &Node) -> Connection {
         let status: Value = serde_json::from_str(&node.status()).unwrap();
         let socket =
             TcpStream::connect(status["advertised"]["kafka"][0].as_str().unwrap()).unwrap();
@@ -170,7 +178,7 @@ impl Connection {
         Some(R::Response::decode(&mut frame, version).unwrap())
     }
 
-    pub(super) fn call<R: Request>(&mut self, version: i16, request: R) -> R::Response {
+    pub(crate) fn call<R: Request>(&mut self, version: i16, request: R) -> R::Response {
         self.send(version, &[request]);
         self.receive::<R>().expect("a response")
     }
@@ -243,4 +251,12 @@ impl Connection {
             code => Err(code),
         }
     }
+}
+
+pub(crate) fn log_in(node: &Node, secret: &str) -> Result<Connection, String> {
+    let mut kafka = Connection::to(node);
+    kafka.call(1, SaslHandshakeRequest::default().with_mechanism(text("PLAIN")));
+    let credentials = Bytes::from(format!("\0user\0{}", secret.trim()));
+    let response = kafka.call(2, SaslAuthenticateRequest::default().with_auth_bytes(credentials));
+    if response.error_code == 0 { Ok(kafka) } else { Err(format!("{response:?}")) }
 }

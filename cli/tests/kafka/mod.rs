@@ -1,7 +1,7 @@
 //! Kafka's protocol, request by request. `clients/kafka.rs` has the tests with real clients.
 
 mod access;
-mod client;
+pub(crate) mod client;
 mod cluster;
 mod groups;
 mod limits;

@@ -1,0 +1,400 @@
+//! Every Kafka request without permission, in the newest version that the server offers.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+
+use bytes::Bytes;
+use kafka_protocol::error::ResponseError as Error;
+use kafka_protocol::messages::{
+    AlterConfigsRequest, ApiKey, ApiVersionsRequest, CreatePartitionsRequest, CreateTopicsRequest,
+    DeleteGroupsRequest, DeleteRecordsRequest, DeleteTopicsRequest, DescribeClusterRequest,
+    DescribeConfigsRequest, DescribeGroupsRequest, DescribeLogDirsRequest, FindCoordinatorRequest,
+    GroupId, HeartbeatRequest, IncrementalAlterConfigsRequest, InitProducerIdRequest,
+    JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, ListGroupsRequest, ListOffsetsRequest,
+    MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, SyncGroupRequest,
+    alter_configs_request, create_partitions_request, create_topics_request,
+    delete_records_request, describe_configs_request, describe_groups_response,
+    describe_log_dirs_request, incremental_alter_configs_request, join_group_request,
+    leave_group_request, list_offsets_request, metadata_request, offset_commit_request,
+    offset_fetch_request,
+};
+use kafka_protocol::protocol::StrBytes;
+
+use super::Permission::{Append, Group, Manage, Read};
+use super::{Permission, Server, assert_reveals_nothing};
+use crate::common::Scratch;
+use crate::kafka::client::{
+    Connection, Request, batch_of, fetch_request, log_in, produce_request, record, text, topic,
+};
+
+const TOPIC: &str = "treasury.ledger";
+const GROUP: &str = "billing";
+const FIRST_GENERATION: i32 = 1;
+const RESOURCE_TOPIC: i8 = 2;
+const RESOURCE_BROKER: i8 = 4;
+
+/// The requests that anybody may send, with the reason.
+const OPEN: [(ApiKey, &str); 3] = [
+    (ApiKey::ApiVersions, "a client needs the versions for its login"),
+    (ApiKey::SaslHandshake, "begins a login"),
+    (ApiKey::SaslAuthenticate, "is the login"),
+];
+
+/// Who is refused. No response may reveal a secret, whatever its error code.
+#[derive(Clone, Copy)]
+enum Rule {
+    /// A client without a token, the outsider, and a token that lacks one of these.
+    Needs(&'static [Permission]),
+    /// A client without a token.
+    NeedsLogin,
+    /// Nobody: the response has only what the client may see.
+    Filtered,
+}
+
+struct Case {
+    key: ApiKey,
+    rule: Rule,
+    /// Returns the error code.
+    send: fn(&mut Client) -> i16,
+}
+
+const fn case(key: ApiKey, rule: Rule, send: fn(&mut Client) -> i16) -> Case {
+    Case { key, rule, send }
+}
+
+/// In an order in which all succeed for the owner.
+const CASES: &[Case] = &[
+    case(ApiKey::Produce, Rule::Needs(&[Append]), produce),
+    case(ApiKey::Fetch, Rule::Needs(&[Read]), fetch),
+    case(ApiKey::ListOffsets, Rule::Needs(&[Read]), list_offsets),
+    case(ApiKey::InitProducerId, Rule::NeedsLogin, init_producer_id),
+    case(ApiKey::Metadata, Rule::Needs(&[]), |client| metadata(client, Some(TOPIC))),
+    case(ApiKey::Metadata, Rule::Needs(&[]), |client| metadata(client, Some("treasury.auto"))),
+    case(ApiKey::Metadata, Rule::Filtered, |client| metadata(client, None)),
+    case(ApiKey::DescribeCluster, Rule::NeedsLogin, describe_cluster),
+    case(ApiKey::DescribeLogDirs, Rule::NeedsLogin, describe_all_sizes),
+    case(ApiKey::DescribeLogDirs, Rule::Filtered, describe_one_size),
+    case(ApiKey::FindCoordinator, Rule::Needs(&[Group]), find_coordinator),
+    case(ApiKey::Heartbeat, Rule::Needs(&[Group]), heartbeat),
+    case(ApiKey::SyncGroup, Rule::Needs(&[Group]), sync_group),
+    case(ApiKey::OffsetCommit, Rule::Needs(&[Group, Read]), |client| commit(client, 1)),
+    case(ApiKey::OffsetFetch, Rule::Needs(&[Group, Read]), fetch_one_offset),
+    case(ApiKey::OffsetFetch, Rule::Needs(&[Group]), fetch_all_offsets),
+    case(ApiKey::DescribeGroups, Rule::Needs(&[Group]), |client| group(client).error_code),
+    case(ApiKey::ListGroups, Rule::NeedsLogin, list_groups),
+    case(ApiKey::JoinGroup, Rule::Needs(&[Group]), |client| join_group(client).error_code),
+    case(ApiKey::LeaveGroup, Rule::Needs(&[Group]), leave_group),
+    case(ApiKey::DeleteGroups, Rule::Needs(&[Group]), delete_group),
+    case(ApiKey::DescribeConfigs, Rule::Needs(&[]), |one| configs(one, RESOURCE_TOPIC, TOPIC)),
+    case(ApiKey::DescribeConfigs, Rule::NeedsLogin, |one| configs(one, RESOURCE_BROKER, "1")),
+    case(ApiKey::AlterConfigs, Rule::Needs(&[Manage]), replace_configs),
+    case(ApiKey::IncrementalAlterConfigs, Rule::Needs(&[Manage]), edit_configs),
+    case(ApiKey::CreateTopics, Rule::Needs(&[Manage]), |client| create(client, "treasury.new")),
+    case(ApiKey::CreatePartitions, Rule::Needs(&[Manage]), create_partitions),
+    case(ApiKey::DeleteRecords, Rule::Needs(&[Manage]), delete_records),
+    case(ApiKey::DeleteTopics, Rule::Needs(&[Manage]), delete_topic),
+];
+
+struct Client {
+    connection: Connection,
+    is_owner: bool,
+    /// The newest version of each request, from ApiVersions.
+    versions: BTreeMap<i16, i16>,
+    /// Of the owner's member in the group.
+    member_id: StrBytes,
+    /// The key of the last request.
+    last_key: Option<i16>,
+}
+
+impl Client {
+    fn new(server: &Server, secret: Option<&str>, member_id: &StrBytes) -> Client {
+        let mut connection = match secret {
+            Some(secret) => log_in(&server.node, secret).unwrap(),
+            None => Connection::to(&server.node),
+        };
+        let offered = connection.call(0, ApiVersionsRequest::default()).api_keys;
+        Client {
+            connection,
+            is_owner: secret == Some(server.owner.as_str()),
+            versions: offered.iter().map(|api| (api.api_key, api.max_version)).collect(),
+            member_id: member_id.clone(),
+            last_key: None,
+        }
+    }
+
+    fn call<R: Request<Response: Debug> + Debug>(&mut self, request: R) -> R::Response {
+        let sent = format!("{request:?}");
+        let response = self.connection.call(self.versions[&R::KEY], request);
+        if !self.is_owner {
+            assert_reveals_nothing(&sent, &format!("{response:?}"));
+        }
+        self.last_key = Some(R::KEY);
+        response
+    }
+
+    fn assert_is_refused(&mut self, case: &Case) {
+        let refusals = [
+            Error::TopicAuthorizationFailed,
+            Error::GroupAuthorizationFailed,
+            Error::ClusterAuthorizationFailed,
+        ];
+        let code = (case.send)(self);
+        assert!(refusals.iter().any(|error| error.code() == code), "{:?}: {code}", case.key);
+    }
+
+    fn assert_succeeds(&mut self, case: &Case) {
+        assert_eq!((case.send)(self), 0, "{:?}", case.key);
+        assert_eq!(self.last_key, Some(case.key as i16), "the case sends another request");
+    }
+}
+
+/// Creates a topic with a record, and a group with a member and an offset.
+fn set_up(server: &Server) -> Client {
+    let mut owner = Client::new(server, Some(&server.owner), &text(""));
+    assert_eq!(create(&mut owner, TOPIC), 0);
+    assert_eq!(produce(&mut owner), 0);
+    // The first join only gets an id.
+    owner.member_id = join_group(&mut owner).member_id;
+    assert_eq!(join_group(&mut owner).generation_id, FIRST_GENERATION);
+    assert_eq!(sync_group(&mut owner), 0);
+    assert_eq!(commit(&mut owner, 0), 0);
+    owner
+}
+
+#[test]
+fn each_request_refuses_a_client_without_permission() {
+    let scratch = Scratch::new();
+    let server = Server::start(&scratch, &["--kafka", "127.0.0.1:0"]);
+    let mut owner = set_up(&server);
+    for key in owner.versions.keys().map(|key| ApiKey::try_from(*key).unwrap()) {
+        let is_open = OPEN.iter().any(|(open, _)| *open == key);
+        assert!(is_open || CASES.iter().any(|case| case.key == key), "{key:?} has no case");
+    }
+    assert!(log_in(&server.node, "cairnlog_unknown").is_err());
+
+    let mut anonymous = Client::new(&server, None, &owner.member_id);
+    let mut outsider = Client::new(&server, Some(&server.outsider), &owner.member_id);
+    let state_before = server.state();
+    let group_before = group(&mut owner);
+    for case in CASES {
+        match case.rule {
+            Rule::Needs(permissions) => {
+                anonymous.assert_is_refused(case);
+                outsider.assert_is_refused(case);
+                for secret in permissions.iter().map(|needed| &server.lacking[needed]) {
+                    Client::new(&server, Some(secret), &owner.member_id).assert_is_refused(case);
+                }
+            }
+            Rule::NeedsLogin => {
+                anonymous.assert_is_refused(case);
+                outsider.assert_succeeds(case);
+            }
+            Rule::Filtered => {
+                anonymous.assert_succeeds(case);
+                outsider.assert_succeeds(case);
+            }
+        }
+        assert_eq!(server.state(), state_before, "{:?}", case.key);
+        assert_eq!(group(&mut owner), group_before, "{:?}", case.key);
+    }
+
+    for case in CASES {
+        owner.assert_succeeds(case);
+    }
+}
+
+fn produce(client: &mut Client) -> i16 {
+    let request = produce_request(TOPIC, 0, batch_of(&record("doubloon")));
+    client.call(request).responses[0].partition_responses[0].error_code
+}
+
+fn fetch(client: &mut Client) -> i16 {
+    client.call(fetch_request(TOPIC, &[0], 1 << 20)).responses[0].partitions[0].error_code
+}
+
+fn list_offsets(client: &mut Client) -> i16 {
+    let partition = list_offsets_request::ListOffsetsPartition::default().with_timestamp(-1);
+    let wanted = list_offsets_request::ListOffsetsTopic::default()
+        .with_name(topic(TOPIC))
+        .with_partitions(vec![partition]);
+    let request = ListOffsetsRequest::default().with_topics(vec![wanted]);
+    client.call(request).topics[0].partitions[0].error_code
+}
+
+fn init_producer_id(client: &mut Client) -> i16 {
+    client.call(InitProducerIdRequest::default().with_transactional_id(None)).error_code
+}
+
+/// Describes all topics, or one, which is created if it is missing.
+fn metadata(client: &mut Client, name: Option<&str>) -> i16 {
+    let wanted = metadata_request::MetadataRequestTopic::default().with_name(name.map(topic));
+    let request = MetadataRequest::default()
+        .with_topics(name.map(|_| vec![wanted]))
+        .with_allow_auto_topic_creation(true);
+    client.call(request).topics.first().map_or(0, |topic| topic.error_code)
+}
+
+fn describe_cluster(client: &mut Client) -> i16 {
+    client.call(DescribeClusterRequest::default()).error_code
+}
+
+fn describe_all_sizes(client: &mut Client) -> i16 {
+    client.call(DescribeLogDirsRequest::default().with_topics(None)).results[0].error_code
+}
+
+fn describe_one_size(client: &mut Client) -> i16 {
+    let wanted = describe_log_dirs_request::DescribableLogDirTopic::default()
+        .with_topic(topic(TOPIC))
+        .with_partitions(vec![0]);
+    let request = DescribeLogDirsRequest::default().with_topics(Some(vec![wanted]));
+    let result = client.call(request).results.remove(0);
+    assert_eq!(result.topics.iter().any(|topic| !topic.partitions.is_empty()), client.is_owner);
+    result.error_code
+}
+
+fn group_id() -> GroupId {
+    text(GROUP).into()
+}
+
+fn find_coordinator(client: &mut Client) -> i16 {
+    client.call(FindCoordinatorRequest::default().with_key(text(GROUP))).error_code
+}
+
+fn join_group(client: &mut Client) -> JoinGroupResponse {
+    let protocol = join_group_request::JoinGroupRequestProtocol::default()
+        .with_name(text("range"))
+        .with_metadata(Bytes::from(TOPIC));
+    let request = JoinGroupRequest::default()
+        .with_group_id(group_id())
+        .with_member_id(client.member_id.clone())
+        .with_session_timeout_ms(1_800_000)
+        .with_protocol_type(text("consumer"))
+        .with_protocols(vec![protocol]);
+    client.call(request)
+}
+
+fn sync_group(client: &mut Client) -> i16 {
+    let request = SyncGroupRequest::default()
+        .with_group_id(group_id())
+        .with_member_id(client.member_id.clone())
+        .with_generation_id(FIRST_GENERATION);
+    client.call(request).error_code
+}
+
+fn heartbeat(client: &mut Client) -> i16 {
+    let request = HeartbeatRequest::default()
+        .with_group_id(group_id())
+        .with_member_id(client.member_id.clone())
+        .with_generation_id(FIRST_GENERATION);
+    client.call(request).error_code
+}
+
+fn commit(client: &mut Client, offset: i64) -> i16 {
+    let partition = offset_commit_request::OffsetCommitRequestPartition::default()
+        .with_committed_offset(offset)
+        .with_committed_metadata(Some(text("courier")));
+    let offsets = offset_commit_request::OffsetCommitRequestTopic::default()
+        .with_name(topic(TOPIC))
+        .with_partitions(vec![partition]);
+    let request = OffsetCommitRequest::default()
+        .with_group_id(group_id())
+        .with_member_id(client.member_id.clone())
+        .with_generation_id_or_member_epoch(FIRST_GENERATION)
+        .with_topics(vec![offsets]);
+    client.call(request).topics[0].partitions[0].error_code
+}
+
+fn fetch_one_offset(client: &mut Client) -> i16 {
+    let wanted = offset_fetch_request::OffsetFetchRequestTopic::default()
+        .with_name(topic(TOPIC))
+        .with_partition_indexes(vec![0]);
+    let request = OffsetFetchRequest::default().with_group_id(group_id());
+    client.call(request.with_topics(Some(vec![wanted]))).topics[0].partitions[0].error_code
+}
+
+fn fetch_all_offsets(client: &mut Client) -> i16 {
+    let request = OffsetFetchRequest::default().with_group_id(group_id());
+    client.call(request.with_topics(None)).error_code
+}
+
+fn group(client: &mut Client) -> describe_groups_response::DescribedGroup {
+    client.call(DescribeGroupsRequest::default().with_groups(vec![group_id()])).groups.remove(0)
+}
+
+fn list_groups(client: &mut Client) -> i16 {
+    client.call(ListGroupsRequest::default()).error_code
+}
+
+fn leave_group(client: &mut Client) -> i16 {
+    let member =
+        leave_group_request::MemberIdentity::default().with_member_id(client.member_id.clone());
+    let request = LeaveGroupRequest::default().with_group_id(group_id());
+    client.call(request.with_members(vec![member])).error_code
+}
+
+fn delete_group(client: &mut Client) -> i16 {
+    let request = DeleteGroupsRequest::default().with_groups_names(vec![group_id()]);
+    client.call(request).results[0].error_code
+}
+
+fn configs(client: &mut Client, kind: i8, name: &str) -> i16 {
+    let resource = describe_configs_request::DescribeConfigsResource::default()
+        .with_resource_type(kind)
+        .with_resource_name(text(name))
+        .with_configuration_keys(None);
+    let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+    client.call(request).results[0].error_code
+}
+
+fn replace_configs(client: &mut Client) -> i16 {
+    let config = alter_configs_request::AlterableConfig::default()
+        .with_name(text("retention.ms"))
+        .with_value(Some(text("8000000")));
+    let resource = alter_configs_request::AlterConfigsResource::default()
+        .with_resource_type(RESOURCE_TOPIC)
+        .with_resource_name(text(TOPIC))
+        .with_configs(vec![config]);
+    let request = AlterConfigsRequest::default().with_resources(vec![resource]);
+    client.call(request).responses[0].error_code
+}
+
+fn edit_configs(client: &mut Client) -> i16 {
+    let config = incremental_alter_configs_request::AlterableConfig::default()
+        .with_name(text("retention.ms"))
+        .with_value(Some(text("9000000")));
+    let resource = incremental_alter_configs_request::AlterConfigsResource::default()
+        .with_resource_type(RESOURCE_TOPIC)
+        .with_resource_name(text(TOPIC))
+        .with_configs(vec![config]);
+    let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+    client.call(request).responses[0].error_code
+}
+
+fn create(client: &mut Client, name: &str) -> i16 {
+    let new = create_topics_request::CreatableTopic::default()
+        .with_name(topic(name))
+        .with_num_partitions(1)
+        .with_replication_factor(1);
+    client.call(CreateTopicsRequest::default().with_topics(vec![new])).topics[0].error_code
+}
+
+fn create_partitions(client: &mut Client) -> i16 {
+    let grown = create_partitions_request::CreatePartitionsTopic::default()
+        .with_name(topic(TOPIC))
+        .with_count(2);
+    client.call(CreatePartitionsRequest::default().with_topics(vec![grown])).results[0].error_code
+}
+
+fn delete_records(client: &mut Client) -> i16 {
+    let partition = delete_records_request::DeleteRecordsPartition::default().with_offset(1);
+    let trimmed = delete_records_request::DeleteRecordsTopic::default()
+        .with_name(topic(TOPIC))
+        .with_partitions(vec![partition]);
+    let request = DeleteRecordsRequest::default().with_topics(vec![trimmed]);
+    client.call(request).topics[0].partitions[0].error_code
+}
+
+fn delete_topic(client: &mut Client) -> i16 {
+    let request = DeleteTopicsRequest::default().with_topic_names(vec![topic(TOPIC)]);
+    client.call(request).responses[0].error_code
+}

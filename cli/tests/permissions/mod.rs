@@ -1,0 +1,114 @@
+//! Sends every HTTP route and every Kafka request without permission. Each handler checks
+//! permissions itself, so one that forgets it would allow everything.
+//!
+//! A request must be refused, change nothing, and reveal none of [`SECRETS`]. At the end the owner
+//! sends the same request, whose success shows that only the permission was missing. The lists of
+//! routes and requests come from the server, so a new one fails these tests until it has a case.
+
+mod http;
+#[cfg(feature = "kafka")]
+mod kafka;
+mod routes;
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::common::http::exchange;
+use crate::common::serving::{Node, serve};
+use crate::common::{Scratch, answer, bare};
+
+/// The owner's basin, stream, record, consumer and issued token.
+const SECRETS: [&str; 5] = ["treasury", "ledger", "doubloon", "billing", "courier"];
+
+/// Together, these show all that a request could change.
+const VIEWS: [&str; 6] = [
+    "GET /v1/access-tokens",
+    "GET /v1/basins",
+    "GET /v1/basins/treasury",
+    "GET /v1/streams",
+    "GET /v1/streams/treasury%2Fledger",
+    "GET /page/api/consumers?stream=treasury/ledger",
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Permission {
+    Read,
+    Append,
+    Manage,
+    Group,
+    Issue,
+}
+
+impl Permission {
+    const ALL: [Self; 5] = [Self::Read, Self::Append, Self::Manage, Self::Group, Self::Issue];
+
+    fn flag(self, streams: &str, groups: &str) -> String {
+        match self {
+            Self::Read => format!("--read={streams}"),
+            Self::Append => format!("--append={streams}"),
+            Self::Manage => format!("--manage={streams}"),
+            Self::Group => format!("--group={groups}"),
+            Self::Issue => "--issue".to_owned(),
+        }
+    }
+}
+
+/// A server, and the secrets of its tokens.
+struct Server {
+    node: Node,
+    /// Has all permissions.
+    owner: String,
+    /// Has all permissions, but for other streams and groups.
+    outsider: String,
+    /// Each has all permissions for the owner's streams and groups, except one.
+    lacking: BTreeMap<Permission, String>,
+}
+
+impl Server {
+    fn start(scratch: &Scratch, flags: &[&str]) -> Server {
+        let file = scratch.path().join("tokens.toml");
+        let add = |name: &str, streams: &str, groups: &str, except: Option<Permission>| {
+            let granted = Permission::ALL.into_iter().filter(|one| Some(*one) != except);
+            let mut token = bare("token");
+            token.arg(name).args(granted.map(|one| one.flag(streams, groups)));
+            String::from_utf8(answer(token.arg("--file").arg(&file))).unwrap().trim().to_owned()
+        };
+        let owner = add("owner", "", "", None);
+        let outsider = add("outsider", "elsewhere/", "elsewhere", None);
+        let lacking = Permission::ALL
+            .map(|one| (one, add(&format!("no-{one:?}"), "treasury", "billing", Some(one))));
+        let own_flags = ["--segment-bytes", "4MiB", "--token-file", file.to_str().unwrap()];
+        let node = serve(scratch, &[&own_flags[..], flags].concat());
+        let basin = exchange(&node.http, "PUT /v1/basins/treasury", &bearer(&owner), "").unwrap();
+        assert_eq!(basin.status, 201, "{basin:?}");
+        Server { node, owner, outsider, lacking: lacking.into() }
+    }
+
+    /// What the owner sees. The end of the log would not do: the server appends records of its own.
+    fn state(&self) -> Vec<Value> {
+        let mut views = Vec::new();
+        for request in VIEWS {
+            let response = exchange(&self.node.http, request, &bearer(&self.owner), "").unwrap();
+            assert_eq!(response.status, 200, "{request}: {response:?}");
+            let mut view: Value = serde_json::from_str(&response.body).unwrap();
+            // The second element is the time that a claim has left.
+            for claim in view["claims"].as_array_mut().into_iter().flatten() {
+                claim[1] = Value::Null;
+            }
+            views.push(view);
+        }
+        views
+    }
+}
+
+fn bearer(secret: &str) -> String {
+    format!("authorization: Bearer {secret}\r\n")
+}
+
+/// A response may repeat what its request has named.
+fn assert_reveals_nothing(request: &str, response: &str) {
+    for secret in SECRETS.into_iter().filter(|secret| !request.contains(secret)) {
+        assert!(!response.contains(secret), "{request} reveals {secret}: {response}");
+    }
+}
