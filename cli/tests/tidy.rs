@@ -192,6 +192,49 @@ fn invariants_of_streams_are_checked() {
     assert!(unchecked.is_empty(), "no assertion and no test repeats {unchecked:?}");
 }
 
+/// The terms that the module comment of a file defines: those in italics.
+fn terms_of_header(text: &str) -> Vec<String> {
+    let lines = text.lines().map_while(|line| line.strip_prefix("//!"));
+    let header = lines.map(str::trim).collect::<Vec<_>>().join(" ");
+    let without_code: String = header.split('`').step_by(2).collect();
+    let prose = without_code.replace("**", "").replace(" * ", " ");
+    prose.split('*').skip(1).step_by(2).map(str::to_owned).collect()
+}
+
+/// The terms that a page defines: the first column of each table that has the heading `term`.
+fn terms_of_page(page: &str) -> Vec<String> {
+    let mut terms = Vec::new();
+    for table in page.split("\n| term |").skip(1) {
+        for row in table.lines().skip(2).map_while(|line| line.strip_prefix("| ")) {
+            let cell = row.trim_start_matches('[').split([']', '|']).next().unwrap_or_default();
+            let names = cell.split(',').map(str::trim);
+            terms.extend(names.filter(|name| !name.starts_with('`')).map(str::to_owned));
+        }
+    }
+    terms
+}
+
+/// A term with two definitions soon has two meanings.
+#[test]
+fn terms_are_defined_once() {
+    let mut terms_by_file: BTreeMap<String, Vec<String>> =
+        all().into_iter().map(|(name, text)| (name, terms_of_header(&text))).collect();
+    for name in [".github/GLOSSARY.md", "cli/docs/concepts.md", "replication/PROTOCOL.md"] {
+        let terms = terms_of_page(&fs::read_to_string(root().join(name)).expect(name));
+        assert!(terms.len() > 5, "the terms of {name} were found");
+        terms_by_file.insert(name.to_owned(), terms);
+    }
+    let mut files_by_term: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for (name, terms) in &terms_by_file {
+        for term in terms {
+            let singular = term.strip_suffix('s').unwrap_or(term).to_lowercase();
+            files_by_term.entry(singular).or_default().push(name);
+        }
+    }
+    files_by_term.retain(|_, files| files.len() > 1);
+    assert!(files_by_term.is_empty(), "defined more than once: {files_by_term:#?}");
+}
+
 /// `autotests` is off, so cargo ignores a file that nothing names.
 #[test]
 fn every_test_file_runs() {
