@@ -2,7 +2,7 @@
 //! damage before a reader runs into it. The scrub thread also packs and compacts old segments
 //! (`packing`, `compacting`).
 //!
-//! A *round* checks all sealed segments. This file runs one on request, and `round` the periodic
+//! Each round checks all sealed segments. This file runs one on request, and `round` the periodic
 //! ones. `thread` shares the scrub thread among its jobs, `segment` scrubs one segment,
 //! `checkpoints` the checkpoints, and `pace` limits the rate. `offline::repair` works on logs that
 //! no process has open.

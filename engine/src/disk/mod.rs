@@ -5,8 +5,7 @@
 //! feature `sim`, on a simulated disk with power cuts. This folder has the only unsafe code of the
 //! workspace.
 //!
-//! The *medium* is the persistent storage, as opposed to the page cache. A *name* is a directory
-//! entry.
+//! A *name* is a directory entry.
 
 mod backend;
 mod buffer;

@@ -3,11 +3,7 @@
 //!
 //! Layout: FORMAT.md, "Envelopes". This module decodes, validates and encodes them. No I/O.
 //!
-//! Terms:
-//! - The *stream time* of a record is derived from its client's timestamp, and never decreases
-//!   within a stream.
-//! - A *command* is a record that sets the fencing token of its stream, or trims the stream.
-//! - A *tombstone* is any other record with a null body.
+//! A *tombstone* is a record with a null body that is not a command.
 //!
 //! Invariants
 //!  ENVELOPE-1. No input causes a panic or an allocation, and a valid envelope encodes to the same

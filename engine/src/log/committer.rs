@@ -1,7 +1,7 @@
 //! The second half of the append path: decides which thread writes a batch, and wakes the threads
 //! that wait for the batch.
 //!
-//! One thread at a time, the *driver*, hands writes to the disk:
+//! One thread at a time, the driver of the writer, hands writes to the disk:
 //!  - If there is no driver, an appending thread writes its own batch, so a lone append needs no
 //!    second thread. Meanwhile the next batch fills. When the write is durable, the driver stops,
 //!    and a thread that waits for the next batch takes over.

@@ -5,7 +5,7 @@
 //! [`Writer::handle_completion`] accepts its result, and [`Writer::handle_prepared`] accepts a new
 //! segment. Files are opaque handles, and time is an argument.
 //!
-//! A record is first in the *open* batch (`open_batch`). Closing the batch assigns its position in
+//! A record is first in the *open batch* (`open_batch`). Closing the batch assigns its position in
 //! a segment (`assign`) and makes it a *ready* write. Open and ready batches are *pending*. A write
 //! is then *in flight* until it and all earlier writes have completed. A follower adds ready writes
 //! directly (`replicated`). `disk_full` handles writes that fail because the disk is full.

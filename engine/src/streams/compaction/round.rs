@@ -1,5 +1,5 @@
-//! One *round* of compaction: goes through the segments before a checkpoint, and rewrites those
-//! that gain enough. Each step reads or rewrites one segment.
+//! One round of compaction: goes through the segments before a checkpoint, and rewrites those that
+//! gain enough. Each step reads or rewrites one segment.
 //!
 //! Invariants
 //!  ROUND-1. The checkpoint is checked, and has become the horizon, before a record is removed.

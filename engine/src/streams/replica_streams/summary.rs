@@ -1,8 +1,8 @@
 //! A periodic summary of all streams. Operators get three kinds of warning from it:
 //! - A consumer has missed records, because they were removed before it processed them.
 //! - The log's retention *overrules* a stream: it removes records that the stream would keep.
-//! - A *holder* (a stream, consumer or record) pins the oldest segment, and so keeps removed
-//!   records on the disk.
+//! - A *segment holder* (a stream, consumer or record) pins the oldest segment, and so keeps
+//!   removed records on the disk.
 //!
 //! Bounds: a consumer is reported each time it begins to miss records. At most [`OVERRULED_MAX`]
 //! streams are reported because their records are removed early.

@@ -1,6 +1,6 @@
 //! Reclaims disk space: drops the oldest segments of a log when all their records are dead.
 //!
-//! The work is done in periodic *passes*. A *plain* record is one that belongs to no stream. A
+//! The work is done in periodic passes. A *plain* record is one that belongs to no stream. A
 //! deletion can be undone for [`Config::undo_seconds`](crate::Config::undo_seconds), so a record
 //! counts as dead only if a checkpoint older than that shows it as removed. If the disk is full,
 //! the newest checkpoint is used instead. Consumers of the log, other replicas and the backup keep
