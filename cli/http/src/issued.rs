@@ -1,6 +1,6 @@
 //! Authorizes a request that carries an issued token, in its `Authorization` header or in its URL.
 //!
-//! Invariants, with their tests in tests/s2/tokens.rs
+//! Invariants, with their tests in tests/http/s2/tokens.rs
 //!  URLTOKEN-1. Proxies log URLs, so a URL carries only an issued token that reads, lasts at most
 //!      [`URL_LIFETIME_MAX`], and is used to read the records of a stream. Test:
 //!      `a_url_carries_only_a_short_lived_reader`.

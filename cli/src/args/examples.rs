@@ -2,7 +2,7 @@
 //!
 //! A text is a heading, followed by indented examples with empty lines between them. An example may
 //! start with a comment line. Each one becomes a code block in cli/docs/reference.md, which
-//! `tests/manual/reference.sh` runs.
+//! `tests/programs/manual/reference.sh` runs.
 
 pub(super) const START: &str = "Get started:
   cairnlog serve --dir my-log &

@@ -15,7 +15,7 @@
 //!  APPENDCMD-3. With `--producer`, lines that the servers already hold at the requested level are
 //!               skipped. With `--print-lsn` they are resubmitted as duplicates, which returns
 //!               their LSNs.
-//!               Test: `a_named_input_gets_its_lsns_again` in tests/server.rs.
+//!               Test: `a_named_input_gets_its_lsns_again` in tests/server/mod.rs.
 //!
 //! Bounds: memory holds the longest line and the appends in flight, whose number `local` or the
 //! client limits. A stream in a directory, or with `--buffer`, has one batch in flight. At the

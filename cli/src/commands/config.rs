@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //!  CONFIG-1. `serve` with only the printed file has the same configuration.
-//!            Test: `config_is_what_serve_reads` in tests/cli.rs.
+//!            Test: `config_is_what_serve_reads` in tests/commands/directory.rs.
 
 use cairnlog_replication::certificates_in;
 use cairnlog_replication::frontend::Tokens;

@@ -8,7 +8,7 @@
 //! | `partitions` | finds the other partitions of a Kafka topic |
 //! | `report` | collects the results, and prints them |
 //!
-//! Invariants, with tests in tests/erasure.rs
+//! Invariants, with tests in tests/erasure/mod.rs
 //!  ERASE-COMMAND-1. The exit code is 0 only if everything is erased. Tests: all of them.
 //!  ERASE-COMMAND-2. Nothing is erased unless the named stream was deleted by this run, in a log
 //!      that the erasure covers. Test: `a_mistyped_name_erases_nothing`.

@@ -13,7 +13,7 @@ fn the_page_works() {
     let scratch = Scratch::new();
     let packages = Scratch::new();
     let server = serve(&scratch, &[]);
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/page.test.mjs");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/web_ui/page.test.mjs");
     let mut test = node(&packages, &programs, script);
     answer(test.env("SERVER_URL", format!("http://{}", server.http)));
     server.stop();
@@ -40,7 +40,8 @@ fn a_browser_shows_the_cluster() {
     answer(create.args(["--keep-bytes", "1GiB", "--expire-idle", "7d"]));
     cluster.kill(3);
 
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/page-cluster.test.mjs");
+    let script =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/web_ui/page-cluster.test.mjs");
     let mut test = node(&scratch, &programs, script);
     test.env("SERVER_URL", format!("http://{}", cluster.nodes[&2].http));
     answer(test.env("TOKEN", admin).env("NARROW_TOKEN", narrow));

@@ -2,10 +2,11 @@
 //!
 //! Invariants
 //!  LIVE-1. A reader gets no records that arrive after its token was revoked: the permission is
-//!      checked after each wait. Test: `a_revoked_token_reads_no_more` in cli/tests/http.rs.
+//!      checked after each wait. Test: `a_revoked_token_reads_no_more` in
+//!      cli/tests/http/durable/mod.rs.
 //!  LIVE-2. A waiting reader postpones the idle expiry of its stream: no single wait is longer than
 //!      [`renewal_interval`]. Test: `a_reader_that_waits_keeps_its_stream` in
-//!      cli/tests/s2/responses.rs.
+//!      cli/tests/http/s2/responses.rs.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,7 +6,7 @@
 //! Invariants
 //!  NOTES-1. Only this module reaches such streams: the engine refuses other appends to them, and
 //!      descriptions and lists leave them out. Test: `the_state_of_the_server_is_hidden` in
-//!      cli/tests/s2/tokens.rs.
+//!      cli/tests/http/s2/tokens.rs.
 //!  NOTES-2. A read includes every change that was acknowledged before it began, on any node.
 //!
 //! Bounds: a folder has at most 100,000 notes, and a text at most 4 KiB.

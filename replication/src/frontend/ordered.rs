@@ -6,7 +6,7 @@
 //!  ORDERED-1. No piece is stored after an earlier one has failed: one append is in flight, and the
 //!      writer ends at its first error. Exception: with [`OrderedWriter::outliving_refusals`], a
 //!      refused or invalid piece is dropped, and the writer continues with the next one. Test:
-//!      `nothing_is_stored_behind_a_refused_frame` in cli/tests/s2/sessions.rs.
+//!      `nothing_is_stored_behind_a_refused_frame` in cli/tests/http/s2/sessions.rs.
 //!  ORDERED-2. Joining changes no result: a piece is stored if it would have been stored alone, and
 //!      gets the same kind of receipt. Tests: `joined_frames_get_their_own_times` there, and
 //!      `pieces_are_joined_only_if_their_conditions_agree`.

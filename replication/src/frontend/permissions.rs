@@ -5,7 +5,7 @@
 //!      during a request. Test: `permissions_follow_their_secret`.
 //!  PERMISSIONS-2. An issued token passes only checks of an [`Operation`], and only if both its
 //!      scope and the present permissions of its issuer allow that. Test:
-//!      `a_token_has_no_more_than_its_issuer` in cli/tests/s2/tokens.rs.
+//!      `a_token_has_no_more_than_its_issuer` in cli/tests/http/s2/tokens.rs.
 
 use std::fmt;
 use std::sync::Arc;

@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //!  CONDITION-1. The condition of a write is evaluated or refused, never ignored.
-//!      Test: `writes_have_conditions` in tests/http.rs.
+//!      Test: `writes_have_conditions` in tests/http/durable/mod.rs.
 //!  CONDITION-2. If a write specifies an ETag in `If-Match`, no other write comes between the state
 //!      that the ETag identifies and this write. See [`apply_conditions`].
 

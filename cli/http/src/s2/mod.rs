@@ -24,9 +24,9 @@
 //!
 //! Invariants
 //!  S2API-1. A mutating request either honors all of its conditions, or is rejected. Test:
-//!      `changes_refuse_conditions_of_the_other_door` in tests/s2.rs.
+//!      `changes_refuse_conditions_of_the_other_door` in tests/http/s2/mod.rs.
 //!  S2API-2. A response reflects a single snapshot of its stream. A committed change is never
-//!      reported as an error. Tests: tests/s2/responses.rs.
+//!      reported as an error. Tests: tests/http/s2/responses.rs.
 
 mod append;
 mod basins;

@@ -4,7 +4,7 @@
 //! Invariants
 //!  S2PREFIX-1. Every response and event reports the position at which to continue, even if it
 //!      contains no records. Otherwise the reader of an inactive prefix would scan the same part of
-//!      the log repeatedly. Test: `a_folder_is_followed` in tests/work.rs.
+//!      the log repeatedly. Test: `a_folder_is_followed` in tests/work/mod.rs.
 
 use std::time::Duration;
 

@@ -11,7 +11,7 @@
 //!
 //! Invariants
 //!  S2WHOLE-1. A trim needs the permission `manage`, so a client that may only append cannot remove
-//!      records. Test: `a_trim_needs_the_permission_to_manage` in tests/s2/whole.rs.
+//!      records. Test: `a_trim_needs_the_permission_to_manage` in tests/http/s2/whole.rs.
 
 use std::borrow::Cow;
 

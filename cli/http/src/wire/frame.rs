@@ -8,7 +8,7 @@
 //!
 //! Invariants
 //!  FRAMING-1. A frame needs memory for the bytes that have arrived, and not for the length that it
-//!      declares. Test: `declared_lengths_take_no_memory` in tests/s2/sessions.rs.
+//!      declares. Test: `declared_lengths_take_no_memory` in tests/http/s2/sessions.rs.
 //!
 //! Bounds: [`FRAME_BYTES_MAX`].
 #![expect(clippy::big_endian_bytes, reason = "S2 defines the byte order of its frames")]

@@ -9,13 +9,15 @@
 //! Invariants
 //!  LINEBUFFER-1. The servers store every line exactly once, even after a kill: they know how
 //!                many lines of the buffer they have.
-//!                Test: `a_buffer_survives_its_command` in tests/terminal.rs.
+//!                Test: `a_buffer_survives_its_command` in tests/commands/terminal.rs.
 //!  LINEBUFFER-2. While the input is open, only a permanent error ends the command.
-//!                Test: `a_lasting_error_ends_a_command_with_a_buffer` in tests/terminal.rs.
+//!                Test: `a_lasting_error_ends_a_command_with_a_buffer` in
+//!                tests/commands/terminal.rs.
 //!  LINEBUFFER-3. Unsent lines go to the log and the stream for which they were added.
-//!                Test: `kept_lines_stay_with_their_stream` in tests/terminal.rs.
+//!                Test: `kept_lines_stay_with_their_stream` in tests/commands/terminal.rs.
 //!  LINEBUFFER-4. Corruption loses only the lines in damaged batches. The command reports them, and
-//!                fails on exit. Test: `damage_costs_only_the_damaged_lines` in tests/buffer.rs.
+//!                fails on exit. Test: `damage_costs_only_the_damaged_lines` in
+//!                tests/commands/buffer.rs.
 //!
 //! Units: lines are counted from 0, so line N is the record with LSN N + 1.
 

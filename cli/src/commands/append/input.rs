@@ -6,7 +6,7 @@
 //! Invariants
 //!  INPUT-1. Only the lines that cannot be stored are skipped. With `--producer`, which
 //!           counts lines, such a line is an error.
-//!           Test: `a_bad_line_costs_no_other_one` in tests/streams.rs.
+//!           Test: `a_bad_line_costs_no_other_one` in tests/commands/streams.rs.
 
 use std::error::Error;
 use std::fmt;

@@ -3,7 +3,7 @@
 //!
 //! Invariants
 //!  JSONLINE-1. A printed record is parsed to the same body, key, headers and timestamp.
-//!              Test: `a_copy_through_json_is_exact` in tests/whole_records.rs.
+//!              Test: `a_copy_through_json_is_exact` in tests/commands/whole_records.rs.
 //!
 //! Bounds: memory holds a small multiple of the line, however many headers it has.
 

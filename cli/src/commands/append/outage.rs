@@ -3,7 +3,8 @@
 //!
 //! Invariants
 //!  OUTAGE-1. While the input is open, the command waits for servers. After that, the client's own
-//!            time limit applies. Test: `a_service_outlives_an_outage` in tests/terminal.rs.
+//!            time limit applies. Test: `a_service_outlives_an_outage` in
+//!            tests/commands/terminal.rs.
 
 use std::time::Duration;
 

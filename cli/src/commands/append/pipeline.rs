@@ -9,10 +9,10 @@
 //!
 //! Invariants
 //!  PIPELINE-1. Batches are submitted again only after a refusal that proves that none of them is
-//!              stored. Test: `a_late_bad_line_keeps_the_order` in tests/streams.rs.
+//!              stored. Test: `a_late_bad_line_keeps_the_order` in tests/commands/streams.rs.
 //!  PIPELINE-2. Skipped lines are reported once, and in the order of the input.
 //!              Test: `json_lines_keep_their_order_with_many_batches_in_flight` in
-//!              tests/whole_records.rs.
+//!              tests/commands/whole_records.rs.
 //!
 //! Bounds: the batches that the client allows in flight, up to [`IN_FLIGHT_BYTES_MAX`] of lines,
 //! and [`QUEUED_BATCHES_MAX`] more.

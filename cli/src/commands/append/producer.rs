@@ -5,9 +5,10 @@
 //!
 //! Invariants
 //!  NAMEDINPUT-1. An input with fewer lines than the log holds under its name is refused.
-//!                Test: `a_named_input_is_stored_once` in tests/cli.rs.
+//!                Test: `a_named_input_is_stored_once` in tests/commands/directory.rs.
 //!  NAMEDINPUT-2. An input is refused if the last line that it would skip differs from the stored
-//!                one. Test: `another_input_under_a_used_name_is_refused` in tests/buffer.rs.
+//!                one. Test: `another_input_under_a_used_name_is_refused` in
+//!                tests/commands/buffer.rs.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

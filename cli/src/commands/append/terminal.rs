@@ -3,10 +3,10 @@
 //!
 //! Invariants
 //!  TERMINAL-1. No line is submitted after Ctrl-C, and the summary counts all earlier lines.
-//!              Test: `ctrl_c_says_how_many_records_are_stored` in tests/terminal.rs.
+//!              Test: `ctrl_c_says_how_many_records_are_stored` in tests/commands/terminal.rs.
 //!  TERMINAL-2. If the input is a pipe, its writer gets a grace period after a signal. What it
 //!              still writes is stored.
-//!              Test: `what_a_service_says_while_it_stops_is_stored` in tests/terminal.rs.
+//!              Test: `what_a_service_says_while_it_stops_is_stored` in tests/commands/terminal.rs.
 //!
 //! Bounds: after Ctrl-C the command ends within [`RESPONSES_TIMEOUT`], or immediately after a
 //! second Ctrl-C.

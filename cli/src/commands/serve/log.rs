@@ -12,7 +12,7 @@
 //!
 //! Invariants
 //!  EVENTLOG-1. Every line of `serve` begins with its time, and contains the id of its node.
-//!              Test: `every_line_has_a_time_and_a_node` in tests/server.rs.
+//!              Test: `every_line_has_a_time_and_a_node` in tests/server/mod.rs.
 //!
 //! Bounds: at most [`QUEUED_EVENTS_MAX`] events are queued for the writer thread.
 

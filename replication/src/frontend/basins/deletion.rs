@@ -9,7 +9,7 @@
 //!  BASINDELETE-2. The note is deleted last, so the client can retry after a failure. Test:
 //!      `an_interrupted_deletion_can_be_retried`, in the same file.
 //!  BASINDELETE-3. Creation on demand ends first, or busy clients would recreate their streams.
-//!      Test: `busy_clients_leave_no_stream_in_a_deleted_basin` in cli/tests/s2/basins.rs.
+//!      Test: `busy_clients_leave_no_stream_in_a_deleted_basin` in cli/tests/http/s2/basins.rs.
 //!  BASINDELETE-4. A deletion reaches no later basin or stream with the same name. Test:
 //!      `a_slow_deletion_spares_the_next_basin` in tests/node_streams/basins.rs.
 //!

@@ -8,7 +8,7 @@
 //!  SHARED-2. A chunk holds memory only until the last of its readers has it: the registry keeps
 //!      weak references.
 //!  SHARED-3. Each reader gets each record once: a read is shared only by readers that are at its
-//!      first record. Test: `each_reader_gets_the_log` in cli/tests/http/many_readers.rs.
+//!      first record. Test: `each_reader_gets_the_log` in cli/tests/http/durable/many_readers.rs.
 
 use std::any::{Any, TypeId};
 use std::collections::HashMap;

@@ -3,7 +3,7 @@
 //! Each is a note in log 1, which expires with the token. An *issuer* is a token of the token file
 //! with `issue = true`.
 //!
-//! Invariants, with their tests in cli/tests/s2/tokens.rs
+//! Invariants, with their tests in cli/tests/http/s2/tokens.rs
 //!  ISSUED-1. Only an issuer issues tokens, and it lists and revokes only its own. Test:
 //!      `only_issuers_manage_their_own_tokens`.
 //!  ISSUED-2. A token is valid only in the lineage in which it was issued, so a rollback revives no

@@ -7,9 +7,10 @@
 //!  TOKENS-1. The duration of a lookup does not depend on how much of a secret is correct.
 //!      See `hashes_are_equal` and `TokenFile::find`.
 //!  TOKENS-2. A changed file takes effect at the next reload. While the file cannot be read, the
-//!      previous tokens stay in use. Test: `a_changed_file_is_used` in cli/tests/http.rs.
+//!      previous tokens stay in use. Test: `a_changed_file_is_used` in
+//!      cli/tests/http/durable/mod.rs.
 //!  TOKENS-3. A waiting reader gets no more records once its token is revoked.
-//!      Test: `a_revoked_token_reads_no_more` in cli/tests/http.rs.
+//!      Test: `a_revoked_token_reads_no_more` in cli/tests/http/durable/mod.rs.
 
 pub(super) mod cache;
 mod file;

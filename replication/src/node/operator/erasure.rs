@@ -7,9 +7,9 @@
 //! Invariants
 //!  ERASURE-1. The leader reports on every member and configured or connected standby, and only
 //!      that node's own response counts as "erased". Test: `a_node_that_is_down_erases_later` in
-//!      cli/tests/erasure.rs.
+//!      cli/tests/erasure/mod.rs.
 //!  ERASURE-2. A node deletes copies only for an erasure that it knows to be committed. Test:
-//!      `copies_stay_without_an_erasure` in cli/tests/erasure.rs.
+//!      `copies_stay_without_an_erasure` in cli/tests/erasure/mod.rs.
 //!
 //! Bounds: the leader waits [`RESPONSE_TIMEOUT`] and ten round trips for the other nodes.
 

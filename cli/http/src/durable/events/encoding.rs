@@ -3,7 +3,7 @@
 //! Invariants
 //!  SSEDATA-1. The text of a record never terminates an event. Test: `text_stays_in_its_event`.
 //!  SSEDATA-2. An event does not change the text of a record, except for the line ends in
-//!      [`Encoding::LenientText`]. Test: `events_keep_every_text` in tests/http.rs.
+//!      [`Encoding::LenientText`]. Test: `events_keep_every_text` in tests/http/durable/mod.rs.
 
 use std::fmt::Write;
 

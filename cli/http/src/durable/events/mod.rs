@@ -7,9 +7,9 @@
 //!
 //! Invariants
 //!  SSE-1. If an append closes a stream, live readers receive its records before they are told that
-//!      the stream is closed. Test: `a_reader_gets_the_last_records` in tests/http.rs.
+//!      the stream is closed. Test: `a_reader_gets_the_last_records` in tests/http/durable/mod.rs.
 //!  SSE-2. An `EventSource` that reconnects gets each record once: the id of an event is the offset
-//!      after it. Test: `an_event_source_comes_back` in tests/http.rs.
+//!      after it. Test: `an_event_source_comes_back` in tests/http/durable/mod.rs.
 //!
 //! Bounds: a response lasts at most [`DURATION_MAX`]. Then the client reconnects.
 

@@ -5,10 +5,10 @@
 //!  S2APPENDS-1. A terminal frame follows the acknowledgements of all earlier appends. Unless its
 //!      status is 504, no append without an acknowledgement was stored. Tests:
 //!      `nothing_is_stored_behind_a_refused_frame` and `a_stopping_node_ends_its_sessions` in
-//!      tests/s2/sessions.rs, and tests/s2/sessions/outcomes.rs.
+//!      tests/http/s2/sessions.rs, and tests/http/s2/sessions/outcomes.rs.
 //!  S2APPENDS-2. A session whose client reads no acknowledgement ends after [`UNREAD_TIME_MAX`],
 //!      and frees its memory. Tests: `a_session_that_nobody_reads_is_dropped`, and
-//!      tests/s2/sessions/stalled.rs.
+//!      tests/http/s2/sessions/stalled.rs.
 //!
 //! Bounds: those of the frames, and of the [`OrderedWriter`].
 

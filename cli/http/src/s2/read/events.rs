@@ -4,12 +4,12 @@
 //! Invariants
 //!  S2EVENTS-1. The response ends with `[DONE]` only if the read is complete, and not after an
 //!      error, because a client treats `[DONE]` as the end of the stream. Test:
-//!      `a_stopping_node_says_so` in tests/s2.rs.
+//!      `a_stopping_node_says_so` in tests/http/s2/mod.rs.
 //!  S2EVENTS-2. An `EventSource` that reconnects continues after a record that is too long, and
 //!      never in another stream of the same name. Tests: `events_continue_behind_a_long_record`
-//!      and `events_belong_to_one_stream` in tests/s2.rs.
+//!      and `events_belong_to_one_stream` in tests/http/s2/mod.rs.
 //!  S2EVENTS-3. An `EventSource` that reconnects before its first batch misses no record. Test:
-//!      `a_reader_at_the_tail_resumes_where_it_waited` in tests/s2/responses.rs.
+//!      `a_reader_at_the_tail_resumes_where_it_waited` in tests/http/s2/responses.rs.
 
 use std::fmt;
 

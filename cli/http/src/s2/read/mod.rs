@@ -3,7 +3,7 @@
 //!
 //! Invariants
 //!  S2READ-1. A read that finds records returns at least one, or is refused.
-//!      Test: `a_long_record_names_the_other_door` in tests/s2.rs.
+//!      Test: `a_long_record_names_the_other_door` in tests/http/s2/mod.rs.
 //!
 //! Bounds: a response or an event contains one batch. While memory is scarce, a batch is limited to
 //! [`SMALL_BATCH_BYTES`], or to a single record if that record is longer.

@@ -3,7 +3,7 @@
 //!
 //! Invariants
 //!  S2ONCE-1. The records and the tail in a response are consistent: both come from the same lookup
-//!      of the stream. Test: `a_read_describes_one_state` in tests/s2/responses.rs.
+//!      of the stream. Test: `a_read_describes_one_state` in tests/http/s2/responses.rs.
 
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 //! Invariants
 //!  S2READS-1. The response ends without a terminal frame only if the read is complete, because
 //!      a client takes that for the end of its records. Tests: `a_stopping_node_ends_its_sessions`
-//!      and `sessions_belong_to_one_stream` in tests/s2/sessions.rs.
+//!      and `sessions_belong_to_one_stream` in tests/http/s2/sessions.rs.
 
 use axum::http::request::Parts;
 use bytes::Bytes;

@@ -5,8 +5,8 @@
 //!  S2CONFIG-1. The storage class and the mode `arrival` alone never raise the format level of a
 //!      log, because versions without options accept them too. Below that level they are not
 //!      stored. Those versions have no created basins, so in such a basin `arrival` is always
-//!      stored. Tests: `old_requests_keep_the_format_level` in tests/s2/whole.rs, and
-//!      `a_follower_serves_a_basin_in_two_logs` in tests/s2/basins.rs.
+//!      stored. Tests: `old_requests_keep_the_format_level` in tests/http/s2/whole.rs, and
+//!      `a_follower_serves_a_basin_in_two_logs` in tests/http/s2/basins.rs.
 
 use cairnlog_replication::frontend::{BasinInfo, NodeStreams, StreamConfig};
 use cairnlog_replication::{ClientError, OptionsChange, StreamInfo, StreamOptions, TimestampMode};

@@ -3,7 +3,7 @@
 //! Invariants
 //!  S2DEMAND-1. The basin is looked up, and the header `s2-stream-config` is parsed, only after the
 //!      stream was found to be missing. So a request for an existing stream depends on neither.
-//!      Test: `appends_and_reads_create_streams` in tests/s2/basins.rs.
+//!      Test: `appends_and_reads_create_streams` in tests/http/s2/basins.rs.
 //!  S2DEMAND-2. The client needs the right to create the stream. Test:
 //!      `creation_on_demand_needs_the_right_to_create`, in the same file.
 

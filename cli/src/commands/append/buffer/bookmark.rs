@@ -18,7 +18,7 @@
 //!
 //! Invariants
 //!  BOOKMARK-1. A line counts as stored only if the servers got that line.
-//!          Test: `a_copy_of_a_buffer_loses_no_line` in tests/buffer.rs.
+//!          Test: `a_copy_of_a_buffer_loses_no_line` in tests/commands/buffer.rs.
 
 use std::hash::{BuildHasher, RandomState};
 

@@ -3,9 +3,9 @@
 //!
 //! Invariants
 //!  BUFFERDIR-1. A log of another program is never repaired.
-//!               Test: `a_damaged_log_that_is_no_buffer_stays` in tests/buffer.rs.
+//!               Test: `a_damaged_log_that_is_no_buffer_stays` in tests/commands/buffer.rs.
 //!  BUFFERDIR-2. The disk has space for two segments, because a segment is dropped only after the
-//!               next one has begun. Test: `a_small_disk_is_enough` in tests/buffer.rs.
+//!               next one has begun. Test: `a_small_disk_is_enough` in tests/commands/buffer.rs.
 
 use std::fs::{self, File};
 use std::ops::ControlFlow;
