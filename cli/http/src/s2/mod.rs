@@ -16,8 +16,7 @@
 //!
 //! The records of one stream can also be sent as `protobuf`, and in sessions of `frames`.
 //!
-//! S2 groups streams into *basins*, which map to prefixes of stream names here. The *tail* of a
-//! stream is its current end.
+//! The *tail of a stream* is its current end.
 //!
 //! A request that uses an unsupported S2 feature, such as an encryption key, is rejected, so that
 //! no data is silently dropped.

@@ -3,8 +3,8 @@
 //! A record of S2 has headers, a body and a timestamp. It has no key and no null values, so:
 //! - A key is a first header with the name `cairnlog-key`, in both directions.
 //! - A null header value and the body of a tombstone are shown as empty. JSON marks both.
-//! - A *command* has a single header with an empty name and the value `fence` or `trim`. Its
-//!   argument is the body.
+//! - A command has a single header with an empty name and the value `fence` or `trim`. Its argument
+//!   is the body.
 //!
 //! S2's limits apply to the *metered* size of a record: 8 bytes, the body, and for each header
 //! 2 bytes, the name and the value.
