@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use cairnlog_replication::frontend::NodeMonitor;
+use cairnlog_replication::internals::ParsedStatus;
 use cairnlog_replication::{Role, Status};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -93,10 +94,10 @@ impl Cluster {
                 peers.entry(node.get()).and_modify(|peer| peer.is_up = false);
                 continue;
             };
-            let texts = status["advertised"][PROTOCOL].as_array().into_iter().flatten();
+            let status = ParsedStatus::from(status);
             let addresses: Vec<Address> =
-                texts.filter_map(|text| Address::parse(text.as_str()?)).collect();
-            if addresses.is_empty() && status["role"] != "witness" {
+                status.advertised.kafka.iter().filter_map(|text| Address::parse(text)).collect();
+            if addresses.is_empty() && !status.is_witness() {
                 without_listener.push(node.get());
             }
             peers.insert(node.get(), Peer { addresses, is_up: true });
