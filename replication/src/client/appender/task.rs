@@ -115,12 +115,10 @@ impl AppenderTask {
                     self.opening_lane = None;
                 }
                 Event::LaneOpened(Err(error)) => self.switch_server(error),
-                Event::Response(frame) => {
-                    if let Some(left_lane) = self.left_lane.take() {
-                        self.settle_doubt(left_lane, &frame).await;
-                    }
-                    self.handle_response(frame);
-                }
+                Event::Response(frame) => match self.left_lane.take() {
+                    Some(left_lane) => self.handle_response_in_doubt(frame, left_lane).await,
+                    None => self.handle_response(frame),
+                },
                 Event::LaneBroken { reason } => {
                     let text =
                         format!("the connection to {} was lost: {reason}", self.route.target());
@@ -146,14 +144,26 @@ impl AppenderTask {
         }
     }
 
-    /// CLIENT-APPEND-5. If `response` refuses the first append for good, checks whether its earlier
+    /// CLIENT-APPEND-5. If `frame` refuses the first append for good, checks whether its earlier
     /// attempt was refused too.
-    async fn settle_doubt(&mut self, left_lane: Lane, response: &[u8]) {
-        let Some(deadline) = self.window.deadline() else { return };
-        let is_final = decode_and_check(response.to_vec())
-            .is_err_and(|error| error.outcome() == Outcome::Final);
-        if is_final && self.cluster.is_refused_on(left_lane, deadline).await {
-            self.window.clear_first_doubt();
+    async fn handle_response_in_doubt(&mut self, frame: Vec<u8>, left_lane: Lane) {
+        match decode_and_check(frame.clone()).map_err(|error| error.outcome()) {
+            Err(Outcome::Final) => {
+                if let Some(deadline) = self.window.deadline()
+                    && self.cluster.is_refused_on(left_lane, deadline).await
+                {
+                    self.window.clear_first_doubt();
+                }
+                self.handle_response(frame);
+            }
+            Err(Outcome::Retryable) => {
+                self.handle_response(frame);
+                // This attempt was not stored, so the earlier one is still the only one in doubt.
+                if !self.window.has_failed() {
+                    self.left_lane = Some(left_lane);
+                }
+            }
+            _ => self.handle_response(frame),
         }
     }
 
