@@ -56,12 +56,13 @@ fn buffered_records_wait_for_their_interval_but_a_close_does_not() {
     for flush_interval_ms in [None, Some(u32::MAX)] {
         let log = open_with_flush_interval(flush_interval_ms, 30_000);
         // The commit thread writes what it finds when it starts, which may be late.
-        let has_waited = (0..100).any(|_| {
+        let written_early = (0..8).filter(|_| {
             let lsn = log.append_buffered(b"view").unwrap().lsn_if_durable();
             std::thread::sleep(Duration::from_millis(100));
-            log.durable_lsn() <= lsn
+            log.durable_lsn() > lsn
         });
-        assert!(has_waited);
+        let written_early: Vec<u32> = written_early.collect();
+        assert!(written_early.len() <= 1, "{written_early:?}");
 
         log.clone().close().unwrap();
         assert_eq!(log.durable_lsn(), log.end_lsn());
