@@ -5,7 +5,7 @@ use std::io::Read;
 
 use kafka_protocol::error::ResponseError as Error;
 
-use super::client::{Connection, batch_of, log_in, produce_request, record};
+use super::client::{batch_of, log_in, produce_request, record};
 use super::start;
 use crate::common::serving::eventually;
 use crate::common::{Scratch, answer, bare};
