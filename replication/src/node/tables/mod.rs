@@ -189,8 +189,10 @@ impl Tables {
         let committed_lsn = log.committed_lsn();
         let segment_lsn = replica.newest_segment_lsn();
         // Stop at the start of the newest segment, and keep a copy of the table there for a
-        // checkpoint.
-        if table.end_lsn() < segment_lsn && segment_lsn <= committed_lsn {
+        // checkpoint. The table may have arrived there before the segment existed.
+        let reaches_start = table.end_lsn() < segment_lsn && segment_lsn <= committed_lsn;
+        let leaves_start = table.end_lsn() == segment_lsn && segment_lsn < committed_lsn;
+        if segment_lsn > Lsn::FIRST && (reaches_start || leaves_start) {
             follow(table, replica, segment_lsn)?;
             self.producers_at_segment = Some(table.clone());
         }

@@ -60,6 +60,28 @@ async fn a_quiet_log_needs_only_its_newest_segment() {
     server.shutdown().await.expect("a clean shutdown");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_that_never_lags_is_kept_at_the_start_of_each_segment() {
+    let server = start_on(&SimDisk::new(1));
+    let log = log(&server);
+    let mut tables = Tables::default();
+    for producer in 0..60 {
+        let write = start_write(&server, producer).await.expect("the log has capacity");
+        assert!(write.end().await.is_durable);
+        while log.committed_lsn() < log.engine().end_lsn() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        let segment_lsn = log.replica().newest_segment_lsn();
+        tables.apply_committed(log).expect("the log can be read");
+        if Lsn::FIRST < segment_lsn && segment_lsn < log.committed_lsn() {
+            let kept_lsn = tables.producers_at_segment.as_ref().map(ProducerTable::end_lsn);
+            assert!(kept_lsn >= Some(segment_lsn), "{kept_lsn:?} is before {segment_lsn}");
+        }
+    }
+    assert!(log.engine().stats().segments > 3);
+    server.shutdown().await.expect("a clean shutdown");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_renewed_lease_causes_no_update() {
     let before_update = AckProgress::default();
