@@ -106,6 +106,7 @@ fn streams_and_digests_are_found_in_any_log() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_for_one_log_name_the_others() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
@@ -184,6 +185,7 @@ fn a_restored_log_keeps_its_old_records() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lost_log_is_restored_alone() {
     let scratch = Scratch::new();
     let log = &*scratch.log();

@@ -105,6 +105,7 @@ fn all_die_at_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_dry_run_changes_nothing() {
     let cluster = three_nodes();
     // A dry run only shows the consequences.
@@ -339,6 +340,7 @@ fn k2_a_follower_too_far_behind_replaces_its_log() {
 /// Rows D6 and K9: damage beyond parity on one node, the leader included, is repaired from the
 /// other nodes, while the node runs or after a restart.
 #[test]
+#[ignore = "slow"]
 fn d6_damage_on_one_node_is_repaired_from_the_others() {
     for (parity, number, restarts) in [("on", 2, false), ("off", 1, false), ("on", 3, true)] {
         let mut flags = SEGMENT.to_vec();

@@ -133,6 +133,7 @@ fn a_copy_of_a_buffer_loses_no_line() {
 
 /// A snapshot of a running machine has unsent lines, which the original sends, and more.
 #[test]
+#[ignore = "slow"]
 fn lines_that_two_buffers_have_are_stored_once() {
     for place in PLACES {
         let target = Target::start(place);

@@ -29,7 +29,7 @@ impl Typing {
     fn start(typed: Command) -> Typing {
         let mut command = in_front(&typed);
         // Without a type of terminal, no progress bar is drawn.
-        command.env("TERM", "xterm").env_remove("NO_COLOR");
+        command.env("TERM", "xterm");
         let terminal =
             openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
         grantpt(&terminal).unwrap();

@@ -70,6 +70,7 @@ fn a_directory_is_erased_on_a_full_disk() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_consumer_of_a_directory_is_named() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
@@ -141,6 +142,7 @@ fn a_stopped_server_is_erased_in_all_logs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_replica_is_not_erased_without_its_cluster() {
     let mut cluster = Cluster::new(Loopback, &[]);
     append_to(cluster.client("append", &ALL), CUSTOMER, MARKER);

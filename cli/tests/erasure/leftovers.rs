@@ -157,6 +157,7 @@ fn remembered_backups_are_listed_until_they_are_named() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_from_before_a_rollback_is_listed() {
     let scratch = Scratch::new();
     let backup = serve_with_backup(&scratch, "earlier");

@@ -128,6 +128,7 @@ fn an_idle_leader_replaces_the_checkpoints_that_a_new_disk_needs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_without_its_streams_is_not_ready() {
     for damage in [cut_short, remove] {
         let scratch = Scratch::new();

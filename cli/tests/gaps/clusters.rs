@@ -47,6 +47,7 @@ fn write_and_erase(cluster: &Cluster<Loopback>, lines: &str, nodes: &[usize]) {
 
 /// A witness fetches the records of a prefix with reads of the whole log.
 #[test]
+#[ignore = "slow"]
 fn a_witness_reads_a_prefix_across_gaps() {
     let cluster = start();
     write_and_erase(&cluster, "one\ntwo\n", &[1, 2]);

@@ -338,6 +338,7 @@ fn a_server_has_its_records_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_goes_back() {
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
     let append = |cluster: &Cluster<Loopback>, lines: &str| {

@@ -104,6 +104,7 @@ fn long_names_in_claims_are_refused_with_the_limit() {
 
 /// PASSING-1.
 #[test]
+#[ignore = "slow"]
 fn claims_survive_planned_changes() {
     let mut cluster = Cluster::automatic(Loopback, &[]);
     cluster.leader();

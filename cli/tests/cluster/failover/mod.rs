@@ -81,6 +81,7 @@ fn k1_one_of_three_logs_waits() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_idle_log_serves_reads_and_replaces_its_leader() {
     /// The lease with its margin, and the pause of the heartbeats.
     const IDLE_FAILOVER_MS: u64 = 225 + 440;

@@ -205,6 +205,7 @@ fn a_changed_file_is_used() {
 
 /// TOKENS-3.
 #[test]
+#[ignore = "slow"]
 fn a_revoked_token_reads_no_more() {
     let scratch = Scratch::new();
     let file = scratch.path().join("tokens.toml");

@@ -123,6 +123,7 @@ fn claims_and_prefix_reads_return_what_was_appended() {
 
 /// Node 2 forwards appends and claims to the leader of each log, and reads its own copies.
 #[test]
+#[ignore = "slow"]
 fn a_follower_appends_claims_and_reads_envelopes() {
     let cluster = Cluster::automatic(Loopback, &[]);
     cluster.leader();

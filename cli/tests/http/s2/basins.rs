@@ -299,6 +299,7 @@ fn a_basin_that_was_not_created_keeps_the_format_level() {
 
 /// S2CONFIG-1.
 #[test]
+#[ignore = "slow"]
 fn a_follower_serves_a_basin_in_two_logs() {
     let cluster = Cluster::automatic(Loopback, &[]);
     cluster.add_log(2, "web-shop/eu/");

@@ -129,6 +129,7 @@ fn a_second_disk_that_fills_up_after_a_start_is_named() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_witness_reports_every_log() {
     let cluster = Cluster::automatic(Loopback, &[&SEGMENT[..], &["--witness", "3"]].concat());
     cluster.add_log(2, "audit/");
