@@ -252,11 +252,17 @@ async fn i6_unread_answers_do_not_delay_others() {
     });
     let busy = connect(folder.path(), &server).await;
     let long = "x".repeat(512 << 10);
+    let mut last_end_lsn = None;
+    let mut has_stalled = false;
     while !sending.is_finished() {
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        let appended = ask_over(&busy, append(Ack::Local, &long));
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        // If a long append held memory when the other client stalls, that memory would stay free
+        // afterwards, and the server would have no reason to disconnect anybody.
+        let text = if has_stalled { long.as_str() } else { "short" };
+        let appended = ask_over(&busy, append(Ack::Local, text));
         let answers = timeout(SOON, appended).await.expect("the append is answered in time");
-        assert!(matches!(answers[..], [Response::Appended { .. }]), "{answers:?}");
+        let [Response::Appended { lsns, .. }] = &answers[..] else { panic!("{answers:?}") };
+        has_stalled = last_end_lsn.replace(lsns.end) == Some(lsns.start);
     }
     drop(receiver);
     server.shutdown().await.unwrap();

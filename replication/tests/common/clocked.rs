@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// How often a test runs again after a missed deadline.
 pub(crate) const REPEATS_MAX: usize = 2;
+/// A test that runs for longer hangs, and fails.
+const RUN_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// Locked for writing by a test that runs without the others.
 static MACHINE: RwLock<()> = RwLock::new(());
@@ -76,7 +78,8 @@ fn run_once(test: &impl AsyncFn()) -> Result<(), MissedDeadline> {
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(2).enable_all().build().unwrap();
-        runtime.block_on(test());
+        let limited = async { tokio::time::timeout(RUN_TIME_MAX, Box::pin(test())).await };
+        runtime.block_on(limited).expect("the test hangs");
     }));
     outcome.map_err(|panic| match panic.downcast::<MissedDeadline>() {
         Ok(missed) => *missed,
