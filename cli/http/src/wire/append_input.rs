@@ -128,7 +128,7 @@ impl<'a> AppendRecord<'a> {
     }
 }
 
-/// The headers of a record that [`AppendRecord::parse`] has accepted.
+/// The headers of a record that `AppendRecord::parse` has accepted.
 #[derive(Clone)]
 pub struct Headers<'a> {
     fields: Fields<'a>,
