@@ -7,7 +7,7 @@
 //!   promised a later epoch.
 //! - In a cluster that never had a leader, the first node campaigns.
 //! - A leader that lost its epoch to a node that then failed to lead campaigns again. It waits
-//!   longer if it has voted for that other node.
+//!   longer if it has voted for that other node, or is not connected to it.
 //! - A node whose promotion failed does not campaign by itself, because the operator was told that
 //!   it does not lead.
 //!
@@ -30,7 +30,8 @@ use super::view::RoleKind;
 const RETRY_MS: u64 = 2000;
 /// How long a deposed leader waits for the other candidate to become leader.
 const DEPOSED_WAIT_MS: u64 = 1000;
-/// How long a deposed leader waits if it has itself voted for the other candidate.
+/// How long a deposed leader waits if it has itself voted for the other candidate, or cannot reach
+/// it.
 const DEPOSED_VOTER_WAIT_MS: u64 = 15_000;
 
 /// The state that decides when a node campaigns automatically.
@@ -45,6 +46,8 @@ pub(crate) struct ManualElection {
     /// The time since which this node has been connected to enough replicas to lead, without any
     /// leader.
     leaderless_since_ms: Option<u64>,
+    /// The time since which this node has been connected to all nodes that may have replaced it.
+    hears_successors_since_ms: Option<u64>,
 }
 
 impl ManualElection {
@@ -78,13 +81,22 @@ impl ManualElection {
         } else {
             self.leaderless_since_ms = None;
         }
+        if has_unconnected_successor(node) {
+            self.hears_successors_since_ms = None;
+        } else {
+            self.hears_successors_since_ms.get_or_insert(now_ms);
+        }
         if !has_no_leader || now_ms < self.next_attempt_ms || self.has_promotion_failed {
             return false;
         }
 
-        let was_deposed =
-            self.deposed_at_ms.is_some_and(|since_ms| now_ms >= since_ms + DEPOSED_WAIT_MS);
-        let should_resume_leading = is_chosen(node) && (has_newest_promise(node) || was_deposed);
+        let has_waited = |since_ms| now_ms >= since_ms + DEPOSED_WAIT_MS;
+        let was_deposed = self.deposed_at_ms.is_some_and(has_waited);
+        // After a partition, the connection to the promoted node can be the last one to return.
+        let is_successor_silent =
+            was_deposed && self.hears_successors_since_ms.is_some_and(has_waited);
+        let should_resume_leading =
+            is_chosen(node) && (has_newest_promise(node) || is_successor_silent);
         // If the other candidate had become leader, it would have contacted this node by now.
         let has_successor_failed = was_deposed
             && self
@@ -128,6 +140,16 @@ fn has_newest_promise(node: &Node) -> bool {
     let epoch = node.promised().epoch;
     let mut summaries = node.peers.values().filter_map(|peer| peer.summary.as_ref());
     node.max_known_epoch <= epoch && summaries.all(|summary| summary.promised.epoch <= epoch)
+}
+
+/// Whether a peer has promised a later epoch to a node that is not connected to this one.
+fn has_unconnected_successor(node: &Node) -> bool {
+    let is_connected = |id| node.peers.get(&id).is_some_and(|peer| peer.summary.is_some());
+    let summaries = node.peers.values().filter_map(|peer| peer.summary.as_ref());
+    summaries
+        .filter(|summary| summary.promised.epoch > node.promised().epoch)
+        .filter_map(|summary| NodeId::new(summary.promised.leader.node))
+        .any(|successor| successor != node.own() && !is_connected(successor))
 }
 
 #[cfg(test)]

@@ -143,3 +143,26 @@ fn a_deposed_leader_campaigns_if_no_other_leads() {
             && !manual_election.should_campaign(&node, 300_000)
     );
 }
+
+/// Node 2 was promoted during a partition, and node 1 hears of that from node 3 first.
+#[test]
+fn a_deposed_leader_waits_for_the_connection_to_its_successor() {
+    for does_connect in [true, false] {
+        let own = promise(4, 1);
+        let (mut node, mine) = member(1, own);
+        connect(&mut node, &mine, &[(3, promise(5, 2))]);
+        let mut manual_election = ManualElection::default();
+        manual_election.handle_notice(Notice::StoppedLeading(own.epoch), 0);
+        assert!(!manual_election.should_campaign(&node, 0));
+        assert!(!manual_election.should_campaign(&node, 5000));
+
+        let mut due_ms = DEPOSED_VOTER_WAIT_MS;
+        if does_connect {
+            connect(&mut node, &mine, &[(2, promise(5, 2))]);
+            due_ms = 6000 + DEPOSED_WAIT_MS;
+        }
+        assert!(!manual_election.should_campaign(&node, 6000));
+        assert!(!manual_election.should_campaign(&node, due_ms - 1));
+        assert!(manual_election.should_campaign(&node, due_ms), "node 2 does not lead");
+    }
+}
