@@ -6,7 +6,7 @@
 //! `enveloping` (keys, headers, timestamps and options), and `handing` (group commit between
 //! threads). `mutation` runs them.
 //!
-//! The run takes minutes, so the test is ignored by default and is a part of `.ci/deep`.
+//! The run is long, so it is a part of `.ci/deep`.
 
 mod catching_up;
 mod compacted_repair;

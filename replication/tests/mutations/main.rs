@@ -4,7 +4,7 @@
 //! Owns the list of mutations, one module for each subject. The engine's `mutation` module runs
 //! them.
 //!
-//! Takes minutes. It is therefore ignored by default, and a part of `.ci/deep`.
+//! The run is long, so it is a part of `.ci/deep`.
 
 mod admission;
 mod backup_compaction;
