@@ -369,6 +369,13 @@ impl Replica {
         self.shared().retention.followers().keep_dead_from(lsn);
     }
 
+    /// Says that all other replicas have dropped the records before this LSN, so that damage there
+    /// no longer keeps a segment of dead records. [`Lsn::NONE`] if that is unknown, as at first.
+    #[doc(hidden)]
+    pub fn set_first_lsn_of_others(&self, lsn: Lsn) {
+        self.shared().retention.followers().set_first_lsn_of_others(lsn);
+    }
+
     /// Says which segments compaction has to leave as they are. With
     /// [`Config::awaits_retain_from`], it leaves all until the first call.
     pub fn hold_compaction(&self, holds: CompactionHolds) {

@@ -162,13 +162,12 @@ fn segments_are_kept_for_other_replicas() {
     }
 }
 
-/// D4 of `streams::dead_front`: without a limit in bytes.
-/// RECLAIM-4.
-#[test]
-fn dead_records_wait_for_others() {
+/// A replica with several segments of a deleted stream, and optionally a plain record among them.
+fn with_dead_records(plain_record_at: Option<usize>) -> (Node, ReplicaStreams) {
     let mut config = replica_config();
     config.log_id = Some(LOG);
     config.undo_seconds = Some(0);
+    config.parity = false;
     let leader = Node::open_with(1, SimDisk::new(1), config);
     leader.lead(1);
     ReplicaStreams::switch_on(&leader.replica).expect("nothing fails");
@@ -189,7 +188,10 @@ fn dead_records_wait_for_others() {
         streams.follow().expect("nothing fails");
     };
     let text = "x".repeat(9000);
-    for _ in 0..40 {
+    for number in 0..40 {
+        if plain_record_at == Some(number) {
+            leader.append(100);
+        }
         submit(StreamAppend::to("a").creating(StreamSettings::default()).record(&*text));
     }
     submit(StreamAppend::to("a").deleting());
@@ -198,13 +200,24 @@ fn dead_records_wait_for_others() {
         let saved = streams.begin_saving();
         leader.log().checkpoint(saved.lsn(), |out| saved.write(out)).expect("nothing fails");
     }
-    let look = || {
-        for _ in 0..2 {
-            leader.disk.pass_ms(61_000);
-            let _ = streams.drop_dead();
-        }
-        leader.replica.first_segment()
-    };
+    (leader, streams)
+}
+
+/// Returns the first segment that remains.
+fn drop_dead(node: &Node, streams: &ReplicaStreams) -> u64 {
+    for _ in 0..2 {
+        node.disk.pass_ms(61_000);
+        let _ = streams.drop_dead();
+    }
+    node.replica.first_segment()
+}
+
+/// D4 of `streams::dead_front`: without a limit in bytes.
+/// RECLAIM-4.
+#[test]
+fn dead_records_wait_for_others() {
+    let (leader, streams) = with_dead_records(None);
+    let look = || drop_dead(&leader, &streams);
     leader.replica.retain_from(3, 0);
     assert_eq!(look(), 3, "a follower needs segment 3");
     leader.replica.retain_from(u64::MAX, 0);
@@ -212,6 +225,41 @@ fn dead_records_wait_for_others() {
     assert_eq!(look(), 3, "as a follower, it keeps what its leader keeps");
     leader.replica.retain_dead_from(Lsn::MAX);
     assert!(look() > 3);
+}
+
+/// A bit in the record of the first batch of a segment.
+const BIT_OF_FIRST_BATCH: u64 = 8 * 8000;
+
+/// RECLAIM-7.
+#[test]
+fn damage_keeps_dead_records_only_while_it_can_be_repaired() {
+    let harms: [fn(&SimDisk, &str); 3] = [
+        |disk, name| disk.flip_bit(name, BIT_OF_FIRST_BATCH),
+        |disk, name| disk.truncate_file(name, 8000),
+        SimDisk::remove_file,
+    ];
+    for harm in harms {
+        let (node, streams) = with_dead_records(None);
+        harm(&node.disk, &file_name(2));
+        assert_eq!(drop_dead(&node, &streams), 2, "nothing is known of other replicas");
+        node.replica.set_first_lsn_of_others(node.log().first_lsn());
+        assert_eq!(drop_dead(&node, &streams), 2, "another replica has the segment");
+        node.replica.set_first_lsn_of_others(node.log().durable_lsn());
+        assert!(drop_dead(&node, &streams) > 3);
+        assert!(node.replica.damaged_segments().is_empty());
+    }
+}
+
+/// RECLAIM-3, RECLAIM-7. The other replicas may have a shorter retention.
+#[test]
+fn a_plain_record_keeps_its_damaged_segment() {
+    let (node, streams) = with_dead_records(Some(7));
+    node.replica.set_first_lsn_of_others(node.log().durable_lsn());
+    node.disk.flip_bit(&file_name(2), BIT_OF_FIRST_BATCH);
+    assert_eq!(drop_dead(&node, &streams), 2, "the record follows the damage");
+    assert_eq!(node.replica.damaged_segments(), [2]);
+    node.disk.truncate_file(&file_name(2), 8000);
+    assert_eq!(drop_dead(&node, &streams), 2, "the record was seen before");
 }
 
 /// D5. If each write needs free space, a full disk refuses records. A leader repeats the write

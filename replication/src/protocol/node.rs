@@ -539,6 +539,17 @@ impl Node {
         }
     }
 
+    /// On a follower, requests the summaries of the other followers. Only a leader announces that
+    /// the start of its log has moved.
+    pub(crate) fn ask_other_followers(&mut self, own_summary: &Summary) {
+        let Role::Follower { leader: Some(leader) } = self.role else { return };
+        for peer in self.peer_ids() {
+            if peer != leader {
+                self.exchange_summaries(peer, own_summary);
+            }
+        }
+    }
+
     fn send_answer(&mut self, peer: NodeId, number: u64, own_summary: &Summary) {
         self.send(peer, Message::Answer { number, summary: own_summary.clone() });
     }

@@ -16,11 +16,12 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+use cairnlog_engine::format::segment::file_name;
 use serde_json::Value;
 
 use crate::common::replicas::{Cluster, Loopback, newest_batches};
 use crate::common::serving::{Node, eventually};
-use crate::common::{Running, assert_code, bare, cairnlog, feed};
+use crate::common::{Running, SEGMENT, assert_code, bare, cairnlog, feed};
 use kinds::{Case, Content, Damage, cases_in};
 use servers::{STREAMS, Servers, succeeds};
 
@@ -92,6 +93,44 @@ fn a_running_leader_reports_and_repairs_its_newest_segment() {
         succeeds(&mut cairnlog("verify", &directory))
     });
     assert!(cluster.read(VICTIM).contains("early"));
+}
+
+/// No node can repair the segment, and it must not keep all later ones.
+#[test]
+#[ignore = "slow"]
+fn a_damaged_segment_that_the_others_have_dropped_is_dropped() {
+    let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
+    let short_undo = ["--undo-seconds", "1"];
+    cluster.start_with(VICTIM, &["--undo-seconds", "1d"]);
+    cluster.start_with(2, &short_undo);
+    cluster.start_with(3, &short_undo);
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    for stream in ["scrap", "ledger"] {
+        let mut append = cluster.client(&format!("append --create --stream {stream}"), &[2, 3]);
+        assert_code(&feed(&mut append, servers::records_of(stream).as_bytes()), 0);
+    }
+    succeeds(&mut cluster.client("stream delete scrap", &[2, 3])).unwrap();
+    let wait_for_drop = |cluster: &Cluster<Loopback>, number: usize| {
+        eventually("a log without its oldest segments", || {
+            // Followers keep what their leader keeps, and checkpoints need a log that grows.
+            cluster.lead(1, 2);
+            succeeds(&mut cluster.client("stream set ledger --keep-for 9d", &[2, 3]))?;
+            let status = cluster.status(number);
+            if status["first_lsn"].as_u64() > Some(200) { Ok(()) } else { Err(status.to_string()) }
+        });
+    };
+    wait_for_drop(&cluster, 2);
+    wait_for_drop(&cluster, 3);
+
+    cluster.nodes.remove(&VICTIM).unwrap().stop();
+    let directory = cluster.directory(VICTIM);
+    let segment = File::options().write(true).open(directory.join(file_name(2))).unwrap();
+    segment.set_len(8000).unwrap();
+    cluster.start_with(VICTIM, &short_undo);
+    wait_for_drop(&cluster, VICTIM);
+    wait_until_verified(&directory);
+    let ledger = succeeds(&mut cluster.client("read --stream ledger", &[VICTIM])).unwrap();
+    assert!(ledger == servers::records_of("ledger"));
 }
 
 fn for_each_file(nodes: usize, damage: Damage, check: fn(&Servers, &Case)) {

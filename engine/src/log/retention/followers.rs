@@ -14,6 +14,8 @@ pub(crate) struct FollowerRetention {
     bytes_max: AtomicU64,
     /// Dead records from this LSN on are retained, because the leader still stores them.
     dead_lsn: AtomicU64,
+    /// All other replicas have dropped the records before this LSN.
+    first_lsn_of_others: AtomicU64,
 }
 
 impl FollowerRetention {
@@ -32,6 +34,7 @@ impl FollowerRetention {
             segment: AtomicU64::new(segment),
             bytes_max: AtomicU64::new(bytes_max),
             dead_lsn: AtomicU64::new(u64::MAX),
+            first_lsn_of_others: AtomicU64::new(0),
         }
     }
 
@@ -44,6 +47,15 @@ impl FollowerRetention {
     /// Keeps the dead records from `lsn` on.
     pub(crate) fn keep_dead_from(&self, lsn: Lsn) {
         self.dead_lsn.store(lsn.get(), Ordering::Release);
+    }
+
+    pub(crate) fn set_first_lsn_of_others(&self, lsn: Lsn) {
+        self.first_lsn_of_others.store(lsn.get(), Ordering::Release);
+    }
+
+    /// No other replica can repair the records before this LSN.
+    pub(crate) fn first_lsn_of_others(&self) -> Lsn {
+        Lsn::new(self.first_lsn_of_others.load(Ordering::Acquire))
     }
 
     /// Whether `segment` must be kept for a follower. `due_bytes` is the total that retention wants

@@ -18,6 +18,9 @@
 //!     the disk is full. Test: `an_empty_stream_keeps_its_last_use`.
 //!  RECLAIM-6. A segment in which a stream of the current table begins is not dropped, whatever the
 //!     checkpoint says. Test: `a_wrong_checkpoint_drops_no_segment`, in this folder.
+//!  RECLAIM-7. A damaged batch may have plain records, so it keeps its segment and waits for a
+//!     repair, until all other replicas have dropped it.
+//!     Test: `damage_keeps_dead_records_only_while_it_can_be_repaired` in tests/replica/keeping.rs.
 //!
 //! Bounds: one pass reads [`SCAN_BYTES_MAX`] of the log. Passes take at most
 //! 1/[`PAUSE_FACTOR`] of the time. A saved table is read without keeping it in memory.
@@ -36,7 +39,7 @@ use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::jobs::Job;
 use crate::log::shared::LogShared;
 use crate::log::{DropReason, Retention};
-use crate::read::LogItem;
+use crate::read::Records;
 use crate::streams::error::StreamError;
 use crate::streams::table::StreamTable;
 use crate::{Lsn, LsnRange};
@@ -125,20 +128,6 @@ struct Pass {
     undo_ms: u64,
     now_ms: u64,
     is_disk_full: bool,
-}
-
-/// Ends a scan early.
-enum ScanStopped {
-    /// The scan has found a plain record, or has read enough for one pass.
-    Done,
-    /// The batch keeps its segment: it may have plain records, and may still be repaired.
-    Unreadable(ReadError),
-}
-
-impl From<ReadError> for ScanStopped {
-    fn from(error: ReadError) -> ScanStopped {
-        ScanStopped::Unreadable(error)
-    }
 }
 
 impl StreamRetention {
@@ -239,7 +228,9 @@ impl StreamRetention {
         };
 
         let end_lsn = last_dead.extent().end_lsn;
-        self.scan_for_plain_records(state, end_lsn);
+        if let Err(error) = self.scan_for_plain_records(state, end_lsn) {
+            shared.jobs.record_error(Job::Reclaim, error);
+        }
         if state.scanned_lsn < first_segment.extent().end_lsn {
             return Ok(());
         }
@@ -332,31 +323,63 @@ impl StreamRetention {
         Ok(checkpoints.into_iter().find(|lsn| *lsn <= undo_lsn))
     }
 
-    /// Advances `scanned_lsn` toward `end_lsn`. Stops at the first batch that cannot be read or has
-    /// a record without a stream, and after [`SCAN_BYTES_MAX`].
-    fn scan_for_plain_records(&self, state: &mut ReclaimState, end_lsn: Lsn) {
+    /// Advances `scanned_lsn` toward `end_lsn`. Stops at the first batch that has a record without
+    /// a stream, and after [`SCAN_BYTES_MAX`].
+    ///
+    /// # Errors
+    /// A batch cannot be read, and keeps its segment (RECLAIM-7).
+    fn scan_for_plain_records(
+        &self,
+        state: &mut ReclaimState,
+        end_lsn: Lsn,
+    ) -> Result<(), ReadError> {
         let view = self.streams.view();
         let from_lsn = state.scanned_lsn.max(view.first_lsn());
+        if from_lsn >= end_lsn {
+            return Ok(());
+        }
+        let mut records = Records::new(view.clone(), from_lsn..end_lsn)?;
         let mut scanned_bytes = 0;
-        let scanned = view.each_batch(from_lsn..end_lsn, |item| {
-            match item {
-                LogItem::Batch { header, bytes } => {
-                    if has_plain_record(header, bytes) {
+        while scanned_bytes < SCAN_BYTES_MAX {
+            match records.next_batch() {
+                Ok(None) => break,
+                Ok(Some((header, bytes))) => {
+                    if has_plain_record(&header, &bytes) {
                         state.plain_record_lsn = Some(header.base_lsn);
-                        return Err(ScanStopped::Done);
+                        break;
                     }
                     scanned_bytes += u64::from(header.length);
                     state.scanned_lsn = header.end_lsn();
                 }
-                // An operator has accepted this loss. Otherwise the checkpoint would need all
-                // records, and no segment would be dead.
-                LogItem::Lost(lost) => state.scanned_lsn = lost.end,
+                Err(error) => {
+                    state.scanned_lsn = self.end_of_loss(state, &records, &error).ok_or(error)?;
+                    if state.scanned_lsn >= end_lsn {
+                        break;
+                    }
+                    // An error ends a reader.
+                    records = Records::new(view.clone(), state.scanned_lsn..end_lsn)?;
+                }
             }
-            if scanned_bytes < SCAN_BYTES_MAX { Ok(()) } else { Err(ScanStopped::Done) }
-        });
-        if let Err(ScanStopped::Unreadable(error)) = scanned {
-            self.log.shared().jobs.record_error(Job::Reclaim, error);
         }
+        Ok(())
+    }
+
+    /// Where the scan continues after `records` has failed, if no repair can be expected.
+    fn end_of_loss(
+        &self,
+        state: &ReclaimState,
+        records: &Records,
+        error: &ReadError,
+    ) -> Option<Lsn> {
+        if let ReadError::Lost { range } = error {
+            // An operator has accepted this loss. Otherwise the checkpoint would need all records,
+            // and no segment would be dead.
+            return Some(range.end);
+        }
+        let damaged = records.next_lsn()..records.end_of_damage(error)?;
+        let had_plain_record = state.plain_record_lsn.is_some_and(|lsn| damaged.contains(&lsn));
+        let first_lsn_of_others = self.log.shared().retention.followers().first_lsn_of_others();
+        (damaged.end <= first_lsn_of_others && !had_plain_record).then_some(damaged.end)
     }
 }
 

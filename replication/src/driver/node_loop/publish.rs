@@ -84,6 +84,7 @@ impl NodeLoop {
         let first_needed_segment = self.node.needed_segment().min(self.storage.backup_segment());
         self.storage.replica().retain_from(first_needed_segment, bytes_max);
         self.storage.replica().retain_dead_from(self.node.first_lsn_of_leader());
+        self.storage.replica().set_first_lsn_of_others(self.node.first_lsn_of_others());
     }
 
     /// Tells compaction which segments must stay as they are. Unlike retention, it does not wait

@@ -6,7 +6,7 @@ use cairnlog_engine::replica::SealedDigest;
 use super::{NodeLoop, thread_ended};
 use crate::driver::storage::StorageError;
 use crate::protocol::anti_entropy::repair::RepairStep;
-use crate::protocol::anti_entropy::{DIGESTS_MAX, OwnDigest, RepairTask};
+use crate::protocol::anti_entropy::{DIGESTS_MAX, Job, OwnDigest, RepairTask};
 use crate::protocol::message::Message;
 
 impl NodeLoop {
@@ -36,7 +36,13 @@ impl NodeLoop {
                 }
                 self.anti_entropy.handle_damaged(now_ms, &replica.damaged_segments());
             }
-            RepairTask::RunJob(job) => self.outputs.jobs.send(job).map_err(|_| thread_ended())?,
+            RepairTask::RunJob(job) => {
+                if matches!(job, Job::GiveUp { was_denied: true }) && replica.log().has_streams() {
+                    // The peers may have dropped the segment as dead (the engine's RECLAIM-7).
+                    self.node.ask_other_followers(&self.storage.summary());
+                }
+                self.outputs.jobs.send(job).map_err(|_| thread_ended())?;
+            }
             RepairTask::Mismatched(mismatch) => self.watcher.handle_mismatch(mismatch),
         }
         Ok(())
