@@ -235,7 +235,7 @@ impl Drop for Running<'_> {
 pub(crate) fn visits(site: &Site, scratch: &Scratch, programs: &Path) -> Vec<Visit> {
     needs::program("jq", "jq");
     needs::program("node", "nodejs");
-    needs::program("chromium", "chromium");
+    needs::browser();
     let pairs =
         CLIENTS.iter().flat_map(|client| site.routes.iter().map(move |route| (client, route)));
     let visits = pairs.map(|(client, route)| {

@@ -9,7 +9,7 @@ use crate::{PROCESSORS, node};
 #[ignore = "needs outside clients"]
 fn the_page_works() {
     let programs = needs::clients();
-    needs::program("chromium", "chromium");
+    needs::browser();
     let scratch = Scratch::new();
     let packages = Scratch::new();
     let server = serve(&scratch, &[]);
@@ -24,7 +24,7 @@ fn the_page_works() {
 #[ignore = "needs outside clients"]
 fn a_browser_shows_the_cluster() {
     let programs = needs::clients();
-    needs::program("chromium", "chromium");
+    needs::browser();
     let _turn = PROCESSORS.lock();
     let scratch = Scratch::new();
     let file = scratch.path().join("tokens.toml");

@@ -27,3 +27,8 @@ pub(crate) fn clients() -> PathBuf {
     };
     PathBuf::from(folder)
 }
+
+/// Chromium without its user interface. The full program can crash in fontconfig while it starts.
+pub(crate) fn browser() {
+    program("chromium-headless-shell", "chromium-headless-shell");
+}

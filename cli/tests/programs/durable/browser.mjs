@@ -3,7 +3,7 @@
 //
 // node browser.mjs script.js
 //
-// CHROMIUM is the path of the browser, otherwise `chromium` is looked up on PATH.
+// CHROMIUM is the path of the browser, otherwise `chromium-headless-shell` is looked up on PATH.
 // It ends with the script. If the script uses an EventSource, it ends after the end of the stream.
 
 import assert from "node:assert/strict";
@@ -15,7 +15,8 @@ import { createRequire } from "node:module";
 import { setTimeout } from "node:timers/promises";
 
 const { chromium } = createRequire(`${process.cwd()}/`)("playwright-core");
-const executablePath = process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
+const executablePath =
+    process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium-headless-shell"], { encoding: "utf8" }).trim();
 const browser = await chromium.launch({ executablePath, args: ["--disable-quic"] });
 const page = await browser.newPage({ ignoreHTTPSErrors: true });
 page.on("console", (message) => message.type() === "log" && console.log(message.text()));

@@ -1,5 +1,5 @@
 // Opens the page of cli/docs/security.md in headless Chromium, revokes its token, and checks that it continues. APP_TOKEN is the issuer.
-// CHROMIUM is the path of the browser, otherwise `chromium` is looked up on PATH.
+// CHROMIUM is the path of the browser, otherwise `chromium-headless-shell` is looked up on PATH.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -14,7 +14,8 @@ async function request(method, path, body) {
   return response;
 }
 
-const executablePath = process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
+const executablePath =
+  process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium-headless-shell"], { encoding: "utf8" }).trim();
 const browser = await chromium.launch({ executablePath, args: ["--disable-quic"] });
 const page = await browser.newPage();
 page.setDefaultTimeout(120_000);

@@ -8,7 +8,7 @@ kill %1 && wait %1
 run issued-tokens.1
 server=$!
 needs_clients
-needs chromium chromium
+needs chromium-headless-shell chromium-headless-shell
 code issued-tokens.2 >app.mjs
 code issued-tokens.3 >inbox.html
 node app.mjs >app.log 2>&1 &

@@ -3,7 +3,7 @@
 // SERVER_URL=http://127.0.0.1:7480 node page.test.mjs
 //
 // TOKEN is an access token with all permissions, if the server requires one. CHROMIUM is the path of the browser, otherwise
-// `chromium` is looked up on PATH. SCREENSHOTS is a directory for pictures.
+// `chromium-headless-shell` is looked up on PATH. SCREENSHOTS is a directory for pictures.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -14,7 +14,8 @@ import { isDeepStrictEqual } from "node:util";
 const { chromium } = createRequire(`${process.cwd()}/`)("playwright-core");
 export const { SERVER_URL, TOKEN } = process.env;
 assert(SERVER_URL, "SERVER_URL is the address of a running server");
-const CHROMIUM = process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
+const CHROMIUM =
+    process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium-headless-shell"], { encoding: "utf8" }).trim();
 const NARROW = { width: 360, height: 740 };
 const WIDE = { width: 1400, height: 900 };
 /** A busy machine may pause the browser. */
