@@ -119,6 +119,7 @@ fn another_cluster_is_given_up(mut cluster: Cluster<Loopback>, copy: &Path) {
     cluster.start(3);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     append(&cluster, &[1, 2, 3], "seven\n");
+    cluster.wait_until_equal(cluster.leader());
     let lines: Vec<String> =
         crate::common::replicas::by_lsn(&cluster.read(1)).into_values().collect();
     assert!(lines.starts_with(&["one", "two", "three", "four", "five"].map(str::to_owned)));

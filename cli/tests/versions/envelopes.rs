@@ -57,6 +57,7 @@ fn a_header_is_refused_until_the_last_old_node_is_upgraded() {
     // The old client goes on, and gets bodies.
     let old = |command: &str| of_program(&released, &cluster.client(command, &all));
     assert_code(&append_plain(old("append")), 0);
+    cluster.wait_until_equal(cluster.leader());
     let read = text(old("read").args(["--stream", "orders"]).output().unwrap());
     assert_eq!(read, "plain\nplain\nwhole\nplain\n");
     answer(&mut old("stream list"));

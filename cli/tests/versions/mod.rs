@@ -291,6 +291,7 @@ fn an_old_node_refuses_further_logs() {
         if added.status.success() { Ok(()) } else { Err(format!("{added:?}")) }
     });
     append(&cluster, "after\n");
+    cluster.wait_until_equal(cluster.leader());
     let read = answer(&mut on_all(&cluster, "read", &["--stream", "eu/orders"]));
     assert_eq!(String::from_utf8(read).unwrap(), "before\nafter\n");
     cluster.nodes.values().for_each(Node::wait_until_ready);
