@@ -219,7 +219,7 @@ layout! {
         },
         /// Requests the receiver's summary again, because its last summary suggested that it has
         /// lost data. That summary may merely have been stale, overtaken by newer reports from
-        /// other nodes.
+        /// other nodes. Also sent after a failed repair, to learn where the receiver's log starts.
         15 => Question {
             /// Number of the request.
             number: u64,

@@ -324,9 +324,7 @@ impl Node {
             Message::Pause { epoch, sequence } => self.handle_pause(from, epoch, sequence),
             Message::Paused { epoch, sequence } => self.handle_paused(from, epoch, sequence),
             Message::Question { number } => self.send_answer(from, number, own_summary),
-            Message::Answer { number, summary } => {
-                self.resolve_suspected_rollback(from, number, &summary)
-            }
+            Message::Answer { number, summary } => self.handle_answer(from, number, &summary),
             Message::Fenced(promised) => self.handle_fenced(now_ms, promised),
             // Ignored: this node already has a log, or another component handles the message.
             Message::Here { .. }
@@ -539,15 +537,20 @@ impl Node {
         }
     }
 
-    /// On a follower, requests the summaries of the other followers. Only a leader announces that
-    /// the start of its log has moved.
-    pub(crate) fn ask_other_followers(&mut self, own_summary: &Summary) {
-        let Role::Follower { leader: Some(leader) } = self.role else { return };
+    /// Asks all peers where their logs start. Only a leader announces that by itself. Unlike
+    /// [`Node::exchange_summaries`], this restarts no flow.
+    pub(crate) fn ask_for_first_lsns(&mut self) {
         for peer in self.peer_ids() {
-            if peer != leader {
-                self.exchange_summaries(peer, own_summary);
-            }
+            let number = self.store_schedule.take_request_number();
+            self.send(peer, Message::Question { number });
         }
+    }
+
+    fn handle_answer(&mut self, from: NodeId, number: u64, summary: &Summary) {
+        if let Some(peer) = self.peers.get_mut(&from) {
+            peer.answered_first_lsn = summary.first_lsn;
+        }
+        self.resolve_suspected_rollback(from, number, summary);
     }
 
     fn send_answer(&mut self, peer: NodeId, number: u64, own_summary: &Summary) {

@@ -29,6 +29,8 @@ pub(super) struct Peer {
     pub(super) is_foreign: bool,
     /// The `commit_lsn` of this node when the peer connected.
     pub(super) connected_lsn: Lsn,
+    /// The start of the peer's log in its last answer to a question.
+    pub(super) answered_first_lsn: Lsn,
 }
 
 impl Peer {

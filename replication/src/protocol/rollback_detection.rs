@@ -135,6 +135,14 @@ pub(super) struct StoreSchedule {
     next_request_number: u64,
 }
 
+impl StoreSchedule {
+    pub(super) fn take_request_number(&mut self) -> u64 {
+        let number = self.next_request_number;
+        self.next_request_number += 1;
+        number
+    }
+}
+
 /// A peer that must send its summary again, because its last summary lagged behind its history.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SuspectedRollback {
@@ -187,8 +195,7 @@ impl Node {
         if peer.suspicion.is_some() {
             return;
         }
-        let number = self.store_schedule.next_request_number;
-        self.store_schedule.next_request_number += 1;
+        let number = self.store_schedule.take_request_number();
         peer.suspicion = Some(SuspectedRollback { number, history });
         self.send(node, Message::Question { number });
     }

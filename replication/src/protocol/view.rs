@@ -111,12 +111,12 @@ impl Node {
         summary.map_or(Lsn::NONE, |summary| summary.first_lsn)
     }
 
-    /// The first LSN that any other member still has, as the members reported it last.
-    /// [`Lsn::NONE`] if one of them is not connected, or there is none.
+    /// The first LSN that any other member still has, by the answers to
+    /// [`Node::ask_for_first_lsns`]. [`Lsn::NONE`] if an answer is missing, or there is no other.
     pub(crate) fn first_lsn_of_others(&self) -> Lsn {
         let others = self.set().directories.keys().filter(|node| **node != self.settings.node);
-        let first_lsns = others.map(|&node| match self.summary_of(node) {
-            Some(summary) if self.counts(node) => summary.first_lsn,
+        let first_lsns = others.map(|&node| match self.peers.get(&node) {
+            Some(peer) if self.counts(node) => peer.answered_first_lsn,
             _ => Lsn::NONE,
         });
         first_lsns.min().unwrap_or(Lsn::NONE)

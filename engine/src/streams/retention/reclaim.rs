@@ -11,7 +11,8 @@
 //!     moment, with their records. Test: `a_rollback_brings_deleted_streams_back`.
 //!  RECLAIM-2. A branch keeps the records that it inherits from a deleted stream.
 //!     Test: `a_branch_keeps_its_source`.
-//!  RECLAIM-3. A record that belongs to no stream keeps its segment. Test: `plain_records_stay`.
+//!  RECLAIM-3. A readable record that belongs to no stream keeps its segment.
+//!     Test: `plain_records_stay`.
 //!  RECLAIM-4. Dead records stay as long as another replica or the backup needs them, unless the
 //!     disk is full. Test: `dead_records_wait_for_others` in tests/replica/keeping.rs.
 //!  RECLAIM-5. A stream that expires when it is unused keeps the segment of its last use, unless

@@ -39,7 +39,7 @@ impl NodeLoop {
             RepairTask::RunJob(job) => {
                 if matches!(job, Job::GiveUp { was_denied: true }) && replica.log().has_streams() {
                     // The peers may have dropped the segment as dead (the engine's RECLAIM-7).
-                    self.node.ask_other_followers(&self.storage.summary());
+                    self.node.ask_for_first_lsns();
                 }
                 self.outputs.jobs.send(job).map_err(|_| thread_ended())?;
             }
