@@ -138,6 +138,7 @@ fn another_cluster_is_given_up(mut cluster: Cluster<Loopback>, copy: &Path) {
 #[test]
 fn an_appender_learns_of_lost_records() {
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
+    cluster.nodes.values().for_each(Node::wait_until_ready);
     let mut command = cluster.client("append", &[1, 2, 3]);
     command.args(["--ack", "quorum", "--print-lsn"]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -129,7 +129,9 @@ fn n9_an_append_without_network_reports_an_unknown_outcome() {
         // While more lines may come, the command waits for the servers.
         let lines = (0..).take_while(|number| {
             std::thread::sleep(Duration::from_millis(1));
-            !has_ended.load(Ordering::SeqCst) && writeln!(stdin, "line {number}").is_ok()
+            // The last line is written after the cut, so it cannot be acknowledged.
+            let is_last = has_ended.load(Ordering::SeqCst);
+            writeln!(stdin, "line {number}").is_ok() && !is_last
         });
         lines.count()
     });

@@ -36,7 +36,7 @@ impl Shop {
         work
     }
 
-    /// WORKCMD-orks until no records are left. Returns the messages.
+    /// Works until no records are left. Returns the messages.
     fn work_once(&self, flags: &[&str], script: &str) -> String {
         let output = self.work(&[flags, &["--once"]].concat(), script).output().unwrap();
         assert_code(&output, 0);
@@ -60,7 +60,7 @@ impl Shop {
         records.iter().filter(|byte| **byte == b'\n').count()
     }
 
-    /// WORKCMD-aits until a command has written a process id to this file.
+    /// Waits until a command has written a process id to this file.
     fn pid_in(&self, name: &str) -> Pid {
         eventually("a process id", || {
             let text = fs::read_to_string(self.file(name)).map_err(|error| error.to_string())?;
@@ -89,7 +89,7 @@ fn wait_for_end(pid: Pid) {
     });
 }
 
-/// WORKCMD-aits until the parent of a command has joined its group.
+/// Waits until the parent of a command has joined its group.
 fn wait_for_supervisor(command: Pid) {
     let parent = Pid::from_raw(stat(command).unwrap()[1].parse().unwrap());
     eventually("a supervisor in the group", || match getpgid(parent) {

@@ -304,7 +304,7 @@ fn each_record_has_one_result() {
     let count = streams as u64 / 10;
     let scratch = Scratch::new();
     let mut cluster = Cluster::automatic(Loopback, &[]);
-    cluster.leader();
+    cluster.nodes.values().for_each(Node::wait_until_ready);
     let part = |number| json!({"stream": format!("orders/{number}"), "create": true, "records": records(&["a", "b", "c"])});
     let parts: Value = (0..streams).map(part).collect();
     assert_eq!(post(&cluster.nodes[&1], "append", &parts).0, 200);

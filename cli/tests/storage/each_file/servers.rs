@@ -160,7 +160,10 @@ fn check_is_settled(directory: &Path) -> Result<(), String> {
     let has = |suffix: &str| names.iter().any(|name| name.ends_with(suffix));
     let oldest = names.iter().find_map(|name| name.strip_suffix(".seg")).unwrap();
     let has_parity = has(&format!("{oldest}.parity"));
-    if has_parity && [".spare", "backups.json"].into_iter().all(has) {
+    // Dead segments go in several steps, and the cases need an oldest segment that stays.
+    let bytes = fs::read(directory.join(format!("{oldest}.seg"))).unwrap_or_default();
+    let is_alive = String::from_utf8_lossy(&bytes).contains("ledger x");
+    if is_alive && has_parity && [".spare", "backups.json"].into_iter().all(has) {
         Ok(())
     } else {
         Err(format!("{names:?}"))
