@@ -131,6 +131,8 @@ fn d4_a_voter_with_an_unreadable_sector_recovers() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
         let mut cluster = cluster_on(&mount, backend);
+        // Two votes elect a leader, so node 1 may have no voting state until it is ready.
+        cluster.nodes.values().for_each(Node::wait_until_ready);
         cluster.promote(2);
         cluster.kill(1);
         let control = mount.log().join("control");
