@@ -14,6 +14,7 @@ use cairnlog_replication::client::{
 use cairnlog_replication::coordination::EtcdStore;
 use cairnlog_replication::coordination::MemoryStore;
 use cairnlog_replication::events::queue::{EventReceiver, EventSender, EventSink};
+use cairnlog_replication::frontend::{AccessPolicy, Permissions};
 use cairnlog_replication::server::{Server, ServerConfig};
 use cairnlog_replication::status::{Role, Status};
 use cairnlog_replication::wire::request::{Ack, Sequence, Visibility, WireRecord};
@@ -63,6 +64,8 @@ fn catch_unwind_accepts_the_released_types() {
         size_of::<T>()
     }
     let sizes = [
+        accepted::<AccessPolicy>(),
+        accepted::<Permissions>(),
         accepted::<ClientError>(),
         accepted::<EventReceiver>(),
         accepted::<EventSender>(),

@@ -246,14 +246,6 @@ kinds! {
     /// Replicas have different records in a sealed segment. `segment`, `node`: the replica that
     /// differs from the majority, if known.
     39 => DigestsDiffer: Error, "digests_differ", "replicas have different records in a segment";
-    /// A checkpoint file is corrupt or missing. The node repairs it, writes a new checkpoint, or
-    /// fetches one from a peer. `reason`: the file and its fault.
-    72 => CheckpointDamaged: Error, "checkpoint_damaged", "a checkpoint is corrupt or missing";
-    /// The tables of streams and producers cannot be loaded or updated. `reason`: the file, and the
-    /// next step.
-    73 => TablesFailed: Error, "tables_failed", "this node cannot serve clients, and is not ready";
-    /// The tables work again.
-    74 => TablesLoaded: Info, "tables_loaded", "this node has loaded its streams and producers";
     /// The disk is unresponsive, so nothing becomes durable. `stalled_ms`.
     40 => DiskStalled: Error, "disk_stalled", "the disk is not responding";
     /// The disk responds again. `stalled_ms`.
@@ -308,6 +300,14 @@ kinds! {
     /// The election timeouts are the configured ones again.
     71 => TimeoutsRestored: Info, "timeouts_restored",
         "the election timeouts are back at their configured values";
+    /// A checkpoint file is corrupt or missing. The node repairs it, writes a new checkpoint, or
+    /// fetches one from a peer. `reason`: the file and its fault.
+    72 => CheckpointDamaged: Error, "checkpoint_damaged", "a checkpoint is corrupt or missing";
+    /// The tables of streams and producers cannot be loaded or updated. `reason`: the file, and the
+    /// next step.
+    73 => TablesFailed: Error, "tables_failed", "this node cannot serve clients, and is not ready";
+    /// The tables work again.
+    74 => TablesLoaded: Info, "tables_loaded", "this node has loaded its streams and producers";
 }
 
 /// Number of kinds.

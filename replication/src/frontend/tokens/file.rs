@@ -25,6 +25,12 @@ pub(crate) struct TokenHandle {
     sha256: Arc<str>,
 }
 
+// A panic under the lock leaves the table intact: it is only ever replaced whole.
+impl std::panic::UnwindSafe for TokenFile {}
+impl std::panic::RefUnwindSafe for TokenFile {}
+impl std::panic::UnwindSafe for TokenHandle {}
+impl std::panic::RefUnwindSafe for TokenHandle {}
+
 impl TokenHandle {
     /// The entry as of the last reload. `None` if it is missing or has expired.
     pub(crate) fn current(&self) -> Option<Arc<Token>> {
