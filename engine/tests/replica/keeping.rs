@@ -168,6 +168,7 @@ fn with_dead_records(plain_record_at: Option<usize>) -> (Node, ReplicaStreams) {
     config.log_id = Some(LOG);
     config.undo_seconds = Some(0);
     config.parity = false;
+    config.hot_bytes_max = 0;
     let leader = Node::open_with(1, SimDisk::new(1), config);
     leader.lead(1);
     ReplicaStreams::switch_on(&leader.replica).expect("nothing fails");
