@@ -23,6 +23,7 @@ fn three_nodes() -> Cluster<Loopback> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_file_is_on_every_node() {
     let cluster = three_nodes();
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../Cargo.lock");

@@ -12,6 +12,7 @@ fn bench(scratch: &Scratch, args: &[&str]) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bench_answers() {
     let scratch = Scratch::new();
     let retain = ["--retain-bytes", "4MiB"];

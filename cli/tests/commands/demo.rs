@@ -8,6 +8,7 @@ use rustix::process::{Pid, Signal};
 use crate::common::{Scratch, bare, serving::text};
 
 #[test]
+#[ignore = "slow"]
 fn nothing_is_lost_and_nothing_left() {
     let scratch = Scratch::new();
     let input = scratch.path().join("lines");

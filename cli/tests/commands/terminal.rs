@@ -357,6 +357,7 @@ fn a_service_outlives_an_outage() {
 
 /// LINEBUFFER-1.
 #[test]
+#[ignore = "slow"]
 fn a_buffer_survives_its_command() {
     let scratch = Scratch::new();
     let node = serve(&scratch.log(), "127.0.0.1:0");

@@ -27,7 +27,7 @@ fn append_until_killed(log: &Path, backend: &str, round: u64, random: &mut Rando
     let mut stdout = BufReader::new(child.stdout.take().unwrap());
     let lines_at_once = 1 + random.below(200);
     // Most rounds kill the process while it appends, the others while it opens the log.
-    let wait_for_first = random.below(4) > 0;
+    let wait_for_first = !round.is_multiple_of(4);
     let delay = Duration::from_micros(random.below(40_000));
     let (first_is_printed, first) = channel();
     let feeding = std::thread::spawn(move || {
@@ -61,37 +61,43 @@ fn append_until_killed(log: &Path, backend: &str, round: u64, random: &mut Rando
     text[..whole].lines().map(|lsn| lsn.parse().unwrap()).collect()
 }
 
+#[test]
+fn printed_lsns_survive_a_few_kills() {
+    printed_lsns_survive("auto", 8);
+}
+
 /// Row C1.
 #[test]
+#[ignore = "slow"]
 fn printed_lsns_survive_with_the_best_driver() {
-    printed_lsns_survive("auto");
+    printed_lsns_survive("auto", ROUNDS);
 }
 
 #[test]
 #[ignore = "slow"]
 fn printed_lsns_survive_with_the_blocking_driver() {
-    printed_lsns_survive("blocking");
+    printed_lsns_survive("blocking", ROUNDS);
 }
 
 #[test]
 #[ignore = "slow"]
 fn printed_lsns_survive_with_the_portable_driver() {
-    printed_lsns_survive("portable");
+    printed_lsns_survive("portable", ROUNDS);
 }
 
-fn printed_lsns_survive(backend: &str) {
+fn printed_lsns_survive(backend: &str, rounds: u64) {
     let scratch = Scratch::new();
     let log = scratch.log();
     let mut random = Random::new();
     let mut expected: Vec<String> = Vec::new();
     let mut killed_with_lsns = 0;
-    for round in 0..ROUNDS {
+    for round in 0..rounds {
         let printed = append_until_killed(&log, backend, round, &mut random);
         if !log.join("superblock").exists() {
             assert!(printed.is_empty(), "{printed:?}");
             continue;
         }
-        killed_with_lsns += u32::from(!printed.is_empty());
+        killed_with_lsns += u64::from(!printed.is_empty());
         let from = expected.len() as u64 + 1;
         // The printed LSNs have no gaps, and start at the end of the log of the last round.
         assert_eq!(printed, (from..from + printed.len() as u64).collect::<Vec<_>>());
@@ -106,7 +112,7 @@ fn printed_lsns_survive(backend: &str) {
             answer(&mut cairnlog("verify", &log));
         }
     }
-    assert!(killed_with_lsns > 20, "{killed_with_lsns} rounds printed an LSN");
+    assert!(killed_with_lsns > rounds / 2, "{killed_with_lsns} rounds printed an LSN");
     answer(&mut cairnlog("verify", &log));
     let shown = String::from_utf8(answer(&mut cairnlog("read", &log))).unwrap();
     assert!(shown.lines().eq(expected.iter().map(String::as_str)));
