@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 
 use crate::common::needs;
 use crate::common::serving::text;
@@ -11,6 +12,14 @@ const IMAGE_BYTES: u64 = 320 << 20;
 /// Runs a command that must succeed. Returns its standard output.
 fn run(command: &mut Command) -> String {
     text(command.output().unwrap())
+}
+
+/// Runs a command that takes a free loop device, while no other test does. Both would open the same
+/// device, and one that is open while it is attached keeps its old block size.
+fn run_attaching(command: &mut Command) -> String {
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    run(command)
 }
 
 fn mkfs(kind: &str) -> Command {
@@ -36,7 +45,8 @@ struct LoopDevice(String);
 impl LoopDevice {
     fn attach(image: &Path, flags: &[&str]) -> LoopDevice {
         let mut losetup = needs::program("losetup", "mount");
-        LoopDevice(run(losetup.args(["--find", "--show"]).args(flags).arg(image)).trim().to_owned())
+        losetup.args(["--find", "--show"]).args(flags).arg(image);
+        LoopDevice(run_attaching(&mut losetup).trim().to_owned())
     }
 }
 
@@ -67,7 +77,7 @@ impl Mounted {
         let image = scratch.join("image");
         make_image(&image);
         run(mkfs(kind).arg("-q").arg(&image));
-        run(Command::new("mount").args(["-o", options]).arg(&image).arg(&folder));
+        run_attaching(Command::new("mount").args(["-o", options]).arg(&image).arg(&folder));
         Mounted(folder)
     }
 
