@@ -265,7 +265,9 @@ fn a_node_that_is_down_erases_later() {
 
     let mut erase = cluster.client("stream erase", &[1, 2]);
     let lines = printed(erase.args([CUSTOMER, "--confirm", "--timeout", "2"]), 1);
-    assert!(lines.contains("\nnode 3   waiting: no"), "{lines}");
+    // The reason depends on whether the leader has noticed that the node is gone.
+    let is_given = |reason: &str| lines.contains(&format!("\nnode 3   waiting: {reason}"));
+    assert!(is_given("no") || is_given("cannot reach"), "{lines}");
     assert_ne!(search(&cluster.directory(3), MARKER), []);
 
     // No further request follows.
