@@ -20,6 +20,8 @@ jobs:
           # The test of an upgrade builds the last release.
           fetch-depth: 0
           persist-credentials: false
+      # Ubuntu has no package of the headless shell. The runner's Chrome takes its place.
+      - run: sudo ln -s "$(command -v google-chrome)" /usr/local/bin/chromium-headless-shell
       # Tests with mounts and network namespaces need root.
       - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
 
