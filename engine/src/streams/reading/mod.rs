@@ -9,6 +9,7 @@
 pub(super) mod lookup;
 mod merged;
 mod missed;
+mod retained;
 mod tail;
 pub(super) mod timestamp_search;
 
