@@ -232,7 +232,7 @@ fn a_lost_log_is_restored_alone() {
 #[ignore = "slow"]
 fn a_cluster_gets_a_lost_log_back_from_the_backup() {
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
-    cluster.leader();
+    cluster.nodes.values().for_each(Node::wait_until_ready);
     cluster.add_log(2, "eu/");
     let mut append = cluster.client("append", &[1, 2, 3]);
     text(feed(append.args(["--stream", "eu/a", "--create"]), lines_of(0..50).as_bytes()));

@@ -18,6 +18,7 @@ fn append(cluster: &Cluster<Loopback>, numbers: &[usize], lines: &str) {
 #[ignore = "slow"]
 fn a_survivor_continues_and_old_nodes_join_it() {
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
+    cluster.nodes.values().for_each(Node::wait_until_ready);
     let leader = cluster.leader();
     append(&cluster, &[1, 2, 3], "one\ntwo\n");
     cluster.wait_until_equal(leader);

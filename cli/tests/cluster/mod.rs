@@ -588,6 +588,7 @@ fn streams_of_three_logs_survive_each_node() {
     for (log, _) in places {
         repeat(&cluster, "handover", &["--log", log, "--to", log]);
     }
+    cluster.nodes.values().for_each(Node::wait_until_ready);
     let mut expected = String::new();
     for killed in 1..=NODES {
         cluster.kill(killed);

@@ -178,6 +178,7 @@ fn a_backup_that_only_a_follower_remembers_is_listed() {
     cluster.start(1);
     cluster.start_with(2, &["--backup-to", &backup, "--backup-interval-seconds", "1"]);
     cluster.start(3);
+    cluster.nodes.values().for_each(Node::wait_until_ready);
     cluster.lead(1, 2);
     append_to(cluster.client("append", &ALL), CUSTOMER, MARKER);
     wait_for_backup(&cluster.directory(2), &backup);

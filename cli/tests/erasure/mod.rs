@@ -115,6 +115,7 @@ fn compaction_has_the_priority_of_the_server() {
 /// A cluster in which every node has turned compaction on.
 fn compacting_cluster(flags: &[&str]) -> Cluster<Loopback> {
     let cluster = Cluster::automatic(Loopback, &[flags, &SEGMENT, &["--compact", "on"]].concat());
+    cluster.nodes.values().for_each(Node::wait_until_ready);
     wait_for_compaction(&cluster, 1);
     cluster
 }

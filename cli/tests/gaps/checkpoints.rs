@@ -45,7 +45,7 @@ fn remove(path: &Path) {
 fn trimmed_cluster(append: &str) -> Cluster<Loopback> {
     let flags = [&SEGMENT[..], &["--retain-bytes", "192KiB"]].concat();
     let cluster = Cluster::automatic(Loopback, &flags);
-    cluster.leader();
+    cluster.nodes.values().for_each(Node::wait_until_ready);
     let lines = format!("{}\n", "z".repeat(2000)).repeat(20);
     for _ in 0..12 {
         text(feed(&mut cluster.client(append, &[1, 2, 3]), lines.as_bytes()));

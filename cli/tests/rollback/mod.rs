@@ -345,7 +345,7 @@ fn a_cluster_goes_back() {
         let mut append = cluster.client("append", &[1, 2, 3]);
         text(feed(append.args(["--ack", "all"]), lines.as_bytes()));
     };
-    cluster.leader();
+    cluster.nodes.values().for_each(Node::wait_until_ready);
     append(&cluster, "one\ntwo\nthree\n");
     for number in 1..=3 {
         cluster.nodes.remove(&number).unwrap().stop();
@@ -388,7 +388,7 @@ fn add_members(cluster: &Cluster<Loopback>) {
 #[ignore = "slow"]
 fn one_log_of_a_cluster_goes_back() {
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
-    cluster.leader();
+    cluster.nodes.values().for_each(Node::wait_until_ready);
     cluster.add_log(2, "media/");
     let append = |cluster: &Cluster<Loopback>, line: &str| {
         let mut append = cluster.client("append --stream media/a --create", &[1, 2, 3]);

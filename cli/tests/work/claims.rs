@@ -107,7 +107,7 @@ fn long_names_in_claims_are_refused_with_the_limit() {
 #[ignore = "slow"]
 fn claims_survive_planned_changes() {
     let mut cluster = Cluster::automatic(Loopback, &[]);
-    cluster.leader();
+    cluster.nodes.values().for_each(Node::wait_until_ready);
     cluster.add_log(2, "orders/eu/");
     let mut held = Vec::new();
     for stream in ["orders/us", "orders/eu/1"] {

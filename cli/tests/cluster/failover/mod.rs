@@ -248,6 +248,7 @@ fn check_gaps(mut gaps: Vec<Duration>) {
 #[ignore = "slow"]
 fn k4_all_nodes_restart_and_elect_a_leader() {
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
+    cluster.nodes.values().for_each(Node::wait_until_ready);
     let leader = cluster.leader();
     let load = Load::start(cluster.client("append", &[1, 2, 3]));
     cluster.wait_for_records(leader, 3000);
