@@ -236,6 +236,7 @@ fn a_cluster_gets_a_lost_log_back_from_the_backup() {
     cluster.add_log(2, "eu/");
     let mut append = cluster.client("append", &[1, 2, 3]);
     text(feed(append.args(["--stream", "eu/a", "--create"]), lines_of(0..50).as_bytes()));
+    cluster.wait_until_logs_are_equal(2);
     let scratch = Scratch::new();
     let url = scratch.path().join("backup");
     answer(cluster.client("backup", &[1, 2, 3]).arg("--to").arg(&url));

@@ -80,6 +80,7 @@ fn a_survivor_continues_and_old_nodes_join_it() {
     // The new cluster survives the loss of its leader.
     cluster.kill(cluster.leader());
     append(&cluster, &[1, 2, 3], "five\n");
+    cluster.wait_until_equal(cluster.leader());
     let records = cluster.read(cluster.leader());
     let lines: Vec<String> = crate::common::replicas::by_lsn(&records).into_values().collect();
     assert_eq!(lines, ["one", "two", "three", "four", "five"]);

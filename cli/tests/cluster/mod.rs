@@ -604,6 +604,7 @@ fn streams_of_three_logs_survive_each_node() {
         cluster.start(killed);
         cluster.nodes[&killed].wait_until_ready();
     }
+    cluster.wait_until_logs_are_equal(3);
     for (log, stream) in places {
         for number in 1..=NODES {
             let mut read = cluster.client("read", &[number]);

@@ -222,6 +222,23 @@ impl<G: Placement> Cluster<G> {
         });
     }
 
+    /// Waits until every running node has this many logs, with the same committed records.
+    pub(crate) fn wait_until_logs_are_equal(&self, logs: usize) {
+        eventually("nodes with the same records in each log", || {
+            let statuses: Vec<Value> =
+                self.nodes.keys().map(|number| self.status(*number)).collect();
+            let lsns = |status: &Value, key: &str| -> Vec<u64> {
+                logs_of(status).filter_map(|log| log[key].as_u64()).collect()
+            };
+            let ends = lsns(&statuses[0], "end_lsn");
+            let has_all = |status: &Value| {
+                ["end_lsn", "durable_lsn", "commit_lsn"].iter().all(|key| lsns(status, key) == ends)
+            };
+            let are_equal = ends.len() == logs && statuses.iter().all(has_all);
+            if are_equal { Ok(()) } else { Err(format!("{statuses:?}")) }
+        });
+    }
+
     /// Stops all nodes and compares their sealed segments. Returns the number of segments that
     /// every node has sealed.
     pub(crate) fn stop_and_compare(mut self, leader: usize) -> usize {

@@ -109,7 +109,7 @@ fn a_node_without_tables_supplies_the_records_that_only_it_has() {
     cluster.nodes[&2].wait_for_log(&[" error tables_failed: "]);
     cluster.start(3);
     cluster.nodes[&2].wait_until_ready();
-    cluster.leader();
+    cluster.wait_until_equal(cluster.leader());
     assert_eq!(answer(&mut cluster.client("read --stream late", &[2, 3])), b"newest\n");
 }
 

@@ -344,6 +344,8 @@ fn a_cluster_goes_back() {
     let append = |cluster: &Cluster<Loopback>, lines: &str| {
         let mut append = cluster.client("append", &[1, 2, 3]);
         text(feed(append.args(["--ack", "all"]), lines.as_bytes()));
+        // `all` does not wait for a follower that is out of service.
+        cluster.wait_until_equal(cluster.leader());
     };
     cluster.nodes.values().for_each(Node::wait_until_ready);
     append(&cluster, "one\ntwo\nthree\n");
@@ -393,6 +395,7 @@ fn one_log_of_a_cluster_goes_back() {
     let append = |cluster: &Cluster<Loopback>, line: &str| {
         let mut append = cluster.client("append --stream media/a --create", &[1, 2, 3]);
         text(feed(append.args(["--ack", "all"]), line.as_bytes()));
+        cluster.wait_until_logs_are_equal(2);
     };
     append(&cluster, "one\n");
     append(&cluster, "two\n");
