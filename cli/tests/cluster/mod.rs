@@ -121,7 +121,13 @@ fn a_dry_run_changes_nothing() {
     // JSON has the named servers, and the table has all nodes, whichever is named.
     for number in 1..=NODES {
         let mut status = cluster.client("status", &[number]);
-        let table = text(status.output().unwrap());
+        // The command waits only 2 s for the nodes that are not named.
+        let table = eventually("a row for each node", || {
+            let output = status.output().unwrap();
+            let lines = String::from_utf8_lossy(&output.stdout).lines().count();
+            let is_whole = output.status.success() && lines == NODES + 1;
+            if is_whole { Ok(text(output)) } else { Err(format!("{output:?}")) }
+        });
         let rows: Vec<Vec<&str>> =
             table.lines().map(|line| line.split_whitespace().collect()).collect();
         let nodes: Vec<&str> = rows.iter().map(|row| row[0]).collect();

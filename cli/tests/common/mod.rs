@@ -152,8 +152,12 @@ pub(crate) fn lines_of(numbers: impl Iterator<Item = u64>) -> String {
 /// Names and contents of all files in a directory.
 pub(crate) fn contents(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let entries = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
-    let mut contents: Vec<_> =
-        entries.map(|path| (path.clone(), std::fs::read(path).unwrap())).collect();
+    let read = |path: PathBuf| match std::fs::read(&path) {
+        // A running server has renamed or deleted the file.
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        bytes => Some((path, bytes.unwrap())),
+    };
+    let mut contents: Vec<_> = entries.filter_map(read).collect();
     contents.sort();
     contents
 }

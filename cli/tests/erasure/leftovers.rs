@@ -109,13 +109,11 @@ fn the_backup_of_the_leader_cannot_be_skipped() {
     assert_ne!(search(Path::new(&backup), MARKER), []);
 }
 
-/// Waits until the backup has the marker, and the directory remembers the backup.
-fn wait_for_backup(directory: &Path, backup: &str) {
-    eventually("a remembered backup", || {
-        let known = std::fs::read_to_string(directory.join("backups.json")).unwrap_or_default();
-        let is_copied = known.contains(backup) && !search(Path::new(backup), MARKER).is_empty();
-        if is_copied { Ok(()) } else { Err(known) }
-    });
+/// Succeeds if the backup has the marker, and the directory remembers the backup.
+fn check_backup(directory: &Path, backup: &str) -> Result<(), String> {
+    let known = std::fs::read_to_string(directory.join("backups.json")).unwrap_or_default();
+    let is_copied = known.contains(backup) && !search(Path::new(backup), MARKER).is_empty();
+    if is_copied { Ok(()) } else { Err(known) }
 }
 
 /// Runs a server until it has copied a record of the customer to a backup. Returns its URL.
@@ -124,7 +122,7 @@ fn serve_with_backup(scratch: &Scratch, name: &str) -> String {
     let flags = ["--backup-to", &backup, "--backup-interval-seconds", "1"];
     let node = serve_short_segments(&scratch.log(), &flags);
     append_to(node.client("append"), CUSTOMER, MARKER);
-    wait_for_backup(&scratch.log(), &backup);
+    eventually("a remembered backup", || check_backup(&scratch.log(), &backup));
     node.stop();
     backup
 }
@@ -181,7 +179,11 @@ fn a_backup_that_only_a_follower_remembers_is_listed() {
     cluster.nodes.values().for_each(Node::wait_until_ready);
     cluster.lead(1, 2);
     append_to(cluster.client("append", &ALL), CUSTOMER, MARKER);
-    wait_for_backup(&cluster.directory(2), &backup);
+    eventually("a remembered backup", || {
+        // Only a leader copies records, and a node that stalls loses its lead.
+        cluster.lead(1, 2);
+        check_backup(&cluster.directory(2), &backup)
+    });
     cluster.kill(2);
     cluster.start(2);
     cluster.lead(1, 3);

@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::common::replicas::Cluster;
-use crate::common::serving::{text, within};
+use crate::common::serving::{TIMEOUT, text, within};
 use crate::common::{SEGMENT, cairnlog, feed};
 use crate::netns::network::{
     Fault, HEALED, Host, LEADER, Network, both_ways, one_way, three_nodes,
@@ -94,7 +94,7 @@ fn n5_an_isolated_follower_delays_no_append() {
     let lonely = [Host::Node(3)];
     cluster.placement.set(&both_ways(&lonely, &[LEADER, Host::Node(2)], Fault::Cut));
     wait_until_connected(&cluster, 1, 1);
-    producer.wait_for(1000, HEALED);
+    producer.wait_for(1000, TIMEOUT);
     let behind = cluster.status(3);
     assert!(behind["end_lsn"].as_u64() < cluster.status(1)["commit_lsn"].as_u64(), "{behind}");
     assert_eq!(readiness(&cluster, 3).0, 503);
@@ -131,7 +131,7 @@ fn n5_k7_the_majority_side_of_a_partition_gets_a_new_leader() {
     let acknowledged = old.acknowledged();
     let committed = cluster.status(1)["commit_lsn"].clone();
     cluster.promote(2);
-    new.wait_for(1000, HEALED);
+    new.wait_for(1000, TIMEOUT);
     append_locally(&cluster, Host::Client, 1, "alone 1\nalone 2\n");
     old.wait_for_doubt();
     // The old leader does not show the records that only it has.

@@ -76,8 +76,12 @@ fn a_worker_ends_its_command_when_its_claim_is_lost() {
     worker.hear("runs");
     // An operator releases the claim, and another worker takes the records.
     let (_, shown) = ask(&node.http, "GET /page/api/consumers?stream=orders/1", "", "").unwrap();
-    assert_eq!(renew(&node, &shown["claims"][0][0], 0), 200, "{shown}");
-    claim_some(&node, 3600);
+    eventually("the released records", || {
+        // A renewal between these two requests gives the claim back to the first worker.
+        assert_eq!(renew(&node, &shown["claims"][0][0], 0), 200, "{shown}");
+        let work = claim(&node, 3600);
+        if bodies(&work).is_empty() { Err(work.to_string()) } else { Ok(()) }
+    });
     worker.hear("terminated, because this worker lost its claim on record 0");
     worker.end();
     node.stop();
