@@ -108,7 +108,7 @@ fn long_names_in_claims_are_refused_with_the_limit() {
 
 /// PASSING-1.
 #[test]
-#[ignore = "slow"]
+#[ignore = "alone: a leader that stalls for 1.5 s cannot pass its claims"]
 fn claims_survive_planned_changes() {
     let mut cluster = Cluster::automatic(Loopback, &[]);
     cluster.nodes.values().for_each(Node::wait_until_ready);
