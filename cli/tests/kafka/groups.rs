@@ -11,14 +11,18 @@ use super::client::{Connection, fetch_request, numbered, record, records_in, tex
 use super::{KAFKA, run, start};
 use crate::common::Scratch;
 use crate::common::replicas::{Cluster, Loopback};
-use crate::common::serving::eventually;
+use crate::common::serving::{Node, eventually};
 
 /// Keeps a busy machine from causing elections.
 const PATIENT: [&str; 2] = ["--heartbeat-ms", "400"];
 const NO_MEMBER: (&str, i32) = ("", -1);
 
+fn expect_code(code: i16, expected: i16) -> Result<(), i16> {
+    if code == expected { Ok(()) } else { Err(code) }
+}
+
 /// Joins the group `billing` as its only member. Returns the member's id and its generation.
-fn join(kafka: &mut Connection, member: &str) -> (String, i32) {
+fn join(kafka: &mut Connection, member: &str) -> Result<(String, i32), i16> {
     let protocol = JoinGroupRequestProtocol::default().with_name(text("range"));
     let request = JoinGroupRequest::default()
         .with_group_id(text("billing").into())
@@ -27,13 +31,14 @@ fn join(kafka: &mut Connection, member: &str) -> (String, i32) {
         .with_protocol_type(text("consumer"))
         .with_protocols(vec![protocol.with_metadata(Bytes::from("topics"))]);
     let joined = kafka.call(3, request);
-    assert_eq!((joined.error_code, &joined.leader), (0, &joined.member_id));
+    expect_code(joined.error_code, 0)?;
+    assert_eq!(joined.leader, joined.member_id);
     let sync = SyncGroupRequest::default()
         .with_group_id(text("billing").into())
         .with_member_id(joined.member_id.clone())
         .with_generation_id(joined.generation_id);
-    assert_eq!(kafka.call(3, sync).error_code, 0);
-    (joined.member_id.to_string(), joined.generation_id)
+    expect_code(kafka.call(3, sync).error_code, 0)?;
+    Ok((joined.member_id.to_string(), joined.generation_id))
 }
 
 fn heartbeat(kafka: &mut Connection, (member, generation): (&str, i32)) -> i16 {
@@ -77,9 +82,44 @@ fn offsets_are_positions() {
     assert_eq!(kafka.call(2, delete()).results[0].error_code, 0);
     assert_eq!(kafka.committed("a"), Ok((-1, String::new())));
     assert_eq!(kafka.call(2, delete()).results[0].error_code, Error::GroupIdNotFound.code());
-    join(&mut kafka, "");
+    join(&mut kafka, "").unwrap();
     assert_eq!(kafka.call(2, delete()).results[0].error_code, Error::NonEmptyGroup.code());
     assert_eq!(kafka.commit(NO_MEMBER, "a", 1), Error::UnknownMemberId.code());
+}
+
+/// Asks each node until one responds as the coordinator. Panics at errors that no client retries.
+fn at_coordinator<T>(
+    cluster: &Cluster<Loopback>,
+    what: &str,
+    ask: impl Fn(&mut Connection) -> Result<T, i16>,
+) -> T {
+    let retried =
+        [Error::NotCoordinator, Error::CoordinatorNotAvailable, Error::CoordinatorLoadInProgress];
+    eventually(what, || {
+        let mut codes = Vec::new();
+        for node in cluster.nodes.values() {
+            match ask(&mut Connection::to(node)) {
+                Ok(response) => return Ok(response),
+                Err(code) if retried.iter().any(|error| error.code() == code) => codes.push(code),
+                Err(code) => panic!("{what}: error code {code}"),
+            }
+        }
+        Err(format!("{codes:?}"))
+    })
+}
+
+/// Sends the first batch of a producer until `node` acknowledges it. Returns its offset.
+fn produce_first_batch(kafka: &mut Connection, node: &Node) -> i64 {
+    let retried = [Error::RequestTimedOut.code(), Error::NotLeaderOrFollower.code()];
+    eventually("the batch", || match kafka.produce("orders.eu.paid", 0, &numbered("x", 0)) {
+        (0, offset) => Ok(offset),
+        (code, _) => {
+            assert!(retried.contains(&code), "{code}");
+            // The node closes the connection after such an error.
+            *kafka = Connection::to(node);
+            Err(code.to_string())
+        }
+    })
 }
 
 /// GROUPS-1. The topic is in log 2, which is younger than the first coordinator, and is used
@@ -90,12 +130,11 @@ fn the_next_coordinator_adopts_a_member() {
     let mut cluster =
         Cluster::automatic(Loopback, &[KAFKA, PATIENT, ["--segment-bytes", "1MiB"]].concat());
     cluster.lead(1, 1);
-    let mut first = Connection::to(&cluster.nodes[&1]);
-    eventually("the first coordinator", || match heartbeat(&mut first, ("stranger", 1)) {
-        code if code == Error::UnknownMemberId.code() => Ok(()),
-        code => Err(code.to_string()),
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    at_coordinator(&cluster, "the first coordinator", |kafka| {
+        expect_code(heartbeat(kafka, ("stranger", 1)), Error::UnknownMemberId.code())
     });
-    let (id, generation) = join(&mut first, "");
+    let (id, generation) = at_coordinator(&cluster, "the first join", |kafka| join(kafka, ""));
     let member = (id.as_str(), generation);
     cluster.add_log(2, "orders/");
     let mut follower = Connection::to(&cluster.nodes[&2]);
@@ -103,27 +142,41 @@ fn the_next_coordinator_adopts_a_member() {
         code if code == 0 || code == Error::TopicAlreadyExists.code() => Ok(()),
         code => Err(code.to_string()),
     });
-    assert_eq!(follower.produce("orders.eu.paid", 0, &numbered("x", 0)), (0, 0));
-    let fetched = follower.fetch(fetch_request("orders.eu.paid", &[0, 0], 1));
-    assert_eq!(records_in(&fetched[0]).len(), 1);
-    eventually("three brokers", || match follower.metadata(None) {
-        found if found.brokers.len() == 3 && found.controller_id == 1 => Ok(()),
-        found => Err(format!("{found:?}")),
+    assert_eq!(produce_first_batch(&mut follower, &cluster.nodes[&2]), 0);
+    let fetched = eventually("a fetch", || {
+        let found = follower.fetch(fetch_request("orders.eu.paid", &[0, 0], 1)).remove(0);
+        if found.error_code == 0 { Ok(found) } else { Err(format!("{found:?}")) }
     });
+    assert_eq!(records_in(&fetched).len(), 1);
 
-    assert_eq!(heartbeat(&mut follower, member), Error::NotCoordinator.code());
     cluster.lead(2, 3);
-    cluster.kill(1);
-    let mut survivors = [2, 3].map(|number| Connection::to(&cluster.nodes[&number]));
-    let adopter = eventually("the adoption", || {
-        let codes = survivors.each_mut().map(|kafka| heartbeat(kafka, member));
-        let adopter = codes.iter().position(|code| *code == Error::RebalanceInProgress.code());
-        adopter.ok_or_else(|| format!("{codes:?}"))
+    eventually("three brokers, of which node 1 coordinates", || {
+        cluster.lead(1, 1);
+        let found = follower.metadata(Some("orders.eu.paid"));
+        let code = heartbeat(&mut follower, member);
+        let refers_to_node_1 = found.controller_id == 1 && code == Error::NotCoordinator.code();
+        if found.brokers.len() == 3 && refers_to_node_1 {
+            Ok(())
+        } else {
+            Err(format!("{code}, {found:?}"))
+        }
     });
-    let coordinator = &mut survivors[adopter];
-    assert_eq!(coordinator.commit(member, "orders.eu.paid", 1), 0);
-    assert_eq!(follower.produce("orders.eu.paid", 0, &numbered("x", 0)), (0, 0));
-    let (same_id, next_generation) = join(coordinator, &id);
+    cluster.kill(1);
+    at_coordinator(&cluster, "the adoption", |kafka| {
+        expect_code(heartbeat(kafka, member), Error::RebalanceInProgress.code())
+    });
+    at_coordinator(&cluster, "the commit", |kafka| {
+        expect_code(kafka.commit(member, "orders.eu.paid", 1), 0)
+    });
+    assert_eq!(produce_first_batch(&mut follower, &cluster.nodes[&2]), 0);
+    let (same_id, next_generation) = at_coordinator(&cluster, "the next join", |kafka| {
+        // After another election, the coordinator learns the generation from this heartbeat.
+        match heartbeat(kafka, member) {
+            code if code == Error::NotCoordinator.code() => Err(code),
+            _ => join(kafka, &id),
+        }
+    });
     assert!(same_id == id && next_generation > generation);
-    assert_eq!(coordinator.committed("orders.eu.paid"), Ok((1, "note".to_owned())));
+    let offset = at_coordinator(&cluster, "the offset", |kafka| kafka.committed("orders.eu.paid"));
+    assert_eq!(offset, (1, "note".to_owned()));
 }
