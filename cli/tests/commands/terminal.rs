@@ -349,6 +349,11 @@ fn a_service_outlives_an_outage() {
     for (place, mut service) in services {
         service.write(&lines_for(place, 2000..3000));
         service.wait_for("the servers accept appends again");
+        // Once its input has ended, the command waits only 1 s for the server.
+        eventually("all lines", || match lines_at(place, &address).lines().count() {
+            3000.. => Ok(()),
+            count => Err(count.to_string()),
+        });
         assert_eq!(service.end().code(), Some(0));
         assert!(lines_at(place, &address) == lines_for(place, 0..3000), "each one once");
     }
@@ -364,7 +369,7 @@ fn a_buffer_survives_its_command() {
     let address = node.quic.clone();
     let buffer = |place: &[&str]| scratch.path().join(format!("buffer{}", place.len()));
     let append = |place: &[&str]| {
-        let mut append = to(&address, "append", &[place, &["--timeout", "1"]].concat());
+        let mut append = to(&address, "append", place);
         append.arg("--buffer").arg(buffer(place));
         append
     };
@@ -386,10 +391,12 @@ fn a_buffer_survives_its_command() {
             let kept = cairnlog("read", &buffer(place)).output().unwrap();
             kept.stdout.ends_with(lines_for(place, 12_999..13_000).as_bytes())
         };
-        let mut piped = Piped::start(&append(place), &lines_for(place, 10_000..13_000), is_kept);
+        let mut impatient = append(place);
+        impatient.args(["--timeout", "1"]);
+        let mut piped = Piped::start(&impatient, &lines_for(place, 10_000..13_000), is_kept);
         piped.child.kill().unwrap();
         piped.child.wait().unwrap();
-        let output = feed(&mut append(place), lines_for(place, 13_000..13_010).as_bytes());
+        let output = feed(&mut impatient, lines_for(place, 13_000..13_010).as_bytes());
         assert_code(&output, 2);
         let said = String::from_utf8(output.stderr).unwrap();
         assert!(said.contains("3010 unsent lines remain in the buffer"), "{said}");
