@@ -1,7 +1,7 @@
 //! The web UI in a browser, with the scripts in `programs/web_ui/`.
 
 use crate::common::replicas::{Cluster, Loopback};
-use crate::common::serving::serve;
+use crate::common::serving::{Node, serve};
 use crate::common::{Scratch, add_token, answer, needs};
 use crate::{PROCESSORS, node};
 
@@ -38,6 +38,7 @@ fn a_browser_shows_the_cluster() {
     let mut create = cluster.client("stream create", &[1]);
     create.args(["eu/orders", "--content-type", "application/json", "--keep-for", "36h"]);
     answer(create.args(["--keep-bytes", "1GiB", "--expire-idle", "7d"]));
+    cluster.nodes.values().for_each(Node::wait_until_ready);
     cluster.kill(3);
 
     let script =

@@ -34,6 +34,8 @@ fn is_replaced_with(fault: impl Fn(&Mount), said: &str) {
         cluster.promote(1);
         let load = Load::start(cluster.client("append", &[1, 2, 3]));
         cluster.wait_for_records(1, 200);
+        // The load may have caused an election.
+        cluster.lead(1, 1);
         fault(&mount);
         let leader = eventually("another leader", || match cluster.leader() {
             1 => Err("node 1 still leads".to_owned()),
@@ -179,6 +181,8 @@ fn d18_nodes_on_slow_disks_elect_a_leader() {
         cluster.kill(first);
         let next = cluster.leader();
         append(&cluster, b"two\n");
+        // After another election, `next` is a follower, which may lag.
+        cluster.wait_until_equal(next);
         assert_eq!(text(cluster.client("read", &[next]).output().unwrap()), "one\ntwo\n");
     });
 }

@@ -38,6 +38,8 @@ fn a_node_without_a_leader_still_describes_its_topics() {
         code => Err(code.to_string()),
     });
     assert_eq!(follower.metadata(Some("a")).topics[0].partitions.len(), 2);
+    // That response may have come from the leader. The next one needs the follower's own copy.
+    cluster.wait_until_equal(1);
     cluster.kill(1);
     let topic = follower.metadata(Some("a")).topics.remove(0);
     let codes: Vec<i16> = topic.partitions.iter().map(|partition| partition.error_code).collect();

@@ -39,7 +39,14 @@ fn a_basin_works_without_creation_beside_an_old_node() {
         expect("PATCH", &stream, config, "200");
         expect("POST", &records, batch, "200");
         assert!(expect("GET", "basins", "", "200").contains(r#""basins":[]"#));
-        let refused = expect("PUT", "basins/web-shop", "", "503");
-        assert!(refused.contains("upgrade"), "leader {leader}: {refused}");
+        // An election causes the same status.
+        eventually("a refusal that asks for the upgrade", || {
+            let refused = expect("PUT", "basins/web-shop", "", "503");
+            if refused.contains("upgrade") {
+                Ok(())
+            } else {
+                Err(format!("leader {leader}: {refused}"))
+            }
+        });
     }
 }

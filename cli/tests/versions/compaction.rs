@@ -90,7 +90,10 @@ fn an_old_node_prevents_compaction_until_it_is_upgraded() {
         let is_explained = reasons.any(|line| line.contains("node 3") && line.contains("upgrade"));
         if is_explained && output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
     });
-    assert_code(&of_program(&released, &cluster.client("status", &[1, 2, 3])).output().unwrap(), 0);
+    eventually("the status in the release", || {
+        let output = of_program(&released, &cluster.client("status", &[1, 2, 3])).output().unwrap();
+        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+    });
     assert_eq!(cluster.status(1)["compaction"]["on"], false);
     assert!(cluster.status(1)["format_level"].as_u64() < Some(5));
 

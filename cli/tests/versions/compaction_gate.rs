@@ -33,6 +33,7 @@ fn compaction_waits_until_the_last_old_node_is_upgraded() {
         });
     }
     eventually("a warning", || {
+        lead(&cluster, 1);
         let mut lines = [1, 2].into_iter().flat_map(|number| cluster.nodes[&number].log_lines());
         let warns = |line: String| line.contains("`compact` is set") && line.contains("node 3");
         if lines.any(warns) { Ok(()) } else { Err("no warning".to_owned()) }

@@ -61,7 +61,7 @@ done
 run most-nodes-are-gone-for-good.5
 eventually has_members '[1, 4, 5]'
 echo 1001 | cairnlog append
-equal "$(cairnlog read)" "$(seq 1001)"
+equal "$(cairnlog read --visibility linearizable)" "$(seq 1001)"
 
 on 2
 systemctl start cairnlog
@@ -136,7 +136,7 @@ equal "$(cairnlog read)" "$(seq 6000)"
 echo new | cairnlog append
 on 1
 run undo-a-rollback
-equal "$(cairnlog read)" "$(seq 6000 && echo new && seq 6001 10000)"
+equal "$(cairnlog read --visibility linearizable)" "$(seq 6000 && echo new && seq 6001 10000)"
 
 # Corruption. `verify`, the salvage and the plan of the repair report it with exit code 1.
 run corruption-in-a-log-without-replicas.1

@@ -34,7 +34,7 @@ fn only_the_leader_reports_the_retention_of_streams() {
     };
     wait_for_rounds();
     cluster.nodes.values().for_each(Node::wait_until_ready);
-    assert_code(&cluster.client("handover", &[1, 2, 3]).output().unwrap(), 0);
+    cluster.lead(1, cluster.leader() % 3 + 1);
     wait_for_rounds();
 }
 

@@ -66,9 +66,12 @@ fn a_log_that_is_closed_on_one_node_shows_everywhere() {
 
     // Load balancers keep the node, and a rolling restart waits.
     wait_for_text(&["ready\n"], || String::from_utf8(ready(broken, &[]).stdout).unwrap());
-    let all_logs = ready(broken, &["--all-logs"]);
-    assert_code(&all_logs, 1);
-    assert!(complaint(&all_logs).contains("log 3: "), "{all_logs:?}");
+    // Log 2 may become ready later than log 1.
+    wait_for_text(&["log 3: "], || {
+        let all_logs = ready(broken, &["--all-logs"]);
+        assert_code(&all_logs, 1);
+        complaint(&all_logs)
+    });
     assert_eq!(cluster.status(2)["all_logs_ready"], false);
     let metrics = [
         "cairnlog_problem{kind=\"not_ready\",log=\"3\"} 1\n",
@@ -107,6 +110,7 @@ fn a_second_disk_that_fills_up_after_a_start_is_named() {
     fs::create_dir(cluster.directory(3).join("logs")).unwrap();
     std::os::unix::fs::symlink(disk.folder(), cluster.directory(3).join("logs/2")).unwrap();
     cluster.add_log(2, "scans/");
+    cluster.nodes.values().for_each(wait_for_all_logs);
     cluster.kill(3);
     let length = (free_bytes(disk.folder()) - (3 << 20)).to_string();
     answer(
@@ -179,6 +183,10 @@ fn streams_are_listed_while_a_log_is_down() {
     fs::remove_dir_all(scratch.log().join("logs/2")).unwrap();
     let node = serve_short_segments(&scratch.log(), &[]);
     node.wait_for_log(&["log_closed", "log=2"]);
+    eventually("log 3", || match node.client("stream info hot/1").output().unwrap() {
+        output if output.status.success() => Ok(()),
+        output => Err(format!("{output:?}")),
+    });
 
     let partial = list(&node, &[]);
     assert_code(&partial, 2);

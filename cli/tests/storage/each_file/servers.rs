@@ -146,7 +146,11 @@ impl Servers {
             assert_code(&feed(&mut append, line.as_bytes()), 0);
             let mut read =
                 self.client_of(numbers, &format!("read --stream {stream} --from {offset}"));
-            assert_eq!(succeeds(&mut read), Ok(line.clone()));
+            let records = eventually("the new record", || match text(read.output().unwrap()) {
+                records if records.is_empty() => Err("a follower does not have it yet".to_owned()),
+                records => Ok(records),
+            });
+            assert_eq!(records, line);
         }
     }
 }
