@@ -53,13 +53,13 @@ async fn shut_down(servers: Vec<Server>) {
 async fn nodes_elect_a_leader() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path());
-    let mut servers = start_all(&configs).await;
+    let mut servers = start_cluster(&configs).await;
     let mut all = Vec::new();
     for round in 0..3 {
         let text = format!("round {round}");
         append_somewhere(folder.path(), &servers, &text).await;
         all.push(text);
-        let gone = some_leader(&servers).await;
+        let gone = settled_leader(&servers).await;
         servers.remove(gone).shutdown().await.unwrap();
         let text = format!("without it in round {round}");
         append_somewhere(folder.path(), &servers, &text).await;

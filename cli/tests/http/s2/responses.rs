@@ -182,7 +182,7 @@ fn a_read_from_a_time_skips_older_records_that_arrive_later() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "alone: its stream expires after 4 s"]
 fn a_reader_that_waits_keeps_its_stream() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
