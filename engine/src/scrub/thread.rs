@@ -9,6 +9,7 @@
 //! Threads: at most one scrub thread for each log. `log::owner` joins it.
 
 use std::collections::VecDeque;
+use std::time::{Duration, Instant};
 
 use super::RETRY_PAUSE;
 use super::pace::BUSY_DIVISOR;
@@ -31,6 +32,9 @@ const LIST_INTERVAL_MS: u64 = 10_000;
 const PROTECTED_PER_CYCLE: usize = 8;
 /// One cycle reads and writes at most about this many segments.
 const SEGMENTS_PER_CYCLE: usize = 2 * PROTECTED_PER_CYCLE;
+/// A cycle looks at every segment. So that this stays a small share of the work, the job may take
+/// further steps in a cycle for this long for each segment of the log.
+const JOB_MICROSECONDS_PER_SEGMENT: u64 = 5;
 
 impl LogShared {
     /// How long a cycle may take at the lowest rate of the scrub.
@@ -92,6 +96,18 @@ impl LogShared {
     /// Runs a step of the job, if one is due. Returns whether it has done anything.
     pub(super) fn run_job_step(&self) -> bool {
         self.due_job().is_some_and(|job| job.run_step())
+    }
+
+    /// Gives the job its steps of one cycle. Returns whether it may have more to do.
+    fn run_job_steps(&self) -> bool {
+        let microseconds = JOB_MICROSECONDS_PER_SEGMENT * to_u64(self.segments.len());
+        let deadline = Instant::now() + Duration::from_micros(microseconds);
+        while self.run_job_step() {
+            if Instant::now() >= deadline || !self.can_scrub_continue() {
+                return true;
+            }
+        }
+        false
     }
 
     fn has_scrub_work(&self) -> bool {
@@ -159,7 +175,7 @@ impl LogShared {
         // Only a privileged thread can raise its priority again, so a new one takes over.
         while self.can_scrub_continue() && compacts == self.compaction.is_on() {
             let has_more = self.is_scrubbing() && self.do_segment_work(&mut unprotected);
-            if self.run_job_step() || has_more {
+            if self.run_job_steps() || has_more {
                 continue;
             }
             if !self.has_scrub_work() {
