@@ -4,6 +4,7 @@
 use crate::format::bytes::parse_number;
 use crate::format::checkpoint::{self, Kind};
 use crate::format::scrub::SCRUB_FILE_NAME;
+use crate::format::surveyed::SURVEYED_FILE_NAME;
 use crate::format::{fork, parity, segment};
 use crate::{Epoch, Lsn};
 
@@ -14,6 +15,8 @@ pub(crate) enum Name {
     Watermark,
     /// How far the scrub has come.
     ScrubPosition,
+    /// The segments that compaction need not read again.
+    Surveyed,
     Segment(u64),
     /// A dropped segment, kept for reuse.
     Spare(u64),
@@ -106,6 +109,7 @@ pub(crate) fn classify(name: &str) -> Name {
         SUPERBLOCK_FILE_NAME => Name::Superblock,
         WATERMARK_FILE_NAME => Name::Watermark,
         SCRUB_FILE_NAME => Name::ScrubPosition,
+        SURVEYED_FILE_NAME => Name::Surveyed,
         RESERVE_FILE_NAME => Name::Reserve,
         _ => classify_by_suffix(name).or_else(|| classify_derived(name)).unwrap_or(Name::Foreign),
     }
@@ -125,11 +129,12 @@ pub(crate) fn is_unknown(name: &str) -> bool {
 ///
 /// `lost+found` belongs to the file system, and `.DS_Store` to the Finder of macOS. The list of
 /// backups is ignored because a running server recreates it, even while an operator is emptying the
-/// directory. The same holds for the position of the scrub.
+/// directory. The same holds for the position of the scrub, and for the surveyed segments.
 #[must_use]
 pub fn leaves_directory_empty(name: &str) -> bool {
     name == "lost+found"
         || name == SCRUB_FILE_NAME
+        || name == SURVEYED_FILE_NAME
         || name == FINDER_FILE_NAME
         || is_backup_list(name)
 }

@@ -20,6 +20,7 @@ use super::living::LivingRecords;
 use super::stream_runs::StreamRun;
 use super::table::Digest;
 use super::version::{Fault, LEVEL_COMPACTION};
+use super::watched::RecordSampler;
 use crate::Lsn;
 
 /// A complete batch.
@@ -217,6 +218,34 @@ fn judge(header: &BatchHeader, batch: &[u8], living: &LivingRecords) -> Result<V
         record.is_alive = is_needed && !record.place.is_removed();
     }
     Ok(records)
+}
+
+/// Gives `sampler` the records of an intact batch that are alive, and can die.
+pub(crate) fn sample_living(
+    header: &BatchHeader,
+    batch: &[u8],
+    living: &LivingRecords,
+    sampler: &mut RecordSampler,
+) -> Result<(), Fault> {
+    if !may_compact(header, living) {
+        return Ok(());
+    }
+    let records = judge(header, batch, living)?;
+    // Each record also counts with its share of the header, the lengths and the runs.
+    let stored_bytes: usize = records.iter().map(|record| record.place.stored().len()).sum();
+    let used_bytes = HEADER_BYTES + to_usize(header.payload_bytes.into());
+    let share_bytes = used_bytes.saturating_sub(stored_bytes) / records.len().max(1);
+    for (index, record) in (0..).zip(&records).filter(|(_, record)| record.is_alive) {
+        let bytes = to_u64(record.place.stored().len() + share_bytes);
+        match record.role {
+            Role::Plain => {}
+            Role::Operation => sampler.add_creation(header.base_lsn.plus(index), bytes),
+            Role::OfStream { stream_id, sequence } => {
+                sampler.add_record(stream_id, sequence, bytes);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The runs that have a living record, or that describe an append which has lost only operations.

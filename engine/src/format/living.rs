@@ -64,12 +64,24 @@ impl LivingRecords {
     /// Whether any of these records of a stream is alive.
     #[must_use]
     pub fn has_any(&self, stream_id: Lsn, sequences: Range<u64>) -> bool {
-        let index = self.ranges.partition_point(|range| {
-            (range.stream_id, range.end_sequence) <= (stream_id, sequences.start)
-        });
-        self.ranges.get(index).is_some_and(|range| {
-            range.stream_id == stream_id && range.first_sequence < sequences.end
+        self.range_from(stream_id, sequences.start)
+            .is_some_and(|range| range.first_sequence < sequences.end)
+    }
+
+    /// Whether all of these records are alive.
+    pub(crate) fn has_all(&self, records: LivingRange) -> bool {
+        self.range_from(records.stream_id, records.first_sequence).is_some_and(|range| {
+            range.first_sequence <= records.first_sequence
+                && records.end_sequence <= range.end_sequence
         })
+    }
+
+    /// The first range of a stream that ends after `sequence`.
+    fn range_from(&self, stream_id: Lsn, sequence: u64) -> Option<&LivingRange> {
+        let index = self.ranges.partition_point(|range| {
+            (range.stream_id, range.end_sequence) <= (stream_id, sequence)
+        });
+        self.ranges.get(index).filter(|range| range.stream_id == stream_id)
     }
 
     /// Whether a record of a stream is alive.

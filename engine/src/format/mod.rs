@@ -22,8 +22,10 @@ pub mod segment;
 pub(crate) mod sparse_frame;
 pub mod stream_runs;
 pub mod superblock;
+pub(crate) mod surveyed;
 pub mod table;
 pub mod version;
+pub(crate) mod watched;
 pub mod watermark;
 
 // Re-exports of the most widely used items.

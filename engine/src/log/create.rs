@@ -37,7 +37,8 @@ pub(super) fn check_directory(disk: &dyn Disk, config: &Config) -> Result<bool, 
         match classify(&entry.name) {
             Name::Superblock if matches!(entry.kind, EntryKind::File(_)) => return Ok(true),
             // Temporary files and harmless foreign names do not prevent creating a log.
-            Name::Temporary | Name::ScrubPosition if entry.kind != EntryKind::Other => {}
+            Name::Temporary | Name::ScrubPosition | Name::Surveyed
+                if entry.kind != EntryKind::Other => {}
             Name::Foreign if leaves_directory_empty(&entry.name) => {}
             Name::Foreign => foreign_name = Some(entry.name),
             _ if entry.kind == EntryKind::Other => return Err(OpenError::NotAFile(entry.name)),

@@ -6,7 +6,7 @@
 //!      back from the new file equal those of the old one. Otherwise a flipped bit would get a
 //!      fresh checksum, which no other replica could contradict.
 //!
-//! Bounds: those of `rewriter` and `format::compacted`.
+//! Bounds: those of `rewriter`, `format::compacted` and `format::watched`.
 
 use std::io;
 
@@ -17,8 +17,9 @@ use super::rewriter::{Rewritten, Storage, begin_rewrite, finish_rewrite};
 use crate::Fault;
 use crate::disk::{Disk, DiskFile};
 use crate::format::batch::HEADER_BYTES;
-use crate::format::compacted::{BatchCompactor, LivingDigest, OwnedBatch};
+use crate::format::compacted::{BatchCompactor, LivingDigest, OwnedBatch, sample_living};
 use crate::format::living::LivingRecords;
+use crate::format::watched::{RecordSampler, WatchedRecords};
 use crate::format::{BatchHeader, Cut, Digest, DigestWriter, to_u64};
 use crate::sync::Arc;
 use crate::wal::scan::Chain;
@@ -30,13 +31,15 @@ pub(crate) const EMPTY_FILE_BYTES: u64 = 44 << 10;
 pub(crate) type Progress<'a> = &'a dyn Fn(u64) -> io::Result<()>;
 
 /// What compacting a segment would achieve.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(crate) struct Estimate {
     pub(crate) dead_records: u64,
     /// The length of the file now.
     pub(crate) file_bytes: u64,
     /// The expected length of the new file.
     pub(crate) new_file_bytes: u64,
+    /// Living records whose death outdates the estimate.
+    pub(crate) watched: WatchedRecords,
 }
 
 /// Reads a segment, and predicts the result of [`write_compacted`].
@@ -47,12 +50,14 @@ pub(crate) fn estimate(
     progress: Progress<'_>,
 ) -> io::Result<Estimate> {
     let mut compactor = BatchCompactor::new(living, segment.header.block_bytes);
+    let mut sampler = RecordSampler::default();
     let mut old_bytes = 0;
     let mut new_bytes = 0;
     let length_of = |batch: Option<OwnedBatch>| batch.map_or(0, |batch| used_bytes(&batch.header));
     for_each_batch(segment, source, progress, |header, batch| {
         old_bytes += used_bytes(header);
         new_bytes += length_of(compactor.add(header, batch)?);
+        sample_living(header, batch, living, &mut sampler)?;
         Ok(())
     })?;
     new_bytes += length_of(compactor.finish());
@@ -67,6 +72,7 @@ pub(crate) fn estimate(
         dead_records: compactor.removed_records(),
         file_bytes: segment.file_bytes(),
         new_file_bytes: EMPTY_FILE_BYTES + new_bytes,
+        watched: sampler.finish(),
     })
 }
 

@@ -296,3 +296,72 @@ fn frequent_restarts_do_not_keep_the_horizon_back() {
     }
     assert!(leader.node.replica.has_compacted(1), "{:?}", leader.streams.compaction());
 }
+
+/// A log after a round that has rewritten nothing. `kept` fills four segments. The second one also
+/// has a record of `small`, and the third one a dead record.
+fn surveyed_log() -> Leader {
+    let leader = Leader::with(config());
+    leader.fill("kept", 1);
+    leader.append(to("small").record("living"));
+    leader.fill("kept", 1);
+    leader.append(to("gone").record("dead for long"));
+    leader.append(StreamAppend::to("gone").deleting());
+    leader.fill("kept", 2);
+    assert_eq!(segments_read_by_next_round(&leader), 4);
+    assert_eq!(leader.streams.compaction().segments_compacted, 0);
+    leader
+}
+
+/// Runs the next daily round by a new checkpoint. Returns how many segments it has read.
+fn segments_read_by_next_round(leader: &Leader) -> u64 {
+    leader.checkpoint();
+    leader.pass_undo_window();
+    leader.node.disk.pass_ms(24 * 3600 * 1000);
+    // Otherwise the round would read the segments that have no digest yet.
+    leader.node.log().scrub().unwrap();
+    let bytes_before = leader.node.log().stats().scrubbed_bytes;
+    assert_eq!(leader.compact().waits_for, None);
+    let bytes = leader.node.log().stats().scrubbed_bytes - bytes_before;
+    bytes.div_ceil(SEGMENT_BYTES)
+}
+
+#[test]
+fn a_round_reads_no_segment_in_which_nothing_has_died() {
+    let leader = surveyed_log();
+    assert_eq!(segments_read_by_next_round(&leader), 0);
+    let leader = leader.reopened();
+    assert_eq!(segments_read_by_next_round(&leader), 0);
+
+    leader.node.disk.flip_bit("surveyed", 8 * 40);
+    assert_eq!(segments_read_by_next_round(&leader), 4);
+    assert_eq!(segments_read_by_next_round(&leader), 0);
+}
+
+#[test]
+fn a_round_reads_only_the_segments_of_a_deleted_stream() {
+    let leader = surveyed_log();
+    leader.append(StreamAppend::to("small").deleting());
+    assert_eq!(segments_read_by_next_round(&leader), 1);
+    assert_eq!(segments_read_by_next_round(&leader), 0);
+}
+
+#[test]
+fn surveyed_segments_are_rewritten_once_their_records_die() {
+    let leader = Leader::with(config());
+    leader.fill("doomed", 3);
+    assert_eq!(segments_read_by_next_round(&leader), 3);
+    leader.append(StreamAppend::to("doomed").deleting());
+    segments_read_by_next_round(&leader);
+    assert_eq!(leader.streams.compaction().segments_compacted, 3);
+}
+
+/// SURVEYED-1.
+#[test]
+fn an_erasure_reads_surveyed_segments_too() {
+    let leader = surveyed_log();
+    let end_lsn = leader.request_erasure();
+    leader.checkpoint();
+    assert_eq!(leader.compact().erased_lsn, end_lsn);
+    assert!(leader.node.replica.has_compacted(3));
+    assert_eq!(segments_read_by_next_round(&leader.reopened()), 0);
+}

@@ -49,8 +49,8 @@ pub(super) const COMPACTING: &[Mutation] = &[
         what: "compaction: consumers of the log are ignored",
         edits: &[(
             "streams/compaction/planning.rs",
-            "self.consumer_before(segment.extent().end_lsn)",
-            "self.consumer_before(Lsn::NONE)",
+            "self.consumer_before(segment.extent().end_lsn, consumers)",
+            "self.consumer_before(Lsn::NONE, consumers)",
         )],
         test: "all::streams::compaction::a_consumer_of_the_log_holds_even_an_erasure_back",
     },
@@ -80,7 +80,7 @@ pub(super) const COMPACTING: &[Mutation] = &[
     Mutation {
         what: "compaction: a consumer with a file of its own is ignored",
         edits: &[(
-            "streams/compaction/planning.rs",
+            "streams/compaction/consumer_listing.rs",
             "if next_lsn < lsn => Some(",
             "if false && next_lsn < lsn => Some(",
         )],

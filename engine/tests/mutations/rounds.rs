@@ -124,7 +124,7 @@ pub(super) const ROUNDS: &[Mutation] = &[
         what: "rounds: the index is purged before the horizon moves",
         edits: &[(
             "streams/compaction/mod.rs",
-            "if round.checkpoint_lsn() <= self.shared.horizon_lsn() {",
+            "if round.needs_purge() && round.checkpoint_lsn() <= self.shared.horizon_lsn() {",
             "if true {",
         )],
         test: "all::streams::compacted::the_index_keeps_dead_entries",

@@ -46,6 +46,7 @@ const KINDS: &[(&str, Content)] = &[
     (".consumer", Content::OfAnotherProgram),
     ("fork.reserve", Content::Replaceable),
     ("scrub", Content::Replaceable),
+    ("surveyed", Content::Replaceable),
     ("lineages", Content::Replaceable),
     ("backups.json", Content::Replaceable),
 ];

@@ -4,7 +4,7 @@
 //! Each directory judges by its own horizon, so replicas need not agree on what goes. The work is
 //! done in rounds (`round`), which `planning` starts. `check` verifies a checkpoint before it
 //! becomes the horizon, `living` reads it, and `scrub::compacting` replaces the file of one
-//! segment.
+//! segment. `surveyed` remembers the segments that a round need not read.
 //!
 //! Invariants
 //!  COMPACTION-1. Only what is dead in a checkpoint of committed records is removed.
@@ -13,11 +13,13 @@
 //!  COMPACTION-3. A consumer of the whole log misses no record.
 //!
 //! Bounds: the living records of one checkpoint, and a second table while that is checked. Nothing
-//! grows with the length of the log but the list of its segments.
+//! grows with the length of the log but the list of its segments, and their entries in `surveyed`.
 //! Threads: the scrub thread, or the caller if the log has no threads. One step runs at a time.
-//! Crash: only the horizon and the erased LSN are stored. The next open begins a new round.
+//! Crash: only the horizon, the erased LSN and the surveyed segments are stored. The next open
+//! begins a new round.
 
 mod check;
+mod consumer_listing;
 pub(super) mod living;
 pub(super) mod living_check;
 mod planning;
@@ -25,6 +27,7 @@ pub(super) mod replayed_table;
 mod requests;
 mod round;
 mod status;
+mod surveyed;
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -227,13 +230,14 @@ impl Compactor {
         if work.round.is_none() && !is_erasure_near {
             work.round = self.plan_routine(&mut work.history, inputs.undo_checkpoint_lsn)?;
         }
-        if let Some(round) = &work.round {
+        if let Some(round) = &mut work.round {
             // Another thread may have raised or lowered the limits during the planning.
             let after = self.checkpoint_limits(inputs);
             round.assert_within(CheckpointLimits {
                 committed_lsn: before.committed_lsn.max(after.committed_lsn),
                 undo_lsn: before.undo_lsn.max(after.undo_lsn),
             });
+            round.load_surveyed(&self.shared);
         }
         self.status.lock().segments_total = work.round.as_ref().map_or(0, Round::segments_left);
         Ok(work.round.is_some())
@@ -255,7 +259,7 @@ impl Compactor {
         assert_eq!(round.segments_left(), 0, "ROUND-3");
         work.history.handle_finished(&round);
         // Until the horizon has reached the checkpoint, a rollback can revive its dead records.
-        if round.checkpoint_lsn() <= self.shared.horizon_lsn() {
+        if round.needs_purge() && round.checkpoint_lsn() <= self.shared.horizon_lsn() {
             *self.for_index.lock() = Some(round.living.records);
         }
         if let Some(obstacle) = round.obstacle {

@@ -7,12 +7,12 @@
 
 use std::sync::atomic::Ordering;
 
+use super::consumer_listing::ConsumerListing;
 use super::living::LivingStreams;
 use super::round::{Obstacle, Purpose, Round, read_living};
 use super::status::CompactionWait;
 use super::{Compactor, failure};
 use crate::Lsn;
-use crate::directory::consumer_files;
 use crate::segment::Segment;
 use crate::sync::Arc;
 
@@ -161,7 +161,8 @@ impl Compactor {
     /// The segment at which a round goes on. Fails if it is still held back.
     fn resume(&self, obstacle: &Obstacle, purpose: Purpose) -> Result<u64, CompactionWait> {
         let segment = self.shared.segments.get(obstacle.segment);
-        match segment.and_then(|segment| self.hold_on(&segment, purpose)) {
+        let mut consumers = ConsumerListing::default();
+        match segment.and_then(|segment| self.hold_on(&segment, purpose, &mut consumers)) {
             Some(wait) => Err(wait),
             None => Ok(obstacle.segment),
         }
@@ -197,9 +198,10 @@ impl Compactor {
         &self,
         segment: &Arc<Segment>,
         purpose: Purpose,
+        consumers: &mut ConsumerListing,
     ) -> Option<CompactionWait> {
         let number = segment.number();
-        if let Some(wait) = self.consumer_before(segment.extent().end_lsn) {
+        if let Some(wait) = self.consumer_before(segment.extent().end_lsn, consumers) {
             return Some(wait);
         }
         let holds = self.shared.compaction.holds.lock().clone();
@@ -227,17 +229,14 @@ impl Compactor {
     }
 
     /// A consumer of the whole log that has not read up to `lsn`. It must not miss a deletion.
-    fn consumer_before(&self, lsn: Lsn) -> Option<CompactionWait> {
+    fn consumer_before(&self, lsn: Lsn, consumers: &mut ConsumerListing) -> Option<CompactionWait> {
         if let Some((name, next_lsn)) = &self.inputs.lock().slowest_consumer
             && *next_lsn < lsn
         {
             return Some(CompactionWait::Consumer(name.clone()));
         }
-        let shared = &*self.shared;
-        let truncations = shared.lock_maintenance().superblock.current().truncations;
-        match consumer_files::slowest(&*shared.disk, shared.log_id, &truncations) {
-            Ok(Some((name, next_lsn))) if next_lsn < lsn => Some(CompactionWait::Consumer(name)),
-            Ok(_) => None,
+        match consumers.consumer_before(&self.shared, lsn) {
+            Ok(name) => name.map(CompactionWait::Consumer),
             Err(error) => Some(failure(format_args!("cannot read the consumers: {error}"))),
         }
     }

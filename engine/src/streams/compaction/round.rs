@@ -11,8 +11,10 @@ use std::collections::VecDeque;
 use std::io::{self, BufReader};
 
 use super::check::TableCheck;
+use super::consumer_listing::ConsumerListing;
 use super::living::LivingStreams;
 use super::status::{CompactionStatus, CompactionWait};
+use super::surveyed::SurveyedSegments;
 use super::{Compactor, failure};
 use crate::Lsn;
 use crate::checkpoint::CheckpointReader;
@@ -20,9 +22,10 @@ use crate::error::is_full;
 use crate::events::event;
 use crate::format::checkpoint::Kind;
 use crate::format::living::LivingRecords;
+use crate::format::watched::WatchedRecords;
 use crate::log::shared::LogShared;
 use crate::segment::Segment;
-use crate::segment::compacting::Estimate;
+use crate::segment::compacting::{EMPTY_FILE_BYTES, Estimate};
 use crate::sync::Arc;
 
 /// Why a round runs.
@@ -59,6 +62,9 @@ pub(super) struct Round {
     /// The segments to rewrite. The last one is next.
     chosen: Vec<(Estimate, Arc<Segment>)>,
     check: Option<TableCheck>,
+    surveyed: SurveyedSegments,
+    consumers: ConsumerListing,
+    has_rewritten: bool,
     /// The first segment that the round could not finish.
     pub(super) obstacle: Option<Obstacle>,
 }
@@ -69,8 +75,30 @@ impl Round {
         living: LivingStreams,
         segments: Vec<Arc<Segment>>,
     ) -> Round {
-        let unread = segments.into();
-        Round { purpose, living, unread, chosen: Vec::new(), check: None, obstacle: None }
+        Round {
+            purpose,
+            living,
+            unread: segments.into(),
+            chosen: Vec::new(),
+            check: None,
+            surveyed: SurveyedSegments::default(),
+            consumers: ConsumerListing::default(),
+            has_rewritten: false,
+            obstacle: None,
+        }
+    }
+
+    /// Before the first step, leaves out the segments that need not be read (SURVEYED-1).
+    pub(super) fn load_surveyed(&mut self, shared: &LogShared) {
+        self.surveyed = SurveyedSegments::load(shared, &self.living.records);
+        if self.purpose == Purpose::Routine {
+            self.unread.retain(|segment| !self.surveyed.has(segment));
+        }
+    }
+
+    /// Whether the index is worth purging after this round. A purge reads the index.
+    pub(super) fn needs_purge(&self) -> bool {
+        self.has_rewritten || self.purpose != Purpose::Routine
     }
 
     pub(super) fn checkpoint_lsn(&self) -> Lsn {
@@ -113,7 +141,10 @@ impl Round {
             self.advance_horizon(compactor)?;
             return Ok(true);
         }
-        let Some((estimate, segment)) = self.chosen.pop() else { return Ok(false) };
+        let Some((estimate, segment)) = self.chosen.pop() else {
+            self.surveyed.save(shared);
+            return Ok(false);
+        };
         self.rewrite(compactor, &segment, estimate);
         Ok(true)
     }
@@ -124,25 +155,37 @@ impl Round {
         if !self.may_compact(compactor, &segment) {
             return;
         }
+        if is_too_short_to_gain(&segment) && self.purpose == Purpose::Routine {
+            self.note_surveyed(shared, &segment, WatchedRecords::default());
+            return;
+        }
         if segment.extent().horizon_lsn >= self.checkpoint_lsn() && self.purpose == Purpose::Routine
         {
             // An interrupted round has compacted it by this checkpoint.
             return;
         }
         match shared.estimate_compaction(&segment, &self.living.records) {
-            Ok(estimate) if self.is_worthwhile(estimate) => {
+            Ok(estimate) if self.is_worthwhile(&estimate) => {
                 let is_longer =
                     |(other, _): &(Estimate, _)| other.new_file_bytes > estimate.new_file_bytes;
                 self.chosen.insert(self.chosen.partition_point(is_longer), (estimate, segment));
             }
-            Ok(_) => {}
+            Ok(estimate) => self.note_surveyed(shared, &segment, estimate.watched),
             Err(error) => self.handle_error(shared, &segment, &error),
         }
     }
 
-    fn is_worthwhile(&self, estimate: Estimate) -> bool {
+    /// Notes that a routine round would not rewrite a segment. It asks for more gain than the other
+    /// kinds of rounds, so their findings hold for it too.
+    fn note_surveyed(&mut self, shared: &LogShared, segment: &Segment, watched: WatchedRecords) {
+        let watched =
+            if is_too_short_to_gain(segment) { WatchedRecords::default() } else { watched };
+        self.surveyed.add(shared, segment, watched);
+    }
+
+    fn is_worthwhile(&self, estimate: &Estimate) -> bool {
         let gains_enough = match self.purpose {
-            Purpose::Routine => estimate.new_file_bytes <= estimate.file_bytes / 3 * 2,
+            Purpose::Routine => estimate.new_file_bytes <= routine_bytes_max(estimate.file_bytes),
             Purpose::FullDisk => estimate.new_file_bytes <= estimate.file_bytes / 10 * 9,
             Purpose::Erasure(_) => true,
         };
@@ -158,7 +201,9 @@ impl Round {
             }
             return false;
         }
-        let Some(wait) = compactor.hold_on(segment, self.purpose) else { return true };
+        let Some(wait) = compactor.hold_on(segment, self.purpose, &mut self.consumers) else {
+            return true;
+        };
         if !matches!(wait, CompactionWait::Damage(_) | CompactionWait::Disputed(_)) {
             // The later segments are needed too.
             self.unread.clear();
@@ -190,10 +235,11 @@ impl Round {
 
     fn rewrite(&mut self, compactor: &Compactor, segment: &Arc<Segment>, estimate: Estimate) {
         let shared = &*compactor.shared;
+        self.consumers.forget_unless_recent(shared);
         if !self.may_compact(compactor, segment) {
             return;
         }
-        assert!(self.is_worthwhile(estimate), "ROUND-2: the new file would gain too little");
+        assert!(self.is_worthwhile(&estimate), "ROUND-2: the new file would gain too little");
         // The horizon can change at any moment, so `compact_segment` checks ROUND-1 under its lock.
         let old_bytes = segment.file_bytes();
         match shared.compact_segment(segment, &self.living.records) {
@@ -203,6 +249,8 @@ impl Round {
                 event!(DEBUG, shared.disk, "compacted a segment", segment = number);
                 // A log that was full can prepare its next segment now.
                 shared.threads.background.raise();
+                self.has_rewritten = true;
+                self.note_surveyed(shared, segment, estimate.watched);
             }
             Err(error) if is_full(&error) => {
                 let reserve_bytes = shared.config.fork_reserve_bytes;
@@ -233,6 +281,16 @@ impl Round {
         };
         self.note_obstacle(segment, wait);
     }
+}
+
+/// The longest new file for which a routine round replaces one of this length (ROUND-2).
+fn routine_bytes_max(file_bytes: u64) -> u64 {
+    file_bytes / 3 * 2
+}
+
+/// Whether a routine round would keep the file of a segment even if all its records were dead.
+fn is_too_short_to_gain(segment: &Segment) -> bool {
+    routine_bytes_max(segment.file_bytes()) < EMPTY_FILE_BYTES
 }
 
 fn count(status: &mut CompactionStatus, old_bytes: u64, new_bytes: u64) {

@@ -1,0 +1,212 @@
+//! Chooses living records of a segment, by which compaction later notices deaths without reading
+//! the segment. Layout: FORMAT.md, "Surveyed segments". Performs no I/O.
+//!
+//! The records form *ranges*: consecutive records of one stream, or the creation of a stream. If a
+//! segment has few ranges, all are watched. Otherwise a sample is, in which the chance of a range
+//! grows with its bytes. So the more bytes die, the less likely it is that the sample misses them.
+//!
+//! Invariants
+//!  WATCHED-1. A death is reported only if a record of the segment has died.
+//!      Test: `with_few_streams_exactly_the_deaths_in_the_segment_are_noticed`.
+//!
+//! Bounds: the result has 3 to 30 bytes for each watched range. The choice needs about 100 bytes
+//! for each range of the segment.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use super::layout::{Decoder, Layout, Malformed, Sink, put};
+use super::living::{LivingRange, LivingRecords};
+use crate::Lsn;
+
+/// A sample of this size misses the death of a tenth of the bytes about once in 850 times.
+const SAMPLE_RANGES_MAX: usize = 64;
+
+/// The watched ranges of one segment. They stay encoded, because a log has many segments.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct WatchedRecords {
+    encoded: Box<[u8]>,
+}
+
+impl WatchedRecords {
+    /// Whether no watched record has died. False if the ranges cannot be decoded.
+    pub(crate) fn are_alive(&self, living: &LivingRecords) -> bool {
+        let mut decoder = Decoder::new(&self.encoded);
+        let mut previous_id = Lsn::NONE;
+        while decoder.left() > 0 {
+            let Some(range) = take_range(&mut decoder, previous_id) else { return false };
+            let is_creation = range.first_sequence == range.end_sequence;
+            let is_alive = if is_creation {
+                living.has_stream(range.stream_id)
+            } else {
+                living.has_all(range)
+            };
+            if !is_alive {
+                return false;
+            }
+            previous_id = range.stream_id;
+        }
+        true
+    }
+}
+
+impl Layout for WatchedRecords {
+    const BYTES_MIN: usize = size_of::<u16>();
+
+    fn put(value: &WatchedRecords, out: &mut impl Sink) {
+        let length = u16::try_from(value.encoded.len()).expect("the number of ranges is limited");
+        put(&length, out);
+        out.put_slice(&value.encoded);
+    }
+
+    fn take(from: &mut Decoder<'_>) -> Result<WatchedRecords, Malformed> {
+        let length: u16 = from.take()?;
+        Ok(WatchedRecords { encoded: Box::from(from.bytes(usize::from(length))?) })
+    }
+}
+
+/// Collects the living records of a segment, in the order of the log.
+#[derive(Debug, Default)]
+pub(crate) struct RecordSampler {
+    candidates: Vec<Candidate>,
+    /// For each stream, the index of the candidate that has its newest record.
+    newest: BTreeMap<Lsn, usize>,
+}
+
+#[derive(Debug)]
+struct Candidate {
+    /// An empty range stands for the creation of the stream.
+    range: LivingRange,
+    bytes: u64,
+}
+
+impl RecordSampler {
+    pub(super) fn add_creation(&mut self, stream_id: Lsn, bytes: u64) {
+        let range = LivingRange { stream_id, first_sequence: 0, end_sequence: 0 };
+        self.candidates.push(Candidate { range, bytes });
+    }
+
+    pub(super) fn add_record(&mut self, stream_id: Lsn, sequence: u64, bytes: u64) {
+        let end_sequence = sequence.saturating_add(1);
+        if let Some(index) = self.newest.get(&stream_id) {
+            let candidate = &mut self.candidates[*index];
+            if candidate.range.end_sequence == sequence {
+                candidate.range.end_sequence = end_sequence;
+                candidate.bytes += bytes;
+                return;
+            }
+        }
+        self.newest.insert(stream_id, self.candidates.len());
+        let range = LivingRange { stream_id, first_sequence: sequence, end_sequence };
+        self.candidates.push(Candidate { range, bytes });
+    }
+
+    /// Chooses the ranges to watch.
+    pub(crate) fn finish(self) -> WatchedRecords {
+        let mut candidates = self.candidates;
+        candidates.sort_by_cached_key(|candidate| Reverse(candidate.priority()));
+        candidates.truncate(SAMPLE_RANGES_MAX);
+        candidates.sort_unstable_by_key(|candidate| candidate.range);
+
+        let mut encoded = Vec::new();
+        let mut previous_id = Lsn::NONE;
+        for Candidate { range, .. } in candidates {
+            put_varint(range.stream_id.get() - previous_id.get(), &mut encoded);
+            put_varint(range.first_sequence, &mut encoded);
+            put_varint(range.end_sequence - range.first_sequence, &mut encoded);
+            previous_id = range.stream_id;
+        }
+        WatchedRecords { encoded: encoded.into_boxed_slice() }
+    }
+}
+
+impl Candidate {
+    /// Priority sampling: the bytes, divided by a uniform number. That number is a hash, so that
+    /// the choice is repeatable, but follows no pattern in the ids of the streams.
+    fn priority(&self) -> u128 {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&self.range.stream_id.get().to_le_bytes());
+        hasher.update(&self.range.end_sequence.to_le_bytes());
+        let mut uniform = [0_u8; 8];
+        hasher.finalize_xof().fill(&mut uniform);
+        (u128::from(self.bytes) << 64) / u128::from(u64::from_le_bytes(uniform).max(1))
+    }
+}
+
+fn take_range(decoder: &mut Decoder<'_>, previous_id: Lsn) -> Option<LivingRange> {
+    let stream_id = Lsn::new(previous_id.get().checked_add(take_varint(decoder)?)?);
+    let first_sequence = take_varint(decoder)?;
+    let end_sequence = first_sequence.checked_add(take_varint(decoder)?)?;
+    Some(LivingRange { stream_id, first_sequence, end_sequence })
+}
+
+/// Appends a number as unsigned LEB128.
+fn put_varint(mut number: u64, out: &mut Vec<u8>) {
+    while number >= 0x80 {
+        out.push(number.to_le_bytes()[0] | 0x80);
+        number >>= 7;
+    }
+    out.push(number.to_le_bytes()[0]);
+}
+
+fn take_varint(decoder: &mut Decoder<'_>) -> Option<u64> {
+    let mut number = 0_u64;
+    for shift in (0..u64::BITS).step_by(7) {
+        let byte = decoder.take::<u8>().ok()?;
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(number);
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn range(id: u64, first_sequence: u64, end_sequence: u64) -> LivingRange {
+        LivingRange { stream_id: Lsn::new(id), first_sequence, end_sequence }
+    }
+
+    /// WATCHED-1.
+    #[test]
+    fn with_few_streams_exactly_the_deaths_in_the_segment_are_noticed() {
+        let mut sampler = RecordSampler::default();
+        sampler.add_creation(Lsn::new(900), 50);
+        for sequence in [200, 201, 205, 206] {
+            sampler.add_record(Lsn::new(3), sequence, 10);
+        }
+        let watched = sampler.finish();
+        let are_alive = |created_id: u64, ranges: &[LivingRange]| {
+            let stream_ids = vec![Lsn::new(created_id)];
+            watched.are_alive(&LivingRecords::new(Lsn::MAX, stream_ids, ranges.to_vec()))
+        };
+        assert!(are_alive(900, &[range(3, 0, u64::MAX)]));
+        assert!(are_alive(900, &[range(3, 200, 202), range(3, 205, 207)]));
+        assert!(!are_alive(900, &[range(3, 201, u64::MAX)]), "a trim");
+        assert!(!are_alive(900, &[range(3, 0, 206)]), "a branch keeps only the start");
+        assert!(!are_alive(900, &[range(4, 0, u64::MAX)]), "a deletion");
+        assert!(!are_alive(901, &[range(3, 0, u64::MAX)]), "the deletion of an empty stream");
+    }
+
+    #[test]
+    fn a_sample_notices_one_large_stream_and_many_small_ones() {
+        let mut sampler = RecordSampler::default();
+        for id in 1..=1000 {
+            sampler.add_record(Lsn::new(id), 0, if id == 1000 { 10_000 } else { 100 });
+        }
+        let watched = sampler.finish();
+        assert!(watched.encoded.len() <= 4 * SAMPLE_RANGES_MAX);
+        let are_alive = |lives: &dyn Fn(u64) -> bool| {
+            let ranges = (1..=1000).filter(|id| lives(*id)).map(|id| range(id, 0, 1)).collect();
+            watched.are_alive(&LivingRecords::new(Lsn::MAX, Vec::new(), ranges))
+        };
+        assert!(are_alive(&|_| true));
+        assert!(!are_alive(&|id| id != 1000));
+        for fifth in 0..5_u64 {
+            assert!(!are_alive(&|id| id % 5 != fifth));
+            assert!(!are_alive(&|id| id / 200 != fifth));
+        }
+    }
+}
