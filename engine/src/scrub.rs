@@ -159,6 +159,7 @@ impl LogShared {
 
     /// Records damage that this node cannot repair.
     pub(crate) fn record_segment_damage(&self, segment: &Arc<Segment>, corruption: Corruption) {
+        segment.release_cached();
         if self.scrub.damage.lock().insert(segment.number(), corruption.clone()).is_none() {
             event!(ERROR, self.disk, "found corruption", damage = corruption);
             self.counters.lock().damage_found += 1;

@@ -28,6 +28,8 @@ use crate::layout;
 
 /// The size of the header, and the alignment of the parity.
 pub const HEADER_BYTES: usize = 4096;
+/// A valid header has only zeros between this offset and its checksum.
+pub(crate) const HEADER_FIELDS_BYTES: usize = 60;
 /// The maximum uncompressed size of a frame.
 pub const FRAME_BYTES: usize = 64 << 10;
 const CHECKSUM_AT: usize = HEADER_BYTES - 4;

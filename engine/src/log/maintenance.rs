@@ -134,6 +134,7 @@ impl LogShared {
 
     /// Runs one round of background work. Returns true if the watermark needs another round soon.
     pub(crate) fn run_maintenance(&self) -> bool {
+        self.segments.cache().release_unused_if_due(self.disk.elapsed_ms());
         if self.lock_state().writer.is_poisoned() {
             return false;
         }

@@ -41,7 +41,7 @@ use crate::error::not_found;
 use crate::events::event;
 use crate::jobs::Jobs;
 use crate::recovery::Examined;
-use crate::segment::{Segment, Segments};
+use crate::segment::{ReadCache, Segment, Segments};
 use crate::stats::Counters;
 use crate::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use crate::sync::{Arc, Condvar, Mutex};
@@ -248,7 +248,7 @@ impl Opening {
 
         let epochs = found.epochs.clone();
         let (segments, maintenance) = self.maintenance(found, cleaned)?;
-        let segments = build_segment_list(segments, &config);
+        let segments = build_segment_list(segments, &config, ReadCache::of_writer(&*disk));
 
         Ok(LogShared {
             jobs: Jobs::new(Arc::clone(&disk)),
@@ -297,8 +297,8 @@ impl Opening {
 
 /// Builds the segment list from the result of recovery. Segments that the scrub has already
 /// processed are marked as protected.
-fn build_segment_list(found: Vec<Segment>, config: &Config) -> Segments {
-    let segments = Segments::default();
+fn build_segment_list(found: Vec<Segment>, config: &Config, cache: ReadCache) -> Segments {
+    let segments = Segments::with_cache(cache);
     for segment in found {
         let digest = segment.table_entry().and_then(|entry| entry.digest);
         let is_protected = segment.is_protected(config.parity);

@@ -9,6 +9,7 @@
 
 use super::shared::{LogShared, POLL_PAUSE};
 use crate::events::event;
+use crate::segment::Release;
 use crate::sync::atomic::Ordering;
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{Arc, Mutex, has_ended, pause};
@@ -99,6 +100,7 @@ impl Owner {
             (Ok(()), Err(failure)) => Err(AppendError::Poisoned(failure)),
             (Ok(()), Ok(())) => shared.finish_maintenance().map_err(AppendError::Poisoned),
         };
+        shared.segments.cache().release(Release::Forever);
         // If that wait failed, a checkpoint may still be writing, so the directory stays locked.
         if checkpoint_turn.is_ok() {
             shared.unlock_directory();

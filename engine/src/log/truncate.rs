@@ -43,7 +43,7 @@ use crate::events::event;
 use crate::format::batch::{level_of, record_places, runs_within};
 use crate::format::checkpoint::Kind;
 use crate::format::{BatchHeader, Cut, Restore, Superblock, Truncations, to_usize};
-use crate::segment::fork;
+use crate::segment::{Release, fork};
 use crate::sync::{Arc, MutexGuard};
 use crate::wal::payload::WholeRecord;
 use crate::wal::scan::LogPosition;
@@ -249,6 +249,8 @@ impl LogShared {
                 segment.release();
             }
         }
+        // A kept file counts as a reader, for whom the cut would copy the segment.
+        self.segments.cache().release(Release::All);
         // Close the writer's files. `reload_from_disk` replaces the writer.
         self.lock_state().writer.release();
 

@@ -146,6 +146,24 @@ pub(crate) fn read_index(
     Ok(decode_index(trailer, &blocks).ok().map(|entries| Index { entries }))
 }
 
+/// Like [`read_index`], through the page cache. Also `None` if the index is unreadable.
+pub(super) fn read_cached_index(
+    file: &dyn DiskFile,
+    header: &SegmentHeader,
+    trailer: &Trailer,
+) -> io::Result<Option<Index>> {
+    let length = index_bytes(trailer.index_count);
+    if to_u64(length) > header.segment_bytes - header.data_end() {
+        return Ok(None);
+    }
+    let mut bytes = vec![0; length];
+    let filled = if_readable(file.read_at(&mut bytes, header.data_end()))?;
+    if filled != Some(length) {
+        return Ok(None);
+    }
+    Ok(decode_index(trailer, &bytes).ok().map(|entries| Index { entries }))
+}
+
 /// The read size of [`check_header_and_footer`].
 const CHUNK_BYTES: usize = 1 << 20;
 

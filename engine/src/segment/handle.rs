@@ -12,13 +12,15 @@
 //!      the file, because some callers also send heartbeats, and must not block. Test:
 //!      `a_slow_open_hides_nothing`.
 //!
-//! Bounds: a sealed segment holds no file descriptor unless it is read.
-//! Threads: any. The lock `handles` is taken before the lock `metadata`. Only `handles` is held
-//! during disk operations.
+//! Bounds: a sealed segment holds no file descriptor unless it is read, or `cache` keeps its file.
+//! Threads: any. The lock `handles` is taken before the lock `metadata`. Neither is held while a
+//! file is opened or read.
 
 use std::io;
 
-use super::footer::{Index, Summary, read_index, read_summary};
+use super::cache::ReadCache;
+use super::footer::{Index, Summary, read_cached_index, read_index, read_summary};
+use super::lru::Release;
 use crate::directory::files::{is_all_zeros, read_blocks};
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::{if_readable, none_if_missing_or_damaged};
@@ -113,6 +115,8 @@ pub(crate) struct Segment {
     stays_plain: AtomicBool,
     metadata: Mutex<Metadata>,
     handles: Mutex<Handles>,
+    /// The cache of the list that has this segment. Without one, the medium is read at each open.
+    pub(super) cache: Option<Arc<ReadCache>>,
 }
 
 /// The mutable metadata of a segment. No disk I/O happens while its lock is held.
@@ -142,6 +146,8 @@ struct Handles {
     holds_shared_lock: bool,
     /// The index of a sealed segment, while `Segments` keeps it in its cache.
     sealed_index: Weak<Index>,
+    /// Grows when the file is replaced or retired, which outdates what other threads are loading.
+    generation: u64,
 }
 
 impl Segment {
@@ -162,7 +168,7 @@ impl Segment {
         let metadata = Mutex::new(metadata);
         let handles = Mutex::new(handles);
         let stays_plain = AtomicBool::new(false);
-        Segment { header, header_is_derived: false, stays_plain, metadata, handles }
+        Segment { header, header_is_derived: false, stays_plain, metadata, handles, cache: None }
     }
 
     /// A segment with a valid footer. Its file is opened for the first reader.
@@ -272,6 +278,16 @@ impl Segment {
         let mut handles = self.handles.lock();
         handles.file = None;
         handles.sealed_index = Weak::new();
+        handles.generation += 1;
+        drop(handles);
+        self.release_cached();
+    }
+
+    /// Releases the file and the frames that are kept for the next reader.
+    pub(crate) fn release_cached(&self) {
+        if let Some(cache) = &self.cache {
+            cache.release(Release::Segment(self.number()));
+        }
     }
 
     /// Adopts the footer of the segment's file, which differs from the known one after a
@@ -312,28 +328,85 @@ impl Segment {
     /// A handle for reading. Fails with `NotFound` if the segment was dropped or its file was
     /// reused.
     pub(crate) fn file(&self, disk: &dyn Disk) -> io::Result<Arc<dyn DiskFile>> {
-        self.shared_file(&mut self.handles.lock(), disk)
+        if let Some(cache) = &self.cache {
+            cache.check_file(disk, self.number());
+        }
+        loop {
+            let mut handles = self.handles.lock();
+            if let Some(file) = self.shared_file(&mut handles)? {
+                return Ok(file);
+            }
+            let generation = handles.generation;
+            drop(handles);
+            if let Some(file) = self.open_and_share(disk, generation)? {
+                return Ok(file);
+            }
+        }
     }
 
-    /// The handle that the readers of this process share. Opens the file if no reader holds it.
-    fn shared_file(&self, handles: &mut Handles, disk: &dyn Disk) -> io::Result<Arc<dyn DiskFile>> {
+    /// The handle that the readers of this process share; `None` if the file is not open.
+    fn shared_file(&self, handles: &mut Handles) -> io::Result<Option<Arc<dyn DiskFile>>> {
         if self.metadata.lock().is_retired {
             return Err(io::ErrorKind::NotFound.into());
         }
-        if let Some(file) = handles.file.as_ref().and_then(Weak::upgrade) {
-            if !handles.holds_shared_lock {
-                // This is the writer's handle, which holds no lock yet. A reader may keep it after
-                // the log is closed, so it needs the lock too.
-                file.lock_shared()?;
-                handles.holds_shared_lock = true;
-            }
-            return Ok(file);
+        let Some(file) = handles.file.as_ref().and_then(Weak::upgrade) else { return Ok(None) };
+        if !handles.holds_shared_lock {
+            // This is the writer's handle, which holds no lock yet. A reader may keep it after
+            // the log is closed, so it needs the lock too.
+            file.lock_shared()?;
+            handles.holds_shared_lock = true;
         }
+        Ok(Some(file))
+    }
 
-        let file = open_segment(disk, self.number(), Access::Read)?;
-        self.lock_against_reuse(disk, &*file)?;
+    /// Opens the file for all readers of this process; `None` if it was replaced meanwhile.
+    fn open_and_share(
+        &self,
+        disk: &dyn Disk,
+        generation: u64,
+    ) -> io::Result<Option<Arc<dyn DiskFile>>> {
+        let intact = self.open_through_cache(disk)?;
+        // Damage may be temporary, so the next reader examines such a file again.
+        let cache = self.cache.as_ref().filter(|_| intact.is_some());
+        let file = match intact {
+            Some(file) => file,
+            None => self.open_from_medium(disk)?,
+        };
+        let mut handles = self.handles.lock();
+        if let Some(opened_meanwhile) = self.shared_file(&mut handles)? {
+            return Ok(Some(opened_meanwhile));
+        }
+        if handles.generation != generation {
+            return Ok(None);
+        }
         handles.holds_shared_lock = true;
         handles.file = Some(Arc::downgrade(&file));
+        drop(handles);
+
+        if let Some(cache) = cache {
+            // This may close another file, so it runs without the lock, and can miss a release.
+            cache.keep_file(self.number(), &file);
+            let is_outdated = self.handles.lock().generation != generation;
+            if is_outdated {
+                self.release_cached();
+            }
+        }
+        Ok(Some(file))
+    }
+
+    /// Opens and locks the file with a few short reads. `None` if the segment has no cache, is not
+    /// sealed, or if the file does not begin as expected.
+    fn open_through_cache(&self, disk: &dyn Disk) -> io::Result<Option<Arc<dyn DiskFile>>> {
+        let Some(cache) = self.cache.as_ref().filter(|_| self.is_sealed()) else { return Ok(None) };
+        let raw = disk.open(&file_name(self.number()), Access::Read)?;
+        lock_for_reading(&*raw)?;
+        Ok(if_readable(cache.view(raw, self.number()))?.flatten())
+    }
+
+    /// Opens and locks a file that may be damaged or recycled.
+    fn open_from_medium(&self, disk: &dyn Disk) -> io::Result<Arc<dyn DiskFile>> {
+        let file = open_segment(disk, self.number(), Access::Read)?;
+        self.lock_against_reuse(disk, &*file)?;
         Ok(file)
     }
 
@@ -341,14 +414,7 @@ impl Segment {
     /// and later opens do not reuse the file. Returns `NotFound` if the file has already been
     /// recycled.
     fn lock_against_reuse(&self, disk: &dyn Disk, file: &dyn DiskFile) -> io::Result<()> {
-        match file.lock_shared() {
-            // The writer holds the exclusive lock, so it is recycling the file.
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                return Err(io::ErrorKind::NotFound.into());
-            }
-            other => other?,
-        }
-
+        lock_for_reading(file)?;
         let block = read_blocks(file, 0, to_usize(u64::from(self.header.block_bytes)));
         // An unreadable header is treated like a damaged one.
         let Some(block) = if_readable(block)? else { return Ok(()) };
@@ -394,12 +460,19 @@ impl Segment {
             }
             metadata.trailer.clone().expect("a segment without an index is sealed")
         };
-        let mut handles = self.handles.lock();
+        let handles = self.handles.lock();
         if let Some(index) = handles.sealed_index.upgrade() {
             return Ok(Some(index));
         }
-        let file = self.shared_file(&mut handles, disk)?;
-        let mut index = read_index(&*file, &self.header, &trailer)?;
+        let generation = handles.generation;
+        drop(handles);
+
+        let file = self.file(disk)?;
+        let mut index = read_cached_index(&*file, &self.header, &trailer)?;
+        if index.is_none() {
+            // The page cache may be older than the footer.
+            index = read_index(&*file, &self.header, &trailer)?;
+        }
         if index.is_none()
             && let Some(own) = read_summary(&*file, &self.header, &Extent::sealed(&trailer))?
         {
@@ -407,21 +480,37 @@ impl Segment {
             index = read_index(&*file, &self.header, &own.trailer)?;
         }
         let index = index.map(Arc::new);
-        handles.sealed_index = index.as_ref().map(Arc::downgrade).unwrap_or_default();
+        let mut handles = self.handles.lock();
+        if handles.generation == generation {
+            handles.sealed_index = index.as_ref().map(Arc::downgrade).unwrap_or_default();
+        }
         Ok(index)
     }
 
     /// Rejects new readers from now on. Returns true if no reader of this process is left.
     pub(crate) fn retire(&self) -> bool {
-        // Taking this lock waits for threads that are opening the file.
-        let handles = self.handles.lock();
+        // A thread that is opening the file closes it again when it gets this lock.
+        let mut handles = self.handles.lock();
+        handles.generation += 1;
         {
             let mut metadata = self.metadata.lock();
             metadata.is_retired = true;
             metadata.writer = None;
         }
-        handles.file.as_ref().is_none_or(|file| file.strong_count() == 0)
+        let file = handles.file.clone();
+        drop(handles);
+        self.release_cached();
+        file.is_none_or(|file| file.strong_count() == 0)
     }
+}
+
+/// Takes the shared lock. Fails with `NotFound` if the writer holds the exclusive lock, because it
+/// is then recycling the file.
+fn lock_for_reading(file: &dyn DiskFile) -> io::Result<()> {
+    file.lock_shared().map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => io::ErrorKind::NotFound.into(),
+        _ => error,
+    })
 }
 
 #[cfg(test)]

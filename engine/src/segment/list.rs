@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 
-use super::{Index, Segment};
+use super::{Index, ReadCache, Segment};
 use crate::Lsn;
 use crate::disk::Disk;
 use crate::format::{Digest, TableEntry, Trailer};
@@ -31,15 +31,26 @@ pub(crate) struct Segments {
     unprotected: Mutex<BTreeSet<u64>>,
     /// An LRU cache of indexes, most recently used first. Segments hold only weak references.
     indexes: Mutex<VecDeque<Arc<Index>>>,
+    cache: Arc<ReadCache>,
 }
 
 impl Segments {
+    /// An empty list whose readers use `cache`.
+    pub(crate) fn with_cache(cache: ReadCache) -> Segments {
+        Segments { cache: Arc::new(cache), ..Segments::default() }
+    }
+
+    pub(crate) fn cache(&self) -> &ReadCache {
+        &self.cache
+    }
+
     /// Appends a segment.
     pub(crate) fn add(&self, segment: Segment) {
         self.add_to(&mut self.table.write(), segment);
     }
 
-    fn add_to(&self, table: &mut BTreeMap<u64, Arc<Segment>>, segment: Segment) {
+    fn add_to(&self, table: &mut BTreeMap<u64, Arc<Segment>>, mut segment: Segment) {
+        segment.cache = Some(Arc::clone(&self.cache));
         if let Some((last, _)) = table.last_key_value() {
             assert_eq!(last + 1, segment.number(), "segment numbers are dense");
         }
@@ -108,7 +119,7 @@ impl Segments {
         }
         drop(table);
 
-        // Outside the lock: `retire` blocks while a reader is opening the segment's file.
+        // Outside the lock: `retire` may close a file, which can wait for the disk.
         for segment in changed.values() {
             segment.retire();
         }
@@ -120,11 +131,14 @@ impl Segments {
         let mut table = self.table.write();
         let number = segment.number();
         if table.get(&number).is_some_and(|current| Arc::ptr_eq(current, segment)) {
-            let replacement = Segment::sealed(entry);
+            let mut replacement = Segment::sealed(entry);
+            replacement.cache = Some(Arc::clone(&self.cache));
             replacement.set_has_parity(segment.has_parity());
             table.insert(number, Arc::new(replacement));
             self.unprotected.lock().insert(number);
         }
+        drop(table);
+        segment.handle_replaced();
     }
 
     /// Records that the file of a sealed segment was replaced with a file that is `bytes` long. A

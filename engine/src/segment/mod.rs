@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `list`, `handle` | the segments of an open log, and the state of each |
 //! | `open` | opening the file of a segment, plain or packed |
+//! | `cache`, `lru` | the open files and unpacked frames that are kept for readers |
 //! | `footer` | the index and trailer of a sealed segment |
 //! | `packed` | reading a compressed segment as a plain one |
 //! | `parity` | the parity of a sealed segment, and repair from it |
@@ -15,20 +16,24 @@
 //! `wal` writes the active segment. `log::maintenance` creates and drops segments.
 
 pub(crate) mod batches;
+mod cache;
 pub(crate) mod compacting;
 mod footer;
 pub(crate) mod fork;
 mod handle;
 mod list;
+mod lru;
 mod open;
 pub(crate) mod packed;
 pub(crate) mod parity;
 pub(crate) mod rewriter;
 
 pub(crate) use batches::ReadPath;
+pub(crate) use cache::ReadCache;
 pub(crate) use footer::{
     Index, Summary, check_header_and_footer, footer, read_index, read_summary,
 };
 pub(crate) use handle::{Extent, Segment};
 pub(crate) use list::Segments;
+pub(crate) use lru::Release;
 pub(crate) use open::open_segment;

@@ -1,7 +1,7 @@
 //! Opens the file of a segment, plain or packed.
 //!
-//! [`open_segment`] is the one place that knows how a segment is stored. Its callers read the same
-//! bytes at the same offsets from both kinds of file.
+//! The callers of [`open_segment`] read the same bytes at the same offsets from both kinds of file.
+//! It examines the medium, and copes with damage. Readers of records try `cache` first.
 
 use std::io;
 use std::sync::Arc;

@@ -8,13 +8,15 @@
 //!  PACKEDFILE-1. A damaged frame reads as zeros. Zeros are not a valid batch, so readers detect
 //!      the damage, and report it or rebuild the data. Test: `damage_of_a_packed_segment`.
 //!
-//! Bounds: the table of frames, 32 KiB for 64 MiB of segment, and two frames.
+//! Bounds: the table of frames, 32 KiB for 64 MiB of segment, and two frames. `cache` limits the
+//! frames that files share.
 
 use std::any::Any;
 use std::io;
 use std::sync::Arc;
 
 use super::ReadPath;
+use super::lru::Lru;
 use crate::directory::files::read_blocks;
 use crate::disk::{ALIGNMENT, Aligned, DiskFile};
 use crate::format::packed::{Frame, HEADER_BYTES, PackedHeader, header_offsets};
@@ -31,6 +33,19 @@ pub(crate) struct PackedFile {
     /// The decompressed frame from the last non-direct read. Most batches are shorter than a frame,
     /// so the next read often needs it again.
     cache: Mutex<Option<CachedFrame>>,
+    /// The frames that all readers of the log share. Direct reads do not use them.
+    shared: Option<Arc<FrameCache>>,
+}
+
+/// The unpacked frames of a log. Each has the cost 1.
+pub(super) type FrameCache = Lru<Arc<SharedFrame>>;
+
+/// A frame that its first reader unpacks.
+pub(super) struct SharedFrame {
+    /// Its checksum distinguishes it from the frames of another file of the same segment.
+    frame: Frame,
+    /// Locked while the frame is read, which delays only readers of the same bytes.
+    content: crate::sync::Mutex<Option<Arc<Content>>>,
 }
 
 #[derive(Debug)]
@@ -76,6 +91,16 @@ impl Content {
 }
 
 impl PackedFile {
+    /// A view of `raw`, which has this header and these frames.
+    pub(super) fn new(
+        raw: Arc<dyn DiskFile>,
+        header: PackedHeader,
+        frames: Arc<[Frame]>,
+        shared: Option<Arc<FrameCache>>,
+    ) -> PackedFile {
+        PackedFile { raw, header, frames, cache: Mutex::new(None), shared }
+    }
+
     /// Opens a packed file; `None` if every copy of its header or table is damaged.
     pub(crate) fn open(raw: Arc<dyn DiskFile>) -> Option<PackedFile> {
         let offsets = header_offsets(raw.len().ok()?);
@@ -101,7 +126,7 @@ impl PackedFile {
         let aligned_bytes = (skipped_bytes + header.table_bytes()).next_multiple_of(HEADER_BYTES);
         let blocks = read_blocks(&**raw, aligned_offset, aligned_bytes).ok()?;
         let frames = header.decode_table(blocks.get(skipped_bytes..)?).ok()?.into();
-        Some(PackedFile { raw: Arc::clone(raw), header, frames, cache: Mutex::new(None) })
+        Some(PackedFile::new(Arc::clone(raw), header, frames, None))
     }
 
     /// The underlying compressed file.
@@ -118,8 +143,7 @@ impl PackedFile {
 
     /// A view of this segment that reads the packed bytes from another file.
     pub(crate) fn with_raw_file(&self, raw: Arc<dyn DiskFile>) -> PackedFile {
-        let frames = Arc::clone(&self.frames);
-        PackedFile { raw, header: self.header.clone(), frames, cache: Mutex::new(None) }
+        PackedFile::new(raw, self.header.clone(), Arc::clone(&self.frames), None)
     }
 
     /// Downcasts a handle from `open_segment`; `None` if the segment is a plain one.
@@ -144,18 +168,40 @@ impl PackedFile {
             return Ok(Some(Arc::clone(&cached.content)));
         }
 
-        let aligned_offset = frame.place / to_u64(ALIGNMENT) * to_u64(ALIGNMENT);
-        let from = to_usize(frame.place - aligned_offset);
-        let to = from + to_usize(frame.bytes.into());
-        let mut buffer = Aligned::zeroed(to.next_multiple_of(ALIGNMENT));
-        path.read(&*self.raw, &mut buffer, aligned_offset)?;
-
-        let Some(content) = Content::of(frame, &buffer[from..to]) else { return Ok(None) };
-        let content = Arc::new(content);
+        let content = match path {
+            ReadPath::Direct => self.unpack_from_medium(frame)?,
+            ReadPath::PageCache => self.unpack_once(frame)?,
+        };
+        let Some(content) = content else { return Ok(None) };
         if uses_cache {
             *self.cache.lock() = Some(CachedFrame { index, content: Arc::clone(&content) });
         }
         Ok(Some(content))
+    }
+
+    /// Unpacks a frame, unless another reader of the log has done so.
+    fn unpack_once(&self, frame: &Frame) -> io::Result<Option<Arc<Content>>> {
+        let mut slot =
+            Arc::new(SharedFrame { frame: *frame, content: crate::sync::Mutex::new(None) });
+        if let Some(shared) = &self.shared {
+            slot = shared.find_or_keep(self.header.segment, |kept| kept.frame == *frame, slot, 1);
+        }
+        let mut content = slot.content.lock();
+        if content.is_none() {
+            let mut stored = vec![0; to_usize(frame.bytes.into())];
+            self.raw.read_at(&mut stored, frame.place)?;
+            *content = Content::of(frame, &stored).map(Arc::new);
+        }
+        Ok(content.clone())
+    }
+
+    fn unpack_from_medium(&self, frame: &Frame) -> io::Result<Option<Arc<Content>>> {
+        let aligned_offset = frame.place / to_u64(ALIGNMENT) * to_u64(ALIGNMENT);
+        let from = to_usize(frame.place - aligned_offset);
+        let to = from + to_usize(frame.bytes.into());
+        let mut buffer = Aligned::zeroed(to.next_multiple_of(ALIGNMENT));
+        ReadPath::Direct.read(&*self.raw, &mut buffer, aligned_offset)?;
+        Ok(Content::of(frame, &buffer[from..to]).map(Arc::new))
     }
 
     /// Fills `bytes` from `offset` on, and returns the number of bytes read, which is smaller only
