@@ -24,8 +24,8 @@ const STREAMS: &str =
     "error names logs operation batch index table replay shared reading compaction
     retention replica_streams append checkpoint queries stream_log stream_reader test_random";
 const FRONTEND: &str = "memory incoming network scope tokens permissions access monitor route
-    log_limits log_handle node_streams notes issued append receipt ordered describe consumers tree
-    basins read read_index prefix many claims chunks live session released";
+    known_ends log_limits log_handle node_streams notes issued append receipt ordered describe
+    consumers tree basins read read_index prefix many claims chunks live session released";
 
 /// A folder whose modules are in an order.
 struct OrderedFolder {

@@ -19,7 +19,8 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use axum::routing::{MethodFilter, MethodRouter, on};
 use cairnlog_replication::frontend::{
-    AccessPolicy, Caller, NodeStreams, Permissions, Resources, TokenFileError, https_settings,
+    AccessPolicy, Caller, ConsumerFilter, NodeStreams, Permissions, Resources, TokenFileError,
+    https_settings,
 };
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
@@ -142,7 +143,7 @@ impl Site {
 
     /// Begins to serve streams. Call this when the log is open.
     pub fn open(&self, streams: NodeStreams) {
-        self.streams.get_or_init(|| streams);
+        self.streams.get_or_init(move || streams.with_consumers(ConsumerFilter::None));
     }
 
     /// The current TLS settings. `None` if the server has no certificate.

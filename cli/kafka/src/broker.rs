@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use cairnlog_replication::ClientError;
 use cairnlog_replication::frontend::{
-    AccessPolicy, MemoryBudget, NodeMonitor, NodeStreams, Permission, Permissions, Reservation,
-    Resources,
+    AccessPolicy, ConsumerFilter, MemoryBudget, NodeMonitor, NodeStreams, Permission, Permissions,
+    Reservation, Resources,
 };
 use parking_lot::Mutex;
 use ring::rand::{SystemRandom, generate};
@@ -72,7 +72,7 @@ impl Broker {
     pub(super) fn new(config: BrokerConfig, streams: NodeStreams, monitor: NodeMonitor) -> Broker {
         Broker {
             config,
-            streams,
+            streams: streams.with_consumers(ConsumerFilter::None),
             cluster: Cluster::new(monitor),
             stopping: watch::Sender::new(false),
             unpacking: Semaphore::new(UNPACKING_MAX),

@@ -7,7 +7,7 @@
 //!      would miss the partitions that are added meanwhile. Test:
 //!      `a_deletion_includes_partitions_that_are_being_added` in tests/kafka.
 
-use cairnlog_replication::frontend::{Permission, StreamUse, TOPIC_NOTE};
+use cairnlog_replication::frontend::{ConsumerFilter, Permission, StreamUse, TOPIC_NOTE};
 use cairnlog_replication::{
     Ack, ClientError, OptionsChange, StreamAppend, StreamError, StreamInfo, StreamSettings,
     TimestampMode,
@@ -72,17 +72,29 @@ pub(super) async fn look_up(
     summarize_each(client, streams, kind, summarize).await
 }
 
-/// Like [`look_up`], but returns what `summarize` makes of each whole description.
+/// Like [`look_up`], but returns what `summarize` makes of each description with its notes.
 pub(super) async fn summarize_each<T: Send + 'static>(
     client: &Client,
     streams: &[Result<String, Refusal>],
     kind: StreamUse,
     summarize: impl Fn(StreamInfo) -> T + Clone + Send + Sync + 'static,
 ) -> Vec<Result<T, Refusal>> {
+    summarize_with_consumers(client, streams, kind, ConsumerFilter::None, summarize).await
+}
+
+/// Like [`summarize_each`], for descriptions that have at least the selected consumers.
+pub(super) async fn summarize_with_consumers<T: Send + 'static>(
+    client: &Client,
+    streams: &[Result<String, Refusal>],
+    kind: StreamUse,
+    consumers: ConsumerFilter,
+    summarize: impl Fn(StreamInfo) -> T + Clone + Send + Sync + 'static,
+) -> Vec<Result<T, Refusal>> {
+    let node = client.streams().with_consumers(consumers);
     let names: Vec<String> = streams.iter().flatten().cloned().collect();
     let found = tokio::select! {
         biased;
-        found = client.streams().look_many(&names, kind, summarize) => found,
+        found = node.look_many(&names, kind, summarize) => found,
         () = client.broker.cluster.stranded() => {
             let text = "this node knows no leader: it may be cut off from the others";
             let refusal = Refusal::new(ErrorCode::NOT_LEADER_OR_FOLLOWER, text);

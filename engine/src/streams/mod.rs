@@ -107,7 +107,7 @@ pub(crate) mod server {
     pub use super::reading::{MergeStep, read_merged};
     pub use super::replica_streams::ReplicaStreams;
     pub use super::retention::expiry::{AllDue, DueOperation, StreamUse};
-    pub use super::table::{StreamPage, TOPIC_NOTE};
+    pub use super::table::{ConsumerFilter, StreamPage, TOPIC_NOTE};
     pub use crate::format::envelope::StreamTime;
 }
 

@@ -10,7 +10,7 @@ use super::reading::StreamRecords;
 use super::reading::timestamp_search::sequence_at_timestamp;
 use super::replay::StoredTable;
 use super::shared::Streams;
-use super::table::{ConsumerInfo, StreamInfo};
+use super::table::{ConsumerFilter, ConsumerInfo, StreamInfo};
 use crate::Lsn;
 use crate::checkpoint::newest;
 use crate::directory::superblock::SuperblockStore;
@@ -121,7 +121,7 @@ impl StreamReader {
     /// # Errors
     /// [`StreamError::Unknown`] or [`StreamError::Deleted`].
     pub fn info(&self, stream: &str) -> Result<StreamInfo, StreamError> {
-        let (info, _) = self.streams.info(stream);
+        let (info, _) = self.streams.info(stream, &ConsumerFilter::All);
         info
     }
 

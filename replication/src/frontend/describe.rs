@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::{StreamPage, is_server_stream};
+use cairnlog_engine::internals::{ConsumerFilter, StreamPage, is_server_stream};
 use cairnlog_engine::streams::{RESERVED_PREFIX, StreamError, StreamInfo, StreamUse};
 
 use super::log_handle::{LogHandle, request_permit};
@@ -39,7 +39,7 @@ impl NodeStreams {
         let mut search = search_log_of(stream, &*self.process()?);
         loop {
             let number = search.log;
-            let attempt = self.log(number)?.describe(stream, kind).await;
+            let attempt = self.log(number)?.describe(stream, kind, &self.consumers).await;
             if let Some(result) = search.follow(attempt).await {
                 let mut info = result?;
                 info.log = number;
@@ -59,7 +59,8 @@ impl NodeStreams {
         kind: StreamUse,
     ) -> Result<StreamInfo, ClientError> {
         let log = self.log(info.log)?;
-        let mut current = log.describe(&info.name, kind).await.map_err(missing_as_deleted)?;
+        let described = log.describe(&info.name, kind, &self.consumers).await;
+        let mut current = described.map_err(missing_as_deleted)?;
         if current.id != info.id {
             return Err(ClientError::Stream(StreamError::Deleted(current.name)));
         }
@@ -141,7 +142,8 @@ impl NodeStreams {
             let mut after = after.map(str::to_owned);
             let mut missing = max;
             loop {
-                let page = log.list_page(read_index.lsn_of(number), prefix, after, missing);
+                let lsn = read_index.lsn_of(number);
+                let page = log.list_page(lsn, prefix, after, missing, &self.consumers);
                 let page = with_time_limit(page).await?;
                 after = page.continue_after().map(str::to_owned);
                 missing = missing.saturating_sub(page.streams.len());
@@ -166,16 +168,23 @@ impl NodeStreams {
 
 impl LogHandle {
     /// Describes a stream of this log.
-    async fn describe(&self, stream: &str, kind: StreamUse) -> Result<StreamInfo, ClientError> {
+    async fn describe(
+        &self,
+        stream: &str,
+        kind: StreamUse,
+        consumers: &ConsumerFilter,
+    ) -> Result<StreamInfo, ClientError> {
         let described = async {
             let node = self.node()?;
             let _permit = request_permit(&node)?;
             if let Some(replica) = local_log(&node, Need::Streams)
-                && let Some(info) = self.describe_locally(&node, replica, stream, kind).await?
+                && let Some(info) =
+                    self.describe_locally(&node, replica, stream, kind, consumers).await?
             {
+                self.known_ends.lock().remember_end(&info);
                 return Ok(info);
             }
-            describe_on_leader(&node, stream, kind).await
+            describe_on_leader(&node, stream, kind, consumers).await
         };
         // Boxed, because this large future would otherwise be part of the future of every waiting
         // reader.
@@ -189,9 +198,10 @@ impl LogHandle {
         replica: &Arc<Log>,
         stream: &str,
         kind: StreamUse,
+        consumers: &ConsumerFilter,
     ) -> Result<Option<StreamInfo>, ClientError> {
         if let Some(log) = local_log(node, Need::Leadership) {
-            match log.describe_stream(stream, kind).await {
+            match log.describe_stream(stream, kind, consumers.clone()).await {
                 // This node has just stopped leading. Fall through to the path of a follower.
                 Err(RequestError::Failed(_)) if !log.leads() => {}
                 result => return Ok(Some(result?)),
@@ -203,7 +213,8 @@ impl LogHandle {
         }
         let knows_all_logs = replica.number() == 1 && replica.site.has_newest_logs();
         let name = stream.to_owned();
-        match replica.committed_view(move |streams| streams.info(&name).0).await {
+        let consumers = consumers.clone();
+        match replica.committed_view(move |streams| streams.info_with(&name, &consumers).0).await {
             // The stream may be in a log that this node does not know of, so leave the request to
             // the leader.
             Err(RequestError::Refused(_)) if !knows_all_logs => Ok(None),
@@ -218,6 +229,7 @@ impl LogHandle {
         prefix: &str,
         after: Option<String>,
         max: usize,
+        consumers: &ConsumerFilter,
     ) -> Result<StreamPage, ClientError> {
         let node = self.node()?;
         let prefix = prefix.to_owned();
@@ -225,8 +237,10 @@ impl LogHandle {
         if let Some(replica) = local_log(&node, Need::RecordsBefore(read_index)) {
             let prefix = prefix.clone();
             let after = after.clone();
+            let consumers = consumers.clone();
             let listed = replica.committed_view(move |streams| {
-                let (page, _) = streams.list_page(&prefix, after.as_deref(), max)?;
+                let (page, _) =
+                    streams.list_page_with(&prefix, after.as_deref(), max, &consumers)?;
                 Ok(page)
             });
             if let Some(page) = listed.await? {
@@ -253,6 +267,7 @@ async fn describe_on_leader(
     node: &Arc<LocalNode>,
     stream: &str,
     kind: StreamUse,
+    consumers: &ConsumerFilter,
 ) -> Result<StreamInfo, ClientError> {
     let mut retry = LocalRetry::start();
     let client = loop {
@@ -260,7 +275,7 @@ async fn describe_on_leader(
             Route::Local(log) => log,
             Route::Remote(client) => break client,
         };
-        let attempt = log.describe_stream(stream, kind).await;
+        let attempt = log.describe_stream(stream, kind, consumers.clone()).await;
         if let Some(result) = retry.finish_or_back_off(log, attempt).await {
             return result;
         }

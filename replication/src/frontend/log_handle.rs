@@ -20,6 +20,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::known_ends::KnownEnds;
 use super::log_limits::{AppendState, WaitingWorkers};
 use super::route::{Need, Route, route};
 use crate::client::error::ClientError;
@@ -54,6 +55,7 @@ pub(super) struct LogHandle {
     /// The only permit for a scan of all streams, which competes with appends for their table.
     pub(super) scan_permit: Arc<Semaphore>,
     pub(super) workers: WaitingWorkers,
+    pub(super) known_ends: Mutex<KnownEnds>,
     pending_reads: Mutex<PendingReads>,
     /// Locked while a request for the commit LSN is in flight.
     last_response: tokio::sync::Mutex<Option<CommitResponse>>,
@@ -107,6 +109,7 @@ impl LogHandle {
             remote_scan_permits: Semaphore::new(REMOTE_SCANS_MAX),
             scan_permit: Arc::new(Semaphore::new(1)),
             workers: WaitingWorkers::new(),
+            known_ends: Mutex::default(),
             pending_reads: Mutex::default(),
             last_response: tokio::sync::Mutex::default(),
             watches,

@@ -9,7 +9,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::{MergeStep, TOPIC_NOTE, is_server_stream, read_merged};
+use cairnlog_engine::internals::{
+    ConsumerFilter, MergeStep, TOPIC_NOTE, is_server_stream, read_merged,
+};
 use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamInfo, StreamUse};
 
 use super::log_handle::{LogHandle, request_permit};
@@ -111,7 +113,9 @@ impl NodeStreams {
         let node = self.log(number).ok()?.node_even_if_stopping().ok()?;
         let replica = node.log().filter(|_| !is_server_stream(name))?;
         let name = name.to_owned();
-        let described = replica.committed_view(move |streams| streams.info(&name).0);
+        let consumers = self.consumers.clone();
+        let described =
+            replica.committed_view(move |streams| streams.info_with(&name, &consumers).0);
         let mut info = with_time_limit(async { Ok(described.await?) }).await.ok()??;
         info.log = number;
         Some(info)
@@ -135,9 +139,10 @@ impl NodeStreams {
         }
 
         let knows_all_logs = number == 1 && replica.site.has_newest_logs();
+        let consumers = self.consumers.clone();
         let described = replica.committed_view(move |streams| {
             let is_only_log = knows_all_logs && streams.logs().logs.is_empty();
-            let describe = |name: &String| match streams.info(name).0 {
+            let describe = |name: &String| match streams.info_with(name, &consumers).0 {
                 _ if is_server_stream(name) => None,
                 // The leader has to learn of the use, and to check the deadline.
                 Ok(info) if info.settings.expire_at_ms.is_some() => None,
@@ -336,7 +341,8 @@ impl LogHandle {
             }
         }
         // The protocol between nodes has only the list of all streams.
-        let mut page = self.list_page(read_index, "", after, TOPICS_PER_STEP).await?;
+        let mut page =
+            self.list_page(read_index, "", after, TOPICS_PER_STEP, &ConsumerFilter::None).await?;
         let has_more = page.is_partial || page.streams.len() == TOPICS_PER_STEP;
         let last = page.streams.last().filter(|_| has_more).map(|info| info.name.clone());
         page.streams.retain(|info| info.options.notes.contains_key(TOPIC_NOTE));

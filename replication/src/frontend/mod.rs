@@ -123,6 +123,7 @@ mod consumers;
 mod describe;
 mod incoming;
 mod issued;
+mod known_ends;
 mod live;
 mod log_handle;
 mod log_limits;
@@ -145,7 +146,7 @@ mod session;
 mod tokens;
 mod tree;
 
-pub use cairnlog_engine::internals::{MergeStep, TOPIC_NOTE};
+pub use cairnlog_engine::internals::{ConsumerFilter, MergeStep, TOPIC_NOTE};
 pub use cairnlog_engine::streams::{
     ConsumerPage, ConsumerQuery, ConsumerRank, RankedConsumer, StreamUse,
 };

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use cairnlog_engine::format::version::LEVEL_ENVELOPES;
+use cairnlog_engine::internals::ConsumerFilter;
 use cairnlog_engine::streams::{LogList, RESERVED_PREFIX, ReplicaStreams, StreamInfo, StreamUse};
 use cairnlog_engine::{Epoch, Lsn};
 use parking_lot::Mutex;
@@ -39,7 +40,11 @@ use crate::wire::prefix::Scan;
 /// Clones are cheap and share their limits. They do not keep the server running: after its
 /// shutdown, all operations fail as retryable.
 #[derive(Clone, Debug)]
-pub struct NodeStreams(Arc<LogHandles>);
+pub struct NodeStreams {
+    handles: Arc<LogHandles>,
+    /// The consumers that descriptions must have.
+    pub(super) consumers: ConsumerFilter,
+}
 
 #[derive(Debug)]
 struct LogHandles {
@@ -74,17 +79,25 @@ impl Server {
     /// If it is called outside of a Tokio runtime.
     #[must_use]
     pub fn streams(&self) -> NodeStreams {
-        NodeStreams(Arc::new(LogHandles {
+        let handles = Arc::new(LogHandles {
             process: Arc::downgrade(&self.process),
             first: LogHandle::start(&self.process.node),
             others: Mutex::default(),
             issued_tokens: TokenCache::new(),
             runtime: Handle::current(),
-        }))
+        });
+        NodeStreams { handles, consumers: ConsumerFilter::All }
     }
 }
 
 impl NodeStreams {
+    /// A clone whose descriptions of streams may lack the consumers that the filter does not
+    /// select. By default, descriptions have all consumers.
+    #[must_use]
+    pub fn with_consumers(&self, consumers: ConsumerFilter) -> NodeStreams {
+        NodeStreams { handles: Arc::clone(&self.handles), consumers }
+    }
+
     /// Watches a stream for changes. Call [`StreamWatch::changed`] before the read, and await its
     /// future if the read has reached the end: then no record is missed.
     #[must_use]
@@ -178,15 +191,15 @@ impl NodeStreams {
     }
 
     pub(super) fn server_id(&self) -> ServerId {
-        ServerId(self.0.process.as_ptr().addr())
+        ServerId(self.handles.process.as_ptr().addr())
     }
 
     pub(super) fn process(&self) -> Result<Arc<Process>, ClientError> {
-        self.0.process.upgrade().ok_or_else(shutting_down)
+        self.handles.process.upgrade().ok_or_else(shutting_down)
     }
 
     pub(super) fn token_cache(&self) -> &TokenCache {
-        &self.0.issued_tokens
+        &self.handles.issued_tokens
     }
 
     /// The [`lineage`](Self::lineage) that log 1 has at its leader.
@@ -206,21 +219,21 @@ impl NodeStreams {
     }
 
     pub(super) fn first_log(&self) -> &LogHandle {
-        &self.0.first
+        &self.handles.first
     }
 
     /// The log with this number. 0 also stands for log 1.
     pub(super) fn log(&self, number: u32) -> Result<Arc<LogHandle>, ClientError> {
         if number <= 1 {
-            return Ok(Arc::clone(&self.0.first));
+            return Ok(Arc::clone(&self.handles.first));
         }
         // A new handle spawns tasks, which must run in the stored runtime, not in that of the
         // caller.
-        let _runtime = self.0.runtime.enter();
+        let _runtime = self.handles.runtime.enter();
         let node = self.process()?.node_of(number);
         node.check_open()?;
 
-        let mut others = self.0.others.lock();
+        let mut others = self.handles.others.lock();
         // A log that has failed gets a new node, and then needs a new handle.
         if let Some(handle) = others.get(&number)
             && handle.belongs_to(&node)

@@ -12,7 +12,7 @@
 //! Bounds: a folder has at most 100,000 notes, and a text at most 4 KiB.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::is_server_stream;
+use cairnlog_engine::internals::{ConsumerFilter, is_server_stream};
 use cairnlog_engine::streams::{
     OptionsChange, RESERVED_PREFIX, StreamAppend, StreamError, StreamInfo, StreamSettings,
 };
@@ -78,7 +78,9 @@ impl Notes<'_> {
             let read_index = self.log.read_index_lsn().await?;
             loop {
                 let missing = max.saturating_sub(notes.len());
-                let page = self.log.list_page(read_index, &prefix, after, missing).await?;
+                let consumers = ConsumerFilter::None;
+                let page =
+                    self.log.list_page(read_index, &prefix, after, missing, &consumers).await?;
                 after = page.continue_after().map(str::to_owned);
                 for info in page.streams {
                     notes.push(self.to_note(info)?);

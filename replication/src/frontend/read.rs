@@ -7,6 +7,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use cairnlog_engine::internals::ConsumerFilter;
 use cairnlog_engine::streams::{Envelope, ReplicaStreams, StreamError, StreamInfo, StreamUse};
 use cairnlog_engine::{Lsn, RecordRef};
 
@@ -184,9 +185,41 @@ impl NodeStreams {
         if sequence == 0 {
             return Ok(Some(Lsn::NONE));
         }
-        let node = self.log(info.log)?.node()?;
+        let log = self.log(info.log)?;
+        let node = log.node()?;
         let Some(replica) = local_log(&node, Need::Stream(info)) else { return Ok(None) };
-        look_up(replica, info, move |streams, name| streams.lsn_before(name, sequence)).await
+        let known = log.known_ends.lock().record_before(info.id, sequence);
+        let lookup = look_up(replica, info, move |streams, name| {
+            if let Some(record) = known
+                && streams.info_with(name, &ConsumerFilter::None).0?.sequences.start < sequence
+            {
+                return Ok(Some(record.lsn));
+            }
+            streams.lsn_before(name, sequence)
+        });
+        lookup.await
+    }
+
+    /// The [stream time](Envelope::stream_time_ms) of the last record in `info`. `None` if there is
+    /// none. The time is cached, so that polling a quiet stream does not read the disk.
+    ///
+    /// # Errors
+    /// No node can read the record at the moment.
+    pub async fn last_stream_time(&self, info: &StreamInfo) -> Result<Option<u64>, ClientError> {
+        if info.sequences.is_empty() || info.last_lsn == Lsn::NONE {
+            return Ok(None);
+        }
+        let log = self.log(info.log)?;
+        let known = log.known_ends.lock().record_before(info.id, info.sequences.end);
+        let known = known.filter(|record| record.lsn == info.last_lsn);
+        if let Some(time_ms) = known.and_then(|record| record.stream_time_ms) {
+            return Ok(Some(time_ms));
+        }
+        let time_ms = self.stream_time_at(info.log, info.last_lsn).await?;
+        if known.is_some() {
+            log.known_ends.lock().remember_time(info, time_ms);
+        }
+        Ok(time_ms)
     }
 
     /// The sequence number of the first record that was appended at or after this time, in

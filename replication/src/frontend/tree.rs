@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use cairnlog_engine::Lsn;
+use cairnlog_engine::internals::ConsumerFilter;
 use cairnlog_engine::streams::{RESERVED_PREFIX, StreamInfo};
 
 use super::log_handle::LogHandle;
@@ -160,7 +161,9 @@ impl LogHandle {
         // Without a current replica, each entry takes one request, which leaders of all versions
         // support.
         loop {
-            let mut page = self.list_page(read_index, &walk.prefix, walk.after.clone(), 1).await?;
+            let after = walk.after.clone();
+            let mut page =
+                self.list_page(read_index, &walk.prefix, after, 1, &ConsumerFilter::All).await?;
             if !walk.advance(page.streams.pop()) {
                 return Ok(walk.entries);
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
+use cairnlog_engine::internals::ConsumerFilter;
 use cairnlog_engine::streams::{ConsumerInfo, ReplicaStreams, StreamUse};
 
 use super::Log;
@@ -39,7 +40,7 @@ impl Log {
         timestamp: u64,
     ) -> Result<u64, RequestError> {
         // This fails if the stream does not exist, and waits until its records are committed.
-        self.describe_stream(&stream, StreamUse::Look).await?;
+        self.describe_stream(&stream, StreamUse::Look, ConsumerFilter::None).await?;
         let search = self.with_streams(move |streams| {
             let sequence = streams.sequence_at_timestamp(&stream, timestamp);
             check_id(streams, &stream, id)?;

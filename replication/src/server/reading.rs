@@ -14,7 +14,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairnlog_engine::internals::StreamUse;
+use cairnlog_engine::internals::{ConsumerFilter, StreamUse};
 use cairnlog_engine::streams::StreamError;
 use cairnlog_engine::{Lsn, RecordRef};
 
@@ -248,12 +248,12 @@ async fn find_first_record(
     if from == StreamStart::End && log.leads() {
         // The last records may be uncommitted, and after a failover different records could get
         // their sequence numbers. So ask for the committed end of the stream.
-        let info = log.describe_stream(&stream, StreamUse::Look).await?;
+        let info = log.describe_stream(&stream, StreamUse::Look, ConsumerFilter::None).await?;
         from = StreamStart::Sequence(info.sequences.end);
     }
     let found = log.with_streams(move |streams| {
         streams.follow()?;
-        let info = streams.info(&stream).0?;
+        let info = streams.info_with(&stream, &ConsumerFilter::None).0?;
         if id.is_some_and(|id| id != info.id) {
             // The stream was deleted and created again.
             return Err(StreamError::Deleted(stream));

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_engine::Epoch;
+use cairnlog_engine::internals::ConsumerFilter;
 use cairnlog_engine::streams::StreamUse;
 use serde::Serialize;
 use tokio::time::timeout;
@@ -306,9 +307,11 @@ async fn serve_json(
         }
 
         JsonRequest::Info { stream } => {
-            run(sender, log.describe_stream(&stream, StreamUse::Look)).await
+            run(sender, log.describe_stream(&stream, StreamUse::Look, ConsumerFilter::All)).await
         }
-        JsonRequest::Look { stream, kind } => run(sender, log.describe_stream(&stream, kind)).await,
+        JsonRequest::Look { stream, kind } => {
+            run(sender, log.describe_stream(&stream, kind, ConsumerFilter::All)).await
+        }
         JsonRequest::List { prefix, after, max } => {
             let list =
                 until_disconnect(sender, log.list_in_one_response(prefix, after, max)).await?;

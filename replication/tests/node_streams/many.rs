@@ -1,13 +1,19 @@
 //! Describing and reading many streams at once.
 
-use cairnlog_replication::frontend::{MergeStep, MergedVisitor, RecordView, TOPIC_NOTE};
+use cairnlog_replication::frontend::{
+    ConsumerFilter, MergeStep, MergedVisitor, RecordView, TOPIC_NOTE,
+};
 use cairnlog_replication::{Ack, OptionsChange, StreamAppend, StreamSettings, StreamUse};
 
 use super::{create, look, of, texts};
 use crate::common::clocked::clocked_tests;
 use crate::common::{electing as configs, start_cluster};
 
-clocked_tests!(many_streams_read_like_single_ones,);
+clocked_tests!(
+    many_streams_read_like_single_ones,
+    descriptions_have_the_selected_consumers,
+    known_ends_equal_the_log,
+);
 
 /// Collects the texts of each stream, up to a number of records.
 struct Texts {
@@ -65,4 +71,55 @@ async fn many_streams_read_like_single_ones() {
     }
     nodes[1].append(&[StreamAppend::to("branch").deleting()], Ack::Quorum).await.unwrap();
     assert_eq!(nodes[2].list_topics(|info| info.name).await.unwrap(), [""; 0]);
+}
+
+async fn descriptions_have_the_selected_consumers() {
+    let folder = tempfile::tempdir().unwrap();
+    let servers = start_cluster(&configs(folder.path(), 3)).await;
+    let nodes = of(&servers);
+    create(&nodes[0], "s", StreamSettings::default()).await;
+    for consumer in ["a", "b"] {
+        nodes[0]
+            .append(&[StreamAppend::to("s").committing(consumer, 0)], Ack::Quorum)
+            .await
+            .unwrap();
+    }
+    let all = look(&nodes[0], "s").await.consumers;
+    assert_eq!(all.len(), 2);
+
+    let filters = [
+        (ConsumerFilter::All, &all[..]),
+        (ConsumerFilter::Named("b".into()), &all[1..]),
+        (ConsumerFilter::Named("c".into()), &all[..0]),
+        (ConsumerFilter::None, &all[..0]),
+    ];
+    let leader = nodes.iter().find(|node| node.led_epoch().is_some()).unwrap();
+    for (filter, expected) in filters {
+        let streams = leader.with_consumers(filter);
+        assert_eq!(look(&streams, "s").await.consumers, expected);
+        assert_eq!(streams.list("", None, 1).await.unwrap()[0].consumers, expected);
+        let mut found = streams.look_many(&["s".to_owned()], StreamUse::Look, |info| info).await;
+        assert_eq!(found.remove(0).unwrap().consumers, expected);
+    }
+}
+
+async fn known_ends_equal_the_log() {
+    let folder = tempfile::tempdir().unwrap();
+    let servers = start_cluster(&configs(folder.path(), 3)).await;
+    let nodes = of(&servers);
+    create(&nodes[0], "s", StreamSettings::default()).await;
+    let streams = nodes.iter().find(|node| node.led_epoch().is_some()).unwrap();
+    let mut previous = look(streams, "s").await;
+    for sequence in 0..3 {
+        streams.append(&[StreamAppend::to("s").record("text")], Ack::Quorum).await.unwrap();
+        let info = look(streams, "s").await;
+        assert_eq!(streams.lsn_before(&info, sequence).await.unwrap(), Some(previous.last_lsn));
+        let time_ms = streams.stream_time_at(info.log, info.last_lsn).await.unwrap();
+        for _ in 0..2 {
+            assert_eq!(streams.last_stream_time(&info).await.unwrap(), time_ms);
+        }
+        previous = info;
+    }
+    streams.append(&[StreamAppend::to("s").trimming(2)], Ack::Quorum).await.unwrap();
+    assert_eq!(streams.lsn_before(&previous, 2).await.unwrap(), None);
 }

@@ -4,7 +4,9 @@
 
 use axum::http::Uri;
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::{ConsumerQuery, Permission, StreamUse, TreeEntry};
+use cairnlog_replication::frontend::{
+    ConsumerFilter, ConsumerQuery, Permission, StreamUse, TreeEntry,
+};
 use serde_json::{Value, json};
 
 use crate::common::request::query_pairs;
@@ -23,9 +25,9 @@ pub(super) async fn list_tree(context: &Context<'_>, uri: &Uri) -> Result<Value,
     let prefix = parameter(uri, "prefix").unwrap_or_default();
     let after = parameter(uri, "after");
 
+    let streams = context.streams.with_consumers(ConsumerFilter::All);
     // One additional entry shows whether there is a next page.
-    let listed =
-        context.streams.list_tree(context.permissions, &prefix, after.as_deref(), PAGE_ROWS + 1);
+    let listed = streams.list_tree(context.permissions, &prefix, after.as_deref(), PAGE_ROWS + 1);
     let entries = listed.await?;
     let next = (entries.len() > PAGE_ROWS).then(|| entries[PAGE_ROWS - 1].name());
 
@@ -93,7 +95,8 @@ pub(super) async fn describe(context: &Context<'_>, uri: &Uri) -> Result<Value, 
     let name = parameter(uri, "stream").unwrap_or_default();
     context.permissions.check(Permission::Read, &name)?;
 
-    let info = context.streams.look(&name, StreamUse::Look).await?;
+    let streams = context.streams.with_consumers(ConsumerFilter::All);
+    let info = streams.look(&name, StreamUse::Look).await?;
     let claims = context.streams.claims_of(&info).await?;
     let claims: Value = claims.iter().map(|open| json!([open.claim, open.left_ms])).collect();
     Ok(json!({

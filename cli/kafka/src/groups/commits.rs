@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cairnlog_replication::frontend::{Permission, StreamUse, now_ms};
+use cairnlog_replication::frontend::{ConsumerFilter, Permission, StreamUse, now_ms};
 use cairnlog_replication::{Ack, ConsumerInfo, Lsn, StreamAppend, StreamInfo};
 use futures_util::future::join_all;
 
@@ -18,7 +18,7 @@ use crate::broker::Client;
 use crate::coordinator::MemberRef;
 use crate::names::{signed, stream_of};
 use crate::refusal::Refusal;
-use crate::topics::{self, summarize_each};
+use crate::topics::{self, summarize_with_consumers};
 use crate::wire::ErrorCode;
 use crate::wire::messages::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, OffsetCommitRequest,
@@ -93,13 +93,15 @@ async fn partitions_of(
     };
     let streams: Vec<_> = indices.iter().map(readable).collect();
     let group: Arc<str> = group.into();
+    let filter = ConsumerFilter::Named(Arc::clone(&group));
     let summarize = move |info: StreamInfo| Partition {
         position: info.consumers.into_iter().find(|consumer| *consumer.name == *group),
         stream: info.name,
         id: info.id,
         end: info.sequences.end,
     };
-    let found = summarize_each(client, &streams, StreamUse::Look, summarize).await;
+    let found =
+        summarize_with_consumers(client, &streams, StreamUse::Look, filter, summarize).await;
     found.into_iter().map(|found| found.map_err(|refusal| code_for_group(&refusal))).collect()
 }
 
@@ -120,7 +122,9 @@ pub(super) async fn groups_with_offsets(client: &Client) -> Result<BTreeSet<Stri
         // A partition can have a megabyte of names.
         for indices in indices.chunks(16) {
             let streams: Vec<_> = indices.iter().map(|index| stream_of(&topic, *index)).collect();
-            for names in summarize_each(client, &streams, StreamUse::Look, names_in).await {
+            let all = ConsumerFilter::All;
+            let found = summarize_with_consumers(client, &streams, StreamUse::Look, all, names_in);
+            for names in found.await {
                 match names {
                     Ok(names) => groups.extend(names),
                     Err(refusal) if refusal.code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => {}

@@ -33,7 +33,7 @@ use super::reading::timestamp_search::sequence_at_timestamp;
 use super::replay::{Finality, StoredTable, replay};
 use super::retention::StreamRetention;
 use super::shared::{LiveTable, Streams, TableGuard, timeline_of};
-use super::table::{ConsumerInfo, Expiry, StreamInfo, StreamPage};
+use super::table::{ConsumerFilter, ConsumerInfo, Expiry, StreamInfo, StreamPage};
 use crate::epoch::Epoch;
 use crate::error::{AppendError, ChangeError, IoFailure};
 use crate::format::version::{LEVEL_ENVELOPES, LEVEL_STREAMS};
@@ -273,7 +273,19 @@ impl ReplicaStreams {
     /// # Errors
     /// [`StreamError::Unknown`] or [`StreamError::Deleted`].
     pub fn info(&self, stream: &str) -> (Result<StreamInfo, StreamError>, Lsn) {
-        let (mut result, lsn) = self.streams.info(stream);
+        self.info_with(stream, &ConsumerFilter::All)
+    }
+
+    /// Like [`ReplicaStreams::info`], with only the selected consumers.
+    ///
+    /// # Errors
+    /// As for [`ReplicaStreams::info`].
+    pub fn info_with(
+        &self,
+        stream: &str,
+        consumers: &ConsumerFilter,
+    ) -> (Result<StreamInfo, StreamError>, Lsn) {
+        let (mut result, lsn) = self.streams.info(stream, consumers);
         if let Ok(info) = &mut result {
             info.overruled =
                 self.streams.with_table(|table| self.overruled(table.find(stream).ok()?));
@@ -313,8 +325,22 @@ impl ReplicaStreams {
         after: Option<&str>,
         max: usize,
     ) -> Result<(StreamPage, Lsn), StreamError> {
+        self.list_page_with(prefix, after, max, &ConsumerFilter::All)
+    }
+
+    /// Like [`ReplicaStreams::list_page`], with only the selected consumers.
+    ///
+    /// # Errors
+    /// The index of streams cannot be read.
+    pub fn list_page_with(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        max: usize,
+        consumers: &ConsumerFilter,
+    ) -> Result<(StreamPage, Lsn), StreamError> {
         const PAGE_BYTES: usize = 2 << 20;
-        let (page, lsn) = self.streams.list_page(prefix, after, max, PAGE_BYTES);
+        let (page, lsn) = self.streams.list_page(prefix, after, max, PAGE_BYTES, consumers);
         Ok((page?, lsn))
     }
 
@@ -323,9 +349,12 @@ impl ReplicaStreams {
     /// order. Leaves out their consumers, and what the log's own retention has removed.
     #[must_use]
     pub fn topics(&self, after: Option<&str>, max: usize) -> Vec<StreamInfo> {
-        let describe = |stream| StreamInfo { consumers: Vec::new(), ..StreamInfo::from(stream) };
         let live = self.streams.lock();
-        live.table.topics(after).take(max).map(describe).collect()
+        live.table
+            .topics(after)
+            .take(max)
+            .map(|stream| stream.describe(&ConsumerFilter::None))
+            .collect()
     }
 
     /// The consumers of the whole log. Also returns an LSN, as [`ReplicaStreams::info`] does.
@@ -425,6 +454,7 @@ impl ReplicaStreams {
     pub fn keep_index(&self) -> Result<(), StreamError> {
         self.retention.detect_clock_jump();
         let result = self.update_index(IndexFlush::WhenDue);
+        self.streams.refresh_first_records();
         self.summarize();
         result
     }

@@ -7,18 +7,20 @@
 //! Threads: any. The table is locked while records get their LSNs, and never while an appender
 //! waits for the disk. The table's lock is not held when the index is locked.
 
+pub(super) mod first_records;
 mod guard;
 pub(super) mod indexing;
 pub(super) mod last_times;
 
 use std::ops::ControlFlow;
 
+use self::first_records::FirstRecords;
 pub(super) use self::guard::TableGuard;
 use self::last_times::LastTimes;
 use super::error::StreamError;
 use super::index::{Index, Purge};
 use super::replay::{Finality, StoredTable, replay};
-use super::table::{ConsumerInfo, Stream, StreamInfo, StreamPage, StreamTable};
+use super::table::{ConsumerFilter, ConsumerInfo, Stream, StreamInfo, StreamPage, StreamTable};
 use crate::Lsn;
 use crate::epoch::Epoch;
 use crate::error::IoFailure;
@@ -36,6 +38,8 @@ pub(super) struct Streams {
     view: Mutex<View>,
     pub(super) log_id: u128,
     live: Mutex<LiveTable>,
+    /// Neither the table nor the index is locked while this is.
+    pub(super) first_records: Mutex<FirstRecords>,
     pub(super) index: Mutex<Index>,
     /// The unfinished removal of dead entries from the index. Locked before `index`.
     pub(super) index_purge: Mutex<Option<Purge>>,
@@ -133,6 +137,7 @@ impl Streams {
                 refusals: 0,
                 leader_epoch: Epoch::NONE,
             }),
+            first_records: Mutex::default(),
             index: Mutex::new(index),
             index_purge: Mutex::default(),
         })
@@ -196,9 +201,13 @@ impl Streams {
     }
 
     /// Describes a stream. Also returns the table's end LSN.
-    pub(super) fn info(&self, name: &str) -> (Result<StreamInfo, StreamError>, Lsn) {
+    pub(super) fn info(
+        &self,
+        name: &str,
+        consumers: &ConsumerFilter,
+    ) -> (Result<StreamInfo, StreamError>, Lsn) {
         let (stream, lsn) = self.with_table_and_lsn(|table| table.find(name).cloned());
-        (stream.and_then(|stream| self.describe(&stream)), lsn)
+        (stream.and_then(|stream| self.describe(&stream, consumers)), lsn)
     }
 
     /// Describes the streams of [`StreamTable::list`]. Also returns the table's end LSN.
@@ -208,7 +217,7 @@ impl Streams {
         after: Option<&str>,
         max: usize,
     ) -> (Result<Vec<StreamInfo>, StreamError>, Lsn) {
-        let (page, lsn) = self.list_page(prefix, after, max, usize::MAX);
+        let (page, lsn) = self.list_page(prefix, after, max, usize::MAX, &ConsumerFilter::All);
         (page.map(|page| page.streams), lsn)
     }
 
@@ -219,6 +228,7 @@ impl Streams {
         after: Option<&str>,
         max: usize,
         bytes_max: usize,
+        consumers: &ConsumerFilter,
     ) -> (Result<StreamPage, StreamError>, Lsn) {
         let mut clones = Vec::new();
         let (is_partial, lsn) = self.with_table_and_lsn(|table| {
@@ -227,12 +237,13 @@ impl Streams {
                 if bytes >= bytes_max {
                     return true;
                 }
-                bytes += stream.listing_bytes();
+                bytes += stream.listing_bytes(consumers);
                 clones.push(stream.clone());
             }
             false
         });
-        let streams: Result<_, _> = clones.iter().map(|stream| self.describe(stream)).collect();
+        let streams: Result<_, _> =
+            clones.iter().map(|stream| self.describe(stream, consumers)).collect();
         (streams.map(|streams| StreamPage { streams, is_partial }), lsn)
     }
 
@@ -281,8 +292,12 @@ impl Streams {
         );
     }
 
-    fn describe(&self, stream: &Stream) -> Result<StreamInfo, StreamError> {
-        Ok(StreamInfo::from(&self.retained(stream)?))
+    fn describe(
+        &self,
+        stream: &Stream,
+        consumers: &ConsumerFilter,
+    ) -> Result<StreamInfo, StreamError> {
+        Ok(self.retained(stream)?.describe(consumers))
     }
 }
 

@@ -71,24 +71,20 @@ impl StreamTable {
                 self.remember_batch(lsn, stream, batch, *first_sequence, *time_ms);
             }
             Operation::Produce { stream, producer, epoch, number, records, time_ms } => {
-                self.change_stream(lsn, stream, |stream| {
-                    // The records of the request precede this operation, so they are the newest
-                    // records of the stream.
-                    let request = StoredRequest {
-                        epoch: *epoch,
-                        number: *number,
-                        first_sequence: stream.next_sequence.saturating_sub(*records),
-                        end_sequence: stream.next_sequence,
-                        time_ms: *time_ms,
-                    };
-                    stream.change_extras(|extras| extras.producers.insert(producer, request));
-                });
+                let Some(slot) = self.slot_to_change(stream) else { return };
+                // The records of the request precede this operation, so they are the newest records
+                // of the stream.
+                let end_sequence = self.at(slot).next_sequence;
+                let request = StoredRequest {
+                    epoch: *epoch,
+                    number: *number,
+                    first_sequence: end_sequence.saturating_sub(*records),
+                    end_sequence,
+                    time_ms: *time_ms,
+                };
+                self.remember_request(lsn, slot, producer, request);
             }
-            Operation::Mark { stream, mark } => {
-                self.change_stream(lsn, stream, |stream| {
-                    stream.change_extras(|extras| extras.mark = Some(mark.clone()));
-                });
-            }
+            Operation::Mark { stream, mark } => self.set_mark(lsn, stream, mark),
             Operation::Renew { stream } => {
                 self.change_stream(lsn, stream, |stream| stream.renew(lsn));
             }
@@ -250,6 +246,22 @@ impl StreamTable {
             .at_mut(slot)
             .change_extras(|extras| extras.batch_producers.insert(batch, first_sequence, time_ms));
         self.push_undo(lsn, Undo::Batch { slot, replaced: Box::new(replaced) });
+    }
+
+    /// Like [`StreamTable::remember_batch`], for a named producer.
+    fn remember_request(&mut self, lsn: Lsn, slot: u32, producer: &str, request: StoredRequest) {
+        let replaced =
+            self.at_mut(slot).change_extras(|extras| extras.producers.insert(producer, request));
+        self.push_undo(lsn, Undo::Request { slot, replaced: Box::new(replaced) });
+    }
+
+    /// Keeps no clone of the stream, which would make the next request copy all producers.
+    fn set_mark(&mut self, lsn: Lsn, name: &str, mark: &str) {
+        let Some(slot) = self.slot_to_change(name) else {
+            return;
+        };
+        let before = self.at_mut(slot).change_extras(|extras| extras.mark.replace(mark.to_owned()));
+        self.push_undo(lsn, Undo::Mark { slot, before });
     }
 
     fn replace_logs(&mut self, lsn: Lsn, logs: &KnownLogs) {

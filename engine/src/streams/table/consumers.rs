@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::info::ConsumerInfo;
+use super::info::{ConsumerFilter, ConsumerInfo};
 use crate::streams::error::StreamError;
 
 /// The maximum number of consumers of a stream, and of the log.
@@ -122,31 +122,58 @@ pub(in crate::streams) struct Renewal<'a> {
     pub(in crate::streams) time_ms: u64,
 }
 
-/// The positions of consumers, sorted by name. A boxed slice needs less memory than a map.
+/// The positions of consumers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::streams) struct Positions(Box<[ConsumerEntry]>);
+pub(in crate::streams) struct Positions {
+    /// Sorted by name. A slice needs less memory than a map. Readers copy a stream often, so copies
+    /// share the slice.
+    entries: Arc<[ConsumerEntry]>,
+    /// The earliest time of a position, or 0 if there is none. It saves each commit a search for
+    /// idle consumers.
+    oldest_ms: u64,
+}
 
 impl Positions {
+    fn of(entries: Vec<ConsumerEntry>) -> Positions {
+        Positions { oldest_ms: oldest_ms_of(&entries), entries: entries.into() }
+    }
+
     pub(in crate::streams) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.entries.is_empty()
     }
 
     pub(super) fn len(&self) -> usize {
-        self.0.len()
+        self.entries.len()
     }
 
     pub(in crate::streams) fn iter(&self) -> impl Iterator<Item = &ConsumerEntry> {
-        self.0.iter()
+        self.entries.iter()
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&Position> {
         let index = self.binary_search(name).ok()?;
-        Some(&self.0[index].position)
+        Some(&self.entries[index].position)
+    }
+
+    pub(super) fn select(&self, filter: &ConsumerFilter) -> &[ConsumerEntry] {
+        match filter {
+            ConsumerFilter::All => &self.entries[..],
+            ConsumerFilter::None => &[],
+            ConsumerFilter::Named(name) => match self.binary_search(name) {
+                Ok(index) => &self.entries[index..=index],
+                Err(_) => &[],
+            },
+        }
     }
 
     /// Describes the consumers. `retained` is the range of sequence numbers that are still stored.
-    pub(super) fn describe(&self, retained: &Range<u64>) -> Vec<ConsumerInfo> {
-        self.iter()
+    pub(super) fn describe(
+        &self,
+        retained: &Range<u64>,
+        filter: &ConsumerFilter,
+    ) -> Vec<ConsumerInfo> {
+        self.select(filter)
+            .iter()
             .map(|consumer| ConsumerInfo {
                 name: consumer.name.to_string(),
                 next: consumer.position.next,
@@ -166,7 +193,13 @@ impl Positions {
     ) -> Option<Position> {
         match (self.binary_search(name), position) {
             (Ok(index), Some(position)) => {
-                Some(std::mem::replace(&mut self.0[index].position, position))
+                let time_ms = position.time_ms;
+                let entries = Arc::make_mut(&mut self.entries);
+                let before = std::mem::replace(&mut entries[index].position, position);
+                if before.time_ms.min(time_ms) <= self.oldest_ms {
+                    self.oldest_ms = oldest_ms_of(entries);
+                }
+                Some(before)
             }
             (Ok(index), None) => Some(self.edit(|entries| entries.remove(index)).position),
             (Err(index), Some(position)) => {
@@ -180,13 +213,17 @@ impl Positions {
 
     /// Replaces each name with its shared copy.
     pub(super) fn intern_names(&mut self, cache: &mut NameCache) {
-        for consumer in &mut self.0 {
+        if self.is_empty() {
+            // All empty slices share one allocation, which `make_mut` would copy.
+            return;
+        }
+        for consumer in Arc::make_mut(&mut self.entries) {
             consumer.name = cache.intern(&consumer.name);
         }
     }
 
     pub(super) fn has_idle(&self, now_ms: u64) -> bool {
-        self.iter().any(|consumer| consumer.position.is_idle(now_ms))
+        !self.is_empty() && self.oldest_ms.saturating_add(CONSUMER_IDLE_MS) < now_ms
     }
 
     pub(super) fn remove_idle(&mut self, now_ms: u64) {
@@ -197,7 +234,7 @@ impl Positions {
     /// [`RENEWALS_MAX`]. The list is empty at the limit of [`CONSUMERS_MAX`], so that the commit
     /// evicts the idle consumers and frees capacity.
     pub(in crate::streams) fn idle_to_renew(&self, committer: &str, now_ms: u64) -> Renewal<'_> {
-        if self.0.len() >= CONSUMERS_MAX {
+        if self.entries.len() >= CONSUMERS_MAX || !self.has_idle(now_ms) {
             return Renewal { consumers: Vec::new(), time_ms: now_ms };
         }
 
@@ -221,7 +258,7 @@ impl Positions {
     /// Whether there is capacity for the consumer `name`. `pending` is the number of earlier
     /// commits in the same append, each of which may add a consumer.
     pub(super) fn has_capacity(&self, name: &str, now_ms: u64, pending: usize) -> bool {
-        if self.0.len() + pending < CONSUMERS_MAX || self.get(name).is_some() {
+        if self.entries.len() + pending < CONSUMERS_MAX || self.get(name).is_some() {
             return true;
         }
         // Idle consumers do not count, because a commit evicts them unless they are renewed.
@@ -254,16 +291,20 @@ impl Positions {
     }
 
     fn binary_search(&self, name: &str) -> Result<usize, usize> {
-        self.0.binary_search_by(|consumer| consumer.name.as_str().cmp(name))
+        self.entries.binary_search_by(|consumer| consumer.name.as_str().cmp(name))
     }
 
     /// Makes a change that adds or removes entries.
     fn edit<T>(&mut self, change: impl FnOnce(&mut Vec<ConsumerEntry>) -> T) -> T {
-        let mut entries = std::mem::take(&mut self.0).into_vec();
+        let mut entries = self.entries.to_vec();
         let result = change(&mut entries);
-        self.0 = entries.into_boxed_slice();
+        *self = Positions::of(entries);
         result
     }
+}
+
+fn oldest_ms_of(entries: &[ConsumerEntry]) -> u64 {
+    entries.iter().map(|consumer| consumer.position.time_ms).min().unwrap_or(0)
 }
 
 /// Checkpoints store the positions as a map by name.
@@ -279,6 +320,32 @@ impl<'de> Deserialize<'de> for Positions {
             .into_iter()
             .map(|(name, position)| ConsumerEntry { name: ConsumerName::new(name), position })
             .collect();
-        Ok(Positions(entries))
+        Ok(Positions::of(entries))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn commit(positions: &mut Positions, name: &str, time_ms: u64) {
+        let position = Position { next: 0, time_ms, metadata: PositionMetadata::default() };
+        positions.set(&Arc::new(name.to_owned()), Some(position));
+    }
+
+    #[test]
+    fn copies_share_positions_until_a_commit() {
+        let mut positions = Positions::default();
+        commit(&mut positions, "a", 10);
+        commit(&mut positions, "b", 20);
+        let copy = positions.clone();
+        assert!(Arc::ptr_eq(&copy.entries, &positions.entries));
+
+        commit(&mut positions, "a", 30);
+        assert!(copy.has_idle(CONSUMER_IDLE_MS + 11));
+        assert!(!positions.has_idle(CONSUMER_IDLE_MS + 20));
+        assert!(positions.has_idle(CONSUMER_IDLE_MS + 21));
+        commit(&mut positions, "a", 10);
+        assert_eq!(positions, copy);
     }
 }

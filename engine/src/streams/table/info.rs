@@ -1,6 +1,7 @@
 //! The public descriptions of a stream and its consumers.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -101,6 +102,19 @@ pub struct ConsumerInfo {
     pub metadata: String,
 }
 
+/// Selects the consumers in the description of a stream. A stream can have 1,000 consumers, and
+/// copying them takes much longer than the rest of the description.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ConsumerFilter {
+    /// All consumers.
+    All,
+    /// No consumer.
+    None,
+    /// The consumer with this name, if the stream has it.
+    Named(Arc<str>),
+}
+
 impl StreamInfo {
     /// The sequence number at which a consumer continues: the first record that it has not
     /// processed. If the consumer is new or that record was removed, it is the oldest record; see
@@ -128,39 +142,37 @@ impl StreamInfo {
 impl Stream {
     /// The approximate memory for listing this stream: for a clone of it, or for its description.
     /// The JSON of the description is at most 6 times as long, which is the length of an escape.
-    pub(in crate::streams) fn listing_bytes(&self) -> usize {
+    pub(in crate::streams) fn listing_bytes(&self, filter: &ConsumerFilter) -> usize {
         const STREAM_BYTES: usize = 128;
-        /// For each note, consumer and producer, in addition to its text.
+        /// For each note and consumer, in addition to its text.
         const ENTRY_BYTES: usize = 32;
 
         let content_type = self.settings().and_then(|settings| settings.content_type.as_ref());
         let notes = self.options().notes.iter().map(|(name, text)| name.len() + text.len());
         let consumers = self
             .consumers
+            .select(filter)
             .iter()
             .map(|consumer| consumer.name.len() + consumer.position.metadata.text().len());
-        let producers = self.extras.iter().flat_map(|extras| extras.producers.names());
-        let entries = notes.chain(consumers).chain(producers.map(str::len));
+        let entries = notes.chain(consumers);
         let entry_bytes: usize = entries.map(|text_bytes| ENTRY_BYTES + text_bytes).sum();
         STREAM_BYTES + self.name.len() + content_type.map_or(0, String::len) + entry_bytes
     }
-}
 
-impl From<&Stream> for StreamInfo {
-    fn from(stream: &Stream) -> StreamInfo {
+    pub(in crate::streams) fn describe(&self, filter: &ConsumerFilter) -> StreamInfo {
         StreamInfo {
-            name: stream.name.to_string(),
-            id: stream.id,
-            sequences: stream.sequences(),
-            last_lsn: stream.last_lsn,
-            bytes: stream.bytes,
-            created_ms: stream.created_ms,
-            is_closed: stream.is_closed,
-            settings: stream.settings().cloned().unwrap_or_default(),
-            options: stream.options().clone(),
-            fencing_token: stream.fencing_token().to_owned(),
-            consumers: stream.consumers.describe(&stream.sequences()),
-            branch: stream.inherited().map(|inherited| {
+            name: self.name.to_string(),
+            id: self.id,
+            sequences: self.sequences(),
+            last_lsn: self.last_lsn,
+            bytes: self.bytes,
+            created_ms: self.created_ms,
+            is_closed: self.is_closed,
+            settings: self.settings().cloned().unwrap_or_default(),
+            options: self.options().clone(),
+            fencing_token: self.fencing_token().to_owned(),
+            consumers: self.consumers.describe(&self.sequences(), filter),
+            branch: self.inherited().map(|inherited| {
                 let Branch { source_id, next_sequence, copied_bytes, .. } = inherited.branch;
                 BranchInfo { source_id, next_sequence, copied_bytes }
             }),

@@ -43,7 +43,7 @@ pub(super) use self::branches::Extent;
 pub(super) use self::consumers::Positions;
 use self::consumers::{CONSUMERS_MAX, NameCache};
 use self::encoding::SaveProgress;
-pub use self::info::{BranchInfo, ConsumerInfo, StreamInfo, StreamPage};
+pub use self::info::{BranchInfo, ConsumerFilter, ConsumerInfo, StreamInfo, StreamPage};
 use self::metadata::Metadata;
 use self::producers::Producers;
 pub(super) use self::producers::{Request, RequestStatus, StoredRequest};
@@ -155,6 +155,11 @@ impl StreamTable {
     /// All records below this LSN were applied.
     pub(super) fn end_lsn(&self) -> Lsn {
         self.end_lsn
+    }
+
+    /// The records below this LSN were applied, and are never rolled back.
+    pub(super) fn settled_lsn(&self) -> Lsn {
+        self.settled_lsn
     }
 
     /// Moves the applied position forward to `end_lsn`. The caller must already have applied all
@@ -471,7 +476,7 @@ impl StreamTable {
 
     /// Describes the consumers of the whole log. `first_lsn` is the oldest record of the log.
     pub(super) fn log_consumers(&self, first_lsn: Lsn) -> Vec<ConsumerInfo> {
-        self.log_positions().describe(&(first_lsn.get()..self.end_lsn.get()))
+        self.log_positions().describe(&(first_lsn.get()..self.end_lsn.get()), &ConsumerFilter::All)
     }
 
     /// Whether streams expire while the log is on this timeline.

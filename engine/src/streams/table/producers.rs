@@ -8,8 +8,9 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::streams::error::StreamError;
 
@@ -51,18 +52,22 @@ pub(in crate::streams) enum RequestStatus {
     Duplicate { newest: StoredRequest },
 }
 
-/// Each producer's newest request, keyed by producer name.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub(super) struct Producers(BTreeMap<String, StoredRequest>);
+/// The entries that one request has replaced, for a rollback.
+#[derive(Debug)]
+pub(super) struct ReplacedRequest {
+    producer: String,
+    before: Option<StoredRequest>,
+    evicted: Option<(String, StoredRequest)>,
+}
+
+/// Each producer's newest request, keyed by producer name. Readers copy a stream often, so copies
+/// share the map.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Producers(Option<Arc<BTreeMap<String, StoredRequest>>>);
 
 impl Producers {
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
-        self.0.keys().map(String::as_str)
+        self.0.is_none()
     }
 
     /// Decides whether a request is new or a duplicate.
@@ -74,7 +79,7 @@ impl Producers {
         request: &Request<'_>,
         now_ms: u64,
     ) -> Result<RequestStatus, StreamError> {
-        let newest = self.0.get(&*request.producer);
+        let newest = self.get(&request.producer);
         let expected = match newest {
             Some(newest) if request.epoch < newest.epoch => {
                 let producer = request.producer.to_string();
@@ -101,24 +106,82 @@ impl Producers {
     }
 
     /// Stores the newest request of a producer. A new producer may evict an idle one.
-    pub(super) fn insert(&mut self, producer: &str, request: StoredRequest) {
-        if !self.0.contains_key(producer)
-            && self.is_full()
-            && let Some(idle_producer) = self.eviction_candidate(request.time_ms)
-        {
-            self.0.remove(&idle_producer);
+    pub(super) fn insert(&mut self, producer: &str, request: StoredRequest) -> ReplacedRequest {
+        let needs_room = self.is_full() && self.get(producer).is_none();
+        let idle = if needs_room { self.eviction_candidate(request.time_ms) } else { None };
+        let map = Arc::make_mut(self.0.get_or_insert_default());
+        let evicted = idle.and_then(|name| map.remove_entry(&name));
+        let before = map.insert(producer.to_owned(), request);
+        ReplacedRequest { producer: producer.to_owned(), before, evicted }
+    }
+
+    /// Rolls back the newest [`Producers::insert`].
+    pub(super) fn revert(&mut self, replaced: ReplacedRequest) {
+        let ReplacedRequest { producer, before, evicted } = replaced;
+        let map = Arc::make_mut(self.0.get_or_insert_default());
+        map.remove(&producer);
+        map.extend(before.map(|before| (producer, before)));
+        map.extend(evicted);
+        if map.is_empty() {
+            self.0 = None;
         }
-        self.0.insert(producer.to_owned(), request);
     }
 
     fn is_full(&self) -> bool {
-        self.0.len() >= PRODUCERS_MAX
+        self.0.as_ref().is_some_and(|map| map.len() >= PRODUCERS_MAX)
+    }
+
+    fn get(&self, producer: &str) -> Option<&StoredRequest> {
+        self.0.as_ref()?.get(producer)
+    }
+
+    fn entries(&self) -> impl Iterator<Item = (&String, &StoredRequest)> {
+        self.0.iter().flat_map(|map| map.iter())
     }
 
     /// The name of the least recently active producer, if that producer is idle.
     fn eviction_candidate(&self, now_ms: u64) -> Option<String> {
-        let (name, request) = self.0.iter().min_by_key(|(_, request)| request.time_ms)?;
+        let (name, request) = self.entries().min_by_key(|(_, request)| request.time_ms)?;
         let is_idle = request.time_ms.saturating_add(PRODUCER_IDLE_MS) < now_ms;
         is_idle.then(|| name.clone())
+    }
+}
+
+impl Serialize for Producers {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.entries())
+    }
+}
+
+impl<'de> Deserialize<'de> for Producers {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Producers, D::Error> {
+        let map = BTreeMap::deserialize(deserializer)?;
+        Ok(Producers((!map.is_empty()).then(|| Arc::new(map))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rollback_restores_an_evicted_producer() {
+        let request = |time_ms| StoredRequest {
+            epoch: 0,
+            number: 0,
+            first_sequence: 0,
+            end_sequence: 1,
+            time_ms,
+        };
+        let mut producers = Producers::default();
+        for time_ms in 0..1000_u64 {
+            producers.insert(&time_ms.to_string(), request(time_ms));
+        }
+        let before = producers.clone();
+        assert_eq!(producers.0.as_ref().map(Arc::strong_count), Some(2));
+        let replaced = producers.insert("new", request(PRODUCER_IDLE_MS + 1));
+        assert_eq!(producers.get("0"), None);
+        producers.revert(replaced);
+        assert_eq!(producers, before);
     }
 }

@@ -9,6 +9,7 @@ use super::StreamTable;
 use super::batch_producers::Replaced;
 use super::consumers::{ConsumerName, Position, Positions};
 use super::metadata::{DeletedName, Metadata};
+use super::producers::ReplacedRequest;
 use super::size_samples::SizeSamples;
 use super::stream::Stream;
 use crate::Lsn;
@@ -39,6 +40,10 @@ pub(super) enum Undo {
     Position { slot: Option<u32>, consumer: ConsumerName, before: Option<Position> },
     /// The stream in `slot` remembered the batch of a producer.
     Batch { slot: u32, replaced: Box<Replaced> },
+    /// The stream in `slot` remembered the request of a named producer.
+    Request { slot: u32, replaced: Box<ReplacedRequest> },
+    /// The stream in `slot` got a new mark.
+    Mark { slot: u32, before: Option<String> },
     /// The metadata of the table was changed.
     Metadata { before: Box<Metadata> },
 }
@@ -86,6 +91,8 @@ impl Undo {
             Undo::Records { slot, .. }
             | Undo::Changed { slot, .. }
             | Undo::Batch { slot, .. }
+            | Undo::Request { slot, .. }
+            | Undo::Mark { slot, .. }
             | Undo::Deleted { slot, .. } => Some(slot),
             Undo::Position { slot, .. } => slot.as_mut(),
             Undo::Created | Undo::Metadata { .. } => None,
@@ -179,6 +186,12 @@ impl StreamTable {
             }
             Undo::Batch { slot, replaced } => {
                 self.at_mut(slot).change_extras(|extras| extras.batch_producers.revert(*replaced));
+            }
+            Undo::Request { slot, replaced } => {
+                self.at_mut(slot).change_extras(|extras| extras.producers.revert(*replaced));
+            }
+            Undo::Mark { slot, before } => {
+                self.at_mut(slot).change_extras(|extras| extras.mark = before);
             }
             Undo::Deleted { slot, evicted } => {
                 let stream = self.at_mut(slot);

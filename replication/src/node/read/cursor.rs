@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use cairnlog_engine::internals::ConsumerFilter;
 use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamRecord, StreamRecords};
 use cairnlog_engine::{Lsn, LsnRange, ReadError, RecordRef, Records};
 
@@ -232,7 +233,7 @@ impl RecordSource {
 
 /// Checks that `name` still refers to the stream with this id, and not to a newer stream.
 pub(crate) fn check_id(streams: &ReplicaStreams, name: &str, id: Lsn) -> Result<(), StreamError> {
-    let (info, _) = streams.info(name);
+    let (info, _) = streams.info_with(name, &ConsumerFilter::None);
     if info?.id != id {
         return Err(StreamError::Deleted(name.to_owned()));
     }

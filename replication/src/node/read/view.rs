@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
+use cairnlog_engine::internals::ConsumerFilter;
 use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamInfo, StreamUse};
 use tokio::time::timeout;
 
@@ -29,12 +30,14 @@ impl Log {
         self: &Arc<Self>,
         stream: &str,
         kind: StreamUse,
+        consumers: ConsumerFilter,
     ) -> Result<StreamInfo, RequestError> {
         if self.has_streams() {
             self.record_stream_uses(&[(stream.to_owned(), kind)]).await?;
         }
         let name = stream.to_owned();
-        let error = match self.leader_view(move |streams| streams.info(&name)).await? {
+        let described = self.leader_view(move |streams| streams.info_with(&name, &consumers));
+        let error = match described.await? {
             Some(Ok(info)) => return Ok(info),
             Some(Err(error)) => error,
             None => StreamError::Unknown(stream.to_owned()),

@@ -16,6 +16,7 @@ pub(crate) mod turns;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_engine::internals::ConsumerFilter;
 use cairnlog_engine::streams::{
     Envelope, ReplicaStreams, StreamChange, StreamError, StreamRecords,
 };
@@ -375,7 +376,8 @@ fn grant(
 /// Whether the consumer has yet to commit records of this claim. The position of the consumer
 /// decides, not the records: retention may have removed those meanwhile.
 fn is_uncommitted(streams: &ReplicaStreams, claim: &Claim) -> bool {
-    let (Ok(info), _) = streams.info(&claim.stream) else { return false };
+    let filter = ConsumerFilter::Named(claim.consumer.as_str().into());
+    let (Ok(info), _) = streams.info_with(&claim.stream, &filter) else { return false };
     let consumer = info.consumers.iter().find(|consumer| consumer.name == claim.consumer);
     let position = consumer.map_or(0, |consumer| consumer.next);
     streams.claim_id(info.id) == claim.id
@@ -392,7 +394,7 @@ fn next_records(
     limit: u64,
     copies: RecordCopies,
 ) -> Result<NextRecords, StreamError> {
-    let (Ok(info), _) = streams.info(stream) else {
+    let (Ok(info), _) = streams.info_with(stream, &ConsumerFilter::Named(consumer.into())) else {
         return Ok(NextRecords::without_copies(Found::Nothing));
     };
     let position = info.consumers.iter().find(|known| known.name == consumer);

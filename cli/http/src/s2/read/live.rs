@@ -10,7 +10,7 @@ use cairnlog_replication::frontend::{
 };
 
 use super::query::Query;
-use super::{FULL_BATCH_BYTES, RECORD_BYTES_MAX, SMALL_BATCH_BYTES, record_too_long, tail};
+use super::{FULL_BATCH_BYTES, RECORD_BYTES_MAX, SMALL_BATCH_BYTES, record_too_long};
 use crate::common::{Context, HttpError};
 use crate::s2::records::{Position, position};
 use crate::s2::{BATCH_RECORDS_MAX, PING_INTERVAL};
@@ -99,7 +99,7 @@ impl<E: Encoder> LiveRead<E> {
         // even if the stream has grown since the last read, and no record is skipped.
         let next_sequence = reader.next_sequence();
         if self.last_time_ms.is_none() && info.sequences.end == next_sequence {
-            self.last_time_ms = tail::last_time_ms(reader.streams(), info).await?;
+            self.last_time_ms = reader.streams().last_stream_time(info).await?;
         }
         Ok(position(next_sequence, self.last_time_ms.unwrap_or(0)))
     }

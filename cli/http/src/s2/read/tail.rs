@@ -3,7 +3,7 @@
 
 use axum::http::StatusCode;
 use cairnlog_replication::frontend::NodeStreams;
-use cairnlog_replication::{ClientError, Lsn, StreamInfo};
+use cairnlog_replication::{ClientError, StreamInfo};
 use serde_json::json;
 
 use crate::common::HttpError;
@@ -15,20 +15,8 @@ pub(super) async fn to_json(
     streams: &NodeStreams,
     info: &StreamInfo,
 ) -> Result<Position, ClientError> {
-    let time_ms = last_time_ms(streams, info).await?;
+    let time_ms = streams.last_stream_time(info).await?;
     Ok(position(info.sequences.end, time_ms.unwrap_or(0)))
-}
-
-/// The stream time of the stream's last record. `None` if the stream is empty, or the record has
-/// been removed.
-pub(super) async fn last_time_ms(
-    streams: &NodeStreams,
-    info: &StreamInfo,
-) -> Result<Option<u64>, ClientError> {
-    if info.sequences.is_empty() || info.last_lsn == Lsn::NONE {
-        return Ok(None);
-    }
-    streams.stream_time_at(info.log, info.last_lsn).await
 }
 
 /// The error for a read that begins at or after the tail: a 416 that reports the tail. If the tail
