@@ -184,8 +184,8 @@ fn one_hang(kind: OperationKind, nth: u64) -> Ended {
         assert!(ends(&disk, &witness), "{what}: an append never returns");
         witness.join().expect("every error is typed");
         let ended = is_inside || ends(&disk, &worker);
-        // A thread that opens or reads a sealed segment holds its lock, and another call may need
-        // that lock.
+        // A thread that opens or reads a sealed segment may hold a lock that another call needs,
+        // such as that of a frame.
         let holds_a_segment = matches!(kind, OperationKind::Open | OperationKind::Read);
         assert!(ended || holds_a_segment, "{what}: a call never returns");
         is_inside |= !ended;
