@@ -43,7 +43,9 @@ pub(crate) use writer::{ChunkWriter, ErrorLatchingWriter, copy_unnamed, write};
 
 /// The LSNs of all checkpoints of a kind, newest first, valid or not.
 pub(crate) fn list(disk: &dyn Disk, kind: Kind) -> io::Result<Vec<Lsn>> {
-    Ok(lsns_of_kind(&disk.list()?, kind))
+    let is_checkpoint =
+        |name: &str| matches!(classify(name), Name::Checkpoint(..) | Name::Horizon(_));
+    Ok(lsns_of_kind(&disk.list_matching(&is_checkpoint)?, kind))
 }
 
 /// What recovery learns from the checkpoints.

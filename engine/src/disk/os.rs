@@ -287,9 +287,16 @@ impl Disk for OsDisk {
     }
 
     fn list(&self) -> io::Result<Vec<Entry>> {
+        self.list_matching(&|_| true)
+    }
+
+    fn list_matching(&self, is_wanted: &dyn Fn(&str) -> bool) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
         for raw_name in self.directory.names()? {
             let name = raw_name.to_string_lossy().into_owned();
+            if !is_wanted(&name) {
+                continue;
+            }
             let kind = match self.directory.kind_of(&raw_name) {
                 Ok(FileKind::File(bytes)) => EntryKind::File(bytes),
                 Ok(FileKind::Directory) if UNLISTED_DIRECTORIES.contains(&&*name) => continue,

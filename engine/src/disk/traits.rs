@@ -70,6 +70,16 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// The directory could not be listed.
     fn list(&self) -> io::Result<Vec<Entry>>;
 
+    /// The entries of [`Disk::list`] whose names are wanted, without a `stat` of the others.
+    ///
+    /// # Errors
+    /// The directory could not be listed.
+    fn list_matching(&self, is_wanted: &dyn Fn(&str) -> bool) -> io::Result<Vec<Entry>> {
+        let mut entries = self.list()?;
+        entries.retain(|entry| is_wanted(&entry.name));
+        Ok(entries)
+    }
+
     /// The names of [`Disk::list`], without a `stat` of each file, which takes most of the time in
     /// a log with many segments. The result may contain names that are not files of a log.
     ///
