@@ -438,13 +438,13 @@ impl Replica {
         let shared = self.shared();
         let commit_lsn = shared.commit_lsn();
         let mut digests = Vec::new();
-        for segment in shared.segments.from(from).iter().filter(|segment| segment.is_sealed()) {
+        for segment in shared.segments.iter_from(from).filter(|segment| segment.is_sealed()) {
             let end_lsn = segment.extent().end_lsn;
             if digests.len() == max || end_lsn >= commit_lsn {
                 break;
             }
             let is_loading = segment.digest().is_none()
-                && shared.may_have_compacted(segment)
+                && shared.may_have_compacted(&segment)
                 && shared.scrub.fault_of(segment.number()).is_none();
             if is_loading {
                 // A peer would take a hole for a compacted segment, and never compare it.

@@ -121,16 +121,24 @@ impl Retention {
 
         let trusted_ms = clock.now_ms(log, &maintenance.superblock);
         let now_ms = trusted_ms.min(clock.estimate_leader_time_ms(log));
-        let segments = log.segments.all();
         let expiry = match retain_seconds {
-            Some(seconds) => self.expiry(log, &segments, seconds, trusted_ms, now_ms),
+            Some(seconds) => self.expiry(log, seconds, trusted_ms, now_ms),
             None => Expiry::default(),
         };
 
-        let total_bytes = total_segment_bytes(log, segments.iter());
+        // The level may rise meanwhile. What is due and what is dropped must be counted alike.
+        let level = log.level.load(Ordering::Acquire);
+        let total_bytes = counted_log_bytes(log, level);
+        let Some(oldest) = log.segments.first().map(|oldest| oldest.number()) else {
+            return Ok(());
+        };
+        if self.followers.keeps(oldest, total_bytes) {
+            // It stays however much is due, so the expired segments need not be counted.
+            return Ok(());
+        }
         let excess_bytes = retain_bytes.map_or(0, |limit| total_bytes.saturating_sub(limit));
-        let expired_bytes =
-            total_segment_bytes(log, segments.iter().take_while(|segment| expiry.covers(segment)));
+        let expired = log.segments.iter_from(oldest).take_while(|segment| expiry.covers(segment));
+        let expired_bytes = total_segment_bytes(level, expired);
         // Both limits drop segments from the front of the log, so the larger amount satisfies both.
         let mut due_bytes = excess_bytes.max(expired_bytes);
 
@@ -150,7 +158,7 @@ impl Retention {
                 break;
             }
 
-            due_bytes = due_bytes.saturating_sub(counted_bytes(log, &segment));
+            due_bytes = due_bytes.saturating_sub(counted_bytes(level, &segment));
             let reason = if expiry.covers(&segment) {
                 DropReason::RetainSeconds
             } else {
@@ -177,6 +185,14 @@ impl Retention {
         }
         log.check_changes_allowed()?;
 
+        if let Some(oldest) = log.segments.first()
+            && oldest.is_sealed()
+            && oldest.extent().end_lsn > lsn
+        {
+            // Nothing is due, so the directory need not be listed for the consumers.
+            return Ok(maintenance.superblock.current().first_lsn);
+        }
+
         let truncations = maintenance.superblock.current().truncations;
         let needed_lsn = consumer_files::oldest_lsn(&*log.disk, log.log_id, &truncations);
         // Keep everything if the positions of the consumers cannot be read.
@@ -198,9 +214,10 @@ impl Retention {
         reason: DropReason,
     ) -> Result<Lsn, IoFailure> {
         log.seal_finished_segments(maintenance)?;
-        let segments = log.segments.all();
-        let due_segments = segments.iter().take_while(|segment| segment.extent().end_lsn <= lsn);
-        let mut due_bytes = total_segment_bytes(log, due_segments);
+        let segments = log.segments.iter_from(0);
+        let due_segments = segments.take_while(|segment| segment.extent().end_lsn <= lsn);
+        let level = log.level.load(Ordering::Acquire);
+        let mut due_bytes = total_segment_bytes(level, due_segments);
 
         while let Some(segment) = log.segments.first() {
             let is_retained =
@@ -208,7 +225,7 @@ impl Retention {
             if segment.extent().end_lsn > lsn || is_retained || !segment.is_sealed() {
                 break;
             }
-            due_bytes = due_bytes.saturating_sub(counted_bytes(log, &segment));
+            due_bytes = due_bytes.saturating_sub(counted_bytes(level, &segment));
             self.drop_oldest_segment(log, maintenance, &segment, reason)?;
             // Appends may need a new segment meanwhile.
             log.prepare_segment_if_missing(maintenance);
@@ -360,20 +377,24 @@ fn try_make_spare(log: &LogShared, name: &str, number: u64) -> io::Result<bool> 
     Ok(true)
 }
 
-fn total_segment_bytes<'a>(
-    log: &LogShared,
-    segments: impl Iterator<Item = &'a Arc<Segment>>,
-) -> u64 {
-    segments.map(|segment| counted_bytes(log, segment)).sum()
+fn total_segment_bytes(level: u8, segments: impl Iterator<Item = Arc<Segment>>) -> u64 {
+    segments.map(|segment| counted_bytes(level, &segment)).sum()
+}
+
+/// The sum of [`counted_bytes`] over all segments.
+fn counted_log_bytes(log: &LogShared, level: u8) -> u64 {
+    let totals = log.segments.totals();
+    if counts_unused_space(level) { totals.bytes } else { totals.bytes - totals.unused_bytes }
 }
 
 /// The size of a segment for retention. A packed or compacted segment counts at its original
 /// size. But an erasure ends a segment early, and the space that this leaves unused must not
 /// push living records out.
-fn counted_bytes(log: &LogShared, segment: &Segment) -> u64 {
-    let header = &segment.header;
-    if log.level.load(Ordering::Acquire) < LEVEL_COMPACTION || !segment.is_sealed() {
-        return header.segment_bytes;
-    }
-    header.segment_bytes - header.data_end().saturating_sub(segment.extent().end_offset)
+fn counted_bytes(level: u8, segment: &Segment) -> u64 {
+    let bytes = segment.header.segment_bytes;
+    if counts_unused_space(level) { bytes } else { bytes - segment.unused_bytes() }
+}
+
+fn counts_unused_space(level: u8) -> bool {
+    level < LEVEL_COMPACTION
 }

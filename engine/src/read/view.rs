@@ -266,10 +266,9 @@ impl View {
         loop {
             // A batch that arrives during the search must not count as older.
             let end_lsn = self.end_lsn();
-            let segments = self.segments().all();
-            let older_count =
-                segments.partition_point(|segment| segment.extent().last_time_ms < time_ms);
-            let Some(segment) = segments.get(older_count) else {
+            let found =
+                self.segments().first_after(|segment| segment.extent().last_time_ms < time_ms);
+            let Some(segment) = &found else {
                 return Ok(TimeMatch { lsn: end_lsn, damage: None });
             };
             let result = match self.first_lsn_at_time_in(segment, time_ms) {

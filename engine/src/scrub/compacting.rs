@@ -87,7 +87,7 @@ impl LogShared {
         let Some(summary) = read_summary(&*file, &segment.header, &segment.extent())? else {
             return Ok(false);
         };
-        segment.set_summary(summary);
+        self.segments.handle_summary(segment, summary);
         let Some(digest) = segment.digest_in_parity(&*self.disk)? else { return Ok(false) };
         self.segments.handle_protected(segment, digest, segment.packed_bytes().is_none());
         Ok(true)

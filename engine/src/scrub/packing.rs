@@ -48,7 +48,7 @@ impl Log {
     pub fn archive(&self) -> Archive {
         let scrub = &self.shared.scrub;
         let segments = &self.shared.segments;
-        let waiting = self.shared.unpacked().len() as u64;
+        let waiting = to_u64(segments.count_packable_before(self.shared.packing_end()));
         let estimate = *scrub.estimate.lock();
         let error = self.shared.packing_error();
         let could_save_bytes = match estimate {
@@ -56,16 +56,16 @@ impl Log {
             None => (waiting == 0).then_some(0),
         };
 
-        let mut archive = Archive { waiting, could_save_bytes, error, ..Archive::default() };
-        for segment in segments.all() {
-            archive.segments += 1;
-            if let Some(bytes) = segment.packed_bytes() {
-                archive.packed += 1;
-                archive.bytes += bytes;
-                archive.plain_bytes += segment.header.segment_bytes;
-            }
+        let totals = segments.totals();
+        Archive {
+            segments: totals.segments,
+            packed: totals.packed,
+            bytes: totals.packed_file_bytes,
+            plain_bytes: totals.packed_plain_bytes,
+            waiting,
+            could_save_bytes,
+            error,
         }
-        archive
     }
 
     /// Makes all packed segments plain, so that versions without packing can open the log again.
@@ -109,20 +109,15 @@ impl LogShared {
         }
     }
 
-    /// The segments that are ready for packing, oldest first.
-    pub(crate) fn unpacked(&self) -> Vec<Arc<Segment>> {
+    /// The number of the first segment that is too new for packing: the newest sealed one, or an
+    /// older one that no committed record follows.
+    fn packing_end(&self) -> u64 {
         let committed_lsn = self.commit_lsn();
-        let mut segments = self.segments.all();
-        // Leave out the newest sealed segment, and the unsealed ones after it.
-        let newest_sealed = segments.iter().rposition(|segment| segment.is_sealed());
-        segments.truncate(newest_sealed.unwrap_or(0));
-        segments.retain(|segment| {
-            segment.packed_bytes().is_none()
-                && !segment.stays_plain()
-                && segment.digest().is_some()
-                && segment.extent().end_lsn < committed_lsn
+        let Some(newest_sealed) = self.segments.newest_sealed() else { return 0 };
+        let too_new = self.segments.first_after(|segment| {
+            segment.number() < newest_sealed.number() && segment.extent().end_lsn < committed_lsn
         });
-        segments
+        too_new.map_or(0, |segment| segment.number())
     }
 
     /// Whether packing a segment has to wait, because of a recent failure or of known damage.
@@ -143,13 +138,7 @@ impl LogShared {
         if self.horizon_lsn() == Lsn::NONE {
             return Vec::new();
         }
-        let mut segments = self.segments.all();
-        segments.retain(|segment| {
-            segment.packed_bytes().is_none()
-                && segment.is_sealed()
-                && segment.extent().is_compacted()
-        });
-        segments
+        self.segments.plain_compacted()
     }
 
     /// Seals the complete segments, and packs the compacted ones without pauses.
@@ -192,9 +181,12 @@ impl LogShared {
             return next;
         }
 
-        let waiting = self.unpacked();
-        self.scrub.waiting.store(to_u64(waiting.len()), Ordering::Relaxed);
-        waiting.into_iter().find(|segment| !self.is_packing_postponed(segment, now_ms))
+        let end = self.packing_end();
+        let waiting = self.segments.count_packable_before(end);
+        self.scrub.waiting.store(to_u64(waiting), Ordering::Relaxed);
+        self.segments
+            .packable_before(end)
+            .find(|segment| !self.is_packing_postponed(segment, now_ms))
     }
 
     /// Packs the oldest segment that is ready. Returns false if there is none, or if it was
@@ -221,7 +213,8 @@ impl LogShared {
     /// The newest segment that is ready, unless the current estimate was made from it.
     pub(super) fn segment_to_estimate(&self) -> Option<Arc<Segment>> {
         let estimated = self.scrub.estimate.lock().map(|(number, _)| number);
-        self.unpacked().pop().filter(|segment| estimated != Some(segment.number()))
+        let newest = self.segments.last_packable_before(self.packing_end());
+        newest.filter(|segment| estimated != Some(segment.number()))
     }
 
     /// Estimates what packing saves, from the newest segment that is ready. Writes nothing.

@@ -216,7 +216,7 @@ impl LogShared {
         if assembled.extent.is_compacted() {
             // The footer that was known may be from before the compaction.
             let (_, trailer) = footer(&segment.header, &assembled.extent, &assembled.index);
-            segment.set_summary(Summary { trailer, extent: assembled.extent });
+            self.segments.handle_summary(segment, Summary { trailer, extent: assembled.extent });
         }
         // Only a replica reports a damaged header or footer, because it can fetch them again.
         if self.config.is_replica {

@@ -5,6 +5,8 @@
 //!
 //! Invariants
 //!  SEGMENTS-1. The numbers in the table are consecutive. Asserted in `add_to`.
+//!  SEGMENTS-2. The census follows each change of a segment in the table, so periodic work need not
+//!      visit all segments. Test: `the_census_follows_each_change`.
 //!
 //! Bounds: [`INDEXES_MAX`] indexes of sealed segments are kept, about 24 KiB for each 64 MiB of
 //! segment.
@@ -12,7 +14,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 
-use super::{Index, ReadCache, Segment};
+use super::census::{Census, Totals};
+use super::{Index, ReadCache, Segment, Summary};
 use crate::Lsn;
 use crate::disk::Disk;
 use crate::format::{Digest, TableEntry, Trailer};
@@ -25,6 +28,8 @@ const INDEXES_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(crate) struct Segments {
     table: RwLock<BTreeMap<u64, Arc<Segment>>>,
+    /// Locked after `table`, or alone.
+    census: Mutex<Census>,
     /// Segments without a footer.
     unsealed: Mutex<BTreeSet<u64>>,
     /// Sealed segments that may still lack a digest or parity.
@@ -59,7 +64,16 @@ impl Segments {
         } else {
             self.unsealed.lock().insert(segment.number());
         }
+        self.census.lock().count(&segment);
         table.insert(segment.number(), Arc::new(segment));
+    }
+
+    /// Updates the census after a segment has changed, unless it has left the table.
+    fn recount(&self, number: u64) {
+        let table = self.table.read();
+        if let Some(segment) = table.get(&number) {
+            self.census.lock().count(segment);
+        }
     }
 
     /// The segments without a footer, oldest first.
@@ -88,6 +102,7 @@ impl Segments {
     /// Marks a segment as sealed: its footer is durable.
     pub(crate) fn handle_sealed(&self, segment: &Segment, trailer: Trailer) {
         segment.handle_sealed(trailer);
+        self.recount(segment.number());
         self.unprotected.lock().insert(segment.number());
         self.unsealed.lock().remove(&segment.number());
     }
@@ -96,6 +111,7 @@ impl Segments {
     pub(crate) fn remove_first(&self) -> Option<Arc<Segment>> {
         let mut table = self.table.write();
         let (number, segment) = table.pop_first()?;
+        self.census.lock().forget(number);
         self.unprotected.lock().remove(&number);
         Some(segment)
     }
@@ -111,6 +127,7 @@ impl Segments {
 
         let changed = table.split_off(&first_changed);
         for number in changed.keys() {
+            self.census.lock().forget(*number);
             self.unprotected.lock().remove(number);
             self.unsealed.lock().remove(number);
         }
@@ -134,6 +151,7 @@ impl Segments {
             let mut replacement = Segment::sealed(entry);
             replacement.cache = Some(Arc::clone(&self.cache));
             replacement.set_has_parity(segment.has_parity());
+            self.census.lock().count(&replacement);
             table.insert(number, Arc::new(replacement));
             self.unprotected.lock().insert(number);
         }
@@ -146,9 +164,16 @@ impl Segments {
     pub(crate) fn handle_new_file(&self, segment: &Segment, bytes: u64) {
         let was_packed = segment.packed_bytes().is_some();
         segment.set_file_bytes(bytes);
+        self.recount(segment.number());
         if was_packed && segment.packed_bytes().is_none() {
             self.unprotected.lock().insert(segment.number());
         }
+    }
+
+    /// Adopts the footer that was found in the file of a sealed segment.
+    pub(crate) fn handle_summary(&self, segment: &Segment, summary: Summary) {
+        segment.set_summary(summary);
+        self.recount(segment.number());
     }
 
     /// Records that a segment has lost its parity file. A sealed one gets a new file.
@@ -180,6 +205,7 @@ impl Segments {
         // A truncation may have replaced the segment meanwhile.
         if table.get(&segment.number()).is_some_and(|current| Arc::ptr_eq(current, segment)) {
             segment.handle_protected(digest, has_parity);
+            self.census.lock().count(segment);
             self.unprotected.lock().remove(&segment.number());
         }
     }
@@ -188,6 +214,7 @@ impl Segments {
     /// a separate parity file.
     pub(crate) fn exclude_from_packing(&self, segment: &Segment) {
         segment.set_stays_plain();
+        self.recount(segment.number());
         if !segment.has_parity() {
             self.unprotected.lock().insert(segment.number());
         }
@@ -219,7 +246,41 @@ impl Segments {
 
     /// The total uncompressed length of all segments.
     pub(crate) fn bytes(&self) -> u64 {
-        self.table.read().values().map(|segment| segment.header.segment_bytes).sum()
+        self.totals().bytes
+    }
+
+    pub(crate) fn totals(&self) -> Totals {
+        self.census.lock().totals
+    }
+
+    pub(crate) fn newest_sealed(&self) -> Option<Arc<Segment>> {
+        self.table.read().values().rfind(|segment| segment.is_sealed()).cloned()
+    }
+
+    /// The packable segments with numbers below `end`, oldest first; see [`Census::packable`].
+    pub(crate) fn packable_before(&self, end: u64) -> impl Iterator<Item = Arc<Segment>> {
+        let first_from = move |from: u64| {
+            let census = self.census.lock();
+            census.packable.range(from..end).next().copied()
+        };
+        std::iter::successors(first_from(0), move |number| first_from(number + 1))
+            .filter_map(move |number| self.get(number))
+    }
+
+    pub(crate) fn last_packable_before(&self, end: u64) -> Option<Arc<Segment>> {
+        let number = self.census.lock().packable.range(..end).next_back().copied()?;
+        self.get(number)
+    }
+
+    pub(crate) fn count_packable_before(&self, end: u64) -> usize {
+        let census = self.census.lock();
+        census.packable.len() - census.packable.range(end..).count()
+    }
+
+    /// The sealed segments that are compacted but not packed, oldest first.
+    pub(crate) fn plain_compacted(&self) -> Vec<Arc<Segment>> {
+        let numbers = self.census.lock().plain_compacted.clone();
+        numbers.into_iter().filter_map(|number| self.get(number)).collect()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -234,6 +295,35 @@ impl Segments {
     /// The segments numbered `number` or higher, oldest first.
     pub(crate) fn from(&self, number: u64) -> Vec<Arc<Segment>> {
         self.table.read().range(number..).map(|(_, segment)| Arc::clone(segment)).collect()
+    }
+
+    /// Visits the segments numbered `number` or higher, oldest first, without copying the table.
+    /// The table may change between two steps.
+    pub(crate) fn iter_from(&self, mut number: u64) -> impl Iterator<Item = Arc<Segment>> {
+        std::iter::from_fn(move || {
+            let table = self.table.read();
+            let (_, segment) = table.range(number..).next()?;
+            number = segment.number() + 1;
+            Some(Arc::clone(segment))
+        })
+    }
+
+    /// Finds the first segment for which `is_before` is false, by a binary search. It must be false
+    /// for all later segments too, and must not use the table.
+    pub(crate) fn first_after(&self, is_before: impl Fn(&Segment) -> bool) -> Option<Arc<Segment>> {
+        let table = self.table.read();
+        let mut low = *table.first_key_value()?.0;
+        let mut high = table.last_key_value()?.0 + 1;
+        while low < high {
+            let middle = low + (high - low) / 2;
+            let segment: &Segment = table.get(&middle).expect("segment numbers are dense");
+            if is_before(segment) {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        table.get(&low).cloned()
     }
 
     /// The segment that holds the record `lsn`. For LSNs past the end of the log, the last segment;

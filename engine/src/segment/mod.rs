@@ -17,6 +17,7 @@
 
 pub(crate) mod batches;
 mod cache;
+mod census;
 pub(crate) mod compacting;
 mod footer;
 pub(crate) mod fork;

@@ -65,7 +65,7 @@ pub(super) const COMPACTING: &[Mutation] = &[
     },
     Mutation {
         what: "compaction: a segment that an erasure has ended counts in full",
-        edits: &[("log/retention.rs", "< LEVEL_COMPACTION || !segment.is_sealed()", "<= u8::MAX")],
+        edits: &[("log/retention.rs", "< LEVEL_COMPACTION", "<= u8::MAX")],
         test: "all::streams::compaction::an_erasure_pushes_no_record_out_of_retention",
     },
     Mutation {

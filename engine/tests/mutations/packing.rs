@@ -42,8 +42,8 @@ pub(super) const PACKING: &[Mutation] = &[
         what: "packing: retention counts packed lengths",
         edits: &[(
             "log/retention.rs",
-            "    segments.map(|segment| counted_bytes(log, segment)).sum()",
-            "    segments.map(|segment| segment.file_bytes()).sum()",
+            "let total_bytes = counted_log_bytes(log, level);",
+            "let total_bytes: u64 = log.segments.iter_from(0).map(|one| one.file_bytes()).sum();",
         )],
         test: "all::packing::retention_keeps_the_same_records",
     },

@@ -9,12 +9,13 @@
 //!      `records_that_are_dated_ahead_are_dropped`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use super::Retention;
 use super::trusted_clock::CLOCK_JUMP_MAX_MS;
 use crate::log::shared::LogShared;
 use crate::segment::Segment;
-use crate::sync::{Arc, Mutex};
+use crate::sync::Mutex;
 
 /// Which segments are older than `retain_seconds`. By default, none are.
 #[derive(Default)]
@@ -39,35 +40,38 @@ impl Expiry {
 /// sealed.
 #[derive(Debug, Default)]
 pub(super) struct FutureDatedSegments {
-    /// When each segment was first seen, by `Disk::elapsed_ms`, keyed by segment number.
+    /// When each segment was first seen, by `Disk::elapsed_ms`, keyed by segment number. The
+    /// numbers are consecutive.
     first_seen_ms: Mutex<BTreeMap<u64, u64>>,
 }
 
 impl FutureDatedSegments {
-    /// Tracks the sealed segments with timestamps after `latest_ms`. Returns the numbers of those
-    /// that were first seen more than `retain_ms` before `elapsed_ms`.
+    /// Tracks the segments with these `numbers`. Returns the oldest of them, as far as they were
+    /// first seen more than `retain_ms` before `elapsed_ms`.
     fn update_and_find_expired(
         &self,
         retain_ms: u64,
-        segments: &[Arc<Segment>],
-        latest_ms: u64,
+        numbers: Range<u64>,
         elapsed_ms: u64,
     ) -> BTreeSet<u64> {
         let mut first_seen_ms = self.first_seen_ms.lock();
-        let previous = std::mem::take(&mut *first_seen_ms);
-
-        let mut expired = BTreeSet::new();
-        for segment in segments {
-            if segment.is_sealed() && segment.extent().last_time_ms > latest_ms {
-                let number = segment.number();
-                let since_ms = previous.get(&number).copied().unwrap_or(elapsed_ms);
-                first_seen_ms.insert(number, since_ms);
-                if elapsed_ms - since_ms > retain_ms {
-                    expired.insert(number);
-                }
-            }
+        while first_seen_ms.first_key_value().is_some_and(|(first, _)| *first < numbers.start) {
+            first_seen_ms.pop_first();
         }
-        expired
+        while first_seen_ms.last_key_value().is_some_and(|(last, _)| *last >= numbers.end) {
+            first_seen_ms.pop_last();
+        }
+        let known_start = first_seen_ms.first_key_value().map_or(numbers.end, |(first, _)| *first);
+        let known_end = first_seen_ms.last_key_value().map_or(numbers.end, |(last, _)| last + 1);
+        for number in (numbers.start..known_start).chain(known_end..numbers.end) {
+            first_seen_ms.insert(number, elapsed_ms);
+        }
+
+        first_seen_ms
+            .iter()
+            .take_while(|(_, since_ms)| elapsed_ms - **since_ms > retain_ms)
+            .map(|(number, _)| *number)
+            .collect()
     }
 }
 
@@ -80,24 +84,48 @@ impl Retention {
         trusted_ms.min(maintenance.trusted_clock.estimate_leader_time_ms(log))
     }
 
-    /// Which of `segments` are older than `retain_seconds` at `now_ms`. Segments that are dated
+    /// Which segments are older than `retain_seconds` at `now_ms`. Segments that are dated
     /// more than an hour after `trusted_ms` count as [`FutureDatedSegments`].
     pub(super) fn expiry(
         &self,
         log: &LogShared,
-        segments: &[Arc<Segment>],
         retain_seconds: u64,
         trusted_ms: u64,
         now_ms: u64,
     ) -> Expiry {
         let retain_ms = retain_seconds.saturating_mul(1000);
         let latest_ms = trusted_ms.saturating_add(CLOCK_JUMP_MAX_MS);
+        let sealed_end = log.segments.sealed_end();
+        let first_future_dated = log.segments.first_after(|segment| {
+            segment.number() < sealed_end && segment.extent().last_time_ms <= latest_ms
+        });
+        let numbers = first_future_dated.map_or(sealed_end, |first| first.number())..sealed_end;
         let elapsed_ms = log.disk.elapsed_ms();
-        let future_dated = &self.future_dated;
         Expiry {
             cutoff_ms: now_ms.saturating_sub(retain_ms),
-            future_dated: future_dated
-                .update_and_find_expired(retain_ms, segments, latest_ms, elapsed_ms),
+            future_dated: self.future_dated.update_and_find_expired(retain_ms, numbers, elapsed_ms),
         }
+    }
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use super::*;
+
+    /// AGE-2.
+    #[test]
+    fn each_future_dated_segment_ages_from_its_first_sight() {
+        let segments = FutureDatedSegments::default();
+        let expired = |numbers: Range<u64>, elapsed_ms: u64| {
+            Vec::from_iter(segments.update_and_find_expired(10, numbers, elapsed_ms))
+        };
+        assert!(expired(3..5, 0).is_empty());
+        assert!(expired(3..6, 10).is_empty());
+        assert_eq!(expired(3..6, 11), [3, 4]);
+        assert_eq!(expired(4..5, 12), [4]);
+        assert_eq!(expired(4..6, 30), [4], "segment 5 was truncated, and is new");
+        assert!(expired(2..6, 31).is_empty());
+        assert_eq!(expired(2..6, 42), [2, 3, 4, 5]);
+        assert!(expired(6..6, 43).is_empty());
     }
 }

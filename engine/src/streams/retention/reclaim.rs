@@ -218,8 +218,7 @@ impl StreamRetention {
         // A consumer of the log may have moved backward since the checkpoint.
         let needed_lsn = state.needed_lsn.min(self.streams.with_table(StreamTable::consumed_lsn));
 
-        let segments = shared.segments.all();
-        let dead_segments = segments.iter().take_while(|segment| {
+        let dead_segments = shared.segments.iter_from(0).take_while(|segment| {
             segment.is_sealed()
                 && segment.extent().end_lsn <= needed_lsn
                 && (pass.is_disk_full || !shared.retention.followers().keeps_dead_segment(segment))
