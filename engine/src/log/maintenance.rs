@@ -40,6 +40,9 @@ const IDLE_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The segment table is rewritten when this many sealed segments are missing from it. Opening the
 /// log must read the header of each unlisted segment.
 const UNLISTED_SEGMENTS_MAX: u64 = 16;
+/// A long log waits until one in this many segments is missing, so that the bytes of tables that
+/// are written for each new segment do not grow with the log.
+const SEGMENTS_PER_UNLISTED: u64 = 32;
 /// The lower threshold that applies when the log is closed.
 const UNLISTED_SEGMENTS_MAX_AT_CLOSE: u64 = 4;
 
@@ -196,7 +199,8 @@ impl LogShared {
             retained?;
         }
         sealed?;
-        self.write_segment_table_if_due(maintenance, UNLISTED_SEGMENTS_MAX)?;
+        let unlisted_share = self.segments.totals().segments / SEGMENTS_PER_UNLISTED;
+        self.write_segment_table_if_due(maintenance, UNLISTED_SEGMENTS_MAX.max(unlisted_share))?;
 
         // Write the watermark at most once per interval.
         let interval = Duration::from_millis(self.config.watermark_interval_ms.into());

@@ -9,7 +9,6 @@
 //! Threads: at most one scrub thread for each log. `log::owner` joins it.
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
 
 use super::RETRY_PAUSE;
 use super::pace::BUSY_DIVISOR;
@@ -28,13 +27,13 @@ const NICE: i32 = 19;
 /// The interval between checks for missing segment files, and between estimates of what packing
 /// saves. Listing the 32,768 files of a log of 1 TiB takes about 20 ms.
 const LIST_INTERVAL_MS: u64 = 10_000;
+/// In a long log, the interval is this long for each segment, so listing takes a constant share of
+/// the time.
+const LIST_INTERVAL_MS_PER_SEGMENT: u64 = 4;
 /// One cycle protects this many segments. The other jobs get one each: they are less urgent.
 const PROTECTED_PER_CYCLE: usize = 8;
 /// One cycle reads and writes at most about this many segments.
 const SEGMENTS_PER_CYCLE: usize = 2 * PROTECTED_PER_CYCLE;
-/// A cycle looks at every segment. So that this stays a small share of the work, the job may take
-/// further steps in a cycle for this long for each segment of the log.
-const JOB_MICROSECONDS_PER_SEGMENT: u64 = 5;
 
 impl LogShared {
     /// How long a cycle may take at the lowest rate of the scrub.
@@ -49,7 +48,9 @@ impl LogShared {
     pub(crate) fn supervise_scrub(self: &Arc<Self>) {
         let now_ms = self.disk.elapsed_ms();
         if self.is_scrubbing() && now_ms >= self.scrub.next_listing_ms.load(Ordering::Relaxed) {
-            self.scrub.next_listing_ms.store(now_ms + LIST_INTERVAL_MS, Ordering::Relaxed);
+            let scaled_ms = LIST_INTERVAL_MS_PER_SEGMENT * to_u64(self.segments.len());
+            let interval_ms = LIST_INTERVAL_MS.max(scaled_ms);
+            self.scrub.next_listing_ms.store(now_ms + interval_ms, Ordering::Relaxed);
             self.detect_missing_files();
             let is_estimate_due = self.segment_to_estimate().is_some();
             self.scrub.is_estimate_due.store(is_estimate_due, Ordering::Relaxed);
@@ -96,18 +97,6 @@ impl LogShared {
     /// Runs a step of the job, if one is due. Returns whether it has done anything.
     pub(super) fn run_job_step(&self) -> bool {
         self.due_job().is_some_and(|job| job.run_step())
-    }
-
-    /// Gives the job its steps of one cycle. Returns whether it may have more to do.
-    fn run_job_steps(&self) -> bool {
-        let microseconds = JOB_MICROSECONDS_PER_SEGMENT * to_u64(self.segments.len());
-        let deadline = Instant::now() + Duration::from_micros(microseconds);
-        while self.run_job_step() {
-            if Instant::now() >= deadline || !self.can_scrub_continue() {
-                return true;
-            }
-        }
-        false
     }
 
     fn has_scrub_work(&self) -> bool {
@@ -175,7 +164,7 @@ impl LogShared {
         // Only a privileged thread can raise its priority again, so a new one takes over.
         while self.can_scrub_continue() && compacts == self.compaction.is_on() {
             let has_more = self.is_scrubbing() && self.do_segment_work(&mut unprotected);
-            if self.run_job_steps() || has_more {
+            if self.run_job_step() || has_more {
                 continue;
             }
             if !self.has_scrub_work() {
