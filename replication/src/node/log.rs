@@ -33,6 +33,7 @@ use super::operator::backup::BackupState;
 use super::read::following::Following;
 use super::site::NO_LEADER;
 use super::work::LeaderClaims;
+use super::work::idle::IdleWorkers;
 use super::work::turns::Turns;
 use super::{Site, failure};
 use crate::driver::ack_progress::AckProgress;
@@ -61,6 +62,7 @@ pub(crate) struct Log {
     /// The claims of workers. A thread may block on the disk while it holds this lock.
     pub(super) claims: Mutex<LeaderClaims>,
     pub(super) worker_turns: Turns,
+    pub(super) idle_workers: IdleWorkers,
     pub(super) backup: Mutex<BackupState>,
     /// Why this leader cannot turn compaction on, although its settings ask for it.
     pub(super) compaction_refusal: Mutex<Option<String>>,
@@ -88,6 +90,7 @@ impl Log {
             following: Mutex::default(),
             claims: Mutex::default(),
             worker_turns: Turns::default(),
+            idle_workers: IdleWorkers::default(),
             backup: Mutex::default(),
             compaction_refusal: Mutex::default(),
             newest_member_request: AtomicU64::new(0),

@@ -213,6 +213,13 @@ impl Claims {
         self.granted_count = 0;
     }
 
+    /// False if [`Claims::grant_next`] would find nothing for this worker.
+    pub(super) fn may_have_work(&self, wanted: &ClaimOptions) -> bool {
+        let consumer = self.consumers.get(&wanted.consumer);
+        let queue = consumer.and_then(|consumer| consumer.queues.get(&Selector::of(wanted)));
+        queue.is_none_or(|queue| !queue.is_search_done || !queue.streams.is_empty())
+    }
+
     /// Grants the next records to a worker. `search` returns the next page of streams with work,
     /// starting after the given stream name.
     /// `read` returns at most the given number of the next records of a stream. Commands that no

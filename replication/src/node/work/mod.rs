@@ -2,7 +2,7 @@
 //! and it measures the leases with its own clock.
 //!
 //! `claims` decides which worker gets which records. This file reports the committed changes to
-//! that state machine, and waits for work. `passing` moves the claims from one leader to the next.
+//! that state machine. `idle` waits for work. `passing` moves the claims to the next leader.
 //!
 //! Invariants
 //!  WORK-1. A claim covers only committed records. See [`next_records`].
@@ -10,6 +10,7 @@
 //!      commits the consumer past it. Test: `workers_step_over_commands` in tests/envelopes.rs.
 
 mod claims;
+pub(super) mod idle;
 pub(super) mod passing;
 pub(crate) mod turns;
 
@@ -22,7 +23,7 @@ use cairnlog_engine::streams::{
 };
 use cairnlog_engine::{Epoch, Lsn};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::error::RequestError;
 use super::{Log, failure};
@@ -49,8 +50,6 @@ const COMMIT_BYTES_MAX: usize = 4 << 10;
 const SEARCH_PAGE_STREAMS: usize = 1024;
 /// The shortest time between two attempts of a waiting worker.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(5);
-/// A waiting worker tries again after this time even without a commit, because claims expire.
-const ATTEMPT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A copy of a record of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -214,9 +213,7 @@ impl Log {
         let wanted = Arc::new(wanted);
         let deadline = Instant::now() + wait;
         let mut turn = None;
-        let mut progress = self.ack_progress();
         loop {
-            let attempt_lsn = self.committed_lsn();
             let options = Arc::clone(&wanted);
             let permits = copy_permits.cloned();
             let attempt = self.with_claims(move |claims, streams, now_ms| {
@@ -242,9 +239,7 @@ impl Log {
                 continue;
             }
             sleep(ATTEMPT_PAUSE).await;
-            let next_commit = progress
-                .wait_for(|progress| progress.led.is_none() || self.committed_lsn() > attempt_lsn);
-            drop(timeout(ATTEMPT_INTERVAL, next_commit).await);
+            let _ = timeout_at(deadline, self.wait_for_work(&wanted)).await;
         }
     }
 

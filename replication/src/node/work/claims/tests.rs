@@ -203,3 +203,20 @@ fn many_consumers_take_little_memory() {
     }
     assert!(claims.consumers.len() < 100, "{}", claims.consumers.len());
 }
+
+/// IDLE-WORKERS-1.
+#[test]
+fn an_idle_worker_learns_of_records_and_expired_claims() {
+    let workplace = Workplace::default();
+    let has_work = || workplace.claims.borrow().may_have_work(&ClaimOptions::of_folder("c", ""));
+    assert!(has_work(), "the table was not searched yet");
+    assert_eq!(workplace.claim(0), None);
+    assert!(!has_work());
+    workplace.append("a", 1);
+    assert!(has_work());
+    workplace.claim(0).unwrap();
+    workplace.append("a", 1);
+    assert!(!has_work(), "another worker holds the stream");
+    workplace.claims.borrow_mut().expire(60_000);
+    assert!(has_work());
+}

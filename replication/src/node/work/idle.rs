@@ -1,0 +1,71 @@
+//! Lets workers sleep until their streams may have work. One of them examines the commits for all,
+//! and the next one takes over when it leaves.
+//!
+//! Invariant IDLE-WORKERS-1. Each round checks the queues of the claims, not their changes, so no
+//! worker misses work. Test: `an_idle_worker_learns_of_records_and_expired_claims`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use super::ATTEMPT_PAUSE;
+use crate::node::Log;
+use crate::wire::streams::ClaimOptions;
+
+/// A round runs after this time even without a commit, because claims expire or are released.
+const ROUND_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The workers that wait for work in one log.
+#[derive(Debug, Default)]
+pub(in crate::node) struct IdleWorkers {
+    sleeping: Mutex<Vec<IdleWorker>>,
+    /// Held by the worker that examines the commits.
+    examining: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug)]
+struct IdleWorker {
+    wanted: Arc<ClaimOptions>,
+    /// Dropping it wakes the worker.
+    waker: oneshot::Sender<()>,
+}
+
+impl Log {
+    /// Returns when another attempt to claim records may succeed, or fail.
+    pub(super) async fn wait_for_work(self: &Arc<Self>, wanted: &Arc<ClaimOptions>) {
+        let (waker, woken) = oneshot::channel();
+        self.idle_workers.sleeping.lock().push(IdleWorker { wanted: Arc::clone(wanted), waker });
+        tokio::select! {
+            biased;
+            _ = woken => {}
+            () = self.wake_idle_workers() => {}
+        }
+    }
+
+    /// Wakes the workers that may have work. Wakes all, and returns, when this node can grant none.
+    async fn wake_idle_workers(self: &Arc<Self>) {
+        let _examining = self.idle_workers.examining.lock().await;
+        let mut progress = self.ack_progress();
+        loop {
+            self.idle_workers.sleeping.lock().retain(|worker| !worker.waker.is_closed());
+            let round_lsn = self.committed_lsn();
+            let log = Arc::clone(self);
+            let round = self.with_claims(move |claims, _, _| {
+                let mut sleeping = log.idle_workers.sleeping.lock();
+                sleeping.retain(|worker| !claims.may_have_work(&worker.wanted));
+                Ok(())
+            });
+            if round.await.is_err() || self.site.is_shutting_down() {
+                self.idle_workers.sleeping.lock().clear();
+                return;
+            }
+            sleep(ATTEMPT_PAUSE).await;
+            let next_commit = progress
+                .wait_for(|progress| progress.led.is_none() || self.committed_lsn() > round_lsn);
+            drop(timeout(ROUND_INTERVAL, next_commit).await);
+        }
+    }
+}
