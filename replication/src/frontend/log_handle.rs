@@ -25,7 +25,7 @@ use super::log_limits::{AppendState, WaitingWorkers};
 use super::route::{Need, Route, route};
 use crate::client::error::ClientError;
 use crate::client::handle::Client;
-use crate::node::read::watch::{StreamWatch, StreamWatches};
+use crate::node::read::watch::{PrefixWatch, StreamWatch, StreamWatches};
 use crate::node::{LocalNode, Log};
 use crate::protocol::node_id::NodeId;
 use crate::wire::json::JsonRequest;
@@ -137,6 +137,10 @@ impl LogHandle {
 
     pub(super) fn watch(&self, info: &StreamInfo) -> StreamWatch {
         self.watches.watch(info)
+    }
+
+    pub(super) fn watch_prefix(&self, prefix: &str) -> PrefixWatch {
+        self.watches.watch_prefix(prefix)
     }
 
     /// A digest of the log's lineage. Returns 0 if no digest is cached and the log is unavailable:

@@ -1,7 +1,8 @@
 //! Reads the records of all streams of a prefix, which may be in several logs.
 //!
 //! A node reads its own replica of a log if the replica has reached the read index. A witness, and
-//! a node that lags, read through the leader.
+//! a node that lags, read through the leader, and poll it. With a replica, a reader sleeps until
+//! its prefix has new records, and then skips the unrelated ones without reading them.
 //!
 //! Invariants
 //!  PREFIX-1. A position is never ahead of what is committed. See `Log::scan`.
@@ -12,14 +13,15 @@
 //! Bounds: [`REMOTE_READS_MAX`] reads on other nodes for one batch of one log.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{FolderRecord as NamedRecord, StreamRecord};
 use serde::{Deserialize, Serialize};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::NodeStreams;
 use super::read_index::ReadIndex;
@@ -29,11 +31,10 @@ use crate::client::handle::Client;
 use crate::client::logs::log_numbers_for_prefix;
 use crate::client::options::ReadOptions;
 use crate::node::Log;
+use crate::node::read::watch::PrefixWatch;
 use crate::wire::prefix::{Located, Scan, Scanned};
-use crate::wire::request::Visibility;
 
-/// The pause after a round without records, so that appends to unrelated streams do not make every
-/// reader spin.
+/// The shortest time from a round without records to the next round.
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
 /// A waiting reader polls a log this often if this node does not see the commits of that log.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -114,6 +115,15 @@ pub struct PrefixReader {
     /// True from the creation of the reader until its first batch, which can reuse the read index
     /// that was just obtained.
     is_read_index_fresh: bool,
+    /// By the number of the log. Only logs with a current replica on this node are watched.
+    watches: BTreeMap<u32, WatchedLog>,
+}
+
+#[derive(Debug)]
+struct WatchedLog {
+    /// A digest of the lineage of the watched replica.
+    lineage: u32,
+    watch: PrefixWatch,
 }
 
 /// The combined result of scanning each log once.
@@ -163,6 +173,7 @@ impl PrefixReader {
             position,
             read_index: streams.read_index(prefix).await?,
             is_read_index_fresh: true,
+            watches: BTreeMap::new(),
         })
     }
 
@@ -185,6 +196,10 @@ impl PrefixReader {
     ) -> Result<PrefixBatch, ClientError> {
         let mut is_read_index_fresh = std::mem::take(&mut self.is_read_index_fresh);
         loop {
+            // A reader that never waits needs no watches.
+            if Instant::now() < wait_until || !self.watches.is_empty() {
+                self.renew_watches()?;
+            }
             let Round { records, is_at_end } = self.read_round(records_max, bytes_max).await?;
             let now = Instant::now();
             if !records.is_empty() {
@@ -196,8 +211,8 @@ impl PrefixReader {
                     return Ok(PrefixBatch { records, may_have_more: true });
                 }
             } else if now < wait_until {
-                // Scan again after the next commit, or when the wait time is over.
-                let _ = timeout_at(wait_until, self.wait_for_commit()).await;
+                // Scan again after the next change, or when the wait time is over.
+                let _ = timeout_at(wait_until, self.wait_for_change()).await;
             } else if is_read_index_fresh {
                 return Ok(PrefixBatch { records, may_have_more: false });
             } else {
@@ -206,7 +221,7 @@ impl PrefixReader {
                 self.read_index = self.streams.read_index(&self.prefix).await?;
                 is_read_index_fresh = true;
             }
-            sleep(ROUND_PAUSE).await;
+            sleep_until(now + ROUND_PAUSE).await;
         }
     }
 
@@ -234,6 +249,9 @@ impl PrefixReader {
         let mut position = self.position.clone();
         let mut round = Round { records: Vec::new(), is_at_end: true };
         for number in logs {
+            if self.is_at_end_of_replica(number) {
+                continue;
+            }
             let scanned = self.scan(number, records_max, bytes_max).await?;
             if !scanned.is_kept {
                 let text =
@@ -294,22 +312,62 @@ impl PrefixReader {
         with_time_limit(scanned).await
     }
 
-    /// Returns when one of the logs may have new records.
-    async fn wait_for_commit(&self) {
-        let mut waits = JoinSet::new();
-        for number in self.logs().unwrap_or_default() {
-            if let Some(replica) = self.current_replica(number)
-                && let Some(position) = self.position.0.get(&number)
-            {
-                let end_lsn = position.next_lsn.next();
-                waits.spawn(async move {
-                    replica.wait_until_visible(end_lsn, Visibility::Committed).await;
-                });
-            } else {
-                waits.spawn(sleep(POLL_INTERVAL));
+    /// Replaces the watches before a round, and moves the position past the unrelated records that
+    /// the old ones have seen. So the position of a quiet prefix stays ahead of retention.
+    fn renew_watches(&mut self) -> Result<(), ClientError> {
+        let mut watches = BTreeMap::new();
+        for number in self.logs()? {
+            if self.current_replica(number).is_some() {
+                let log = self.streams.log(number)?;
+                let watch = log.watch_prefix(&self.prefix);
+                watches.insert(number, WatchedLog { lineage: log.lineage_digest(), watch });
             }
         }
-        waits.join_next().await;
+        // The old watches end after the new ones have begun, so that no commit lies between them.
+        for (number, old) in std::mem::replace(&mut self.watches, watches) {
+            if let Some(position) = self.position.0.get_mut(&number)
+                && position.lineage == old.lineage
+            {
+                position.next_lsn = old.watch.skip_unrelated(position.next_lsn);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the position is at the end of a watched log, so that a scan would find nothing.
+    fn is_at_end_of_replica(&self, number: u32) -> bool {
+        let Some(watched) = self.watches.get(&number) else { return false };
+        let Some(replica) = self.current_replica(number) else { return false };
+        let end = PositionInLog { lineage: watched.lineage, next_lsn: replica.committed_lsn() };
+        self.position.0.get(&number) == Some(&end)
+    }
+
+    /// Returns when the prefix may have new records, or a new log.
+    async fn wait_for_change(&mut self) {
+        let Ok(mut list) = self.streams.process().map(|process| process.logs.known.clone()) else {
+            return;
+        };
+        list.mark_unchanged();
+        let Ok(logs) = self.logs() else { return };
+        let must_poll = logs.iter().any(|number| !self.watches.contains_key(number));
+
+        let mut changes = Vec::new();
+        for watched in self.watches.values_mut() {
+            changes.push(Box::pin(watched.watch.changed()));
+        }
+        let any_change = poll_fn(|context| {
+            for change in &mut changes {
+                if change.as_mut().poll(context).is_ready() {
+                    return Poll::Ready(());
+                }
+            }
+            Poll::Pending
+        });
+        tokio::select! {
+            () = any_change => {}
+            _ = list.changed() => {}
+            () = sleep(POLL_INTERVAL), if must_poll => {}
+        }
     }
 
     /// The replica of a log on this node, if it has reached the read index.
@@ -394,4 +452,51 @@ async fn fetch_group(
         records.push((Arc::from(wanted.stream.as_str()), copy));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use cairnlog_engine::disk::sim::SimDisk;
+    use cairnlog_engine::streams::{StreamAppend, StreamSettings};
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::Ack;
+    use crate::server::handle::tests::{log, start_on};
+
+    async fn create_with_record(streams: &NodeStreams, name: &str) {
+        let part = StreamAppend::to(name).creating_new(StreamSettings::default()).record("x");
+        streams.append(&[part], Ack::Quorum).await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow"]
+    async fn a_quiet_reader_passes_other_records_without_a_scan() {
+        let server = start_on(&SimDisk::new(1));
+        let streams = server.streams();
+        create_with_record(&streams, "other").await;
+        let opened = streams.open_prefix("quiet/", PrefixPosition::default()).await;
+        let mut reader = opened.unwrap().unwrap();
+
+        // Readers poll until the task that wakes them has noticed that the log has streams.
+        for attempt in 0.. {
+            assert!(attempt < 100, "each unrelated record wakes the reader");
+            reader.renew_watches().unwrap();
+            assert!(reader.read_round(10, 1000).await.unwrap().records.is_empty());
+            create_with_record(&streams, &format!("other/{attempt}")).await;
+            let end_lsn = log(&server).committed_lsn();
+            let is_woken = timeout(POLL_INTERVAL, reader.wait_for_change()).await.is_ok();
+            reader.renew_watches().unwrap();
+            if !is_woken && reader.position.0[&1].next_lsn >= end_lsn {
+                break;
+            }
+        }
+
+        create_with_record(&streams, "quiet/new").await;
+        create_with_record(&streams, "other/last").await;
+        timeout(Duration::from_secs(60), reader.wait_for_change()).await.unwrap();
+        let batch = reader.next_batch(10, 1000, Instant::now()).await.unwrap();
+        assert_eq!(batch.records.len(), 1);
+        server.shutdown().await.unwrap();
+    }
 }

@@ -72,7 +72,7 @@ enum IfMissing {
 /// The nodes of the logs besides log 1.
 pub(crate) struct Logs {
     /// The list of logs that log 1 has committed, as far as this node knows.
-    pub(super) known: watch::Receiver<CommittedLogs>,
+    pub(crate) known: watch::Receiver<CommittedLogs>,
     slots: Mutex<Slots>,
     /// The logs that have not caught up on this node since it started. They keep the node from
     /// reporting that it is ready.

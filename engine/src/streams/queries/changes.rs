@@ -53,7 +53,8 @@ impl ReplicaStreams {
         let mut scanned_bytes = 0;
         while scanned_bytes < SCAN_BYTES_MAX {
             let Some((header, batch)) = records.next_batch()? else {
-                return Ok(end_lsn);
+                // A batch that is committed only in part is left for the next call.
+                break;
             };
             if header.is_compacted() {
                 // The batch may lack a deletion, which readers would then wait for in vain.

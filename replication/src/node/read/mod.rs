@@ -8,7 +8,8 @@
 //! | `view` | describes streams, from committed records only |
 //! | `listing` | lists streams in responses of limited size |
 //! | `prefix` | searches the log for the records of all streams of a prefix |
-//! | `watch` | wakes the readers of a stream |
+//! | `watched_prefixes` | decides which readers of prefixes a commit concerns |
+//! | `watch` | wakes the readers of a stream or a prefix |
 
 pub(crate) mod cursor;
 pub(super) mod following;
@@ -17,3 +18,4 @@ mod prefix;
 mod view;
 pub(crate) mod visibility;
 pub(crate) mod watch;
+mod watched_prefixes;
