@@ -61,6 +61,12 @@ impl CheckpointSchedule {
         self.every_ms = every_ms;
     }
 
+    /// From now on, a checkpoint is due when the log has grown by this many bytes. With `None`, no
+    /// growth makes one due.
+    pub fn set_bytes(&mut self, every_bytes: Option<u64>) {
+        self.every_bytes = every_bytes;
+    }
+
     /// The time until the next checkpoint is due, given the log's current length in `bytes`.
     /// Returns `None` if the log has not grown enough.
     #[must_use]

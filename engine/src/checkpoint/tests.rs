@@ -27,7 +27,8 @@ fn content_of(lsn: u64, bytes: usize) -> Vec<u8> {
 fn write_one(disk: &SimDisk, lsn: u64, bytes: usize) -> io::Result<()> {
     write(disk, header(lsn), Protection::Checksums, &mut |out| {
         out.write_all(&content_of(lsn, bytes))
-    })
+    })?;
+    Ok(())
 }
 
 fn newest_content(disk: &SimDisk) -> Option<(u64, Vec<u8>)> {

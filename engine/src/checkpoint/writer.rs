@@ -19,20 +19,23 @@ use crate::format::checkpoint::{
 };
 use crate::format::{CheckpointHeader, to_u64};
 
-/// Writes a checkpoint, and makes it durable. Fills in `content_bytes` of the header.
+/// Writes a checkpoint, and makes it durable. Fills in `content_bytes` of the header, and returns
+/// that length.
 ///
 /// # Errors
 /// If `save` or the disk fails. At most a temporary file is left behind. After a failed sync of the
 /// directory, marked by [`DirectoryInDoubt`], the checkpoint may or may not exist.
 pub(crate) fn write(
     disk: &dyn Disk,
-    header: CheckpointHeader,
+    mut header: CheckpointHeader,
     protection: Protection,
     save: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
-) -> io::Result<()> {
-    let file = write_unnamed(disk, &file_name(header.kind, header.lsn), header, protection, save)?;
+) -> io::Result<u64> {
+    let name = file_name(header.kind, header.lsn);
+    let file = write_unnamed(disk, &name, &mut header, protection, save)?;
     file.rename()?;
-    disk.sync_directory().map_err(|error| io::Error::other(DirectoryInDoubt(error)))
+    disk.sync_directory().map_err(|error| io::Error::other(DirectoryInDoubt(error)))?;
+    Ok(header.content_bytes)
 }
 
 /// Like [`write_unnamed`], with the header and the content of an existing checkpoint.
@@ -42,24 +45,26 @@ pub(crate) fn copy_unnamed<'a>(
     mut original: CheckpointReader,
     protection: Protection,
 ) -> io::Result<NewFile<'a>> {
-    let header = original.header.clone();
-    write_unnamed(disk, name, header, protection, &mut |out| io::copy(&mut original, out).map(drop))
+    let mut header = original.header.clone();
+    write_unnamed(disk, name, &mut header, protection, &mut |out| {
+        io::copy(&mut original, out).map(drop)
+    })
 }
 
 /// Writes and syncs a checkpoint file. The caller renames it to `name`, and syncs the directory.
 fn write_unnamed<'a>(
     disk: &'a dyn Disk,
     name: &str,
-    mut header: CheckpointHeader,
+    header: &mut CheckpointHeader,
     protection: Protection,
     save: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
 ) -> io::Result<NewFile<'a>> {
     let file = NewFile::create(disk, name, to_u64(HEADER_BYTES))?;
-    let mut writer = ChunkWriter::new(Arc::clone(&file), &header);
+    let mut writer = ChunkWriter::new(Arc::clone(&file), header);
     let mut out = ErrorLatchingWriter::new(&mut writer);
     let saved = save(&mut out);
     out.end(saved)?;
-    writer.finish(&mut header, protection)?;
+    writer.finish(header, protection)?;
     Ok(file)
 }
 

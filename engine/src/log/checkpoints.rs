@@ -21,8 +21,11 @@
 //!
 //! Threads: one checkpoint at a time. Appends and background work continue.
 
+mod spacing;
+
 use std::io::{self, Write};
 
+use self::spacing::Spacing;
 use super::Log;
 use super::maintenance::Maintenance;
 use super::shared::LogShared;
@@ -61,6 +64,7 @@ pub(crate) struct CheckpointControl {
     pub(crate) is_scrub_due: AtomicBool,
     /// The damaged files, each with its fault, that the application has not fetched yet.
     pub(crate) damage_reports: Mutex<Vec<String>>,
+    spacing: Mutex<Spacing>,
 }
 
 impl Default for CheckpointControl {
@@ -73,6 +77,7 @@ impl Default for CheckpointControl {
             is_replacement_due: AtomicBool::new(false),
             is_scrub_due: AtomicBool::new(true),
             damage_reports: Mutex::new(Vec::new()),
+            spacing: Mutex::new(Spacing::default()),
         }
     }
 }
@@ -154,6 +159,9 @@ impl Log {
                     let error = io::Error::new(io::ErrorKind::InvalidData, damage_notes.join("; "));
                     return Err(ReadError::Io(IoFailure::new("restore", "any checkpoint", error)));
                 }
+            }
+            if let Some(reader) = &reader {
+                shared.note_checkpoint_size(reader.lsn(), reader.content_bytes());
             }
             return Ok(reader);
         }
@@ -265,7 +273,7 @@ impl LogShared {
             header.time_ms = header.time_ms.max(self.earliest_replacement_time_ms(lsn));
         }
         let written = checkpoint::write(&*self.disk, header, self.checkpoint_protection(), save);
-        written
+        let content_bytes = written
             .map_err(|error| self.handle_checkpoint_failure(&file_name(Kind::State, lsn), error))?;
 
         let mut maintenance =
@@ -285,6 +293,7 @@ impl LogShared {
         }
         drop(maintenance);
 
+        self.note_checkpoint_size(lsn, content_bytes);
         // Segments that older checkpoints needed can be dropped now.
         self.threads.background.raise();
         Ok(())
@@ -433,7 +442,7 @@ impl LogShared {
         // and the table is written again after more segments are sealed.
         maintenance.first_unlisted_segment = first_unlisted_segment;
         match written {
-            Ok(()) => {
+            Ok(_) => {
                 // If pruning fails, the surplus table is removed when the next table is written.
                 let committed_lsn = self.config.is_replica.then(|| self.commit_lsn());
                 let _ =

@@ -54,7 +54,10 @@ impl StoredTable {
         // first stream is created.
         let is_stream_log = matches!(view, View::Live(shared) if !shared.config.is_replica);
         match table {
-            Some(table) if table.end_lsn() >= checkpoint_lsn => Ok(table),
+            Some(mut table) if table.end_lsn() >= checkpoint_lsn => {
+                table.estimate_removal_lsn();
+                Ok(table)
+            }
             None if !is_stream_log => Ok(StreamTable::new(checkpoint_lsn)),
             _ => Err(StreamError::AnotherState),
         }

@@ -7,3 +7,6 @@ pub(super) mod audit;
 mod copied;
 mod earlier;
 pub(super) mod saving;
+
+#[cfg(test)]
+mod tests;

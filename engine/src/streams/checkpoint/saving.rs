@@ -12,8 +12,21 @@ use crate::streams::table::StreamTable;
 
 /// The number of streams that are encoded each time the table is locked.
 const STREAMS_PER_CHUNK: u32 = 1024;
+/// A clean close may leave records to replay if the checkpoint before them is this many times as
+/// large, so that loading it takes most of the next open.
+const CHECKPOINT_BYTES_PER_REPLAYED_BYTE: u64 = 8;
 
 impl ReplicaStreams {
+    /// Whether a clean close should save the table. It need not if the table is large, few records
+    /// follow its checkpoint, and a new one would free no space.
+    #[must_use]
+    pub fn needs_final_checkpoint(&self) -> bool {
+        let Some(checkpoint) = self.log.shared().recent_large_checkpoint() else { return true };
+        checkpoint.growth_bytes > checkpoint.content_bytes / CHECKPOINT_BYTES_PER_REPLAYED_BYTE
+            || self.retention.wants_checkpoints()
+            || self.log.needs_checkpoint()
+    }
+
     /// Takes a snapshot of the table for a checkpoint. Write it once all records below its LSN are
     /// committed, and only if [`ReplicaStreams::may_save`] returns true.
     #[must_use]

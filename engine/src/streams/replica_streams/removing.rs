@@ -29,7 +29,8 @@ impl ReplicaStreams {
     /// it often.
     ///
     /// Returns the interval in milliseconds at which checkpoints are needed while the log grows, or
-    /// `None` if `undo_seconds` is not set and compaction is off.
+    /// `None` if `undo_seconds` is not set and compaction is off. Also `None` while another
+    /// checkpoint of a large table would free no space.
     pub fn drop_dead(&self) -> Option<u64> {
         let erasure_lsn = self.feed_compaction();
         let checkpoint_interval_ms = self.retention.drop_dead(erasure_lsn);

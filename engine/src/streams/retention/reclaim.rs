@@ -165,12 +165,30 @@ impl StreamRetention {
                 made_progress: state.scanned_lsn > scanned_lsn,
             };
         }
+        let wants_checkpoints = self.wants_checkpoints();
+        let unsaved_lsn = if wants_checkpoints { state.unsaved_lsn } else { Lsn::NONE };
         // The checkpoint for an erasure must not wait for the next pass.
-        shared
-            .checkpoints
-            .unsaved_lsn
-            .store(state.unsaved_lsn.max(erasure_lsn).get(), Ordering::Release);
-        Some(checkpoint_interval_ms)
+        shared.checkpoints.unsaved_lsn.store(unsaved_lsn.max(erasure_lsn).get(), Ordering::Release);
+        wants_checkpoints.then_some(checkpoint_interval_ms)
+    }
+
+    /// Whether time alone makes checkpoints due. For a large table, it does so only if the next
+    /// checkpoint may free space.
+    pub(in crate::streams) fn wants_checkpoints(&self) -> bool {
+        let shared = self.log.shared();
+        let Some(checkpoint) = shared.recent_large_checkpoint() else { return true };
+        // A backup can prune dropped segments only when it has a checkpoint from after the drop.
+        if checkpoint.has_dropped_segments || shared.lacks_space.load(Ordering::Acquire) {
+            return true;
+        }
+        let Some(segment) = shared.segments.find(checkpoint.lsn) else { return true };
+        // A checkpoint frees nothing in its own segment, so that needs another one after its end.
+        let covered_lsn = if segment.is_sealed() && checkpoint.lsn < segment.extent().end_lsn {
+            segment.header.base_lsn
+        } else {
+            checkpoint.lsn
+        };
+        self.streams.with_table(StreamTable::removal_lsn) >= covered_lsn
     }
 
     /// Runs a pass now, whether it is due or not. Returns the LSN from which deletions can still be

@@ -3,8 +3,8 @@
 //!
 //! Crash: the next open replays the log from the last checkpoint, and indexes it from the end of
 //! the last index file.
-//! Bounds: one checkpoint for each [`CHECKPOINT_BYTES`] of the log. Checkpoints take at most
-//! 1/[`PAUSE_FACTOR`] of the time.
+//! Bounds: one checkpoint for each [`CHECKPOINT_BYTES`] of the log, and fewer of a large table
+//! (SPACING-1). Checkpoints take at most 1/[`PAUSE_FACTOR`] of the time.
 //! Threads: one background thread, if the log has threads. Otherwise the thread that appends does
 //! the work.
 
@@ -23,7 +23,7 @@ use crate::streams::replica_streams::{IndexFlush, ReplicaStreams};
 use crate::sync::plain::Mutex;
 use crate::sync::thread::{self, JoinHandle};
 
-/// A checkpoint is due after this many bytes of batches. An open replays at most that much.
+/// A checkpoint is due after this many bytes of batches, if the log can afford one.
 const CHECKPOINT_BYTES: u64 = 16 << 20;
 /// The pause after a checkpoint is this many times as long as the checkpoint took.
 const PAUSE_FACTOR: u64 = 20;
@@ -141,7 +141,19 @@ impl Work {
     /// log.
     fn finish(&self) {
         let _ = self.streams.update_index(IndexFlush::Now);
-        let _ = self.checkpoint(&mut self.schedule.lock());
+        if self.streams.needs_final_checkpoint() || self.checkpoints_keep_old_segments() {
+            let _ = self.checkpoint(&mut self.schedule.lock());
+        }
+    }
+
+    /// Whether the checkpoints would stop a trim before the newest segment. A trim of the closed
+    /// log cannot take the checkpoints that it needs.
+    fn checkpoints_keep_old_segments(&self) -> bool {
+        let shared = self.streams.log.shared();
+        let Some(newest) = shared.segments.last() else { return false };
+        let checkpoints = self.streams.log.checkpoints();
+        let in_newest = checkpoints.iter().filter(|lsn| **lsn >= newest.header.base_lsn).count();
+        shared.segments.len() > 1 && in_newest < shared.config.checkpoints_kept
     }
 
     /// Does the work that is due. A job that fails reports its error, and does not stop the others.
@@ -163,6 +175,7 @@ impl Work {
         let now_ms = self.elapsed_ms();
         let mut schedule = self.schedule.lock();
         schedule.set_interval(self.streams.drop_dead());
+        schedule.set_bytes(self.streams.log.can_afford_checkpoint().then_some(CHECKPOINT_BYTES));
         if schedule.due_in_ms(bytes, now_ms) == Some(0) {
             jobs.record_round(Job::Checkpoint, &self.checkpoint(&mut schedule));
             return;

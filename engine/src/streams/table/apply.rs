@@ -36,6 +36,7 @@ impl StreamTable {
         first_sequence: u64,
         lengths: impl Iterator<Item = usize>,
     ) {
+        self.note_release_of_last_use(first_lsn, slot);
         let stream = self.at_mut(slot);
         assert!(!stream.is_deleted, "TABLE-4: records for the deleted stream {}", stream.id);
         let undo = Undo::before_append(slot, stream);
@@ -45,6 +46,7 @@ impl StreamTable {
 
     /// Applies the operation in the record at `lsn`.
     pub(in crate::streams) fn apply_operation(&mut self, lsn: Lsn, operation: &Operation) {
+        self.note_removal_by_operation(lsn, operation);
         match operation {
             Operation::Create { stream, time_ms, settings, branch } => {
                 self.create(lsn, stream, *time_ms, settings, *branch);
@@ -305,6 +307,7 @@ impl StreamTable {
         let Some(slot) = self.slot_to_change(name) else {
             return;
         };
+        self.note_release_of_last_use(lsn, slot);
         let stream = self.at_mut(slot);
         let before = Box::new(stream.clone());
         change(stream);

@@ -28,6 +28,7 @@ mod encoding;
 mod info;
 mod metadata;
 mod producers;
+mod removals;
 mod shared_options;
 mod size_samples;
 mod stream;
@@ -102,6 +103,8 @@ pub(crate) struct StreamTable {
     lineage: String,
     /// The LSN of the newest list of logs or erasure that was applied since the table was loaded.
     logs_or_erase_lsn: Lsn,
+    /// See [`StreamTable::removal_lsn`].
+    removal_lsn: Lsn,
 }
 
 /// Whether time-based expiry of streams and records is enabled on a given timeline.
@@ -149,6 +152,7 @@ impl StreamTable {
             required_list_timeline: None,
             lineage: String::new(),
             logs_or_erase_lsn: Lsn::NONE,
+            removal_lsn: Lsn::NONE,
         }
     }
 

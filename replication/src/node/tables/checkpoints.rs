@@ -9,6 +9,9 @@
 //! the start of that segment, and a second one after it. The engine requests a checkpoint when
 //! retention is blocked on one.
 //!
+//! While the log cannot afford another checkpoint of large tables (SPACING-1 of the engine), only
+//! those are taken that the engine requests.
+//!
 //! Invariant SAVED-TABLES-1. A checkpoint contains only committed records. See
 //! `Tables::checkpoint_both_tables`.
 //!
@@ -45,6 +48,8 @@ pub(super) struct Checkpoints {
     first_in_segment: Option<Lsn>,
     /// Whether retention waits for a checkpoint of all committed records.
     is_requested: bool,
+    /// Whether the log has grown enough for a checkpoint that nothing waits for.
+    is_affordable: bool,
 }
 
 impl Default for Checkpoints {
@@ -54,6 +59,7 @@ impl Default for Checkpoints {
             schedule: CheckpointSchedule::by_bytes(CHECKPOINT_BYTES, PAUSE_FACTOR),
             first_in_segment: None,
             is_requested: false,
+            is_affordable: true,
         }
     }
 }
@@ -85,6 +91,9 @@ impl Tables {
         let interval = log.streams.get().and_then(ReplicaStreams::drop_dead);
         self.checkpoints.schedule.set_interval(interval);
         self.checkpoints.is_requested = replica.log().needs_checkpoint();
+        let is_affordable = replica.log().can_afford_checkpoint();
+        self.checkpoints.is_affordable = is_affordable;
+        self.checkpoints.schedule.set_bytes(is_affordable.then_some(CHECKPOINT_BYTES));
 
         if self.next_checkpoint_in(log_bytes) == Duration::ZERO {
             log.jobs().set_pause(Job::Checkpoint, 0);
@@ -111,7 +120,9 @@ impl Tables {
         if !log.has_streams() {
             save(log, None, self.producers_at_segment.as_ref());
         }
-        self.checkpoint_both_tables(log);
+        if log.streams.get().is_none_or(ReplicaStreams::needs_final_checkpoint) {
+            self.checkpoint_both_tables(log);
+        }
         if let Some(streams) = log.streams.get() {
             // After an error, the next start indexes these batches again.
             let _ = streams.save_index();
@@ -173,7 +184,8 @@ impl Tables {
     /// The time until the next checkpoint, for a log of this length. [`Duration::MAX`] if none is
     /// needed.
     fn next_checkpoint_in(&self, log_bytes: u64) -> Duration {
-        let Checkpoints { clock, schedule, first_in_segment, is_requested } = &self.checkpoints;
+        let Checkpoints { clock, schedule, first_in_segment, is_requested, is_affordable } =
+            &self.checkpoints;
         let now_ms = clock.now_ms();
         let regular_ms = schedule.due_in_ms(log_bytes, now_ms);
 
@@ -183,9 +195,10 @@ impl Tables {
             (Some(first_lsn), Some(table)) => table.end_lsn() > *first_lsn,
             _ => false,
         };
-        let retention_ms =
-            (needs_checkpoint_at_segment || needs_checkpoint_after_segment || *is_requested)
-                .then(|| schedule.pause_ms(RETENTION_PAUSE_MS, now_ms));
+        let is_due_for_segment =
+            *is_affordable && (needs_checkpoint_at_segment || needs_checkpoint_after_segment);
+        let retention_ms = (is_due_for_segment || *is_requested)
+            .then(|| schedule.pause_ms(RETENTION_PAUSE_MS, now_ms));
 
         let earliest_ms = [regular_ms, retention_ms].into_iter().flatten().min();
         earliest_ms.map_or(Duration::MAX, Duration::from_millis)
