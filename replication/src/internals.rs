@@ -16,6 +16,9 @@
 
 #[cfg(feature = "server")]
 #[doc(inline)]
+pub use crate::backup::fuzzing::decode_unchecked_manifest;
+#[cfg(feature = "server")]
+#[doc(inline)]
 pub use crate::driver::storage::StorageError;
 #[cfg(feature = "server")]
 #[doc(inline)]

@@ -336,6 +336,20 @@ fn describe_survivor(
     })
 }
 
+/// The last 32 bits of the lineage of a log that a server of 0.1.3 or later has created. All
+/// replicas store the lineage, so they agree on this without a further file or message.
+const FOUNDING_MARK: u128 = 0xca17_0103;
+
+/// The lineage for a log that this server creates.
+pub(crate) fn founding_id() -> io::Result<u128> {
+    Ok((random()? << 32) | FOUNDING_MARK)
+}
+
+/// Whether a lineage comes from [`founding_id`].
+pub(crate) fn is_founding_id(lineage_id: u128) -> bool {
+    lineage_id & u128::from(u32::MAX) == FOUNDING_MARK
+}
+
 /// A random number, for use as a unique identifier.
 pub(crate) fn random() -> io::Result<u128> {
     let mut bytes = [0; 16];

@@ -26,6 +26,8 @@ clocked_tests!(
     #[ignore = "slow"]
     a_backup_that_is_gone_is_not_begun_again,
     all_logs_are_restored,
+    #[ignore = "slow"]
+    only_a_new_installation_pages_by_itself,
 );
 
 fn url_of(folder: &Path) -> BackupUrl {
@@ -53,6 +55,34 @@ async fn append(client: &Client, records: usize, bytes: usize) {
 
 fn backup_end(server: &Server) -> u64 {
     server.status().backup.expect("it has one").end_lsn
+}
+
+/// AUTOPAGE-1. Older versions give a log an arbitrary lineage.
+async fn only_a_new_installation_pages_by_itself() {
+    for lineage_id in [None, Some(7)] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut config = alone(folder.path());
+        config.engine.lineage_id = lineage_id;
+        config.engine.segment_bytes = 64 << 10;
+        config.engine.record_bytes_max = 8 << 10;
+        config.engine.batch_bytes_max = 48 << 10;
+        let server = start_again(&config).await;
+        let client = client_of(std::slice::from_ref(&server), folder.path()).await;
+        // Each append fills a segment. The last copy begins when the manifest is already large.
+        for appends in [100, 1] {
+            append(&client, 20 * appends, 1700).await;
+            let end_lsn = server.status().end_lsn;
+            until("the backup is complete", || backup_end(&server) >= end_lsn).await;
+        }
+        assert_eq!(server.status().backup.unwrap().paged, lineage_id.is_none());
+
+        let end_lsn = backup_end(&server);
+        server.shutdown().await.unwrap();
+        let store = open_store(&url_of(folder.path()), Duration::ZERO).unwrap();
+        let directory = folder.path().join("restored");
+        let restored = restore(&*store, &directory, RestoreOptions::default(), &mut |_| ());
+        assert!(restored.unwrap().end_lsn.get() >= end_lsn);
+    }
 }
 
 async fn retention_waits_for_the_backup() {

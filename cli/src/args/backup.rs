@@ -45,6 +45,10 @@ pub(crate) struct BackupArgs {
     /// Compress the copied data. Versions without compression can then no longer use this backup.
     #[arg(long)]
     pub(crate) pack: bool,
+    /// Move the old entries of the manifest into pages, so that later copies do not rewrite them.
+    /// Versions before 0.1.3 can then no longer use this backup.
+    #[arg(long)]
+    pub(crate) paged: bool,
     /// Output format.
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub(crate) format: Format,

@@ -11,10 +11,13 @@ use cairnlog_replication::backup::{
     BackupError, BackupPlace, BackupUrl, Copied, Copier, DirectorySource, Kept, LogStore, Manifest,
     Source, SourceError, Store, logs_in, open_store, prune, read_manifest, verify,
 };
+use cairnlog_replication::lineage::others_of;
 use serde_json::{Value, json};
 
 use super::location::{LogLocation, of_all_logs};
 use super::ownership::switch_to_owner_of;
+use super::status::paging::blocks_paging;
+use super::status::query_cluster;
 use super::{connecting, facts};
 use crate::args::{
     Backup, BackupArgs, BackupCommand, BackupListArgs, BackupPruneArgs, BackupVerifyArgs, Format,
@@ -44,6 +47,9 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
 /// Backs up every log. If one log fails, the others are still copied.
 fn copy_all_logs(args: &BackupArgs, location: &Location, url: &BackupUrl) -> Result<(), Failure> {
     let logs = of_all_logs(location)?;
+    if args.paged {
+        check_paging(location, url)?;
+    }
     let mut reports = Vec::new();
     let mut first_failure = None;
     for log in &logs {
@@ -71,6 +77,30 @@ fn copy_all_logs(args: &BackupArgs, location: &Location, url: &BackupUrl) -> Res
     first_failure.map_or(Ok(()), Err)
 }
 
+/// Refuses `--paged` if a node might then be unable to continue the backup.
+fn check_paging(location: &Location, url: &BackupUrl) -> Result<(), Failure> {
+    match location {
+        Location::Servers(cluster) => {
+            let nodes = query_cluster(cluster)?;
+            if nodes.is_empty() || nodes.iter().any(blocks_paging) {
+                let text = "cannot page the manifest yet: some nodes are not connected, or run a \
+                            version before 0.1.3. Start or upgrade them, then try again";
+                return Err(text.into());
+            }
+        }
+        Location::Directory(directory) => {
+            if others_of(directory) > 0 {
+                let text = format!(
+                    "cannot page the manifest at {url} with --dir: the versions of the other nodes \
+                     are unknown. Use --server"
+                );
+                return Err(text.into());
+            }
+        }
+    }
+    Ok(())
+}
+
 /// The JSON result of a command for one log.
 pub(super) struct LogReport {
     pub(super) log: u32,
@@ -95,7 +125,10 @@ pub(super) fn combine_reports(mut reports: Vec<LogReport>) -> Value {
 /// Backs up one log incrementally.
 fn copy_log(args: &BackupArgs, log: &LogLocation, url: &BackupUrl) -> Result<Copied, Failure> {
     let store = Arc::new(LogStore::new(open(url)?, log.number));
-    let copier = Copier::new(store).with_writes_max(UPLOADS_MAX).with_packing(args.pack);
+    let mut copier = Copier::new(store).with_writes_max(UPLOADS_MAX).with_packing(args.pack);
+    if args.paged {
+        copier.begin_paging();
+    }
     match &log.location {
         Location::Directory(directory) => copy_directory(copier, directory, url),
         Location::Servers(cluster) => connecting::run_with_network_thread(async {

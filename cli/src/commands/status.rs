@@ -7,6 +7,7 @@
 mod compaction;
 pub(super) mod left_out;
 mod nodes;
+pub(super) mod paging;
 pub(crate) mod ready;
 #[cfg(test)]
 mod tests;
@@ -74,6 +75,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
             }
             output::print(&compaction::to_text(&health))?;
             output::print(&describe_format_levels(&responses))?;
+            output::print(&paging::advice(statuses(&responses)))?;
         }
     }
     if have_all_responded { Ok(()) } else { Err(Exit::Failed.into()) }

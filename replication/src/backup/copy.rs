@@ -4,7 +4,7 @@
 //! written before the manifest lists them. So a copy that stops at any point leaves an intact
 //! backup, which the next copy continues, from any node.
 //!
-//! This file loads and saves the manifest. `batches` copies the batches of the log, and
+//! This file loads and saves the head of the manifest. `batches` copies the batches of the log, and
 //! `checkpoints` its checkpoints.
 //!
 //! Invariants, with their tests in tests/backup.rs
@@ -39,8 +39,10 @@ use super::BackupError;
 use super::compact::delete_late_uploads;
 use super::elements::disk_order;
 use super::manifest::{
-    FORMAT_COMPRESSED, FORMAT_UNCOMPRESSED, MANIFEST, MANIFEST_COPY, Manifest, Span,
+    FORMAT_COMPACTED, FORMAT_COMPRESSED, FORMAT_PAGED, FORMAT_UNCOMPRESSED, Head, MANIFEST,
+    MANIFEST_COPY, Manifest, Span,
 };
+use super::pages::{PageCache, PageWriter, delete_removed, fold_removed};
 use super::source::{Source, SourceError, SourceStart, SourceState};
 use super::store::{Store, StoreError, Version};
 use crate::events::now_ms;
@@ -116,6 +118,11 @@ pub struct Copier {
     raised_format: u32,
     /// `None` until the manifest is loaded, and after an attempt has failed.
     cached: Option<CachedManifest>,
+    /// Whether to page a manifest that is not paged yet.
+    begins_paging: bool,
+    /// The pages that were read or written for a head that is not stored yet.
+    page_cache: PageCache,
+    head_info: HeadInfo,
     /// When this copier last saved the manifest, and how long that took.
     saved_at: Option<Instant>,
     save_time: Duration,
@@ -132,10 +139,17 @@ pub struct Copier {
     notes: Vec<String>,
 }
 
+/// Describes `manifest.json` as a copier has last read or written it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct HeadInfo {
+    pub(crate) bytes: u64,
+    pub(crate) is_paged: bool,
+}
+
 /// The manifest as it was last read or written, with the changes of the current copy.
 #[derive(Debug)]
 struct CachedManifest {
-    manifest: Manifest,
+    head: Head,
     /// The version in the store. `None` if the store has no manifest yet.
     version: Option<Version>,
 }
@@ -178,6 +192,9 @@ impl Copier {
             format: FORMAT_UNCOMPRESSED,
             raised_format: FORMAT_UNCOMPRESSED,
             cached: None,
+            begins_paging: false,
+            page_cache: PageCache::default(),
+            head_info: HeadInfo::default(),
             saved_at: None,
             save_time: Duration::ZERO,
             manifest_copy_saved_at: None,
@@ -199,6 +216,16 @@ impl Copier {
     #[must_use]
     pub fn has_backup(&self) -> bool {
         self.has_backup
+    }
+
+    /// Makes the next copy move the old entries of the manifest into immutable pages, so that no
+    /// copy has to rewrite them. Versions before 0.1.3 can then no longer use the backup.
+    pub fn begin_paging(&mut self) {
+        self.begins_paging = true;
+    }
+
+    pub(crate) fn head_info(&self) -> HeadInfo {
+        self.head_info
     }
 
     /// The store that this copier writes to.
@@ -274,6 +301,8 @@ impl Copier {
                     | BackupError::Source(SourceError::Read(_) | SourceError::Moved)
             );
             if !is_retryable || attempts == ATTEMPTS_MAX {
+                // Another disk may be mounted before the next copy.
+                self.page_cache = PageCache::default();
                 return Err(error);
             }
             attempts += 1;
@@ -296,7 +325,7 @@ impl Copier {
         self.cached = None;
         self.load(&source.state()?)?;
         match self.cached.take() {
-            Some(CachedManifest { manifest, version: Some(_) }) => Ok(Copied::of(&manifest)),
+            Some(CachedManifest { head, version: Some(_) }) => Ok(Copied::of(&head.recent)),
             _ => Err(BackupError::Missing),
         }
     }
@@ -323,7 +352,11 @@ impl Copier {
         }
 
         let mut copied_bytes = 0;
-        if self.prepare_span(source, &state)? {
+        let can_copy = self.prepare_span(source, &state)?;
+        if self.begins_paging {
+            self.lock_out_programs_before(FORMAT_PAGED)?;
+        }
+        if can_copy {
             copied_bytes = self.copy_batches(source, &state, progress)?;
             self.copy_horizon_checkpoint(source)?;
             if let Some(checkpoint) = checkpoint {
@@ -360,8 +393,7 @@ impl Copier {
     }
 
     fn save_manifest_copy(&mut self) -> Result<(), StoreError> {
-        let format = self.format;
-        let bytes = self.manifest().encode_as(format);
+        let bytes = self.head().encode();
         let result = self.store.put(MANIFEST_COPY, bytes);
         self.manifest_copy_saved_at = Some(Instant::now());
         result
@@ -379,8 +411,13 @@ impl Copier {
         Ok(())
     }
 
+    fn head(&mut self) -> &mut Head {
+        &mut self.cached.as_mut().expect("the manifest is loaded").head
+    }
+
+    /// The manifest without the entries that are in pages.
     fn manifest(&mut self) -> &mut Manifest {
-        &mut self.cached.as_mut().expect("the manifest is loaded").manifest
+        &mut self.head().recent
     }
 
     /// Loads the manifest, or starts an empty one for a new backup. Fails if the manifest belongs
@@ -390,7 +427,8 @@ impl Copier {
             Some(cached) => cached,
             None => self.fetch_manifest(state)?,
         };
-        let CachedManifest { manifest, version } = self.cached.insert(cached);
+        let CachedManifest { head, version } = self.cached.insert(cached);
+        let manifest = &mut head.recent;
         if manifest.log_id != state.log_id {
             return Err(BackupError::AnotherLog(manifest.log_id));
         }
@@ -404,15 +442,21 @@ impl Copier {
 
     fn fetch_manifest(&mut self, state: &SourceState) -> Result<CachedManifest, BackupError> {
         if let Some((bytes, version)) = self.store.get(MANIFEST)? {
-            let (manifest, format) = Manifest::decode_with_format(&bytes)?;
-            self.format = self.format.max(format);
-            return Ok(CachedManifest { manifest, version: Some(version) });
+            let head = Head::decode(&bytes)?;
+            // This may be the manifest of another log, which must not turn paging on.
+            self.format = self.format.max(head.format.min(FORMAT_COMPACTED));
+            self.head_info = HeadInfo { bytes: bytes.len() as u64, is_paged: head.is_paged() };
+            if head.is_paged() {
+                // A spare copy that has raced with a prune may list deleted pages.
+                self.manifest_copy_saved_at = None;
+            }
+            return Ok(CachedManifest { head, version: Some(version) });
         }
         if self.has_backup || self.store.head(MANIFEST_COPY)?.is_some() {
             return Err(BackupError::Gone);
         }
         Ok(CachedManifest {
-            manifest: Manifest::new(state.log_id, state.lineage_id),
+            head: Head::new(Manifest::new(state.log_id, state.lineage_id), self.format),
             version: None,
         })
     }
@@ -467,7 +511,7 @@ impl Copier {
             }
             let age_ms = now_ms.saturating_sub(*removed_ms);
             if age_ms > REMOVED_MS && error.is_none() {
-                match store.delete(name) {
+                match delete_removed(&*store, name) {
                     Ok(()) => return false,
                     Err(delete_error) => error = Some(delete_error),
                 }
@@ -488,11 +532,17 @@ impl Copier {
     /// Stores the manifest. Fails with [`BackupError::Busy`] if another copier has replaced it
     /// meanwhile.
     fn save(&mut self) -> Result<(), BackupError> {
-        let CachedManifest { manifest, version } =
+        let CachedManifest { head, version } =
             self.cached.as_mut().expect("the manifest is loaded");
+        head.format = head.format.max(self.format);
+        if head.is_paged() {
+            PageWriter::new(&*self.store, &mut self.page_cache).shrink(head, now_ms())?;
+            fold_removed(&*self.store, head, now_ms())?;
+        }
         let start = Instant::now();
-        let new_version =
-            self.store.replace(MANIFEST, manifest.encode_as(self.format), version.as_ref())?;
+        let bytes = head.encode();
+        let head_info = HeadInfo { bytes: bytes.len() as u64, is_paged: head.is_paged() };
+        let new_version = self.store.replace(MANIFEST, bytes, version.as_ref())?;
         self.save_time = start.elapsed();
         self.saved_at = Some(Instant::now());
         self.has_backup = true;
@@ -504,6 +554,8 @@ impl Copier {
             );
         }
         *version = Some(new_version);
+        self.head_info = head_info;
+        self.page_cache = PageCache::default();
         Ok(())
     }
 }

@@ -10,7 +10,8 @@
 use std::collections::BTreeSet;
 
 use super::copy::REMOVED_MS;
-use super::manifest::{MANIFEST, MANIFEST_COPY, Manifest};
+use super::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest};
+use super::pages::{Loaded, PageCache, PageWriter, delete_unlisted_pages};
 use super::store::Store;
 use super::{BackupError, Progress};
 use crate::events::now_ms;
@@ -48,9 +49,9 @@ pub(super) fn edit_manifest(
     change: &dyn Fn(&mut Manifest) -> Result<(), BackupError>,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Edited, BackupError> {
+    let mut cache = PageCache::default();
     for _ in 0..ATTEMPTS_MAX {
-        let (bytes, version) = store.get(MANIFEST)?.ok_or(BackupError::Missing)?;
-        let (manifest, format) = Manifest::decode_with_format(&bytes)?;
+        let Loaded { manifest, head: replaced, version } = cache.load(store, MANIFEST)?;
         let mut edited = Edited::of(manifest, change)?;
 
         // Backdate the removal by the grace period, so that the objects are due for deletion now.
@@ -58,7 +59,12 @@ pub(super) fn edit_manifest(
         let due_ms = now_ms().saturating_sub(REMOVED_MS);
         let removed = edited.unlisted.iter().map(|(name, _)| (name.clone(), due_ms));
         edited.manifest.removed.extend(removed);
-        let encoded = edited.manifest.encode_as(format.max(format_min));
+        let mut head = Head::new(edited.manifest.clone(), replaced.format.max(format_min));
+        if head.is_paged() {
+            head.generation = replaced.generation.saturating_add(1);
+            PageWriter::new(store, &mut cache).reusing(&replaced).shrink(&mut head, now_ms())?;
+        }
+        let encoded = head.encode();
         if store.replace(MANIFEST, encoded.clone(), Some(&version))?.is_none() {
             // Another process has replaced the manifest, so start over.
             continue;
@@ -71,6 +77,9 @@ pub(super) fn edit_manifest(
             store.delete(name)?;
             done_bytes += bytes;
             progress(Progress { done_bytes, total_bytes });
+        }
+        if head.is_paged() {
+            delete_unlisted_pages(store, &replaced, &head)?;
         }
         return Ok(edited);
     }

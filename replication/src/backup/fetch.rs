@@ -6,6 +6,7 @@ use cairnlog_engine::format::packed::unpack_object;
 
 use super::BackupError;
 use super::manifest::{Checkpoint, MANIFEST, MANIFEST_COPY, Manifest, ObjectRef, digest};
+use super::pages::PageCache;
 use super::store::{OBJECT_BYTES_MAX, Store, StoreError};
 
 /// Reads the manifest of a backup.
@@ -14,21 +15,22 @@ use super::store::{OBJECT_BYTES_MAX, Store, StoreError};
 /// [`BackupError::Missing`] if the store contains no backup, and [`BackupError::Gone`] if only the
 /// spare copy of the manifest is left.
 pub fn read_manifest(store: &dyn Store) -> Result<Manifest, BackupError> {
-    match store.get(MANIFEST)? {
-        Some((bytes, _)) => Ok(Manifest::decode(&bytes)?),
-        None if store.head(MANIFEST_COPY)?.is_some() => Err(BackupError::Gone),
-        None => Err(BackupError::Missing),
+    match PageCache::default().load(store, MANIFEST) {
+        Ok(loaded) => Ok(loaded.manifest),
+        Err(BackupError::Missing) if store.head(MANIFEST_COPY)?.is_some() => Err(BackupError::Gone),
+        Err(error) => Err(error),
     }
 }
 
 /// Reads the manifest, or its older spare copy if the manifest is damaged or missing.
 pub(super) fn salvage_manifest(store: &dyn Store) -> Result<Manifest, BackupError> {
     let result = read_manifest(store);
-    if matches!(result, Err(BackupError::Manifest(_) | BackupError::Gone))
-        && let Ok(Some((bytes, _))) = store.get(MANIFEST_COPY)
-        && let Ok(copy) = Manifest::decode(&bytes)
+    if matches!(
+        result,
+        Err(BackupError::Manifest(_) | BackupError::Damaged { .. } | BackupError::Gone)
+    ) && let Ok(copy) = PageCache::default().load(store, MANIFEST_COPY)
     {
-        return Ok(copy);
+        return Ok(copy.manifest);
     }
     result
 }

@@ -1,4 +1,5 @@
-//! The manifest of a backup: the one object that lists all others. `encoding` serializes it.
+//! The manifest of a backup: the list of its objects. `head` has the form in which it is stored,
+//! and `encoding` serializes that.
 //!
 //! The copied log is a chain of *objects*, each holding consecutive complete batches from one
 //! segment, byte for byte as on disk. A *span* is a part of the log without gaps. There is more
@@ -18,13 +19,18 @@
 //!              has its horizon and its digest.
 
 mod encoding;
+pub(crate) mod fuzzing;
+mod head;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::EpochEntry;
 use cairnlog_engine::replica::{LogPosition, LogStart};
 use serde::{Deserialize, Serialize};
 
-pub(super) use encoding::StoredStart;
+pub(super) use encoding::{
+    PageTexts, StoredStart, checkpoint_lines, epoch_lines, is_object_name, object_lines,
+};
+pub(super) use head::{Head, PageId, SpanPages};
 
 /// The name of the manifest.
 pub(super) const MANIFEST: &str = "manifest.json";
@@ -34,8 +40,12 @@ pub(super) const MANIFEST_COPY: &str = "manifest-copy.json";
 pub(super) const SEGMENTS: &str = "segments";
 /// The folder of the objects that hold checkpoints.
 pub(super) const CHECKPOINTS: &str = "checkpoints";
+/// The folder of the pages of the manifest.
+pub(super) const PAGES: &str = "pages";
 /// The newest format version that this build reads.
-pub(super) const FORMAT: u32 = FORMAT_COMPACTED;
+pub(super) const FORMAT: u32 = FORMAT_PAGED;
+/// The format of a backup whose manifest may have pages. It allows the objects of all others.
+pub(super) const FORMAT_PAGED: u32 = 5;
 /// The format of a backup whose objects may have the format level of compaction.
 pub(super) const FORMAT_COMPACTED: u32 = 4;
 /// The format of a backup whose records may have envelopes, and whose objects may be compressed.
@@ -349,11 +359,11 @@ pub(super) mod tests {
         manifest.spans[0].checkpoints.push(checkpoint);
         let at = position(5, 4096, 40);
         manifest.spans.push(Span::new(Some(LogStart { at, time_ms: 3, started })));
-        let formats = [manifest.encode(), manifest.encode_as(FORMAT_COMPRESSED)];
-        let newest = manifest.encode_as(FORMAT_ENVELOPES);
-        assert_eq!(Manifest::decode_with_format(&newest), Ok((manifest.clone(), 3)));
+        let formats = [manifest.encode(), Head::new(manifest.clone(), FORMAT_COMPRESSED).encode()];
+        let newest = Head::new(manifest.clone(), FORMAT_ENVELOPES).encode();
+        assert_eq!(Head::decode(&newest), Ok(Head::new(manifest.clone(), 3)));
         for (bytes, format) in formats.iter().zip(1..) {
-            assert_eq!(Manifest::decode_with_format(bytes), Ok((manifest.clone(), format)));
+            assert_eq!(Head::decode(bytes), Ok(Head::new(manifest.clone(), format)));
         }
         crate::golden_tests::assert_kept("manifest", formats.map(|bytes| ("Manifest", bytes)));
         let names: Vec<_> = manifest.all().map(|(name, ..)| name).collect();
@@ -373,7 +383,7 @@ pub(super) mod tests {
         assert_eq!(name, format!("{range}-11-{}", &digest(b"living")[..8]));
         assert_eq!(Object::range_and_horizon_in(&name), Some((range, 11)));
         assert_eq!(Object::range_and_horizon_in(range), None);
-        assert_eq!(Manifest::decode_with_format(&manifest.encode()), Ok((manifest, 4)));
+        assert_eq!(Head::decode(&manifest.encode()), Ok(Head::new(manifest, 4)));
     }
 
     #[test]
@@ -391,12 +401,12 @@ pub(super) mod tests {
             assert!(text.contains("contradict"), "{text}");
         }
         let mut other = manifest(&[(1, 8192, 3)]);
-        for name in ["/etc/passwd", "segments/../../x", "segments//x", "lock"] {
+        for name in ["/etc/passwd", "segments/../../x", "segments//x", "pages/../x", "lock"] {
             other.removed = vec![(name.to_owned(), 0)];
             assert!(Manifest::decode(&other.encode()).is_err(), "{name}");
         }
-        let newer = br#"{"format":5}"#;
+        let newer = br#"{"format":6}"#;
         let newer = [&newer[..], b"\n", digest(newer).as_bytes()].concat();
-        assert_eq!(Manifest::decode(&newer), Err(ManifestError::Newer(5)));
+        assert_eq!(Manifest::decode(&newer), Err(ManifestError::Newer(6)));
     }
 }

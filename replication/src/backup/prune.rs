@@ -19,7 +19,8 @@ use cairnlog_engine::Lsn;
 use super::compact::{Compacted, Observer, Round};
 use super::edit::{Edited, edit_manifest};
 use super::logs::logs_in;
-use super::manifest::{FORMAT_COMPACTED, MANIFEST, Manifest};
+use super::manifest::{FORMAT_COMPACTED, Head, MANIFEST, Manifest};
+use super::pages::{Loaded, PageCache};
 use super::store::Store;
 use super::{BackupError, Progress};
 use crate::events::now_ms;
@@ -125,8 +126,8 @@ fn prune_log(
     mode: Mode,
     observer: &mut Observer<'_>,
 ) -> Result<Pruned, BackupError> {
-    let (bytes, _) = store.get(MANIFEST)?.ok_or(BackupError::Missing)?;
-    let (manifest, format) = Manifest::decode_with_format(&bytes)?;
+    let Loaded { manifest, head: Head { format, .. }, .. } =
+        PageCache::default().load(store, MANIFEST)?;
     let recent_lsn = policy.since_ms.map_or(Lsn::MAX, |ms| first_recent_end(&manifest, ms)).get();
     let checkpoints = manifest.spans.iter().flat_map(|span| &span.checkpoints);
     let recent_count = checkpoints.filter(|checkpoint| checkpoint.lsn >= recent_lsn).count();

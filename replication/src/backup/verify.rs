@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::fetch::{Fetched, fetch_object, read_manifest};
 use super::logs::logs_in;
 use super::manifest::{MANIFEST, Manifest, ManifestError, ObjectRef, Span};
+use super::pages::find_damaged_pages;
 use super::store::Store;
 use super::{BackupError, Progress};
 use crate::events::now_ms;
@@ -84,6 +85,12 @@ pub fn verify(
                 damaged_manifest_result(error.to_string())
             }
             Err(BackupError::Gone) if log > 1 => damaged_manifest_result("missing".to_owned()),
+            // Both copies of a page are lost, so the objects are unknown.
+            Err(error @ BackupError::Damaged { .. }) => {
+                let mut verified = damaged_manifest_result(error.to_string());
+                verified.damaged.extend(damaged_pages(&store)?);
+                verified
+            }
             result => result?,
         };
 
@@ -102,6 +109,11 @@ pub fn verify(
 fn damaged_manifest_result(fault: String) -> Verified {
     let damaged = vec![DamagedObject { name: MANIFEST.to_owned(), fault }];
     Verified { damaged, ..Verified::default() }
+}
+
+fn damaged_pages(store: &dyn Store) -> Result<Vec<DamagedObject>, BackupError> {
+    let faults = find_damaged_pages(store, MANIFEST)?.into_iter();
+    Ok(faults.map(|(name, fault)| DamagedObject { name, fault: fault.to_owned() }).collect())
 }
 
 fn verify_log(
@@ -148,6 +160,7 @@ fn verify_log(
             read_manifest(store)?.object_refs().map(|object| object.name).collect();
         verified.damaged.retain(|damaged| names.contains(&damaged.name));
     }
+    verified.damaged.extend(damaged_pages(store)?);
     // A running copy adds the checkpoint after the objects.
     if lacks_checkpoint(&manifest) && lacks_checkpoint(&read_manifest(store)?) {
         let fault = "incomplete: the newest objects are compacted, and their checkpoint was not \

@@ -113,6 +113,9 @@ lenient! {
         pub end_lsn: Option<u64>,
         pub age_ms: Option<u64>,
         pub error: Option<String>,
+        pub manifest_bytes: Option<u64>,
+        pub paged: Option<bool>,
+        pub paging_supported: Option<bool>,
     }
 
     /// The field `streams`.

@@ -58,6 +58,12 @@ pub struct BackupStatus {
     pub age_ms: u64,
     /// Why the backup cannot be written, read or pruned.
     pub error: Option<String>,
+    /// The size of `manifest.json`, which each copy rewrites. 0 until this node has read it.
+    pub manifest_bytes: u64,
+    /// Whether the manifest keeps its old entries in pages.
+    pub paged: bool,
+    /// Whether this node knows that all nodes can use a paged manifest.
+    pub paging_supported: bool,
 }
 
 /// A log other than log 1.

@@ -16,8 +16,8 @@ pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
         what: "backups: a copy through gaps ends without a checkpoint",
         edits: &[(
             "backup/copy/checkpoints.rs",
-            "span.lacks_checkpoint().then(|| span.horizon_lsn())",
-            "false.then(|| span.horizon_lsn())",
+            "(horizon_lsn.get() > checkpoint_lsn)",
+            "(false && horizon_lsn.get() > checkpoint_lsn)",
         )],
         test: "all::a_copy_through_gaps_brings_its_checkpoint",
     },

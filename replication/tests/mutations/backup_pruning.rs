@@ -40,8 +40,8 @@ pub(super) const BACKUP_PRUNING: &[Mutation] = &[
         what: "backups: only an unchecked checkpoint follows compacted objects",
         edits: &[(
             "backup/copy/checkpoints.rs",
-            "if !span.lacks_checkpoint() {",
-            "if true || !span.lacks_checkpoint() {",
+            "if self.uncovered_horizon().is_none() {",
+            "if true || self.uncovered_horizon().is_none() {",
         )],
         test: "all::a_checkpoint_behind_gaps_is_checked",
     },

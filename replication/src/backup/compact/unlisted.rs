@@ -16,6 +16,7 @@ use crate::backup::fetch::read_manifest;
 use crate::backup::manifest::{
     CHECKPOINTS, FORMAT_COMPACTED, MANIFEST, Manifest, Object, SEGMENTS,
 };
+use crate::backup::pages::read_head;
 use crate::backup::store::{OBJECT_BYTES_MAX, Store};
 
 /// The part of a backup to which no copier adds objects any more.
@@ -57,15 +58,31 @@ pub(in crate::backup) fn delete_late_uploads(
     if names.is_empty() {
         return Ok(());
     }
-    let (bytes, _) = store.get(MANIFEST)?.ok_or(BackupError::Missing)?;
-    let (manifest, format) = &Manifest::decode_with_format(&bytes)?;
-    let span = manifest.spans.iter().find(|span| !span.checkpoints.is_empty());
+    let head = read_head(store, MANIFEST)?;
     // Without this format or without a checkpoint, no erasure has run on the backup.
-    let Some(span) = span.filter(|_| *format >= FORMAT_COMPACTED) else { return Ok(()) };
+    if head.format < FORMAT_COMPACTED || !may_be_settled(&head.recent, &names) {
+        return Ok(());
+    }
+    let manifest = &read_manifest(store)?;
+    let span = manifest.spans.iter().find(|span| !span.checkpoints.is_empty());
+    let Some(span) = span else { return Ok(()) };
     let horizon_lsn = span.checkpoints[0].lsn;
     let last_segment =
         span.last_segment_before(Lsn::new(horizon_lsn)).max(span.start_place().segment);
     Settled { manifest, horizon_lsn, last_segment }.delete_unlisted(store, names, &|_, _| Ok(true))
+}
+
+/// Whether one of `names` precedes the newest checkpoint or the newest segment. The entries of the
+/// head suffice for this, so a copy that loses a race at the end of the log reads no page.
+fn may_be_settled(recent: &Manifest, names: &[String]) -> bool {
+    let Some(span) = recent.spans.last() else { return false };
+    let checkpoints = recent.spans.iter().flat_map(|span| &span.checkpoints);
+    let widest = Settled {
+        manifest: recent,
+        horizon_lsn: checkpoints.map(|checkpoint| checkpoint.lsn).max().unwrap_or(0),
+        last_segment: span.end_place().segment.saturating_sub(1).max(span.start_place().segment),
+    };
+    names.iter().any(|name| widest.contains(name))
 }
 
 /// Whether an unlisted object may be the compacted form of the listed one with the same range.

@@ -25,20 +25,25 @@ impl Copier {
 
     /// The horizon of the newest objects, if the backup has no checkpoint to restore them with.
     pub(super) fn uncovered_horizon(&mut self) -> Option<Lsn> {
+        let horizon_lsn = self.head().last_horizon_lsn();
         let span = self.manifest().spans.last()?;
-        span.lacks_checkpoint().then(|| span.horizon_lsn())
+        let checkpoint_lsn = span.checkpoints.last().map_or(0, |newest| newest.lsn);
+        (horizon_lsn.get() > checkpoint_lsn).then_some(horizon_lsn)
     }
 
     pub(super) fn is_checkpoint_due(&mut self) -> bool {
         let interval = self.checkpoint_interval;
+        let lacks_checkpoint = self.uncovered_horizon().is_some();
+        let pages = self.head().pages_of_last_span();
+        let paged_bytes = pages.map_or(0, |pages| pages.bytes_after_checkpoint);
         let Some(span) = self.manifest().spans.last() else { return true };
         let Some(last) = span.checkpoints.last() else { return true };
         let age = Duration::from_millis(now_ms().saturating_sub(last.time_ms));
         let newer_objects =
             span.objects.iter().rev().take_while(|object| object.end.lsn.get() > last.lsn);
-        span.lacks_checkpoint()
-            || age > interval
-            || newer_objects.map(|object| object.bytes).sum::<u64>() > CHECKPOINT_BYTES
+        let newer_bytes =
+            newer_objects.map(|object| object.bytes).fold(paged_bytes, u64::saturating_add);
+        lacks_checkpoint || age > interval || newer_bytes > CHECKPOINT_BYTES
     }
 
     /// Copies the checkpoint by which the log has compacted the newest objects (COPY-6).
@@ -46,10 +51,10 @@ impl Copier {
         &mut self,
         source: &mut dyn Source,
     ) -> Result<(), BackupError> {
-        let span = self.manifest().spans.last().expect("`prepare_span` ensures a span");
-        if !span.lacks_checkpoint() {
+        if self.uncovered_horizon().is_none() {
             return Ok(());
         }
+        let span = self.manifest().spans.last().expect("`prepare_span` ensures a span");
         // The log may since have dropped segments with records that live in that checkpoint, so its
         // present start is too late for a restore.
         let first_lsn = match (span.checkpoints.last(), span.start) {
@@ -72,13 +77,14 @@ impl Copier {
         mut source: SourceCheckpoint,
         first_lsn: Lsn,
     ) -> Result<(), BackupError> {
+        let horizon_lsn = self.head().last_horizon_lsn();
         let span = self.manifest().spans.last().expect("`prepare_span` ensures a span");
         // Compare the times too, because a checkpoint can be rewritten at the same LSN.
         let is_newer = span
             .checkpoints
             .last()
             .is_none_or(|last| (source.lsn.get(), source.time_ms) > (last.lsn, last.time_ms));
-        if !is_newer || !(span.horizon_lsn()..=span.end_place().lsn).contains(&source.lsn) {
+        if !is_newer || !(horizon_lsn..=span.end_place().lsn).contains(&source.lsn) {
             return Ok(());
         }
 
@@ -109,6 +115,9 @@ impl Copier {
 
     /// Adds a checkpoint to the manifest. An earlier checkpoint with the same LSN is replaced.
     fn add_checkpoint(&mut self, checkpoint: Checkpoint) {
+        if let Some(pages) = self.head().pages_of_last_span() {
+            pages.bytes_after_checkpoint = 0;
+        }
         let manifest = self.manifest();
         let span = manifest.spans.last_mut().expect("`prepare_span` ensures a span");
         if let Some(replaced) = span.checkpoints.pop_if(|last| last.lsn == checkpoint.lsn) {

@@ -1,37 +1,67 @@
-//! Serializes the manifest: one line of JSON, followed by a line with the first half of that line's
-//! BLAKE3 hash.
+//! Serializes the manifest. Its head is one line of JSON, followed by a line with the first half of
+//! that line's BLAKE3 hash. A page has one line of JSON for each entry.
 //!
 //! The `Stored*` types mirror the JSON. The frequent ones are tuple structs, which serde stores as
 //! arrays without field names, to keep the manifest small.
+
+use std::collections::BTreeMap;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::{Epoch, EpochEntry};
 use cairnlog_engine::format::batch::EpochStart;
 use cairnlog_engine::replica::{LogPosition, LogStart};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Checkpoint, DIGEST_DIGITS, FORMAT, FORMAT_COMPACTED, FORMAT_UNCOMPRESSED, Manifest,
-    ManifestError, Object, Span, digest, digest_with_horizon, hex, parse_hex,
+    Checkpoint, DIGEST_DIGITS, FORMAT, FORMAT_COMPACTED, FORMAT_PAGED, FORMAT_UNCOMPRESSED, Head,
+    Manifest, ManifestError, Object, PageId, Span, SpanPages, digest, digest_with_horizon, hex,
+    parse_hex,
 };
+
+/// The limit for the size of all pages of a manifest, which a reader holds in memory.
+const PAGES_BYTES_MAX: usize = 1 << 30;
+const CONTRADICTION: ManifestError = ManifestError::Damaged("its entries contradict each other");
+
+/// The content of pages.
+pub(in crate::backup) type PageTexts = BTreeMap<PageId, String>;
 
 impl Manifest {
     /// Encodes the manifest of a backup in which only compacted objects are compressed.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let is_compacted = self.spans.iter().any(|span| span.horizon_lsn() > Lsn::NONE);
-        self.encode_as(if is_compacted { FORMAT_COMPACTED } else { FORMAT_UNCOMPRESSED })
+        let format = if is_compacted { FORMAT_COMPACTED } else { FORMAT_UNCOMPRESSED };
+        Head::new(self.clone(), format).encode()
     }
 
-    pub(in crate::backup) fn encode_as(&self, format: u32) -> Vec<u8> {
+    /// Decodes a manifest without pages. [`read_manifest`](crate::backup::read_manifest) reads any
+    /// manifest.
+    ///
+    /// # Errors
+    /// [`ManifestError`].
+    pub fn decode(bytes: &[u8]) -> Result<Manifest, ManifestError> {
+        let head = Head::decode(bytes)?;
+        if head.page_ids().next().is_some() {
+            return Err(ManifestError::Damaged("its pages are missing: use `read_manifest`"));
+        }
+        Ok(head.recent)
+    }
+}
+
+impl Head {
+    pub(in crate::backup) fn encode(&self) -> Vec<u8> {
+        let manifest = &self.recent;
+        let spans = manifest.spans.iter().enumerate();
         let stored = StoredManifest {
-            format,
-            log_id: hex(self.log_id),
-            lineage_id: hex(self.lineage_id),
-            cell: self.cell.clone(),
-            complete_ms: self.complete_ms,
-            spans: self.spans.iter().map(StoredSpan::of).collect(),
-            removed: self.removed.clone(),
+            format: self.format,
+            generation: self.is_paged().then_some(self.generation),
+            log_id: hex(manifest.log_id),
+            lineage_id: hex(manifest.lineage_id),
+            cell: manifest.cell.clone(),
+            complete_ms: manifest.complete_ms,
+            spans: spans.map(|(index, span)| StoredSpan::of(span, self.pages.get(index))).collect(),
+            removed: manifest.removed.clone(),
         };
         let mut bytes = serde_json::to_vec(&stored).expect("numbers and strings always serialize");
         let digest = digest(&bytes);
@@ -41,20 +71,11 @@ impl Manifest {
         bytes
     }
 
-    /// Decodes a manifest.
-    ///
-    /// # Errors
-    /// [`ManifestError`].
-    pub fn decode(bytes: &[u8]) -> Result<Manifest, ManifestError> {
-        Manifest::decode_with_format(bytes).map(|(manifest, _)| manifest)
+    pub(in crate::backup) fn decode(bytes: &[u8]) -> Result<Head, ManifestError> {
+        Head::from_json(verify_checksum(bytes)?)
     }
 
-    /// Decodes a manifest, and also returns its format version, so that the caller does not save
-    /// the manifest in an older format.
-    pub(in crate::backup) fn decode_with_format(
-        bytes: &[u8],
-    ) -> Result<(Manifest, u32), ManifestError> {
-        let json = verify_checksum(bytes)?;
+    pub(super) fn from_json(json: &[u8]) -> Result<Head, ManifestError> {
         let not_a_manifest = |_| ManifestError::Damaged("it is not valid manifest JSON");
         let StoredFormat { format } = serde_json::from_slice(json).map_err(not_a_manifest)?;
         if !(FORMAT_UNCOMPRESSED..=FORMAT).contains(&format) {
@@ -66,10 +87,67 @@ impl Manifest {
         if !stored.removed.iter().all(|(name, _)| is_object_name(name)) {
             return Err(ManifestError::Damaged("it refers to objects outside the backup"));
         }
-        let manifest =
-            stored.decode().ok_or(ManifestError::Damaged("its entries contradict each other"))?;
-        Ok((manifest, format))
+        let head = stored.decode().ok_or(CONTRADICTION)?;
+        if head.page_ids().map(|id| id.bytes).fold(0, usize::saturating_add) > PAGES_BYTES_MAX {
+            return Err(ManifestError::Damaged("its pages are larger than 1 GiB"));
+        }
+        Ok(head)
     }
+
+    /// The manifest with all entries: those of the pages, and then those of the head.
+    pub(in crate::backup) fn join(&self, texts: &PageTexts) -> Result<Manifest, ManifestError> {
+        let mut manifest = self.recent.clone();
+        for (span, pages) in manifest.spans.iter_mut().zip(&self.pages) {
+            *span = join_span(span, pages, texts).ok_or(CONTRADICTION)?;
+        }
+        Ok(manifest)
+    }
+}
+
+/// `None` if the pages are invalid, or do not end where the head continues.
+fn join_span(recent: &Span, pages: &SpanPages, texts: &PageTexts) -> Option<Span> {
+    let stored = StoredSpan {
+        start: recent.start.as_ref().map(StoredStart::of),
+        pages: None,
+        pages_end: None,
+        objects: parse_lines(&pages.objects, texts)?,
+        checkpoints: parse_lines(&pages.checkpoints, texts)?,
+        epochs: parse_lines(&pages.epochs, texts)?,
+    };
+    let mut span = stored.decode()?;
+    if recent.objects.first().is_some_and(|first| first.start != span.end_place()) {
+        return None;
+    }
+    span.objects.extend_from_slice(&recent.objects);
+    span.checkpoints.extend_from_slice(&recent.checkpoints);
+    span.epochs.extend_from_slice(&recent.epochs);
+    Some(span)
+}
+
+fn parse_lines<T: DeserializeOwned>(pages: &[PageId], texts: &PageTexts) -> Option<Vec<T>> {
+    let mut entries = Vec::new();
+    for id in pages {
+        for line in texts.get(id)?.lines() {
+            entries.push(serde_json::from_str(line).ok()?);
+        }
+    }
+    Some(entries)
+}
+
+pub(in crate::backup) fn object_lines(objects: &[Object]) -> String {
+    objects.iter().map(StoredObject::of).map(to_line).collect()
+}
+
+pub(in crate::backup) fn checkpoint_lines(checkpoints: &[Checkpoint]) -> String {
+    checkpoints.iter().map(to_line).collect()
+}
+
+pub(in crate::backup) fn epoch_lines(epochs: &[EpochEntry]) -> String {
+    epochs.iter().map(StoredEpoch::of).map(to_line).collect()
+}
+
+fn to_line(entry: impl Serialize) -> String {
+    serde_json::to_string(&entry).expect("numbers and strings always serialize") + "\n"
 }
 
 /// Returns the line of JSON, if the checksum in the next line matches.
@@ -91,7 +169,10 @@ fn is_digest(text: &str) -> bool {
 }
 
 /// Whether `name` has the form of an object name, and so cannot refer to any other file.
-fn is_object_name(name: &str) -> bool {
+pub(in crate::backup) fn is_object_name(name: &str) -> bool {
+    if PageId::of_page(name).is_some() || PageId::of_removal_list(name).is_some() {
+        return true;
+    }
     let rest = name.strip_prefix("segments/").or_else(|| name.strip_prefix("checkpoints/"));
     rest.is_some_and(|rest| rest.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-'))
 }
@@ -105,6 +186,8 @@ struct StoredFormat {
 #[derive(Serialize, Deserialize)]
 struct StoredManifest {
     format: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    generation: Option<u64>,
     log_id: String,
     lineage_id: String,
     cell: Option<Vec<u8>>,
@@ -115,30 +198,45 @@ struct StoredManifest {
 
 impl StoredManifest {
     /// `None` if an id is invalid, or the parts of a span do not fit together.
-    fn decode(self) -> Option<Manifest> {
-        Some(Manifest {
+    fn decode(self) -> Option<Head> {
+        let pages: Vec<_> = self.spans.iter().filter_map(|span| span.pages.clone()).collect();
+        let paged_count = if self.format >= FORMAT_PAGED { self.spans.len() } else { 0 };
+        if pages.len() != paged_count {
+            return None;
+        }
+        let recent = Manifest {
             log_id: parse_hex(&self.log_id)?,
             lineage_id: parse_hex(&self.lineage_id)?,
             cell: self.cell,
             complete_ms: self.complete_ms,
             spans: self.spans.into_iter().map(StoredSpan::decode).collect::<Option<_>>()?,
             removed: self.removed,
-        })
+        };
+        Some(Head { format: self.format, generation: self.generation.unwrap_or(0), recent, pages })
     }
 }
 
 #[derive(Serialize, Deserialize)]
 struct StoredSpan {
     start: Option<StoredStart>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pages: Option<SpanPages>,
+    /// The end of the last object in the pages, where the first one of `objects` starts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pages_end: Option<StoredPosition>,
     objects: Vec<StoredObject>,
     checkpoints: Vec<Checkpoint>,
     epochs: Vec<StoredEpoch>,
 }
 
 impl StoredSpan {
-    fn of(span: &Span) -> StoredSpan {
+    fn of(span: &Span, pages: Option<&SpanPages>) -> StoredSpan {
+        let has_paged_objects = pages.is_some_and(|pages| !pages.objects.is_empty());
+        let first_after_pages = span.objects.first().filter(|_| has_paged_objects);
         StoredSpan {
             start: span.start.as_ref().map(StoredStart::of),
+            pages: pages.cloned(),
+            pages_end: first_after_pages.map(|first| StoredPosition::of(&first.start)),
             objects: span.objects.iter().map(StoredObject::of).collect(),
             checkpoints: span.checkpoints.clone(),
             epochs: span.epochs.iter().map(StoredEpoch::of).collect(),
@@ -147,6 +245,12 @@ impl StoredSpan {
 
     /// `None` if the parts do not fit together.
     fn decode(self) -> Option<Span> {
+        let has_paged_objects = self.pages.is_some_and(|pages| !pages.objects.is_empty());
+        if has_paged_objects != self.pages_end.is_some()
+            || (has_paged_objects && self.objects.is_empty())
+        {
+            return None;
+        }
         let start = match self.start {
             Some(start) => Some(start.decode()?),
             None => None,
@@ -159,8 +263,9 @@ impl StoredSpan {
             return None;
         }
 
+        let first_start = self.pages_end.map_or(span.start_place(), StoredPosition::decode);
         for StoredObject(end, last_ms, bytes, digest, horizon_lsn) in self.objects {
-            let start = span.end_place();
+            let start = span.objects.last().map_or(first_start, |last| last.end);
             let end = end.decode();
             let is_in_same_segment = end.segment == start.segment && end.offset > start.offset;
             let is_in_next_segment = start.segment.checked_add(1) == Some(end.segment);

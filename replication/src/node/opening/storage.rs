@@ -7,7 +7,7 @@ use cairnlog_engine::{Config, OpenError, RecoveryReport, Replica, Verdict, inter
 use crate::driver::storage::Storage;
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
-use crate::lineage::others_of;
+use crate::lineage::{founding_id, others_of};
 use crate::node::config::ServerConfig;
 use crate::node::{ServerError, Site};
 
@@ -33,6 +33,9 @@ pub(crate) async fn open_or_create_if_alone(
 ) -> Result<Option<Storage>, ServerError> {
     let mut engine = engine_config(config);
     engine.create = may_begin && !config.has_other_replicas();
+    if engine.create && engine.lineage_id.is_none() {
+        engine.lineage_id = Some(founding_id()?);
+    }
     match open(config, engine, event_sink).await {
         Err(ServerError::Open(OpenError::NotFound(_))) => Ok(None),
         opened => opened.map(Some),

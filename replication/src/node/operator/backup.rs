@@ -19,6 +19,7 @@
 //! ends with the server, and does not keep the log open while it waits for the store.
 
 mod erasing;
+mod paging;
 mod pruning;
 
 use std::sync::{Arc, Weak};
@@ -31,8 +32,8 @@ use cairnlog_engine::internals::{Job, set_thread_nice};
 use self::erasing::Erasure;
 use self::pruning::Pruner;
 use crate::backup::{
-    BackupError, BackupPlace, BackupUrl, CachedRawReader, Copied, Copier, LogStore, Source,
-    SourceCheckpoint, SourceError, SourceState, has_log, open_store, repair_known_backups,
+    BackupError, BackupPlace, BackupUrl, CachedRawReader, Copied, Copier, HeadInfo, LogStore,
+    Source, SourceCheckpoint, SourceError, SourceState, has_log, open_store, repair_known_backups,
     server_source_state,
 };
 use crate::driver::storage::Storage;
@@ -55,6 +56,7 @@ const NICE: i32 = 10;
 #[derive(Clone, Debug, Default)]
 pub(in crate::node) struct BackupState {
     copied: Copied,
+    head: HeadInfo,
     /// When this server began to back up.
     started_ms: u64,
     /// The error of the last step, or else of the last prune.
@@ -129,6 +131,12 @@ impl BackupThread {
             let directory = log.site.config.directory.clone();
             let is_announced = log.site.peers.knows_backup(&address.fingerprint());
             log.jobs().set_pause(Job::Backup, 0);
+            if let Some(copier) = &mut self.copier
+                && leads
+                && log.should_begin_paging(copier.head_info())
+            {
+                copier.begin_paging();
+            }
             drop(log);
             // A local file lists the addresses that have had a backup. If that file cannot be read,
             // assume that it lists this address.
@@ -162,6 +170,8 @@ impl BackupThread {
                 pruner.advance(&log, copier.map(Copier::store))
             });
             log.jobs().set_pause(Job::Backup, in_ms(pause));
+            log.backup.lock().head =
+                self.copier.as_ref().map(Copier::head_info).unwrap_or_default();
             log.record_backup_result(result, prune_error);
         }
     }
@@ -226,6 +236,7 @@ impl Log {
     /// The state of the backup for the status report. `None` if no backup is configured.
     pub(super) fn backup_status(&self) -> Option<BackupStatus> {
         let url = self.site.config.backup.as_ref()?.to_string();
+        let paging_supported = self.all_nodes_read_pages();
         let state = self.backup.lock();
         let Copied { end_lsn, last_ms, complete_ms, .. } = state.copied;
         // If the backup has never been complete, measure its age from when this server began to
@@ -237,6 +248,9 @@ impl Log {
             last_record_ms: (last_ms > 0).then_some(last_ms),
             age_ms: now_ms().saturating_sub(current_at_ms),
             error: state.error.clone(),
+            manifest_bytes: state.head.bytes,
+            paged: state.head.is_paged,
+            paging_supported,
         })
     }
 

@@ -17,6 +17,8 @@ const PROCESS: &str = "process";
 /// The key for the digest of a location to which the log has been backed up. The key may occur
 /// several times.
 pub(super) const BACKUP: &str = "backup";
+/// The key with which a node reports that it can use a backup with a paged manifest.
+pub(super) const BACKUP_PAGES: &str = "backup_pages";
 /// The maximum number of backup locations that a node accepts from others, or reports.
 pub(super) const BACKUPS_MAX: usize = 32;
 

@@ -44,7 +44,7 @@ use crate::transport::{
 };
 use crate::wire::envelopes::ENVELOPES_VERSION;
 use clocks::Clocks;
-use facts::{BACKUP, BACKUPS_MAX, Difference, Facts, ServerIdentity};
+use facts::{BACKUP, BACKUP_PAGES, BACKUPS_MAX, Difference, Facts, ServerIdentity};
 use handler::PeerHandler;
 use roster::Roster;
 
@@ -92,6 +92,8 @@ struct PeersState {
     versions: BTreeMap<NodeId, u8>,
     /// The peers whose last facts included a roster.
     with_roster: BTreeSet<NodeId>,
+    /// The peers whose last facts included [`BACKUP_PAGES`].
+    with_backup_pages: BTreeSet<NodeId>,
     /// The lowest protocol version that can open the log. Peers with an older version are refused.
     version_min: u8,
     /// The digests of the backups that any node knows. See [`BACKUP`].
@@ -219,7 +221,16 @@ impl Peers {
             state.with_roster.insert(peer);
         }
         self.change_roster(|roster| roster.merge(reported));
+        if facts.iter().any(|(name, _)| name == BACKUP_PAGES) {
+            state.with_backup_pages.insert(peer);
+        } else {
+            state.with_backup_pages.remove(&peer);
+        }
         state.remember_backups(facts);
+    }
+
+    fn reads_backup_pages(&self, peer: NodeId) -> bool {
+        self.state.lock().with_backup_pages.contains(&peer)
     }
 
     fn keeps_roster(&self, peer: NodeId) -> bool {
@@ -295,6 +306,7 @@ impl Peers {
         let mut facts = self.settings.clone();
         facts.extend(state.identity.facts());
         facts.extend(self.roster.borrow().facts());
+        facts.push((BACKUP_PAGES.to_owned(), "yes".to_owned()));
         for digest in state.backups.iter().take(BACKUPS_MAX) {
             facts.push((BACKUP.to_owned(), digest.clone()));
         }

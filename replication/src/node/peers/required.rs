@@ -52,6 +52,13 @@ impl Log {
         self.current_peers().keys().eq(members) && members.iter().all(keeps_roster)
     }
 
+    /// Whether each other node has reported to this process that it can use a paged backup. The
+    /// roster cannot vouch for that, because 0.1.2 has the same protocol version.
+    pub(in crate::node) fn all_nodes_read_pages(&self) -> bool {
+        let mut nodes = self.current_peers().into_keys();
+        nodes.all(|node| node == self.site.config.node || self.site.peers.reads_backup_pages(node))
+    }
+
     /// Checks that all other nodes besides `except` have at least this protocol version, which is
     /// the first that supports `feature`. A node may be down if the roster vouches for it.
     pub(crate) fn require_version(

@@ -1,0 +1,145 @@
+//! The *head* of a manifest: the content of `manifest.json`. No I/O.
+//!
+//! In a paged manifest, the oldest objects, checkpoints and epochs of each span are in *pages*,
+//! which the head only names. In any other manifest, the head has all entries.
+//!
+//! Invariants
+//!  HEAD-1. The head keeps the newest entry of each list, and all objects that a new one can
+//!          absorb. So a copier needs no page to continue the backup.
+//!          Test: `a_round_writes_and_reads_little` in pages/tests.rs.
+
+use std::fmt;
+
+use cairnlog_engine::Lsn;
+use serde::{Deserialize, Serialize};
+
+use super::{FORMAT_PAGED, Manifest, PAGES, digest};
+
+/// The end of the name of a page's spare copy.
+const COPY_SUFFIX: &str = "-copy";
+/// The end of the name of a removal list: an object with names that are due for deletion.
+const REMOVAL_LIST_SUFFIX: &str = "-removed";
+/// Length of a digest in the name of a page, in hexadecimal digits.
+const PAGE_DIGEST_DIGITS: usize = 16;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::backup) struct Head {
+    pub(in crate::backup) format: u32,
+    /// The number of edits since paging began. A copier does not change it.
+    pub(in crate::backup) generation: u64,
+    /// The manifest without the entries that are in pages.
+    pub(in crate::backup) recent: Manifest,
+    /// The pages of each span. A span that was added since the last save has no entry.
+    pub(in crate::backup) pages: Vec<SpanPages>,
+}
+
+/// The pages of one span, oldest first, and what a copier has to know of their content.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::backup) struct SpanPages {
+    pub(in crate::backup) objects: Vec<PageId>,
+    pub(in crate::backup) checkpoints: Vec<PageId>,
+    pub(in crate::backup) epochs: Vec<PageId>,
+    /// The greatest horizon of the objects.
+    pub(in crate::backup) horizon_lsn: u64,
+    /// A lower bound for the size of the objects after the newest checkpoint.
+    pub(in crate::backup) bytes_after_checkpoint: u64,
+}
+
+/// Identifies a page or a removal list, and describes its content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub(in crate::backup) struct PageId {
+    /// The generation of the first head that listed the page.
+    pub(in crate::backup) generation: u64,
+    pub(in crate::backup) bytes: usize,
+    digest: u64,
+}
+
+impl Head {
+    /// A head that has all entries of the manifest.
+    pub(in crate::backup) fn new(manifest: Manifest, format: u32) -> Head {
+        Head { format, generation: 0, recent: manifest, pages: Vec::new() }
+    }
+
+    pub(in crate::backup) fn is_paged(&self) -> bool {
+        self.format >= FORMAT_PAGED
+    }
+
+    pub(in crate::backup) fn page_ids(&self) -> impl Iterator<Item = PageId> {
+        let lists =
+            self.pages.iter().flat_map(|span| [&span.objects, &span.checkpoints, &span.epochs]);
+        lists.flatten().copied()
+    }
+
+    pub(in crate::backup) fn pages_of_last_span(&mut self) -> Option<&mut SpanPages> {
+        self.pages.get_mut(self.recent.spans.len().checked_sub(1)?)
+    }
+
+    /// The greatest horizon of the objects of the last span; 0 if none is compacted.
+    pub(in crate::backup) fn last_horizon_lsn(&self) -> Lsn {
+        let Some(span) = self.recent.spans.last() else { return Lsn::NONE };
+        let pages = self.pages.get(self.recent.spans.len() - 1);
+        span.horizon_lsn().max(pages.map_or(Lsn::NONE, |pages| Lsn::new(pages.horizon_lsn)))
+    }
+}
+
+impl PageId {
+    pub(in crate::backup) fn of(generation: u64, content: &[u8]) -> PageId {
+        let digest = u64::from_str_radix(&digest(content)[..PAGE_DIGEST_DIGITS], 16)
+            .expect("a digest is hexadecimal");
+        PageId { generation, bytes: content.len(), digest }
+    }
+
+    /// The inverse of [`PageId::name`].
+    pub(in crate::backup) fn of_page(name: &str) -> Option<PageId> {
+        PageId::parse(name.strip_prefix(PAGES)?.strip_prefix('/')?)
+    }
+
+    /// The inverse of [`PageId::removal_list_name`].
+    pub(in crate::backup) fn of_removal_list(name: &str) -> Option<PageId> {
+        PageId::of_page(name.strip_suffix(REMOVAL_LIST_SUFFIX)?)
+    }
+
+    fn parse(text: &str) -> Option<PageId> {
+        let (generation, rest) = text.split_once('-')?;
+        let (bytes, digest) = rest.split_once('-')?;
+        Some(PageId {
+            generation: generation.parse().ok()?,
+            bytes: bytes.parse().ok()?,
+            digest: u64::from_str_radix(digest, 16).ok()?,
+        })
+    }
+
+    pub(in crate::backup) fn name(self) -> String {
+        format!("{PAGES}/{self}")
+    }
+
+    /// The names of the page and of its spare copy.
+    pub(in crate::backup) fn names(self) -> [String; 2] {
+        [self.name(), self.name() + COPY_SUFFIX]
+    }
+
+    pub(in crate::backup) fn removal_list_name(self) -> String {
+        self.name() + REMOVAL_LIST_SUFFIX
+    }
+}
+
+impl fmt::Display for PageId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}-{:016x}", self.generation, self.bytes, self.digest)
+    }
+}
+
+impl From<PageId> for String {
+    fn from(id: PageId) -> String {
+        id.to_string()
+    }
+}
+
+impl TryFrom<String> for PageId {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<PageId, &'static str> {
+        PageId::parse(&text).ok_or("not the name of a page")
+    }
+}

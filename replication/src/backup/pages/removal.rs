@@ -1,0 +1,102 @@
+//! Deletes pages, and keeps the names that wait for deletion out of the head.
+//!
+//! A copier replaces about one object in each round, so hundreds of names wait at any time. A
+//! *removal list* takes the place of several of them in [`Manifest::removed`].
+//!
+//! Invariants
+//!  BACKUPPAGE-4. A head lists only pages of its own generation, and pages of the head that it
+//!      replaces. So an unlisted page of an earlier generation is never listed again.
+//!      Test: `an_edit_deletes_only_pages_that_nobody_can_list` in pages/tests.rs.
+//!
+//! [`Manifest::removed`]: crate::backup::Manifest::removed
+
+use std::collections::BTreeSet;
+
+use super::{FetchedPage, fetch_page};
+use crate::backup::copy::REMOVED_MS;
+use crate::backup::manifest::{CHECKPOINTS, Head, PAGES, PageId, is_object_name};
+use crate::backup::store::{Store, StoreError};
+
+/// The number of names in a removal list.
+const LIST_NAMES: usize = 16;
+
+/// Moves names that are not due yet into removal lists. After an error, `head` must not be saved.
+pub(in crate::backup) fn fold_removed(
+    store: &dyn Store,
+    head: &mut Head,
+    now_ms: u64,
+) -> Result<(), StoreError> {
+    let mut waiting = Vec::new();
+    for (name, removed_ms) in std::mem::take(&mut head.recent.removed) {
+        // A copier may list the part of a checkpoint again, and must then find its name.
+        let stays = name.starts_with(CHECKPOINTS)
+            || PageId::of_removal_list(&name).is_some()
+            || now_ms.saturating_sub(removed_ms) >= REMOVED_MS;
+        if stays {
+            head.recent.removed.push((name, removed_ms));
+            continue;
+        }
+        waiting.push((name, removed_ms));
+        if waiting.len() == LIST_NAMES {
+            let newest_ms = waiting.iter().map(|(_, ms)| *ms).max().unwrap_or(now_ms);
+            let text: String = waiting.drain(..).map(|(name, _)| name + "\n").collect();
+            let list_name = PageId::of(head.generation, text.as_bytes()).removal_list_name();
+            store.put(&list_name, text.into_bytes())?;
+            head.recent.removed.push((list_name, newest_ms));
+        }
+    }
+    head.recent.removed.append(&mut waiting);
+    Ok(())
+}
+
+/// Deletes all objects for which an entry of `removed` stands. Those of a damaged removal list
+/// stay, like the objects of an interrupted copy.
+pub(in crate::backup) fn delete_removed(store: &dyn Store, name: &str) -> Result<(), StoreError> {
+    if let Some(id) = PageId::of_removal_list(name)
+        && let FetchedPage::Intact(text) = fetch_page(store, name, id)?
+    {
+        for listed in text.lines().filter(|listed| is_object_name(listed)) {
+            delete_with_copy(store, listed)?;
+        }
+    }
+    delete_with_copy(store, name)
+}
+
+fn delete_with_copy(store: &dyn Store, name: &str) -> Result<(), StoreError> {
+    match PageId::of_page(name) {
+        Some(id) => id.names().iter().try_for_each(|name| store.delete(name)),
+        None => store.delete(name),
+    }
+}
+
+/// Deletes the pages of earlier generations that `head` does not list, after it has replaced both
+/// manifests. These pages may have the digests of erased objects.
+pub(in crate::backup) fn delete_unlisted_pages(
+    store: &dyn Store,
+    replaced: &Head,
+    head: &Head,
+) -> Result<(), StoreError> {
+    let mut names: BTreeSet<_> = replaced.page_ids().flat_map(PageId::names).collect();
+    // A prune also works with a store that cannot list its objects.
+    let found = store.list(PAGES).unwrap_or_default();
+    for name in found.iter().filter(|name| is_outdated(name, head.generation)) {
+        names.insert(format!("{PAGES}/{name}"));
+    }
+    for name in head.page_ids().flat_map(PageId::names) {
+        names.remove(&name);
+    }
+    for (name, _) in &head.recent.removed {
+        if PageId::of_removal_list(name).is_some() {
+            names.remove(name);
+        }
+    }
+    names.iter().try_for_each(|name| store.delete(name))
+}
+
+/// Whether a file in the folder of pages is from before this generation. A temporary file stays for
+/// one more, because its deletion would make the write of a running copier fail.
+fn is_outdated(name: &str, generation: u64) -> bool {
+    let kept_from = if name.ends_with(".tmp") { generation.saturating_sub(1) } else { generation };
+    let own = name.split_once('-').and_then(|(own, _)| own.parse::<u64>().ok());
+    own.is_some_and(|own| own < kept_from)
+}

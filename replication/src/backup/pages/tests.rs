@@ -1,0 +1,296 @@
+//! Paged manifests in a store in memory: what a round costs, crashes, races and damage.
+
+use std::sync::Arc;
+
+use cairnlog_engine::{Config, Log, Lsn};
+use parking_lot::Mutex;
+
+use super::{PageCache, PageWriter, delete_removed, fold_removed, read_head};
+use crate::backup::copy::REMOVED_MS;
+use crate::backup::edit::edit_manifest;
+use crate::backup::manifest::tests::{manifest, position};
+use crate::backup::manifest::{
+    Checkpoint, FORMAT_PAGED, Head, MANIFEST, MANIFEST_COPY, Manifest, Object, PAGES, PageId, Span,
+    digest,
+};
+use crate::backup::store::{MemoryStore, Replaced, Store, StoreError, Version};
+use crate::backup::{BackupError, Copier, DirectorySource, Source, read_manifest, verify};
+
+const START_MS: u64 = 1_800_000_000_000;
+
+#[derive(Debug, Default)]
+struct Traffic {
+    written_bytes: usize,
+    read_bytes: usize,
+}
+
+/// Counts the bytes of manifests and pages.
+#[derive(Debug, Default)]
+struct MeteredStore {
+    inner: MemoryStore,
+    traffic: Mutex<Traffic>,
+    /// Another process compacts the object with this index before the next page is read.
+    overtaking_edit: Mutex<Option<usize>>,
+}
+
+impl MeteredStore {
+    fn take_traffic(&self) -> Traffic {
+        std::mem::take(&mut *self.traffic.lock())
+    }
+}
+
+impl Store for MeteredStore {
+    fn get(&self, name: &str) -> Result<Option<(Vec<u8>, Version)>, StoreError> {
+        if let Some(index) = self.overtaking_edit.lock().take_if(|_| name.starts_with(PAGES)) {
+            compact(&self.inner, index).unwrap();
+        }
+        let found = self.inner.get(name)?;
+        self.traffic.lock().read_bytes += found.as_ref().map_or(0, |(bytes, _)| bytes.len());
+        Ok(found)
+    }
+
+    fn head(&self, name: &str) -> Result<Option<(u64, Version)>, StoreError> {
+        self.inner.head(name)
+    }
+
+    fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), StoreError> {
+        if name.starts_with(PAGES) || name.starts_with("manifest") {
+            self.traffic.lock().written_bytes += bytes.len();
+        }
+        self.inner.put(name, bytes)
+    }
+
+    fn replace(&self, name: &str, bytes: Vec<u8>, version: Option<&Version>) -> Replaced {
+        self.traffic.lock().written_bytes += bytes.len();
+        self.inner.replace(name, bytes, version)
+    }
+
+    fn delete(&self, name: &str) -> Result<(), StoreError> {
+        self.inner.delete(name)
+    }
+
+    fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
+        self.inner.list(folder)
+    }
+}
+
+/// Adds an object, and a checkpoint for every 25 of them.
+fn extend(span: &mut Span) {
+    let start = span.end_place();
+    let bytes = 8 << 20;
+    let end = position(start.segment + 1, bytes, start.lsn.get() + 10_000);
+    let digest = digest(&end.segment.to_le_bytes());
+    if end.segment % 25 == 1 {
+        let parts = vec![(bytes, digest.clone())];
+        let lsn = end.lsn.get();
+        span.checkpoints.push(Checkpoint { lsn, time_ms: START_MS, first_lsn: 1, parts });
+    }
+    span.objects.push(Object { start, end, last_ms: START_MS, bytes, digest });
+}
+
+fn manifest_of(objects: usize) -> Manifest {
+    let mut manifest = Manifest { removed: Vec::new(), ..manifest(&[]) };
+    for _ in 0..objects {
+        extend(&mut manifest.spans[0]);
+    }
+    manifest
+}
+
+/// Deletes and writes as a copier does in a round in which the spare manifest is due.
+fn save(store: &dyn Store, head: &mut Head, now_ms: u64) {
+    head.recent.removed.retain(|(name, removed_ms)| {
+        now_ms - removed_ms <= REMOVED_MS || delete_removed(store, name).is_err()
+    });
+    PageWriter::new(store, &mut PageCache::default()).shrink(head, now_ms).unwrap();
+    fold_removed(store, head, now_ms).unwrap();
+    let bytes = head.encode();
+    store.put(MANIFEST, bytes.clone()).unwrap();
+    store.put(MANIFEST_COPY, bytes).unwrap();
+}
+
+/// A backup that has grown in steps of 20 objects.
+fn grown_store(steps: usize) -> MeteredStore {
+    let store = MeteredStore::default();
+    let mut head = Head::new(manifest_of(0), FORMAT_PAGED);
+    for _ in 0..steps {
+        for _ in 0..20 {
+            extend(&mut head.recent.spans[0]);
+        }
+        save(&store, &mut head, START_MS);
+    }
+    store
+}
+
+fn compact(store: &dyn Store, index: usize) -> Result<Manifest, BackupError> {
+    let change = |manifest: &mut Manifest| {
+        let object = &mut manifest.spans[0].objects[index];
+        *object = object.clone().with_content(b"living", Lsn::new(11));
+        Ok(())
+    };
+    Ok(edit_manifest(store, FORMAT_PAGED, &change, &mut |_| ())?.manifest)
+}
+
+fn page_ids(store: &dyn Store) -> Vec<PageId> {
+    read_head(store, MANIFEST).unwrap().page_ids().collect()
+}
+
+/// Runs 2,400 rounds, 2 s apart, each of which replaces an object. Together they add `added` ones.
+fn assert_rounds_within(objects: usize, added: u64, bytes_max: usize) {
+    let store = MeteredStore::default();
+    let mut head = Head::new(manifest_of(objects), FORMAT_PAGED);
+    save(&store, &mut head, START_MS);
+    let first_bytes = store.take_traffic().written_bytes;
+    let mut written = Vec::new();
+    for round in 0..2400 {
+        let now_ms = START_MS + 2000 * round;
+        if round * added % 2400 < added {
+            extend(&mut head.recent.spans[0]);
+        }
+        head.recent
+            .removed
+            .push((format!("segments/{round:020}-8384512-8388608-0badc0de"), now_ms));
+        save(&store, &mut head, now_ms);
+        let traffic = store.take_traffic();
+        assert!(traffic.written_bytes.max(traffic.read_bytes) <= bytes_max, "{round}: {traffic:?}");
+        written.push(traffic.written_bytes);
+    }
+    written.sort_unstable();
+    println!(
+        "{objects} objects: paging writes {first_bytes} bytes once; with the spare manifest, the \
+         median round writes {} bytes, and the worst {}",
+        written[1200], written[2399]
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_round_with_300_objects_writes_at_most_16_kib() {
+    assert_rounds_within(300, 50, 16 << 10);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_round_with_240_000_objects_writes_at_most_1_mb() {
+    assert_rounds_within(240_000, 2400, 1_000_000);
+}
+
+/// HEAD-1. Each round has a new copier, as after a change of leader.
+#[test]
+fn a_round_writes_and_reads_little() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut config = Config::default();
+    config.segment_bytes = 64 << 10;
+    config.record_bytes_max = 8 << 10;
+    config.batch_bytes_max = 16 << 10;
+    config.fork_reserve_bytes = 0;
+    let append = || {
+        let (log, _) = Log::open(folder.path(), config.clone()).unwrap();
+        log.append(b"small").unwrap();
+        log.close().unwrap();
+        DirectorySource::open(folder.path()).unwrap()
+    };
+    let state = append().state().unwrap();
+    let mut old =
+        Manifest { log_id: state.log_id, lineage_id: state.lineage_id, ..manifest_of(1000) };
+    old.spans.push(Span::new(None));
+    let store = Arc::new(MeteredStore::default());
+    store.put(MANIFEST, old.encode()).unwrap();
+
+    let mut copier = Copier::new(store.clone());
+    copier.copy(&mut append(), true, &mut |_| ()).unwrap();
+    assert!(!read_head(&*store, MANIFEST).unwrap().is_paged());
+    copier.begin_paging();
+    copier.copy(&mut append(), false, &mut |_| ()).unwrap();
+    assert!(read_head(&*store, MANIFEST_COPY).unwrap().is_paged(), "COPY-4");
+
+    store.take_traffic();
+    let mut source = append();
+    let copied = Copier::new(store.clone()).copy(&mut source, true, &mut |_| ()).unwrap();
+    assert_eq!(copier.look(&mut source).unwrap().end_lsn, copied.end_lsn);
+    let traffic = store.take_traffic();
+    assert!(traffic.written_bytes.max(traffic.read_bytes) < 8 << 10, "{traffic:?}");
+    assert_eq!(read_manifest(&*store).unwrap().spans[0], old.spans[0]);
+}
+
+#[test]
+fn merged_pages_keep_all_entries_and_are_deleted_late() {
+    let store = grown_store(40);
+    assert_eq!(read_manifest(&store).unwrap().spans, manifest_of(800).spans);
+    let mut head = read_head(&store, MANIFEST).unwrap();
+    assert!(Manifest::decode(&head.encode()).is_err(), "a head is not the whole manifest");
+    let listed_count = 2 * page_ids(&store).len();
+    assert!(store.list(PAGES).unwrap().len() > listed_count);
+    save(&store, &mut head, START_MS + REMOVED_MS + 1);
+    assert_eq!(store.list(PAGES).unwrap().len(), listed_count);
+    assert_eq!(read_manifest(&store).unwrap().spans, manifest_of(800).spans);
+}
+
+/// BACKUPPAGE-1.
+#[test]
+fn an_interrupted_edit_leaves_both_manifests_readable() {
+    let allowed = [manifest_of(60).spans, compact(&grown_store(3), 0).unwrap().spans];
+    for changes in 0..8 {
+        let store = grown_store(3);
+        store.inner.fail_after(Some(changes));
+        // Two new pages, two manifests, one object and two old pages.
+        assert_eq!(compact(&store, 0).is_ok(), changes == 7);
+        for name in [MANIFEST, MANIFEST_COPY] {
+            let loaded = PageCache::default().load(&store, name).unwrap();
+            assert!(allowed.contains(&loaded.manifest.spans), "{name} after {changes}");
+        }
+    }
+}
+
+/// BACKUPPAGE-2.
+#[test]
+fn a_damaged_page_is_reported_and_its_copy_is_used() {
+    let store = grown_store(3);
+    let [name, copy_name] = page_ids(&store)[1].names();
+    let is_reported = |name: &str| {
+        verify(&store, false, &mut |_| ()).unwrap().damaged.iter().any(|found| found.name == name)
+    };
+    store.put(&name, b"[]\n".to_vec()).unwrap();
+    assert_eq!(read_manifest(&store).unwrap(), manifest_of(60));
+    assert!(is_reported(&name) && !is_reported(&copy_name));
+
+    store.delete(&copy_name).unwrap();
+    assert!(is_reported(&name) && is_reported(&copy_name));
+    let before = store.inner.objects();
+    assert!(matches!(compact(&store, 0), Err(BackupError::Damaged { .. })));
+    assert_eq!(store.inner.objects(), before);
+}
+
+/// BACKUPPAGE-3.
+#[test]
+fn a_reader_follows_an_edit_that_overtakes_it() {
+    let store = grown_store(3);
+    *store.overtaking_edit.lock() = Some(0);
+    assert!(read_manifest(&store).unwrap().spans[0].objects[0].is_compacted());
+    assert_eq!(read_head(&store, MANIFEST).unwrap().last_horizon_lsn(), Lsn::new(11));
+}
+
+#[test]
+fn an_edit_that_loses_a_race_keeps_both_changes() {
+    let store = grown_store(3);
+    // The newest object is in the head, so only the compare-and-swap notices its change.
+    *store.overtaking_edit.lock() = Some(59);
+    compact(&store, 0).unwrap();
+    let objects = read_manifest(&store).unwrap().spans.remove(0).objects;
+    assert!(objects[0].is_compacted() && objects[59].is_compacted());
+    assert_eq!(store.list(PAGES).unwrap().len(), 2 * page_ids(&store).len());
+}
+
+/// BACKUPPAGE-4.
+#[test]
+fn an_edit_deletes_only_pages_that_nobody_can_list() {
+    let store = grown_store(3);
+    let before = page_ids(&store);
+    let [abandoned, awaited] = [0, 1].map(|generation| PageId::of(generation, b"\n"));
+    for id in [abandoned, awaited] {
+        store.put(&id.name(), b"\n".to_vec()).unwrap();
+    }
+    compact(&store, 0).unwrap();
+    assert_eq!(page_ids(&store)[1..], before[1..]);
+    let exists = |id: PageId| store.head(&id.name()).unwrap().is_some();
+    assert!(exists(awaited) && !exists(abandoned) && !exists(before[0]));
+}

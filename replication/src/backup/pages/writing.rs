@@ -1,0 +1,172 @@
+//! Moves the finished entries of a head into pages.
+//!
+//! New pages are small, so that the head stays small. They are merged in two steps, so that a
+//! reader needs few requests. A copier thus writes an entry into about three pages.
+//!
+//! Crash: leaves pages that no head lists. An edit deletes them.
+
+use std::collections::BTreeMap;
+
+use super::PageCache;
+use crate::backup::BackupError;
+use crate::backup::copy::OBJECT_BYTES;
+use crate::backup::manifest::{
+    Head, MANIFEST, Object, PageId, Span, SpanPages, checkpoint_lines, epoch_lines, object_lines,
+};
+use crate::backup::store::Store;
+
+/// The finished entries of a list leave the head when they have this size.
+const SMALL_PAGE_BYTES: usize = 1 << 10;
+const MEDIUM_PAGE_BYTES: usize = 48 << 10;
+/// A page ends with the entry with which it reaches this size.
+const FULL_PAGE_BYTES: usize = 192 << 10;
+
+/// Writes the pages for one new head.
+pub(in crate::backup) struct PageWriter<'a> {
+    store: &'a dyn Store,
+    cache: &'a mut PageCache,
+    generation: u64,
+    /// Stored pages that the new head may list again, by their first line.
+    reusable: BTreeMap<String, PageId>,
+    /// The pages that were merged into larger ones.
+    merged: Vec<PageId>,
+}
+
+impl<'a> PageWriter<'a> {
+    pub(in crate::backup) fn new(store: &'a dyn Store, cache: &'a mut PageCache) -> PageWriter<'a> {
+        PageWriter { store, cache, generation: 0, reusable: BTreeMap::new(), merged: Vec::new() }
+    }
+
+    /// Reuses the unchanged pages of the head that the new one replaces.
+    pub(in crate::backup) fn reusing(mut self, replaced: &Head) -> PageWriter<'a> {
+        for id in replaced.page_ids() {
+            if let Some(text) = self.cache.texts.get(&id) {
+                self.reusable.insert(first_line(text).to_owned(), id);
+            }
+        }
+        self
+    }
+
+    /// Moves finished entries into stored pages. After an error, `head` must not be saved.
+    pub(in crate::backup) fn shrink(
+        mut self,
+        head: &mut Head,
+        now_ms: u64,
+    ) -> Result<(), BackupError> {
+        self.generation = head.generation;
+        head.pages.resize_with(head.recent.spans.len(), SpanPages::default);
+        for (span, pages) in head.recent.spans.iter_mut().zip(&mut head.pages) {
+            self.shrink_span(span, pages)?;
+        }
+        head.recent.removed.extend(self.merged.iter().map(|id| (id.name(), now_ms)));
+        Ok(())
+    }
+
+    fn shrink_span(&mut self, span: &mut Span, pages: &mut SpanPages) -> Result<(), BackupError> {
+        let count = count_finished_objects(&span.objects);
+        if self.append(&mut pages.objects, object_lines(&span.objects[..count]))? {
+            let checkpoint_lsn = span.checkpoints.last().map_or(0, |newest| newest.lsn);
+            for object in span.objects.drain(..count) {
+                pages.horizon_lsn = pages.horizon_lsn.max(object.horizon_lsn().get());
+                if object.end.lsn.get() > checkpoint_lsn {
+                    pages.bytes_after_checkpoint =
+                        pages.bytes_after_checkpoint.saturating_add(object.bytes);
+                }
+            }
+            span.objects.shrink_to_fit();
+        }
+
+        let count = span.checkpoints.len().saturating_sub(1);
+        if self.append(&mut pages.checkpoints, checkpoint_lines(&span.checkpoints[..count]))? {
+            span.checkpoints.drain(..count);
+        }
+
+        let count = span.epochs.len().saturating_sub(1);
+        if self.append(&mut pages.epochs, epoch_lines(&span.epochs[..count]))? {
+            span.epochs.drain(..count);
+        }
+        Ok(())
+    }
+
+    /// Adds lines to a list of pages. Returns `false` if they are too few to leave the head.
+    fn append(&mut self, pages: &mut Vec<PageId>, lines: String) -> Result<bool, BackupError> {
+        if lines.len() < SMALL_PAGE_BYTES {
+            return Ok(false);
+        }
+        let merged_count = count_pages_to_reach(FULL_PAGE_BYTES, pages, lines.len())
+            .or_else(|| count_pages_to_reach(MEDIUM_PAGE_BYTES, pages, lines.len()))
+            .unwrap_or(0);
+        let mut text = String::new();
+        for id in pages.split_off(pages.len() - merged_count) {
+            text.push_str(self.cache.read(self.store, MANIFEST, id)?);
+            self.merged.push(id);
+        }
+        text.push_str(&lines);
+
+        let mut rest = text.as_str();
+        while !rest.is_empty() {
+            let id = match self.reusable_page_at(rest) {
+                Some(id) => id,
+                None => self.write_page_at(rest)?,
+            };
+            pages.push(id);
+            rest = &rest[id.bytes..];
+        }
+        Ok(true)
+    }
+
+    /// The stored page with which `text` begins.
+    fn reusable_page_at(&self, text: &str) -> Option<PageId> {
+        let id = *self.reusable.get(first_line(text))?;
+        let page = self.cache.texts.get(&id)?;
+        (page.ends_with('\n') && text.starts_with(page.as_str())).then_some(id)
+    }
+
+    /// Stores the start of `text` as a page, which ends before the next reusable one.
+    fn write_page_at(&mut self, text: &str) -> Result<PageId, BackupError> {
+        let mut end = 0;
+        for line in text.split_inclusive('\n') {
+            end += line.len();
+            if end >= FULL_PAGE_BYTES || self.reusable_page_at(&text[end..]).is_some() {
+                break;
+            }
+        }
+        let content = &text.as_bytes()[..end];
+        let id = PageId::of(self.generation, content);
+        if !self.cache.written.contains(&id) {
+            for name in id.names() {
+                self.store.put(&name, content.to_vec())?;
+            }
+            self.cache.written.insert(id);
+        }
+        Ok(id)
+    }
+}
+
+fn first_line(text: &str) -> &str {
+    text.lines().next().unwrap_or_default()
+}
+
+/// How many of the oldest objects may leave the head (HEAD-1).
+fn count_finished_objects(objects: &[Object]) -> usize {
+    let Some(last) = objects.last() else { return 0 };
+    let mut bytes = 0_u64;
+    let absorbable = objects.iter().rev().take_while(|object| {
+        bytes = bytes.saturating_add(object.bytes);
+        object.end.segment == last.end.segment && bytes <= OBJECT_BYTES as u64
+    });
+    objects.len() - absorbable.count().max(1)
+}
+
+/// How many trailing pages reach `target_bytes` together with `bytes` of new lines. Only smaller
+/// pages count. `None` if there are too few.
+fn count_pages_to_reach(target_bytes: usize, pages: &[PageId], mut bytes: usize) -> Option<usize> {
+    let smaller = pages.iter().rev().take_while(|page| page.bytes < target_bytes);
+    for (index, page) in smaller.enumerate() {
+        bytes += page.bytes;
+        if bytes >= target_bytes {
+            return Some(index + 1);
+        }
+    }
+    None
+}
