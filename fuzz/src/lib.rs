@@ -11,6 +11,7 @@ pub mod groups;
 pub mod image;
 pub mod kafka_batch;
 pub mod kafka_request;
+pub mod manifest;
 pub mod operations;
 pub mod producers;
 pub mod protobuf;

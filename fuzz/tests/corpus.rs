@@ -6,8 +6,8 @@ use std::path::Path;
 
 use arbitrary::{Arbitrary, Unstructured};
 use cairnlog_fuzz::{
-    batch, durable, envelope, frame, groups, image, kafka_batch, kafka_request, operations,
-    producers, protobuf, protocol, request, root, s2, session, states, streams,
+    batch, durable, envelope, frame, groups, image, kafka_batch, kafka_request, manifest,
+    operations, producers, protobuf, protocol, request, root, s2, session, states, streams,
 };
 
 fn replay(target: &str, run: impl Fn(&[u8])) {
@@ -48,6 +48,11 @@ fn frame_decode() {
 #[test]
 fn request_decode() {
     replay("request_decode", request::check);
+}
+
+#[test]
+fn manifest_decode() {
+    replay("manifest_decode", manifest::check);
 }
 
 #[test]
