@@ -74,7 +74,7 @@ pub(crate) fn seal_any(file: &mut [u8], offset: usize, block_bytes: usize) {
     }
 }
 
-fn seal(block: &mut [u8], checksum_at: usize) {
+pub(crate) fn seal(block: &mut [u8], checksum_at: usize) {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&block[..checksum_at]);
     hasher.update(&block[checksum_at + 4..]);

@@ -16,8 +16,10 @@ use crate::model::config;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const RECORDS: u64 = 12;
+/// Bytes of the header of an index file.
+const HEADER_BYTES: usize = 4096;
 /// Bytes of a block of the index. The last 12 are its number and checksum.
-const BLOCK_BYTES: usize = 4096;
+const BLOCK_BYTES: usize = 1024;
 /// Streams and records that are read.
 const READS_MAX: usize = 16;
 
@@ -113,7 +115,11 @@ fn check_index(edits: &[u8]) {
             let at = usize::from(u16::from_le_bytes([edit[0], edit[1]])) % bytes.len();
             bytes[at] = edit[2];
             if edit[3] % 4 > 0 {
-                bytes.chunks_exact_mut(BLOCK_BYTES).for_each(forge::seal_root);
+                let (header, blocks) = bytes.split_at_mut(HEADER_BYTES);
+                forge::seal_root(header);
+                for block in blocks.chunks_exact_mut(BLOCK_BYTES) {
+                    forge::seal(block, BLOCK_BYTES - 4);
+                }
             }
         }
     });

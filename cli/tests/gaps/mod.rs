@@ -3,6 +3,7 @@
 mod checkpoints;
 mod clusters;
 mod digests;
+mod index;
 mod reading;
 mod repairs;
 mod status;

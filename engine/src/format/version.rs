@@ -51,6 +51,7 @@ pub(crate) const MAGIC_PACKED: u32 = u32::from_le_bytes(*b"CLpk");
 pub(crate) const MAGIC_FORK: u32 = u32::from_le_bytes(*b"CLfk");
 pub(crate) const MAGIC_CONSUMER: u32 = u32::from_le_bytes(*b"CLcn");
 pub(crate) const MAGIC_INDEX: u32 = u32::from_le_bytes(*b"CLix");
+pub(crate) const MAGIC_RUN_INDEX: u32 = u32::from_le_bytes(*b"CLir");
 pub(crate) const MAGIC_SCRUB: u32 = u32::from_le_bytes(*b"CLsc");
 pub(crate) const MAGIC_SURVEYED: u32 = u32::from_le_bytes(*b"CLsv");
 pub(crate) const MAGIC_WATERMARK: u32 = u32::from_le_bytes(*b"CLwm");

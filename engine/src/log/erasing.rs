@@ -114,7 +114,7 @@ impl LogShared {
         let final_name = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name);
         match classify(final_name) {
             Name::Transfer(lsn) => lsn < self.horizon_lsn(),
-            // The index has neither records nor names, and another thread may be writing it.
+            // The index has removed its own leftovers, and another thread may be writing it.
             Name::StreamIndex(..) => false,
             // The file of a repair from another replica counts as a copy instead.
             _ if classify(name) == Name::Temporary => !name.ends_with(SEGMENT_REPAIR_SUFFIX),

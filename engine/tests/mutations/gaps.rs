@@ -123,7 +123,7 @@ pub(super) const GAPS: &[Mutation] = &[
     },
     Mutation {
         what: "gaps: a search by time starts at the last run of a batch",
-        edits: &[("streams/index/mod.rs", "stream_id || is_same_batch {", "stream_id {")],
+        edits: &[("streams/index/entry.rs", "own[0].entry;", "own[own.len() - 1].entry;")],
         test: "all::streams::stream_time::a_search_by_time_finds_the_first_run",
     },
 ];

@@ -43,6 +43,7 @@ use crate::jobs::Job;
 use crate::log::scrub_state::ScrubJob;
 use crate::log::shared::LogShared;
 use crate::read::View;
+use crate::streams::shared::Streams;
 use crate::sync::plain::Mutex;
 use crate::sync::{Arc, Weak};
 
@@ -60,6 +61,7 @@ const CHECK_PAUSE_MS: u64 = 3600 * 1000;
 pub(super) struct Compactor {
     shared: Arc<LogShared>,
     view: View,
+    streams: Arc<Streams>,
     inputs: Mutex<Inputs>,
     /// Held during a step.
     work: Mutex<Work>,
@@ -102,10 +104,11 @@ fn failure(error: impl fmt::Display) -> CompactionWait {
 }
 
 impl Compactor {
-    pub(super) fn new(shared: &Arc<LogShared>) -> Arc<Compactor> {
+    pub(super) fn new(shared: &Arc<LogShared>, streams: &Arc<Streams>) -> Arc<Compactor> {
         let compactor = Arc::new(Compactor {
             shared: Arc::clone(shared),
             view: View::Live(Arc::clone(shared)),
+            streams: Arc::clone(streams),
             inputs: Mutex::default(),
             work: Mutex::default(),
             status: Mutex::default(),
@@ -258,6 +261,9 @@ impl Compactor {
         }
         assert_eq!(round.segments_left(), 0, "ROUND-3");
         work.history.handle_finished(&round);
+        if matches!(round.purpose, Purpose::Erasure(_)) && round.obstacle.is_none() {
+            self.streams.erase_from_index(&round.living.records).map_err(failure)?;
+        }
         // Until the horizon has reached the checkpoint, a rollback can revive its dead records.
         if round.needs_purge() && round.checkpoint_lsn() <= self.shared.horizon_lsn() {
             *self.for_index.lock() = Some(round.living.records);

@@ -8,6 +8,7 @@
 use std::io;
 use std::sync::Arc;
 
+use super::recent::Recent;
 use super::{Index, IndexFile};
 use crate::disk::Disk;
 use crate::error::ReadError;
@@ -37,17 +38,14 @@ pub(in crate::streams) enum HoleCause {
 impl Index {
     /// The holes that overlap `lsns`, oldest first.
     pub(in crate::streams) fn holes_in(&self, lsns: &LsnRange) -> &[Hole] {
-        if lsns.is_empty() {
-            return &[];
-        }
-        let start = self.holes.partition_point(|hole| hole.lsns.end <= lsns.start);
-        let end = self.holes.partition_point(|hole| hole.lsns.start < lsns.end);
-        &self.holes[start..end]
+        overlapping_holes(&self.holes, lsns)
     }
 
     /// Advances the index to `lsn`, and leaves a hole.
     pub(in crate::streams) fn skip_to(&mut self, lsn: Lsn, cause: HoleCause) {
         self.seal();
+        // RECENT-1.
+        self.recent = Recent::default();
         self.add_hole(Hole { lsns: self.end.lsn..lsn, cause });
         self.end = LogPosition { lsn, ..LogPosition::START };
         self.recent_lsn = lsn;
@@ -66,11 +64,18 @@ impl Index {
         damaged: &Arc<IndexFile>,
         error: &io::Error,
     ) {
-        let Some(position) = self.position_of(damaged) else { return };
+        if self.replace_with_hole(damaged) {
+            self.warn_of_damaged_file(disk, &damaged.name, error);
+        }
+    }
+
+    /// Leaves the range of a file to a rebuild. Returns false if the file was already dropped.
+    pub(in crate::streams) fn replace_with_hole(&mut self, file: &Arc<IndexFile>) -> bool {
+        let Some(position) = self.position_of(file) else { return false };
         self.files.remove(position);
-        self.obsolete_files.push(damaged.name.clone());
-        self.add_hole(Hole { lsns: damaged.start_lsn..damaged.end.lsn, cause: HoleCause::Pending });
-        self.warn_of_damaged_file(disk, &damaged.name, error);
+        self.obsolete_files.push(file.name.clone());
+        self.add_hole(Hole { lsns: file.lsns(), cause: HoleCause::Pending });
+        true
     }
 
     /// Takes over the files and holes of `rebuilt`, a sealed index that begins at `start_lsn`.
@@ -138,4 +143,14 @@ impl Index {
         let position = self.holes.partition_point(|other| other.lsns.start < hole.lsns.start);
         self.holes.insert(position, hole);
     }
+}
+
+/// Those of the sorted `holes` that overlap `lsns`.
+pub(super) fn overlapping_holes<'a>(holes: &'a [Hole], lsns: &LsnRange) -> &'a [Hole] {
+    if lsns.is_empty() {
+        return &[];
+    }
+    let start = holes.partition_point(|hole| hole.lsns.end <= lsns.start);
+    let end = holes.partition_point(|hole| hole.lsns.start < lsns.end);
+    &holes[start..end]
 }

@@ -1,6 +1,6 @@
 //! The index of streams: which batches hold the records of a stream.
 //!
-//! The index is derived from the batches, and is only a hint: a reader looks for the stream in the
+//! The index is derived from the batches, and is only a hint: a reader verifies the runs or the
 //! batch that an entry points to. Background work writes the index files into the log's directory.
 //! A missing or damaged file leaves a hole, which is rebuilt from its range of the log.
 //!
@@ -14,23 +14,33 @@
 //!  INDEX-2. The files, the holes and the entries in memory cover the log without a gap.
 //!     Test: `a_bad_index_file_costs_only_its_range`.
 //!
-//! Bounds: the entries in memory, and one block of each file that is merged. Each file is open.
+//! Bounds: the entries in memory, and some blocks of each file that is merged. The newest
+//! [`OPEN_FILES_MAX`] files stay open.
 
+mod entry;
+mod erase;
 mod file;
 mod holes;
+mod lookup;
 mod purge;
+mod recent;
 mod search;
 mod tallies;
+mod upgrade;
 mod warnings;
 
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 
-use self::file::{BLOCK_ENTRIES, Coverage};
+use self::entry::RunEntry;
+pub(super) use self::entry::{BatchEntry, Entry, RUNS_MAX, entries_of};
+pub(super) use self::erase::ErasedRecords;
+use self::file::Coverage;
 pub(super) use self::file::{IndexFile, merge};
 pub(super) use self::holes::{Hole, HoleCause};
 pub(super) use self::purge::Purge;
+use self::recent::Recent;
 pub(super) use self::search::{BatchAddress, Batches, WantedStream};
 use self::tallies::Tallies;
 pub(super) use self::tallies::prorate_from;
@@ -40,9 +50,8 @@ use crate::disk::Disk;
 use crate::format::batch::{BatchHeader, ProducerRun};
 use crate::format::bytes::to_u64;
 use crate::format::stream_runs::StreamRun;
-use crate::sync::plain::Mutex;
 use crate::wal::scan::LogPosition;
-use crate::{Lsn, LsnRange, layout};
+use crate::{Lsn, LsnRange};
 
 /// The entries in memory are written to a file when there are this many.
 const ENTRIES_IN_MEMORY: usize = 1 << 16;
@@ -53,21 +62,13 @@ const FILES_MERGED: usize = 8;
 /// A file of this level covers about 8 GiB of batches. Such files are merged only if they are
 /// nearly empty, as after compaction. This limits the cost of a merge, and of a rebuild.
 const LEVEL_MAX: u32 = 3;
-
-layout! {
-    /// Points to a batch with records of a stream. `sequence` is the first of those records.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-    pub(super) struct Entry {
-        pub(super) stream_id: u64,
-        pub(super) sequence: u64,
-        /// The first LSN of the batch.
-        pub(super) lsn: u64,
-        /// The byte offset of the batch in its segment.
-        pub(super) offset: u64,
-    }
-}
+/// Older files are opened for each search.
+const OPEN_FILES_MAX: usize = 32;
+/// A file between two holes is written only if it has more entries than this.
+const TINY_FILE_ENTRIES: u64 = 127;
 
 /// A search for the batches of one stream.
+#[derive(Clone)]
 pub(super) struct Query {
     pub(super) stream_id: Lsn,
     /// The first record of interest.
@@ -119,14 +120,13 @@ pub(super) struct Index {
     files: Vec<Arc<IndexFile>>,
     /// Oldest first, without overlaps.
     holes: Vec<Hole>,
-    /// The entries after the files, in the order of the log. A stream may have several for a batch.
-    recent: Vec<Entry>,
-    /// The start of the part of the log that `recent` covers.
+    recent: Recent,
+    /// The start of the part of the log after all files and holes.
     recent_lsn: Lsn,
-    /// The estimated size of the stream records that `recent` covers, including length prefixes and
+    /// The estimated size of the stream records from `recent_lsn` on, including length prefixes and
     /// runs.
     recent_bytes: u64,
-    /// The length of the batches that `recent` covers.
+    /// The length of the batches from `recent_lsn` on.
     recent_batch_bytes: u64,
     pub(super) tallies: Tallies,
     /// The end of the batches that the index covers.
@@ -135,30 +135,41 @@ pub(super) struct Index {
     obsolete_files: Vec<String>,
     /// The number of files when a merge failed. The merge is retried when that number changes.
     file_count_at_failed_merge: usize,
-    /// Held during each step of a rebuild, while the index itself is unlocked.
-    pub(super) rebuild_turn: Arc<Mutex<()>>,
     pub(super) warnings: Warnings,
 }
 
 impl Index {
+    /// An empty index for the log from `lsn` on.
+    pub(super) fn starting_at(lsn: Lsn) -> Index {
+        let mut index = Index::default();
+        index.restart(lsn);
+        index
+    }
+
     /// Opens the index files that cover parts of the log from `first_lsn` on. All other index
     /// files become obsolete. `log_contains` returns whether the log contains a position, which
     /// detects files that are stale after a truncation.
     pub(super) fn open(
-        disk: &dyn Disk,
+        shared_disk: &Arc<dyn Disk>,
         log_id: u128,
         first_lsn: Lsn,
         log_contains: impl Fn(LogPosition) -> bool,
     ) -> io::Result<Index> {
         let mut index = Index::default();
         let mut candidates = Vec::new();
-        for name in disk.names()? {
-            if !matches!(classify(&name), Name::StreamIndex(..)) {
-                continue;
-            }
+        let disk = &**shared_disk;
+        let mut names = disk.names()?;
+        names.retain(|name| matches!(classify(name), Name::StreamIndex(..)));
+        names.sort_unstable();
+        for name in names.into_iter().rev() {
             match IndexFile::open(disk, &name, log_id) {
                 Ok(Some(file)) if file.end.lsn > first_lsn && log_contains(file.end) => {
-                    candidates.push(file);
+                    let stays_open = candidates.len() < OPEN_FILES_MAX;
+                    candidates.push(if stays_open {
+                        file
+                    } else {
+                        file.closed(shared_disk, log_id)
+                    });
                     continue;
                 }
                 Ok(Some(_)) => {}
@@ -204,7 +215,7 @@ impl Index {
 
     /// Discards all entries and files. The index is then rebuilt from this LSN on.
     pub(super) fn restart(&mut self, lsn: Lsn) {
-        self.recent.clear();
+        self.recent = Recent::default();
         self.tallies = Tallies::default();
         self.holes.clear();
         self.recent_bytes = 0;
@@ -214,26 +225,25 @@ impl Index {
         self.obsolete_files.extend(self.files.drain(..).map(|file| file.name.clone()));
     }
 
-    /// Adds the next batch. `bytes` is the total size of the batch's stream records.
-    pub(super) fn add(&mut self, header: &BatchHeader, runs: &[ProducerRun], bytes: u64) {
+    /// Adds the next batch, with its [`entries_of`]. `bytes` is the size of its stream records.
+    pub(super) fn add(
+        &mut self,
+        header: &BatchHeader,
+        runs: &[ProducerRun],
+        entries: &[RunEntry],
+        bytes: u64,
+    ) {
         if header.is_compacted() && header.base_lsn < self.end.lsn {
             // The index ends in the gap of this batch, and so has its records.
             self.end = LogPosition::after(header);
             return;
         }
-        let mut records = 0;
-        for run in runs {
-            let Some(StreamRun::Records { stream_id, first_sequence }) = StreamRun::of(run) else {
-                continue;
-            };
-            self.recent.push(Entry {
-                stream_id: stream_id.get(),
-                sequence: first_sequence,
-                lsn: header.base_lsn.get(),
-                offset: header.offset,
-            });
-            records += u64::from(run.record_count);
-        }
+        self.recent.extend(entries);
+        let records: u64 = runs
+            .iter()
+            .filter(|run| matches!(StreamRun::of(run), Some(StreamRun::Records { .. })))
+            .map(|run| u64::from(run.record_count))
+            .sum();
 
         // Attribute the payload to streams in proportion to their number of records. `max(1)`
         // avoids a division by zero for a batch without records.
@@ -253,70 +263,14 @@ impl Index {
         self.remove_holes_in(&(Lsn::NONE..first_lsn));
     }
 
-    /// Returns the entry of the batch that may contain the queried record, and the following
-    /// entries of the stream, in order. The caller checks for holes between them.
-    pub(super) fn find(&self, query: &Query) -> Result<Vec<Entry>, BadFile> {
-        let stream_id = query.stream_id.get();
-        let entries_max = query.entries_max;
-        let mut matches = Vec::new();
-
-        let first_file = self.files.partition_point(|file| file.end.lsn <= query.lsns.start);
-        for file in &self.files[first_file..] {
-            if file.start_lsn >= query.lsns.end {
-                break;
-            }
-            let entries = file
-                .find(stream_id, query.key, entries_max)
-                .map_err(|error| BadFile { file: Arc::clone(file), error })?;
-            let Some(first) = entries.first() else {
-                continue;
-            };
-            if !query.key.is_before(first) {
-                // This file has an entry at or before the record, so all matches from earlier files
-                // precede the record. Replace them.
-                matches = entries;
-            } else if matches.len() >= entries_max {
-                return Ok(matches);
-            } else {
-                matches.extend(entries.into_iter().take(entries_max - matches.len()));
-            }
-        }
-
-        for entry in self.recent_entries_in(&query.lsns) {
-            // In memory, a batch has an entry for each run of the stream. The first one counts.
-            let is_same_batch = matches.last().is_some_and(|last| last.lsn == entry.lsn);
-            if entry.stream_id != stream_id || is_same_batch {
-                continue;
-            }
-            // As for the files above, an entry at or before the record replaces earlier matches.
-            if !query.key.is_before(entry) {
-                matches.clear();
-            } else if matches.len() >= entries_max {
-                break;
-            }
-            matches.push(*entry);
-        }
-        Ok(matches)
-    }
-
-    /// The entries in memory for the batches that overlap `lsns`.
-    fn recent_entries_in(&self, lsns: &LsnRange) -> &[Entry] {
-        // The range may begin in the middle of a batch.
-        let started_count = self.recent.partition_point(|entry| entry.lsn <= lsns.start.get());
-        let first_batch_lsn = self.recent[..started_count].last().map_or(0, |entry| entry.lsn);
-
-        let start = self.recent.partition_point(|entry| entry.lsn < first_batch_lsn);
-        let end = self.recent.partition_point(|entry| entry.lsn < lsns.end.get());
-        self.recent.get(start..end).unwrap_or_default()
-    }
-
     pub(super) fn has_recent_entries(&self) -> bool {
-        !self.recent.is_empty()
+        !self.recent.unsealed().is_empty()
     }
 
     /// Whether the batches after the last file are enough for another file.
     pub(super) fn is_file_due(&self) -> bool {
-        self.recent.len() >= ENTRIES_IN_MEMORY || self.recent_batch_bytes >= FILE_BATCH_BYTES
+        self.recent.unsealed().len() >= ENTRIES_IN_MEMORY
+            || self.recent_batch_bytes >= FILE_BATCH_BYTES
     }
 
     /// Turns the newest entries into a file, which stays in memory until it is written.
@@ -324,10 +278,7 @@ impl Index {
         if self.recent_lsn >= self.end.lsn {
             return;
         }
-        let mut entries = std::mem::take(&mut self.recent);
-        entries.sort_unstable();
-        entries.dedup_by_key(|entry| (entry.stream_id, entry.lsn));
-
+        let entries = self.recent.seal();
         let coverage = Coverage {
             start_lsn: self.recent_lsn,
             end: self.end,
@@ -346,7 +297,7 @@ impl Index {
         self.files
             .iter()
             .filter(|file| file.is_in_memory() && file.start_lsn >= from_lsn)
-            .filter(|file| file.entries > to_u64(BLOCK_ENTRIES) || !self.is_between_holes(file))
+            .filter(|file| file.entries > TINY_FILE_ENTRIES || !self.is_between_holes(file))
             .cloned()
             .collect()
     }
@@ -371,7 +322,28 @@ impl Index {
 
     /// The names of the files that the caller should remove.
     pub(super) fn take_obsolete_files(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.obsolete_files)
+        let mut names = std::mem::take(&mut self.obsolete_files);
+        names.retain(|name| !self.uses_name(name));
+        names
+    }
+
+    /// Whether a written file of the index has this name.
+    pub(super) fn uses_name(&self, name: &str) -> bool {
+        self.files.iter().any(|file| !file.is_in_memory() && file.name == name)
+    }
+
+    /// The oldest file that ends after the start of `lsns`, if it begins before their end.
+    pub(super) fn first_file_in(&self, lsns: &LsnRange) -> Option<Arc<IndexFile>> {
+        let file = self.files.iter().find(|file| file.end.lsn > lsns.start)?;
+        (file.start_lsn < lsns.end).then(|| Arc::clone(file))
+    }
+
+    /// Closes all but the newest files. No other thread may be rewriting a file.
+    pub(super) fn close_old_files(&mut self, disk: &Arc<dyn Disk>, log_id: u128) {
+        let open = self.files.iter_mut().rev().filter(|file| file.has_descriptor());
+        for file in open.skip(OPEN_FILES_MAX) {
+            *file = Arc::new(file.closed(disk, log_id));
+        }
     }
 
     /// Records that a merge has failed. No merge is tried until the number of files changes.
@@ -402,11 +374,11 @@ impl Index {
     }
 }
 
-/// Whether files have the same level, no hole between them, and are not too large.
+/// Whether files have the same level, no hole between them, and are not too large or outdated.
 fn can_merge(files: &[Arc<IndexFile>]) -> bool {
     let level = files[0].level;
     let entries: u64 = files.iter().map(|file| file.entries).sum();
-    files.iter().all(|file| file.level == level)
+    files.iter().all(|file| file.level == level && !file.is_outdated())
         && files.windows(2).all(|pair| pair[0].end.lsn >= pair[1].start_lsn)
         && (level < LEVEL_MAX || entries <= to_u64(ENTRIES_IN_MEMORY))
 }

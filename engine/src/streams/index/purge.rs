@@ -6,16 +6,16 @@
 //!     Test: `the_index_loses_its_dead_entries`.
 //!  PURGE-2. A file is rewritten only if half of its entries go.
 //!
-//! Bounds: one block of the file, and the living records of the round.
+//! Bounds: some blocks of the file, and the living records of the round.
 //! Crash: leaves the old or the new file, which have the same name.
 
 use std::io;
 use std::iter::from_fn;
 use std::sync::Arc;
 
-use super::file::{Coverage, IndexFile};
+use super::file::{Coverage, IndexFile, run_entries};
 use super::tallies::RUN_BYTES_PER_ENTRY;
-use super::{Entry, Index};
+use super::{BatchEntry, Index, RunEntry};
 use crate::Lsn;
 use crate::disk::Disk;
 use crate::format::living::LivingRecords;
@@ -51,10 +51,15 @@ impl Purge {
         &self,
         disk: &dyn Disk,
         log_id: u128,
-        file: &IndexFile,
+        file: &Arc<IndexFile>,
     ) -> io::Result<Option<IndexFile>> {
+        if file.is_outdated() {
+            // Its replacement is built from the compacted segments.
+            return Ok(None);
+        }
+        let file = file.opened()?;
         let living_count =
-            self.living_entries(file).try_fold(0_u64, |count, entry| entry.map(|_| count + 1))?;
+            self.living_entries(&file).try_fold(0_u64, |count, entry| entry.map(|_| count + 1))?;
         let dead_count = file.entries.saturating_sub(living_count);
         if dead_count == 0 || dead_count < living_count {
             return Ok(None);
@@ -66,12 +71,12 @@ impl Purge {
             // An open subtracts the runs of the entries that the file has.
             bytes: file.bytes.saturating_sub(dead_count * RUN_BYTES_PER_ENTRY),
         };
-        IndexFile::write(disk, log_id, coverage, self.living_entries(file)).map(Some)
+        IndexFile::write(disk, log_id, coverage, self.living_entries(&file)).map(Some)
     }
 
-    fn living_entries(&self, file: &IndexFile) -> impl Iterator<Item = io::Result<Entry>> {
-        let mut entries = file.iter().peekable();
-        from_fn(move || {
+    fn living_entries(&self, file: &IndexFile) -> impl Iterator<Item = io::Result<RunEntry>> {
+        let mut entries = file.batches().peekable();
+        run_entries(from_fn(move || {
             loop {
                 let entry = entries.next()?;
                 let next = entries.peek().and_then(|next| next.as_ref().ok());
@@ -79,11 +84,11 @@ impl Purge {
                     return Some(entry);
                 }
             }
-        })
+        }))
     }
 
     /// `next` is the following entry of the file. Only that tells where the records of `entry` end.
-    fn is_dead(&self, entry: &Entry, next: Option<&Entry>) -> bool {
+    fn is_dead(&self, entry: &BatchEntry, next: Option<&BatchEntry>) -> bool {
         let end_sequence = match next {
             Some(next) if next.stream_id == entry.stream_id => next.sequence,
             _ => u64::MAX,
@@ -97,6 +102,7 @@ impl Purge {
 mod tests {
     use super::*;
     use crate::disk::sim::SimDisk;
+    use crate::streams::index::Entry;
     use crate::wal::scan::LogPosition;
 
     /// A purge below `end_lsn`, by a checkpoint at LSN 10 in which all records are dead.
@@ -116,7 +122,7 @@ mod tests {
         let end = LogPosition { lsn: Lsn::new(6), ..LogPosition::START };
         let coverage = Coverage { start_lsn: Lsn::FIRST, end, level: 0, bytes: 0 };
         let entries = (2..6).map(|lsn| Entry { stream_id: 1, sequence: lsn, lsn, offset: 0 });
-        let file = IndexFile::in_memory(coverage, entries.collect());
+        let file = Arc::new(IndexFile::in_memory(coverage, entries.map(RunEntry::from).collect()));
         let disk = SimDisk::new(1);
 
         assert!(purge_below(3).rewrite(&disk, 7, &file).unwrap().is_none());

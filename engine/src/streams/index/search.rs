@@ -7,20 +7,23 @@
 //!  SEARCH-1. A result has every batch with records of the wanted streams from the start of the
 //!     search up to [`Batches::end_lsn`]. Test: `a_prefix_read_equals_a_scan`.
 //!
-//! Bounds: memory for one block of a file, the requested number of batches, and one batch address
+//! Bounds: memory for some blocks of a file, the requested number of batches, and one batch address
 //! for each wanted stream.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use super::file::{BLOCK_BYTES, BLOCK_ENTRIES, IndexFile};
+use super::file::IndexFile;
+use super::recent::overlapping;
 use super::{Entry, Index, Key};
 use crate::format::bytes::to_u64;
 use crate::{Lsn, LsnRange};
 
 /// One search copies about this many entries from memory, while the index is locked.
 const RECENT_ENTRIES_MAX: usize = 2048;
+/// The lookup of one stream in a file returns at most this many batches.
+const BATCHES_PER_LOOKUP: usize = 127;
 
 /// A stream whose batches are searched for.
 #[derive(Clone, Debug)]
@@ -72,11 +75,13 @@ impl Index {
         let start = lsns.start;
         if (self.recent_lsn..self.end.lsn).contains(&start) {
             let mut end = lsns.end.min(self.end.lsn);
-            let first_later = self.recent.partition_point(|entry| entry.lsn <= start.get());
-            if let Some(entry) = self.recent.get(first_later + RECENT_ENTRIES_MAX) {
-                end = end.min(Lsn::new(entry.lsn));
+            let recent = self.recent.unsealed();
+            let first_later = recent.partition_point(|next| next.entry.lsn <= start.get());
+            if let Some(next) = recent.get(first_later + RECENT_ENTRIES_MAX) {
+                end = end.min(Lsn::new(next.entry.lsn));
             }
-            let entries = self.recent_entries_in(&(start..end)).to_vec();
+            let wanted = &recent[overlapping(recent, &(start..end))];
+            let entries = wanted.iter().map(|next| next.entry).collect();
             return Some(Part { source: Source::Recent(entries), lsns: start..end });
         }
 
@@ -111,7 +116,7 @@ impl Part {
     pub(in crate::streams) fn search_bytes(&self, stream_count: usize) -> u64 {
         match &self.source {
             Source::File(file) => {
-                lookup_blocks(file, stream_count).min(file.block_count()) * to_u64(BLOCK_BYTES)
+                lookup_blocks(file, stream_count).min(file.block_count()) * file.block_bytes()
             }
             Source::Recent(_) => 0,
         }
@@ -138,11 +143,13 @@ impl Part {
                 }
             }
             Source::File(file) if lookup_blocks(file, streams.len()) < file.block_count() => {
-                search.look_up_each_stream(file)?;
+                let file = file.opened()?;
+                search.look_up_each_stream(&file)?;
             }
             Source::File(file) => {
-                for entry in file.iter() {
-                    search.add_entry(&entry?);
+                let file = file.opened()?;
+                for next in file.iter() {
+                    search.add_entry(&next?.entry);
                 }
             }
         }
@@ -150,8 +157,8 @@ impl Part {
     }
 }
 
-/// The blocks that are read if each stream is looked up separately: a binary search, and two blocks
-/// with the entries.
+/// The cost in blocks if each stream is looked up separately: one for each step of a binary search,
+/// and two with the entries.
 fn lookup_blocks(file: &IndexFile, stream_count: usize) -> u64 {
     let search_blocks = file.block_count().next_power_of_two().ilog2();
     to_u64(stream_count) * u64::from(search_blocks + 2)
@@ -173,8 +180,8 @@ impl Search<'_> {
     fn look_up_each_stream(&mut self, file: &IndexFile) -> io::Result<()> {
         for stream in self.streams {
             let start = self.start_of(stream);
-            let entries = file.find(stream.id.get(), Key::Lsn(start), BLOCK_ENTRIES)?;
-            if let Some(last) = entries.get(BLOCK_ENTRIES - 1) {
+            let entries = file.find(stream.id.get(), Key::Lsn(start), BATCHES_PER_LOOKUP)?;
+            if let Some(last) = entries.get(BATCHES_PER_LOOKUP - 1) {
                 // The stream may have more batches than the lookup has returned.
                 self.lsns.end = self.lsns.end.min(Lsn::new(last.lsn));
             }

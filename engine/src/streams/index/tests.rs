@@ -38,9 +38,19 @@ fn query(stream_id: u64, sequence: u64, entries_max: usize) -> Query {
     }
 }
 
+fn shared(disk: &SimDisk) -> Arc<dyn Disk> {
+    Arc::new(disk.clone())
+}
+
+/// Adds a batch of empty records.
+fn add(index: &mut Index, header: &BatchHeader, runs: &[ProducerRun]) {
+    let header = BatchHeader { payload_bytes: 4 * header.record_count, ..header.clone() };
+    index.add(&header, runs, &entries_of(&header, &[0; 512], runs), 0);
+}
+
 /// Writes and merges files as the background work does.
 fn write(index: &mut Index, disk: &SimDisk, due: usize) {
-    if index.recent.len() < due {
+    if index.recent.unsealed().len() < due {
         return;
     }
     index.seal();
@@ -54,7 +64,7 @@ fn write(index: &mut Index, disk: &SimDisk, due: usize) {
     index.obsolete_files.drain(..).for_each(|name| disk.remove(&name).unwrap());
 }
 
-/// INDEX-1.
+/// INDEX-1, RECENT-1.
 #[test]
 fn every_record_is_found() {
     let disk = SimDisk::new(1);
@@ -81,7 +91,7 @@ fn every_record_is_found() {
             *next += u64::from(count);
             at += count;
         }
-        index.add(&header(lsn, at), &runs, 0);
+        add(&mut index, &header(lsn, at), &runs);
         lsn += u64::from(at);
         write(&mut index, &disk, 300);
     }
@@ -90,9 +100,9 @@ fn every_record_is_found() {
             for sequence in (0..*end).step_by(7) {
                 let of_record = batches.partition_point(|(first, _)| *first <= sequence) - 1;
                 for max in [1, 5, 10_000] {
-                    let found = index.find(&query(*id, sequence, max)).unwrap();
-                    let mut found: Vec<_> = found.iter().map(|e| e.lsn).collect();
-                    found.dedup();
+                    let found = index.look_up(&query(*id, sequence, max)).take_entries().unwrap();
+                    assert!(found[0].end_sequence().unwrap() > sequence);
+                    let found: Vec<_> = found.iter().map(|e| e.lsn).collect();
                     let expected: Vec<u64> = batches[of_record..]
                         .iter()
                         .map(|(_, lsn)| *lsn)
@@ -107,13 +117,13 @@ fn every_record_is_found() {
     check(&index);
     assert!(index.files.len() > 3 && index.files.iter().any(|file| file.level > 0));
     write(&mut index, &disk, 1);
-    let reopened = Index::open(&disk, 7, Lsn::FIRST, |_| true).unwrap();
+    let reopened = Index::open(&shared(&disk), 7, Lsn::FIRST, |_| true).unwrap();
     assert_eq!((reopened.end, &reopened.obsolete_files), (index.end, &vec![]));
     check(&reopened);
     assert_eq!(disk.files().len(), reopened.files.len());
     // A file that leads to records of another log is of no use, and leaves a hole.
     let second = reopened.files[1].end;
-    let cut = Index::open(&disk, 7, Lsn::FIRST, |end| end != second).unwrap();
+    let cut = Index::open(&shared(&disk), 7, Lsn::FIRST, |end| end != second).unwrap();
     assert_eq!((cut.files.len(), cut.obsolete_files.len()), (reopened.files.len() - 1, 1));
     assert_eq!(cut.holes[0].lsns, reopened.files[1].start_lsn..second.lsn);
 }
@@ -125,16 +135,18 @@ fn a_damaged_file_is_noticed() {
     index.restart(Lsn::FIRST);
     for lsn in 1..500 {
         let run = StreamRun::Records { stream_id: Lsn::new(1), first_sequence: lsn }.over(0, 1);
-        index.add(&header(lsn, 1), &[run], 0);
+        add(&mut index, &header(lsn, 1), &[run]);
     }
     write(&mut index, &disk, 1);
     let name = disk.files().remove(0);
-    let find = |index: &Index| index.find(&query(1, 400, 10)).map(|found| found.len());
+    let index = Index::open(&shared(&disk), 7, Lsn::FIRST, |_| true).unwrap();
+    let find =
+        |index: &Index| index.look_up(&query(1, 400, 10)).take_entries().map(|found| found.len());
     assert_eq!(find(&index).unwrap(), 10);
-    disk.flip_bit(&name, 8 * (4 * 4096 + 9));
+    disk.flip_bit(&name, 8 * (4096 + 21 * 1024 + 9));
     find(&index).unwrap_err();
     disk.flip_bit(&name, 8 * 9);
-    let opened = Index::open(&disk, 7, Lsn::FIRST, |_| true).unwrap();
+    let opened = Index::open(&shared(&disk), 7, Lsn::FIRST, |_| true).unwrap();
     assert_eq!((opened.files.len(), opened.obsolete_files), (0, vec![name]));
 }
 
@@ -145,12 +157,12 @@ fn a_merged_file_survives_a_power_cut() {
     index.restart(Lsn::FIRST);
     for lsn in 1..=8 {
         let run = StreamRun::Records { stream_id: Lsn::new(1), first_sequence: lsn }.over(0, 1);
-        index.add(&header(lsn, 1), &[run], 0);
+        add(&mut index, &header(lsn, 1), &[run]);
         write(&mut index, &disk, 1);
     }
     disk.restart_losing_all();
-    let opened = Index::open(&disk, 7, Lsn::FIRST, |_| true).unwrap();
-    assert_eq!(opened.find(&query(1, 1, 10)).unwrap().len(), 8);
+    let opened = Index::open(&shared(&disk), 7, Lsn::FIRST, |_| true).unwrap();
+    assert_eq!(opened.look_up(&query(1, 1, 10)).take_entries().unwrap().len(), 8);
 }
 
 #[test]
@@ -161,7 +173,7 @@ fn large_files_and_files_around_a_hole_are_not_merged() {
             let start_lsn = Lsn::new(10 * number);
             let end = LogPosition { lsn: start_lsn.plus(lsn_count), ..LogPosition::START };
             let coverage = Coverage { start_lsn, end, level, bytes: 0 };
-            Arc::new(IndexFile::in_memory(coverage, vec![entry; entry_count]))
+            Arc::new(IndexFile::in_memory(coverage, vec![RunEntry::from(entry); entry_count]))
         };
         (1..=8).map(file).collect()
     };
@@ -169,4 +181,23 @@ fn large_files_and_files_around_a_hole_are_not_merged() {
     assert!(!can_merge(&files(LEVEL_MAX, 9000, 10)));
     assert!(can_merge(&files(LEVEL_MAX, 5, 10)));
     assert!(!can_merge(&files(0, 5, 9)));
+}
+
+#[test]
+fn only_the_newest_files_stay_open() {
+    let disk = SimDisk::new(1);
+    let mut index = Index::starting_at(Lsn::FIRST);
+    for lsn in 1..=50 {
+        let run = StreamRun::Records { stream_id: Lsn::new(1), first_sequence: lsn }.over(0, 1);
+        add(&mut index, &header(lsn, 1), &[run]);
+        index.seal();
+    }
+    for file in index.unwritten_files(Lsn::NONE) {
+        index.replace_written(&file, file.save(&disk, 7).unwrap());
+    }
+    index.close_old_files(&shared(&disk), 7);
+    for index in [index, Index::open(&shared(&disk), 7, Lsn::FIRST, |_| true).unwrap()] {
+        assert_eq!(index.files.iter().filter(|file| file.has_descriptor()).count(), OPEN_FILES_MAX);
+        assert_eq!(index.look_up(&query(1, 3, 100)).take_entries().unwrap().len(), 48);
+    }
 }

@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::missed::MissedRecord;
+use super::runs::read_runs;
 use crate::error::{ReadError, is_file_content_error};
 use crate::format::batch::BatchHeader;
 use crate::read::{Records, View};
@@ -18,10 +19,10 @@ use crate::record::BatchBytes;
 use crate::segment::batches::read_batch;
 use crate::streams::batch::{StreamRecord, for_each_record};
 use crate::streams::error::StreamError;
-use crate::streams::index::{BatchAddress, Entry, Hole, HoleCause, Key, Query};
+use crate::streams::index::{BatchAddress, BatchEntry, Entry, Hole, HoleCause, Key, Query};
 use crate::streams::shared::Streams;
 use crate::streams::shared::indexing::{
-    INDEX_WAIT_MS, can_rebuild, has_impatient_readers, index_error, lock_for_read, rebuilding_error,
+    INDEX_WAIT_MS, can_rebuild, has_impatient_readers, index_error, rebuilding_error,
 };
 use crate::streams::table::Stream;
 use crate::{Lsn, LsnRange};
@@ -29,7 +30,7 @@ use crate::{Lsn, LsnRange};
 /// The result of [`Streams::search_index`].
 pub(in crate::streams) struct Found {
     /// Consecutive batches of the stream: no unindexed one lies between them.
-    pub(in crate::streams) entries: Vec<Entry>,
+    pub(in crate::streams) entries: Vec<BatchEntry>,
     /// Set if the queried record may be in a batch that cannot be read. `entries` then has at most
     /// the last batch before that record.
     pub(in crate::streams) damage: Option<ReadError>,
@@ -69,7 +70,7 @@ impl BatchRecords {
 }
 
 impl Streams {
-    /// Runs [`Index::find`](crate::streams::index::Index::find) on an index that is up to date.
+    /// Finds the batch that may have the queried record, and the following ones of its stream.
     /// Rebuilds the holes that may have the queried record, and no others.
     pub(in crate::streams) fn search_index(&self, query: &Query) -> Result<Found, StreamError> {
         let view = self.view();
@@ -124,15 +125,11 @@ impl Streams {
         query: &Query,
         bad_files: &mut Vec<String>,
     ) -> Result<Candidates, StreamError> {
-        let mut index = lock_for_read(view, &self.index)?;
-        if index.end_lsn() < query.lsns.end {
-            // Extend the index to the commit LSN and not only to the end of the query, which may
-            // lie inside a batch. Only whole batches are indexed.
-            self.extend_index(&mut index, view, self.committed_lsn())?;
-        }
-        let mut entries = loop {
-            let bad = match index.find(query) {
-                Ok(entries) => break entries,
+        self.index_up_to(view, query.lsns.end)?;
+        let (lookup, mut entries) = loop {
+            let mut lookup = self.index.lock().look_up(query);
+            let bad = match lookup.take_entries() {
+                Ok(entries) => break (lookup, entries),
                 Err(bad) => bad,
             };
             // A file that is damaged again after its rebuild would be rebuilt without end.
@@ -140,7 +137,7 @@ impl Streams {
                 return Err(index_error(bad.error));
             }
             bad_files.push(bad.file.name.clone());
-            index.discard(view.disk(), &bad.file, &bad.error);
+            self.index.lock().discard(view.disk(), &bad.file, &bad.error);
         };
 
         // The record lies between the last entry at or before it, and the next entry.
@@ -155,16 +152,16 @@ impl Streams {
             let later_lsn = Lsn::new(later.lsn);
             lsns.end = lsns.end.min(later_lsn);
             // The search that continues after these entries examines the next hole.
-            if let Some(hole) = index.holes_in(&(later_lsn..Lsn::MAX)).first() {
+            if let Some(hole) = lookup.holes_in(&(later_lsn..Lsn::MAX)).first() {
                 entries.retain(|entry| entry.lsn <= hole.lsns.start.max(later_lsn).get());
             }
         }
-        let found = Found { entries, damage: None, is_complete: index.end_lsn() >= query.lsns.end };
-        Ok(Candidates { found, holes: index.holes_in(&lsns).to_vec() })
+        let found = Found { entries, damage: None, is_complete: lookup.end_lsn >= query.lsns.end };
+        Ok(Candidates { found, holes: lookup.holes_in(&lsns).to_vec() })
     }
 
     /// Whether the batch of an entry is known to have the record that a query asks for.
-    fn has_queried_record(&self, entry: &Entry, query: &Query) -> bool {
+    fn has_queried_record(&self, entry: &BatchEntry, query: &Query) -> bool {
         if query.key.is_before(entry) {
             return false;
         }
@@ -245,7 +242,7 @@ impl Streams {
     }
 
     /// A lower bound for the number that follows the records of an entry that are before `lsn`.
-    fn sequence_after(&self, entry: &Entry, lsn: Lsn) -> u64 {
+    fn sequence_after(&self, entry: &BatchEntry, lsn: Lsn) -> u64 {
         let Ok(batch) = self.read_records(Lsn::new(entry.stream_id), entry) else {
             return entry.sequence;
         };
@@ -287,10 +284,13 @@ impl Streams {
     }
 
     /// The number of the first record at or after `lsn` among those that an entry points to.
-    fn first_sequence_from(&self, entry: &Entry, lsn: Lsn) -> Result<Option<u64>, ReadError> {
+    fn first_sequence_from(&self, entry: &BatchEntry, lsn: Lsn) -> Result<Option<u64>, ReadError> {
         if entry.lsn >= lsn.get() {
             // The batch would not tell: compaction may have removed the record.
             return Ok(Some(entry.sequence));
+        }
+        if entry.end_lsn().is_some_and(|end_lsn| end_lsn <= lsn.get()) {
+            return Ok(None);
         }
         let records = match self.read_records(Lsn::new(entry.stream_id), entry) {
             Ok(batch) => batch.records,
@@ -377,9 +377,14 @@ impl Streams {
     pub(in crate::streams) fn read_records(
         &self,
         stream_id: Lsn,
-        entry: &Entry,
+        entry: &BatchEntry,
     ) -> Result<BatchRecords, ReadError> {
-        let (header, batch) = self.read_batch(entry.into())?;
+        if entry.stream_id == stream_id.get()
+            && let Some(records) = read_runs(&self.view(), entry)
+        {
+            return Ok(records);
+        }
+        let (header, batch) = self.read_batch(BatchAddress::from(&entry.entry))?;
         BatchRecords::of(&header, &batch, stream_id)
     }
 

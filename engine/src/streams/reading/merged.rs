@@ -10,10 +10,11 @@ use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
 
 use super::StreamRecords;
 use super::lookup::BatchRecords;
+use super::runs::is_cached;
 use crate::Lsn;
 use crate::streams::batch::{StreamRecord, for_each_record};
 use crate::streams::error::StreamError;
-use crate::streams::index::Entry;
+use crate::streams::index::{Entry, RUNS_MAX};
 
 /// How [`read_merged`] continues after a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,19 +49,43 @@ pub fn read_merged(
 
     let mut errors = Vec::new();
     let mut shared = None;
-    while let Some(Reverse((_, index))) = queue.pop() {
-        let reader = &mut readers[index];
-        reader.take_shared_batch(&mut shared, &wanted);
-        match reader.visit_batch(|record| visit(index, record)) {
-            Ok(MergeStep::Continue) => queue.push(Reverse((reader.next_batch_lsn(), index))),
-            Ok(MergeStep::EndStream) => {}
-            Ok(MergeStep::EndAll) => break,
-            Err(error) => errors.push((index, error)),
+    while let Some(Reverse((lsn, first))) = queue.pop() {
+        let mut group = vec![first];
+        while let Some(&Reverse((next_lsn, index))) = queue.peek()
+            && next_lsn == lsn
+        {
+            group.push(index);
+            queue.pop();
         }
-        // What is left would keep its batch in memory.
-        reader.buffer.clear();
+        let is_shared = is_worth_sharing(&readers, &group, Lsn::new(lsn));
+        for index in group {
+            let reader = &mut readers[index];
+            if is_shared {
+                reader.take_shared_batch(&mut shared, &wanted);
+            }
+            match reader.visit_batch(|record| visit(index, record)) {
+                Ok(MergeStep::Continue) => queue.push(Reverse((reader.next_batch_lsn(), index))),
+                Ok(MergeStep::EndStream) => {}
+                Ok(MergeStep::EndAll) => return errors,
+                Err(error) => errors.push((index, error)),
+            }
+            // What is left would keep its batch in memory.
+            reader.buffer.clear();
+        }
     }
     errors
+}
+
+/// Whether one read of the batch at `lsn` is cheaper than the reads of the runs of `group`.
+fn is_worth_sharing(readers: &[StreamRecords], group: &[usize], lsn: Lsn) -> bool {
+    let &[first, _, ..] = group else { return false };
+    let view = readers[first].streams.view();
+    let mut entries = group.iter().filter_map(|index| readers[*index].entries.front());
+    entries.clone().map(|entry| entry.runs.len()).sum::<usize>() > RUNS_MAX
+        || entries.any(|entry| !entry.has_places())
+        || is_cached(&view, lsn)
+        // The batch may be compacted, and then each reader would read all of it.
+        || view.segments().find(lsn).is_some_and(|segment| segment.packed_bytes().is_some())
 }
 
 impl StreamRecords {
@@ -70,7 +95,7 @@ impl StreamRecords {
         if self.entries.is_empty()
             && let Ok(Some(end)) = self.unread_end()
         {
-            let _ = self.search_entries(self.streams.committed_lsn().min(end.lsn));
+            let _ = self.search_entries(end);
         }
         self.entries.front().map_or(0, |entry| entry.lsn)
     }
@@ -78,7 +103,7 @@ impl StreamRecords {
     /// Fills the buffer from `shared`, after replacing that with this reader's next batch. If that
     /// fails, the reader reads the batch itself, and reports the error.
     fn take_shared_batch(&mut self, shared: &mut Option<SplitBatch>, wanted: &HashSet<Lsn>) {
-        let Some(entry) = self.entries.front().copied() else { return };
+        let Some(entry) = self.entries.front().map(|next| next.entry) else { return };
         if entry.lsn >= self.streams.committed_lsn().get() {
             return;
         }

@@ -10,6 +10,7 @@ pub(super) mod lookup;
 mod merged;
 mod missed;
 mod retained;
+mod runs;
 mod tail;
 pub(super) mod timestamp_search;
 
@@ -20,7 +21,7 @@ use self::lookup::BatchRecords;
 use self::missed::MissedRecord;
 use super::batch::StreamRecord;
 use super::error::StreamError;
-use super::index::{Entry, Key, Query};
+use super::index::{BatchEntry, Key, Query};
 use super::shared::Streams;
 use super::table::Extent;
 use crate::Lsn;
@@ -57,7 +58,7 @@ pub struct StreamRecords {
     /// No operation before this LSN has removed the next record.
     checked_lsn: Lsn,
     /// The index entries of the next batches to read.
-    entries: VecDeque<Entry>,
+    entries: VecDeque<BatchEntry>,
     /// Records that were read but not returned. The first ones may precede `next_sequence`.
     buffer: VecDeque<StreamRecord>,
     has_failed: bool,
@@ -260,7 +261,7 @@ impl StreamRecords {
                 // Retention has dropped all records, and the index may have forgotten them.
                 return Err(self.gap_error(self.next_sequence));
             }
-            let is_complete = self.search_entries(committed_lsn.min(end.lsn))?;
+            let is_complete = self.search_entries(end)?;
             if self.entries.is_empty() && end.lsn <= committed_lsn && is_complete {
                 if self.search_without_index(end.lsn)? {
                     return Ok(true);
@@ -285,15 +286,14 @@ impl StreamRecords {
         Ok(true)
     }
 
-    /// Looks up the next batches of the current extent below `end_lsn`. Returns whether the index
-    /// has reached that LSN.
-    fn search_entries(&mut self, end_lsn: Lsn) -> Result<bool, StreamError> {
-        let found = self.streams.search_index(&Query {
-            stream_id: self.current_extent().stream_id,
-            key: Key::Sequence(self.next_sequence),
-            lsns: self.from_lsn..end_lsn,
-            entries_max: ENTRIES_PER_SEARCH,
-        })?;
+    /// Looks up the next committed batches of the current extent. Returns whether the index has
+    /// covered all of them.
+    fn search_entries(&mut self, end: StreamEnd) -> Result<bool, StreamError> {
+        let is_in_flight = end.lsn > self.streams.committed_lsn();
+        if is_in_flight && self.would_search_files_in_vain(end) {
+            return Ok(false);
+        }
+        let found = self.streams.search_index(&self.query(end))?;
         if let Some(damage) = found.damage {
             // A record that is not committed is absent from the index for another reason.
             let committed = self.streams.committed_stream(&self.name);
@@ -305,11 +305,35 @@ impl StreamRecords {
         self.entries = found.entries.into();
         // The search may return the batch that was just read. Skip that entry.
         self.entries.retain(|entry| entry.lsn >= self.last_batch_end.get());
+        if is_in_flight {
+            // If the next record is not committed, the search has returned the batch before it.
+            let sequence = self.next_sequence;
+            self.entries.retain(|entry| entry.end_sequence().is_none_or(|after| sequence < after));
+        }
         Ok(found.is_complete)
     }
 
+    fn query(&self, end: StreamEnd) -> Query {
+        Query {
+            stream_id: self.current_extent().stream_id,
+            key: Key::Sequence(self.next_sequence),
+            lsns: self.from_lsn..self.streams.committed_lsn().min(end.lsn),
+            entries_max: ENTRIES_PER_SEARCH,
+        }
+    }
+
+    /// Whether the next record is not committed, and the entry of the one before is not in memory.
+    fn would_search_files_in_vain(&self, end: StreamEnd) -> bool {
+        let query = Query { entries_max: 1, ..self.query(end) };
+        if !self.streams.index.lock().look_up(&query).needs_files() {
+            return false;
+        }
+        let committed = self.streams.committed_streams(&[self.stream_id]).pop();
+        committed.is_some_and(|stream| stream.next_sequence <= self.next_sequence)
+    }
+
     /// Removes and returns the next index entry, if its batch begins before `end_lsn`.
-    fn pop_entry_before(&mut self, end_lsn: Lsn) -> Option<Entry> {
+    fn pop_entry_before(&mut self, end_lsn: Lsn) -> Option<BatchEntry> {
         if self.entries.front()?.lsn >= end_lsn.get() {
             return None;
         }

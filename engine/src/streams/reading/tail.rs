@@ -74,7 +74,7 @@ impl Reader for StreamRecords {
         if self.buffer.is_empty() && self.searched_lsn == self.streams.committed_lsn() {
             return Ok(NextRecord::Absent);
         }
-        // Even a cached batch may block, because the index is locked while its files are read.
+        // Even a cached batch may block, because the search for it may read the disk.
         Ok(NextRecord::OnDisk)
     }
 

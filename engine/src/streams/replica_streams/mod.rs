@@ -87,7 +87,7 @@ impl ReplicaStreams {
         let stored =
             StoredTable { checkpoint: log.newest_checkpoint()?, has_streams: log.has_streams() };
         let streams = Arc::new(Streams::open(view, log.shared().log_id, stored)?);
-        let compactor = Compactor::new(log.shared());
+        let compactor = Compactor::new(log.shared(), &streams);
         let streams = ReplicaStreams {
             log: log.clone(),
             retention: StreamRetention::new(log, &streams, &compactor),

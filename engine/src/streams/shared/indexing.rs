@@ -1,13 +1,16 @@
 //! Keeps the index of streams up to date: adds new batches, rebuilds holes, and writes, merges and
 //! purges files.
 //!
-//! Threads: any thread extends the index, under its lock, and rebuilds holes, without it. Only the
-//! background work calls [`Streams::write_index`], which also works without that lock.
+//! Threads: any thread extends the index and rebuilds holes. Only the background work calls
+//! [`Streams::write_index`]. The index is never locked while the disk is read: see [`IndexTurns`].
+
+mod rewriting;
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::rewriting::Upgrade;
 use super::Streams;
 use crate::Lsn;
 use crate::directory::files::remove_if_exists;
@@ -19,7 +22,7 @@ use crate::jobs::Job;
 use crate::read::{Records, View};
 use crate::streams::batch::stream_bytes;
 use crate::streams::error::StreamError;
-use crate::streams::index::{Hole, HoleCause, Index, IndexFile, Purge, merge};
+use crate::streams::index::{Hole, HoleCause, Index, IndexFile, Purge, entries_of, merge};
 use crate::sync::plain::{Mutex, MutexGuard};
 
 /// How long a client of a replica waits for the index, and how long the background work rebuilds
@@ -31,22 +34,40 @@ const BACKLOG_BYTES_MAX: u64 = 32 << 20;
 /// An extension that fills this many files writes them itself, to limit its memory.
 const UNWRITTEN_FILES_MAX: usize = 4;
 
+/// The locks that are held during slow work on the index. A thread waits for them in this order,
+/// and before it locks the index.
+#[derive(Debug, Default)]
+pub(super) struct IndexTurns {
+    /// Held while files of the index are written or replaced. No reader waits for it.
+    files: Mutex<Upgrade>,
+    /// Held during each step of the rebuild of a hole.
+    rebuild: Mutex<()>,
+    /// Held while batches are added. Only the readers of those batches wait for it.
+    extension: Mutex<()>,
+}
+
 impl Streams {
     /// Adds the newly committed batches to the index. This is cheap while they are still in memory.
     pub(in crate::streams) fn index_new_batches(&self) -> Result<(), ReadError> {
         let view = self.view();
-        let mut index = self.index.lock();
-        index.drop_before(view.first_lsn());
-        self.extend_index(&mut index, &view, self.committed_lsn())
+        let _turn = self.index_turns.extension.lock();
+        self.index.lock().drop_before(view.first_lsn());
+        self.extend_index(&view)
     }
 
-    /// Adds the batches from the end of the index up to `end_lsn`.
-    pub(in crate::streams) fn extend_index(
-        &self,
-        index: &mut Index,
-        view: &View,
-        end_lsn: Lsn,
-    ) -> Result<(), ReadError> {
+    /// Extends the index for a reader, unless it has reached `lsn`.
+    pub(in crate::streams) fn index_up_to(&self, view: &View, lsn: Lsn) -> Result<(), StreamError> {
+        if self.index.lock().end_lsn() >= lsn {
+            return Ok(());
+        }
+        let _turn = lock_for_read(view, &self.index_turns.extension)?;
+        Ok(self.extend_index(view)?)
+    }
+
+    /// Adds the committed batches after the end of the index. The caller has the turn for that.
+    fn extend_index(&self, view: &View) -> Result<(), ReadError> {
+        let end_lsn = self.committed_lsn();
+        let mut index = self.index.lock();
         if index.end_lsn() < view.first_lsn() {
             // The log has dropped batches before they were indexed.
             index.restart(view.first_lsn());
@@ -55,29 +76,36 @@ impl Streams {
         if let Some(lsn) = end_of_backlog(view, index.end_lsn(), end_lsn) {
             index.defer_to(lsn);
         }
-
+        if index.end_lsn() >= end_lsn {
+            return Ok(());
+        }
         let from_lsn = index.recent_lsn();
+        drop(index);
+
         let mut sealed_count = 0;
-        while index.end_lsn() < end_lsn && scan(index, view, Lsn::MAX, end_lsn)? == ScanEnd::FileDue
-        {
-            index.seal();
+        while scan(&self.index, view, Lsn::MAX, end_lsn)? == ScanEnd::FileDue {
+            self.index.lock().seal();
             sealed_count += 1;
-            if sealed_count >= UNWRITTEN_FILES_MAX {
-                self.try_write_files(index, view, from_lsn);
+            if sealed_count >= UNWRITTEN_FILES_MAX
+                && let Some(_turn) = self.index_turns.files.try_lock()
+            {
+                self.try_write_files(&self.index, view, from_lsn);
             }
         }
         Ok(())
     }
 
     /// Tries to write the files in memory from `from_lsn` on.
-    fn try_write_files(&self, index: &mut Index, view: &View, from_lsn: Lsn) {
+    fn try_write_files(&self, index: &Mutex<Index>, view: &View, from_lsn: Lsn) {
         // Only the process that writes the log may write index files.
         if matches!(view, View::Live(_)) {
-            remove_files(view.disk(), index.take_obsolete_files());
-            for file in index.unwritten_files(from_lsn) {
+            let obsolete = index.lock().take_obsolete_files();
+            remove_files(view.disk(), obsolete);
+            let unwritten = index.lock().unwritten_files(from_lsn);
+            for file in unwritten {
                 // After an error, the background work writes the file or reports why it cannot.
                 let Ok(written) = file.save(view.disk(), self.log_id) else { return };
-                index.replace_written(&file, written);
+                index.lock().replace_written(&file, written);
             }
         }
     }
@@ -111,18 +139,16 @@ impl Streams {
         view: &View,
         start_lsn: Lsn,
     ) -> Result<Lsn, StreamError> {
-        let turn = Arc::clone(&lock_for_read(view, &self.index)?.rebuild_turn);
-        let _turn = lock_for_read(view, &turn)?;
+        let _turn = lock_for_read(view, &self.index_turns.rebuild)?;
         let hole = self.index.lock().holes_in(&(start_lsn..start_lsn.next())).first().cloned();
         // Another thread may have done this step meanwhile.
         let Some(hole) = hole else { return Ok(start_lsn) };
 
-        let mut rebuilt = Index::default();
-        rebuilt.restart(start_lsn);
-        match scan(&mut rebuilt, view, hole.lsns.end, view.end_lsn()) {
+        let rebuilt = Mutex::new(Index::starting_at(start_lsn));
+        match scan(&rebuilt, view, hole.lsns.end, view.end_lsn()) {
             Err(_) if start_lsn < view.first_lsn() => return Ok(view.first_lsn()),
             Err(error) => return Err(error.into()),
-            Ok(_) if rebuilt.end_lsn() == start_lsn => {
+            Ok(_) if rebuilt.lock().end_lsn() == start_lsn => {
                 return Err(ReadError::OutOfRange { lsn: start_lsn, range: view.range() }.into());
             }
             Ok(_) => {}
@@ -132,17 +158,22 @@ impl Streams {
             // The new file may reuse the name of the damaged one.
             self.remove_obsolete_files(view.disk());
         }
-        rebuilt.seal();
-        self.try_write_files(&mut rebuilt, view, start_lsn);
+        rebuilt.lock().seal();
+        self.try_write_files(&rebuilt, view, start_lsn);
+        let rebuilt = rebuilt.into_inner();
         let end_lsn = rebuilt.end_lsn();
         self.index.lock().fill_hole(view.disk(), start_lsn, rebuilt);
+        if let Some(_turn) = self.index_turns.files.try_lock() {
+            self.index.lock().close_old_files(view.shared_disk(), self.log_id);
+        }
         Ok(end_lsn)
     }
 
-    /// Writes the sealed files that are in memory, and merges files.
+    /// Writes the sealed files that are in memory, merges files, and replaces outdated ones.
     pub(in crate::streams) fn write_index(&self) -> io::Result<()> {
         let view = self.view();
         let disk = view.disk();
+        let mut upgrade = self.index_turns.files.lock();
         // Remove obsolete files first, because a new file may reuse the name of one of them.
         self.remove_obsolete_files(disk);
 
@@ -169,6 +200,8 @@ impl Streams {
             }
         }
 
+        self.upgrade_step(&view, &mut upgrade);
+        self.index.lock().close_old_files(view.shared_disk(), self.log_id);
         self.remove_obsolete_files(disk);
         Ok(())
     }
@@ -200,6 +233,7 @@ impl Streams {
     pub(in crate::streams) fn purge_index_file(&self) -> bool {
         let mut pending = self.index_purge.lock();
         let Some(purge) = &mut *pending else { return false };
+        let _turn = self.index_turns.files.lock();
         let Some(file) = purge.next_file(&self.index.lock()) else {
             *pending = None;
             return false;
@@ -213,6 +247,7 @@ impl Streams {
                 self.discard_damaged(view.disk(), &[file]);
             }
         }
+        self.index.lock().close_old_files(view.shared_disk(), self.log_id);
         true
     }
 
@@ -234,33 +269,38 @@ enum ScanEnd {
 /// Adds the next batches that begin before `stop_lsn`, and do not reach past `readable_lsn`.
 /// Damaged and lost records become holes.
 fn scan(
-    index: &mut Index,
+    index: &Mutex<Index>,
     view: &View,
     stop_lsn: Lsn,
     readable_lsn: Lsn,
 ) -> Result<ScanEnd, ReadError> {
-    let mut records = Records::new(view.clone(), index.end_lsn()..readable_lsn)?;
-    while index.end_lsn() < stop_lsn.min(readable_lsn) {
-        if index.is_file_due() {
+    let indexed_lsn = || index.lock().end_lsn();
+    let mut records = Records::new(view.clone(), indexed_lsn()..readable_lsn)?;
+    while indexed_lsn() < stop_lsn.min(readable_lsn) {
+        if index.lock().is_file_due() {
             return Ok(ScanEnd::FileDue);
         }
         match records.next_batch() {
             Ok(Some((header, bytes))) => {
                 let runs = stream_runs(&header, &bytes);
-                index.add(&header, &runs, stream_bytes(&header, &bytes, &runs));
+                let entries = entries_of(&header, &bytes, &runs);
+                let record_bytes = stream_bytes(&header, &bytes, &runs);
+                index.lock().add(&header, &runs, &entries, record_bytes);
                 continue;
             }
             Ok(None) => break,
             Err(ReadError::Lost { range }) => {
-                index.skip_to(range.end.min(stop_lsn), HoleCause::Lost)
+                index.lock().skip_to(range.end.min(stop_lsn), HoleCause::Lost)
             }
             Err(error) => match records.end_of_damage(&error).map(|lsn| lsn.min(stop_lsn)) {
-                Some(lsn) if lsn <= readable_lsn => index.skip_to(lsn, HoleCause::Damaged(error)),
+                Some(lsn) if lsn <= readable_lsn => {
+                    index.lock().skip_to(lsn, HoleCause::Damaged(error))
+                }
                 _ => return Err(error),
             },
         }
         // An error ends a reader, so a new one continues after the hole.
-        records = Records::new(view.clone(), index.end_lsn()..readable_lsn)?;
+        records = Records::new(view.clone(), indexed_lsn()..readable_lsn)?;
     }
     Ok(ScanEnd::Complete)
 }
@@ -292,7 +332,7 @@ pub(in crate::streams) fn has_impatient_readers(view: &View) -> bool {
 }
 
 /// Takes a lock that is held while batches are indexed.
-pub(in crate::streams) fn lock_for_read<'a, T>(
+fn lock_for_read<'a, T>(
     view: &View,
     mutex: &'a Mutex<T>,
 ) -> Result<MutexGuard<'a, T>, StreamError> {

@@ -16,6 +16,7 @@ use std::ops::ControlFlow;
 
 use self::first_records::FirstRecords;
 pub(super) use self::guard::TableGuard;
+use self::indexing::IndexTurns;
 use self::last_times::LastTimes;
 use super::error::StreamError;
 use super::index::{Index, Purge};
@@ -41,7 +42,8 @@ pub(super) struct Streams {
     /// Neither the table nor the index is locked while this is.
     pub(super) first_records: Mutex<FirstRecords>,
     pub(super) index: Mutex<Index>,
-    /// The unfinished removal of dead entries from the index. Locked before `index`.
+    index_turns: IndexTurns,
+    /// The unfinished removal of dead entries from the index. Locked before `index_turns`.
     pub(super) index_purge: Mutex<Option<Purge>>,
 }
 
@@ -122,7 +124,7 @@ impl Streams {
         let lost_lsn = table.first_lost_lsn().unwrap_or(Lsn::MAX);
         // The closure detects stale index files: a raw reader can start only at a position that the
         // log still contains.
-        let index = Index::open(view.disk(), log_id, view.first_lsn(), |position| {
+        let index = Index::open(view.shared_disk(), log_id, view.first_lsn(), |position| {
             position.lsn <= lost_lsn
                 && matches!(RawReader::over(view.clone(), position), Ok(Some(_)))
         })
@@ -139,6 +141,7 @@ impl Streams {
             }),
             first_records: Mutex::default(),
             index: Mutex::new(index),
+            index_turns: IndexTurns::default(),
             index_purge: Mutex::default(),
         })
     }

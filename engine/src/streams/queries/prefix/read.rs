@@ -12,7 +12,7 @@
 //! Invariants
 //!  PREFIXREAD-1. The index only selects batches: a read returns the records that a scan returns.
 //!     Test: `a_prefix_read_equals_a_scan`.
-//!  PREFIXREAD-2. A quiet prefix costs at most 1.5 times the bytes of reading its streams by name.
+//!  PREFIXREAD-2. A quiet prefix costs only the batches of its streams, and their search.
 //!     Test: `a_quiet_prefix_costs_what_its_streams_cost`.
 //!
 //! Bounds: a read lists at most [`STREAMS_MAX`] streams, and needs up to 64 bytes for each.

@@ -12,6 +12,7 @@ use crate::offline::repair_on;
 use crate::read::LogItem;
 use crate::record::BatchBytes;
 use crate::streams::batch::for_each_record;
+use crate::streams::index::{Key, Query};
 use crate::streams::replica_streams::IndexFlush;
 use crate::streams::test_random::Random;
 use crate::streams::{StreamAppend, StreamLog, StreamSettings};
@@ -254,14 +255,33 @@ fn a_quiet_prefix_costs_what_its_streams_cost() {
         let disk = SimDisk::new(1);
         let mut config = config(1 << 20);
         let check = |replica: &ReplicaStreams| {
+            // This opens the segments, so that neither measurement includes that.
+            read(replica, "orders/", Lsn::NONE, HTTP_LIMITS);
             let by_prefix = bytes_read_by(&disk, || {
                 assert_eq!(read(replica, "orders/", Lsn::NONE, HTTP_LIMITS).len(), 20);
             });
-            let by_name = bytes_read_by(&disk, || {
-                let names = (0..stream_count).map(|number| format!("orders/{number}"));
-                assert_eq!(names.flat_map(|name| replica.read(&name, 0).unwrap()).count(), 20);
+            // A read by name takes only its runs, so the measure is a read of the same batches.
+            let streams = &replica.streams;
+            let mut entries = Vec::new();
+            for number in 0..stream_count {
+                let stream = streams.stream(&format!("orders/{number}")).unwrap();
+                let lsns = stream.first_lsn..stream.records_end();
+                let query =
+                    Query { stream_id: stream.id, key: Key::Sequence(0), lsns, entries_max: 20 };
+                entries.extend(streams.search_index(&query).unwrap().entries);
+            }
+            assert_eq!(entries.len(), 20);
+            let by_batch = bytes_read_by(&disk, || {
+                for next in &entries {
+                    streams.read_batch((&next.entry).into()).unwrap();
+                }
             });
-            assert!(2 * by_prefix <= 3 * by_name, "{by_prefix} bytes, and {by_name} by name");
+            let index_bytes: usize =
+                index_files(&disk).iter().map(|name| disk.read_file(name).len()).sum();
+            assert!(
+                by_prefix <= by_batch + index_bytes as u64,
+                "{by_prefix} bytes, and {by_batch} for the batches"
+            );
         };
 
         let mut log = busy_log(&disk, &config, stream_count);

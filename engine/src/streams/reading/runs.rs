@@ -1,0 +1,85 @@
+//! Reads the runs of one stream from a segment, without the rest of their batch.
+//!
+//! The batch's header and each run are verified. Anything unexpected is left to a read of the whole
+//! batch, which reports and repairs damage.
+//!
+//! Invariants
+//!  RUNS-1. A replay of one of many streams with records of 195 bytes reads at most three bytes for
+//!     each of its own. Test: `a_replay_reads_little_more_than_it_returns`.
+
+use std::collections::VecDeque;
+
+use super::lookup::BatchRecords;
+use crate::Lsn;
+use crate::disk::DiskFile;
+use crate::format::Cut;
+use crate::format::batch::{BatchHeader, HEADER_BYTES, Kind, record_places};
+use crate::read::View;
+use crate::record::{BatchBytes, KeptBytes};
+use crate::streams::batch::StreamRecord;
+use crate::streams::index::BatchEntry;
+use crate::wal::scan::Chain;
+
+/// Whether the batch with this LSN is among the newest, which are in memory.
+pub(super) fn is_cached(view: &View, lsn: Lsn) -> bool {
+    matches!(view, View::Live(shared) if shared.tail_cache.find(lsn).is_some())
+}
+
+/// The records that an entry points to. `None` if the caller has to take them from the whole batch.
+pub(super) fn read_runs(view: &View, entry: &BatchEntry) -> Option<BatchRecords> {
+    let lsn = Lsn::new(entry.lsn);
+    if !entry.has_places() || is_cached(view, lsn) {
+        return None;
+    }
+    let segment = view.segments().find(lsn)?;
+    if entry.offset >= segment.header.segment_bytes {
+        return None;
+    }
+    let file = segment.file(view.disk()).ok()?;
+    let mut bytes = vec![0; HEADER_BYTES];
+    read_exactly(&*file, &mut bytes, entry.offset)?;
+
+    let mut chain = Chain::at_segment(&segment.header, Cut::default());
+    chain.lsn = lsn;
+    chain.offset = entry.offset;
+    chain.checksum = None;
+    let header = chain.accept_header(&bytes).ok().filter(|header| header.kind == Kind::Records)?;
+
+    // `bytes` becomes a batch with only these runs, which `part` describes.
+    let mut part =
+        BatchHeader { record_count: 0, payload_bytes: 0, producer_run_count: 0, ..header.clone() };
+    for run in &entry.runs {
+        let sequence = entry.sequence.checked_add(part.record_count.into())?;
+        part.record_count = part.record_count.checked_add(run.record_count)?;
+        part.payload_bytes = part.payload_bytes.checked_add(run.length)?;
+        if part.payload_bytes > header.payload_bytes {
+            return None;
+        }
+        let start = bytes.len();
+        bytes.resize(start + run.length as usize, 0);
+        read_exactly(&*file, &mut bytes[start..], entry.offset + u64::from(run.start))?;
+        if run.checksum != run.checksum_of(&header, entry.stream_id, sequence, &bytes[start..]) {
+            return None;
+        }
+    }
+
+    let places = record_places(&part, &bytes).ok()?;
+    let all = 0..bytes.len();
+    let kept = KeptBytes::of(&BatchBytes::Read(bytes.into()), all);
+    let lsns = entry.runs.iter().flat_map(|run| {
+        let first_lsn = lsn.plus(run.first_record.into());
+        (0..u64::from(run.record_count)).map(move |index| first_lsn.plus(index))
+    });
+    let mut records = VecDeque::with_capacity(places.len());
+    for (sequence, (lsn, place)) in (entry.sequence..entry.end_sequence()?).zip(lsns.zip(places)) {
+        records.push_back(StreamRecord::new(sequence, kept.record(&header, lsn, place)));
+    }
+    Some(BatchRecords { records, end_lsn: header.end_lsn() })
+}
+
+fn read_exactly(file: &dyn DiskFile, buffer: &mut [u8], offset: u64) -> Option<()> {
+    (file.read_at(buffer, offset).ok()? == buffer.len()).then_some(())
+}
+
+#[cfg(test)]
+mod tests;

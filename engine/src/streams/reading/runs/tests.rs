@@ -1,0 +1,182 @@
+//! Tests of what readers of streams read from the disk, and of the checksums of runs.
+
+use std::sync::Arc;
+
+use super::read_runs;
+use crate::disk::sim::SimDisk;
+use crate::format::bytes::seal_block;
+use crate::streams::index::{BatchEntry, Key, Query};
+use crate::streams::{StreamAppend, StreamLog, StreamSettings};
+use crate::{Config, Lsn};
+
+const RECORD_BYTES: usize = 195;
+
+fn open(disk: &SimDisk) -> StreamLog {
+    let mut config = Config::with_segment_bytes(256 << 10);
+    config.block_bytes = 512;
+    config.record_bytes_max = 20 << 10;
+    config.batch_bytes_max = 16 << 10;
+    config.inflight_bytes_max = 512 << 10;
+    config.hot_bytes_max = 16 << 10;
+    config.parity = false;
+    StreamLog::open_on(Arc::new(disk.clone()), config).unwrap()
+}
+
+fn record(name: &str, sequence: usize) -> String {
+    format!("{:<RECORD_BYTES$}", format!("{name} {sequence}"))
+}
+
+/// Writes batches with a record for each of the streams "0" to "9", and three index files.
+fn write_log(disk: &SimDisk, batches_per_file: usize) {
+    let log = open(disk);
+    let names: Vec<String> = (0..10).map(|number| number.to_string()).collect();
+    for name in &names {
+        log.create(name, StreamSettings::default()).unwrap();
+    }
+    for sequence in 0..3 * batches_per_file {
+        let records: Vec<String> = names.iter().map(|name| record(name, sequence)).collect();
+        let appends: Vec<_> = names
+            .iter()
+            .zip(&records)
+            .map(|(name, record)| StreamAppend::to(name).record(record.as_bytes()))
+            .collect();
+        log.append_all(&appends).unwrap();
+        if (sequence + 1).is_multiple_of(batches_per_file) {
+            log.replica_streams().save_index().unwrap();
+        }
+    }
+    log.close().unwrap();
+}
+
+fn assert_replays(log: &StreamLog, name: &str, count: usize) {
+    let read: Vec<_> = log.read(name, 0).unwrap().map(|next| next.unwrap().to_vec()).collect();
+    assert!(read.into_iter().eq((0..count).map(|sequence| record(name, sequence).into_bytes())));
+}
+
+fn first_entry(log: &StreamLog, name: &str) -> BatchEntry {
+    let streams = &log.replica_streams().streams;
+    let query = Query {
+        stream_id: streams.stream(name).unwrap().id,
+        key: Key::Sequence(0),
+        lsns: Lsn::FIRST..streams.committed_lsn(),
+        entries_max: 1,
+    };
+    streams.search_index(&query).unwrap().entries.remove(0)
+}
+
+fn index_files(disk: &SimDisk) -> Vec<String> {
+    let mut names = disk.files();
+    names.retain(|name| name.ends_with(".streams"));
+    names.sort();
+    names
+}
+
+/// RUNS-1.
+#[test]
+#[ignore = "slow"]
+fn a_replay_reads_little_more_than_it_returns() {
+    let disk = SimDisk::new(1);
+    write_log(&disk, 100);
+    let log = open(&disk);
+    assert_replays(&log, "1", 300);
+    let before = disk.bytes_read();
+    assert_replays(&log, "5", 300);
+    let bytes = disk.bytes_read() - before;
+    assert!(bytes <= 3 * 300 * RECORD_BYTES as u64, "{bytes}");
+}
+
+/// INDEXLOOKUP-1.
+#[test]
+fn a_live_reader_reads_no_file() {
+    let disk = SimDisk::new(1);
+    write_log(&disk, 2);
+    let log = open(&disk);
+    // The fifth round merges the files.
+    for sequence in 6..12 {
+        log.append("5", &["new"]).unwrap();
+        for _ in 0..2 {
+            let before = disk.bytes_read();
+            assert_eq!(log.read("5", sequence).unwrap().flatten().count(), 1);
+            assert_eq!(disk.bytes_read(), before, "{sequence}");
+            log.replica_streams().save_index().unwrap();
+        }
+    }
+}
+
+/// ENTRY-1.
+#[test]
+fn a_stale_entry_gives_no_wrong_record() {
+    let disk = SimDisk::new(1);
+    write_log(&disk, 1);
+    let log = open(&disk);
+    let streams = &log.replica_streams().streams;
+    let entry = first_entry(&log, "5");
+    let expected = read_runs(&streams.view(), &entry).unwrap().records.pop_front().unwrap();
+
+    let mut stale = vec![entry; 5];
+    stale[0].runs = first_entry(&log, "6").runs;
+    stale[1].entry.sequence += 1;
+    stale[2].entry.offset += 512;
+    stale[3].runs[0].first_record += 1;
+    stale[4].runs[0].length = u32::MAX;
+    for entry in &stale {
+        assert!(read_runs(&streams.view(), entry).is_none(), "{entry:?}");
+        let batch = streams.read_records(Lsn::new(entry.stream_id), entry).unwrap();
+        let found = &batch.records[0];
+        assert_eq!((found.sequence, found.record.lsn), (0, expected.record.lsn));
+        assert_eq!(found.record.bytes(), expected.record.bytes());
+    }
+}
+
+/// REWRITING-1.
+#[test]
+fn an_erasure_covers_the_checksums_of_runs() {
+    let disk = SimDisk::new(1);
+    write_log(&disk, 1);
+    let log = open(&disk);
+    log.create("trimmed", StreamSettings::default()).unwrap();
+    log.append("trimmed", &["dead", "alive"]).unwrap();
+    let checksums = ["5", "trimmed", "6"].map(|name| first_entry(&log, name).runs[0].checksum);
+    let is_stored = |checksum: u32| {
+        let mut files = index_files(&disk).into_iter().map(|name| disk.read_file(&name));
+        files.any(|bytes| bytes.windows(4).any(|part| part == checksum.to_le_bytes()))
+    };
+
+    log.delete("5").unwrap();
+    log.trim("trimmed", 1).unwrap();
+    assert!(log.erase().unwrap().is_complete());
+    assert_eq!(checksums.map(is_stored), [false, false, true]);
+    assert_replays(&log, "6", 3);
+    assert_eq!(log.read("trimmed", 1).unwrap().flatten().count(), 1);
+    log.close().unwrap();
+    assert_eq!(checksums.map(is_stored), [false, false, true]);
+}
+
+/// REWRITING-2.
+#[test]
+fn outdated_files_serve_until_they_are_replaced() {
+    let disk = SimDisk::new(1);
+    write_log(&disk, 1);
+    let names = index_files(&disk);
+    let contents = || -> Vec<_> { names.iter().map(|name| disk.read_file(name)).collect() };
+    let current = contents();
+    for (name, bytes) in names.iter().zip(&current) {
+        let mut outdated = [b"CLix".as_slice(), &bytes[4..4096]].concat();
+        outdated.extend(bytes[4096..].chunks(52).take(10).flat_map(|entry| &entry[..32]));
+        outdated.resize(8192, 0);
+        outdated.chunks_mut(4096).for_each(|block| seal_block(block, 4092));
+        disk.remove_file(name);
+        disk.write_file(name, &outdated);
+    }
+
+    let log = open(&disk);
+    assert!(!first_entry(&log, "5").has_places());
+    for _ in &names {
+        assert_replays(&log, "5", 3);
+        log.replica_streams().save_index().unwrap();
+    }
+    assert!(first_entry(&log, "5").has_places());
+    assert_eq!(index_files(&disk), names);
+    assert!(contents() == current);
+    assert!(log.replica_streams().take_warnings().is_empty());
+}
