@@ -292,11 +292,6 @@ impl Segments {
         self.table.read().values().cloned().collect()
     }
 
-    /// The segments numbered `number` or higher, oldest first.
-    pub(crate) fn from(&self, number: u64) -> Vec<Arc<Segment>> {
-        self.table.read().range(number..).map(|(_, segment)| Arc::clone(segment)).collect()
-    }
-
     /// Visits the segments numbered `number` or higher, oldest first, without copying the table.
     /// The table may change between two steps.
     pub(crate) fn iter_from(&self, mut number: u64) -> impl Iterator<Item = Arc<Segment>> {

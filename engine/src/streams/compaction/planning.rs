@@ -189,7 +189,7 @@ impl Compactor {
 
     /// The sealed segments from number `first_segment` on that end at or before `end_lsn`.
     fn segments_within(&self, first_segment: u64, end_lsn: Lsn) -> Vec<Arc<Segment>> {
-        let segments = self.shared.segments.from(first_segment).into_iter();
+        let segments = self.shared.segments.iter_from(first_segment);
         segments.take_while(|one| one.is_sealed() && one.extent().end_lsn <= end_lsn).collect()
     }
 
