@@ -258,16 +258,8 @@ impl Streams {
 
     /// Visits all streams until `visit` breaks. The table is locked during each visit, but is
     /// unlocked after [`ENTRIES_PER_LOCK`] entries, so the scan is not a consistent snapshot.
-    pub(super) fn scan(&self, visit: impl FnMut(&Stream) -> ControlFlow<()>) {
-        self.scan_from(Lsn::NONE, visit);
-    }
-
-    /// Like [`Streams::scan`], for the streams from this id on, in the order of their ids.
-    pub(super) fn scan_from(
-        &self,
-        mut first_id: Lsn,
-        mut visit: impl FnMut(&Stream) -> ControlFlow<()>,
-    ) {
+    pub(super) fn scan(&self, mut visit: impl FnMut(&Stream) -> ControlFlow<()>) {
+        let mut first_id = Lsn::NONE;
         loop {
             let live = self.lock();
             // The slots may have been renumbered while the table was unlocked.
@@ -284,15 +276,27 @@ impl Streams {
     }
 
     /// Like [`Streams::scan`], but only for the streams with retention or expiry settings.
-    pub(super) fn scan_streams_with_limits(
+    pub(super) fn scan_streams_with_limits(&self, visit: impl FnMut(&Stream) -> ControlFlow<()>) {
+        self.scan_limited_from(Lsn::NONE, visit);
+    }
+
+    /// Like [`Streams::scan_streams_with_limits`], from this id on, in the order of the ids.
+    pub(super) fn scan_limited_from(
         &self,
+        mut first_id: Lsn,
         mut visit: impl FnMut(&Stream) -> ControlFlow<()>,
     ) {
-        self.scan(
-            |stream| {
-                if stream.has_limits() { visit(stream) } else { ControlFlow::Continue(()) }
-            },
-        );
+        loop {
+            let live = self.lock();
+            let mut streams = live.table.limited_from(first_id);
+            for stream in streams.by_ref().take(ENTRIES_PER_LOCK) {
+                if visit(stream).is_break() {
+                    return;
+                }
+            }
+            let Some(next) = streams.next() else { return };
+            first_id = next.id;
+        }
     }
 
     fn describe(

@@ -158,6 +158,7 @@ impl StreamTable {
         let slot = self.next_slot();
         self.streams.push(stream);
         self.insert_name(name, slot);
+        self.update_limited(slot);
         self.push_undo(lsn, Undo::Created);
     }
 
@@ -190,6 +191,7 @@ impl StreamTable {
         let stream = stream.clone();
         self.unregister_branch(&stream);
         self.remove_name(&stream.name);
+        self.update_limited(slot);
 
         let deleted = &mut self.metadata.deleted;
         let is_expired = cause == DeletionCause::Expired;
@@ -311,6 +313,7 @@ impl StreamTable {
         let stream = self.at_mut(slot);
         let before = Box::new(stream.clone());
         change(stream);
+        self.update_limited(slot);
         self.push_undo(lsn, Undo::Changed { slot, before });
     }
 

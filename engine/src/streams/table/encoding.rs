@@ -336,6 +336,7 @@ impl StreamTable {
         let slot = self.next_slot();
         self.streams.push(stream);
         self.update_topics(slot);
+        self.update_limited(slot);
         Ok(())
     }
 }

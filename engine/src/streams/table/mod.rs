@@ -26,6 +26,7 @@ mod branches;
 mod consumers;
 mod encoding;
 mod info;
+mod limited;
 mod metadata;
 mod producers;
 mod removals;
@@ -88,6 +89,8 @@ pub(crate) struct StreamTable {
     sorted_slots: BTreeMap<Arc<str>, u32>,
     /// The names of the streams with the note [`TOPIC_NOTE`].
     topics: BTreeSet<Arc<str>>,
+    /// The ids of the streams that have limits and are not deleted.
+    limited_ids: BTreeSet<Lsn>,
     /// The number of branches per source stream, keyed by stream id. Counts of zero are removed.
     branch_counts: HashMap<Lsn, u32>,
     metadata: Metadata,
@@ -143,6 +146,7 @@ impl StreamTable {
             slots_by_name: HashMap::new(),
             sorted_slots: BTreeMap::new(),
             topics: BTreeSet::new(),
+            limited_ids: BTreeSet::new(),
             branch_counts: HashMap::new(),
             metadata: Metadata::default(),
             consumer_names: NameCache::default(),

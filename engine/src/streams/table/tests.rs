@@ -8,7 +8,7 @@ use crate::streams::operation::settings::StreamSettings;
 use crate::streams::operation::{Branch, ProducerBatch};
 
 impl PartialEq for StreamTable {
-    /// Compares what checkpoints contain.
+    /// Compares what checkpoints contain, and checks the derived set of streams with limits.
     fn eq(&self, other: &StreamTable) -> bool {
         let streams = |table: &StreamTable| -> Vec<Stream> {
             let streams = table.streams.iter().filter(|stream| !stream.is_deleted);
@@ -16,6 +16,10 @@ impl PartialEq for StreamTable {
         };
         let rest =
             |table: &StreamTable| serde_json::to_string(&table.metadata).expect("it is JSON");
+        for table in [self, other] {
+            let limited = table.streams.iter().filter(|one| !one.is_deleted && one.has_limits());
+            assert!(table.limited_from(Lsn::NONE).eq(limited));
+        }
         self.end_lsn == other.end_lsn
             && rest(self) == rest(other)
             && streams(self) == streams(other)

@@ -178,11 +178,13 @@ impl StreamTable {
                 let stream = self.streams.pop().expect("the created stream is in the last slot");
                 assert_eq!(stream.id, entry.lsn, "TABLE-2: a rollback removes the wrong stream");
                 self.remove_name(&stream.name);
+                self.limited_ids.remove(&stream.id);
                 self.unregister_branch(&stream);
             }
             Undo::Changed { slot, before } => {
                 *self.at_mut(slot) = *before;
                 self.update_topics(slot);
+                self.update_limited(slot);
             }
             Undo::Batch { slot, replaced } => {
                 self.at_mut(slot).change_extras(|extras| extras.batch_producers.revert(*replaced));
@@ -200,6 +202,7 @@ impl StreamTable {
                 self.register_branch(&stream);
                 self.insert_name(Arc::clone(&stream.name), slot);
                 self.update_topics(slot);
+                self.update_limited(slot);
 
                 self.metadata.deleted.pop_back();
                 if let Some(evicted) = evicted {

@@ -1,5 +1,5 @@
-//! Finds the trims and deletions that are due. Each round visits all streams in the order of their
-//! ids, in one or more *scans*.
+//! Finds the trims and deletions that are due. Each round visits all streams with limits in the
+//! order of their ids, in one or more *scans*.
 //!
 //! Invariants, with tests in tests/streams/retention.rs
 //!  EXPIRY-5. A trim covers only records that were committed when it was computed, and only
@@ -161,12 +161,9 @@ impl StreamRetention {
         let basis = &*round.basis;
         let mut expired_ids = Vec::new();
         let mut trim_ids = Vec::new();
-        self.streams.scan_from(first_id, |stream| {
+        self.streams.scan_limited_from(first_id, |stream| {
             if stream.id >= round.end_id {
                 return ControlFlow::Break(());
-            }
-            if !stream.has_limits() {
-                return ControlFlow::Continue(());
             }
             if expired_ids.len() + trim_ids.len() == CANDIDATES_MAX {
                 round.next_id = Some(stream.id);

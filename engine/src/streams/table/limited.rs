@@ -1,0 +1,35 @@
+//! The set of streams with retention or expiry settings. It lets expiry visit them every second
+//! without a scan of all other streams.
+//!
+//! The set is derived from the streams, so checkpoints do not store it.
+
+use super::{Stream, StreamTable};
+use crate::Lsn;
+
+/// This many slots are tried before a binary search, which is slower if most streams have limits.
+const NEARBY_SLOTS: usize = 16;
+
+impl StreamTable {
+    /// The streams with limits from this id on, in the order of their ids.
+    pub(in crate::streams) fn limited_from(&self, first_id: Lsn) -> impl Iterator<Item = &Stream> {
+        let mut slot = 0;
+        self.limited_ids.range(first_id..).map(move |&id| {
+            let mut nearby = self.streams.iter().skip(slot).take(NEARBY_SLOTS);
+            slot = match nearby.position(|stream| stream.id == id) {
+                Some(distance) => slot + distance,
+                None => self.count_slots_before(id),
+            };
+            &self.streams[slot]
+        })
+    }
+
+    /// Call this when the stream in `slot` was added or deleted, or may have other limits.
+    pub(super) fn update_limited(&mut self, slot: u32) {
+        let stream = &self.streams[slot as usize];
+        if !stream.is_deleted && stream.has_limits() {
+            self.limited_ids.insert(stream.id);
+        } else {
+            self.limited_ids.remove(&stream.id);
+        }
+    }
+}
