@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::sleep;
 
 use super::ATTEMPT_PAUSE;
 use crate::node::Log;
@@ -24,6 +24,8 @@ pub(in crate::node) struct IdleWorkers {
     sleeping: Mutex<Vec<IdleWorker>>,
     /// Held by the worker that examines the commits.
     examining: tokio::sync::Mutex<()>,
+    /// Requests a round for a new worker, whose work may have come since its last attempt.
+    arrived: Notify,
 }
 
 #[derive(Debug)]
@@ -38,6 +40,7 @@ impl Log {
     pub(super) async fn wait_for_work(self: &Arc<Self>, wanted: &Arc<ClaimOptions>) {
         let (waker, woken) = oneshot::channel();
         self.idle_workers.sleeping.lock().push(IdleWorker { wanted: Arc::clone(wanted), waker });
+        self.idle_workers.arrived.notify_one();
         tokio::select! {
             biased;
             _ = woken => {}
@@ -65,7 +68,11 @@ impl Log {
             sleep(ATTEMPT_PAUSE).await;
             let next_commit = progress
                 .wait_for(|progress| progress.led.is_none() || self.committed_lsn() > round_lsn);
-            drop(timeout(ROUND_INTERVAL, next_commit).await);
+            tokio::select! {
+                _ = next_commit => {}
+                () = self.idle_workers.arrived.notified() => {}
+                () = sleep(ROUND_INTERVAL) => {}
+            }
         }
     }
 }
