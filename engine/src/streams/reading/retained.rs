@@ -29,6 +29,7 @@ impl Streams {
         let first_lsn = self.view().first_lsn();
         let mut stream = stream.clone();
         if may_have_dropped_records(&stream, first_lsn) {
+            // A stream that has lost all records is cached too, so its next record needs no search.
             let first_sequence = match self.first_sequence_cached(stream.id, first_lsn)? {
                 _ if stream.last_lsn < first_lsn => stream.next_sequence,
                 Some(sequence) => sequence,
@@ -204,6 +205,9 @@ mod tests {
             let previous_lsn = log.log().first_lsn();
             assert!(log.log().trim(Lsn::new(lsn)).unwrap() > previous_lsn);
             log.list("", None, NAMES.len()).unwrap();
+            let bytes = disk.bytes_read();
+            log.list("", None, NAMES.len()).unwrap();
+            assert_eq!(disk.bytes_read(), bytes);
             log.append("quiet", &["new"]).unwrap();
             check_cached(&log, &disk);
         }
@@ -211,6 +215,13 @@ mod tests {
 
         let log = open(&disk);
         log.replica_streams().keep_index().unwrap();
+        check_cached(&log, &disk);
+        log.close().unwrap();
+
+        // Without threads, an append does the background work of an embedded log.
+        let log = open(&disk);
+        disk.pass_ms(10_000);
+        log.append("busy", &["later"]).unwrap();
         check_cached(&log, &disk);
     }
 }

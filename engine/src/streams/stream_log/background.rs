@@ -32,6 +32,8 @@ const PAUSE_FACTOR: u64 = 20;
 const EXTRA_CHECKPOINT_PAUSE_MS: u64 = 1000;
 /// The time between two rounds of work. It is short, so that new batches are still in memory.
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
+/// A log that is open for less time, as for one command, looks up first records only on demand.
+const FIRST_REFRESH_DELAY_MS: u64 = 1000;
 
 /// The handle of the background work. Dropping it stops the work.
 #[derive(Debug)]
@@ -48,6 +50,7 @@ struct Work {
     /// Paces the checkpoints that are written for an LSN before the newest checkpoint (see
     /// `checkpoint::earlier`). Locked only while `schedule` is locked.
     earlier_schedule: Mutex<CheckpointSchedule>,
+    opened_ms: u64,
     signal: Signal,
     is_stopping: AtomicBool,
 }
@@ -58,6 +61,7 @@ impl Background {
             streams: Arc::clone(streams),
             schedule: Mutex::new(CheckpointSchedule::by_bytes(CHECKPOINT_BYTES, PAUSE_FACTOR)),
             earlier_schedule: Mutex::new(CheckpointSchedule::by_bytes(u64::MAX, PAUSE_FACTOR)),
+            opened_ms: streams.log.shared().disk.elapsed_ms(),
             signal: Signal::default(),
             is_stopping: AtomicBool::new(false),
         });
@@ -163,6 +167,9 @@ impl Work {
         self.checkpoint_if_due();
         if let Err(error) = self.enforce_stream_limits() {
             self.jobs().record_error(Job::StreamRetention, error);
+        }
+        if self.elapsed_ms() >= self.opened_ms + FIRST_REFRESH_DELAY_MS {
+            self.streams.streams.refresh_first_records();
         }
     }
 
