@@ -10,7 +10,7 @@ use cairnlog_replication::{
     FolderPlace, NewLogs, NodeStreams, Outcome, Server, StreamAppend, StreamError, StreamSettings,
     StreamUse,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::common::clocked::clocked_tests;
 use crate::common::{electing, node, some_leader, start_again, start_cluster, until};
@@ -25,6 +25,8 @@ clocked_tests!(
     a_lagging_node_reads_a_prefix_through_the_leader,
     #[ignore = "slow"]
     a_witness_reads_a_prefix,
+    #[ignore = "slow"]
+    a_follower_follows_a_prefix,
     a_client_lists_all_logs_or_fails,
     a_long_name_gets_a_short_refusal,
 );
@@ -254,6 +256,44 @@ async fn a_witness_reads_a_prefix() {
     let (waited, _) =
         tokio::join!(reader.next_batch(10, 1000, until), fill(&streams, "shop/c", &["new"]));
     assert_eq!(&*waited.unwrap().records[0].stream, "shop/c");
+}
+
+/// WATCHED-PREFIXES-1. The reader gets each record once, and not only when its wait is over.
+async fn a_follower_follows_a_prefix() {
+    let folder = tempfile::tempdir().unwrap();
+    let servers = start_cluster(&electing(folder.path(), 3)).await;
+    let leader = some_leader(&servers).await;
+    let writer = servers[leader].streams();
+    let follower = servers[(leader + 1) % 3].streams();
+    fill(&writer, "other", &["x"]).await;
+    let mut reader = follower.open_prefix("shop/", FolderPlace::default()).await.unwrap().unwrap();
+    let wait_until = Instant::now() + Duration::from_secs(3600);
+
+    for round in 0..12 {
+        // The stream is new, then old, and then it has the name of a deleted one.
+        let name = format!("shop/{}", round / 3);
+        let texts = [format!("{round} a"), format!("{round} b")];
+        let write = async {
+            if round % 3 == 2 {
+                delete(&writer, &name).await;
+            }
+            for text in &texts {
+                fill(&writer, "other", &["x"]).await;
+                fill(&writer, &name, &[text.as_str()]).await;
+            }
+        };
+        let read = async {
+            for text in &texts {
+                let batch = reader.next_batch(1, 1000, wait_until).await.unwrap();
+                assert_eq!(batch.records.len(), 1);
+                assert_eq!(&*batch.records[0].stream, name.as_str());
+                assert_eq!(String::from_utf8_lossy(&batch.records[0].record), text.as_str());
+            }
+        };
+        let (woken, ()) = tokio::join!(timeout(Duration::from_secs(120), read), write);
+        woken.unwrap();
+    }
+    assert!(reader.next_batch(1, 1000, Instant::now()).await.unwrap().records.is_empty());
 }
 
 /// The server returns when the question for the list of logs has failed.
