@@ -8,6 +8,7 @@ mod basins;
 mod compaction;
 mod compaction_gate;
 mod envelopes;
+mod paging;
 
 use std::path::PathBuf;
 use std::process::Command;
