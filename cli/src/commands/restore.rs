@@ -135,8 +135,8 @@ fn restore_log(args: &RestoreArgs) -> Result<Completeness, Failure> {
     print_report(&restored, directory, args.directory.format)?;
     if uses_old_manifest {
         print_message(
-            "the manifest (the index of the backup) is corrupt: an older copy of it was used, so \
-             the newest records may be missing",
+            "the manifest (the index of the backup) is corrupt: it was rebuilt, or an older copy \
+             of it was used, so the newest records may be missing",
         );
     }
     print_incomplete_logs(&restored);

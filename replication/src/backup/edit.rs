@@ -10,8 +10,8 @@
 use std::collections::BTreeSet;
 
 use super::copy::REMOVED_MS;
-use super::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest};
-use super::pages::{Loaded, PageCache, PageWriter, delete_unlisted_pages};
+use super::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest, PageId};
+use super::pages::{Loaded, PageCache, PageWriter, delete_unlisted_pages, fold_unlisted};
 use super::store::Store;
 use super::{BackupError, Progress};
 use crate::events::now_ms;
@@ -53,15 +53,20 @@ pub(super) fn edit_manifest(
     for _ in 0..ATTEMPTS_MAX {
         let Loaded { manifest, head: replaced, version } = cache.load(store, MANIFEST)?;
         let mut edited = Edited::of(manifest, change)?;
+        let generation = replaced.generation.saturating_add(1);
+        let mut names: Vec<_> = edited.unlisted.iter().map(|(name, _)| name.clone()).collect();
+        if replaced.is_paged() {
+            names = fold_unlisted(store, &mut cache, generation, &names)?;
+        }
 
         // Backdate the removal by the grace period, so that the objects are due for deletion now.
         // If this process is interrupted, the next copy then deletes them.
         let due_ms = now_ms().saturating_sub(REMOVED_MS);
-        let removed = edited.unlisted.iter().map(|(name, _)| (name.clone(), due_ms));
+        let removed = names.iter().map(|name| (name.clone(), due_ms));
         edited.manifest.removed.extend(removed);
         let mut head = Head::new(edited.manifest.clone(), replaced.format.max(format_min));
         if head.is_paged() {
-            head.generation = replaced.generation.saturating_add(1);
+            head.generation = generation;
             PageWriter::new(store, &mut cache).reusing(&replaced).shrink(&mut head, now_ms())?;
         }
         let encoded = head.encode();
@@ -79,6 +84,10 @@ pub(super) fn edit_manifest(
             progress(Progress { done_bytes, total_bytes });
         }
         if head.is_paged() {
+            // Without the lists, a copier does not repeat these deletions.
+            for name in names.iter().filter(|name| PageId::of_removal_list(name).is_some()) {
+                store.delete(name)?;
+            }
             delete_unlisted_pages(store, &replaced, &head)?;
         }
         return Ok(edited);

@@ -6,7 +6,7 @@ use cairnlog_engine::format::packed::unpack_object;
 
 use super::BackupError;
 use super::manifest::{Checkpoint, MANIFEST, MANIFEST_COPY, Manifest, ObjectRef, digest};
-use super::pages::PageCache;
+use super::pages::{PageCache, salvage_pages};
 use super::store::{OBJECT_BYTES_MAX, Store, StoreError};
 
 /// Reads the manifest of a backup.
@@ -22,15 +22,17 @@ pub fn read_manifest(store: &dyn Store) -> Result<Manifest, BackupError> {
     }
 }
 
-/// Reads the manifest, or its older spare copy if the manifest is damaged or missing.
+/// Reads the manifest, or its older spare copy if the manifest is damaged or missing. Either may
+/// have lost pages.
 pub(super) fn salvage_manifest(store: &dyn Store) -> Result<Manifest, BackupError> {
     let result = read_manifest(store);
     if matches!(
         result,
         Err(BackupError::Manifest(_) | BackupError::Damaged { .. } | BackupError::Gone)
-    ) && let Ok(copy) = PageCache::default().load(store, MANIFEST_COPY)
+    ) && let Ok(manifest) =
+        salvage_pages(store, MANIFEST).or_else(|_| salvage_pages(store, MANIFEST_COPY))
     {
-        return Ok(copy.manifest);
+        return Ok(manifest);
     }
     result
 }

@@ -1,5 +1,5 @@
-//! Reads manifests with their pages. `writing` moves entries into pages, and `removal` deletes
-//! pages.
+//! Reads manifests with their pages. `writing` moves entries into pages, `removal` deletes pages,
+//! and `salvage` does without lost ones.
 //!
 //! Invariants, with their tests in pages/tests.rs
 //!  BACKUPPAGE-1. A page is stored before a head lists it, and never changes.
@@ -10,6 +10,7 @@
 //!      Test: `a_reader_follows_an_edit_that_overtakes_it`.
 
 mod removal;
+mod salvage;
 #[cfg(test)]
 #[cfg(feature = "sim")]
 mod tests;
@@ -21,7 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::BackupError;
 use super::manifest::{Head, Manifest, PageId, PageTexts};
 use super::store::{Store, StoreError, Version};
-pub(super) use removal::{delete_removed, delete_unlisted_pages, fold_removed};
+pub(super) use removal::{delete_removed, delete_unlisted_pages, fold_removed, fold_unlisted};
+pub(super) use salvage::salvage_pages;
 pub(super) use writing::PageWriter;
 
 /// The maximum number of attempts to read a manifest whose pages others keep replacing.

@@ -134,6 +134,12 @@ fn parse_lines<T: DeserializeOwned>(pages: &[PageId], texts: &PageTexts) -> Opti
     Some(entries)
 }
 
+/// The end of the object that a line of a page describes.
+pub(in crate::backup) fn object_end_in(line: &str) -> Option<LogPosition> {
+    let StoredObject(end, ..) = serde_json::from_str::<StoredObject>(line).ok()?;
+    Some(end.decode())
+}
+
 pub(in crate::backup) fn object_lines(objects: &[Object]) -> String {
     objects.iter().map(StoredObject::of).map(to_line).collect()
 }

@@ -12,13 +12,15 @@
 
 use std::collections::BTreeSet;
 
-use super::{FetchedPage, fetch_page};
+use super::{FetchedPage, PageCache, fetch_page};
 use crate::backup::copy::REMOVED_MS;
 use crate::backup::manifest::{CHECKPOINTS, Head, PAGES, PageId, is_object_name};
 use crate::backup::store::{Store, StoreError};
 
 /// The number of names in a removal list.
 const LIST_NAMES: usize = 16;
+/// The same for an edit, which can unlist years of objects. A copier deletes a list in one step.
+const EDIT_LIST_NAMES: usize = 100;
 
 /// Moves names that are not due yet into removal lists. After an error, `head` must not be saved.
 pub(in crate::backup) fn fold_removed(
@@ -47,6 +49,31 @@ pub(in crate::backup) fn fold_removed(
     }
     head.recent.removed.append(&mut waiting);
     Ok(())
+}
+
+/// Stores the names that an edit unlists in removal lists. Returns the names of these lists, and
+/// the names that did not fill one.
+pub(in crate::backup) fn fold_unlisted(
+    store: &dyn Store,
+    cache: &mut PageCache,
+    generation: u64,
+    names: &[String],
+) -> Result<Vec<String>, StoreError> {
+    let mut folded = Vec::new();
+    for chunk in names.chunks(EDIT_LIST_NAMES) {
+        if chunk.len() < EDIT_LIST_NAMES {
+            folded.extend_from_slice(chunk);
+            break;
+        }
+        let text = chunk.join("\n") + "\n";
+        let id = PageId::of(generation, text.as_bytes());
+        if !cache.written.contains(&id) {
+            store.put(&id.removal_list_name(), text.into_bytes())?;
+            cache.written.insert(id);
+        }
+        folded.push(id.removal_list_name());
+    }
+    Ok(folded)
 }
 
 /// Deletes all objects for which an entry of `removed` stands. Those of a damaged removal list

@@ -294,3 +294,27 @@ fn an_edit_deletes_only_pages_that_nobody_can_list() {
     let exists = |id: PageId| store.head(&id.name()).unwrap().is_some();
     assert!(exists(awaited) && !exists(abandoned) && !exists(before[0]));
 }
+
+#[test]
+fn a_large_prune_leaves_a_small_head_and_a_copier_can_finish_it() {
+    let store = grown_store(25);
+    let names: Vec<_> = manifest_of(500).all().map(|(name, ..)| name).collect();
+    for name in &names {
+        store.put(name, Vec::new()).unwrap();
+    }
+    let change = |manifest: &mut Manifest| {
+        manifest.spans = vec![Span::new(None)];
+        Ok(())
+    };
+    // The prune stops after its first deletion.
+    let interrupt = &mut |_| store.inner.fail_after(Some(0));
+    assert!(edit_manifest(&store, FORMAT_PAGED, &change, interrupt).is_err());
+    store.inner.fail_after(None);
+
+    let head = read_head(&store, MANIFEST).unwrap();
+    assert!(head.encode().len() < 4 << 10);
+    for (name, _) in &head.recent.removed {
+        delete_removed(&store, name).unwrap();
+    }
+    assert!(names.iter().all(|name| store.head(name).unwrap().is_none()));
+}
