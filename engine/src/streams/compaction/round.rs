@@ -235,7 +235,8 @@ impl Round {
 
     fn rewrite(&mut self, compactor: &Compactor, segment: &Arc<Segment>, estimate: Estimate) {
         let shared = &*compactor.shared;
-        self.consumers.forget_unless_recent(shared);
+        // A consumer may have appeared or moved back since the last listing.
+        self.consumers = ConsumerListing::default();
         if !self.may_compact(compactor, segment) {
             return;
         }
