@@ -6,14 +6,14 @@ use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::repair_on;
 use cairnlog_engine::replica::CompactionHolds;
 use cairnlog_engine::streams::{
-    CompactionStatus, CompactionWait, ReplicaStreams, StreamAppend, StreamError, StreamSettings,
-    StreamSubmission,
+    CompactionStatus, CompactionWait, ReplicaStreams, StreamAppend, StreamError, StreamLog,
+    StreamSettings, StreamSubmission,
 };
-use cairnlog_engine::{Config, Lsn};
+use cairnlog_engine::{Config, Log, Lsn};
 
 use super::fixture::{UNDO_SECONDS, positions};
 use crate::common::replicas::{LOG, Node};
-use crate::common::{Random, config_of};
+use crate::common::{Random, config_of, sim};
 
 const SEGMENT_BYTES: u64 = 512 << 10;
 const UNDO_MS: u64 = UNDO_SECONDS * 1000;
@@ -364,4 +364,50 @@ fn an_erasure_reads_surveyed_segments_too() {
     assert_eq!(leader.compact().erased_lsn, end_lsn);
     assert!(leader.node.replica.has_compacted(3));
     assert_eq!(segments_read_by_next_round(&leader.reopened()), 0);
+}
+
+#[test]
+fn surveyed_segments_survive_a_kill() {
+    let leader = surveyed_log();
+    let disk = leader.node.disk.clone();
+    disk.kill_process();
+    drop(leader);
+    assert_eq!(segments_read_by_next_round(&Leader::open(disk, config())), 0);
+}
+
+/// The watched records seem alive, because their stream gives out their numbers again.
+#[test]
+fn segments_that_are_written_again_after_a_rollback_are_not_surveyed() {
+    let disk = SimDisk::new(1);
+    let fill = |log: &StreamLog, stream: &str| {
+        while log.log().stats().segments < 4 {
+            log.append_all(&[to(stream).record(&[7; 16_000])]).unwrap();
+        }
+    };
+    let compact_and_close = |log: StreamLog| {
+        log.checkpoint().unwrap();
+        for _ in 0..25 {
+            disk.pass_ms(UNDO_MS);
+            log.append("kept", &["later"]).unwrap();
+        }
+        let status = log.compact().unwrap();
+        log.close().unwrap();
+        status.segments_compacted
+    };
+    let log = StreamLog::open_on(sim(&disk), config()).unwrap();
+    log.append_all(&[to("kept").record("living")]).unwrap();
+    let lsn = log.log().end_lsn();
+    fill(&log, "kept");
+    assert_eq!(compact_and_close(log), 0);
+    assert!(disk.files().iter().any(|name| name == "surveyed"));
+
+    let (log, _) = Log::open_on(sim(&disk), config()).unwrap();
+    log.truncate(lsn).unwrap();
+    log.close().unwrap();
+
+    let log = StreamLog::open_on(sim(&disk), config()).unwrap();
+    log.append("kept", &["short"; 200]).unwrap();
+    fill(&log, "doomed");
+    log.delete("doomed").unwrap();
+    assert!(compact_and_close(log) >= 2);
 }
