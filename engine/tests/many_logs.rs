@@ -69,9 +69,10 @@ fn idle_logs_are_cheap_and_independent() {
             let (log, _) = Log::open(root.join(number.to_string()), config()).unwrap();
             use_log(&log);
             logs.push(log);
-            // Each log with unfinished background work needs a few more descriptors.
-            wait_until("at most 20 logs are busy", || {
-                logs.iter().filter(|log| log.stats().segments_unprotected > 0).count() <= 20
+            // Each log with unfinished background work needs a few more descriptors. The files
+            // that are kept for readers take up to 32.
+            wait_until("at most 12 logs are busy", || {
+                logs.iter().filter(|log| log.stats().segments_unprotected > 0).count() <= 12
             });
         }
         wait_until("the logs are idle", || {

@@ -199,6 +199,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     fn describe(&self) -> String;
 
     /// The name of the backend in use (`io_uring`, `blocking`, `portable`, `sim`), for messages.
+    /// A log on `sim` shares no cache with other logs, so that a simulation is repeatable.
     fn backend_name(&self) -> &'static str;
 
     /// Why the preferred backend is not in use. Empty if it is.
