@@ -233,6 +233,12 @@ fn the_format_of_streams_is_unchanged() {
         let disk = written_now(contents);
         for (name, old) in read_fixture(fixture) {
             let new = disk.read_file(&name);
+            if name.ends_with(".streams") {
+                // The index is derived, and has a new format. It covers the same range.
+                assert!(new.starts_with(b"CLir"), "{name} of {fixture}");
+                assert_eq!(old[4..72], new[4..72], "{name} of {fixture}");
+                continue;
+            }
             let is_counted = name == "superblock" || name == "watermark";
             let compared = if is_counted { 8 } else { old.len() };
             let differs = (0..compared).find(|at| old.get(*at) != new.get(*at));

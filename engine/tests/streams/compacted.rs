@@ -378,8 +378,8 @@ fn files_level_off_with_few_long_lived_streams() {
             + segments * (44 << 10);
         let bytes = bytes_of_files(&disk, |name| parse_file_name(name).is_some());
         assert!(bytes <= bytes_max, "{bytes} bytes after {hour} hours, not {bytes_max}");
-        // An entry has 32 bytes. Without compaction, the index would reach 8 MiB.
-        let index_bytes_max = 32 * 2 * (3 * 24 * 100 + hour) * APPENDS_PER_HOUR;
+        // An entry takes 54 bytes of a block. Without compaction, the index would reach 14 MiB.
+        let index_bytes_max = 54 * 2 * (3 * 24 * 100 + hour) * APPENDS_PER_HOUR;
         assert!(index_bytes(&disk) <= index_bytes_max, "{} after {hour}", index_bytes(&disk));
     }
     let status = log.compaction();
