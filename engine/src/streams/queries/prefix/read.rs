@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::FolderRecord;
-use crate::error::ReadError;
+use crate::error::{ReadError, is_file_content_error};
 use crate::format::batch::BatchHeader;
 use crate::format::bytes::{to_u64, to_usize};
 use crate::read::{Records, View};
@@ -151,6 +151,7 @@ impl<'a> PrefixRead<'a> {
         let result = part.search(&wanted, batches_max);
         let first_lsn = self.view.first_lsn();
         if let Err(error) = &result
+            && is_file_content_error(error)
             && let Some(file) = part.file()
             && let Some(mut index) = self.streams.index.try_lock_for(INDEX_WAIT)
         {
