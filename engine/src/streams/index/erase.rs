@@ -27,11 +27,16 @@ impl ErasedRecords<'_> {
         log_id: u128,
         file: &Arc<IndexFile>,
     ) -> io::Result<Option<IndexFile>> {
-        if file.is_outdated() {
-            // This format has no checksums of records.
-            return Ok(None);
-        }
-        let file = file.opened()?;
+        let file = if file.is_outdated() {
+            // This format has no checksums, but a replacement that failed may have taken the name.
+            match IndexFile::open(disk, &file.name, log_id)? {
+                Some(stored) if stored.is_outdated() => return Ok(None),
+                Some(stored) => Arc::new(stored),
+                None => return Err(io::ErrorKind::InvalidData.into()),
+            }
+        } else {
+            file.opened()?
+        };
         let is_clean = |batch: &BatchEntry| !self.has_checksum_in(batch);
         let first_affected = file.batches().find(|batch| !batch.as_ref().is_ok_and(is_clean));
         if first_affected.transpose()?.is_none() {

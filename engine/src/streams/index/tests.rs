@@ -201,3 +201,34 @@ fn only_the_newest_files_stay_open() {
         assert_eq!(index.look_up(&query(1, 3, 100)).take_entries().unwrap().len(), 48);
     }
 }
+
+#[test]
+fn a_file_is_replaced_in_several_steps() {
+    let disk = SimDisk::new(1);
+    let add_batch = |index: &mut Index, lsn: u64| {
+        let run = StreamRun::Records { stream_id: Lsn::new(1), first_sequence: lsn }.over(0, 1);
+        add(index, &header(lsn, 1), &[run]);
+    };
+    let count = |index: &Index| index.look_up(&query(1, 1, 100)).take_entries().unwrap().len();
+    let mut index = Index::starting_at(Lsn::FIRST);
+    for lsn in 1..=11 {
+        add_batch(&mut index, lsn);
+    }
+    write(&mut index, &disk, 1);
+    let old = Arc::clone(&index.files[0]);
+
+    let mut replacement = Index::starting_at(Lsn::FIRST);
+    for lsn in 1..=11 {
+        add_batch(&mut replacement, lsn);
+        replacement.write_replacement(&disk, 7, &old).unwrap();
+        for name in replacement.take_obsolete_files() {
+            disk.remove(&name).unwrap();
+        }
+        let reopened = Index::open(&shared(&disk), 7, Lsn::FIRST, |_| true).unwrap();
+        assert_eq!((count(&index), count(&reopened)), (11, 11));
+    }
+    index.replace_outdated(&disk, &old, replacement);
+    assert!(index.take_obsolete_files().is_empty() && index.holes.is_empty());
+    assert!(index.position_of(&old).is_none());
+    assert_eq!((count(&index), disk.files()), (11, vec![old.name.clone()]));
+}

@@ -10,7 +10,7 @@ use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
 
 use super::StreamRecords;
 use super::lookup::BatchRecords;
-use super::runs::is_cached;
+use super::runs::{is_cached, need_most_of_batch};
 use crate::Lsn;
 use crate::streams::batch::{StreamRecord, for_each_record};
 use crate::streams::error::StreamError;
@@ -80,12 +80,12 @@ pub fn read_merged(
 fn is_worth_sharing(readers: &[StreamRecords], group: &[usize], lsn: Lsn) -> bool {
     let &[first, _, ..] = group else { return false };
     let view = readers[first].streams.view();
-    let mut entries = group.iter().filter_map(|index| readers[*index].entries.front());
-    entries.clone().map(|entry| entry.runs.len()).sum::<usize>() > RUNS_MAX
-        || entries.any(|entry| !entry.has_places())
+    let entries: Vec<_> =
+        group.iter().filter_map(|index| readers[*index].entries.front()).collect();
+    entries.iter().map(|entry| entry.runs.len()).sum::<usize>() > RUNS_MAX
+        || entries.iter().any(|entry| !entry.has_places())
         || is_cached(&view, lsn)
-        // The batch may be compacted, and then each reader would read all of it.
-        || view.segments().find(lsn).is_some_and(|segment| segment.packed_bytes().is_some())
+        || need_most_of_batch(&view, &entries)
 }
 
 impl StreamRecords {

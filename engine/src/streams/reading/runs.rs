@@ -8,17 +8,29 @@
 //!     each of its own. Test: `a_replay_reads_little_more_than_it_returns`.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use super::lookup::BatchRecords;
 use crate::Lsn;
 use crate::disk::DiskFile;
 use crate::format::Cut;
 use crate::format::batch::{BatchHeader, HEADER_BYTES, Kind, record_places};
+use crate::format::bytes::to_u64;
 use crate::read::View;
 use crate::record::{BatchBytes, KeptBytes};
 use crate::streams::batch::StreamRecord;
 use crate::streams::index::BatchEntry;
 use crate::wal::scan::Chain;
+
+/// A run of up to this length that follows the header is read in the same call.
+const ADJACENT_BYTES_MAX: u32 = 8 << 10;
+
+/// The first bytes of a batch that is not compacted. Only its header is verified.
+struct BatchStart {
+    file: Arc<dyn DiskFile>,
+    header: BatchHeader,
+    bytes: Vec<u8>,
+}
 
 /// Whether the batch with this LSN is among the newest, which are in memory.
 pub(super) fn is_cached(view: &View, lsn: Lsn) -> bool {
@@ -31,19 +43,10 @@ pub(super) fn read_runs(view: &View, entry: &BatchEntry) -> Option<BatchRecords>
     if !entry.has_places() || is_cached(view, lsn) {
         return None;
     }
-    let segment = view.segments().find(lsn)?;
-    if entry.offset >= segment.header.segment_bytes {
-        return None;
-    }
-    let file = segment.file(view.disk()).ok()?;
-    let mut bytes = vec![0; HEADER_BYTES];
-    read_exactly(&*file, &mut bytes, entry.offset)?;
-
-    let mut chain = Chain::at_segment(&segment.header, Cut::default());
-    chain.lsn = lsn;
-    chain.offset = entry.offset;
-    chain.checksum = None;
-    let header = chain.accept_header(&bytes).ok().filter(|header| header.kind == Kind::Records)?;
+    let first = entry.runs.first()?;
+    let is_adjacent = first.start as usize == HEADER_BYTES && first.length <= ADJACENT_BYTES_MAX;
+    let BatchStart { file, header, mut bytes } =
+        read_start(view, entry, if is_adjacent { first.length } else { 0 })?;
 
     // `bytes` becomes a batch with only these runs, which `part` describes.
     let mut part =
@@ -55,9 +58,12 @@ pub(super) fn read_runs(view: &View, entry: &BatchEntry) -> Option<BatchRecords>
         if part.payload_bytes > header.payload_bytes {
             return None;
         }
-        let start = bytes.len();
-        bytes.resize(start + run.length as usize, 0);
-        read_exactly(&*file, &mut bytes[start..], entry.offset + u64::from(run.start))?;
+        let end = HEADER_BYTES + part.payload_bytes as usize;
+        let start = end - run.length as usize;
+        if bytes.len() < end {
+            bytes.resize(end, 0);
+            read_exactly(&*file, &mut bytes[start..], entry.offset + u64::from(run.start))?;
+        }
         if run.checksum != run.checksum_of(&header, entry.stream_id, sequence, &bytes[start..]) {
             return None;
         }
@@ -75,6 +81,34 @@ pub(super) fn read_runs(view: &View, entry: &BatchEntry) -> Option<BatchRecords>
         records.push_back(StreamRecord::new(sequence, kept.record(&header, lsn, place)));
     }
     Some(BatchRecords { records, end_lsn: header.end_lsn() })
+}
+
+/// Whether separate reads for these entries of one batch would read at least half of it.
+pub(super) fn need_most_of_batch(view: &View, entries: &[&BatchEntry]) -> bool {
+    let runs = entries.iter().flat_map(|entry| &entry.runs);
+    let run_bytes: u64 = runs.map(|run| u64::from(run.length)).sum();
+    let bytes = run_bytes + to_u64(entries.len() * HEADER_BYTES);
+    let start = entries.first().and_then(|entry| read_start(view, entry, 0));
+    start.is_none_or(|start| 2 * bytes >= u64::from(start.header.payload_bytes))
+}
+
+/// Reads the header that an entry points to, and `body_bytes` more.
+fn read_start(view: &View, entry: &BatchEntry, body_bytes: u32) -> Option<BatchStart> {
+    let lsn = Lsn::new(entry.lsn);
+    let segment = view.segments().find(lsn)?;
+    if entry.offset >= segment.header.segment_bytes {
+        return None;
+    }
+    let file = segment.file(view.disk()).ok()?;
+    let mut bytes = vec![0; HEADER_BYTES + body_bytes as usize];
+    read_exactly(&*file, &mut bytes, entry.offset)?;
+
+    let mut chain = Chain::at_segment(&segment.header, Cut::default());
+    chain.lsn = lsn;
+    chain.offset = entry.offset;
+    chain.checksum = None;
+    let header = chain.accept_header(&bytes).ok().filter(|header| header.kind == Kind::Records)?;
+    Some(BatchStart { file, header, bytes })
 }
 
 fn read_exactly(file: &dyn DiskFile, buffer: &mut [u8], offset: u64) -> Option<()> {

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use super::read_runs;
+use super::{need_most_of_batch, read_runs};
 use crate::disk::sim::SimDisk;
 use crate::format::bytes::seal_block;
+use crate::format::living::LivingRecords;
 use crate::streams::index::{BatchEntry, Key, Query};
 use crate::streams::{StreamAppend, StreamLog, StreamSettings};
 use crate::{Config, Lsn};
@@ -71,6 +72,17 @@ fn index_files(disk: &SimDisk) -> Vec<String> {
     names
 }
 
+/// Gives a file with ten entries the format of earlier versions.
+fn make_outdated(disk: &SimDisk, name: &str) {
+    let bytes = disk.read_file(name);
+    let mut outdated = [b"CLix".as_slice(), &bytes[4..4096]].concat();
+    outdated.extend(bytes[4096..].chunks(52).take(10).flat_map(|entry| &entry[..32]));
+    outdated.resize(8192, 0);
+    outdated.chunks_mut(4096).for_each(|block| seal_block(block, 4092));
+    disk.remove_file(name);
+    disk.write_file(name, &outdated);
+}
+
 /// RUNS-1.
 #[test]
 #[ignore = "slow"]
@@ -101,6 +113,43 @@ fn a_live_reader_reads_no_file() {
             log.replica_streams().save_index().unwrap();
         }
     }
+}
+
+#[test]
+fn several_runs_of_a_batch_are_read_from_the_disk() {
+    let disk = SimDisk::new(1);
+    let log = open(&disk);
+    for name in ["a", "b"] {
+        log.create(name, StreamSettings::default()).unwrap();
+    }
+    for (name, text) in [("a", "one"), ("b", "two"), ("a", "three"), ("b", "four")] {
+        drop(log.submit(name, &[text]).unwrap());
+    }
+    log.log().sync().unwrap();
+    log.close().unwrap();
+
+    let log = open(&disk);
+    let view = log.replica_streams().streams.view();
+    for (name, texts) in [("a", ["one", "three"]), ("b", ["two", "four"])] {
+        let entry = first_entry(&log, name);
+        assert_eq!(entry.runs.len(), 2);
+        let records = read_runs(&view, &entry).unwrap().records;
+        assert!(records.iter().map(|next| next.record.bytes()).eq(texts.map(str::as_bytes)));
+        assert_eq!((records[0].sequence, records[1].sequence), (0, 1));
+        assert_eq!(records[1].record.lsn, records[0].record.lsn.plus(2));
+    }
+}
+
+#[test]
+fn only_readers_of_most_of_a_batch_share_it() {
+    let disk = SimDisk::new(1);
+    write_log(&disk, 1);
+    let log = open(&disk);
+    let view = log.replica_streams().streams.view();
+    let entries: Vec<_> = (0..10).map(|number| first_entry(&log, &number.to_string())).collect();
+    let entries: Vec<_> = entries.iter().collect();
+    assert!(need_most_of_batch(&view, &entries));
+    assert!(!need_most_of_batch(&view, &entries[..2]));
 }
 
 /// ENTRY-1.
@@ -152,6 +201,25 @@ fn an_erasure_covers_the_checksums_of_runs() {
     assert_eq!(checksums.map(is_stored), [false, false, true]);
 }
 
+#[test]
+fn an_erasure_covers_a_replacement_that_has_failed_after_its_rename() {
+    let disk = SimDisk::new(1);
+    write_log(&disk, 1);
+    let name = index_files(&disk).remove(0);
+    let replacement = disk.read_file(&name);
+    make_outdated(&disk, &name);
+    let log = open(&disk);
+    disk.remove_file(&name);
+    disk.write_file(&name, &replacement);
+
+    let streams = &log.replica_streams().streams;
+    let none = LivingRecords::new(streams.committed_lsn(), Vec::new(), Vec::new());
+    streams.erase_from_index(&none).unwrap();
+    let first_checksum = 4096 + 48..4096 + 52;
+    assert_ne!(replacement[first_checksum.clone()], [0; 4]);
+    assert_eq!(disk.read_file(&name)[first_checksum], [0; 4]);
+}
+
 /// REWRITING-2.
 #[test]
 fn outdated_files_serve_until_they_are_replaced() {
@@ -160,13 +228,8 @@ fn outdated_files_serve_until_they_are_replaced() {
     let names = index_files(&disk);
     let contents = || -> Vec<_> { names.iter().map(|name| disk.read_file(name)).collect() };
     let current = contents();
-    for (name, bytes) in names.iter().zip(&current) {
-        let mut outdated = [b"CLix".as_slice(), &bytes[4..4096]].concat();
-        outdated.extend(bytes[4096..].chunks(52).take(10).flat_map(|entry| &entry[..32]));
-        outdated.resize(8192, 0);
-        outdated.chunks_mut(4096).for_each(|block| seal_block(block, 4092));
-        disk.remove_file(name);
-        disk.write_file(name, &outdated);
+    for name in &names {
+        make_outdated(&disk, name);
     }
 
     let log = open(&disk);
