@@ -6,10 +6,11 @@
 //!   disk, a bare QUIC stream, and the engine alone. It also measures records with keys and headers
 //!   beside plain ones, and append sessions beside the Rust client and s2-lite.
 //! - The binary `streams` measures a log with many streams beside one without.
+//! - The binary `aged` measures the costs of a server on an old log beside those on a new one.
 //! - The criterion benches in `benches/` compare Cairnlog with its own previous run.
 //!
-//! All binaries take turns in rounds ([`rounds`]) and print the same table ([`report`]).
-//! `README.md` has the results and the method.
+//! All binaries take turns in rounds ([`rounds`]) and, except for `aged`, print the same table
+//! ([`report`]). `README.md` has the results and the method.
 //!
 //! # Features
 //!

@@ -1,4 +1,4 @@
-//! Command-line options and exit codes that the three programs share.
+//! Command-line options and exit codes that the programs share.
 //!
 //! Exit codes: 0 the table is complete; 1 a measurement failed (the table shows the error) or the
 //! program could not run; 2 wrong usage; 130 stopped by Ctrl-C or SIGTERM. The table, the versions
@@ -90,7 +90,7 @@ impl ServerOptions {
         dir: &Path,
         measure: impl FnOnce(&Arc<Supervisor>, &Path) -> Result<Vec<Report>>,
     ) -> ExitCode {
-        let outcome = self.cairnlog().and_then(|cairnlog| {
+        let outcome = find_cairnlog(self.cairnlog.as_deref()).and_then(|cairnlog| {
             let supervisor = Supervisor::new(dir, program)?;
             // Before the first server, so that a signal always stops all servers.
             let reports =
@@ -100,18 +100,18 @@ impl ServerOptions {
         });
         finish(program, outcome)
     }
+}
 
-    fn cairnlog(&self) -> Result<PathBuf> {
-        let path = match &self.cairnlog {
-            Some(path) => path.clone(),
-            None => std::env::current_exe()?.with_file_name("cairnlog"),
-        };
-        path.canonicalize().map_err(|error| {
-            let path = path.display();
-            format!("{path}: {error}; build it with `cargo build --profile dist -p cairnlog`")
-                .into()
-        })
-    }
+/// The absolute path of the program to measure: the given one, or the one next to this program.
+pub fn find_cairnlog(given: Option<&Path>) -> Result<PathBuf> {
+    let path = match given {
+        Some(path) => path.to_path_buf(),
+        None => std::env::current_exe()?.with_file_name("cairnlog"),
+    };
+    path.canonicalize().map_err(|error| {
+        let path = path.display();
+        format!("{path}: {error}; build it with `cargo build --profile dist -p cairnlog`").into()
+    })
 }
 
 /// Parses a number of seconds above 0.
