@@ -97,7 +97,8 @@ impl Segment {
     }
 }
 
-#[cfg(all(test, not(shuttle)))]
+#[cfg(not(shuttle))]
+#[cfg(test)]
 mod tests {
     use std::cell::Cell;
 

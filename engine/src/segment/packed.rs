@@ -22,6 +22,7 @@ use crate::disk::{ALIGNMENT, Aligned, DiskFile};
 use crate::format::packed::{Frame, HEADER_BYTES, PackedHeader, header_offsets};
 use crate::format::sparse_frame::{Part, batches_in};
 use crate::format::{to_u64, to_usize};
+use crate::sync::Mutex as BlockingMutex;
 use crate::sync::plain::Mutex;
 
 /// A read-only view of a packed file that returns the bytes of the plain segment.
@@ -45,7 +46,7 @@ pub(super) struct SharedFrame {
     /// Its checksum distinguishes it from the frames of another file of the same segment.
     frame: Frame,
     /// Locked while the frame is read, which delays only readers of the same bytes.
-    content: crate::sync::Mutex<Option<Arc<Content>>>,
+    content: BlockingMutex<Option<Arc<Content>>>,
 }
 
 #[derive(Debug)]
@@ -181,8 +182,7 @@ impl PackedFile {
 
     /// Unpacks a frame, unless another reader of the log has done so.
     fn unpack_once(&self, frame: &Frame) -> io::Result<Option<Arc<Content>>> {
-        let mut slot =
-            Arc::new(SharedFrame { frame: *frame, content: crate::sync::Mutex::new(None) });
+        let mut slot = Arc::new(SharedFrame { frame: *frame, content: BlockingMutex::new(None) });
         if let Some(shared) = &self.shared {
             slot = shared.find_or_keep(self.header.segment, |kept| kept.frame == *frame, slot, 1);
         }
