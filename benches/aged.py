@@ -248,13 +248,15 @@ def main() -> None:
         brokers = {cluster.name: cluster.brokers() for cluster in (aged, new)}
         loads = {name: Load(brokers[name]) for name in brokers}
         for load in loads.values():
-            stack.callback(load.consumer.close)
-            stack.callback(load.producer.flush, 10)
             load.run(options.seconds, options.rate)
         print("| | new log | aged log | ratio | goal |\n| --- | ---: | ---: | ---: | --- |")
         measure(loads, {}, options)
         replays = {name: stack.enter_context(replaying_group(brokers[name])) for name in brokers}
         measure(loads, replays, options)
+        # Not after an error or Ctrl-C: a consumer would wait for nodes that have ended.
+        for load in loads.values():
+            load.producer.flush(10)
+            load.consumer.close()
 
 
 if __name__ == "__main__":
