@@ -88,6 +88,16 @@ impl LogShared {
             return Ok(false);
         };
         self.segments.handle_summary(segment, summary);
+        let has_parity = segment.has_parity();
+        if let Some(digest) = segment.listed_digest
+            && segment.packed_bytes().is_none()
+            && !segment.extent().is_compacted()
+            && (has_parity || !self.config.parity)
+        {
+            // No repair turns a compacted segment back into such a file, so it has never changed.
+            self.segments.handle_protected(segment, digest, has_parity);
+            return Ok(true);
+        }
         let Some(digest) = segment.digest_in_parity(&*self.disk)? else { return Ok(false) };
         self.segments.handle_protected(segment, digest, segment.packed_bytes().is_none());
         Ok(true)

@@ -111,6 +111,9 @@ pub(crate) struct Segment {
     /// Whether the header was unreadable and was derived from the footer, so that it may differ
     /// from the header on other replicas.
     pub(crate) header_is_derived: bool,
+    /// What the table of segments states for a segment before the horizon. It holds only if the
+    /// file turns out not to be compacted.
+    pub(crate) listed_digest: Option<Digest>,
     /// Set once packing was found to save less than 10% of the segment's length.
     stays_plain: AtomicBool,
     metadata: Mutex<Metadata>,
@@ -168,7 +171,15 @@ impl Segment {
         let metadata = Mutex::new(metadata);
         let handles = Mutex::new(handles);
         let stays_plain = AtomicBool::new(false);
-        Segment { header, header_is_derived: false, stays_plain, metadata, handles, cache: None }
+        Segment {
+            header,
+            header_is_derived: false,
+            listed_digest: None,
+            stays_plain,
+            metadata,
+            handles,
+            cache: None,
+        }
     }
 
     /// A segment with a valid footer. Its file is opened for the first reader.

@@ -366,6 +366,22 @@ fn an_erasure_reads_surveyed_segments_too() {
     assert_eq!(segments_read_by_next_round(&leader.reopened()), 0);
 }
 
+/// Without parity, only the table of segments has their digests.
+#[test]
+fn a_start_reads_no_plain_segment_before_the_horizon() {
+    let leader = Leader::with(config());
+    leader.fill("kept", 5);
+    leader.fill("doomed", 2);
+    leader.append(StreamAppend::to("doomed").deleting());
+    segments_read_by_next_round(&leader);
+    assert!(leader.streams.compaction().segments_compacted > 0);
+
+    let leader = leader.reopened();
+    leader.fill("kept", 1);
+    assert!(leader.node.replica.digests(1, 100).len() >= 5);
+    assert!(leader.node.log().stats().scrubbed_bytes < 3 * SEGMENT_BYTES);
+}
+
 #[test]
 fn surveyed_segments_survive_a_kill() {
     let leader = surveyed_log();

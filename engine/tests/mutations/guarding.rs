@@ -73,7 +73,7 @@ pub(super) const GUARDING: &[Mutation] = &[
     },
     Mutation {
         what: "compaction: the digest in the table of segments is trusted",
-        edits: &[("recovery/examine/sealed.rs", "entry.digest = None;", "")],
+        edits: &[("recovery/examine/sealed.rs", "entry.digest.take_if(", "entry.digest.filter(")],
         test: "all::segment_repair::compacted::erased_records_do_not_come_back",
     },
     Mutation {

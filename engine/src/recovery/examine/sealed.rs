@@ -29,10 +29,8 @@ impl Examiner<'_> {
             SuperblockStore::read_horizon_lsn(self.disk, self.superblock).unwrap_or(Lsn::MAX);
         let entries = table.entries.into_iter().skip_while(|entry| entry.header.segment < first);
         for mut entry in entries {
-            if entry.trailer.end_lsn <= horizon_lsn {
-                // The table may be older than the file. The scrub reads the digest from the file.
-                entry.digest = None;
-            }
+            // The table may be older than the file. The scrub finds that out.
+            let listed_digest = entry.digest.take_if(|_| entry.trailer.end_lsn <= horizon_lsn);
             let header = &entry.header;
             // A table that starts after the first segment of the log does not describe this log.
             if header.segment != first + self.found.segments_listed {
@@ -58,6 +56,8 @@ impl Examiner<'_> {
             // Give a missing file its plain length, so that the segment is not taken to be packed.
             let file_bytes = if is_present { file_bytes } else { header.segment_bytes };
             self.accept_sealed(entry, file_bytes);
+            let accepted = self.found.segments.last_mut().expect("a segment was just added");
+            accepted.listed_digest = listed_digest;
             self.found.segments_listed += 1;
         }
 
