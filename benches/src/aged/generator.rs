@@ -35,7 +35,7 @@ pub(crate) const ENTITY_RECORDS: u64 = 50;
 const REQUESTS: u64 = 30_000;
 const PARTITIONS_PER_REQUEST: u64 = 600;
 const SMALL_STREAMS_PER_REQUEST: u64 = 67;
-const SHORT_SEGMENTS: &str = "--segment-bytes 128KiB";
+pub(crate) const SHORT_SEGMENTS: &str = "--segment-bytes 128KiB";
 const SMALL_STREAMS: u64 = 100_000;
 /// The number of stopped groups, and of past producers.
 const PAST_CLIENTS: u64 = 300;
@@ -277,7 +277,7 @@ fn draw<'a>(
 }
 
 /// Appends bytes that pack into almost nothing, until `count` more segments have begun.
-fn fill_segments(server: &Server<'_>, count: u64) -> Result<()> {
+pub(crate) fn fill_segments(server: &Server<'_>, count: u64) -> Result<()> {
     let writer = server.writer()?;
     let record = vec![b'x'; 100_000];
     let end = server.number("/archive/segments")? + count;

@@ -7,14 +7,20 @@ use cairnlog_benches::{Result, approximate};
 
 use super::{SEGMENTS, start_generated};
 use crate::cost::Cost;
-use crate::generator::aged_log;
+use crate::generator::{SHORT_SEGMENTS, aged_log, fill_segments};
 use crate::server::{COMPACTING, Server};
 use crate::setup::{Setup, Size};
 use crate::table::Line;
 
 pub(super) fn measure(setup: &Setup) -> Result<Vec<Line>> {
     setup.for_each_size(|size| {
-        // The first round looks at the segments that no round has seen yet.
+        // The generator computes no digests. New segments make the server store them.
+        let server = Server::start(setup, &aged_log(setup, size)?, &[COMPACTING, SHORT_SEGMENTS])?;
+        fill_segments(&server, 5)?;
+        server.wait_for_compaction()?;
+        server.settle()?;
+        drop(server);
+        // This round looks at the segments that no round has seen yet.
         let log_bytes = approximate(compact(setup, size)?.number("/log_bytes")?);
         let start_cost = Cost::since_start(start_generated(setup, size, "")?.process)?;
         let mut costs = Vec::new();
