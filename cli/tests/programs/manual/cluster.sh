@@ -32,7 +32,7 @@ run add-a-node
 eventually has_status 4 .members '[1,2,3,4]'
 run remove-a-node
 eventually has_status 4 .members '[2,3,4]'
-equal "$(cairnlog read --stream numbers --visibility linearizable)" "$(seq 1000)"
+equal "$(cairnlog read --stream numbers)" "$(seq 1000)"
 remove_cluster 2 3 4
 
 # The log of a single directory becomes that of node 1.
