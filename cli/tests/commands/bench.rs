@@ -12,7 +12,7 @@ fn bench(scratch: &Scratch, args: &[&str]) -> Value {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "alone: each run needs an append within 2 s"]
 fn bench_answers() {
     let scratch = Scratch::new();
     let retain = ["--retain-bytes", "4MiB"];

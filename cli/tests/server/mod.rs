@@ -531,7 +531,7 @@ fn events_as_json_are_objects_one_a_line() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "alone: the scrub has the lowest priority"]
 fn the_scrub_keeps_its_interval() {
     let scratch = Scratch::new();
     append(&scratch.log(), lines_of(1..40_001));
