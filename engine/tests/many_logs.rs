@@ -95,5 +95,23 @@ fn idle_logs_are_cheap_and_independent() {
     });
 
     logs.clear();
+    read_with_few_descriptors(&root.join("long"));
     fs::remove_dir_all(root).unwrap();
+}
+
+/// A reader needs no descriptors for the segments that it has passed.
+fn read_with_few_descriptors(directory: &Path) {
+    let mut config = config();
+    config.hot_bytes_max = 0;
+    config.scrub_bytes_per_second = 0;
+    let (log, _) = Log::open(directory, config.clone()).unwrap();
+    for _ in 0..40 {
+        log.append(&RECORD).unwrap();
+    }
+    log.close().unwrap();
+    let (log, _) = Log::open(directory, config).unwrap();
+    let current = Some(descriptors() as u64 + 14);
+    setrlimit(Resource::Nofile, Rlimit { current, ..getrlimit(Resource::Nofile) }).unwrap();
+    let records = log.iter(..).unwrap().filter(|read| read.as_ref().unwrap().bytes() == RECORD);
+    assert_eq!(records.count(), 40);
 }

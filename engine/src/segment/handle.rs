@@ -22,7 +22,7 @@ use super::cache::ReadCache;
 use super::footer::{Index, Summary, read_cached_index, read_index, read_summary};
 use super::lru::Release;
 use crate::directory::files::{is_all_zeros, read_blocks};
-use crate::disk::{Access, Disk, DiskFile};
+use crate::disk::{Access, Disk, DiskFile, is_process_error};
 use crate::error::{if_readable, none_if_missing_or_damaged};
 use crate::format::{BatchHeader, Digest, SegmentHeader, TableEntry, Trailer, file_name, to_usize};
 use crate::segment::open_segment;
@@ -339,9 +339,19 @@ impl Segment {
     /// A handle for reading. Fails with `NotFound` if the segment was dropped or its file was
     /// reused.
     pub(crate) fn file(&self, disk: &dyn Disk) -> io::Result<Arc<dyn DiskFile>> {
-        if let Some(cache) = &self.cache {
-            cache.check_file(disk, self.number());
+        let Some(cache) = &self.cache else { return self.share_or_open(disk) };
+        cache.check_file(disk, self.number());
+        match self.share_or_open(disk) {
+            // The kept files may have taken the last descriptors.
+            Err(error) if is_process_error(&error) => {
+                cache.release(Release::All);
+                self.share_or_open(disk)
+            }
+            result => result,
         }
+    }
+
+    fn share_or_open(&self, disk: &dyn Disk) -> io::Result<Arc<dyn DiskFile>> {
         loop {
             let mut handles = self.handles.lock();
             if let Some(file) = self.shared_file(&mut handles)? {
