@@ -1,6 +1,6 @@
 """Measures librdkafka on three nodes with an aged log, beside three nodes with a new one.
 
-    benches/aged.py PROGRAM AGED_LOG DIR [--rounds N] [--seconds S] [--rate N]
+    benches/aged.py PROGRAM AGED_LOG DIR [--rounds N] [--seconds S] [--rate N] [--staging DIR]
 
 AGED_LOG is a directory `log` that the benchmark `aged` has kept. It is copied, and stays unchanged.
 Needs the package confluent-kafka, which `.ci/clients` installs.
@@ -38,7 +38,7 @@ WINDOW = 10_000
 # The pace of the replay in records per second, so that both clusters get the same work.
 REPLAY_RATE = 20_000
 # The generated log has no parity. Writing it would be work that an old log has done long ago.
-FLAGS = ["--scrub-bytes-per-second=0", "--compact=off", "--segment-bytes=64MiB"]
+FLAGS = ["--scrub-bytes-per-second=0", "--compact=off"]
 
 
 def wait_until(what: str, is_done: Callable[[], bool]) -> None:
@@ -62,9 +62,12 @@ class Cluster:
     def brokers(self) -> str:
         return ",".join(self.address("kafka", node) for node in NODES)
 
-    def start(self, program: str, folder: Path, stack: contextlib.ExitStack) -> None:
+    def start(
+        self, program: str, folder: Path, stack: contextlib.ExitStack, segment_bytes: str = "64MiB"
+    ) -> None:
         for node in NODES:
             command = [program, "serve", f"--dir={folder}/{self.name}-{node}", *FLAGS]
+            command += [f"--segment-bytes={segment_bytes}"]
             command += [f"--node-id={node}", f"--tls-dir={folder}/tls/node-{node}"]
             command += [f"--{name}={self.address(name, node)}" for name in ["http", "kafka"]]
             command += [f"--peer={peer}={self.address('quic', peer)}" for peer in NODES]
@@ -93,6 +96,25 @@ class Cluster:
         before = self.bytes_read()
         time.sleep(2)
         return self.bytes_read() - before < 100_000
+
+
+def catch_up_in(staging: str, cluster: Cluster, program: str, folder: Path) -> None:
+    """Fills the two empty nodes on a faster file system, and moves them to `folder`."""
+    with contextlib.ExitStack() as stack:
+        fast = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=staging)))
+        names = [f"{cluster.name}-{node}" for node in NODES[1:]]
+        for name in names:
+            (fast / name).mkdir()
+            (folder / name).symlink_to((fast / name).resolve())
+        # A follower prepares files of this length, and discards those that its leader's do not fit.
+        cluster.start(program, folder, stack, "128KiB")
+        for process in cluster.processes:
+            process.terminate()
+        while cluster.processes:
+            cluster.processes.pop().wait()
+        for name in names:
+            (folder / name).unlink()
+            subprocess.run(["mv", fast / name, folder], check=True)
 
 
 def join_group(brokers: str, start: int) -> Consumer:
@@ -231,6 +253,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=2, help="the duration of each load")
     parser.add_argument("--rate", type=int, default=2000, help="records per second for the p99")
+    parser.add_argument("--staging", help="a tmpfs in which the empty nodes catch up")
     options = parser.parse_args()
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=options.folder)))
@@ -238,6 +261,8 @@ def main() -> None:
         subprocess.run(certificates, check=True, capture_output=True)
         subprocess.run(["cp", "-a", options.aged_log, folder / "aged-1"], check=True)
         aged, new = Cluster("aged", 27500), Cluster("new", 27600)
+        if options.staging:
+            catch_up_in(options.staging, aged, options.program, folder)
         for cluster in aged, new:
             print(f"starting the nodes with the {cluster.name} log", file=sys.stderr)
             cluster.start(options.program, folder, stack)
