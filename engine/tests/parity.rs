@@ -576,7 +576,7 @@ fn d12_changed_records_are_detected() {
 
 /// Background parity and repair on real files, with a segment of more than one slab.
 #[test]
-#[ignore = "slow"]
+#[ignore = "alone: the scrub has the lowest priority"]
 fn a_real_log_writes_parity_and_repairs_in_the_background() {
     let directory = std::env::temp_dir().join(format!("cairnlog-parity-{}", std::process::id()));
     let _ = std::fs::remove_dir_all(&directory);
