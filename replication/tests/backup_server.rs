@@ -65,7 +65,7 @@ async fn only_a_new_installation_pages_by_itself() {
         config.engine.lineage_id = lineage_id;
         config.engine.segment_bytes = 64 << 10;
         config.engine.record_bytes_max = 8 << 10;
-        config.engine.batch_bytes_max = 48 << 10;
+        config.engine.batch_bytes_max = 40 << 10;
         let server = start_again(&config).await;
         let client = client_of(std::slice::from_ref(&server), folder.path()).await;
         // Each append fills a segment. The last copy begins when the manifest is already large.
