@@ -155,7 +155,7 @@ fn change_users(etcd: &Etcd, path: &str, body: &str) {
 
 /// T6.
 #[tokio::test]
-#[ignore = "needs etcd"]
+#[ignore = "alone: needs etcd, whose tokens end after 1 s here"]
 async fn a_user_has_a_password() {
     let folder = tempfile::tempdir().unwrap();
     let password = folder.path().join("password");
