@@ -125,7 +125,10 @@ fn a_scrub_keeps_the_damage_that_is_already_known() {
     bytes[8192..100_000].fill(0xee);
     disk.write_file(&name, &bytes);
 
-    // Without its parity, the segment gets no digest when the log is opened.
+    // Without a table and its parity, the segment gets no digest when the log is opened.
+    for table in files_ending(disk, ".segments") {
+        disk.remove_file(&table);
+    }
     let parity = name.replace(".seg", ".parity");
     disk.make_unreadable_for(&parity, 0..disk.read_file(&parity).len() as u64, 60_000);
     let (log, _) = Log::open_on(sim(disk), config()).unwrap();
