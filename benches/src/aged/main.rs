@@ -111,7 +111,7 @@ mod tests {
 
     /// Background work and stalls only add bytes, so the best round counts.
     #[test]
-    #[ignore = "needs the program cairnlog, which `cargo test --workspace` builds"]
+    #[ignore = "alone: it waits for quiet servers, and needs the program from `--workspace`"]
     fn a_small_aged_log_meets_the_goals_for_bytes() {
         let test_program = std::env::current_exe().unwrap();
         // On a disk, which the temporary directory need not be.
