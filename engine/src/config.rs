@@ -112,6 +112,10 @@ pub struct Config {
     /// readers and other replicas, but versions that do not support packing refuse to open the log
     /// until [`Log::unpack`](crate::Log::unpack). Default: false.
     pub pack: bool,
+    /// Pack old segments although [`pack`](Config::pack) is not set, but only with time and space
+    /// that nothing else needs. A server sets this in directories that it has created.
+    #[doc(hidden)]
+    pub packs_by_default: bool,
     /// In a log with [`streams`](crate::streams), rewrite old segments without the records that
     /// were deleted, expired or trimmed more than [`undo_seconds`](Config::undo_seconds) ago (a day
     /// if that is not set). `Some(true)` turns this on for the log, for good and on all its
@@ -211,6 +215,7 @@ impl Default for Config {
             prewrites_segments: true,
             prewrite_bytes: 8 << 20,
             pack: false,
+            packs_by_default: false,
             compact: None,
             level_max: None,
             spare_segments_max: 2,
@@ -244,6 +249,11 @@ impl ConfigError {
 }
 
 impl Config {
+    /// Whether old segments are packed, on request or by default.
+    pub(crate) fn packs(&self) -> bool {
+        self.pack || self.packs_by_default
+    }
+
     /// A configuration in which all segments have this length, from the first one on. The limits
     /// for records and batches, and `fork_reserve_bytes`, are lowered to what fits.
     #[must_use]

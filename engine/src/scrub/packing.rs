@@ -97,7 +97,7 @@ impl LogShared {
 
     /// Reports the state of packing, if it is on. A round is complete when no segment waits.
     pub(crate) fn report_packing(&self) {
-        if !self.config.pack {
+        if !self.config.packs() {
             return;
         }
         self.jobs.set_pause(Job::Packing, self.scrub_cycle_ms_max());
@@ -177,7 +177,7 @@ impl LogShared {
         let now_ms = self.disk.elapsed_ms();
         let mut compacted = self.plain_compacted_segments().into_iter();
         let next = compacted.find(|segment| !self.is_packing_postponed(segment, now_ms));
-        if next.is_some() || !self.config.pack {
+        if next.is_some() || !self.config.packs() {
             return next;
         }
 
