@@ -55,48 +55,6 @@ pub(crate) fn is_stream_run(run: &ProducerRun) -> bool {
     is_reserved(run.producer_id)
 }
 
-/// The key `stream` in the JSON of an operation, including the closing quote of the preceding
-/// value.
-const STREAM_KEY: &[u8] = br#"","stream":"#;
-
-/// How an append affects disk space, which decides whether it is accepted on a nearly full disk.
-/// The variants are ordered from least to most helpful for freeing space.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum SpaceUse {
-    /// Consumes space: records, and all operations that are not listed below.
-    Takes,
-    /// Commits of consumer positions in streams. These positions show an operator what may be
-    /// trimmed.
-    Positions,
-    /// May free space: deleting, trimming or configuring a stream, changing the limits of logs, or
-    /// committing a position in the whole log.
-    Frees,
-}
-
-/// Classifies an append by its least helpful record.
-pub(crate) fn space_use<'a>(
-    records: impl ExactSizeIterator<Item = &'a [u8]>,
-    runs: &[ProducerRun],
-) -> SpaceUse {
-    let operations = runs.iter().filter(|run| StreamRun::of(run) == Some(StreamRun::Operations));
-    if operations.map(|run| run.record_count as usize).sum::<usize>() != records.len() {
-        return SpaceUse::Takes;
-    }
-    records.map(space_use_of_operation).min().unwrap_or(SpaceUse::Frees)
-}
-
-fn space_use_of_operation(record: &[u8]) -> SpaceUse {
-    let operation = record.strip_prefix(br#"{"operation":""#).unwrap_or_default();
-    let kind = operation.split(|byte| *byte == b'"').next().unwrap_or_default();
-    // These bytes cannot occur inside a JSON string, because quotes are escaped there.
-    let has_stream_key = || operation.windows(STREAM_KEY.len()).any(|part| part == STREAM_KEY);
-    match kind {
-        b"commit" if has_stream_key() => SpaceUse::Positions,
-        b"commit" | b"delete" | b"trim" | b"set" | b"logs" | b"erase" => SpaceUse::Frees,
-        _ => SpaceUse::Takes,
-    }
-}
-
 impl StreamRun {
     /// The meaning of a run; `None` if it is an ordinary producer run.
     #[must_use]

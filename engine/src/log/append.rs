@@ -12,11 +12,12 @@ use super::shared::{LogShared, PoisonOnPanic};
 use super::state::{State, StateGuard};
 use crate::disk::WriteQueue;
 use crate::format::ProducerRun;
-use crate::format::stream_runs::{StreamRun, space_use};
+use crate::format::stream_runs::StreamRun;
 use crate::sync::atomic::Ordering;
 use crate::sync::{Arc, MutexGuard};
 use crate::wal::commit::Commit;
 use crate::wal::payload::Payload;
+use crate::wal::space_use::space_use;
 use crate::wal::steps::Push;
 use crate::wal::writer::payload_bytes;
 use crate::{AppendError, IoFailure, Lsn, RECORD_BYTES_MAX};
@@ -310,10 +311,7 @@ impl LogShared {
         if state.writer.can_roll() {
             return false;
         }
-        state.writer.must_wait_for_next_segment(
-            payload_bytes(records),
-            space_use(records.iter().map(first_slice), runs),
-        )
+        state.writer.must_wait_for_next_segment(payload_bytes(records), space_use(records, runs))
     }
 
     /// Closes the open batch, or prepares the segment that it needs. May release the lock
@@ -343,11 +341,6 @@ impl LogShared {
         self.prepare_segment().map_err(no_segment_error)?;
         Ok(self.lock_state())
     }
-}
-
-/// The start of a body. That is all of an operation on streams, which is never split.
-fn first_slice(record: &impl Payload) -> &[u8] {
-    record.slices().next().unwrap_or_default()
 }
 
 /// The error of an append for which no segment could be prepared.

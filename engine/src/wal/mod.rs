@@ -6,6 +6,7 @@
 //! - [`scan::Chain`] decides whether bytes continue the log, and [`scan::LogPosition`] names a
 //!   point between two batches.
 //! - [`raw::parse`] checks the bytes that a follower receives, and splits them into writes.
+//! - [`space_use::space_use`] decides which appends a full disk still takes.
 //! - [`tail_cache::TailCache`] holds the newest batches for readers.
 //! - [`replication_buffer::ReplicationBuffer`] holds the newest writes, for followers.
 
@@ -16,6 +17,7 @@ pub(crate) mod progress;
 pub(crate) mod raw;
 pub(crate) mod replication_buffer;
 pub(crate) mod scan;
+pub(crate) mod space_use;
 pub(crate) mod steps;
 pub(crate) mod tail_cache;
 pub(crate) mod writer;

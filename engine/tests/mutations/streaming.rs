@@ -87,7 +87,7 @@ pub(super) const STREAMING: &[Mutation] = &[
     Mutation {
         what: "dead front: records take the room of deletions on a full disk",
         edits: &[(
-            "wal/writer/disk_full.rs",
+            "wal/space_use.rs",
             "SpaceUse::Takes => segment_bytes / POSITION_RESERVE_DIVISOR,",
             "SpaceUse::Takes => POSITION_RESERVE_DIVISOR,",
         )],
@@ -96,9 +96,9 @@ pub(super) const STREAMING: &[Mutation] = &[
     Mutation {
         what: "dead front: positions take the room of a trim on a full disk",
         edits: &[(
-            "format/stream_runs.rs",
-            "if has_stream_key() => SpaceUse::Positions,",
-            "if has_stream_key() => SpaceUse::Positions.max(SpaceUse::Frees),",
+            "wal/space_use.rs",
+            "SpaceUse::Positions => freeing_bytes,",
+            "SpaceUse::Positions => 0,",
         )],
         test: "all::streams::dead_front::a_backlog_is_worked_off_on_a_full_disk",
     },

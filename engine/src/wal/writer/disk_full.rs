@@ -25,19 +25,10 @@
 use std::sync::Arc;
 
 use super::{AssignedWrite, WriteStatus, Writer};
-use crate::format::stream_runs::SpaceUse;
 use crate::format::{EpochStart, to_u64};
+use crate::wal::space_use::SpaceUse;
 use crate::wal::steps::{ActiveSegment, Content, Poll, PreparedSegment, Refused, Start};
 use crate::{AppendError, IoFailure};
-
-/// 1/64 of a segment, but at most 256 KiB, is reserved for operations that free space.
-const FREEING_RESERVE_DIVISOR: u64 = 64;
-const FREEING_RESERVE_BYTES_MAX: u64 = 256 << 10;
-/// Ordinary records may not use the last 1/8 of a segment, which is reserved for consumer positions
-/// and for operations that free space. Space is freed only when consumers have processed a whole
-/// segment, and each position that they commit occupies one block. So 1/8 is enough if a consumer
-/// commits once per 9 blocks of records.
-const POSITION_RESERVE_DIVISOR: u64 = 8;
 
 /// Whether the disk is full, and what the writer needs to roll back to the durable end of the log.
 #[derive(Debug)]
@@ -112,15 +103,7 @@ impl Writer {
         space_use: SpaceUse,
     ) -> bool {
         let Some(active) = &self.segment else { return false };
-        let segment_bytes = active.bytes;
-        // The space at the end of the segment that this kind of record may not use.
-        let reserved_bytes = match space_use {
-            SpaceUse::Takes => segment_bytes / POSITION_RESERVE_DIVISOR,
-            SpaceUse::Positions => {
-                FREEING_RESERVE_BYTES_MAX.min(segment_bytes / FREEING_RESERVE_DIVISOR)
-            }
-            SpaceUse::Frees => return false,
-        };
+        let reserved_bytes = space_use.reserved_bytes(active.bytes);
         let needed_bytes = to_u64(self.buffer.open_bytes() + payload_bytes) + reserved_bytes;
         !self.can_roll() && !active.has_space_for(needed_bytes)
     }
