@@ -339,15 +339,27 @@ fn describe_survivor(
 /// The last 32 bits of the lineage of a log that a server of 0.1.3 or later has created. All
 /// replicas store the lineage, so they agree on this without a further file or message.
 const FOUNDING_MARK: u128 = 0xca17_0103;
+/// Replaces [`FOUNDING_MARK`] if the server that has created the log had `compact_new`.
+const COMPACTING_MARK: u128 = 0xca17_c103;
 
 /// The lineage for a log that this server creates.
 pub(crate) fn founding_id() -> io::Result<u128> {
     Ok((random()? << 32) | FOUNDING_MARK)
 }
 
-/// Whether a lineage comes from [`founding_id`].
+/// The lineage for a log that this server creates, and whose leaders are to turn compaction on.
+pub(crate) fn compacting_id() -> io::Result<u128> {
+    Ok((random()? << 32) | COMPACTING_MARK)
+}
+
+/// Whether a lineage comes from [`compacting_id`].
+pub(crate) fn is_compacting_id(lineage_id: u128) -> bool {
+    lineage_id & u128::from(u32::MAX) == COMPACTING_MARK
+}
+
+/// Whether a lineage comes from [`founding_id`] or [`compacting_id`].
 pub(crate) fn is_founding_id(lineage_id: u128) -> bool {
-    lineage_id & u128::from(u32::MAX) == FOUNDING_MARK
+    lineage_id & u128::from(u32::MAX) == FOUNDING_MARK || is_compacting_id(lineage_id)
 }
 
 /// A random number, for use as a unique identifier.

@@ -164,6 +164,11 @@ pub(crate) struct ServeArgs {
     /// `off` pauses compaction and erasure on this node. [default: compact if it was turned on]
     #[arg(long, value_enum, ignore_case = true)]
     pub(crate) compact: Option<Switch>,
+    /// Like `--compact on`, but only for a cluster or single server that is created with this
+    /// setting. An existing one stays as it is, also if this node joins it. No effect with
+    /// `--compact off` or --level-max.
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Switch::Off)]
+    pub(crate) compact_new: Switch,
     /// Compress old segments, and new objects of --backup-to. Turn it on only when all nodes
     /// support compression: older versions cannot continue such a backup, and open the directory
     /// only after `cairnlog unpack`.

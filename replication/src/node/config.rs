@@ -88,6 +88,10 @@ pub struct ServerConfig {
     /// to any time within this period. Should be the same on all nodes. Default: `None`, the backup
     /// keeps everything.
     pub backup_keep_for: Option<Duration>,
+    /// Whether a cluster or single server that this node creates has compaction from its start. An
+    /// existing one stays as it is, also if this node joins it. Should be the same on all nodes.
+    /// Default: `false`.
+    pub compact_new: bool,
     /// Who decides which node leads. Default: [`Coordination::Manual`], without automatic failover.
     pub coordination: Coordination,
     /// Receives the events of this server, made by
@@ -130,6 +134,7 @@ impl ServerConfig {
             backup: None,
             backup_interval: Duration::from_secs(2),
             backup_keep_for: None,
+            compact_new: false,
             coordination: Coordination::Manual,
             events: None,
             build_commit: None,
@@ -165,6 +170,7 @@ impl ServerConfig {
         with_backup(backup: BackupUrl => Some(backup)),
         with_backup_interval(backup_interval: Duration),
         with_backup_keep_for(backup_keep_for: Duration => Some(backup_keep_for)),
+        with_compact_new(compact_new: bool),
         with_coordination(coordination: Coordination),
         with_events(events: EventSender => Some(events)),
         with_build_commit(build_commit: impl Into<String> => Some(build_commit.into())),

@@ -55,8 +55,13 @@ impl ReplicaStreams {
     /// [`StreamAppend::compacting`](crate::streams::StreamAppend::compacting).
     #[must_use]
     pub fn needs_compaction_turned_on(&self) -> bool {
-        self.log.shared().config.compact == Some(true)
-            && self.streams.with_table(|table| table.erase_lsn().is_none())
+        self.log.shared().config.compact == Some(true) && self.lacks_compaction()
+    }
+
+    /// Whether no operation has turned compaction on, not even one that is not committed yet.
+    #[must_use]
+    pub fn lacks_compaction(&self) -> bool {
+        self.streams.with_table(|table| table.erase_lsn().is_none())
     }
 
     /// How far this directory has erased what was dead at `end_lsn`. The erasure itself is

@@ -13,11 +13,11 @@ use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Opening;
-use super::storage::{NewLog, create, free_bytes};
+use super::storage::{NewLog, create, free_bytes, new_lineage_id};
 use crate::driver::lineage_file;
 use crate::driver::storage::{Storage, StorageError};
 use crate::events::{Event, EventKind};
-use crate::lineage::{Adoption, Choice, founding_id, random, set_aside};
+use crate::lineage::{Adoption, Choice, random, set_aside};
 use crate::node::peers::LogIdentity;
 use crate::node::peers::handler::{PeerEvent, PeerHandler};
 use crate::node::{ServerError, UNKNOWN_BYTES};
@@ -83,7 +83,7 @@ impl Opening {
                         Some(configured_id) => configured_id,
                         None => random()?,
                     };
-                    let lineage_id = founding_id()?;
+                    let lineage_id = new_lineage_id(&site.config)?;
                     site.peers.broadcast(&Message::Found { log_id, lineage_id });
                     return Ok(NewLog { log_id, lineage_id });
                 }

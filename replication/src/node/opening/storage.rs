@@ -7,7 +7,7 @@ use cairnlog_engine::{Config, OpenError, RecoveryReport, Replica, Verdict, inter
 use crate::driver::storage::Storage;
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
-use crate::lineage::{founding_id, others_of};
+use crate::lineage::{compacting_id, founding_id, others_of};
 use crate::node::config::ServerConfig;
 use crate::node::{ServerError, Site};
 
@@ -34,12 +34,19 @@ pub(crate) async fn open_or_create_if_alone(
     let mut engine = engine_config(config);
     engine.create = may_begin && !config.has_other_replicas();
     if engine.create && engine.lineage_id.is_none() {
-        engine.lineage_id = Some(founding_id()?);
+        engine.lineage_id = Some(new_lineage_id(config)?);
     }
     match open(config, engine, event_sink).await {
         Err(ServerError::Open(OpenError::NotFound(_))) => Ok(None),
         opened => opened.map(Some),
     }
+}
+
+/// The lineage of a log that this node founds.
+pub(super) fn new_lineage_id(config: &ServerConfig) -> std::io::Result<u128> {
+    // With `level_max`, the operator keeps the way back to an older version.
+    let is_allowed = config.engine.compact != Some(false) && config.engine.level_max.is_none();
+    if config.compact_new && is_allowed { compacting_id() } else { founding_id() }
 }
 
 /// Creates the log on which the nodes have agreed.

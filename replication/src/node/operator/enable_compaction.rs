@@ -1,4 +1,5 @@
-//! Turns compaction on for a log whose leader has the setting `compact = true`.
+//! Turns compaction on for a log whose leader has the setting `compact = true`, or whose cluster
+//! was created with `compact_new = true`.
 //!
 //! The leader appends one operation, which raises the format level. So it must wait until every
 //! other node has connected with a version that supports compaction: see `Log::fulfill`. Meanwhile
@@ -11,6 +12,7 @@ use cairnlog_engine::streams::StreamAppend;
 use tokio::time::sleep;
 
 use crate::events::{Event, EventKind};
+use crate::lineage::is_compacting_id;
 use crate::node::Log;
 use crate::wire::request::{Ack, Failure, Outcome};
 
@@ -20,7 +22,8 @@ const REFUSALS_BEFORE_WARNING: u32 = 6;
 
 /// Starts the task, if the settings ask for compaction.
 pub(in crate::node) fn spawn(log: &Arc<Log>) {
-    if log.site.config.engine.compact == Some(true) {
+    let was_created_compacting = log.first_log_lineage_id().is_some_and(is_compacting_id);
+    if log.site.config.engine.compact.unwrap_or(was_created_compacting) {
         tokio::spawn(run(Arc::downgrade(log)));
     }
 }
@@ -52,10 +55,19 @@ async fn run(log: Weak<Log>) {
 }
 
 impl Log {
+    /// The lineage of log 1, which tells how the cluster was created. `None` until log 1 is open.
+    pub(super) fn first_log_lineage_id(&self) -> Option<u128> {
+        if self.number() <= 1 {
+            return Some(self.storage.identity().lineage_id);
+        }
+        let first_node = self.site.sibling(1)?;
+        first_node.log().map(|first_log| first_log.storage.identity().lineage_id)
+    }
+
     /// Appends the operation that turns compaction on, if this node leads a log without it.
     async fn enable_compaction(self: &Arc<Self>) -> Result<(), Failure> {
         let is_needed = match self.streams.get() {
-            Some(streams) => streams.needs_compaction_turned_on(),
+            Some(streams) => streams.lacks_compaction(),
             // An additional log begins with the list of logs.
             None => self.number() == 1 && !self.has_streams(),
         };

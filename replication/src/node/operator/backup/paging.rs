@@ -17,16 +17,7 @@ impl Log {
         !head.is_paged
             && head.bytes > UNPAGED_BYTES_MAX
             && self.site.config.engine.level_max.is_none()
-            && self.is_new_installation()
+            && self.first_log_lineage_id().is_some_and(is_founding_id)
             && self.all_nodes_read_pages()
-    }
-
-    /// Whether a version with paging has created log 1.
-    fn is_new_installation(&self) -> bool {
-        if self.number() <= 1 {
-            return is_founding_id(self.storage.identity().lineage_id);
-        }
-        let Some(first_node) = self.site.sibling(1) else { return false };
-        first_node.log().is_some_and(|first_log| first_log.is_new_installation())
     }
 }
