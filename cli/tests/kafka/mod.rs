@@ -3,6 +3,7 @@
 mod access;
 pub(crate) mod client;
 mod cluster;
+mod full_disk;
 mod groups;
 mod limits;
 mod lost;

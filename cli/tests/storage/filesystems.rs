@@ -1,9 +1,12 @@
 //! The command on a full ext4, XFS or btrfs, mounted from an image file.
 
+use std::io::Write;
 use std::path::Path;
+use std::process::Output;
 
 use crate::common::mounted::{Mirrored, Mounted, free_bytes};
-use crate::common::{Scratch, answer, assert_code, cairnlog, complaint, feed};
+use crate::common::serving::{eventually, serve_directory};
+use crate::common::{Random, Scratch, answer, assert_code, cairnlog, complaint, feed};
 
 /// Free bytes that are left for the log.
 const LEFT_BYTES: u64 = 24 << 20;
@@ -58,6 +61,65 @@ fn d5_xfs_is_full() {
 #[ignore = "needs root"]
 fn d5_btrfs_is_full() {
     a_full_disk_is_no_failure("btrfs");
+}
+
+/// Half of each segment lives, and another program has taken all free space.
+fn compaction_frees(kind: &str) {
+    let scratch = Scratch::new();
+    let mounted = Mounted::new(scratch.path(), kind);
+    let log = mounted.folder().join("log");
+    let flags = ["--segment-bytes", "4MiB", "--compact", "on", "--pack", "off"];
+    let node = serve_directory(&log, &flags);
+    let mut random = Random::of(1);
+    let mut append = |stream: &str| {
+        // One line that cannot be compressed.
+        let noise = (0..32_000).flat_map(|_| random.next().to_le_bytes());
+        let line: Vec<u8> = noise.filter(|byte| !b"\r\n".contains(byte)).chain(*b"\n").collect();
+        let mut command = node.client("append");
+        feed(command.args(["--stream", stream, "--create", "--timeout", "2"]), &line)
+    };
+    let mut streams = ["kept", "doomed"].into_iter().cycle();
+    for stream in streams.by_ref().take(60) {
+        // A busy machine may miss the timeout.
+        eventually("an append", || stored(&append(stream)));
+    }
+    let mut filler = std::fs::File::create(mounted.folder().join("filler")).unwrap();
+    let chunk = vec![7; 64 << 10];
+    while filler.write_all(&chunk).is_ok() {}
+    let is_refused = |stream| stored(&append(stream)).is_err_and(|said| said.contains("full"));
+    assert!(streams.take(200).any(is_refused), "{kind}");
+
+    let read = || answer(node.client("read").args(["--stream", "kept"]));
+    let kept = read();
+    answer(node.client("stream delete").arg("doomed"));
+    eventually("room after compaction", || stored(&append("kept")));
+    assert!(read().starts_with(&kept), "{kind}");
+}
+
+fn stored(output: &Output) -> Result<(), String> {
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(String::from_utf8_lossy(&output.stderr).into_owned())
+    }
+}
+
+#[test]
+#[ignore = "alone: needs root, and waits for the scrub thread"]
+fn compaction_frees_a_full_ext4() {
+    compaction_frees("ext4");
+}
+
+#[test]
+#[ignore = "alone: needs root, and waits for the scrub thread"]
+fn compaction_frees_a_full_xfs() {
+    compaction_frees("xfs");
+}
+
+#[test]
+#[ignore = "alone: needs root, and waits for the scrub thread"]
+fn compaction_frees_a_full_btrfs() {
+    compaction_frees("btrfs");
 }
 
 /// With several devices, btrfs needs free space for each write, also inside a prepared segment.

@@ -1,0 +1,92 @@
+//! Every front end can delete, trim and shorten retention on a full disk.
+
+use kafka_protocol::messages::delete_records_request::{
+    DeleteRecordsPartition, DeleteRecordsTopic,
+};
+use kafka_protocol::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
+use kafka_protocol::messages::{
+    DeleteGroupsRequest, DeleteRecordsRequest, DeleteTopicsRequest, IncrementalAlterConfigsRequest,
+};
+
+use super::client::{Connection, record, text, topic};
+use super::{KAFKA, run};
+use crate::common::http::exchange;
+use crate::common::mounted::Mounted;
+use crate::common::serving::{Node, serve_directory};
+use crate::common::{Scratch, feed};
+
+fn assert_accepted(node: &Node, request: &str, body: &str) {
+    let headers = "Content-Type: application/json\r\nS2-Format: base64\r\n";
+    let response = exchange(&node.http, request, headers, body).unwrap();
+    assert!((200..300).contains(&response.status), "{request}: {}", response.body);
+}
+
+/// Whether the node stores a record of this length.
+fn takes(node: &Node, bytes: usize) -> bool {
+    let headers = "Content-Type: application/json\r\n";
+    let body = format!(r#"{{"records":[{{"body":"{}"}}]}}"#, "x".repeat(bytes));
+    let response = exchange(&node.http, "POST /v1/streams/big/records", headers, &body).unwrap();
+    assert!(response.status == 200 || response.body.contains("full"), "{}", response.body);
+    response.status == 200
+}
+
+fn free_through_kafka(kafka: &mut Connection) {
+    for name in ["retention.ms", "retention.bytes"] {
+        let config = AlterableConfig::default().with_name(text(name));
+        let resource = AlterConfigsResource::default()
+            .with_resource_type(2)
+            .with_resource_name(text("a"))
+            .with_configs(vec![config.with_value(Some(text("9000000")))]);
+        let alter = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+        assert_eq!(kafka.call(1, alter).responses[0].error_code, 0, "{name}");
+    }
+
+    let partitions = vec![DeleteRecordsPartition::default().with_offset(1)];
+    let trimmed = DeleteRecordsTopic::default().with_name(topic("a")).with_partitions(partitions);
+    let trim = DeleteRecordsRequest::default().with_topics(vec![trimmed]);
+    assert_eq!(kafka.call(2, trim).topics[0].partitions[0].error_code, 0);
+    let groups = DeleteGroupsRequest::default().with_groups_names(vec![text("billing").into()]);
+    assert_eq!(kafka.call(2, groups).results[0].error_code, 0);
+    let topics = DeleteTopicsRequest::default().with_topic_names(vec![topic("a")]);
+    assert_eq!(kafka.call(5, topics).responses[0].error_code, 0);
+}
+
+fn free_through_http(node: &Node) {
+    let shorter = r#"{"retention_policy":{"age":3600},"delete_on_empty":{"min_age_secs":3600}}"#;
+    assert_accepted(node, "PATCH /v1/streams/s", shorter);
+    // The command `trim`, with the offset 1.
+    let trim = r#"{"records":[{"headers":[["","dHJpbQ=="]],"body":"AAAAAAAAAAE="}]}"#;
+    assert_accepted(node, "POST /v1/streams/s/records", trim);
+    assert_accepted(node, "DELETE /v1/streams/s", "");
+    assert_accepted(node, "DELETE /v1/basins/web-shop", "");
+    assert_accepted(node, "DELETE /v1/stream/durable", "");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn every_front_end_frees_a_full_disk() {
+    let scratch = Scratch::new();
+    let mounted = Mounted::in_memory(scratch.path(), 16 << 20);
+    let flags = [&KAFKA[..], &["--segment-bytes", "2MiB", "--pack", "off"]].concat();
+    let node = serve_directory(&mounted.folder().join("log"), &flags);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 3, &[]), 0);
+    assert_eq!(kafka.produce("a", 0, &record("x")), (0, 0));
+    assert_eq!(kafka.commit(("", -1), "a", 1), 0);
+    let basin = r#"{"basin":"web-shop","config":{"create_stream_on_append":true}}"#;
+    assert_accepted(&node, "POST /v1/basins", basin);
+    for name in ["big", "s", "durable", "web-shop/a"] {
+        let mut append = node.client("append");
+        assert!(feed(append.args(["--stream", name, "--create"]), b"1\n2\n").status.success());
+    }
+    for bytes in [100_000, 1] {
+        while takes(&node, bytes) {}
+    }
+
+    free_through_kafka(&mut kafka);
+    free_through_http(&node);
+    assert!(!takes(&node, 1), "the disk was full all along");
+    run(&node, "stream delete", &["big"]);
+}
