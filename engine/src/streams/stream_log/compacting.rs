@@ -103,8 +103,14 @@ impl StreamLog {
         self.streams.follow()?;
         let AllDue { operations, search_error } = self.streams.all_due();
         for due in operations {
+            let mut has_synced = false;
             while !self.streams.try_submit_due(self.streams.led(), &due)? {
+                if has_synced {
+                    // This fails if a full disk has no room left for the operation.
+                    shared.wait_for_room()?;
+                }
                 shared.sync(Some(refusals))?;
+                has_synced = true;
             }
         }
         shared.sync(Some(refusals))?;

@@ -116,6 +116,7 @@ impl Log {
         let AllDue { operations, search_error } = search.await?;
         let mut pending = VecDeque::from(operations);
         loop {
+            let count_before = pending.len();
             let log = Arc::clone(self);
             let left = self.with_streams(move |streams| log.submit_some(streams, epoch, pending));
             pending = left.await?;
@@ -128,6 +129,11 @@ impl Log {
             lane.check_refusals().map_err(|error| self.stream_failure(&error.into()))?;
             if pending.is_empty() {
                 return Ok(EnforcedLimits { end_lsn, search_error });
+            }
+            if pending.len() == count_before {
+                // This fails if a full disk has no room left for the operations.
+                let waited = self.storage.wait_for_room().await;
+                waited.map_err(|error| self.stream_failure(&error.into()))?;
             }
         }
     }
