@@ -71,7 +71,8 @@ pub struct Config {
     /// to a file beside the log. Default: 1 GiB.
     pub fork_bytes_max: u64,
     /// Space that is reserved on the disk, so that a truncation of up to this many bytes works on a
-    /// full disk. 0: none. Default: 16 MiB.
+    /// full disk. A log with streams may raise it to 5/8 of a segment, for compaction. 0: none.
+    /// Default: 16 MiB.
     pub fork_reserve_bytes: u64,
     /// Number of the embedder's checkpoints to keep, at least 2: if the newest one is damaged, the
     /// one before it is used. Default: 2.

@@ -4,12 +4,13 @@ use cairnlog_engine::Config;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::streams::{
-    ReplicaStreams, StreamAppend, StreamError, StreamLog, StreamSettings, StreamSubmission,
+    Command, OptionsChange, ReplicaStreams, StreamAppend, StreamError, StreamLog, StreamSettings,
+    StreamSubmission,
 };
 
 use super::fixture::{DOOMED, MARKER, assert_intact, assert_unmarked, content_of, erase};
 use crate::common::replicas::{LOG, Node};
-use crate::common::{config_of, sim};
+use crate::common::{Random, config_of, sim};
 
 fn config() -> Config {
     let mut config = config_of(1 << 20);
@@ -122,4 +123,93 @@ fn a_replica_takes_appends_again_after_one_deletion() {
     }
     assert!(streams.read("kept", 0).unwrap().all(|record| record.is_ok()));
     assert_intact(&leader.disk);
+}
+
+/// A log without compaction on a full disk. Half of each segment belongs to the doomed stream.
+fn half_doomed_log() -> (SimDisk, StreamLog) {
+    let disk = SimDisk::new(1);
+    let log = StreamLog::open_on(sim(&disk), config_of(1 << 20)).unwrap();
+    let mut random = Random(1);
+    for name in ["kept", DOOMED].into_iter().cycle() {
+        if log.log().stats().segments == 4 {
+            disk.set_free_bytes(Some(0));
+        }
+        let noise: Vec<u8> = (0..2000).flat_map(|_| random.next().to_le_bytes()).collect();
+        let append = StreamAppend::to(name).creating(StreamSettings::default()).record(&noise);
+        if log.append_all(&[append]).is_err() {
+            break;
+        }
+    }
+    while log.append("kept", &["x"]).is_ok() {}
+    (disk, log)
+}
+
+/// RESERVE-2.
+#[test]
+fn half_living_segments_are_compacted_on_a_full_disk() {
+    let (disk, log) = half_doomed_log();
+    log.delete(DOOMED).unwrap();
+    let content = content_of(&log).unwrap();
+    let status = log.compact().unwrap();
+    assert!(content_of(&log).unwrap() == content);
+    let appended = log.append("kept", &["x".repeat(16_000)]);
+    appended.unwrap_or_else(|error| panic!("{error}: {status:?}"));
+    assert_intact(&disk);
+}
+
+/// RESERVE-3.
+#[test]
+fn a_short_log_gives_up_the_larger_reserve() {
+    let disk = SimDisk::new(1);
+    let reserve_bytes = || disk.read_file("fork.reserve").len();
+    let mut config = config_of(1 << 20);
+    config.spare_segments_max = 0;
+    let log = StreamLog::open_on(sim(&disk), config).unwrap();
+    log.create(DOOMED, StreamSettings::default()).unwrap();
+    let text = ["x".repeat(16_000)];
+    while log.log().stats().segments < 2 {
+        log.append(DOOMED, &text).unwrap();
+    }
+    log.append(DOOMED, &text).unwrap();
+    disk.set_free_bytes(Some(200_000));
+    while log.append(DOOMED, &text).is_ok() {}
+    assert_eq!(reserve_bytes(), 640 << 10);
+
+    log.trim(DOOMED, log.info(DOOMED).unwrap().sequences.end).unwrap();
+    log.checkpoint().unwrap();
+    log.drop_unused().unwrap();
+    log.append(DOOMED, &text).unwrap();
+    assert_eq!(reserve_bytes(), 256 << 10);
+}
+
+/// FULL-3.
+#[test]
+fn a_repeated_operation_leaves_room_for_the_stronger_ones() {
+    let (_disk, log) = half_doomed_log();
+    let kept = || StreamAppend::to("kept");
+    let trim = || kept().command(Command::Trim(1), None);
+    assert!(log.append_all(&[trim().record("")]).is_err());
+    log.append_all(&[kept().configuring(OptionsChange::default().note("a", "b"))]).unwrap();
+    for append in [
+        kept().committing("reader", 1),
+        kept().setting(StreamSettings::default()),
+        trim(),
+        kept().removing_consumer("reader"),
+    ] {
+        let appends = [append];
+        log.append_all(&appends).unwrap_or_else(|error| panic!("{appends:?}: {error}"));
+        assert!((0..1000).any(|_| log.append_all(&appends).is_err()));
+    }
+    log.append_all(&[StreamAppend::to_log().compacting()]).unwrap();
+}
+
+#[test]
+fn an_erasure_without_room_for_its_trims_fails() {
+    let (disk, log) = half_doomed_log();
+    log.set(DOOMED, StreamSettings::default().retain_seconds(600)).unwrap();
+    while log.trim("kept", 0).is_ok() {}
+    disk.pass_ms(900_000);
+    log.remove_consumer("kept", "nobody").unwrap();
+    let error = log.erase().unwrap_err();
+    assert!(error.to_string().contains("the disk is full"), "{error}");
 }

@@ -1,18 +1,24 @@
 //! Creates the reserve, and lends its space when the disk is full.
 //!
-//! A truncation saves the records that it removes in the reserve. Packing a segment and writing a
+//! A truncation saves the records that it removes in the reserve. Rewriting a segment and writing a
 //! checkpoint delete the reserve, to use its space for a while.
 //!
 //! Invariants
 //!  RESERVE-1. The reserve is deleted under the maintenance lock. Otherwise a segment that is being
 //!      prepared could take its space, and packing could never free the disk. Test:
 //!      `the_reserve_is_not_lent_during_maintenance`.
+//!  RESERVE-2. A log with streams reserves enough to compact a segment of which half lives, even
+//!      before compaction is on. Test: `half_living_segments_are_compacted_on_a_full_disk`.
+//!  RESERVE-3. That larger reserve never keeps a log of less than two segments from getting its
+//!      next one. Test: `a_short_log_gives_up_the_larger_reserve`.
 
 use std::io;
 
 use super::Maintenance;
+use crate::Config;
 use crate::directory::file_names::RESERVE_FILE_NAME;
 use crate::directory::files::remove_if_exists;
+use crate::disk::Access;
 use crate::log::shared::LogShared;
 use crate::segment::fork;
 use crate::segment_lengths::SegmentLengths;
@@ -22,6 +28,16 @@ use crate::sync::atomic::Ordering;
 const NEW_LOG_SEGMENTS_MAX: usize = 2;
 /// The pause after an attempt to enlarge the reserve has failed.
 const GROWTH_RETRY_MS: u64 = 1000;
+
+impl Config {
+    /// The reserve that holds the living half of a segment, with its index and parity.
+    pub(in crate::log) fn compaction_reserve_bytes(&self) -> u64 {
+        match self.fork_reserve_bytes {
+            0 => 0,
+            bytes => bytes.max(self.segment_bytes / 8 * 5),
+        }
+    }
+}
 
 impl LogShared {
     /// Creates the reserve if it may be missing, and enlarges it if the log has outgrown it.
@@ -54,6 +70,12 @@ impl LogShared {
     /// Creates the reserve before a new segment can use up its space. On a full disk, packing frees
     /// space, but needs the reserve to do so.
     pub(super) fn make_reserve_for_packing(&self) -> io::Result<()> {
+        let awaits_compaction = self.reserves_for_compaction();
+        if !awaits_compaction && self.lacks_space.load(Ordering::Acquire) {
+            // Without a reserve, there is nothing to shorten.
+            let _ = self.shorten_reserve();
+        }
+
         let needs_reserve = self.compaction.shrinks_segments(&self.config)
             && self.config.fork_reserve_bytes > 0
             && self.segments.len() > NEW_LOG_SEGMENTS_MAX;
@@ -63,8 +85,33 @@ impl LogShared {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             fork::ensure_reserve(&*self.disk, self.reserve_bytes())?;
+        } else if awaits_compaction && !self.is_reserve_in_use() {
+            // A shorter segment may still fit after a failure.
+            let _ = fork::ensure_reserve(&*self.disk, self.reserve_bytes());
         }
         Ok(())
+    }
+
+    /// Gives back the space that was reserved for compaction (RESERVE-3).
+    fn shorten_reserve(&self) -> io::Result<()> {
+        let present_bytes = self.disk.open(RESERVE_FILE_NAME, Access::Read)?.len()?;
+        if present_bytes <= self.config.fork_reserve_bytes {
+            return Ok(());
+        }
+        self.disk.remove(RESERVE_FILE_NAME)?;
+        fork::ensure_reserve(&*self.disk, self.reserve_bytes())
+    }
+
+    /// Whether compaction may be the only way to free this disk once it is full (RESERVE-2).
+    fn reserves_for_compaction(&self) -> bool {
+        // A size limit frees the disk by itself, and may have been chosen to just fit onto it.
+        let is_limited = self.config.retain_bytes.is_some() && !self.compaction.is_on();
+        if is_limited || !self.has_streams() || self.config.fork_reserve_bytes == 0 {
+            return false;
+        }
+        let totals = self.segments.totals();
+        let file_bytes = totals.bytes - totals.packed_plain_bytes + totals.packed_file_bytes;
+        file_bytes / 2 >= self.config.segment_bytes
     }
 
     /// Deletes the reserve, and keeps maintenance from using its space until `until_ms`, on the
@@ -81,7 +128,10 @@ impl LogShared {
 
     /// The length that the reserve should have. While the segments are short, the length of the log
     /// suffices: a truncation cannot remove more, and no segment to pack is longer.
-    fn reserve_bytes(&self) -> u64 {
+    pub(crate) fn reserve_bytes(&self) -> u64 {
+        if self.reserves_for_compaction() {
+            return self.config.compaction_reserve_bytes();
+        }
         let lengths = SegmentLengths::of(&self.config);
         let last_segment = self.segments.last().map_or(1, |last| last.number());
         if !lengths.is_short(last_segment) {
