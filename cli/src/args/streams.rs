@@ -175,8 +175,8 @@ pub(crate) struct StreamSettingArgs {
     /// JSON.
     #[arg(long, value_name = "TYPE", value_parser = or_none(|text| Ok(text.to_owned())))]
     content_type: Option<Given<String>>,
-    /// Retention by size: delete the oldest records while the stream is larger than this. Only
-    /// records that are appended from now on count. `none` keeps everything.
+    /// Retention by size: delete the oldest records while the stream is larger than this. A new or
+    /// lower limit also applies to the stored records. `none` keeps everything.
     #[arg(long, value_name = "BYTES", value_parser = or_none(parse_size_limit))]
     keep_bytes: Option<Given<u64>>,
     /// Retention by age: delete records that are older than this, for example 7d. `none` keeps

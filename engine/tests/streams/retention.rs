@@ -315,3 +315,76 @@ fn a_durable_record_is_not_read_before_its_commit() {
     leader.commit();
     assert_eq!(leader.readable("a"), Some(0..4));
 }
+
+impl Leader {
+    fn limit_to(&self, name: &str, bytes: u64) {
+        self.submit(StreamAppend::to(name).setting(StreamSettings::default().retain_bytes(bytes)));
+        self.commit();
+    }
+
+    /// Appends ten batches, each with ten records of this length.
+    fn append_hundred(&self, name: &str, bytes: usize) {
+        let record = "x".repeat(bytes);
+        for _ in 0..10 {
+            self.submit(StreamAppend::to(name).records(&[record.as_str(); 10]));
+            self.commit();
+        }
+    }
+
+    fn readable_after_a_round(&self, name: &str) -> Option<Range<u64>> {
+        self.pass_seconds(2);
+        self.apply(&self.scan());
+        self.readable(name)
+    }
+}
+
+#[test]
+fn a_new_size_limit_applies_to_stored_records() {
+    for old_limit in [None, Some(1_u64 << 30)] {
+        let leader = Leader::with(StreamSettings::default().retain_bytes(old_limit));
+        // The average length says nothing about the newest records.
+        leader.append_hundred("a", 100);
+        leader.append_hundred("a", 10);
+        leader.limit_to("a", 1550);
+        assert_eq!(leader.readable_after_a_round("a"), Some(97..203));
+        assert_eq!(leader.readable_after_a_round("a"), Some(97..203));
+
+        leader.append_hundred("a", 3);
+        assert_eq!(leader.readable_after_a_round("a"), Some(100..303));
+        leader.limit_to("a", 100);
+        assert_eq!(leader.readable_after_a_round("a"), Some(269..303));
+    }
+}
+
+#[test]
+fn stored_records_count_once_a_stream_reaches_its_new_limit() {
+    let leader = Leader::with(StreamSettings::default());
+    leader.append_hundred("a", 10);
+    leader.limit_to("a", 1505);
+    assert_eq!(leader.readable_after_a_round("a"), Some(0..103));
+    leader.append_hundred("a", 10);
+    assert_eq!(leader.readable_after_a_round("a"), Some(52..203));
+}
+
+#[test]
+fn the_next_leader_applies_a_size_limit_that_was_raised_and_repeated() {
+    let leader = Leader::with(StreamSettings::default());
+    leader.append_hundred("a", 10);
+    for bytes in [55, 205, 205] {
+        leader.limit_to("a", bytes);
+    }
+    leader.lead_again();
+    assert_eq!(leader.readable_after_a_round("a"), Some(82..103));
+}
+
+#[test]
+fn a_new_size_limit_of_a_branch_counts_only_its_records() {
+    let leader = Leader::with(StreamSettings::default());
+    leader.append_hundred("a", 10);
+    let branch = StreamAppend::to("b").creating_new(StreamSettings::default());
+    leader.submit(branch.branching("a", Some(50)));
+    leader.append_hundred("b", 1);
+    leader.limit_to("b", 205);
+    assert_eq!(leader.readable_after_a_round("b"), Some(39..150));
+    assert_eq!(leader.readable("a"), Some(0..103));
+}

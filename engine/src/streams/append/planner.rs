@@ -359,11 +359,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
                 });
                 Ok(())
             }
-            Change::Set(settings) => {
-                settings.check_at(self.now_ms)?;
-                let settings = settings.clone();
-                self.add_operation(Operation::Set { stream: name.to_owned(), settings })
-            }
+            Change::Set(settings) => self.add_settings(name, settings),
             Change::Trim { first_sequence, first_lsn } => {
                 self.add_trim(name, *first_sequence, *first_lsn)
             }
@@ -385,6 +381,17 @@ impl<'a: 't, 't> Planner<'a, 't> {
             Change::SetLogs(logs) => self.add_log_list(logs),
             Change::Erase(end_lsn) => self.add_erasure(*end_lsn),
         }
+    }
+
+    fn add_settings(&mut self, name: &str, settings: &StreamSettings) -> Result<(), StreamError> {
+        settings.check_at(self.now_ms)?;
+        self.add_operation(Operation::Set { stream: name.to_owned(), settings: settings.clone() })?;
+        if let Some(limit) = settings.retain_bytes
+            && let Some(confirmation) = self.table.find(name)?.confirmation_of(limit, self.now_ms)
+        {
+            self.plan.push_operation(confirmation);
+        }
+        Ok(())
     }
 
     fn add_erasure(&mut self, end_lsn: u64) -> Result<(), StreamError> {

@@ -26,7 +26,7 @@ pub struct StreamSettings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content_type: Option<String>,
     /// Remove the oldest records when the stream has more bytes than this. The stream may exceed
-    /// the limit by a sixteenth. Only records that are appended after the limit was set count.
+    /// the limit by a sixteenth. A new or lower limit also applies to the stored records.
     /// Default: `None`, keep everything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retain_bytes: Option<u64>,

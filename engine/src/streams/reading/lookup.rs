@@ -373,6 +373,33 @@ impl Streams {
         Ok(found.entries.first().map_or(stream.first_lsn, |entry| Lsn::new(entry.lsn)))
     }
 
+    /// The records of a stream before `end_sequence`, from the newest batch that has any. Empty if
+    /// the log has none, and `None` if the index cannot tell yet.
+    pub(in crate::streams) fn records_before(
+        &self,
+        stream: &Stream,
+        end_sequence: u64,
+    ) -> Result<Option<VecDeque<StreamRecord>>, StreamError> {
+        let sequences = stream.first_sequence..end_sequence;
+        if sequences.is_empty() {
+            return Ok(Some(VecDeque::new()));
+        }
+        let Found { entries, damage, is_complete } = self.search_record(stream, end_sequence - 1)?;
+        if let Some(error) = damage {
+            return Err(error.into());
+        }
+        if !is_complete {
+            return Ok(None);
+        }
+        let log_start = self.view().first_lsn().get();
+        let Some(entry) = entries.first().filter(|entry| entry.lsn >= log_start) else {
+            return Ok(Some(VecDeque::new()));
+        };
+        let mut records = self.read_records(Lsn::new(entry.stream_id), entry)?.records;
+        records.retain(|record| sequences.contains(&record.sequence));
+        Ok(Some(records))
+    }
+
     /// Reads the records of a stream in the batch that an index entry points to.
     pub(in crate::streams) fn read_records(
         &self,

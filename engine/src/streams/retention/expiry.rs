@@ -3,7 +3,8 @@
 //!
 //! Only the writer of the log decides, and it appends each decision as an operation. So all readers
 //! and replicas agree, whatever their clocks show. `scan` finds the operations, `ages` tells what
-//! is old enough, and `due` checks each operation again before it is appended.
+//! is old enough, `measurement` what exceeds a new size limit, and `due` checks each operation
+//! again before it is appended.
 //!
 //! Invariants
 //!  EXPIRY-1. If the clock jumps while the log is open, no record or stream expires more than an
@@ -17,6 +18,7 @@
 
 mod ages;
 mod due;
+mod measurement;
 mod scan;
 
 use std::collections::HashMap;
@@ -26,6 +28,7 @@ use serde::{Deserialize, Serialize};
 
 use self::ages::{RENEWALS_PER_IDLE_LIMIT, idle_limit_ms, is_past_limit};
 pub use self::due::DueOperation;
+use self::measurement::Measurement;
 pub use self::scan::AllDue;
 use self::scan::Round;
 use super::StreamRetention;
@@ -54,6 +57,8 @@ pub(in crate::streams) struct ExpiryState {
     /// The last use of each stream that has an idle limit, keyed by stream id. Covers only the time
     /// since this replica became the leader.
     uses: HashMap<Lsn, LastUse>,
+    /// The streams whose stored records were read for a size limit, keyed by stream id.
+    measurements: HashMap<Lsn, Measurement>,
     /// The timeline of the log when the last round of scans began. `None` before the first round.
     timeline: Option<String>,
     /// The round that the next scan continues, unless the last scan has finished it.

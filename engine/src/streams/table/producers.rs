@@ -18,6 +18,8 @@ use crate::streams::error::StreamError;
 const PRODUCERS_MAX: usize = 1000;
 /// A producer is idle after 7 days without a request.
 const PRODUCER_IDLE_MS: u64 = 7 * 24 * 3600 * 1000;
+/// Confirms size limits: see `late_limit`. No client can use a name with a control character.
+pub(super) const LIMIT_PRODUCER: &str = "\tretain_bytes";
 
 /// Identifies one append by an idempotent producer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,7 +101,7 @@ impl Producers {
             return Err(StreamError::Number { producer, number: request.number, expected });
         }
 
-        if newest.is_none() && self.is_full() && self.eviction_candidate(now_ms).is_none() {
+        if newest.is_none() && self.is_full_of_clients() && self.eviction_candidate(now_ms).is_none() {
             return Err(StreamError::TooManyProducers(PRODUCERS_MAX));
         }
         Ok(RequestStatus::New)
@@ -127,11 +129,17 @@ impl Producers {
         }
     }
 
+    /// Unlike an eviction, which all versions must decide alike, this omits [`LIMIT_PRODUCER`].
+    fn is_full_of_clients(&self) -> bool {
+        let own = usize::from(self.get(LIMIT_PRODUCER).is_some());
+        self.0.as_ref().is_some_and(|map| map.len() - own >= PRODUCERS_MAX)
+    }
+
     fn is_full(&self) -> bool {
         self.0.as_ref().is_some_and(|map| map.len() >= PRODUCERS_MAX)
     }
 
-    fn get(&self, producer: &str) -> Option<&StoredRequest> {
+    pub(super) fn get(&self, producer: &str) -> Option<&StoredRequest> {
         self.0.as_ref()?.get(producer)
     }
 

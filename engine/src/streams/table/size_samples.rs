@@ -11,6 +11,11 @@ use serde::{Deserialize, Serialize};
 /// The distance between two samples is the size limit divided by this number.
 const SAMPLES_PER_LIMIT: u64 = 16;
 
+/// The distance between two samples of a stream with this size limit.
+pub(in crate::streams) fn sample_interval_bytes(bytes_max: u64) -> u64 {
+    (bytes_max / SAMPLES_PER_LIMIT).max(1)
+}
+
 /// A record at which the stream can be trimmed. Checkpoints store it as a pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "[u64; 2]", into = "[u64; 2]")]
@@ -48,10 +53,14 @@ impl SizeSamples {
         self.bytes == 0 && self.samples.is_empty()
     }
 
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// Accounts for an appended record of size `bytes`, and adds a sample if one is due.
     /// `bytes_max` is the stream's size limit.
     pub(super) fn add(&mut self, sequence: u64, bytes: u64, bytes_max: u64) {
-        let interval_bytes = (bytes_max / SAMPLES_PER_LIMIT).max(1);
+        let interval_bytes = sample_interval_bytes(bytes_max);
         if self.samples.back().is_none_or(|sample| self.bytes_from(sample) >= interval_bytes) {
             self.samples.push_back(SizeSample { sequence, bytes_before: self.bytes });
         }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use super::ages::Ages;
 use super::due::{Basis, Decision, DueOperation, Limit};
+use super::measurement::Measurement;
 use crate::Lsn;
 use crate::jobs::Job;
 use crate::streams::error::StreamError;
@@ -25,6 +26,8 @@ const ROUND_INTERVAL_MS: u64 = 1000;
 const PAUSE_FACTOR: u64 = 4;
 /// One scan ends after this many streams that may need an operation.
 const CANDIDATES_MAX: usize = 1000;
+/// After this time, a scan reads only one more batch for each [`Measurement`].
+const MEASURING_MS_MAX: u64 = ROUND_INTERVAL_MS / (1 + PAUSE_FACTOR);
 /// The number of streams that are cloned while the table stays locked.
 const CLONES_PER_LOCK: usize = 64;
 
@@ -78,7 +81,7 @@ impl StreamRetention {
         drop(state);
 
         let mut round = unfinished.unwrap_or_else(|| self.begin_round());
-        self.scan(&mut round);
+        self.scan(&mut round, MEASURING_MS_MAX);
         let operations = round.take_operations();
 
         let shared = self.log.shared();
@@ -102,7 +105,7 @@ impl StreamRetention {
     pub(in crate::streams) fn all_due(&self) -> AllDue {
         let mut round = self.begin_round();
         while round.next_id.is_some() {
-            self.scan(&mut round);
+            self.scan(&mut round, u64::MAX);
         }
         AllDue { operations: round.take_operations(), search_error: round.error }
     }
@@ -122,6 +125,12 @@ impl StreamRetention {
         let mut state = self.expiry.lock();
         state.clock.handle_reading(reading);
         state.uses.retain(|id, _| live.table.slot_of(*id).is_some());
+        if state.timeline.as_ref() != Some(&timeline) {
+            state.measurements.clear();
+        }
+        state.measurements.retain(|id, measurement| {
+            live.table.find_by_id(*id).is_some_and(|stream| measurement.is_current(stream))
+        });
         state.timeline = Some(timeline.clone());
         let ages = Ages::new(state.clock.clone(), committed_lsns, shared.config.is_replica);
         drop(state);
@@ -155,7 +164,7 @@ impl StreamRetention {
     }
 
     /// Advances a round by up to [`CANDIDATES_MAX`] streams that may need an operation.
-    fn scan(&self, round: &mut Round) {
+    fn scan(&self, round: &mut Round, measuring_ms_max: u64) {
         let _guard = self.log.shared().poison_on_panic();
         let Some(first_id) = round.next_id.take() else { return };
         let basis = &*round.basis;
@@ -171,7 +180,7 @@ impl StreamRetention {
             }
             if basis.has_expired(stream, &self.expiry.lock()) {
                 expired_ids.push(stream.id);
-            } else if stream.size_trim_point().is_some() || basis.age_trim_lsn(stream).is_some() {
+            } else if self.may_be_too_large(stream) || basis.age_trim_lsn(stream).is_some() {
                 trim_ids.push(stream.id);
             }
             ControlFlow::Continue(())
@@ -179,11 +188,14 @@ impl StreamRetention {
 
         let deletions = expired_ids.into_iter().map(|stream_id| Decision::Delete { stream_id });
         round.decisions.extend(deletions);
+        let deadline_ms = self.log.shared().disk.elapsed_ms().saturating_add(measuring_ms_max);
         // The index is searched with clones, so that the table is not locked meanwhile.
         for ids in trim_ids.chunks(CLONES_PER_LOCK) {
             for stream in self.streams.committed_streams(ids) {
-                // If the trim by age goes further, it makes the trim by size obsolete.
-                for trim in [self.trim_by_age(basis, &stream), self.trim_by_size(&stream)] {
+                let measured = self.trim_by_measurement(&stream, deadline_ms);
+                let by_age = self.trim_by_age(basis, &stream);
+                // A trim that goes further makes the following ones obsolete.
+                for trim in [by_age, measured, self.trim_by_size(&stream)] {
                     match trim {
                         Ok(decision) => round.decisions.extend(decision),
                         Err(error) => round.error = Some(error),
@@ -200,6 +212,41 @@ impl StreamRetention {
             return self.trim_to(stream, stream.next_sequence, limit);
         }
         self.trim_to(stream, self.streams.sequence_at(stream, lsn)?, limit)
+    }
+
+    fn may_be_too_large(&self, stream: &Stream) -> bool {
+        if stream.size_trim_point().is_some() {
+            return true;
+        }
+        if stream.late_limit().is_none_or(|limit| !stream.may_exceed(limit.bytes_max)) {
+            return false;
+        }
+        let state = self.expiry.lock();
+        state.measurements.get(&stream.id).is_none_or(|measurement| !measurement.is_idle(stream))
+    }
+
+    /// Begins or continues the measurement of a committed stream, if it needs one.
+    fn trim_by_measurement(
+        &self,
+        stream: &Stream,
+        deadline_ms: u64,
+    ) -> Result<Option<Decision>, StreamError> {
+        let limit = stream.late_limit().filter(|limit| stream.may_exceed(limit.bytes_max));
+        let Some(limit) = limit else { return Ok(None) };
+        // Appends lock the state, so it must not stay locked while the disk is read.
+        let begun = self.expiry.lock().measurements.remove(&stream.id);
+        let mut measurement = begun
+            .filter(|measurement| measurement.is_current(stream))
+            .unwrap_or_else(|| Measurement::new(stream, limit));
+        let has_time = || self.log.shared().disk.elapsed_ms() < deadline_ms;
+        let result = measurement.advance(&self.streams, stream, has_time);
+        let trim_point = measurement.trim_point(stream);
+        self.expiry.lock().measurements.insert(stream.id, measurement);
+        match trim_point {
+            // The trim also removes the older records that could not be read.
+            Some(sequence) => self.trim_to(stream, sequence, Limit::Bytes(limit.bytes_max)),
+            None => result.map(|()| None),
+        }
     }
 
     fn trim_by_size(&self, stream: &Stream) -> Result<Option<Decision>, StreamError> {
