@@ -381,15 +381,22 @@ fn total_segment_bytes(level: u8, segments: impl Iterator<Item = Arc<Segment>>) 
     segments.map(|segment| counted_bytes(level, &segment)).sum()
 }
 
+impl LogShared {
+    /// The size of the log, as [`Config::retain_bytes`] counts it.
+    pub(crate) fn retained_bytes(&self) -> u64 {
+        counted_log_bytes(self, self.level.load(Ordering::Acquire))
+    }
+}
+
 /// The sum of [`counted_bytes`] over all segments.
 fn counted_log_bytes(log: &LogShared, level: u8) -> u64 {
     let totals = log.segments.totals();
     if counts_unused_space(level) { totals.bytes } else { totals.bytes - totals.unused_bytes }
 }
 
-/// The size of a segment for retention. A packed or compacted segment counts at its original
-/// size. But an erasure ends a segment early, and the space that this leaves unused must not
-/// push living records out.
+/// The size of a segment for retention. A packed segment counts at its original size. But the space
+/// that compaction has freed, or that an erasure has left unused by ending a segment early, must
+/// not push living records out.
 fn counted_bytes(level: u8, segment: &Segment) -> u64 {
     let bytes = segment.header.segment_bytes;
     if counts_unused_space(level) { bytes } else { bytes - segment.unused_bytes() }

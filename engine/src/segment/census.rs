@@ -88,12 +88,25 @@ impl Census {
 }
 
 impl Segment {
-    /// The space between the last batch and the footer; 0 until the segment is sealed.
+    /// The part of the uncompressed length that holds nothing: the space between the last batch and
+    /// the footer, or what compaction has freed. 0 until the segment is sealed.
+    ///
+    /// Retention deletes records by the rest, so in doubt the result is too high.
     pub(crate) fn unused_bytes(&self) -> u64 {
         if !self.is_sealed() {
             return 0;
         }
-        self.header.data_end().saturating_sub(self.extent().end_offset)
+        // After an open, a segment without its digest may still turn out to be compacted.
+        let is_unchecked = self.digest().is_none();
+        let extent = self.extent();
+        let held_bytes = match self.packed_bytes() {
+            Some(file_bytes) if extent.is_compacted() || is_unchecked => file_bytes,
+            // It came from another replica, and is about to be packed.
+            None if extent.is_compacted() => u64::from(self.header.block_bytes),
+            _ => self.header.segment_bytes,
+        };
+        let freed_bytes = self.header.segment_bytes.saturating_sub(held_bytes);
+        self.header.data_end().saturating_sub(extent.end_offset).max(freed_bytes)
     }
 }
 

@@ -214,3 +214,25 @@ fn an_erasure_pushes_no_record_out_of_retention() {
     assert_eq!(log.log().stats().segments, 11);
     assert_eq!(read_all(&log, "kept").len(), 10);
 }
+
+#[test]
+fn freed_space_pushes_no_record_out_of_retention() {
+    let disk = SimDisk::new(1);
+    let (log, kept) = log_with_dead_stream(&disk);
+    assert_eq!(log.compact().unwrap().segments_compacted, 4);
+    log.close().unwrap();
+
+    let open_with_limit = |segments: u64| {
+        let mut config = config();
+        config.retain_bytes = Some(segments * SEGMENT_BYTES);
+        let log = StreamLog::open_on(sim(&disk), config).unwrap();
+        log.log().scrub().unwrap();
+        log.checkpoint().unwrap();
+        pass_a_day(&disk, &log);
+        log
+    };
+    let log = open_with_limit(4);
+    assert_eq!(read_all(&log, "kept"), kept);
+    log.close().unwrap();
+    assert!(open_with_limit(1).log().first_lsn() > Lsn::FIRST, "the limit still applies");
+}

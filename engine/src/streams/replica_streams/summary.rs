@@ -365,10 +365,9 @@ impl ReplicaStreams {
         let shared = self.log.shared();
         let first = shared.segments.first()?;
         let last = shared.segments.last()?;
-        // `retain_bytes` can have removed records only if one more segment would exceed it. Hence
-        // `+ 2`: one to count the last segment, and one for the additional segment.
+        // `retain_bytes` can have removed records only if one more segment would exceed it.
         let lengths = SegmentLengths::of(&shared.config);
-        let bytes = lengths.bytes_before(last.number() + 2) - lengths.bytes_before(first.number());
+        let bytes = shared.retained_bytes() + lengths.bytes(last.number() + 1);
         let is_full = shared.config.retain_bytes.is_some_and(|retain_bytes| bytes > retain_bytes);
         let size_cutoff = is_full.then(|| SizeCutoff {
             lsn: first.header.base_lsn,
