@@ -42,6 +42,7 @@ use cairnlog_engine::RECORD_BYTES_MAX;
 
 use crate::args::{AppendArgs, Location};
 use crate::exit::Failure;
+use crate::output::print_message;
 use input::Input;
 use lsn_printer::LsnPrinter;
 use outage::Outage;
@@ -80,4 +81,12 @@ pub(crate) fn run(args: &AppendArgs) -> Result<(), Failure> {
     append_result?;
     terminal.finish();
     print_result
+}
+
+/// Warns before records without a stream are appended to a log that has streams.
+fn warn_of_missing_stream() {
+    print_message(
+        "warning: this log has streams, but --stream is not set: no stream will show these \
+         records, and neither `stream erase` nor compaction removes them",
+    );
 }

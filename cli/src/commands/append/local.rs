@@ -13,7 +13,7 @@ use super::lines::Lines;
 use super::producer::{Producer, StoredLines, last_record_of};
 use super::tally::{Failed, Response, Stored};
 use super::transfer::Transfer;
-use super::{BATCH_BYTES_MAX, STREAM_LINE_BYTES_MAX, stream};
+use super::{BATCH_BYTES_MAX, STREAM_LINE_BYTES_MAX, stream, warn_of_missing_stream};
 use crate::args::ack_of_directory;
 use crate::commands::open;
 use crate::exit::Failure;
@@ -30,6 +30,9 @@ pub(super) fn append_to_log(mut transfer: Transfer<'_>, directory: &Path) -> Res
     let (log, report) = open::log(directory, config)?;
     if report.created {
         transfer.terminal.report_new_log(directory);
+    }
+    if log.has_streams() {
+        warn_of_missing_stream();
     }
 
     let producer_id = transfer.args.producer;

@@ -14,7 +14,7 @@ use super::lines::Lines;
 use super::producer::{Producer, StoredLines};
 use super::tally::{Failed, Stored};
 use super::transfer::Transfer;
-use super::{BATCH_BYTES_MAX, STREAM_LINE_BYTES_MAX, pipeline, stream};
+use super::{BATCH_BYTES_MAX, STREAM_LINE_BYTES_MAX, pipeline, stream, warn_of_missing_stream};
 use crate::args::Cluster;
 use crate::commands::connecting;
 use crate::exit::Failure;
@@ -47,6 +47,9 @@ pub(super) fn append(transfer: Transfer<'_>, cluster: &Cluster) -> Result<(), Fa
             line_bytes_max = line_bytes_max.min(reported);
         }
 
+        if transfer.args.stream.is_none() && status.streams.is_some() {
+            warn_of_missing_stream();
+        }
         match &transfer.args.stream {
             Some(name) => append_to_stream(transfer, runtime, client, name, line_bytes_max),
             None => append_to_log(transfer, runtime, client, line_bytes_max),
