@@ -14,7 +14,7 @@ use super::client::{Connection, record, text, topic};
 use super::{KAFKA, run};
 use crate::common::http::exchange;
 use crate::common::mounted::Mounted;
-use crate::common::serving::{Node, serve_directory};
+use crate::common::serving::{Node, eventually, serve_directory};
 use crate::common::{Scratch, feed};
 
 fn assert_accepted(node: &Node, request: &str, body: &str) {
@@ -25,11 +25,14 @@ fn assert_accepted(node: &Node, request: &str, body: &str) {
 
 /// Whether the node stores a record of this length.
 fn takes(node: &Node, bytes: usize) -> bool {
-    let headers = "Content-Type: application/json\r\n";
-    let body = format!(r#"{{"records":[{{"body":"{}"}}]}}"#, "x".repeat(bytes));
-    let response = exchange(&node.http, "POST /v1/streams/big/records", headers, &body).unwrap();
-    assert!(response.status == 200 || response.body.contains("full"), "{}", response.body);
-    response.status == 200
+    let line = format!("{}\n", "x".repeat(bytes));
+    eventually("an acknowledgement or a full disk", || {
+        let mut append = node.client("append");
+        let output = feed(append.args(["--stream", "big", "--timeout", "1"]), line.as_bytes());
+        let said = String::from_utf8_lossy(&output.stderr).into_owned();
+        let is_stored = output.status.success();
+        if is_stored || said.contains("disk is full") { Ok(is_stored) } else { Err(said) }
+    })
 }
 
 fn free_through_kafka(kafka: &mut Connection) {
@@ -81,7 +84,7 @@ fn every_front_end_frees_a_full_disk() {
         let mut append = node.client("append");
         assert!(feed(append.args(["--stream", name, "--create"]), b"1\n2\n").status.success());
     }
-    for bytes in [100_000, 1] {
+    for bytes in [200_000, 20_000, 1] {
         while takes(&node, bytes) {}
     }
 

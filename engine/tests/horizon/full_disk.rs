@@ -130,9 +130,9 @@ fn half_doomed_log() -> (SimDisk, StreamLog) {
     let disk = SimDisk::new(1);
     let log = StreamLog::open_on(sim(&disk), config_of(1 << 20)).unwrap();
     let mut random = Random(1);
-    for name in ["kept", DOOMED].into_iter().cycle() {
-        if log.log().stats().segments == 4 {
-            disk.set_free_bytes(Some(0));
+    for (round, name) in ["kept", DOOMED].into_iter().cycle().enumerate() {
+        if round == 220 {
+            disk.set_free_bytes(Some(200_000));
         }
         let noise: Vec<u8> = (0..2000).flat_map(|_| random.next().to_le_bytes()).collect();
         let append = StreamAppend::to(name).creating(StreamSettings::default()).record(&noise);
@@ -167,11 +167,11 @@ fn a_short_log_gives_up_the_larger_reserve() {
     let log = StreamLog::open_on(sim(&disk), config).unwrap();
     log.create(DOOMED, StreamSettings::default()).unwrap();
     let text = ["x".repeat(16_000)];
-    while log.log().stats().segments < 2 {
+    for _ in 0..50 {
         log.append(DOOMED, &text).unwrap();
     }
-    log.append(DOOMED, &text).unwrap();
-    disk.set_free_bytes(Some(200_000));
+    // The second segment is prepared. This is enough for the larger reserve, but not for a third.
+    disk.set_free_bytes(Some(950_000));
     while log.append(DOOMED, &text).is_ok() {}
     assert_eq!(reserve_bytes(), 640 << 10);
 
