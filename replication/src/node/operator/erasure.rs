@@ -166,7 +166,10 @@ impl Log {
     ) -> Result<LogErasure, Failure> {
         // A deposed leader may not know all members.
         self.confirm_leadership().await?;
-        if self.knows_erasure(end_lsn) && self.replica().newest_segment_lsn() < end_lsn {
+        let awaits_segment =
+            self.knows_erasure(end_lsn) && self.replica().newest_segment_lsn() < end_lsn;
+        // On a full disk, each attempt would only use up the room for deletions.
+        if awaits_segment && self.replica().has_room() {
             // The operation could not end the segment, because no next one was prepared. If this
             // attempt fails too, the nodes report that they wait for the segment.
             let again = StreamAppend::to_log().erasing(end_lsn);
