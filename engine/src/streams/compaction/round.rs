@@ -254,7 +254,7 @@ impl Round {
                 self.note_surveyed(shared, segment, estimate.watched);
             }
             Err(error) if is_full(&error) => {
-                let reserve_bytes = shared.config.fork_reserve_bytes;
+                let reserve_bytes = shared.reserve_bytes();
                 let missing_bytes = estimate.new_file_bytes.saturating_sub(reserve_bytes);
                 let bytes = if missing_bytes > 0 { missing_bytes } else { estimate.new_file_bytes };
                 self.note_obstacle(segment, CompactionWait::Space(bytes));
