@@ -88,7 +88,7 @@ struct Generator<'a> {
 
 impl<'a> Generator<'a> {
     fn run(&self) -> Result<()> {
-        create_topics(&self.start("topics", &[QUIET, SHORT_SEGMENTS])?)?;
+        create_topics(&self.start("topics", &[QUIET, SHORT_SEGMENTS, "--pack off"])?)?;
         if self.size != Size::New {
             self.write_dropped()?;
             self.write_compacted()?;

@@ -137,7 +137,7 @@ pub(crate) enum Command {
     /// Decompress the segments of a stopped server, before a downgrade.
     ///
     /// Versions without compression can then open the log. If the command is interrupted, run it
-    /// again. `serve --pack on` would compress the segments again, so turn that setting off.
+    /// again. A server may compress the segments again, unless it runs with `--pack off`.
     #[command(verbatim_doc_comment)]
     Unpack(Directory),
 
@@ -263,7 +263,7 @@ mod tests {
     #[test]
     fn a_switch_accepts_the_words_of_a_file() {
         let args = serve("", &["--pack", "true", "--reuse-files", "false"]).unwrap();
-        assert!(args.pack.is_on() && !args.reuse_files.is_on());
+        assert!(args.pack.unwrap().is_on() && !args.reuse_files.is_on());
     }
 
     #[test]

@@ -171,9 +171,10 @@ pub(crate) struct ServeArgs {
     pub(crate) compact_new: Switch,
     /// Compress old segments, and new objects of --backup-to. Turn it on only when all nodes
     /// support compression: older versions cannot continue such a backup, and open the directory
-    /// only after `cairnlog unpack`.
-    #[arg(long, value_enum, ignore_case = true, default_value_t = Switch::Off)]
-    pub(crate) pack: Switch,
+    /// only after `cairnlog unpack`. [default: compress the segments if a server of 0.1.3 or later
+    /// has created the directory, but not the backup]
+    #[arg(long, value_enum, ignore_case = true)]
+    pub(crate) pack: Option<Switch>,
     /// Recycle the files of deleted segments. Deleted records stay readable in such a file until
     /// they are overwritten. With `off`, the files are deleted.
     #[arg(long, value_enum, ignore_case = true, default_value_t = Switch::On)]

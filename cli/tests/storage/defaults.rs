@@ -1,9 +1,10 @@
 //! What takes space if the user leaves a flag out.
 
+use std::path::Path;
 use std::process::Command;
 
-use crate::common::serving::serve;
-use crate::common::{Scratch, assert_code, cairnlog, feed};
+use crate::common::serving::{ANY_PORTS, Node, eventually, serve};
+use crate::common::{Scratch, answer, assert_code, cairnlog, feed};
 
 #[test]
 fn append_warns_if_it_bypasses_the_streams_of_a_log() {
@@ -22,4 +23,45 @@ fn append_warns_if_it_bypasses_the_streams_of_a_log() {
     check(&|| cairnlog("append", &scratch.path().join("embedded")));
     let node = serve(&scratch, &[]);
     check(&|| node.client("append"));
+}
+
+fn serve_without_pack_setting(directory: &Path) -> Node {
+    let mut command = cairnlog("serve", directory);
+    command.args(ANY_PORTS).args(["--segment-bytes", "1MiB"]).env_remove("CAIRNLOG_PACK");
+    Node::start_ready(&mut command)
+}
+
+#[test]
+fn only_the_logs_of_a_new_directory_are_packed_by_default() {
+    for is_new in [false, true] {
+        let scratch = Scratch::new();
+        if !is_new {
+            serve(&scratch, &["--pack", "off", "--segment-bytes", "1MiB"]).stop();
+        }
+        let node = serve_without_pack_setting(&scratch.log());
+        answer(node.client("log add").args(["b/", "--confirm"]));
+        assert_code(&feed(node.client("append").args(["--stream", "b/1", "--create"]), b"1\n"), 0);
+        node.stop();
+        for file in ["packing", "logs/2/packing"] {
+            assert_eq!(scratch.log().join(file).exists(), is_new, "{file}");
+        }
+        let report = String::from_utf8(answer(&mut cairnlog("verify", &scratch.log()))).unwrap();
+        assert!(!report.contains("foreign"), "{report}");
+    }
+}
+
+#[test]
+#[ignore = "alone: packing has the lowest priority"]
+fn a_server_packs_its_new_directory_after_a_restart() {
+    let scratch = Scratch::new();
+    serve_without_pack_setting(&scratch.log()).stop();
+    let node = serve_without_pack_setting(&scratch.log());
+    let lines = format!("{}\n", "x".repeat(999)).repeat(4000);
+    assert_code(&feed(&mut node.client("append"), lines.as_bytes()), 0);
+    let segment = scratch.log().join("00000000000000000001.seg");
+    eventually("a packed segment", || match segment.metadata().unwrap().len() {
+        ..200_000 => Ok(()),
+        bytes => Err(format!("it has {bytes} bytes")),
+    });
+    assert_eq!(answer(&mut node.client("read")), lines.as_bytes());
 }

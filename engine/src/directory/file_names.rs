@@ -54,6 +54,8 @@ const FINDER_FILE_NAME: &str = ".DS_Store";
 const LINEAGES_FILE_NAME: &str = "lineages";
 /// The file in which a server records the former members and the versions of its cluster.
 const ROSTER_FILE_NAME: &str = "roster";
+/// The file with which a server notes that it packs the log by default.
+const PACKING_FILE_NAME: &str = "packing";
 /// The file in which a server records the addresses of its backups.
 const BACKUPS_FILE_NAME: &str = "backups.json";
 const TRANSFER_SUFFIX: &str = ".transfer";
@@ -120,7 +122,7 @@ pub(crate) fn classify(name: &str) -> Name {
 pub(crate) fn is_unknown(name: &str) -> bool {
     let finished_name = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name);
     classify(name) == Name::Foreign
-        && ![LINEAGES_FILE_NAME, ROSTER_FILE_NAME].contains(&finished_name)
+        && ![LINEAGES_FILE_NAME, ROSTER_FILE_NAME, PACKING_FILE_NAME].contains(&finished_name)
         && !is_backup_list(name)
         && name != FINDER_FILE_NAME
 }

@@ -22,7 +22,9 @@ use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
 use crate::lineage;
 use crate::node::config::ServerConfig;
-use crate::node::opening::{FailureReporter, NodeTask, Opening, open_or_create_if_alone};
+use crate::node::opening::{
+    FailureReporter, NodeTask, Opening, may_pack_by_default, open_or_create_if_alone,
+};
 use crate::node::{Host, LocalNode};
 use crate::status::report::{Status, VERSION};
 use crate::transport::{Endpoint, TransportError};
@@ -48,7 +50,7 @@ impl Server {
     ///
     /// # Errors
     /// See [`ServerError`].
-    pub async fn start(config: ServerConfig) -> Result<Server, ServerError> {
+    pub async fn start(mut config: ServerConfig) -> Result<Server, ServerError> {
         config.check()?;
         let event_sink = Arc::new(EventSink::new(config.events.clone()));
         let event = Event::new(EventKind::Starting).text("version", VERSION).node(config.node);
@@ -59,6 +61,8 @@ impl Server {
         // Opening the log may take long; no connections are accepted meanwhile.
         endpoint.let_in(false);
         lineage::move_logs_back(&config.directory)?;
+        // The logs that are added to a directory follow its first one.
+        config.engine.packs_by_default &= may_pack_by_default(&config.directory);
         let storage = if config.is_witness() {
             None
         } else {

@@ -79,7 +79,8 @@ fn engine_config(args: &ServeArgs) -> cairnlog_engine::Config {
     config.undo_seconds = Some(args.undo_seconds);
     config.compact = args.compact.map(Switch::is_on);
     // Packing compresses old segments.
-    config.pack = args.pack.is_on();
+    config.pack = args.pack == Some(Switch::On);
+    config.packs_by_default = args.pack != Some(Switch::Off);
     if !args.reuse_files.is_on() {
         config.spare_segments_max = 0;
     }

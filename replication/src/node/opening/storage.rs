@@ -4,6 +4,7 @@ use std::path::Path;
 
 use cairnlog_engine::{Config, OpenError, RecoveryReport, Replica, Verdict, internals};
 
+use super::default_packing::{self, may_pack_by_default};
 use crate::driver::storage::Storage;
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
@@ -90,8 +91,13 @@ async fn open(
         // Configured nodes that are not members yet do not have the records.
         engine.gives_up_damage = has_other_replicas && others_of(&directory) > 0;
         engine.is_only_copy = !engine.gives_up_damage;
-        let (replica, report) = Replica::open(directory, engine)?;
-        Ok::<_, OpenError>((Storage::new(replica), report))
+        engine.packs_by_default &= may_pack_by_default(&directory);
+        let packs_by_default = engine.packs_by_default;
+        let (replica, report) = Replica::open(&directory, engine)?;
+        if report.created && packs_by_default {
+            default_packing::remember(&directory)?;
+        }
+        Ok::<_, ServerError>((Storage::new(replica), report))
     });
     // The outer error is a panic of the task, and the inner error is a failure to open the log.
     let (storage, report) = opened.await.map_err(std::io::Error::other)??;
