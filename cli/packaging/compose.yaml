@@ -11,6 +11,8 @@ x-node: &node
   image: cairnlog
   environment:
     CAIRNLOG_PEER: 1=node-1:7400 2=node-2:7400 3=node-3:7400
+    # `compact = true` for a new cluster. One that is already in the volumes stays as it is.
+    CAIRNLOG_COMPACT_NEW: "on"
     # For the commands of clients. `serve` has a flag for its certificates.
     CAIRNLOG_SERVER: node-1:7400,node-2:7400,node-3:7400
     CAIRNLOG_TLS_DIR: /etc/cairnlog/tls/client

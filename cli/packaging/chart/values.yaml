@@ -26,7 +26,9 @@ storage:
 
 # Settings of `cairnlog serve`, with the keys of its configuration file. values.schema.json lists those that the chart
 # supports. Without retention, the log grows until the volume is full.
-settings: {}
+settings:
+  # `compact = true` for a new cluster. One that is already in the volumes stays as it is.
+  compact_new: true
 #  retain_bytes: 8GB
 #  log_format: json
 #  backup_to: s3://bucket/prefix

@@ -5,7 +5,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-use crate::common::serving::{ANY_PORTS, Node, serve};
+use crate::common::serving::{ANY_PORTS, Node, eventually, serve};
 use crate::common::{
     Scratch, answer, append, assert_code, bare, cairnlog, complaint, lines_of, needs,
 };
@@ -51,7 +51,32 @@ fn the_unit_starts_the_packaged_configuration() {
     fs::write(&all, uncommented.join("\n")).unwrap();
     let printed = answer(bare("config").arg("--config").arg(&all));
     let from_file = String::from_utf8(printed).unwrap().matches("# from the file").count();
-    assert_eq!(from_file, 6, "{uncommented:#?}");
+    assert_eq!(from_file, 7, "{uncommented:#?}");
+}
+
+#[test]
+fn the_packaged_configuration_compacts_only_a_new_log() {
+    let (file, _) = packaged("serve.toml");
+    let flags = ["--config", file.to_str().unwrap()];
+    let compacts = |node: &Node| {
+        let status: serde_json::Value = serde_json::from_str(&node.status()).unwrap();
+        status["compaction"]["on"] == true
+    };
+
+    let old = Scratch::new();
+    serve(&old, &[]).stop();
+    let upgraded = serve(&old, &flags);
+
+    let declined = Scratch::new();
+    serve(&declined, &["--compact-new", "on", "--compact", "off"]).stop();
+    let resumed = serve(&declined, &flags);
+
+    // This server starts last, so the others have had more time to turn compaction on.
+    let new = Scratch::new();
+    let installed = serve(&new, &flags);
+    eventually("compaction", || compacts(&installed).then_some(()).ok_or_else(|| "off".to_owned()));
+    assert!(!compacts(&upgraded));
+    assert!(!compacts(&resumed));
 }
 
 #[test]
@@ -62,6 +87,7 @@ fn containers_start_servers() {
     let commands = compose.lines().filter_map(|line| line.trim().strip_prefix("command: serve "));
     let commands: Vec<&str> = commands.collect();
     assert_eq!(commands.len(), 3);
+    assert!(compose.contains("CAIRNLOG_COMPACT_NEW: \"on\""));
     for command in commands {
         let peers = ["--peer", peers.unwrap()];
         let arguments = [&command.split(' ').collect::<Vec<_>>()[..], &peers].concat();

@@ -84,7 +84,7 @@ spec:
             {{- if .Values.tokenSecret }}
             - --token-file=/etc/cairnlog/tokens/tokens.toml
             {{- end }}
-            {{- range $key, $value := .Values.settings }}
+            {{- range $key, $value := omit .Values.settings "compact_new" }}
             {{- if not (kindIs "invalid" $value) }}
             - {{ printf "--%s=%s" (replace "_" "-" $key) (include "cairnlog.flagValue" $value) | quote }}
             {{- end }}
@@ -99,6 +99,11 @@ spec:
               value: /etc/cairnlog/tls/node-$(CAIRNLOG_NODE_ID)
             - name: CAIRNLOG_SERVER
               value: {{ $addresses | quote }}
+            {{- with .Values.settings.compact_new }}
+            # Not a flag, which the image of an older version would refuse.
+            - name: CAIRNLOG_COMPACT_NEW
+              value: {{ include "cairnlog.flagValue" . | quote }}
+            {{- end }}
             {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

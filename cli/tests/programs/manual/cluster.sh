@@ -27,6 +27,9 @@ run start-three-nodes.2
 run start-three-nodes.3
 grep -qx 1000 <(output start-three-nodes.3)
 
+{ echo 'dir = "production"' && code production-set-up; } >production.toml
+env -u CAIRNLOG_TLS_DIR cairnlog config check --config production.toml
+
 run rolling-restart
 run add-a-node
 eventually has_status 4 .members '[1,2,3,4]'

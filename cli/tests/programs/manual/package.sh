@@ -35,11 +35,14 @@ print_journals() {
 }
 trap print_journals EXIT
 
+# The settings of an installation from before compaction: some pages go back to older versions, or turn compaction on.
+sed '/^compact_new = /d' "$CLONE/cli/packaging/serve.toml" >"$machines/serve.toml"
+
 # on N: selects the machine for the following commands. The first call for a machine installs the package, but does not start it.
 on() {
     machine=$machines/$1
     if [[ ! -d $machine ]]; then
-        install -D -m 644 "$CLONE/cli/packaging/serve.toml" "$machine/etc/serve.toml"
+        install -D -m 644 "$machines/serve.toml" "$machine/etc/serve.toml"
         install -d -o cairnlog -g cairnlog -m 750 "$machine/lib"
         touch "$machine/journal"
         use_program "$PROGRAM"
@@ -163,7 +166,7 @@ remove_all_logs() {
         on "${directory##*/}"
         systemctl kill cairnlog
         rm -rf "${machine:?}"/lib/*
-        cp "$CLONE/cli/packaging/serve.toml" "$machine/etc/serve.toml"
+        cp "$machines/serve.toml" "$machine/etc/serve.toml"
     done
 }
 
