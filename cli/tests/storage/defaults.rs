@@ -39,7 +39,7 @@ fn only_the_logs_of_a_new_directory_are_packed_by_default() {
             serve(&scratch, &["--pack", "off", "--segment-bytes", "1MiB"]).stop();
         }
         let node = serve_without_pack_setting(&scratch.log());
-        answer(node.client("log add").args(["b/", "--confirm"]));
+        answer(node.client("log add").args(["--prefix", "b/", "--confirm", "2"]));
         assert_code(&feed(node.client("append").args(["--stream", "b/1", "--create"]), b"1\n"), 0);
         node.stop();
         for file in ["packing", "logs/2/packing"] {

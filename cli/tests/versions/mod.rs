@@ -9,6 +9,7 @@ mod compaction;
 mod compaction_gate;
 mod envelopes;
 mod paging;
+mod size_limits;
 
 use std::path::PathBuf;
 use std::process::Command;
