@@ -1,0 +1,97 @@
+"""What the servers use in a month, and how much that may grow."""
+
+from dataclasses import dataclass
+from statistics import mean
+
+from load import Load
+from servers import MIB, Node
+
+GROWTH_MAX = 1.2
+COMPACTED_SEGMENT_BYTES = 44 << 10
+
+
+@dataclass
+class Usage:
+    """Of one node in one month."""
+
+    # The means of the days.
+    disk_bytes: float
+    compacted_segments: float
+    # The mean of the highest quarter of the days, because each restart empties the caches.
+    memory_bytes: float
+    # Includes the background work.
+    cpu_seconds_per_append: float
+
+
+@dataclass
+class Month:
+    nodes: list[Usage]
+    living_bytes: int
+    backup_bytes: int
+
+    def __str__(self) -> str:
+        disk = " ".join(f"{node.disk_bytes / MIB:.0f}" for node in self.nodes)
+        memory = " ".join(f"{node.memory_bytes / MIB:.0f}" for node in self.nodes)
+        cpu = " ".join(f"{node.cpu_seconds_per_append * 1000:.2f}" for node in self.nodes)
+        return (
+            f"disk {disk} MiB, memory {memory} MiB, CPU {cpu} ms per append, "
+            f"living {self.living_bytes / MIB:.0f} MiB, backup {self.backup_bytes / MIB:.0f} MiB"
+        )
+
+
+class Meter:
+    """Measures one node for one month."""
+
+    def __init__(self, node: Node, load: Load) -> None:
+        self.node = node
+        self.load = load
+        self.first_cpu_seconds = node.cpu_seconds()
+        self.first_appends = load.appends
+        self.disk: list[int] = []
+        self.memory: list[int] = []
+        self.compacted: list[int] = []
+
+    def sample(self) -> None:
+        self.disk.append(self.node.disk_bytes())
+        self.memory.append(self.node.memory_bytes())
+        # Also counts the few segments that are only compressed, in each month alike.
+        self.compacted.append(self.node.status()["archive"]["packed"])
+
+    def usage(self) -> Usage:
+        cpu_seconds = self.node.cpu_seconds() - self.first_cpu_seconds
+        return Usage(
+            disk_bytes=mean(self.disk),
+            compacted_segments=mean(self.compacted),
+            memory_bytes=mean(sorted(self.memory)[len(self.memory) * 3 // 4 :]),
+            cpu_seconds_per_append=cpu_seconds / (self.load.appends - self.first_appends),
+        )
+
+
+def disk_growth(early: Month, late: Month) -> dict[str, float]:
+    """The factors, apart from the further living records and compacted segments."""
+    factors = {}
+    for number, (before, after) in enumerate(zip(early.nodes, late.nodes, strict=True), start=1):
+        needed = late.living_bytes - early.living_bytes
+        needed += int((after.compacted_segments - before.compacted_segments) * COMPACTED_SEGMENT_BYTES)
+        factors[f"disk {number}"] = (after.disk_bytes - needed) / before.disk_bytes
+    if early.backup_bytes:
+        factors["backup"] = late.backup_bytes / early.backup_bytes
+    return factors
+
+
+def process_growth(early: Month, late: Month) -> dict[str, float]:
+    """A leader needs more than a follower, and the roles change. So these factors are those of the cluster."""
+
+    def memory(month: Month) -> float:
+        return max(node.memory_bytes for node in month.nodes)
+
+    def cpu(month: Month) -> float:
+        return sum(node.cpu_seconds_per_append for node in month.nodes)
+
+    return {"memory": memory(late) / memory(early), "CPU": cpu(late) / cpu(early)}
+
+
+def check_growth(factors: dict[str, float]) -> None:
+    print("growth since month 2:", ", ".join(f"{name} {factor:.2f}" for name, factor in factors.items()))
+    excessive = [name for name, factor in factors.items() if factor > GROWTH_MAX]
+    assert not excessive, f"more than {GROWTH_MAX} times that of month 2: {excessive}"

@@ -1,0 +1,242 @@
+#!/usr/bin/env python3
+"""A year without an operator: three servers with the manual's production set-up, on small disks of unequal size.
+
+Their clocks move on by a day after each day's load. A node restarts each week, one is killed or gets a flipped bit each
+month, and one gets a new disk. No record may be missing before it is due, and no append may be refused for space. The
+last month may need 1.2 times the disk, memory and CPU time of month 2. The backup must restore everything.
+
+Needs root and a C compiler, and runs in private namespaces. A failure leaves the events and the disks in TMPDIR.
+"""
+
+import argparse
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from client import Client, forbid_refusal
+from figures import Meter, Month, check_growth, disk_growth, process_growth
+from load import Load
+from servers import MAKE_FILE_SYSTEM, MIB, Clock, Json, Node, run, wait_while
+
+MANUAL = Path(__file__).resolve().parents[3] / "docs/cluster.md"
+DISK_BYTES = {1: 512 * MIB, 2: 448 * MIB, 3: 576 * MIB}
+# The appends of 360 days, in sizes of the smallest disk.
+TURNOVER_MIN = 20
+# One full node can cause a refusal. The cluster is full if the refusals last this long.
+FULL_SECONDS = 10
+STARTED = time.monotonic()
+
+
+def production_settings() -> str:
+    settings = MANUAL.read_text().split("\n## Production set-up\n")[1].split("```toml\n")[1].split("```")[0]
+    assert "/srv/backup" in settings
+    return settings.replace("/srv/backup", os.path.abspath("backup")) + 'segment_bytes = "16MiB"\n'
+
+
+def is_backed_up(status: Json, lsn: int) -> bool:
+    return status["role"] != "leader" or not status["backup"] or status["backup"]["end_lsn"] >= lsn
+
+
+class Year:
+    def __init__(self, options: argparse.Namespace) -> None:
+        self.options = options
+        self.clock = Clock()
+        Path("serve.toml").write_text("" if options.no_settings else production_settings())
+        run("cairnlog", "cert", "dev", "--out", "tls", "--nodes", "3")
+        self.nodes = [Node(n, self.clock, ["--node-id", str(n), "--tls-dir", f"tls/node-{n}"]) for n in DISK_BYTES]
+        peers = " ".join(f"{node.number}={node.address}" for node in self.nodes)
+        for node in self.nodes:
+            node.flags += ["--config", "serve.toml", "--peer", peers]
+            node.mount_new_disk(options.file_system, DISK_BYTES[node.number])
+            node.start()
+        self.wait_until_ready()
+        self.client = Client(self.nodes)
+        self.load = Load(self.client, self.clock)
+
+    def wait_until_ready(self) -> None:
+        for node in self.nodes:
+            node.wait_until_ready()
+
+    def leader(self) -> Node:
+        leaders: list[Node] = []
+
+        def obstacle() -> str:
+            leaders.extend(node for node in self.nodes if node.status().get("role") == "leader")
+            return "" if leaders else "no node leads"
+
+        wait_while(obstacle)
+        return leaders[0]
+
+    def move_clocks(self) -> None:
+        self.clock.next_day()
+        # Records get yesterday's time until the nodes have compared their clocks.
+        for node in self.nodes:
+            node.wait_for("the new time", lambda status: abs(status["clock_ahead_ms"]) < 10_000)
+        self.client.prefer(self.leader())
+
+    def pass_night(self) -> None:
+        """Lets the work that has begun finish, for which a real night would have hours."""
+        lsn = self.leader().status()["commit_lsn"]
+        self.move_clocks()
+        self.wait_until_ready()
+        for node in self.nodes:
+            node.wait_for("the backup", lambda status: is_backed_up(status, lsn))
+            node.wait_for("the end of compaction", lambda status: not status["compaction"]["segments_total"])
+
+    def cause_fault(self, month: int, day: int) -> None:
+        """A node that this stops misses the rest of the day."""
+        if day == self.options.month_days // 2:
+            if month % 2 == 1:
+                self.leader().stop(signal.SIGKILL)
+            else:
+                self.nodes[month % 3].flip_a_bit()
+        elif day == 0 and month == self.options.months // 2 + 1:
+            node = min(self.nodes, key=lambda node: DISK_BYTES[node.number])
+            node.stop(signal.SIGKILL)
+            node.mount_new_disk(self.options.file_system, DISK_BYTES[node.number])
+            print(f"day {self.clock.day}: node {node.number} has a new disk")
+
+    def start_stopped_nodes(self) -> None:
+        for node in self.nodes:
+            if not node.process:
+                node.start()
+        self.wait_until_ready()
+
+    def run_day(self, month: int, day: int) -> None:
+        self.load.run_day(at_noon=lambda: self.cause_fault(month, day))
+        self.start_stopped_nodes()
+        self.load.check_oldest(Client([self.nodes[day % 3]]))
+        self.load.check_expired(self.client)
+        week, weekday = divmod(self.clock.day, 7)
+        if weekday == 6:
+            self.nodes[week % 3].stop()
+            self.start_stopped_nodes()
+        self.pass_night()
+
+    def run_month(self, month: int) -> Month:
+        meters = [Meter(node, self.load) for node in self.nodes]
+        for day in range(self.options.month_days):
+            self.run_day(month, day)
+            for meter in meters:
+                meter.sample()
+        figures = Month([meter.usage() for meter in meters], self.load.living_bytes(), backup_bytes())
+        print(f"month {month} ({time.monotonic() - STARTED:.0f} s): {figures}")
+        for node in self.nodes:
+            self.load.check_all(Client([node]))
+            node.wait_for("a status without problems", lambda status: not status["problems"])
+        self.load.check_groups(self.client)
+        return figures
+
+    def fill_and_compact(self) -> None:
+        """Runs the load until the disks are full, and then gives the one command that the status has named."""
+        # The time of the first refusal, by the number of the append.
+        refused_at: dict[int, float] = {}
+        advice_days = 0
+
+        def on_refusal(reason: str) -> None:
+            if time.monotonic() - refused_at.setdefault(self.load.appends, time.monotonic()) < FULL_SECONDS:
+                return
+            print(f"day {self.clock.day}, after {advice_days} days with advice: {reason}")
+            assert advice_days >= 3, "the status did not name `cairnlog compact --server` in time"
+            self.load.check_all(Client(self.nodes))
+            servers = ",".join(node.address for node in self.nodes)
+            print(run("cairnlog", "compact", "--server", servers, "--tls-dir", "tls/client", "--confirm"))
+            self.wait_until_ready()
+            self.client.on_refusal = forbid_refusal
+
+        self.client.on_refusal = on_refusal
+        while self.client.on_refusal is on_refusal:
+            assert self.load.appended_bytes < 3 * max(DISK_BYTES.values()), "the disks do not fill"
+            if not refused_at:
+                advice_days += any("compact --server" in str(node.status().get("problems")) for node in self.nodes)
+            self.load.run_day(at_noon=lambda: None)
+            self.move_clocks()
+
+    def stop_and_verify(self) -> None:
+        leader = self.leader()
+        lsn = leader.status()["commit_lsn"]
+        leader.wait_for("the backup", lambda status: is_backed_up(status, lsn))
+        for node in self.nodes:
+            node.stop()
+        for node in self.nodes:
+            run("cairnlog", "verify", "--dir", node.directory)
+
+    def check_restore(self) -> None:
+        run("cairnlog", "backup", "verify", "--from", "backup", "--all")
+        restored = Node(4, self.clock, [])
+        run("cairnlog", "restore", "--from", "backup", "--dir", restored.directory)
+        run("cairnlog", "verify", "--dir", restored.directory)
+        restored.start()
+        restored.wait_until_ready()
+        self.load.check_all(Client([restored]))
+        self.load.check_groups(Client([restored]))
+        restored.stop()
+        print("the restore is whole")
+
+
+def backup_bytes() -> int:
+    # `du` fails if a prune deletes a file meanwhile, and still prints the sum. Without a backup it prints nothing.
+    printed = subprocess.run(["du", "-sb", "backup"], capture_output=True, check=False).stdout
+    return int(printed.split()[0]) if printed else 0
+
+
+def check(options: argparse.Namespace) -> None:
+    run("ip", "link", "set", "lo", "up")
+    year = Year(options)
+    if options.no_settings:
+        year.fill_and_compact()
+    months = [year.run_month(month) for month in range(1, options.months + 1)]
+    turnover = year.load.appended_bytes / min(DISK_BYTES.values())
+    print(f"{year.load.appends} appends in {year.clock.day} days: {turnover:.1f} times the smallest disk")
+    assert turnover >= TURNOVER_MIN * year.clock.day / 360
+    year.stop_and_verify()
+    if not options.no_settings:
+        year.check_restore()
+    if len(months) <= 2 or options.month_days < 30:
+        print("not checked: the growth, which needs three months of 30 days")
+    elif options.no_settings:
+        check_growth(disk_growth(months[1], months[-1]))
+    else:
+        check_growth(disk_growth(months[1], months[-1]) | process_growth(months[1], months[-1]))
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("program", type=Path, help="an optimized build of cairnlog")
+    parser.add_argument("--no-settings", action="store_true", help="first fill the disks, and run `compact --server`")
+    parser.add_argument("--months", type=int, help="default: 12, or 4 with --no-settings")
+    parser.add_argument("--month-days", type=int, default=30)
+    parser.add_argument("--file-system", choices=MAKE_FILE_SYSTEM, default="ext4")
+    parser.add_argument("--in-namespaces", action="store_true", help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    options.months = options.months or (4 if options.no_settings else 12)
+    if options.in_namespaces:
+        assert os.getpid() == 1, "only process 1 of a new PID namespace may mount the disks"
+        check(options)
+        return 0
+
+    work = Path(tempfile.mkdtemp(prefix="cairnlog-year-"))
+    # A build must not replace the program between two restarts.
+    shutil.copy(options.program, work / "cairnlog")
+    # The kernel ends all processes and mounts of the namespaces when the check exits.
+    unshare = ["unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
+    command = [*unshare, sys.executable, "-Bu", os.path.abspath(__file__), *sys.argv[1:], "--in-namespaces"]
+    # No variable of the caller may become a setting.
+    variables = {"PATH": f"{work}:{os.environ['PATH']}:/usr/sbin", "RUST_BACKTRACE": "1"}
+    code = subprocess.run(command, cwd=work, env=variables, check=False).returncode
+    if code == 0:
+        shutil.rmtree(work)
+        return 0
+    for events in sorted(work.glob("node-*.log")):
+        print(f"\n-- {events.name}", *events.read_text().splitlines()[-10:], sep="\n")
+    print(f"\nThe events, the disks and the backup are in {work}")
+    return code
+
+
+if __name__ == "__main__":
+    sys.exit(main())
