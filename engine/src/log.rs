@@ -25,6 +25,7 @@ mod idle;
 #[cfg(all(test, shuttle))]
 mod interleavings;
 mod jobs;
+pub(crate) mod later_checkpoint;
 pub(crate) mod maintenance;
 mod open;
 mod ordered_appender;

@@ -2,30 +2,35 @@
 //! first receives a checkpoint that is ahead of its log. That checkpoint becomes its horizon.
 //!
 //! The LSN at which the log ended when the first such checkpoint arrived is stored as its way back.
-//! Up to there, the replica can still rebuild its state from its own checkpoints.
+//! Up to there, the replica can still rebuild its state from its own checkpoints. A full replica
+//! gives the way back up, if it can free space only by compacting with a checkpoint that is ahead.
 //!
 //! Invariants
 //!  CATCH-UP-1. A compacted batch is accepted only with a checkpoint at or after its horizon.
 //!      Test: `a_compacted_batch_needs_its_checkpoint`.
-//!  CATCH-UP-2. Until the log reaches that checkpoint, the replica does not lead, and removes no
-//!      checkpoint and no record. Asserted in `retention::assert_droppable`. Test:
-//!      `a_replica_keeps_its_way_back`.
+//!  CATCH-UP-2. Until the log reaches that checkpoint, the replica does not lead. While it has a
+//!      way back, it removes no checkpoint and no record. Asserted in
+//!      `retention::assert_droppable`. Test: `a_replica_keeps_its_way_back`.
 //!  CATCH-UP-3. A transfer is renamed into place only after the superblock refers to it. Otherwise
 //!      recovery would conclude from its LSN that the log has lost durable records. Test:
 //!      `a_power_cut_at_every_operation_of_a_catch_up`.
 //!
 //! Crash: the next open finishes an installation that the superblock records.
 
+use std::io;
+
 use super::horizon::{Horizon, remove_state_before};
 use super::maintenance::Maintenance;
 use super::shared::LogShared;
 use crate::checkpoint;
+use crate::directory::file_names::transfer_name;
+use crate::directory::files::NewFile;
 use crate::events::event;
 use crate::format::{CompactionState, Superblock};
 use crate::{ChangeError, IoFailure, Lsn};
 
 impl CompactionState {
-    /// Makes the received checkpoint the horizon for good, because the log has reached it.
+    /// Makes the received checkpoint the horizon for good.
     fn adopt_received(&mut self, superblock: &Superblock) {
         self.horizon_lsn = self.effective_horizon_lsn(superblock);
         self.way_back_lsn = Lsn::NONE;
@@ -51,6 +56,40 @@ impl Horizon {
         let _one_at_a_time = log.checkpoints.turn.lock();
         let _turn = log.take_turn();
         let mut maintenance = log.lock_maintenance_for_change()?;
+        self.install_locked(log, &mut maintenance, lsn)
+    }
+
+    /// Like [`Horizon::install_checkpoint`], but leaves no way back, so that the log can be
+    /// compacted by this checkpoint. `transfer` is complete and synced, but not yet renamed.
+    pub(crate) fn install_without_way_back(
+        &self,
+        log: &LogShared,
+        lsn: Lsn,
+        transfer: NewFile<'_>,
+    ) -> Result<(), ChangeError> {
+        let _one_at_a_time = log.checkpoints.turn.lock();
+        let mut maintenance = log.lock_maintenance_for_change()?;
+        let failed = |error| IoFailure::new("write", &transfer_name(lsn), error);
+        transfer.rename().map_err(|error| ChangeError::NotTaken(failed(error)))?;
+        log.sync_directory().map_err(|error| log.poison_with(failed(error)))?;
+        self.install_locked(log, &mut maintenance, lsn)?;
+
+        let stored = maintenance.superblock.change_with_compaction(|superblock, state| {
+            state.adopt_received(superblock);
+        });
+        stored.map_err(|failure| log.handle_superblock_failure(failure))?;
+        self.refresh(&maintenance.superblock);
+        // The next open removes what stays after an error.
+        let _ = remove_state_before(log, &mut maintenance, lsn);
+        Ok(())
+    }
+
+    fn install_locked(
+        &self,
+        log: &LogShared,
+        maintenance: &mut Maintenance,
+        lsn: Lsn,
+    ) -> Result<(), ChangeError> {
         let horizon_lsn = self.lsn(log);
         if lsn < horizon_lsn {
             return Err(ChangeError::Outdated { lsn, newest_lsn: horizon_lsn });
@@ -80,6 +119,12 @@ impl Horizon {
         event!(INFO, log.disk, "installed the checkpoint of another replica", lsn = lsn);
         log.threads.background.raise();
         Ok(())
+    }
+
+    /// Removes all transfers, but never one that is being installed.
+    pub(crate) fn discard_transfers(&self, log: &LogShared) -> io::Result<()> {
+        let _one_at_a_time = log.checkpoints.turn.lock();
+        checkpoint::remove_transfers(&*log.disk)
     }
 
     /// Gives up the way back and the earlier checkpoints, if the log has reached the received one.

@@ -90,7 +90,7 @@ impl Horizon {
     }
 
     /// Whether the replica catches up, and may have to go back to its own checkpoints.
-    pub(super) fn has_way_back(&self) -> bool {
+    pub(crate) fn has_way_back(&self) -> bool {
         Lsn::new(self.way_back_lsn.load(Ordering::SeqCst)) > Lsn::NONE
     }
 

@@ -23,6 +23,7 @@ use super::commit_thread::CommitWaker;
 use super::compaction_control::CompactionControl;
 use super::create::{check_directory, check_identity, create, random_id, take_lock};
 use super::horizon::Horizon;
+use super::later_checkpoint::LaterCheckpoints;
 use super::maintenance::{Maintenance, StoredWatermark};
 use super::owner::Owner;
 use super::retention::{Retention, TrustedClock};
@@ -262,6 +263,7 @@ impl Opening {
             })?,
             state: Mutex::new(State::new(writer)),
             horizon: Horizon::new(&maintenance.superblock),
+            later_checkpoints: LaterCheckpoints::default(),
             compaction: CompactionControl::new(&maintenance.superblock, config.awaits_retain_from),
             maintenance: Mutex::new(maintenance),
             segments,

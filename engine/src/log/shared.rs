@@ -22,6 +22,7 @@ use super::clock::Clock;
 use super::commit_thread::CommitWaker;
 use super::compaction_control::CompactionControl;
 use super::horizon::Horizon;
+use super::later_checkpoint::LaterCheckpoints;
 use super::maintenance::Maintenance;
 use super::retention::Retention;
 use super::scrub_state::Scrub;
@@ -116,6 +117,7 @@ pub(crate) struct LogShared {
     pub(crate) scrub: Scrub,
     pub(crate) checkpoints: CheckpointControl,
     pub(crate) horizon: Horizon,
+    pub(crate) later_checkpoints: LaterCheckpoints,
     pub(crate) compaction: CompactionControl,
     pub(crate) threads: ThreadSignals,
     /// The timers that detect a stalled disk.

@@ -23,7 +23,7 @@
 use std::io::{self, Write};
 
 use super::{Replica, WantedCheckpoint};
-use crate::checkpoint::{self, CheckpointReader, ChunkWriter, remove_transfers};
+use crate::checkpoint::{self, CheckpointReader, ChunkWriter};
 use crate::directory::file_names::{TEMPORARY_SUFFIX, transfer_name};
 use crate::epoch::Epoch;
 use crate::error::{ChangeError, IoFailure};
@@ -274,7 +274,10 @@ impl TransferWriter {
     pub(crate) fn new(shared: &Arc<LogShared>, lsn: Lsn) -> Result<TransferWriter, ChangeError> {
         shared.check_changes_allowed()?;
         let header = shared.checkpoint_header(Kind::State, lsn);
-        remove_transfers(&*shared.disk).map_err(|error| transfer_write_error(lsn, error))?;
+        shared
+            .horizon
+            .discard_transfers(shared)
+            .map_err(|error| transfer_write_error(lsn, error))?;
         let file = shared
             .disk
             .create(&temporary_name(lsn), to_u64(HEADER_BYTES))

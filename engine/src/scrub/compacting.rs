@@ -66,7 +66,7 @@ impl LogShared {
                 return Err(interrupted());
             }
             // A received checkpoint has become the horizon during this round (CATCH-UP-2).
-            if self.is_catching_up() {
+            if self.horizon.has_way_back() {
                 return Err(interrupted());
             }
             if !self.install_file(&mut maintenance, segment, rewritten)? {

@@ -25,7 +25,7 @@ impl LogShared {
     /// Runs a replacement that frees space, but first needs some for the new file. If the disk is
     /// full, deletes the reserve and tries again. Maintenance recreates the reserve from the space
     /// that the old file frees.
-    pub(super) fn with_reserve_if_full(
+    pub(crate) fn with_reserve_if_full(
         &self,
         replace: impl Fn() -> io::Result<()>,
     ) -> io::Result<()> {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
+use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::replica::{CheckpointRepair, LogPosition, SegmentRepair, SegmentRepairError};
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -43,6 +44,8 @@ pub(crate) struct RepairWorker {
     repair: Option<SegmentRepair>,
     cached: Option<CachedRange>,
     received_checkpoint: Option<CheckpointRepair>,
+    /// The parts so far of the checkpoint by which a full log frees space.
+    later_checkpoint: Vec<u8>,
     sent_checkpoints: SnapshotSender,
 }
 
@@ -76,7 +79,12 @@ impl RepairWorker {
                 let has_succeeded = self.write_checkpoint_part(storage, offset, &part).is_some();
                 return Some(Event::CheckpointPartWritten { has_succeeded });
             }
+            Job::CollectLaterCheckpoint { offset, part } => {
+                let has_succeeded = self.collect_later_part(storage, offset, &part);
+                return Some(Event::CheckpointPartWritten { has_succeeded });
+            }
             Job::DiscardCheckpoint => {
+                self.later_checkpoint = Vec::new();
                 self.received_checkpoint = None;
                 return None;
             }
@@ -203,6 +211,25 @@ impl RepairWorker {
             return Some(());
         }
         received.finish().ok()
+    }
+
+    /// Keeps a part of a checkpoint that is ahead of the log, and passes the checkpoint to the log
+    /// after the last part. Returns false if the log has refused it.
+    fn collect_later_part(
+        &mut self,
+        storage: &Storage,
+        offset: u64,
+        part: &CheckpointPart,
+    ) -> bool {
+        if offset == 0 {
+            self.later_checkpoint.clear();
+        }
+        self.later_checkpoint.extend_from_slice(&part.bytes);
+        if (self.later_checkpoint.len() as u64) < part.total {
+            return true;
+        }
+        let content = std::mem::take(&mut self.later_checkpoint);
+        ReplicaStreams::accept_later_checkpoint(storage.replica(), part.lsn, content).is_ok()
     }
 }
 

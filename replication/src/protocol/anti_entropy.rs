@@ -100,6 +100,8 @@ pub(crate) enum Job {
     WriteCheckpoint { offset: u64, part: CheckpointPart },
     /// Removes the parts that were written. It has no result.
     DiscardCheckpoint,
+    /// Like [`Job::WriteCheckpoint`], for the checkpoint that a full log keeps in memory.
+    CollectLaterCheckpoint { offset: u64, part: CheckpointPart },
 }
 
 /// A range that a peer requests.

@@ -20,6 +20,7 @@
 
 mod check;
 mod consumer_listing;
+mod later;
 pub(super) mod living;
 pub(super) mod living_check;
 mod planning;
@@ -32,6 +33,7 @@ mod surveyed;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use self::later::LaterScope;
 use self::planning::{History, ROUND_INTERVAL_MS};
 pub(super) use self::requests::TableInputs;
 use self::round::{CheckpointLimits, Purpose, Round};
@@ -84,12 +86,16 @@ struct Inputs {
     has_loss: bool,
     /// The name and the position of the slowest consumer of the whole log.
     slowest_consumer: Option<(String, Lsn)>,
+    /// What a full replica may compact by its later checkpoint.
+    later_scope: Option<LaterScope>,
 }
 
 #[derive(Debug, Default)]
 struct Work {
     round: Option<Round>,
     history: History,
+    /// What the rounds by a later checkpoint have finished.
+    later_done: LaterScope,
     /// Why the erasure that is due cannot go on.
     erasure_wait: Option<CompactionWait>,
     /// Why the last round has failed, if it was an erasure. Another kind of round is then next,
@@ -170,8 +176,9 @@ impl Compactor {
         let inputs = self.inputs.lock().clone();
         self.shared.jobs.set_pause(Job::Compaction, self.shared.scrub_cycle_ms_max());
         let urgency = (inputs.erase_lsn, inputs.is_disk_full);
+        let is_own = work.round.as_ref().is_some_and(|round| round.later.is_none());
         let is_routine = work.round.as_ref().is_some_and(|round| round.purpose == Purpose::Routine);
-        if (is_routine && work.planned_for != urgency) || self.shared.is_catching_up() {
+        if (is_routine && work.planned_for != urgency) || (is_own && self.shared.is_catching_up()) {
             work.round = None;
         }
         let result = match work.round.take() {
@@ -203,6 +210,9 @@ impl Compactor {
     /// Starts the round that is due. Returns false if there is none.
     fn plan(&self, work: &mut Work, inputs: &Inputs) -> Result<bool, CompactionWait> {
         work.erasure_wait = work.erasure_failure.take();
+        if self.plan_later(work)? {
+            return Ok(true);
+        }
         if inputs.erase_lsn.is_none() || self.shared.check_changes_allowed().is_err() {
             return Ok(false);
         }
@@ -260,6 +270,9 @@ impl Compactor {
             return Ok(true);
         }
         assert_eq!(round.segments_left(), 0, "ROUND-3");
+        if let Some(later) = &round.later {
+            return later.finish(&round, work);
+        }
         work.history.handle_finished(&round);
         if matches!(round.purpose, Purpose::Erasure(_)) && round.obstacle.is_none() {
             self.streams.erase_from_index(&round.living.records).map_err(failure)?;

@@ -188,7 +188,7 @@ impl Compactor {
     }
 
     /// The sealed segments from number `first_segment` on that end at or before `end_lsn`.
-    fn segments_within(&self, first_segment: u64, end_lsn: Lsn) -> Vec<Arc<Segment>> {
+    pub(super) fn segments_within(&self, first_segment: u64, end_lsn: Lsn) -> Vec<Arc<Segment>> {
         let segments = self.shared.segments.iter_from(first_segment);
         segments.take_while(|one| one.is_sealed() && one.extent().end_lsn <= end_lsn).collect()
     }
@@ -230,7 +230,8 @@ impl Compactor {
 
     /// A consumer of the whole log that has not read up to `lsn`. It must not miss a deletion.
     fn consumer_before(&self, lsn: Lsn, consumers: &mut ConsumerListing) -> Option<CompactionWait> {
-        if let Some((name, next_lsn)) = &self.inputs.lock().slowest_consumer
+        if !self.is_consumed_later(lsn)
+            && let Some((name, next_lsn)) = &self.inputs.lock().slowest_consumer
             && *next_lsn < lsn
         {
             return Some(CompactionWait::Consumer(name.clone()));

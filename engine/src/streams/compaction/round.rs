@@ -3,6 +3,7 @@
 //!
 //! Invariants
 //!  ROUND-1. The checkpoint is checked, and has become the horizon, before a record is removed.
+//!      Only a checkpoint that is ahead of the log cannot be checked (`later`).
 //!  ROUND-2. A routine round rewrites a file only if a third of it can go. So it writes at most two
 //!      bytes for each byte that it frees.
 //!  ROUND-3. A round ends, and an erasure counts as done, only when no segment is left.
@@ -12,6 +13,7 @@ use std::io::{self, BufReader};
 
 use super::check::TableCheck;
 use super::consumer_listing::ConsumerListing;
+use super::later::LaterRound;
 use super::living::LivingStreams;
 use super::status::{CompactionStatus, CompactionWait};
 use super::surveyed::SurveyedSegments;
@@ -62,6 +64,8 @@ pub(super) struct Round {
     /// The segments to rewrite. The last one is next.
     chosen: Vec<(Estimate, Arc<Segment>)>,
     check: Option<TableCheck>,
+    /// Set if the checkpoint is ahead of the log.
+    pub(super) later: Option<LaterRound>,
     surveyed: SurveyedSegments,
     consumers: ConsumerListing,
     has_rewritten: bool,
@@ -81,6 +85,7 @@ impl Round {
             unread: segments.into(),
             chosen: Vec::new(),
             check: None,
+            later: None,
             surveyed: SurveyedSegments::default(),
             consumers: ConsumerListing::default(),
             has_rewritten: false,
@@ -134,6 +139,11 @@ impl Round {
         if reads_first && let Some(segment) = self.unread.pop_front() {
             self.read(compactor, segment);
             return Ok(true);
+        }
+        if let Some(later) = &self.later
+            && !self.chosen.is_empty()
+        {
+            later.install(compactor)?;
         }
         // An erasure also needs the horizon to remove the earlier checkpoints.
         let needs_horizon = matches!(self.purpose, Purpose::Erasure(_)) || !self.chosen.is_empty();

@@ -34,6 +34,7 @@ impl ReplicaStreams {
     pub fn drop_dead(&self) -> Option<u64> {
         let erasure_lsn = self.feed_compaction();
         let checkpoint_interval_ms = self.retention.drop_dead(erasure_lsn);
+        self.compactor.watch_later_checkpoint();
         self.compactor.compact_if_threadless();
         checkpoint_interval_ms
     }

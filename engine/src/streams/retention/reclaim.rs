@@ -17,8 +17,8 @@
 //!     disk is full. Test: `dead_records_wait_for_others` in tests/replica/keeping.rs.
 //!  RECLAIM-5. A stream that expires when it is unused keeps the segment of its last use, unless
 //!     the disk is full. Test: `an_empty_stream_keeps_its_last_use`.
-//!  RECLAIM-6. A segment in which a stream of the current table begins is not dropped, whatever the
-//!     checkpoint says. Test: `a_wrong_checkpoint_drops_no_segment`, in this folder.
+//!  RECLAIM-6. A segment in which a stream of the current table begins is not dropped, whatever an
+//!     earlier checkpoint says. Test: `a_wrong_checkpoint_drops_no_segment`, in this folder.
 //!  RECLAIM-7. A damaged batch may have plain records, so it keeps its segment and waits for a
 //!     repair, until all other replicas have dropped it.
 //!     Test: `damage_keeps_dead_records_only_while_it_can_be_repaired` in tests/replica/keeping.rs.
@@ -213,6 +213,7 @@ impl StreamRetention {
         let shared = self.log.shared();
         let checkpoint_lsn = self.update_undo_boundary(state, pass)?;
         self.compactor.set_undo_checkpoint(checkpoint_lsn, pass.is_disk_full);
+        self.drop_dead_by_later(state)?;
         let Some(checkpoint_lsn) = checkpoint_lsn else {
             return Ok(());
         };
@@ -258,6 +259,28 @@ impl StreamRetention {
         let consumed_lsn = self.streams.with_table(StreamTable::consumed_lsn);
         let dead_lsn = confirmed_lsn.min(consumed_lsn);
         state.assert_may_drop(dead_lsn);
+        self.drop_before(dead_lsn)
+    }
+
+    /// On a full replica, drops the segments that are dead in its later checkpoint. The table of
+    /// this replica lacks those deletions, and treats the records like those lost to `retain_*`.
+    fn drop_dead_by_later(&self, state: &mut ReclaimState) -> Result<(), StreamError> {
+        let shared = self.log.shared();
+        let Some(later) = shared.later_checkpoints.usable(shared) else { return Ok(()) };
+        let limit_lsn = later.needed_lsn.min(later.lsn).min(self.streams.committed_lsn());
+        let segments = shared.segments.iter_from(0);
+        let dead = segments.take_while(|one| one.is_sealed() && one.extent().end_lsn <= limit_lsn);
+        let Some(last) = dead.last() else { return Ok(()) };
+        let dead_lsn = last.extent().end_lsn;
+        if let Err(error) = self.scan_for_plain_records(state, dead_lsn) {
+            shared.jobs.record_error(Job::Reclaim, error);
+        }
+        self.drop_before(dead_lsn.min(state.scanned_lsn))
+    }
+
+    /// Drops the segments that end at or before `dead_lsn`.
+    fn drop_before(&self, dead_lsn: Lsn) -> Result<(), StreamError> {
+        let shared = self.log.shared();
         shared.retention.trim(shared, dead_lsn, DropReason::Dead)?;
         if let Some(remaining) = shared.segments.first()
             && remaining.extent().end_lsn <= dead_lsn

@@ -1,6 +1,7 @@
 //! Carries out the tasks of `protocol::anti_entropy` for the event loop. That module compares
 //! sealed segments between replicas, and repairs damaged ones.
 
+use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::replica::SealedDigest;
 
 use super::{NodeLoop, thread_ended};
@@ -35,6 +36,7 @@ impl NodeLoop {
                     self.anti_entropy.handle_wanted_checkpoint(now_ms, wanted);
                 }
                 self.anti_entropy.handle_damaged(now_ms, &replica.damaged_segments());
+                self.fetch_checkpoint_if_full();
             }
             RepairTask::RunJob(job) => {
                 if matches!(job, Job::GiveUp { was_denied: true }) && replica.log().has_streams() {
@@ -46,6 +48,19 @@ impl NodeLoop {
             RepairTask::Mismatched(mismatch) => self.watcher.handle_mismatch(mismatch),
         }
         Ok(())
+    }
+
+    /// If this follower has stopped at a full disk, fetches a checkpoint with the deletions that it
+    /// cannot receive as records. A checkpoint for a repair goes first.
+    fn fetch_checkpoint_if_full(&mut self) {
+        let replica = self.storage.replica();
+        if self.refusal_pause.is_waiting()
+            && replica.wanted_checkpoint().is_none()
+            && let Some(commit_lsn) = self.node.leader_commit_lsn
+            && let Some(wanted) = ReplicaStreams::wanted_later_checkpoint(replica, commit_lsn)
+        {
+            self.anti_entropy.handle_wanted_later_checkpoint(self.now_ms, wanted);
+        }
     }
 
     /// Pairs each of a peer's digests, which start at `first_segment`, with this replica's digest

@@ -4,6 +4,9 @@
 //! Any node may ask any peer: the node that lacks the checkpoint may be the leader. No segment is
 //! repaired meanwhile, because most repairs are what needs the checkpoint.
 //!
+//! A full follower fetches a checkpoint that is ahead of its log in the same way, to learn which of
+//! its records are dead.
+//!
 //! Invariant FETCH-3. All parts come from one peer, in order, and have the same LSN and total size.
 //! Test: `a_checkpoint_comes_from_one_peer`.
 
@@ -52,6 +55,8 @@ pub(super) struct CheckpointFetch {
     current: Option<Transfer>,
     last_number: u64,
     retry_ms: u64,
+    /// Whether the transfer is that of a full follower, and repairs nothing.
+    is_for_room: bool,
 }
 
 #[derive(Debug)]
@@ -84,6 +89,16 @@ impl AntiEntropy {
     pub(crate) fn handle_wanted_checkpoint(&mut self, now_ms: u64, wanted: WantedCheckpoint) {
         let is_busy = self.fetch.is_running() || self.segment_in_repair().is_some();
         if !is_busy && now_ms >= self.fetch.retry_ms {
+            self.fetch.is_for_room = false;
+            let peers = self.peers.keys().copied().collect();
+            self.start_transfer(now_ms, wanted, peers);
+        }
+    }
+
+    /// The log is full, and wants a checkpoint that is ahead of it. The log paces these requests.
+    pub(crate) fn handle_wanted_later_checkpoint(&mut self, now_ms: u64, wanted: WantedCheckpoint) {
+        if !self.fetch.is_running() && self.segment_in_repair().is_none() {
+            self.fetch.is_for_room = true;
             let peers = self.peers.keys().copied().collect();
             self.start_transfer(now_ms, wanted, peers);
         }
@@ -144,10 +159,15 @@ impl AntiEntropy {
         transfer.request.offset = end;
         transfer.deadline_ms = None;
         self.fetch.current = Some(transfer);
-        self.tasks.push_back(RepairTask::RunJob(Job::WriteCheckpoint { offset, part }));
+        let job = if self.fetch.is_for_room {
+            Job::CollectLaterCheckpoint { offset, part }
+        } else {
+            Job::WriteCheckpoint { offset, part }
+        };
+        self.tasks.push_back(RepairTask::RunJob(job));
     }
 
-    /// Result of [`Job::WriteCheckpoint`].
+    /// Result of [`Job::WriteCheckpoint`] and [`Job::CollectLaterCheckpoint`].
     pub(crate) fn handle_checkpoint_written(&mut self, now_ms: u64, has_succeeded: bool) {
         let Some(transfer) = self.fetch.current.take() else { return };
         if !has_succeeded {

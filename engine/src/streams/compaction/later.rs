@@ -1,0 +1,137 @@
+//! Compacts a full replica by its later checkpoint; see `log::later_checkpoint`. The replica need
+//! not have the record that turns compaction on.
+//!
+//! The log lacks the records to check that checkpoint. It is trusted like that of a snapshot.
+//!
+//! Invariant LATER-1. The replica keeps its own state until a segment is worth rewriting. Test:
+//! `a_later_checkpoint_without_deletions_changes_nothing`.
+
+use std::io::{self, Write};
+use std::sync::atomic::Ordering;
+
+use super::living::LivingStreams;
+use super::round::{Purpose, Round};
+use super::status::CompactionWait;
+use super::{Compactor, Work, failure};
+use crate::Lsn;
+use crate::checkpoint::{ChunkWriter, Protection};
+use crate::directory::file_names::{SEGMENT_REPAIR_SUFFIX, transfer_name};
+use crate::directory::files::NewFile;
+use crate::format::checkpoint::{HEADER_BYTES, Kind};
+use crate::format::to_u64;
+use crate::format::version::LEVEL_COMPACTION;
+use crate::log::later_checkpoint::LaterCheckpoint;
+use crate::streams::table::StreamTable;
+use crate::sync::Arc;
+
+/// The segments before `end_segment`, as judged by the later checkpoint at `lsn`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct LaterScope {
+    lsn: Lsn,
+    end_segment: u64,
+}
+
+/// What a round by a later checkpoint has besides the fields of any round.
+#[derive(Debug)]
+pub(super) struct LaterRound {
+    checkpoint: Arc<LaterCheckpoint>,
+    scope: LaterScope,
+}
+
+impl Compactor {
+    /// What a later checkpoint allows to compact now.
+    fn possible_later_round(&self) -> Option<LaterRound> {
+        let shared = &*self.shared;
+        let checkpoint = shared.later_checkpoints.usable(shared)?;
+        // No truncation may go before the horizon, so the whole log has to be committed.
+        let is_allowed = checkpoint.content.is_some()
+            && checkpoint.lsn >= shared.horizon_lsn()
+            && shared.commit_lsn() >= shared.progress.durable_lsn()
+            && shared.config.compact != Some(false)
+            && shared.check_changes_allowed().is_ok();
+        let end_segment = shared.segments.unsealed().first()?.number();
+        let scope = LaterScope { lsn: checkpoint.lsn, end_segment };
+        is_allowed.then_some(LaterRound { checkpoint, scope })
+    }
+
+    /// Makes a step due if there is a new later checkpoint, or the disk has filled up again.
+    pub(in crate::streams) fn watch_later_checkpoint(&self) {
+        let scope = self.possible_later_round().map(|later| later.scope);
+        let before = std::mem::replace(&mut self.inputs.lock().later_scope, scope);
+        if scope.is_some() && scope != before {
+            self.due_ms.store(0, Ordering::SeqCst);
+            self.shared.threads.background.raise();
+        }
+    }
+
+    /// Starts a round for the segments that the later checkpoint has not judged yet. Returns false
+    /// if there are none.
+    pub(super) fn plan_later(&self, work: &mut Work) -> Result<bool, CompactionWait> {
+        let Some(later) = self.possible_later_round() else { return Ok(false) };
+        let Some(content) = &later.checkpoint.content else { return Ok(false) };
+        let done = work.later_done;
+        let first_segment = if done.lsn == later.scope.lsn { done.end_segment } else { 0 };
+        // COMPACTION-3. The table of this replica has outdated positions.
+        let end_lsn = self.committed_lsn().min(later.checkpoint.consumed_lsn).min(later.scope.lsn);
+        let segments = self.segments_within(first_segment, end_lsn);
+        if segments.is_empty() {
+            return Ok(false);
+        }
+        let living = LivingStreams::read(&mut content.as_slice()).map_err(failure)?;
+        let living = living.ok_or(CompactionWait::LostRecords)?;
+        let mut round = Round::new(Purpose::FullDisk, living, segments);
+        round.later = Some(later);
+        round.load_surveyed(&self.shared);
+        self.status.lock().segments_total = round.segments_left();
+        work.round = Some(round);
+        Ok(true)
+    }
+
+    /// Whether the later checkpoint shows that all consumers in the table have read up to `lsn`.
+    pub(super) fn is_consumed_later(&self, lsn: Lsn) -> bool {
+        let checkpoint = self.shared.later_checkpoints.usable(&self.shared);
+        checkpoint.is_some_and(|checkpoint| lsn <= checkpoint.consumed_lsn)
+    }
+}
+
+impl LaterRound {
+    /// Makes the checkpoint the horizon, without a way back, unless it is that already.
+    pub(super) fn install(&self, compactor: &Compactor) -> Result<(), CompactionWait> {
+        let shared = &*compactor.shared;
+        let lsn = self.checkpoint.lsn;
+        if shared.horizon_lsn() >= lsn && !shared.horizon.has_way_back() {
+            return Ok(());
+        }
+        // The disk may have got space in another way during the round.
+        let is_needed = compactor.possible_later_round().is_some()
+            && shared.progress.durable_lsn() < lsn
+            && shared.horizon_lsn() <= lsn;
+        let Some(content) = self.checkpoint.content.as_ref().filter(|_| is_needed) else {
+            return Err(CompactionWait::CatchUp);
+        };
+        let level = StreamTable::needed_level(&mut content.as_slice()).map_err(failure)?;
+        shared.raise_level(level.max(LEVEL_COMPACTION)).map_err(failure)?;
+        let installed = shared.with_reserve_if_full(|| {
+            // The suffix differs from that of a snapshot, which may arrive at the same time.
+            let name = transfer_name(lsn);
+            let bytes = to_u64(HEADER_BYTES);
+            let file =
+                NewFile::create_with_suffix(&*shared.disk, &name, SEGMENT_REPAIR_SUFFIX, bytes)?;
+            let mut header = shared.checkpoint_header(Kind::State, lsn);
+            let mut writer = ChunkWriter::new(Arc::clone(&file), &header);
+            writer.write_all(content)?;
+            writer.finish(&mut header, Protection::Checksums)?;
+            shared.horizon.install_without_way_back(shared, lsn, file).map_err(io::Error::other)
+        });
+        installed.map_err(failure)
+    }
+
+    /// Notes the end of `round`. After an obstacle, the next round has the same segments.
+    pub(super) fn finish(&self, round: &Round, work: &mut Work) -> Result<bool, CompactionWait> {
+        if let Some(obstacle) = &round.obstacle {
+            return Err(obstacle.wait.clone());
+        }
+        work.later_done = self.scope;
+        Ok(true)
+    }
+}
