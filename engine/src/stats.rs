@@ -81,6 +81,9 @@ pub struct Archive {
     pub bytes: u64,
     /// Bytes of the uncompressed files that the packed ones replace.
     pub plain_bytes: u64,
+    /// The part of `plain_bytes - bytes` that compacted segments save. A new replica saves it too,
+    /// even if it does not pack.
+    pub compacted_saved_bytes: u64,
     /// Segments that are waiting to be packed, or would be if packing were on.
     pub waiting: u64,
     /// The estimated disk space that packing the waiting segments would free. `None` until a sample

@@ -178,7 +178,7 @@ fn to_json(health: &ClusterHealth<'_>, log: u32) -> Value {
         "leader": status.leader.value(),
         "folder": status.folder,
         "streams": count_streams(status),
-        "bytes": status.log_bytes,
+        "bytes": status.file_bytes(),
         "retain_seconds": status.retain_seconds,
         "retain_bytes": status.retain_bytes,
         "members": status.members,
@@ -200,7 +200,7 @@ pub(super) fn to_text(health: &ClusterHealth<'_>) -> String {
             plain(&json!(status.leader.value())),
             folder,
             count_streams(status).to_string(),
-            format_size(status.log_bytes.unwrap_or(0)),
+            format_size(status.file_bytes().unwrap_or(0)),
             format_retention(log, status),
             summarize_state(&problems_of(health, log)),
         ]);
@@ -241,7 +241,8 @@ mod tests {
     #[test]
     fn each_log_has_a_line() {
         let log = |number, folder: &str, age, bytes| {
-            json!({"log": number, "folder": folder, "leader": 3, "log_bytes": 210_000_000,
+            json!({"log": number, "folder": folder, "leader": 3, "log_bytes": 900_000_000,
+                "archive": {"plain_bytes": 700_000_000, "bytes": 10_000_000},
                 "ready": true, "role": "leader", "streams": {"streams": 3120},
                 "retain_seconds": age, "retain_bytes": bytes})
         };

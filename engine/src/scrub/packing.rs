@@ -62,6 +62,7 @@ impl Log {
             packed: totals.packed,
             bytes: totals.packed_file_bytes,
             plain_bytes: totals.packed_plain_bytes,
+            compacted_saved_bytes: totals.compacted_saved_bytes,
             waiting,
             could_save_bytes,
             error,

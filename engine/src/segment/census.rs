@@ -24,6 +24,8 @@ pub(crate) struct Totals {
     pub(crate) packed_file_bytes: u64,
     /// The uncompressed length of the packed segments.
     pub(crate) packed_plain_bytes: u64,
+    /// By how much the files of the compacted segments are shorter than their uncompressed length.
+    pub(crate) compacted_saved_bytes: u64,
 }
 
 #[derive(Debug, Default)]
@@ -42,6 +44,7 @@ struct Share {
     bytes: u64,
     unused_bytes: u64,
     packed_bytes: Option<u64>,
+    compacted_saved_bytes: u64,
 }
 
 impl Census {
@@ -53,7 +56,9 @@ impl Census {
             bytes: segment.header.segment_bytes,
             unused_bytes: segment.unused_bytes(),
             packed_bytes: segment.packed_bytes(),
+            compacted_saved_bytes: segment.compacted_saved_bytes(),
         };
+        self.totals.compacted_saved_bytes += share.compacted_saved_bytes;
         self.totals.segments += 1;
         self.totals.bytes += share.bytes;
         self.totals.unused_bytes += share.unused_bytes;
@@ -74,6 +79,7 @@ impl Census {
 
     pub(super) fn forget(&mut self, number: u64) {
         let Some(share) = self.shares.remove(&number) else { return };
+        self.totals.compacted_saved_bytes -= share.compacted_saved_bytes;
         self.totals.segments -= 1;
         self.totals.bytes -= share.bytes;
         self.totals.unused_bytes -= share.unused_bytes;
@@ -88,6 +94,11 @@ impl Census {
 }
 
 impl Segment {
+    fn compacted_saved_bytes(&self) -> u64 {
+        let file_bytes = self.packed_bytes().filter(|_| self.extent().is_compacted());
+        file_bytes.map_or(0, |bytes| self.header.segment_bytes.saturating_sub(bytes))
+    }
+
     /// The part of the uncompressed length that holds nothing: the space between the last batch and
     /// the footer, or what compaction has freed. 0 until the segment is sealed.
     ///

@@ -81,17 +81,13 @@ impl LocalNode {
         let status = self.other_nodes().status_of(self, address).await?;
         // Invalid JSON is treated as a node without a replica.
         let status = ParsedStatus::from_text(&status);
-        let Some(mut bytes) = status.log_bytes else { return Ok(None) };
-
-        if self.site.config.engine.pack
-            && let Some(archive) = &status.archive
-        {
-            // This node compresses (packs) its old segments too, so subtract the space that
-            // compression saves on the other node.
-            let plain_bytes = archive.plain_bytes.unwrap_or(0);
-            let packed_bytes = archive.bytes.unwrap_or(0);
-            bytes = bytes.saturating_sub(plain_bytes.saturating_sub(packed_bytes));
-        }
+        // Packing by default yields to the copy, so only packing on request saves space in time.
+        let bytes = if self.site.config.engine.pack {
+            status.file_bytes()
+        } else {
+            status.unpacked_file_bytes()
+        };
+        let Some(bytes) = bytes else { return Ok(None) };
 
         // A log that is not open reports no id, but does report the size of its files.
         let has_replica = bytes > 0 || status.log_id.value().is_some();

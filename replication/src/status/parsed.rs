@@ -104,6 +104,7 @@ lenient! {
         pub waiting: Option<u64>,
         pub bytes: Option<u64>,
         pub plain_bytes: Option<u64>,
+        pub compacted_saved_bytes: Option<u64>,
         pub could_save_bytes: Option<u64>,
         pub error: Option<String>,
     }
@@ -197,6 +198,21 @@ impl ParsedStatus {
     fn of_one_log(json: Value) -> ParsedStatus {
         let fields = json.as_object().and_then(|fields| ParsedStatus::deserialize(fields).ok());
         ParsedStatus { json, ..fields.unwrap_or_default() }
+    }
+
+    /// The length of the segment files, as compression and compaction have left them.
+    #[must_use]
+    pub fn file_bytes(&self) -> Option<u64> {
+        let archive = self.archive.as_ref();
+        let saved_bytes =
+            archive.and_then(|archive| archive.plain_bytes?.checked_sub(archive.bytes?));
+        Some(self.log_bytes?.saturating_sub(saved_bytes.unwrap_or(0)))
+    }
+
+    /// The length of the segment files in a replica that compresses only compacted segments.
+    pub(crate) fn unpacked_file_bytes(&self) -> Option<u64> {
+        let saved_bytes = self.archive.as_ref().and_then(|archive| archive.compacted_saved_bytes);
+        Some(self.log_bytes?.saturating_sub(saved_bytes.unwrap_or(0)))
     }
 
     /// Whether the node reports this role.

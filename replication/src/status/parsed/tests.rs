@@ -118,3 +118,14 @@ fn other_versions_are_understood() {
         assert_eq!(ParsedStatus::from_text(text).node_id, None, "{text}");
     }
 }
+
+#[test]
+fn a_replica_that_does_not_pack_saves_only_the_compacted_bytes() {
+    let status = ParsedStatus::from_text(
+        r#"{"log_bytes": 100,
+            "archive": {"plain_bytes": 80, "bytes": 10, "compacted_saved_bytes": 50}}"#,
+    );
+    assert_eq!((status.file_bytes(), status.unpacked_file_bytes()), (Some(30), Some(50)));
+    let closed = ParsedStatus::from_text(r#"{"log_bytes": 100}"#);
+    assert_eq!((closed.file_bytes(), closed.unpacked_file_bytes()), (Some(100), Some(100)));
+}
