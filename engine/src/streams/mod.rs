@@ -106,6 +106,8 @@ pub(crate) mod server {
     pub use super::queries::prefix::FolderRecord;
     pub use super::reading::{MergeStep, read_merged};
     pub use super::replica_streams::ReplicaStreams;
+    pub use super::replica_streams::largest::{Largest, UsageEntry, UsageKind, UsageQuery};
+    pub use super::replica_streams::usage::{Hold, LogUsage};
     pub use super::retention::expiry::{AllDue, DueOperation, StreamUse};
     pub use super::table::{ConsumerFilter, StreamPage, TOPIC_NOTE};
     pub use crate::format::envelope::StreamTime;

@@ -9,6 +9,8 @@ use super::logs::{KnownLogs, LogList};
 use super::reading::StreamRecords;
 use super::reading::timestamp_search::sequence_at_timestamp;
 use super::replay::StoredTable;
+use super::replica_streams::largest::{Largest, UsageQuery};
+use super::replica_streams::usage::LogUsage;
 use super::shared::Streams;
 use super::table::{ConsumerFilter, ConsumerInfo, StreamInfo};
 use crate::Lsn;
@@ -180,6 +182,22 @@ impl StreamReader {
     #[must_use]
     pub fn level(&self) -> u8 {
         SuperblockStore::read_requirements(&*self.reader.snapshot().disk).level
+    }
+
+    /// Measures the directory, and ranks the selected streams by size.
+    ///
+    /// # Errors
+    /// The log or its directory cannot be read.
+    #[doc(hidden)]
+    pub fn usage(&self, query: &UsageQuery) -> Result<(LogUsage, Largest), StreamError> {
+        LogUsage::of_snapshot(&self.streams, query)
+    }
+
+    /// Whether the directory belongs to a server.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_replicated(&self) -> bool {
+        self.reader.snapshot().superblock.is_replicated()
     }
 
     /// The consumers of the whole log.

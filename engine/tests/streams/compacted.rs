@@ -322,7 +322,7 @@ fn dead_bytes_fall_with_compaction() {
     log.close().unwrap();
     let summary = summary_of(&disk);
     assert!(summary.dead_bytes > 280_000, "{summary:?}");
-    assert!(summary.held_back.unwrap().ends_with("compact = true"));
+    assert!(summary.held_back.unwrap().ends_with("`cairnlog compact --server ADDR`"));
 
     let log = open(&disk);
     log.trim("kept", 0).unwrap();

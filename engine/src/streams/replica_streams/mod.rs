@@ -16,9 +16,11 @@
 //! Threads: any. No call waits for the disk while it holds the table, except
 //! [`ReplicaStreams::follow`] on a follower.
 
+pub(super) mod largest;
 mod removing;
 mod stored_bytes;
 pub(super) mod summary;
+pub(super) mod usage;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, Ordering::Relaxed};

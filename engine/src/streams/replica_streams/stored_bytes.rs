@@ -3,7 +3,7 @@
 //! The index counts them when they are appended. That count is outdated for a compacted segment, so
 //! such a segment is read once after each compaction and each open.
 //!
-//! Bounds: 24 bytes for each compacted segment. One count stops reading segments after
+//! Bounds: 24 bytes for each compacted segment. A server's count stops reading segments after
 //! [`READ_BYTES_MAX`].
 
 use std::collections::BTreeMap;
@@ -13,6 +13,7 @@ use crate::format::stream_runs::stream_runs;
 use crate::read::{LogItem, View};
 use crate::segment::Segment;
 use crate::streams::batch::stream_bytes;
+use crate::streams::error::StreamError;
 use crate::streams::shared::Streams;
 use crate::{Lsn, LsnRange};
 
@@ -66,7 +67,29 @@ impl StoredBytes {
     }
 }
 
-/// Reads a compacted segment, and adds the length of its batches to `read_bytes`.
+/// Like [`StoredBytes::count`], for a log that this process does not write. Reads the segments that
+/// may be compacted, and those that the index lacks.
+pub(super) fn count_in_snapshot(streams: &Streams) -> Result<u64, StreamError> {
+    streams.index_new_batches()?;
+    let view = streams.view();
+    let horizon_lsn = view.horizon_lsn()?;
+    let mut counted_bytes = 0;
+    let mut indexed_bytes = 0;
+    let mut indexed_bytes_max = 0;
+    for segment in view.segments().all() {
+        let lsns = segment.header.base_lsn..segment.extent().end_lsn;
+        let has_holes = !streams.index.lock().holes_in(&lsns).is_empty();
+        if lsns.start < horizon_lsn || has_holes {
+            counted_bytes += read_count(&view, &segment, &mut 0).bytes;
+        } else {
+            indexed_bytes += streams.index.lock().tallies.bytes_in(&lsns);
+            indexed_bytes_max += segment.extent().end_offset;
+        }
+    }
+    Ok(counted_bytes + u64::min(indexed_bytes, indexed_bytes_max))
+}
+
+/// Reads a segment, and adds the length of its batches to `read_bytes`.
 fn read_count(view: &View, segment: &Segment, read_bytes: &mut u64) -> Count {
     let extent = segment.extent();
     let mut bytes = 0;

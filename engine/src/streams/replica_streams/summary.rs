@@ -14,8 +14,9 @@ use super::ReplicaStreams;
 use crate::segment_lengths::SegmentLengths;
 use crate::streams::compaction::CompactionWait;
 use crate::streams::names::RESERVED_PREFIX;
+use crate::streams::shared::Streams;
 use crate::streams::table::{Positions, Stream};
-use crate::{Config, Lsn};
+use crate::{Config, Lsn, LsnRange};
 
 /// The time between two summaries.
 const SUMMARY_INTERVAL_MS: u64 = 5000;
@@ -77,7 +78,7 @@ pub struct StreamsSummary {
 
 /// What prevents the oldest segment, and thus all newer segments, from being dropped.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Holder {
+pub(super) enum Holder {
     Stream(String),
     /// An empty stream that expires by the age of its last use.
     LastUse(String),
@@ -86,6 +87,44 @@ enum Holder {
 }
 
 impl Holder {
+    /// What keeps the oldest segment, which has `lsns`, in a log without compaction.
+    pub(super) fn of_segment(
+        streams: &Streams,
+        lsns: &LsnRange,
+        oldest: Option<&str>,
+        oldest_lsn: Lsn,
+        plain_record_lsn: Option<Lsn>,
+    ) -> Option<Holder> {
+        if let Some(name) = oldest
+            && oldest_lsn < lsns.end
+        {
+            return Some(Holder::Stream(name.to_owned()));
+        }
+        let mut unused = None;
+        streams.scan_streams_with_limits(|stream| {
+            if stream.needed_use_lsn().is_some_and(|lsn| lsns.contains(&lsn)) {
+                unused = Some(Holder::LastUse(stream.name.to_string()));
+                return ControlFlow::Break(());
+            }
+            ControlFlow::Continue(())
+        });
+        if unused.is_some() {
+            return unused;
+        }
+        if let Some(consumer) = Holder::consumer_before(streams, lsns.end) {
+            return Some(consumer);
+        }
+        let plain_lsn = plain_record_lsn?;
+        lsns.contains(&plain_lsn).then_some(Holder::PlainRecord(plain_lsn))
+    }
+
+    /// A consumer of the whole log that has not read up to `lsn`.
+    pub(super) fn consumer_before(streams: &Streams, lsn: Lsn) -> Option<Holder> {
+        let (consumers, _) = streams.log_consumers();
+        let consumer = consumers.into_iter().find(|consumer| consumer.next < lsn.get())?;
+        Some(Holder::LogConsumer(consumer.name))
+    }
+
     fn describe(&self, dead_bytes: u64) -> String {
         let effect = format!(
             "still needs the oldest segment, so {dead_bytes} bytes of deleted records stay on disk"
@@ -93,13 +132,13 @@ impl Holder {
         match self {
             Holder::Stream(name) => {
                 format!(
-                    "stream {name} {effect}. To free the space, trim or delete the stream, or set \
-                     compact = true"
+                    "stream {name} {effect}. To free the space, trim or delete the stream, or run \
+                     `cairnlog compact --server ADDR`"
                 )
             }
             Holder::LastUse(name) => format!(
                 "stream {name}, which expires by the time of its last use, {effect}. To free the \
-                 space, delete the stream, or set compact = true"
+                 space, delete the stream, or run `cairnlog compact --server ADDR`"
             ),
             Holder::LogConsumer(name) => format!(
                 "consumer {name}, which reads the whole log, {effect}. To free the space, commit \
@@ -107,8 +146,8 @@ impl Holder {
             ),
             Holder::PlainRecord(lsn) => format!(
                 "the log {effect}. That segment has a record that belongs to no stream (in the \
-                 batch at LSN {lsn}). To free the space, set retain_seconds, retain_bytes or \
-                 compact = true"
+                 batch at LSN {lsn}). To free the space, set retain_seconds or retain_bytes, or \
+                 run `cairnlog compact --server ADDR`"
             ),
         }
     }
@@ -313,37 +352,11 @@ impl ReplicaStreams {
         if self.log.shared().compaction.is_on() {
             return match self.compaction().waits_for {
                 Some(CompactionWait::Consumer(name)) => Some(Holder::LogConsumer(name)),
-                _ => self.consumer_before(lsns.end),
+                _ => Holder::consumer_before(&self.streams, lsns.end),
             };
         }
-        if let Some(name) = oldest
-            && oldest_lsn < lsns.end
-        {
-            return Some(Holder::Stream(name.to_owned()));
-        }
-        let mut unused = None;
-        self.streams.scan_streams_with_limits(|stream| {
-            if stream.needed_use_lsn().is_some_and(|lsn| lsns.contains(&lsn)) {
-                unused = Some(Holder::LastUse(stream.name.to_string()));
-                return ControlFlow::Break(());
-            }
-            ControlFlow::Continue(())
-        });
-        if unused.is_some() {
-            return unused;
-        }
-        if let Some(consumer) = self.consumer_before(lsns.end) {
-            return Some(consumer);
-        }
-        let plain_lsn = self.retention.reclaim.lock().plain_record_lsn()?;
-        lsns.contains(&plain_lsn).then_some(Holder::PlainRecord(plain_lsn))
-    }
-
-    /// A consumer of the whole log that has not read up to `lsn`.
-    fn consumer_before(&self, lsn: Lsn) -> Option<Holder> {
-        let (consumers, _) = self.streams.log_consumers();
-        let consumer = consumers.into_iter().find(|consumer| consumer.next < lsn.get())?;
-        Some(Holder::LogConsumer(consumer.name))
+        let plain_record_lsn = self.retention.reclaim.lock().plain_record_lsn();
+        Holder::of_segment(&self.streams, &lsns, oldest, oldest_lsn, plain_record_lsn)
     }
 
     /// Warnings for operators since the last call.

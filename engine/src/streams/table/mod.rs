@@ -384,6 +384,12 @@ impl StreamTable {
             .take(max)
     }
 
+    /// The streams from this name on, in name order. Unlike [`StreamTable::list`], it hides none.
+    pub(super) fn named_from(&self, first: &str) -> impl Iterator<Item = &Stream> {
+        let slots = self.sorted_slots.range::<str, _>((Bound::Included(first), Bound::Unbounded));
+        slots.map(|(_, slot)| self.at(*slot))
+    }
+
     /// Whether more than `count` names begin with `prefix`, including those of streams that are
     /// left to their branches. This is much cheaper than listing them: it visits no stream.
     pub(super) fn has_more_names_than(&self, prefix: &str, count: usize) -> bool {

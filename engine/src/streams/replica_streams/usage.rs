@@ -1,0 +1,242 @@
+//! Measures what fills the directory of a log. Unlike the summary, this is done on request, and so
+//! includes the latest deletion.
+//!
+//! Bounds: up to three scans of the table, which release its lock at intervals, and one listing of
+//! the directory.
+
+use std::ops::ControlFlow;
+
+use serde::{Deserialize, Serialize};
+
+use super::ReplicaStreams;
+use super::largest::{Largest, UsageQuery};
+use super::stored_bytes::count_in_snapshot;
+use super::summary::Holder;
+use crate::directory::file_names::{Name, classify};
+use crate::disk::{Disk, EntryKind};
+use crate::error::IoFailure;
+use crate::streams::compaction::CompactionWait;
+use crate::streams::error::StreamError;
+use crate::streams::shared::Streams;
+use crate::streams::table::StreamTable;
+use crate::{Log, Lsn};
+
+/// What fills the directory of one log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogUsage {
+    /// The length of all files.
+    pub file_bytes: u64,
+    /// The part of it in forks and replaced files, which only an operator deletes.
+    pub copy_bytes: u64,
+    /// The free space of the file system, if it is known.
+    pub free_bytes: Option<u64>,
+    /// The size of the file system, if it is known.
+    pub total_bytes: Option<u64>,
+    /// The length of the living records of streams, before compression.
+    pub living_bytes: u64,
+    /// The length of the dead records that are still stored, before compression.
+    pub dead_bytes: u64,
+    /// What keeps the dead records.
+    pub hold: Option<Hold>,
+}
+
+/// What keeps dead records on the disk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hold {
+    /// A stable name: `stream`, `plain_record`, or a [`CompactionWait::name`].
+    pub kind: String,
+    /// The name of the stream or consumer.
+    pub name: Option<String>,
+    /// The reason, for operators.
+    pub text: String,
+}
+
+impl Hold {
+    fn new(kind: &str, text: &str) -> Hold {
+        Hold { kind: kind.to_owned(), name: None, text: text.to_owned() }
+    }
+
+    fn of_holder(holder: Holder) -> Hold {
+        let named = |kind: &str, name: String, reason: &str| {
+            let text = format!("{kind} {name} {reason}");
+            Hold { kind: kind.to_owned(), name: Some(name), text }
+        };
+        match holder {
+            Holder::Stream(name) | Holder::LastUse(name) => {
+                named("stream", name, "needs the oldest segment, and so keeps all newer ones")
+            }
+            Holder::LogConsumer(name) => named(
+                "consumer",
+                name,
+                "of the whole log has not read them: let it catch up, or remove it",
+            ),
+            Holder::PlainRecord(_) => Hold::new(
+                "plain_record",
+                "a record without a stream needs the oldest segment, and so keeps all newer ones",
+            ),
+        }
+    }
+
+    /// The arguments of the `cairnlog` command that frees the records, without the log's location.
+    /// `None` if no command does.
+    #[must_use]
+    pub fn remedy(&self) -> Option<Vec<&str>> {
+        match self.kind.as_str() {
+            "stream" | "plain_record" | "undo_window" | "replica" => Some(vec!["compact"]),
+            "consumer" => {
+                Some(vec!["stream", "remove-consumer", "--consumer", self.name.as_deref()?])
+            }
+            _ => None,
+        }
+    }
+
+    /// Removes the names of streams and consumers.
+    pub fn redact(&mut self) {
+        if self.name.take().is_some() {
+            self.text = format!("a {} still needs an old segment", self.kind);
+        } else if self.kind == "failure" {
+            // An error may name a stream.
+            "the last attempt to compact has failed".clone_into(&mut self.text);
+        }
+    }
+}
+
+/// What the process that writes a log knows about the removal of its dead records.
+#[derive(Default)]
+struct Removal {
+    is_compaction_on: bool,
+    waits_for: Option<CompactionWait>,
+    plain_record_lsn: Option<Lsn>,
+    /// Whether another replica or the backup needs the oldest segment.
+    is_kept_for_others: bool,
+}
+
+impl LogUsage {
+    /// Measures a log that has no streams.
+    ///
+    /// # Errors
+    /// The directory cannot be listed.
+    pub fn without_streams(log: &Log) -> Result<LogUsage, StreamError> {
+        LogUsage::of_files(&*log.shared().disk)
+    }
+
+    fn of_files(disk: &dyn Disk) -> Result<LogUsage, StreamError> {
+        let space = disk.space();
+        let mut usage = LogUsage {
+            free_bytes: space.map(|space| space.free_bytes),
+            total_bytes: space.map(|space| space.total_bytes),
+            ..LogUsage::default()
+        };
+        for entry in disk.list().map_err(|error| IoFailure::new("list", "the directory", error))? {
+            let EntryKind::File(bytes) = entry.kind else { continue };
+            usage.file_bytes += bytes;
+            if matches!(classify(&entry.name), Name::Fork(..) | Name::Replaced) {
+                usage.copy_bytes += bytes;
+            }
+        }
+        Ok(usage)
+    }
+
+    /// Measures a log that this process does not write.
+    pub(in crate::streams) fn of_snapshot(
+        streams: &Streams,
+        query: &UsageQuery,
+    ) -> Result<(LogUsage, Largest), StreamError> {
+        let is_compaction_on = streams.with_table(StreamTable::erase_lsn).is_some();
+        let removal = Removal { is_compaction_on, ..Removal::default() };
+        let usage = LogUsage::of_streams(streams, count_in_snapshot(streams)?, removal)?;
+        Ok((usage, Largest::of(streams, query)))
+    }
+
+    fn of_streams(
+        streams: &Streams,
+        stored_bytes: u64,
+        removal: Removal,
+    ) -> Result<LogUsage, StreamError> {
+        let view = streams.view();
+        let first_lsn = view.first_lsn();
+        let mut living_bytes = 0;
+        let mut oldest = None;
+        let mut oldest_lsn = Lsn::MAX;
+        streams.scan(|stream| {
+            living_bytes += stream.own_bytes_from(first_lsn);
+            if let Some(lsn) = stream.needed_lsn_from(first_lsn)
+                && lsn < oldest_lsn
+            {
+                oldest_lsn = lsn;
+                oldest = Some(stream.name.to_string());
+            }
+            ControlFlow::Continue(())
+        });
+
+        let dead_bytes = stored_bytes.saturating_sub(living_bytes);
+        // A small remainder may be only the error of the index's estimate.
+        let uncertain_bytes = streams.index.lock().tallies.uncertain_bytes_from(first_lsn);
+        let hold = (dead_bytes > uncertain_bytes.min(living_bytes / 8))
+            .then(|| find_hold(streams, removal, oldest.as_deref(), oldest_lsn));
+        Ok(LogUsage { living_bytes, dead_bytes, hold, ..LogUsage::of_files(view.disk())? })
+    }
+}
+
+/// `oldest` names the stream with the oldest living record, which needs the log from `oldest_lsn`.
+fn find_hold(streams: &Streams, removal: Removal, oldest: Option<&str>, oldest_lsn: Lsn) -> Hold {
+    let view = streams.view();
+    let Some(first) = view.segments().first().filter(|_| view.segments().len() > 1) else {
+        return Hold::new("active_segment", "the only segment is still being written");
+    };
+    let lsns = first.header.base_lsn..first.extent().end_lsn;
+    // A consumer comes first, because compaction does not get past it.
+    if let Some(consumer) = Holder::consumer_before(streams, lsns.end) {
+        return Hold::of_holder(consumer);
+    }
+    if removal.is_compaction_on {
+        return match removal.waits_for {
+            Some(CompactionWait::Consumer(name)) => Hold::of_holder(Holder::LogConsumer(name)),
+            Some(wait) => Hold::new(wait.name(), &wait.to_string()),
+            None => Hold::new(
+                "undo_window",
+                "compaction waits for the undo window (undo_seconds), and until a third of a \
+                 sealed segment is dead",
+            ),
+        };
+    }
+    match Holder::of_segment(streams, &lsns, oldest, oldest_lsn, removal.plain_record_lsn) {
+        Some(holder) => Hold::of_holder(holder),
+        None if removal.is_kept_for_others => {
+            Hold::new("replica", "another node or the backup still needs the oldest segment")
+        }
+        None => Hold::new(
+            "undo_window",
+            "the oldest segment stays for the undo window (undo_seconds), and longer if it has \
+             records without a stream",
+        ),
+    }
+}
+
+impl ReplicaStreams {
+    /// Measures the directory now, and ranks the selected streams. On a leader, the figures include
+    /// records that are not committed.
+    ///
+    /// # Errors
+    /// The log or its directory cannot be read.
+    pub fn usage(&self, query: &UsageQuery) -> Result<(LogUsage, Largest), StreamError> {
+        self.follow()?;
+        self.streams.index_new_batches()?;
+        let shared = self.log.shared();
+        let compaction = self.compaction();
+        let plain_record_lsn = self.retention.reclaim.lock().plain_record_lsn();
+        let first = shared.segments.first();
+        let removal = Removal {
+            is_compaction_on: compaction.is_on,
+            waits_for: compaction.waits_for,
+            plain_record_lsn,
+            // A follower also keeps what its leader keeps, for whatever reason.
+            is_kept_for_others: self.leads(self.led())
+                && first
+                    .is_some_and(|first| shared.retention.followers().keeps_dead_segment(&first)),
+        };
+        let stored_bytes = self.stored_bytes.lock().count(&self.streams);
+        let usage = LogUsage::of_streams(&self.streams, stored_bytes, removal)?;
+        Ok((usage, Largest::of(&self.streams, query)))
+    }
+}
