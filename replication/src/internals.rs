@@ -42,3 +42,5 @@ pub use crate::wire::frame::{FRAME_BYTES_MAX, MEMBERS_MAX};
 pub use crate::wire::fuzzing::{normalize_json_request, reencode_request, reencode_response};
 #[doc(inline)]
 pub use crate::wire::request::RECORDS_MAX;
+#[doc(inline)]
+pub use crate::wire::usage::{DiskUsage, ReplicaUsage};

@@ -24,6 +24,7 @@ mod renewal;
 mod session;
 mod shutdown;
 mod spreading;
+mod usage;
 
 use std::sync::Arc;
 

@@ -11,6 +11,7 @@
 //! | `reader`, `read_lane`, `time_search` | reads of a log, by LSN or by time |
 //! | `streams`, `stream_reader`, `claims` | calls about streams |
 //! | `erasure` | erases dead records on all nodes |
+//! | `usage` | asks a node what fills its disks |
 //! | `logs` | finds the log that has a stream |
 //! | `retry`, `window`, `cursor` | decisions without I/O: retries, appends in flight, reading |
 //! | `producers` | the sequence numbers that make appends idempotent |
@@ -51,6 +52,7 @@ mod suspension;
 #[cfg(test)]
 mod test_cluster;
 mod time_search;
+mod usage;
 mod window;
 
 pub use self::error::{ClientError, Why};

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use cairnlog_engine::internals::UsageQuery;
 use serde_json::Value;
 
 use super::{Permission, Permissions};
@@ -11,14 +12,15 @@ use crate::protocol::node_id::NodeId;
 use crate::server::Process;
 use crate::server::handle::Server;
 use crate::status::report::Status;
+use crate::wire::usage::DiskUsage;
 
 /// Replaces each entry of the status field `streams.overruled`. The entries are warnings that
 /// contain stream names.
 const REDACTED_OVERRULED: &str =
     "the log's retention limit deletes records earlier than a stream's retention setting allows";
 /// Replaces the status field `streams.held_back_because`, a warning that contains a stream name.
-const REDACTED_HELD_BACK: &str =
-    "the disk space of deleted records cannot be freed, because an older record is still retained";
+const REDACTED_HELD_BACK: &str = "the disk space of deleted records cannot be freed, because an \
+    older record is still retained: see `cairnlog du` and `cairnlog compact --server ADDR`";
 /// Replaces the status field `compaction.waits_because` if it contains the name of a consumer.
 const REDACTED_CONSUMER: &str = "a consumer of the whole log has not read these records";
 /// Replaces the status field `jobs[].last_error`, which may contain a stream name.
@@ -64,6 +66,27 @@ impl NodeMonitor {
             Some(process) => process.peer_statuses(time_limit).await,
             None => BTreeMap::new(),
         }
+    }
+
+    /// What fills the disks of all nodes, with the `max` largest entries below `prefix`. It names
+    /// only streams that `permissions` allow to read. Empty if the server no longer exists.
+    #[doc(hidden)]
+    pub async fn disk_usage(
+        &self,
+        permissions: &Permissions,
+        prefix: String,
+        max: usize,
+    ) -> DiskUsage {
+        let Some(process) = self.process.upgrade() else { return DiskUsage::default() };
+        let query = UsageQuery { prefix, readable: permissions.readable_prefixes(), max };
+        let mut usage = process.cluster_disk_usage(&query).await;
+        if !permissions.allows(Permission::Read, "") {
+            for hold in usage.replicas.iter_mut().filter_map(|replica| replica.usage.hold.as_mut())
+            {
+                hold.redact();
+            }
+        }
+        usage
     }
 }
 

@@ -66,6 +66,8 @@ pub(crate) struct Log {
     pub(super) backup: Mutex<BackupState>,
     /// Why this leader cannot turn compaction on, although its settings ask for it.
     pub(super) compaction_refusal: Mutex<Option<String>>,
+    /// Held while the disk usage is measured.
+    pub(super) usage_turn: Arc<tokio::sync::Mutex<()>>,
     /// The number of the newest request for a membership change.
     pub(super) newest_member_request: AtomicU64,
     /// The last epoch that this node won because an operator promoted it. 0 if that never happened.
@@ -93,6 +95,7 @@ impl Log {
             idle_workers: IdleWorkers::default(),
             backup: Mutex::default(),
             compaction_refusal: Mutex::default(),
+            usage_turn: Arc::default(),
             newest_member_request: AtomicU64::new(0),
             promoted_epoch: AtomicU64::new(0),
         });

@@ -33,7 +33,7 @@ impl Process {
 impl LocalNode {
     /// The other members, the witness (a node that votes but stores no records), and any connected
     /// learners.
-    fn known_peers(&self) -> BTreeSet<NodeId> {
+    pub(super) fn known_peers(&self) -> BTreeSet<NodeId> {
         let config = &self.site.config;
         let status = self.log().map(|log| log.protocol_status()).unwrap_or_default();
         let mut nodes: BTreeSet<NodeId> = status.members.into_iter().collect();

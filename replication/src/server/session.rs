@@ -357,6 +357,7 @@ async fn serve_json(
         JsonRequest::NodeErasure { node_id, end_lsn, copies } => {
             run(sender, log.erasure_for_client(node_id, end_lsn, copies)).await
         }
+        JsonRequest::DiskUsage { query, log } => run(sender, process.serve_usage(query, log)).await,
         JsonRequest::BranchesKeeping { stream } => run(sender, log.branches_keeping(stream)).await,
     }
 }

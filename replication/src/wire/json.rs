@@ -6,6 +6,7 @@
 //!      read from these words what a node lacks. Test: `unsupported_json_keeps_its_refusal`.
 
 use cairnlog_engine::Lsn;
+use cairnlog_engine::internals::UsageQuery;
 use cairnlog_engine::streams::StreamUse;
 use serde::{Deserialize, Serialize};
 
@@ -111,6 +112,11 @@ pub(crate) enum JsonRequest {
     /// To the leader. The response is a list of the branches that keep this deleted stream, or
     /// any deleted stream.
     BranchesKeeping { stream: Option<String> },
+
+    // Since protocol version 14.
+    /// To any node, on a connection for log 1: measures one of its logs, or all. The response is a
+    /// `DiskUsage`.
+    DiskUsage { query: UsageQuery, log: Option<u32> },
 }
 
 /// The JSON text of a frame, and the request that it contains. Any text is a valid body.

@@ -21,3 +21,4 @@ pub mod request;
 pub mod request_codec;
 pub mod streams;
 pub(crate) mod timed;
+pub(crate) mod usage;

@@ -9,3 +9,4 @@ mod membership;
 mod promote;
 mod readiness;
 mod status;
+mod usage;
