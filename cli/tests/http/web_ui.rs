@@ -175,6 +175,8 @@ fn a_token_sees_only_its_prefixes() {
     assert_eq!(narrow.tree(""), json!(["shop/"]));
     assert_eq!(narrow.tree("shop/"), json!(["shop/eu/", "shop/us/"]));
     assert_eq!(narrow.tree("shop/us/"), json!(["shop/us/orders"]));
+    assert_eq!(narrow.column("disk", ("prefix", ""), "entries", "streams"), json!([2]));
+    assert_eq!(narrow.get("disk", &[])["other_streams"], 0);
     assert_eq!(narrow.tree("secrets/"), json!([]));
     assert_eq!(narrow.consumers("", "stream"), json!(["shop/us/orders", "shop/eu/orders"]));
     assert_eq!(narrow.get("lag", &[])["total"], 2);
@@ -183,7 +185,7 @@ fn a_token_sees_only_its_prefixes() {
     let blind = Browser { node: &node, token: Some(&blind) };
     assert_eq!(blind.tree(""), json!([]));
     assert_eq!(blind.get("lag", &[])["total"], 0);
-    for path in ["/page/api/tree", "/page/api/lag"] {
+    for path in ["/page/api/tree", "/page/api/lag", "/page/api/disk"] {
         assert_eq!(Browser::of(&node).send("GET", path, "").0, 401);
     }
     node.stop();

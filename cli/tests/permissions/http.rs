@@ -42,6 +42,8 @@ const SETUP: &[Case] = &[
 /// In an order in which all succeed for the owner.
 const CASES: &[Case] = &[
     case("GET /page/api/cluster").filtered(),
+    case("GET /page/api/disk").filtered(),
+    case("GET /page/api/disk?prefix=treasury/").filtered(),
     case("GET /page/api/lag").filtered(),
     case("GET /page/api/tree").filtered(),
     case("GET /page/api/tree?prefix=treasury/").filtered(),

@@ -29,6 +29,7 @@ const FILES: &[File] = files![
     "cluster.js",
     "consumers.js",
     "details.js",
+    "disk.js",
     "dom.js",
     "envelope.js",
     "format.js",

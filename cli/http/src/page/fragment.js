@@ -3,6 +3,7 @@
 // #                                          the cluster
 // #streams&prefix=TEXT&open=PREFIX&open=…    the tree of streams
 // #consumers&search=TEXT                     all consumers
+// #disk&prefix=TEXT                          what fills the disks
 // #stream=NAME&record=OFFSET&filter=TEXT     one stream
 
 /** @param {string} text */
@@ -37,6 +38,9 @@ const field = (name, value) => (value ? `&${name}=${encodeURIComponent(value)}` 
 export function linkToStreams(prefix, expanded = []) {
     return `#streams${field("prefix", prefix)}${expanded.map((name) => field("open", name)).join("")}`;
 }
+
+/** @param {string} prefix */
+export const linkToDisk = (prefix) => `#disk${field("prefix", prefix)}`;
 
 /** @param {string} search */
 export const linkToConsumers = (search) => `#consumers${field("search", search)}`;

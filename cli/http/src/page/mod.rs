@@ -2,6 +2,7 @@
 //! records, the web UI calls the public APIs below `/v1`.
 
 mod cluster;
+mod disk;
 mod files;
 mod streams;
 
@@ -16,12 +17,13 @@ use super::monitoring::Monitor;
 // These routes are not a stable API: they may change together with the web UI.
 const CLUSTER_PATH: &str = "/page/api/cluster";
 const CONSUMERS_PATH: &str = "/page/api/consumers";
+const DISK_PATH: &str = "/page/api/disk";
 const LAG_PATH: &str = "/page/api/lag";
 const TREE_PATH: &str = "/page/api/tree";
 
 /// Whether `path` belongs to the API of the web UI.
 pub(super) fn is_api(path: &str) -> bool {
-    matches!(path, CLUSTER_PATH | CONSUMERS_PATH | LAG_PATH | TREE_PATH)
+    matches!(path, CLUSTER_PATH | CONSUMERS_PATH | DISK_PATH | LAG_PATH | TREE_PATH)
 }
 
 /// Responds to a request for the API of the web UI.
@@ -34,6 +36,7 @@ pub(super) async fn respond(context: &Context<'_>, monitor: &Monitor, head: Part
 
     let json = match uri.path() {
         CONSUMERS_PATH => streams::describe(context, uri).await?.to_string(),
+        DISK_PATH => disk::describe(monitor, context.permissions, uri).await.to_string(),
         LAG_PATH => streams::rank_consumers(context, uri).await?.to_string(),
         TREE_PATH => streams::list_tree(context, uri).await?.to_string(),
         _ => cluster::describe(monitor, context.permissions).await.to_string(),

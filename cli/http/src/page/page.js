@@ -5,6 +5,7 @@
 import { get, isForbidden, messageOf, repeat } from "./api.js";
 import { showCluster, showHealth } from "./cluster.js";
 import { closeConsumers, openConsumers } from "./consumers.js";
+import { closeDisk, openDisk } from "./disk.js";
 import { byId, setText } from "./dom.js";
 import { readFragment } from "./fragment.js";
 import { clock, setServerTime } from "./format.js";
@@ -30,6 +31,7 @@ const VIEWS = [
     { id: "stream", tab: "to-streams", open: openStream, close: closeStream },
     { id: "streams", tab: "to-streams", title: "Streams", open: openStreams, close: closeStreams },
     { id: "consumers", tab: "to-consumers", title: "Consumers", open: openConsumers, close: closeConsumers },
+    { id: "disk", tab: "to-disk", title: "Disk", open: openDisk, close: closeDisk },
     CLUSTER,
 ];
 

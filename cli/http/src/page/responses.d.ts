@@ -109,6 +109,36 @@ export interface StreamSummary {
     lag_max: number | null;
 }
 
+/** `page/api/disk`: see `disk.rs`. */
+export interface DiskUsage {
+    entries: UsageEntry[];
+    other_streams: number;
+    other_bytes: number;
+    replicas: ReplicaUsage[];
+    missing: string[];
+}
+
+export interface UsageEntry {
+    name: string;
+    kind: string;
+    streams: number;
+    bytes: number;
+}
+
+export interface ReplicaUsage {
+    node_id: number;
+    log: number;
+    living_bytes: number;
+    dead_bytes: number;
+    file_bytes: number;
+    copy_bytes: number;
+    free_bytes: number | null;
+    total_bytes: number | null;
+    hold: { text: string } | null;
+    /** The arguments of the command that frees the dead records. */
+    remedy: string[] | null;
+}
+
 /** `page/api/lag`: see `streams.rs`. */
 export interface LagPage {
     consumers: RankedConsumer[];

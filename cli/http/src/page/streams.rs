@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 use crate::common::request::query_pairs;
 use crate::common::{Context, HttpError};
 
-const PAGE_ROWS: usize = 50;
+pub(super) const PAGE_ROWS: usize = 50;
 
 /// The value of a query parameter. `None` if it is absent or empty.
-fn parameter(uri: &Uri, name: &str) -> Option<String> {
+pub(super) fn parameter(uri: &Uri, name: &str) -> Option<String> {
     let (_, value) = query_pairs(uri).find(|(key, _)| key == name)?;
     (!value.is_empty()).then_some(value)
 }

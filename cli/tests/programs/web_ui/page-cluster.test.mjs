@@ -84,6 +84,14 @@ await step("a stream that is named like its prefix differs from the prefix below
     await open("streams&open=%2F");
     await waitForTexts('#stream-rows [data-level="/"] .name', ["/ (full name)", "/", "b"]);
 });
+await step("the disk view has each replica, and leads from a prefix to its streams", async () => {
+    await tab("Disk").click();
+    await page.getByRole("rowheader", { name: "Node 1, log 2" }).waitFor();
+    await open("disk&prefix=%2F");
+    await waitForTexts("#largest-rows .name", ["/", "//", "/b"]);
+    await page.getByRole("link", { name: "//", exact: true }).click();
+    await waitForTexts("#largest-rows .name", ["//a"]);
+});
 await step("all consumers of both logs come in pages, with the greatest lag first", async () => {
     const lags = [90, 70, ...range(60).map((at) => 60 - at)].map(String);
     await tab("Consumers").click();
