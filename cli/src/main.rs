@@ -18,9 +18,9 @@ use std::process::ExitCode;
 
 use args::Command;
 use commands::{
-    append, backup, bench, cert, compact, completions, config, demo, digest, doctor, fork, inspect,
-    leading, log, man, read, repair, restore, rollback, serve, status, stream, token, trim, unpack,
-    verify, work,
+    append, backup, bench, cert, compact, completions, config, demo, digest, doctor, du, fork,
+    inspect, leading, log, man, read, repair, restore, rollback, serve, status, stream, token,
+    trim, unpack, verify, work,
 };
 use exit::{Exit, Failure};
 
@@ -69,6 +69,7 @@ fn run() -> Result<(), Failure> {
         Command::Verify(args) => verify::run(args),
         Command::Digest(args) => digest::run(args),
         Command::Fork(args) => fork::run(args),
+        Command::Du(args) => du::run(args),
         Command::Inspect(directory) => inspect::run(directory),
         Command::Repair(args) => repair::run(args),
         Command::Trim(args) => trim::run(args),

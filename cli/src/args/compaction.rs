@@ -1,4 +1,4 @@
-//! Flags of `compact` and `stream erase`.
+//! Flags of `du`, `compact` and `stream erase`.
 
 use cairnlog_engine::Lsn;
 use cairnlog_replication::backup::BackupUrl;
@@ -26,6 +26,28 @@ pub(crate) struct CompactArgs {
     /// Use the value of the program that owns the log.
     #[arg(long, value_name = "SECONDS", default_value = "1d", value_parser = seconds(0..=u64::MAX))]
     pub(crate) undo_seconds: u64,
+}
+
+/// Show what fills the disk, and how to get space back.
+///
+/// Lists the prefixes, topics and streams with the most living bytes. For each log on each node, it
+/// shows the living and dead bytes, the size of all files and the free space. It then says what
+/// keeps the dead records, and which command frees them.
+///
+/// The command is read-only, and covers all logs or that of --log. If a node or a log is left out,
+/// the exit code is 2.
+#[derive(Debug, ClapArgs)]
+#[command(verbatim_doc_comment, after_help = examples::DU)]
+pub(crate) struct DuArgs {
+    #[command(flatten)]
+    pub(crate) target: Target,
+    /// List only names that start with this prefix, grouped up to their next `/`. [default: all]
+    #[arg(long, value_name = "PREFIX")]
+    pub(crate) prefix: Option<String>,
+    /// Number of prefixes, topics and streams to list, 1 to 1000.
+    #[arg(long, value_name = "COUNT", default_value_t = 20,
+          value_parser = clap::value_parser!(u16).range(1..=1000))]
+    pub(crate) top: u16,
 }
 
 /// Remove all deleted records from the files of every node and the backup.

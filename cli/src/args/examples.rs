@@ -192,6 +192,9 @@ pub(super) const REPAIR: &str = "Examples:
 pub(super) const TRIM: &str = "Example:
   cairnlog trim --dir numbers --before 50000";
 
+pub(super) const DU: &str = "Example:
+  cairnlog du --server 127.0.0.1:7400";
+
 pub(super) const COMPACT: &str = "Example:
   # Remove the records that were deleted more than a week ago
   cairnlog compact --dir shop --undo-seconds 7d";

@@ -44,7 +44,7 @@ pub(crate) use backup::{
 pub(crate) use cluster::{
     CertCommand, HandoverArgs, MemberArgs, MemberChange, PromoteArgs, StatusArgs, TokenArgs,
 };
-pub(crate) use compaction::{CompactArgs, EraseArgs};
+pub(crate) use compaction::{CompactArgs, DuArgs, EraseArgs};
 pub(crate) use directory::{
     DigestArgs, ForkArgs, RepairArgs, RollbackArgs, RollbackTarget, TrimArgs, VerifyArgs,
 };
@@ -133,6 +133,7 @@ pub(crate) enum Command {
     Inspect(Directory),
     Repair(RepairArgs),
     Trim(TrimArgs),
+    Du(DuArgs),
     Compact(CompactArgs),
     /// Decompress the segments of a stopped server, before a downgrade.
     ///

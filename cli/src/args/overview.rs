@@ -21,7 +21,7 @@ const GROUPS: [Group; 6] = [
     Group { title: "Backup and recovery", commands: &["backup", "restore", "rollback", "fork"] },
     Group {
         title: "Inspect and repair",
-        commands: &["verify", "digest", "inspect", "repair", "trim", "compact", "unpack"],
+        commands: &["verify", "digest", "inspect", "repair", "trim", "du", "compact", "unpack"],
     },
     Group { title: "Other", commands: &["demo", "doctor", "bench", "completions", "man"] },
 ];

@@ -112,7 +112,7 @@ fn next_command(args: &EraseArgs, report: &Report) -> String {
 }
 
 /// The text as one word of a shell.
-fn quoted(text: &str) -> String {
+pub(super) fn quoted(text: &str) -> String {
     if text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.,:/=".contains(c)) {
         return text.to_owned();
     }

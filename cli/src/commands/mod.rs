@@ -10,6 +10,7 @@ pub(crate) mod config;
 pub(crate) mod demo;
 pub(crate) mod digest;
 pub(crate) mod doctor;
+pub(crate) mod du;
 pub(crate) mod fork;
 pub(crate) mod inspect;
 pub(crate) mod leading;

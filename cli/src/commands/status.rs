@@ -133,6 +133,28 @@ pub(super) fn query_cluster(cluster: &Cluster) -> Result<Vec<ParsedStatus>, Fail
     Ok(responses.into_iter().filter_map(|response| response.status.ok()).collect())
 }
 
+/// Returns the members that respond, and a sentence about each one that does not.
+pub(super) fn query_all_members(cluster: &Cluster) -> Result<(Vec<Reached>, Vec<String>), Failure> {
+    let mut responses = query_each(cluster, &cluster.servers, REQUEST_TIMEOUT)?;
+    query_other_members(cluster, &mut responses)?;
+    let missing = ClusterHealth::of(statuses(&responses)).missing_members();
+    let mut reached = Vec::new();
+    let mut failures = Vec::new();
+    for Response { server, status } in responses {
+        match status {
+            Ok(status) => reached.push(Reached { server, status }),
+            Err(reason) => failures.push(format!("{server}: {reason}")),
+        }
+    }
+    // A server that does not respond could be any of the missing members.
+    if failures.is_empty() {
+        for node_id in missing {
+            failures.push(format!("the address of node {node_id} is unknown: add it to --server"));
+        }
+    }
+    Ok((reached, failures))
+}
+
 /// Queries the members that the user did not specify, and adds their responses. This takes two
 /// rounds: a follower reports the address of the leader, and the leader then reports the addresses
 /// of its followers.

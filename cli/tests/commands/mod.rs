@@ -6,6 +6,7 @@ mod by_time;
 mod connecting;
 mod demo;
 mod directory;
+mod du;
 mod streams;
 mod terminal;
 mod whole_records;

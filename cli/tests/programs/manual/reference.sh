@@ -66,6 +66,8 @@ run cairnlog-stream-close
 equal "$(cairnlog stream list "${server[@]}" --prefix clicks)" 'clicks 0..0 0 closed'
 run cairnlog-stream-erase
 prints cairnlog-stream-erase '^dir +erased$'
+run cairnlog-du
+prints cairnlog-du '^node +log +living +dead +files +free +disk$'
 run cairnlog-compact
 prints cairnlog-compact '^rewrote 0 segments'
 run cairnlog-stream-delete
