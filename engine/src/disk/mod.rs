@@ -31,5 +31,6 @@ pub use filesystem::{check_locks, direct_block_bytes, has_copies};
 pub use os::{CONTROL_DIRECTORY, DurableWrite, LOGS_DIRECTORY, OsDisk, Probe};
 pub(crate) use process::Process;
 pub use traits::{
-    Access, Completion, Disk, DiskFile, Entry, EntryKind, Mapping, Waker, Write, WriteQueue,
+    Access, Completion, Disk, DiskFile, DiskSpace, Entry, EntryKind, Mapping, Waker, Write,
+    WriteQueue,
 };

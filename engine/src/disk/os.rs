@@ -34,7 +34,7 @@ mod windows;
 pub(super) use file::OsFile;
 #[cfg(all(target_os = "linux", feature = "uring"))]
 pub(super) use file::into_fatal_sync_error;
-pub use system::{free_bytes, sync_directory};
+pub use system::{disk_space, free_bytes, sync_directory};
 #[cfg(unix)]
 use unix as system;
 #[cfg(windows)]
@@ -51,7 +51,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use super::backend::{Backend, BackendChoice, BlockingQueue, choose_backend, new_uring_queue};
 use super::filesystem::choose_copy_on_write;
 use super::running::running_ms;
-use super::{ALIGNMENT, Access, Aligned, Disk, DiskFile, Entry, EntryKind, WriteQueue};
+use super::{ALIGNMENT, Access, Aligned, Disk, DiskFile, DiskSpace, Entry, EntryKind, WriteQueue};
 use system::Directory;
 
 /// A subdirectory for the application, which the engine ignores. Servers keep their coordination
@@ -356,6 +356,11 @@ impl Disk for OsDisk {
 
     fn sync_own_name(&self) -> io::Result<()> {
         self.directory.sync_parent()
+    }
+
+    fn space(&self) -> Option<DiskSpace> {
+        // Some FUSE file systems report only zeros.
+        disk_space(&self.path).ok().filter(|space| space.total_bytes > 0)
     }
 
     fn is_in_place(&self) -> bool {

@@ -48,6 +48,16 @@ pub enum Access {
     Write,
 }
 
+/// The size and the free space of a file system.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// What an unprivileged process can still write.
+    pub free_bytes: u64,
+    /// The size of the file system.
+    pub total_bytes: u64,
+}
+
 /// One directory on one disk, with the clocks and the random source of its machine.
 pub trait Disk: fmt::Debug + Send + Sync {
     /// Takes the lock that allows one writer per directory. It is held until the returned value is
@@ -146,6 +156,12 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// moved or replaced, for example by a mount. Also true if the check is not possible.
     fn is_in_place(&self) -> bool {
         true
+    }
+
+    /// The size and the free space of the file system. `None` if they are unknown.
+    #[doc(hidden)]
+    fn space(&self) -> Option<DiskSpace> {
+        None
     }
 
     /// Whether `name` still refers to `file`, which was opened through this disk under that name.

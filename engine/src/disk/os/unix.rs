@@ -17,8 +17,8 @@ use rustix::io::{Errno, retry_on_intr};
 
 use super::locked_file::LockedFile;
 use super::{FileKind, LOCK_NAME, LockMode, OpenMode, require_regular_file};
-use crate::disk::Process;
 use crate::disk::filesystem::check_locks;
+use crate::disk::{DiskSpace, Process};
 
 /// Maximum number of `fallocate` attempts. On some file systems a signal interrupts it and undoes
 /// its work.
@@ -222,8 +222,19 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
 /// # Errors
 /// The directory does not exist, or its file system does not report its size.
 pub fn free_bytes(directory: &Path) -> io::Result<u64> {
+    Ok(disk_space(directory)?.free_bytes)
+}
+
+/// The size and the free space of the file system of a directory.
+///
+/// # Errors
+/// As for [`free_bytes`].
+pub fn disk_space(directory: &Path) -> io::Result<DiskSpace> {
     let file_system = rustix::fs::statvfs(directory)?;
-    Ok(file_system.f_bavail.saturating_mul(file_system.f_frsize))
+    Ok(DiskSpace {
+        free_bytes: file_system.f_bavail.saturating_mul(file_system.f_frsize),
+        total_bytes: file_system.f_blocks.saturating_mul(file_system.f_frsize),
+    })
 }
 
 /// Sets the length of a new file, and preallocates its space if the file system supports that. On

@@ -36,6 +36,7 @@ use windows_sys::Win32::Storage::FileSystem::{
 
 use super::locked_file::LockedFile;
 use super::{FileKind, LOCK_NAME, LockMode, OpenMode, require_regular_file};
+use crate::disk::DiskSpace;
 
 /// Opens a symbolic link itself instead of its target, and allows opening a directory.
 const OPEN_ANY_ENTRY: u32 = FILE_FLAG_OPEN_REPARSE_POINT | FILE_FLAG_BACKUP_SEMANTICS;
@@ -241,11 +242,22 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
 /// # Errors
 /// The directory does not exist, or its volume does not report its size.
 pub fn free_bytes(directory: &Path) -> io::Result<u64> {
+    Ok(disk_space(directory)?.free_bytes)
+}
+
+/// The size and the free space of the file system of a directory.
+///
+/// # Errors
+/// As for [`free_bytes`].
+pub fn disk_space(directory: &Path) -> io::Result<DiskSpace> {
     let path: Vec<u16> = directory.canonicalize()?.as_os_str().encode_wide().chain([0]).collect();
-    let mut bytes = 0;
-    // SAFETY: the path ends with a zero, and the call writes one `u64`. The last two may be null.
-    check(unsafe { GetDiskFreeSpaceExW(path.as_ptr(), &raw mut bytes, null_mut(), null_mut()) })?;
-    Ok(bytes)
+    let mut free_bytes = 0;
+    let mut total_bytes = 0;
+    // SAFETY: the path ends with a zero, and the call writes two `u64`. The last may be null.
+    check(unsafe {
+        GetDiskFreeSpaceExW(path.as_ptr(), &raw mut free_bytes, &raw mut total_bytes, null_mut())
+    })?;
+    Ok(DiskSpace { free_bytes, total_bytes })
 }
 
 /// Sets the length of a new file. NTFS allocates the space, and reads it as zeros.
