@@ -22,6 +22,7 @@ mod checkpoint_repair;
 mod directory_reader;
 mod lineage;
 mod raw_reader;
+mod room;
 mod segment_repair;
 mod snapshot;
 

@@ -23,6 +23,7 @@ mod gaps;
 mod keeping;
 mod logs;
 mod rollback;
+mod room;
 
 use crate::common::replicas::{LOG, Node, assert_identical, replica_config};
 use crate::common::{Random, config};

@@ -279,6 +279,11 @@ impl LogShared {
             {
                 return Ok(None);
             }
+            if !state.writer.quorum_can_roll()
+                && !state.writer.check_quorum_room(payload_bytes(records), space_use(records, runs))
+            {
+                return Ok(None);
+            }
 
             match state.writer.push(records, runs) {
                 Push::Pushed(first_lsn) => return Ok(Some((state, first_lsn))),

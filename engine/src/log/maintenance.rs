@@ -118,12 +118,14 @@ impl LogShared {
     pub(crate) fn run_background_thread(self: &Arc<Self>) {
         let _guard = self.poison_on_panic();
         let idle_pause = self.watch_interval().unwrap_or(IDLE_PAUSE_MAX).min(IDLE_PAUSE_MAX);
+        self.estimate_room();
         while !self.threads.is_stopping() {
             // Rounds continue while nothing is appended: records expire, files may be removed, and
             // space may be freed on a full disk.
             self.threads.background.wait_and_clear(idle_pause);
             while !self.threads.is_stopping() {
                 let needs_another_round = self.run_maintenance();
+                self.estimate_room();
                 self.supervise_scrub();
                 self.warn_about_jobs();
                 if !needs_another_round {

@@ -277,6 +277,8 @@ impl Opening {
             commit_lsn: AtomicU64::new(commit_lsn.get()),
             level: AtomicU8::new(level),
             lacks_space: AtomicBool::new(false),
+            affordable_segment: AtomicU64::new(u64::MAX),
+            disk_space: Mutex::new(None),
             retention: Retention::new(&config),
             progress: Progress::new(durable.lsn),
             truncations_at_open,

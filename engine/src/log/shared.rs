@@ -31,7 +31,7 @@ use super::state::{State, StateGuard};
 use super::tasks::Tasks;
 use super::watch::DiskWatch;
 use super::yielding::Yielding;
-use crate::disk::{Disk, Process, WriteQueue};
+use crate::disk::{Disk, DiskSpace, Process, WriteQueue};
 use crate::epoch_history::EpochHistory;
 use crate::format::version::LEVEL_STREAMS;
 use crate::jobs::Jobs;
@@ -83,6 +83,10 @@ pub(crate) struct LogShared {
     pub(crate) defers_writes: AtomicBool,
     /// The last attempt to prepare a segment found the disk full.
     pub(crate) lacks_space: AtomicBool,
+    /// The last segment that the free space is sure to hold; `u64::MAX` if that is unknown.
+    pub(crate) affordable_segment: AtomicU64,
+    /// On a replica: what the background thread has measured last.
+    pub(crate) disk_space: Mutex<Option<DiskSpace>>,
     /// The worker threads and counters that serve async callers.
     pub(crate) tasks: Tasks,
 

@@ -35,6 +35,7 @@ mod assign;
 mod disk_full;
 mod open_batch;
 mod prewrite;
+mod quorum_room;
 mod replicated;
 
 pub(crate) use open_batch::payload_bytes;
@@ -48,6 +49,7 @@ use std::sync::Arc;
 use disk_full::DiskFullState;
 use open_batch::OpenBatch;
 use prewrite::Prewriting;
+use quorum_room::QuorumRoom;
 
 use super::commit::Commit;
 use super::replication_buffer::ReplicationBuffer;
@@ -131,6 +133,7 @@ pub(crate) struct Writer {
     poison: Option<AppendError>,
     disk_full: DiskFullState,
     prewriting: Prewriting,
+    quorum_room: QuorumRoom,
 }
 
 impl Writer {
@@ -147,6 +150,7 @@ impl Writer {
             config,
             disk_full: DiskFullState::new(&start),
             prewriting: Prewriting::default(),
+            quorum_room: QuorumRoom::UNLIMITED,
             log_id: start.log_id,
             level: LEVEL_MIN,
             epoch: start.epoch,

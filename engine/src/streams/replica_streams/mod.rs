@@ -16,6 +16,7 @@
 //! Threads: any. No call waits for the disk while it holds the table, except
 //! [`ReplicaStreams::follow`] on a follower.
 
+mod committed;
 pub(super) mod largest;
 mod removing;
 mod stored_bytes;
@@ -44,6 +45,9 @@ use crate::read::View;
 use crate::replica::Replica;
 use crate::sync::plain::Mutex;
 use crate::{Log, Lsn};
+
+/// A page of a list ends after this many bytes of descriptions.
+const PAGE_BYTES: usize = 2 << 20;
 
 /// The streams of a replica, as a server uses them.
 ///
@@ -341,7 +345,6 @@ impl ReplicaStreams {
         max: usize,
         consumers: &ConsumerFilter,
     ) -> Result<(StreamPage, Lsn), StreamError> {
-        const PAGE_BYTES: usize = 2 << 20;
         let (page, lsn) = self.streams.list_page(prefix, after, max, PAGE_BYTES, consumers);
         Ok((page?, lsn))
     }

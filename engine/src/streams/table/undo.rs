@@ -164,11 +164,40 @@ impl StreamTable {
                         clone.clone_from(before);
                     }
                 }
+                Undo::Position { slot: Some(slot), consumer, before } => {
+                    if let Some(clone) = clones.get_mut(slot) {
+                        clone.consumers.set(consumer, before.clone());
+                    }
+                }
+                Undo::Mark { slot, before } => {
+                    if let Some(clone) = clones.get_mut(slot) {
+                        clone.change_extras(|extras| extras.mark.clone_from(before));
+                    }
+                }
                 _ => {}
             }
         }
         // After a restart, a checkpoint may be ahead of the commit LSN that the replica knows.
         clones.into_values().filter(|clone| clone.last_lsn < lsn).collect()
+    }
+
+    /// The LSN after the newest unsettled deletion of a stream with a wanted name; 0 without one.
+    pub(in crate::streams) fn deletions_end_lsn(&self, is_wanted: impl Fn(&str) -> bool) -> Lsn {
+        let deletion = self.undo_log.iter().rfind(|entry| match &entry.undo {
+            Undo::Deleted { slot, .. } => is_wanted(&self.at(*slot).name),
+            Undo::Changed { slot, before } => {
+                self.at(*slot).is_left_to_branches() && is_wanted(&before.name)
+            }
+            _ => false,
+        });
+        deletion.map_or(Lsn::NONE, |entry| entry.lsn.next())
+    }
+
+    /// The LSN after the newest unsettled change of the table's metadata; 0 without one.
+    pub(in crate::streams) fn metadata_end_lsn(&self) -> Lsn {
+        let change =
+            self.undo_log.iter().rfind(|entry| matches!(entry.undo, Undo::Metadata { .. }));
+        change.map_or(Lsn::NONE, |entry| entry.lsn.next())
     }
 
     fn revert(&mut self, entry: UndoEntry) {

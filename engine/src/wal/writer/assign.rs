@@ -77,6 +77,7 @@ impl Writer {
     pub(crate) fn end_segment(&mut self, number: u64) {
         if self.leads
             && self.can_roll()
+            && self.quorum_can_roll()
             && let Some(active) = self.segment.as_mut().filter(|active| active.number == number)
         {
             active.offset = active.data_end;

@@ -1,0 +1,57 @@
+//! How far this replica can store the log, and how far it may write as the leader.
+
+use super::Replica;
+use crate::disk::DiskSpace;
+use crate::sync::atomic::Ordering;
+
+impl Replica {
+    /// The space of the file system, about a second ago at most. Does not wait for the disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn disk_space(&self) -> Option<DiskSpace> {
+        *self.shared().disk_space.lock()
+    }
+
+    /// Whether this replica and a quorum have room for the next segment.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn can_end_segment(&self) -> bool {
+        self.has_room() && self.shared().lock_state().writer.quorum_can_roll()
+    }
+
+    /// Whether the disk has no space for the next segment.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_in_last_segment(&self) -> bool {
+        self.shared().lacks_space.load(Ordering::Acquire) && !self.has_room()
+    }
+
+    /// The last segment that this replica expects to have room for; `u64::MAX` if it knows of no
+    /// limit. Does not wait for the disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_segment_with_room(&self) -> u64 {
+        let shared = self.shared();
+        let lacks_space = self.is_in_last_segment();
+        let allocated = shared.lock_state().writer.last_allocated_segment();
+        if lacks_space {
+            return allocated;
+        }
+        allocated.max(shared.affordable_segment.load(Ordering::Acquire))
+    }
+
+    /// Sets the last segment for which a quorum has room. Submissions that never block find no
+    /// capacity beyond it.
+    #[doc(hidden)]
+    pub fn set_quorum_room(&self, last_segment: u64) {
+        self.shared().lock_state().writer.set_quorum_room(last_segment);
+    }
+
+    /// Whether a submission has found no capacity because of [`Replica::set_quorum_room`], and that
+    /// limit still holds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_quorum_room_used_up(&self) -> bool {
+        self.shared().lock_state().writer.is_quorum_room_used_up()
+    }
+}

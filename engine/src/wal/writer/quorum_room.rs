@@ -1,0 +1,63 @@
+//! Keeps a leader from writing further than a quorum of replicas can follow.
+//!
+//! Replicas store the same bytes in the same segments, and preallocate each segment. So their room
+//! is the number of a segment, and all bytes in flight count by their position.
+//!
+//! Invariants
+//!  QUORUM-ROOM-1. The last segment of the quorum has the same reserves as the last one of a full
+//!      disk (FULL-3). Test: `a_leader_stays_within_the_room_of_its_quorum`.
+
+use super::Writer;
+use crate::format::to_u64;
+use crate::wal::space_use::SpaceUse;
+
+/// How far a quorum of replicas can store the log.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct QuorumRoom {
+    last_segment: u64,
+    /// Whether records were turned away since `last_segment` has changed.
+    is_used_up: bool,
+}
+
+impl QuorumRoom {
+    pub(super) const UNLIMITED: QuorumRoom =
+        QuorumRoom { last_segment: u64::MAX, is_used_up: false };
+}
+
+impl Writer {
+    pub(crate) fn set_quorum_room(&mut self, last_segment: u64) {
+        if self.quorum_room.last_segment != last_segment {
+            self.quorum_room = QuorumRoom { last_segment, is_used_up: false };
+        }
+    }
+
+    /// Whether a quorum has room for the segment after the active one.
+    #[inline]
+    pub(crate) fn quorum_can_roll(&self) -> bool {
+        self.end.segment < self.quorum_room.last_segment
+    }
+
+    /// Whether records were turned away, and the room of the quorum has not changed since.
+    pub(crate) fn is_quorum_room_used_up(&self) -> bool {
+        self.quorum_room.is_used_up
+    }
+
+    /// Whether a quorum that cannot roll still takes these records. Remembers if it does not.
+    pub(crate) fn check_quorum_room(&mut self, payload_bytes: usize, space_use: SpaceUse) -> bool {
+        let Some(active) = &self.segment else { return true };
+        let fits = if active.number > self.quorum_room.last_segment {
+            // The reserves are behind this leader. Only freeing space can help the followers.
+            space_use > SpaceUse::Positions
+        } else {
+            let bytes = to_u64(self.buffer.open_bytes() + payload_bytes);
+            active.has_space_for(bytes + space_use.reserved_bytes(active.bytes))
+        };
+        self.quorum_room.is_used_up |= !fits;
+        fits
+    }
+
+    /// The last segment whose file exists.
+    pub(crate) fn last_allocated_segment(&self) -> u64 {
+        self.end.segment + u64::from(self.has_prepared_segment())
+    }
+}

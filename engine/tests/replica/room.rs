@@ -1,0 +1,88 @@
+//! A leader whose followers have little room.
+
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::internals::{ConsumerFilter, ReplicaStreams, StreamSubmission};
+use cairnlog_engine::streams::{StreamAppend, StreamError, StreamSettings};
+
+use crate::common::replicas::{LOG, Node};
+
+struct Leader {
+    node: Node,
+    streams: ReplicaStreams,
+}
+
+impl Leader {
+    /// A leader with the streams `b` and `a`.
+    fn new() -> Leader {
+        let node = Node::new(1, LOG);
+        node.lead(1);
+        ReplicaStreams::switch_on(&node.replica).expect("nothing fails");
+        let streams = ReplicaStreams::open(&node.replica).expect("nothing fails");
+        streams.lead(Epoch::new(1)).expect("nothing fails");
+        let leader = Leader { node, streams };
+        leader.create("b");
+        leader.create("a");
+        leader
+    }
+
+    fn create(&self, name: &str) {
+        assert!(self.accepts(StreamAppend::to(name).creating(StreamSettings::default())));
+    }
+
+    fn accepts(&self, append: StreamAppend<'_>) -> bool {
+        assert!(self.node.replica.has_room());
+        let submission = self.streams.submit(Epoch::new(1), &[append], None);
+        self.node.log().sync().expect("nothing fails");
+        match submission.expect("it leads") {
+            StreamSubmission::New(..) => true,
+            StreamSubmission::NoRoom => false,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn accepts_record(&self) -> bool {
+        self.accepts(StreamAppend::to("a").record("a pear"))
+    }
+}
+
+/// QUORUM-ROOM-1.
+#[test]
+fn a_leader_stays_within_the_room_of_its_quorum() {
+    let leader = Leader::new();
+    let replica = &leader.node.replica;
+    replica.set_quorum_room(2);
+    while leader.accepts_record() {
+        assert!(replica.end_place().segment <= 2);
+    }
+    assert!(replica.is_quorum_room_used_up());
+    assert!(leader.accepts(StreamAppend::to("b").deleting()));
+    assert_eq!(replica.end_place().segment, 2);
+
+    replica.set_quorum_room(3);
+    assert!(!replica.is_quorum_room_used_up() && leader.accepts_record());
+
+    replica.set_quorum_room(1);
+    assert!(!leader.accepts_record(), "the leader is ahead already");
+    assert!(leader.accepts(StreamAppend::to("a").deleting()));
+}
+
+#[test]
+fn committed_queries_leave_out_pending_changes() {
+    let leader = Leader::new();
+    assert!(leader.accepts_record());
+    let commit_lsn = leader.node.log().durable_lsn();
+    leader.node.replica.set_commit_lsn(commit_lsn);
+    let (committed, _) = leader.streams.list("", None, 9).expect("nothing fails");
+    assert!(leader.accepts_record());
+    leader.create("ab");
+
+    let (page, lsn) = leader.streams.committed_page("", None, 2).expect("nothing fails");
+    assert_eq!(page.streams, committed);
+    assert!(lsn <= commit_lsn);
+    let info = |name: &str| leader.streams.committed_info(name, &ConsumerFilter::All);
+    assert!(matches!(info("ab"), (Err(StreamError::Unknown(_)), lsn) if lsn <= commit_lsn));
+
+    assert!(leader.accepts(StreamAppend::to("b").deleting()));
+    assert!(info("b").1 > commit_lsn, "the deletion may never be committed");
+    assert!(matches!(info("a"), (Ok(info), lsn) if info == committed[0] && lsn <= commit_lsn));
+}
