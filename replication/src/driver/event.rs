@@ -164,6 +164,8 @@ impl Event {
     /// Whether the event shows that the log is in use. False for what an idle log does by itself.
     pub(super) fn is_activity(&self) -> bool {
         match self {
+            // Other logs change the free space too.
+            Event::Message { message: Message::Room(_), .. } => false,
             Event::Message { message, .. } => {
                 !message.is_datagram() && !message.is_for_anti_entropy()
             }

@@ -84,6 +84,17 @@ impl Handle {
         progress.is_confirmed(requested_ms, self.now_ms(), self.lease_ms)
     }
 
+    /// See [`NodeStatus::quorum_refusal`].
+    pub(crate) fn quorum_refusal(&self) -> Option<String> {
+        self.status.lock().quorum_refusal()
+    }
+
+    /// Whether this leader knows what is committed, but cannot commit its newest records.
+    pub(crate) fn is_ahead_of_room(&self) -> bool {
+        let is_ahead = self.status.lock().is_ahead_of_room;
+        is_ahead && self.ack_progress.borrow().has_committed
+    }
+
     /// The status that the loop published last.
     pub(crate) fn status(&self) -> NodeStatus {
         self.status.lock().clone()

@@ -22,6 +22,7 @@ mod publish;
 mod refusal_pause;
 mod refuse;
 mod repair;
+mod room;
 mod sending;
 #[cfg(test)]
 mod tests;
@@ -37,6 +38,7 @@ use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
 use self::refusal_pause::RefusalPause;
+use self::room::RoomReports;
 use super::ack_progress::AckProgress;
 use super::clock::Clock;
 use super::event::{Event, Link};
@@ -107,6 +109,7 @@ pub(crate) struct NodeLoop {
     is_status_stale: bool,
     watcher: Watcher,
     refusal_pause: RefusalPause,
+    room: RoomReports,
     event_sink: Arc<EventSink>,
     /// The nodes in the operator's configuration, including this one.
     configured: BTreeSet<NodeId>,
@@ -163,6 +166,7 @@ impl NodeLoop {
             is_status_stale: false,
             watcher,
             refusal_pause: RefusalPause::default(),
+            room: RoomReports::new(setup.degrade_after_ms),
             event_sink: setup.event_sink,
             configured: setup.configured,
             retain_for_followers_bytes: setup.retain_for_followers_bytes,
@@ -360,15 +364,18 @@ impl NodeLoop {
         self.summary = self.storage.summary();
         if let Some(replaced) = self.links.insert(peer, connection) {
             replaced.link.close();
+            self.room.peers.handle_disconnected(peer);
             self.node.handle_disconnected(peer, &self.summary);
             self.anti_entropy.handle_disconnected(self.now_ms, peer);
         }
+        self.introduce_room(peer);
         self.node.handle_connected(peer, &self.summary);
     }
 
     fn handle_disconnected(&mut self, peer: NodeId) {
         self.update_follower_progress();
         self.links.remove(&peer);
+        self.room.peers.handle_disconnected(peer);
         self.summary = self.storage.summary();
         self.node.handle_disconnected(peer, &self.summary);
         self.anti_entropy.handle_disconnected(self.now_ms, peer);
@@ -393,6 +400,10 @@ impl NodeLoop {
     /// Passes a message to the state machine that handles it.
     fn handle_message(&mut self, peer: NodeId, message: Message) -> Result<(), StorageError> {
         let now_ms = self.now_ms;
+        if let Message::Room(room) = message {
+            self.room.peers.handle_report(peer, room);
+            return Ok(());
+        }
         if message.is_for_anti_entropy() {
             self.anti_entropy.handle_message(now_ms, peer, message);
             return Ok(());

@@ -103,6 +103,10 @@ pub(crate) struct NodeStatus {
     /// Why the log refused records. `None` as soon as a record becomes durable again, or there is
     /// free space.
     pub(crate) refused: Option<String>,
+    /// The followers whose full disks make this leader refuse records.
+    pub(crate) full_nodes: Vec<NodeId>,
+    /// Whether this leader holds records that it cannot commit until `full_nodes` have room.
+    pub(crate) is_ahead_of_room: bool,
     /// Whether the disk has stopped responding to writes.
     pub(crate) is_disk_stalled: bool,
     /// The state of the register of epochs, which may explain why no node leads.
@@ -118,6 +122,14 @@ pub(crate) struct NodeStatus {
 }
 
 impl NodeStatus {
+    /// Why this leader refuses records, if the disks of its followers are the cause.
+    pub(crate) fn quorum_refusal(&self) -> Option<String> {
+        (!self.full_nodes.is_empty()).then(|| {
+            let nodes = list_of(&self.full_nodes);
+            format!("the disk is full: no quorum can store records without space on {nodes}")
+        })
+    }
+
     /// Why acknowledged records are on fewer nodes than requested, if they are.
     pub(crate) fn degraded_because(&self) -> Option<&'static str> {
         if !self.awaited.is_empty() {

@@ -358,7 +358,7 @@ impl Watcher {
         self.check_followers(status);
         self.check_missing_records(status);
         self.check_degraded(status, now_ms);
-        self.check_refused(now_ms);
+        self.check_refused(status, now_ms);
     }
 
     fn check_degraded(&mut self, status: &NodeStatus, now_ms: u64) {
@@ -372,10 +372,11 @@ impl Watcher {
         self.emit_flap(event, report);
     }
 
-    fn check_refused(&mut self, now_ms: u64) {
-        let report = self.refusing.set(self.refused.is_some(), now_ms);
-        let event = match &self.refused {
-            Some(reason) => Event::new(EventKind::StorageRefuses).text("reason", reason.clone()),
+    fn check_refused(&mut self, status: &NodeStatus, now_ms: u64) {
+        let refused = self.refused.clone().or_else(|| status.quorum_refusal());
+        let report = self.refusing.set(refused.is_some(), now_ms);
+        let event = match refused {
+            Some(reason) => Event::new(EventKind::StorageRefuses).text("reason", reason),
             None => Event::new(EventKind::StorageTakes),
         };
         self.emit_flap(event, report);

@@ -69,7 +69,7 @@ impl LogHandle {
             return Ok(Lsn::MAX);
         };
         if let Some(log) = local_log(&node, Need::Leadership) {
-            match log.wait_until_all_committed().await {
+            match log.read_lsn().await {
                 // This node has just stopped leading. Fall through to the path of a follower.
                 Err(_) if !log.leads() => {}
                 result => return Ok(result?),

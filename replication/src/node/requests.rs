@@ -28,7 +28,7 @@ impl Log {
 
     /// Whether streams and their records expire. True for a log without streams.
     pub(crate) async fn streams_expire(self: &Arc<Self>) -> Result<bool, Failure> {
-        let expires = self.leader_view(ReplicaStreams::expires).await?;
+        let expires = self.metadata_view(|streams| streams.expires().0).await?;
         Ok(expires.unwrap_or(true))
     }
 

@@ -184,12 +184,7 @@ impl Log {
 
     /// On the leader: the committed list of logs.
     pub(crate) async fn newest_logs(self: &Arc<Self>) -> Result<CommittedLogs, Failure> {
-        let is_newest = self.leader_view(|streams| {
-            let is_newest = streams.has_newest_logs();
-            // `expires` is called only for its LSN, which tells `leader_view` what to wait for.
-            let (_, changed_lsn) = streams.expires();
-            (is_newest, changed_lsn)
-        });
+        let is_newest = self.metadata_view(ReplicaStreams::has_newest_logs);
         let Some(is_newest) = is_newest.await? else { return Ok(CommittedLogs::of_single_log()) };
         // The list is read only after the wait. By then any pending list is committed, even one
         // that the previous leader wrote. That matters to callers, because a change based on an

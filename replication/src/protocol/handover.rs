@@ -173,6 +173,8 @@ pub(crate) struct Handover {
     pub(crate) lacks_tables: bool,
     /// Whether the disk has stopped responding to writes.
     pub(crate) is_disk_stalled: bool,
+    /// Whether too many followers are full for a successor to commit records without this node.
+    pub(crate) are_followers_full: bool,
     refusing: Option<RefusalPeriod>,
     /// This node accepts no handover before this time.
     declines_until_ms: u64,
@@ -250,7 +252,7 @@ impl Handover {
     /// The request is recorded as sent.
     pub(super) fn successor(&mut self, now_ms: u64, node: &Node) -> Option<NodeId> {
         let is_slow = self.measure_slowness(now_ms, node);
-        let is_full = self.is_full(now_ms, node);
+        let is_full = self.is_full(now_ms, node) && !self.are_followers_full;
         let stop = if self.awaits_successor(now_ms, node) { self.stop } else { None };
         let should_hand_over = is_slow || is_full || stop.is_some() || self.is_impaired();
         if !should_hand_over || now_ms < self.next_request_ms {

@@ -17,6 +17,7 @@ use super::lease::LeaderLease;
 use super::lineages::Lineages;
 use super::members::MEMBERS_MAX;
 use super::node_id::NodeId;
+use super::room::Room;
 use super::segment_offset::SegmentOffset;
 use super::snapshot_install::Offer;
 use crate::layout::{CheckedRest, Rest, Text, UpTo, layout};
@@ -325,6 +326,9 @@ layout! {
         ///
         /// Durable before: the checkpoint. Its content is committed.
         37 => Checkpoint(CheckpointPart),
+        /// How far the sender can store the log. It is sent before [`Message::Hello`], and after
+        /// each change. The event loop handles it, not the node.
+        40 => Room(Room),
     }
 }
 

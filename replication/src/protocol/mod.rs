@@ -41,6 +41,7 @@ pub(crate) mod quorum;
 mod reconfiguration;
 pub mod register;
 pub mod rollback_detection;
+pub mod room;
 pub mod segment_offset;
 pub mod snapshot_install;
 pub(crate) mod timeouts;

@@ -334,6 +334,7 @@ impl Node {
             | Message::PreVote { .. }
             | Message::PreVoteAnswer { .. }
             | Message::HandOver
+            | Message::Room(_)
             | Message::Lineages { .. }
             | Message::ControlRequest { .. }
             | Message::ControlResponse { .. }

@@ -56,6 +56,8 @@ pub(crate) const COMPACTION_VERSION: u8 = 12;
 /// The first version that supports the batches of producers, and metadata of positions.
 #[cfg(feature = "server")]
 pub(crate) const BATCHES_VERSION: u8 = 13;
+/// The first version that supports [`Message::Room`].
+const ROOM_VERSION: u8 = 14;
 
 /// Error code for closing a connection without a fault.
 const CLOSED: VarInt = VarInt::from_u32(0);
@@ -156,6 +158,7 @@ impl PeerConnection {
             Message::Lineages { .. } if self.inner.version < LINEAGES_VERSION => {}
             Message::Pause { .. } if self.inner.version < PAUSE_VERSION => {}
             Message::AskCheckpoint(_) if self.inner.version < COMPACTION_VERSION => {}
+            Message::Room(_) if self.inner.version < ROOM_VERSION => {}
             _ if message.is_datagram() => self.send_datagram(&message),
             _ => self.inner.control.send(ONLY_FLOW, vec![frame::encode(&message).into()]),
         }

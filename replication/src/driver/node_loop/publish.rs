@@ -126,6 +126,8 @@ impl NodeLoop {
         let end = self.storage.replica().end_place();
         let mut status = self.status_source.status(&self.node, now_ms, end);
         status.mismatches = self.anti_entropy.mismatches();
+        self.report_room();
+        self.apply_room_limit(end.segment, &mut status);
         if let Some(register) = &self.outputs.register {
             let (state, activation_ms) = register.state();
             status.register = state;

@@ -31,7 +31,7 @@ use cairnlog_engine::streams::StreamAppend;
 use cairnlog_engine::{Config, Epoch, OrderedAppender};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore, oneshot};
-use tokio::time::timeout_at;
+use tokio::time::{sleep, timeout_at};
 
 use self::latencies::Latencies;
 pub(crate) use self::latencies::Quantiles;
@@ -47,6 +47,8 @@ use crate::wire::request::{Failure, Outcome, Reason};
 
 /// Maximum wait for the tables of a new leader, or for the write of an earlier attempt.
 const WAIT_MAX: Duration = Duration::from_secs(5);
+/// The pause between two attempts of an append that waits for followers to report more room.
+const ROOM_PAUSE: Duration = Duration::from_millis(5);
 
 /// The state that all appends to one log share.
 pub(super) struct Appends {
@@ -288,6 +290,9 @@ impl Log {
                 }
                 // Boxed, so that this rarely used future does not enlarge that of every append.
                 Admission::Unprepared(prerequisite) => Box::pin(self.fulfill(prerequisite)).await?,
+                Admission::WaitForCapacity if self.replica().is_quorum_room_used_up() => {
+                    Box::pin(self.wait_for_quorum_room(deadline)).await?;
+                }
                 Admission::WaitForCapacity => {
                     let waited = self.storage.wait_for_room().await;
                     waited.map_err(|error| self.failure_of(&error.into()))?;
@@ -296,6 +301,19 @@ impl Log {
                 }
             }
         }
+    }
+
+    /// Pauses an append for which no quorum has reported room. Fails if their disks are full.
+    async fn wait_for_quorum_room(&self, deadline: Instant) -> Result<(), Failure> {
+        if let Some(reason) = self.handle.quorum_refusal() {
+            return Err(failure(Outcome::Retryable, Reason::Storage, reason));
+        }
+        if Instant::now() >= deadline {
+            let text = "the followers have little free space, and must catch up first. Try again";
+            return Err(failure(Outcome::Retryable, Reason::Busy, text));
+        }
+        sleep(ROOM_PAUSE).await;
+        Ok(())
     }
 
     /// Runs the admitter once. Fails if this node no longer leads `epoch`.

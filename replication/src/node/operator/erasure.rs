@@ -169,7 +169,7 @@ impl Log {
         let awaits_segment =
             self.knows_erasure(end_lsn) && self.replica().newest_segment_lsn() < end_lsn;
         // On a full disk, each attempt would only use up the room for deletions.
-        if awaits_segment && self.replica().has_room() {
+        if awaits_segment && self.replica().can_end_segment() {
             // The operation could not end the segment, because no next one was prepared. If this
             // attempt fails too, the nodes report that they wait for the segment.
             let again = StreamAppend::to_log().erasing(end_lsn);

@@ -149,6 +149,12 @@ impl Log {
     }
 
     fn why_leader_is_not_ready(&self, status: &NodeStatus) -> Option<String> {
+        if let Some(reason) = status.quorum_refusal() {
+            return Some(format!(
+                "{reason}. Free space there, or delete or trim streams: appends then continue \
+                 without a restart"
+            ));
+        }
         if !status.awaited.is_empty() {
             return Some(self.explain_awaited_members(&status.awaited));
         }

@@ -104,7 +104,7 @@ impl Log {
         };
         let refuses_because = match protocol.conflict {
             Some(conflict) => Some(conflict.to_string()),
-            None => protocol.refused.clone(),
+            None => protocol.refused.clone().or_else(|| protocol.quorum_refusal()),
         };
 
         Status {

@@ -27,8 +27,15 @@ impl Log {
         after: Option<String>,
         max: usize,
     ) -> Result<StreamPage, Failure> {
+        let is_ahead = self.handle.is_ahead_of_room();
+        let max = max.min(LISTED_MAX);
         let listed = self.leader_view(move |streams| {
-            match streams.list_page(&prefix, after.as_deref(), max.min(LISTED_MAX)) {
+            let listed = if is_ahead {
+                streams.committed_page(&prefix, after.as_deref(), max)
+            } else {
+                streams.list_page(&prefix, after.as_deref(), max)
+            };
+            match listed {
                 Ok((page, lsn)) => (Ok(page), lsn),
                 Err(error) => (Err(error), Lsn::NONE),
             }

@@ -74,7 +74,7 @@ impl Log {
             return Ok(is_complete.then_some(Scanned { is_at_end: true, ..empty }));
         }
 
-        let read = self.committed_view(move |streams| {
+        let read = self.records_view(move |streams| {
             let _permit = permit;
             streams.read_folder(&prefix, from, (records_max, bytes_max))
         });
@@ -90,7 +90,7 @@ impl Log {
         mut scan: Scan,
         permit: impl Future<Output: Send + 'static>,
     ) -> Result<Scanned<Located>, RequestError> {
-        self.wait_until_all_committed().await?;
+        self.read_lsn().await?;
         scan.records_max = scan.records_max.min(LOCATED_RECORDS_MAX);
         scan.bytes_max = scan.bytes_max.min(LOCATED_BYTES_MAX);
         let lineage = self.run_blocking(Log::lineage).await?;

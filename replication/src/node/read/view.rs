@@ -4,6 +4,9 @@
 //! for their commit before it responds. A follower may lack a stream or a record that the leader
 //! has, so only the leader returns refusals. Other nodes redirect the client to the leader.
 //!
+//! If full followers cannot store the newest records, the leader does not wait, but leaves them
+//! out. No client has an acknowledgement at `quorum` for them.
+//!
 //! Invariants
 //!  VIEW-1. A response is based on committed records only. See `Log::leader_view`.
 
@@ -36,7 +39,14 @@ impl Log {
             self.record_stream_uses(&[(stream.to_owned(), kind)]).await?;
         }
         let name = stream.to_owned();
-        let described = self.leader_view(move |streams| streams.info_with(&name, &consumers));
+        let is_ahead = self.handle.is_ahead_of_room();
+        let described = self.leader_view(move |streams| {
+            if is_ahead {
+                streams.committed_info(&name, &consumers)
+            } else {
+                streams.info_with(&name, &consumers)
+            }
+        });
         let error = match described.await? {
             Some(Ok(info)) => return Ok(info),
             Some(Err(error)) => error,
@@ -136,13 +146,49 @@ impl Log {
         Ok(self.committed_lsn())
     }
 
+    /// On the leader: the LSN up to which a read that begins now must include the records.
+    pub(crate) async fn read_lsn(self: &Arc<Self>) -> Result<Lsn, Failure> {
+        if self.handle.is_ahead_of_room() {
+            return Ok(self.confirmed_commit(&[]).await?.lsn);
+        }
+        self.wait_until_all_committed().await
+    }
+
+    /// Like [`Log::leader_view`], for a `view` that depends only on the metadata of the table.
+    pub(crate) async fn metadata_view<T: Send + 'static>(
+        self: &Arc<Self>,
+        view: impl FnOnce(&ReplicaStreams) -> T + Send + 'static,
+    ) -> Result<Option<T>, Failure> {
+        let is_ahead = self.handle.is_ahead_of_room();
+        let viewed = self.leader_view(move |streams| {
+            let result = view(streams);
+            (result, if is_ahead { streams.metadata_end_lsn() } else { streams.table_lsn() })
+        });
+        viewed.await
+    }
+
+    /// Like [`Log::committed_view`], for a `view` that returns only committed records.
+    pub(super) async fn records_view<T: Send + 'static>(
+        self: &Arc<Self>,
+        view: impl FnOnce(&ReplicaStreams) -> Result<T, StreamError> + Send + 'static,
+    ) -> Result<Option<T>, RequestError> {
+        if !self.handle.is_ahead_of_room() {
+            return self.committed_view(view).await;
+        }
+        let viewed = self.leader_view(|streams| (view(streams), streams.removals_end_lsn()));
+        viewed.await?.transpose().map_err(|error| self.request_error(error))
+    }
+
     /// On any node: reads the table with `view`, if the table contains no uncommitted changes.
-    /// `None` if the replica has no streams, or if this node has begun or stopped leading
-    /// meanwhile.
+    /// `None` if the replica has no streams, if this node has begun or stopped leading meanwhile,
+    /// or if it leads and cannot commit.
     pub(crate) async fn committed_view<T: Send + 'static>(
         self: &Arc<Self>,
         view: impl FnOnce(&ReplicaStreams) -> Result<T, StreamError> + Send + 'static,
     ) -> Result<Option<T>, RequestError> {
+        if self.handle.is_ahead_of_room() {
+            return Ok(None);
+        }
         let result = if self.leads() {
             match self.leader_view(|streams| (view(streams), streams.table_lsn())).await {
                 // This node lost the leadership while it waited.

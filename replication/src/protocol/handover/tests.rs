@@ -56,6 +56,17 @@ fn a_full_leader_asks_a_complete_replica() {
     );
 }
 
+#[test]
+fn a_full_leader_stays_if_no_quorum_has_room() {
+    let node = leader_with_all(7);
+    let mut handover = Handover { are_followers_full: true, ..Handover::default() };
+    handover.record_refusal(2000, &node);
+    handover.record_refusal(3000, &node);
+    assert_eq!(handover.successor(3000, &node), None);
+    handover.are_followers_full = false;
+    assert_eq!(handover.successor(3000, &node), Some(node_id(2)));
+}
+
 /// HANDOVER-6.
 #[test]
 fn an_impaired_node_hands_over_and_declines() {

@@ -12,6 +12,7 @@ use crate::protocol::lineages::Lineages;
 use crate::protocol::members::Members;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::rollback_detection::MemberHistory;
+use crate::protocol::room::Room;
 use crate::protocol::snapshot_install::Offer;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::{Epoch, EpochEntry};
@@ -164,6 +165,7 @@ fn messages_about_gaps() -> impl Iterator<Item = Message> {
     messages.map(Message::Gap).into_iter().chain([
         Message::AskCheckpoint(CheckpointRequest { number: 2, wanted, offset: 3 }),
         Message::Checkpoint(part),
+        Message::Room(Room { last_segment: 9, is_full: true }),
     ])
 }
 
