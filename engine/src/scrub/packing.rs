@@ -38,6 +38,9 @@ use crate::{Archive, ChangeError, IoFailure, Log, Lsn};
 /// A segment that could not be packed is retried after this delay.
 const RETRY_DELAY_MS: u64 = 60_000;
 
+/// Packing by default needs free space for this many segments: its new file, and two for appends.
+const FREE_SEGMENTS_MIN: u64 = 3;
+
 /// The savings estimate samples one in this many frames (compression blocks of 64 KiB).
 const SAMPLE_INTERVAL_FRAMES: usize = 16;
 
@@ -185,9 +188,18 @@ impl LogShared {
         let end = self.packing_end();
         let waiting = self.segments.count_packable_before(end);
         self.scrub.waiting.store(to_u64(waiting), Ordering::Relaxed);
+        if waiting == 0 || !self.has_space_for_packing() {
+            return None;
+        }
         self.segments
             .packable_before(end)
             .find(|segment| !self.is_packing_postponed(segment, now_ms))
+    }
+
+    /// Packing by default has no reserve, and must not take space that appends need.
+    fn has_space_for_packing(&self) -> bool {
+        let needed_bytes = FREE_SEGMENTS_MIN * self.config.segment_bytes;
+        self.config.pack || self.disk.space().is_none_or(|space| space.free_bytes >= needed_bytes)
     }
 
     /// Packs the oldest segment that is ready. Returns false if there is none, or if it was
