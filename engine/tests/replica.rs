@@ -19,6 +19,7 @@ use cairnlog_engine::{Log, Lsn, Verdict};
 mod damaged;
 mod deferred;
 mod divergence;
+mod full;
 mod gaps;
 mod keeping;
 mod logs;

@@ -4,6 +4,7 @@
 
 mod absent;
 mod failover;
+mod full_follower;
 mod lineage;
 mod reading_elsewhere;
 

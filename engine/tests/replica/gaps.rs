@@ -36,20 +36,20 @@ struct Cluster {
     rounds: usize,
 }
 
-fn streams_of(node: &Node) -> ReplicaStreams {
+pub(super) fn streams_of(node: &Node) -> ReplicaStreams {
     let streams = ReplicaStreams::open(&node.replica).expect("the log has a table of streams");
     streams.follow().expect("the log is readable");
     streams
 }
 
-fn commit_and_checkpoint(node: &Node) {
+pub(super) fn commit_and_checkpoint(node: &Node) {
     node.replica.set_commit_lsn(node.log().durable_lsn());
     let streams = streams_of(node);
     let saved = streams.begin_saving();
     node.log().checkpoint_unless_taken(saved.lsn(), |out| saved.write(out)).unwrap();
 }
 
-fn submit(leader: &Node, streams: &ReplicaStreams, append: StreamAppend<'_>) {
+pub(super) fn submit(leader: &Node, streams: &ReplicaStreams, append: StreamAppend<'_>) {
     let append = [append];
     loop {
         match streams.submit(Epoch::new(1), &append, None) {
@@ -158,7 +158,7 @@ impl Cluster {
     }
 }
 
-fn kept_records(node: &Node) -> usize {
+pub(super) fn kept_records(node: &Node) -> usize {
     let mut count = 0;
     for next in streams_of(node).read("kept", 0).unwrap() {
         assert_eq!(next.unwrap().record.bytes(), count.to_string().as_bytes());
@@ -176,7 +176,7 @@ fn install_checkpoint(node: &Node, leader: &Node) -> Outcome {
 }
 
 /// Copies the leader's log until the node has reached `end_lsn`, with the checkpoint that it needs.
-fn copy(node: &Node, leader: &Node, end_lsn: Lsn) -> Outcome {
+pub(super) fn copy(node: &Node, leader: &Node, end_lsn: Lsn) -> Outcome {
     let reader = leader.replica.read_raw(node.replica.end_place())?;
     let mut reader = reader.expect("the leader's log contains the position");
     while node.place().lsn < end_lsn

@@ -4,7 +4,8 @@
 //!
 //! Invariants
 //!  SIM-DISASTERS-1. An intact directory can always continue alone, also in the middle of a
-//!      catch-up. A rollback is refused or succeeds, and never goes before the horizon.
+//!      catch-up, unless a full disk has cost it its way back. A rollback is refused or succeeds,
+//!      and never goes before the horizon.
 //!  SIM-DISASTERS-2. The log then has the streams of that moment, with all their records.
 //!  SIM-DISASTERS-3. A log with which a cluster continues, or that was restored, passes `verify`,
 //!      and lacks only records that were dead at its horizon.
@@ -37,6 +38,9 @@ impl World {
         let replica = self.running(id).storage.replica();
         let is_intact = self.disk_state(id) == DiskState::Intact && replica.missing().is_none();
         if !is_intact || !ReplicaStreams::are_on(replica) {
+            return Ok(());
+        }
+        if self.machines[&id].was_full && replica.way_back().is_err() {
             return Ok(());
         }
         let committed_lsn = replica.commit_lsn().min(replica.log().durable_lsn());

@@ -217,6 +217,7 @@ impl World {
         let free_bytes = self.random.below(FREE_BYTES_MAX);
         let machine = self.machine_mut(id);
         machine.is_full = true;
+        machine.was_full = true;
         machine.disk.set_free_bytes(Some(free_bytes));
         let end_ms = self.now_ms + 100 + self.pick_disk_trouble_ms();
         self.schedule(end_ms, Event::FreeSpace { node: id });

@@ -24,6 +24,8 @@ pub(super) struct Machine {
     pub(super) incarnation: u128,
     /// Whether the free space of the disk is limited.
     pub(super) is_full: bool,
+    /// Whether the disk has ever been full.
+    pub(super) was_full: bool,
     /// What the node has stored about the log's lineages (its diverging histories).
     pub(super) lineages: Lineages,
     /// Segments before this one may have been trimmed.
@@ -51,6 +53,7 @@ impl Machine {
             disk,
             incarnation,
             is_full: false,
+            was_full: false,
             lineages: Lineages::default(),
             first_segment: 0,
             older_copy: None,

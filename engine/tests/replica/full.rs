@@ -1,0 +1,164 @@
+//! A follower whose disk is full frees it by a checkpoint of the leader, which is ahead of its log.
+
+use std::io::Read;
+
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
+use cairnlog_engine::errors::ChangeError;
+use cairnlog_engine::streams::{ReplicaStreams, StreamAppend, StreamSettings};
+use cairnlog_engine::{Config, Lsn};
+
+use super::gaps::{commit_and_checkpoint, copy, kept_records, streams_of, submit};
+use crate::common::config_of;
+use crate::common::replicas::{LOG, Node};
+
+/// Ten rounds fill a segment.
+const ROUNDS: usize = 80;
+/// The disk of the follower has no free space from this round on.
+const FULL_ROUND: usize = 45;
+
+fn open(number: u64, disk: SimDisk) -> Node {
+    let mut config: Config = config_of(512 << 10);
+    config.log_id = Some(LOG);
+    config.lineage_id = Some(LOG + 1);
+    config.undo_seconds = Some(86_400);
+    Node::open_with(number, disk, config)
+}
+
+/// Copies as many of the leader's records as fit, and commits them.
+fn follow(node: &Node, leader: &Node) {
+    let _ = copy(node, leader, Lsn::MAX);
+    node.replica.set_commit_lsn(node.log().durable_lsn());
+}
+
+/// A leader and a full follower. Each round has records of the stream `doomed`, and from
+/// `first_kept_round` on one of `kept`. Only the leader has the appends in `last`.
+fn cluster(first_kept_round: usize, last: Vec<StreamAppend<'_>>) -> (Node, Node) {
+    let [leader, follower] = [1, 2].map(|number| open(number, SimDisk::new(number)));
+    leader.lead(1);
+    follower.promise_to(&leader);
+    ReplicaStreams::switch_on(&leader.replica).unwrap();
+    let streams = streams_of(&leader);
+    streams.lead(Epoch::new(1)).unwrap();
+    let to = |name| StreamAppend::to(name).creating(StreamSettings::default());
+    for round in 0..ROUNDS {
+        if let Some(number) = round.checked_sub(first_kept_round) {
+            submit(&leader, &streams, to("kept").record(&number.to_string()));
+        }
+        for _ in 0..3 {
+            submit(&leader, &streams, to("doomed").record(&[5; 16_000]));
+        }
+        if round <= FULL_ROUND {
+            follow(&follower, &leader);
+            commit_and_checkpoint(&follower);
+        }
+    }
+    for append in last {
+        submit(&leader, &streams, append);
+    }
+    commit_and_checkpoint(&leader);
+    follower.log().scrub().unwrap();
+    follower.disk.set_free_bytes(Some(0));
+    follow(&follower, &leader);
+    assert!(!follower.replica.has_room() && follower.place() != leader.place());
+    (leader, follower)
+}
+
+fn deletion() -> StreamAppend<'static> {
+    StreamAppend::to("doomed").deleting()
+}
+
+fn compaction() -> StreamAppend<'static> {
+    StreamAppend::to_log().compacting()
+}
+
+/// Gives the node the checkpoint that it asks for, and returns its streams.
+fn supply(node: &Node, leader: &Node) -> ReplicaStreams {
+    let commit_lsn = leader.replica.commit_lsn();
+    if let Some(wanted) = ReplicaStreams::wanted_later_checkpoint(&node.replica, commit_lsn) {
+        let mut checkpoint = leader.replica.checkpoint_for(wanted).unwrap();
+        let mut content = Vec::new();
+        checkpoint.read_to_end(&mut content).unwrap();
+        ReplicaStreams::accept_later_checkpoint(&node.replica, checkpoint.lsn(), content).unwrap();
+    }
+    node.disk.pass_ms(61_000);
+    streams_of(node)
+}
+
+#[test]
+fn a_full_follower_drops_the_front_that_is_dead_later() {
+    let (leader, follower) = cluster(35, vec![deletion()]);
+    let _ = supply(&follower, &leader).drop_dead();
+    assert_eq!(follower.replica.first_segment(), 4, "the stream `kept` begins there");
+    assert_eq!(follower.replica.horizon_lsn(), Lsn::NONE);
+    assert!(follower.replica.has_room());
+    assert!(kept_records(&follower) > FULL_ROUND - 35);
+}
+
+#[test]
+fn a_full_follower_compacts_what_is_dead_later() {
+    let (leader, follower) = cluster(0, vec![deletion(), compaction()]);
+    let _ = supply(&follower, &leader).drop_dead();
+    assert!(matches!(follower.replica.way_back(), Err(ChangeError::NoWayBack { .. })));
+    for _ in 0..4 {
+        follow(&follower, &leader);
+        let _ = supply(&follower, &leader).drop_dead();
+    }
+    assert_eq!(follower.place(), leader.place());
+    assert_eq!(kept_records(&follower), ROUNDS);
+    assert_eq!(follower.replica.way_back().unwrap(), None);
+    assert!(follower.log().archive().compacted_saved_bytes > 1 << 20);
+}
+
+/// LATER-1. A deletion frees nothing either while compaction is off, and the front lives.
+#[test]
+fn a_later_checkpoint_without_deletions_changes_nothing() {
+    for last in [vec![compaction()], vec![deletion()]] {
+        let (leader, follower) = cluster(0, last);
+        let _ = supply(&follower, &leader).drop_dead();
+        assert_eq!(follower.log().first_lsn(), Lsn::FIRST);
+        assert_eq!(follower.replica.horizon_lsn(), Lsn::NONE);
+    }
+}
+
+#[test]
+fn a_follower_with_space_ignores_its_later_checkpoint() {
+    let (leader, follower) = cluster(35, vec![deletion(), compaction()]);
+    let streams = supply(&follower, &leader);
+    follower.disk.set_free_bytes(None);
+    assert!(follower.replica.has_room());
+    let _ = streams.drop_dead();
+    assert_eq!(follower.log().first_lsn(), Lsn::FIRST);
+    assert_eq!(follower.replica.horizon_lsn(), Lsn::NONE);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_full_follower_loses_power_while_it_compacts() {
+    let (leader, follower) = cluster(0, vec![deletion(), compaction()]);
+    let full_node = || {
+        let node = open(2, follower.disk.after(PowerCut::KeepingAll));
+        node.disk.set_free_bytes(Some(0));
+        follow(&node, &leader);
+        node
+    };
+    let uncut = full_node();
+    let streams = supply(&uncut, &leader);
+    let before = uncut.disk.operations();
+    let _ = streams.drop_dead();
+    assert!(streams.compaction().segments_compacted > 0);
+    let operations = uncut.disk.operations() - before;
+
+    for step in 1..30 {
+        let node = full_node();
+        let streams = supply(&node, &leader);
+        node.disk.cut_at(node.disk.operations() + operations * step / 30);
+        let _ = streams.drop_dead();
+        let disk = node.disk.after(PowerCut::LosingAll);
+        disk.set_free_bytes(None);
+        let node = open(2, disk);
+        follow(&node, &leader);
+        assert_eq!(node.place(), leader.place(), "step {step}");
+        assert_eq!(kept_records(&node), ROUNDS, "step {step}");
+    }
+}
