@@ -384,7 +384,8 @@ impl Streams {
         if sequences.is_empty() {
             return Ok(Some(VecDeque::new()));
         }
-        let Found { entries, damage, is_complete } = self.search_record(stream, end_sequence - 1)?;
+        let Found { entries, damage, is_complete } =
+            self.search_record(stream, end_sequence - 1)?;
         if let Some(error) = damage {
             return Err(error.into());
         }

@@ -101,7 +101,10 @@ impl Producers {
             return Err(StreamError::Number { producer, number: request.number, expected });
         }
 
-        if newest.is_none() && self.is_full_of_clients() && self.eviction_candidate(now_ms).is_none() {
+        if newest.is_none()
+            && self.is_full_of_clients()
+            && self.eviction_candidate(now_ms).is_none()
+        {
             return Err(StreamError::TooManyProducers(PRODUCERS_MAX));
         }
         Ok(RequestStatus::New)
