@@ -533,3 +533,15 @@ fn a_segment_that_cannot_be_packed_stays() {
         }
     }
 }
+
+#[test]
+fn packing_by_default_keeps_the_reserve_small() {
+    let disk = SimDisk::new(1);
+    let mut config = config_of(256 << 10);
+    config.fork_reserve_bytes = 64 << 10;
+    config.packs_by_default = true;
+    let log = open(&disk, config);
+    append(&log, 6);
+    assert!(!packed(&disk).is_empty());
+    assert!(disk.read_file("fork.reserve").len() < 128 << 10);
+}

@@ -338,6 +338,7 @@ impl Leader {
     }
 }
 
+/// EXPIRY-7.
 #[test]
 fn a_new_size_limit_applies_to_stored_records() {
     for old_limit in [None, Some(1_u64 << 30)] {
