@@ -182,10 +182,12 @@ pub(super) fn effects_of_limits(entry: &LogEntry, status: &Status) -> Vec<(Strin
     if let Some(age) = entry.retain_seconds {
         removed.push(format!("records older than {age} s"));
     }
+    let freed_bytes = status.archive.as_ref().map_or(0, |archive| archive.compacted_saved_bytes);
+    let log_bytes = status.log_bytes.saturating_sub(freed_bytes);
     if let Some(limit) = entry.retain_bytes
-        && let Some(excess) = status.log_bytes.checked_sub(limit)
+        && let Some(excess) = log_bytes.checked_sub(limit)
     {
-        removed.push(format!("the oldest {} of {} MB", excess / MB, status.log_bytes / MB));
+        removed.push(format!("the oldest {} of {} MB", excess / MB, log_bytes / MB));
     }
     let removed = if removed.is_empty() { "nothing".to_owned() } else { removed.join(", and ") };
     let mut effects = vec![effect("removes", removed)];
