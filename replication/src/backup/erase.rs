@@ -25,6 +25,9 @@ use super::store::Store;
 use super::{BackupError, Copier, Progress};
 use crate::wire::erasure::{ErasureProgress, ErasureState};
 
+/// The maximum number of attempts for an erasure that other processes overtake.
+const ATTEMPTS_MAX: usize = 5;
+
 /// How far an erasure has come in the backup of one log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -88,6 +91,21 @@ pub fn erase(
 
 /// Like [`erase`], with the checkpoints that the backup already has.
 pub(crate) fn erase_copied(
+    store: &dyn Store,
+    end_lsn: Lsn,
+    observer: &mut Observer<'_>,
+) -> Result<BackupErasure, BackupError> {
+    for _ in 0..ATTEMPTS_MAX {
+        match erase_once(store, end_lsn, observer) {
+            // An earlier leader, for example, may still be pruning or erasing.
+            Err(BackupError::Busy) => {}
+            result => return result,
+        }
+    }
+    Err(BackupError::Busy)
+}
+
+fn erase_once(
     store: &dyn Store,
     end_lsn: Lsn,
     observer: &mut Observer<'_>,

@@ -221,6 +221,19 @@ fn an_erasure_follows_a_prune_that_overtakes_it() {
 }
 
 #[test]
+fn an_erasure_follows_a_later_one_that_overtakes_it() {
+    let (fixture, end_lsn) = with_two_checkpoints();
+    let store = overtaken(&fixture, ("write", "segments/"), |fixture| {
+        let later_lsn = append_erasure(fixture);
+        fixture.back_up();
+        erase_marker(fixture, later_lsn);
+    });
+    assert!(fixture.erase_in(store, end_lsn).unwrap().restorable_from_lsn().is_some());
+    assert_eq!(files_with_marker(&fixture.backup()), [""; 0]);
+    fixture.assert_restores(&*fixture.store);
+}
+
+#[test]
 fn a_late_prune_leaves_no_erased_text() {
     let (fixture, end_lsn) = with_two_checkpoints();
     let store =
