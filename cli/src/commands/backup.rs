@@ -202,6 +202,12 @@ fn describe(manifest: &Manifest) -> Value {
         if span.horizon_lsn() > Lsn::NONE {
             range["horizon_lsn"] = span.horizon_lsn().get().into();
         }
+        let mut earlier = manifest.restorable_ranges(span);
+        earlier.pop();
+        if !earlier.is_empty() {
+            let pairs = earlier.iter().map(|lsns| json!([lsns.start.get(), lsns.end.get()]));
+            range["also_restorable"] = pairs.collect();
+        }
         range
     });
     let age_ms = cairnlog_replication::events::now_ms().saturating_sub(manifest.complete_ms);

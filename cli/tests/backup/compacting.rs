@@ -11,6 +11,19 @@ fn kept_records() -> String {
 }
 
 #[test]
+fn restore_points_before_compacted_records_are_listed() {
+    let scratch = Scratch::new();
+    let url = &*scratch.path().join("backup");
+    crate::common::append(&scratch.log(), "early\n");
+    let end_lsn = back_up(&mut cairnlog("backup", &scratch.log()), url);
+    write_streams(&scratch.log());
+    compact(&scratch.log());
+    back_up(&mut cairnlog("backup", &scratch.log()), url);
+    let listed = object(&mut backup("list", url), 0);
+    assert!(listed["ranges"][0]["also_restorable"][0][1].as_u64() >= Some(end_lsn), "{listed}");
+}
+
+#[test]
 fn a_stream_is_restored_from_the_backup_of_a_compacted_server() {
     let scratch = Scratch::new();
     let url = &*scratch.path().join("backup");

@@ -107,7 +107,9 @@ impl Manifest {
 
     /// All such ranges, oldest first. A compacted object ends a range, and the first checkpoint at
     /// or after its horizon begins the next one (RESTOREPLAN-2).
-    pub(super) fn restorable_ranges(&self, span: &Span) -> Vec<Restorable> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn restorable_ranges(&self, span: &Span) -> Vec<Restorable> {
         let mut ranges = Vec::new();
         let Some(mut start_lsn) = self.least_end_lsn(span) else { return ranges };
         for object in span.objects.iter().filter(|object| object.is_compacted()) {
