@@ -80,6 +80,15 @@ impl LocalStore {
         Ok(Some(Version(digest(bytes))))
     }
 
+    /// Removes a file, but not between the two steps of a compare-and-swap (STORE-3).
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        // A missing file creates no lock under a bare mount point.
+        std::fs::symlink_metadata(path)?;
+        let lock = File::create(self.root.join(LOCK))?;
+        lock_with_timeout(&lock)?;
+        std::fs::remove_file(path)
+    }
+
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         let file = match File::open(self.root.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -192,7 +201,7 @@ impl Store for LocalStore {
 
     fn delete(&self, name: &str) -> Result<(), StoreError> {
         let path = self.root.join(name);
-        match std::fs::remove_file(&path) {
+        match self.remove(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(self.error("delete", name)(error))
             }
@@ -224,6 +233,23 @@ mod tests {
             store.replace("x", vec![3], Some(&first)).unwrap().expect("it has not changed");
         assert_eq!(store.replace("x", vec![4], Some(&first)).unwrap(), None);
         assert_eq!(store.get("x").unwrap(), Some((vec![3], second)));
+    }
+
+    #[test]
+    fn a_deletion_waits_for_a_replacement() {
+        let scratch = tempfile::tempdir().unwrap();
+        let store = LocalStore::new(scratch.path());
+        store.put("x", vec![1]).unwrap();
+        // A replacement has compared the version, and stalls before it writes.
+        let lock = File::create(scratch.path().join(LOCK)).unwrap();
+        lock_with_timeout(&lock).unwrap();
+        std::thread::scope(|scope| {
+            scope.spawn(|| store.delete("x").unwrap());
+            std::thread::sleep(5 * LOCK_POLL_INTERVAL);
+            std::fs::write(scratch.path().join("x"), [2]).unwrap();
+            drop(lock);
+        });
+        assert!(store.get("x").unwrap().is_none());
     }
 
     #[test]
