@@ -51,6 +51,8 @@ pub enum Job {
     Backup,
     /// Removes old objects from the backup. Only the leader runs it.
     BackupPruning,
+    /// Reads the backup back, and repairs it. Only the leader runs it.
+    BackupVerification,
 }
 
 impl Job {
@@ -70,6 +72,7 @@ impl Job {
             Job::Compaction => "compaction",
             Job::Backup => "backup",
             Job::BackupPruning => "backup_pruning",
+            Job::BackupVerification => "backup_verification",
         }
     }
 

@@ -1,6 +1,7 @@
 //! Backups that servers write all the time.
 
 mod pruning;
+mod verifying;
 
 use std::path::Path;
 use std::time::Duration;

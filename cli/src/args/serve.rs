@@ -145,6 +145,11 @@ pub(crate) struct ServeArgs {
     /// nodes. [default: keep everything]
     #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=u64::MAX / 1000))]
     pub(crate) backup_keep_for: Option<u64>,
+    /// Download and verify each object of the backup once it is complete, and again at this
+    /// interval. With 0, only check that the objects exist. Set the same value on all nodes.
+    /// [default: 30d, or 0 for a bucket from a version before 0.1.3]
+    #[arg(long, value_name = "SECONDS", value_parser = seconds(0..=u64::MAX / 1000))]
+    pub(crate) backup_verify_interval_seconds: Option<u64>,
     /// Format of the events on standard error. Each event is one line, with its time in UTC.
     #[arg(long, value_enum, ignore_case = true, default_value_t = Format::Text)]
     pub(crate) log_format: Format,

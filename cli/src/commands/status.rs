@@ -11,6 +11,7 @@ pub(super) mod paging;
 pub(crate) mod ready;
 #[cfg(test)]
 mod tests;
+mod verification;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -75,6 +76,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
             }
             output::print(&compaction::to_text(&health))?;
             output::print(&describe_format_levels(&responses))?;
+            output::print(&verification::to_text(statuses(&responses)))?;
             output::print(&paging::advice(statuses(&responses)))?;
         }
     }

@@ -6,6 +6,7 @@ mod paging;
 mod restoring;
 mod several_logs;
 mod stores;
+mod verifying;
 
 use std::ffi::OsStr;
 use std::path::Path;

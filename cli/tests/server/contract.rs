@@ -88,6 +88,7 @@ fn with_mismatches() -> Value {
     status.archive = Some(archive);
     let mut backup = BackupStatus::default();
     backup.error = Some("no bucket".to_owned());
+    backup.damage = Some("an object is missing".to_owned());
     status.backup = Some(backup);
     let mut streams = StreamsSummary::default();
     streams.slowest = vec![(None, "archive".to_owned(), 3)];
@@ -125,12 +126,13 @@ fn every_field_and_metric_is_on_the_page() {
         let (_, metrics) = cluster.nodes[&leader].get("/metrics")?;
         let status = cluster.status(leader);
         let leads = status["role"] == "leader" && status["ready"] == true;
+        let is_verified = status["backup"]["verified_ms"].is_u64();
         let has_streams =
             status["streams"]["consumers"] == 1 && metrics.contains("slow_consumer_lag_records{");
         let is_told = metrics.contains("cairnlog_role{role=\"leader\"} 1");
         let is_known =
             status["failover_ms"].is_u64() && metrics.contains("cairnlog_failover_seconds ");
-        if leads && is_told && is_known && has_streams {
+        if leads && is_verified && is_told && is_known && has_streams {
             Ok((status, metrics))
         } else {
             Err(status.to_string())

@@ -43,6 +43,7 @@ use super::manifest::{
     MANIFEST_COPY, Manifest, Span,
 };
 use super::pages::{PageCache, PageWriter, delete_removed, fold_removed};
+use super::scrub::ScrubState;
 use super::source::{Source, SourceError, SourceStart, SourceState};
 use super::store::{Store, StoreError, Version};
 use crate::events::now_ms;
@@ -549,6 +550,8 @@ impl Copier {
 
         let Some(new_version) = new_version else { return Err(BackupError::Busy) };
         if version.is_none() {
+            // After an error, a bucket counts as that of an older version, which the status shows.
+            let _ = ScrubState::create(&*self.store);
             self.notes.push(
                 "there was no backup at this location, so a new backup was started".to_owned(),
             );

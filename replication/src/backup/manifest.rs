@@ -28,8 +28,8 @@ use cairnlog_engine::replica::{LogPosition, LogStart};
 use serde::{Deserialize, Serialize};
 
 pub(super) use encoding::{
-    PageTexts, StoredStart, checkpoint_lines, epoch_lines, is_object_name, object_end_in,
-    object_lines,
+    PageTexts, StoredStart, checkpoint_in, checkpoint_lines, epoch_lines, is_object_name,
+    object_end_in, object_lines, objects_in,
 };
 pub(super) use head::{Head, PageId, SpanPages};
 

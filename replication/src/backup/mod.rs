@@ -26,6 +26,7 @@ mod plan;
 mod prune;
 mod remote;
 mod restore;
+mod scrub;
 mod source;
 mod store;
 mod verify;
@@ -51,6 +52,7 @@ pub(crate) use remote::{RemoteSource, serve_copy_request};
 #[cfg(feature = "sim")]
 pub(crate) use restore::restore_on;
 pub use restore::{RestoreError, RestoreOptions, Restored, Target, first_record_ms, restore};
+pub(crate) use scrub::{Reading, Round as ScrubRound, ScrubHost, ScrubSettings, ScrubState};
 pub(crate) use source::{CachedRawReader, server_source_state};
 pub use source::{
     DirectorySource, Source, SourceCheckpoint, SourceError, SourceStart, SourceState,

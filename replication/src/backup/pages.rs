@@ -1,5 +1,5 @@
 //! Reads manifests with their pages. `writing` moves entries into pages, `removal` deletes pages,
-//! and `salvage` does without lost ones.
+//! `salvage` does without lost ones, and `tail` reads only the newer ones.
 //!
 //! Invariants, with their tests in pages/tests.rs
 //!  BACKUPPAGE-1. A page is stored before a head lists it, and never changes.
@@ -11,6 +11,7 @@
 
 mod removal;
 mod salvage;
+mod tail;
 #[cfg(test)]
 #[cfg(feature = "sim")]
 mod tests;
@@ -24,6 +25,7 @@ use super::manifest::{Head, Manifest, PageId, PageTexts};
 use super::store::{Store, StoreError, Version};
 pub(super) use removal::{delete_removed, delete_unlisted_pages, fold_removed, fold_unlisted};
 pub(super) use salvage::salvage_pages;
+pub(super) use tail::{Cursor, Tail};
 pub(super) use writing::PageWriter;
 
 /// The maximum number of attempts to read a manifest whose pages others keep replacing.
@@ -45,7 +47,7 @@ pub(super) struct Loaded {
 }
 
 /// The result of reading one copy of a page.
-enum FetchedPage {
+pub(super) enum FetchedPage {
     Intact(String),
     Damaged { fault: &'static str },
 }
@@ -122,7 +124,11 @@ fn read_page(store: &dyn Store, head_name: &str, id: PageId) -> Result<String, B
     Err(if is_listed { failure } else { BackupError::Busy })
 }
 
-fn fetch_page(store: &dyn Store, name: &str, id: PageId) -> Result<FetchedPage, StoreError> {
+pub(super) fn fetch_page(
+    store: &dyn Store,
+    name: &str,
+    id: PageId,
+) -> Result<FetchedPage, StoreError> {
     let Some((bytes, _)) = store.get(name)? else {
         return Ok(FetchedPage::Damaged { fault: "missing" });
     };

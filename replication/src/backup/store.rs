@@ -1,12 +1,14 @@
 //! Where backups are kept: a directory, or a bucket of an S3-compatible store.
 //!
-//! Objects are written atomically and are immutable. The exception is the manifest, which is
+//! Objects are written atomically and are immutable. The manifest and damaged objects are
 //! replaced by compare-and-swap. All calls block.
 //!
 //! Invariants
 //!  STORE-1. An object that was written survives a power cut.
 //!  STORE-2. Of two writers that replace the same version of an object, one succeeds.
 //!           Test: `one_of_two_writers_replaces_an_object` in store/local.rs.
+//!  STORE-3. A compare-and-swap never undoes a deletion.
+//!           Test: `a_deletion_waits_for_a_replacement` in store/local.rs.
 
 mod local;
 #[cfg(feature = "sim")]
@@ -27,6 +29,9 @@ pub(crate) use memory::MemoryStore;
 /// The name of an empty object. A directory store locks it during a compare-and-swap, and an S3
 /// store uses it to test conditional writes.
 const LOCK: &str = "lock";
+/// The [`StoreError::reason`] for an object that has to be retrieved before it can be read.
+const COLD_STORAGE: &str =
+    "the object is in cold storage: restore it (`aws s3api restore-object`), and try again";
 /// The size limit for reading an object. Valid objects are much smaller.
 pub(super) const OBJECT_BYTES_MAX: u64 = 1 << 30;
 
@@ -109,6 +114,10 @@ impl StoreError {
     ) -> StoreError {
         StoreError { operation, name: name.to_owned(), reason: reason.to_string() }
     }
+
+    pub(super) fn is_cold_storage(&self) -> bool {
+        self.reason == COLD_STORAGE
+    }
 }
 
 /// A version of an object. It changes with every replacement.
@@ -174,7 +183,7 @@ pub trait Store: Send + Sync + fmt::Debug {
     fn delete(&self, name: &str) -> Result<(), StoreError>;
 
     /// The names of the objects directly in a folder, without the folder, and in any order.
-    /// Includes what interrupted writes have left. Only compaction and erasure need this.
+    /// Includes what interrupted writes have left. Compaction, erasure and servers need this.
     ///
     /// # Errors
     /// [`StoreError`], also if the store does not implement this method.

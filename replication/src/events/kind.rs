@@ -308,6 +308,10 @@ kinds! {
     73 => TablesFailed: Error, "tables_failed", "this node cannot serve clients, and is not ready";
     /// The tables work again.
     74 => TablesLoaded: Info, "tables_loaded", "this node has loaded its streams and producers";
+    /// The leader has replaced a missing or corrupt object of the backup. `object`, `reason`.
+    75 => BackupRepaired: Warn, "backup_repaired", "an object of the backup was written again";
+    /// The leader cannot replace such an object. `object`, `reason`.
+    76 => BackupDamaged: Error, "backup_damaged", "an object of the backup cannot be repaired";
 }
 
 /// Number of kinds.

@@ -88,6 +88,10 @@ pub struct ServerConfig {
     /// to any time within this period. Should be the same on all nodes. Default: `None`, the backup
     /// keeps everything.
     pub backup_keep_for: Option<Duration>,
+    /// The leader reads each object of the backup back once, and again at this interval. With zero,
+    /// it only checks that the objects exist. Default: `None`, which is 30 days, or zero for a
+    /// bucket in which a version before 0.1.3 has begun the backup.
+    pub backup_verify_interval: Option<Duration>,
     /// Whether a cluster or single server that this node creates has compaction from its start. An
     /// existing one stays as it is, also if this node joins it. Should be the same on all nodes.
     /// Default: `false`.
@@ -134,6 +138,7 @@ impl ServerConfig {
             backup: None,
             backup_interval: Duration::from_secs(2),
             backup_keep_for: None,
+            backup_verify_interval: None,
             compact_new: false,
             coordination: Coordination::Manual,
             events: None,
@@ -170,6 +175,9 @@ impl ServerConfig {
         with_backup(backup: BackupUrl => Some(backup)),
         with_backup_interval(backup_interval: Duration),
         with_backup_keep_for(backup_keep_for: Duration => Some(backup_keep_for)),
+        with_backup_verify_interval(
+            backup_verify_interval: Duration => Some(backup_verify_interval)
+        ),
         with_compact_new(compact_new: bool),
         with_coordination(coordination: Coordination),
         with_events(events: EventSender => Some(events)),

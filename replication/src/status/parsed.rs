@@ -117,6 +117,11 @@ lenient! {
         pub manifest_bytes: Option<u64>,
         pub paged: Option<bool>,
         pub paging_supported: Option<bool>,
+        pub verified_ms: Option<u64>,
+        pub listed_ms: Option<u64>,
+        pub listing_only: Option<bool>,
+        pub cold_objects: Option<u64>,
+        pub damage: Option<String>,
     }
 
     /// The field `streams`.

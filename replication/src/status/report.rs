@@ -64,6 +64,16 @@ pub struct BackupStatus {
     pub paged: bool,
     /// Whether this node knows that all nodes can use a paged manifest.
     pub paging_supported: bool,
+    /// When a leader last finished reading all objects, in milliseconds since 1970.
+    pub verified_ms: Option<u64>,
+    /// When a leader last checked that all objects exist, in milliseconds since 1970.
+    pub listed_ms: Option<u64>,
+    /// Whether verification downloads no objects; see `ServerConfig::backup_verify_interval`.
+    pub listing_only: bool,
+    /// The number of objects that the last verification skipped, as they are in cold storage.
+    pub cold_objects: u64,
+    /// On the leader: what is missing or corrupt, and could not be repaired.
+    pub damage: Option<String>,
 }
 
 /// A log other than log 1.

@@ -24,6 +24,8 @@ pub enum Kind {
     Mismatch,
     /// The backup has errors.
     BackupFails,
+    /// The backup has objects that the leader cannot repair.
+    BackupDamaged,
     /// Packing old segments has errors.
     PackingFails,
     /// Compaction cannot continue without an operator.
@@ -59,6 +61,7 @@ impl Kind {
         Kind::Damaged,
         Kind::Mismatch,
         Kind::BackupFails,
+        Kind::BackupDamaged,
         Kind::PackingFails,
         Kind::CompactionFails,
         Kind::JobOverdue,
@@ -81,6 +84,7 @@ impl Kind {
             Kind::Damaged => "damaged",
             Kind::Mismatch => "mismatch",
             Kind::BackupFails => "backup_fails",
+            Kind::BackupDamaged => "backup_damaged",
             Kind::PackingFails => "packing_fails",
             Kind::CompactionFails => "compaction_fails",
             Kind::JobOverdue => "job_overdue",
@@ -223,6 +227,11 @@ impl Checker<'_> {
         {
             self.add(Kind::BackupFails, &format!("the backup is failing: {reason}"));
         }
+        if let Some(backup) = &status.backup
+            && let Some(damage) = &backup.damage
+        {
+            self.add(Kind::BackupDamaged, &format!("the backup is damaged: {damage}"));
+        }
         if let Some(archive) = &status.archive
             && let Some(reason) = &archive.error
         {
@@ -339,7 +348,7 @@ mod tests {
     fn troubled() -> Value {
         json!({"role": "leader", "ready": false, "not_ready_because": "late", "members": [1, 2],
             "refuses_because": "full", "degraded_because": "alone", "damaged_segments": [4],
-            "mismatches": [{"segment": 3}], "backup": {"error": "no bucket"},
+            "mismatches": [{"segment": 3}], "backup": {"error": "no bucket", "damage": "x is missing"},
             "archive": {"error": "no space"}, "followers": [{"node_id": 2, "connected": false}],
             "jobs": [{"name": "scrub", "overdue": true}, {"name": "index", "failing": true}],
             "compaction": {"waits_for": "space", "waits_because": "the disk is full"},

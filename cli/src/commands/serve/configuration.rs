@@ -44,6 +44,7 @@ fn build(args: &ServeArgs) -> Result<ServerConfig, Failure> {
     config.tls_folder.clone_from(&args.tls_dir);
     config.backup.clone_from(&args.backup_to);
     config.backup_keep_for = args.backup_keep_for.map(Duration::from_secs);
+    config.backup_verify_interval = args.backup_verify_interval_seconds.map(Duration::from_secs);
     config.compact_new = args.compact_new.is_on();
     config.engine = engine_config(args);
     config.degrade_after = args.degrade_after_ms.map(Duration::from_millis);

@@ -46,14 +46,16 @@ fn problems_are_named() {
         "not_ready_because": "too few\nnodes", "refuses_because": "full", "missing_lsn": 9,
         "damaged_segments": [1, 2], "followers": [follower(2, 4096), disconnected_follower(3, 8192)],
         "certificates": [certificate("own"), certificate("node-2"), certificate("node-3")],
-        "backup": {"error": "no\nbucket"}, "streams": {"expiry_paused_because": "restored"}});
+        "backup": {"error": "no\nbucket", "damage": "x is missing"},
+        "streams": {"expiry_paused_because": "restored"}});
     let other = json!({"node_id": 2, "role": "follower", "ready": true, "certificates": []});
     let text = to_text(&answers([("a:1", Some(leader)), ("b:1", Some(other)), ("n3:1", None)]));
     let lines: Vec<&str> = text.lines().collect();
     assert!(lines[0].ends_with("  ready  problem"), "{text}");
     assert!(lines[1].ends_with(
         "  no     too few nodes; appends are rejected: full; some records below LSN 9 are corrupt \
-         or lost on this node; 2 corrupt segments; the backup is failing: no bucket; stream expiry \
+         or lost on this node; 2 corrupt segments; the backup is failing: no bucket; \
+         the backup is damaged: x is missing; stream expiry \
          is paused: restored; node 3 is not connected; own ends; node-3 ends"
     ), "{text}");
     assert!(lines[2].ends_with("  4.00 KiB  yes"), "{text}");

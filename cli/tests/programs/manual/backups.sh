@@ -30,7 +30,7 @@ done
 
 run one-time-backup
 eventually backup_has_all_records
-VARIES='age_ms [0-9]+|manifest_bytes [0-9]+' run check-a-backup
+VARIES='age_ms [0-9]+|manifest_bytes [0-9]+|(listed|verified)_ms (TIME|-)' run check-a-backup
 VARIES='checkpoints [0-9]+' run verify-its-integrity
 
 moto=${MOTO_SERVER:-moto_server}

@@ -140,6 +140,30 @@ pub(in crate::backup) fn object_end_in(line: &str) -> Option<LogPosition> {
     Some(end.decode())
 }
 
+/// The objects that these lines describe, if the first one begins at `start`.
+pub(in crate::backup) fn objects_in(lines: &str, mut start: LogPosition) -> Option<Vec<Object>> {
+    let mut objects = Vec::new();
+    for line in lines.lines() {
+        let StoredObject(end, last_ms, bytes, digest, horizon_lsn) =
+            serde_json::from_str::<StoredObject>(line).ok()?;
+        if !is_digest(&digest) {
+            return None;
+        }
+        let end = end.decode();
+        let digest = digest_with_horizon(digest, horizon_lsn.unwrap_or(0));
+        objects.push(Object { start, end, last_ms, bytes, digest });
+        start = end;
+    }
+    Some(objects)
+}
+
+/// The checkpoint that a line of a page describes.
+pub(in crate::backup) fn checkpoint_in(line: &str) -> Option<Checkpoint> {
+    let checkpoint: Checkpoint = serde_json::from_str(line).ok()?;
+    let is_valid = checkpoint.parts.iter().all(|(_, digest)| is_digest(digest));
+    is_valid.then_some(checkpoint)
+}
+
 pub(in crate::backup) fn object_lines(objects: &[Object]) -> String {
     objects.iter().map(StoredObject::of).map(to_line).collect()
 }

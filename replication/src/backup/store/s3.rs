@@ -21,7 +21,7 @@ use object_store::{
 };
 use tokio::runtime::{Builder, Runtime};
 
-use super::{LOCK, OBJECT_BYTES_MAX, Replaced, Store, StoreError, Version};
+use super::{COLD_STORAGE, LOCK, OBJECT_BYTES_MAX, Replaced, Store, StoreError, Version};
 
 /// The request timeout, unless `AWS_TIMEOUT` is set. Enough for an 8 MiB object at 0.6 Mbit/s.
 const REQUEST_TIMEOUT: &str = "120s";
@@ -150,10 +150,7 @@ fn describe_error(error: &Error) -> String {
         rest.split_once(&format!("</{name}>")).map(|(found, _)| found.to_owned())
     };
     match (xml_element("Code"), xml_element("Message")) {
-        (Some(code), _) if code == "InvalidObjectState" => {
-            "the object is in cold storage: restore it (`aws s3api restore-object`), and try again"
-                .to_owned()
-        }
+        (Some(code), _) if code == "InvalidObjectState" => COLD_STORAGE.to_owned(),
         (Some(code), Some(message)) => format!("{code}: {message}"),
         (Some(code), None) => code,
         _ if text.contains("UnknownIssuer") => format!(

@@ -2,7 +2,8 @@
 //!
 //! Only the leader writes to the backup. The other nodes read the manifest, so that each node knows
 //! how old the backup is, and which records the backup still needs. A new leader continues where
-//! the last one stopped. `pruning` and `erasing` remove old objects meanwhile, one at a time.
+//! the last one stopped. `pruning` and `erasing` remove old objects meanwhile, and
+//! `verifying` repairs damaged ones, one at a time.
 //!
 //! In each step, a node either copies the new records or reads the manifest.
 //!
@@ -21,6 +22,7 @@
 mod erasing;
 mod paging;
 mod pruning;
+mod verifying;
 
 use std::sync::{Arc, Weak};
 use std::thread::sleep;
@@ -31,10 +33,11 @@ use cairnlog_engine::internals::{Job, set_thread_nice};
 
 use self::erasing::Erasure;
 use self::pruning::Pruner;
+use self::verifying::Verifier;
 use crate::backup::{
     BackupError, BackupPlace, BackupUrl, CachedRawReader, Copied, Copier, HeadInfo, LogStore,
-    Source, SourceCheckpoint, SourceError, SourceState, has_log, open_store, repair_known_backups,
-    server_source_state,
+    ScrubState, Source, SourceCheckpoint, SourceError, SourceState, Store, has_log, open_store,
+    repair_known_backups, server_source_state,
 };
 use crate::driver::storage::Storage;
 use crate::events::{Event, EventKind, now_ms};
@@ -63,6 +66,8 @@ pub(in crate::node) struct BackupState {
     error: Option<String>,
     /// The erasure that was requested last.
     erasure: Option<Erasure>,
+    /// The results of verification. `None` until this node has read them.
+    scrub: Option<ScrubState>,
 }
 
 /// Starts the backup thread, if a backup is configured.
@@ -79,7 +84,18 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
     let thread = std::thread::Builder::new().name("cairnlog-backup".to_owned());
     thread.spawn(move || {
         let source = ServerSource::new(weak_log);
-        BackupThread { url, interval, log_number, is_packed, source, copier: None, pruner }.run();
+        let verifier = Verifier::new(interval);
+        BackupThread {
+            url,
+            interval,
+            log_number,
+            is_packed,
+            source,
+            copier: None,
+            pruner,
+            verifier,
+        }
+        .run();
     })?;
     Ok(())
 }
@@ -95,6 +111,7 @@ struct BackupThread {
     copier: Option<Copier>,
     /// `None` if the backup keeps everything.
     pruner: Option<Pruner>,
+    verifier: Verifier,
 }
 
 /// What a node knows at the start of a step.
@@ -119,9 +136,9 @@ impl BackupThread {
             let Some(log) = self.source.running_log() else { return };
             let leads = log.leads();
             let is_new_leader = leads && !led_at_last_step;
-            // A prune stops when it sees the request.
-            let is_pruning = self.pruner.as_ref().is_some_and(Pruner::is_running);
-            let erase_lsn = log.requested_backup_erasure().filter(|_| !is_pruning);
+            // A prune or a verification stops when it sees the request.
+            let is_busy = self.is_pruning() || self.verifier.is_running();
+            let erase_lsn = log.requested_backup_erasure().filter(|_| !is_busy);
             if Instant::now() < due && !is_new_leader && erase_lsn.is_none() {
                 continue;
             }
@@ -165,15 +182,27 @@ impl BackupThread {
                 };
                 log.start_backup_erasure(store, end_lsn);
             }
-            let prune_error = self.pruner.as_mut().and_then(|pruner| {
-                let copier = self.copier.as_ref().filter(|_| leads && result.is_ok());
-                pruner.advance(&log, copier.map(Copier::store))
-            });
+            let store = self.copier.as_ref().filter(|_| leads && result.is_ok()).map(Copier::store);
+            let prune_error = self.maintain(&log, store);
             log.jobs().set_pause(Job::Backup, in_ms(pause));
             log.backup.lock().head =
                 self.copier.as_ref().map(Copier::head_info).unwrap_or_default();
             log.record_backup_result(result, prune_error);
         }
+    }
+
+    fn is_pruning(&self) -> bool {
+        self.pruner.as_ref().is_some_and(Pruner::is_running)
+    }
+
+    /// Lets prune and verification take turns. `store` is given if this node has just copied to it.
+    /// Returns the failure of the last prune.
+    fn maintain(&mut self, log: &Arc<Log>, store: Option<Arc<dyn Store>>) -> Option<String> {
+        let store = store.filter(|_| !self.verifier.is_running());
+        let error = self.pruner.as_mut().and_then(|pruner| pruner.advance(log, store.clone()));
+        let store = store.filter(|_| !self.is_pruning());
+        self.verifier.advance(log, store);
+        error
     }
 
     /// How long a leader waits between two steps.
@@ -203,7 +232,9 @@ impl BackupThread {
                 record_progress(&log, Job::Backup)
             })
         } else {
-            copier.look(&mut self.source)
+            let copied = copier.look(&mut self.source)?;
+            self.verifier.follow(&self.source.log, &*copier.store());
+            Ok(copied)
         }
     }
 
@@ -237,7 +268,10 @@ impl Log {
     pub(super) fn backup_status(&self) -> Option<BackupStatus> {
         let url = self.site.config.backup.as_ref()?.to_string();
         let paging_supported = self.all_nodes_read_pages();
+        let leads = self.leads();
+        let settings = self.backup_scrub_settings();
         let state = self.backup.lock();
+        let scrub = state.scrub.as_ref();
         let Copied { end_lsn, last_ms, complete_ms, .. } = state.copied;
         // If the backup has never been complete, measure its age from when this server began to
         // back up.
@@ -251,6 +285,11 @@ impl Log {
             manifest_bytes: state.head.bytes,
             paged: state.head.is_paged,
             paging_supported,
+            verified_ms: scrub.and_then(|scrub| scrub.verified_ms),
+            listed_ms: scrub.and_then(|scrub| scrub.listed_ms),
+            listing_only: scrub.is_some_and(|scrub| scrub.interval_ms(settings).is_none()),
+            cold_objects: scrub.map_or(0, |scrub| scrub.cold_objects),
+            damage: scrub.filter(|_| leads).and_then(ScrubState::damage),
         })
     }
 

@@ -49,7 +49,13 @@ fn full_status() -> Status {
         // It has expired, and so has a warning.
         certificates: vec![CertificateStatus::default()],
         archive: Some(archive),
-        backup: Some(BackupStatus { error: Some(text()), ..BackupStatus::default() }),
+        backup: Some(BackupStatus {
+            error: Some(text()),
+            verified_ms: Some(1),
+            listed_ms: Some(2),
+            damage: Some(text()),
+            ..BackupStatus::default()
+        }),
         streams: Some(streams),
         compaction: Some(compaction),
         compaction_refused_because: Some(text()),

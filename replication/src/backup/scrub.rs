@@ -1,0 +1,269 @@
+//! The scrub of a backup, by which a server verifies and repairs it. A round does what is due:
+//!
+//! - The *listing* compares the names in the store with the manifest, and checks the pages.
+//! - The *read-back* reads each new checkpoint, and each object whose segment is complete. A prune
+//!   reads back its compacted objects itself.
+//! - A *pass* reads all objects. It may take many rounds.
+//!
+//! Invariants, with their tests in scrub/tests.rs
+//!  BACKUPSCRUB-1. A repair writes only content with the digest that the manifest lists.
+//!      Test: `other_bytes_repair_nothing`.
+//!  BACKUPSCRUB-2. An object that was unlisted and deleted never gets its content back, not even
+//!      for a moment. Test: `a_stalled_repair_brings_no_erased_bytes_back`.
+//!  BACKUPSCRUB-3. The read-back reads no old object, and of the pages only the newest.
+//!      Test: `each_object_is_read_back_once`.
+//!
+//! Bounds: the manifest, the names in the store, and a few copies of one object.
+//! Crash: the next leader repeats the round.
+
+mod entry;
+mod repair;
+mod state;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::io::Read;
+use std::time::{Duration, Instant};
+
+use cairnlog_engine::replica::LogPosition;
+
+use super::BackupError;
+use super::fetch::{Fetched, fetch_object};
+use super::manifest::{CHECKPOINTS, MANIFEST, PAGES, SEGMENTS};
+use super::pages::{Cursor, PageCache, read_head};
+use super::store::{Store, Version};
+use entry::{Entry, entries_of};
+use state::{Damage, Pass, STATE};
+pub(crate) use state::{ScrubSettings, ScrubState};
+
+/// The read-back and the pass each get this much of a round. Then a prune can take its turn.
+const READING_TIME_MAX: Duration = Duration::from_secs(60);
+/// The number of damaged objects that the state names.
+const DAMAGED_MAX: usize = 100;
+
+/// The server for which a scrub runs.
+pub(crate) trait ScrubHost {
+    /// Asked before each object.
+    fn may_continue(&self) -> bool;
+    fn now_ms(&self) -> u64;
+    /// The batches of the log after `start`, if it can read them.
+    fn batches(&self, start: LogPosition, bytes: usize) -> Option<Vec<u8>>;
+    /// The content of the log's checkpoint at this LSN, if it has one.
+    fn checkpoint(&self, lsn: u64) -> Option<Box<dyn Read>>;
+    fn report_repair(&self, name: &str, fault: &str);
+    /// Called once for each object that cannot be repaired.
+    fn report_damage(&self, name: &str, fault: &str);
+}
+
+/// One round of the scrub on the backup of one log.
+pub(crate) struct Round<'a> {
+    store: &'a dyn Store,
+    host: &'a dyn ScrubHost,
+    settings: ScrubSettings,
+    pages: PageCache,
+    state: ScrubState,
+    /// The state in the store, and its version.
+    saved: ScrubState,
+    version: Option<Version>,
+}
+
+/// Whether all that was due has been read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reading {
+    Finished,
+    Unfinished,
+}
+
+#[derive(PartialEq, Eq)]
+enum Checked {
+    Done,
+    InColdStorage,
+}
+
+impl<'a> Round<'a> {
+    pub(crate) fn load(
+        store: &'a dyn Store,
+        host: &'a dyn ScrubHost,
+        settings: ScrubSettings,
+    ) -> Result<Round<'a>, BackupError> {
+        let (saved, version) = ScrubState::load(store)?;
+        let state = saved.clone();
+        Ok(Round { store, host, settings, pages: PageCache::default(), state, saved, version })
+    }
+
+    pub(crate) fn state(&self) -> &ScrubState {
+        &self.state
+    }
+
+    /// Does what is due, and saves the progress, also after an error. Fails with
+    /// [`BackupError::Busy`] if the host has stopped it, or another process has overtaken it.
+    pub(crate) fn run(&mut self) -> Result<Reading, BackupError> {
+        let result = self.do_what_is_due();
+        let saved = self.save();
+        result.and_then(|reading| saved.map(|()| reading))
+    }
+
+    fn do_what_is_due(&mut self) -> Result<Reading, BackupError> {
+        let now_ms = self.host.now_ms();
+        let reads = self.state.interval_ms(self.settings).is_some();
+        let begins_pass =
+            self.state.pass.is_none() && self.state.is_pass_due(self.settings, now_ms);
+        if begins_pass || self.state.is_listing_due(now_ms) {
+            if begins_pass || !reads {
+                // What has found this damage finds it again.
+                self.state.has_more_damage = false;
+            }
+            self.check_listing()?;
+        }
+        if !reads {
+            return Ok(Reading::Finished);
+        }
+
+        let end = self.end_of_backup()?;
+        let complete = Cursor { segment: end.segment.saturating_sub(1), ..end };
+        if begins_pass {
+            self.state.pass = Some(Pass { end, ..Pass::default() });
+            self.state.read_back = complete;
+        }
+        let mut new = Pass { cursor: self.state.read_back, end: complete, cold_objects: 0 };
+        let result = self.read(&mut new);
+        self.state.read_back = new.cursor;
+        let read_back = result?;
+
+        let Some(mut pass) = self.state.pass else { return Ok(read_back) };
+        let result = self.read(&mut pass);
+        self.state.pass = Some(pass);
+        if result? == Reading::Unfinished {
+            return Ok(Reading::Unfinished);
+        }
+        self.state.pass = None;
+        self.state.verified_ms = Some(self.host.now_ms());
+        self.state.cold_objects = pass.cold_objects;
+        Ok(read_back)
+    }
+
+    /// Makes this round check the listing, however recent the last one is.
+    pub(crate) fn forget_listing(&mut self) {
+        self.state.listed_ms = None;
+    }
+
+    /// The cursor after the newest segment and the newest checkpoint.
+    fn end_of_backup(&self) -> Result<Cursor, BackupError> {
+        let recent = read_head(self.store, MANIFEST)?.recent;
+        let checkpoint = recent.spans.iter().rev().find_map(|span| span.checkpoints.last());
+        Ok(Cursor {
+            segment: recent.end_place().map_or(0, |end| end.segment),
+            offset: u64::MAX,
+            checkpoint_lsn: checkpoint.map_or(0, |newest| newest.lsn),
+        })
+    }
+
+    /// Finds the missing objects, and looks at the damaged ones again.
+    fn check_listing(&mut self) -> Result<(), BackupError> {
+        self.check_pages()?;
+        // The manifest is read first, so each of its objects was stored before the listing.
+        let tail = self.pages.tail(self.store, Cursor::default(), Cursor::END)?;
+        let mut present = BTreeSet::new();
+        for folder in [CHECKPOINTS, SEGMENTS] {
+            present.extend(self.store.list(folder)?.iter().map(|name| format!("{folder}/{name}")));
+        }
+        let names = entries_of(&tail).map(|entry| entry.stored.name);
+        let known: BTreeSet<_> =
+            names.filter(|name| self.state.damaged.contains_key(name)).collect();
+        self.state.damaged.retain(|name, _| name.starts_with(PAGES) || known.contains(name));
+
+        for entry in entries_of(&tail) {
+            if !present.contains(&entry.stored.name) {
+                self.proceed()?;
+                self.repair(&entry, Damage::new("missing"))?;
+            } else if known.contains(&entry.stored.name) {
+                self.check(&entry)?;
+            }
+        }
+        self.state.listed_ms = Some(self.host.now_ms());
+        Ok(())
+    }
+
+    /// Reads objects, and moves the cursor of `pass` towards its end.
+    fn read(&mut self, pass: &mut Pass) -> Result<Reading, BackupError> {
+        let tail = self.pages.tail(self.store, pass.cursor, pass.end)?;
+        let start = Instant::now();
+        let end = pass.end;
+        for entry in entries_of(&tail).filter(|entry| entry.is_before(end)) {
+            if self.check(&entry)? == Checked::InColdStorage {
+                pass.cold_objects = pass.cold_objects.saturating_add(1);
+            }
+            if let Some(cursor) = entry.cursor_after(pass.cursor) {
+                pass.cursor = cursor;
+                if start.elapsed() > READING_TIME_MAX {
+                    return Ok(Reading::Unfinished);
+                }
+            }
+        }
+        Ok(Reading::Finished)
+    }
+
+    /// Reads one object, and repairs or reports it if it is damaged.
+    fn check(&mut self, entry: &Entry<'_>) -> Result<Checked, BackupError> {
+        self.proceed()?;
+        let name = &entry.stored.name;
+        let mut version = None;
+        if let Some(known) = self.state.damaged.get(name).cloned() {
+            // Taken before the read, so that a later change of the object is noticed.
+            version = self.store.head(name)?.map(|(_, found)| found.as_str().to_owned());
+            if version.is_some() && version == known.version {
+                return self.repair(entry, known).map(|()| Checked::Done);
+            }
+        }
+        let mut fetched = fetch_object(self.store, &entry.stored);
+        if fetched.as_ref().is_err_and(|error| !error.is_cold_storage()) {
+            // An outage ends the round. One unreadable object must not hide all later ones.
+            read_head(self.store, MANIFEST)?;
+            fetched = fetch_object(self.store, &entry.stored);
+        }
+        let damage = match fetched {
+            Ok(Fetched::Intact(_)) => {
+                self.state.damaged.remove(name);
+                return Ok(Checked::Done);
+            }
+            Ok(Fetched::Damaged { fault }) => Damage { version, ..Damage::new(fault) },
+            Err(error) if error.is_cold_storage() => return Ok(Checked::InColdStorage),
+            Err(error) => Damage::new(&format!("unreadable ({})", error.reason)),
+        };
+        self.repair(entry, damage).map(|()| Checked::Done)
+    }
+
+    fn has_room_for(&self, name: &str) -> bool {
+        self.state.damaged.len() < DAMAGED_MAX || self.state.damaged.contains_key(name)
+    }
+
+    fn add_damage(&mut self, name: &str, damage: Damage) {
+        if !self.has_room_for(name) {
+            self.state.has_more_damage = true;
+            return;
+        }
+        if !self.state.damaged.contains_key(name) {
+            self.host.report_damage(name, &damage.fault);
+        }
+        self.state.damaged.insert(name.to_owned(), damage);
+    }
+
+    fn proceed(&self) -> Result<(), BackupError> {
+        if self.host.may_continue() { Ok(()) } else { Err(BackupError::Busy) }
+    }
+
+    fn save(&mut self) -> Result<(), BackupError> {
+        if self.state == self.saved {
+            return Ok(());
+        }
+        // Nothing is created under a mount point without its disk.
+        if self.version.is_none() && self.store.head(MANIFEST)?.is_none() {
+            return Err(BackupError::Gone);
+        }
+        let version = self.store.replace(STATE, self.state.encode(), self.version.as_ref())?;
+        self.version = Some(version.ok_or(BackupError::Busy)?);
+        self.saved.clone_from(&self.state);
+        Ok(())
+    }
+}

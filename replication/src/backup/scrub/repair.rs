@@ -1,0 +1,140 @@
+//! Replaces a damaged object from the log, and a damaged page from its other copy.
+//!
+//! A repair can stall at any point, while another leader or a command erases. So it notes the
+//! version of the damaged object, then checks that the manifest lists it, and replaces only that
+//! version. An erasure unlists the object and then deletes it, so either the check or the write
+//! fails. A missing object first gets a random placeholder, in order to have a version.
+
+use std::collections::BTreeSet;
+
+use super::Round;
+use super::entry::{Entry, entries_of};
+use super::state::Damage;
+use crate::backup::BackupError;
+use crate::backup::copy::Compression;
+use crate::backup::fetch::{Fetched, fetch_object};
+use crate::backup::manifest::{FORMAT_COMPRESSED, MANIFEST, PAGES, PageId, hex};
+use crate::backup::pages::{FetchedPage, fetch_page, read_head};
+use crate::backup::store::{StoreError, Version};
+use crate::lineage::random;
+
+const LOST_PAGE: &str = "lost in both copies, so only `restore --salvage` can read the manifest";
+
+impl Round<'_> {
+    /// Repairs a damaged object, or else reports it.
+    pub(super) fn repair(&mut self, entry: &Entry<'_>, damage: Damage) -> Result<(), BackupError> {
+        let name = &entry.stored.name;
+        let content = entry.read_from_log(self.host);
+        if content.is_none() && !self.has_room_for(name) {
+            self.state.has_more_damage = true;
+            return Ok(());
+        }
+        // This also fails if the whole backup is gone, before anything is written.
+        if !self.is_listed(entry)? {
+            self.state.damaged.remove(name);
+            return Ok(());
+        }
+        if let Some(content) = content {
+            // No listing finds a placeholder that an interrupted repair has left.
+            let known = self.state.damaged.insert(name.clone(), damage.clone());
+            self.save()?;
+            let outcome = self.rewrite(entry, content);
+            if matches!(outcome, Ok(true)) {
+                self.state.damaged.remove(name);
+                self.host.report_repair(name, &damage.fault);
+                return Ok(());
+            }
+            if !self.is_listed(entry)? {
+                self.state.damaged.remove(name);
+                return Ok(());
+            }
+            if known.is_none() {
+                self.state.damaged.remove(name);
+            }
+            if let Err(error) = outcome {
+                let fault = format!("{}, and its repair has failed: {error}", damage.fault);
+                self.add_damage(name, Damage::new(&fault));
+                return Ok(());
+            }
+        }
+        self.add_damage(name, damage);
+        Ok(())
+    }
+
+    /// Returns whether the object is intact afterwards.
+    fn rewrite(&mut self, entry: &Entry<'_>, content: Vec<u8>) -> Result<bool, BackupError> {
+        let name = &entry.stored.name;
+        let allows_packing = read_head(self.store, MANIFEST)?.format >= FORMAT_COMPRESSED;
+        let packs = allows_packing && (self.settings.is_packed || entry.is_compacted());
+        let compression = if packs { Compression::On } else { Compression::Off };
+        if let Some(version) = self.version_to_replace(name)?
+            && self.is_listed(entry)?
+        {
+            self.store.replace(name, compression.apply(content), Some(&version))?;
+        }
+        Ok(matches!(fetch_object(self.store, &entry.stored)?, Fetched::Intact(_)))
+    }
+
+    /// `None` if another process has just written the object.
+    fn version_to_replace(&self, name: &str) -> Result<Option<Version>, StoreError> {
+        if let Some((_, version)) = self.store.get(name)? {
+            return Ok(Some(version));
+        }
+        let placeholder = random().map_err(|error| StoreError::new("repair", name, error))?;
+        self.store.replace(name, hex(placeholder).into_bytes(), None)
+    }
+
+    fn is_listed(&mut self, entry: &Entry<'_>) -> Result<bool, BackupError> {
+        let cursor = entry.cursor_before();
+        let tail = self.pages.tail(self.store, cursor, cursor)?;
+        Ok(entries_of(&tail).any(|listed| listed.stored.name == entry.stored.name))
+    }
+
+    /// Reads both copies of each page of the manifest.
+    pub(super) fn check_pages(&mut self) -> Result<(), BackupError> {
+        let head = read_head(self.store, MANIFEST)?;
+        let mut lost = BTreeSet::new();
+        for id in head.page_ids() {
+            self.proceed()?;
+            match self.check_page(id) {
+                Ok(true) => {}
+                Ok(false) => {
+                    self.add_damage(&id.name(), Damage::new(LOST_PAGE));
+                    lost.insert(id.name());
+                }
+                Err(BackupError::Store(error)) if error.is_cold_storage() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.state.damaged.retain(|name, _| !name.starts_with(PAGES) || lost.contains(name));
+        Ok(())
+    }
+
+    /// Returns `false` if the manifest needs the page, and both copies are damaged.
+    fn check_page(&self, id: PageId) -> Result<bool, BackupError> {
+        let is_listed = || {
+            let head = read_head(self.store, MANIFEST)?;
+            Ok::<_, BackupError>(head.page_ids().any(|listed| listed == id))
+        };
+        let mut intact = None;
+        let mut damaged = None;
+        for name in id.names() {
+            match fetch_page(self.store, &name, id)? {
+                FetchedPage::Intact(text) => intact = Some(text),
+                FetchedPage::Damaged { fault } => damaged = Some((name, fault)),
+            }
+        }
+        let Some((name, fault)) = damaged else { return Ok(true) };
+        if !is_listed()? {
+            return Ok(true);
+        }
+        let Some(text) = intact else { return Ok(false) };
+        if let Some(version) = self.version_to_replace(&name)?
+            && is_listed()?
+            && self.store.replace(&name, text.into_bytes(), Some(&version))?.is_some()
+        {
+            self.host.report_repair(&name, fault);
+        }
+        Ok(true)
+    }
+}

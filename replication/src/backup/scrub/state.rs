@@ -1,0 +1,120 @@
+//! What the scrub of a backup has done and found. It is stored in the backup, so that any leader
+//! continues with it.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::backup::pages::Cursor;
+use crate::backup::store::{Store, StoreError, Version};
+
+pub(super) const STATE: &str = "verification.json";
+const HOUR_MS: u64 = 3600 * 1000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+const DEFAULT_INTERVAL_MS: u64 = 30 * DAY_MS;
+
+/// The settings of the server that matter to the scrub.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ScrubSettings {
+    /// The pause between two passes, if the operator has set one. 0 allows only listings.
+    pub(crate) interval_ms: Option<u64>,
+    pub(crate) is_bucket: bool,
+    pub(crate) is_packed: bool,
+}
+
+/// The content of [`STATE`]. Times are in milliseconds since 1970.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ScrubState {
+    /// Whether a version with the scrub has created the backup.
+    pub(super) reads_by_default: bool,
+    /// The objects up to here were read once, or the current pass reads them.
+    pub(super) read_back: Cursor,
+    pub(super) pass: Option<Pass>,
+    /// When the last pass ended.
+    pub(crate) verified_ms: Option<u64>,
+    /// When the last listing ended.
+    pub(crate) listed_ms: Option<u64>,
+    /// The number of objects that the last pass could not read, as they are in cold storage.
+    pub(crate) cold_objects: u64,
+    /// What could not be repaired, by name.
+    pub(super) damaged: BTreeMap<String, Damage>,
+    /// Whether `damaged` had no room for an object.
+    pub(super) has_more_damage: bool,
+}
+
+/// A pass that has not ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Pass {
+    pub(super) cursor: Cursor,
+    pub(super) end: Cursor,
+    pub(super) cold_objects: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Damage {
+    pub(super) fault: String,
+    /// The version that has wrong bytes. It is not downloaded again.
+    pub(super) version: Option<String>,
+}
+
+impl Damage {
+    pub(super) fn new(fault: &str) -> Damage {
+        Damage { fault: fault.to_owned(), version: None }
+    }
+}
+
+impl ScrubState {
+    /// Marks a backup that has just been created.
+    pub(in crate::backup) fn create(store: &dyn Store) -> Result<(), StoreError> {
+        store.put(STATE, ScrubState { reads_by_default: true, ..ScrubState::default() }.encode())
+    }
+
+    /// The stored state and its version. Without a readable one, the scrub starts over.
+    pub(crate) fn load(store: &dyn Store) -> Result<(ScrubState, Option<Version>), StoreError> {
+        Ok(match store.get(STATE)? {
+            Some((json, version)) => {
+                (serde_json::from_slice(&json).unwrap_or_default(), Some(version))
+            }
+            None => (ScrubState::default(), None),
+        })
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("numbers and strings always serialize")
+    }
+
+    /// The pause between two passes. `None` if only the listing is checked.
+    pub(crate) fn interval_ms(&self, settings: ScrubSettings) -> Option<u64> {
+        let default = (self.reads_by_default || !settings.is_bucket).then_some(DEFAULT_INTERVAL_MS);
+        settings.interval_ms.or(default).filter(|ms| *ms > 0)
+    }
+
+    pub(crate) fn is_pass_due(&self, settings: ScrubSettings, now_ms: u64) -> bool {
+        let Some(interval_ms) = self.interval_ms(settings) else { return false };
+        self.pass.is_some() || has_passed(interval_ms, self.verified_ms, now_ms)
+    }
+
+    pub(crate) fn is_listing_due(&self, now_ms: u64) -> bool {
+        let interval_ms = if self.damaged.is_empty() { DAY_MS } else { HOUR_MS };
+        has_passed(interval_ms, self.listed_ms, now_ms)
+    }
+
+    /// Describes the damage for the operator, if there is any.
+    pub(crate) fn damage(&self) -> Option<String> {
+        let Some((name, Damage { fault, .. })) = self.damaged.first_key_value() else {
+            let text = "the last verification found more damaged objects than it could name";
+            return self.has_more_damage.then(|| text.to_owned());
+        };
+        let at_least = if self.has_more_damage { "at least " } else { "" };
+        Some(match self.damaged.len() - 1 {
+            0 => format!("{name} is {fault}"),
+            others => format!("{name} is {fault} (other damaged objects: {at_least}{others})"),
+        })
+    }
+}
+
+/// A time far in the future is from a wrong clock, and must not stop the scrub until then.
+fn has_passed(interval_ms: u64, since_ms: Option<u64>, now_ms: u64) -> bool {
+    since_ms.is_none_or(|since_ms| now_ms.abs_diff(since_ms) >= interval_ms)
+}
