@@ -1,9 +1,7 @@
 //! `/page/api/disk`: what fills the disks of all nodes, for `disk.js`.
 
 use axum::http::Uri;
-use cairnlog_engine::internals::Hold;
 use cairnlog_replication::frontend::Permissions;
-use cairnlog_replication::internals::DiskUsage;
 use serde_json::{Value, json};
 
 use super::streams::{PAGE_ROWS, parameter};
@@ -14,14 +12,15 @@ pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions, uri: 
     let node = monitor.observe().node;
     let usage = match node {
         Some(node) => node.disk_usage(permissions, prefix, PAGE_ROWS).await,
-        None => DiskUsage::default(),
+        None => Default::default(),
     };
 
     let mut json = json!(usage.largest);
     json["missing"] = json!(usage.missing);
     json["replicas"] = json!(usage.replicas);
     for (at, replica) in usage.replicas.iter().enumerate() {
-        json["replicas"][at]["remedy"] = json!(replica.usage.hold.as_ref().and_then(Hold::remedy));
+        let remedy = replica.usage.hold.as_ref().and_then(|hold| hold.remedy());
+        json["replicas"][at]["remedy"] = json!(remedy);
     }
     json
 }

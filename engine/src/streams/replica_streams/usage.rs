@@ -240,3 +240,17 @@ impl ReplicaStreams {
         Ok((usage, Largest::of(&self.streams, query)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_redacted_hold_has_no_name() {
+        for holder in [Holder::Stream("secret".into()), Holder::LogConsumer("secret".into())] {
+            let mut hold = Hold::of_holder(holder);
+            hold.redact();
+            assert!(!format!("{hold:?} {:?}", hold.remedy()).contains("secret"));
+        }
+    }
+}
