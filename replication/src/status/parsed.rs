@@ -74,6 +74,8 @@ lenient! {
         pub clock_ahead_ms: Option<i64>,
         pub dates_ahead_ms: Option<u64>,
         pub log_bytes: Option<u64>,
+        pub disk_free_bytes: Option<u64>,
+        pub disk_total_bytes: Option<u64>,
         pub format_level: Option<u64>,
         pub record_bytes_max: Option<usize>,
         pub append_p50_ms: Option<f64>,

@@ -144,6 +144,10 @@ pub struct Status {
     pub dates_ahead_ms: u64,
     /// The total size of the log's segments, in bytes.
     pub log_bytes: u64,
+    /// The free space of the log's file system, in bytes. `None` if it is unknown.
+    pub disk_free_bytes: Option<u64>,
+    /// The size of that file system, in bytes.
+    pub disk_total_bytes: Option<u64>,
     /// The format level of the log. From level 5 on, versions that do not support keys and headers
     /// can neither open the log nor join its cluster. From level 6 on, the same holds for versions
     /// without compaction. `None` while the node has no open log.
@@ -255,6 +259,8 @@ impl Status {
             "certificates": self.certificates.iter().map(certificate_to_json).collect::<Vec<_>>(),
         });
         status["build_commit"] = json!(self.build_commit);
+        status["disk_free_bytes"] = json!(self.disk_free_bytes);
+        status["disk_total_bytes"] = json!(self.disk_total_bytes);
         status["format_level"] = json!(self.format_level);
         status["compaction"] = json!(self.compaction.as_ref().map(compaction_to_json));
         status["compaction_refused_because"] = json!(self.compaction_refused_because);

@@ -9,6 +9,11 @@ use super::{ParsedStatus, Replica, or_null, replicas_of};
 const JOBS_WITH_OWN_KIND: [Job; 4] =
     [Job::Backup, Job::BackupPruning, Job::Packing, Job::Compaction];
 
+/// A disk is low if less than this percentage of it is free.
+const FREE_PERCENT_MIN: u64 = 25;
+/// With compaction, a disk may level off at a ninth, where the node gives up the undo window.
+const FREE_PERCENT_MIN_COMPACTED: u64 = 5;
+
 /// The category of a problem. The names are used as metric labels, so they must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -40,6 +45,8 @@ pub enum Kind {
     RetentionOverrules,
     /// Something prevents the deletion of old segments.
     DeletionHeldBack,
+    /// The disk has little free space.
+    DiskLow,
     /// A follower is disconnected, lags, or needs a snapshot.
     Follower,
     /// The log's members differ from those of log 1.
@@ -69,6 +76,7 @@ impl Kind {
         Kind::ExpiryPaused,
         Kind::RetentionOverrules,
         Kind::DeletionHeldBack,
+        Kind::DiskLow,
         Kind::Follower,
         Kind::MembersDiffer,
         Kind::Unfinished,
@@ -92,6 +100,7 @@ impl Kind {
             Kind::ExpiryPaused => "expiry_paused",
             Kind::RetentionOverrules => "retention_overrules",
             Kind::DeletionHeldBack => "deletion_held_back",
+            Kind::DiskLow => "disk_low",
             Kind::Follower => "follower",
             Kind::MembersDiffer => "members_differ",
             Kind::Unfinished => "unfinished",
@@ -146,6 +155,7 @@ impl NodeHealth {
             checker.check_compaction();
             checker.check_jobs();
             checker.check_streams();
+            checker.check_free_space(node);
             checker.check_followers();
             if replica.log == 1 {
                 // All logs of a node use the same certificates.
@@ -288,6 +298,33 @@ impl Checker<'_> {
         }
     }
 
+    fn check_free_space(&mut self, node: &ParsedStatus) {
+        let status = self.replica.status;
+        let Some(free_bytes) = status.disk_free_bytes else { return };
+        let total_bytes = status.disk_total_bytes.unwrap_or(0);
+        let Some(percent) = free_bytes.saturating_mul(100).checked_div(total_bytes) else { return };
+        let compacts = status.compaction.as_ref().is_some_and(|state| state.on == Some(true));
+        if percent >= if compacts { FREE_PERCENT_MIN_COMPACTED } else { FREE_PERCENT_MIN } {
+            return;
+        }
+        // A large disk that other programs have filled may still have plenty of room for the logs.
+        let replicas = replicas_of(node);
+        let sizes = replicas.iter().filter_map(|replica| replica.status.file_bytes());
+        if free_bytes >= sizes.fold(0, u64::saturating_add) {
+            return;
+        }
+
+        let advice = if status.streams.is_some() {
+            "`cairnlog compact --server ADDR` frees the space of deleted records"
+        } else {
+            "retain_bytes limits the log"
+        };
+        let text = format!(
+            "only {percent} % of the disk is free: `cairnlog du` shows what fills it, and {advice}"
+        );
+        self.add(Kind::DiskLow, &text);
+    }
+
     fn check_followers(&mut self) {
         for follower in &self.replica.status.followers {
             let problem = if follower.connected == Some(false) {
@@ -347,6 +384,7 @@ mod tests {
 
     fn troubled() -> Value {
         json!({"role": "leader", "ready": false, "not_ready_because": "late", "members": [1, 2],
+            "log_bytes": 90, "disk_free_bytes": 1, "disk_total_bytes": 100,
             "refuses_because": "full", "degraded_because": "alone", "damaged_segments": [4],
             "mismatches": [{"segment": 3}], "backup": {"error": "no bucket", "damage": "x is missing"},
             "archive": {"error": "no space"}, "followers": [{"node_id": 2, "connected": false}],
@@ -374,6 +412,20 @@ mod tests {
         assert_eq!(reported["ready"], true);
         assert_eq!(reported["all_logs_ready"], false);
         assert_eq!(reported["problems"][1], json!({"log": 3, "kind": "not_ready", "text": "late"}));
+    }
+
+    #[test]
+    fn a_disk_is_low_if_the_logs_can_fill_it_soon() {
+        let is_low = |free_bytes: u64, log_bytes: u64, compacts: bool| {
+            let node = json!({"disk_free_bytes": free_bytes, "disk_total_bytes": 100,
+                "log_bytes": log_bytes, "compaction": {"on": compacts}});
+            NodeHealth::of(&ParsedStatus::from(node)).has(1, Kind::DiskLow)
+        };
+        assert!(is_low(24, 70, false));
+        assert!(!is_low(25, 70, false));
+        assert!(!is_low(24, 1, false));
+        assert!(!is_low(5, 70, true));
+        assert!(is_low(4, 70, true));
     }
 
     #[test]

@@ -91,6 +91,7 @@ impl Log {
     pub(in crate::node) fn status(&self) -> Status {
         let protocol = self.protocol_status();
         let stats = self.engine().stats();
+        let space = self.replica().disk_space();
         let latency = self.appends.latency();
         let certificates = self.site.certificates();
 
@@ -132,6 +133,8 @@ impl Log {
             clock_ahead_ms: self.site.peers.clocks.ahead_ms(),
             dates_ahead_ms: self.dates_ahead_ms(),
             log_bytes: stats.segment_bytes,
+            disk_free_bytes: space.map(|space| space.free_bytes),
+            disk_total_bytes: space.map(|space| space.total_bytes),
             format_level: Some(ReplicaStreams::format_level(self.replica())),
             record_bytes_max: self.site.record_bytes_max(),
             append_p50_ms: latency.map(|latency| latency.p50_ms),

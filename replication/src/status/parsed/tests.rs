@@ -38,6 +38,8 @@ fn full_status() -> Status {
         not_ready_because: Some(text()),
         clock_ahead_ms: -3,
         log_bytes: u64::MAX,
+        disk_free_bytes: Some(1),
+        disk_total_bytes: Some(2),
         format_level: Some(6),
         record_bytes_max: Some(4096),
         append_p50_ms: Some(0.5),

@@ -91,6 +91,16 @@ pub(super) const LOG_METRICS: &[Metric<ParsedStatus>] = &[
         help: "Total size of the log's segments on this node, before compression.",
     },
     Metric {
+        name: "disk_free_bytes",
+        source: Number(|log| log.disk_free_bytes),
+        help: "Free space of the log's file system.",
+    },
+    Metric {
+        name: "disk_total_bytes",
+        source: Number(|log| log.disk_total_bytes),
+        help: "Size of the log's file system.",
+    },
+    Metric {
         name: "archive_packed_segments",
         source: Number(|log| log.archive.as_ref()?.packed),
         help: "Number of compressed segments.",
