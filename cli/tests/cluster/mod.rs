@@ -7,6 +7,7 @@ mod failover;
 mod full_follower;
 mod lineage;
 mod reading_elsewhere;
+mod room;
 
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;

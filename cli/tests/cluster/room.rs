@@ -1,0 +1,107 @@
+//! A leader with free space, whose followers are both full.
+
+use std::fs::{self, File};
+use std::os::unix::fs::symlink;
+use std::process::Stdio;
+
+use crate::common::mounted::Mounted;
+use crate::common::replicas::{Cluster, Loopback};
+use crate::common::serving::{Node, eventually};
+use crate::common::{Running, Scratch, answer, assert_code, feed};
+
+const REFUSAL: &str = "the disk is full: no quorum can store records without space on nodes 2, 3";
+
+/// Node 1 leads. The followers are on `disks`, and the stream `big` has one record.
+fn cluster_on(disks: &[Mounted; 2]) -> Cluster<Loopback> {
+    let flags = ["--segment-bytes", "1MiB", "--coordination", "manual", "--pack", "off"];
+    let mut cluster = Cluster::prepared(Loopback, &flags);
+    for (number, disk) in (2..).zip(disks) {
+        fs::create_dir(disk.folder().join("log")).unwrap();
+        symlink(disk.folder().join("log"), cluster.directory(number)).unwrap();
+    }
+    cluster.start_all();
+    cluster.promote(1);
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    answer(cluster.client("stream create", &[1]).arg("big"));
+    append(&cluster, &["--stream", "big"], "a pear\n");
+    cluster.wait_until_equal(1);
+    cluster
+}
+
+fn append(cluster: &Cluster<Loopback>, flags: &[&str], lines: &str) {
+    assert_code(&feed(cluster.client("append", &[1]).args(flags), lines.as_bytes()), 0);
+}
+
+fn megabytes(count: usize) -> String {
+    format!("{}\n", "b".repeat(49_999)).repeat(20 * count)
+}
+
+fn wait_for_refusal(cluster: &Cluster<Loopback>) {
+    let status = eventually("a refusal", || match cluster.status(1) {
+        status if status["refuses_because"] == REFUSAL => Ok(status),
+        status => Err(status.to_string()),
+    });
+    let advice = status["not_ready_because"].as_str().unwrap();
+    assert!(advice.starts_with(REFUSAL), "{advice}");
+}
+
+fn wait_until_all_nodes_serve(cluster: &Cluster<Loopback>, path: &str, text: &str) {
+    for node in cluster.nodes.values() {
+        eventually(path, || match node.get(path)? {
+            (200, body) if body.contains(text) => Ok(()),
+            other => Err(format!("{other:?}")),
+        });
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_deletion_frees_full_followers() {
+    let scratches = [Scratch::new(), Scratch::new()];
+    let disks = scratches.each_ref().map(|scratch| Mounted::in_memory(scratch.path(), 12 << 20));
+    let cluster = cluster_on(&disks);
+    let input = scratches[0].path().join("input");
+    fs::write(&input, megabytes(20)).unwrap();
+    let mut command = cluster.client("append", &[1]);
+    command.args(["--stream", "big", "--ack", "local"]).stdout(Stdio::null());
+    let mut appending = command.stdin(File::open(input).unwrap()).spawn().unwrap();
+    wait_for_refusal(&cluster);
+    appending.kill().unwrap();
+    appending.wait().unwrap();
+
+    eventually("the commit of all accepted records", || match cluster.status(1) {
+        status if status["commit_lsn"] == status["end_lsn"] => Ok(()),
+        status => Err(status.to_string()),
+    });
+    wait_until_all_nodes_serve(&cluster, "/v1/streams/big/records?seq_num=0&count=1", "a pear");
+    answer(cluster.client("stream delete", &[1]).arg("big"));
+    cluster.nodes[&1].wait_until_ready();
+    answer(cluster.client("stream create", &[1]).arg("next"));
+    append(&cluster, &["--stream", "next"], &megabytes(2));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_leader_ahead_of_full_followers_serves_reads() {
+    let scratches = [Scratch::new(), Scratch::new()];
+    let disks = scratches.each_ref().map(|scratch| Mounted::in_memory(scratch.path(), 8 << 20));
+    let mut cluster = cluster_on(&disks);
+    // The command needs a quorum to look the stream up.
+    let mut command = cluster.client("append", &[1]);
+    let mut appending = Running::start(command.args(["--stream", "big", "--ack", "local"]));
+    appending.write("a plum\n");
+    wait_until_all_nodes_serve(&cluster, "/v1/streams/big/records?seq_num=0", "a plum");
+    cluster.kill(2);
+    cluster.kill(3);
+    appending.write(&megabytes(12));
+    appending.close_stdin();
+    assert_eq!(appending.end(), Some(0));
+    cluster.start(2);
+    cluster.start(3);
+    wait_for_refusal(&cluster);
+
+    wait_until_all_nodes_serve(&cluster, "/v1/streams/big/records?seq_num=0&count=1", "a pear");
+    wait_until_all_nodes_serve(&cluster, "/v1/streams", "big");
+    let status = cluster.status(1);
+    assert_ne!(status["commit_lsn"], status["end_lsn"]);
+}
