@@ -63,6 +63,8 @@ fn a_leader_stays_within_the_room_of_its_quorum() {
 
     replica.set_quorum_room(1);
     assert!(!leader.accepts_record(), "the leader is ahead already");
+    assert!(!leader.accepts(StreamAppend::to("a").deleting()), "no quorum could store it");
+    replica.set_quorum_room(3);
     assert!(leader.accepts(StreamAppend::to("a").deleting()));
 }
 

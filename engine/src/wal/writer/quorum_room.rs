@@ -45,13 +45,10 @@ impl Writer {
     /// Whether a quorum that cannot roll still takes these records. Remembers if it does not.
     pub(crate) fn check_quorum_room(&mut self, payload_bytes: usize, space_use: SpaceUse) -> bool {
         let Some(active) = &self.segment else { return true };
-        let fits = if active.number > self.quorum_room.last_segment {
-            // The reserves are behind this leader. Only freeing space can help the followers.
-            space_use > SpaceUse::Positions
-        } else {
-            let bytes = to_u64(self.buffer.open_bytes() + payload_bytes);
-            active.has_space_for(bytes + space_use.reserved_bytes(active.bytes))
-        };
+        let bytes = to_u64(self.buffer.open_bytes() + payload_bytes);
+        // Beyond the last segment, even a deletion would wait for ever for its commit.
+        let fits = active.number <= self.quorum_room.last_segment
+            && active.has_space_for(bytes + space_use.reserved_bytes(active.bytes));
         self.quorum_room.is_used_up |= !fits;
         fits
     }
