@@ -26,7 +26,7 @@ use super::{Replica, WantedCheckpoint};
 use crate::checkpoint::{self, CheckpointReader, ChunkWriter};
 use crate::directory::file_names::{TEMPORARY_SUFFIX, transfer_name};
 use crate::epoch::Epoch;
-use crate::error::{ChangeError, IoFailure};
+use crate::error::{ChangeError, IoFailure, is_full};
 use crate::format::checkpoint::{HEADER_BYTES, Kind};
 use crate::format::epoch::EpochEntry;
 use crate::format::superblock::StoredLogStart;
@@ -41,6 +41,9 @@ use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
 use crate::wal::scan::LogPosition;
 use crate::{Lsn, layout};
+
+/// How long the space of the reserve is left to a transfer that has found the disk full.
+const RESERVE_LOAN_MS: u64 = 10_000;
 
 layout! {
     /// Where a trimmed log starts. Another replica needs this to install the log as a snapshot.
@@ -277,11 +280,11 @@ impl TransferWriter {
         shared
             .horizon
             .discard_transfers(shared)
-            .map_err(|error| transfer_write_error(lsn, error))?;
+            .map_err(|error| handle_write_error(shared, lsn, error))?;
         let file = shared
             .disk
             .create(&temporary_name(lsn), to_u64(HEADER_BYTES))
-            .map_err(|error| transfer_write_error(lsn, error))?;
+            .map_err(|error| handle_write_error(shared, lsn, error))?;
         let writer = ChunkWriter::new(file, &header);
         Ok(TransferWriter { shared: Arc::clone(shared), header, writer })
     }
@@ -294,13 +297,14 @@ impl TransferWriter {
     /// directory could not be synced.
     pub fn finish(self) -> Result<(), ChangeError> {
         let TransferWriter { shared, mut header, writer } = self;
+        let shared = &*shared;
         let disk = &*shared.disk;
         let lsn = header.lsn;
         writer
             .finish(&mut header, shared.checkpoint_protection())
-            .map_err(|error| transfer_write_error(lsn, error))?;
+            .map_err(|error| handle_write_error(shared, lsn, error))?;
         disk.rename(&temporary_name(lsn), &transfer_name(lsn))
-            .map_err(|error| transfer_write_error(lsn, error))?;
+            .map_err(|error| handle_write_error(shared, lsn, error))?;
         shared
             .sync_directory()
             .map_err(|error| shared.poison_with(IoFailure::new("sync", &disk.describe(), error)))
@@ -309,7 +313,7 @@ impl TransferWriter {
 
 impl Write for TransferWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.writer.write(bytes)
+        self.writer.write(bytes).inspect_err(|error| lend_reserve_if_full(&self.shared, error))
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -321,6 +325,17 @@ fn temporary_name(lsn: Lsn) -> String {
     format!("{}{TEMPORARY_SUFFIX}", transfer_name(lsn))
 }
 
-fn transfer_write_error(lsn: Lsn, error: io::Error) -> ChangeError {
+/// Makes space for the next attempt at a transfer, whose snapshot may be what frees the disk.
+fn lend_reserve_if_full(shared: &LogShared, error: &io::Error) {
+    if is_full(error)
+        && let Ok(mut maintenance) = shared.lock_maintenance_for_change()
+    {
+        // After a failure, the next attempt is refused like this one.
+        let _ = shared.lend_reserve(&mut maintenance, shared.disk.elapsed_ms() + RESERVE_LOAN_MS);
+    }
+}
+
+fn handle_write_error(shared: &LogShared, lsn: Lsn, error: io::Error) -> ChangeError {
+    lend_reserve_if_full(shared, &error);
     ChangeError::NotTaken(IoFailure::new("write", &transfer_name(lsn), error))
 }

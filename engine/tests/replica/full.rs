@@ -133,6 +133,15 @@ fn a_follower_with_space_ignores_its_later_checkpoint() {
 }
 
 #[test]
+fn a_transfer_to_a_full_follower_gets_the_reserve() {
+    let (leader, follower) = cluster(0, Vec::new());
+    follower.disk.set_free_bytes(Some(0));
+    let transfer = || follower.replica.take_transfer(leader.replica.commit_lsn())?.finish();
+    assert!(transfer().is_err());
+    transfer().unwrap();
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_full_follower_loses_power_while_it_compacts() {
     let (leader, follower) = cluster(0, vec![deletion(), compaction()]);
