@@ -62,7 +62,13 @@ pub struct Config {
     /// parity. While records are being appended, the scrub reads at 1/32 of this rate, or faster if
     /// many sealed segments are waiting for parity or compression. 0 turns the scrub and parity
     /// off. Default: 64 MiB.
+    ///
+    /// Compaction exceeds the default rate if it has to, but no other one.
     pub scrub_bytes_per_second: u64,
+    /// `scrub_bytes_per_second` limits compaction even if it has the default value. A server sets
+    /// this if its operator has chosen the rate.
+    #[doc(hidden)]
+    pub is_scrub_rate_chosen: bool,
     /// Time between two scrubs of all sealed segments. It also counts while the log is closed, and
     /// an unfinished scrub continues after an open. The first wait after an open is up to a quarter
     /// shorter, at random. Default: one day.
@@ -183,6 +189,7 @@ const STREAM_OVERHEAD_BYTES: usize = 512 << 10;
 const INFLIGHT_MARGIN_BYTES: usize = 4 * 65536;
 /// The largest record that any log accepts.
 pub const RECORD_BYTES_MAX: usize = 16 << 20;
+pub(crate) const DEFAULT_SCRUB_BYTES_PER_SECOND: u64 = 64 << 20;
 /// Write buffers are this many times larger than a batch, so that batches rarely reach their end.
 pub(crate) const BUFFER_BATCHES: usize = 2;
 
@@ -202,7 +209,8 @@ impl Default for Config {
             watermark_interval_ms: 25,
             stall_deadline_ms: 30_000,
             parity: true,
-            scrub_bytes_per_second: 64 << 20,
+            scrub_bytes_per_second: DEFAULT_SCRUB_BYTES_PER_SECOND,
+            is_scrub_rate_chosen: false,
             scrub_interval_seconds: 24 * 3600,
             fork_bytes_max: 1 << 30,
             fork_reserve_bytes: 16 << 20,

@@ -185,7 +185,8 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_enum, ignore_case = true, default_value_t = Switch::On)]
     pub(crate) reuse_files: Switch,
     /// Maximum read rate of the scrub, which detects corruption and writes parity files. The scrub
-    /// slows down while clients append. 0 turns off scrubbing and parity. [default: 64MiB]
+    /// slows down while clients append. 0 turns off scrubbing and parity. If set, the rate also
+    /// limits compaction. [default: 64MiB]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) scrub_bytes_per_second: Option<u64>,
     /// Interval between scrubs of all sealed segments, 1 to 315360000 (10 years). The first scrub

@@ -1,8 +1,9 @@
 //! The state that compaction and erasure share with the rest of an open log: whether they are on,
 //! and what they wait for. `streams::compaction` does the work, and `horizon` keeps its checkpoint.
 //!
-//! Threads: any. No method waits for the disk.
+//! Threads: any. Only the methods about free space ask the file system.
 
+use super::shared::LogShared;
 use crate::directory::superblock::SuperblockStore;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,6 +11,11 @@ use crate::{Config, Lsn};
 
 /// The undo window of a compacted log whose `undo_seconds` is not set.
 const UNDO_SECONDS_DEFAULT: u64 = 24 * 3600;
+/// A disk is nearly full if its free space is below the size of the log divided by this number. A
+/// round may have to replay the whole log before it frees anything, while appends go on.
+const NEARLY_FULL_DIVISOR: u64 = 8;
+/// It is also nearly full with room for fewer segments than this, unless the log is even smaller.
+const NEARLY_FULL_SEGMENTS: u64 = 4;
 
 /// What the replication of a log still needs, so that compaction has to wait.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -75,5 +81,28 @@ impl CompactionControl {
     /// Whether sealed segments are replaced by shorter files, which can free a full disk.
     pub(crate) fn shrinks_segments(&self, config: &Config) -> bool {
         config.pack || self.is_on()
+    }
+}
+
+impl LogShared {
+    /// The length of all segment files.
+    pub(crate) fn segment_file_bytes(&self) -> u64 {
+        let totals = self.segments.totals();
+        totals.bytes - totals.packed_plain_bytes + totals.packed_file_bytes
+    }
+
+    /// `u64::MAX` if the disk does not tell.
+    pub(crate) fn free_disk_bytes(&self) -> u64 {
+        self.disk.space().map_or(u64::MAX, |space| space.free_bytes)
+    }
+
+    /// Whether compaction is on, and has to begin now if appends are not to be refused.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        if !self.compaction.is_on() || self.config.compact == Some(false) {
+            return false;
+        }
+        let log_bytes = self.segment_file_bytes();
+        let bytes_min = log_bytes.min(NEARLY_FULL_SEGMENTS * self.config.segment_bytes);
+        self.free_disk_bytes() < bytes_min.max(log_bytes / NEARLY_FULL_DIVISOR)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::time::Instant;
 
 use super::signals::Signal;
@@ -15,8 +16,21 @@ use crate::{Corruption, Fault};
 pub(crate) trait ScrubJob: std::fmt::Debug + Send + Sync {
     /// Whether a step should run now. Does not wait for the disk.
     fn is_due(&self) -> bool;
+    /// Whether an operator waits for the job, or the disk is about to fill up.
+    fn is_urgent(&self) -> bool;
     /// Does about one segment's worth of work. Returns false if there was nothing to do.
     fn run_step(&self) -> bool;
+}
+
+/// The work that compaction can do now.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CompactionBacklog {
+    /// How many segments wait, in the current round or behind it.
+    pub(crate) segments: u64,
+    /// Their numbers lie in this range.
+    pub(crate) numbers: Range<u64>,
+    /// Whether the segments of the next round wait already.
+    pub(crate) is_behind: bool,
 }
 
 /// State of the scrub of an open log.
@@ -56,8 +70,9 @@ pub(crate) struct Scrub {
     /// The scrub thread should renew `estimate`.
     pub(crate) is_estimate_due: AtomicBool,
     pub(crate) job: Mutex<Option<Weak<dyn ScrubJob>>>,
-    /// How many segments wait for compaction. It raises the rate of the scrub.
-    pub(crate) compaction_backlog: AtomicU64,
+    pub(crate) compaction_backlog: Mutex<CompactionBacklog>,
+    /// How much of the credit that appends have earned is used or has lapsed; see `scrub::pace`.
+    pub(crate) spent_credit_bytes: AtomicU64,
     /// A segment is being repaired with data from other replicas.
     pub(crate) is_splicing: AtomicBool,
 }

@@ -19,6 +19,12 @@ use crate::segment::{Segment, read_summary};
 use crate::sync::Arc;
 
 impl LogShared {
+    /// Whether compaction is about to look at a segment. Its new file would be packed and have
+    /// parity, so that work would be wasted on the old one.
+    pub(super) fn is_left_to_compaction(&self, segment: &Segment) -> bool {
+        self.scrub.compaction_backlog.lock().numbers.contains(&segment.number())
+    }
+
     /// Predicts what compacting a sealed segment would achieve.
     pub(crate) fn estimate_compaction(
         &self,
@@ -41,7 +47,8 @@ impl LogShared {
         segment.digest().filter(|_| !is_damaged())
     }
 
-    /// Removes the dead records of a sealed segment.
+    /// Removes the dead records of a sealed segment. If the segment has no digest yet, its records
+    /// must have that of `estimate`.
     ///
     /// # Errors
     /// `Interrupted` if the log stops, or has dropped the segment.
@@ -49,10 +56,12 @@ impl LogShared {
         &self,
         segment: &Arc<Segment>,
         living: &LivingRecords,
+        estimate: &Estimate,
     ) -> io::Result<()> {
         let _turn = self.take_turn_after_others().map_err(io::Error::other)?;
         let is_damaged = self.scrub.fault_of(segment.number()).is_some();
-        let known_digest = segment.digest().filter(|_| !is_damaged).ok_or_else(interrupted)?;
+        let known_digest =
+            segment.digest().or(estimate.digest).filter(|_| !is_damaged).ok_or_else(interrupted)?;
         let file = self.open_for_scrub(segment)?;
         let paced = self.paced(segment, &*file);
         let progress = |bytes| paced.report(bytes);

@@ -2,6 +2,10 @@
 //!
 //! The rate is `Config::scrub_bytes_per_second` while the log is idle. While records are appended,
 //! the rate is lower, and grows with the number of segments that wait for the scrub.
+//!
+//! Compaction has to keep up with appends of any rate. So each appended byte earns *credit*, and
+//! while compaction has work, the thread does not pause for the bytes that the credit covers.
+//! Urgent compaction does not pause at all. A rate that the operator has chosen limits both.
 
 use std::cell::Cell;
 use std::io;
@@ -9,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use super::CHUNK_BYTES;
 use super::replacing::interrupted;
+use crate::config::DEFAULT_SCRUB_BYTES_PER_SECOND;
 use crate::disk::{Aligned, DiskFile};
 use crate::format::to_u64;
 use crate::log::shared::LogShared;
@@ -25,6 +30,15 @@ pub(super) const BUSY_DIVISOR: u64 = 32;
 /// records are appended. With half as many, it runs at half its rate. This lets the scrub keep up
 /// with any append load.
 const BACKLOG_SEGMENTS: u64 = 256;
+
+/// Packing that nobody has asked for counts with at most this many segments, so that it does not
+/// slow appends down.
+const DEFAULT_PACKING_BACKLOG_MAX: u64 = 16;
+
+/// An appended byte is read up to seven times until it is compacted. The rest reduces a backlog.
+const CREDIT_PER_APPENDED_BYTE: u64 = 12;
+/// More credit lapses, so that a quiet day is not followed by a long burst.
+const CREDIT_BYTES_MAX: u64 = 512 << 20;
 
 /// A pause is split into sleeps of at most this length. Between them, the scrub checks whether
 /// another thread is waiting for the turn.
@@ -112,12 +126,47 @@ impl Pace<'_> {
             return;
         }
         // The reduced rate can round down to 0, and is used as a divisor.
-        let bytes_per_second = self.update_rate(batches).max(1);
-        let duration =
-            Duration::from_micros(read_bytes.saturating_mul(1_000_000) / bytes_per_second);
-        // Start from the current time at the earliest, so that idle time does not allow a burst.
-        self.next_read_at.set(self.next_read_at.get().max(Instant::now()) + duration);
+        let duration_at =
+            |rate: u64| Duration::from_micros(read_bytes.saturating_mul(1_000_000) / rate.max(1));
+        let bytes_per_second = self.update_rate(batches);
+        let now = Instant::now();
+        // The next read is never due in the past, so that idle time does not allow a burst.
+        let next_read_at = if self.hurries(read_bytes) {
+            let Some(rate_max) = self.chosen_rate() else { return };
+            // The time of the read counts too, so that the rate is reached.
+            now.max(self.next_read_at.get() + duration_at(rate_max))
+        } else {
+            now.max(self.next_read_at.get()) + duration_at(bytes_per_second)
+        };
+        self.next_read_at.set(next_read_at);
         self.wait_until_due();
+    }
+
+    /// The rate of the scrub, if it was not left at its default.
+    fn chosen_rate(&self) -> Option<u64> {
+        let config = &self.shared.config;
+        let rate = config.scrub_bytes_per_second;
+        (config.is_scrub_rate_chosen || rate != DEFAULT_SCRUB_BYTES_PER_SECOND).then_some(rate)
+    }
+
+    /// Whether compaction cannot afford the usual pause for these bytes. That also holds for the
+    /// other jobs of its thread, which it waits for.
+    fn hurries(&self, read_bytes: u64) -> bool {
+        self.shared.due_job().is_some_and(|job| job.is_urgent() || self.spend_credit(read_bytes))
+    }
+
+    /// Returns false if the credit does not cover these bytes.
+    fn spend_credit(&self, bytes: u64) -> bool {
+        let appended_bytes = self.shared.counters.lock().batch_bytes;
+        let earned_bytes = appended_bytes.saturating_mul(CREDIT_PER_APPENDED_BYTE);
+        let lapsed_bytes = earned_bytes.saturating_sub(CREDIT_BYTES_MAX);
+        let spent = &self.shared.scrub.spent_credit_bytes;
+        let spent_bytes = spent.load(Ordering::Relaxed).max(lapsed_bytes).saturating_add(bytes);
+        let is_covered = spent_bytes <= earned_bytes;
+        if is_covered {
+            spent.store(spent_bytes, Ordering::Relaxed);
+        }
+        is_covered
     }
 
     /// Returns the bytes per second that the scrub may read now. `batches` is the log's current
@@ -125,10 +174,13 @@ impl Pace<'_> {
     fn update_rate(&self, batches: u64) -> u64 {
         let full_rate = self.shared.config.scrub_bytes_per_second;
         let is_appending = self.last_batch_count.replace(batches) != batches;
-        let waiting_for_packing = self.shared.scrub.waiting.load(Ordering::Relaxed);
-        let backlog = self.shared.segments.unprotected_count()
-            + waiting_for_packing
-            + self.shared.scrub.compaction_backlog.load(Ordering::Relaxed);
+        let mut waiting_for_packing = self.shared.scrub.waiting.load(Ordering::Relaxed);
+        if !self.shared.config.pack {
+            waiting_for_packing = waiting_for_packing.min(DEFAULT_PACKING_BACKLOG_MAX);
+        }
+        let waiting_for_compaction = self.shared.scrub.compaction_backlog.lock().segments;
+        let backlog =
+            self.shared.segments.unprotected_count() + waiting_for_packing + waiting_for_compaction;
         // On a full disk, packing frees space, so it should not be slowed down.
         if !is_appending || self.shared.lacks_space.load(Ordering::Acquire) {
             return full_rate;
@@ -171,13 +223,6 @@ impl LogShared {
         }
     }
 
-    /// Sets the number of segments that wait for compaction. Someone waits for an erasure, so that
-    /// runs at half of the full rate at least.
-    pub(crate) fn set_compaction_backlog(&self, segments: u64, is_erasure: bool) {
-        let backlog = if is_erasure { segments.max(BACKLOG_SEGMENTS / 2) } else { segments };
-        self.scrub.compaction_backlog.store(backlog, Ordering::Relaxed);
-    }
-
     /// Sleeps for the time that reading `read_bytes` takes at the scrub's rate.
     pub(crate) fn pace_scrub(
         &self,
@@ -186,5 +231,77 @@ impl LogShared {
         read_bytes: u64,
     ) {
         self.paced(segment, &**file).pace.pause(read_bytes);
+    }
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use super::*;
+    use crate::disk::sim::SimDisk;
+    use crate::log::scrub_state::ScrubJob;
+    use crate::{Config, Log};
+
+    #[derive(Debug)]
+    struct DueJob {
+        is_urgent: bool,
+    }
+
+    impl ScrubJob for DueJob {
+        fn is_due(&self) -> bool {
+            true
+        }
+
+        fn is_urgent(&self) -> bool {
+            self.is_urgent
+        }
+
+        fn run_step(&self) -> bool {
+            false
+        }
+    }
+
+    fn open(change: impl FnOnce(&mut Config)) -> Log {
+        let mut config = Config::with_segment_bytes(256 << 10);
+        change(&mut config);
+        Log::open_on(Arc::new(SimDisk::new(1)), config).unwrap().0
+    }
+
+    fn start(log: &Log, job: DueJob) -> Arc<dyn ScrubJob> {
+        let job: Arc<dyn ScrubJob> = Arc::new(job);
+        *log.shared.scrub.job.lock() = Some(Arc::downgrade(&job));
+        job
+    }
+
+    #[test]
+    fn compaction_hurries_as_far_as_appends_or_urgency_demand() {
+        let log = open(|_| ());
+        log.append(&[7; 10_000]).unwrap();
+        let pace = log.shared.pace();
+        assert!(!pace.hurries(1), "compaction has no work");
+        let _job = start(&log, DueJob { is_urgent: false });
+        assert!(pace.hurries(120_000));
+        assert!(!pace.hurries(120_000));
+        log.append(&[7; 10_000]).unwrap();
+        assert!(pace.hurries(120_000));
+        let _job = start(&log, DueJob { is_urgent: true });
+        assert!(pace.hurries(1 << 30));
+    }
+
+    #[test]
+    fn only_a_chosen_rate_limits_compaction() {
+        let rate = |log: Log| log.shared.pace().chosen_rate();
+        assert_eq!(rate(open(|_| ())), None);
+        assert_eq!(rate(open(|config| config.scrub_bytes_per_second = 5)), Some(5));
+        assert_eq!(rate(open(|config| config.is_scrub_rate_chosen = true)), Some(64 << 20));
+    }
+
+    #[test]
+    fn packing_by_default_stays_slow_while_records_are_appended() {
+        let rate = |log: Log| {
+            log.shared.scrub.waiting.store(1000, Ordering::Relaxed);
+            log.shared.pace().update_rate(u64::MAX)
+        };
+        assert_eq!(rate(open(|config| config.pack = true)), 64 << 20);
+        assert_eq!(rate(open(|config| config.packs_by_default = true)), 4 << 20);
     }
 }

@@ -193,6 +193,7 @@ impl LogShared {
         }
         self.segments
             .packable_before(end)
+            .filter(|segment| !self.is_left_to_compaction(segment))
             .find(|segment| !self.is_packing_postponed(segment, now_ms))
     }
 

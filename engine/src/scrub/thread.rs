@@ -30,8 +30,14 @@ const LIST_INTERVAL_MS: u64 = 10_000;
 /// In a long log, the interval is this long for each segment, so listing takes a constant share of
 /// the time.
 const LIST_INTERVAL_MS_PER_SEGMENT: u64 = 4;
-/// One cycle protects this many segments. The other jobs get one each: they are less urgent.
+/// One cycle protects this many segments, or one while compaction has work. The scrub and packing
+/// get one each: they are less urgent.
 const PROTECTED_PER_CYCLE: usize = 8;
+/// The steps of compaction in one cycle. A segment takes three: the check, the survey and the
+/// rewrite.
+const JOB_STEPS_PER_CYCLE: usize = 3;
+/// The same while compaction is urgent, or behind.
+const HURRIED_JOB_STEPS_PER_CYCLE: usize = 12;
 /// One cycle reads and writes at most about this many segments.
 const SEGMENTS_PER_CYCLE: usize = 2 * PROTECTED_PER_CYCLE;
 
@@ -89,7 +95,7 @@ impl LogShared {
         !self.threads.is_stopping() && self.check_health().is_ok()
     }
 
-    fn due_job(&self) -> Option<Arc<dyn ScrubJob>> {
+    pub(super) fn due_job(&self) -> Option<Arc<dyn ScrubJob>> {
         let job = self.scrub.job.lock().as_ref()?.upgrade()?;
         job.is_due().then_some(job)
     }
@@ -97,6 +103,22 @@ impl LogShared {
     /// Runs a step of the job, if one is due. Returns whether it has done anything.
     pub(super) fn run_job_step(&self) -> bool {
         self.due_job().is_some_and(|job| job.run_step())
+    }
+
+    /// Gives the job its share of a cycle. Returns whether it has done anything.
+    fn run_job_steps(&self) -> bool {
+        let Some(job) = self.due_job() else { return false };
+        let is_behind = self.scrub.compaction_backlog.lock().is_behind;
+        let steps_max = if is_behind || job.is_urgent() {
+            HURRIED_JOB_STEPS_PER_CYCLE
+        } else {
+            JOB_STEPS_PER_CYCLE
+        };
+        let mut steps = 0;
+        while steps < steps_max && self.can_scrub_continue() && job.run_step() {
+            steps += 1;
+        }
+        steps > 0
     }
 
     fn has_scrub_work(&self) -> bool {
@@ -119,9 +141,17 @@ impl LogShared {
             unprotected.extend(self.segments.unprotected());
             unprotected.retain(|segment| self.can_protect(segment));
         }
-        for segment in unprotected.drain(..unprotected.len().min(PROTECTED_PER_CYCLE)) {
-            if self.can_scrub_continue() && self.can_protect(&segment) {
-                self.scrub_segment_for(Job::Parity, &segment);
+        let mut protected_count = 0;
+        while self.can_scrub_continue()
+            && let Some(segment) = unprotected.pop_front()
+        {
+            if !self.can_protect(&segment) || self.is_left_to_compaction(&segment) {
+                continue;
+            }
+            self.scrub_segment_for(Job::Parity, &segment);
+            protected_count += 1;
+            if protected_count == PROTECTED_PER_CYCLE || self.due_job().is_some() {
+                break;
             }
         }
         if unprotected.is_empty() {
@@ -148,7 +178,11 @@ impl LogShared {
             let _ = self.estimate_packing();
         }
         let has_scrubbed = self.advance_scrub_round();
-        let has_packed = self.pack_next_segment();
+        // Packing that nobody has asked for yields to parity and to compaction.
+        let packing_yields = !self.config.pack
+            && (!unprotected.is_empty() || self.due_job().is_some())
+            && self.segments.plain_compacted().is_empty();
+        let has_packed = !packing_yields && self.pack_next_segment();
         self.report_packing();
         has_scrubbed || has_packed || !unprotected.is_empty()
     }
@@ -164,7 +198,7 @@ impl LogShared {
         // Only a privileged thread can raise its priority again, so a new one takes over.
         while self.can_scrub_continue() && compacts == self.compaction.is_on() {
             let has_more = self.is_scrubbing() && self.do_segment_work(&mut unprotected);
-            if self.run_job_step() || has_more {
+            if compacts != self.compaction.is_on() || self.run_job_steps() || has_more {
                 continue;
             }
             if !self.has_scrub_work() {

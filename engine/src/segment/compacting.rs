@@ -40,6 +40,8 @@ pub(crate) struct Estimate {
     pub(crate) new_file_bytes: u64,
     /// Living records whose death outdates the estimate.
     pub(crate) watched: WatchedRecords,
+    /// The digest of the records that were read, if the segment had none.
+    pub(crate) digest: Option<Digest>,
 }
 
 /// Reads a segment, and predicts the result of [`write_compacted`].
@@ -51,10 +53,14 @@ pub(crate) fn estimate(
 ) -> io::Result<Estimate> {
     let mut compactor = BatchCompactor::new(living, segment.header.block_bytes);
     let mut sampler = RecordSampler::default();
+    let mut digest = segment.digest().is_none().then(DigestWriter::new);
     let mut old_bytes = 0;
     let mut new_bytes = 0;
     let length_of = |batch: Option<OwnedBatch>| batch.map_or(0, |batch| used_bytes(&batch.header));
     for_each_batch(segment, source, progress, |header, batch| {
+        if let Some(digest) = &mut digest {
+            digest.add(header, batch)?;
+        }
         old_bytes += used_bytes(header);
         new_bytes += length_of(compactor.add(header, batch)?);
         sample_living(header, batch, living, &mut sampler)?;
@@ -73,6 +79,7 @@ pub(crate) fn estimate(
         file_bytes: segment.file_bytes(),
         new_file_bytes: EMPTY_FILE_BYTES + new_bytes,
         watched: sampler.finish(),
+        digest: digest.map(DigestWriter::finish),
     })
 }
 

@@ -427,3 +427,67 @@ fn segments_that_are_written_again_after_a_rollback_are_not_surveyed() {
     log.delete("doomed").unwrap();
     assert!(compact_and_close(log) >= 2);
 }
+
+/// A log whose stream `doomed` fills three segments, and was deleted just now.
+fn with_new_deletion(config: Config) -> Leader {
+    let leader = Leader::with(config);
+    leader.fill("doomed", 3);
+    leader.append(StreamAppend::to("doomed").deleting());
+    assert_eq!(leader.compact().segments_compacted, 0);
+    leader
+}
+
+#[test]
+fn a_request_ends_the_undo_window_only_of_earlier_deletions() {
+    let leader = with_new_deletion(config());
+    let end_lsn = leader.node.log().durable_lsn();
+    leader.streams.request_compaction(Lsn::MAX);
+    leader.streams.request_compaction(end_lsn);
+    assert_eq!(leader.compact().waits_for, Some(CompactionWait::Checkpoint));
+    assert!(leader.node.log().needs_checkpoint());
+    leader.checkpoint();
+    leader.fill("later", 3);
+    leader.append(StreamAppend::to("later").deleting());
+    leader.checkpoint();
+    for _ in 0..2 {
+        let status = leader.compact();
+        assert_eq!((status.compacted_lsn, status.horizon_lsn), (end_lsn, end_lsn));
+        assert_eq!((status.segments_compacted, status.backlog_segments), (3, 0));
+    }
+}
+
+#[test]
+fn a_request_is_not_fulfilled_before_the_backup_has_the_segments() {
+    let leader = with_new_deletion(config());
+    let mut holds = CompactionHolds::default();
+    holds.backup_segment = Some(2);
+    leader.node.replica.hold_compaction(holds);
+    let end_lsn = leader.node.log().durable_lsn();
+    leader.streams.request_compaction(end_lsn);
+    leader.checkpoint();
+    let status = leader.compact();
+    assert!(status.segments_compacted == 1 && status.compacted_lsn < end_lsn, "{status:?}");
+    leader.node.replica.hold_compaction(CompactionHolds::default());
+    assert_eq!(leader.compact().compacted_lsn, end_lsn);
+}
+
+#[test]
+fn a_nearly_full_disk_gives_up_the_undo_window() {
+    let leader = with_new_deletion(config());
+    leader.checkpoint();
+    leader.node.disk.set_free_bytes(Some(8 * SEGMENT_BYTES));
+    assert_eq!(leader.compact().segments_compacted, 0);
+    leader.node.disk.set_free_bytes(Some(3 * SEGMENT_BYTES));
+    assert_eq!(leader.compact().segments_compacted, 3);
+}
+
+#[test]
+fn a_new_segment_gets_no_parity_just_before_it_is_compacted() {
+    let mut config = config();
+    config.parity = true;
+    config.scrub_bytes_per_second = 0;
+    let leader = Leader::with_old_deletion(config);
+    assert_eq!(leader.compact().segments_compacted, 3);
+    // The first segment is older than the open table of streams.
+    assert!(leader.node.log().stats().segments_protected <= 1);
+}

@@ -154,6 +154,8 @@ lenient! {
         pub erased_lsn: Option<u64>,
         pub segments_done: Option<u64>,
         pub segments_total: Option<u64>,
+        pub backlog_segments: Option<u64>,
+        pub falls_behind: Option<bool>,
         pub segments_compacted: Option<u64>,
         pub written_bytes: Option<u64>,
         pub freed_bytes: Option<u64>,

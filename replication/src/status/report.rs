@@ -307,6 +307,8 @@ fn compaction_to_json(compaction: &CompactionStatus) -> Value {
         "erased_lsn": compaction.erased_lsn.get(),
         "segments_done": compaction.segments_done,
         "segments_total": compaction.segments_total,
+        "backlog_segments": compaction.backlog_segments,
+        "falls_behind": compaction.falls_behind,
         "segments_compacted": compaction.segments_compacted,
         "written_bytes": compaction.written_bytes,
         "freed_bytes": compaction.freed_bytes,

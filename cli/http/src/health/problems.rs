@@ -35,6 +35,8 @@ pub enum Kind {
     PackingFails,
     /// Compaction cannot continue without an operator.
     CompactionFails,
+    /// The backlog of compaction grows.
+    CompactionBehind,
     /// A background job is due, but makes no progress.
     JobOverdue,
     /// Every round of a background job has errors.
@@ -71,6 +73,7 @@ impl Kind {
         Kind::BackupDamaged,
         Kind::PackingFails,
         Kind::CompactionFails,
+        Kind::CompactionBehind,
         Kind::JobOverdue,
         Kind::JobFails,
         Kind::ExpiryPaused,
@@ -95,6 +98,7 @@ impl Kind {
             Kind::BackupDamaged => "backup_damaged",
             Kind::PackingFails => "packing_fails",
             Kind::CompactionFails => "compaction_fails",
+            Kind::CompactionBehind => "compaction_behind",
             Kind::JobOverdue => "job_overdue",
             Kind::JobFails => "job_fails",
             Kind::ExpiryPaused => "expiry_paused",
@@ -255,6 +259,15 @@ impl Checker<'_> {
             self.add(Kind::CompactionFails, &format!("cannot turn compaction on: {reason}"));
         }
         let Some(compaction) = &status.compaction else { return };
+        if compaction.falls_behind == Some(true) {
+            let text = format!(
+                "compaction does not keep up with the appends: its backlog has grown to {} \
+                 segments. Raise or remove `scrub_bytes_per_second` if it is set, or else lower \
+                 the load",
+                or_null(compaction.backlog_segments)
+            );
+            self.add(Kind::CompactionBehind, &text);
+        }
         if let Some("table_differs" | "space" | "failure") = compaction.waits_for.as_deref()
             && let Some(reason) = compaction.waits_because.as_deref()
         {
@@ -389,7 +402,8 @@ mod tests {
             "mismatches": [{"segment": 3}], "backup": {"error": "no bucket", "damage": "x is missing"},
             "archive": {"error": "no space"}, "followers": [{"node_id": 2, "connected": false}],
             "jobs": [{"name": "scrub", "overdue": true}, {"name": "index", "failing": true}],
-            "compaction": {"waits_for": "space", "waits_because": "the disk is full"},
+            "compaction": {"waits_for": "space", "waits_because": "the disk is full",
+                "falls_behind": true},
             "streams": {"expiry_paused_because": "restored", "overruled": ["too short"],
                 "held_back_because": "an old record"}})
     }

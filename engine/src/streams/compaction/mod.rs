@@ -8,8 +8,8 @@
 //!
 //! Invariants
 //!  COMPACTION-1. Only what is dead in a checkpoint of committed records is removed.
-//!  COMPACTION-2. A deletion can be undone for `undo_seconds`, unless the disk is full or an
-//!      erasure was requested.
+//!  COMPACTION-2. A deletion can be undone for `undo_seconds`, unless the disk is nearly full, or
+//!      an operator has requested an erasure or a compaction.
 //!  COMPACTION-3. A consumer of the whole log misses no record.
 //!
 //! Bounds: the living records of one checkpoint, and a second table while that is checked. Nothing
@@ -18,6 +18,7 @@
 //! Crash: only the horizon, the erased LSN and the surveyed segments are stored. The next open
 //! begins a new round.
 
+mod backlog;
 mod check;
 mod consumer_listing;
 mod later;
@@ -33,6 +34,7 @@ mod surveyed;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use self::backlog::BacklogTrend;
 use self::later::LaterScope;
 use self::planning::{History, ROUND_INTERVAL_MS};
 pub(super) use self::requests::TableInputs;
@@ -42,7 +44,7 @@ use crate::Lsn;
 use crate::events::event;
 use crate::format::living::LivingRecords;
 use crate::jobs::Job;
-use crate::log::scrub_state::ScrubJob;
+use crate::log::scrub_state::{CompactionBacklog, ScrubJob};
 use crate::log::shared::LogShared;
 use crate::read::View;
 use crate::streams::shared::Streams;
@@ -72,6 +74,8 @@ pub(super) struct Compactor {
     for_index: Mutex<Option<LivingRecords>>,
     /// When the next step is due, on the clock of `Disk::elapsed_ms`.
     due_ms: AtomicU64,
+    /// The segments from this number on are sealed by this process.
+    first_new_segment: u64,
 }
 
 /// What compaction is told about the streams.
@@ -82,6 +86,9 @@ struct Inputs {
     /// The newest checkpoint whose deletions can no longer be undone; 0 if there is none.
     undo_checkpoint_lsn: Lsn,
     is_disk_full: bool,
+    is_nearly_full: bool,
+    /// An operator wants the space of what was dead at this LSN now; 0 if none does.
+    requested_lsn: Lsn,
     /// Whether a repair has discarded records, and no operator has accepted that loss.
     has_loss: bool,
     /// The name and the position of the slowest consumer of the whole log.
@@ -94,6 +101,7 @@ struct Inputs {
 struct Work {
     round: Option<Round>,
     history: History,
+    trend: BacklogTrend,
     /// What the rounds by a later checkpoint have finished.
     later_done: LaterScope,
     /// Why the erasure that is due cannot go on.
@@ -120,6 +128,7 @@ impl Compactor {
             status: Mutex::default(),
             for_index: Mutex::default(),
             due_ms: AtomicU64::new(u64::MAX),
+            first_new_segment: shared.segments.last().map_or(0, |last| last.number()) + 1,
         });
         let job: Weak<Compactor> = Arc::downgrade(&compactor);
         *shared.scrub.job.lock() = Some(job);
@@ -130,8 +139,14 @@ impl Compactor {
     /// Changes the inputs, and makes a step due if that may allow a round.
     fn change_inputs(&self, change: impl FnOnce(&mut Inputs)) {
         let mut inputs = self.inputs.lock();
-        let triggers =
-            |inputs: &Inputs| (inputs.erase_lsn, inputs.undo_checkpoint_lsn, inputs.is_disk_full);
+        let triggers = |inputs: &Inputs| {
+            (
+                inputs.erase_lsn,
+                inputs.undo_checkpoint_lsn,
+                inputs.is_disk_full,
+                inputs.requested_lsn,
+            )
+        };
         let before = triggers(&inputs);
         change(&mut inputs);
         let is_changed = before != triggers(&inputs);
@@ -192,12 +207,13 @@ impl Compactor {
                 self.plan(&mut work, &inputs)
             }
         };
-        self.publish_progress(work.round.as_ref());
+        self.publish_progress(&mut work);
         if result == Ok(true) {
             self.status.lock().waits_for.clone_from(&work.erasure_wait);
             self.due_ms.store(0, Ordering::SeqCst);
             return true;
         }
+        self.publish_backlog(CompactionBacklog::default(), &mut work.trend);
         self.shared.horizon.pin_checkpoint(Lsn::NONE);
         self.pause(work.erasure_wait.clone(), result.err());
         // Inputs that have changed during the step may have made the next one due.
@@ -274,6 +290,10 @@ impl Compactor {
             return later.finish(&round, work);
         }
         work.history.handle_finished(&round);
+        let compacted_lsn = self.compacted_lsn(&work.history, &round);
+        let mut status = self.status.lock();
+        status.compacted_lsn = status.compacted_lsn.max(compacted_lsn);
+        drop(status);
         if matches!(round.purpose, Purpose::Erasure(_)) && round.obstacle.is_none() {
             self.streams.erase_from_index(&round.living.records).map_err(failure)?;
         }
@@ -293,10 +313,26 @@ impl Compactor {
         Ok(true)
     }
 
-    fn publish_progress(&self, round: Option<&Round>) {
+    fn publish_backlog(&self, backlog: CompactionBacklog, trend: &mut BacklogTrend) {
+        let segments = backlog.segments;
+        *self.shared.scrub.compaction_backlog.lock() = backlog;
+        if segments == 0 || self.pending_request().is_some() || self.pending_erasure().is_some() {
+            // What an operator asks for is no sign of too much load.
+            *trend = BacklogTrend::default();
+        }
+        let now_ms = self.shared.disk.elapsed_ms();
+        let mut status = self.status.lock();
+        status.backlog_segments = segments;
+        status.falls_behind = segments > 0 && trend.handle_backlog(segments, now_ms);
+    }
+
+    fn publish_progress(&self, work: &mut Work) {
+        let round = work.round.as_ref();
         let left = round.map_or(0, Round::segments_left);
-        let is_erasure = round.is_some_and(|round| matches!(round.purpose, Purpose::Erasure(_)));
-        self.shared.set_compaction_backlog(left, is_erasure);
+        // Between two rounds, the backlog stays until the next step has planned or paused.
+        if let Some(round) = round {
+            self.publish_backlog(self.backlog(round), &mut work.trend);
+        }
         let mut status = self.status.lock();
         if round.is_none() {
             status.segments_total = 0;
@@ -358,6 +394,13 @@ fn pause_ms_for(wait: Option<&CompactionWait>) -> u64 {
 impl ScrubJob for Compactor {
     fn is_due(&self) -> bool {
         self.shared.disk.elapsed_ms() >= self.due_ms.load(Ordering::SeqCst)
+    }
+
+    fn is_urgent(&self) -> bool {
+        let inputs = self.inputs.lock();
+        let lacks_space = inputs.is_disk_full || inputs.is_nearly_full;
+        drop(inputs);
+        lacks_space || self.pending_request().is_some() || self.pending_erasure().is_some()
     }
 
     fn run_step(&self) -> bool {

@@ -3,7 +3,8 @@
 //!
 //! A routine round is due daily, and sooner when the newly dead bytes reach half of the living
 //! ones. So the disk holds about twice the living bytes, and reading the segments again costs a
-//! constant share of the appends.
+//! constant share of the appends. It is also due when they reach a quarter of the free space, and
+//! on request.
 
 use std::sync::atomic::Ordering;
 
@@ -117,6 +118,10 @@ impl Compactor {
         let horizon_lsn = self.shared.horizon_lsn();
         let usable = horizon_lsn..=undo_lsn.max(horizon_lsn);
         let lsn = self.usable_checkpoints().into_iter().find(|lsn| usable.contains(lsn));
+        let requested_lsn = self.pending_request();
+        if lsn < requested_lsn && !self.shared.lacks_space.load(Ordering::Acquire) {
+            return Err(CompactionWait::Checkpoint);
+        }
         let lsn = lsn.ok_or(CompactionWait::UndoWindow)?;
         let read_living = || self.living_at(lsn)?.ok_or(CompactionWait::UndoWindow);
         if self.shared.lacks_space.load(Ordering::Acquire) {
@@ -135,11 +140,13 @@ impl Compactor {
 
         let now_ms = self.shared.disk.elapsed_ms();
         let recent = history.last.filter(|last| now_ms < last.started_ms + ROUND_INTERVAL_MS);
+        let recent = recent.filter(|last| Some(last.checkpoint_lsn) >= requested_lsn);
         let is_known =
             recent.is_some_and(|last| lsn == last.checkpoint_lsn.max(history.dismissed_lsn));
         if !is_known {
             let living = read_living()?;
-            if recent.is_none_or(|last| self.newly_dead_bytes(last, &living) >= living.bytes / 2) {
+            let due_bytes = (living.bytes / 2).min(self.shared.free_disk_bytes() / 4);
+            if recent.is_none_or(|last| self.newly_dead_bytes(last, &living) >= due_bytes) {
                 let living_bytes = living.bytes;
                 history.last =
                     Some(LastRound { checkpoint_lsn: lsn, living_bytes, started_ms: now_ms });
@@ -156,6 +163,21 @@ impl Compactor {
         let Some(obstacle) = &history.obstacle else { return Ok(None) };
         let segments = self.segments_within(self.resume(obstacle, Purpose::Routine)?, lsn);
         Ok(Some(Round::new(Purpose::Routine, read_living()?, segments)))
+    }
+
+    /// The LSN up to which a round that has ended has left out no segment and no deletion.
+    pub(super) fn compacted_lsn(&self, history: &History, round: &Round) -> Lsn {
+        match (round.purpose, &round.obstacle) {
+            (Purpose::Routine, obstacle) => {
+                // The first segments of a resumed round were judged by this checkpoint.
+                let lsn = history.last.map_or(Lsn::NONE, |last| last.checkpoint_lsn);
+                let Some(obstacle) = obstacle else { return lsn };
+                let segment = self.shared.segments.get(obstacle.segment);
+                segment.map_or(Lsn::NONE, |segment| lsn.min(segment.header.base_lsn))
+            }
+            (Purpose::FullDisk, None) => round.checkpoint_lsn(),
+            _ => Lsn::NONE,
+        }
     }
 
     /// The segment at which a round goes on. Fails if it is still held back.
@@ -219,7 +241,13 @@ impl Compactor {
             }
             Some(_) => {}
         }
-        if self.shared.digest_of_intact(segment).is_some() {
+        // No file has a digest of a new segment that this process does not know. The survey
+        // computes one, so that a segment gets no parity just before it is replaced.
+        let is_new = number >= self.first_new_segment
+            && segment.packed_bytes().is_none()
+            && !segment.extent().is_compacted()
+            && self.shared.scrub.fault_of(number).is_none();
+        if is_new || self.shared.digest_of_intact(segment).is_some() {
             return None;
         }
         Some(match self.shared.scrub.fault_of(number) {

@@ -14,7 +14,8 @@ pub(in crate::streams) struct TableInputs {
 }
 
 impl Compactor {
-    /// Stores the inputs. Returns the LSN that a checkpoint has to reach for an erasure, or 0.
+    /// Stores the inputs. Returns the LSN that a checkpoint has to reach for an erasure or a
+    /// request, or 0.
     pub(in crate::streams) fn feed(&self, table: TableInputs) -> Lsn {
         let TableInputs { erase_lsn, has_loss, slowest_consumer } = table;
         let shared = &*self.shared;
@@ -27,7 +28,29 @@ impl Compactor {
         });
         let end_lsn = self.pending_erasure();
         let segments_end = end_lsn.and_then(|lsn| self.erasure_segments_end(lsn));
-        segments_end.map_or(Lsn::NONE, Lsn::next)
+        segments_end.map(Lsn::next).max(self.pending_request()).unwrap_or(Lsn::NONE)
+    }
+
+    /// Asks for a round by a checkpoint that reaches `end_lsn`, whatever the undo window is. Has no
+    /// effect until that LSN is committed, nor while compaction is off or paused.
+    pub(in crate::streams) fn request(&self, end_lsn: Lsn) {
+        let compacts = self.shared.compaction.is_on() && self.shared.config.compact != Some(false);
+        if compacts && end_lsn <= self.committed_lsn() {
+            self.change_inputs(|inputs| inputs.requested_lsn = inputs.requested_lsn.max(end_lsn));
+        }
+    }
+
+    /// The `end_lsn` of the request that is not fulfilled yet, if there is one.
+    pub(in crate::streams) fn pending_request(&self) -> Option<Lsn> {
+        let end_lsn = self.inputs.lock().requested_lsn;
+        (end_lsn > self.status.lock().compacted_lsn).then_some(end_lsn)
+    }
+
+    /// Asks the disk whether it is nearly full, and returns that.
+    pub(in crate::streams) fn check_nearly_full(&self) -> bool {
+        let is_nearly_full = self.shared.is_nearly_full();
+        self.inputs.lock().is_nearly_full = is_nearly_full;
+        is_nearly_full
     }
 
     /// Tells compaction the newest checkpoint whose deletions can no longer be undone.

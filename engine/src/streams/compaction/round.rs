@@ -129,6 +129,12 @@ impl Round {
         (self.unread.len() + self.chosen.len()) as u64
     }
 
+    /// The number of the segment that is next, as far as the round goes in order.
+    pub(super) fn next_segment(&self) -> Option<u64> {
+        let next = self.chosen.last().map(|(_, segment)| segment).or(self.unread.front());
+        next.map(|segment| segment.number())
+    }
+
     /// Does the next step. Returns false if there was none left.
     ///
     /// # Errors
@@ -253,7 +259,7 @@ impl Round {
         assert!(self.is_worthwhile(&estimate), "ROUND-2: the new file would gain too little");
         // The horizon can change at any moment, so `compact_segment` checks ROUND-1 under its lock.
         let old_bytes = segment.file_bytes();
-        match shared.compact_segment(segment, &self.living.records) {
+        match shared.compact_segment(segment, &self.living.records, &estimate) {
             Ok(()) => {
                 count(&mut compactor.status.lock(), old_bytes, segment.file_bytes());
                 let number = segment.number();

@@ -21,12 +21,20 @@ pub struct CompactionStatus {
     pub segments_done: u64,
     /// The number of segments in the current round; 0 between two rounds.
     pub segments_total: u64,
+    /// The number of segments that wait, in the current round or behind it.
+    pub backlog_segments: u64,
+    /// Whether that number has grown although compaction works, and has stayed so for a minute.
+    pub falls_behind: bool,
     /// The number of segment files that were rewritten since the log was opened.
     pub segments_compacted: u64,
     /// The length of these new files.
     pub written_bytes: u64,
     /// How much shorter they are than the old ones.
     pub freed_bytes: u64,
+    /// Since the log was opened, a round has judged all segments that end at or before this LSN, by
+    /// a checkpoint that reaches it.
+    #[doc(hidden)]
+    pub compacted_lsn: Lsn,
     /// What keeps compaction from going on.
     pub waits_for: Option<CompactionWait>,
 }
@@ -39,7 +47,7 @@ pub enum CompactionWait {
     Paused,
     /// No checkpoint is older than [`Config::undo_seconds`](crate::Config::undo_seconds).
     UndoWindow,
-    /// An erasure needs a new checkpoint.
+    /// An erasure, or a compaction on request, needs a new checkpoint.
     Checkpoint,
     /// An erasure needs the segment that is still appended to.
     ActiveSegment,

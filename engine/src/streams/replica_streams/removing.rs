@@ -51,6 +51,14 @@ impl ReplicaStreams {
         self.compactor.status()
     }
 
+    /// Gives up the undo window of what was dead at `end_lsn`, and compacts without pauses. The
+    /// request is not stored, so repeat it until [`CompactionStatus::compacted_lsn`] has reached
+    /// `end_lsn`. It has no effect while compaction is off or paused. Does not wait for the disk.
+    #[doc(hidden)]
+    pub fn request_compaction(&self, end_lsn: Lsn) {
+        self.compactor.request(end_lsn);
+    }
+
     /// Whether [`Config::compact`](crate::Config::compact) asks for compaction, and the log does
     /// not have it yet. A leader then appends
     /// [`StreamAppend::compacting`](crate::streams::StreamAppend::compacting).

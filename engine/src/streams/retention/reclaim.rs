@@ -2,9 +2,9 @@
 //!
 //! The work is done in periodic passes. A *plain* record is one that belongs to no stream. A
 //! deletion can be undone for [`Config::undo_seconds`](crate::Config::undo_seconds), so a record
-//! counts as dead only if a checkpoint older than that shows it as removed. If the disk is full,
-//! the newest checkpoint is used instead. Consumers of the log, other replicas and the backup keep
-//! the records that they need.
+//! counts as dead only if a checkpoint older than that shows it as removed. If the disk is full, or
+//! nearly full with compaction on, the newest checkpoint is used instead. Consumers of the log,
+//! other replicas and the backup keep the records that they need.
 //!
 //! Invariants, with tests in tests/streams/dead_front.rs
 //!  RECLAIM-1. A truncation to any moment within `undo_seconds` brings back all streams of that
@@ -49,6 +49,8 @@ use crate::{Lsn, LsnRange};
 const INTERVAL_MIN_MS: u64 = 1000;
 /// The longest time between two passes.
 const INTERVAL_MAX_MS: u64 = 60_000;
+/// The shortest time between two checks of the free space.
+const SPACE_CHECK_INTERVAL_MS: u64 = 100;
 /// One pass reads this many bytes of batches.
 const SCAN_BYTES_MAX: u64 = 16 << 20;
 /// The pause after a pass is at least this many times as long as the pass.
@@ -62,10 +64,13 @@ const CHECKPOINTS_PER_UNDO_WINDOW: u64 = 24;
 #[derive(Debug, Default)]
 pub(in crate::streams) struct ReclaimState {
     last_pass: LastPass,
+    /// When the free space is checked next.
+    space_check_ms: u64,
+    is_nearly_full: bool,
     /// Measures `undo_seconds` without the wall clock, which may have been wrong for old records.
     sample: EndSample,
     /// Deletions before this LSN can no longer be undone, whatever their timestamps are: the disk
-    /// was full, or a sample has become old enough.
+    /// was short of space, an operator has asked for space, or a sample has become old enough.
     irreversible_lsn: Lsn,
     /// Deletions from this LSN on can still be undone, as of the last pass.
     undo_lsn: Lsn,
@@ -148,8 +153,14 @@ impl StreamRetention {
         let _guard = shared.poison_on_panic();
         let mut state = self.reclaim.lock();
         let now_ms = shared.disk.elapsed_ms();
+        if now_ms >= state.space_check_ms {
+            state.space_check_ms = now_ms + SPACE_CHECK_INTERVAL_MS;
+            state.is_nearly_full = self.compactor.check_nearly_full();
+        }
         let fixed_pause_ms = if state.last_pass.made_progress {
             0
+        } else if state.is_nearly_full || self.compactor.pending_request().is_some() {
+            INTERVAL_MIN_MS
         } else {
             checkpoint_interval_ms.clamp(INTERVAL_MIN_MS, INTERVAL_MAX_MS)
         };
@@ -344,7 +355,12 @@ impl StreamRetention {
             state.sample =
                 EndSample { end_lsn: self.streams.committed_lsn(), time_ms: pass.now_ms };
         }
-        if pass.is_disk_full
+        if let Some(end_lsn) = self.compactor.pending_request()
+            && let Some(oldest_lsn) = checkpoints.iter().rfind(|lsn| **lsn >= end_lsn)
+        {
+            state.irreversible_lsn = state.irreversible_lsn.max(*oldest_lsn);
+        }
+        if (pass.is_disk_full || state.is_nearly_full)
             && let Some(checkpoint_lsn) = newest_checkpoint
         {
             state.irreversible_lsn = state.irreversible_lsn.max(checkpoint_lsn);

@@ -223,6 +223,11 @@ pub(super) const LOG_METRICS: &[Metric<ParsedStatus>] = &[
         help: "Number of segments that the current round of compaction has finished.",
     },
     Metric {
+        name: "compaction_backlog_segments",
+        source: Number(|log| log.compaction.as_ref()?.backlog_segments),
+        help: "Number of segments that wait for compaction, in the current round or behind it.",
+    },
+    Metric {
         name: "compaction_segments_total",
         source: Number(|log| log.compaction.as_ref()?.segments_compacted),
         help: "Segment files that compaction has rewritten.",
