@@ -37,6 +37,8 @@ pub use crate::text_file::{decode_text, describe_lookalike, is_utf16};
 #[doc(inline)]
 pub use crate::transport::Limits;
 #[doc(inline)]
+pub use crate::wire::compaction::{CompactionStart, CompactionState, NodeCompaction};
+#[doc(inline)]
 pub use crate::wire::frame::{FRAME_BYTES_MAX, MEMBERS_MAX};
 #[doc(inline)]
 pub use crate::wire::fuzzing::{normalize_json_request, reencode_request, reencode_response};

@@ -6,26 +6,43 @@ use clap::Args as ClapArgs;
 
 use super::backup::UrlParser;
 use super::examples;
-use super::location::{Directory, Target};
+use super::location::{Target, prefer_directory_variable};
 use super::units::seconds;
 
-/// Free the disk space of deleted records anywhere in a log directory.
+/// Free the disk space of deleted records anywhere in a log.
 ///
-/// Rewrites old segments without the records of streams that were deleted, expired or trimmed at
-/// least --undo-seconds ago. A segment is rewritten if that frees a third of its file. For the
-/// directory of a server, use `serve --compact on`.
+/// Rewrites old segments without the records of streams that were deleted, expired or trimmed. A
+/// segment is rewritten if that frees a third of its file. Readers of the whole log then meet gaps.
+///
+/// With --server, every node does that now, in all logs or that of --log, and no earlier deletion
+/// can be undone afterwards. The backup keeps its restore points. Without --confirm, nothing
+/// changes. The exit code is 0 only if all nodes have finished.
+///
+/// With --dir, the records must have been dead for --undo-seconds, and the directory must not
+/// belong to a server.
 ///
 /// There is no way back: compaction stays on for this log, older versions can no longer open or
 /// back up the log, and `rollback` cannot go back to the compacted records.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment, after_help = examples::COMPACT)]
+#[command(verbatim_doc_comment, after_help = examples::COMPACT, mut_args(prefer_directory_variable))]
 pub(crate) struct CompactArgs {
     #[command(flatten)]
-    pub(crate) directory: Directory,
+    pub(crate) target: Target,
     /// How long deleted and expired records stay on disk, so that `rollback` can bring them back.
-    /// Use the value of the program that owns the log.
+    /// Use the value of the program that owns the log. Only with --dir.
     #[arg(long, value_name = "SECONDS", default_value = "1d", value_parser = seconds(0..=u64::MAX))]
     pub(crate) undo_seconds: u64,
+    /// How long to wait for a node or a backup that makes no progress.
+    #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds(1..=86_400))]
+    pub(crate) timeout: u64,
+    /// Turn compaction on although the servers' backup lags or fails. A full disk then removes dead
+    /// records that the backup has not copied.
+    #[arg(long)]
+    pub(crate) skip_backup: bool,
+    /// Compact on the servers. Without this flag, --server only explains the cost, and exits with
+    /// code 1.
+    #[arg(long)]
+    pub(crate) confirm: bool,
 }
 
 /// Show what fills the disk, and how to get space back.

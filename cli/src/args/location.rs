@@ -21,7 +21,7 @@ use super::values::Format;
 pub(super) const DEFAULT_ADDRESS: &str = "127.0.0.1:7400";
 
 /// Flags that need `--dir`.
-const DIRECTORY_FLAGS: [&str; 8] = [
+const DIRECTORY_FLAGS: [&str; 9] = [
     "backend",
     "force",
     "level_max",
@@ -30,6 +30,7 @@ const DIRECTORY_FLAGS: [&str; 8] = [
     "retain_seconds",
     "salvage",
     "segment_bytes",
+    "undo_seconds",
 ];
 
 /// Flags that need `--server`.
@@ -72,6 +73,13 @@ pub(super) fn require_servers(arg: Arg) -> Arg {
 /// Makes `--server` default to this machine. For use with clap's `mut_args`.
 pub(super) fn default_to_local_server(arg: Arg) -> Arg {
     if arg.get_id() == "servers" { arg.default_value(DEFAULT_ADDRESS) } else { arg }
+}
+
+/// Lets `CAIRNLOG_DIR` win over `CAIRNLOG_SERVER`, for a command that was released without
+/// `--server`. For use with clap's `mut_args`.
+pub(super) fn prefer_directory_variable(arg: Arg) -> Arg {
+    let is_overruled = arg.get_id() == "servers" && std::env::var_os("CAIRNLOG_DIR").is_some();
+    if is_overruled { arg.env(None::<&'static str>) } else { arg }
 }
 
 /// The flags, before they are checked against each other.

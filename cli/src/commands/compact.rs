@@ -1,5 +1,8 @@
-//! `compact`: rewrite the old segments of a directory without their dead records.
+//! `compact`: rewrite the old segments of a log without their dead records.
 
+mod servers;
+
+use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
@@ -9,7 +12,7 @@ use serde_json::json;
 
 use super::open;
 use super::server_logs::{LeftOut, report_uncovered_logs};
-use crate::args::CompactArgs;
+use crate::args::{CompactArgs, Location};
 use crate::exit::Failure;
 use crate::output::{self, escape_controls, print_message};
 use crate::progress::Progress;
@@ -17,11 +20,17 @@ use crate::progress::Progress;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) fn run(args: &CompactArgs) -> Result<(), Failure> {
-    let directory = &*args.directory.path;
+    match &args.target.location {
+        Location::Directory(directory) => compact_directory(args, directory),
+        Location::Servers(cluster) => servers::run(args, cluster),
+    }
+}
+
+fn compact_directory(args: &CompactArgs, directory: &Path) -> Result<(), Failure> {
     let Some(log) = open::stream_log_to_compact(directory, args.undo_seconds)? else {
         return Err(format!(
             "cannot compact {}: the directory belongs to a server, which compacts while it runs. \
-             Start it with `--compact on`",
+             Start it with `--compact on`, or use `cairnlog compact --server`",
             directory.display()
         )
         .into());
@@ -77,7 +86,7 @@ fn print_result(
         "waits_for": wait.map(CompactionWait::name),
         "waits_because": wait.map(ToString::to_string),
     });
-    output::print_as(args.directory.format, &escape_controls(&text), &json)
+    output::print_as(args.target.format, &escape_controls(&text), &json)
 }
 
 /// Runs `work`, and meanwhile shows how many segments of the log are compacted.

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
+
 use super::error::ClientError;
 use super::handle::Client;
 use super::streams::decode_json;
@@ -59,7 +61,7 @@ impl Client {
         copies: Copies,
     ) -> Result<NodeErasure, ClientError> {
         let request = JsonRequest::NodeErasure { node_id: None, end_lsn, copies };
-        self.request_node_erasure(server, &request).await
+        self.request_from_node(server, &request).await
     }
 
     /// The names of up to 100 branches in this client's log that keep the name and records of a
@@ -80,11 +82,11 @@ impl Client {
         self.request_about_streams(&JsonRequest::BranchesKeeping { stream: None }).await
     }
 
-    pub(crate) async fn request_node_erasure(
+    pub(crate) async fn request_from_node<T: DeserializeOwned>(
         &self,
         server: &str,
         request: &JsonRequest,
-    ) -> Result<NodeErasure, ClientError> {
+    ) -> Result<T, ClientError> {
         let response =
             self.cluster.request_from_server(server, &Request::json(request.clone())).await;
         response.and_then(decode_json).map_err(ClientError::into_not_done)

@@ -10,7 +10,7 @@
 //! | `append`, `appender` | single appends, and pipelines of appends |
 //! | `reader`, `read_lane`, `time_search` | reads of a log, by LSN or by time |
 //! | `streams`, `stream_reader`, `claims` | calls about streams |
-//! | `erasure` | erases dead records on all nodes |
+//! | `compaction`, `erasure` | remove dead records on all nodes |
 //! | `usage` | asks a node what fills its disks |
 //! | `logs` | finds the log that has a stream |
 //! | `retry`, `window`, `cursor` | decisions without I/O: retries, appends in flight, reading |
@@ -30,6 +30,7 @@ pub(crate) mod append;
 pub(crate) mod appender;
 pub(crate) mod claims;
 mod cluster;
+mod compaction;
 mod cursor;
 mod erasure;
 pub(crate) mod error;

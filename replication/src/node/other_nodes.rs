@@ -11,7 +11,6 @@ use cairnlog_engine::streams::StreamError;
 use super::LocalNode;
 use crate::status::parsed::ParsedStatus;
 use crate::wire::claims::ClaimsPage;
-use crate::wire::erasure::NodeErasure;
 use crate::wire::json::JsonRequest;
 use crate::wire::request::Outcome;
 
@@ -37,13 +36,13 @@ pub(crate) trait OtherNodes: Any + Send + Sync {
         skip: usize,
     ) -> Reply<'a, ClaimsPage>;
 
-    /// Sends an [`JsonRequest::NodeErasure`] to the node at this address.
-    fn erasure_of<'a>(
+    /// Sends a request about its own files to the node at this address.
+    fn request<'a>(
         &self,
         node: &'a Arc<LocalNode>,
         address: &'a str,
         request: JsonRequest,
-    ) -> Reply<'a, NodeErasure>;
+    ) -> Reply<'a, serde_json::Value>;
 }
 
 /// Why a request to another node has no result.

@@ -21,7 +21,6 @@ use crate::client::options::ClientConfig;
 use crate::node::other_nodes::{OtherNodes, RemoteError, Reply};
 use crate::node::{CommittedLogs, LocalNode};
 use crate::wire::claims::ClaimsPage;
-use crate::wire::erasure::NodeErasure;
 use crate::wire::json::JsonRequest;
 
 /// The time limit for a request to other nodes, including changes of the leader.
@@ -64,13 +63,13 @@ impl OtherNodes for NodeClient {
         Box::pin(async move { Ok(node.client().fetch_claims(address, epoch, skip).await?) })
     }
 
-    fn erasure_of<'a>(
+    fn request<'a>(
         &self,
         node: &'a Arc<LocalNode>,
         address: &'a str,
         request: JsonRequest,
-    ) -> Reply<'a, NodeErasure> {
-        Box::pin(async move { Ok(node.client().request_node_erasure(address, &request).await?) })
+    ) -> Reply<'a, serde_json::Value> {
+        Box::pin(async move { Ok(node.client().request_from_node(address, &request).await?) })
     }
 }
 

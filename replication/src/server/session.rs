@@ -348,6 +348,15 @@ async fn serve_json(
             run(sender, log.pass_claims(Epoch::new(epoch), skip)).await
         }
 
+        JsonRequest::StartCompaction { backup_lsn } => {
+            run(sender, log.start_compaction(backup_lsn)).await
+        }
+        JsonRequest::LogCompaction { end_lsn } => {
+            run(sender, log.log_compaction(&process.node, end_lsn)).await
+        }
+        JsonRequest::NodeCompaction { node_id, end_lsn } => {
+            Ok(json_response(log.check_node_id(node_id).map(|()| log.own_compaction(end_lsn))))
+        }
         JsonRequest::StartErasure { dead_for_ms } => {
             run(sender, log.start_erasure(Duration::from_millis(dead_for_ms))).await
         }

@@ -117,6 +117,14 @@ pub(crate) enum JsonRequest {
     /// To any node, on a connection for log 1: measures one of its logs, or all. The response is a
     /// `DiskUsage`.
     DiskUsage { query: UsageQuery, log: Option<u32> },
+
+    /// To the leader: turns compaction on, once the backup has reached `backup_lsn`, or by default
+    /// the newest segment. The response is a `CompactionStart`.
+    StartCompaction { backup_lsn: Option<Lsn> },
+    /// To the leader, which asks all nodes. The response is a list of `NodeCompaction`.
+    LogCompaction { end_lsn: Lsn },
+    /// To this node: frees what was dead at `end_lsn` now. The response is a `NodeCompaction`.
+    NodeCompaction { node_id: u64, end_lsn: Lsn },
 }
 
 /// The JSON text of a frame, and the request that it contains. Any text is a valid body.

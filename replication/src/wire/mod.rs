@@ -8,6 +8,7 @@
 #![cfg_attr(not(feature = "server"), allow(dead_code, reason = "only a node encodes responses"))]
 
 pub(crate) mod claims;
+pub(crate) mod compaction;
 pub(crate) mod envelopes;
 pub(crate) mod erasure;
 pub mod frame;

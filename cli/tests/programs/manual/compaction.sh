@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The example of cli/docs/compaction.md, on a single server from the Debian package.
+# The examples of cli/docs/compaction.md, on a single server from the Debian package.
 
 # shellcheck source=cli/tests/programs/manual/package.sh
 source "$CLONE/cli/tests/programs/manual/package.sh"
@@ -10,6 +10,8 @@ eventually cairnlog ready
 server=(--server 127.0.0.1:7400)
 echo stays | cairnlog append "${server[@]}" --stream customers/41 --create
 echo goes | cairnlog append "${server[@]}" --stream customers/42 --create
+run free-space-now
+prints free-space-now 'done$'
 run erase-a-customer
 equal "$(cairnlog read "${server[@]}" --stream customers/41)" stays
 equal "$(cairnlog read "${server[@]}" | grep -c 'goes\|customers/42')" 0

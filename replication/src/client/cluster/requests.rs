@@ -223,6 +223,9 @@ pub(in crate::client) fn explain_old_version(address: &str, error: ClientError) 
         Some("erase" | "start_erasure" | "log_erasure" | "node_erasure" | "branches_keeping") => {
             too_old_error(address, "does not support compaction or erasure")
         }
+        Some("start_compaction" | "log_compaction" | "node_compaction") => {
+            too_old_error(address, "does not compact on request")
+        }
         Some(part) => too_old_error(address, &format!("does not support `{part}`")),
         None => error,
     }

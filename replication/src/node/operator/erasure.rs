@@ -10,10 +10,8 @@
 //!      cli/tests/erasure/mod.rs.
 //!  ERASURE-2. A node deletes copies only for an erasure that it knows to be committed. Test:
 //!      `copies_stay_without_an_erasure` in cli/tests/erasure/mod.rs.
-//!
-//! Bounds: the leader waits [`RESPONSE_TIMEOUT`] and ten round trips for the other nodes.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +19,6 @@ use cairnlog_engine::internals::{AllDue, DueOperation};
 use cairnlog_engine::streams::{ReplicaStreams, StreamAppend, StreamError};
 use cairnlog_engine::{Epoch, Lsn};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 
 use crate::backup::{BackupPlace, StoreError};
 use crate::node::{LocalNode, Log, failure};
@@ -33,10 +30,8 @@ use crate::wire::erasure::{
 use crate::wire::json::JsonRequest;
 use crate::wire::request::{Ack, Failure, Outcome, Reason};
 
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
-
 /// The result of [`Log::enforce_all_limits`].
-struct EnforcedLimits {
+pub(super) struct EnforcedLimits {
     /// A commit LSN after all trims and deletions.
     end_lsn: Lsn,
     /// The error of a stream that was left out.
@@ -51,10 +46,8 @@ impl Log {
         end_lsn: Lsn,
         copies: Copies,
     ) -> Result<NodeErasure, Failure> {
-        let own_id = self.site.config.node.get();
-        if let Some(other_id) = node_id.filter(|node_id| *node_id != own_id) {
-            let text = format!("node {own_id} has the address of node {other_id}");
-            return Err(failure(Outcome::Final, Reason::Invalid, text));
+        if let Some(node_id) = node_id {
+            self.check_node_id(node_id)?;
         }
         self.own_erasure(end_lsn, copies).await
     }
@@ -109,7 +102,7 @@ impl Log {
     }
 
     /// On the leader: appends all trims and deletions that are due, and waits for their commit.
-    async fn enforce_all_limits(self: &Arc<Self>) -> Result<EnforcedLimits, Failure> {
+    pub(super) async fn enforce_all_limits(self: &Arc<Self>) -> Result<EnforcedLimits, Failure> {
         let (epoch, _) = self.wait_for_leader_streams().await?;
         let lane = self.new_lane();
         let search = self.with_streams(|streams| Ok::<_, StreamError>(streams.all_due()));
@@ -208,18 +201,6 @@ impl Log {
         Ok(LogErasure { nodes, backup, removed_nodes })
     }
 
-    /// This node, the members, and the configured or connected standbys (ERASURE-1).
-    fn nodes_with_records(&self) -> BTreeSet<NodeId> {
-        let config = &self.site.config;
-        let status = self.protocol_status();
-        let mut nodes = BTreeSet::from([config.node]);
-        nodes.extend(status.members);
-        nodes.extend(self.current_peers().into_keys());
-        nodes.extend(status.connected);
-        nodes.retain(|node| Some(*node) != config.witness);
-        nodes
-    }
-
     /// The progress of any node, or why it is unknown.
     async fn erasure_of(
         self: &Arc<Self>,
@@ -231,26 +212,8 @@ impl Log {
         if node == self.site.config.node {
             return self.own_erasure(end_lsn, copies).await.map_err(|failure| failure.text);
         }
-        if self.protocol_status().foreign.contains(&node) {
-            // Its LSNs are those of other records.
-            return Err("it has another log, or another history of this log".to_owned());
-        }
-        if !self.site.is_connected(node) {
-            let reason = if self.protocol_status().members.contains(&node) {
-                "not connected"
-            } else {
-                "not connected, and not a member: start it, or take it out of the setting `peer`"
-            };
-            return Err(reason.to_owned());
-        }
-        let address = self.site.address_of(node).ok_or("its address is unknown")?;
         let request = JsonRequest::NodeErasure { node_id: Some(node.get()), end_lsn, copies };
-        let response = own.other_nodes().erasure_of(own, &address, request);
-        match timeout(RESPONSE_TIMEOUT + 10 * self.site.config.round_trip, response).await {
-            Ok(Ok(response)) => Ok(response),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_elapsed) => Err(format!("no response from {address}")),
-        }
+        self.ask_node(own, node, request).await
     }
 
     /// The response of this node.

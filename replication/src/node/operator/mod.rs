@@ -1,7 +1,9 @@
 //! What operators request of a node: its status, membership changes, promotion, backups and
 //! erasure.
 
+mod asking;
 pub(super) mod backup;
+mod compaction;
 pub(super) mod enable_compaction;
 mod erasure;
 pub(super) mod job_warnings;

@@ -1,0 +1,35 @@
+//! The requests of `cairnlog compact --server`, which are not covered by semantic versioning.
+
+use super::error::ClientError;
+use super::handle::Client;
+use crate::Lsn;
+use crate::wire::compaction::{CompactionStart, NodeCompaction};
+use crate::wire::json::JsonRequest;
+
+impl Client {
+    /// Turns compaction on for this client's log, if its backup has reached `backup_lsn`. `None`
+    /// stands for the start of the newest segment.
+    ///
+    /// # Errors
+    /// There is no leader, or a node may not support compaction.
+    #[doc(hidden)]
+    pub async fn start_compaction(
+        &self,
+        backup_lsn: Option<Lsn>,
+    ) -> Result<CompactionStart, ClientError> {
+        self.request_about_streams(&JsonRequest::StartCompaction { backup_lsn }).await
+    }
+
+    /// Makes all nodes free what was dead at `end_lsn`, and returns how far they have come. Repeat
+    /// it until all are done. With LSN 0, it changes nothing.
+    ///
+    /// # Errors
+    /// There is no leader.
+    #[doc(hidden)]
+    pub async fn continue_compaction(
+        &self,
+        end_lsn: Lsn,
+    ) -> Result<Vec<NodeCompaction>, ClientError> {
+        self.request_about_streams(&JsonRequest::LogCompaction { end_lsn }).await
+    }
+}

@@ -1,0 +1,70 @@
+//! Lets a leader ask every node that has records of its log about that node's own files.
+//!
+//! Bounds: the leader waits [`RESPONSE_TIMEOUT`] and ten round trips for another node.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use crate::node::{LocalNode, Log, failure};
+use crate::protocol::node_id::NodeId;
+use crate::wire::json::JsonRequest;
+use crate::wire::request::{Failure, Outcome, Reason};
+
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Log {
+    /// This node, the members, and the configured or connected standbys (ERASURE-1).
+    pub(super) fn nodes_with_records(&self) -> BTreeSet<NodeId> {
+        let config = &self.site.config;
+        let status = self.protocol_status();
+        let mut nodes = BTreeSet::from([config.node]);
+        nodes.extend(status.members);
+        nodes.extend(self.current_peers().into_keys());
+        nodes.extend(status.connected);
+        nodes.retain(|node| Some(*node) != config.witness);
+        nodes
+    }
+
+    /// The response of another node, or why there is none.
+    pub(super) async fn ask_node<T: DeserializeOwned>(
+        &self,
+        own: &Arc<LocalNode>,
+        node: NodeId,
+        request: JsonRequest,
+    ) -> Result<T, String> {
+        if self.protocol_status().foreign.contains(&node) {
+            // Its LSNs are those of other records.
+            return Err("it has another log, or another history of this log".to_owned());
+        }
+        if !self.site.is_connected(node) {
+            let reason = if self.protocol_status().members.contains(&node) {
+                "not connected"
+            } else {
+                "not connected, and not a member: start it, or take it out of the setting `peer`"
+            };
+            return Err(reason.to_owned());
+        }
+        let address = self.site.address_of(node).ok_or("its address is unknown")?;
+        let response = own.other_nodes().request(own, &address, request);
+        match timeout(RESPONSE_TIMEOUT + 10 * self.site.config.round_trip, response).await {
+            Ok(Ok(response)) => serde_json::from_value(response)
+                .map_err(|error| format!("its response is invalid: {error}")),
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(_elapsed) => Err(format!("no response from {address}")),
+        }
+    }
+
+    /// Fails if a request is meant for another node.
+    pub(crate) fn check_node_id(&self, node_id: u64) -> Result<(), Failure> {
+        let own_id = self.site.config.node.get();
+        if node_id != own_id {
+            let text = format!("node {own_id} has the address of node {node_id}");
+            return Err(failure(Outcome::Final, Reason::Invalid, text));
+        }
+        Ok(())
+    }
+}

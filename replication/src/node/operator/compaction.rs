@@ -1,0 +1,117 @@
+//! Compacts on request: turns compaction on, and makes every node free its dead records now.
+//!
+//! Only turning it on is an operation in the log. The request to hurry is not stored: each question
+//! about the progress repeats it, also to a node that has restarted.
+
+use std::sync::Arc;
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::streams::{CompactionStatus, CompactionWait, ReplicaStreams, StreamAppend};
+use tokio::task::JoinSet;
+
+use crate::node::{LocalNode, Log, failure};
+use crate::wire::compaction::{CompactionStart, CompactionState, NodeCompaction};
+use crate::wire::json::JsonRequest;
+use crate::wire::request::{Ack, Failure, Outcome, Reason};
+
+impl Log {
+    /// On the leader: turns compaction on, and applies the limits of streams that are due.
+    pub(crate) async fn start_compaction(
+        self: &Arc<Self>,
+        backup_lsn: Option<Lsn>,
+    ) -> Result<CompactionStart, Failure> {
+        self.confirm_leadership().await?;
+        if self.number() != 1 && !self.has_streams() {
+            // An additional log has to begin with the list of logs.
+            let text = "`cairnlog log add` has not finished this log: run that command again";
+            return Err(failure(Outcome::Final, Reason::Invalid, text.to_owned()));
+        }
+        if !self.compaction_status().is_on {
+            // Once compaction is on, a full disk does not wait for the backup.
+            let backup_lsn = backup_lsn.unwrap_or_else(|| self.replica().newest_segment_lsn());
+            let copied_lsn =
+                self.backup_status().map_or(Lsn::MAX, |backup| Lsn::new(backup.end_lsn));
+            if copied_lsn.max(Lsn::FIRST) < backup_lsn {
+                return Ok(CompactionStart::WaitsForBackup { copied_lsn, backup_lsn });
+            }
+            self.append_operation(StreamAppend::to_log().compacting(), Ack::Quorum).await?;
+        }
+        // A full disk may have no room for all trims. Retention appends the rest later.
+        let _ = self.enforce_all_limits().await;
+        Ok(CompactionStart::Started { end_lsn: self.wait_until_all_committed().await? })
+    }
+
+    /// On the leader: passes the request to all nodes, and returns their progress.
+    pub(crate) async fn log_compaction(
+        self: &Arc<Self>,
+        own: &Arc<LocalNode>,
+        end_lsn: Lsn,
+    ) -> Result<Vec<NodeCompaction>, Failure> {
+        // A deposed leader may not know all members.
+        self.confirm_leadership().await?;
+        let mut others = self.nodes_with_records();
+        others.remove(&self.site.config.node);
+        let mut responses = JoinSet::new();
+        for node in others {
+            let log = Arc::clone(self);
+            let own = Arc::clone(own);
+            responses.spawn(async move {
+                let node_id = node.get();
+                let request = JsonRequest::NodeCompaction { node_id, end_lsn };
+                log.ask_node(&own, node, request).await.unwrap_or_else(|reason| NodeCompaction {
+                    node_id,
+                    reason: Some(reason),
+                    ..NodeCompaction::default()
+                })
+            });
+        }
+        let mut nodes: Vec<NodeCompaction> = responses.join_all().await;
+        nodes.push(self.own_compaction(end_lsn));
+        nodes.sort_unstable_by_key(|node| node.node_id);
+        Ok(nodes)
+    }
+
+    /// Makes this node free what was dead at `end_lsn`, and returns its progress.
+    pub(crate) fn own_compaction(&self, end_lsn: Lsn) -> NodeCompaction {
+        if let Some(streams) = self.streams.get() {
+            streams.request_compaction(end_lsn);
+        }
+        let status = self.compaction_status();
+        let archive = self.engine().archive();
+        let plain_bytes = self.engine().stats().segment_bytes.saturating_sub(archive.plain_bytes);
+        let mut node = NodeCompaction {
+            node_id: self.site.config.node.get(),
+            file_bytes: Some(plain_bytes + archive.bytes),
+            freed_bytes: status.freed_bytes,
+            ..NodeCompaction::default()
+        };
+        if !status.is_on || self.committed_lsn() < end_lsn {
+            node.reason = Some(CompactionWait::CatchUp.to_string());
+            node.done = self.committed_lsn().min(end_lsn).get();
+            node.total = end_lsn.get();
+        } else if status.compacted_lsn >= end_lsn {
+            node.state = CompactionState::Done;
+        } else {
+            node.state = unfinished_state(&status);
+            node.reason = status.waits_for.as_ref().map(CompactionWait::to_string);
+            node.done = status.segments_done;
+            node.total = status.segments_total;
+        }
+        node
+    }
+
+    fn compaction_status(&self) -> CompactionStatus {
+        self.streams.get().map(ReplicaStreams::compaction).unwrap_or_default()
+    }
+}
+
+fn unfinished_state(status: &CompactionStatus) -> CompactionState {
+    use CompactionWait::{Failure, LostRecords, Paused, Space, TableDiffers};
+
+    match status.waits_for {
+        None if status.segments_total > 0 => CompactionState::Working,
+        Some(Paused | LostRecords | TableDiffers(_)) => CompactionState::Blocked,
+        Some(Space(_) | Failure(_)) => CompactionState::Failing,
+        _ => CompactionState::Waiting,
+    }
+}
