@@ -475,6 +475,7 @@ fn a_request_is_not_fulfilled_before_the_backup_has_the_segments() {
 fn a_nearly_full_disk_gives_up_the_undo_window() {
     let leader = with_new_deletion(config());
     leader.checkpoint();
+    leader.node.disk.report_space();
     leader.node.disk.set_free_bytes(Some(8 * SEGMENT_BYTES));
     assert_eq!(leader.compact().segments_compacted, 0);
     leader.node.disk.set_free_bytes(Some(3 * SEGMENT_BYTES));

@@ -323,12 +323,7 @@ async fn serve_json(
         JsonRequest::LogConsumers => run(sender, log.log_consumers()).await,
         JsonRequest::Expires => run(sender, log.streams_expire()).await,
 
-        JsonRequest::Logs => {
-            let logs = until_disconnect(sender, log.committed_logs()).await?;
-            Ok(logs.map_or_else(Response::Failed, |logs| {
-                Response::Json(json(&(&*logs.list, logs.is_newest)))
-            }))
-        }
+        JsonRequest::Logs => list_logs(log, sender).await,
         // A change of the logs continues if its client disconnects.
         JsonRequest::AddLogs(logs) => Ok(json_response(process.add_logs(&logs).await)),
         JsonRequest::SetLog(limits) => Ok(json_response(process.set_log(&limits).await)),
@@ -378,6 +373,12 @@ async fn run<T: Serialize, E: Into<RequestError>>(
 ) -> Result<Response, TransportError> {
     // Passing the future itself would add its size to the task of every lane once more.
     until_disconnect(sender, pin!(handler)).await.map(json_response)
+}
+
+async fn list_logs(log: &Arc<Log>, sender: &LaneSender) -> Result<Response, TransportError> {
+    let logs = until_disconnect(sender, log.committed_logs()).await?;
+    Ok(logs
+        .map_or_else(Response::Failed, |logs| Response::Json(json(&(&*logs.list, logs.is_newest)))))
 }
 
 fn json_response<T: Serialize, E: Into<RequestError>>(result: Result<T, E>) -> Response {

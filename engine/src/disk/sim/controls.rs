@@ -309,6 +309,12 @@ impl SimDisk {
         state.capacity_bytes = bytes.map(|bytes| bytes.saturating_add(state.names.used_bytes()));
     }
 
+    /// Lets the engine see the limit of [`SimDisk::set_free_bytes`] before a write fails.
+    #[doc(hidden)]
+    pub fn report_space(&self) {
+        self.shared.state().reports_space = true;
+    }
+
     /// If `copies_on_write`, a write inside a file also needs free space for its bytes, as on ZFS.
     /// The overwritten space is freed when the write completes.
     pub fn set_copy_on_write(&self, copies_on_write: bool) {

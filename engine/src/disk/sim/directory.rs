@@ -11,7 +11,7 @@ use super::file::{Inode, SimFile};
 use super::names::{Names, Node};
 use super::queue::SimQueue;
 use super::state::{OperationKind, READ_ONLY, Shared, State, Step};
-use crate::disk::{Access, Aligned, Disk, DiskFile, Entry, WriteQueue};
+use crate::disk::{Access, Aligned, Disk, DiskFile, DiskSpace, Entry, WriteQueue};
 use crate::sync::{Arc, MutexGuard};
 
 /// The maximum length of a file name on Linux.
@@ -143,6 +143,15 @@ impl Disk for SimDisk {
         let number = state.next_number();
         state.lock = Some(number);
         Ok(Box::new(Lock { shared: Arc::clone(&self.shared), number }))
+    }
+
+    fn space(&self) -> Option<DiskSpace> {
+        let state = self.lock_if_valid().ok()?;
+        let total_bytes = state.capacity_bytes.filter(|_| state.reports_space)?;
+        Some(DiskSpace {
+            free_bytes: total_bytes.saturating_sub(state.names.used_bytes()),
+            total_bytes,
+        })
     }
 
     fn is_locked(&self) -> io::Result<bool> {

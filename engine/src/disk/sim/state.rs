@@ -156,6 +156,8 @@ pub(super) struct State {
     pub(super) read_only: bool,
     /// Whether a write inside a file needs free space.
     pub(super) copies_on_write: bool,
+    /// Whether `Disk::space` tells `capacity_bytes`.
+    pub(super) reports_space: bool,
     /// The smallest direct read and write.
     pub(super) logical_block_bytes: usize,
     /// The directory was moved away from its path, until the next restart.
@@ -188,6 +190,7 @@ impl State {
             faults: Vec::new(),
             read_only: false,
             copies_on_write: false,
+            reports_space: false,
             logical_block_bytes: SECTOR_BYTES,
             is_moved: false,
             direct_reads: true,
