@@ -41,8 +41,8 @@ use crate::events::event;
 use crate::format::superblock::StoredLogStart;
 use crate::format::version::LEVEL_COMPACTION;
 use crate::format::{file_name, parity};
-use crate::segment::Segment;
-use crate::sync::atomic::{AtomicU64, Ordering};
+use crate::segment::{Segment, open_segment, read_summary};
+use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::sync::{Arc, Mutex};
 use crate::{ChangeError, Config, IoFailure, Lsn};
 
@@ -63,6 +63,8 @@ pub(crate) struct Retention {
     /// The end LSN of a segment that is due, but could not be dropped.
     due_lsn: AtomicU64,
     dropped: DroppedList,
+    /// Whether [`find_plain_compacted_segments`] has run since the log was opened.
+    has_read_footers: AtomicBool,
 }
 
 impl Retention {
@@ -79,6 +81,7 @@ impl Retention {
             future_dated: FutureDatedSegments::default(),
             due_lsn: AtomicU64::new(0),
             dropped: DroppedList::default(),
+            has_read_footers: AtomicBool::new(false),
         }
     }
 
@@ -125,6 +128,12 @@ impl Retention {
             Some(seconds) => self.expiry(log, seconds, trusted_ms, now_ms),
             None => Expiry::default(),
         };
+
+        if retain_bytes.is_some_and(|limit| log.retained_bytes() > limit)
+            && !self.has_read_footers.swap(true, Ordering::Relaxed)
+        {
+            find_plain_compacted_segments(log, maintenance);
+        }
 
         // The level may rise meanwhile. What is due and what is dropped must be counted alike.
         let level = log.level.load(Ordering::Acquire);
@@ -282,6 +291,29 @@ impl Retention {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result.map_err(|error| IoFailure::new("drop", &name, error)),
         }
+    }
+}
+
+/// Reads the footers of the plain segments before the horizon that the scrub has not seen since the
+/// log was opened. One that arrived compacted just before would otherwise count at its full length.
+fn find_plain_compacted_segments(log: &LogShared, maintenance: &mut Maintenance) {
+    let horizon_lsn = log.horizon_lsn();
+    for segment in log.segments.iter_from(0) {
+        let extent = segment.extent();
+        if !segment.is_sealed() || extent.end_lsn > horizon_lsn {
+            break;
+        }
+        if segment.packed_bytes().is_some() || segment.digest().is_some() {
+            continue;
+        }
+        let summary = open_segment(&*log.disk, segment.number(), Access::Read)
+            .and_then(|file| read_summary(&*file, &segment.header, &extent));
+        // The scrub reports a footer that cannot be read.
+        if let Ok(Some(summary)) = summary {
+            log.segments.handle_summary(&segment, summary);
+        }
+        log.reset_maintenance_stall_timer();
+        log.prepare_segment_if_missing(maintenance);
     }
 }
 

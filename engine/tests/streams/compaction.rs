@@ -2,6 +2,8 @@
 
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::ReadError;
+use cairnlog_engine::format::segment::file_name;
+use cairnlog_engine::sim::read_segment;
 use cairnlog_engine::streams::{CompactionWait, StreamAppend, StreamLog, StreamSettings};
 use cairnlog_engine::{Config, Log, Lsn};
 
@@ -235,4 +237,25 @@ fn freed_space_pushes_no_record_out_of_retention() {
     assert_eq!(read_all(&log, "kept"), kept);
     log.close().unwrap();
     assert!(open_with_limit(1).log().first_lsn() > Lsn::FIRST, "the limit still applies");
+}
+
+#[test]
+fn compacted_segments_that_are_plain_at_a_restart_push_no_record_out() {
+    let disk = SimDisk::new(1);
+    let (log, kept) = log_with_dead_stream(&disk);
+    assert_eq!(log.compact().unwrap().segments_compacted, 4);
+    log.close().unwrap();
+    // This is how they arrive from another replica.
+    for number in [3, 4] {
+        disk.write_file(&file_name(number), &read_segment(&disk, number));
+    }
+
+    let mut config = config();
+    config.retain_bytes = Some(5 * SEGMENT_BYTES / 2);
+    config.scrub_bytes_per_second = 0;
+    let log = StreamLog::open_on(sim(&disk), config).unwrap();
+    log.checkpoint().unwrap();
+    pass_a_day(&disk, &log);
+    assert_eq!(log.log().first_lsn(), Lsn::FIRST);
+    assert_eq!(read_all(&log, "kept"), kept);
 }
