@@ -545,3 +545,20 @@ fn packing_by_default_keeps_the_reserve_small() {
     assert!(!packed(&disk).is_empty());
     assert!(disk.read_file("fork.reserve").len() < 128 << 10);
 }
+
+#[test]
+fn packing_by_default_waits_for_three_free_segments() {
+    let mut config = config_of(256 << 10);
+    let disk = SimDisk::new(1);
+    let log = open(&disk, config.clone());
+    append(&log, 6);
+    log.close().unwrap();
+
+    config.packs_by_default = true;
+    disk.report_space();
+    for (free_bytes, is_packed) in [(640 << 10, false), (2 << 20, true)] {
+        disk.set_free_bytes(Some(free_bytes));
+        open(&disk, config.clone()).close().unwrap();
+        assert_eq!(!packed(&disk).is_empty(), is_packed, "{free_bytes}");
+    }
+}

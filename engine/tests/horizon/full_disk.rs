@@ -213,3 +213,21 @@ fn an_erasure_without_room_for_its_trims_fails() {
     let error = log.erase().unwrap_err();
     assert!(error.to_string().contains("the disk is full"), "{error}");
 }
+
+#[test]
+fn a_lower_size_limit_frees_a_full_disk() {
+    let (disk, log) = half_doomed_log();
+    for bytes in [1_000_000_u64, 40_000] {
+        log.set(DOOMED, StreamSettings::default().retain_bytes(bytes)).unwrap();
+    }
+    // Without threads, only an append drives the background work.
+    disk.pass_ms(2000);
+    log.remove_consumer("kept", "nobody").unwrap();
+    log.log().sync().unwrap();
+    let sequences = log.info(DOOMED).unwrap().sequences;
+    assert_eq!(sequences.end - sequences.start, 3);
+
+    let status = log.compact().unwrap();
+    let appended = log.append("kept", &["x".repeat(16_000)]);
+    appended.unwrap_or_else(|error| panic!("{error}: {status:?}"));
+}

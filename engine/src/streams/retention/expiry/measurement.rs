@@ -97,3 +97,42 @@ impl Measurement {
         (sample.sequence > stream.first_sequence).then_some(sample.sequence)
     }
 }
+
+#[cfg(not(shuttle))]
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::Config;
+    use crate::disk::sim::SimDisk;
+    use crate::streams::{StreamLog, StreamSettings};
+
+    #[test]
+    fn a_measurement_continues_while_the_stream_grows() {
+        let disk = SimDisk::new(1);
+        // The log runs no scan of its own.
+        disk.stop_clocks();
+        let log = StreamLog::open_on(Arc::new(disk), Config::with_segment_bytes(1 << 20)).unwrap();
+        log.create("a", StreamSettings::default()).unwrap();
+        for _ in 0..10 {
+            log.append("a", &[[7_u8; 100]]).unwrap();
+        }
+        log.set("a", StreamSettings::default().retain_bytes(550)).unwrap();
+        let replica = log.replica_streams();
+        let current = || {
+            replica.follow().unwrap();
+            replica.streams.lock().table.find("a").unwrap().clone()
+        };
+
+        let mut measurement = Measurement::new(&current(), current().late_limit().unwrap());
+        // Each step reads one old record, and finds a new one. Six exceed the limit.
+        for expected in [None, None, Some(7), Some(8), Some(9)] {
+            log.append("a", &[[7_u8; 100]]).unwrap();
+            let stream = current();
+            assert!(measurement.is_current(&stream) && !measurement.is_idle(&stream));
+            measurement.advance(&replica.streams, &stream, || false).unwrap();
+            assert_eq!(measurement.trim_point(&stream), expected);
+        }
+    }
+}
