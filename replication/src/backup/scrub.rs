@@ -9,7 +9,8 @@
 //!  BACKUPSCRUB-1. A repair writes only content with the digest that the manifest lists.
 //!      Test: `other_bytes_repair_nothing`.
 //!  BACKUPSCRUB-2. An object that was unlisted and deleted never gets its content back, not even
-//!      for a moment. Test: `a_stalled_repair_brings_no_erased_bytes_back`.
+//!      for a moment. Test: `a_stalled_repair_brings_no_erased_bytes_back`. For the deletions
+//!      of older versions, see `repair`.
 //!  BACKUPSCRUB-3. The read-back reads no old object, and of the pages only the newest.
 //!      Test: `each_object_is_read_back_once`.
 //!

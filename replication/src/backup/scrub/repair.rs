@@ -4,6 +4,9 @@
 //! version of the damaged object, then checks that the manifest lists it, and replaces only that
 //! version. An erasure unlists the object and then deletes it, so either the check or the write
 //! fails. A missing object first gets a random placeholder, in order to have a version.
+//!
+//! Versions before 0.1.3 delete from a directory without its lock, so the write can still follow
+//! their deletion. The repair then deletes the object again, as a late copy does.
 
 use std::collections::BTreeSet;
 
@@ -11,6 +14,7 @@ use super::Round;
 use super::entry::{Entry, entries_of};
 use super::state::Damage;
 use crate::backup::BackupError;
+use crate::backup::compact::delete_late_uploads;
 use crate::backup::copy::Compression;
 use crate::backup::fetch::{Fetched, fetch_object};
 use crate::backup::manifest::{FORMAT_COMPRESSED, MANIFEST, PAGES, PageId, hex};
@@ -39,13 +43,13 @@ impl Round<'_> {
             let known = self.state.damaged.insert(name.clone(), damage.clone());
             self.save()?;
             let outcome = self.rewrite(entry, content);
+            if !self.is_listed(entry)? {
+                self.state.damaged.remove(name);
+                return delete_late_uploads(self.store, vec![name.clone()]);
+            }
             if matches!(outcome, Ok(true)) {
                 self.state.damaged.remove(name);
                 self.host.report_repair(name, &damage.fault);
-                return Ok(());
-            }
-            if !self.is_listed(entry)? {
-                self.state.damaged.remove(name);
                 return Ok(());
             }
             if known.is_none() {

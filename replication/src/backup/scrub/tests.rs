@@ -64,6 +64,8 @@ struct Backup {
     /// Another process erases the first object after this many requests.
     erasure_after: Mutex<Option<usize>>,
     is_erased: AtomicBool,
+    /// An older version erases the first object between the two steps of its compare-and-swap.
+    erases_without_lock: bool,
 }
 
 impl Backup {
@@ -88,6 +90,7 @@ impl Backup {
             reads: Mutex::default(),
             erasure_after: Mutex::default(),
             is_erased: AtomicBool::new(false),
+            erases_without_lock: false,
         };
         (0..pages).for_each(|_| backup.extend(20));
         backup
@@ -162,11 +165,16 @@ impl Store for Backup {
     }
 
     fn replace(&self, name: &str, bytes: Vec<u8>, version: Option<&Version>) -> Replaced {
+        if self.erases_without_lock && name.starts_with(SEGMENTS) {
+            *self.erasure_after.lock() = Some(0);
+            return self.request().replace(name, bytes, None);
+        }
         self.request().replace(name, bytes, version)
     }
 
     fn delete(&self, name: &str) -> Result<(), StoreError> {
-        panic!("the scrub deletes {name}")
+        assert!(self.erases_without_lock, "the scrub deletes {name}");
+        self.request().delete(name)
     }
 
     fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
@@ -276,7 +284,24 @@ fn an_older_bucket_is_only_listed_until_the_interval_is_set() {
     }
 }
 
-/// The scrub deletes nothing, so what is absent at the end was never written.
+#[test]
+fn a_repair_that_undoes_an_erasure_deletes_its_object() {
+    let backup = Backup { erases_without_lock: true, ..Backup::new(0) };
+    backup.extend(3);
+    // An erasure leaves only checkpoints after the erased segments.
+    let advance = |manifest: &mut Manifest| {
+        manifest.spans[0].checkpoints[0].lsn = 21;
+        Ok(())
+    };
+    edit_manifest(&backup.inner, FORMAT_PAGED, &advance, &mut |_| ()).unwrap();
+    let name = backup.names().remove(0);
+    backup.inner.put(&name, b"rotten".to_vec()).unwrap();
+    assert_eq!(backup.scrub(&Host::default()).damage(), None);
+    assert!(backup.is_erased.load(Ordering::Relaxed));
+    assert_eq!(backup.inner.get(&name).unwrap(), None);
+}
+
+/// The scrub deletes nothing here, so what is absent at the end was never written.
 #[test]
 fn a_stalled_repair_brings_no_erased_bytes_back() {
     for is_missing in [true, false] {
