@@ -2,7 +2,8 @@
 //!
 //! Each fixture is a new installation with 300 real objects. The larger ones get more entries in
 //! their manifest, up to 240,000, whose objects do not exist. A round reads no old object, so it
-//! cannot tell. The server itself moves these entries into pages.
+//! cannot tell. The server itself moves these entries into pages. Its verification reports them
+//! missing, so it is limited to one listing, which ends before the first measured round.
 
 use std::collections::HashSet;
 use std::fs;
@@ -19,6 +20,7 @@ use crate::setup::{Setup, Size};
 use crate::table::Line;
 
 const FLAGS: [&str; 3] = [QUIET, WITH_BACKUP, "--segment-bytes 64KiB"];
+const LISTING_ONLY: &str = "--backup-verify-interval-seconds 0";
 const REAL_OBJECTS: u64 = 300;
 const OBJECT_BYTES: u64 = 8 << 20;
 
@@ -45,10 +47,12 @@ pub(super) fn measure(setup: &Setup) -> Result<Vec<Line>> {
 fn start_with_objects(setup: &Setup, size: Size, objects: u64) -> Result<Server<'_>> {
     let folder = setup.empty_folder("backup", size)?;
     back_up_a_record(&Server::start(setup, &folder, &FLAGS)?)?;
+    let mut flags = FLAGS.to_vec();
     if objects > REAL_OBJECTS {
+        flags.push(LISTING_ONLY);
         add_entries(&folder.join("backup/manifest.json"), objects - REAL_OBJECTS, setup.seed)?;
     }
-    let server = Server::start(setup, &folder, &FLAGS)?;
+    let server = Server::start(setup, &folder, &flags)?;
     let writer = server.writer()?;
     // More than half a segment, so each record becomes an object.
     let record = vec![b'x'; 33_000];
@@ -57,6 +61,8 @@ fn start_with_objects(setup: &Setup, size: Size, objects: u64) -> Result<Server<
     }
     server.wait_for_backup()?;
     back_up_a_record(&server)?;
+    server.wait_until("the listing", || Ok(server.rounds_of("backup_verification")? > 0))?;
+    server.settle()?;
     Ok(server)
 }
 
