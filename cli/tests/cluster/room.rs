@@ -3,11 +3,16 @@
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use cairnlog_replication::{AppendOptions, StreamAppend};
+use tokio::time::timeout;
 
 use crate::common::mounted::Mounted;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
 use crate::common::{Running, Scratch, answer, assert_code, feed};
+use crate::erasure::with_client;
 
 const REFUSAL: &str = "the disk is full: no quorum can store records without space on nodes 2, 3";
 
@@ -45,6 +50,17 @@ fn wait_for_refusal(cluster: &Cluster<Loopback>) {
     assert!(advice.starts_with(REFUSAL), "{advice}");
 }
 
+fn fill_followers(cluster: &Cluster<Loopback>, scratch: &Scratch) {
+    let input = scratch.path().join("input");
+    fs::write(&input, megabytes(20)).unwrap();
+    let mut command = cluster.client("append", &[1]);
+    command.args(["--stream", "big", "--ack", "local"]).stdout(Stdio::null());
+    let mut appending = command.stdin(File::open(input).unwrap()).spawn().unwrap();
+    wait_for_refusal(cluster);
+    appending.kill().unwrap();
+    appending.wait().unwrap();
+}
+
 fn wait_until_all_nodes_serve(cluster: &Cluster<Loopback>, path: &str, text: &str) {
     for node in cluster.nodes.values() {
         eventually(path, || match node.get(path)? {
@@ -60,14 +76,7 @@ fn a_deletion_frees_full_followers() {
     let scratches = [Scratch::new(), Scratch::new()];
     let disks = scratches.each_ref().map(|scratch| Mounted::in_memory(scratch.path(), 12 << 20));
     let cluster = cluster_on(&disks);
-    let input = scratches[0].path().join("input");
-    fs::write(&input, megabytes(20)).unwrap();
-    let mut command = cluster.client("append", &[1]);
-    command.args(["--stream", "big", "--ack", "local"]).stdout(Stdio::null());
-    let mut appending = command.stdin(File::open(input).unwrap()).spawn().unwrap();
-    wait_for_refusal(&cluster);
-    appending.kill().unwrap();
-    appending.wait().unwrap();
+    fill_followers(&cluster, &scratches[0]);
 
     eventually("the commit of all accepted records", || match cluster.status(1) {
         status if status["commit_lsn"] == status["end_lsn"] => Ok(()),
@@ -104,4 +113,25 @@ fn a_leader_ahead_of_full_followers_serves_reads() {
     wait_until_all_nodes_serve(&cluster, "/v1/streams", "big");
     let status = cluster.status(1);
     assert_ne!(status["commit_lsn"], status["end_lsn"]);
+}
+
+#[test]
+#[ignore = "alone: needs root, and waits for the scrub thread"]
+fn compact_does_not_wait_for_trims_that_no_quorum_can_store() {
+    let scratches = [Scratch::new(), Scratch::new()];
+    let disks = scratches.each_ref().map(|scratch| Mounted::in_memory(scratch.path(), 8 << 20));
+    let cluster = cluster_on(&disks);
+    let appended_at = Instant::now();
+    fill_followers(&cluster, &scratches[0]);
+    // The first record becomes due when the room for trims is used up.
+    let seconds = appended_at.elapsed().as_secs() + 5;
+    answer(cluster.client("stream set", &[1]).args(["big", "--keep-for", &seconds.to_string()]));
+    with_client(&cluster.nodes[&1], async |client| {
+        let parts = [StreamAppend::to("big").trimming(0)];
+        let trim = || client.append_to_streams(&parts, AppendOptions::default());
+        while let Ok(Ok(_)) = timeout(Duration::from_secs(1), trim()).await {}
+    });
+    std::thread::sleep(Duration::from_secs(seconds + 1).saturating_sub(appended_at.elapsed()));
+
+    answer(cluster.client("compact", &[1]).args(["--confirm", "--timeout", "60"]));
 }

@@ -18,8 +18,9 @@ use cairnlog_replication::{
 use serde_json::{Value, json};
 
 use self::search::search;
+use crate::common::mounted::Mounted;
 use crate::common::replicas::{Cluster, Loopback, logs_of};
-use crate::common::serving::{Node, eventually, serve_short_segments, text};
+use crate::common::serving::{Node, eventually, serve_directory, serve_short_segments, text};
 use crate::common::{SEGMENT, Scratch, answer, assert_code, cairnlog, complaint, feed};
 
 /// In every record of the customer.
@@ -73,7 +74,7 @@ fn assert_erased(folder: &Path) {
 }
 
 /// Runs `work` with a Rust client of a server without certificates.
-fn with_client(node: &Node, work: impl AsyncFnOnce(&Client)) {
+pub(crate) fn with_client(node: &Node, work: impl AsyncFnOnce(&Client)) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         work(&Client::connect(ClientConfig::new([&node.quic])).await.unwrap()).await;
@@ -339,6 +340,29 @@ fn a_mistyped_name_erases_nothing() {
     assert_eq!(read(node.client("read"), CUSTOMER).trim_end(), MARKER);
     let status: Value = serde_json::from_str(&node.status()).unwrap();
     assert!(logs_of(&status).all(|log| log["format_level"] == 4), "{status}");
+}
+
+#[test]
+#[ignore = "alone: needs root, and waits for the scrub thread"]
+fn a_server_erases_on_a_full_disk() {
+    let scratch = Scratch::new();
+    let mounted = Mounted::in_memory(scratch.path(), 8 << 20);
+    let log = mounted.folder().join("log");
+    let node = serve_directory(&log, &["--segment-bytes", "1MiB", "--pack", "off"]);
+    let orders = interleave(|| node.client("append"), CUSTOMER, "orders");
+    let lines = records(&MARKER.repeat(100), 1000);
+    eventually("a full disk", || {
+        let mut append = node.client("append");
+        let output = feed(append.args(["--stream", CUSTOMER, "--timeout", "1"]), lines.as_bytes());
+        let said = String::from_utf8_lossy(&output.stderr).into_owned();
+        if said.contains("the disk is full") { Ok(()) } else { Err(said) }
+    });
+
+    let report = printed(node.client("stream erase").arg(CUSTOMER).args(PATIENT), 0);
+    assert_eq!(report, "node 1   erased\n");
+    assert_erased(&log);
+    assert!(read(node.client("read"), "orders") == orders);
+    append_to(node.client("append"), "orders", &orders);
 }
 
 #[test]

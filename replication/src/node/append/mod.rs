@@ -46,7 +46,7 @@ use crate::producers::ProducerTable;
 use crate::wire::request::{Failure, Outcome, Reason};
 
 /// Maximum wait for the tables of a new leader, or for the write of an earlier attempt.
-const WAIT_MAX: Duration = Duration::from_secs(5);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(5);
 /// The pause between two attempts of an append that waits for followers to report more room.
 const ROOM_PAUSE: Duration = Duration::from_millis(5);
 
@@ -304,7 +304,7 @@ impl Log {
     }
 
     /// Pauses an append for which no quorum has reported room. Fails if their disks are full.
-    async fn wait_for_quorum_room(&self, deadline: Instant) -> Result<(), Failure> {
+    pub(super) async fn wait_for_quorum_room(&self, deadline: Instant) -> Result<(), Failure> {
         if let Some(reason) = self.handle.quorum_refusal() {
             return Err(failure(Outcome::Retryable, Reason::Storage, reason));
         }

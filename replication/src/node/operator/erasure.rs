@@ -13,7 +13,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairnlog_engine::internals::{AllDue, DueOperation};
 use cairnlog_engine::streams::{ReplicaStreams, StreamAppend, StreamError};
@@ -21,6 +21,7 @@ use cairnlog_engine::{Epoch, Lsn};
 use tokio::task::JoinSet;
 
 use crate::backup::{BackupPlace, StoreError};
+use crate::node::append::WAIT_MAX;
 use crate::node::{LocalNode, Log, failure};
 use crate::protocol::node_id::NodeId;
 use crate::wire::erasure::ErasureState::{Blocked, Waiting};
@@ -108,6 +109,7 @@ impl Log {
         let search = self.with_streams(|streams| Ok::<_, StreamError>(streams.all_due()));
         let AllDue { operations, search_error } = search.await?;
         let mut pending = VecDeque::from(operations);
+        let mut deadline = Instant::now() + WAIT_MAX;
         loop {
             let count_before = pending.len();
             let log = Arc::clone(self);
@@ -123,7 +125,11 @@ impl Log {
             if pending.is_empty() {
                 return Ok(EnforcedLimits { end_lsn, search_error });
             }
-            if pending.len() == count_before {
+            if pending.len() < count_before {
+                deadline = Instant::now() + WAIT_MAX;
+            } else if self.replica().is_quorum_room_used_up() {
+                self.wait_for_quorum_room(deadline).await?;
+            } else {
                 // This fails if a full disk has no room left for the operations.
                 let waited = self.storage.wait_for_room().await;
                 waited.map_err(|error| self.stream_failure(&error.into()))?;
