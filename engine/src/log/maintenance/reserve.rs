@@ -109,9 +109,7 @@ impl LogShared {
         if is_limited || !self.has_streams() || self.config.fork_reserve_bytes == 0 {
             return false;
         }
-        let totals = self.segments.totals();
-        let file_bytes = totals.bytes - totals.packed_plain_bytes + totals.packed_file_bytes;
-        file_bytes / 2 >= self.config.segment_bytes
+        self.segment_file_bytes() / 2 >= self.config.segment_bytes
     }
 
     /// Deletes the reserve, and keeps maintenance from using its space until `until_ms`, on the
