@@ -121,7 +121,7 @@ class Node:
 
     def flip_a_bit(self) -> None:
         """Damages one of the older sealed segments, which stay for ever. Only the server can mend it."""
-        segments = sorted(path for path in self.directory.glob("0*") if path.suffix in (".seg", ".pack"))
+        segments = sorted(self.directory.glob("*.seg"))
         path = random.choice(segments[: max(1, len(segments) // 3)])
         with path.open("r+b", buffering=0) as file:
             offset = random.randrange(os.fstat(file.fileno()).st_size)
