@@ -4,7 +4,7 @@ use std::task::{Context, Poll, Waker};
 
 use cairnlog_engine::errors::{ChangeError, ReadError};
 use cairnlog_engine::format::segment::parse_file_name;
-use cairnlog_engine::internals::{LivingCheck, MissingRecords, ReplicaStreams};
+use cairnlog_engine::internals::{LivingCheck, MissingRecords, ReplicaStreams, UsageQuery};
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::{CompactionWait, StreamsSummary};
 
@@ -331,6 +331,34 @@ fn dead_bytes_fall_with_compaction() {
     log.close().unwrap();
     let summary = summary_of(&disk);
     assert_eq!((summary.bytes, summary.dead_bytes, summary.held_back), (16, 0, None));
+}
+
+#[test]
+fn freed_bytes_are_not_dead_again_before_the_first_scrub() {
+    let disk = SimDisk::new(1);
+    let log = log_with(&disk, 100);
+    log.delete("gone").unwrap();
+    erase(&log);
+    log.close().unwrap();
+    let (_replica, streams) = as_replica(&disk);
+    let (usage, _) = streams.usage(&UsageQuery::default()).unwrap();
+    assert!(usage.dead_bytes < 100_000, "{usage:?}");
+}
+
+#[test]
+fn a_ranking_counts_each_stream_once_although_it_unlocks_the_table() {
+    let disk = SimDisk::new(1);
+    let log = open(&disk);
+    for number in 0..600 {
+        let name = format!("many/{number}");
+        create(&log, &[name.as_str()]);
+        log.append(&name, &["x"]).unwrap();
+    }
+    log.close().unwrap();
+    let (_replica, streams) = as_replica(&disk);
+    let query = UsageQuery { readable: vec!["many/".to_owned()], ..UsageQuery::default() };
+    let (_, largest) = streams.usage(&query).unwrap();
+    assert_eq!((largest.entries[0].streams, largest.entries[0].bytes), (600, 600));
 }
 
 /// Every six hours, 100 streams begin. One stays for ever, and the others expire. Nothing is called

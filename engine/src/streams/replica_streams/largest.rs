@@ -4,6 +4,7 @@
 //! whose names are prefixes of the current name.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +14,7 @@ use crate::streams::table::TOPIC_NOTE;
 /// A ranking keeps this many entries.
 const ENTRIES_MAX: usize = 1000;
 /// The table is unlocked after this many streams.
-const STREAMS_PER_LOCK: usize = 2048;
+const STREAMS_PER_LOCK: usize = 256;
 
 /// Selects the streams of a [`Largest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,19 +75,26 @@ impl Largest {
     pub(super) fn of(streams: &Streams, query: &UsageQuery) -> Largest {
         let first_lsn = streams.view().first_lsn();
         let mut ranking = Ranking { level_bytes: query.prefix.len(), ..Ranking::default() };
+        let mut page = Vec::new();
         let mut next = Some(query.prefix.clone());
         while let Some(first) = next {
-            let live = streams.lock();
-            let named = live.table.named_from(&first);
-            let mut selected = named.take_while(|stream| stream.name.starts_with(&query.prefix));
-            for stream in selected.by_ref().take(STREAMS_PER_LOCK) {
-                if query.readable.iter().any(|prefix| stream.name.starts_with(prefix)) {
+            // Appends wait for the table, so the streams are ranked after it is unlocked.
+            next = streams.with_table(|table| {
+                let named = table.named_from(&first);
+                let mut selected =
+                    named.take_while(|stream| stream.name.starts_with(&query.prefix));
+                for stream in selected.by_ref().take(STREAMS_PER_LOCK) {
                     let is_topic = stream.options().notes.contains_key(TOPIC_NOTE);
                     let kind = if is_topic { UsageKind::Topic } else { UsageKind::Stream };
-                    ranking.add(&stream.name, kind, stream.own_bytes_from(first_lsn));
+                    page.push((Arc::clone(&stream.name), kind, stream.own_bytes_from(first_lsn)));
+                }
+                selected.next().map(|stream| stream.name.to_string())
+            });
+            for (name, kind, bytes) in page.drain(..) {
+                if query.readable.iter().any(|prefix| name.starts_with(prefix)) {
+                    ranking.add(&name, kind, bytes);
                 }
             }
-            next = selected.next().map(|stream| stream.name.to_string());
         }
         ranking.finish()
     }

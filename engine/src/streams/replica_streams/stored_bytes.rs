@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use crate::error::ReadError;
 use crate::format::stream_runs::stream_runs;
 use crate::read::{LogItem, View};
-use crate::segment::Segment;
+use crate::segment::{Segment, read_summary};
 use crate::streams::batch::stream_bytes;
 use crate::streams::error::StreamError;
 use crate::streams::shared::Streams;
@@ -34,13 +34,19 @@ impl StoredBytes {
     /// The total length of the stream records. A compacted segment is left out until it was read.
     pub(super) fn count(&mut self, streams: &Streams) -> u64 {
         let view = streams.view();
+        let horizon_lsn = view.horizon_lsn().unwrap_or(Lsn::NONE);
         let known = std::mem::take(&mut self.0);
         let mut uncompacted: Vec<LsnRange> = Vec::new();
         let mut uncompacted_bytes_max = 0;
         let mut read_bytes = 0;
         for segment in view.segments().all() {
+            let is_unchecked = segment.packed_bytes().is_some() && segment.digest().is_none();
             let extent = segment.extent();
             if !extent.is_compacted() {
+                // After an open, it may still turn out to be compacted.
+                if is_unchecked && extent.end_lsn <= horizon_lsn {
+                    continue;
+                }
                 uncompacted_bytes_max += extent.end_offset;
                 match uncompacted.last_mut() {
                     Some(lsns) if lsns.end == segment.header.base_lsn => lsns.end = extent.end_lsn,
@@ -79,7 +85,7 @@ pub(super) fn count_in_snapshot(streams: &Streams) -> Result<u64, StreamError> {
     for segment in view.segments().all() {
         let lsns = segment.header.base_lsn..segment.extent().end_lsn;
         let has_holes = !streams.index.lock().holes_in(&lsns).is_empty();
-        if lsns.start < horizon_lsn || has_holes {
+        if has_holes || (lsns.start < horizon_lsn && may_be_compacted(&view, &segment)) {
             counted_bytes += read_count(&view, &segment, &mut 0).bytes;
         } else {
             indexed_bytes += streams.index.lock().tallies.bytes_in(&lsns);
@@ -87,6 +93,13 @@ pub(super) fn count_in_snapshot(streams: &Streams) -> Result<u64, StreamError> {
         }
     }
     Ok(counted_bytes + u64::min(indexed_bytes, indexed_bytes_max))
+}
+
+/// Asks the footer, because the table of segments may be older than the file.
+fn may_be_compacted(view: &View, segment: &Segment) -> bool {
+    let file = segment.file(view.disk());
+    let summary = file.and_then(|file| read_summary(&*file, &segment.header, &segment.extent()));
+    summary.ok().flatten().is_none_or(|summary| summary.extent.is_compacted())
 }
 
 /// Reads a segment, and adds the length of its batches to `read_bytes`.
