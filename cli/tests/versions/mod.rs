@@ -7,6 +7,7 @@
 mod basins;
 mod compaction;
 mod compaction_gate;
+mod du;
 mod envelopes;
 mod paging;
 mod size_limits;
