@@ -82,10 +82,12 @@ impl PacedFile<'_> {
     }
 
     /// Returns false if the log is stopping, has failed, or has dropped the segment, whose file may
-    /// already be overwritten. Call this after each read, before using the bytes.
+    /// already be overwritten, or if another thread has to take over. Call this after each read,
+    /// before using the bytes.
     pub(super) fn should_continue(&self) -> bool {
         let shared = self.pace.shared;
         !shared.threads.is_stopping()
+            && !shared.must_hand_over()
             && shared.segments.has(self.segment)
             && !shared.lock_state().writer.is_poisoned()
     }

@@ -8,6 +8,7 @@
 //!
 //! Threads: at most one scrub thread for each log. `log::owner` joins it.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 
 use super::RETRY_PAUSE;
@@ -40,6 +41,11 @@ const JOB_STEPS_PER_CYCLE: usize = 3;
 const HURRIED_JOB_STEPS_PER_CYCLE: usize = 12;
 /// One cycle reads and writes at most about this many segments.
 const SEGMENTS_PER_CYCLE: usize = 2 * PROTECTED_PER_CYCLE;
+
+thread_local! {
+    /// Whether this is a scrub thread that has lowered its priority.
+    static HAS_LOWEST_PRIORITY: Cell<bool> = const { Cell::new(false) };
+}
 
 impl LogShared {
     /// How long a cycle may take at the lowest rate of the scrub.
@@ -90,9 +96,20 @@ impl LogShared {
         self.config.scrub_bytes_per_second > 0
     }
 
-    /// False once the log is stopping or has failed.
+    /// False once the log is stopping or has failed, or another thread has to take over.
     pub(super) fn can_scrub_continue(&self) -> bool {
-        !self.threads.is_stopping() && self.check_health().is_ok()
+        !self.threads.is_stopping() && self.check_health().is_ok() && !self.must_hand_over()
+    }
+
+    /// A full replica may compact before it has the record that turns compaction on.
+    fn needs_normal_priority(&self) -> bool {
+        self.compaction.is_on() || self.due_job().is_some()
+    }
+
+    /// Whether the calling thread has to abandon its segment. On a busy machine, finishing it at
+    /// the lowest priority would keep compaction waiting for minutes.
+    pub(super) fn must_hand_over(&self) -> bool {
+        HAS_LOWEST_PRIORITY.get() && self.needs_normal_priority()
     }
 
     pub(super) fn due_job(&self) -> Option<Arc<dyn ScrubJob>> {
@@ -190,15 +207,16 @@ impl LogShared {
     /// The scrub thread. Runs until no work is left, compaction is turned on, or the log stops.
     fn run_scrub_thread(&self) {
         let _guard = self.poison_on_panic();
-        let compacts = self.compaction.is_on();
+        let compacts = self.needs_normal_priority();
+        HAS_LOWEST_PRIORITY.set(!compacts);
         if !compacts {
             set_thread_nice(NICE);
         }
         let mut unprotected = VecDeque::new();
         // Only a privileged thread can raise its priority again, so a new one takes over.
-        while self.can_scrub_continue() && compacts == self.compaction.is_on() {
+        while self.can_scrub_continue() && compacts == self.needs_normal_priority() {
             let has_more = self.is_scrubbing() && self.do_segment_work(&mut unprotected);
-            if compacts != self.compaction.is_on() || self.run_job_steps() || has_more {
+            if self.must_hand_over() || self.run_job_steps() || has_more {
                 continue;
             }
             if !self.has_scrub_work() {
@@ -206,6 +224,30 @@ impl LogShared {
             }
             // The remaining work is new, or has just failed.
             self.scrub.signal.wait_and_clear(RETRY_PAUSE);
+        }
+    }
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use super::*;
+    use crate::disk::sim::SimDisk;
+    use crate::{Config, Log};
+
+    #[test]
+    fn the_lowest_priority_abandons_its_segment_for_compaction() {
+        let mut config = Config::with_segment_bytes(256 << 10);
+        config.scrub_bytes_per_second = 0;
+        let (log, _) = Log::open_on(Arc::new(SimDisk::new(1)), config).unwrap();
+        while log.stats().segments < 4 {
+            log.append(&[7; 4000]).unwrap();
+        }
+        let segment = log.shared.segments.first().unwrap();
+        log.shared.compaction.is_on.store(true, Ordering::Release);
+        for has_lowest_priority in [true, false] {
+            HAS_LOWEST_PRIORITY.set(has_lowest_priority);
+            log.shared.scrub_segment(&segment);
+            assert_eq!(segment.has_parity(), !has_lowest_priority);
         }
     }
 }
