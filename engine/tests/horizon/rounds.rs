@@ -492,3 +492,16 @@ fn a_new_segment_gets_no_parity_just_before_it_is_compacted() {
     // The first segment is older than the open table of streams.
     assert!(leader.node.log().stats().segments_protected <= 1);
 }
+
+#[test]
+fn a_nearly_full_disk_waits_for_the_backup() {
+    let leader = with_new_deletion(config());
+    let mut holds = CompactionHolds::default();
+    holds.backup_segment = Some(2);
+    leader.node.replica.hold_compaction(holds);
+    leader.checkpoint();
+    leader.node.disk.report_space();
+    leader.node.disk.set_free_bytes(Some(3 * SEGMENT_BYTES));
+    let status = leader.compact();
+    assert_eq!((status.segments_compacted, status.waits_for), (1, Some(CompactionWait::Backup)));
+}
