@@ -7,9 +7,10 @@ use serde_json::Value;
 use super::directories::append;
 use super::search::search;
 use super::{ALL, CUSTOMER, MARKER, PATIENT, append_to, interleave, printed, read, records};
-use crate::common::replicas::{Cluster, Loopback};
+use crate::common::mounted::Mounted;
+use crate::common::replicas::{Cluster, Loopback, logs_of};
 use crate::common::serving::{Node, eventually, serve_short_segments};
-use crate::common::{Scratch, answer, assert_code, cairnlog, complaint};
+use crate::common::{Scratch, answer, assert_code, cairnlog, complaint, feed};
 
 #[test]
 fn compact_keeps_the_undo_window_and_then_frees_space() {
@@ -81,7 +82,8 @@ fn compact_refuses_a_server_and_a_log_without_streams() {
 fn compact_frees_all_nodes_now_and_keeps_the_restore_points() {
     let scratch = Scratch::new();
     let backup = scratch.path().join("backup");
-    let mut flags = vec!["--backup-to", backup.to_str().unwrap(), "--backup-interval-seconds", "1"];
+    let mut flags =
+        vec!["--backup-to", backup.to_str().unwrap(), "--backup-interval-seconds", "3600"];
     flags.extend(["--segment-bytes", "256KiB", "--pack", "off"]);
     let mut cluster = Cluster::automatic(Loopback, &flags);
     cluster.nodes.values().for_each(Node::wait_until_ready);
@@ -123,7 +125,7 @@ fn compact_frees_all_nodes_now_and_keeps_the_restore_points() {
 }
 
 #[test]
-fn compact_stays_off_while_the_backup_lags() {
+fn compact_stays_off_while_the_backup_fails() {
     let scratch = Scratch::new();
     let backup = scratch.path().join("backup");
     let flags = ["--backup-to", backup.to_str().unwrap(), "--backup-interval-seconds", "3600"];
@@ -132,6 +134,13 @@ fn compact_stays_off_while_the_backup_lags() {
     eventually("the first copy", || match status() {
         status if status["backup"]["manifest_bytes"].as_u64() > Some(0) => Ok(()),
         status => Err(status.to_string()),
+    });
+    let moved = scratch.path().join("moved");
+    std::fs::rename(&backup, &moved).unwrap();
+    eventually("a file in place of the backup", || {
+        // A write that was under way may have created the directory again.
+        let _ = std::fs::remove_dir_all(&backup);
+        std::fs::write(&backup, "").map_err(|error| error.to_string())
     });
     append_to(node.client("append"), "orders", &records("an order", 2000));
 
@@ -145,4 +154,77 @@ fn compact_stays_off_while_the_backup_lags() {
         status if status["compaction"]["waits_for"] == "backup" => Ok(()),
         status => Err(format!("{status} {:?}", compact.output())),
     });
+
+    std::fs::remove_file(&backup).unwrap();
+    eventually("the return of the backup", || {
+        let _ = std::fs::remove_dir_all(&backup);
+        std::fs::rename(&moved, &backup).map_err(|error| error.to_string())
+    });
+    printed(node.client("compact").args(PATIENT), 0);
+}
+
+#[test]
+fn compact_covers_all_logs_and_those_that_are_added_later() {
+    let scratch = Scratch::new();
+    let node = serve_short_segments(&scratch.log(), &["--pack", "off"]);
+    let wait_for_compaction = |expected: &[bool]| {
+        eventually("compaction in the expected logs", || {
+            let status: Value = serde_json::from_str(&node.status()).unwrap();
+            let on: Vec<bool> =
+                logs_of(&status).map(|log| log["compaction"]["on"] == true).collect();
+            if on == expected { Ok(()) } else { Err(status.to_string()) }
+        });
+    };
+    answer(node.client("log add").args(["--prefix", "eu/", "--confirm", "2"]));
+    for (kept, doomed) in [("kept", "doomed"), ("eu/kept", "eu/doomed")] {
+        append_to(node.client("append"), kept, "living\n");
+        append_to(node.client("append"), doomed, &records(MARKER, 6000));
+        answer(node.client("stream delete").arg(doomed));
+    }
+    printed(node.client("compact").args(PATIENT).args(["--log", "1"]), 0);
+    answer(node.client("log add").args(["--prefix", "us/", "--confirm", "3"]));
+    wait_for_compaction(&[true, false, true]);
+
+    let report = printed(node.client("compact").args(PATIENT).args(["--format", "json"]), 0);
+    let report: Value = serde_json::from_str(&report).unwrap();
+    assert!(report["logs"][1]["nodes"][0]["freed_bytes"].as_u64() > Some(0), "{report}");
+    wait_for_compaction(&[true; 3]);
+    assert_eq!(read(node.client("read"), "eu/kept"), "living\n");
+}
+
+/// Node 3 fills up first, so it has neither the deletion nor the record that turns compaction on.
+#[test]
+#[ignore = "needs root"]
+fn compact_frees_full_disks_of_unequal_size() {
+    let scratches = [Scratch::new(), Scratch::new(), Scratch::new()];
+    let disks = [(0, 18 << 20), (1, 18 << 20), (2, 12 << 20)]
+        .map(|(index, bytes): (usize, u64)| Mounted::in_memory(scratches[index].path(), bytes));
+    let flags = ["--segment-bytes", "1MiB", "--coordination", "manual", "--pack", "off"];
+    let mut cluster = Cluster::prepared(Loopback, &flags);
+    for (number, disk) in ALL.into_iter().zip(&disks) {
+        std::fs::create_dir(disk.folder().join("log")).unwrap();
+        std::os::unix::fs::symlink(disk.folder().join("log"), cluster.directory(number)).unwrap();
+    }
+    cluster.start_all();
+    cluster.promote(1);
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    let append = || cluster.client("append", &[1]);
+    let lines = format!("{}\n", "b".repeat(49_999)).repeat(20);
+    append_to(append(), "kept", "living\n");
+    append_to(append(), "doomed", &lines.repeat(10));
+    eventually("full disks", || {
+        let output =
+            feed(append().args(["--stream", "doomed", "--timeout", "1"]), lines.as_bytes());
+        let said = String::from_utf8_lossy(&output.stderr).into_owned();
+        if said.contains("disk is full") { Ok(()) } else { Err(said) }
+    });
+    answer(cluster.client("stream delete", &[1]).arg("doomed"));
+
+    printed(cluster.client("compact", &[1]).args(PATIENT), 0);
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    append_to(append(), "next", &lines.repeat(3));
+    cluster.wait_until_equal(1);
+    for number in ALL {
+        assert_eq!(read(cluster.client("read", &[number]), "kept"), "living\n");
+    }
 }

@@ -15,6 +15,7 @@ mod dry_run;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{LogEntry, LogList, RESERVED_PREFIX, StreamError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -22,6 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Process;
 use super::memory::ClientMemory;
 use crate::driver::node_status::list_of;
+use crate::events::{Event, EventKind};
 use crate::lineage::random;
 use crate::node::config::Coordination;
 use crate::node::{CommittedLogs, Log, failure};
@@ -100,11 +102,33 @@ impl Process {
         list.logs.retain(|entry| Some(entry.number) != request.lost);
         self.wait_until_open(&logs).await?;
         if entries_before != list.logs {
+            self.inherit_compaction(log, &logs).await?;
             self.append_new_list(log, &mut list).await?;
         }
 
         self.wait_until_list_is_copied(&list).await;
         Ok(LogChange { logs, is_done: true, effects: Vec::new() })
+    }
+
+    /// Turns compaction on in the new `logs`, which have no streams yet, if log 1 has it.
+    async fn inherit_compaction(&self, first_log: &Log, logs: &[u32]) -> Result<(), Failure> {
+        if !first_log.compaction_status().is_on {
+            return Ok(());
+        }
+        for &number in logs {
+            let node = self.node_of(number);
+            let Err(error) = node.client().start_compaction(Some(Lsn::NONE)).await else {
+                continue;
+            };
+            let text = format!("cannot turn compaction on in the new log {number}: {error}");
+            if error.outcome() != Outcome::Final {
+                return Err(refused(format!("{text}. Run the same command again")));
+            }
+            // A leader of an older version must not keep the log from being added.
+            let text = format!("{text}. Run `cairnlog compact --server` for it later");
+            self.node.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", text));
+        }
+        Ok(())
     }
 
     /// Waits up to [`OPEN_TIMEOUT`] until all logs have the list. New streams can then be created

@@ -58,6 +58,9 @@ pub(crate) const COMPACTION_VERSION: u8 = 12;
 pub(crate) const BATCHES_VERSION: u8 = 13;
 /// The first version that supports [`Message::Room`].
 const ROOM_VERSION: u8 = 14;
+/// The first version whose nodes compact on request.
+#[cfg(feature = "server")]
+pub(crate) const COMPACT_NOW_VERSION: u8 = 14;
 
 /// Error code for closing a connection without a fault.
 const CLOSED: VarInt = VarInt::from_u32(0);

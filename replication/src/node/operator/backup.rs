@@ -52,6 +52,8 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(100);
 /// A request to the store is retried for this long. Then the error is reported, and the next step
 /// tries again.
 const STORE_RETRY_MAX: Duration = Duration::from_secs(2);
+/// The shortest pause before a step that was requested.
+const REQUESTED_PAUSE: Duration = Duration::from_millis(500);
 /// The nice value of the thread: other work comes first.
 const NICE: i32 = 10;
 
@@ -64,6 +66,8 @@ pub(in crate::node) struct BackupState {
     started_ms: u64,
     /// The error of the last step, or else of the last prune.
     error: Option<String>,
+    /// When a step is due because an operator waits for it.
+    requested_step_at: Option<Instant>,
     /// The erasure that was requested last.
     erasure: Option<Erasure>,
     /// The results of verification. `None` until this node has read them.
@@ -139,6 +143,9 @@ impl BackupThread {
             // A prune or a verification stops when it sees the request.
             let is_busy = self.is_pruning() || self.verifier.is_running();
             let erase_lsn = log.requested_backup_erasure().filter(|_| !is_busy);
+            if let Some(requested_at) = log.backup.lock().requested_step_at.take() {
+                due = due.min(requested_at);
+            }
             if Instant::now() < due && !is_new_leader && erase_lsn.is_none() {
                 continue;
             }
@@ -264,6 +271,11 @@ fn record_progress(log: &Weak<Log>, job: Job) {
 }
 
 impl Log {
+    /// Makes the next step due soon, however long the interval is.
+    pub(super) fn request_backup_step(&self) {
+        self.backup.lock().requested_step_at = Some(Instant::now() + REQUESTED_PAUSE);
+    }
+
     /// The state of the backup for the status report. `None` if no backup is configured.
     pub(super) fn backup_status(&self) -> Option<BackupStatus> {
         let url = self.site.config.backup.as_ref()?.to_string();

@@ -10,6 +10,8 @@ use cairnlog_engine::streams::{CompactionStatus, CompactionWait, ReplicaStreams,
 use tokio::task::JoinSet;
 
 use crate::node::{LocalNode, Log, failure};
+use crate::protocol::node_id::NodeId;
+use crate::transport::COMPACT_NOW_VERSION;
 use crate::wire::compaction::{CompactionStart, CompactionState, NodeCompaction};
 use crate::wire::json::JsonRequest;
 use crate::wire::request::{Ack, Failure, Outcome, Reason};
@@ -32,6 +34,7 @@ impl Log {
             let copied_lsn =
                 self.backup_status().map_or(Lsn::MAX, |backup| Lsn::new(backup.end_lsn));
             if copied_lsn.max(Lsn::FIRST) < backup_lsn {
+                self.request_backup_step();
                 return Ok(CompactionStart::WaitsForBackup { copied_lsn, backup_lsn });
             }
             self.append_operation(StreamAppend::to_log().compacting(), Ack::Quorum).await?;
@@ -60,6 +63,7 @@ impl Log {
                 let request = JsonRequest::NodeCompaction { node_id, end_lsn };
                 log.ask_node(&own, node, request).await.unwrap_or_else(|reason| NodeCompaction {
                     node_id,
+                    state: log.state_without_response(node),
                     reason: Some(reason),
                     ..NodeCompaction::default()
                 })
@@ -71,12 +75,24 @@ impl Log {
         Ok(nodes)
     }
 
+    /// A node that is down may return, but an older version needs an upgrade.
+    fn state_without_response(&self, node: NodeId) -> CompactionState {
+        let is_older = self.site.is_connected(node)
+            && !self.site.peers.nodes_lacking_version(COMPACT_NOW_VERSION, [node]).is_empty();
+        if is_older { CompactionState::Blocked } else { CompactionState::Waiting }
+    }
+
     /// Makes this node free what was dead at `end_lsn`, and returns its progress.
     pub(crate) fn own_compaction(&self, end_lsn: Lsn) -> NodeCompaction {
         if let Some(streams) = self.streams.get() {
             streams.request_compaction(end_lsn);
         }
         let status = self.compaction_status();
+        // Also on a leader that has finished: other nodes may wait for its copy.
+        let backup_lags = self.backup_status().is_some_and(|backup| backup.end_lsn < end_lsn.get());
+        if backup_lags || status.waits_for == Some(CompactionWait::Backup) {
+            self.request_backup_step();
+        }
         let archive = self.engine().archive();
         let plain_bytes = self.engine().stats().segment_bytes.saturating_sub(archive.plain_bytes);
         let mut node = NodeCompaction {
@@ -85,11 +101,13 @@ impl Log {
             freed_bytes: status.freed_bytes,
             ..NodeCompaction::default()
         };
-        if !status.is_on || self.committed_lsn() < end_lsn {
+        let is_behind = !status.is_on || self.committed_lsn() < end_lsn;
+        // A full follower compacts before it can catch up.
+        if is_behind && status.segments_total == 0 {
             node.reason = Some(CompactionWait::CatchUp.to_string());
             node.done = self.committed_lsn().min(end_lsn).get();
             node.total = end_lsn.get();
-        } else if status.compacted_lsn >= end_lsn {
+        } else if !is_behind && status.compacted_lsn >= end_lsn {
             node.state = CompactionState::Done;
         } else {
             node.state = unfinished_state(&status);
@@ -100,7 +118,7 @@ impl Log {
         node
     }
 
-    fn compaction_status(&self) -> CompactionStatus {
+    pub(crate) fn compaction_status(&self) -> CompactionStatus {
         self.streams.get().map(ReplicaStreams::compaction).unwrap_or_default()
     }
 }
