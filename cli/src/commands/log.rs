@@ -178,7 +178,8 @@ fn to_json(health: &ClusterHealth<'_>, log: u32) -> Value {
         "leader": status.leader.value(),
         "folder": status.folder,
         "streams": count_streams(status),
-        "bytes": status.file_bytes(),
+        "bytes": status.log_bytes,
+        "file_bytes": status.file_bytes(),
         "retain_seconds": status.retain_seconds,
         "retain_bytes": status.retain_bytes,
         "members": status.members,
@@ -261,6 +262,9 @@ mod tests {
             3    3       s/               3120     210 MB   90 minutes, 8 GB  ready\n\
             4    3       s/               3120     210 MB   all               ready\n";
         assert_eq!(to_text(&ClusterHealth::of([&status.clone().into()])), expected);
+        let second = to_json(&ClusterHealth::of([&status.clone().into()]), 2);
+        assert_eq!(second["bytes"], 900_000_000);
+        assert_eq!(second["file_bytes"], 210_000_000);
         status["members"] = json!([1, 2, 4]);
         status["logs"][0]["members"] = json!([1, 2, 3]);
         let text = to_text(&ClusterHealth::of([&status.into()]));
