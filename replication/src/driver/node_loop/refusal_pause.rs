@@ -12,10 +12,14 @@
 //! - PAUSE-2. Later refusals wait until there is free space. If the log refuses records although
 //!   there seems to be free space, they also wait for a time that doubles up to [`PAUSE_MS_MAX`].
 //!   Test: `the_pause_grows`.
+//! - PAUSE-3. One more refusal is sent when the leader has committed this node's last records. Only
+//!   a flow commits them here, and a full log compacts only if all of it is committed.
+//!   Test: `a_full_log_learns_of_a_late_commit`.
 //!
 //! Times are milliseconds of the event loop's clock.
 
 use cairnlog_engine::replica::LogPosition;
+use cairnlog_engine::{Lsn, LsnRange};
 
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
@@ -51,6 +55,8 @@ pub(super) struct RefusalPause {
     waiting: Option<Refusal>,
     /// The earliest time to send the waiting refusal.
     due_ms: u64,
+    /// The connection and the end of the log at the last refusal that was sent for PAUSE-3.
+    sent_for_commit: Option<(u64, Lsn)>,
 }
 
 impl RefusalPause {
@@ -83,6 +89,21 @@ impl RefusalPause {
         self.waiting.is_some()
     }
 
+    /// Removes and returns the waiting refusal, if a new flow would commit the log (PAUSE-3).
+    pub(super) fn poll_for_commit(
+        &mut self,
+        uncommitted: &LsnRange,
+        leader_commit_lsn: Option<Lsn>,
+    ) -> Option<Refusal> {
+        let attempt = Some((self.waiting.as_ref()?.connection, uncommitted.end));
+        let would_commit = !uncommitted.is_empty() && leader_commit_lsn >= Some(uncommitted.end);
+        if !would_commit || self.sent_for_commit == attempt {
+            return None;
+        }
+        self.sent_for_commit = attempt;
+        self.waiting.take()
+    }
+
     /// Removes and returns the waiting refusal, if it may be sent now.
     pub(super) fn poll(&mut self, now_ms: u64, free_space: FreeSpace) -> Option<Refusal> {
         // The first refusal is sent even if the log is full (PAUSE-1).
@@ -94,7 +115,6 @@ impl RefusalPause {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairnlog_engine::Lsn;
     use cairnlog_engine::answers::Epoch;
 
     fn end(lsn: u64) -> LogPosition {
@@ -122,6 +142,18 @@ mod tests {
             Some(refusal(3)),
             "records were stored meanwhile"
         );
+    }
+
+    #[test]
+    fn a_full_log_learns_of_a_late_commit() {
+        let [before, last] = [4, 5].map(Lsn::new);
+        let mut pause = RefusalPause::default();
+        pause.handle_refusal(0, end(5), refusal(1));
+        assert_eq!(pause.poll_for_commit(&(last..last), Some(last)), None);
+        assert_eq!(pause.poll_for_commit(&(before..last), Some(before)), None);
+        assert_eq!(pause.poll_for_commit(&(before..last), Some(last)), Some(refusal(1)));
+        pause.handle_refusal(0, end(5), refusal(2));
+        assert_eq!(pause.poll_for_commit(&(before..last), Some(last)), None, "no busy loop");
     }
 
     #[test]

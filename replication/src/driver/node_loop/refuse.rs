@@ -70,7 +70,12 @@ impl NodeLoop {
         } else {
             FreeSpace::Exhausted
         };
-        if let Some(refusal) = self.refusal_pause.poll(now_ms, free_space)
+        let mut due = self.refusal_pause.poll(now_ms, free_space);
+        if due.is_none() {
+            let uncommitted = self.storage.replica().commit_lsn()..self.durable.lsn;
+            due = self.refusal_pause.poll_for_commit(&uncommitted, self.node.leader_commit_lsn);
+        }
+        if let Some(refusal) = due
             && self.is_current_connection(refusal.peer, refusal.connection)
         {
             self.send(refusal.peer, refusal.message);
