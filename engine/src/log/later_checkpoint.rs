@@ -4,7 +4,8 @@
 //! checkpoint has that deletion, and only committed records. So what is dead in it is dead for
 //! every future leader, and this replica may remove it.
 //!
-//! Bounds: one checkpoint in memory, because the disk has no space for it.
+//! Bounds: the disk has no space, so up to three checkpoints are in memory: the newest one, that of
+//! a running round, and one that is arriving.
 //! Crash: nothing is stored. The replica fetches another one.
 
 use std::fmt;

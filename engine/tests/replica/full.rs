@@ -16,6 +16,8 @@ use crate::common::replicas::{LOG, Node};
 const ROUNDS: usize = 80;
 /// The disk of the follower has no free space from this round on.
 const FULL_ROUND: usize = 45;
+/// No sealed segment of the follower has records from this round on.
+const LATE_ROUND: usize = 53;
 
 fn open(number: u64, disk: SimDisk) -> Node {
     let mut config: Config = config_of(512 << 10);
@@ -34,6 +36,15 @@ fn follow(node: &Node, leader: &Node) {
 /// A leader and a full follower. Each round has records of the stream `doomed`, and from
 /// `first_kept_round` on one of `kept`. Only the leader has the appends in `last`.
 fn cluster(first_kept_round: usize, last: Vec<StreamAppend<'_>>) -> (Node, Node) {
+    cluster_ending_with("doomed", first_kept_round, last)
+}
+
+/// Like [`cluster`], but `late_stream` takes the place of `doomed` from [`LATE_ROUND`] on.
+fn cluster_ending_with(
+    late_stream: &'static str,
+    first_kept_round: usize,
+    last: Vec<StreamAppend<'_>>,
+) -> (Node, Node) {
     let [leader, follower] = [1, 2].map(|number| open(number, SimDisk::new(number)));
     leader.lead(1);
     follower.promise_to(&leader);
@@ -45,8 +56,9 @@ fn cluster(first_kept_round: usize, last: Vec<StreamAppend<'_>>) -> (Node, Node)
         if let Some(number) = round.checked_sub(first_kept_round) {
             submit(&leader, &streams, to("kept").record(&number.to_string()));
         }
+        let name = if round < LATE_ROUND { "doomed" } else { late_stream };
         for _ in 0..3 {
-            submit(&leader, &streams, to("doomed").record(&[5; 16_000]));
+            submit(&leader, &streams, to(name).record(&[5; 16_000]));
         }
         if round <= FULL_ROUND {
             follow(&follower, &leader);
@@ -74,6 +86,11 @@ fn compaction() -> StreamAppend<'static> {
 
 /// Gives the node the checkpoint that it asks for, and returns its streams.
 fn supply(node: &Node, leader: &Node) -> ReplicaStreams {
+    send_checkpoint(node, leader);
+    streams_of(node)
+}
+
+fn send_checkpoint(node: &Node, leader: &Node) {
     let commit_lsn = leader.replica.commit_lsn();
     if let Some(wanted) = ReplicaStreams::wanted_later_checkpoint(&node.replica, commit_lsn) {
         let mut checkpoint = leader.replica.checkpoint_for(wanted).unwrap();
@@ -82,7 +99,6 @@ fn supply(node: &Node, leader: &Node) -> ReplicaStreams {
         ReplicaStreams::accept_later_checkpoint(&node.replica, checkpoint.lsn(), content).unwrap();
     }
     node.disk.pass_ms(61_000);
-    streams_of(node)
 }
 
 #[test]
@@ -119,6 +135,31 @@ fn a_later_checkpoint_without_deletions_changes_nothing() {
         assert_eq!(follower.log().first_lsn(), Lsn::FIRST);
         assert_eq!(follower.replica.horizon_lsn(), Lsn::NONE);
     }
+}
+
+/// LATER-1, LATER-2.
+#[test]
+fn a_follower_that_stays_full_reads_its_segments_once() {
+    let (leader, follower) =
+        cluster_ending_with("late", 0, vec![StreamAppend::to("late").deleting()]);
+    let streams = streams_of(&follower);
+    let bytes_read_after = |append: StreamAppend<'_>| {
+        let led = streams_of(&leader);
+        led.lead(Epoch::new(1)).unwrap();
+        submit(&leader, &led, append);
+        commit_and_checkpoint(&leader);
+        send_checkpoint(&follower, &leader);
+        let before = follower.disk.bytes_read();
+        let _ = streams.drop_dead();
+        follower.disk.bytes_read() - before
+    };
+    let first = bytes_read_after(compaction());
+    let second = bytes_read_after(StreamAppend::to("kept").record("more"));
+    assert!(second < first / 2, "{first} bytes, then {second}");
+    assert_eq!(follower.replica.horizon_lsn(), Lsn::NONE);
+
+    bytes_read_after(deletion());
+    assert!(streams.compaction().segments_compacted >= 4);
 }
 
 #[test]

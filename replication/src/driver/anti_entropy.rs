@@ -228,7 +228,8 @@ impl RepairWorker {
         if (self.later_checkpoint.len() as u64) < part.total {
             return true;
         }
-        let content = std::mem::take(&mut self.later_checkpoint);
+        let mut content = std::mem::take(&mut self.later_checkpoint);
+        content.shrink_to_fit();
         ReplicaStreams::accept_later_checkpoint(storage.replica(), part.lsn, content).is_ok()
     }
 }

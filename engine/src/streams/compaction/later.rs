@@ -3,8 +3,11 @@
 //!
 //! The log lacks the records to check that checkpoint. It is trusted like that of a snapshot.
 //!
-//! Invariant LATER-1. The replica keeps its own state until a segment is worth rewriting. Test:
-//! `a_later_checkpoint_without_deletions_changes_nothing`.
+//! Invariants
+//!  LATER-1. The replica keeps its own state until a segment is worth rewriting. Test:
+//!      `a_later_checkpoint_without_deletions_changes_nothing`.
+//!  LATER-2. While the disk stays full, a segment is read again only if records in it have died.
+//!      Test: `a_follower_that_stays_full_reads_its_segments_once`.
 
 use std::io::{self, Write};
 use std::sync::atomic::Ordering;
@@ -12,6 +15,7 @@ use std::sync::atomic::Ordering;
 use super::living::LivingStreams;
 use super::round::{Purpose, Round};
 use super::status::CompactionWait;
+use super::surveyed::SurveyedSegments;
 use super::{Compactor, Work, failure};
 use crate::Lsn;
 use crate::checkpoint::{ChunkWriter, Protection};
@@ -67,21 +71,27 @@ impl Compactor {
     /// Starts a round for the segments that the later checkpoint has not judged yet. Returns false
     /// if there are none.
     pub(super) fn plan_later(&self, work: &mut Work) -> Result<bool, CompactionWait> {
-        let Some(later) = self.possible_later_round() else { return Ok(false) };
+        let Some(later) = self.possible_later_round() else {
+            work.later_surveyed = SurveyedSegments::default();
+            return Ok(false);
+        };
         let Some(content) = &later.checkpoint.content else { return Ok(false) };
         let done = work.later_done;
         let first_segment = if done.lsn == later.scope.lsn { done.end_segment } else { 0 };
         // COMPACTION-3. The table of this replica has outdated positions.
         let end_lsn = self.committed_lsn().min(later.checkpoint.consumed_lsn).min(later.scope.lsn);
-        let segments = self.segments_within(first_segment, end_lsn);
+        let mut segments = self.segments_within(first_segment, end_lsn);
         if segments.is_empty() {
             return Ok(false);
         }
         let living = LivingStreams::read(&mut content.as_slice()).map_err(failure)?;
         let living = living.ok_or(CompactionWait::LostRecords)?;
+        let earlier = std::mem::take(&mut work.later_surveyed);
+        let surveyed = earlier.still_valid(&self.shared, &living.records);
+        segments.retain(|segment| !surveyed.has(segment));
         let mut round = Round::new(Purpose::FullDisk, living, segments);
         round.later = Some(later);
-        round.load_surveyed(&self.shared);
+        round.surveyed = surveyed;
         self.status.lock().segments_total = round.segments_left();
         work.round = Some(round);
         Ok(true)

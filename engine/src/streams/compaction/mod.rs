@@ -104,6 +104,8 @@ struct Work {
     trend: BacklogTrend,
     /// What the rounds by a later checkpoint have finished.
     later_done: LaterScope,
+    /// The segments that those rounds have surveyed. A full disk cannot store them.
+    later_surveyed: surveyed::SurveyedSegments,
     /// Why the erasure that is due cannot go on.
     erasure_wait: Option<CompactionWait>,
     /// Why the last round has failed, if it was an erasure. Another kind of round is then next,
@@ -287,6 +289,7 @@ impl Compactor {
         }
         assert_eq!(round.segments_left(), 0, "ROUND-3");
         if let Some(later) = &round.later {
+            work.later_surveyed = std::mem::take(&mut round.surveyed);
             return later.finish(&round, work);
         }
         work.history.handle_finished(&round);

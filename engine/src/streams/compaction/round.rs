@@ -66,7 +66,7 @@ pub(super) struct Round {
     check: Option<TableCheck>,
     /// Set if the checkpoint is ahead of the log.
     pub(super) later: Option<LaterRound>,
-    surveyed: SurveyedSegments,
+    pub(super) surveyed: SurveyedSegments,
     consumers: ConsumerListing,
     has_rewritten: bool,
     /// The first segment that the round could not finish.

@@ -9,8 +9,9 @@
 //! Invariants
 //!  SURVEYED-1. An entry only makes a routine round leave a segment out. An erasure, and a round on
 //!      a full disk, read every segment. Test: `an_erasure_reads_surveyed_segments_too`.
+//!      Rounds by a later checkpoint trust only each other's entries (LATER-2).
 //!
-//! Bounds: one entry for each segment, which is in memory only during a round.
+//! Bounds: one entry for each segment, in memory only during a round, or on a full follower.
 //! Crash: leaves an earlier file or none, which only repeats work.
 
 use std::io;
@@ -49,7 +50,13 @@ pub(super) struct SurveyedSegments {
 impl SurveyedSegments {
     /// Reads the file, and keeps the entries that still hold. A damaged file counts as empty.
     pub(super) fn load(shared: &LogShared, living: &LivingRecords) -> SurveyedSegments {
-        let mut entries = read_file(shared).unwrap_or_default();
+        let entries = read_file(shared).unwrap_or_default();
+        SurveyedSegments { entries, ..SurveyedSegments::default() }.still_valid(shared, living)
+    }
+
+    /// Keeps the entries whose file is unchanged, and whose watched records are alive.
+    pub(super) fn still_valid(self, shared: &LogShared, living: &LivingRecords) -> Self {
+        let mut entries = self.entries;
         let stored_count = entries.len();
         entries.retain(|number, entry| {
             let Some(segment) = shared.segments.get(*number) else { return false };
