@@ -14,6 +14,7 @@
 
 mod prepare;
 mod reserve;
+mod room;
 mod seal;
 mod zeros;
 
@@ -118,14 +119,15 @@ impl LogShared {
     pub(crate) fn run_background_thread(self: &Arc<Self>) {
         let _guard = self.poison_on_panic();
         let idle_pause = self.watch_interval().unwrap_or(IDLE_PAUSE_MAX).min(IDLE_PAUSE_MAX);
-        self.estimate_room();
+        let mut last_estimate = room::LastEstimate::default();
+        self.estimate_room(&mut last_estimate);
         while !self.threads.is_stopping() {
             // Rounds continue while nothing is appended: records expire, files may be removed, and
             // space may be freed on a full disk.
             self.threads.background.wait_and_clear(idle_pause);
             while !self.threads.is_stopping() {
                 let needs_another_round = self.run_maintenance();
-                self.estimate_room();
+                self.estimate_room(&mut last_estimate);
                 self.supervise_scrub();
                 self.warn_about_jobs();
                 if !needs_another_round {

@@ -139,6 +139,23 @@ mod tests {
     }
 
     #[test]
+    fn followers_that_are_down_set_no_limit_unless_they_were_full() {
+        let mut rooms = Rooms::default();
+        for peer in [node(2), node(3)] {
+            rooms.handle_report(peer, Room { last_segment: 4, is_full: false });
+            rooms.handle_disconnected(peer);
+        }
+        assert_eq!(limit(&rooms, &[]), RoomLimit::NONE);
+    }
+
+    #[test]
+    fn a_follower_without_a_report_makes_up_for_a_full_one() {
+        let mut rooms = Rooms::default();
+        rooms.handle_report(node(2), full(5));
+        assert_eq!(limit(&rooms, &[2, 3]), RoomLimit { needs_leader: true, ..RoomLimit::NONE });
+    }
+
+    #[test]
     fn old_reports_do_not_count() {
         let mut rooms = Rooms::default();
         assert_eq!(limit(&rooms, &[2, 3]), RoomLimit::NONE);

@@ -23,8 +23,6 @@ use crate::wal::writer::Writer;
 /// The maximum size of a header block. It equals the minimum segment size, so it fits in any
 /// segment.
 const HEADER_BLOCK_MAX: usize = 64 << 10;
-/// A replica counts on 1/4 of the free space, because other logs and files grow too.
-const FREE_SPACE_DIVISOR: u64 = 4;
 
 /// Who chooses the length of the next segment.
 #[derive(Clone, Copy, Debug)]
@@ -49,22 +47,6 @@ impl Length {
 }
 
 impl LogShared {
-    /// On a replica: estimates up to which segment files can be prepared. A low estimate refuses no
-    /// record. It only limits how far the leader may be ahead.
-    pub(super) fn estimate_room(&self) {
-        if !self.config.is_replica {
-            return;
-        }
-        let allocated = self.lock_state().writer.last_allocated_segment();
-        let space = self.disk.space();
-        *self.disk_space.lock() = space;
-        let segment = space.map_or(u64::MAX, |space| {
-            let bytes = space.free_bytes.saturating_sub(self.config.fork_reserve_bytes);
-            allocated + bytes / FREE_SPACE_DIVISOR / self.config.segment_bytes
-        });
-        self.affordable_segment.store(segment, Ordering::Release);
-    }
-
     /// Prepares the next segment if there is none that suits the writer.
     /// After an error nothing is lost: a half-written segment is a temporary file.
     pub(crate) fn prepare_segment(&self) -> Result<(), IoFailure> {
