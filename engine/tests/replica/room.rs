@@ -2,7 +2,7 @@
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::internals::{ConsumerFilter, ReplicaStreams, StreamSubmission};
-use cairnlog_engine::streams::{StreamAppend, StreamError, StreamSettings};
+use cairnlog_engine::streams::{ConsumerQuery, StreamAppend, StreamError, StreamSettings};
 
 use crate::common::replicas::{LOG, Node};
 
@@ -87,4 +87,29 @@ fn committed_queries_leave_out_pending_changes() {
     assert!(leader.accepts(StreamAppend::to("b").deleting()));
     assert!(info("b").1 > commit_lsn, "the deletion may never be committed");
     assert!(matches!(info("a"), (Ok(info), lsn) if info == committed[0] && lsn <= commit_lsn));
+}
+
+#[test]
+fn committed_consumers_leave_out_pending_changes() {
+    let leader = Leader::new();
+    assert!(leader.accepts_record());
+    assert!(leader.accepts(StreamAppend::to("a").committing("reader", 0)));
+    assert!(leader.accepts(StreamAppend::to_log().committing("mirror", 1)));
+    let commit_lsn = leader.node.log().durable_lsn();
+    leader.node.replica.set_commit_lsn(commit_lsn);
+    let prefixes = [String::new()];
+    let mut query = ConsumerQuery::default();
+    query.max = 9;
+    let ranked = leader.streams.rank_consumers(1, &prefixes, &query).expect("nothing fails");
+    assert_eq!(ranked.total, 2);
+    let of_log = leader.streams.log_consumers();
+
+    assert!(leader.accepts_record());
+    assert!(leader.accepts(StreamAppend::to("a").removing_consumer("reader")));
+    assert!(leader.accepts(StreamAppend::to("b").committing("late", 0)));
+    assert!(leader.accepts(StreamAppend::to_log().committing("mirror", 2)));
+
+    let earlier = leader.streams.rank_consumers_before(commit_lsn, 1, &prefixes, &query);
+    assert_eq!(earlier.expect("nothing fails"), ranked);
+    assert_eq!(leader.streams.committed_log_consumers(), of_log);
 }

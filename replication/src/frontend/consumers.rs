@@ -72,10 +72,10 @@ impl LogHandle {
         let number = replica.number();
         let prefixes = prefixes.to_vec();
         let query = query.clone();
-        let ranked = replica.committed_view(move |streams| {
+        let ranked = replica.view_before(move |streams, lsn| {
             // The scan continues if its caller is cancelled, so the scan itself holds the permit.
             let _permit = permit;
-            streams.rank_consumers(number, &prefixes, &query)
+            streams.rank_consumers_before(lsn, number, &prefixes, &query)
         });
         ranked.await?.ok_or_else(no_current_replica)
     }

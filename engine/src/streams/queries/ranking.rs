@@ -4,6 +4,7 @@
 //! table of streams, which releases the table's lock at intervals.
 //!
 //! Bounds: the memory, and the number of searches in the index, depend only on the size of a page.
+//! A ranking as of an earlier LSN also copies the streams that have changed since.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
@@ -196,19 +197,38 @@ impl ReplicaStreams {
         prefixes: &[String],
         query: &ConsumerQuery,
     ) -> Result<ConsumerPage, StreamError> {
+        self.rank_consumers_before(Lsn::MAX, log, prefixes, query)
+    }
+
+    /// Like [`ReplicaStreams::rank_consumers`], but leaves out the records and consumer offsets
+    /// from `lsn` on. Later deletions and trims do show.
+    ///
+    /// # Errors
+    /// The index of streams cannot be read.
+    pub fn rank_consumers_before(
+        &self,
+        lsn: Lsn,
+        log: u32,
+        prefixes: &[String],
+        query: &ConsumerQuery,
+    ) -> Result<ConsumerPage, StreamError> {
         let is_selected =
             |name: &str| prefixes.iter().any(|prefix| name.starts_with(prefix.as_str()));
         let mut builder = PageBuilder { log, query, page: ConsumerPage::default() };
         let first_lsn = self.log.first_lsn();
 
-        if is_selected("") {
-            self.streams.with_table(|table| {
-                let retained = first_lsn.get()..table.end_lsn().get();
-                builder.add(None, table.log_positions(), &retained);
-            });
-        }
-        self.streams.scan(|stream| {
+        let earlier = self.streams.with_table(|table| {
+            if is_selected("") {
+                let retained = first_lsn.get()..table.end_lsn().min(lsn).get();
+                builder.add(None, &table.log_positions_before(lsn), &retained);
+            }
+            table.streams_before(&table.ids_changed_from(lsn), lsn)
+        });
+        self.streams.scan(|current| {
+            let found = earlier.binary_search_by_key(&current.id, |stream| stream.id);
+            let stream = found.map_or(current, |index| &earlier[index]);
             if !stream.consumers.is_empty()
+                && stream.id < lsn
                 && !stream.is_left_to_branches()
                 && is_selected(&stream.name)
             {

@@ -6,7 +6,7 @@
 use super::{PAGE_BYTES, ReplicaStreams};
 use crate::Lsn;
 use crate::streams::error::StreamError;
-use crate::streams::table::{ConsumerFilter, StreamInfo, StreamPage, StreamTable};
+use crate::streams::table::{ConsumerFilter, ConsumerInfo, StreamInfo, StreamPage, StreamTable};
 
 impl ReplicaStreams {
     /// Like [`ReplicaStreams::info_with`], as of the commit LSN.
@@ -68,6 +68,15 @@ impl ReplicaStreams {
             page.streams.push(self.streams.retained(stream)?.describe(&ConsumerFilter::All));
         }
         Ok((page, lsn))
+    }
+
+    /// Like [`ReplicaStreams::log_consumers`], as of the commit LSN.
+    #[must_use]
+    pub fn committed_log_consumers(&self) -> (Vec<ConsumerInfo>, Lsn) {
+        let first_lsn = self.log.first_lsn();
+        let live = self.streams.lock();
+        let committed_lsn = self.streams.committed_lsn();
+        (live.table.log_consumers_before(first_lsn, committed_lsn), committed_lsn)
     }
 
     /// The list of logs and the state of expiry are final once the records below this LSN are.

@@ -2,16 +2,16 @@
 //! be rolled back if the log discards the record, because the disk is full or another replica
 //! became the leader. The slots of deleted streams are freed here, as the undo log refers to slots.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::StreamTable;
 use super::batch_producers::Replaced;
 use super::consumers::{ConsumerName, Position, Positions};
 use super::metadata::{DeletedName, Metadata};
 use super::producers::ReplacedRequest;
 use super::size_samples::SizeSamples;
 use super::stream::Stream;
+use super::{ConsumerFilter, ConsumerInfo, StreamTable};
 use crate::Lsn;
 
 /// Slots are freed when deleted streams outnumber the others by more than this.
@@ -179,6 +179,44 @@ impl StreamTable {
         }
         // After a restart, a checkpoint may be ahead of the commit LSN that the replica knows.
         clones.into_values().filter(|clone| clone.last_lsn < lsn).collect()
+    }
+
+    /// The sorted ids of the streams whose records or consumers may have changed from `lsn` on.
+    pub(in crate::streams) fn ids_changed_from(&self, lsn: Lsn) -> Vec<Lsn> {
+        let mut ids = BTreeSet::new();
+        for entry in self.undo_log.iter().rev().take_while(|entry| entry.lsn >= lsn) {
+            if let Undo::Records { slot, .. }
+            | Undo::Changed { slot, .. }
+            | Undo::Position { slot: Some(slot), .. } = &entry.undo
+            {
+                ids.insert(self.at(*slot).id);
+            }
+        }
+        ids.into_iter().collect()
+    }
+
+    /// The positions that the consumers of the whole log had before the record at `lsn`.
+    pub(in crate::streams) fn log_positions_before(&self, lsn: Lsn) -> Positions {
+        let mut positions = self.metadata.consumers.clone();
+        for entry in self.undo_log.iter().rev().take_while(|entry| entry.lsn >= lsn) {
+            match &entry.undo {
+                Undo::Position { slot: None, consumer, before } => {
+                    positions.set(consumer, before.clone());
+                }
+                Undo::Metadata { before } => positions.clone_from(&before.consumers),
+                _ => {}
+            }
+        }
+        positions
+    }
+
+    /// Describes the consumers of the whole log, as they were before the record at `lsn`.
+    pub(in crate::streams) fn log_consumers_before(
+        &self,
+        first_lsn: Lsn,
+        lsn: Lsn,
+    ) -> Vec<ConsumerInfo> {
+        self.log_positions_before(lsn).describe(&(first_lsn.get()..lsn.get()), &ConsumerFilter::All)
     }
 
     /// The LSN after the newest unsettled deletion of a stream with a wanted name; 0 without one.

@@ -179,6 +179,25 @@ impl Log {
         viewed.await?.transpose().map_err(|error| self.request_error(error))
     }
 
+    /// Like [`Log::committed_view`], for a `view` that leaves out the changes from a given LSN on,
+    /// except deletions and trims.
+    pub(crate) async fn view_before<T: Send + 'static>(
+        self: &Arc<Self>,
+        view: impl FnOnce(&ReplicaStreams, Lsn) -> Result<T, StreamError> + Send + 'static,
+    ) -> Result<Option<T>, RequestError> {
+        if !self.handle.is_ahead_of_room() {
+            return self.committed_view(|streams| view(streams, Lsn::MAX)).await;
+        }
+        let viewed = self.leader_view(|streams| {
+            let table_lsn = streams.table_lsn();
+            let result = view(streams, streams.committed_lsn());
+            // If appends have resumed meanwhile, the result may include them.
+            let has_resumed = streams.table_lsn() != table_lsn;
+            (result, if has_resumed { streams.table_lsn() } else { streams.removals_end_lsn() })
+        });
+        viewed.await?.transpose().map_err(|error| self.request_error(error))
+    }
+
     /// On any node: reads the table with `view`, if the table contains no uncommitted changes.
     /// `None` if the replica has no streams, if this node has begun or stopped leading meanwhile,
     /// or if it leads and cannot commit.
