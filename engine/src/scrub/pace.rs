@@ -265,7 +265,7 @@ mod tests {
     fn open(change: impl FnOnce(&mut Config)) -> Log {
         let mut config = Config::with_segment_bytes(256 << 10);
         change(&mut config);
-        Log::open_on(Arc::new(SimDisk::new(1)), config).unwrap().0
+        Log::open_on(Arc::new(SimDisk::new(1)), config).expect("the disk is new").0
     }
 
     fn start(log: &Log, job: DueJob) -> Arc<dyn ScrubJob> {

@@ -178,7 +178,7 @@ async fn a_node_whose_write_hangs_is_not_ready() {
     let is_stalled = |reason: &str| reason.starts_with("the disk is not responding");
     // The log fails after 30 s.
     while status.is_live && !status.not_ready_because.as_deref().is_some_and(is_stalled) {
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        sleep(Duration::from_millis(50)).await;
         status = log(&server).status();
     }
     disk.restart_losing_all();
