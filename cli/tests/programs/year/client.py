@@ -8,8 +8,10 @@ import time
 from collections.abc import Callable, Iterator
 from enum import Enum
 
-from servers import PATIENCE_SECONDS, Json, Node
+from servers import Json, Node
 
+# Enough for a failover. A request that fails for longer is an outage.
+RETRY_SECONDS = 45
 KAFKA_TIMEOUT_MS = 20_000
 KAFKA_STORAGE_ERROR = 56
 # The node is not the leader or the coordinator, or not yet.
@@ -84,7 +86,7 @@ class Client:
         self.nodes.sort(key=lambda other: other is not node)
 
     def attempts(self, what: str) -> Iterator[Node]:
-        self.deadline = time.monotonic() + PATIENCE_SECONDS
+        self.deadline = time.monotonic() + RETRY_SECONDS
         self.was_repeated = False
         while True:
             yield self.nodes[0]
@@ -95,7 +97,7 @@ class Client:
 
     def report_refusal(self) -> None:
         self.on_refusal(self.last_failure)
-        self.deadline = time.monotonic() + PATIENCE_SECONDS
+        self.deadline = time.monotonic() + RETRY_SECONDS
 
     def http(self, method: str, path: str, body: str = "", headers: dict[str, str] | None = None) -> tuple[int, Json]:
         nodes = self.attempts(f"{method} {path}")

@@ -69,6 +69,7 @@ class Node:
         self.disk.mkdir()
         self.directory = self.disk / "log"
         self.events = Path(f"node-{number}.log")
+        self.events_read_bytes = 0
         self.process: subprocess.Popen[bytes] | None = None
         self.earlier_cpu_seconds = 0.0
 
@@ -118,6 +119,14 @@ class Node:
 
     def wait_until_ready(self) -> None:
         self.wait_for("readiness", lambda status: status["ready"] and status["role"] in ("leader", "follower"))
+
+    def new_refusals(self) -> list[str]:
+        """The events about a full disk since the last call. A client misses those that end while its request waits."""
+        with self.events.open("rb") as events:
+            events.seek(self.events_read_bytes)
+            lines = [line for line in events if line.endswith(b"\n")]
+        self.events_read_bytes += sum(map(len, lines))
+        return [line.decode() for line in lines if b" storage_refuses: " in line]
 
     def flip_a_bit(self) -> None:
         """Damages one of the older sealed segments, which stay for ever. Only the server can mend it."""

@@ -21,7 +21,7 @@ from pathlib import Path
 from client import Client, forbid_refusal
 from figures import Meter, Month, check_growth, disk_growth, process_growth
 from load import Load
-from servers import MAKE_FILE_SYSTEM, MIB, Clock, Json, Node, run, wait_while
+from servers import MAKE_FILE_SYSTEM, MIB, Clock, Node, run, wait_while
 
 MANUAL = Path(__file__).resolve().parents[3] / "docs/cluster.md"
 DISK_BYTES = {1: 512 * MIB, 2: 448 * MIB, 3: 576 * MIB}
@@ -36,10 +36,6 @@ def production_settings() -> str:
     settings = MANUAL.read_text().split("\n## Production set-up\n")[1].split("```toml\n")[1].split("```")[0]
     assert "/srv/backup" in settings
     return settings.replace("/srv/backup", os.path.abspath("backup")) + 'segment_bytes = "16MiB"\n'
-
-
-def is_backed_up(status: Json, lsn: int) -> bool:
-    return status["role"] != "leader" or not status["backup"] or status["backup"]["end_lsn"] >= lsn
 
 
 class Year:
@@ -72,6 +68,20 @@ class Year:
         wait_while(obstacle)
         return leaders[0]
 
+    def committed_lsn(self) -> int:
+        return int(max(node.status()["commit_lsn"] for node in self.nodes))
+
+    def wait_for_backup(self, lsn: int) -> None:
+        """Asks all nodes, because the leader may change meanwhile."""
+
+        def obstacle() -> str:
+            backups = [node.status().get("backup") for node in self.nodes]
+            is_copied = any(backup and backup["end_lsn"] >= lsn for backup in backups)
+            return "" if is_copied else f"the backup ends before {lsn}: {backups}"
+
+        if not self.options.no_settings:
+            wait_while(obstacle)
+
     def move_clocks(self) -> None:
         self.clock.next_day()
         # Records get yesterday's time until the nodes have compared their clocks.
@@ -81,11 +91,11 @@ class Year:
 
     def pass_night(self) -> None:
         """Lets the work that has begun finish, for which a real night would have hours."""
-        lsn = self.leader().status()["commit_lsn"]
+        lsn = self.committed_lsn()
         self.move_clocks()
         self.wait_until_ready()
+        self.wait_for_backup(lsn)
         for node in self.nodes:
-            node.wait_for("the backup", lambda status: is_backed_up(status, lsn))
             node.wait_for("the end of compaction", lambda status: not status["compaction"]["segments_total"])
 
     def cause_fault(self, month: int, day: int) -> None:
@@ -98,6 +108,8 @@ class Year:
         elif day == 0 and month == self.options.months // 2 + 1:
             node = min(self.nodes, key=lambda node: DISK_BYTES[node.number])
             node.stop(signal.SIGKILL)
+            # The new disk must not hide a flipped bit that was never repaired.
+            run("cairnlog", "verify", "--dir", node.directory)
             node.mount_new_disk(self.options.file_system, DISK_BYTES[node.number])
             print(f"day {self.clock.day}: node {node.number} has a new disk")
 
@@ -117,6 +129,9 @@ class Year:
             self.nodes[week % 3].stop()
             self.start_stopped_nodes()
         self.pass_night()
+        for node in self.nodes:
+            refusals = node.new_refusals()
+            assert not refusals, f"node {node.number} was full: {refusals}"
 
     def run_month(self, month: int) -> Month:
         meters = [Meter(node, self.load) for node in self.nodes]
@@ -156,11 +171,13 @@ class Year:
                 advice_days += any("compact --server" in str(node.status().get("problems")) for node in self.nodes)
             self.load.run_day(at_noon=lambda: None)
             self.move_clocks()
+        self.wait_until_ready()
+        # Only later refusals count.
+        for node in self.nodes:
+            node.new_refusals()
 
     def stop_and_verify(self) -> None:
-        leader = self.leader()
-        lsn = leader.status()["commit_lsn"]
-        leader.wait_for("the backup", lambda status: is_backed_up(status, lsn))
+        self.wait_for_backup(self.committed_lsn())
         for node in self.nodes:
             node.stop()
         for node in self.nodes:
