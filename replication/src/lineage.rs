@@ -339,8 +339,9 @@ fn describe_survivor(
 /// The last 32 bits of the lineage of a log that a server of 0.1.3 or later has created. All
 /// replicas store the lineage, so they agree on this without a further file or message.
 const FOUNDING_MARK: u128 = 0xca17_0103;
-/// Replaces [`FOUNDING_MARK`] if the server that has created the log had `compact_new`.
-const COMPACTING_MARK: u128 = 0xca17_c103;
+/// Replaces [`FOUNDING_MARK`] if the server that has created the log had `compact_new`. It has 64
+/// bits, because a random lineage that matched it would turn compaction on for good.
+const COMPACTING_MARK: u128 = 0xc09b_ac7e_ca17_c103;
 
 /// The lineage for a log that this server creates.
 pub(crate) fn founding_id() -> io::Result<u128> {
@@ -349,12 +350,12 @@ pub(crate) fn founding_id() -> io::Result<u128> {
 
 /// The lineage for a log that this server creates, and whose leaders are to turn compaction on.
 pub(crate) fn compacting_id() -> io::Result<u128> {
-    Ok((random()? << 32) | COMPACTING_MARK)
+    Ok((random()? << 64) | COMPACTING_MARK)
 }
 
 /// Whether a lineage comes from [`compacting_id`].
 pub(crate) fn is_compacting_id(lineage_id: u128) -> bool {
-    lineage_id & u128::from(u32::MAX) == COMPACTING_MARK
+    lineage_id & u128::from(u64::MAX) == COMPACTING_MARK
 }
 
 /// Whether a lineage comes from [`founding_id`] or [`compacting_id`].
@@ -367,4 +368,19 @@ pub(crate) fn random() -> io::Result<u128> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes)?;
     Ok(u128::from_le_bytes(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_whole_mark_asks_for_compaction() {
+        let marked = compacting_id().unwrap();
+        assert!(is_compacting_id(marked) && is_founding_id(marked));
+        assert!(!is_compacting_id(founding_id().unwrap()));
+        for bit in 0..64 {
+            assert!(!is_compacting_id(marked ^ (1_u128 << bit)), "bit {bit}");
+        }
+    }
 }
