@@ -5,6 +5,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{ANY_PORTS, Node, eventually, serve};
 use crate::common::{
     Scratch, answer, append, assert_code, bare, cairnlog, complaint, lines_of, needs,
@@ -34,6 +35,7 @@ fn the_unit_starts_the_packaged_configuration() {
     let command = command.replace("/etc/cairnlog/serve.toml", file.to_str().unwrap());
     let arguments: Vec<&str> = command.split(' ').collect();
     answer(bare("config").arg("check").args(&arguments));
+    assert_eq!(value("Environment"), "CAIRNLOG_COMPACT_NEW=on");
     // Half of the files may be connections over HTTP, of which the server accepts 16,384.
     assert!(value("LimitNOFILE").parse::<u32>().unwrap() >= 2 * 16_384);
     // The server can write there, and a new package does not touch it.
@@ -51,32 +53,52 @@ fn the_unit_starts_the_packaged_configuration() {
     fs::write(&all, uncommented.join("\n")).unwrap();
     let printed = answer(bare("config").arg("--config").arg(&all));
     let from_file = String::from_utf8(printed).unwrap().matches("# from the file").count();
-    assert_eq!(from_file, 7, "{uncommented:#?}");
+    assert_eq!(from_file, 6, "{uncommented:#?}");
+}
+
+const COMPACT_NEW: [&str; 2] = ["--compact-new", "on"];
+
+fn compacts(node: &Node) -> bool {
+    let status: serde_json::Value = serde_json::from_str(&node.status()).unwrap();
+    status["compaction"]["on"] == true
+}
+
+fn wait_until_it_compacts(node: &Node) {
+    eventually("compaction", || compacts(node).then_some(()).ok_or_else(|| "off".to_owned()));
 }
 
 #[test]
-fn the_packaged_configuration_compacts_only_a_new_log() {
-    let (file, _) = packaged("serve.toml");
-    let flags = ["--config", file.to_str().unwrap()];
-    let compacts = |node: &Node| {
-        let status: serde_json::Value = serde_json::from_str(&node.status()).unwrap();
-        status["compaction"]["on"] == true
-    };
-
+fn compact_new_compacts_only_a_new_log() {
     let old = Scratch::new();
     serve(&old, &[]).stop();
-    let upgraded = serve(&old, &flags);
+    let upgraded = serve(&old, &COMPACT_NEW);
 
     let declined = Scratch::new();
     serve(&declined, &["--compact-new", "on", "--compact", "off"]).stop();
-    let resumed = serve(&declined, &flags);
+    let resumed = serve(&declined, &COMPACT_NEW);
 
     // This server starts last, so the others have had more time to turn compaction on.
     let new = Scratch::new();
-    let installed = serve(&new, &flags);
-    eventually("compaction", || compacts(&installed).then_some(()).ok_or_else(|| "off".to_owned()));
+    let installed = serve(&new, &COMPACT_NEW);
+    wait_until_it_compacts(&installed);
     assert!(!compacts(&upgraded));
     assert!(!compacts(&resumed));
+}
+
+#[test]
+fn a_new_node_with_compact_new_leaves_an_old_cluster_as_it_is() {
+    let mut old = Cluster::automatic(Loopback, &[]);
+    old.nodes.values().for_each(Node::wait_until_ready);
+    old.kill(3);
+    fs::remove_dir_all(old.directory(3)).unwrap();
+    old.start_with(3, &COMPACT_NEW);
+    old.nodes[&3].wait_until_ready();
+    old.lead(1, 3);
+
+    // While this cluster starts and elects a leader, node 3 has time to turn compaction on.
+    let new = Cluster::automatic(Loopback, &COMPACT_NEW);
+    new.nodes.values().for_each(wait_until_it_compacts);
+    assert!(!old.nodes.values().any(compacts));
 }
 
 #[test]

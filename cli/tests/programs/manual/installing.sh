@@ -19,6 +19,18 @@ for section in install-the-chart change-settings-or-the-image replace-a-lost-vol
     elsewhere $section .ci/chart
 done
 
+# The first steps after an installation of the package.
+compacts() {
+    curl -s "http://$CAIRNLOG_HTTP/status" | jq --exit-status .compaction.on
+}
+as_new_installation
+on 1
+systemctl start cairnlog
+eventually compacts
+echo first | cairnlog append --server 127.0.0.1:7400
+equal "$(cairnlog read --server 127.0.0.1:7400)" $'{"operation":"erase","end_lsn":0}\nfirst'
+systemctl stop cairnlog
+
 # An archive with the name and layout of cli/packaging/archive. It links to the program, because compressing that takes long.
 name=cairnlog-0.1.3-$(uname -m)-unknown-linux-gnu
 mkdir -p "$name/bin" local/bin

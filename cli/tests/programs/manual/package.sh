@@ -35,14 +35,18 @@ print_journals() {
 }
 trap print_journals EXIT
 
-# The settings of an installation from before compaction: some pages go back to older versions, or turn compaction on.
-sed '/^compact_new = /d' "$CLONE/cli/packaging/serve.toml" >"$machines/serve.toml"
+# as_new_installation: later servers get the variables of the unit, and so turn compaction on in a new log. Otherwise they resemble
+# an upgraded installation, in which no operation shifts the LSNs that the pages print.
+unit_variables=()
+as_new_installation() {
+    mapfile -t unit_variables < <(sed -n 's/^Environment=//p' "$CLONE/cli/packaging/cairnlog.service")
+}
 
 # on N: selects the machine for the following commands. The first call for a machine installs the package, but does not start it.
 on() {
     machine=$machines/$1
     if [[ ! -d $machine ]]; then
-        install -D -m 644 "$machines/serve.toml" "$machine/etc/serve.toml"
+        install -D -m 644 "$CLONE/cli/packaging/serve.toml" "$machine/etc/serve.toml"
         install -d -o cairnlog -g cairnlog -m 750 "$machine/lib"
         touch "$machine/journal"
         use_program "$PROGRAM"
@@ -77,7 +81,7 @@ unconfigure() {
 exec_server() {
     # shellcheck disable=SC2016
     exec env -i PATH="$PATH" CAIRNLOG_HTTP="$CAIRNLOG_HTTP" ${CAIRNLOG_BACKEND:+CAIRNLOG_BACKEND="$CAIRNLOG_BACKEND"} \
-        unshare --mount bash -ec '
+        "${unit_variables[@]}" unshare --mount bash -ec '
             echo $$ >"$0/pid"
             mount --bind "$0/program" /var/lib/cairnlog-program
             cd / && umask 027
@@ -166,7 +170,7 @@ remove_all_logs() {
         on "${directory##*/}"
         systemctl kill cairnlog
         rm -rf "${machine:?}"/lib/*
-        cp "$machines/serve.toml" "$machine/etc/serve.toml"
+        cp "$CLONE/cli/packaging/serve.toml" "$machine/etc/serve.toml"
     done
 }
 
