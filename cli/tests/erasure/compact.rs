@@ -166,7 +166,7 @@ fn compact_stays_off_while_the_backup_fails() {
 #[test]
 fn compact_covers_all_logs_and_those_that_are_added_later() {
     let scratch = Scratch::new();
-    let node = serve_short_segments(&scratch.log(), &["--pack", "off"]);
+    let node = serve_directory(&scratch.log(), &["--segment-bytes", "256KiB", "--pack", "off"]);
     let wait_for_compaction = |expected: &[bool]| {
         eventually("compaction in the expected logs", || {
             let status: Value = serde_json::from_str(&node.status()).unwrap();

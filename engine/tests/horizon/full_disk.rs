@@ -175,8 +175,9 @@ fn a_short_log_gives_up_the_larger_reserve() {
     while log.append(DOOMED, &text).is_ok() {}
     assert_eq!(reserve_bytes(), 640 << 10);
 
-    log.trim(DOOMED, log.info(DOOMED).unwrap().sequences.end).unwrap();
+    // Records are kept from the second newest checkpoint on.
     log.checkpoint().unwrap();
+    log.trim(DOOMED, log.info(DOOMED).unwrap().sequences.end).unwrap();
     log.drop_unused().unwrap();
     log.append(DOOMED, &text).unwrap();
     assert_eq!(reserve_bytes(), 256 << 10);

@@ -17,7 +17,7 @@ pub(super) const ERASE: &[Mutation] = &[
     Mutation {
         what: "erase: a node that is down is left out",
         edits: &[(
-            NODE,
+            "../../replication/src/node/operator/asking.rs",
             "nodes.retain(|node| Some(*node) != config.witness);",
             "nodes.retain(|node| *node != NodeId::new(3).unwrap());",
         )],

@@ -147,9 +147,9 @@ async fn a_retry_is_not_answered_for_refused_records() {
         let Ok(write) = write(&server, producer).await else { break };
         write.report(&server);
     }
-    for bytes in 1 << 30.. {
-        let settings = StreamSettings::default().retain_bytes(bytes);
-        let change = [StreamAppend::to("a").setting(settings)];
+    loop {
+        // No other operation may use the last block.
+        let change = [StreamAppend::to_log().erasing(cairnlog_engine::Lsn::FIRST)];
         let response = log.append(log.responder(), to_streams(&change)).await.response;
         if matches!(response, Response::Failed(_)) {
             break;
