@@ -9,7 +9,7 @@ use super::search::search;
 use super::{ALL, CUSTOMER, MARKER, PATIENT, append_to, interleave, printed, read, records};
 use crate::common::mounted::Mounted;
 use crate::common::replicas::{Cluster, Loopback, logs_of};
-use crate::common::serving::{Node, eventually, serve_short_segments};
+use crate::common::serving::{Node, eventually, serve_directory, serve_short_segments};
 use crate::common::{Scratch, answer, assert_code, cairnlog, complaint, feed};
 
 #[test]
