@@ -189,6 +189,8 @@ fn compact_covers_all_logs_and_those_that_are_added_later() {
     let report: Value = serde_json::from_str(&report).unwrap();
     assert!(report["logs"][1]["nodes"][0]["freed_bytes"].as_u64() > Some(0), "{report}");
     wait_for_compaction(&[true; 3]);
+    let usage = printed(&mut node.client("du"), 0);
+    assert!(!usage.contains("cairnlog compact"), "the command would free nothing: {usage}");
     assert_eq!(read(node.client("read"), "eu/kept"), "living\n");
 }
 

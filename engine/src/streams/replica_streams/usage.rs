@@ -43,7 +43,7 @@ pub struct LogUsage {
 /// What keeps dead records on the disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hold {
-    /// A stable name: `stream`, `plain_record`, or a [`CompactionWait::name`].
+    /// A stable name: `stream`, `plain_record`, `remainder`, or a [`CompactionWait::name`].
     pub kind: String,
     /// The name of the stream or consumer.
     pub name: Option<String>,
@@ -106,6 +106,8 @@ impl Hold {
 struct Removal {
     is_compaction_on: bool,
     waits_for: Option<CompactionWait>,
+    /// How far the last round of compaction has come.
+    compacted_lsn: Lsn,
     plain_record_lsn: Option<Lsn>,
     /// Whether another replica or the backup needs the oldest segment.
     is_kept_for_others: bool,
@@ -190,9 +192,18 @@ fn find_hold(streams: &Streams, removal: Removal, oldest: Option<&str>, oldest_l
         return Hold::of_holder(consumer);
     }
     if removal.is_compaction_on {
+        let is_up_to_date = streams.with_table(StreamTable::removal_lsn) < removal.compacted_lsn
+            && view
+                .segments()
+                .last()
+                .is_some_and(|last| last.header.base_lsn <= removal.compacted_lsn);
         return match removal.waits_for {
             Some(CompactionWait::Consumer(name)) => Hold::of_holder(Holder::LogConsumer(name)),
             Some(wait) => Hold::new(wait.name(), &wait.to_string()),
+            None if is_up_to_date => Hold::new(
+                "remainder",
+                "they are in the newest segment, or in segments of which less than a third can go",
+            ),
             None => Hold::new(
                 "undo_window",
                 "compaction waits for the undo window (undo_seconds), and until a third of a \
@@ -229,6 +240,7 @@ impl ReplicaStreams {
         let removal = Removal {
             is_compaction_on: compaction.is_on,
             waits_for: compaction.waits_for,
+            compacted_lsn: compaction.compacted_lsn,
             plain_record_lsn,
             // A follower also keeps what its leader keeps, for whatever reason.
             is_kept_for_others: self.leads(self.led())
