@@ -85,7 +85,12 @@ impl LogShared {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             fork::ensure_reserve(&*self.disk, self.reserve_bytes())?;
-        } else if awaits_compaction && !self.is_reserve_in_use() {
+        } else if awaits_compaction && self.is_reserve_in_use() {
+            // RESERVE-2. The reserve has to fit again when its loan ends.
+            if self.free_disk_bytes() < self.reserve_bytes() + self.config.segment_bytes {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+        } else if awaits_compaction {
             // A shorter segment may still fit after a failure.
             let _ = fork::ensure_reserve(&*self.disk, self.reserve_bytes());
         }
@@ -153,8 +158,27 @@ mod tests {
 
     use super::*;
     use crate::disk::sim::SimDisk;
+    use crate::format::version::LEVEL_STREAMS;
     use crate::sync::Arc;
     use crate::{Config, Log};
+
+    /// RESERVE-2.
+    #[test]
+    fn no_segment_takes_the_lent_reserve_before_compaction_is_on() {
+        let disk = SimDisk::new(1);
+        let config = Config::with_segment_bytes(256 << 10);
+        let (log, _) = Log::open_on(Arc::new(disk.clone()), config).unwrap();
+        while log.stats().segments < 4 {
+            log.append(&[7; 4000]).unwrap();
+        }
+        log.shared.raise_level(LEVEL_STREAMS).unwrap();
+        log.shared.lend_reserve(&mut log.shared.lock_maintenance(), u64::MAX).unwrap();
+        disk.report_space();
+        for (free_bytes, fits) in [(300 << 10, false), (500 << 10, true)] {
+            disk.set_free_bytes(Some(free_bytes));
+            assert_eq!(log.shared.make_reserve_for_packing().is_ok(), fits, "{free_bytes}");
+        }
+    }
 
     /// RESERVE-1.
     #[test]
