@@ -95,8 +95,23 @@ impl LogShared {
     /// Why the oldest segment that could not be packed has failed.
     fn packing_error(&self) -> Option<String> {
         let errors = self.scrub.pack_errors.lock();
-        let error = errors.iter().find(|(segment, _)| self.segments.get(**segment).is_some());
+        let error =
+            errors.iter().find(|(segment, (_, error))| self.is_packing_problem(**segment, error));
         error.map(|(segment, (_, error))| format!("segment {segment}: {error}"))
+    }
+
+    /// Whether a failure still matters. Compaction may have replaced the file since, and optional
+    /// packing just waits for space.
+    fn is_packing_problem(&self, number: u64, error: &io::Error) -> bool {
+        self.segments.get(number).is_some_and(|segment| {
+            let waits_for_space = is_full(error) && self.is_packing_optional(&segment);
+            segment.packed_bytes().is_none() && !waits_for_space
+        })
+    }
+
+    /// Whether a segment is packed only by default.
+    fn is_packing_optional(&self, segment: &Segment) -> bool {
+        !self.config.pack && !segment.extent().is_compacted()
     }
 
     /// Reports the state of packing, if it is on. A round is complete when no segment waits.
@@ -127,11 +142,13 @@ impl LogShared {
     /// Whether packing a segment has to wait, because of a recent failure or of known damage.
     fn is_packing_postponed(&self, segment: &Segment, now_ms: u64) -> bool {
         // A disk-full error postpones all segments, because another attempt would only use up the
-        // space that a checkpoint needs.
+        // space that a checkpoint needs. But optional packing has not tried the reserve.
+        let is_optional = self.is_packing_optional(segment);
         let failed_recently =
             self.scrub.pack_errors.lock().iter().any(|(number, (failed_ms, error))| {
                 now_ms.saturating_sub(*failed_ms) < RETRY_DELAY_MS
                     && (*number == segment.number() || is_full(error))
+                    && (is_optional || self.is_packing_problem(*number, error))
             });
         failed_recently || self.scrub.fault_of(segment.number()).is_some()
     }
@@ -281,9 +298,13 @@ impl LogShared {
         let file = self.open_for_scrub(segment)?;
         let paced = self.paced(segment, &*file);
         let progress = |bytes| paced.report(bytes);
-        self.with_reserve_if_full(|| {
-            self.replace_file(segment, Arc::clone(&file), Storage::Packed, &progress)
-        })
+        let replace = || self.replace_file(segment, Arc::clone(&file), Storage::Packed, &progress);
+        // The disk may fill up meanwhile. Then compaction needs the reserve.
+        if self.is_packing_optional(segment) {
+            replace()
+        } else {
+            self.with_reserve_if_full(replace)
+        }
     }
 
     /// Makes a packed segment plain again.
@@ -339,5 +360,46 @@ impl LogShared {
 
         let mut maintenance = self.lock_maintenance_with_timeout().map_err(io::Error::other)?;
         self.install_file(&mut maintenance, segment, rewritten).map(drop)
+    }
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use super::*;
+    use crate::Config;
+    use crate::directory::file_names::RESERVE_FILE_NAME;
+    use crate::disk::sim::SimDisk;
+
+    /// A log that packs by default, and whose first segment is ready for it.
+    fn packable_log(disk: &SimDisk) -> Log {
+        let mut config = Config::with_segment_bytes(256 << 10);
+        config.packs_by_default = true;
+        config.scrub_bytes_per_second = 0;
+        let (log, _) = Log::open_on(Arc::new(disk.clone()), config).unwrap();
+        while log.stats().segments < 4 {
+            log.append(&[7; 4000]).unwrap();
+        }
+        log.shared.scrub_all();
+        log
+    }
+
+    #[test]
+    fn packing_by_default_leaves_the_reserve_of_a_disk_that_has_filled_up() {
+        let disk = SimDisk::new(1);
+        let log = packable_log(&disk);
+        disk.set_free_bytes(Some(0));
+        assert!(log.shared.pack_next_segment());
+        assert!(disk.files().iter().any(|name| name == RESERVE_FILE_NAME));
+        assert_eq!(log.archive().error, None);
+        assert!(!log.shared.pack_next_segment(), "the next attempt waits");
+    }
+
+    #[test]
+    fn a_failure_ends_when_the_file_is_replaced() {
+        let log = packable_log(&SimDisk::new(1));
+        log.shared.scrub.pack_errors.lock().insert(1, (0, io::Error::other("it failed")));
+        assert!(log.archive().error.is_some());
+        log.shared.pack(&log.shared.segments.get(1).unwrap()).unwrap();
+        assert_eq!(log.archive().error, None);
     }
 }
