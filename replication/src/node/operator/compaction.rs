@@ -104,7 +104,7 @@ impl Log {
         let is_behind = !status.is_on || self.committed_lsn() < end_lsn;
         // A full follower compacts before it can catch up.
         if is_behind && status.segments_total == 0 {
-            node.reason = Some(CompactionWait::CatchUp.to_string());
+            node.reason = Some(reason_while_behind(status.waits_for.as_ref()));
             node.done = self.committed_lsn().min(end_lsn).get();
             node.total = end_lsn.get();
         } else if !is_behind && status.compacted_lsn >= end_lsn {
@@ -123,6 +123,14 @@ impl Log {
     }
 }
 
+/// A full follower that has no space to compact cannot catch up either.
+fn reason_while_behind(waits_for: Option<&CompactionWait>) -> String {
+    match waits_for {
+        Some(wait @ CompactionWait::Space(_)) => wait.to_string(),
+        _ => CompactionWait::CatchUp.to_string(),
+    }
+}
+
 fn unfinished_state(status: &CompactionStatus) -> CompactionState {
     use CompactionWait::{Failure, LostRecords, Paused, Space, TableDiffers};
 
@@ -131,5 +139,16 @@ fn unfinished_state(status: &CompactionStatus) -> CompactionState {
         Some(Paused | LostRecords | TableDiffers(_)) => CompactionState::Blocked,
         Some(Space(_) | Failure(_)) => CompactionState::Failing,
         _ => CompactionState::Waiting,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_follower_that_lags_names_the_space_that_it_lacks() {
+        assert!(reason_while_behind(Some(&CompactionWait::Space(700))).contains("700"));
+        assert!(reason_while_behind(Some(&CompactionWait::UndoWindow)).contains("catching up"));
     }
 }
