@@ -113,6 +113,10 @@ fn a_leader_ahead_of_full_followers_serves_reads() {
     wait_until_all_nodes_serve(&cluster, "/v1/streams", "big");
     let status = cluster.status(1);
     assert_ne!(status["commit_lsn"], status["end_lsn"]);
+    eventually("advice without a deletion", || match cluster.status(1).to_string() {
+        status if status.contains("any deletion has to wait") => Ok(()),
+        status => Err(status),
+    });
 }
 
 #[test]

@@ -150,10 +150,12 @@ impl Log {
 
     fn why_leader_is_not_ready(&self, status: &NodeStatus) -> Option<String> {
         if let Some(reason) = status.quorum_refusal() {
-            return Some(format!(
-                "{reason}. Free space there, or delete or trim streams: appends then continue \
-                 without a restart"
-            ));
+            let cure = if status.is_ahead_of_room {
+                "Free space there, for the records that any deletion has to wait for"
+            } else {
+                "Free space there, or delete or trim streams"
+            };
+            return Some(format!("{reason}. {cure}: appends then continue without a restart"));
         }
         if !status.awaited.is_empty() {
             return Some(self.explain_awaited_members(&status.awaited));
