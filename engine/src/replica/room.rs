@@ -1,5 +1,7 @@
 //! How far this replica can store the log, and how far it may write as the leader.
 
+use std::ops::RangeInclusive;
+
 use super::Replica;
 use crate::disk::DiskSpace;
 use crate::sync::atomic::Ordering;
@@ -26,25 +28,36 @@ impl Replica {
         self.shared().lacks_space.load(Ordering::Acquire) && !self.has_room()
     }
 
-    /// The last segment that this replica expects to have room for; `u64::MAX` if it knows of no
-    /// limit. Does not wait for the disk.
+    /// From the last segment that this replica has allocated, to the last one that it expects to
+    /// have room for. Both are `u64::MAX` if it knows of no limit. Does not wait for the disk.
     #[doc(hidden)]
     #[must_use]
-    pub fn last_segment_with_room(&self) -> u64 {
+    pub fn segments_with_room(&self) -> RangeInclusive<u64> {
         let shared = self.shared();
         let lacks_space = self.is_in_last_segment();
         let allocated = shared.lock_state().writer.last_allocated_segment();
         if lacks_space {
-            return allocated;
+            return allocated..=allocated;
         }
-        allocated.max(shared.affordable_segment.load(Ordering::Acquire))
+        match shared.affordable_segment.load(Ordering::Acquire) {
+            u64::MAX => u64::MAX..=u64::MAX,
+            affordable => allocated..=allocated.max(affordable),
+        }
     }
 
-    /// Sets the last segment for which a quorum has room. Submissions that never block find no
-    /// capacity beyond it.
+    /// Sets the last segment that a quorum has allocated, and the last one for which it has free
+    /// space. Submissions that never block find no capacity beyond the former.
     #[doc(hidden)]
-    pub fn set_quorum_room(&self, last_segment: u64) {
-        self.shared().lock_state().writer.set_quorum_room(last_segment);
+    pub fn set_quorum_room(&self, allocated_segment: u64, expected_segment: u64) {
+        self.shared().lock_state().writer.set_quorum_room(allocated_segment, expected_segment);
+    }
+
+    /// Admits one more segment, for records that must not wait for other replicas. Returns false if
+    /// no quorum has free space for it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn extend_quorum_room(&self) -> bool {
+        self.shared().lock_state().writer.extend_quorum_room()
     }
 
     /// Whether a submission has found no capacity because of [`Replica::set_quorum_room`], and that

@@ -50,7 +50,7 @@ impl Leader {
 fn a_leader_stays_within_the_room_of_its_quorum() {
     let leader = Leader::new();
     let replica = &leader.node.replica;
-    replica.set_quorum_room(2);
+    replica.set_quorum_room(2, 2);
     while leader.accepts_record() {
         assert!(replica.end_place().segment <= 2);
     }
@@ -58,14 +58,30 @@ fn a_leader_stays_within_the_room_of_its_quorum() {
     assert!(leader.accepts(StreamAppend::to("b").deleting()));
     assert_eq!(replica.end_place().segment, 2);
 
-    replica.set_quorum_room(3);
+    replica.set_quorum_room(3, 3);
     assert!(!replica.is_quorum_room_used_up() && leader.accepts_record());
 
-    replica.set_quorum_room(1);
+    replica.set_quorum_room(1, 1);
     assert!(!leader.accepts_record(), "the leader is ahead already");
     assert!(!leader.accepts(StreamAppend::to("a").deleting()), "no quorum could store it");
-    replica.set_quorum_room(3);
+    replica.set_quorum_room(3, 3);
     assert!(leader.accepts(StreamAppend::to("a").deleting()));
+}
+
+/// QUORUM-ROOM-2.
+#[test]
+fn free_space_of_the_quorum_counts_only_on_request() {
+    let leader = Leader::new();
+    let replica = &leader.node.replica;
+    for segment in 1..=3 {
+        // A repeated report keeps the extension.
+        replica.set_quorum_room(1, 3);
+        while leader.accepts_record() {}
+        assert_eq!(replica.end_place().segment, segment);
+        assert_eq!(replica.extend_quorum_room(), segment < 3);
+    }
+    replica.set_quorum_room(1, 1);
+    assert!(!leader.accepts(StreamAppend::to("b").deleting()), "the free space is gone");
 }
 
 #[test]

@@ -20,6 +20,8 @@ layout! {
     /// How far a replica can store the log.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct Room {
+        /// The last segment whose space no other program can take.
+        pub allocated_segment: u64,
         /// The last segment that it expects to have room for.
         pub last_segment: u64,
         /// Whether it has failed to allocate the segment after that one.
@@ -30,13 +32,15 @@ layout! {
 impl Default for Room {
     /// No known limit.
     fn default() -> Room {
-        Room { last_segment: u64::MAX, is_full: false }
+        Room { allocated_segment: u64::MAX, last_segment: u64::MAX, is_full: false }
     }
 }
 
 /// What the room of its followers means for a leader.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct RoomLimit {
+    /// The last segment that enough followers have allocated.
+    pub(crate) allocated_segment: u64,
     /// The last segment for which enough followers have room.
     pub(crate) last_segment: u64,
     /// The nodes whose full disks keep the limit from rising. Empty if it rises by itself.
@@ -46,8 +50,12 @@ pub(crate) struct RoomLimit {
 }
 
 impl RoomLimit {
-    pub(crate) const NONE: RoomLimit =
-        RoomLimit { last_segment: u64::MAX, full_nodes: Vec::new(), needs_leader: false };
+    pub(crate) const NONE: RoomLimit = RoomLimit {
+        allocated_segment: u64::MAX,
+        last_segment: u64::MAX,
+        full_nodes: Vec::new(),
+        needs_leader: false,
+    };
 }
 
 /// The newest reports of the peers.
@@ -88,6 +96,8 @@ impl Rooms {
                 rooms.push((*node, report.or(self.earlier.get(node)).copied().unwrap_or_default()));
             }
         }
+        rooms.sort_by_key(|(_, room)| Reverse(room.allocated_segment));
+        let allocated_segment = rooms[needed - 1].1.allocated_segment;
         rooms.sort_by_key(|(_, room)| Reverse(room.last_segment));
         let last_segment = rooms[needed - 1].1.last_segment;
 
@@ -100,7 +110,7 @@ impl Rooms {
         }
         full_nodes.sort_unstable();
         let needs_leader = full_count > 0 && rooms.len() - full_count <= needed;
-        RoomLimit { last_segment, full_nodes, needs_leader }
+        RoomLimit { allocated_segment, last_segment, full_nodes, needs_leader }
     }
 }
 
@@ -113,7 +123,7 @@ mod tests {
     }
 
     fn full(last_segment: u64) -> Room {
-        Room { last_segment, is_full: true }
+        Room { allocated_segment: last_segment, last_segment, is_full: true }
     }
 
     fn limit(rooms: &Rooms, connected: &[u64]) -> RoomLimit {
@@ -123,12 +133,22 @@ mod tests {
     #[test]
     fn only_full_followers_cause_a_refusal() {
         let mut rooms = Rooms::default();
-        rooms.handle_report(node(2), Room { last_segment: 4, is_full: false });
-        rooms.handle_report(node(3), Room { last_segment: 7, is_full: false });
-        assert_eq!(limit(&rooms, &[2, 3]), RoomLimit { last_segment: 7, ..RoomLimit::NONE });
+        rooms
+            .handle_report(node(2), Room { allocated_segment: 3, last_segment: 4, is_full: false });
+        rooms
+            .handle_report(node(3), Room { allocated_segment: 2, last_segment: 7, is_full: false });
+        assert_eq!(
+            limit(&rooms, &[2, 3]),
+            RoomLimit { allocated_segment: 3, last_segment: 7, ..RoomLimit::NONE }
+        );
 
         rooms.handle_report(node(3), full(7));
-        let waiting = RoomLimit { last_segment: 7, full_nodes: Vec::new(), needs_leader: true };
+        let waiting = RoomLimit {
+            allocated_segment: 7,
+            last_segment: 7,
+            full_nodes: Vec::new(),
+            needs_leader: true,
+        };
         assert_eq!(limit(&rooms, &[2, 3]), waiting, "node 2 may get further");
         assert_eq!(limit(&rooms, &[3]).full_nodes, [node(3)], "node 2 is down");
 
@@ -142,7 +162,10 @@ mod tests {
     fn followers_that_are_down_set_no_limit_unless_they_were_full() {
         let mut rooms = Rooms::default();
         for peer in [node(2), node(3)] {
-            rooms.handle_report(peer, Room { last_segment: 4, is_full: false });
+            rooms.handle_report(
+                peer,
+                Room { allocated_segment: 3, last_segment: 4, is_full: false },
+            );
             rooms.handle_disconnected(peer);
         }
         assert_eq!(limit(&rooms, &[]), RoomLimit::NONE);

@@ -6,6 +6,8 @@
 //! Invariants
 //!  QUORUM-ROOM-1. The last segment of the quorum has the same reserves as the last one of a full
 //!      disk (FULL-3). Test: `a_leader_stays_within_the_room_of_its_quorum`.
+//!  QUORUM-ROOM-2. Free space counts only on request, because another program can take it at any
+//!      time. Test: `free_space_of_the_quorum_counts_only_on_request`.
 
 use super::Writer;
 use crate::format::to_u64;
@@ -14,21 +16,49 @@ use crate::wal::space_use::SpaceUse;
 /// How far a quorum of replicas can store the log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct QuorumRoom {
+    /// The limit in force: what a quorum has allocated, or an extension.
     last_segment: u64,
+    /// The last segment for which a quorum has free space.
+    expected_segment: u64,
+    /// The last segment to which the limit was extended.
+    extended_segment: u64,
     /// Whether records were turned away since `last_segment` has changed.
     is_used_up: bool,
 }
 
 impl QuorumRoom {
-    pub(super) const UNLIMITED: QuorumRoom =
-        QuorumRoom { last_segment: u64::MAX, is_used_up: false };
+    pub(super) const UNLIMITED: QuorumRoom = QuorumRoom {
+        last_segment: u64::MAX,
+        expected_segment: u64::MAX,
+        extended_segment: 0,
+        is_used_up: false,
+    };
+
+    fn set_limit(&mut self, last_segment: u64) {
+        if self.last_segment != last_segment {
+            self.last_segment = last_segment;
+            self.is_used_up = false;
+        }
+    }
 }
 
 impl Writer {
-    pub(crate) fn set_quorum_room(&mut self, last_segment: u64) {
-        if self.quorum_room.last_segment != last_segment {
-            self.quorum_room = QuorumRoom { last_segment, is_used_up: false };
+    pub(crate) fn set_quorum_room(&mut self, allocated_segment: u64, expected_segment: u64) {
+        let room = &mut self.quorum_room;
+        room.expected_segment = expected_segment;
+        room.set_limit(room.extended_segment.min(expected_segment).max(allocated_segment));
+    }
+
+    /// Counts on one more segment that a quorum has not allocated. Returns false if it has no free
+    /// space for that.
+    pub(crate) fn extend_quorum_room(&mut self) -> bool {
+        let room = &mut self.quorum_room;
+        if room.last_segment >= room.expected_segment {
+            return false;
         }
+        room.extended_segment = room.last_segment + 1;
+        room.set_limit(room.extended_segment);
+        true
     }
 
     /// Whether a quorum has room for the segment after the active one.

@@ -36,10 +36,9 @@ impl NodeLoop {
     /// Reports the room of this replica if it has changed.
     pub(super) fn report_room(&mut self) {
         let replica = self.storage.replica();
-        let room = Room {
-            is_full: replica.is_in_last_segment(),
-            last_segment: replica.last_segment_with_room(),
-        };
+        let is_full = replica.is_in_last_segment();
+        let (allocated_segment, last_segment) = replica.segments_with_room().into_inner();
+        let room = Room { allocated_segment, last_segment, is_full };
         if room != self.room.own && self.node.lineage_conflict().is_none() {
             self.room.own = room;
             for connection in self.links.values() {
@@ -52,7 +51,7 @@ impl NodeLoop {
     pub(super) fn apply_room_limit(&mut self, end_segment: u64, status: &mut NodeStatus) {
         let limit = self.room_limit();
         let replica = self.storage.replica();
-        replica.set_quorum_room(limit.last_segment);
+        replica.set_quorum_room(limit.allocated_segment, limit.last_segment);
         self.failover.handover.are_followers_full = limit.needs_leader;
         if self.node.leads() && !limit.full_nodes.is_empty() {
             status.is_ahead_of_room = end_segment > limit.last_segment;

@@ -43,7 +43,7 @@ use crate::admission::{
     PendingAppend, ReachedLevel, Rejection,
 };
 use crate::producers::ProducerTable;
-use crate::wire::request::{Failure, Outcome, Reason};
+use crate::wire::request::{Ack, Failure, Outcome, Reason};
 
 /// Maximum wait for the tables of a new leader, or for the write of an earlier attempt.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -291,7 +291,10 @@ impl Log {
                 // Boxed, so that this rarely used future does not enlarge that of every append.
                 Admission::Unprepared(prerequisite) => Box::pin(self.fulfill(prerequisite)).await?,
                 Admission::WaitForCapacity if self.replica().is_quorum_room_used_up() => {
-                    Box::pin(self.wait_for_quorum_room(deadline)).await?;
+                    // Other appends wait for the followers in any case.
+                    if append.ack != Ack::Local || !self.replica().extend_quorum_room() {
+                        Box::pin(self.wait_for_quorum_room(deadline)).await?;
+                    }
                 }
                 Admission::WaitForCapacity => {
                     let waited = self.storage.wait_for_room().await;

@@ -165,7 +165,7 @@ fn messages_about_gaps() -> impl Iterator<Item = Message> {
     messages.map(Message::Gap).into_iter().chain([
         Message::AskCheckpoint(CheckpointRequest { number: 2, wanted, offset: 3 }),
         Message::Checkpoint(part),
-        Message::Room(Room { last_segment: 9, is_full: true }),
+        Message::Room(Room { allocated_segment: 8, last_segment: 9, is_full: true }),
     ])
 }
 
