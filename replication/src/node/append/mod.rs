@@ -291,8 +291,8 @@ impl Log {
                 // Boxed, so that this rarely used future does not enlarge that of every append.
                 Admission::Unprepared(prerequisite) => Box::pin(self.fulfill(prerequisite)).await?,
                 Admission::WaitForCapacity if self.replica().is_quorum_room_used_up() => {
-                    // Other appends wait for the followers in any case.
-                    if append.ack != Ack::Local || !self.replica().extend_quorum_room() {
+                    let awaits_followers = matches!(append.ack, Ack::Quorum | Ack::All);
+                    if awaits_followers || !self.replica().extend_quorum_room() {
                         Box::pin(self.wait_for_quorum_room(deadline)).await?;
                     }
                 }
