@@ -142,6 +142,8 @@ pub(crate) struct Storage {
     discarded: Mutex<VecDeque<Discarded>>,
     /// Why the log refused records, until [`Storage::take_refused`] fetches it.
     refused: Mutex<Option<String>>,
+    /// The promise under which a flow has last started. Under it, the log has not diverged.
+    flow_promise: Mutex<Option<Promise>>,
     /// Counts the callers that are blocked in [`Storage::wait_for_room`]: each holds a clone, so a
     /// reference count above 1 means that some caller is waiting.
     waiting: Arc<()>,
@@ -177,6 +179,7 @@ impl Storage {
             readers: Mutex::default(),
             discarded: Mutex::default(),
             refused: Mutex::default(),
+            flow_promise: Mutex::new(None),
             waiting: Arc::default(),
             backup_segment: AtomicU64::new(u64::MAX),
             is_shared: AtomicBool::new(false),

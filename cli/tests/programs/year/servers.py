@@ -133,7 +133,8 @@ class Node:
         segments = sorted(self.directory.glob("*.seg"))
         path = random.choice(segments[: max(1, len(segments) // 3)])
         with path.open("r+b", buffering=0) as file:
-            offset = random.randrange(os.fstat(file.fileno()).st_size)
+            # Most of a compacted file is parity and padding. Its records follow the header.
+            offset = 4096 + random.randrange(512)
             (byte,) = os.pread(file.fileno(), 1, offset)
             os.pwrite(file.fileno(), bytes([byte ^ 1]), offset)
             os.fsync(file.fileno())

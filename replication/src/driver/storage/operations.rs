@@ -73,7 +73,19 @@ impl Storage {
     fn truncate(&self, at: LogPosition) -> Result<Outcome, ChangeError> {
         let truncated = self.replica.truncate_to(at)?;
         self.record_discarded(truncated, None);
+        self.record_flow_start();
         Ok(Outcome::Completed)
+    }
+
+    fn record_flow_start(&self) {
+        let promised = self.metadata.lock().promised;
+        *self.flow_promise.lock() = Some(promised);
+    }
+
+    /// Whether a flow has started under the current promise.
+    fn has_started_flow(&self) -> bool {
+        let promised = self.metadata.lock().promised;
+        *self.flow_promise.lock() == Some(promised)
     }
 
     /// Appends a slice of another replica's log.
@@ -179,6 +191,7 @@ impl Storage {
         let truncated =
             ReplicaStreams::install_snapshot(&self.replica, beginning, kept_lsn, state_lsn)?;
         self.record_discarded(truncated, Some(state_lsn));
+        self.record_flow_start();
         Ok(Outcome::Completed)
     }
 
@@ -189,6 +202,8 @@ impl Storage {
             ChangeError::Poisoned(_) | ChangeError::Closed => return Err(error.into()),
             // The log only lacks the requested position. The node compares both logs again.
             ChangeError::NoSuchPlace { .. } | ChangeError::OutOfRange { .. } => {}
+            // After a reconnection, the sender did not know of the slices that were still queued.
+            ChangeError::Committed { .. } if self.has_started_flow() => {}
             _ => *self.refused.lock() = Some(error.to_string()),
         }
         Ok(Outcome::Refused)

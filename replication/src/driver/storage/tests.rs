@@ -43,6 +43,13 @@ fn committed_records_are_not_truncated() {
         Done::Truncated { number: 7, outcome: Outcome::Completed },
         "nothing follows it"
     );
+
+    let outdated_offer = || run(Operation::Truncate { number: 8, at: begun });
+    assert!(outdated_offer().is_refusal());
+    assert_eq!(storage.take_refused(), None, "the log has matched that of this leader");
+    run(Operation::Promise(Promise { epoch: Epoch::new(2), leader }));
+    assert!(outdated_offer().is_refusal());
+    assert!(storage.take_refused().is_some(), "another leader may lack committed records");
 }
 
 /// The replica knows a `commit_lsn` above its own end, because its log refused the last records.
