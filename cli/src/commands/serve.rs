@@ -33,6 +33,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
 
+use cairnlog_engine::internals::trim_heap;
 use cairnlog_http::{NodeSnapshot, Site, SiteConfig, raise_open_files};
 use cairnlog_replication::events::EventSender;
 use cairnlog_replication::frontend::{AccessPolicy, Resources, Tokens};
@@ -56,6 +57,7 @@ use log::EventLog;
 const HTTP_THREADS_MIN: usize = 2;
 const HTTP_THREADS_MAX: usize = 8;
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const HEAP_TRIM_INTERVAL: Duration = Duration::from_secs(60);
 const THREAD_FAILED: &str = "cannot start a thread";
 
 pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
@@ -171,6 +173,7 @@ async fn serve(
 ) -> Result<(), Failure> {
     let mut signals = Signals::new()?;
     let node = config.node;
+    tokio::spawn(trim_heap_regularly());
 
     // Start HTTP first, because opening the log may take a long time (SERVE-5). This also reports
     // an address conflict immediately.
@@ -243,6 +246,12 @@ async fn bind_http(address: &str) -> Result<TcpListener, Failure> {
             failure
         }
     })
+}
+
+async fn trim_heap_regularly() {
+    while tokio::task::spawn_blocking(trim_heap).await.is_ok() {
+        sleep(HEAP_TRIM_INTERVAL).await;
+    }
 }
 
 /// Warns every day if the certificate for etcd is about to expire. The node itself watches only

@@ -11,6 +11,7 @@ mod backend;
 mod buffer;
 mod error_codes;
 mod filesystem;
+pub(crate) mod heap;
 pub(crate) mod os;
 pub(crate) mod priority;
 mod process;

@@ -27,6 +27,7 @@ pub(super) mod tests;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cairnlog_engine::internals::keep_heap_for_append;
 use cairnlog_engine::streams::StreamAppend;
 use cairnlog_engine::{Config, Epoch, OrderedAppender};
 use parking_lot::{Mutex, MutexGuard};
@@ -196,6 +197,7 @@ impl Log {
         append: Append<'_>,
     ) -> Result<SubmittedAppend, Failure> {
         let arrived = Instant::now();
+        keep_heap_for_append(append.bytes);
         // Do this before acquiring permits. It may query another log of the cluster, which can be
         // slow to respond, and the permits would be held all that time.
         let in_another_log = self.prepare_stream_creation(append.content).await?;

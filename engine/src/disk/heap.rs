@@ -1,0 +1,124 @@
+//! Makes the allocator of glibc return free memory to the system. Does nothing with other ones.
+//!
+//! Once a large block was freed, glibc takes blocks of that size from its arenas, and lets each
+//! arena keep twice as much. There are eight arenas for each core. The threads of the scrub and of
+//! the backup come and go, so in time each arena would keep a few objects of the backup.
+//!
+//! Large blocks are therefore maps. But a new map costs a fault for each page, so the arenas keep
+//! such blocks while large appends arrive.
+//!
+//! Threads: any. The settings apply to the whole process.
+#![allow(unsafe_code)]
+
+use crate::sync::plain::Mutex;
+
+/// An append above this size may need a large block, for example as JSON in a growing vector.
+const SMALL_APPEND_BYTES_MAX: usize = 512 << 10;
+/// The smallest large block.
+const LARGE_BLOCK_BYTES: i32 = 2 << 20;
+/// The highest threshold for maps that glibc accepts, and reaches by itself.
+const ARENA_BLOCK_BYTES_MAX: i32 = 32 << 20;
+
+static LARGE_BLOCKS: Mutex<LargeBlocks> = Mutex::new(LargeBlocks::Unmanaged);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LargeBlocks {
+    /// The program has never called [`trim_heap`], so its allocator is left alone.
+    Unmanaged,
+    Mapped,
+    /// A large append has arrived since the last trim.
+    Needed,
+    /// The last large append arrived between the last two trims.
+    Kept,
+}
+
+impl LargeBlocks {
+    /// Returns the new threshold for maps, if it changes.
+    fn handle_large_append(&mut self) -> Option<i32> {
+        let before = *self;
+        if before != LargeBlocks::Unmanaged {
+            *self = LargeBlocks::Needed;
+        }
+        (before == LargeBlocks::Mapped).then_some(ARENA_BLOCK_BYTES_MAX)
+    }
+
+    /// Returns the threshold for maps, unless large blocks are kept.
+    fn handle_trim(&mut self) -> Option<i32> {
+        *self = if *self == LargeBlocks::Needed { LargeBlocks::Kept } else { LargeBlocks::Mapped };
+        (*self == LargeBlocks::Mapped).then_some(LARGE_BLOCK_BYTES)
+    }
+}
+
+/// Returns the free pages of the heap to the system. A server calls this at its start, and then
+/// regularly. A library must not, because it changes the allocator's settings.
+pub fn trim_heap() {
+    update(LargeBlocks::handle_trim);
+    allocator::trim();
+}
+
+/// Lets the heap reuse the blocks of appends of this size, until the second [`trim_heap`] from now.
+#[inline]
+pub fn keep_heap_for_append(bytes: usize) {
+    if bytes > SMALL_APPEND_BYTES_MAX {
+        update(LargeBlocks::handle_large_append);
+    }
+}
+
+fn update(handle: fn(&mut LargeBlocks) -> Option<i32>) {
+    let mut large_blocks = LARGE_BLOCKS.lock();
+    if let Some(bytes) = handle(&mut large_blocks) {
+        allocator::set_map_threshold(bytes);
+    }
+}
+
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod allocator {
+    use std::ffi::c_int;
+
+    const M_TRIM_THRESHOLD: c_int = -1;
+    const M_MMAP_THRESHOLD: c_int = -3;
+
+    unsafe extern "C" {
+        fn mallopt(parameter: c_int, value: c_int) -> c_int;
+        fn malloc_trim(pad: usize) -> c_int;
+    }
+
+    /// Also limits the free end of each arena, which [`trim`] releases only in the first one.
+    pub(super) fn set_map_threshold(bytes: i32) {
+        // SAFETY: no block changes. `free` adjusts the same two numbers while other threads run.
+        unsafe {
+            mallopt(M_MMAP_THRESHOLD, bytes);
+            mallopt(M_TRIM_THRESHOLD, 2 * bytes);
+        }
+    }
+
+    pub(super) fn trim() {
+        // SAFETY: it touches only free blocks, under the lock of their arena.
+        unsafe { malloc_trim(0) };
+    }
+}
+
+#[cfg(not(all(target_os = "linux", target_env = "gnu")))]
+mod allocator {
+    pub(super) fn set_map_threshold(_bytes: i32) {}
+
+    pub(super) fn trim() {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_blocks_are_kept_only_while_large_appends_arrive() {
+        let mut blocks = LargeBlocks::Unmanaged;
+        assert_eq!(blocks.handle_large_append(), None, "an embedded server changes nothing");
+        assert_eq!(blocks.handle_trim(), Some(LARGE_BLOCK_BYTES));
+
+        assert_eq!(blocks.handle_large_append(), Some(ARENA_BLOCK_BYTES_MAX));
+        assert_eq!(blocks.handle_trim(), None);
+        assert_eq!(blocks.handle_large_append(), None);
+        assert_eq!(blocks.handle_trim(), None);
+        assert_eq!(blocks.handle_trim(), Some(LARGE_BLOCK_BYTES));
+    }
+}
