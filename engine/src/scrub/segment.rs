@@ -12,7 +12,7 @@ use crate::Fault;
 use crate::directory::file_names::SCRUB_SUFFIX;
 use crate::directory::files::NewFile;
 use crate::disk::{Aligned, DiskFile};
-use crate::error::none_if_missing_or_damaged;
+use crate::error::{is_full, none_if_missing_or_damaged};
 use crate::events::event;
 use crate::format::parity::{self, Layout, UNIT_BYTES};
 use crate::format::{Digest, chunks, file_name, to_u64};
@@ -135,13 +135,20 @@ impl LogShared {
         let bytes = segment.header.segment_bytes;
         let is_packed = segment.packed_bytes().is_some();
 
-        let writes_parity = self.config.parity && !is_packed && has_free_space;
-        let parity_file = if writes_parity {
+        // Packing and compaction free space, and require the digest.
+        let will_shrink =
+            self.compaction.shrinks_segments(&self.config) || self.due_job().is_some();
+        let parity_file = if self.config.parity && !is_packed && has_free_space {
             let name = parity::file_name(segment.number());
-            Some(NewFile::create(&*self.disk, &name, Layout::of(bytes).file_bytes())?)
+            match NewFile::create(&*self.disk, &name, Layout::of(bytes).file_bytes()) {
+                // The disk can be full although the next segment is prepared.
+                Err(error) if is_full(&error) && will_shrink && segment.digest().is_none() => None,
+                created => Some(created?),
+            }
         } else {
             None
         };
+        let writes_parity = parity_file.is_some();
         let mut writer =
             parity_file.as_ref().map(|file| ParityWriter::new(Arc::clone(file), 0, bytes));
 
@@ -153,9 +160,7 @@ impl LogShared {
         if segment.digest().is_some_and(|known| known != digest) {
             return Ok(digest_mismatch(segment));
         }
-        // On a full disk, continue only for a plain segment that is going to be packed: packing
-        // frees space, and requires the digest.
-        if !has_free_space && (is_packed || !self.compaction.shrinks_segments(&self.config)) {
+        if !has_free_space && (is_packed || !will_shrink) {
             return Ok(Outcome::Interrupted);
         }
         if is_packed {
@@ -293,4 +298,29 @@ fn slab_chunks(layout: Layout, slab: usize) -> impl Iterator<Item = (u64, usize)
 /// The outcome for a segment whose records are valid, but are not those that were sealed.
 fn digest_mismatch(segment: &Segment) -> Outcome {
     Outcome::Damaged(segment.damage(0, Fault::Digest))
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use super::*;
+    use crate::disk::sim::SimDisk;
+    use crate::{Config, Log};
+
+    #[test]
+    fn compaction_gets_a_digest_without_space_for_parity() {
+        let disk = SimDisk::new(1);
+        let mut config = Config::with_segment_bytes(256 << 10);
+        config.scrub_bytes_per_second = 0;
+        let (log, _) = Log::open_on(Arc::new(disk.clone()), config).unwrap();
+        while log.stats().segments < 4 {
+            log.append(&[7; 4000]).unwrap();
+        }
+        disk.set_free_bytes(Some(0));
+        let segment = log.shared.segments.first().unwrap();
+        for compacts in [false, true] {
+            log.shared.compaction.is_on.store(compacts, Ordering::Release);
+            assert_eq!(log.shared.digest_of_intact(&segment).is_some(), compacts);
+        }
+        assert!(!segment.has_parity());
+    }
 }
