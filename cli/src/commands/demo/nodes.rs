@@ -94,6 +94,8 @@ impl Nodes {
             }
         }
         command.args(["serve", "--segment-bytes", "1MiB", "--node-id", &node.to_string()]);
+        // The demo compares the files, and each node would compress its own at another time.
+        command.args(["--pack", "off"]);
         command
             .arg("--dir")
             .arg(self.log_directory(node))
