@@ -11,7 +11,7 @@ server=(--server 127.0.0.1:7400)
 echo stays | cairnlog append "${server[@]}" --stream customers/41 --create
 echo goes | cairnlog append "${server[@]}" --stream customers/42 --create
 run free-space-now
-prints free-space-now 'done$'
+grep -q 'done$' <(output free-space-now)
 run erase-a-customer
 equal "$(cairnlog read "${server[@]}" --stream customers/41)" stays
 equal "$(cairnlog read "${server[@]}" | grep -c 'goes\|customers/42')" 0

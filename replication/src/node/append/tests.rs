@@ -142,19 +142,11 @@ async fn a_retry_is_not_answered_for_refused_records() {
     let retry = admit(&server, to_streams(&idempotent)).await.expect("the log has free space");
     assert!(!retry.has_write(), "the log has the record");
     disk.set_free_bytes(Some(0));
-    // Fills the existing segments, and then the space that is reserved for operations.
-    for producer in 1.. {
-        let Ok(write) = write(&server, producer).await else { break };
-        write.report(&server);
-    }
-    loop {
-        // No other operation may use the last block.
-        let change = [StreamAppend::to_log().erasing(cairnlog_engine::Lsn::FIRST)];
-        let response = log.append(log.responder(), to_streams(&change)).await.response;
-        if matches!(response, Response::Failed(_)) {
-            break;
-        }
-    }
+    // The reserves turn records away before the log accepts them, so the write itself must fail.
+    disk.set_copy_on_write(true);
+    let refused = write(&server, 1).await.expect("the record is submitted");
+    assert!(!refused.is_durable);
+    refused.report(&server);
     disk.set_free_bytes(None);
     let response = response_to(log, retry).await;
     assert!(
