@@ -5,14 +5,14 @@ use std::os::unix::fs::symlink;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use cairnlog_replication::{AppendOptions, StreamAppend};
+use cairnlog_replication::{AppendOptions, Client, ClientConfig, StreamAppend};
+use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
 use crate::common::mounted::Mounted;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
 use crate::common::{Running, Scratch, answer, assert_code, feed};
-use crate::erasure::with_client;
 
 const REFUSAL: &str = "the disk is full: no quorum can store records without space on nodes 2, 3";
 
@@ -130,7 +130,10 @@ fn compact_does_not_wait_for_trims_that_no_quorum_can_store() {
     // The first record becomes due when the room for trims is used up.
     let seconds = appended_at.elapsed().as_secs() + 5;
     answer(cluster.client("stream set", &[1]).args(["big", "--keep-for", &seconds.to_string()]));
-    with_client(&cluster.nodes[&1], async |client| {
+    let config =
+        ClientConfig::new(&cluster.addresses).with_tls_folder(cluster.certificates("client"));
+    Runtime::new().unwrap().block_on(async {
+        let client = Client::connect(config).await.unwrap();
         let parts = [StreamAppend::to("big").trimming(0)];
         let trim = || client.append_to_streams(&parts, AppendOptions::default());
         while let Ok(Ok(_)) = timeout(Duration::from_secs(1), trim()).await {}

@@ -74,7 +74,7 @@ fn assert_erased(folder: &Path) {
 }
 
 /// Runs `work` with a Rust client of a server without certificates.
-pub(crate) fn with_client(node: &Node, work: impl AsyncFnOnce(&Client)) {
+fn with_client(node: &Node, work: impl AsyncFnOnce(&Client)) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         work(&Client::connect(ClientConfig::new([&node.quic])).await.unwrap()).await;

@@ -30,8 +30,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "parity: the file is renamed before it is complete",
         edits: &[(
             "scrub/segment.rs",
-            "NewFile::create(&*self.disk, &name, Layout::of(bytes).file_bytes())?",
-            "NewFile::create_with_suffix(&*self.disk, &name, \"\", Layout::of(bytes).file_bytes())?",
+            "NewFile::create(&*self.disk, &name, Layout::of(bytes).file_bytes())",
+            "NewFile::create_with_suffix(&*self.disk, &name, \"\", Layout::of(bytes).file_bytes())",
         )],
         test: "all::parity::a_power_cut_while_parity_is_written",
     },
