@@ -250,6 +250,8 @@ impl Compactor {
         if is_new || self.shared.digest_of_intact(segment).is_some() {
             return None;
         }
+        // A segment that the log has dropped meanwhile holds nothing back.
+        self.shared.segments.get(number)?;
         Some(match self.shared.scrub.fault_of(number) {
             Some(_) => CompactionWait::Damage(number),
             None => failure(format_args!("segment {number} could not be verified")),
