@@ -120,8 +120,8 @@ impl ReplicaStreams {
         let erase_lsn = live.table.erase_lsn_at(committed_lsn);
         let slowest_consumer = live.table.slowest_log_consumer();
         let has_loss = live.table.first_lost_lsn().is_some();
-        drop(live);
 
+        // The table stays locked, or a slower thread could replace these inputs with older ones.
         self.compactor.feed(TableInputs { erase_lsn, has_loss, slowest_consumer })
     }
 }
