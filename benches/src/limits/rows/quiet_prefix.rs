@@ -47,7 +47,9 @@ impl QuietPrefix {
     fn prepare(setup: &Setup) -> Result<Self> {
         let quiet = setup.write_lines("quiet", 1, QUIET_RECORD_BYTES)?;
         let busy = setup.write_lines("busy", BUSY_RECORDS, BUSY_RECORD_BYTES)?;
-        let cluster = setup.cluster(CONFIG)?;
+        let mut cluster = setup.cluster(CONFIG)?;
+        // Otherwise the figures depend on how far packing has come before the first turn.
+        cluster.restart_node(1, &["--pack", "off"])?;
         for _ in 0..QUIET_RECORDS {
             cluster.run(&["append", "--create", "--stream", QUIET_STREAM, "--input", &quiet])?;
             cluster.run(&["append", "--create", "--stream", "busy", "--input", &busy])?;

@@ -1,7 +1,7 @@
 //! One client reads a whole log, beside a bare QUIC stream of the same size.
 //!
 //! The clock starts when the connection exists. Before, the node has time to write parity, so that
-//! this does not slow down the reads.
+//! this does not slow down the reads. Packing is off.
 
 use std::thread;
 use std::time::Duration;
@@ -40,7 +40,9 @@ struct Reading {
 
 impl Reading {
     fn prepare(setup: &Setup) -> Result<Self> {
-        let cluster = setup.cluster(CONFIG)?;
+        let mut cluster = setup.cluster(CONFIG)?;
+        // The load repeats its records, so they would pack into almost nothing.
+        cluster.restart_node(1, &["--pack", "off"])?;
         fill(&cluster, LOG_BYTES.into())?;
         thread::sleep(PARITY_TIME);
         let tls = cluster.client_tls();
