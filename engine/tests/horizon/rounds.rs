@@ -483,6 +483,23 @@ fn a_nearly_full_disk_gives_up_the_undo_window() {
 }
 
 #[test]
+fn a_nearly_full_disk_keeps_the_undo_window_of_a_log_that_does_not_grow() {
+    let restarted = with_new_deletion(config()).reopened();
+    let idle = Leader::with(config());
+    idle.fill("doomed", 3);
+    idle.pass_undo_window();
+    idle.append(StreamAppend::to("doomed").deleting());
+    for leader in [restarted, idle] {
+        leader.checkpoint();
+        leader.node.disk.report_space();
+        leader.node.disk.set_free_bytes(Some(3 * SEGMENT_BYTES));
+        assert_eq!(leader.compact().segments_compacted, 0);
+        leader.fill("later", 1);
+        assert_eq!(leader.compact().segments_compacted, 3);
+    }
+}
+
+#[test]
 fn a_new_segment_gets_no_parity_just_before_it_is_compacted() {
     let mut config = config();
     config.parity = true;

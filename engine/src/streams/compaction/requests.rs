@@ -6,6 +6,9 @@ use super::Compactor;
 use crate::Lsn;
 use crate::log::scrub_state::ScrubJob;
 
+/// A nearly full disk keeps its undo window if it has room for the appends of this many windows.
+const FREE_UNDO_WINDOWS_MIN: u64 = 8;
+
 /// The part of the [`Inputs`](super::Inputs) that comes from the table of streams.
 pub(in crate::streams) struct TableInputs {
     pub(in crate::streams) erase_lsn: Option<Lsn>,
@@ -51,6 +54,18 @@ impl Compactor {
         let is_nearly_full = self.shared.is_nearly_full();
         self.inputs.lock().is_nearly_full = is_nearly_full;
         is_nearly_full
+    }
+
+    /// Whether the appends since `window_start_lsn` are about to use up the free space. Only those
+    /// of this process count, so that an upgrade alone never ends an undo window.
+    pub(in crate::streams) fn is_filling_disk(&self, window_start_lsn: Lsn) -> bool {
+        let shared = &*self.shared;
+        let Some(last) = shared.segments.last() else { return false };
+        let window_segment = shared.segments.find(window_start_lsn).map_or(0, |one| one.number());
+        let first_segment = self.first_new_segment.max(window_segment + 1);
+        let new_segments = (last.number() + 1).saturating_sub(first_segment);
+        let appended_bytes = new_segments.saturating_mul(shared.config.segment_bytes);
+        shared.free_disk_bytes() / FREE_UNDO_WINDOWS_MIN < appended_bytes
     }
 
     /// Tells compaction the newest checkpoint whose deletions can no longer be undone.

@@ -3,7 +3,7 @@
 //! The work is done in periodic passes. A *plain* record is one that belongs to no stream. A
 //! deletion can be undone for [`Config::undo_seconds`](crate::Config::undo_seconds), so a record
 //! counts as dead only if a checkpoint older than that shows it as removed. If the disk is full, or
-//! nearly full with compaction on, the newest checkpoint is used instead. Consumers of the log,
+//! about to be with compaction on, the newest checkpoint is used instead. Consumers of the log,
 //! other replicas and the backup keep the records that they need.
 //!
 //! Invariants, with tests in tests/streams/dead_front.rs
@@ -360,13 +360,14 @@ impl StreamRetention {
         {
             state.irreversible_lsn = state.irreversible_lsn.max(*oldest_lsn);
         }
-        if (pass.is_disk_full || state.is_nearly_full)
+        let window_start_lsn =
+            view.lsn_at_time_or_damage(Retention::now_ms(shared).saturating_sub(pass.undo_ms))?;
+        let is_full_soon = state.is_nearly_full && self.compactor.is_filling_disk(window_start_lsn);
+        if (pass.is_disk_full || is_full_soon)
             && let Some(checkpoint_lsn) = newest_checkpoint
         {
             state.irreversible_lsn = state.irreversible_lsn.max(checkpoint_lsn);
         }
-        let window_start_lsn =
-            view.lsn_at_time_or_damage(Retention::now_ms(shared).saturating_sub(pass.undo_ms))?;
         let undo_lsn = window_start_lsn.max(state.irreversible_lsn).max(shared.horizon_lsn());
         state.undo_lsn = undo_lsn;
         shared.checkpoints.undo_lsn.store(undo_lsn.get(), Ordering::SeqCst);
