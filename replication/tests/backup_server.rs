@@ -58,6 +58,11 @@ fn backup_end(server: &Server) -> u64 {
     server.status().backup.expect("it has one").end_lsn
 }
 
+/// Until then, the first verification may still write to the backup, even after a shutdown.
+fn is_verified(status: &Status) -> bool {
+    status.backup.as_ref().is_some_and(|backup| backup.verified_ms.is_some())
+}
+
 /// AUTOPAGE-1. Older versions give a log an arbitrary lineage.
 async fn only_a_new_installation_pages_by_itself() {
     for lineage_id in [None, Some(7)] {
@@ -133,7 +138,8 @@ async fn all_logs_are_restored() {
     }
     until("the backups of both logs are complete", || {
         let status = server.status();
-        let is_complete = |log: &Status| log.backup.as_ref().unwrap().end_lsn == log.end_lsn;
+        let is_complete =
+            |log: &Status| is_verified(log) && log.backup.as_ref().unwrap().end_lsn == log.end_lsn;
         is_complete(&status) && status.logs.iter().all(|log| is_complete(&log.status))
     })
     .await;
@@ -198,6 +204,7 @@ async fn a_backup_that_is_gone_is_not_begun_again() {
     let client = client_of(&servers, folder.path()).await;
     append(&client, 200, 100).await;
     until("all know the backup", || servers.iter().all(|server| backup_end(server) == 201)).await;
+    until("it is verified", || servers.iter().any(|server| is_verified(&server.status()))).await;
 
     // The disk of the backup is not mounted. A node has never seen the backup.
     let mounted = folder.path().join("backup");

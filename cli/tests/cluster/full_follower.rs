@@ -10,7 +10,8 @@ use crate::common::{Scratch, answer, assert_code, bare, feed};
 
 fn append(cluster: &Cluster<Loopback>, stream: &str, lines: &str) {
     let mut command = cluster.client("append", &[1]);
-    assert_code(&feed(command.args(["--stream", stream, "--create"]), lines.as_bytes()), 0);
+    command.args(["--stream", stream, "--create", "--timeout", "120"]);
+    assert_code(&feed(&mut command, lines.as_bytes()), 0);
 }
 
 /// Appends the lines `early`, more than the disk of node 3 holds, and a last line. Then restarts
@@ -18,7 +19,9 @@ fn append(cluster: &Cluster<Loopback>, stream: &str, lines: &str) {
 fn comes_back(compact: &str, early: &str) {
     let scratch = Scratch::new();
     let disk = Mounted::in_memory(scratch.path(), 12 << 20);
-    let flags = ["--segment-bytes", "1MiB", "--coordination", "manual", "--pack", "off"];
+    // With parity, the speed of the scrub would decide how many segments fit.
+    let flags =
+        ["--segment-bytes", "1MiB", "--coordination", "manual", "--pack", "off", "--parity", "off"];
     let mut cluster = Cluster::prepared(Loopback, &[&flags[..], &["--compact", compact]].concat());
     std::fs::create_dir(disk.folder().join("log")).unwrap();
     symlink(disk.folder().join("log"), cluster.directory(3)).unwrap();

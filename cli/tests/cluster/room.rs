@@ -15,10 +15,14 @@ use crate::common::serving::{Node, eventually};
 use crate::common::{Running, Scratch, answer, assert_code, feed};
 
 const REFUSAL: &str = "the disk is full: no quorum can store records without space on nodes 2, 3";
+/// For appends that wait for the followers on a busy machine.
+const PATIENT: [&str; 2] = ["--timeout", "120"];
 
 /// Node 1 leads. The followers are on `disks`, and the stream `big` has one record.
 fn cluster_on(disks: &[Mounted; 2]) -> Cluster<Loopback> {
-    let flags = ["--segment-bytes", "1MiB", "--coordination", "manual", "--pack", "off"];
+    // With parity, the speed of the scrub would decide how many segments fit.
+    let flags =
+        ["--segment-bytes", "1MiB", "--coordination", "manual", "--pack", "off", "--parity", "off"];
     let mut cluster = Cluster::prepared(Loopback, &flags);
     for (number, disk) in (2..).zip(disks) {
         fs::create_dir(disk.folder().join("log")).unwrap();
@@ -34,7 +38,8 @@ fn cluster_on(disks: &[Mounted; 2]) -> Cluster<Loopback> {
 }
 
 fn append(cluster: &Cluster<Loopback>, flags: &[&str], lines: &str) {
-    assert_code(&feed(cluster.client("append", &[1]).args(flags), lines.as_bytes()), 0);
+    let mut command = cluster.client("append", &[1]);
+    assert_code(&feed(command.args(PATIENT).args(flags), lines.as_bytes()), 0);
 }
 
 fn megabytes(count: usize) -> String {
@@ -54,7 +59,7 @@ fn fill_followers(cluster: &Cluster<Loopback>, scratch: &Scratch) {
     let input = scratch.path().join("input");
     fs::write(&input, megabytes(20)).unwrap();
     let mut command = cluster.client("append", &[1]);
-    command.args(["--stream", "big", "--ack", "local"]).stdout(Stdio::null());
+    command.args(["--stream", "big", "--ack", "local"]).args(PATIENT).stdout(Stdio::null());
     let mut appending = command.stdin(File::open(input).unwrap()).spawn().unwrap();
     wait_for_refusal(cluster);
     appending.kill().unwrap();
@@ -97,7 +102,8 @@ fn a_leader_ahead_of_full_followers_serves_reads() {
     let mut cluster = cluster_on(&disks);
     // The command needs a quorum to look the stream up.
     let mut command = cluster.client("append", &[1]);
-    let mut appending = Running::start(command.args(["--stream", "big", "--ack", "local"]));
+    command.args(["--stream", "big", "--ack", "local"]).args(PATIENT);
+    let mut appending = Running::start(&mut command);
     appending.write("a plum\n");
     wait_until_all_nodes_serve(&cluster, "/v1/streams/big/records?seq_num=0", "a plum");
     cluster.kill(2);

@@ -131,17 +131,13 @@ fn compact_stays_off_while_the_backup_fails() {
     let flags = ["--backup-to", backup.to_str().unwrap(), "--backup-interval-seconds", "3600"];
     let node = serve_short_segments(&scratch.log(), &flags);
     let status = || serde_json::from_str::<Value>(&node.status()).unwrap();
-    eventually("the first copy", || match status() {
-        status if status["backup"]["manifest_bytes"].as_u64() > Some(0) => Ok(()),
+    eventually("the first copy and its verification", || match status() {
+        status if status["backup"]["verified_ms"].is_u64() => Ok(()),
         status => Err(status.to_string()),
     });
     let moved = scratch.path().join("moved");
     std::fs::rename(&backup, &moved).unwrap();
-    eventually("a file in place of the backup", || {
-        // A write that was under way may have created the directory again.
-        let _ = std::fs::remove_dir_all(&backup);
-        std::fs::write(&backup, "").map_err(|error| error.to_string())
-    });
+    std::fs::write(&backup, "").unwrap();
     append_to(node.client("append"), "orders", &records("an order", 2000));
 
     let mut compact = node.client("compact");
@@ -157,6 +153,7 @@ fn compact_stays_off_while_the_backup_fails() {
 
     std::fs::remove_file(&backup).unwrap();
     eventually("the return of the backup", || {
+        // A write that was under way may have created the directory again.
         let _ = std::fs::remove_dir_all(&backup);
         std::fs::rename(&moved, &backup).map_err(|error| error.to_string())
     });
@@ -201,7 +198,9 @@ fn compact_frees_full_disks_of_unequal_size() {
     let scratches = [Scratch::new(), Scratch::new(), Scratch::new()];
     let disks = [(0, 18 << 20), (1, 18 << 20), (2, 12 << 20)]
         .map(|(index, bytes): (usize, u64)| Mounted::in_memory(scratches[index].path(), bytes));
-    let flags = ["--segment-bytes", "1MiB", "--coordination", "manual", "--pack", "off"];
+    // With parity, the speed of the scrub would decide how many segments fit.
+    let flags =
+        ["--segment-bytes", "1MiB", "--coordination", "manual", "--pack", "off", "--parity", "off"];
     let mut cluster = Cluster::prepared(Loopback, &flags);
     for (number, disk) in ALL.into_iter().zip(&disks) {
         std::fs::create_dir(disk.folder().join("log")).unwrap();

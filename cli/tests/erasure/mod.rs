@@ -350,7 +350,8 @@ fn a_server_erases_on_a_full_disk() {
     let log = mounted.folder().join("log");
     let node = serve_directory(&log, &["--segment-bytes", "1MiB", "--pack", "off"]);
     let orders = interleave(|| node.client("append"), CUSTOMER, "orders");
-    let lines = records(&MARKER.repeat(100), 1000);
+    // The lines fit into the pipe. The timeout applies only once that is closed.
+    let lines = records(&MARKER.repeat(100), 400);
     eventually("a full disk", || {
         let mut append = node.client("append");
         let output = feed(append.args(["--stream", CUSTOMER, "--timeout", "1"]), lines.as_bytes());

@@ -126,7 +126,8 @@ fn every_field_and_metric_is_on_the_page() {
         let (_, metrics) = cluster.nodes[&leader].get("/metrics")?;
         let status = cluster.status(leader);
         let leads = status["role"] == "leader" && status["ready"] == true;
-        let is_verified = status["backup"]["verified_ms"].is_u64();
+        let is_verified =
+            status["backup"]["verified_ms"].is_u64() && status["backup"]["listed_ms"].is_u64();
         let has_streams =
             status["streams"]["consumers"] == 1 && metrics.contains("slow_consumer_lag_records{");
         let is_told = metrics.contains("cairnlog_role{role=\"leader\"} 1");

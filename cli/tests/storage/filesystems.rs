@@ -71,28 +71,27 @@ fn compaction_frees(kind: &str) {
     let flags = ["--segment-bytes", "4MiB", "--compact", "on", "--pack", "off"];
     let node = serve_directory(&log, &flags);
     let mut random = Random::of(1);
-    let mut append = |stream: &str| {
+    let mut append = |stream: &str, timeout: &str| {
         // One line that cannot be compressed.
         let noise = (0..32_000).flat_map(|_| random.next().to_le_bytes());
         let line: Vec<u8> = noise.filter(|byte| !b"\r\n".contains(byte)).chain(*b"\n").collect();
         let mut command = node.client("append");
-        feed(command.args(["--stream", stream, "--create", "--timeout", "2"]), &line)
+        feed(command.args(["--stream", stream, "--create", "--timeout", timeout]), &line)
     };
     let mut streams = ["kept", "doomed"].into_iter().cycle();
     for stream in streams.by_ref().take(60) {
-        // A busy machine may miss the timeout.
-        eventually("an append", || stored(&append(stream)));
+        assert_code(&append(stream, "60"), 0);
     }
     let mut filler = std::fs::File::create(mounted.folder().join("filler")).unwrap();
     let chunk = vec![7; 64 << 10];
     while filler.write_all(&chunk).is_ok() {}
-    let is_refused = |stream| stored(&append(stream)).is_err_and(|said| said.contains("full"));
+    let is_refused = |stream| stored(&append(stream, "2")).is_err_and(|said| said.contains("full"));
     assert!(streams.take(200).any(is_refused), "{kind}");
 
     let read = || answer(node.client("read").args(["--stream", "kept"]));
     let kept = read();
     answer(node.client("stream delete").arg("doomed"));
-    eventually("room after compaction", || stored(&append("kept")));
+    eventually("room after compaction", || stored(&append("kept", "2")));
     assert!(read().starts_with(&kept), "{kind}");
 }
 

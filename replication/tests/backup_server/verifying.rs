@@ -69,7 +69,11 @@ async fn a_new_leader_repairs_the_objects_of_the_old_one() {
     }
     let damaged_ms = now_ms();
     until("all nodes know of a later verification", || {
-        servers.iter().all(|server| server.status().backup.unwrap().verified_ms > Some(damaged_ms))
+        // A verification begins with the listing.
+        servers.iter().all(|server| {
+            let backup = server.status().backup.unwrap();
+            backup.listed_ms > Some(damaged_ms) && backup.verified_ms >= backup.listed_ms
+        })
     })
     .await;
     let is_whole = || verify(&*store, true, &mut |_| ()).unwrap().damaged.is_empty();

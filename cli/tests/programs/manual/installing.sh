@@ -20,9 +20,6 @@ for section in install-the-chart change-settings-or-the-image replace-a-lost-vol
 done
 
 # The first steps after an installation of the package.
-compacts() {
-    curl -s "http://$CAIRNLOG_HTTP/status" | jq --exit-status .compaction.on
-}
 as_new_installation
 on 1
 systemctl start cairnlog

@@ -42,6 +42,11 @@ as_new_installation() {
     mapfile -t unit_variables < <(sed -n 's/^Environment=//p' "$CLONE/cli/packaging/cairnlog.service")
 }
 
+# Succeeds if the server of this machine has compaction on.
+compacts() {
+    [[ $(curl -s "http://$CAIRNLOG_HTTP/status" | jq .compaction.on) == true ]]
+}
+
 # on N: selects the machine for the following commands. The first call for a machine installs the package, but does not start it.
 on() {
     machine=$machines/$1

@@ -7,6 +7,7 @@ as_new_installation
 on 1
 systemctl start cairnlog
 eventually cairnlog ready
+eventually compacts
 
 run add-a-log
 grep -q '^2 .* debug/ ' <(output add-a-log)
