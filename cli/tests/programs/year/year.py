@@ -38,10 +38,16 @@ def production_settings() -> str:
     return settings.replace("/srv/backup", os.path.abspath("backup")) + 'segment_bytes = "16MiB"\n'
 
 
+def has_scrubbed_today(status: Json) -> bool:
+    return any(job["name"] == "scrub" and job["round_age_ms"] < 3600_000 for job in status["jobs"])
+
+
 class Year:
     def __init__(self, options: argparse.Namespace) -> None:
         self.options = options
         self.clock = Clock()
+        # For each of the next nights, the node whose scrub it waits for.
+        self.scrubs: list[Node] = []
         Path("serve.toml").write_text("" if options.no_settings else production_settings())
         run("cairnlog", "cert", "dev", "--out", "tls", "--nodes", "3")
         self.nodes = [Node(n, self.clock, ["--node-id", str(n), "--tls-dir", f"tls/node-{n}"]) for n in DISK_BYTES]
@@ -97,6 +103,8 @@ class Year:
         self.wait_for_backup(lsn)
         for node in self.nodes:
             node.wait_for("the end of compaction", lambda status: not status["compaction"]["segments_total"])
+        if self.scrubs:
+            self.scrubs.pop().wait_for("the end of its scrub", has_scrubbed_today)
 
     def cause_fault(self, month: int, day: int) -> None:
         """A node that this stops misses the rest of the day."""
@@ -105,6 +113,8 @@ class Year:
                 self.leader().stop(signal.SIGKILL)
             else:
                 self.nodes[month % 3].flip_a_bit()
+                # The scrub is paced in real seconds. Its current round may have passed that segment.
+                self.scrubs = [self.nodes[month % 3]] * 2
         elif day == 0 and month == self.options.months // 2 + 1:
             node = min(self.nodes, key=lambda node: DISK_BYTES[node.number])
             node.stop(signal.SIGKILL)
