@@ -21,7 +21,7 @@ from pathlib import Path
 from client import Client, forbid_refusal
 from figures import Meter, Month, check_growth, disk_growth, process_growth
 from load import Load
-from servers import MAKE_FILE_SYSTEM, MIB, Clock, Node, run, wait_while
+from servers import MAKE_FILE_SYSTEM, MIB, Clock, Json, Node, run, wait_while
 
 MANUAL = Path(__file__).resolve().parents[3] / "docs/cluster.md"
 DISK_BYTES = {1: 512 * MIB, 2: 448 * MIB, 3: 576 * MIB}
