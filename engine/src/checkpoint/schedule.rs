@@ -9,6 +9,8 @@
 const RETRY_MS_MIN: u64 = 1000;
 /// The longest pause after a failed checkpoint.
 const RETRY_MS_MAX: u64 = 600_000;
+/// The longest pause after an attempt, which a stall of the disk or the machine may have prolonged.
+const PAUSE_MS_MAX: u64 = 600_000;
 
 /// Decides when the next checkpoint is due, from the growth of the log and from the time.
 #[derive(Clone, Debug, Default)]
@@ -105,6 +107,20 @@ impl CheckpointSchedule {
             self.retry_ms = (2 * self.retry_ms).clamp(RETRY_MS_MIN, RETRY_MS_MAX);
         }
         let pause_ms = self.pause_factor * now_ms.saturating_sub(started_ms);
-        self.paused_until_ms = now_ms + pause_ms.max(self.retry_ms);
+        self.paused_until_ms = now_ms + pause_ms.min(PAUSE_MS_MAX).max(self.retry_ms);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stalled_checkpoint_delays_the_next_one_by_ten_minutes() {
+        for (ended_ms, pause_ms) in [(100, 2000), (3_600_000, 600_000)] {
+            let mut schedule = CheckpointSchedule::by_bytes(10, 20);
+            schedule.note(0, 0, ended_ms, true);
+            assert_eq!(schedule.due_in_ms(100, ended_ms), Some(pause_ms));
+        }
     }
 }

@@ -23,7 +23,7 @@
 //!     repair, until all other replicas have dropped it.
 //!     Test: `damage_keeps_dead_records_only_while_it_can_be_repaired` in tests/replica/keeping.rs.
 //!
-//! Bounds: one pass reads [`SCAN_BYTES_MAX`] of the log. Passes take at most
+//! Bounds: one pass reads [`SCAN_BYTES_MAX`] of the log. Passes of up to 3 s take at most
 //! 1/[`PAUSE_FACTOR`] of the time. A saved table is read without keeping it in memory.
 //! Crash: nothing is stored. The next open starts again.
 
@@ -53,7 +53,7 @@ const INTERVAL_MAX_MS: u64 = 60_000;
 const SPACE_CHECK_INTERVAL_MS: u64 = 100;
 /// One pass reads this many bytes of batches.
 const SCAN_BYTES_MAX: u64 = 16 << 20;
-/// The pause after a pass is at least this many times as long as the pass.
+/// The pause after a pass is this many times as long as the pass, within those limits.
 const PAUSE_FACTOR: u64 = 20;
 /// The number of checkpoints within `undo_seconds`, while the log grows. Records count as dead only
 /// once a checkpoint shows it.
@@ -113,6 +113,13 @@ struct LastPass {
     made_progress: bool,
 }
 
+impl LastPass {
+    /// Limited, because a pass may have been long only through a stall of the disk or the machine.
+    fn pause_ms(&self) -> u64 {
+        (PAUSE_FACTOR * self.duration_ms).min(INTERVAL_MAX_MS)
+    }
+}
+
 /// The committed end of the log at some time.
 #[derive(Debug, Default)]
 struct EndSample {
@@ -164,7 +171,7 @@ impl StreamRetention {
         } else {
             checkpoint_interval_ms.clamp(INTERVAL_MIN_MS, INTERVAL_MAX_MS)
         };
-        let pause_ms = fixed_pause_ms.max(PAUSE_FACTOR * state.last_pass.duration_ms);
+        let pause_ms = fixed_pause_ms.max(state.last_pass.pause_ms());
         if now_ms >= state.last_pass.ended_ms + pause_ms {
             let scanned_lsn = state.scanned_lsn;
             let result = self.run_pass(&mut state, &Pass { undo_ms, now_ms, is_disk_full });
@@ -478,6 +485,13 @@ mod tests {
             scanned_lsn: lsn,
             ..ReclaimState::default()
         }
+    }
+
+    #[test]
+    fn a_stalled_pass_delays_the_next_one_by_a_minute() {
+        let pause_ms = |duration_ms| LastPass { duration_ms, ..LastPass::default() }.pause_ms();
+        assert_eq!(pause_ms(100), 2000);
+        assert_eq!(pause_ms(3_600_000), 60_000);
     }
 
     #[test]
