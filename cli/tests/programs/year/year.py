@@ -38,8 +38,8 @@ def production_settings() -> str:
     return settings.replace("/srv/backup", os.path.abspath("backup")) + 'segment_bytes = "16MiB"\n'
 
 
-def has_scrubbed_today(status: Json) -> bool:
-    return any(job["name"] == "scrub" and job["round_age_ms"] < 3600_000 for job in status["jobs"])
+def scrub_rounds(status: Json) -> int:
+    return sum(job["rounds"] for job in status["jobs"] if job["name"] == "scrub")
 
 
 class Year:
@@ -97,6 +97,7 @@ class Year:
 
     def pass_night(self) -> None:
         """Lets the work that has begun finish, for which a real night would have hours."""
+        rounds = scrub_rounds(self.scrubs[-1].status()) if self.scrubs else 0
         lsn = self.committed_lsn()
         self.move_clocks()
         self.wait_until_ready()
@@ -104,7 +105,7 @@ class Year:
         for node in self.nodes:
             node.wait_for("the end of compaction", lambda status: not status["compaction"]["segments_total"])
         if self.scrubs:
-            self.scrubs.pop().wait_for("the end of its scrub", has_scrubbed_today)
+            self.scrubs.pop().wait_for("the end of its scrub", lambda status: scrub_rounds(status) > rounds)
 
     def cause_fault(self, month: int, day: int) -> None:
         """A node that this stops misses the rest of the day."""
