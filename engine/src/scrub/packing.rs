@@ -375,9 +375,9 @@ mod tests {
         let mut config = Config::with_segment_bytes(256 << 10);
         config.packs_by_default = true;
         config.scrub_bytes_per_second = 0;
-        let (log, _) = Log::open_on(Arc::new(disk.clone()), config).unwrap();
+        let (log, _) = Log::open_on(Arc::new(disk.clone()), config).expect("the disk is new");
         while log.stats().segments < 4 {
-            log.append(&[7; 4000]).unwrap();
+            log.append(&[7; 4000]).expect("the disk has space");
         }
         log.shared.scrub_all();
         log
