@@ -219,6 +219,7 @@ impl ParsedStatus {
     }
 
     /// The length of the segment files in a replica that compresses only compacted segments.
+    #[cfg(feature = "server")]
     pub(crate) fn unpacked_file_bytes(&self) -> Option<u64> {
         let saved_bytes = self.archive.as_ref().and_then(|archive| archive.compacted_saved_bytes);
         Some(self.log_bytes?.saturating_sub(saved_bytes.unwrap_or(0)))
