@@ -3,6 +3,9 @@
 //! Standard output bypasses the line buffer of `std`, which would split large writes. Errors on
 //! standard error are ignored.
 
+pub(crate) mod human;
+mod table;
+
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Write};
@@ -14,6 +17,7 @@ use serde_json::Value;
 
 use crate::args::Format;
 use crate::exit::Failure;
+pub(crate) use table::{Columns, table};
 
 /// Size of the buffer for standard output.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -70,9 +74,14 @@ pub(crate) fn stdout() -> Result<BufWriter<File>, Failure> {
     Ok(BufWriter::with_capacity(BUFFER_BYTES, raw_stdout()?))
 }
 
+/// Whether a person reads standard output. Scripts depend on the exact text in pipes and files.
+pub(crate) fn is_terminal() -> bool {
+    io::stdout().is_terminal()
+}
+
 /// Prints the result of a command. Only a terminal gets it [escaped](escape_for_terminal).
 pub(crate) fn print(text: &str) -> Result<(), Failure> {
-    if io::stdout().is_terminal() {
+    if is_terminal() {
         print_unescaped(&escape_for_terminal(text))
     } else {
         print_unescaped(text)

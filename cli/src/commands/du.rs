@@ -6,16 +6,16 @@ use std::time::Duration;
 use cairnlog_engine::internals::{Largest, UsageKind, UsageQuery};
 use cairnlog_replication::internals::{DiskUsage, ReplicaUsage};
 use futures_util::future::join_all;
-use indicatif::BinaryBytes;
 use serde_json::json;
 
 use super::erase::quoted;
 use super::server_logs::{self, ServerLog};
-use super::status::{query_all_members, table};
+use super::status::query_all_members;
 use super::{connecting, open};
 use crate::args::{Cluster, DuArgs, Location};
 use crate::exit::{Exit, Failure};
-use crate::output::{self, escape_controls, print_message};
+use crate::output::human::size;
+use crate::output::{self, escape_controls, print_message, table};
 
 /// The time in which a node has to measure its logs.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -216,8 +216,4 @@ fn advice(replicas: &[ReplicaUsage], commands: &[Option<String>]) -> Vec<String>
         });
     }
     paragraphs
-}
-
-fn size(bytes: u64) -> String {
-    BinaryBytes(bytes).to_string()
 }

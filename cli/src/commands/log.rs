@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::connecting;
 use super::facts::plain;
-use super::status::{query_cluster, table};
+use super::status::query_cluster;
 use crate::args::{Format, LogCommand, LogLimitArgs, Servers};
 use crate::exit::{Exit, Failure};
 use crate::output::{self, escape_controls};
@@ -206,7 +206,7 @@ pub(super) fn to_text(health: &ClusterHealth<'_>) -> String {
             summarize_state(&problems_of(health, log)),
         ]);
     }
-    escape_controls(&table(&rows))
+    output::table(&rows)
 }
 
 fn count_streams(status: &ParsedStatus) -> u64 {

@@ -15,7 +15,6 @@ mod verification;
 mod watch;
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::time::Duration;
 
 use cairnlog_engine::format::version::LEVEL_COMPACTION;
@@ -251,28 +250,6 @@ async fn query(
         facts.insert("server".to_owned(), server.into());
     }
     Ok(status.into())
-}
-
-/// Formats rows as a table with aligned columns, two spaces apart.
-pub(super) fn table(rows: &[impl AsRef<[String]>]) -> String {
-    let mut widths: Vec<usize> = Vec::new();
-    for row in rows {
-        widths.resize(widths.len().max(row.as_ref().len()), 0);
-        for (width, cell) in widths.iter_mut().zip(row.as_ref()) {
-            *width = cell.chars().count().max(*width);
-        }
-    }
-    let mut text = String::new();
-    for row in rows {
-        let mut line = String::new();
-        for (cell, width) in row.as_ref().iter().zip(&widths) {
-            line.push_str(cell);
-            line.push_str(&" ".repeat(width - cell.chars().count() + 2));
-        }
-        // Writing to a string does not fail.
-        let _ = writeln!(text, "{}", line.trim_end());
-    }
-    text
 }
 
 /// The addresses of nodes that were not queried, and have not responded at another address.

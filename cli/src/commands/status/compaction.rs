@@ -7,8 +7,7 @@ use cairnlog_http::health::{ClusterHealth, or_null, replicas_of};
 use cairnlog_replication::internals::ParsedCompaction;
 use indicatif::BinaryBytes;
 
-use super::table;
-use crate::output::escape_controls;
+use crate::output::{escape_controls, table};
 
 const HEADINGS: [&str; 8] =
     ["node", "log", "living", "dead", "horizon", "freed", "written", "compaction"];

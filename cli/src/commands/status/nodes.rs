@@ -4,8 +4,9 @@ use cairnlog_http::health::{ClusterHealth, replicas_of};
 use cairnlog_replication::internals::ParsedStatus;
 use indicatif::BinaryBytes;
 
-use super::{Response, statuses, table};
-use crate::output::escape_controls;
+use super::{Response, statuses};
+use crate::output::human::or_dash;
+use crate::output::table;
 
 const HEADER: [&str; 10] =
     ["node", "log", "role", "server", "version", "epoch", "durable", "behind", "ready", "problem"];
@@ -30,22 +31,18 @@ struct Row {
 impl Row {
     fn into_cells(self) -> Vec<String> {
         vec![
-            cell(self.node_id),
+            or_dash(self.node_id),
             self.log.map_or_else(|| "all".to_owned(), |log| log.to_string()),
-            cell(self.role),
-            cell(self.server),
-            cell(self.version),
-            cell(self.epoch),
-            cell(self.durable_lsn),
-            cell(self.behind_bytes.map(BinaryBytes)),
-            cell(self.is_ready.map(|is_ready| if is_ready { "yes" } else { "no" })),
+            or_dash(self.role),
+            or_dash(self.server),
+            or_dash(self.version),
+            or_dash(self.epoch),
+            or_dash(self.durable_lsn),
+            or_dash(self.behind_bytes.map(BinaryBytes)),
+            or_dash(self.is_ready.map(|is_ready| if is_ready { "yes" } else { "no" })),
             self.problem,
         ]
     }
-}
-
-fn cell(value: Option<impl ToString>) -> String {
-    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
 /// The table for the servers that were queried, and for the members that they report.
@@ -84,7 +81,7 @@ pub(super) fn to_text(responses: &[Response]) -> String {
             line.remove(LOG_COLUMN);
         }
     }
-    escape_controls(&table(&lines))
+    table(&lines)
 }
 
 fn rows_of_node(health: &ClusterHealth<'_>, server: &str, node: &ParsedStatus) -> Vec<Row> {
