@@ -11,7 +11,7 @@
 //! | `connection` | reads requests ahead, and answers them in order |
 //! | `requests` | hands each request to its handler |
 //! | `produce`, `fetch`, `offsets` | records and their positions |
-//! | `metadata`, `admin` | brokers, and the administration of topics |
+//! | `metadata`, `admin`, `acls` | brokers, and the administration of topics |
 //! | `groups` | drives the coordinator, and stores the offsets of groups |
 //! | `topics`, `configs` | how topics are stored in streams |
 //! | `broker`, `cluster`, `login` | what connections share, the nodes, and who a client is |
@@ -20,6 +20,7 @@
 
 #![forbid(unsafe_code)]
 
+mod acls;
 mod admin;
 mod broker;
 mod cluster;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use cairnlog_replication::ClientError;
 use cairnlog_replication::frontend::{Permission, StreamUse};
+use tokio::sync::OnceCell;
 
 use super::broker::Client;
 use super::cluster::View;
@@ -13,7 +14,7 @@ use super::refusal::Refusal;
 use super::topics::{self, Topic};
 use super::wire::ErrorCode;
 use super::wire::messages::{
-    DescribeClusterBroker, DescribeClusterResponse, FindCoordinatorRequest,
+    Coordinator, DescribeClusterBroker, DescribeClusterResponse, FindCoordinatorRequest,
     FindCoordinatorResponse, MetadataRequest, MetadataResponse, MetadataResponseBroker,
     MetadataResponsePartition, MetadataResponseTopic,
 };
@@ -217,43 +218,65 @@ fn partitions_of(
     partitions
 }
 
-/// A transaction is refused with a code that depends on the client. Java drops the message of an
-/// authorization error, and librdkafka retries INVALID_REQUEST until its timeout.
 pub(super) async fn find_coordinator(
     client: &Client,
-    request: &FindCoordinatorRequest,
+    version: i16,
+    request: FindCoordinatorRequest,
     is_java: bool,
 ) -> FindCoordinatorResponse {
-    let refused = |refusal: Refusal| FindCoordinatorResponse {
-        error_code: refusal.code,
-        error_message: Some(refusal.text),
-        node_id: -1,
-        port: -1,
-        ..Default::default()
-    };
-    if request.key_type != KEY_TYPE_GROUP {
-        let code = if is_java {
-            ErrorCode::INVALID_REQUEST
-        } else {
-            ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+    // Before version 4, a request has one key, and its response one coordinator.
+    let keys = if version < 4 { vec![request.key] } else { request.coordinator_keys };
+    let leader = OnceCell::new();
+    let mut coordinators = Vec::new();
+    for key in keys {
+        let found = match check_key(client, request.key_type, &key, is_java) {
+            Ok(()) => leader.get_or_init(|| coordinator_of_groups(client)).await.clone(),
+            Err(refusal) => Err(refusal),
         };
-        return refused(client.deny(code, NO_TRANSACTIONS.to_owned()));
+        let coordinator = found.unwrap_or_else(|refusal| Coordinator {
+            error_code: refusal.code,
+            error_message: Some(refusal.text),
+            ..Default::default()
+        });
+        coordinators.push(Coordinator { key, ..coordinator });
     }
-    if let Err(refusal) = client.check_group(&request.key) {
-        return refused(refusal);
+    let first = coordinators.first().cloned().unwrap_or_default();
+    FindCoordinatorResponse {
+        throttle_time_ms: 0,
+        error_code: first.error_code,
+        error_message: first.error_message,
+        node_id: first.node_id,
+        host: first.host,
+        port: first.port,
+        coordinators,
     }
+}
 
+/// A transaction is refused with a code that depends on the client. Java drops the message of an
+/// authorization error, and librdkafka retries INVALID_REQUEST until its timeout.
+fn check_key(client: &Client, key_type: i8, key: &str, is_java: bool) -> Result<(), Refusal> {
+    if key_type == KEY_TYPE_GROUP {
+        return client.check_group(key);
+    }
+    let code = if is_java {
+        ErrorCode::INVALID_REQUEST
+    } else {
+        ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+    };
+    Err(client.deny(code, NO_TRANSACTIONS.to_owned()))
+}
+
+async fn coordinator_of_groups(client: &Client) -> Result<Coordinator, Refusal> {
     let view = client.view_with_leader().await;
     let Some((node_id, address)) = view.leader_of(1).and_then(|id| view.brokers.get_key_value(&id))
     else {
         let text = "log 1 has no leader, or its leader does not run with --kafka";
-        return refused(Refusal::new(ErrorCode::COORDINATOR_NOT_AVAILABLE, text));
+        return Err(Refusal::new(ErrorCode::COORDINATOR_NOT_AVAILABLE, text));
     };
-    FindCoordinatorResponse {
+    Ok(Coordinator {
         node_id: *node_id,
         host: address.host.clone(),
         port: address.port,
-        error_message: None,
         ..Default::default()
-    }
+    })
 }

@@ -22,7 +22,7 @@ use super::wire::{
     ErrorCode, Request, RequestHeader, Response, decode_request, decode_request_within,
     decode_start_of_produce, encode_response, supported_versions,
 };
-use super::{admin, metadata, offsets};
+use super::{acls, admin, metadata, offsets};
 
 /// How Java's client names itself in ApiVersions.
 const JAVA_CLIENT: &str = "apache-kafka-java";
@@ -199,9 +199,10 @@ async fn handle(
             let response = metadata::metadata(client, header.version, request).await;
             response.map_or(Reply::Close, |response| reply(header, &response))
         }
-        Request::FindCoordinator(request) => {
-            reply(header, &metadata::find_coordinator(client, &request, is_java).await)
-        }
+        Request::FindCoordinator(request) => reply(
+            header,
+            &metadata::find_coordinator(client, header.version, request, is_java).await,
+        ),
         Request::InitProducerId(request) => reply(header, &init_producer_id(client, &request)),
         Request::ListOffsets(request) => {
             reply(header, &offsets::list_offsets(client, request).await)
@@ -211,7 +212,7 @@ async fn handle(
             response.map_or(Reply::Close, |response| reply(header, &response))
         }
         Request::OffsetFetch(request) => {
-            reply(header, &groups.fetch_offsets(client, request).await)
+            reply(header, &groups.fetch_offsets(client, header.version, request).await)
         }
         Request::JoinGroup(request) => reply(header, &groups.join(client, header, request).await),
         Request::SyncGroup(request) => reply(header, &groups.sync(client, request).await),
@@ -259,6 +260,12 @@ async fn administer(
         Request::DescribeGroups(request) => reply(header, &groups.describe(client, request).await),
         Request::ListGroups(request) => reply(header, &groups.list(client, request).await),
         Request::DeleteGroups(request) => reply(header, &groups.delete(client, request).await),
+        Request::OffsetDelete(request) => {
+            reply(header, &groups.delete_offsets(client, request).await)
+        }
+        Request::DescribeAcls(_) => reply(header, &acls::describe()),
+        Request::CreateAcls(request) => reply(header, &acls::create(&request)),
+        Request::DeleteAcls(request) => reply(header, &acls::delete(&request)),
         // `Session::begin` and `handle` have answered all other requests.
         _ => Reply::Close,
     }

@@ -68,10 +68,10 @@ apis! {
     Produce = 0, 0..=9, Some(9), ProduceRequest, ProduceResponse;
     Fetch = 1, 4..=12, Some(12), FetchRequest, FetchResponse;
     ListOffsets = 2, 1..=6, Some(6), ListOffsetsRequest, ListOffsetsResponse;
-    Metadata = 3, 0..=11, Some(9), MetadataRequest, MetadataResponse;
+    Metadata = 3, 0..=12, Some(9), MetadataRequest, MetadataResponse;
     OffsetCommit = 8, 1..=8, Some(8), OffsetCommitRequest, OffsetCommitResponse;
-    OffsetFetch = 9, 1..=7, Some(6), OffsetFetchRequest, OffsetFetchResponse;
-    FindCoordinator = 10, 0..=3, Some(3), FindCoordinatorRequest, FindCoordinatorResponse;
+    OffsetFetch = 9, 1..=8, Some(6), OffsetFetchRequest, OffsetFetchResponse;
+    FindCoordinator = 10, 0..=4, Some(3), FindCoordinatorRequest, FindCoordinatorResponse;
     JoinGroup = 11, 0..=9, Some(6), JoinGroupRequest, JoinGroupResponse;
     Heartbeat = 12, 0..=4, Some(4), HeartbeatRequest, HeartbeatResponse;
     LeaveGroup = 13, 0..=4, Some(4), LeaveGroupRequest, LeaveGroupResponse;
@@ -81,9 +81,12 @@ apis! {
     SaslHandshake = 17, 0..=1, None, SaslHandshakeRequest, SaslHandshakeResponse;
     ApiVersions = 18, 0..=4, Some(3), ApiVersionsRequest, ApiVersionsResponse;
     CreateTopics = 19, 2..=7, Some(5), CreateTopicsRequest, CreateTopicsResponse;
-    DeleteTopics = 20, 1..=5, Some(4), DeleteTopicsRequest, DeleteTopicsResponse;
+    DeleteTopics = 20, 1..=6, Some(4), DeleteTopicsRequest, DeleteTopicsResponse;
     DeleteRecords = 21, 0..=2, Some(2), DeleteRecordsRequest, DeleteRecordsResponse;
     InitProducerId = 22, 0..=4, Some(2), InitProducerIdRequest, InitProducerIdResponse;
+    DescribeAcls = 29, 0..=3, Some(2), DescribeAclsRequest, DescribeAclsResponse;
+    CreateAcls = 30, 0..=3, Some(2), CreateAclsRequest, CreateAclsResponse;
+    DeleteAcls = 31, 0..=3, Some(2), DeleteAclsRequest, DeleteAclsResponse;
     DescribeConfigs = 32, 1..=4, Some(4), DescribeConfigsRequest, DescribeConfigsResponse;
     AlterConfigs = 33, 0..=2, Some(2), AlterConfigsRequest, AlterConfigsResponse;
     DescribeLogDirs = 35, 1..=2, Some(2), DescribeLogDirsRequest, DescribeLogDirsResponse;
@@ -92,6 +95,7 @@ apis! {
     DeleteGroups = 42, 0..=2, Some(2), DeleteGroupsRequest, DeleteGroupsResponse;
     IncrementalAlterConfigs = 44, 0..=1, Some(1),
         IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse;
+    OffsetDelete = 47, 0..=0, None, OffsetDeleteRequest, OffsetDeleteResponse;
     DescribeCluster = 60, 0..=0, Some(0), DescribeClusterRequest, DescribeClusterResponse;
 }
 

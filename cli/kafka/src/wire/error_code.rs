@@ -41,6 +41,7 @@ impl ErrorCode {
     pub(crate) const OUT_OF_ORDER_SEQUENCE_NUMBER: Self = Self(45);
     pub(crate) const INVALID_PRODUCER_EPOCH: Self = Self(47);
     pub(crate) const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: Self = Self(53);
+    pub(crate) const SECURITY_DISABLED: Self = Self(54);
     pub(crate) const KAFKA_STORAGE_ERROR: Self = Self(56);
     pub(crate) const SASL_AUTHENTICATION_FAILED: Self = Self(58);
     pub(crate) const NON_EMPTY_GROUP: Self = Self(68);
@@ -50,5 +51,7 @@ impl ErrorCode {
     pub(crate) const MEMBER_ID_REQUIRED: Self = Self(79);
     pub(crate) const GROUP_MAX_SIZE_REACHED: Self = Self(81);
     pub(crate) const FENCED_INSTANCE_ID: Self = Self(82);
+    pub(crate) const GROUP_SUBSCRIBED_TO_TOPIC: Self = Self(86);
     pub(crate) const INVALID_RECORD: Self = Self(87);
+    pub(crate) const UNKNOWN_TOPIC_ID: Self = Self(100);
 }

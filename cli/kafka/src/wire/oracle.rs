@@ -13,10 +13,12 @@ pub(super) mod theirs {
     };
     pub(crate) use kafka_protocol::messages::{
         alter_configs_request::*, alter_configs_response::*, api_versions_request::*,
-        api_versions_response::*, create_partitions_request::*, create_partitions_response::*,
-        create_topics_request::*, create_topics_response::*, delete_groups_request::*,
-        delete_groups_response::*, delete_records_request::*, delete_records_response::*,
-        delete_topics_request::*, delete_topics_response::*, describe_cluster_request::*,
+        api_versions_response::*, create_acls_request::*, create_acls_response::*,
+        create_partitions_request::*, create_partitions_response::*, create_topics_request::*,
+        create_topics_response::*, delete_acls_request::*, delete_acls_response::*,
+        delete_groups_request::*, delete_groups_response::*, delete_records_request::*,
+        delete_records_response::*, delete_topics_request::*, delete_topics_response::*,
+        describe_acls_request::*, describe_acls_response::*, describe_cluster_request::*,
         describe_cluster_response::*, describe_configs_request::*, describe_configs_response::*,
         describe_groups_request::*, describe_groups_response::*, describe_log_dirs_request::*,
         describe_log_dirs_response::*, fetch_request::*, fetch_response::*,
@@ -26,7 +28,8 @@ pub(super) mod theirs {
         leave_group_response::*, list_groups_request::*, list_groups_response::*,
         list_offsets_request::*, list_offsets_response::*, metadata_request::*,
         metadata_response::*, offset_commit_request::*, offset_commit_response::*,
-        offset_fetch_request::*, offset_fetch_response::*, produce_request::*, produce_response::*,
+        offset_delete_request::*, offset_delete_response::*, offset_fetch_request::*,
+        offset_fetch_response::*, produce_request::*, produce_response::*,
         sasl_authenticate_request::*, sasl_authenticate_response::*, sasl_handshake_request::*,
         sasl_handshake_response::*, sync_group_request::*, sync_group_response::*,
     };
@@ -78,13 +81,41 @@ macro_rules! sample_message {
             $a, $b, $c[$versions], $e,
         });
     };
-    ($name:ident { $($field:ident $([$versions:pat $(, $null:pat)?])?,)* }) => {
+    // From version 8 on, `kafka-protocol` has a second struct with the layout of these three.
+    (OffsetFetchRequestTopic $fields:tt) => {
+        super::super::oracle::sample_message!(
+            OffsetFetchRequestTopic as OffsetFetchRequestTopic $fields
+        );
+        super::super::oracle::sample_message!(
+            OffsetFetchRequestTopic as OffsetFetchRequestTopics $fields
+        );
+    };
+    (OffsetFetchResponseTopic $fields:tt) => {
+        super::super::oracle::sample_message!(
+            OffsetFetchResponseTopic as OffsetFetchResponseTopic $fields
+        );
+        super::super::oracle::sample_message!(
+            OffsetFetchResponseTopic as OffsetFetchResponseTopics $fields
+        );
+    };
+    (OffsetFetchResponsePartition $fields:tt) => {
+        super::super::oracle::sample_message!(
+            OffsetFetchResponsePartition as OffsetFetchResponsePartition $fields
+        );
+        super::super::oracle::sample_message!(
+            OffsetFetchResponsePartition as OffsetFetchResponsePartitions $fields
+        );
+    };
+    ($name:ident $fields:tt) => {
+        super::super::oracle::sample_message!($name as $name $fields);
+    };
+    ($name:ident as $theirs:ident { $($field:ident $([$versions:pat $(, $null:pat)?])?,)* }) => {
         const _: () = {
             use super::super::oracle::{Sample, Sampler, theirs};
 
-            impl Sample<theirs::$name> for $name {
-                fn sample(sampler: &mut Sampler) -> (Self, theirs::$name) {
-                    let (mut ours, mut theirs) = (Self::default(), theirs::$name::default());
+            impl Sample<theirs::$theirs> for $name {
+                fn sample(sampler: &mut Sampler) -> (Self, theirs::$theirs) {
+                    let (mut ours, mut theirs) = (Self::default(), theirs::$theirs::default());
                     $(if first!($(matches!(sampler.version, $versions),)? true) {
                         sampler.is_nullable =
                             first!($($(matches!(sampler.version, $null),)?)? true);

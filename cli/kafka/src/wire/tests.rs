@@ -112,6 +112,10 @@ compare! {
     sasl_authenticate: SaslAuthenticate, SaslAuthenticateResponse;
     create_partitions: CreatePartitions, CreatePartitionsResponse;
     delete_groups: DeleteGroups, DeleteGroupsResponse;
+    offset_delete: OffsetDelete, OffsetDeleteResponse;
+    describe_acls: DescribeAcls, DescribeAclsResponse;
+    create_acls: CreateAcls, CreateAclsResponse;
+    delete_acls: DeleteAcls, DeleteAclsResponse;
     describe_cluster: DescribeCluster, DescribeClusterResponse;
 }
 
@@ -150,7 +154,7 @@ fn offset_commit_has_a_timestamp_in_version_1() {
 
 #[test]
 fn only_api_versions_is_answered_above_our_versions() {
-    assert_eq!(supported_versions().len(), 27);
+    assert_eq!(supported_versions().len(), 31);
     let expected = (header(18, 0), Request::UnsupportedApiVersions);
     assert_eq!(decode_request(frame(18, 5, &[])), Ok(expected));
     for (api_key, version) in [(1, 3), (1, 13), (61, 0)] {

@@ -50,8 +50,13 @@ responses! {
 
 requests! {
     DeleteTopicsRequest {
-        topic_names: Vec<String>,
+        topics: Vec<DeleteTopicState> [6..],
+        topic_names: Vec<String> [0..=5],
         timeout_ms: i32,
+    }
+    DeleteTopicState {
+        name: Option<String>,
+        topic_id: [u8; 16],
     }
 }
 
@@ -62,6 +67,7 @@ responses! {
     }
     DeletableTopicResult {
         name: Option<String> [1.., null 6..],
+        topic_id: [u8; 16] [6..],
         error_code: ErrorCode,
         error_message: Option<String> [5..],
     }

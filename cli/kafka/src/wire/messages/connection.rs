@@ -53,19 +53,29 @@ responses! {
 
 requests! {
     FindCoordinatorRequest {
-        key: String,
+        key: String [0..=3],
         key_type: i8 [1..],
+        coordinator_keys: Vec<String> [4..],
     }
 }
 
 responses! {
     FindCoordinatorResponse {
         throttle_time_ms: i32 [1..],
-        error_code: ErrorCode,
-        error_message: Option<String> [1..],
-        node_id: i32,
+        error_code: ErrorCode [0..=3],
+        error_message: Option<String> [1..=3],
+        node_id: i32 [0..=3],
+        host: String [0..=3],
+        port: i32 [0..=3],
+        coordinators: Vec<Coordinator> [4..],
+    }
+    Coordinator {
+        key: String,
+        node_id: i32 = -1,
         host: String,
-        port: i32,
+        port: i32 = -1,
+        error_code: ErrorCode,
+        error_message: Option<String>,
     }
 }
 

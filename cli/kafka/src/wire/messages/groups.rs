@@ -43,9 +43,14 @@ responses! {
 
 requests! {
     OffsetFetchRequest {
+        group_id: String [0..=7],
+        topics: Option<Vec<OffsetFetchRequestTopic>> [0..=7],
+        groups: Vec<OffsetFetchRequestGroup> [8..],
+        require_stable: bool [7..],
+    }
+    OffsetFetchRequestGroup {
         group_id: String,
         topics: Option<Vec<OffsetFetchRequestTopic>>,
-        require_stable: bool [7..],
     }
     OffsetFetchRequestTopic {
         name: String,
@@ -56,8 +61,14 @@ requests! {
 responses! {
     OffsetFetchResponse {
         throttle_time_ms: i32 [3..],
+        topics: Vec<OffsetFetchResponseTopic> [0..=7],
+        error_code: ErrorCode [2..=7],
+        groups: Vec<OffsetFetchResponseGroup> [8..],
+    }
+    OffsetFetchResponseGroup {
+        group_id: String,
         topics: Vec<OffsetFetchResponseTopic>,
-        error_code: ErrorCode [2..],
+        error_code: ErrorCode,
     }
     OffsetFetchResponseTopic {
         name: String,
@@ -238,6 +249,36 @@ responses! {
     }
     DeletableGroupResult {
         group_id: String,
+        error_code: ErrorCode,
+    }
+}
+
+requests! {
+    OffsetDeleteRequest {
+        group_id: String,
+        topics: Vec<OffsetDeleteRequestTopic>,
+    }
+    OffsetDeleteRequestTopic {
+        name: String,
+        partitions: Vec<OffsetDeleteRequestPartition>,
+    }
+    OffsetDeleteRequestPartition {
+        partition_index: i32,
+    }
+}
+
+responses! {
+    OffsetDeleteResponse {
+        error_code: ErrorCode,
+        throttle_time_ms: i32,
+        topics: Vec<OffsetDeleteResponseTopic>,
+    }
+    OffsetDeleteResponseTopic {
+        name: String,
+        partitions: Vec<OffsetDeleteResponsePartition>,
+    }
+    OffsetDeleteResponsePartition {
+        partition_index: i32,
         error_code: ErrorCode,
     }
 }

@@ -74,11 +74,13 @@ macro_rules! responses {
     )*};
 }
 
+mod acls;
 mod admin;
 mod connection;
 mod groups;
 mod records;
 
+pub use self::acls::*;
 pub use self::admin::*;
 pub use self::connection::*;
 pub use self::groups::*;
