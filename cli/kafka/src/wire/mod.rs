@@ -9,6 +9,7 @@
 #![allow(clippy::big_endian_bytes, reason = "Kafka's protocol is big-endian")]
 
 mod api;
+mod assignment;
 pub(crate) mod batch;
 mod decode;
 mod encode;
@@ -23,6 +24,7 @@ pub use self::api::{
     Request, RequestHeader, decode_request, decode_start_of_produce, supported_versions,
 };
 pub(crate) use self::api::{Response, decode_request_within, encode_response};
+pub use self::assignment::{AssignedTopic, decode_assignment};
 pub use self::batch::{
     Batch, BatchError, BatchWriter, FetchedRecord, Headers, Record, UNPACKED_BYTES_MAX,
 };
