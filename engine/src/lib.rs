@@ -184,7 +184,7 @@ pub mod internals {
     pub use crate::jobs::{Job, Jobs};
     pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
     pub use crate::streams::server::{
-        AllDue, ConsumerFilter, DueOperation, FolderRecord, Hold, Largest, LivingCheck,
+        AllDue, ConsumerFilter, DueOperation, FolderRecord, Hold, KAFKA_LABEL, Largest, LivingCheck,
         LivingStreams, LogUsage, MergeStep, MissingRecords, Prerequisite, ReplayedTable,
         ReplicaStreams, SavedStreams, StreamChange, StreamPage, StreamSubmission, StreamTime,
         StreamUse, TOPIC_NOTE, UsageEntry, UsageKind, UsageQuery, has_deletion, is_server_stream,

@@ -119,6 +119,7 @@ mod append;
 mod basins;
 mod chunks;
 mod claims;
+mod consumed;
 mod consumers;
 mod describe;
 mod incoming;
@@ -146,6 +147,8 @@ mod session;
 mod tokens;
 mod tree;
 
+#[doc(hidden)]
+pub use cairnlog_engine::internals::KAFKA_LABEL;
 pub use cairnlog_engine::internals::{ConsumerFilter, MergeStep, TOPIC_NOTE};
 pub use cairnlog_engine::streams::{
     ConsumerPage, ConsumerQuery, ConsumerRank, RankedConsumer, StreamUse,
@@ -164,6 +167,8 @@ pub use chunks::{
     Resources,
 };
 pub use claims::{ClaimedRecords, NODE_LAGS, OpenClaim};
+#[doc(hidden)]
+pub use consumed::ConsumedStreams;
 pub use incoming::IncomingRequest;
 pub use issued::TokenError;
 pub use live::PollOutcome;

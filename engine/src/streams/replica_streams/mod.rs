@@ -17,6 +17,7 @@
 //! [`ReplicaStreams::follow`] on a follower.
 
 mod committed;
+mod consumed;
 pub(super) mod largest;
 mod removing;
 mod stored_bytes;

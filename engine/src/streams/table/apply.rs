@@ -230,7 +230,7 @@ impl StreamTable {
         let consumer = self.consumer_names.intern(consumer);
         let position =
             next.map(|next| Position { next, time_ms, metadata: metadata.to_owned().into() });
-        let before = self.positions_mut(slot).set(&consumer, position);
+        let before = self.set_position(slot, &consumer, position);
         self.push_undo(lsn, Undo::Position { slot, consumer, before });
     }
 
@@ -313,6 +313,7 @@ impl StreamTable {
         let stream = self.at_mut(slot);
         let before = Box::new(stream.clone());
         change(stream);
+        self.update_consumed(slot, &before.consumers);
         self.update_limited(slot);
         self.push_undo(lsn, Undo::Changed { slot, before });
     }

@@ -23,6 +23,10 @@ pub(super) const CONSUMERS_MAX: usize = 1000;
 /// the minimum size.
 const RENEWALS_MAX: usize = 500;
 const METADATA_BYTES_MAX: usize = 4096;
+/// Begins the label that the front end for Kafka's clients may put before a client's metadata.
+pub const KAFKA_LABEL: &str = "[cairnlog.kafka";
+/// Metadata with such a label may be this much longer.
+const LABEL_BYTES_MAX: usize = 64;
 /// The limit for all consumers of a stream, which keeps its entry in a checkpoint readable.
 const METADATA_TOTAL_BYTES_MAX: usize = 256 << 10;
 /// A consumer is idle after 30 days without a commit.
@@ -280,7 +284,8 @@ impl Positions {
         let bytes = metadata.len();
         let others = self.iter().filter(|other| other.name.as_str() != name);
         let other_bytes: usize = others.map(|other| other.position.metadata.text().len()).sum();
-        let reason = if bytes > METADATA_BYTES_MAX {
+        let label_bytes = if metadata.starts_with(KAFKA_LABEL) { LABEL_BYTES_MAX } else { 0 };
+        let reason = if bytes > METADATA_BYTES_MAX + label_bytes {
             format!("{bytes} bytes exceed the limit of {METADATA_BYTES_MAX} bytes")
         } else if other_bytes + pending * METADATA_BYTES_MAX + bytes > METADATA_TOTAL_BYTES_MAX {
             format!("the stream's consumers exceed their limit of {METADATA_TOTAL_BYTES_MAX} bytes")

@@ -334,6 +334,7 @@ impl StreamTable {
         self.insert_name(Arc::clone(&stream.name), self.next_slot());
         self.register_branch(&stream);
         let slot = self.next_slot();
+        self.consumed.insert_all(slot, &stream.consumers);
         self.streams.push(stream);
         self.update_topics(slot);
         self.update_limited(slot);

@@ -23,6 +23,7 @@
 mod apply;
 mod batch_producers;
 mod branches;
+mod consumed;
 mod consumers;
 mod encoding;
 mod info;
@@ -43,6 +44,8 @@ use std::sync::Arc;
 
 pub(super) use self::batch_producers::BatchProducers;
 pub(super) use self::branches::Extent;
+use self::consumed::ConsumedSlots;
+pub use self::consumers::KAFKA_LABEL;
 pub(super) use self::consumers::Positions;
 use self::consumers::{CONSUMERS_MAX, NameCache};
 use self::encoding::SaveProgress;
@@ -97,6 +100,7 @@ pub(crate) struct StreamTable {
     /// The number of branches per source stream, keyed by stream id. Counts of zero are removed.
     branch_counts: HashMap<Lsn, u32>,
     metadata: Metadata,
+    consumed: ConsumedSlots,
     consumer_names: NameCache,
     options_cache: OptionsCache,
     /// How to roll back each change that is not settled, oldest first.
@@ -152,6 +156,7 @@ impl StreamTable {
             limited_ids: BTreeSet::new(),
             branch_counts: HashMap::new(),
             metadata: Metadata::default(),
+            consumed: ConsumedSlots::default(),
             consumer_names: NameCache::default(),
             options_cache: OptionsCache::default(),
             undo_log: VecDeque::new(),

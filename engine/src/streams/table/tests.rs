@@ -8,7 +8,7 @@ use crate::streams::operation::settings::StreamSettings;
 use crate::streams::operation::{Branch, ProducerBatch};
 
 impl PartialEq for StreamTable {
-    /// Compares what checkpoints contain, and checks the derived set of streams with limits.
+    /// Compares what checkpoints contain, and checks the derived indexes.
     fn eq(&self, other: &StreamTable) -> bool {
         let streams = |table: &StreamTable| -> Vec<Stream> {
             let streams = table.streams.iter().filter(|stream| !stream.is_deleted);
@@ -19,6 +19,10 @@ impl PartialEq for StreamTable {
         for table in [self, other] {
             let limited = table.streams.iter().filter(|one| !one.is_deleted && one.has_limits());
             assert!(table.limited_from(Lsn::NONE).eq(limited));
+            assert_eq!(table.consumed, ConsumedSlots::of(&table.streams));
+            let consumed = table.streams.iter().skip(1);
+            let consumed = consumed.filter(|one| one.consumers.get("c1").is_some());
+            assert!(table.consumed_from("c1", 1).eq(consumed));
         }
         self.end_lsn == other.end_lsn
             && rest(self) == rest(other)

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::batch_producers::Replaced;
+use super::consumed::ConsumedSlots;
 use super::consumers::{ConsumerName, Position, Positions};
 use super::metadata::{DeletedName, Metadata};
 use super::producers::ReplacedRequest;
@@ -249,7 +250,8 @@ impl StreamTable {
                 self.unregister_branch(&stream);
             }
             Undo::Changed { slot, before } => {
-                *self.at_mut(slot) = *before;
+                let changed = std::mem::replace(self.at_mut(slot), *before);
+                self.update_consumed(slot, &changed.consumers);
                 self.update_topics(slot);
                 self.update_limited(slot);
             }
@@ -277,17 +279,9 @@ impl StreamTable {
                 }
             }
             Undo::Position { slot, consumer, before } => {
-                self.positions_mut(slot).set(&consumer, before);
+                self.set_position(slot, &consumer, before);
             }
             Undo::Metadata { before } => self.metadata = *before,
-        }
-    }
-
-    /// The positions of the consumers of the stream in `slot`, or of the log if that is `None`.
-    pub(super) fn positions_mut(&mut self, slot: Option<u32>) -> &mut Positions {
-        match slot {
-            Some(slot) => &mut self.at_mut(slot).consumers,
-            None => &mut self.metadata.consumers,
         }
     }
 
@@ -318,6 +312,7 @@ impl StreamTable {
         let mut decisions = is_kept.iter();
         self.streams.retain(|_| decisions.next() == Some(&true));
         self.streams.shrink_to_fit();
+        self.consumed = ConsumedSlots::of(&self.streams);
 
         for slot in self.undo_log.iter_mut().filter_map(|entry| entry.undo.slot_mut()) {
             *slot = new_slots[*slot as usize];
