@@ -9,6 +9,7 @@
 //! `handle` starts a server and `shutdown` stops it. `session` serves a client, `logs` manages the
 //! logs other than log 1, and `node` runs a single log. Two servers in one process share nothing.
 
+mod administration;
 mod appending;
 mod changing_logs;
 mod copying;
@@ -26,7 +27,7 @@ mod shutdown;
 mod spreading;
 mod usage;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use cairnlog_engine::streams::LogEntry;
 
@@ -48,6 +49,8 @@ pub(crate) struct Process {
     memory: Arc<ClientMemory>,
     /// The logs besides log 1.
     pub(crate) logs: Arc<Logs>,
+    /// Empty until the program registers its handler.
+    pub(crate) administration: Arc<OnceLock<administration::Handler>>,
 }
 
 impl Process {

@@ -275,7 +275,7 @@ impl Client {
     }
 }
 
-fn decode_json_text(response: Response) -> Result<String, ClientError> {
+pub(super) fn decode_json_text(response: Response) -> Result<String, ClientError> {
     match response {
         Response::Json(text) => Ok(text),
         _ => Err(ClientError::unknown("the server sent an unexpected response instead of JSON")),

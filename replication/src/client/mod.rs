@@ -26,6 +26,7 @@
 #![cfg_attr(not(feature = "server"), allow(dead_code, reason = "a node uses more of it"))]
 
 mod address;
+mod administration;
 pub(crate) mod append;
 pub(crate) mod appender;
 pub(crate) mod claims;

@@ -35,6 +35,7 @@ impl Idempotence {
         match request {
             // If the response is lost, the records stay claimed, and a retry would claim more.
             JsonRequest::Claim { .. } | JsonRequest::TakeClaim(_) => Idempotence::NotIdempotent,
+            JsonRequest::Administer { .. } => Idempotence::NotIdempotent,
             _ => Idempotence::Idempotent,
         }
     }

@@ -1,13 +1,16 @@
 //! [`NodeMonitor`], from which a front end gets the status of its node and of the other nodes.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairnlog_engine::internals::UsageQuery;
 use serde_json::Value;
+use tokio::task::JoinHandle;
 
 use super::{Permission, Permissions};
+use crate::client::error::ClientError;
 use crate::protocol::node_id::NodeId;
 use crate::server::Process;
 use crate::server::handle::Server;
@@ -64,6 +67,42 @@ impl NodeMonitor {
     ) -> BTreeMap<NodeId, Result<Value, String>> {
         match self.process.upgrade() {
             Some(process) => process.peer_statuses(time_limit).await,
+            None => BTreeMap::new(),
+        }
+    }
+
+    /// Registers the handler for `Client::administer`, unless there is one. It gets the body and
+    /// the sender's address, and starts the task that responds.
+    #[doc(hidden)]
+    pub fn serve_administration(
+        &self,
+        handler: impl Fn(String, SocketAddr) -> JoinHandle<String> + Send + Sync + 'static,
+    ) {
+        if let Some(process) = self.process.upgrade() {
+            let _ = process.administration.set(Box::new(handler));
+        }
+    }
+
+    /// Passes `body` to the handler of the leader of log 1.
+    ///
+    /// # Errors
+    /// There is no leader, or it has an older version.
+    #[doc(hidden)]
+    pub async fn administer_leader(&self, body: String) -> Result<String, ClientError> {
+        let client = self.process.upgrade().map(|process| process.node.client().clone());
+        let client = client.ok_or_else(|| ClientError::retryable("this node is shutting down"))?;
+        client.administer_leader(body).await
+    }
+
+    /// Passes `body` to the handler of each other node that stores records.
+    #[doc(hidden)]
+    pub async fn administer_peers(
+        &self,
+        body: &str,
+        time_limit: Duration,
+    ) -> BTreeMap<NodeId, Result<String, String>> {
+        match self.process.upgrade() {
+            Some(process) => process.administer_peers(body, time_limit).await,
             None => BTreeMap::new(),
         }
     }

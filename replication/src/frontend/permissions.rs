@@ -81,6 +81,7 @@ pub struct Permissions(Grant);
 enum Grant {
     Everything,
     Token(TokenHandle),
+    Forwarded(Arc<Token>),
     Issued { token: Arc<IssuedToken>, issuer: TokenHandle },
 }
 
@@ -103,6 +104,22 @@ impl Permissions {
 
     pub(super) fn of_issued(token: Arc<IssuedToken>, issuer: TokenHandle) -> Permissions {
         Permissions(Grant::Issued { token, issuer })
+    }
+
+    /// What [`allows`](Self::allows) grants at present, for one request to another node. It has no
+    /// hash of a secret. `None` stands for everything.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn to_forwarded(&self) -> Option<Token> {
+        let token = Arc::unwrap_or_clone(self.file_token().unwrap_or_default());
+        (!self.is_unrestricted()).then_some(Token { sha256: String::new(), issue: false, ..token })
+    }
+
+    /// The reverse of [`to_forwarded`](Self::to_forwarded).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_forwarded(token: Option<Token>) -> Permissions {
+        Permissions(token.map_or(Grant::Everything, |token| Grant::Forwarded(Arc::new(token))))
     }
 
     /// The client's token, if it is an issued one.
@@ -135,6 +152,7 @@ impl Permissions {
         match &self.0 {
             Grant::Everything => None,
             Grant::Token(token) => token.current(),
+            Grant::Forwarded(token) => Some(Arc::clone(token)),
             Grant::Issued { issuer, .. } => issuer.current().filter(|issuer| issuer.issue),
         }
     }

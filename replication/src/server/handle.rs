@@ -97,7 +97,8 @@ impl Server {
         let node = LocalNode::new(config, endpoint, Arc::clone(&event_sink), host);
         let logs = Arc::new(Logs::for_first_node(&node));
         let memory = Arc::new(ClientMemory::new(&node.site.config, logs.known.clone()));
-        let process = Arc::new(Process { node: Arc::new(node), memory, logs });
+        let administration = Arc::default();
+        let process = Arc::new(Process { node: Arc::new(node), memory, logs, administration });
 
         let (sender, failed) = mpsc::channel(1);
         let node = Arc::clone(&process.node);

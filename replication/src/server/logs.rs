@@ -139,6 +139,7 @@ impl Process {
             node: self.node_of(log),
             memory: Arc::clone(&self.memory),
             logs: Arc::clone(&self.logs),
+            administration: Arc::clone(&self.administration),
         })
     }
 

@@ -312,11 +312,7 @@ async fn serve_json(
         JsonRequest::Look { stream, kind } => {
             run(sender, log.describe_stream(&stream, kind, ConsumerFilter::All)).await
         }
-        JsonRequest::List { prefix, after, max } => {
-            let list =
-                until_disconnect(sender, log.list_in_one_response(prefix, after, max)).await?;
-            Ok(list.map_or_else(Response::Failed, Response::Json))
-        }
+        JsonRequest::List { prefix, after, max } => list(log, prefix, after, max, sender).await,
         JsonRequest::ListPage { prefix, after, max } => {
             run(sender, log.list_page(prefix, after, max)).await
         }
@@ -363,6 +359,9 @@ async fn serve_json(
         }
         JsonRequest::DiskUsage { query, log } => run(sender, process.serve_usage(query, log)).await,
         JsonRequest::BranchesKeeping { stream } => run(sender, log.branches_keeping(stream)).await,
+        JsonRequest::Administer { body, needs_leader } => {
+            Ok(process.administer(log, body, needs_leader, client.connection.remote_addr()).await)
+        }
     }
 }
 
@@ -373,6 +372,17 @@ async fn run<T: Serialize, E: Into<RequestError>>(
 ) -> Result<Response, TransportError> {
     // Passing the future itself would add its size to the task of every lane once more.
     until_disconnect(sender, pin!(handler)).await.map(json_response)
+}
+
+async fn list(
+    log: &Arc<Log>,
+    prefix: String,
+    after: Option<String>,
+    max: usize,
+    sender: &LaneSender,
+) -> Result<Response, TransportError> {
+    let list = until_disconnect(sender, log.list_in_one_response(prefix, after, max)).await?;
+    Ok(list.map_or_else(Response::Failed, Response::Json))
 }
 
 async fn list_logs(log: &Arc<Log>, sender: &LaneSender) -> Result<Response, TransportError> {

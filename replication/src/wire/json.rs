@@ -20,8 +20,8 @@ use crate::layout::{Decoder, Layout, Malformed, Sink, Text};
 /// Precedes the parse error in the refusal of unsupported JSON.
 pub(crate) const UNSUPPORTED_PREFIX: &str = "this version does not know the request: ";
 
-/// A request about streams, claims, logs or erasures. All but `Claim` and `TakeClaim` are
-/// idempotent. Each description includes the type of the response.
+/// A request about streams, claims, logs or erasures. All but `Claim`, `TakeClaim` and `Administer`
+/// are idempotent. Each description includes the type of the response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum JsonRequest {
@@ -125,6 +125,10 @@ pub(crate) enum JsonRequest {
     LogCompaction { end_lsn: Lsn },
     /// To this node: frees what was dead at `end_lsn` now. The response is a `NodeCompaction`.
     NodeCompaction { node_id: u64, end_lsn: Lsn },
+
+    /// To the handler that the node's program has registered, which defines `body` and the
+    /// response. With `needs_leader`, a follower redirects the client.
+    Administer { body: String, needs_leader: bool },
 }
 
 /// The JSON text of a frame, and the request that it contains. Any text is a valid body.

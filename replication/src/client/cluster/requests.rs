@@ -226,6 +226,9 @@ pub(in crate::client) fn explain_old_version(address: &str, error: ClientError) 
         Some("start_compaction" | "log_compaction" | "node_compaction") => {
             too_old_error(address, "does not compact on request")
         }
+        Some("administer") => {
+            too_old_error(address, "has no commands for topics, groups and clients")
+        }
         Some(part) => too_old_error(address, &format!("does not support `{part}`")),
         None => error,
     }
