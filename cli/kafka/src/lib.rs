@@ -10,6 +10,7 @@
 //! | `listener` | accepts and limits connections, with or without TLS |
 //! | `connection` | reads requests ahead, and answers them in order |
 //! | `requests` | hands each request to its handler |
+//! | `operator` | the requests of commands and of the web UI |
 //! | `produce`, `fetch`, `offsets` | records and their positions |
 //! | `metadata`, `admin`, `acls` | brokers, and the administration of topics |
 //! | `groups` | drives the coordinator, and stores the offsets of groups |
@@ -33,6 +34,7 @@ mod login;
 mod metadata;
 mod names;
 mod offsets;
+pub mod operator;
 mod produce;
 mod refusal;
 mod requests;
@@ -47,3 +49,7 @@ pub mod wire;
 pub use broker::BrokerConfig;
 pub use cluster::PROTOCOL;
 pub use listener::{Listener, Running};
+pub use names::{
+    PARTITIONS_MAX, partition_of_stream, stream_of_partition, topic_of_stream, topic_stream,
+};
+pub use topics::Topic;

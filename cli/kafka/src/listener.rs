@@ -22,6 +22,7 @@ use super::cluster::{Address, logs_of};
 use super::configs::Configs;
 use super::connection;
 use super::groups::Groups;
+use super::operator::Operator;
 use super::topics::has_retention;
 
 const CONNECTIONS_MAX: u32 = 4096;
@@ -51,6 +52,7 @@ pub struct Listener {
 pub struct Running {
     broker: Arc<Broker>,
     groups: Arc<Groups>,
+    operator: Arc<Operator>,
     tls: TlsSource,
     /// One permit for each connection.
     connections: Arc<Semaphore>,
@@ -88,7 +90,8 @@ impl Listener {
 }
 
 impl Running {
-    /// Begins to serve, on the current runtime and on `extra_runtimes`.
+    /// Begins to serve, on the current runtime and on `extra_runtimes`. Without listeners, it
+    /// serves only operators, and has no background work.
     pub fn start(
         listeners: Vec<Listener>,
         config: BrokerConfig,
@@ -97,17 +100,22 @@ impl Running {
         tls: TlsSource,
         extra_runtimes: Vec<Handle>,
     ) -> Arc<Running> {
-        let broker = Arc::new(Broker::new(config, streams, monitor));
+        let broker = Arc::new(Broker::new(config, streams, monitor.clone()));
+        let groups = Arc::new(Groups::new(&broker));
         let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 4;
         let connections_max = u32::try_from(files).unwrap_or(u32::MAX).min(CONNECTIONS_MAX);
         let running = Arc::new(Running {
-            groups: Arc::new(Groups::new(&broker)),
+            operator: Operator::start(Arc::clone(&broker), Arc::clone(&groups), monitor),
+            groups,
             broker,
             tls,
             connections: Arc::new(Semaphore::new(connections_max as usize)),
             connections_max,
             runtimes: std::iter::once(Handle::current()).chain(extra_runtimes).collect(),
         });
+        if listeners.is_empty() {
+            return running;
+        }
         for (index, listener) in listeners.into_iter().enumerate() {
             tokio::spawn(Arc::clone(&running).accept(index, listener));
         }
@@ -117,6 +125,11 @@ impl Running {
             tokio::join!(groups.keep_time(), watch_peers(broker), watch_retention(broker))
         });
         running
+    }
+
+    /// Handles the requests of the web UI.
+    pub fn operator(&self) -> Arc<Operator> {
+        Arc::clone(&self.operator)
     }
 
     /// Sends the answers in flight, and closes the connections.

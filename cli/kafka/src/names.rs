@@ -6,7 +6,8 @@
 use super::refusal::Refusal;
 use super::wire::ErrorCode;
 
-pub(super) const PARTITIONS_MAX: i32 = 1000;
+/// The most partitions of a topic.
+pub const PARTITIONS_MAX: i32 = 1000;
 const TOPIC_BYTES_MAX: usize = 249;
 /// Topics that hold the state of Kafka's own brokers.
 const INTERNAL_TOPICS: [&str; 2] = ["__consumer_offsets", "__transaction_state"];
@@ -33,8 +34,28 @@ pub(super) fn stream_of_topic(topic: &str) -> Result<String, Refusal> {
     Ok(topic.replace('.', "/"))
 }
 
+/// The stream of partition 0, or the reason why no topic can have this name.
+pub fn topic_stream(topic: &str) -> Result<String, String> {
+    stream_of_topic(topic).map_err(|refusal| match topic_of_stream(partition_of_stream(topic).0) {
+        Some(name) => format!("{topic:?} is the name of a stream: its topic is {name}"),
+        None => refusal.text,
+    })
+}
+
+/// The reverse of [`stream_of_partition`]. It judges only by the name.
+pub fn partition_of_stream(stream: &str) -> (&str, i32) {
+    if let Some((first, suffix)) = stream.rsplit_once('~')
+        && let Ok(partition) = suffix.parse::<i32>()
+        && (1..PARTITIONS_MAX).contains(&partition)
+        && !suffix.starts_with(['0', '+'])
+    {
+        return (first, partition);
+    }
+    (stream, 0)
+}
+
 /// The stream of a partition. `first` is the stream of partition 0.
-pub(super) fn stream_of_partition(first: &str, partition: i32) -> String {
+pub fn stream_of_partition(first: &str, partition: i32) -> String {
     if partition == 0 { first.to_owned() } else { format!("{first}~{partition}") }
 }
 
@@ -49,7 +70,7 @@ pub(super) fn stream_of(topic: &str, partition: i32) -> Result<String, Refusal> 
 }
 
 /// The topic whose partition 0 is this stream. `None` if no topic can have that name.
-pub(super) fn topic_of_stream(stream: &str) -> Option<String> {
+pub fn topic_of_stream(stream: &str) -> Option<String> {
     let topic = stream.replace('/', ".");
     (stream_of_topic(&topic).ok()? == stream).then_some(topic)
 }
@@ -73,6 +94,10 @@ mod tests {
         }
         for topic in ["", "..", "a/b", "a~1", "__consumer_offsets", &"a".repeat(250)] {
             stream_of_topic(topic).unwrap_err();
+        }
+        assert_eq!(partition_of_stream("a/b~12"), ("a/b", 12));
+        for stream in ["a", "a~", "a~0", "a~01", "a~+1", "a~1000", "a~1/b"] {
+            assert_eq!(partition_of_stream(stream), (stream, 0));
         }
         stream_of("a", -1).unwrap_err();
         stream_of("a", PARTITIONS_MAX).unwrap_err();

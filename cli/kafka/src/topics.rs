@@ -22,16 +22,17 @@ use super::wire::ErrorCode;
 
 /// What clients need to know to use a topic.
 #[derive(Clone, Debug)]
-pub(super) struct Topic {
+pub struct Topic {
     /// The stream of partition 0.
-    pub(super) stream: String,
-    pub(super) partitions: i32,
+    pub stream: String,
+    /// How many partitions it has.
+    pub partitions: i32,
     pub(super) log: u32,
 }
 
 impl Topic {
     /// The topic whose partition 0 is this stream.
-    pub(super) fn of(info: &StreamInfo) -> Topic {
+    pub fn of(info: &StreamInfo) -> Topic {
         let count = info.options.notes.get(TOPIC_NOTE).and_then(|text| text.parse::<i32>().ok());
         let partitions = count.unwrap_or(1).clamp(1, PARTITIONS_MAX);
         Topic { stream: info.name.clone(), partitions, log: info.log }
@@ -43,7 +44,7 @@ impl Topic {
     }
 
     /// The stream of each partition.
-    fn streams(&self) -> Vec<String> {
+    pub fn streams(&self) -> Vec<String> {
         (0..self.partitions).map(|index| stream_of_partition(&self.stream, index)).collect()
     }
 }

@@ -34,6 +34,7 @@ mod erase;
 mod facts;
 mod location;
 mod open;
+mod operator;
 mod ownership;
 mod server_logs;
 mod streams;

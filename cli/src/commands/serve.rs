@@ -19,7 +19,6 @@
 
 mod address;
 pub(super) mod configuration;
-#[cfg(feature = "kafka")]
 mod kafka;
 pub(crate) mod log;
 mod systemd;
@@ -165,7 +164,7 @@ fn trusted_networks_warning(args: &ServeArgs, http_address: SocketAddr) -> Optio
 }
 
 async fn serve(
-    #[cfg_attr(not(feature = "kafka"), expect(unused_mut))] mut config: ServerConfig,
+    mut config: ServerConfig,
     args: &ServeArgs,
     node_thread: &Handle,
     http_threads: Vec<Handle>,
@@ -183,7 +182,6 @@ async fn serve(
         event_log.announce(warning(text));
     }
     let site_config = site_config(args)?;
-    #[cfg(feature = "kafka")]
     let kafka =
         kafka::Prepared::bind(args, &mut config, &site_config, &http_threads, event_log).await?;
     // Filled once the server has started. Until then, HTTP reports that the log is opening.
@@ -206,8 +204,7 @@ async fn serve(
     let server_handle = Arc::clone(&server);
     let streams = node_thread.spawn(async move { server_handle.streams() }).await;
     let streams = streams.map_err(|error| error.to_string())?;
-    #[cfg(feature = "kafka")]
-    let kafka = kafka.map(|kafka| kafka.serve(streams.clone(), server.monitor(), &site));
+    let kafka = kafka.serve(streams.clone(), server.monitor(), &site);
     // From here on, the HTTP server (the site) also serves streams.
     site.open(streams);
     announce_serving(&server, node, http_address, event_log);
@@ -226,10 +223,7 @@ async fn serve(
         return Err(Failure { message: None, ..error.into() });
     }
     let result = stop(server, node_thread, &mut signals).await;
-    #[cfg(feature = "kafka")]
-    if let Some(kafka) = kafka {
-        kafka.end().await;
-    }
+    kafka.end().await;
     site.end().await;
     result
 }

@@ -22,17 +22,14 @@ pub(super) struct Prepared {
 }
 
 impl Prepared {
-    /// Binds the addresses of `--kafka`, and adds them to `config`. `None` without the flag.
+    /// Binds the addresses of `--kafka`, and adds them to `config`.
     pub(super) async fn bind(
         args: &ServeArgs,
         config: &mut ServerConfig,
         site: &SiteConfig,
         runtimes: &[Handle],
         event_log: &EventLog,
-    ) -> Result<Option<Prepared>, Failure> {
-        if args.kafka.is_empty() {
-            return Ok(None);
-        }
+    ) -> Result<Prepared, Failure> {
         let own_address = config.peers.get(&config.node).and_then(|addresses| addresses.first());
         let peer_host = own_address.and_then(|address| Some(address.rsplit_once(':')?.0));
         let mut listeners = Vec::new();
@@ -42,8 +39,10 @@ impl Prepared {
             let listener = Listener::new(socket, &flag.listen, flag.advertised.clone(), peer_host);
             listeners.push(listener.map_err(failed)?);
         }
-        let advertised = listeners.iter().map(Listener::advertised).collect();
-        config.advertised.insert(PROTOCOL.to_owned(), advertised);
+        if !listeners.is_empty() {
+            let advertised = listeners.iter().map(Listener::advertised).collect();
+            config.advertised.insert(PROTOCOL.to_owned(), advertised);
+        }
 
         let events = event_log.sender();
         let config = BrokerConfig {
@@ -56,7 +55,7 @@ impl Prepared {
                 || config.engine.retain_seconds.is_some(),
             warn: Box::new(move |text| events.send(warning(text))),
         };
-        Ok(Some(Prepared { listeners, config, runtimes: runtimes.to_vec() }))
+        Ok(Prepared { listeners, config, runtimes: runtimes.to_vec() })
     }
 
     /// Begins to serve, with the certificate that `site` keeps current.

@@ -1,0 +1,118 @@
+//! Serves the commands and the web UI, with the code that serves Kafka's administrative requests.
+//! It also runs on a node without a listener for Kafka's clients.
+
+mod request;
+pub mod topics;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairnlog_replication::frontend::{NodeMonitor, Permissions};
+use serde::Serialize;
+use serde_json::{Value, from_value};
+use tokio::runtime::Handle;
+
+use self::request::Call;
+pub use self::request::{OperatorError, OperatorErrorKind, Request};
+use crate::broker::{Broker, Client};
+use crate::cluster::Address;
+use crate::groups::Groups;
+
+/// The time in which the other nodes have to respond to [`Operator::ask_others`].
+const OTHERS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Handles the [`Request`]s of operators.
+pub struct Operator {
+    broker: Arc<Broker>,
+    groups: Arc<Groups>,
+    monitor: NodeMonitor,
+}
+
+impl Operator {
+    /// Begins to serve the requests that arrive in the native protocol, on the current runtime.
+    pub(crate) fn start(
+        broker: Arc<Broker>,
+        groups: Arc<Groups>,
+        monitor: NodeMonitor,
+    ) -> Arc<Operator> {
+        let operator = Arc::new(Operator { broker, groups, monitor: monitor.clone() });
+        let shared = Arc::clone(&operator);
+        let runtime = Handle::current();
+        monitor.serve_administration(move |body, sender| {
+            runtime.spawn(Arc::clone(&shared).respond(body, sender.ip().to_canonical()))
+        });
+        operator
+    }
+
+    /// Handles the request of the client at `peer`, here or at the leader.
+    pub async fn ask<R: Request>(
+        &self,
+        permissions: &Permissions,
+        peer: IpAddr,
+        request: &R,
+    ) -> Result<R::Response, OperatorError> {
+        let call = Call { token: permissions.to_forwarded(), ..Call::of(request) };
+        // Boxed, so that the caller's future does not have the size of all handlers.
+        R::decode(&Box::pin(self.route(call, peer)).await?)
+    }
+
+    /// The response of each other node that stores records, by its id, or why there is none.
+    pub async fn ask_others<R: Request>(
+        &self,
+        permissions: &Permissions,
+        request: &R,
+    ) -> BTreeMap<u64, Result<R::Response, String>> {
+        let call = Call { token: permissions.to_forwarded(), ..Call::of(request) };
+        let responses = self.monitor.administer_peers(&call.encode(), OTHERS_TIMEOUT).await;
+        let decode = |text: String| R::decode(&text).map_err(|error| error.text);
+        responses.into_iter().map(|(node, text)| (node.get(), text.and_then(decode))).collect()
+    }
+
+    async fn respond(self: Arc<Self>, body: String, sender: IpAddr) -> String {
+        let result = match serde_json::from_str::<Call>(&body) {
+            Ok(call) => self.route(call, sender).await,
+            Err(error) => Err(error.into()),
+        };
+        result.unwrap_or_else(|error| encode::<()>(Err(error)))
+    }
+
+    async fn route(&self, mut call: Call, sender: IpAddr) -> Result<String, OperatorError> {
+        let peer = *call.peer.get_or_insert(sender);
+        if call.for_leader && self.broker.streams.led_epoch().is_none() {
+            call.for_leader = false;
+            match self.monitor.administer_leader(call.encode()).await {
+                // An older leader has no handlers, but accepts the appends of this node's.
+                Err(error) if error.needs_upgrade() => {}
+                result => return Ok(result?),
+            }
+        }
+        let client = Client {
+            broker: Arc::clone(&self.broker),
+            peer,
+            listener: 0,
+            own_address: Address { host: String::new(), port: 0 },
+            permissions: Ok(Permissions::of_forwarded(call.token)),
+        };
+        self.handle(&client, &call.name, call.request).await
+    }
+
+    async fn handle(
+        &self,
+        client: &Client,
+        name: &str,
+        request: Value,
+    ) -> Result<String, OperatorError> {
+        Ok(match name {
+            _ => {
+                let text = format!("the server does not know the request `{name}`: upgrade it");
+                return Err(OperatorError::new(OperatorErrorKind::Invalid, text));
+            }
+        })
+    }
+}
+
+fn encode<T: Serialize>(result: Result<T, OperatorError>) -> String {
+    serde_json::to_string(&result).expect("plain data serializes")
+}

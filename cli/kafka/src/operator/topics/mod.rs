@@ -1,0 +1,146 @@
+//! The requests of operators about topics, and their responses. `handlers` serves them.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::request::Request;
+
+/// Lists the topics that the client may read, by name.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ListTopics {
+    /// The beginning of their names.
+    #[serde(default)]
+    pub prefix: String,
+}
+
+/// Describes a topic that the client may read.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct DescribeTopic {
+    /// Its name.
+    pub topic: String,
+}
+
+/// Creates, changes or deletes a topic that the client may manage.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ChangeTopic {
+    /// Its name.
+    pub topic: String,
+    /// What to do.
+    pub change: TopicChange,
+}
+
+/// One atomic change of all partitions.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum TopicChange {
+    /// Creates the topic, or the missing partitions of a half-deleted one.
+    Create {
+        /// `None` for the server's default.
+        partitions: Option<i32>,
+        /// By Kafka's names.
+        settings: BTreeMap<String, String>,
+    },
+    /// Gives all partitions these settings, by Kafka's names. `None` restores the default.
+    Configure(BTreeMap<String, Option<String>>),
+    /// Adds partitions, until there are this many.
+    Grow(i32),
+    /// Adds this many partitions.
+    GrowBy(i32),
+    /// Deletes the oldest records.
+    Trim {
+        /// The first record that stays.
+        before: TrimPoint,
+        /// Empty for all partitions.
+        partitions: Vec<i32>,
+    },
+    /// Deletes the partitions that exist.
+    Delete,
+}
+
+/// A position in each partition.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TrimPoint {
+    /// This offset.
+    Offset(u64),
+    /// The first record with at least this timestamp, in milliseconds since 1970.
+    TimeMs(u64),
+    /// The offset of the next record.
+    End,
+}
+
+/// The sums and the shortest retention of a topic's partitions.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct TopicSummary {
+    /// The name for Kafka's clients.
+    pub name: String,
+    /// The number of its log.
+    pub log: u32,
+    /// Including the missing ones.
+    pub partitions: i32,
+    /// The partitions whose streams were deleted.
+    pub missing_partitions: Vec<i32>,
+    /// The records that can be read.
+    pub records: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// The shortest age limit.
+    pub retain_seconds: Option<u64>,
+    /// The smallest size limit.
+    pub retain_bytes: Option<u64>,
+}
+
+/// A topic with its partitions and settings.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TopicDescription {
+    /// What a list has.
+    #[serde(flatten)]
+    pub summary: TopicSummary,
+    /// The partitions that exist.
+    pub streams: Vec<PartitionDescription>,
+    /// The settings that were given or have an effect, as DescribeConfigs reports them.
+    pub settings: BTreeMap<String, String>,
+    /// A sentence for each thing that needs the operator's attention.
+    pub warnings: Vec<String>,
+}
+
+/// One partition.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PartitionDescription {
+    /// Its number.
+    pub partition: i32,
+    /// The name of its stream.
+    pub stream: String,
+    /// The offset of the oldest record.
+    pub first: u64,
+    /// The offset of the next record.
+    pub next: u64,
+    /// The size of its records.
+    pub bytes: u64,
+    /// Its age limit.
+    pub retain_seconds: Option<u64>,
+    /// Its size limit.
+    pub retain_bytes: Option<u64>,
+}
+
+impl Request for ListTopics {
+    const NAME: &'static str = "list_topics";
+    const FOR_LEADER: bool = false;
+    type Response = Vec<TopicSummary>;
+}
+
+impl Request for DescribeTopic {
+    const NAME: &'static str = "describe_topic";
+    const FOR_LEADER: bool = false;
+    type Response = TopicDescription;
+}
+
+impl Request for ChangeTopic {
+    const NAME: &'static str = "change_topic";
+    // Kafka's clients send their changes there too (TOPICS-2).
+    const FOR_LEADER: bool = true;
+    /// The topic after the change, or before its deletion. A client that may not read the topic
+    /// gets no partitions and no sums.
+    type Response = TopicDescription;
+}
