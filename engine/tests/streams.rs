@@ -29,6 +29,7 @@ mod quiet;
 mod reserved;
 mod retention;
 mod settings;
+mod skips;
 mod stream_time;
 mod truncating;
 mod twin;

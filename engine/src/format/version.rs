@@ -32,8 +32,10 @@ pub const LEVEL_COMPACTION: u8 = 6;
 /// The level of a log whose streams may remember the batches of producers, and whose consumers may
 /// have metadata. It does not turn compaction on.
 pub const LEVEL_PRODUCER_BATCHES: u8 = 7;
+/// The level of a log whose streams may skip sequence numbers. It does not turn compaction on.
+pub const LEVEL_SKIPS: u8 = 8;
 /// The highest level that this version supports.
-pub(crate) const LEVEL_MAX: u8 = LEVEL_PRODUCER_BATCHES;
+pub const LEVEL_MAX: u8 = LEVEL_SKIPS;
 
 /// Whether `version` is a supported level above [`LEVEL_STREAMS`]. The value comes from a batch's
 /// version field or a superblock's level field.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{AppendError, ChangeError, IoFailure, OpenError, ReadError};
 use crate::format::consumer::NAME_BYTES_MAX;
-use crate::format::version::{LEVEL_COMPACTION, LEVEL_PRODUCER_BATCHES};
+use crate::format::version::{LEVEL_COMPACTION, LEVEL_PRODUCER_BATCHES, LEVEL_SKIPS};
 use crate::{Lsn, LsnRange};
 
 /// A message quotes this many characters of a name that exceeds the limit.
@@ -364,7 +364,9 @@ pub enum StreamError {
 
 /// What a format level adds to the one before it.
 fn features_of_level(level: u8) -> &'static str {
-    if level >= LEVEL_PRODUCER_BATCHES {
+    if level >= LEVEL_SKIPS {
+        "restored streams that begin above offset 0"
+    } else if level >= LEVEL_PRODUCER_BATCHES {
         "Kafka's idempotent producers and the metadata of offsets"
     } else if level >= LEVEL_COMPACTION {
         "compaction and erasure"

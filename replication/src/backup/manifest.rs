@@ -44,8 +44,10 @@ pub(super) const CHECKPOINTS: &str = "checkpoints";
 /// The folder of the pages of the manifest.
 pub(super) const PAGES: &str = "pages";
 /// The newest format version that this build reads.
-pub(super) const FORMAT: u32 = FORMAT_PAGED;
-/// The format of a backup whose manifest may have pages. It allows the objects of all others.
+pub(super) const FORMAT: u32 = FORMAT_SKIPS;
+/// The format of a paged backup whose objects may have the format level of skips.
+pub(super) const FORMAT_SKIPS: u32 = 6;
+/// The format of a backup whose manifest may have pages. It allows the objects of all lower ones.
 pub(super) const FORMAT_PAGED: u32 = 5;
 /// The format of a backup whose objects may have the format level of compaction.
 pub(super) const FORMAT_COMPACTED: u32 = 4;
@@ -406,8 +408,8 @@ pub(super) mod tests {
             other.removed = vec![(name.to_owned(), 0)];
             assert!(Manifest::decode(&other.encode()).is_err(), "{name}");
         }
-        let newer = br#"{"format":6}"#;
+        let newer = br#"{"format":7}"#;
         let newer = [&newer[..], b"\n", digest(newer).as_bytes()].concat();
-        assert_eq!(Manifest::decode(&newer), Err(ManifestError::Newer(6)));
+        assert_eq!(Manifest::decode(&newer), Err(ManifestError::Newer(7)));
     }
 }

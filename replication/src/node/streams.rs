@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use cairnlog_engine::Epoch;
-use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_PRODUCER_BATCHES};
+use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_PRODUCER_BATCHES, LEVEL_SKIPS};
 use cairnlog_engine::internals::Prerequisite;
 use cairnlog_engine::streams::{LogList, ReplicaStreams, StreamAppend, StreamError};
 
@@ -20,7 +20,7 @@ use super::error::RequestError;
 use super::other_nodes::RemoteError;
 use super::{CommittedLogs, Log, failure};
 use crate::admission::{Append, Content, Rejection};
-use crate::transport::{BATCHES_VERSION, COMPACTION_VERSION, STREAMS_VERSION};
+use crate::transport::{BATCHES_VERSION, COMPACTION_VERSION, SKIPS_VERSION, STREAMS_VERSION};
 use crate::wire::envelopes::ENVELOPES_VERSION;
 use crate::wire::messages::Response;
 use crate::wire::request::{Ack, Failure, Outcome, Reason, Visibility};
@@ -102,7 +102,9 @@ impl Log {
         prerequisite: Prerequisite,
     ) -> Result<(), Failure> {
         if let Prerequisite::Level(level) = prerequisite {
-            let (version, feature) = if level >= LEVEL_PRODUCER_BATCHES {
+            let (version, feature) = if level >= LEVEL_SKIPS {
+                (SKIPS_VERSION, "restored streams that begin above offset 0")
+            } else if level >= LEVEL_PRODUCER_BATCHES {
                 (BATCHES_VERSION, "Kafka's idempotent producers or the metadata of offsets")
             } else if level >= LEVEL_COMPACTION {
                 (COMPACTION_VERSION, "compaction or erasure")

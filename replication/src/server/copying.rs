@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairnlog_engine::format::version::LEVEL_COMPACTION;
+use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_LOGS, LEVEL_PRODUCER_BATCHES};
 use cairnlog_engine::streams::ReplicaStreams;
 
 use super::memory::Client;
@@ -21,17 +21,27 @@ use crate::wire::request::{CopyPart, Outcome, Reason};
 /// contains a long record.
 const RESPONSE_BYTES: usize = 2 << 20;
 
-/// Reads the requested `part` of the log from storage and sends it to the client.
+/// The highest format level that is copied to a client which states none.
+pub(super) fn level_for(form: RecordForm) -> u8 {
+    match form {
+        RecordForm::Body => LEVEL_LOGS,
+        RecordForm::Whole => LEVEL_PRODUCER_BATCHES,
+    }
+}
+
+/// Sends the requested `part` of the log to a client that supports the levels up to `level_max`.
 pub(super) async fn serve(
     log: &Arc<Log>,
     client: &Arc<Client>,
     part: CopyPart,
-    form: RecordForm,
+    level_max: u8,
     sender: &mut LaneSender,
 ) -> Result<(), TransportError> {
-    if form == RecordForm::Body && ReplicaStreams::have_envelopes(log.replica()) {
-        let level = ReplicaStreams::format_level(log.replica());
-        let content = if level > LEVEL_COMPACTION {
+    let level = ReplicaStreams::format_level(log.replica());
+    if level > level_max {
+        let content = if level > LEVEL_PRODUCER_BATCHES {
+            "restored streams that begin above offset 0 (format level 8)"
+        } else if level == LEVEL_PRODUCER_BATCHES {
             "the state of Kafka's producers or consumers (format level 7)"
         } else if level == LEVEL_COMPACTION {
             "compacted records (format level 6)"

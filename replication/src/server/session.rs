@@ -239,7 +239,10 @@ async fn serve_lane(
             }
         }
         Request::Copy(part) | Request::WholeCopy(part) => {
-            return copying::serve(log, client, part, form, &mut sender).await;
+            return copying::serve(log, client, part, copying::level_for(form), &mut sender).await;
+        }
+        Request::CopyUpTo { level_max, part } => {
+            return copying::serve(log, client, part, level_max, &mut sender).await;
         }
         Request::WatchLeader => return watch_leader(log, &mut sender).await,
         Request::NextSequence { producer_id, ack } => {

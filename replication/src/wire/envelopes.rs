@@ -7,7 +7,7 @@
 //! - A read gets whole records only with a kind of its own, such as `Request::WholeRead`. So older
 //!   clients get bodies.
 //! - A backup copies batches, which cannot be reduced to bodies. So from a log with envelopes it
-//!   gets them only with `Request::WholeCopy`.
+//!   gets them only with `Request::WholeCopy` or `Request::CopyUpTo`.
 
 use bytes::Bytes;
 use cairnlog_engine::streams::{Envelope, EnvelopeError};

@@ -18,7 +18,7 @@
 //! | [`Request::WatchLeader`] | one [`Response::Leader`] for each change of the leader |
 //! | [`Request::NextSequence`] | one [`Response::NextSequence`] |
 //! | [`Request::Lineages`] | one [`Response::Lineages`] |
-//! | [`Request::Copy`], [`Request::WholeCopy`] | one [`Response::Copied`] |
+//! | a copy for a backup | one [`Response::Copied`] |
 //! | all others | one [`Response::Json`] |
 //!
 //! If a request fails, its last response is [`Response::Failed`] or [`Response::StreamRefused`].
@@ -108,6 +108,13 @@ layout! {
         47 => WholeCopy(CopyPart),
         /// Reads whole records, and a marker for each gap; see `gaps`. Since version 12.
         48 => ReadWithGaps(LogRead),
+        /// Like `Copy`, from a client that states what it supports. Since version 15.
+        49 => CopyUpTo {
+            /// The highest format level that the client can copy.
+            level_max: u8,
+            /// The part of the log.
+            part: CopyPart,
+        },
     }
 
     /// Which records of the log to read.
@@ -237,6 +244,7 @@ impl Request {
             Request::WholeRead(_)
             | Request::WholeStreamRead(_)
             | Request::WholeCopy(_)
+            | Request::CopyUpTo { .. }
             | Request::ReadWithGaps(_) => RecordForm::Whole,
             _ => RecordForm::Body,
         }

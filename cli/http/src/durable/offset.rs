@@ -89,7 +89,9 @@ impl Offset {
             // records from another stream), because inherited records are older than the fork
             // itself.
             let is_plausible = self.is_within_lifetime_of(info) || info.branch.is_some();
-            return Ok(is_plausible.then_some(self));
+            // A restored stream can begin above 0, without a previous record.
+            let is_start = self == Offset::first(info.sequences.start);
+            return Ok((is_plausible || is_start).then_some(self));
         };
 
         let actual = Offset::new(streams.lineage(info.log), self.sequence, previous_lsn);

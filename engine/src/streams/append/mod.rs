@@ -21,6 +21,7 @@ mod outcome;
 mod plan;
 mod planner;
 mod prepare;
+mod skipping;
 mod stamping;
 mod submit;
 mod whole;
@@ -214,6 +215,8 @@ enum Change<'a> {
     ProduceBatch(ProducerBatch),
     /// Like `Commit`, with the metadata of the position.
     CommitWith(Cow<'a, str>, u64, Cow<'a, str>),
+    /// The next record of the stream gets this sequence number.
+    Skip(u64),
 }
 
 impl Change<'_> {

@@ -12,7 +12,9 @@ use crate::format::batch::ProducerRun;
 use crate::format::bytes::to_u32;
 use crate::format::envelope::StreamTime;
 use crate::format::stream_runs::{StreamRun, run_for_new_stream};
-use crate::format::version::{LEVEL_COMPACTION, LEVEL_ENVELOPES, LEVEL_PRODUCER_BATCHES};
+use crate::format::version::{
+    LEVEL_COMPACTION, LEVEL_ENVELOPES, LEVEL_PRODUCER_BATCHES, LEVEL_SKIPS,
+};
 use crate::streams::operation::Operation;
 use crate::streams::shared::last_times::LastTimes;
 use crate::streams::table::StreamTable;
@@ -141,6 +143,9 @@ impl<'a> Plan<'a> {
             matches!(&operation, Operation::Commit { metadata, .. } if !metadata.is_empty());
         if has_metadata || matches!(operation, Operation::ProduceBatch { .. }) {
             self.level = self.level.max(LEVEL_PRODUCER_BATCHES);
+        }
+        if matches!(operation, Operation::Skip { .. }) {
+            self.level = self.level.max(LEVEL_SKIPS);
         }
         if let Operation::Erase { end_lsn } = operation {
             self.level = self.level.max(LEVEL_COMPACTION);

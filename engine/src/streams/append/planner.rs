@@ -164,7 +164,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
 
         let options = self.add_options(name, part, &target)?;
 
-        let first_sequence = target.next_sequence();
+        let first_sequence = self.plan.push_skips(name, part, &target)?;
         let stamped = self.stamp(part, &target, &options)?;
         let Stamped { fencing_token, trim_point, .. } = stamped;
         let position = StreamPlace::new(
@@ -336,11 +336,12 @@ impl<'a: 't, 't> Planner<'a, 't> {
     ) -> Result<(), StreamError> {
         let name = context.name();
         match change {
-            // `add_stream_part` adds the creation, the options and the batches.
+            // `add_stream_part` adds the creation, the options, the skips and the batches.
             Change::Create(_)
             | Change::CreateNew(_)
             | Change::Configure(_)
             | Change::ConfigureNew(_)
+            | Change::Skip(_)
             | Change::ProduceBatch(_) => Ok(()),
             // `Close` and `Produce` were checked together with the part. They bypass
             // `add_operation`, whose check would fail for a stream that this same append creates.

@@ -91,6 +91,8 @@ pub(crate) enum Operation {
     /// The records from `first_sequence` on are this batch of a producer. They are in the same
     /// append as this operation.
     ProduceBatch { stream: String, batch: ProducerBatch, first_sequence: u64, time_ms: u64 },
+    /// The next record of a stream without records gets this sequence number.
+    Skip { stream: String, next_sequence: u64 },
 }
 
 /// Consecutive records of a producer that numbers its records from 0 in each of its epochs. See
@@ -297,6 +299,12 @@ mod tests {
         ] {
             assert_eq!(Operation::decode(text.as_bytes()).unwrap().encode(), text.as_bytes());
         }
+    }
+
+    #[test]
+    fn operations_of_level_8_are_lines_of_json() {
+        let text = br#"{"operation":"skip","stream":"a","next_sequence":4}"#;
+        assert_eq!(Operation::decode(text).unwrap().encode(), text);
     }
 
     #[test]

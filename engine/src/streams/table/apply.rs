@@ -61,6 +61,9 @@ impl StreamTable {
                 let first_lsn = Lsn::new(*first_lsn);
                 self.change_stream(lsn, stream, |stream| stream.trim(*first_sequence, first_lsn));
             }
+            Operation::Skip { stream, next_sequence } => {
+                self.change_stream(lsn, stream, |stream| stream.skip_to(*next_sequence));
+            }
             Operation::Delete { stream, is_expired } => {
                 let cause =
                     if *is_expired { DeletionCause::Expired } else { DeletionCause::Requested };

@@ -412,6 +412,7 @@ impl StreamTable {
             }
             Operation::Set { stream, .. }
             | Operation::Trim { stream, .. }
+            | Operation::Skip { stream, .. }
             | Operation::Delete { stream, .. }
             | Operation::Produce { stream, .. }
             | Operation::ProduceBatch { stream, .. }

@@ -266,6 +266,14 @@ impl Stream {
         }
     }
 
+    /// Lets a stream without records begin at `next_sequence`, unless it begins later.
+    pub(super) fn skip_to(&mut self, next_sequence: u64) {
+        if self.sequences().is_empty() && self.next_sequence < next_sequence {
+            self.first_sequence = next_sequence;
+            self.next_sequence = next_sequence;
+        }
+    }
+
     pub(crate) fn sequences(&self) -> Range<u64> {
         self.first_sequence..self.next_sequence
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_engine::format::version::LEVEL_MAX;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Cluster, State};
@@ -10,7 +11,7 @@ use crate::client::error::ClientError;
 use crate::client::net::Lane;
 use crate::client::options::Ack;
 use crate::client::retry::{Idempotence, Route};
-use crate::transport::STREAMS_VERSION;
+use crate::transport::{SKIPS_VERSION, STREAMS_VERSION};
 use crate::wire::envelopes::RecordForm;
 use crate::wire::json::UNSUPPORTED_PREFIX;
 use crate::wire::messages::{Request, Response};
@@ -36,6 +37,9 @@ impl Cluster {
     ) -> Result<Response, ClientError> {
         let mut lane = self.open_lane(address, deadline).await?;
         let frame = match (request, RecordForm::for_server(lane.version())) {
+            (Request::Copy(part), _) if lane.version() >= SKIPS_VERSION => {
+                Request::CopyUpTo { level_max: LEVEL_MAX, part: *part }.encode()
+            }
             (Request::Copy(part), RecordForm::Whole) => Request::WholeCopy(*part).encode(),
             _ => request.encode(),
         };

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_engine::format::version::{
-    LEVEL_COMPACTION, LEVEL_ENVELOPES, LEVEL_LOGS, LEVEL_STREAMS,
+    LEVEL_COMPACTION, LEVEL_ENVELOPES, LEVEL_LOGS, LEVEL_PRODUCER_BATCHES, LEVEL_STREAMS,
 };
 use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::replica::Replica;
@@ -40,7 +40,7 @@ use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 use crate::transport::{
     BATCHES_VERSION, COMPACTION_VERSION, CertificateStatus, LOGS_VERSION, PeerConnection,
-    STREAMS_VERSION,
+    SKIPS_VERSION, STREAMS_VERSION,
 };
 use crate::wire::envelopes::ENVELOPES_VERSION;
 use clocks::Clocks;
@@ -282,7 +282,8 @@ impl Peers {
             LEVEL_LOGS => LOGS_VERSION,
             LEVEL_ENVELOPES => ENVELOPES_VERSION,
             LEVEL_COMPACTION => COMPACTION_VERSION,
-            _ => BATCHES_VERSION,
+            LEVEL_PRODUCER_BATCHES => BATCHES_VERSION,
+            _ => SKIPS_VERSION,
         };
         let mut state = self.state.lock();
         if state.version_min >= version {

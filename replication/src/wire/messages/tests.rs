@@ -40,11 +40,17 @@ fn gap_bytes_stay() {
     assert_kept("gaps", [(&request, request.encode())]);
 }
 
+#[test]
+fn level_bytes_stay() {
+    let request = Request::CopyUpTo { level_max: 8, part: CopyPart::State };
+    assert_kept("levels", [(&request, request.encode())]);
+}
+
 /// CODEC-4. Each golden frame decodes to the variant after which its line is named.
 #[test]
 fn every_kind_has_golden_bytes() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-    let files = ["requests", "timed", "envelopes", "gaps"];
+    let files = ["requests", "timed", "envelopes", "gaps", "levels"];
     let text = files.map(|file| fs::read_to_string(directory.join(file)).unwrap()).concat();
     let mut kinds = BTreeSet::new();
     for line in text.lines().filter(|line| !line.contains('{')) {
@@ -125,7 +131,7 @@ fn a_request_about_claims_may_have_unknown_fields() {
 
 #[test]
 fn only_the_first_request_of_a_lane_selects_a_format() {
-    for kind in 44..=48 {
+    for kind in 44..=49 {
         assert_eq!(Request::decode(&[kind, 0, 0, 0]), Err(Fault::Short));
         assert_eq!(Request::decode_subsequent(&[kind, 0, 0, 0]), Err(Fault::Kind(kind)));
     }

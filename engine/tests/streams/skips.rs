@@ -1,0 +1,64 @@
+//! Streams that begin above sequence number 0.
+
+use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::streams::{StreamAppend, StreamError, StreamLog, StreamSettings};
+
+use super::{create, level_of, open, remove_checkpoints_and_index};
+use crate::common::{config, sim};
+
+fn beginning_at(name: &str, sequence: u64) -> StreamAppend<'_> {
+    StreamAppend::to(name).creating(StreamSettings::default()).skipping_to(sequence)
+}
+
+#[test]
+fn a_skip_survives_a_checkpoint_and_a_replay() {
+    let disk = SimDisk::new(1);
+    let log = open(&disk);
+    log.append_all(&[beginning_at("zero", 0)]).unwrap();
+    assert_eq!(level_of(&disk), 3);
+    let created = log.append_all(&[beginning_at("a", 70), beginning_at("empty", 5)]);
+    assert_eq!(created.unwrap(), [70..70, 5..5]);
+    assert_eq!(level_of(&disk), 8);
+    log.append("a", &["x", "y"]).unwrap();
+
+    let check = |log: StreamLog| {
+        assert_eq!(log.info("empty").unwrap().sequences, 5..5);
+        assert_eq!(log.read("empty", 5).unwrap().count(), 0);
+        let sequences = log.read("a", 70).unwrap().map(|record| record.unwrap().sequence);
+        assert_eq!(Vec::from_iter(sequences), [70, 71]);
+        assert!(matches!(log.read("a", 69), Err(StreamError::OutOfRange { .. })));
+        log.close().unwrap();
+    };
+    log.checkpoint().unwrap();
+    check(log);
+    check(open(&disk));
+    remove_checkpoints_and_index(&disk);
+    check(open(&disk));
+}
+
+#[test]
+fn a_refused_skip_raises_no_level() {
+    let disk = SimDisk::new(1);
+    let log = open(&disk);
+    create(&log, &["a"]);
+    log.append("a", &["x"]).unwrap();
+    for part in [
+        beginning_at("a", 7),
+        beginning_at("b", 7).record("x"),
+        beginning_at("b", 7).branching("a", None),
+        beginning_at("b", 7).skipping_to(6),
+        beginning_at("b", u64::MAX),
+        StreamAppend::to_log().skipping_to(7),
+    ] {
+        log.append_all(&[part]).unwrap_err();
+    }
+    log.close().unwrap();
+
+    let mut config = config();
+    config.level_max = Some(7);
+    let log = StreamLog::open_on(sim(&disk), config).unwrap();
+    let refused = log.append_all(&[beginning_at("b", 7)]);
+    assert_eq!(refused, Err(StreamError::LevelMax { needed: 8, level_max: 7 }));
+    log.info("b").unwrap_err();
+    assert_eq!(level_of(&disk), 3);
+}
