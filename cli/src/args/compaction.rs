@@ -6,7 +6,7 @@ use clap::Args as ClapArgs;
 
 use super::backup::UrlParser;
 use super::examples;
-use super::location::{Target, prefer_directory_variable};
+use super::location::{Target, default_to_local_server, prefer_directory_variable};
 use super::units::seconds;
 
 /// Free the disk space of deleted records anywhere in a log.
@@ -54,7 +54,7 @@ pub(crate) struct CompactArgs {
 /// The command is read-only, and covers all logs or that of --log. If a node or a log is left out,
 /// the exit code is 2.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment, after_help = examples::DU)]
+#[command(verbatim_doc_comment, after_help = examples::DU, mut_args(default_to_local_server))]
 pub(crate) struct DuArgs {
     #[command(flatten)]
     pub(crate) target: Target,

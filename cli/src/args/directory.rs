@@ -9,7 +9,7 @@ use clap::Args as ClapArgs;
 
 use super::backup::UrlParser;
 use super::examples;
-use super::location::{ChosenLog, Directory, Location, WhichLog};
+use super::location::{ChosenLog, Directory, Location, WhichLog, servers_of_verify};
 use super::moment::{Moment, parse_moment};
 use super::values::{Format, RecordFormat, parse_lsn};
 
@@ -22,9 +22,7 @@ use super::values::{Format, RecordFormat, parse_lsn};
 /// A torn tail (an incomplete write at the end, after a crash) is not corruption: its records were
 /// never acknowledged. It is removed when the log is next opened for writing.
 #[derive(Debug, ClapArgs)]
-// Ignores `CAIRNLOG_SERVER`, which is usually set for the other commands.
-#[command(verbatim_doc_comment, after_help = examples::VERIFY,
-          mut_args(|arg| if arg.get_id() == "servers" { arg.env(None) } else { arg }))]
+#[command(verbatim_doc_comment, after_help = examples::VERIFY, mut_args(servers_of_verify))]
 pub(crate) struct VerifyArgs {
     #[command(flatten)]
     pub(crate) location: Location,

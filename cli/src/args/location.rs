@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use cairnlog_engine::disk::LOGS_DIRECTORY;
 use cairnlog_replication::Ack;
+use clap::builder::ArgPredicate;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args as ClapArgs, Command, Error, FromArgMatches, value_parser};
@@ -63,6 +64,9 @@ pub(crate) struct Cluster {
     /// The number of the log. `None`: 1.
     #[arg(skip)]
     pub(crate) log: Option<u32>,
+    /// Whether the local server is tried because the user gave neither `--server` nor `--dir`.
+    #[arg(skip)]
+    pub(crate) is_guess: bool,
 }
 
 /// Makes `--server` mandatory. For use with clap's `mut_args`.
@@ -73,6 +77,20 @@ pub(super) fn require_servers(arg: Arg) -> Arg {
 /// Makes `--server` default to this machine. For use with clap's `mut_args`.
 pub(super) fn default_to_local_server(arg: Arg) -> Arg {
     if arg.get_id() == "servers" { arg.default_value(DEFAULT_ADDRESS) } else { arg }
+}
+
+/// The `--server` of `verify`, which can only compare a server with digests. It ignores
+/// `CAIRNLOG_SERVER`, which is usually set for the other commands. For use with clap's `mut_args`.
+pub(super) fn servers_of_verify(arg: Arg) -> Arg {
+    if arg.get_id() != "servers" {
+        return arg;
+    }
+    let arg = arg.env(None::<&'static str>);
+    if std::env::var_os("CAIRNLOG_SERVER").is_some() {
+        // The user would take the result for that of those servers.
+        return arg;
+    }
+    arg.default_value_if("against", ArgPredicate::IsPresent, DEFAULT_ADDRESS)
 }
 
 /// Lets `CAIRNLOG_DIR` win over `CAIRNLOG_SERVER`, for a command that was released without
@@ -108,13 +126,14 @@ impl FromArgMatches for Location {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Location, Error> {
         let flags = Flags::from_arg_matches(matches)?;
         let has_servers = !flags.cluster.servers.is_empty();
+        let is_guess = matches.value_source("servers") == Some(ValueSource::DefaultValue);
         let directory = match flags.directory {
             None if !has_servers => {
                 let text = "no log is specified: use --dir DIR or --server ADDR";
                 return Err(Error::raw(ErrorKind::MissingRequiredArgument, text));
             }
             // Both are set, so the one on the command line wins over the one in the environment.
-            Some(directory) if has_servers => {
+            Some(directory) if has_servers && !is_guess => {
                 if is_on_command_line(matches, "directory")
                     == is_on_command_line(matches, "servers")
                 {
@@ -128,7 +147,8 @@ impl FromArgMatches for Location {
 
         let Some(directory) = directory else {
             reject_flags(matches, &DIRECTORY_FLAGS, "--server: remove the flag, or use --dir")?;
-            return Ok(Location::Servers(Cluster { log: flags.log.number, ..flags.cluster }));
+            let cluster = Cluster { log: flags.log.number, is_guess, ..flags.cluster };
+            return Ok(Location::Servers(cluster));
         };
         reject_flags(matches, &SERVER_FLAGS, "--dir: remove the flag, or use --server")?;
         reject_cluster_ack(matches)?;
@@ -279,6 +299,9 @@ mod tests {
             Command::Append(args) => Ok(args.location),
             Command::Read(args) => Ok(args.location),
             Command::Bench(args) => Ok(args.target.location),
+            Command::Du(args) => Ok(args.target.location),
+            Command::Verify(args) => Ok(args.location),
+            Command::Stream(command) => Ok(command.target_and_stream().0.location.clone()),
             other => panic!("{other:?}"),
         }
     }
@@ -294,13 +317,14 @@ mod tests {
                 tls_dir: Some("t".into()),
                 round_trip_ms: None,
                 log: None,
+                is_guess: false,
             };
             assert_eq!(servers, Location::Servers(expected));
             assert_eq!(
                 location_of(&[command, "--server", "a:1, b:2", "--tls-dir", "t"]).unwrap(),
                 servers
             );
-            assert!(location_of(&[command]).is_err());
+            assert_eq!(location_of(&[command]).is_ok(), command == "read");
             for arguments in [
                 &["--dir", "x", "--server", "a:1"][..],
                 &["--dir", "x", "--tls-dir", "t"],
@@ -312,6 +336,27 @@ mod tests {
             ] {
                 assert!(location_of(&[&[command], arguments].concat()).is_err(), "{arguments:?}");
             }
+        }
+    }
+
+    #[test]
+    fn only_commands_that_read_try_the_local_server() {
+        let parse = |words: &str| location_of(&words.split(' ').collect::<Vec<_>>());
+        for words in [
+            "read",
+            "du",
+            "stream list",
+            "stream info a",
+            "stream log-consumers",
+            "verify --against f",
+        ] {
+            let Ok(Location::Servers(cluster)) = parse(words) else { panic!("{words}") };
+            assert!(cluster.is_guess && cluster.servers == [DEFAULT_ADDRESS], "{words}");
+            let directory = parse(&format!("{words} --dir x")).unwrap();
+            assert_eq!(directory, Location::Directory("x".into()));
+        }
+        for words in ["stream delete a", "stream create a", "stream accept-loss", "verify"] {
+            assert!(parse(words).is_err(), "{words}");
         }
     }
 

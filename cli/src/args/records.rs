@@ -8,7 +8,9 @@ use cairnlog_replication::{Ack, Visibility};
 use clap::{Args as ClapArgs, value_parser};
 
 use super::examples;
-use super::location::{ChosenLog, Cluster, Location, Target, WhichLog, require_servers};
+use super::location::{
+    ChosenLog, Cluster, Location, Target, WhichLog, default_to_local_server, require_servers,
+};
 use super::moment::{Moment, parse_moment};
 use super::units::{parse_bytes, parse_duration, seconds};
 use super::values::{
@@ -153,7 +155,7 @@ const VISIBILITIES: &[Choice<Visibility>] = &[
 /// UTF-8 are in `key_base64` or `headers_base64`. The raw format prints only bodies, and skips
 /// commands.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment, after_help = examples::READ)]
+#[command(verbatim_doc_comment, after_help = examples::READ, mut_args(default_to_local_server))]
 pub(crate) struct ReadArgs {
     #[command(flatten)]
     pub(crate) location: Location,

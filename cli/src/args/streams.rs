@@ -6,7 +6,7 @@ use clap::{Args as ClapArgs, Subcommand};
 
 use super::compaction::EraseArgs;
 use super::examples;
-use super::location::Target;
+use super::location::{Target, default_to_local_server};
 use super::moment::parse_moment;
 use super::units::{parse_bytes, seconds};
 
@@ -14,8 +14,10 @@ use super::units::{parse_bytes, seconds};
 pub(crate) enum StreamCommand {
     /// List streams in the order of their names.
     ///
-    /// Each line has the name, the range FIRST..NEXT of the offsets, and the size in bytes.
+    /// A terminal gets a table. In a pipe, each line has the name, the range FIRST..NEXT of the
+    /// offsets, and the size in bytes.
     #[command(verbatim_doc_comment, after_help = examples::STREAM_LIST)]
+    #[command(mut_args(default_to_local_server))]
     List {
         #[command(flatten)]
         target: Target,
@@ -46,6 +48,7 @@ pub(crate) enum StreamCommand {
     },
     /// Show the offsets and settings of a stream, and the lag of its consumers.
     #[command(verbatim_doc_comment, after_help = examples::STREAM_INFO)]
+    #[command(mut_args(default_to_local_server))]
     Info(Stream),
     /// Close a stream: it rejects further appends, and readers see its end.
     #[command(verbatim_doc_comment, after_help = examples::STREAM_CLOSE)]
@@ -84,7 +87,7 @@ pub(crate) enum StreamCommand {
     /// List the consumers of the whole log.
     ///
     /// Each line has the name, the next LSN to process, and the lag in records.
-    #[command(verbatim_doc_comment)]
+    #[command(verbatim_doc_comment, mut_args(default_to_local_server))]
     LogConsumers(Target),
     /// Commit the offset (an LSN) of a consumer of the whole log.
     ///

@@ -183,10 +183,12 @@ fn suggest_flag_for_value(value: &str, command: &Command, arguments: &[String]) 
         &["--server", "--listen"]
     } else if Path::new(value).is_file() {
         &["--input", "--config"]
-    } else if value.parse::<u64>().is_err() {
-        &["--dir"]
-    } else {
+    } else if value.parse::<u64>().is_ok() {
         &[]
+    } else if name_of(command) == "cairnlog read" && !Path::new(value).is_dir() {
+        &["--stream"]
+    } else {
+        &["--dir"]
     };
     let is_given = |flag: &str| arguments.iter().any(|word| word.split('=').next() == Some(flag));
     let flag = flags.iter().find(|flag| has_flag(command, flag))?;
@@ -235,7 +237,9 @@ mod tests {
     fn a_near_miss_gets_a_tip() {
         let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
         for (arguments, tip) in [
-            (&["read", "mylog"][..], "use '--dir mylog'"),
+            (&["read", "."][..], "use '--dir .'"),
+            (&["read", "fruit"], "use '--stream fruit'"),
+            (&["read", "--dir", "x", "fruit"], "use '--stream fruit'"),
             (&["verify", "mylog"], "use '--dir mylog'"),
             (&["backup", "mylog"], "use '--dir mylog'"),
             (&["read", "127.0.0.1:7400"], "use '--server 127.0.0.1:7400'"),
@@ -258,7 +262,7 @@ mod tests {
             let tips: Vec<&str> = text.lines().filter(|line| line.starts_with("  tip: ")).collect();
             assert!(tips.len() == 1 && tips[0].contains(tip), "{arguments:?}: {text}");
         }
-        for arguments in [&["read", "--dir", "x", "y"][..], &["promote", "2"], &["demo", "x"]] {
+        for arguments in [&["verify", "--dir", "x", "y"][..], &["promote", "2"], &["demo", "x"]] {
             let text = explained(arguments);
             assert!(!text.contains("tip: "), "{arguments:?}: {text}");
         }

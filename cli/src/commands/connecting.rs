@@ -14,6 +14,7 @@ use cairnlog_replication::{
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
+use tokio::time::timeout;
 
 use crate::args::Cluster;
 use crate::exit::{Context, Failure};
@@ -21,6 +22,8 @@ use crate::output::print_message;
 
 /// Time limit for a request to a server that may be down.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for connecting to a local server that the user has not named.
+const LOCAL_SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// A request's deadline is at least this many round-trip times.
 const DEADLINE_ROUND_TRIPS_MIN: u32 = 10;
 
@@ -88,7 +91,15 @@ pub(super) fn print_slow_connect(slow: &SlowConnect) {
 }
 
 pub(super) async fn connect(cluster: &Cluster) -> Result<Client, Failure> {
-    connect_with(config(cluster)).await
+    if !cluster.is_guess {
+        return connect_with(config(cluster)).await;
+    }
+    // The user may have forgotten a flag, and should not wait for the whole deadline.
+    let connecting = connect_with(config(cluster).on_slow_connect(|_| ()));
+    timeout(LOCAL_SERVER_TIMEOUT, connecting).await.unwrap_or_else(|_elapsed| {
+        let address = cluster.servers.join(",");
+        Err(format!("no server answers at {address}: use --dir DIR or --server ADDR").into())
+    })
 }
 
 pub(super) async fn connect_with(config: ClientConfig) -> Result<Client, Failure> {
