@@ -1,5 +1,7 @@
 //! Formats the JSON result of a command as text: one `key value` line (a *fact*) for each key, and
-//! one line for each entry of a list.
+//! one line for each entry of a list. A terminal gets another layout.
+
+mod terminal;
 
 use std::fmt::Write;
 
@@ -28,8 +30,16 @@ pub(super) fn print(result: &Value, format: Format) -> Result<(), Failure> {
     output::print_as(format, &escape_controls(&to_text(result)), result)
 }
 
-/// Formats a result as lines of a key and its value.
+/// Formats a result for standard output.
 pub(super) fn to_text(result: &Value) -> String {
+    match result {
+        Value::Object(facts) if output::is_terminal() => terminal::to_text(facts),
+        _ => to_lines(result),
+    }
+}
+
+/// Formats a result as lines of a key and its value.
+fn to_lines(result: &Value) -> String {
     let mut text = String::new();
     let Value::Object(facts) = result else {
         return format!("{}\n", plain(result));
@@ -95,6 +105,6 @@ mod tests {
                         because            a b\n\
                         followers          node_id 2, behind_bytes 0\n\
                         followers          node_id 3, behind_bytes 7340032 (7.00 MiB)\n";
-        assert_eq!(to_text(&result), expected);
+        assert_eq!(to_lines(&result), expected);
     }
 }

@@ -18,7 +18,7 @@ use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::stream::print_paused_expiry;
 use crate::args::{ForkArgs, RecordFormat};
 use crate::exit::{Exit, Failure};
-use crate::output::{self, print_message};
+use crate::output::{self, human, print_message};
 
 pub(crate) fn run(args: &ForkArgs) -> Result<(), Failure> {
     let directory = &args.directory;
@@ -75,6 +75,10 @@ fn list(directory: &Path, forks: &[(Lsn, Epoch)], format: RecordFormat) -> Resul
         let records = end_lsn.saturating_sub(lsn);
         let time_ms = header.time_ms;
         let text = match format {
+            RecordFormat::Raw if output::is_terminal() => format!(
+                "LSN {lsn}..{end_lsn}, {records} records, up to epoch {epoch}, removed at {}",
+                human::time(time_ms)
+            ),
             RecordFormat::Raw => format!(
                 "LSN {lsn}..{end_lsn}, {records} records, up to epoch {epoch}, removed at Unix \
                  time {time_ms} ms"

@@ -74,7 +74,10 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
                 output::print(&format!("\n{}", log::to_text(&health)))?;
             }
             output::print(&compaction::to_text(&health))?;
-            output::print(&describe_format_levels(&responses))?;
+            // The paragraph asks for no action, so a person finds the level in `--verbose`.
+            if !output::is_terminal() {
+                output::print(&describe_format_levels(&responses))?;
+            }
             output::print(&verification::to_text(statuses(&responses)))?;
             output::print(&paging::advice(statuses(&responses)))?;
         }

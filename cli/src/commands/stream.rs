@@ -1,6 +1,7 @@
 //! `stream`: create, list, change and delete streams.
 
 mod list;
+mod printing;
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -9,18 +10,17 @@ use cairnlog_engine::streams::StreamReader;
 use cairnlog_http::health::format_log_numbers;
 use cairnlog_replication::backup::directories;
 use cairnlog_replication::{ConsumerInfo, StreamAppend, StreamInfo, StreamSettings};
-use serde::Serialize;
 use serde::de::IgnoredAny;
-use serde_json::json;
 
 use super::location::of_all_logs;
 use super::server_logs::{LeftOut, location_of_stream, report_uncovered_logs};
 use super::status::left_out;
 use super::streams::{Access, ReadEvent, ReadRange, Streams};
-use super::{connecting, erase, facts};
+use super::{connecting, erase};
 use crate::args::{Format, Location, StreamCommand, StreamSettingArgs};
 use crate::exit::Failure;
-use crate::output::{escape_controls, print, print_message};
+use crate::output::print_message;
+use printing::{Listing, print_consumers, print_info};
 
 /// The maximum number of names listed in the warning about an unknown consumer.
 const LISTED_CONSUMERS_MAX: usize = 100;
@@ -32,7 +32,8 @@ pub(crate) fn run(command: &StreamCommand) -> Result<(), Failure> {
     let (target, stream) = command.target_and_stream();
     let location = &target.location;
     if let (StreamCommand::List { prefix, .. }, Location::Servers(cluster)) = (command, location) {
-        let print = |page: &[StreamInfo]| print_each(page, target.format, list_line);
+        let mut listing = Listing::new(target.format);
+        let print = |page: &[StreamInfo]| listing.print_page(page);
         return connecting::run_with_network_thread(list::list(cluster, prefix, print));
     }
     // A restore pauses expiry in every log, so by default it is resumed in every log.
@@ -109,7 +110,7 @@ fn print_outcome(
         _ => format == Format::Json,
     };
     if prints_info {
-        facts::print(&json!(streams.info(name)?), format)?;
+        print_info(&streams.info(name)?, format)?;
     }
 
     if matches!(command, StreamCommand::Trim { .. }) {
@@ -119,12 +120,6 @@ fn print_outcome(
         }
     }
     Ok(())
-}
-
-fn list_line(info: &StreamInfo) -> String {
-    let closed = if info.is_closed { " closed" } else { "" };
-    let StreamInfo { name, sequences, bytes, .. } = info;
-    format!("{name} {}..{} {bytes}{closed}", sequences.start, sequences.end)
 }
 
 /// Executes a command on the stream `name`, or on the whole log if `name` is `None`.
@@ -139,12 +134,10 @@ fn execute(
         // `print_outcome` prints the information.
         StreamCommand::Info(_) => Ok(()),
         StreamCommand::List { prefix, .. } => {
-            streams.list(prefix, |page| print_each(page, format, list_line))
+            let mut listing = Listing::new(format);
+            streams.list(prefix, |page| listing.print_page(page))
         }
-        StreamCommand::LogConsumers(_) => {
-            let text = |item: &ConsumerInfo| format!("{} {} {}", item.name, item.next, item.lag);
-            print_each(&streams.consumers(None)?, format, text)
-        }
+        StreamCommand::LogConsumers(_) => print_consumers(&streams.consumers(None)?, format),
         StreamCommand::Create { settings, .. } => {
             streams.append(append.creating_new(settings.applied_to(StreamSettings::default())))
         }
@@ -262,17 +255,4 @@ pub(super) fn print_paused_expiry(directory: &Path) {
              because of their age. To resume expiry, run `cairnlog stream resume-expiry`",
         );
     }
-}
-
-/// Prints one line for each item.
-fn print_each<T: Serialize>(
-    items: &[T],
-    format: Format,
-    text: impl Fn(&T) -> String,
-) -> Result<(), Failure> {
-    let line = |item: &T| match format {
-        Format::Json => format!("{}\n", json!(item)),
-        Format::Text => escape_controls(&text(item)) + "\n",
-    };
-    print(&items.iter().map(line).collect::<String>())
 }

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::Config;
 use cairnlog_replication::{
-    AppendOptions, Client, ClientError, ConsumerInfo, ErrorKind, Outcome, StreamAppend, StreamInfo,
-    StreamReadOptions,
+    AppendOptions, Client, ClientError, ConsumerInfo, ErrorKind, Outcome, StreamAppend,
+    StreamError, StreamInfo, StreamReadOptions,
 };
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::sleep;
@@ -90,6 +90,23 @@ impl Streams<'_> {
     }
 
     pub(super) fn info(&self, stream: &str) -> Result<StreamInfo, Failure> {
+        self.look_up(stream).map_err(|failure| self.point_to_topic(stream, failure))
+    }
+
+    /// Replaces the advice to create the stream `name`, if that is the name of a topic.
+    fn point_to_topic(&self, name: &str, failure: Failure) -> Failure {
+        let stream = name.replace('.', "/");
+        let is_unknown = failure.message == Some(StreamError::Unknown(name.to_owned()).to_string());
+        if !is_unknown || name.contains('/') || stream == name || self.look_up(&stream).is_err() {
+            return failure;
+        }
+        Failure::no(format!(
+            "there is no stream {name:?}, but a topic, whose partition 0 is the stream {stream:?}: \
+             see `cairnlog topic describe {name}`"
+        ))
+    }
+
+    fn look_up(&self, stream: &str) -> Result<StreamInfo, Failure> {
         Ok(match self {
             Streams::Directory(directory) => open::stream_reader(directory)?.info(stream)?,
             Streams::Servers { runtime, client } => runtime.block_on(client.stream_info(stream))?,
@@ -113,7 +130,7 @@ impl Streams<'_> {
     pub(super) fn list(
         &self,
         prefix: &str,
-        handle: impl Fn(&[StreamInfo]) -> Result<(), Failure>,
+        handle: impl FnMut(&[StreamInfo]) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         match self {
             Streams::Directory(directory) => {
@@ -129,6 +146,11 @@ impl Streams<'_> {
 
     /// Appends records, or an operation such as a trim or a deletion.
     pub(super) fn append(&self, append: StreamAppend<'_>) -> Result<(), Failure> {
+        let stream = append.stream_name().unwrap_or_default().to_owned();
+        self.store(append).map_err(|failure| self.point_to_topic(&stream, failure))
+    }
+
+    fn store(&self, append: StreamAppend<'_>) -> Result<(), Failure> {
         match self {
             Streams::Directory(directory) => {
                 let mut config = Config::default();
@@ -155,12 +177,13 @@ impl Streams<'_> {
         range: ReadRange,
         handle: impl FnMut(ReadEvent<'_>) -> HandlerResult,
     ) -> Result<(), Failure> {
-        match self {
+        let result = match self {
             Streams::Directory(directory) => read_directory(directory, stream, range, handle),
             Streams::Servers { runtime, client } => {
                 runtime.block_on(read_servers(client, stream, range, handle))
             }
-        }
+        };
+        result.map_err(|failure| self.point_to_topic(stream, failure))
     }
 }
 
@@ -168,7 +191,7 @@ impl Streams<'_> {
 /// page.
 fn for_each_page(
     fetch_page: impl Fn(Option<&str>) -> Result<Vec<StreamInfo>, Failure>,
-    handle: impl Fn(&[StreamInfo]) -> Result<(), Failure>,
+    mut handle: impl FnMut(&[StreamInfo]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut page = fetch_page(None)?;
     while let Some(last) = page.last() {

@@ -1,5 +1,5 @@
-//! What `append` tells a person at a terminal, that a script hears none of it, and what it does for
-//! a service.
+//! What commands tell a person at a terminal, that a script hears none of it, and what `append`
+//! does for a service.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -581,4 +581,58 @@ fn names_and_keys_cannot_control_a_terminal() {
         assert!(!shown.contains(dangerous) && shown.contains("fdp"), "{failing}: {shown:?}");
     }
     assert_eq!(Typing::start(run("read --stream NAME")).end().1, "é\u{85}\r\n");
+}
+
+/// What a command shows on a terminal, with one space between its words.
+fn shown(command: Command) -> String {
+    let (status, said) = Typing::start(command).end();
+    assert!(status.success(), "{said}");
+    said.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn only_a_terminal_gets_heads_units_and_times() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch.log(), "127.0.0.1:0");
+    let run = |words: &str| {
+        let mut command = node.client(words);
+        command.env("TZ", "UTC");
+        command
+    };
+    let line = format!("{{\"key\":\"k\",\"data\":\"{}\"}}", "x".repeat(2048));
+    assert_code(&feed(&mut run("append --stream audit --input-format json"), line.as_bytes()), 0);
+    answer(&mut run("stream set audit --keep-for 90d --expire-at 2099-01-02"));
+    answer(&mut run("stream commit audit --consumer mailer --next 0"));
+    answer(&mut run("stream commit-log --consumer all --next 1"));
+
+    for (words, for_person, for_script) in [
+        ("stream list", "name first next size keeps created state audit 0 1 2.", "audit 0..1 2"),
+        ("stream info audit", "keep-for 90d", "retain_seconds 7776000"),
+        ("stream info audit", "expire-at 2099-01-02 00:00:00Z", "expire_at_ms 4070995200000"),
+        ("stream info audit", "consumer next lag committed mailer 0 1 2", "name mailer, next 0"),
+        ("stream log-consumers", "consumer next lag committed all 1 ", "all 1 "),
+        ("status --verbose", "clock_ahead 0s", "clock_ahead_ms"),
+    ] {
+        let text = shown(run(words));
+        assert!(text.contains(for_person), "{words}: {text}");
+        let piped = String::from_utf8(answer(&mut run(words))).unwrap();
+        assert!(piped.contains(for_script) && !piped.contains("consumer  "), "{words}: {piped}");
+    }
+    assert!(!shown(run("status")).contains("locked out"));
+    node.stop();
+}
+
+#[test]
+fn the_name_of_a_topic_leads_to_its_stream() {
+    let scratch = Scratch::new();
+    answer(&mut cairnlog("stream create orders/eu", &scratch.log()));
+    for (words, advice) in [
+        ("stream info orders.eu", "the stream \"orders/eu\""),
+        ("stream close orders.eu", "the stream \"orders/eu\""),
+        ("read --stream orders.eu", "`cairnlog topic describe orders.eu`"),
+        ("stream info orders.us", "create it first"),
+    ] {
+        let (status, said) = Typing::start(cairnlog(words, &scratch.log())).end();
+        assert!(status.code() == Some(1) && said.contains(advice), "{words}: {said}");
+    }
 }

@@ -20,7 +20,7 @@ use crate::output::print_message;
 pub(super) async fn list(
     cluster: &Cluster,
     prefix: &str,
-    print: impl Fn(&[StreamInfo]) -> Result<(), Failure>,
+    mut print: impl FnMut(&[StreamInfo]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut client = connecting::connect(cluster).await?;
     let mut logs = match cluster.log {
