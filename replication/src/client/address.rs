@@ -13,11 +13,21 @@ pub(super) fn check(address: &str) -> Result<(), String> {
     if is_valid(address) {
         return Ok(());
     }
-    let Some((_, rest)) = address.split_once("://") else {
+    let Some((scheme, rest)) = address.split_once("://") else {
         let advice = suggest_address(address);
         return Err(format!("`{address}` is not of the form host:port: write {advice}"));
     };
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    if scheme.starts_with("http")
+        && is_valid(authority)
+        && let Some((host, port)) = authority.rsplit_once(':')
+        && port.parse::<u16>() != Ok(DEFAULT_PORT)
+    {
+        return Err(format!(
+            "`{address}` is a URL, but this client does not use the HTTP port: write the server's \
+             `listen` address, by default `{host}:{DEFAULT_PORT}`"
+        ));
+    }
     Err(format!("`{address}` is a URL: write {}", suggest_address(authority)))
 }
 
@@ -57,7 +67,9 @@ mod tests {
     fn an_error_says_what_to_write() {
         for (address, advice) in [
             ("http://127.0.0.1:7400", "a URL: write `127.0.0.1:7400`"),
-            ("https://log.example:7401/status?x", "a URL: write `log.example:7401`"),
+            ("http://127.0.0.1:7480", "by default `127.0.0.1:7400`"),
+            ("https://[::1]:8443/", "by default `[::1]:7400`"),
+            ("quic://log.example:7401/status?x", "a URL: write `log.example:7401`"),
             ("quic://log.example", "a URL: write `log.example:7400`"),
             ("http://", "a URL: write for example 127.0.0.1:7400"),
             ("localhost", "host:port: write `localhost:7400`"),
