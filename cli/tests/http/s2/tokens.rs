@@ -188,6 +188,7 @@ fn a_wrong_request_names_its_mistake() {
         (request("a", &["fly"]), "unknown variant `fly`"),
         (with("scope", json!({"ops": ["read"], "stream": {"exact": "a"}})), "unknown field"),
         (with("scope", json!({"ops": ["read"], "basins": {"prefix": "a/"}})), "first /"),
+        (with("scope", json!({"ops": ["read"], "streams": {"exact": "a"}})), "match no stream"),
         (with("scope", json!({"ops": ["read"], "streams": {"exact": "a".repeat(513)}})), "of 512"),
         (auto_prefix, "requires a `prefix`"),
     ] {
