@@ -1,4 +1,4 @@
-//! A leader with free space, whose followers are both full.
+//! A leader with free space, whose followers are both full, and a leader that is full itself.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::common::mounted::Mounted;
 use crate::common::replicas::{Cluster, Loopback};
-use crate::common::serving::{Node, eventually};
+use crate::common::serving::{Node, eventually, serve_directory};
 use crate::common::{Running, Scratch, answer, assert_code, feed};
 
 const REFUSAL: &str = "the disk is full: no quorum can store records without space on nodes 2, 3";
@@ -147,4 +147,27 @@ fn compact_does_not_wait_for_trims_that_no_quorum_can_store() {
     std::thread::sleep(Duration::from_secs(seconds + 1).saturating_sub(appended_at.elapsed()));
 
     answer(cluster.client("compact", &[1]).args(["--confirm", "--timeout", "60"]));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_deletion_that_frees_nothing_leaves_a_full_leader_unready() {
+    let scratch = Scratch::new();
+    let disk = Mounted::in_memory(scratch.path(), 8 << 20);
+    let flags = ["--segment-bytes", "1MiB", "--pack", "off", "--parity", "off"];
+    let node = serve_directory(&disk.folder().join("log"), &flags);
+    answer(&mut node.client("stream create empty"));
+    let input = scratch.path().join("input");
+    fs::write(&input, megabytes(12)).unwrap();
+    let mut command = node.client("append --stream big --create");
+    let mut appending = command.args(PATIENT).stdin(File::open(input).unwrap()).spawn().unwrap();
+    node.wait_for_log(&[" error storage_refuses: "]);
+    appending.kill().unwrap();
+    appending.wait().unwrap();
+
+    answer(&mut node.client("stream delete empty"));
+    let (code, body) = node.get("/readyz").unwrap();
+    assert_eq!(code, 503, "{body}");
+    answer(&mut node.client("stream delete big"));
+    node.wait_until_ready();
 }

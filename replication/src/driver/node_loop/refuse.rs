@@ -43,13 +43,15 @@ impl NodeLoop {
     /// That can be premature: records before the refused ones may become durable after the refusal.
     /// While this node delays its rejection of the flow, the leader sends nothing new, so no
     /// further refusal would bring the reason back. In that case this function restores the reason.
+    /// It also does so on a leader whose disk is still full, and has only room for deletions.
     pub(super) fn watch_log(&mut self, end: LogPosition, now_ms: u64) {
         let is_delaying_leader = self.refusal_pause.waiting().is_some_and(|refusal| {
             self.node.leader() == Some(refusal.peer)
                 && self.is_current_connection(refusal.peer, refusal.connection)
         });
-        let reason_to_restore =
-            if is_delaying_leader { self.watcher.refused().map(str::to_owned) } else { None };
+        let is_full_leader = || self.node.leads() && self.storage.replica().is_in_last_segment();
+        let lasting = self.watcher.refused().filter(|_| is_delaying_leader || is_full_leader());
+        let reason_to_restore = lasting.map(str::to_owned);
 
         self.watcher.handle_log_progress(self.durable, end, now_ms);
         if let Some(reason) = reason_to_restore
