@@ -5,9 +5,11 @@ use bytes::Bytes;
 use super::decode::{Decode, DecodeError, ELEMENTS_MAX, Reader};
 use super::encode::{Encode, Writer};
 use super::messages::*;
+use super::sarama::decode_alter_configs;
 
 const PRODUCE_KEY: i16 = 0;
 const API_VERSIONS_KEY: i16 = 18;
+const ALTER_CONFIGS_KEY: i16 = 33;
 
 /// What every request begins with.
 #[derive(Clone, Debug, PartialEq)]
@@ -124,6 +126,9 @@ pub(crate) fn decode_request_within(
     let (header, api) = decode_header(&mut reader)?;
     if header.version > api.max_version {
         return Ok((RequestHeader { version: 0, ..header }, Request::UnsupportedApiVersions));
+    }
+    if header.api_key == ALTER_CONFIGS_KEY {
+        return Ok((header, Request::AlterConfigs(decode_alter_configs(reader)?)));
     }
     Ok((header, (api.decode)(&mut reader)?))
 }

@@ -34,6 +34,7 @@ impl fmt::Display for DecodeError {
 impl std::error::Error for DecodeError {}
 
 /// The unread part of a frame.
+#[derive(Clone)]
 pub(super) struct Reader {
     rest: Bytes,
     elements: usize,
@@ -47,6 +48,10 @@ impl Reader {
     /// Begins as a header does: not flexible.
     pub(super) fn new(frame: Bytes, elements_max: usize) -> Self {
         Self { rest: frame, elements: 0, elements_max, version: 0, is_flexible: false }
+    }
+
+    pub(super) fn is_at_end(&self) -> bool {
+        self.rest.is_empty()
     }
 
     pub(super) fn skip_tagged_fields(&mut self) -> Result<(), DecodeError> {

@@ -17,6 +17,7 @@ mod error_code;
 pub(crate) mod messages;
 #[cfg(test)]
 mod oracle;
+mod sarama;
 #[cfg(test)]
 mod tests;
 

@@ -53,7 +53,11 @@ fn check_requests<Theirs: Encodable, Ours: Sample<Theirs>>(key: ApiKey, wrap: fn
         assert_eq!(decode_request(bytes.slice(..length)), expected);
         assert_eq!(decode_request(bytes.clone()), expected);
         for end in 0..length {
-            assert_eq!(decode_request(bytes.slice(..end)), Err(DecodeError::Truncated));
+            match decode_request(bytes.slice(..end)) {
+                Err(error) => assert_eq!(error, DecodeError::Truncated),
+                // The layout of sarama is shorter.
+                Ok(_) => assert_eq!((key, version), (ApiKey::AlterConfigs, 2)),
+            }
         }
     }
 }
@@ -150,6 +154,26 @@ fn offset_commit_has_a_timestamp_in_version_1() {
     let Request::OffsetCommit(request) = request else { panic!("{request:?}") };
     let found = &request.topics[0].partitions[0];
     assert_eq!((found.committed_offset, found.committed_metadata.as_deref()), (9, Some("m")));
+}
+
+#[test]
+fn alter_configs_of_sarama_is_understood() {
+    let setting = AlterableConfig { name: "retention.ms".to_owned(), value: Some("9".to_owned()) };
+    for count in [1_u8, 2, 100] {
+        for validate_only in [false, true] {
+            let mut body = vec![0, 2, 2, 2, b't', count + 1];
+            body.extend(b"\x0dretention.ms\x029".repeat(count.into()));
+            body.extend([0, u8::from(validate_only), 0]);
+            let resource = AlterConfigsResource {
+                resource_type: 2,
+                resource_name: "t".to_owned(),
+                configs: vec![setting.clone(); count.into()],
+            };
+            let expected = AlterConfigsRequest { resources: vec![resource], validate_only };
+            let (_, request) = decode_request(frame(33, 2, &body)).unwrap();
+            assert_eq!(request, Request::AlterConfigs(expected));
+        }
+    }
 }
 
 #[test]
