@@ -1,11 +1,19 @@
-//! Decompresses the records of a batch, up to a limit.
+//! Compresses the records of a batch, and decompresses them up to a limit.
 
-use std::io::Read;
+use std::io::{self, Read, Write};
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
 
 use super::BatchError;
 
-/// A decoder of zstd holds a window of up to 8 MiB beside its output.
-pub(super) const ZSTD_WINDOW_LOG_MAX: u32 = 23;
+/// Each consumer's records are compressed anew, so the levels are fast ones.
+const GZIP_LEVEL: u32 = 2;
+const ZSTD_LEVEL: i32 = 1;
+/// What zstd returns if its output does not fit. The number is a part of its stable interface.
+const ZSTD_OUTPUT_TOO_SMALL: usize = 70_usize.wrapping_neg();
+const ZSTD_FIRST_BUFFER_BYTES: usize = 2 << 20;
 /// Begins the framing of snappy-java. Two versions of four bytes each follow.
 const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
 const XERIAL_HEAD_BYTES: usize = 16;
@@ -13,15 +21,27 @@ const XERIAL_HEAD_BYTES: usize = 16;
 const SNAPPY_RATIO_MAX: usize = 22;
 const FIRST_STEP_BYTES: usize = 16 << 10;
 
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Codec {
-    Gzip,
-    Snappy,
-    Lz4,
-    Zstd,
+/// A codec, with its number in the attributes of a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Codec {
+    Gzip = 1,
+    Snappy = 2,
+    Lz4 = 3,
+    Zstd = 4,
 }
 
 impl Codec {
+    /// The codec that this value of `compression.type` names, if any.
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
+        match name.trim() {
+            "gzip" => Some(Self::Gzip),
+            "snappy" => Some(Self::Snappy),
+            "lz4" => Some(Self::Lz4),
+            "zstd" => Some(Self::Zstd),
+            _ => None,
+        }
+    }
+
     /// The codec with this number in a batch's attributes, or `None` for no compression.
     pub(super) fn from_id(id: i16) -> Result<Option<Self>, BatchError> {
         match id {
@@ -39,12 +59,58 @@ impl Codec {
             Self::Gzip => read_all(flate2::bufread::MultiGzDecoder::new(packed), bytes_max),
             Self::Snappy => decompress_snappy(packed, bytes_max),
             Self::Lz4 => read_all(lz4_flex::frame::FrameDecoder::new(packed), bytes_max),
-            Self::Zstd => {
-                let mut decoder = zstd::stream::read::Decoder::with_buffer(packed)
-                    .map_err(|_| BatchError::Compression)?;
-                decoder.window_log_max(ZSTD_WINDOW_LOG_MAX).map_err(|_| BatchError::Compression)?;
-                read_all(decoder, bytes_max)
+            Self::Zstd => decompress_zstd(packed, bytes_max),
+        }
+    }
+
+    /// Appends the compressed form of `plain` to `output`.
+    pub(super) fn compress(self, plain: &[u8], output: &mut Vec<u8>) -> io::Result<()> {
+        match self {
+            Self::Gzip => {
+                let mut encoder = GzEncoder::new(output, Compression::new(GZIP_LEVEL));
+                encoder.write_all(plain)?;
+                encoder.finish()?;
             }
+            Self::Snappy => {
+                let start = output.len();
+                output.resize(start + snap::raw::max_compress_len(plain.len()), 0);
+                let length = snap::raw::Encoder::new().compress(plain, &mut output[start..])?;
+                output.truncate(start + length);
+            }
+            Self::Lz4 => {
+                let frame = FrameInfo::new().block_size(BlockSize::Max64KB);
+                let mut encoder = FrameEncoder::with_frame_info(frame, output);
+                encoder.write_all(plain)?;
+                encoder.finish()?;
+            }
+            Self::Zstd => {
+                let mut encoder = zstd::Encoder::new(output, ZSTD_LEVEL)?;
+                // Some clients size their buffer by this field.
+                encoder.set_pledged_src_size(Some(plain.len() as u64))?;
+                encoder.write_all(plain)?;
+                encoder.finish()?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Decompresses in one call. A streaming decoder would allocate the window that the frame declares,
+/// which is 128 MiB at level 22.
+fn decompress_zstd(packed: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
+    let mut capacity = ZSTD_FIRST_BUFFER_BYTES.min(bytes_max);
+    loop {
+        let mut unpacked = Vec::<u8>::with_capacity(capacity);
+        match zstd::zstd_safe::decompress(&mut unpacked, packed) {
+            Ok(_) => {
+                unpacked.shrink_to_fit();
+                return Ok(unpacked);
+            }
+            Err(ZSTD_OUTPUT_TOO_SMALL) if capacity < bytes_max => {
+                capacity = capacity.saturating_mul(8).min(bytes_max);
+            }
+            Err(ZSTD_OUTPUT_TOO_SMALL) => return Err(BatchError::TooLarge { bytes_max }),
+            Err(_) => return Err(BatchError::Compression),
         }
     }
 }

@@ -19,8 +19,9 @@ mod writer;
 use std::borrow::Cow;
 use std::fmt;
 
-use self::compression::{Codec, ZSTD_WINDOW_LOG_MAX};
+pub(crate) use self::compression::Codec;
 pub use self::record::{Headers, Record};
+pub(crate) use self::writer::compress_batches;
 pub use self::writer::{BatchWriter, FetchedRecord};
 use super::ErrorCode;
 
@@ -31,6 +32,7 @@ const RECORDS_MAX: u32 = 65_536;
 const HEADERS_MAX: usize = 349_525;
 
 const MAGIC: u8 = 2;
+const LENGTH_AT: usize = 8;
 const LENGTH_END: usize = 12;
 const MAGIC_AT: usize = 16;
 const CHECKSUM_AT: usize = 17;
@@ -103,12 +105,7 @@ impl fmt::Display for BatchError {
             Self::UnknownCodec(codec) => {
                 write!(f, "compression {codec} is unknown: use gzip, snappy, lz4 or zstd")
             }
-            Self::Compression => write!(
-                f,
-                "the batch cannot be decompressed: it is damaged, or needs a zstd window above \
-                 {} MiB",
-                1 << (ZSTD_WINDOW_LOG_MAX - 20)
-            ),
+            Self::Compression => write!(f, "the batch is damaged, and cannot be decompressed"),
             Self::TooLarge { bytes_max } => {
                 write!(f, "the batch unpacks to more than {bytes_max} bytes")
             }

@@ -158,11 +158,11 @@ fn invalid_batches_are_refused() {
 #[test]
 fn a_large_window_or_a_claimed_length_gets_no_memory() {
     let plain = batch_of(1, b"a plum");
-    for (window_log, expected) in [(23, Ok(1)), (24, Err(BatchError::Compression))] {
+    for window_log in [23, 25, 27] {
         let mut encoder = zstd::Encoder::new(Vec::new(), 1).unwrap();
         encoder.window_log(window_log).unwrap();
         encoder.write_all(&plain[HEAD_BYTES..]).unwrap();
-        assert_eq!(count_records(&repacked(&plain, 4, &encoder.finish().unwrap())), expected);
+        assert_eq!(count_records(&repacked(&plain, 4, &encoder.finish().unwrap())), Ok(1));
     }
     let claim = repacked(&plain, 2, &[0xff, 0xff, 0xff, 0x7f, 0]);
     assert_eq!(count_records(&claim), Err(BatchError::Compression));
@@ -215,4 +215,22 @@ fn a_batch_ends_after_one_mebibyte() {
         writer.push(record(offset, 0, &vec![0; 400 << 10]), std::iter::empty());
     }
     assert_eq!(their_batches(writer).iter().map(Vec::len).collect::<Vec<_>>(), [3, 2]);
+}
+
+#[test]
+fn records_are_compressed_but_markers_are_not() {
+    let plain = batch_of(1, &vec![7; 3 << 20]);
+    let mut writer = BatchWriter::default();
+    writer.push_marker(1, 5);
+    let marker = writer.finish();
+    for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
+        let bytes = compress_batches(&plain, codec).unwrap();
+        assert!(bytes.len() < plain.len() / 10, "{codec:?}");
+        let batch = Batch::parse(&bytes).unwrap();
+        assert_eq!(batch.codec, Some(codec));
+        assert!(batch.unpack(UNPACKED_BYTES_MAX).unwrap()[..] == plain[HEAD_BYTES..], "{codec:?}");
+
+        let both = compress_batches(&[&marker[..], &plain[..]].concat(), codec).unwrap();
+        assert_eq!(both, [&marker[..], &bytes[..]].concat());
+    }
 }

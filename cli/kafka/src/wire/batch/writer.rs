@@ -1,13 +1,16 @@
-//! Writes the uncompressed batches of one partition in an answer to Fetch.
+//! Writes the batches of one partition in an answer to Fetch.
 
 use super::super::encode::put_varint;
 use super::{
-    ATTRIBUTES_AT, CHECKSUM_AT, CONTROL, HEAD_BYTES, LENGTH_END, LOG_APPEND_TIME, MAGIC,
-    RECORDS_MAX, TRANSACTIONAL,
+    ATTRIBUTES_AT, CHECKSUM_AT, CONTROL, Codec, HEAD_BYTES, LENGTH_AT, LENGTH_END, LOG_APPEND_TIME,
+    MAGIC, RECORDS_MAX, TRANSACTIONAL,
 };
 
 /// A batch of this length takes no further record.
 const FULL_BATCH_BYTES: usize = 1 << 20;
+/// Each millisecond of arrival begins a batch. Below this length, such a batch is not worth the
+/// start of a compressor.
+const SHORT_BATCH_BYTES: usize = 512;
 /// Version 0, and the type 1 of a commit.
 const MARKER_KEY: [u8; 4] = [0, 0, 0, 1];
 /// Version 0, and epoch 0 of the coordinator.
@@ -168,9 +171,40 @@ impl BatchWriter {
             bytes[at..at + field.len()].copy_from_slice(field);
             at += field.len();
         }
-        let checksum = crc32c::crc32c(&bytes[ATTRIBUTES_AT..]);
-        bytes[CHECKSUM_AT..ATTRIBUTES_AT].copy_from_slice(&checksum.to_be_bytes());
+        put_checksum(bytes);
     }
+}
+
+/// Compresses the records in what [`BatchWriter::finish`] has returned. `None` if the codec fails.
+pub(crate) fn compress_batches(mut batches: &[u8], codec: Codec) -> Option<Vec<u8>> {
+    let mut output = Vec::new();
+    while !batches.is_empty() {
+        let length = u32::from_be_bytes(*batches[LENGTH_AT..].first_chunk()?);
+        let plain = batches.split_off(..LENGTH_END + length as usize)?;
+        let attributes = i16::from_be_bytes(*plain[ATTRIBUTES_AT..].first_chunk()?);
+        let is_short = attributes == LOG_APPEND_TIME && plain.len() < SHORT_BATCH_BYTES;
+        if is_short || attributes & CONTROL != 0 {
+            output.extend_from_slice(plain);
+            continue;
+        }
+
+        let start = output.len();
+        output.extend_from_slice(&plain[..HEAD_BYTES]);
+        codec.compress(&plain[HEAD_BYTES..], &mut output).ok()?;
+        let batch = &mut output[start..];
+        let length = i32::try_from(batch.len() - LENGTH_END).ok()?;
+        let attributes = attributes | codec as i16;
+        batch[LENGTH_AT..LENGTH_END].copy_from_slice(&length.to_be_bytes());
+        batch[ATTRIBUTES_AT..ATTRIBUTES_AT + 2].copy_from_slice(&attributes.to_be_bytes());
+        put_checksum(batch);
+    }
+    output.shrink_to_fit();
+    Some(output)
+}
+
+fn put_checksum(batch: &mut [u8]) {
+    let checksum = crc32c::crc32c(&batch[ATTRIBUTES_AT..]);
+    batch[CHECKSUM_AT..ATTRIBUTES_AT].copy_from_slice(&checksum.to_be_bytes());
 }
 
 fn zigzag(value: i64) -> u64 {
