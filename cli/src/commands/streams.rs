@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::Config;
+use cairnlog_kafka::topic_stream;
 use cairnlog_replication::{
     AppendOptions, Client, ClientError, ConsumerInfo, ErrorKind, Outcome, StreamAppend,
     StreamError, StreamInfo, StreamReadOptions,
@@ -95,9 +96,9 @@ impl Streams<'_> {
 
     /// Replaces the advice to create the stream `name`, if that is the name of a topic.
     fn point_to_topic(&self, name: &str, failure: Failure) -> Failure {
-        let stream = name.replace('.', "/");
+        let Ok(stream) = topic_stream(name) else { return failure };
         let is_unknown = failure.message == Some(StreamError::Unknown(name.to_owned()).to_string());
-        if !is_unknown || name.contains('/') || stream == name || self.look_up(&stream).is_err() {
+        if !is_unknown || stream == name || self.look_up(&stream).is_err() {
             return failure;
         }
         Failure::no(format!(
