@@ -45,6 +45,8 @@ pub struct BrokerConfig {
     pub group_permission_name: fn(&str) -> String,
     /// The number of partitions of a topic whose creator names none.
     pub partitions: i32,
+    /// Whether a Metadata request may create the topics that it names.
+    pub creates_by_use: bool,
     /// The retention of a topic whose creator names none.
     pub keep_seconds: Option<u64>,
     /// Whether the settings of the node limit how much every log retains.

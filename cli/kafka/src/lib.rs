@@ -16,7 +16,7 @@
 //! | `groups` | drives the coordinator, and stores the offsets of groups |
 //! | `topics`, `configs` | how topics are stored in streams |
 //! | `broker`, `cluster`, `login` | what connections share, the nodes, and who a client is |
-//! | `names`, `refusal` | the names of streams, and errors for clients |
+//! | `names`, `topic_ids`, `refusal` | the names of streams, ids, and errors for clients |
 //! | `wire`, `coordinator` | the protocol, and the state of groups, without I/O |
 
 #![forbid(unsafe_code)]
@@ -38,6 +38,7 @@ pub mod operator;
 mod produce;
 mod refusal;
 mod requests;
+mod topic_ids;
 mod topics;
 
 // Public for the fuzz targets.

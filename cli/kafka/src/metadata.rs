@@ -11,12 +11,13 @@ use super::cluster::View;
 use super::configs::Configs;
 use super::names::{stream_of_partition, stream_of_topic};
 use super::refusal::Refusal;
+use super::topic_ids::NO_ID;
 use super::topics::{self, Topic};
 use super::wire::ErrorCode;
 use super::wire::messages::{
     Coordinator, DescribeClusterBroker, DescribeClusterResponse, FindCoordinatorRequest,
-    FindCoordinatorResponse, MetadataRequest, MetadataResponse, MetadataResponseBroker,
-    MetadataResponsePartition, MetadataResponseTopic,
+    FindCoordinatorResponse, MetadataRequest, MetadataRequestTopic, MetadataResponse,
+    MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
 
 pub(super) const NO_TRANSACTIONS: &str = "Cairnlog has no transactions: remove transactional.id";
@@ -30,10 +31,11 @@ pub(super) async fn metadata(
     version: i16,
     request: MetadataRequest,
 ) -> Option<MetadataResponse> {
+    let mut topics = Vec::new();
     // In version 0, an empty list stands for all topics.
     let found = match request.topics.filter(|topics| version > 0 || !topics.is_empty()) {
-        Some(topics) => {
-            let names = topics.into_iter().map(|topic| topic.name.unwrap_or_default()).collect();
+        Some(wanted) => {
+            let names = names_in(client, wanted, &mut topics).await;
             find_or_create(client, names, request.allow_auto_topic_creation).await
         }
         None if client.check_cluster().is_err() => Vec::new(),
@@ -52,11 +54,13 @@ pub(super) async fn metadata(
     if client.permissions.is_err() {
         view.brokers.retain(|id, _| *id == view.own_id);
     }
-    let mut topics = Vec::new();
     for (name, topic) in found {
         let mut described = MetadataResponseTopic { name: Some(name), ..Default::default() };
         match topic {
-            Ok(topic) => described.partitions = partitions_of(client, &view, &topic, &mut logs),
+            Ok(topic) => {
+                described.topic_id = topic.id;
+                described.partitions = partitions_of(client, &view, &topic, &mut logs);
+            }
             Err(refusal) => described.error_code = code_for_metadata(&refusal),
         }
         topics.push(described);
@@ -97,6 +101,37 @@ pub(super) async fn describe_cluster(client: &Client) -> DescribeClusterResponse
     }
 }
 
+/// The names of the wanted topics. An id for which no name is found is added to `refused`.
+async fn names_in(
+    client: &Client,
+    wanted: Vec<MetadataRequestTopic>,
+    refused: &mut Vec<MetadataResponseTopic>,
+) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    let mut ids = Vec::new();
+    for topic in wanted {
+        let name = topic.name.unwrap_or_default();
+        if name.is_empty() && topic.topic_id != NO_ID {
+            ids.push(topic.topic_id);
+        } else {
+            names.insert(name);
+        }
+    }
+    let found = topics::names_of(client, &ids).await;
+    for (topic_id, name) in ids.into_iter().zip(found) {
+        match name {
+            Ok(name) => {
+                names.insert(name);
+            }
+            Err(refusal) => {
+                let error_code = code_for_metadata(&refusal);
+                refused.push(MetadataResponseTopic { error_code, topic_id, ..Default::default() });
+            }
+        }
+    }
+    names
+}
+
 async fn find_or_create(
     client: &Client,
     names: BTreeSet<String>,
@@ -116,6 +151,7 @@ async fn find_or_create(
         if let Ok(stream) = stream
             && is_unknown
             && may_create
+            && client.broker.config.creates_by_use
             && client.may(Permission::Manage, stream)
         {
             topic = create(client, &name, stream).await;
@@ -158,6 +194,10 @@ async fn create(client: &Client, name: &str, stream: &str) -> Result<Topic, Refu
         Err(refusal) if !refusal.is_retriable() => {
             client.broker.warn(format!("cannot create the Kafka topic {name:?}: {}", refusal.text));
             Err(refusal)
+        }
+        // A client would keep the missing id. After this error, it asks again.
+        Ok(topic) if topic.id == NO_ID => {
+            Err(Refusal::new(ErrorCode::LEADER_NOT_AVAILABLE, "the topic is being created"))
         }
         result => result,
     }

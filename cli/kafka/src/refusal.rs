@@ -21,6 +21,10 @@ impl Refusal {
         Refusal::new(ErrorCode::INVALID_REQUEST, "the request names this partition twice")
     }
 
+    pub(super) fn unknown_id() -> Refusal {
+        Refusal::new(ErrorCode::UNKNOWN_TOPIC_ID, "no topic has this id")
+    }
+
     /// Whether a client sends the same request again after this error.
     pub(super) fn is_retriable(&self) -> bool {
         [

@@ -7,6 +7,8 @@
 //!      would miss the partitions that are added meanwhile. Test:
 //!      `a_deletion_includes_partitions_that_are_being_added` in tests/kafka.
 
+use std::collections::BTreeMap;
+
 use cairnlog_replication::frontend::{ConsumerFilter, Permission, StreamUse, TOPIC_NOTE};
 use cairnlog_replication::{
     Ack, ClientError, OptionsChange, StreamAppend, StreamError, StreamInfo, StreamSettings,
@@ -18,6 +20,7 @@ use super::broker::{Broker, Client};
 use super::configs::Configs;
 use super::names::{PARTITIONS_MAX, stream_of_partition, stream_of_topic, topic_of_stream};
 use super::refusal::{Refusal, is_missing};
+use super::topic_ids::{NO_ID, TopicId, id_of};
 use super::wire::ErrorCode;
 
 /// What clients need to know to use a topic.
@@ -28,6 +31,7 @@ pub struct Topic {
     /// How many partitions it has.
     pub partitions: i32,
     pub(super) log: u32,
+    pub(super) id: TopicId,
 }
 
 impl Topic {
@@ -35,7 +39,7 @@ impl Topic {
     pub fn of(info: &StreamInfo) -> Topic {
         let count = info.options.notes.get(TOPIC_NOTE).and_then(|text| text.parse::<i32>().ok());
         let partitions = count.unwrap_or(1).clamp(1, PARTITIONS_MAX);
-        Topic { stream: info.name.clone(), partitions, log: info.log }
+        Topic { stream: info.name.clone(), partitions, log: info.log, id: id_of(info) }
     }
 
     /// The stream of each partition besides the first one.
@@ -56,6 +60,18 @@ pub(super) async fn list(client: &Client) -> Result<Vec<(String, Topic)>, Refusa
     topics.retain(|topic| client.may_describe(&topic.stream));
     let named = |topic: Topic| Some((topic_of_stream(&topic.stream)?, topic));
     Ok(topics.into_iter().filter_map(named).collect())
+}
+
+/// The name of the topic with each id, among those that [`list`] returns.
+pub(super) async fn names_of(client: &Client, ids: &[TopicId]) -> Vec<Result<String, Refusal>> {
+    if ids.is_empty() {
+        return Vec::new();
+    }
+    let names: BTreeMap<TopicId, String> = match list(client).await {
+        Ok(topics) => topics.into_iter().map(|(name, topic)| (topic.id, name)).collect(),
+        Err(refusal) => return vec![Err(refusal); ids.len()],
+    };
+    ids.iter().map(|id| names.get(id).cloned().ok_or_else(Refusal::unknown_id)).collect()
 }
 
 /// Describes the streams that are not refused already, with one request to each log's leader. The
@@ -229,7 +245,7 @@ pub(super) async fn create(
 
     let log = broker.streams.log_for_new(&stream);
     check_policy(broker, configs, log)?;
-    let created = Topic { stream, partitions: count, log };
+    let mut created = Topic { stream, partitions: count, log, id: NO_ID };
     let names = created.streams();
     let mut parts = Vec::new();
     for name in &names {
@@ -241,6 +257,9 @@ pub(super) async fn create(
     }
     if !is_dry_run {
         store(broker, &created.stream, &parts).await?;
+        // The topic exists, even if its id cannot be looked up.
+        let first = broker.streams.look(&created.stream, StreamUse::Look).await;
+        created.id = first.as_ref().map_or(NO_ID, id_of);
     }
     Ok(created)
 }

@@ -78,6 +78,10 @@ pub(crate) struct ServeArgs {
     /// for example 7d. [default: keep everything]
     #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=u64::MAX / 2000))]
     pub(crate) kafka_keep_for: Option<u64>,
+    /// Do not create a Kafka topic when a client uses an unknown name, as with Kafka's
+    /// `auto.create.topics.enable=false`. Set it on all nodes.
+    #[arg(long)]
+    pub(crate) kafka_no_auto_create: bool,
     /// Directory with the TLS certificate of this node. `cairnlog cert dev` creates it as `node-N`.
     /// Without it, the server uses a temporary certificate, and accepts only clients on this
     /// machine.

@@ -46,11 +46,7 @@ pub(super) const KAFKA: &[Mutation] = &[
     },
     Mutation {
         what: "kafka: a transaction gets a coordinator",
-        edits: &[(
-            METADATA,
-            "request.key_type != KEY_TYPE_GROUP",
-            "false && request.key_type != KEY_TYPE_GROUP",
-        )],
+        edits: &[(METADATA, "key_type == KEY_TYPE_GROUP", "true || key_type == KEY_TYPE_GROUP")],
         test: "all::bad_frames_close_only_their_connection",
     },
     Mutation {

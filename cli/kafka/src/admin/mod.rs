@@ -12,6 +12,7 @@ use super::broker::Client;
 use super::configs::Configs;
 use super::names::{signed, stream_of};
 use super::refusal::{Refusal, code_and_message};
+use super::topic_ids::{NO_ID, TopicId, id_of};
 use super::topics::{self, Partitions};
 use super::wire::ErrorCode;
 use super::wire::messages::{
@@ -69,6 +70,7 @@ async fn create_topic(
     let replicas = client.view().replicas_of(created.log).len();
     Ok(CreatableTopicResult {
         name: topic.name.clone(),
+        topic_id: created.id,
         num_partitions: count,
         replication_factor: i16::try_from(replicas).unwrap_or(i16::MAX),
         configs: Some(described.collect()),
@@ -94,13 +96,44 @@ pub(super) async fn delete_topics(
     client: &Client,
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
+    let mut names = request.topic_names;
+    let mut ids = Vec::new();
     let mut responses = Vec::new();
-    for name in request.topic_names {
-        let deleted = async { Partitions::find(client, &name).await?.delete(&client.broker).await };
-        let (error_code, error_message) = outcome(deleted.await);
-        responses.push(DeletableTopicResult { name: Some(name), error_code, error_message });
+    for topic in request.topics {
+        match topic.name.filter(|name| !name.is_empty()) {
+            None => ids.push(topic.topic_id),
+            Some(name) if topic.topic_id == NO_ID => names.push(name),
+            name => responses.push(DeletableTopicResult {
+                name,
+                topic_id: topic.topic_id,
+                error_code: ErrorCode::INVALID_REQUEST,
+                error_message: Some("specify the name of a topic or its id, not both".to_owned()),
+            }),
+        }
+    }
+
+    let mut wanted: Vec<_> = names.into_iter().map(|name| (Ok(name), NO_ID)).collect();
+    let names_of_ids = topics::names_of(client, &ids).await;
+    wanted.extend(names_of_ids.into_iter().zip(ids));
+    for (name, topic_id) in wanted {
+        let deleted = match &name {
+            Ok(name) => delete_topic(client, name, topic_id).await,
+            Err(refusal) => Err(refusal.clone()),
+        };
+        let (error_code, error_message) = outcome(deleted);
+        let name = name.ok();
+        responses.push(DeletableTopicResult { name, topic_id, error_code, error_message });
     }
     DeleteTopicsResponse { throttle_time_ms: 0, responses }
+}
+
+/// With an id, this spares a topic that has taken the name meanwhile.
+async fn delete_topic(client: &Client, name: &str, id: TopicId) -> Result<(), Refusal> {
+    let partitions = Partitions::find(client, name).await?;
+    if id != NO_ID && id != id_of(&partitions.first) {
+        return Err(Refusal::unknown_id());
+    }
+    partitions.delete(&client.broker).await
 }
 
 pub(super) async fn create_partitions(

@@ -50,6 +50,7 @@ impl Prepared {
             resources: site.resources.clone(),
             group_permission_name,
             partitions: args.kafka_partitions,
+            creates_by_use: !args.kafka_no_auto_create,
             keep_seconds: args.kafka_keep_for,
             has_retention: config.engine.retain_bytes.is_some()
                 || config.engine.retain_seconds.is_some(),

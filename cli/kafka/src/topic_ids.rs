@@ -1,0 +1,65 @@
+//! The ids of topics.
+//!
+//! An id is a digest of the name and the creation of partition 0, so nothing is stored for it.
+//!
+//! Invariants
+//!  TOPICID-1. A topic has the same id on all nodes and in all releases, and gets another one if it
+//!      is created again. Tests: `the_digest_never_changes`, and `topics_have_stable_ids` in
+//!      tests/kafka.
+
+use cairnlog_replication::StreamInfo;
+use ring::digest::{Context, SHA256};
+
+/// A UUID of version 8.
+pub(super) type TopicId = [u8; 16];
+
+/// Stands for an unknown id on the wire.
+pub(super) const NO_ID: TopicId = [0; 16];
+const VERSION_AT: usize = 6;
+const VARIANT_AT: usize = 8;
+const VERSION: u8 = 8;
+const TEXT_BYTES: usize = 36;
+
+/// The id of the topic whose partition 0 is this stream.
+pub(super) fn id_of(first: &StreamInfo) -> TopicId {
+    digest(&first.name, first.id.get(), first.created_ms)
+}
+
+/// An LSN alone repeats in other logs, and after a rollback.
+fn digest(stream: &str, created_lsn: u64, created_ms: u64) -> TopicId {
+    let mut context = Context::new(&SHA256);
+    context.update(&created_lsn.to_le_bytes());
+    context.update(&created_ms.to_le_bytes());
+    context.update(stream.as_bytes());
+    let mut id = NO_ID;
+    id.copy_from_slice(&context.finish().as_ref()[..NO_ID.len()]);
+    // Kafka's tools write an id in Base64, and would take a leading `-` for a flag.
+    id[0] &= 0x7f;
+    id[VERSION_AT] = (id[VERSION_AT] & 0x0f) | (VERSION << 4);
+    id[VARIANT_AT] = (id[VARIANT_AT] & 0x3f) | 0x80;
+    id
+}
+
+/// The id that is written as `text` in the usual form of a UUID, if a topic can have it.
+#[allow(clippy::big_endian_bytes, reason = "a UUID is big-endian")]
+pub(super) fn parse_id(text: &str) -> Option<TopicId> {
+    if text.len() != TEXT_BYTES {
+        return None;
+    }
+    let id = u128::from_str_radix(&text.replace('-', ""), 16).ok()?.to_be_bytes();
+    (id[VERSION_AT] >> 4 == VERSION).then_some(id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// TOPICID-1.
+    #[test]
+    fn the_digest_never_changes() {
+        assert_eq!(
+            Some(digest("orders/eu", 7, 9)),
+            parse_id("68e81f05-e954-8d7f-abfa-816a81f0572f")
+        );
+    }
+}
