@@ -23,7 +23,7 @@
 //!   [`StreamInfo`](crate::StreamInfo) never refers to a later stream of the same name. Only a
 //!   committed deletion or trim makes it fail. The exception is [`OrderedWriter::following_name`].
 //! - **The server's own state is hidden.** No name, list, prefix, claim or branch reaches the
-//!   streams below `__cairnlog/` that hold basins and tokens.
+//!   streams below `__cairnlog/` that hold basins, tokens and Kafka's groups.
 //! - **A waiting reader is woken only by its own stream.**
 //! - **A node that shuts down finishes the operations in flight,** and refuses new ones as
 //!   retryable.
@@ -125,6 +125,7 @@ mod describe;
 mod incoming;
 mod issued;
 mod known_ends;
+mod leader_notes;
 mod live;
 mod log_handle;
 mod log_limits;
@@ -171,6 +172,8 @@ pub use claims::{ClaimedRecords, NODE_LAGS, OpenClaim};
 pub use consumed::ConsumedStreams;
 pub use incoming::IncomingRequest;
 pub use issued::TokenError;
+#[doc(hidden)]
+pub use leader_notes::LeaderNotes;
 pub use live::PollOutcome;
 pub use many::MergedVisitor;
 pub use memory::{MemoryBudget, MemoryExhausted, Reservation};

@@ -4,9 +4,9 @@
 //! part of checkpoints and backups, and keeps no segment from being deleted.
 //!
 //! Invariants
-//!  NOTES-1. Only this module reaches such streams: the engine refuses other appends to them, and
-//!      descriptions and lists leave them out. Test: `the_state_of_the_server_is_hidden` in
-//!      cli/tests/http/s2/tokens.rs.
+//!  NOTES-1. Only this module and `leader_notes` reach such streams: the engine refuses other
+//!      appends to them, and descriptions and lists leave them out.
+//!      Test: `the_state_of_the_server_is_hidden` in cli/tests/http/s2/tokens.rs.
 //!  NOTES-2. A read includes every change that was acknowledged before it began, on any node.
 //!
 //! Bounds: a folder has at most 100,000 notes, and a text at most 4 KiB.
@@ -24,7 +24,7 @@ use crate::client::error::ClientError;
 use crate::client::options::Ack;
 
 /// The names of the two notes of a stream in which a [`Note`] is stored.
-const TEXT: &str = "text";
+pub(super) const TEXT: &str = "text";
 const VERSION: &str = "version";
 
 /// One item of the state that front ends keep.
@@ -142,7 +142,7 @@ impl Notes<'_> {
         }
     }
 
-    fn stream_name(&self, name: &str) -> String {
+    pub(super) fn stream_name(&self, name: &str) -> String {
         format!("{}{name}", self.prefix)
     }
 
