@@ -176,6 +176,12 @@ impl View {
         self.brokers.contains_key(&id).then_some(id)
     }
 
+    /// Whether another broker is known to coordinate the groups.
+    pub(super) fn has_other_coordinator(&self) -> bool {
+        let leader = trusted_leader(&self.status).map(broker_id);
+        leader.is_some_and(|id| id != self.own_id && self.brokers.contains_key(&id))
+    }
+
     /// The nodes that store a log.
     pub(super) fn replicas_of(&self, log: u32) -> Vec<i32> {
         let members = self.status_of(log).into_iter().flat_map(|status| &status.members);

@@ -122,7 +122,7 @@ impl Running {
         let background = Arc::clone(&running);
         tokio::spawn(async move {
             let Running { broker, groups, .. } = &*background;
-            tokio::join!(groups.keep_time(), watch_peers(broker), watch_retention(broker))
+            tokio::join!(groups.run(), watch_peers(broker), watch_retention(broker))
         });
         running
     }

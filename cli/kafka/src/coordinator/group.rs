@@ -58,7 +58,7 @@ impl State {
 pub(super) struct Group {
     name_bytes: usize,
     pub(super) state: State,
-    generation: i32,
+    pub(super) generation: i32,
     pub(super) protocol_type: String,
     /// Empty while a rebalance is prepared.
     pub(super) protocol_name: String,
@@ -72,6 +72,10 @@ pub(super) struct Group {
     phase_start_ms: u64,
     /// Until when the first rebalance waits for further members.
     pub(super) delay_end_ms: Option<u64>,
+    /// It comes from a snapshot, so all members of the earlier coordinator are known.
+    pub(super) is_restored: bool,
+    /// Its snapshot may have changed, and the coordinator has not noted that yet.
+    pub(super) has_changed: bool,
 }
 
 impl Group {
@@ -252,6 +256,7 @@ impl Group {
             }
         }
         self.state = State::Stable;
+        self.has_changed = true;
         Ok(())
     }
 
@@ -273,6 +278,7 @@ impl Group {
         if self.state == State::PreparingRebalance {
             return;
         }
+        self.has_changed |= self.state == State::Stable;
         self.state = State::PreparingRebalance;
         self.phase_start_ms = context.now_ms;
         self.protocol_name = String::new();

@@ -55,6 +55,7 @@ impl Group {
         };
         match known_leader {
             Some(leader) if same_type => {
+                self.has_changed |= self.state == State::Stable;
                 context.answers.push_back((ticket, self.joined(id, &leader)));
             }
             _ => self.wait_for_generation(ticket, id, context),

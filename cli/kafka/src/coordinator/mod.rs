@@ -14,6 +14,11 @@
 //!
 //! COORDINATOR-5. All groups together stay within `memory_bytes_max`, and keep no part of a
 //! request's frame. Tests: `memory_is_bounded`, `frames_are_not_kept`.
+//!
+//! COORDINATOR-6. Each change of a group's snapshot is reported. Test: `groups_survive_faults`.
+//!
+//! COORDINATOR-7. A restored group has no adoption.
+//! Test: `a_restored_group_goes_on_and_adopts_nobody`.
 
 mod group;
 mod join;
@@ -21,13 +26,17 @@ mod member;
 mod messages;
 #[cfg(test)]
 mod simulation_tests;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use group::{Context, Group, State};
 pub use messages::*;
+
+/// The limit for the name of a consumer, under which a group commits.
+pub const NAME_BYTES_MAX: usize = 1024;
 
 /// A group, with what was found after its last change.
 #[derive(Debug)]
@@ -49,6 +58,9 @@ pub struct Coordinator {
     /// Nothing is due in any group before this.
     due_ms: u64,
     answers: VecDeque<(Ticket, Answer)>,
+    /// The groups whose snapshots have changed since the driver has asked.
+    changed: BTreeSet<String>,
+    changes: u64,
 }
 
 impl Coordinator {
@@ -61,12 +73,41 @@ impl Coordinator {
             bytes: 0,
             due_ms: u64::MAX,
             answers: VecDeque::new(),
+            changed: BTreeSet::new(),
+            changes: 0,
         }
+    }
+
+    /// Continues a group from the last snapshot of the previous coordinator, before any request.
+    /// Returns its name, unless the snapshot is invalid or does not fit.
+    pub fn restore(&mut self, snapshot: &[u8], now_ms: u64) -> Option<String> {
+        let (name, restored) = snapshot::decode(snapshot, now_ms)?;
+        let fits = self.bytes + restored.bytes() <= self.settings.memory_bytes_max;
+        if !fits || self.groups.contains_key(&name) {
+            return None;
+        }
+        self.change(&name, now_ms, |group, _| *group = restored);
+        Some(name)
+    }
+
+    /// What the next coordinator needs to continue the group. `None` unless it is stable.
+    pub fn snapshot(&self, group: &str) -> Option<Vec<u8>> {
+        snapshot::encode(group, &self.groups.get(group)?.group)
+    }
+
+    /// How often a snapshot has appeared, changed or vanished.
+    pub fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    /// The groups that have had such a change since the last call.
+    pub fn take_changed(&mut self) -> BTreeSet<String> {
+        std::mem::take(&mut self.changed)
     }
 
     /// The answer comes from `poll_answer`, now or after a later call.
     pub fn handle_join(&mut self, ticket: Ticket, join: Join, now_ms: u64) {
-        let adoptable = self.is_adoptable(&join.member_id, now_ms);
+        let adoptable = self.is_adoptable(&join.group, &join.member_id, now_ms);
         let id = if join.member_id.is_empty() {
             self.new_id(join.session_timeout_ms)
         } else {
@@ -109,7 +150,9 @@ impl Coordinator {
     pub fn handle_leave(&mut self, member: MemberRef<'_>, now_ms: u64) -> Result<(), GroupError> {
         check_name(member.group)?;
         match self.change(member.group, now_ms, |group, context| group.leave(member, context)) {
-            Err(GroupError::UnknownMemberId) if self.is_adoptable(member.member_id, now_ms) => {
+            Err(GroupError::UnknownMemberId)
+                if self.is_adoptable(member.group, member.member_id, now_ms) =>
+            {
                 Ok(())
             }
             result => result,
@@ -181,7 +224,7 @@ impl Coordinator {
     /// Adopts the sender if it may be, checks it, and renews its session.
     fn hear(&mut self, sender: MemberRef<'_>, now_ms: u64) -> Result<State, GroupError> {
         check_name(sender.group)?;
-        if self.is_adoptable(sender.member_id, now_ms)
+        if self.is_adoptable(sender.group, sender.member_id, now_ms)
             && !self.groups.get(sender.group).is_some_and(|e| e.group.knows(sender.member_id))
         {
             self.change(sender.group, now_ms, |group, context| group.adopt(sender, context))?;
@@ -206,13 +249,17 @@ impl Coordinator {
         };
         let mut context = Context {
             now_ms,
-            adoption_end_ms: self.adoption_end_ms,
+            adoption_end_ms: if group.is_restored { 0 } else { self.adoption_end_ms },
             initial_delay_ms: self.settings.initial_delay_ms,
             bytes_max: self.settings.memory_bytes_max.saturating_sub(self.bytes),
             answers: &mut self.answers,
         };
         let result = action(&mut group, &mut context);
         let due_ms = group.advance(&mut context);
+        if std::mem::take(&mut group.has_changed) {
+            self.changed.insert(name.to_owned());
+            self.changes += 1;
+        }
         if !group.members.is_empty() || !group.pending.is_empty() {
             let bytes = group.bytes();
             self.bytes += bytes;
@@ -222,11 +269,12 @@ impl Coordinator {
         result
     }
 
-    fn is_adoptable(&self, member_id: &str, now_ms: u64) -> bool {
+    fn is_adoptable(&self, group: &str, member_id: &str, now_ms: u64) -> bool {
         let Some((prefix, _)) = member_id.split_once('-') else { return false };
         let is_ours = prefix == self.settings.id_prefix
             || self.settings.earlier_id_prefixes.iter().any(|earlier| earlier == prefix);
-        self.is_adopting(now_ms) && is_ours
+        let is_restored = self.groups.get(group).is_some_and(|entry| entry.group.is_restored);
+        self.is_adopting(now_ms) && is_ours && !is_restored
     }
 
     /// An id ends with the session timeout, for the coordinator that may adopt the member.
@@ -238,7 +286,8 @@ impl Coordinator {
 }
 
 fn check_name(group: &str) -> Result<(), GroupError> {
-    if group.is_empty() { Err(GroupError::InvalidGroupId) } else { Ok(()) }
+    let is_valid = (1..=NAME_BYTES_MAX).contains(&group.len()) && !group.contains(char::is_control);
+    if is_valid { Ok(()) } else { Err(GroupError::InvalidGroupId) }
 }
 
 /// The mixing function of SplitMix64. It is a bijection, so a coordinator repeats no id.

@@ -68,6 +68,8 @@ struct World {
     adoption_end_ms: u64,
     /// The highest generation that this coordinator accepted in a commit.
     committed: i32,
+    /// The snapshot after the last reported change.
+    snapshot: Option<Vec<u8>>,
 }
 
 impl World {
@@ -89,6 +91,7 @@ impl World {
             generations: BTreeMap::new(),
             adoption_end_ms: 0,
             committed: -1,
+            snapshot: None,
         };
         world.change_coordinator();
         world
@@ -117,10 +120,17 @@ impl World {
             ..settings(adoption_ms, self.below(2) * 3_000)
         };
         self.coordinator = Coordinator::new(settings, self.now_ms);
-        self.adoption_end_ms = self.now_ms + adoption_ms;
-        self.committed = -1;
         self.open.clear();
-        self.generations.clear();
+        if self.below(3) == 0 {
+            self.snapshot = None;
+        }
+        if let Some(snapshot) = &self.snapshot {
+            assert!(self.coordinator.restore(snapshot, self.now_ms).is_some());
+        } else {
+            self.adoption_end_ms = self.now_ms + adoption_ms;
+            self.committed = -1;
+            self.generations.clear();
+        }
         for client in &mut self.clients {
             client.waiting = None;
         }
@@ -264,6 +274,10 @@ impl World {
             }
         }
         assert!(self.coordinator.bytes <= MEMORY_BYTES_MAX);
+        if self.coordinator.take_changed().contains("g") {
+            self.snapshot = self.coordinator.snapshot("g");
+        }
+        assert_eq!(self.snapshot, self.coordinator.snapshot("g"), "COORDINATOR-6");
         // A forgotten group counts its generations anew.
         if self.coordinator.groups.is_empty() {
             self.generations.clear();

@@ -475,3 +475,50 @@ fn frames_are_not_kept() {
     assert_eq!(bench.state(), "Stable");
     assert!(frame.is_unique());
 }
+
+/// The next coordinator, which has restored the group.
+fn successor(bench: &Bench) -> Bench {
+    let snapshot = bench.coordinator.snapshot("g").expect("the group is stable");
+    let mut next = Bench::new(Settings { id_seed: 99, ..settings(6_000, 0) });
+    for length in 0..snapshot.len() {
+        assert_eq!(next.coordinator.restore(&snapshot[..length], 0), None);
+    }
+    assert_eq!(next.coordinator.restore(&snapshot, 0).as_deref(), Some("g"));
+    next
+}
+
+#[test]
+fn a_restored_group_goes_on_and_adopts_nobody() {
+    let (first, leader, follower) = Bench::stable_pair(plain(""), fixed("", "y"));
+    let mut bench = successor(&first);
+    assert_eq!(bench.coordinator.describe("g"), first.coordinator.describe("g"));
+    assert_eq!(bench.coordinator.bytes, first.coordinator.bytes);
+    assert_eq!(bench.commit("ab-1", 1), Err(UnknownMemberId));
+    bench.join_refused(plain("ab-1"), UnknownMemberId);
+    assert_eq!(bench.commit(&follower, 0), Err(IllegalGeneration));
+    assert_eq!(bench.beat(&leader, 1), Ok(()));
+
+    let new = bench.join_at_once(fixed("", "y")).id;
+    let ticket = bench.sync(&new, 1, &[]);
+    assert_eq!(bench.assignment(ticket), "f");
+    assert_eq!(bench.leave(&new, None), Ok(()));
+    assert_eq!(bench.join_at_once(plain(&leader)).generation, 2);
+}
+
+#[test]
+fn restored_members_that_stay_away_expire() {
+    let mut bench = successor(&Bench::stable_pair(plain(""), plain("")).0);
+    bench.pass(9_999);
+    assert_eq!(bench.state(), "Stable");
+    bench.pass(1);
+    assert_eq!((bench.state(), bench.coordinator.take_changed().len()), ("forgotten", 1));
+}
+
+#[test]
+fn a_join_needs_a_name_that_can_commit() {
+    let mut bench = Bench::new(settings(0, 0));
+    for group in ["g\r".to_owned(), "g".repeat(1025)] {
+        bench.join_refused(Join { group, ..plain("") }, InvalidGroupId);
+    }
+    bench.join_at_once(Join { group: "g".repeat(1024), ..plain("") });
+}

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::commits::groups_with_offsets;
 use super::{Groups, code_of_result};
 use crate::broker::Client;
-use crate::coordinator::{Answer, Join, MemberRef, SyncRequest};
+use crate::coordinator::{Answer, Join, MemberRef, NAME_BYTES_MAX, SyncRequest};
 use crate::wire::messages::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
     HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse,
@@ -23,6 +23,14 @@ const MEMBER_LIST_VERSION: i16 = 3;
 /// The state and the protocol type of a group that has offsets, but no members.
 const EMPTY: &str = "Empty";
 const CONSUMER: &str = "consumer";
+
+fn report_invalid_name(client: &Client, group: &str) {
+    let text = format!(
+        "the name of a group must have 1 to {NAME_BYTES_MAX} bytes and no control character: \
+         {group:?}"
+    );
+    client.deny(ErrorCode::INVALID_GROUP_ID, text);
+}
 
 impl Groups {
     pub(crate) async fn join(
@@ -83,7 +91,12 @@ impl Groups {
                 refused(ErrorCode::MEMBER_ID_REQUIRED, member_id)
             }
             Ok(_) => refused(ErrorCode::UNKNOWN_SERVER_ERROR, request.member_id),
-            Err(code) => refused(code, request.member_id),
+            Err(code) => {
+                if code == ErrorCode::INVALID_GROUP_ID {
+                    report_invalid_name(client, &request.group_id);
+                }
+                refused(code, request.member_id)
+            }
         }
     }
 
@@ -164,7 +177,13 @@ impl Groups {
             }
             Ok(())
         });
-        let error_code = code_of_result(result.await);
+        let mut result = result.await;
+        if result.is_ok()
+            && let Some(term_id) = self.with_term(|term, _| term.id)
+        {
+            result = self.wait_until_kept(term_id).await;
+        }
+        let error_code = code_of_result(result);
         LeaveGroupResponse { throttle_time_ms: 0, error_code, members }
     }
 
@@ -229,8 +248,11 @@ impl Groups {
         let listed = async {
             client.check_cluster().map_err(|refusal| refusal.code)?;
             let mut groups = BTreeMap::new();
-            let Ok(live) = self.with_lease(|term, _| term.coordinator.list()).await else {
+            if client.view_with_leader().await.has_other_coordinator() {
                 return Ok(groups);
+            }
+            let Ok(live) = self.with_lease(|term, _| term.coordinator.list()).await else {
+                return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
             };
             for name in groups_with_offsets(client).await? {
                 groups.insert(name, (EMPTY, CONSUMER.to_owned()));

@@ -1,6 +1,7 @@
 //! Drives the coordinator of consumer groups on the leader of log 1.
 //!
 //! `members` answers the requests about membership, and `commits` those about offsets.
+//! `keeping` stores the stable groups in `slots`, for the next coordinator.
 //!
 //! Invariants
 //!  GROUPS-1. The coordinator answers only under the lease of log 1, and forgets everything when
@@ -9,7 +10,9 @@
 //! Bounds: [`MEMORY_BYTES_MAX`] for all groups.
 
 mod commits;
+mod keeping;
 mod members;
+mod slots;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -17,7 +20,7 @@ use std::time::Duration;
 
 use cairnlog_replication::Epoch;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedMutexGuard, oneshot};
+use tokio::sync::{Notify, OwnedMutexGuard, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
 use super::broker::{Broker, Client, random_number};
@@ -37,6 +40,8 @@ pub(super) struct Groups {
     broker: Arc<Broker>,
     started: Instant,
     term: Mutex<Option<Term>>,
+    /// Tells `keeping` of a new term, or of a change of a snapshot.
+    changed: Notify,
     /// The lock that orders the requests in each queue that is in use.
     turns: Mutex<HashMap<Queue, Weak<tokio::sync::Mutex<()>>>>,
 }
@@ -52,6 +57,11 @@ enum Queue {
 
 /// The state of one epoch. Dropping it answers the waiting requests.
 struct Term {
+    /// A random number.
+    id: u64,
+    /// How many changes of the coordinator need no more waiting for the log. `None` until the
+    /// stored groups are loaded.
+    kept: watch::Sender<Option<u64>>,
     epoch: Epoch,
     coordinator: Coordinator,
     waiting: HashMap<Ticket, oneshot::Sender<Answer>>,
@@ -75,12 +85,18 @@ impl Groups {
             broker: Arc::clone(broker),
             started: Instant::now(),
             term: Mutex::default(),
+            changed: Notify::new(),
             turns: Mutex::default(),
         }
     }
 
+    /// Does the work that no request starts. Never returns.
+    pub(super) async fn run(&self) {
+        tokio::join!(self.keep_time(), self.keep_groups());
+    }
+
     /// Passes the time and the changes of the leadership to the coordinator. Never returns.
-    pub(super) async fn keep_time(&self) {
+    async fn keep_time(&self) {
         loop {
             self.with_term(|term, now_ms| term.coordinator.handle_time(now_ms));
             self.turns.lock().retain(|_, turn| turn.strong_count() > 0);
@@ -95,9 +111,14 @@ impl Groups {
         let epoch = self.broker.streams.led_epoch();
         if term.as_ref().map(|term| term.epoch) != epoch {
             *term = epoch.and_then(|epoch| self.begin_term(epoch, now_ms));
+            self.changed.notify_one();
         }
         let term = term.as_mut()?;
+        let changes = term.coordinator.changes();
         let result = work(term, now_ms);
+        if term.coordinator.changes() != changes {
+            self.changed.notify_one();
+        }
         term.send_answers();
         Some(result)
     }
@@ -114,7 +135,14 @@ impl Groups {
             memory_bytes_max: MEMORY_BYTES_MAX,
         };
         let coordinator = Coordinator::new(settings, now_ms);
-        Some(Term { epoch, coordinator, waiting: HashMap::new(), next_ticket: 0 })
+        Some(Term {
+            id: random_number()?,
+            kept: watch::Sender::new(None),
+            epoch,
+            coordinator,
+            waiting: HashMap::new(),
+            next_ticket: 0,
+        })
     }
 
     /// Hashes of the lineages of log 1, of logs 1 and 2, and so on. A restore changes them, so that
@@ -131,9 +159,12 @@ impl Groups {
 
     /// Like [`Groups::with_term`], but under the lease (GROUPS-1).
     async fn with_lease<T>(&self, work: impl FnOnce(&mut Term, u64) -> T) -> Result<T, ErrorCode> {
+        self.wait_until_loaded().await;
         let epoch = self.broker.streams.confirmed_epoch().await;
-        let result =
-            self.with_term(|term, now_ms| (Some(term.epoch) == epoch).then(|| work(term, now_ms)));
+        let result = self.with_term(|term, now_ms| {
+            let is_loaded = term.kept.borrow().is_some();
+            (is_loaded && Some(term.epoch) == epoch).then(|| work(term, now_ms))
+        });
         result.flatten().ok_or(ErrorCode::NOT_COORDINATOR)
     }
 
@@ -162,9 +193,13 @@ impl Groups {
             term.next_ticket += 1;
             term.waiting.insert(term.next_ticket, sender);
             request(&mut term.coordinator, term.next_ticket, now_ms);
+            term.id
         });
-        submitted.await?;
+        let term_id = submitted.await?;
         let answer = answer.await.map_err(|_| ErrorCode::NOT_COORDINATOR)?;
+        if matches!(answer, Answer::Joined { .. } | Answer::Synced { .. }) {
+            self.wait_until_kept(term_id).await?;
+        }
         client.check_group(group).map_err(|refusal| refusal.code)?;
         match answer {
             Answer::Refused(error) => Err(self.code_of(error)),

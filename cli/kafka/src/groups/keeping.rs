@@ -1,0 +1,216 @@
+//! Keeps the stable groups in log 1, and gives them to the next coordinator.
+//!
+//! The *stamp* is a note with an epoch and the lineages. It says that the coordinator of that epoch
+//! has kept the snapshots up to date. One that cannot write deletes it, which a full disk allows.
+//!
+//! Invariants
+//!  KEEPING-1. Snapshots are restored only if no other leader, no restore and no rollback came
+//!      after their stamp. Test: `groups_from_before_another_leader_are_not_restored`.
+//!  KEEPING-2. A join, sync or leave is answered when the log has its change or has no stamp, or
+//!      after [`ANSWER_DELAY_MAX`] under the lease. Test: `a_stable_group_survives_restarts`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cairnlog_replication::frontend::LeaderNotes;
+use cairnlog_replication::{ClientError, Epoch};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::slots::Slots;
+use super::{Groups, MEMORY_BYTES_MAX, TICK_INTERVAL, Term};
+use crate::wire::ErrorCode;
+
+const FOLDER: &str = "kafka-groups";
+const STAMP: &str = "stamp";
+/// The time limit of one access to the log. A load that takes longer restores nothing.
+const ACCESS_TIME_MAX: Duration = Duration::from_secs(4);
+/// Groups go on while the log takes no change at all.
+const ANSWER_DELAY_MAX: Duration = Duration::from_secs(5);
+/// How often a failed write is repeated, and the stamp is checked for a new log.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Writes fail for a shorter time at each change of the leader.
+const WARNING_DELAY: Duration = Duration::from_secs(10);
+
+impl Groups {
+    /// Loads and stores the groups of each term. Never returns.
+    pub(super) async fn keep_groups(&self) {
+        loop {
+            let Some((term_id, epoch)) = self.with_term(|term, _| (term.id, term.epoch)) else {
+                self.changed.notified().await;
+                continue;
+            };
+            let notes = self.broker.streams.leader_notes(FOLDER, epoch);
+            let mut keeper = Keeper { groups: self, term_id, epoch, notes, stamp: None };
+            keeper.run().await;
+        }
+    }
+
+    /// Waits until the current term, if there is one, has the groups of its predecessor.
+    pub(super) async fn wait_until_loaded(&self) {
+        if let Some(mut kept) = self.with_term(|term, _| term.kept.subscribe()) {
+            // An error means that the term has ended.
+            let _ = kept.wait_for(Option::is_some).await;
+        }
+    }
+
+    /// Waits until no later coordinator can restore an older state than the present one of this
+    /// term (KEEPING-2).
+    pub(super) async fn wait_until_kept(&self, term_id: u64) -> Result<(), ErrorCode> {
+        let found =
+            self.in_term(term_id, |term, _| (term.kept.subscribe(), term.coordinator.changes()));
+        let (mut kept, changes) = found.ok_or(ErrorCode::NOT_COORDINATOR)?;
+        let _ = timeout(ANSWER_DELAY_MAX, kept.wait_for(|kept| *kept >= Some(changes))).await;
+        let is_same_term = self.with_lease(|term, _| term.id == term_id).await?;
+        if is_same_term { Ok(()) } else { Err(ErrorCode::NOT_COORDINATOR) }
+    }
+
+    /// Like [`Groups::with_term`], but `None` if that term has ended.
+    fn in_term<T>(&self, term_id: u64, work: impl FnOnce(&mut Term, u64) -> T) -> Option<T> {
+        self.with_term(|term, now_ms| (term.id == term_id).then(|| work(term, now_ms))).flatten()
+    }
+}
+
+/// The only writer of one term. Its methods return `None` when the term has ended.
+struct Keeper<'a> {
+    groups: &'a Groups,
+    term_id: u64,
+    epoch: Epoch,
+    notes: LeaderNotes<'a>,
+    /// The stamp of this term, if the log is known to have it.
+    stamp: Option<String>,
+}
+
+impl Keeper<'_> {
+    async fn run(&mut self) -> Option<()> {
+        let mut slots = self.load().await?;
+        let mut written_at = Instant::now();
+        let mut kept = 0;
+        loop {
+            let changes = self.take_changes(&mut slots)?;
+            match self.write(&mut slots).await {
+                Ok(()) => {
+                    written_at = Instant::now();
+                    kept = changes;
+                }
+                Err(reason) => {
+                    self.stamp = None;
+                    if in_time(self.notes.delete(STAMP)).await.is_ok() {
+                        kept = changes;
+                    }
+                    if written_at.elapsed() >= WARNING_DELAY {
+                        self.groups.broker.warn(format!(
+                            "cannot store the members of Kafka's groups, so a failover would \
+                             rebalance them: {reason}"
+                        ));
+                    }
+                }
+            }
+            self.publish(kept)?;
+            let _ = timeout(RETRY_INTERVAL, self.groups.changed.notified()).await;
+        }
+    }
+
+    fn publish(&self, kept: u64) -> Option<()> {
+        self.groups.in_term(self.term_id, |term, _| {
+            term.kept.send_replace(Some(kept));
+        })
+    }
+
+    async fn load(&self) -> Option<Slots> {
+        let deadline = Instant::now() + ACCESS_TIME_MAX;
+        let mut is_late = false;
+        let notes = loop {
+            if let Ok(notes) = in_time(self.notes.read()).await {
+                break notes;
+            }
+            let changes =
+                self.groups.in_term(self.term_id, |term, _| term.coordinator.changes())?;
+            is_late = Instant::now() >= deadline;
+            if is_late {
+                // No change has to wait, because this term has no stamp.
+                self.publish(changes)?;
+            }
+            sleep(TICK_INTERVAL).await;
+        };
+        let is_current = match notes.get(STAMP) {
+            Some(stamp) if !is_late => self.is_current(stamp, deadline).await,
+            _ => false,
+        };
+        Some(Slots::load(notes, self.term_id, MEMORY_BYTES_MAX, |snapshot| {
+            if !is_current {
+                return None;
+            }
+            self.groups
+                .in_term(self.term_id, |term, now| term.coordinator.restore(snapshot, now))?
+        }))
+    }
+
+    /// KEEPING-1.
+    async fn is_current(&self, stamp: &str, deadline: Instant) -> bool {
+        let Some((epoch, lineages)) = stamp.split_once(' ') else { return false };
+        let Ok(epoch) = epoch.parse().map(Epoch::new) else { return false };
+        if epoch != self.epoch && Some(epoch) != self.notes.previous_epoch() {
+            return false;
+        }
+        // After a start, the other logs may open later than log 1.
+        while !self.groups.id_prefixes().contains(&lineages.to_owned()) {
+            if Instant::now() >= deadline {
+                return false;
+            }
+            sleep(TICK_INTERVAL).await;
+        }
+        true
+    }
+
+    /// Moves the changes of the coordinator to `slots`. Returns how many it has had in all.
+    fn take_changes(&self, slots: &mut Slots) -> Option<u64> {
+        let (changes, names) = self.groups.in_term(self.term_id, |term, _| {
+            (term.coordinator.changes(), term.coordinator.take_changed())
+        })?;
+        for name in names {
+            match self.groups.in_term(self.term_id, |term, _| term.coordinator.snapshot(&name))? {
+                Some(snapshot) => {
+                    if !slots.put(&name, &snapshot) {
+                        self.groups.broker.warn(format!(
+                            "no room is left to store the members of the Kafka group {name:?}, so \
+                             a failover would rebalance it"
+                        ));
+                    }
+                }
+                None => slots.remove(&name),
+            }
+        }
+        Some(changes)
+    }
+
+    /// The stamp comes last, so that it never covers an outdated slot.
+    async fn write(&mut self, slots: &mut Slots) -> Result<(), String> {
+        loop {
+            let notes = slots.next_write();
+            if notes.is_empty() {
+                break;
+            }
+            in_time(self.notes.write(&notes)).await?;
+            slots.handle_written(&notes);
+        }
+        if !slots.has_groups() {
+            return Ok(());
+        }
+        let lineages = self.groups.id_prefixes().pop().unwrap_or_default();
+        let stamp = format!("{} {lineages}", self.epoch.get());
+        if self.stamp.as_ref() != Some(&stamp) {
+            let notes = BTreeMap::from([(STAMP.to_owned(), stamp.clone())]);
+            in_time(self.notes.write(&notes)).await?;
+            self.stamp = Some(stamp);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the reason if the access fails or takes too long.
+async fn in_time<T>(access: impl Future<Output = Result<T, ClientError>>) -> Result<T, String> {
+    match timeout(ACCESS_TIME_MAX, access).await {
+        Ok(result) => result.map_err(|error| error.to_string()),
+        Err(_) => Err(format!("log 1 did not respond within {} s", ACCESS_TIME_MAX.as_secs())),
+    }
+}
