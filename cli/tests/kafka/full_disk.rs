@@ -11,6 +11,7 @@ use kafka_protocol::messages::{
 };
 
 use super::client::{Connection, record, text, topic};
+use super::groups::{heartbeat, join};
 use super::{KAFKA, run};
 use crate::common::http::exchange;
 use crate::common::mounted::Mounted;
@@ -90,6 +91,9 @@ fn every_front_end_frees_a_full_disk() {
 
     free_through_kafka(&mut kafka);
     free_through_http(&node);
+    // A group forms although its members cannot be stored.
+    let (id, generation) = join(&mut kafka, "").unwrap();
+    assert_eq!(heartbeat(&mut kafka, (&id, generation)), 0);
     assert!(!takes(&node, 1), "the disk was full all along");
     run(&node, "stream delete", &["big"]);
 }

@@ -14,15 +14,18 @@ use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
 
 /// Keeps a busy machine from causing elections.
-const PATIENT: [&str; 2] = ["--heartbeat-ms", "400"];
+pub(super) const PATIENT: [&str; 2] = ["--heartbeat-ms", "400"];
 const NO_MEMBER: (&str, i32) = ("", -1);
 
-fn expect_code(code: i16, expected: i16) -> Result<(), i16> {
+pub(super) fn expect_code(code: i16, expected: i16) -> Result<(), i16> {
     if code == expected { Ok(()) } else { Err(code) }
 }
 
 /// Joins the group `billing` as its only member. Returns the member's id and its generation.
-fn join(kafka: &mut Connection, member: &str) -> Result<(String, i32), i16> {
+pub(super) fn join_without_sync(
+    kafka: &mut Connection,
+    member: &str,
+) -> Result<(String, i32), i16> {
     let protocol = JoinGroupRequestProtocol::default().with_name(text("range"));
     let request = JoinGroupRequest::default()
         .with_group_id(text("billing").into())
@@ -33,15 +36,21 @@ fn join(kafka: &mut Connection, member: &str) -> Result<(String, i32), i16> {
     let joined = kafka.call(3, request);
     expect_code(joined.error_code, 0)?;
     assert_eq!(joined.leader, joined.member_id);
-    let sync = SyncGroupRequest::default()
-        .with_group_id(text("billing").into())
-        .with_member_id(joined.member_id.clone())
-        .with_generation_id(joined.generation_id);
-    expect_code(kafka.call(3, sync).error_code, 0)?;
     Ok((joined.member_id.to_string(), joined.generation_id))
 }
 
-fn heartbeat(kafka: &mut Connection, (member, generation): (&str, i32)) -> i16 {
+/// Like [`join_without_sync`], and makes the group stable.
+pub(super) fn join(kafka: &mut Connection, member: &str) -> Result<(String, i32), i16> {
+    let (id, generation) = join_without_sync(kafka, member)?;
+    let sync = SyncGroupRequest::default()
+        .with_group_id(text("billing").into())
+        .with_member_id(text(&id))
+        .with_generation_id(generation);
+    expect_code(kafka.call(3, sync).error_code, 0)?;
+    Ok((id, generation))
+}
+
+pub(super) fn heartbeat(kafka: &mut Connection, (member, generation): (&str, i32)) -> i16 {
     let request = HeartbeatRequest::default().with_group_id(text("billing").into());
     kafka.call(4, request.with_member_id(text(member)).with_generation_id(generation)).error_code
 }
@@ -88,7 +97,7 @@ fn offsets_are_positions() {
 }
 
 /// Asks each node until one responds as the coordinator. Panics at errors that no client retries.
-fn at_coordinator<T>(
+pub(super) fn at_coordinator<T>(
     cluster: &Cluster<Loopback>,
     what: &str,
     ask: impl Fn(&mut Connection) -> Result<T, i16>,
@@ -134,7 +143,9 @@ fn the_next_coordinator_adopts_a_member() {
     at_coordinator(&cluster, "the first coordinator", |kafka| {
         expect_code(heartbeat(kafka, ("stranger", 1)), Error::UnknownMemberId.code())
     });
-    let (id, generation) = at_coordinator(&cluster, "the first join", |kafka| join(kafka, ""));
+    // The rebalance stays under way, so the group is not stored.
+    let (id, generation) =
+        at_coordinator(&cluster, "the first join", |kafka| join_without_sync(kafka, ""));
     let member = (id.as_str(), generation);
     cluster.add_log(2, "orders/");
     let mut follower = Connection::to(&cluster.nodes[&2]);
