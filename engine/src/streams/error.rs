@@ -354,10 +354,10 @@ pub enum StreamError {
     #[serde(skip)]
     Unprepared(Prerequisite),
     /// The stream has the maximum number of producers that send
-    /// [batches](super::StreamAppend::with_batch), and none is idle. Try again later.
+    /// [batches](super::StreamAppend::with_batch), and can evict none. Try again later.
     #[error(
         "cannot add a producer: the stream has reached the limit of {0} Kafka producers, and all \
-         were active in the last 15 minutes. Keep producers open instead of creating new ones"
+         were active recently. Keep producers open instead of creating new ones"
     )]
     TooManyBatchProducers(usize),
 }

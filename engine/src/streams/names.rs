@@ -7,7 +7,7 @@ pub const RESERVED_PREFIX: &str = "__cairnlog/";
 
 /// The folders in which servers keep their state. Other names below [`RESERVED_PREFIX`] may belong
 /// to streams of users, from before the prefix was reserved.
-const SERVER_FOLDERS: [&str; 3] = ["basins/", "kafka-groups/", "tokens/"];
+const SERVER_FOLDERS: [&str; 4] = ["basins/", "kafka-groups/", "producers/", "tokens/"];
 
 /// Whether this is the name of a stream with the state of a server, which users cannot reach.
 #[must_use]

@@ -133,8 +133,8 @@ pub(super) const STREAMING: &[Mutation] = &[
         what: "batches: the successor of a deleted stream demands number 0",
         edits: &[(
             "streams/append/batches.rs",
-            "producers.is_full() || table.was_deleted_recently(name)",
-            "producers.is_full()",
+            "may_be_forgotten || table.was_deleted_recently(name)",
+            "may_be_forgotten",
         )],
         test: "all::streams::batches::a_producer_continues_in_the_successor",
     },

@@ -61,6 +61,75 @@ fn a_batch_is_stored_once_and_in_order() {
     assert!(matches!(send(&log, &[(1, 0, 12)]), Err(StreamError::Fenced { epoch: 1, .. })));
 }
 
+const MINUTE_MS: u64 = 60_000;
+
+/// Each of these producers sends its first batch.
+fn pass_by(log: &StreamLog, producers: impl Iterator<Item = u64>) {
+    let batches: Vec<_> = producers.map(|producer| (producer, 0, 0)).collect();
+    for part in batches.chunks(10) {
+        send(log, part).expect("there is room");
+    }
+}
+
+/// OVERFLOW-1.
+#[test]
+fn an_evicted_producer_is_recognized() {
+    let disk = SimDisk::new(1);
+    let log = open(&disk);
+    create(&log, &["a"]);
+    assert_eq!(send(&log, &[(1, 1, 0), (1, 1, 2)]), Ok(0..4));
+    pass_by(&log, 1000..2100);
+    let check = |log: &StreamLog, next_number| {
+        assert_eq!(send(log, &[(1, 1, 0)]), Ok(0..2));
+        assert_eq!(send(log, &[(1, 1, 2)]), Ok(2..4));
+        assert_eq!(expected_number(send(log, &[(1, 1, 20)])), next_number);
+        assert!(matches!(send(log, &[(1, 0, 0)]), Err(StreamError::Fenced { .. })));
+    };
+    check(&log, 4);
+    log.checkpoint().unwrap();
+    log.close().unwrap();
+    let log = open(&disk);
+    check(&log, 4);
+    assert_eq!(send(&log, &[(1, 1, 4)]), Ok(2204..2206));
+    check(&log, 6);
+    assert_eq!(level_of(&disk), 7);
+
+    // Now it is evicted as idle, so its entry in the overflow lacks the last batch.
+    disk.pass_ms(16 * MINUTE_MS);
+    pass_by(&log, 3000..4000);
+    assert_eq!(send(&log, &[(1, 1, 6)]), Ok(4206..4208));
+}
+
+/// OVERFLOW-1.
+#[test]
+fn a_full_overflow_stream_lets_new_producers_wait() {
+    let disk = SimDisk::new(1);
+    let log = open(&disk);
+    create(&log, &["a"]);
+    // These ids share an overflow stream.
+    pass_by(&log, (1..=2000).map(|index| index * 100));
+    assert_eq!(send(&log, &[(1, 0, 0)]), Err(StreamError::TooManyBatchProducers(1000)));
+    assert_eq!(send(&log, &[(100, 0, 0)]), Ok(0..2));
+    disk.pass_ms(MINUTE_MS);
+    assert_eq!(send(&log, &[(1, 0, 0)]), Ok(4000..4002));
+}
+
+#[test]
+fn a_full_stream_tells_a_new_producer_from_a_forgotten_one() {
+    let now_ms = 1_800_000_000_000;
+    let disk = SimDisk::new(1);
+    disk.set_now_ms(now_ms);
+    let log = open(&disk);
+    create(&log, &["a"]);
+    pass_by(&log, 0..1000);
+    for issued_ms in [now_ms + MINUTE_MS, now_ms, now_ms - 12 * MINUTE_MS] {
+        let new = ProducerBatch::producer_id(issued_ms, 1, 7);
+        assert_eq!(expected_number(send(&log, &[(new, 0, 2)])), 0);
+    }
+    let old = ProducerBatch::producer_id(now_ms - 15 * MINUTE_MS, 1, 7);
+    assert_eq!(send(&log, &[(old, 0, 2)]), Ok(2000..2002));
+}
+
 #[test]
 fn a_producer_continues_in_the_successor_of_a_deleted_stream() {
     let log = open(&SimDisk::new(1));

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use super::overflow::OverflowEntry;
 use super::{Change, StreamAppend, StreamPlace};
 use crate::Lsn;
 use crate::streams::error::StreamError;
@@ -21,7 +22,7 @@ impl<'a> StreamAppend<'a> {
         self.with_change(Change::ProduceBatch(batch))
     }
 
-    pub(super) fn batches(&self) -> impl Iterator<Item = &ProducerBatch> {
+    pub(super) fn batches(&self) -> impl Iterator<Item = &ProducerBatch> + Clone {
         self.changes.iter().filter_map(|change| match change {
             Change::ProduceBatch(batch) => Some(batch),
             _ => None,
@@ -33,7 +34,7 @@ impl<'a> StreamAppend<'a> {
 /// its batches are new, or it has none.
 ///
 /// # Errors
-/// A batch is fenced or out of order, or the stream has too many producers.
+/// A batch is fenced or out of order.
 pub(super) fn find_duplicate_batch(
     table: &StreamTable,
     parts: &[StreamAppend<'_>],
@@ -62,10 +63,21 @@ pub(super) fn find_duplicate_batch(
     };
     let no_producers = BatchProducers::default();
     let producers = stream.and_then(|stream| stream.batch_producers()).unwrap_or(&no_producers);
+    // Only a full stream has evicted producers.
+    let overflow_of = |batch: &ProducerBatch| {
+        let stream = stream.filter(|_| producers.is_full())?;
+        Some(OverflowEntry::of(table, stream.id, batch.producer, now_ms))
+    };
+    // A producer that has returned to the stream has its earlier batches in the overflow.
+    let find_in_overflow = |batch: &ProducerBatch| match producers.newest(batch.producer) {
+        Some(newest) if newest.epoch != batch.epoch => None,
+        Some(newest) if batch.check_follows(Some(&newest)).is_ok() => None,
+        _ => overflow_of(batch)?.find(batch),
+    };
 
     let mut batches = part.batches();
     if let (Some(batch), None, Some(stream)) = (batches.next(), batches.next(), stream)
-        && let Some(sequences) = producers.find(batch)
+        && let Some(sequences) = producers.find(batch).or_else(|| find_in_overflow(batch))
     {
         let is_newest = sequences.end == stream.next_sequence;
         let last_lsn = if is_newest { stream.last_lsn } else { Lsn::NONE };
@@ -73,19 +85,18 @@ pub(super) fn find_duplicate_batch(
     }
 
     let mut newest_in_part = HashMap::new();
-    let mut new_producers = 0;
     for batch in part.batches() {
         let previous = newest_in_part.insert(batch.producer, *batch);
         let previous = previous.or_else(|| producers.newest(batch.producer));
+        let previous = previous.or_else(|| overflow_of(batch)?.newest());
         if previous.is_none() {
-            new_producers += 1;
+            let may_be_forgotten = overflow_of(batch).is_some_and(|entry| entry.may_be_forgotten());
             // A producer that the stream may have forgotten cannot know that it should start again.
-            if producers.is_full() || table.was_deleted_recently(name) {
+            if may_be_forgotten || table.was_deleted_recently(name) {
                 continue;
             }
         }
         batch.check_follows(previous.as_ref())?;
     }
-    producers.check_room(new_producers, now_ms)?;
     Ok(None)
 }

@@ -4,7 +4,8 @@
 //! passes through these modules:
 //!
 //! 1. `prepare` does the lookups that need disk I/O, before the table of streams is locked.
-//! 2. `duplicates` and `batches` recognize the retry of an idempotent append.
+//! 2. `duplicates` and `batches` recognize the retry of an idempotent append. For a stream with
+//!    many producers, `batches` asks `overflow` and `producer_ids`.
 //! 3. `planner` checks the `conditions`, and builds a `plan`: the records to append, and their
 //!    effect on the table. `stamping` gives the records their stream times.
 //! 4. `submit` assigns LSNs to those records, and applies the plan to the table.
@@ -18,9 +19,11 @@ mod duplicates;
 mod expiring;
 pub(super) mod new_record;
 mod outcome;
+mod overflow;
 mod plan;
 mod planner;
 mod prepare;
+mod producer_ids;
 mod skipping;
 mod stamping;
 mod submit;

@@ -13,6 +13,7 @@ use super::conditions::{
     with_branch_name_hint,
 };
 use super::duplicates::find_duplicate;
+use super::overflow::save_evicted;
 use super::plan::{Plan, StreamRef};
 use super::stamping::{Stamped, Stamping};
 use super::{Change, PreparedLsn, StreamAppend, StreamPlace};
@@ -183,7 +184,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
             self.add_trim_of_command(name, part, first_sequence, trim_point);
         }
 
-        self.add_batches(name, part, first_sequence);
+        self.add_batches(name, part, first_sequence)?;
         if let Some(mark) = &part.mark {
             let operation = Operation::Mark { stream: name.to_owned(), mark: mark.to_string() };
             self.plan.push_operation(operation);
@@ -195,7 +196,15 @@ impl<'a: 't, 't> Planner<'a, 't> {
     }
 
     /// Adds the operations for the batches of a part, whose records begin at `first_sequence`.
-    fn add_batches(&mut self, name: &str, part: &StreamAppend<'_>, mut first_sequence: u64) {
+    fn add_batches(
+        &mut self,
+        name: &str,
+        part: &StreamAppend<'_>,
+        mut first_sequence: u64,
+    ) -> Result<(), StreamError> {
+        for operation in save_evicted(self.table, name, part, self.now_ms)? {
+            self.plan.push_operation(operation);
+        }
         for batch in part.batches() {
             self.plan.push_operation(Operation::ProduceBatch {
                 stream: name.to_owned(),
@@ -205,6 +214,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
             });
             first_sequence += u64::from(batch.records);
         }
+        Ok(())
     }
 
     /// Adds the changes of options that have an effect. Returns the options after them.

@@ -300,6 +300,19 @@ impl ReplicaStreams {
         (result, lsn)
     }
 
+    /// Whether the stream of `info` still exists with the same timestamp mode, and was not trimmed
+    /// since. On a leader, this never waits for the disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_same_start_and_mode(&self, info: &StreamInfo) -> bool {
+        self.streams.with_table(|table| {
+            table.find_by_id(info.id).is_some_and(|stream| {
+                stream.first_sequence <= info.sequences.start
+                    && stream.options().timestamps == info.options.timestamps
+            })
+        })
+    }
+
     /// Whether there is a stream of this name. Never waits for the disk.
     #[must_use]
     pub fn has(&self, stream: &str) -> bool {

@@ -8,8 +8,8 @@
 //!  PRODUCED-1. A batch is stored once, and only directly after its producer's previous one.
 //!     Test: `a_batch_is_stored_once_and_in_order` in tests/streams.
 //!
-//! Bounds: [`PRODUCERS_MAX`] producers. At that limit, a new producer evicts one that was idle for
-//! [`IDLE_MS`], or is refused.
+//! Bounds: [`PRODUCERS_MAX`] producers. At that limit, a new producer evicts the least recently
+//! active one, which the leader may save: see `append::overflow`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,10 +20,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::streams::error::StreamError;
 use crate::streams::operation::ProducerBatch;
 
-const PRODUCERS_MAX: usize = 1000;
+pub(in crate::streams) const PRODUCERS_MAX: usize = 1000;
 const BATCHES_KEPT: usize = 5;
-/// A producer is idle after 15 minutes without a batch.
-const IDLE_MS: u64 = 15 * 60 * 1000;
 /// The numbers of a producer's records start again at 0 after 2³¹ - 1.
 const NUMBER_MASK: u32 = (1 << 31) - 1;
 
@@ -76,6 +74,15 @@ struct StoredBatch {
     first_sequence: u64,
 }
 
+/// The producer that a stream evicts next.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::streams) struct Evicted {
+    /// The time of its newest batch.
+    pub(in crate::streams) time_ms: u64,
+    /// Its batches with their first sequence numbers, oldest first.
+    pub(in crate::streams) batches: Vec<(ProducerBatch, u64)>,
+}
+
 /// The entries that one batch has replaced, for a rollback.
 #[derive(Debug)]
 pub(super) struct Replaced {
@@ -115,21 +122,51 @@ impl BatchProducers {
         Some(ProducerBatch { producer, epoch: recent.epoch, number, records })
     }
 
-    /// Checks that there is room for this many new producers.
-    pub(in crate::streams) fn check_room(
+    /// The time of the newest batch of a producer.
+    pub(in crate::streams) fn active_ms(&self, producer: u64) -> Option<u64> {
+        self.get(producer).map(|recent| recent.time_ms)
+    }
+
+    /// The producers that these batches would evict, in order.
+    pub(in crate::streams) fn evicted_by_all<'a>(
         &self,
-        new_producers: usize,
-        now_ms: u64,
-    ) -> Result<(), StreamError> {
-        if self.len() + new_producers <= PRODUCERS_MAX {
-            return Ok(());
+        batches: impl Iterator<Item = &'a ProducerBatch> + Clone,
+        mut first_sequence: u64,
+        time_ms: u64,
+    ) -> Vec<Evicted> {
+        let mut ids = batches.clone().map(|batch| batch.producer);
+        if let Some(first) = ids.next()
+            && ids.all(|id| id == first)
+        {
+            // The usual case needs no copy of the map.
+            return self.evicted_by(first).into_iter().collect();
         }
-        let is_active = |recent: &RecentBatches| recent.time_ms.saturating_add(IDLE_MS) >= now_ms;
-        let active = self.entries().filter(|(_, recent)| is_active(recent)).count();
-        if active + new_producers > PRODUCERS_MAX {
-            return Err(StreamError::TooManyBatchProducers(PRODUCERS_MAX));
+        let mut copy = self.clone();
+        let mut evicted = Vec::new();
+        for batch in batches {
+            evicted.extend(copy.evicted_by(batch.producer));
+            copy.insert(batch, first_sequence, time_ms);
+            first_sequence += u64::from(batch.records);
         }
-        Ok(())
+        evicted
+    }
+
+    /// The producer that a batch of `newcomer` would evict.
+    pub(in crate::streams) fn evicted_by(&self, newcomer: u64) -> Option<Evicted> {
+        let producer = self.id_evicted_by(newcomer)?;
+        let recent = self.get(producer)?;
+        let batches = recent.batches.iter().map(|stored| {
+            let batch = ProducerBatch::new(producer, recent.epoch, stored.number, stored.records);
+            (batch, stored.first_sequence)
+        });
+        Some(Evicted { time_ms: recent.time_ms, batches: batches.collect() })
+    }
+
+    fn id_evicted_by(&self, newcomer: u64) -> Option<u64> {
+        if !self.is_full() || self.get(newcomer).is_some() {
+            return None;
+        }
+        self.entries().min_by_key(|(_, recent)| recent.time_ms).map(|(id, _)| *id)
     }
 
     /// Remembers a batch. At the limit, a new producer evicts the least recently active one.
@@ -139,11 +176,7 @@ impl BatchProducers {
         first_sequence: u64,
         time_ms: u64,
     ) -> Replaced {
-        let oldest = if self.is_full() && self.get(batch.producer).is_none() {
-            self.entries().min_by_key(|(_, recent)| recent.time_ms).map(|(id, _)| *id)
-        } else {
-            None
-        };
+        let oldest = self.id_evicted_by(batch.producer);
         let mut batches = match self.get(batch.producer) {
             Some(recent) if recent.epoch == batch.epoch => {
                 recent.batches[recent.batches.len().saturating_sub(BATCHES_KEPT - 1)..].to_vec()
@@ -212,18 +245,18 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_producer_makes_room() {
+    fn the_least_recently_active_producer_makes_room() {
         let mut producers = BatchProducers::default();
         for id in 0..1000 {
             producers.insert(&batch(id, 0, 1), id, 1 + id);
         }
-        let full = Err(StreamError::TooManyBatchProducers(1000));
-        assert_eq!(producers.check_room(1, IDLE_MS + 1), full);
-        assert_eq!(producers.check_room(1, IDLE_MS + 2), Ok(()));
-        assert_eq!(producers.check_room(2, IDLE_MS + 2), full);
+        // The first batch evicts the producer of the second one.
+        let evicted = producers.evicted_by_all([batch(5000, 0, 1), batch(0, 1, 1)].iter(), 0, 2000);
+        let expected = |id| Evicted { time_ms: 1 + id, batches: vec![(batch(id, 0, 1), id)] };
+        assert_eq!(evicted, [expected(0), expected(1)]);
 
         let before = producers.clone();
-        let replaced = producers.insert(&batch(5000, 0, 1), 1000, IDLE_MS + 2);
+        let replaced = producers.insert(&batch(5000, 0, 1), 1000, 2000);
         assert_eq!((producers.newest(0), producers.len()), (None, 1000));
         producers.revert(replaced);
         assert_eq!(producers, before);

@@ -42,7 +42,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-pub(super) use self::batch_producers::BatchProducers;
+pub(super) use self::batch_producers::{BatchProducers, PRODUCERS_MAX as BATCH_PRODUCERS_MAX};
 pub(super) use self::branches::Extent;
 use self::consumed::ConsumedSlots;
 pub use self::consumers::KAFKA_LABEL;
