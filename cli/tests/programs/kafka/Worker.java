@@ -1,14 +1,17 @@
 import java.io.PrintStream;
 import java.time.Duration;
 import java.util.Arrays;
+import java.util.Collection;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.StringJoiner;
+import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.KafkaException;
+import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
@@ -24,6 +27,18 @@ public final class Worker {
     private static volatile boolean stopping;
 
     private Worker() {}
+
+    private static final class Rebalances implements ConsumerRebalanceListener {
+        @Override
+        public void onPartitionsAssigned(Collection<TopicPartition> partitions) {
+            report("owns", partitions.size());
+        }
+
+        @Override
+        public void onPartitionsRevoked(Collection<TopicPartition> partitions) {
+            report("owns", 0);
+        }
+    }
 
     public static void main(String[] arguments) {
         // A logging library among the jars would write between the events.
@@ -96,7 +111,7 @@ public final class Worker {
         settings.put("enable.auto.commit", false);
         var text = new StringDeserializer();
         try (var consumer = new KafkaConsumer<>(settings, text, text)) {
-            consumer.subscribe(List.of(topic));
+            consumer.subscribe(List.of(topic), new Rebalances());
             while (!stopping) {
                 for (var got : consumer.poll(POLL_TIMEOUT)) {
                     report("received", got.value(), got.partition(), got.offset());

@@ -192,6 +192,8 @@ class Cluster:
 class Worker:
     def __init__(self, command, path):
         self.path, self.offset = path, 0
+        # The number of partitions after each assignment and revocation.
+        self.owned = []
         with open(path, "wb") as events, open(f"{path}.err", "wb") as errors:
             self.process = spawn(command, stdout=events, stderr=errors)
 
@@ -221,6 +223,8 @@ class Clients:
         self.folder, self.workers, self.producers, self.consumers = folder, [], [], []
         self.sent, self.acknowledged, self.failed = set(), {}, {}
         self.received, self.deliveries = set(), 0
+        # When each partition has last delivered a record.
+        self.delivered_at = {}
         self.commit_errors, self.longest_catch_up = [], 0
 
     def start(self, role, library, java_member=JAVA_MEMBER):
@@ -254,6 +258,9 @@ class Clients:
                 elif kind == "received":
                     self.received.add((value, tuple(rest)))
                     self.deliveries += 1
+                    self.delivered_at[rest[0]] = time.monotonic()
+                elif kind == "owns":
+                    worker.owned.append(value)
                 elif kind == "uncommitted":
                     self.commit_errors.append(value)
 

@@ -1,7 +1,7 @@
 """Three nodes restart one by one under a producer and a group of three, all with Java's client.
 
 The clients have the default timeouts, and the consumers call commitSync after each poll. No client
-may see an exception, and the group must receive each record once.
+may see an exception, and the group must receive each record once, without a rebalance.
 """
 
 import time
@@ -27,6 +27,7 @@ def wait_until_stable(clients):
 def check_clients(clients):
     assert not clients.failed, f"sends have failed: {set(clients.failed.values())}"
     assert not clients.commit_errors, f"commits have failed: {set(clients.commit_errors)}"
+    assert not any(member.owned for member in clients.consumers), "the group has rebalanced"
     repeats = clients.deliveries - len(clients.received)
     assert repeats == 0, f"{repeats} records were received again"
 
@@ -40,6 +41,9 @@ def run(cluster, clients, pauses):
     clients.start("produce", "java")
     clients.wait_for_answers()
     clients.wait_for_group()
+    clients.wait_for("all partitions", lambda: len(clients.delivered_at) == history.PARTITIONS)
+    for member in clients.consumers:
+        member.owned.clear()
     for pause in pauses:
         history.say(f"a rolling restart with pauses of {pause} s")
         for node in history.NODES:

@@ -111,7 +111,11 @@ def consume_with_confluent():
 
     settings = {name.replace("_", "."): value for name, value in MEMBER.items()}
     consumer = Consumer({"bootstrap.servers": ADDRESSES} | settings)
-    consumer.subscribe([TOPIC])
+    consumer.subscribe(
+        [TOPIC],
+        on_assign=lambda _, partitions: report("owns", len(partitions)),
+        on_revoke=lambda *_: report("owns", 0),
+    )
     for is_due in commits_due():
         for got in consumer.consume(500, 0.2):
             if got.error():

@@ -1,0 +1,71 @@
+"""The leader is killed ten times under a producer and a group of three.
+
+The group must have no rebalance, and no partition may pause for more than 3 s.
+"""
+
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import history
+
+CONSUMERS = 3
+PAUSE_SECONDS_MAX = 3
+# Longer than the interval of Java's heartbeats, which would report a rebalance.
+DOWN_SECONDS = 4
+
+
+def pause_in_failover(cluster: history.Cluster, clients: history.Clients) -> float:
+    """The longest time for which a partition has delivered nothing."""
+    is_over = threading.Event()
+
+    def watch() -> float:
+        pause = 0.0
+        while not is_over.wait(0.02):
+            clients.listen()
+            pause = max(pause, time.monotonic() - min(clients.delivered_at.values()))
+        return pause
+
+    with ThreadPoolExecutor() as pool:
+        watched = pool.submit(watch)
+        try:
+            cluster.kill(history.leader(1), DOWN_SECONDS)
+            cluster.wait_until_ready()
+        finally:
+            is_over.set()
+        return watched.result()
+
+
+def run(cluster: history.Cluster, clients: history.Clients, library: str, kills: int) -> None:
+    for _ in range(CONSUMERS):
+        clients.start("consume", library, java_member=[])
+    share = history.PARTITIONS // CONSUMERS
+    members = clients.consumers
+    clients.wait_for("equal shares", lambda: all(one.owned[-1:] == [share] for one in members))
+    clients.start("produce", library)
+    clients.wait_for("all partitions", lambda: len(clients.delivered_at) == history.PARTITIONS)
+    for member in members:
+        member.owned.clear()
+
+    for _ in range(kills):
+        pause = pause_in_failover(cluster, clients)
+        history.say(f"the group has paused for {pause:.1f} s")
+        assert not any(member.owned for member in members), "the group has rebalanced"
+        assert pause <= PAUSE_SECONDS_MAX, "the pause is too long"
+    clients.stop_producers()
+    history.finish(cluster, clients)
+
+
+def main() -> None:
+    parser = history.common_parser(__doc__)
+    parser.add_argument("library", choices=["confluent", "java"])
+    parser.add_argument("--kills", type=int, default=10)
+    options = parser.parse_args()
+    if options.library == "java" and not options.jars:
+        parser.error("java requires --jars")
+    with history.running(options) as (cluster, clients):
+        run(cluster, clients, options.library, options.kills)
+    print("passed")
+
+
+main()
