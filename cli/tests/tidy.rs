@@ -19,13 +19,14 @@ const ENGINE: &str = "setters sync lsn epoch stats disk format config segment_le
     state_log replica streams scrub offline engine_error raft_log sim";
 const REPLICATION: &str =
     "setters layout text_file ticks protocol wire transport coordination events driver producers
-    admission status lineage backup node client server frontend internals sim";
+    admission traffic status lineage backup node client server frontend internals sim";
 const STREAMS: &str =
     "error names logs operation batch index table replay shared reading compaction
     retention replica_streams append checkpoint queries stream_log stream_reader test_random";
 const FRONTEND: &str = "memory incoming network scope tokens permissions access monitor route
     known_ends log_limits log_handle node_streams notes issued append receipt ordered describe
-    consumers tree basins read read_index prefix many claims chunks live session released";
+    consumers tree basins read read_index prefix many claims chunks live session
+    clients released";
 
 /// A folder whose modules are in an order.
 struct OrderedFolder {
@@ -54,7 +55,7 @@ const HTTP: &[&[&str]] = &[
     &["access"],
     &["cors"],
     &["durable", "s2"],
-    &["issued"],
+    &["issued", "metering"],
     &["monitoring"],
     &["page"],
     &["connections"],

@@ -121,6 +121,8 @@ mod setters;
 mod text_file;
 #[cfg(feature = "server")]
 mod ticks;
+#[cfg(feature = "server")]
+mod traffic;
 
 #[cfg(feature = "server")]
 pub mod backup;

@@ -17,6 +17,7 @@ mod group;
 pub(crate) mod handle;
 pub(crate) mod logs;
 mod memory;
+mod metering;
 pub(crate) mod node_client;
 mod peers;
 pub(crate) mod predecessor;
@@ -33,6 +34,7 @@ use cairnlog_engine::streams::LogEntry;
 
 use crate::node::LocalNode;
 use crate::status::report::{LogStatus, Role, Status};
+use crate::traffic::Traffic;
 use logs::Logs;
 use memory::ClientMemory;
 
@@ -47,6 +49,8 @@ pub(crate) struct Process {
     pub(crate) node: Arc<LocalNode>,
     /// The memory budget that all clients share.
     memory: Arc<ClientMemory>,
+    /// Counts the clients of all front ends.
+    pub(crate) traffic: Arc<Traffic>,
     /// The logs besides log 1.
     pub(crate) logs: Arc<Logs>,
     /// Empty until the program registers its handler.

@@ -119,6 +119,7 @@ mod append;
 mod basins;
 mod chunks;
 mod claims;
+mod clients;
 mod consumed;
 mod consumers;
 mod describe;
@@ -159,6 +160,11 @@ pub use cairnlog_engine::streams::{
 pub use crate::events::now_ms;
 pub use crate::node::read::watch::StreamWatch;
 pub use crate::node::work::OwnedRecord;
+#[doc(hidden)]
+pub use crate::traffic::{
+    ClientAccount, ClientList, ClientReport, ConnectionMeter, Frontend, FrontendCounts,
+    LATENCY_BOUNDS, RequestCounts, RequestKind, StartedRequests, Traffic,
+};
 #[doc(inline)]
 pub use crate::transport::https_settings;
 pub use access::{AccessError, AccessPolicy, Caller};

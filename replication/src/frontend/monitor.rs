@@ -15,6 +15,7 @@ use crate::protocol::node_id::NodeId;
 use crate::server::Process;
 use crate::server::handle::Server;
 use crate::status::report::Status;
+use crate::traffic::Traffic;
 use crate::wire::usage::DiskUsage;
 
 /// Replaces each entry of the status field `streams.overruled`. The entries are warnings that
@@ -55,6 +56,13 @@ impl NodeMonitor {
     #[must_use]
     pub fn status(&self) -> Option<Status> {
         Some(self.process.upgrade()?.status())
+    }
+
+    /// What the front ends have counted. `None` if the server no longer exists.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn traffic(&self) -> Option<Arc<Traffic>> {
+        Some(Arc::clone(&self.process.upgrade()?.traffic))
     }
 
     /// The status of each other node, in the format of [`Status::to_json`], or the reason why it

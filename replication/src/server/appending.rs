@@ -17,6 +17,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Instant;
 
 use cairnlog_engine::streams::StreamAppend;
 use cairnlog_engine::{Config, OrderedAppender};
@@ -25,10 +26,12 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::group::Group;
 use super::memory::{Client, Holds, RequestBudget};
+use super::metering::is_error;
 use super::session::{NextFrame, receive};
 use crate::admission::{Append, Content};
 use crate::node::append::{SubmittedAppend, TimedResponse, no_response};
 use crate::node::{Log, failure};
+use crate::traffic::{RequestKind, StartedRequests};
 use crate::transport::{LaneReceiver, LaneSender, TransportError};
 use crate::wire::messages::{Request, Response};
 use crate::wire::request::{Failure, Outcome, Reason};
@@ -46,6 +49,8 @@ struct Received {
     /// `None` if the request is not an append.
     group: Option<Group>,
     budget: RequestBudget,
+    /// The length of the frame, unless that is already counted.
+    bytes: usize,
 }
 
 /// A response that has yet to be sent.
@@ -62,6 +67,8 @@ enum PendingResponse {
 struct QueuedResponse {
     pending: PendingResponse,
     _budget: RequestBudget,
+    /// The appends of a group, with its last response.
+    started: Option<StartedRequests>,
 }
 
 /// Serves a lane for appends, starting with its first request. `budget` is the memory reserved for
@@ -81,21 +88,31 @@ pub(super) async fn serve(
     let mut ending = log.site.ending.subscribe();
     let limits = &log.site.config.engine;
     let mut lane = Lane { log, appender: log.new_lane(), refusal: None };
+    let account = client.meter.account();
+    let start = |count, bytes| account.start(RequestKind::Append, count, bytes, Instant::now());
 
-    let mut next = Some(Received { group: Group::of(request, limits), budget });
-    while let Some(Received { group, mut budget }) = next.take() {
-        let responses = match group {
+    let mut next = Some(Received { group: Group::of(request, limits), budget, bytes: 0 });
+    while let Some(Received { group, mut budget, mut bytes }) = next.take() {
+        let (started, responses) = match group {
             Some(mut group) => {
                 budget.shrink_to_records(group.record_count());
-                next = extend_group(&mut group, &mut budget, client, limits, &mut receiver)?;
+                next = extend_group(
+                    &mut group,
+                    &mut budget,
+                    &mut bytes,
+                    client,
+                    limits,
+                    &mut receiver,
+                )?;
+                let started = start(group.record_counts.len(), bytes);
                 let responses = lane.submit(group).await;
                 budget.shrink_to_responses();
-                responses
+                (started, responses)
             }
             None => {
                 let text = "protocol error: the client sent a request other than an append on a \
                             QUIC stream for appends";
-                vec![lane.refuse(failure(Outcome::Final, Reason::Invalid, text))]
+                (start(1, bytes), vec![lane.refuse(failure(Outcome::Final, Reason::Invalid, text))])
             }
         };
 
@@ -105,7 +122,8 @@ pub(super) async fn serve(
             let is_last = index + 1 == count;
             let _budget =
                 if is_last { std::mem::take(&mut budget) } else { RequestBudget::default() };
-            if queue.send(QueuedResponse { pending, _budget }).await.is_err() {
+            let started = is_last.then_some(started);
+            if queue.send(QueuedResponse { pending, _budget, started }).await.is_err() {
                 // The client has disconnected.
                 return Ok(());
             }
@@ -122,8 +140,9 @@ pub(super) async fn serve(
                 NextFrame::OutOfMemory(out_of_memory) => {
                     let pending = PendingResponse::Refused(out_of_memory);
                     let _budget = RequestBudget::default();
+                    let started = Some(start(1, 0));
                     // This fails only if the client has disconnected.
-                    let _ = queue.send(QueuedResponse { pending, _budget }).await;
+                    let _ = queue.send(QueuedResponse { pending, _budget, started }).await;
                 }
             }
         }
@@ -145,7 +164,7 @@ fn decode(
     limits: &Config,
 ) -> Result<Received, TransportError> {
     let request = Request::decode_subsequent(frame).map_err(TransportError::Frame)?;
-    Ok(Received { group: Group::of(request, limits), budget })
+    Ok(Received { group: Group::of(request, limits), budget, bytes: frame.len() })
 }
 
 /// Adds the appends that have already arrived to a group, as long as they fit and memory is
@@ -153,6 +172,7 @@ fn decode(
 fn extend_group(
     group: &mut Group,
     group_budget: &mut RequestBudget,
+    group_bytes: &mut usize,
     client: &Client,
     limits: &Config,
     receiver: &mut LaneReceiver,
@@ -163,9 +183,10 @@ fn extend_group(
         let received = decode(&frame, budget, limits)?;
         let Some(append) = received.group else { return Ok(Some(received)) };
         if let Some(left_over) = group.join(append, limits) {
-            return Ok(Some(Received { group: Some(left_over), budget: received.budget }));
+            return Ok(Some(Received { group: Some(left_over), ..received }));
         }
         group_budget.join(received.budget);
+        *group_bytes += received.bytes;
     }
     Ok(None)
 }
@@ -255,6 +276,9 @@ async fn send_responses(
     mut queue: Receiver<QueuedResponse>,
 ) -> Result<(), TransportError> {
     let mut frames = Vec::new();
+    // These two cover the responses to the current group.
+    let mut errors = 0;
+    let mut bytes = 0;
     loop {
         let queued = match queue.try_recv() {
             Ok(queued) => Some(queued),
@@ -263,7 +287,7 @@ async fn send_responses(
                 queue.recv().await
             }
         };
-        let Some(QueuedResponse { pending, _budget }) = queued else {
+        let Some(QueuedResponse { pending, _budget, started }) = queued else {
             return sender.finish().await;
         };
 
@@ -292,7 +316,17 @@ async fn send_responses(
             }
         };
 
-        frames.extend(responses.iter().map(Response::encode));
+        for response in &responses {
+            let frame = response.encode();
+            errors += usize::from(is_error(response));
+            bytes += frame.len();
+            frames.push(frame);
+        }
+        if let Some(started) = started {
+            client.meter.account().finish(started, errors, bytes);
+            errors = 0;
+            bytes = 0;
+        }
         if frames.len() >= RESPONSES_PER_WRITE {
             flush(&client, &mut sender, &mut frames).await?;
         }

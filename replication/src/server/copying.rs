@@ -9,9 +9,10 @@ use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_LOGS, LEVEL_PRODU
 use cairnlog_engine::streams::ReplicaStreams;
 
 use super::memory::Client;
-use super::session::send_last_response;
+use super::session::respond;
 use crate::backup::serve_copy_request;
 use crate::node::{Log, failure};
+use crate::traffic::StartedRequests;
 use crate::transport::{LaneSender, TransportError};
 use crate::wire::envelopes::RecordForm;
 use crate::wire::messages::Response;
@@ -35,6 +36,7 @@ pub(super) async fn serve(
     client: &Arc<Client>,
     part: CopyPart,
     level_max: u8,
+    started: StartedRequests,
     sender: &mut LaneSender,
 ) -> Result<(), TransportError> {
     let level = ReplicaStreams::format_level(log.replica());
@@ -53,7 +55,7 @@ pub(super) async fn serve(
              program"
         );
         let refusal = Response::Failed(failure(Outcome::Final, Reason::Invalid, text));
-        return send_last_response(sender, &refusal).await;
+        return respond(client, started, sender, &refusal).await;
     }
 
     let budget = client.long_response_budget(RESPONSE_BYTES).await;
@@ -66,5 +68,5 @@ pub(super) async fn serve(
             }
             Err(failure) => Response::Failed(failure),
         };
-    client.transfer_or_evict(budget.holds, send_last_response(sender, &response)).await
+    client.transfer_or_evict(budget.holds, respond(client, started, sender, &response)).await
 }

@@ -27,6 +27,7 @@ use crate::node::opening::{
 };
 use crate::node::{Host, LocalNode};
 use crate::status::report::{Status, VERSION};
+use crate::traffic::Traffic;
 use crate::transport::{Endpoint, TransportError};
 
 /// Maximum number of lanes (QUIC streams with requests) that are served at once, for all clients
@@ -98,7 +99,9 @@ impl Server {
         let logs = Arc::new(Logs::for_first_node(&node));
         let memory = Arc::new(ClientMemory::new(&node.site.config, logs.known.clone()));
         let administration = Arc::default();
-        let process = Arc::new(Process { node: Arc::new(node), memory, logs, administration });
+        let traffic = Arc::new(Traffic::new());
+        let process =
+            Arc::new(Process { node: Arc::new(node), memory, traffic, logs, administration });
 
         let (sender, failed) = mpsc::channel(1);
         let node = Arc::clone(&process.node);

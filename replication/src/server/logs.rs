@@ -138,6 +138,7 @@ impl Process {
         Arc::new(Process {
             node: self.node_of(log),
             memory: Arc::clone(&self.memory),
+            traffic: Arc::clone(&self.traffic),
             logs: Arc::clone(&self.logs),
             administration: Arc::clone(&self.administration),
         })

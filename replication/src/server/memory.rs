@@ -48,6 +48,7 @@ use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
 use crate::node::CommittedLogs;
 use crate::node::config::ServerConfig;
+use crate::traffic::ConnectionMeter;
 use crate::transport::{CLIENT_WINDOW_BYTES_MIN, ClientConnection, LOG_MAX, TransportError};
 use crate::wire::request::RECORDS_MAX;
 
@@ -247,6 +248,7 @@ impl ClientMemory {
     pub(super) fn admit(
         self: &Arc<ClientMemory>,
         connection: ClientConnection,
+        meter: ConnectionMeter,
         event_sink: &Arc<EventSink>,
     ) -> Option<Arc<Client>> {
         let reservation = self.reserve_connection()?;
@@ -255,6 +257,7 @@ impl ClientMemory {
             memory: Arc::clone(self),
             log: connection.log(),
             connection,
+            meter,
             event_sink: Arc::clone(event_sink),
             requests: Share::new(RESERVED_BYTES),
             responses: Share::new(RESERVED_BYTES),
@@ -298,6 +301,7 @@ pub(super) struct Client {
     /// The log that the client uses.
     log: u32,
     pub(super) connection: ClientConnection,
+    pub(super) meter: ConnectionMeter,
     event_sink: Arc<EventSink>,
     requests: Share,
     responses: Share,

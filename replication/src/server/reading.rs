@@ -347,6 +347,7 @@ async fn send_frame(
     let mut rest = Bytes::from(frame);
     while !rest.is_empty() {
         let part = rest.split_to(rest.len().min(PART_BYTES));
+        client.meter.account().add_sent(part.len());
         client.transfer_or_evict(budget.holds, sender.send_part(part)).await?;
     }
     Ok(())

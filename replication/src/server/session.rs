@@ -7,7 +7,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairnlog_engine::Epoch;
 use cairnlog_engine::internals::ConsumerFilter;
@@ -16,13 +16,14 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use super::memory::{Client, Holds, PART_BYTES, RequestBudget};
-use super::{Process, appending, copying, reading};
+use super::{Process, appending, copying, metering, reading};
 use crate::events::{Event, EventKind};
 use crate::node::error::RequestError;
 use crate::node::peers::dial::lifetime;
 use crate::node::requests::json;
 use crate::node::{Log, failure};
 use crate::protocol::lineages::Lineages;
+use crate::traffic::{RequestKind, StartedRequests};
 use crate::transport::{
     Accepted, ClientConnection, Lane, LaneReceiver, LaneSender, TransportError,
 };
@@ -66,7 +67,8 @@ async fn serve(process: Arc<Process>, connection: ClientConnection) {
     let address = connection.remote_addr().to_string();
     let emit = |kind| site.event_sink.emit(Event::new(kind).text("address", address.clone()));
 
-    let Some(client) = process.memory.admit(connection.clone(), &site.event_sink) else {
+    let meter = process.meter_for(connection.remote_addr());
+    let Some(client) = process.memory.admit(connection.clone(), meter, &site.event_sink) else {
         emit(EventKind::ClientRefused);
         connection.close("too many clients: try again later");
         return;
@@ -103,11 +105,7 @@ async fn serve_lanes(process: &Arc<Process>, client: &Arc<Client>, connection: &
             wait = Duration::ZERO;
             let (mut sender, _) = lane.split();
             // Ignore errors: the client may have disconnected.
-            let _ = timeout(
-                LANE_MEMORY_TIMEOUT,
-                send_last_response(&mut sender, &Response::Failed(busy())),
-            )
-            .await;
+            let _ = timeout(LANE_MEMORY_TIMEOUT, refuse_unread(client, &mut sender, busy())).await;
             continue;
         };
         wait = LANE_MEMORY_TIMEOUT;
@@ -202,16 +200,19 @@ async fn serve_lane(
     let (frame, budget) = match receive(client, &mut receiver).await? {
         NextFrame::Frame { frame, budget } => (frame, budget),
         NextFrame::Finished => return Ok(()),
-        NextFrame::OutOfMemory(busy) => {
-            return send_last_response(&mut sender, &Response::Failed(busy)).await;
-        }
+        NextFrame::OutOfMemory(busy) => return refuse_unread(client, &mut sender, busy).await,
     };
     let request = Request::decode(&frame).map_err(TransportError::Frame)?;
+    let log = process.node.log();
+    let kind = metering::kind_of(&request);
+    // `appending` counts its requests in groups.
+    let count = usize::from(kind != RequestKind::Append || log.is_none());
+    let started = client.meter.account().start(kind, count, frame.len(), Instant::now());
     drop(frame);
 
-    let Some(log) = process.node.log() else {
+    let Some(log) = log else {
         return match response_without_log(process, request) {
-            Some(response) => send_last_response(&mut sender, &response).await,
+            Some(response) => respond(client, started, &mut sender, &response).await,
             None => sender.finish().await,
         };
     };
@@ -239,10 +240,11 @@ async fn serve_lane(
             }
         }
         Request::Copy(part) | Request::WholeCopy(part) => {
-            return copying::serve(log, client, part, copying::level_for(form), &mut sender).await;
+            let level_max = copying::level_for(form);
+            return copying::serve(log, client, part, level_max, started, &mut sender).await;
         }
         Request::CopyUpTo { level_max, part } => {
-            return copying::serve(log, client, part, level_max, &mut sender).await;
+            return copying::serve(log, client, part, level_max, started, &mut sender).await;
         }
         Request::WatchLeader => return watch_leader(log, &mut sender).await,
         Request::NextSequence { producer_id, ack } => {
@@ -254,7 +256,7 @@ async fn serve_lane(
         Request::ChangeMember(change) => process.change_member(log, change).await,
         Request::Promote { dry_run } => log.promote(dry_run).await,
     };
-    send_last_response(&mut sender, &response).await
+    respond(client, started, &mut sender, &response).await
 }
 
 /// The response of a node that has no open log, such as a witness or a node that is still joining.
@@ -477,11 +479,25 @@ pub(super) async fn send_response(
     sender.send(response.encode()).await
 }
 
-/// Sends the last response, and finishes the lane.
-pub(super) async fn send_last_response(
+/// Counts and sends the last response to a request, and finishes the lane.
+pub(super) async fn respond(
+    client: &Client,
+    started: StartedRequests,
     sender: &mut LaneSender,
     response: &Response,
 ) -> Result<(), TransportError> {
-    send_response(sender, response).await?;
+    let frame = response.encode();
+    client.meter.account().finish(started, usize::from(metering::is_error(response)), frame.len());
+    sender.send(frame).await?;
     sender.finish().await
+}
+
+/// Refuses a lane whose request has not been read.
+async fn refuse_unread(
+    client: &Client,
+    sender: &mut LaneSender,
+    failure: Failure,
+) -> Result<(), TransportError> {
+    let started = client.meter.account().start(RequestKind::Other, 1, 0, Instant::now());
+    respond(client, started, sender, &Response::Failed(failure)).await
 }

@@ -155,6 +155,12 @@ impl JsonBody {
         *self.request
     }
 
+    /// The request, if this version supports it.
+    #[cfg(feature = "server")]
+    pub(crate) fn request(&self) -> Option<&JsonRequest> {
+        (*self.request).as_ref().ok()
+    }
+
     pub(crate) fn into_text(self) -> String {
         self.text
     }

@@ -185,6 +185,13 @@ impl Peers {
         state.open_connections().filter_map(PeerConnection::certificate).collect()
     }
 
+    /// Whether a connected peer sends from this canonical address.
+    pub(crate) fn is_connected_from(&self, address: SocketAddr) -> bool {
+        let state = self.state.lock();
+        let mut addresses = state.open_connections().map(PeerConnection::address);
+        addresses.any(|peer| SocketAddr::new(peer.ip().to_canonical(), peer.port()) == address)
+    }
+
     pub(super) fn is_connected(&self, peer: NodeId) -> bool {
         self.state.lock().connections.get(&peer).is_some_and(|peer| peer.connection.is_open())
     }

@@ -1,0 +1,185 @@
+//! Counts what the clients of a server do, in all protocols: for each front end (`counters`), and
+//! for each client (`account`). A *client* is one combination of front end, token, client id and IP
+//! address, so its short-lived connections add up.
+//!
+//! Invariants
+//!  TRAFFIC-1. A connection takes the lock of the table only when its client changes. Test:
+//!      `a_known_client_needs_no_lock_of_the_table`.
+//!  TRAFFIC-2. A flood of new clients displaces neither connected clients nor noisier ones. Test:
+//!      `a_flood_of_clients_leaves_the_connected_and_the_noisy`.
+//!
+//! Bounds: less than 1 KiB for each client. A sweep leaves the connected clients, which the front
+//! ends limit, and [`DEPARTED_MAX`] others. The next sweep comes when the table has doubled.
+
+mod account;
+mod counters;
+mod report;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+
+pub use self::account::{ClientAccount, StartedRequests};
+use self::counters::Counters;
+pub use self::counters::{Frontend, FrontendCounts, LATENCY_BOUNDS, RequestCounts, RequestKind};
+pub use self::report::{ClientList, ClientReport};
+
+/// How many clients without a connection survive a sweep.
+const DEPARTED_MAX: usize = 1000;
+/// A client without a connection is forgotten after this time.
+const DEPARTED_MS_MAX: u64 = 600_000;
+/// Longer names of tokens and clients are cut off.
+const NAME_BYTES_MAX: usize = 128;
+
+/// The traffic of one server.
+#[derive(Debug)]
+pub struct Traffic {
+    /// For each front end, the account of the connections that belong to no client.
+    unlisted: [Arc<ClientAccount>; Frontend::ALL.len()],
+    table: Mutex<Table>,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    accounts: HashMap<Arc<Identity>, Arc<ClientAccount>>,
+    /// The number of accounts after the last sweep.
+    swept_len: usize,
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Identity {
+    frontend: Frontend,
+    token: Option<String>,
+    client_id: String,
+    address: IpAddr,
+}
+
+impl Traffic {
+    pub(crate) fn new() -> Traffic {
+        let unlisted = Frontend::ALL.map(|_| ClientAccount::new(Arc::new(Counters::default())));
+        Traffic { unlisted, table: Mutex::default() }
+    }
+
+    /// The counts of a front end since the start of the server.
+    #[must_use]
+    pub fn counts(&self, frontend: Frontend) -> FrontendCounts {
+        self.unlisted[frontend as usize].counters.read()
+    }
+
+    /// The `max` noisiest clients of this node.
+    pub(crate) fn clients(&self, node_id: u64, max: usize) -> ClientList {
+        let now = Instant::now();
+        let accounts = self.table.lock().accounts.clone();
+        let mut list = ClientList::default();
+        for (identity, account) in accounts {
+            let report = account.report(&identity, now);
+            if report.connections > 0 || report.idle_ms < DEPARTED_MS_MAX {
+                list.clients.push(ClientReport { node_id, ..report });
+            }
+        }
+        list.keep_noisiest(max);
+        list
+    }
+
+    fn account_of(&self, identity: &Arc<Identity>) -> Arc<ClientAccount> {
+        let mut table = self.table.lock();
+        if table.accounts.len() >= 2 * table.swept_len.max(DEPARTED_MAX) {
+            table.sweep(Instant::now());
+        }
+        let counters = &self.unlisted[identity.frontend as usize].counters;
+        let entry = table.accounts.entry(Arc::clone(identity));
+        Arc::clone(entry.or_insert_with(|| ClientAccount::new(Arc::clone(counters))))
+    }
+}
+
+impl Table {
+    /// Forgets old and quiet clients that have neither a connection nor a request (TRAFFIC-2).
+    fn sweep(&mut self, now: Instant) {
+        let mut departed = Vec::new();
+        self.accounts.retain(|identity, account| {
+            if Arc::strong_count(account) > 1 {
+                return true;
+            }
+            let report = account.report(identity, now);
+            let is_recent = report.idle_ms < DEPARTED_MS_MAX;
+            if is_recent {
+                departed.push((report, Arc::clone(identity)));
+            }
+            is_recent
+        });
+        departed.sort_unstable_by(|(first, _), (second, _)| first.noisier_first(second));
+        for (_, identity) in departed.iter().skip(DEPARTED_MAX) {
+            self.accounts.remove(identity);
+        }
+        self.swept_len = self.accounts.len();
+    }
+}
+
+/// Counts one connection until it is dropped, for the client of its latest request.
+#[derive(Debug)]
+pub struct ConnectionMeter {
+    traffic: Arc<Traffic>,
+    address: IpAddr,
+    identity: Option<Arc<Identity>>,
+    account: Arc<ClientAccount>,
+}
+
+impl ConnectionMeter {
+    /// Counts a connection from `address`. It is only in the metrics until it is identified.
+    #[must_use]
+    pub fn new(traffic: Arc<Traffic>, frontend: Frontend, address: IpAddr) -> ConnectionMeter {
+        let account = Arc::clone(&traffic.unlisted[frontend as usize]);
+        account.connect();
+        ConnectionMeter { traffic, address: address.to_canonical(), identity: None, account }
+    }
+
+    /// The account of the connection's present client.
+    #[must_use]
+    pub fn account(&self) -> &Arc<ClientAccount> {
+        &self.account
+    }
+
+    /// Sets the client of the connection. `token` is the name of a token.
+    pub(crate) fn set_client(&mut self, frontend: Frontend, token: Option<&str>, client_id: &str) {
+        let token = token.map(shorten);
+        let client_id = shorten(client_id);
+        let is_unchanged = self.identity.as_ref().is_some_and(|known| {
+            known.frontend == frontend
+                && known.token.as_deref() == token
+                && known.client_id == client_id
+        });
+        if is_unchanged {
+            return;
+        }
+
+        let identity = Arc::new(Identity {
+            frontend,
+            token: token.map(str::to_owned),
+            client_id: client_id.to_owned(),
+            address: self.address,
+        });
+        self.account.disconnect();
+        self.account = self.traffic.account_of(&identity);
+        self.account.connect();
+        self.identity = Some(identity);
+    }
+}
+
+impl Drop for ConnectionMeter {
+    fn drop(&mut self) {
+        self.account.disconnect();
+    }
+}
+
+fn shorten(name: &str) -> &str {
+    let mut length = name.len().min(NAME_BYTES_MAX);
+    while !name.is_char_boundary(length) {
+        length -= 1;
+    }
+    &name[..length]
+}
