@@ -12,6 +12,7 @@
 //! | `connections` | accepts and limits connections |
 //! | `page` | serves the web UI |
 //! | `monitoring` | reports probes, status and metrics |
+//! | `metering` | counts clients and their requests |
 //! | `s2`, `durable` | the S2 API at `/v1/streams`, and Durable Streams at `/v1/stream/` |
 //! | `cors` | decides which web pages may see a response |
 //! | `access` | authorizes a request |
@@ -28,6 +29,7 @@ mod cors;
 mod durable;
 pub mod health;
 mod issued;
+mod metering;
 mod monitoring;
 mod page;
 mod s2;

@@ -7,6 +7,7 @@
 //! Probes require no token. They reveal the names of streams only to a client that may read all
 //! streams.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -19,8 +20,8 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use axum::routing::{MethodFilter, MethodRouter, on};
 use cairnlog_replication::frontend::{
-    AccessPolicy, Caller, ConsumerFilter, NodeStreams, Permissions, Resources, TokenFileError,
-    https_settings,
+    AccessPolicy, Caller, ConsumerFilter, Frontend, NodeStreams, Permissions, Resources,
+    TokenFileError, https_settings,
 };
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
@@ -40,6 +41,7 @@ use super::common::{Context, HttpError, Reply};
 use super::connections::{Connections, Handler, Limits};
 use super::durable::{self, ProducerRequest};
 use super::issued::IssuedSecret;
+use super::metering::Meter;
 use super::monitoring::probes::{self, Report};
 use super::monitoring::{Monitor, NodeSnapshot};
 use super::wire::codec::COMPRESSED_BYTES_MIN;
@@ -75,6 +77,13 @@ pub struct Site {
 struct RouteState {
     site: Arc<Site>,
     caller: Caller,
+    meter: Arc<Meter>,
+}
+
+/// The result of authorizing a request.
+struct Granted {
+    permissions: Permissions,
+    has_token_in_url: bool,
 }
 
 /// The APIs whose requests require authorization.
@@ -95,6 +104,14 @@ impl Api {
             Some(Api::WebUi)
         } else {
             None
+        }
+    }
+
+    fn frontend(self) -> Frontend {
+        match self {
+            Api::DurableStreams => Frontend::Durable,
+            Api::S2 => Frontend::S2,
+            Api::WebUi => Frontend::Http,
         }
     }
 
@@ -206,7 +223,12 @@ impl Site {
     }
 
     /// Responds to any request that is not a probe.
-    async fn route(&self, caller: Caller, request: Request<Body>) -> Response<Body> {
+    async fn route(
+        &self,
+        caller: Caller,
+        meter: &Meter,
+        mut request: Request<Body>,
+    ) -> Response<Body> {
         if let Err(http_error) = check_host_header(&request) {
             return http_error.into_response();
         }
@@ -222,8 +244,19 @@ impl Site {
         let mut response = if request.method() == Method::OPTIONS && api != Api::WebUi {
             cors::preflight(request.headers())
         } else {
-            let reply = self.call_api(api, caller, request).await;
-            reply.unwrap_or_else(|http_error| api.error_response(http_error))
+            let granted = self.authorize_request(caller, &mut request).await;
+            let permissions = granted.as_ref().ok().map(|granted| &granted.permissions);
+            let metered =
+                meter.start(self.streams.get(), api.frontend(), permissions, &mut request);
+            let reply = match granted {
+                Ok(granted) => self.call_api(api, caller, granted, request).await,
+                Err(http_error) => Err(http_error),
+            };
+            let mut response = reply.unwrap_or_else(|http_error| api.error_response(http_error));
+            if let Some(metered) = metered {
+                metered.finish(&mut response);
+            }
+            response
         };
 
         if let Some(producer) = producer {
@@ -249,14 +282,31 @@ impl Site {
         self.streams.get().ok_or_else(not_open)
     }
 
-    /// Authorizes a request, and hands it to its API.
-    async fn call_api(&self, api: Api, caller: Caller, mut request: Request<Body>) -> Reply {
+    async fn authorize_request(
+        &self,
+        caller: Caller,
+        request: &mut Request<Body>,
+    ) -> Result<Granted, HttpError> {
         let policy = &self.config.access;
-        let issued = if policy.requires_token() { IssuedSecret::take(&mut request)? } else { None };
+        let issued = if policy.requires_token() { IssuedSecret::take(request)? } else { None };
         let permissions = match &issued {
             Some(issued) => Box::pin(issued.authorize(self.streams()?, policy, caller)).await?,
             None => authorize(policy, caller, request.uri(), request.headers())?,
         };
+        let has_token_in_url = issued.is_some_and(|issued| issued.is_from_url);
+        Ok(Granted { permissions, has_token_in_url })
+    }
+
+    /// Hands a request to its API.
+    async fn call_api(
+        &self,
+        api: Api,
+        caller: Caller,
+        granted: Granted,
+        request: Request<Body>,
+    ) -> Reply {
+        let Granted { permissions, has_token_in_url } = granted;
+        let policy = &self.config.access;
         let streams = self.streams()?;
         let resources = &self.config.resources;
         let context =
@@ -269,7 +319,7 @@ impl Site {
             Api::S2 => {
                 let mut response = s2::respond(&context, request).await?;
                 // Without an `Authorization` header, a shared cache could keep the records.
-                if issued.is_some_and(|issued| issued.is_from_url) {
+                if has_token_in_url {
                     let never = HeaderValue::from_static("no-store, no-transform");
                     response.headers_mut().insert(CACHE_CONTROL, never);
                 }
@@ -284,18 +334,23 @@ impl Site {
 }
 
 impl Handler for Site {
+    fn meter(&self, peer: IpAddr) -> Meter {
+        Meter::new(peer, self.streams.get())
+    }
+
     async fn respond(
         self: Arc<Self>,
         caller: Caller,
+        meter: Arc<Meter>,
         mut request: Request<Body>,
     ) -> Response<Body> {
         // Appends are frequent and their responses are short, so they skip the router and its
         // compression.
         if request.method() == Method::POST && request.uri().path().starts_with("/v1/") {
-            return self.route(caller, request).await;
+            return self.route(caller, &meter, request).await;
         }
 
-        request.extensions_mut().insert(RouteState { site: Arc::clone(&self), caller });
+        request.extensions_mut().insert(RouteState { site: Arc::clone(&self), caller, meter });
         // The router's error type is `Infallible`.
         let Ok(response) = Box::pin(self.router.call(request)).await;
         response
@@ -323,7 +378,7 @@ fn router() -> Router {
         .route("/status", probe_route(probes::status))
         .route("/metrics", probe_route(probes::metrics))
         .fallback(async |Extension(state): Extension<RouteState>, request: Request<Body>| {
-            state.site.route(state.caller, request).await
+            state.site.route(state.caller, &state.meter, request).await
         })
         .layer(compression)
 }

@@ -25,6 +25,7 @@ use tokio_rustls::TlsAcceptor;
 use super::activity::Activity;
 use super::exchange::exchange;
 use super::{Handler, Limits};
+use crate::metering::Meter;
 
 const HEAD_BYTES_MAX: u16 = 16 << 10;
 /// Limits the unsent bytes that the kernel buffers. Writes then complete in small steps, so a slow
@@ -60,6 +61,7 @@ enum Protocol {
 pub(super) struct Connection<H> {
     pub(super) handler: Arc<H>,
     pub(super) peer: IpAddr,
+    pub(super) meter: Arc<Meter>,
     pub(super) activity: Arc<Activity>,
     pub(super) limits: Limits,
     /// The runtime that serves this connection. The reference count of the `Arc` measures the load
@@ -115,11 +117,17 @@ impl<H: Handler> Connection<H> {
     ) {
         // `_runtime` is bound so that this connection counts towards the runtime's load until the
         // function returns.
-        let Connection { handler, activity, limits, runtime: _runtime, .. } = self;
+        let Connection { handler, meter, activity, limits, runtime: _runtime, .. } = self;
         let closing = activity.closing();
         let service = service_fn(move |request| {
-            exchange(Arc::clone(&handler), Arc::clone(&activity), caller, request)
-                .map(Ok::<_, Infallible>)
+            exchange(
+                Arc::clone(&handler),
+                Arc::clone(&activity),
+                caller,
+                Arc::clone(&meter),
+                request,
+            )
+            .map(Ok::<_, Infallible>)
         });
         let mut socket = TimeoutStream::new(socket);
         socket.set_write_timeout(Some(limits.stalled_write));

@@ -16,6 +16,7 @@ use super::drain::drain_on_drop;
 use crate::access::needs_content_length;
 use crate::common::request::Closing;
 use crate::common::response::{EVENT_STREAM, Resumable};
+use crate::metering::Meter;
 use crate::s2;
 
 /// A longer response is handed to the connection in frames of this length.
@@ -26,6 +27,7 @@ pub(super) async fn exchange<H: Handler>(
     handler: Arc<H>,
     activity: Arc<Activity>,
     caller: Caller,
+    meter: Arc<Meter>,
     mut request: Request<Incoming>,
 ) -> Response<Body> {
     let in_flight = activity.begin_request(request.method());
@@ -38,7 +40,7 @@ pub(super) async fn exchange<H: Handler>(
         request.extensions_mut().insert(Closing::new(in_flight.activity().closing()));
     }
 
-    let mut response = handler.respond(caller, request.map(drain_on_drop)).await;
+    let mut response = handler.respond(caller, meter, request.map(drain_on_drop)).await;
 
     // These responses never have a body, so they must not announce a length of 0.
     if matches!(response.status(), StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) {

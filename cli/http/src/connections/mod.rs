@@ -41,7 +41,7 @@ mod tests;
 use std::collections::VecDeque;
 use std::io;
 use std::iter::once;
-use std::net::{SocketAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -61,6 +61,7 @@ use self::connection::Connection;
 use self::limits::FIRST_HEAD_SWEEPS;
 pub(super) use self::limits::Limits;
 pub use self::limits::raise_open_files;
+use crate::metering::Meter;
 
 /// The delay after `accept` fails, for example because too many files are open.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -69,9 +70,13 @@ const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The application that responds to the requests of all connections.
 pub(super) trait Handler: Send + Sync + 'static {
+    /// Begins to count a new connection.
+    fn meter(&self, peer: IpAddr) -> Meter;
+
     fn respond(
         self: Arc<Self>,
         caller: Caller,
+        meter: Arc<Meter>,
         request: Request<Body>,
     ) -> impl Future<Output = Response<Body>> + Send;
 
@@ -124,6 +129,7 @@ impl Connections {
             let connection = Connection {
                 handler: Arc::clone(&handler),
                 peer: peer.ip(),
+                meter: Arc::new(handler.meter(peer.ip())),
                 activity: Arc::clone(&activity),
                 limits: self.limits,
                 runtime: Arc::clone(runtime),

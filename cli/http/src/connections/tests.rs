@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,6 +17,7 @@ use tokio_rustls::rustls::ServerConfig;
 
 use super::{Connections, Handler, Limits};
 use crate::common::response::{EVENT_STREAM, Resumable};
+use crate::metering::Meter;
 
 const HEAD: &[u8] = b"GET /x HTTP/1.1\r\nHost: x\r\n";
 const SHORT: Duration = Duration::from_secs(2);
@@ -34,7 +35,16 @@ const LONG_BYTES: usize = 48 << 20;
 struct Slow(Duration);
 
 impl Handler for Slow {
-    async fn respond(self: Arc<Self>, _: Caller, request: Request<Body>) -> Response<Body> {
+    fn meter(&self, peer: IpAddr) -> Meter {
+        Meter::new(peer, None)
+    }
+
+    async fn respond(
+        self: Arc<Self>,
+        _: Caller,
+        _: Arc<Meter>,
+        request: Request<Body>,
+    ) -> Response<Body> {
         sleep(self.0).await;
         match request.uri().path() {
             "/long" => Response::new(vec![b'x'; LONG_BYTES].into()),

@@ -7,11 +7,13 @@
 mod fields;
 #[cfg(test)]
 pub(super) mod tests;
+mod traffic;
 
 use std::fmt::Display;
 
 use cairnlog_replication::Role;
 use cairnlog_replication::events::{EventKind, Level};
+use cairnlog_replication::frontend::NodeMonitor;
 
 use self::fields::{
     CERTIFICATE_METRICS, CONSUMER_METRICS, FOLLOWER_METRICS, JOB_METRICS, LOG_METRICS, Metric,
@@ -50,6 +52,9 @@ pub(super) fn to_text(observed: &NodeSnapshot) -> String {
 
     for counts in &observed.counts {
         SampleWriter::of_log(&mut exposition, counts.log).add_counts(counts);
+    }
+    if let Some(counted) = observed.node.as_ref().and_then(NodeMonitor::traffic) {
+        traffic::add(&mut exposition, &counted);
     }
     exposition.into_text()
 }
