@@ -15,11 +15,12 @@ use std::fmt::Display;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes};
 use cairnlog_replication::frontend::{
-    AccessPolicy, Caller, IncomingRequest, MemoryBudget, Reservation,
+    AccessPolicy, Caller, ClientAccount, ConnectionMeter, IncomingRequest, MemoryBudget,
+    Reservation, StartedRequests,
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -59,7 +60,12 @@ const REVOKED: &str = "its token was revoked or has expired";
 const STALLED: &str = "it stalled inside a request, and held memory that other clients needed";
 
 /// A request in the queue of a connection, with its share of the window.
-type Queued = (PendingReply, OwnedSemaphorePermit);
+struct Queued {
+    reply: PendingReply,
+    share: OwnedSemaphorePermit,
+    account: Arc<ClientAccount>,
+    started: StartedRequests,
+}
 
 enum Frame {
     Whole(Bytes, FrameMemory),
@@ -72,13 +78,14 @@ pub(super) async fn serve(
     socket: impl AsyncRead + AsyncWrite,
     client: Client,
     caller: Caller,
+    meter: ConnectionMeter,
     groups: Arc<Groups>,
 ) {
     let broker = Arc::clone(&client.broker);
     let (input, mut output) = tokio::io::split(socket);
     let mut input = BufReader::new(input);
     let (must_close, closing) = watch::channel(false);
-    let session = Session::new(client, caller, groups, must_close);
+    let session = Session::new(client, caller, meter, groups, must_close);
     let (queue, replies) = mpsc::channel(REQUESTS_AHEAD_MAX);
 
     {
@@ -117,11 +124,18 @@ async fn read_requests(
         };
         let slot = queue.reserve().await.map_err(io::Error::other)?;
         check_token(&session.client)?;
+        let arrived = Instant::now();
+        let bytes = match &frame {
+            Frame::Whole(frame, _) => frame.len(),
+            Frame::TooLong(_) => FRAME_BYTES_MAX,
+        };
         let reply = match frame {
             Frame::Whole(frame, memory) => session.begin(frame, memory).await,
             Frame::TooLong(start) => session.refuse_too_long(start, FRAME_BYTES_MAX),
         };
-        slot.send((reply, share));
+        let account = Arc::clone(session.meter.account());
+        let started = account.start(session.kind, 1, bytes, arrived);
+        slot.send(Queued { reply, share, account, started });
     }
 }
 
@@ -239,9 +253,17 @@ async fn answer(
     mut replies: mpsc::Receiver<Queued>,
     output: &mut (impl AsyncWrite + Unpin),
 ) -> io::Result<()> {
-    while let Some((reply, _share)) = replies.recv().await {
-        let (frame, mut reserved) = match reply.await {
-            Reply::Frame(frame, reserved) => (frame, reserved),
+    while let Some(Queued { reply, share: _share, account, started }) = replies.recv().await {
+        let reply = reply.await;
+        match &reply {
+            Reply::Frame(frame, _) => {
+                account.finish(started, usize::from(frame.has_error), frame.bytes.len());
+            }
+            Reply::Nothing => account.finish(started, 0, 0),
+            Reply::Close => account.finish(started, 1, 0),
+        }
+        let (frame, mut reserved) = match reply {
+            Reply::Frame(frame, reserved) => (frame.bytes, reserved),
             Reply::Nothing => continue,
             Reply::Close => break,
         };

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_replication::frontend::{Caller, NodeMonitor, NodeStreams};
+use cairnlog_replication::frontend::{Caller, ConnectionMeter, Frontend, NodeMonitor, NodeStreams};
 use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
@@ -189,13 +189,16 @@ impl Running {
         };
         let groups = Arc::clone(&self.groups);
 
+        let Some(traffic) = self.broker.streams.traffic() else { return Ok(()) };
+        let meter = ConnectionMeter::new(traffic, Frontend::Kafka, peer);
+
         let mut first = [0];
         tokio::select! {
             peeked = timeout(HANDSHAKE_TIMEOUT, socket.peek(&mut first)) => drop(peeked??),
             () = self.broker.stopped() => return Ok(()),
         }
         if first != [TLS_HANDSHAKE] {
-            connection::serve(socket, client, Caller::plain(peer, own.ip()), groups).await;
+            connection::serve(socket, client, Caller::plain(peer, own.ip()), meter, groups).await;
             return Ok(());
         }
         let Some(tls) = (self.tls)() else {
@@ -205,8 +208,14 @@ impl Running {
         };
         let socket = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls).accept(socket)).await??;
         // Boxed, so that a plain connection holds no memory for TLS.
-        Box::pin(connection::serve(socket, client, Caller::encrypted(peer, own.ip()), groups))
-            .await;
+        Box::pin(connection::serve(
+            socket,
+            client,
+            Caller::encrypted(peer, own.ip()),
+            meter,
+            groups,
+        ))
+        .await;
         Ok(())
     }
 }

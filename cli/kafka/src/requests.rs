@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairnlog_replication::frontend::{Caller, Reservation};
+use cairnlog_replication::frontend::{Caller, ConnectionMeter, Frontend, RequestKind, Reservation};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
 use tokio::sync::{Mutex, watch};
@@ -19,8 +19,8 @@ use super::produce::{Submitted, Writers, init_producer_id};
 use super::refusal::Refusal;
 use super::wire::messages::{ApiVersionsResponse, ProduceRequest, ProduceResponse};
 use super::wire::{
-    ErrorCode, Request, RequestHeader, Response, decode_request, decode_request_within,
-    decode_start_of_produce, encode_response, supported_versions,
+    ErrorCode, Request, RequestHeader, Response, ResponseFrame, decode_request,
+    decode_request_within, decode_start_of_produce, encode_response, supported_versions,
 };
 use super::{acls, admin, metadata, offsets};
 
@@ -37,7 +37,7 @@ const PRODUCE_IDS_BYTES: usize = 64 << 10;
 /// What a connection does about a request.
 pub(super) enum Reply {
     /// Sends this frame, for which this memory is reserved.
-    Frame(Vec<u8>, Reservation),
+    Frame(ResponseFrame, Reservation),
     Nothing,
     /// Closes the connection, because no response can express the error.
     Close,
@@ -48,6 +48,9 @@ pub(super) type PendingReply = BoxFuture<'static, Reply>;
 /// The state of one connection's requests.
 pub(super) struct Session {
     pub(super) client: Client,
+    pub(super) meter: ConnectionMeter,
+    /// What the latest frame was.
+    pub(super) kind: RequestKind,
     groups: Arc<Groups>,
     login: Login,
     writers: Writers,
@@ -64,12 +67,15 @@ impl Session {
     pub(super) fn new(
         mut client: Client,
         caller: Caller,
+        meter: ConnectionMeter,
         groups: Arc<Groups>,
         must_close: watch::Sender<bool>,
     ) -> Session {
         let login = Login::begin(caller, &mut client);
         Session {
             client,
+            meter,
+            kind: RequestKind::Other,
             groups,
             login,
             writers: Writers::new(must_close),
@@ -80,9 +86,11 @@ impl Session {
 
     /// Begins to handle a frame. `memory` is reserved for it until its content is dropped.
     pub(super) async fn begin(&mut self, frame: Bytes, mut memory: FrameMemory) -> PendingReply {
+        self.kind = RequestKind::Other;
         if self.login.awaits_bare_credentials() {
             let response = self.login.authenticate(&mut self.client, &frame);
-            let empty_frame = Reply::Frame(vec![0; 4], Reservation::default());
+            let empty = ResponseFrame { bytes: vec![0; 4], has_error: false };
+            let empty_frame = Reply::Frame(empty, Reservation::default());
             let is_accepted = response.error_code == ErrorCode::NONE;
             return ready(if is_accepted { empty_frame } else { Reply::Close }).boxed();
         }
@@ -101,6 +109,7 @@ impl Session {
             }
         };
 
+        self.classify(&header, &request);
         let immediate = match request {
             Request::Produce(request) => {
                 release_unused(&mut memory, &request);
@@ -124,7 +133,9 @@ impl Session {
                 reply(&header, &self.login.handshake(header.version, &request.mechanism))
             }
             Request::SaslAuthenticate(request) => {
-                reply(&header, &self.login.authenticate(&mut self.client, &request.auth_bytes))
+                let response = self.login.authenticate(&mut self.client, &request.auth_bytes);
+                self.identify(&header);
+                reply(&header, &response)
             }
             request => {
                 let client = self.client.clone();
@@ -139,9 +150,34 @@ impl Session {
         ready(immediate).boxed()
     }
 
+    /// Notes the kind of a request, and its client.
+    fn classify(&mut self, header: &RequestHeader, request: &Request) {
+        match request {
+            Request::Produce(_) => self.kind = RequestKind::Append,
+            Request::Fetch(_) => self.kind = RequestKind::Read,
+            // Otherwise each client that logs in would also be listed without its token.
+            Request::ApiVersions(_)
+            | Request::UnsupportedApiVersions
+            | Request::SaslHandshake(_)
+            | Request::SaslAuthenticate(_)
+                if self.client.permissions.is_err() =>
+            {
+                return;
+            }
+            _ => {}
+        }
+        self.identify(header);
+    }
+
+    fn identify(&mut self, header: &RequestHeader) {
+        let permissions = self.client.permissions.as_ref().ok();
+        self.meter.identify(Frontend::Kafka, permissions, &header.client_id);
+    }
+
     /// Refuses a request that exceeds `bytes_max`, of which only the start was kept. A producer
     /// would send it again and again if its connection were closed.
-    pub(super) fn refuse_too_long(&self, start: Bytes, bytes_max: usize) -> PendingReply {
+    pub(super) fn refuse_too_long(&mut self, start: Bytes, bytes_max: usize) -> PendingReply {
+        self.kind = RequestKind::Append;
         let text = format!("a request exceeds the limit of {bytes_max} bytes");
         let peer = self.client.peer;
         self.client.broker.warn(format!("refused the Kafka client at {peer}: {text}"));

@@ -1,6 +1,7 @@
 //! Serves the commands and the web UI, with the code that serves Kafka's administrative requests.
 //! It also runs on a node without a listener for Kafka's clients.
 
+mod clients;
 mod request;
 pub mod topics;
 
@@ -14,6 +15,8 @@ use serde::Serialize;
 use serde_json::{Value, from_value};
 use tokio::runtime::Handle;
 
+pub use self::clients::ListClients;
+use self::clients::ListOwnClients;
 use self::request::Call;
 pub use self::request::{OperatorError, OperatorErrorKind, Request};
 use crate::broker::{Broker, Client};
@@ -105,6 +108,8 @@ impl Operator {
         request: Value,
     ) -> Result<String, OperatorError> {
         Ok(match name {
+            ListClients::NAME => encode(clients::list(self, client, from_value(request)?).await),
+            ListOwnClients::NAME => encode(clients::list_own(client, &from_value(request)?)),
             _ => {
                 let text = format!("the server does not know the request `{name}`: upgrade it");
                 return Err(OperatorError::new(OperatorErrorKind::Invalid, text));

@@ -176,10 +176,18 @@ fn decode_header(reader: &mut Reader) -> Result<(RequestHeader, &'static Api), D
     Ok((RequestHeader { api_key, version, correlation_id, client_id }, api))
 }
 
+/// An encoded response.
+pub(crate) struct ResponseFrame {
+    pub(crate) bytes: Vec<u8>,
+    /// Whether any part of it reports a failure.
+    pub(crate) has_error: bool,
+}
+
 /// Encodes the whole frame that answers the request with this header, with its length.
-pub(crate) fn encode_response(header: &RequestHeader, response: &impl Response) -> Vec<u8> {
+pub(crate) fn encode_response(header: &RequestHeader, response: &impl Response) -> ResponseFrame {
     let is_flexible = Api::find(header.api_key).is_some_and(|api| api.is_flexible(header.version));
-    let mut writer = Writer { bytes: vec![0; 4], version: header.version, is_flexible };
+    let mut writer =
+        Writer { bytes: vec![0; 4], version: header.version, is_flexible, has_error: false };
     header.correlation_id.encode(&mut writer);
     // A client reads this header before it knows which versions we have.
     if header.api_key != API_VERSIONS_KEY {
@@ -189,5 +197,5 @@ pub(crate) fn encode_response(header: &RequestHeader, response: &impl Response) 
     let mut frame = writer.bytes;
     let length = i32::try_from(frame.len() - 4).unwrap_or(i32::MAX);
     frame[..4].copy_from_slice(&length.to_be_bytes());
-    frame
+    ResponseFrame { bytes: frame, has_error: writer.has_error }
 }

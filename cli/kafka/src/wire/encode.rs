@@ -13,6 +13,7 @@ pub(crate) struct Writer {
     pub(super) version: i16,
     /// Whether lengths are varints, and structs end with tagged fields.
     pub(super) is_flexible: bool,
+    pub(super) has_error: bool,
 }
 
 impl Writer {
@@ -79,6 +80,11 @@ impl Encode for bool {
 
 impl Encode for ErrorCode {
     fn encode(&self, writer: &mut Writer) {
+        // The last two are steps of each rebalance.
+        writer.has_error |= !matches!(
+            *self,
+            ErrorCode::NONE | ErrorCode::MEMBER_ID_REQUIRED | ErrorCode::REBALANCE_IN_PROGRESS
+        );
         self.0.encode(writer);
     }
 }

@@ -70,7 +70,7 @@ where
     for mut sampler in samplers(key) {
         let (ours, theirs) = Ours::sample(&mut sampler);
         let version = sampler.version;
-        let mut bytes = Bytes::from(encode_response(&header(key as i16, version), &ours));
+        let mut bytes = Bytes::from(encode_response(&header(key as i16, version), &ours).bytes);
         assert_eq!(bytes.split_to(4)[..], u32::try_from(bytes.len()).unwrap().to_be_bytes());
         let header_version = key.response_header_version(version);
         let their_header = kafka::ResponseHeader::decode(&mut bytes, header_version).unwrap();
@@ -141,7 +141,7 @@ fn produce_below_version_3_can_be_refused() {
             decode_request(frame(0, version, &[0, 1, 0, 0, 0, 9, 0, 0, 0, 0])).unwrap();
         let expected = ProduceRequest { acks: 1, timeout_ms: 9, ..Default::default() };
         assert_eq!(request, Request::Produce(expected));
-        assert_eq!(encode_response(&header, &response).len(), length);
+        assert_eq!(encode_response(&header, &response).bytes.len(), length);
     }
 }
 
@@ -207,7 +207,7 @@ fn strings_are_repaired_and_cut() {
 
     let mechanisms = vec!["é".repeat(20_000)];
     let bytes =
-        encode_response(&header, &SaslHandshakeResponse { mechanisms, ..Default::default() });
+        encode_response(&header, &SaslHandshakeResponse { mechanisms, ..Default::default() }).bytes;
     let decoded = theirs::SaslHandshakeResponse::decode(&mut &bytes[8..], 1).unwrap();
     assert_eq!(decoded.mechanisms[0].as_str(), "é".repeat(16_383));
 }
