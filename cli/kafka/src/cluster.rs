@@ -53,6 +53,8 @@ struct Peer {
     addresses: Vec<Address>,
     /// Whether it has responded to the last request for its status.
     is_up: bool,
+    /// Whether it led log 1 in its last status.
+    leads: bool,
 }
 
 /// The cluster at one moment, for the clients of one listener.
@@ -94,13 +96,14 @@ impl Cluster {
                 peers.entry(node.get()).and_modify(|peer| peer.is_up = false);
                 continue;
             };
+            let leads = status["role"] == "leader";
             let status = ParsedStatus::from(status);
             let addresses: Vec<Address> =
                 status.advertised.kafka.iter().filter_map(|text| Address::parse(text)).collect();
             if addresses.is_empty() && !status.is_witness() {
                 without_listener.push(node.get());
             }
-            peers.insert(node.get(), Peer { addresses, is_up: true });
+            peers.insert(node.get(), Peer { addresses, is_up: true, leads });
         }
         without_listener
     }
@@ -146,11 +149,17 @@ impl Cluster {
         let mut since = self.leaderless_since.subscribe();
         loop {
             let found = since.wait_for(Option::is_some).await.ok().and_then(|since| *since);
-            if found.is_some_and(|since| since.elapsed() >= ELECTION_WAIT) && self.is_leaderless() {
+            let is_overdue = found.is_some_and(|since| since.elapsed() >= ELECTION_WAIT);
+            if is_overdue && !self.reaches_leader() && self.is_leaderless() {
                 return;
             }
             sleep(ELECTION_POLL_INTERVAL).await;
         }
+    }
+
+    /// A follower that is not ready, as with a full disk, can still pass requests on.
+    fn reaches_leader(&self) -> bool {
+        self.peers.lock().values().any(|peer| peer.is_up && peer.leads)
     }
 
     fn is_leaderless(&self) -> bool {

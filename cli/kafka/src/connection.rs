@@ -50,6 +50,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time for the requests that have arrived when no more are read. An append takes at most 12 s.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time for a response on a node that is cut off.
+const STRANDED_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a closing connection discards input. Unread input would make the kernel discard the
 /// last answers.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -247,6 +249,20 @@ async fn read_start(input: &mut (impl AsyncRead + Unpin), length: usize) -> io::
     Ok(start.into())
 }
 
+/// A node that is cut off lets no request wait for a leader. The client then asks for the brokers
+/// again, and is sent to another one.
+async fn close_if_stranded(broker: &Broker, reply: PendingReply) -> Reply {
+    let stranded = async {
+        broker.cluster.stranded().await;
+        sleep(STRANDED_TIMEOUT).await;
+    };
+    tokio::select! {
+        biased;
+        reply = reply => reply,
+        () = stranded => Reply::Close,
+    }
+}
+
 /// Sends the replies in the order of their requests.
 async fn answer(
     broker: &Broker,
@@ -254,7 +270,7 @@ async fn answer(
     output: &mut (impl AsyncWrite + Unpin),
 ) -> io::Result<()> {
     while let Some(Queued { reply, share: _share, account, started }) = replies.recv().await {
-        let reply = reply.await;
+        let reply = close_if_stranded(broker, reply).await;
         match &reply {
             Reply::Frame(frame, _) => {
                 account.finish(started, usize::from(frame.has_error), frame.bytes.len());

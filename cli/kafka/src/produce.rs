@@ -6,14 +6,18 @@
 //! Invariants
 //!  PRODUCE-1. After an error that the client retries, the connection stores no later batch of that
 //!      partition, and is closed. Otherwise that batch would overtake the retry. Test:
-//!      `nothing_overtakes_a_retry` in tests/kafka.
+//!      `nothing_overtakes_a_retry` in tests/kafka. After a storage error, the connection stays open
+//!      if the partition's next batches are the refused ones, because some clients end when they
+//!      lose their only broker. Test: `a_producer_waits_for_a_full_disk` there.
 //!
 //! Bounds: a request unpacks to [`REQUEST_BYTES_MAX`].
 
 use std::borrow::Cow;
 use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
-use std::time::Duration;
+use std::ops::Range;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use cairnlog_replication::frontend::{
@@ -23,7 +27,7 @@ use cairnlog_replication::{
     Ack, NewRecord, ProducerBatch, StreamAppend, StreamInfo, TimestampMode,
 };
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::broker::{Broker, Client, random_number};
 use super::metadata::NO_TRANSACTIONS;
@@ -45,6 +49,15 @@ const CODEC_BYTES_MAX: usize = 8 << 20;
 const VERSION_MIN: i16 = 3;
 /// How often a connection ends the tasks of the partitions for which no batch waits.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+/// A description is renewed after this time, because the log's retention removes records without a
+/// trim. A response waits at most as long for the new one.
+const DESCRIPTION_AGE_MAX: Duration = Duration::from_secs(1);
+/// Where a batch has its checksum.
+const CHECKSUM_BYTES: Range<usize> = 17..21;
+
+/// The serial number of the next producer id. `None` if the system has no random numbers.
+static NEXT_SERIAL: LazyLock<Option<AtomicU32>> =
+    LazyLock::new(|| u32::try_from(random_number()? >> 32).ok().map(AtomicU32::new));
 
 /// Where a batch was stored.
 struct Stored {
@@ -57,7 +70,28 @@ struct Stored {
 /// The promise of a result for one batch.
 struct Reply {
     sender: oneshot::Sender<Result<Stored, Refusal>>,
+    batch: PendingBatch,
+}
+
+/// A batch that waits for its result or its retry. It keeps the task of its partition alive.
+struct PendingBatch {
+    checksum: Option<[u8; 4]>,
     _waiting: Arc<()>,
+}
+
+/// The batches of one partition, on their way through its task.
+struct Backlog {
+    pieces: mpsc::UnboundedReceiver<(Piece, Reply)>,
+    /// For the pieces that were taken from the queue.
+    replies: VecDeque<Reply>,
+    /// The batches that have got a storage error, and must arrive next (PRODUCE-1).
+    refused: VecDeque<PendingBatch>,
+}
+
+/// A description of a partition, for the responses.
+struct Description {
+    info: StreamInfo,
+    time: Instant,
 }
 
 /// The writers of one connection.
@@ -71,7 +105,7 @@ pub(super) struct Writers {
 struct Writer {
     /// The memory budget limits this queue, because each piece holds a reservation.
     queue: mpsc::UnboundedSender<(Piece, Reply)>,
-    /// Each batch without a result has a clone.
+    /// Each [`PendingBatch`] has a clone.
     waiting: Arc<()>,
 }
 
@@ -112,7 +146,8 @@ impl Writers {
                     }
                     let records = data.records.unwrap_or_default();
                     let piece = piece_of(&client.broker, &records, &mut bytes_left).await?;
-                    Ok(self.push(&client.broker, stream, piece))
+                    let checksum = records.get(CHECKSUM_BYTES).and_then(|sum| sum.try_into().ok());
+                    Ok(self.push(&client.broker, stream, piece, checksum))
                 };
                 let outcome: Outcome = submitted.await;
                 if outcome.as_ref().is_err_and(Refusal::is_retriable) {
@@ -130,6 +165,7 @@ impl Writers {
         broker: &Arc<Broker>,
         stream: String,
         piece: Piece,
+        checksum: Option<[u8; 4]>,
     ) -> oneshot::Receiver<Result<Stored, Refusal>> {
         let writer = self.by_stream.entry(stream).or_insert_with_key(|stream| {
             let (queue, pieces) = mpsc::unbounded_channel();
@@ -142,8 +178,9 @@ impl Writers {
             Writer { queue, waiting: Arc::default() }
         });
         let (sender, result) = oneshot::channel();
+        let batch = PendingBatch { checksum, _waiting: Arc::clone(&writer.waiting) };
         // If the task has ended, the reply is dropped, which the receiver notices.
-        let _ = writer.queue.send((piece, Reply { sender, _waiting: Arc::clone(&writer.waiting) }));
+        let _ = writer.queue.send((piece, Reply { sender, batch }));
         result
     }
 }
@@ -306,78 +343,148 @@ fn producer_batch(batch: &Batch<'_>) -> Result<Option<ProducerBatch>, Refusal> {
     }
 }
 
+impl Backlog {
+    /// Takes the reply of the next piece. Fails if that piece would overtake a retry.
+    fn admit(&mut self, reply: Reply) -> Result<(), Refusal> {
+        let checksum = reply.batch.checksum;
+        self.replies.push_back(reply);
+        match self.refused.pop_front() {
+            Some(expected) if expected.checksum != checksum => Err(behind_failure()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses all batches that have arrived, and expects them again in the same order.
+    fn refuse_until_retried(&mut self, refusal: &Refusal) -> Result<(), Refusal> {
+        while let Ok((_, reply)) = self.pieces.try_recv() {
+            self.admit(reply)?;
+        }
+        while let Some(reply) = self.replies.pop_back() {
+            let _ = reply.sender.send(Err(refusal.clone()));
+            self.refused.push_front(reply.batch);
+        }
+        Ok(())
+    }
+}
+
+impl Description {
+    async fn of(broker: &Broker, stream: &str) -> Result<Description, Refusal> {
+        let info = broker.streams.look(stream, StreamUse::Look).await?;
+        Ok(Description { info, time: Instant::now() })
+    }
+
+    /// After an error, the old description stays: it must not fail a batch that is stored.
+    async fn renew_if_stale(&mut self, broker: &Broker) {
+        let is_recent = self.time.elapsed() < DESCRIPTION_AGE_MAX;
+        if is_recent && broker.streams.has_same_start_and_mode(&self.info) {
+            return;
+        }
+        let renewed = timeout(DESCRIPTION_AGE_MAX, Description::of(broker, &self.info.name)).await;
+        if let Ok(Ok(renewed)) = renewed {
+            *self = renewed;
+        }
+    }
+
+    fn stored(&self, receipt: &PieceReceipt) -> Stored {
+        let is_arrival = self.info.options.timestamps == TimestampMode::Arrival;
+        Stored {
+            offset: receipt.sequences.start,
+            time_ms: receipt.first_stream_time_ms.filter(|_| is_arrival),
+            first_offset: self.info.sequences.start.min(receipt.sequences.start),
+        }
+    }
+}
+
 /// Stores the pieces of one partition, until the connection drops the queue or an error ends it.
 async fn write(
     broker: Arc<Broker>,
     stream: String,
-    mut pieces: mpsc::UnboundedReceiver<(Piece, Reply)>,
+    pieces: mpsc::UnboundedReceiver<(Piece, Reply)>,
     must_close: watch::Sender<bool>,
 ) {
-    let mut replies = VecDeque::new();
-    let written = async {
-        let info = broker.streams.look(&stream, StreamUse::Look).await?;
-        write_to(&broker, &info, &mut pieces, &mut replies).await
+    let mut backlog = Backlog { pieces, replies: VecDeque::new(), refused: VecDeque::new() };
+    let refusal = loop {
+        let Err(refusal) = write_to(&broker, &stream, &mut backlog).await else { return };
+        // Without a batch, it is the lookup that has failed.
+        let may_stay = refusal.code == ErrorCode::KAFKA_STORAGE_ERROR && !backlog.replies.is_empty();
+        if !may_stay || backlog.refuse_until_retried(&refusal).is_err() {
+            break refusal;
+        }
     };
-    let Err(refusal) = written.await else { return };
 
     must_close.send_replace(true);
-    pieces.close();
-    while let Some((_, reply)) = pieces.recv().await {
-        replies.push_back(reply);
+    backlog.pieces.close();
+    while let Some((_, reply)) = backlog.pieces.recv().await {
+        backlog.replies.push_back(reply);
     }
-    for reply in replies {
+    for reply in backlog.replies {
         // The connection may have ended.
         let _ = reply.sender.send(Err(refusal.clone()));
     }
 }
 
-/// `replies` belong to the pieces that the writer has.
-async fn write_to(
-    broker: &Broker,
-    info: &StreamInfo,
-    pieces: &mut mpsc::UnboundedReceiver<(Piece, Reply)>,
-    replies: &mut VecDeque<Reply>,
-) -> Result<(), Refusal> {
+async fn write_to(broker: &Broker, stream: &str, backlog: &mut Backlog) -> Result<(), Refusal> {
+    let described = Description::of(broker, stream);
+    let mut description =
+        unless_stranded(broker, ErrorCode::NOT_LEADER_OR_FOLLOWER, described).await??;
     // Clients name a topic, and cannot know that it was deleted and created again.
-    let writer = OrderedWriter::new(&broker.streams, info, Ack::Quorum).following_name();
-    let mut writer = writer.outliving_refusals();
-    let stored = |receipt: PieceReceipt| Stored {
-        offset: receipt.sequences.start,
-        time_ms: receipt
-            .first_stream_time_ms
-            .filter(|_| info.options.timestamps == TimestampMode::Arrival),
-        first_offset: info.sequences.start.min(receipt.sequences.start),
-    };
+    let writer = OrderedWriter::new(&broker.streams, &description.info, Ack::Quorum);
+    let mut writer = writer.following_name().outliving_refusals();
     loop {
         // Take all that has arrived, so that one append can join it.
+        let pieces = &mut backlog.pieces;
         let mut next = if writer.is_idle() { pieces.recv().await } else { pieces.try_recv().ok() };
         while let Some((piece, reply)) = next {
+            backlog.admit(reply)?;
             writer.push(piece);
-            replies.push_back(reply);
-            next = pieces.try_recv().ok();
+            next = backlog.pieces.try_recv().ok();
         }
         if writer.is_idle() {
             return Ok(());
         }
 
-        let results = match writer.next_receipts().await {
-            Ok(receipts) => receipts.into_iter().map(|receipt| Ok(stored(receipt))).collect(),
+        let appended = unless_stranded(broker, ErrorCode::REQUEST_TIMED_OUT, writer.next_receipts());
+        let (appended, ()) = tokio::join!(appended, description.renew_if_stale(broker));
+        let results = match appended? {
+            Ok(receipts) => receipts.iter().map(|receipt| Ok(description.stored(receipt))).collect(),
             Err(error) => {
-                let refusal = broker.refusal_of_change(&info.name, error);
+                let refusal = broker.refusal_of_change(stream, error);
                 if refusal.is_retriable() || writer.has_failed() {
                     return Err(refusal);
                 }
                 vec![Err(refusal)]
             }
         };
-        for (result, reply) in results.into_iter().zip(std::iter::from_fn(|| replies.pop_front())) {
+        let replies = std::iter::from_fn(|| backlog.replies.pop_front());
+        for (result, reply) in results.into_iter().zip(replies) {
             let _ = reply.sender.send(result);
         }
     }
 }
 
-/// An id is random, because a counter would repeat after a restore. The records of a new producer
-/// would then pass for duplicates.
+/// Gives up `work` with this code if the node is cut off, so that the client tries another one.
+async fn unless_stranded<T>(
+    broker: &Broker,
+    code: ErrorCode,
+    work: impl Future<Output = T>,
+) -> Result<T, Refusal> {
+    tokio::select! {
+        biased;
+        result = work => Ok(result),
+        () = broker.cluster.stranded() => {
+            Err(Refusal::new(code, "this node knows no leader: it may be cut off from the others"))
+        }
+    }
+}
+
+/// No id may repeat, because the records of the later producer would pass for duplicates.
+fn new_producer_id(broker: &Broker) -> Option<u64> {
+    let serial = NEXT_SERIAL.as_ref()?.fetch_add(1, Ordering::Relaxed);
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now_ms = u64::try_from(now.as_millis()).ok()?;
+    Some(ProducerBatch::producer_id(now_ms, broker.cluster.status().node_id, serial))
+}
+
 pub(super) fn init_producer_id(
     client: &Client,
     request: &InitProducerIdRequest,
@@ -386,10 +493,10 @@ pub(super) fn init_producer_id(
         if request.transactional_id.is_some() {
             return Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
         }
-        random_number().ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)
+        new_producer_id(&client.broker).ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)
     });
     let (error_code, producer_id, producer_epoch) = match id {
-        Ok(random) => (ErrorCode::NONE, signed(random >> 1), 0),
+        Ok(id) => (ErrorCode::NONE, signed(id), 0),
         Err(code) => (code, -1, -1),
     };
     InitProducerIdResponse { throttle_time_ms: 0, error_code, producer_id, producer_epoch }

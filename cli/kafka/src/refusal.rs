@@ -62,6 +62,7 @@ pub(super) fn needs_operator(error: &ClientError) -> bool {
                 | StreamError::TooManyBatchProducers(_)
                 | StreamError::TooManyConsumers(_)
         ),
+        _ if error.kind() == ErrorKind::Storage => true,
         _ => error.outcome() == Outcome::Final && error.kind() != ErrorKind::Invalid,
     }
 }

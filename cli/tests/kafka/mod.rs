@@ -7,6 +7,7 @@ mod full_disk;
 mod groups;
 mod limits;
 mod lost;
+mod producers;
 mod stable;
 
 use std::io::{Read, Write};

@@ -68,6 +68,15 @@ impl NodeStreams {
         Ok(current)
     }
 
+    /// Whether the stream of `info` is known to have the same timestamp mode, and no later trim.
+    /// Only the leader knows that. This is cheap enough for every append.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_same_start_and_mode(&self, info: &StreamInfo) -> bool {
+        let Ok(node) = self.log(info.log).and_then(|log| log.node()) else { return false };
+        local_log(&node, Need::Leadership).is_some_and(|log| log.has_same_start_and_mode(info))
+    }
+
     /// Describes up to `max` streams whose names begin with `prefix`, ordered by name. To get the
     /// next page, pass the last name as `after`. The list includes everything that was acknowledged
     /// before the call, and nothing that is not committed. A list of more than 2 MiB is read in

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use cairnlog_engine::Epoch;
 use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_PRODUCER_BATCHES, LEVEL_SKIPS};
 use cairnlog_engine::internals::Prerequisite;
-use cairnlog_engine::streams::{LogList, ReplicaStreams, StreamAppend, StreamError};
+use cairnlog_engine::streams::{LogList, ReplicaStreams, StreamAppend, StreamError, StreamInfo};
 
 use super::error::RequestError;
 use super::other_nodes::RemoteError;
@@ -39,6 +39,11 @@ impl Log {
     /// Whether the log has this stream, as far as this node knows.
     pub(crate) fn has_stream(&self, name: &str) -> bool {
         self.streams.get().is_some_and(|streams| streams.has(name))
+    }
+
+    /// See [`ReplicaStreams::has_same_start_and_mode`]. False until the table is loaded.
+    pub(crate) fn has_same_start_and_mode(&self, info: &StreamInfo) -> bool {
+        self.streams.get().is_some_and(|streams| streams.has_same_start_and_mode(info))
     }
 
     /// Waits until the table is loaded. That happens soon after the log is open, or gets its first
