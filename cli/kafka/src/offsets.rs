@@ -74,7 +74,7 @@ struct Candidate {
 }
 
 /// The offset for a time, with the timestamp of its record. -1 stands for none.
-async fn find(client: &Client, info: &StreamInfo, time: i64) -> Result<(i64, i64), Refusal> {
+pub(super) async fn find(client: &Client, info: &StreamInfo, time: i64) -> Result<(i64, i64), Refusal> {
     let timestamp = match time {
         LATEST => return Ok((signed(info.sequences.end), -1)),
         EARLIEST => return Ok((signed(info.sequences.start), -1)),

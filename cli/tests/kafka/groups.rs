@@ -70,7 +70,7 @@ fn offsets_are_positions() {
     let mut kafka = Connection::to(&node);
     assert_eq!(kafka.commit(NO_MEMBER, "a", 0), 0);
     assert_eq!(kafka.committed("a"), Ok((0, "note".to_owned())));
-    assert_eq!(kafka.commit(NO_MEMBER, "a", 1), Error::OffsetOutOfRange.code());
+    assert_eq!(kafka.commit(NO_MEMBER, "a", 1), 0);
     assert_eq!(kafka.commit(NO_MEMBER, "b", 0), Error::UnknownTopicOrPartition.code());
 
     kafka.produce("a", 0, &record("x"));

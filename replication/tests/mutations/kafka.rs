@@ -6,6 +6,7 @@ const COMMITS: &str = "../kafka/src/groups/commits.rs";
 const FETCH: &str = "../kafka/src/fetch.rs";
 const GROUPS: &str = "../kafka/src/groups/mod.rs";
 const METADATA: &str = "../kafka/src/metadata.rs";
+const POSITIONS: &str = "../kafka/src/groups/positions.rs";
 const PRODUCE: &str = "../kafka/src/produce.rs";
 const TOPICS: &str = "../kafka/src/topics.rs";
 
@@ -136,8 +137,8 @@ pub(super) const KAFKA: &[Mutation] = &[
     },
     Mutation {
         what: "kafka: a commit beyond the end is stored as the end",
-        edits: &[(COMMITS, ".filter(|next| *next <= self.end)", ".map(|next| next.min(self.end))")],
-        test: "all::offsets_are_positions",
+        edits: &[(COMMITS, ".filter(|next| *next <= end)", ".map(|next| next.min(end))")],
+        test: "all::any_offset_comes_back",
     },
     Mutation {
         what: "kafka: an offset cannot go back",
@@ -149,13 +150,13 @@ pub(super) const KAFKA: &[Mutation] = &[
         edits: &[(
             COMMITS,
             "Err(code) => vec![code; topic.partitions.len()]",
-            "Err(_) => commit_topic(&client, group, topic).await",
+            "Err(_) => self.commit_topic(&client, group, topic).await",
         )],
         test: "all::offsets_are_positions",
     },
     Mutation {
         what: "kafka: offsets are shown without the permission to read",
-        edits: &[(COMMITS, "client.check(Permission::Read, &stream)?;", "")],
+        edits: &[(POSITIONS, "client.check(Permission::Read, &stream)?;", "")],
         test: "all::a_token_limits_a_client",
     },
 ];

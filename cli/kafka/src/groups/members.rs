@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::commits::groups_with_offsets;
+use super::positions::{groups_with_offsets, has_offsets};
 use super::{Groups, code_of_result};
 use crate::broker::Client;
 use crate::coordinator::{Answer, Join, MemberRef, NAME_BYTES_MAX, SyncRequest};
@@ -196,7 +196,6 @@ impl Groups {
         let mut seen = BTreeSet::new();
         request.groups.retain(|name| seen.insert(name.clone()));
 
-        let mut with_offsets = None;
         let mut groups = Vec::new();
         for group_id in request.groups {
             let mut group = DescribedGroup::default();
@@ -219,19 +218,14 @@ impl Groups {
                         }
                     }));
                 }
-                Ok(None) => {
-                    if with_offsets.is_none() {
-                        with_offsets = Some(groups_with_offsets(client).await);
+                Ok(None) => match has_offsets(client, &group_id).await {
+                    Ok(true) => {
+                        group.group_state = EMPTY.to_owned();
+                        group.protocol_type = CONSUMER.to_owned();
                     }
-                    match &with_offsets {
-                        Some(Ok(names)) if names.contains(&group_id) => {
-                            group.group_state = EMPTY.to_owned();
-                            group.protocol_type = CONSUMER.to_owned();
-                        }
-                        Some(Err(code)) => group.error_code = *code,
-                        _ => group.group_state = "Dead".to_owned(),
-                    }
-                }
+                    Ok(false) => group.group_state = "Dead".to_owned(),
+                    Err(code) => group.error_code = code,
+                },
                 Err(code) => group.error_code = code,
             }
             groups.push(DescribedGroup { group_id, ..group });

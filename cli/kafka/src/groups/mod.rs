@@ -10,6 +10,11 @@
 //! Bounds: [`MEMORY_BYTES_MAX`] for all groups.
 
 mod commits;
+mod deletion;
+mod eviction;
+mod label;
+mod oversight;
+mod positions;
 mod keeping;
 mod members;
 mod slots;
@@ -20,9 +25,12 @@ use std::time::Duration;
 
 use cairnlog_replication::Epoch;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, OwnedMutexGuard, oneshot, watch};
+use tokio::sync::{Notify, OwnedMutexGuard, Semaphore, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
+use self::eviction::NEWCOMERS_MAX;
+pub(super) use self::label::Committed;
+pub(super) use self::positions::{GroupStreams, is_listed, move_consumer, topic_partition};
 use super::broker::{Broker, Client, random_number};
 use super::cluster::logs_of;
 use super::coordinator::{Answer, Coordinator, GroupError, Settings, Ticket};
@@ -42,6 +50,8 @@ pub(super) struct Groups {
     term: Mutex<Option<Term>>,
     /// Tells `keeping` of a new term, or of a change of a snapshot.
     changed: Notify,
+    /// One permit for each commit that adds a group to a partition.
+    newcomers: Semaphore,
     /// The lock that orders the requests in each queue that is in use.
     turns: Mutex<HashMap<Queue, Weak<tokio::sync::Mutex<()>>>>,
 }
@@ -53,6 +63,8 @@ enum Queue {
     Offsets(String),
     /// Those that need an empty group, before they enter the other queue.
     ForEmptyGroup(String),
+    /// Those of any group that evict other groups.
+    Eviction,
 }
 
 /// The state of one epoch. Dropping it answers the waiting requests.
@@ -86,6 +98,7 @@ impl Groups {
             started: Instant::now(),
             term: Mutex::default(),
             changed: Notify::new(),
+            newcomers: Semaphore::new(NEWCOMERS_MAX),
             turns: Mutex::default(),
         }
     }
@@ -223,13 +236,14 @@ impl Groups {
     }
 
     async fn wait_in(&self, queue: Queue) -> OwnedMutexGuard<()> {
-        let turn = {
-            let mut turns = self.turns.lock();
-            let turn = turns.get(&queue).and_then(Weak::upgrade).unwrap_or_default();
-            turns.insert(queue, Arc::downgrade(&turn));
-            turn
-        };
-        turn.lock_owned().await
+        self.lock_of(queue).lock_owned().await
+    }
+
+    fn lock_of(&self, queue: Queue) -> Arc<tokio::sync::Mutex<()>> {
+        let mut turns = self.turns.lock();
+        let turn = turns.get(&queue).and_then(Weak::upgrade).unwrap_or_default();
+        turns.insert(queue, Arc::downgrade(&turn));
+        turn
     }
 
     fn code_of(&self, error: GroupError) -> ErrorCode {

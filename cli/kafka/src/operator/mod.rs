@@ -2,6 +2,7 @@
 //! It also runs on a node without a listener for Kafka's clients.
 
 mod clients;
+pub mod groups;
 mod request;
 pub mod topics;
 
@@ -17,6 +18,7 @@ use tokio::runtime::Handle;
 
 pub use self::clients::ListClients;
 use self::clients::ListOwnClients;
+use self::groups::{DeleteGroup, DescribeGroup, ListGroups, ListMembers, SeekGroup};
 use self::request::Call;
 pub use self::request::{OperatorError, OperatorErrorKind, Request};
 use crate::broker::{Broker, Client};
@@ -110,6 +112,11 @@ impl Operator {
         Ok(match name {
             ListClients::NAME => encode(clients::list(self, client, from_value(request)?).await),
             ListOwnClients::NAME => encode(clients::list_own(client, &from_value(request)?)),
+            ListGroups::NAME => encode(groups::report::list(&self.groups, client).await),
+            DescribeGroup::NAME => encode(groups::report::describe(&self.groups, client, from_value(request)?).await),
+            ListMembers::NAME => encode(groups::report::members(&self.groups, client, from_value(request)?).await),
+            SeekGroup::NAME => encode(groups::change::seek(&self.groups, client, from_value(request)?).await),
+            DeleteGroup::NAME => encode(groups::change::delete(&self.groups, client, from_value(request)?).await),
             _ => {
                 let text = format!("the server does not know the request `{name}`: upgrade it");
                 return Err(OperatorError::new(OperatorErrorKind::Invalid, text));

@@ -1,4 +1,4 @@
-//! Reads what the leader of a group with the protocol type `consumer` has assigned to a member.
+//! Reads the subscriptions and assignments of a group with the protocol type `consumer`.
 
 use bytes::Bytes;
 
@@ -25,6 +25,15 @@ pub fn decode_assignment(protocol_type: &str, assignment: &Bytes) -> Vec<Assigne
         return Vec::new();
     }
     Vec::<AssignedTopic>::decode(&mut reader).unwrap_or_default()
+}
+
+/// The topics in the metadata of a member. `None` for other protocol types, and for invalid bytes.
+pub fn decode_subscription(protocol_type: &str, metadata: &Bytes) -> Option<Vec<String>> {
+    let mut reader = Reader::new(metadata.clone(), ELEMENTS_MAX);
+    if protocol_type != "consumer" || i16::decode(&mut reader).is_err() {
+        return None;
+    }
+    Vec::<String>::decode(&mut reader).ok()
 }
 
 #[cfg(test)]

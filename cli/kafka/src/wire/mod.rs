@@ -25,7 +25,7 @@ pub use self::api::{
     Request, RequestHeader, decode_request, decode_start_of_produce, supported_versions,
 };
 pub(crate) use self::api::{Response, ResponseFrame, decode_request_within, encode_response};
-pub use self::assignment::{AssignedTopic, decode_assignment};
+pub use self::assignment::{AssignedTopic, decode_assignment, decode_subscription};
 pub use self::batch::{
     Batch, BatchError, BatchWriter, FetchedRecord, Headers, Record, UNPACKED_BYTES_MAX,
 };

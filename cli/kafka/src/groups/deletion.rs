@@ -1,0 +1,114 @@
+//! Deletes the offsets of groups: DeleteGroups and OffsetDelete.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::positions::{GroupStreams, code_for_group, has_offsets, move_consumer, partitions_of, store, topic_partition};
+use super::{Groups, code_of_result};
+use crate::broker::Client;
+use crate::coordinator::GroupDescription;
+use crate::refusal::Refusal;
+use crate::wire::messages::{
+    DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, OffsetDeleteRequest,
+    OffsetDeleteResponse, OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
+};
+use crate::wire::{ErrorCode, decode_subscription};
+
+impl Groups {
+    pub(crate) async fn delete(
+        &self,
+        client: &Client,
+        request: DeleteGroupsRequest,
+    ) -> DeleteGroupsResponse {
+        let mut results = Vec::new();
+        for group_id in BTreeSet::from_iter(request.groups_names) {
+            let error_code = code_of_result(self.delete_group(client, &group_id).await);
+            results.push(DeletableGroupResult { group_id, error_code });
+        }
+        DeleteGroupsResponse { throttle_time_ms: 0, results }
+    }
+
+    async fn delete_group(&self, client: &Client, group: &str) -> Result<(), ErrorCode> {
+        let _turn = self.take_turn_after_adoption(group).await;
+        self.handle(client, group, |coordinator, now| coordinator.check_empty(group, now)).await?;
+        match delete_everywhere(client, group).await {
+            Ok(0) => Err(ErrorCode::GROUP_ID_NOT_FOUND),
+            Ok(_) => Ok(()),
+            Err(refusal) => Err(code_for_group(&refusal)),
+        }
+    }
+
+    pub(crate) async fn delete_offsets(
+        &self,
+        client: &Client,
+        request: OffsetDeleteRequest,
+    ) -> OffsetDeleteResponse {
+        let group = request.group_id.as_str();
+        let _turn = self.take_turn_after_adoption(group).await;
+        let subscribed = match self.subscribed_topics(client, group).await {
+            Ok(subscribed) => subscribed,
+            Err(error_code) => return OffsetDeleteResponse { error_code, ..Default::default() },
+        };
+        let mut topics = Vec::new();
+        for topic in request.topics {
+            let indices: Vec<i32> =
+                topic.partitions.iter().map(|one| one.partition_index).collect();
+            let mut found = partitions_of(client, group, &topic.name, &indices).await;
+            if subscribed.contains(&topic.name) {
+                for partition in found.iter_mut().filter(|partition| partition.is_ok()) {
+                    *partition = Err(ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC);
+                }
+            }
+            let mut parts = BTreeMap::new();
+            for partition in found.iter().flatten().filter(|one| one.position.is_some()) {
+                parts.insert(&partition.stream, partition.part().removing_consumer(group));
+            }
+            let parts: Vec<_> = parts.into_values().collect();
+            let stored = store(client, &parts).await.map_err(|refusal| code_for_group(&refusal));
+
+            let mut partitions = Vec::new();
+            for (partition_index, found) in indices.into_iter().zip(&found) {
+                let error_code = code_of_result(found.as_ref().map_err(|code| *code).and(stored));
+                partitions.push(OffsetDeleteResponsePartition { partition_index, error_code });
+            }
+            topics.push(OffsetDeleteResponseTopic { name: topic.name, partitions });
+        }
+        OffsetDeleteResponse { topics, ..Default::default() }
+    }
+
+    /// The topics to which the members of an existing group have subscribed.
+    async fn subscribed_topics(
+        &self,
+        client: &Client,
+        group: &str,
+    ) -> Result<BTreeSet<String>, ErrorCode> {
+        match self.handle(client, group, |coordinator, _| Ok(coordinator.describe(group))).await? {
+            Some(live) => subscriptions(&live).ok_or(ErrorCode::NON_EMPTY_GROUP),
+            None => {
+                let exists = has_offsets(client, group).await?;
+                if exists { Ok(BTreeSet::new()) } else { Err(ErrorCode::GROUP_ID_NOT_FOUND) }
+            }
+        }
+    }
+}
+
+/// `None` if the members are no consumers, or are rebalancing.
+fn subscriptions(group: &GroupDescription) -> Option<BTreeSet<String>> {
+    let mut topics = BTreeSet::new();
+    for member in &group.members {
+        topics.extend(decode_subscription(&group.protocol_type, &member.metadata)?);
+    }
+    Some(topics)
+}
+
+/// Deletes a group's offsets in the partitions that the client may read. Returns their number.
+async fn delete_everywhere(client: &Client, group: &str) -> Result<usize, Refusal> {
+    let mut count = 0;
+    let mut pages = GroupStreams::find(client, group).await?;
+    while let Some(mut page) = pages.next_page().await? {
+        page.retain(|info| topic_partition(&info.name).is_some());
+        let moves: Vec<_> = page.into_iter().map(|info| (info, None)).collect();
+        move_consumer(client, group, &moves).await?;
+        count += moves.len();
+    }
+    Ok(count)
+}

@@ -1,0 +1,156 @@
+//! Makes room for new groups in a partition, so that throwaway groups lock nobody out.
+//!
+//! A stream has 1,000 consumers with 256 KiB of metadata. Eviction begins below these limits, which
+//! leaves room for the commits in flight and for native consumers. At the limit, the log itself
+//! would also drop native consumers that have been idle for 30 days.
+//!
+//! Invariants
+//!  EVICTION-1. Only a position with the label `evictable` is evicted, and only while its group has
+//!      no member and no commit in flight. Test: `throwaway_groups_make_room` in tests/kafka.
+
+use std::collections::BTreeSet;
+
+use cairnlog_replication::frontend::{ConsumerFilter, StreamUse};
+use cairnlog_replication::{ConsumerInfo, StreamAppend, StreamInfo};
+use tokio::sync::OwnedMutexGuard;
+
+use super::label::Committed;
+use super::positions::{code_for_group, is_listed, store};
+use super::{Groups, Queue};
+use crate::broker::Client;
+use crate::topics::summarize_with_consumers;
+use crate::wire::ErrorCode;
+
+/// This many commits may add positions at a time. They fit between [`FULL`] and the limits.
+pub(super) const NEWCOMERS_MAX: usize = 16;
+/// A partition with this many consumers is *crowded*. Earlier groups get no label, so that older
+/// versions and native clients see their metadata unchanged.
+const CROWD: usize = 32;
+/// A label raises the format level. So a stream that is no listed topic and has no metadata gets
+/// labels only when it needs them.
+const CROWD_OF_STREAM: usize = 900;
+/// Eviction begins at `FULL`, and ends below `ROOMY`.
+const FULL: Load = Load { consumers: 980, metadata_bytes: 184 << 10 };
+const ROOMY: Load = Load { consumers: 930, metadata_bytes: 160 << 10 };
+/// One append evicts, and one warning names, at most this many groups.
+const EVICTED_MAX: usize = 100;
+
+/// What the consumers of a partition use of its limits.
+#[derive(Clone, Copy)]
+struct Load {
+    consumers: usize,
+    metadata_bytes: usize,
+}
+
+impl Load {
+    fn of(info: &StreamInfo) -> Load {
+        let metadata_bytes = info.consumers.iter().map(|one| one.metadata.len()).sum();
+        Load { consumers: info.consumers.len(), metadata_bytes }
+    }
+
+    fn reaches(self, limit: Load) -> bool {
+        self.consumers >= limit.consumers || self.metadata_bytes >= limit.metadata_bytes
+    }
+}
+
+fn is_crowded(info: &StreamInfo) -> bool {
+    let has_level = is_listed(info) || Load::of(info).metadata_bytes > 0;
+    let crowd = if has_level { CROWD } else { CROWD_OF_STREAM };
+    info.consumers.len() >= crowd
+}
+
+impl Groups {
+    /// Makes room for a new group in these partitions of a topic. Returns whether its new
+    /// positions are evictable.
+    pub(super) async fn make_room(
+        &self,
+        client: &Client,
+        topic: &str,
+        streams: &BTreeSet<String>,
+    ) -> Result<bool, ErrorCode> {
+        if streams.is_empty() {
+            return Ok(false);
+        }
+        let names: Vec<_> = streams.iter().cloned().map(Ok).collect();
+        let load_of = |info: StreamInfo| (Load::of(&info), is_crowded(&info));
+        let all = ConsumerFilter::All;
+        let loads = summarize_with_consumers(client, &names, StreamUse::Look, all, load_of).await;
+        let loads: Result<Vec<(Load, bool)>, _> = loads.into_iter().collect();
+        let loads = loads.map_err(|refusal| code_for_group(&refusal))?;
+
+        let mut result = Ok(());
+        let mut evicted = BTreeSet::new();
+        for (stream, (load, _)) in streams.iter().zip(&loads) {
+            if result.is_ok() && load.reaches(FULL) {
+                result = self.evict(client, stream).await.map(|groups| evicted.extend(groups));
+            }
+        }
+        if !evicted.is_empty() {
+            let named: Vec<&String> = evicted.iter().take(EVICTED_MAX).collect();
+            // `Broker::warn` drops warnings when there are many.
+            (self.broker.config.warn)(format!(
+                "evicted the offsets of {} Kafka groups without members from the topic {topic:?}, \
+                 to make room for new groups: {named:?}",
+                evicted.len()
+            ));
+        }
+        result.map(|()| loads.iter().any(|(_, is_crowded)| *is_crowded))
+    }
+
+    /// Evicts the groups with the oldest commits from a full partition, and returns their names.
+    async fn evict(&self, client: &Client, stream: &str) -> Result<Vec<String>, ErrorCode> {
+        let _turn = self.wait_in(Queue::Eviction).await;
+        let before = look(client, stream).await?;
+        let mut load = Load::of(&before);
+        if !load.reaches(FULL) {
+            return Ok(Vec::new());
+        }
+        let mut candidates = before.consumers;
+        candidates.retain(|one| Committed::of(one).is_evictable);
+        candidates.sort_by_key(|one| one.time_ms);
+
+        let mut chosen: Vec<ConsumerInfo> = Vec::new();
+        let mut turns = Vec::new();
+        let choice = self.with_lease(|term, now_ms| {
+            for one in candidates {
+                if !load.reaches(ROOMY) || chosen.len() == EVICTED_MAX {
+                    break;
+                }
+                if term.coordinator.check_empty(&one.name, now_ms).is_ok()
+                    && let Some(turn) = self.take_free_turn(&one.name)
+                {
+                    load.consumers -= 1;
+                    load.metadata_bytes -= one.metadata.len();
+                    turns.push(turn);
+                    chosen.push(one);
+                }
+            }
+        });
+        choice.await?;
+
+        // A group may have committed before its turn was taken.
+        let current = look(client, stream).await?;
+        chosen.retain(|one| {
+            current.consumers.iter().any(|now| now.time_ms == one.time_ms && now.name == one.name)
+        });
+        if !chosen.is_empty() {
+            let mut part = StreamAppend::to(stream).identified(before.id);
+            for one in &chosen {
+                part = part.removing_consumer(&one.name);
+            }
+            store(client, &[part]).await.map_err(|refusal| code_for_group(&refusal))?;
+        }
+        Ok(chosen.into_iter().map(|one| one.name).collect())
+    }
+
+    /// Like [`Groups::take_turn`], but `None` instead of a wait.
+    fn take_free_turn(&self, group: &str) -> Option<OwnedMutexGuard<()>> {
+        self.lock_of(Queue::Offsets(group.to_owned())).try_lock_owned().ok()
+    }
+}
+
+async fn look(client: &Client, stream: &str) -> Result<StreamInfo, ErrorCode> {
+    let streams = client.streams().with_consumers(ConsumerFilter::All);
+    let found = streams.look(stream, StreamUse::Look).await;
+    found.map_err(|error| code_for_group(&error.into()))
+}

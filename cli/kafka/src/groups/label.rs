@@ -1,0 +1,77 @@
+//! What a group has committed, as the position of a consumer.
+//!
+//! Usually the position is the offset, and its metadata is that of the client. What a position
+//! cannot express is in a label before the metadata: `[cairnlog.kafka evictable offset=-2]`.
+
+use cairnlog_replication::ConsumerInfo;
+use cairnlog_replication::frontend::KAFKA_LABEL;
+
+use crate::names::signed;
+
+const EVICTABLE: &str = " evictable";
+const OFFSET: &str = " offset=";
+
+/// The commit of a group in one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Committed<'a> {
+    pub(crate) offset: i64,
+    pub(super) metadata: &'a str,
+    /// A Kafka client has added the consumer to a crowded partition, and no other kind of client
+    /// has committed since.
+    pub(super) is_evictable: bool,
+}
+
+impl<'a> Committed<'a> {
+    pub(crate) fn of(position: &'a ConsumerInfo) -> Committed<'a> {
+        Committed::decode(position.next, &position.metadata)
+    }
+
+    fn decode(next: u64, text: &'a str) -> Committed<'a> {
+        let plain = Committed { offset: signed(next), metadata: text, is_evictable: false };
+        Committed::decode_label(next, text).unwrap_or(plain)
+    }
+
+    fn decode_label(next: u64, text: &'a str) -> Option<Committed<'a>> {
+        let (label, metadata) = text.strip_prefix(KAFKA_LABEL)?.split_once(']')?;
+        let offset = match label.strip_prefix(EVICTABLE).unwrap_or(label) {
+            "" => signed(next),
+            rest => rest.strip_prefix(OFFSET)?.parse().ok()?,
+        };
+        Some(Committed { offset, metadata, is_evictable: label.starts_with(EVICTABLE) })
+    }
+
+    /// The metadata to store with the position `next`.
+    pub(super) fn encode(self, next: u64) -> String {
+        let mut label = String::new();
+        if self.is_evictable {
+            label += EVICTABLE;
+        }
+        if self.offset != signed(next) {
+            label += &format!("{OFFSET}{}", self.offset);
+        }
+        if label.is_empty() && !self.metadata.starts_with(KAFKA_LABEL) {
+            return self.metadata.to_owned();
+        }
+        format!("{KAFKA_LABEL}{label}]{}", self.metadata)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_commit_is_decoded_as_it_was() {
+        for offset in [i64::MIN, -2, 0, 5, i64::MAX] {
+            for metadata in ["", "a]b", "[cairnlog.kafka evictable offset=9]"] {
+                for is_evictable in [false, true] {
+                    let committed = Committed { offset, metadata, is_evictable };
+                    let text = committed.encode(5);
+                    assert_eq!(Committed::decode(5, &text), committed);
+                    assert!(text.len() <= metadata.len() + 64, "{text}");
+                }
+            }
+        }
+        assert_eq!(Committed { offset: 5, metadata: "m", is_evictable: false }.encode(5), "m");
+    }
+}

@@ -1,0 +1,46 @@
+//! What operators need from the coordinator, on a node that may have none.
+
+use cairnlog_replication::internals::ParsedStatus;
+use tokio::sync::OwnedMutexGuard;
+
+use super::Groups;
+use crate::cluster::PROTOCOL;
+use crate::coordinator::Coordinator;
+use crate::refusal::Refusal;
+use crate::wire::ErrorCode;
+
+impl Groups {
+    /// Reads the coordinator. `None` if the leader serves no Kafka clients, so that no group has
+    /// members.
+    pub(crate) async fn inspect<T>(
+        &self,
+        read: impl FnOnce(&Coordinator) -> T,
+    ) -> Result<Option<T>, Refusal> {
+        let streams = &self.broker.streams;
+        if self.serves_clients() {
+            if let Ok(result) = self.with_lease(|term, _| read(&term.coordinator)).await {
+                return Ok(Some(result));
+            }
+        } else if streams.led_epoch().is_some() {
+            return Ok(None);
+        }
+        let status = streams.leader_status().await?;
+        if status.is_some_and(|text| ParsedStatus::from_text(&text).advertised.kafka.is_empty()) {
+            return Ok(None);
+        }
+        let text = "the members of Kafka groups are unknown, because the leader is changing or has \
+                    an older version: try again, or let an upgraded node lead with `cairnlog \
+                    handover`";
+        Err(Refusal::new(ErrorCode::LEADER_NOT_AVAILABLE, text))
+    }
+
+    /// Waits until all members of the group are known. Its clients cannot commit or read offsets
+    /// while the result lives.
+    pub(crate) async fn hold_offsets(&self, group: &str) -> Option<OwnedMutexGuard<()>> {
+        if self.serves_clients() { Some(self.take_turn_after_adoption(group).await) } else { None }
+    }
+
+    fn serves_clients(&self) -> bool {
+        self.broker.cluster.status().advertised.contains_key(PROTOCOL)
+    }
+}
