@@ -18,9 +18,9 @@ use std::process::ExitCode;
 
 use args::Command;
 use commands::{
-    append, backup, bench, cert, compact, completions, config, demo, digest, doctor, du, fork,
-    inspect, leading, log, man, read, repair, restore, rollback, serve, status, stream, token,
-    trim, unpack, verify, work,
+    append, backup, bench, cert, clients, compact, completions, config, demo, digest, doctor, du,
+    fork, inspect, leading, log, man, read, repair, restore, rollback, serve, status, stream,
+    token, trim, unpack, verify, work,
 };
 use exit::{Exit, Failure};
 
@@ -82,6 +82,7 @@ fn run() -> Result<(), Failure> {
         Command::Doctor(directory) => doctor::run(directory),
         Command::Serve(args) => serve::run(args),
         Command::Status(args) => status::run(args),
+        Command::Clients(args) => clients::run(args),
         Command::Ready(args) => status::ready::run(args),
         Command::Promote(args) => leading::promote(args),
         Command::Handover(args) => leading::hand_over(args),

@@ -92,6 +92,9 @@ pub(super) const STATUS: &str = "Examples:
   # Show all nodes of a cluster
   cairnlog status --server 127.0.0.1:7401 --tls-dir tls/client";
 
+pub(super) const CLIENTS: &str = "Example:
+  cairnlog clients --top 10";
+
 pub(super) const READY: &str = "Example:
   # In a rolling restart, wait until the node is back
   until cairnlog ready --all-logs; do sleep 1; done";

@@ -8,6 +8,7 @@
 //! Precedence: flag, environment variable, configuration file, default.
 
 mod backup;
+mod clients;
 mod cluster;
 mod compaction;
 mod directory;
@@ -41,6 +42,7 @@ pub(crate) use backup::{
     Backup, BackupArgs, BackupCommand, BackupListArgs, BackupPruneArgs, BackupVerifyArgs,
     RestoreArgs,
 };
+pub(crate) use clients::ClientsArgs;
 pub(crate) use cluster::{
     CertCommand, HandoverArgs, MemberArgs, MemberChange, PromoteArgs, StatusArgs, TokenArgs,
 };
@@ -101,6 +103,8 @@ pub(crate) enum Command {
     Serve(Box<ServeArgs>),
     Config(Box<ConfigArgs>),
     Status(StatusArgs),
+    #[command(aliases = ["client", "connections"])]
+    Clients(ClientsArgs),
     Ready(ReadyArgs),
     Token(TokenArgs),
     /// Create TLS certificates.

@@ -15,7 +15,7 @@ const GROUPS: [Group; 6] = [
     Group { title: "Records and streams", commands: &["append", "read", "work", "stream"] },
     Group {
         title: "Run a server",
-        commands: &["serve", "config", "status", "ready", "token", "cert"],
+        commands: &["serve", "config", "status", "clients", "ready", "token", "cert"],
     },
     Group { title: "Manage a cluster", commands: &["member", "handover", "promote", "log"] },
     Group { title: "Backup and recovery", commands: &["backup", "restore", "rollback", "fork"] },

@@ -4,6 +4,7 @@ pub(crate) mod append;
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod cert;
+pub(crate) mod clients;
 pub(crate) mod compact;
 pub(crate) mod completions;
 pub(crate) mod config;

@@ -138,6 +138,7 @@ pub(super) fn records_in(partition: &PartitionData) -> Vec<Record> {
 pub(crate) struct Connection {
     pub(super) socket: TcpStream,
     /// The versions of the requests without a response.
+    pub(super) client_id: StrBytes,
     versions: VecDeque<i16>,
 }
 
@@ -147,7 +148,7 @@ impl Connection {
         let socket =
             TcpStream::connect(status["advertised"]["kafka"][0].as_str().unwrap()).unwrap();
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-        Connection { socket, versions: VecDeque::new() }
+        Connection { socket, client_id: text(""), versions: VecDeque::new() }
     }
 
     /// Sends the requests with one write.
@@ -157,6 +158,7 @@ impl Connection {
             let mut frame = BytesMut::new();
             let header = RequestHeader::default().with_request_api_key(R::KEY);
             let header = header.with_request_api_version(version);
+            let header = header.with_client_id(Some(self.client_id.clone()));
             header.encode(&mut frame, R::header_version(version)).unwrap();
             request.encode(&mut frame, version).unwrap();
             frames.extend(u32::try_from(frame.len()).unwrap().to_be_bytes());

@@ -2,6 +2,7 @@
 
 mod access;
 pub(crate) mod client;
+mod clients;
 mod cluster;
 mod full_disk;
 mod groups;

@@ -171,6 +171,7 @@ fn every_field_and_metric_is_on_the_page() {
         assert_eq!(found.remove(name).as_ref(), Some(kind), "the type of {name}");
         assert!(meaning.ends_with('.'), "no sentence explains {name}");
         let plain = name.split('{').next().unwrap().trim_end_matches("_total");
+        let plain = plain.trim_end_matches("_sum");
         for (end, is) in [("_bytes", "bytes"), ("_seconds", "seconds"), ("_lsn", "LSN")] {
             assert_eq!(plain.ends_with(end), unit == is, "the unit of {name} is {unit}");
         }

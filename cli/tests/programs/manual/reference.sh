@@ -66,6 +66,8 @@ run cairnlog-stream-close
 equal "$(cairnlog stream list "${server[@]}" --prefix clicks)" 'clicks 0..0 0 closed'
 run cairnlog-stream-erase
 prints cairnlog-stream-erase '^dir +erased$'
+run cairnlog-clients
+prints cairnlog-clients '^1 +native +- +127.0.0.1 '
 run cairnlog-du
 prints cairnlog-du '^node +log +living +dead +files +free +disk$'
 run cairnlog-compact
