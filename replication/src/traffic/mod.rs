@@ -1,5 +1,5 @@
 //! Counts what the clients of a server do, in all protocols: for each front end (`counters`), and
-//! for each client (`account`). A *client* is one combination of front end, token, client id and IP
+//! for each client (`account`). A client is one combination of front end, token, client id and IP
 //! address, so its short-lived connections add up.
 //!
 //! Invariants
