@@ -12,7 +12,7 @@ use futures_util::future::{BoxFuture, ready};
 use tokio::sync::{Mutex, watch};
 
 use super::broker::{Client, FrameMemory};
-use super::fetch::{Watches, fetch};
+use super::fetch::{Fetches, fetch};
 use super::groups::Groups;
 use super::login::Login;
 use super::produce::{Submitted, Writers, init_producer_id};
@@ -54,7 +54,7 @@ pub(super) struct Session {
     groups: Arc<Groups>,
     login: Login,
     writers: Writers,
-    watches: Arc<Mutex<Watches>>,
+    fetches: Arc<Mutex<Fetches>>,
     is_java: bool,
 }
 
@@ -79,7 +79,7 @@ impl Session {
             groups,
             login,
             writers: Writers::new(must_close),
-            watches: Arc::default(),
+            fetches: Arc::default(),
             is_java: false,
         }
     }
@@ -117,11 +117,12 @@ impl Session {
             }
             Request::Fetch(request) => {
                 let client = self.client.clone();
-                let watches = Arc::clone(&self.watches);
+                let fetches = Arc::clone(&self.fetches);
                 return Box::pin(async move {
                     let _memory = memory;
-                    let watches = &mut watches.lock().await;
-                    let (response, reservation) = fetch(&client, request, watches).await;
+                    let fetches = &mut fetches.lock().await;
+                    let (response, reservation) =
+                        fetch(&client, header.version, request, fetches).await;
                     Reply::Frame(encode_response(&header, &response), reservation)
                 });
             }

@@ -4,10 +4,12 @@ mod access;
 pub(crate) mod client;
 mod clients;
 mod cluster;
+mod fetching;
 mod full_disk;
 mod groups;
 mod limits;
 mod lost;
+mod metadata;
 mod producers;
 mod stable;
 

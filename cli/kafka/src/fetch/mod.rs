@@ -5,44 +5,71 @@
 //!      requested offset, and at least one record if any partition has one. Test:
 //!      `a_fetch_keeps_its_limits` in tests/kafka.
 //!  KAFKAFETCH-2. An offset is out of range only by an end that the leader has confirmed.
+//!  KAFKAFETCH-3. If a connection keeps asking for N partitions, each one that has records gets
+//!      some within N + 1 answers. Test: `partitions_take_turns` in tests/kafka.
 //!
-//! Bounds: [`ANSWER_BYTES_MAX`], or one longer record. A waiting request holds no memory for it.
+//! Bounds: see `answer`. A waiting request holds no memory for its records.
+
+mod answer;
+mod turns;
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
-use cairnlog_replication::frontend::{
-    MemoryBudget, MergeStep, MergedVisitor, Permission, RecordView, Reservation, StreamUse,
-    StreamWatch,
-};
-use cairnlog_replication::{ClientError, Lsn, StreamError, StreamInfo, TimestampMode};
+use cairnlog_replication::frontend::{Permission, Reservation, StreamUse, StreamWatch};
+use cairnlog_replication::{Lsn, StreamInfo};
 use futures_util::future::select_all;
 use tokio::time::{Instant, sleep_until};
 
+use self::answer::{Batches, Misses, Source, average_bytes, fill};
 use super::broker::Client;
+use super::configs::Configs;
 use super::names::{signed, stream_of};
 use super::refusal::Refusal;
-use super::topics::look_up;
+use super::topic_ids::{TopicId, parse_id};
+use super::topics::{names_of, summarize_each};
 use super::wire::ErrorCode;
-use super::wire::batch::{BatchWriter, FetchedRecord};
+use super::wire::batch::Codec;
 use super::wire::messages::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
 
-const ANSWER_BYTES_MAX: usize = 8 << 20;
-/// The limit while other responses hold much of the memory.
-const SCARCE_BYTES_MAX: usize = 1 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// The most that the encoding adds to the key, value and headers of a record that begins a batch.
-const RECORD_OVERHEAD_BYTES: usize = 96;
-/// A record is in memory twice, because the batches are copied into the frame.
-const COPIES: usize = 2;
-/// An invalid byte in the name of a header becomes U+FFFD, which has this length.
-const REPLACEMENT_BYTES: usize = 3;
+/// Clients of earlier versions cannot read zstd.
+const ZSTD_VERSION_MIN: i16 = 10;
+
+/// What a connection remembers of its last Fetch.
+#[derive(Default)]
+pub(super) struct Fetches {
+    watches: Watches,
+    misses: Misses,
+    /// The topics that it has asked for by id.
+    names: BTreeMap<TopicId, String>,
+}
+
+impl Fetches {
+    /// Replaces ids with names. @platformatic/kafka 2.7 writes the id of a topic as its name.
+    async fn resolve_ids(&mut self, client: &Client, request: &mut FetchRequest) {
+        let mut ids: Vec<_> =
+            request.topics.iter().filter_map(|one| parse_id(&one.topic)).collect();
+        ids.sort_unstable();
+        self.names.retain(|id, _| ids.binary_search(id).is_ok());
+        ids.retain(|id| !self.names.contains_key(id));
+        let found = names_of(client, &ids).await;
+        self.names
+            .extend(ids.into_iter().zip(found).filter_map(|(id, name)| Some((id, name.ok()?))));
+        for topic in &mut request.topics {
+            if let Some(name) = parse_id(&topic.topic).and_then(|id| self.names.get(&id)) {
+                topic.topic.clone_from(name);
+            }
+        }
+    }
+}
 
 /// A partition of the request, with its current description.
 struct Wanted {
     offset: i64,
     bytes_max: usize,
     info: Result<StreamInfo, Refusal>,
+    codec: Option<Codec>,
 }
 
 impl Wanted {
@@ -58,7 +85,7 @@ impl Wanted {
 /// The streams for which a connection has waited last, by their log and id. An idle consumer asks
 /// for the same ones again, and then needs only one lookup.
 #[derive(Default)]
-pub(super) struct Watches(BTreeMap<(u32, Lsn), StreamWatch>);
+struct Watches(BTreeMap<(u32, Lsn), StreamWatch>);
 
 impl Watches {
     /// Watches exactly the wanted streams. Returns whether these are others than before.
@@ -76,15 +103,19 @@ impl Watches {
 /// Returns the response, and the memory that was reserved for it.
 pub(super) async fn fetch(
     client: &Client,
-    request: FetchRequest,
-    watches: &mut Watches,
+    version: i16,
+    mut request: FetchRequest,
+    fetches: &mut Fetches,
 ) -> (FetchResponse, Reservation) {
     if request.session_epoch > 0 {
         let error_code = ErrorCode::FETCH_SESSION_ID_NOT_FOUND;
         return (FetchResponse { error_code, ..Default::default() }, Reservation::default());
     }
-    let mut wanted = wait_for_records(client, &request, watches).await;
-    let (records, reservation) = match read(client, &wanted, request.max_bytes).await {
+    let sent_names: Vec<String> = request.topics.iter().map(|one| one.topic.clone()).collect();
+    fetches.resolve_ids(client, &mut request).await;
+    let mut wanted = wait_for_records(client, &request, &mut fetches.watches).await;
+    let read = read(client, version, &wanted, request.max_bytes, &mut fetches.misses).await;
+    let (records, reservation) = match read {
         Ok(read) => read,
         // All partitions get this code, so it must be one that resets no consumer's offset.
         Err(_) => {
@@ -102,23 +133,19 @@ pub(super) async fn fetch(
 
     let mut results = wanted.iter().zip(records);
     let mut responses = Vec::new();
-    for topic in request.topics {
+    for (topic, name) in request.topics.iter().zip(sent_names) {
         let partitions = topic.partitions.iter().zip(&mut results);
         let partitions = partitions
             .map(|(partition, (wanted, records))| {
                 partition_data(partition.partition, wanted, records)
             })
             .collect();
-        responses.push(FetchableTopicResponse { topic: topic.topic, partitions });
+        responses.push(FetchableTopicResponse { topic: name, partitions });
     }
     (FetchResponse { responses, ..Default::default() }, reservation)
 }
 
-fn partition_data(
-    partition_index: i32,
-    wanted: &Wanted,
-    records: Result<Vec<u8>, ErrorCode>,
-) -> PartitionData {
+fn partition_data(partition_index: i32, wanted: &Wanted, records: Batches) -> PartitionData {
     let sequences = wanted.info.as_ref().ok().map(|info| &info.sequences);
     let end = sequences.map_or(-1, |sequences| signed(sequences.end));
     let (error_code, records) = match wanted.position().and(records) {
@@ -180,14 +207,44 @@ async fn describe(client: &Client, request: &FetchRequest) -> Vec<Wanted> {
             }));
         }
     }
-    let infos = look_up(client, &streams, StreamUse::Read).await;
-    let partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
-    let wanted = partitions.zip(infos).map(|(partition, info)| Wanted {
-        offset: partition.fetch_offset,
-        bytes_max: usize::try_from(partition.partition_max_bytes).unwrap_or(0),
-        info,
-    });
-    wanted.collect()
+    // Partition 0 has the settings of a topic, so it is looked up even if it is not wanted.
+    for topic in &request.topics {
+        if let Ok(first) = stream_of(&topic.topic, 0)
+            && client.may(Permission::Read, &first)
+            && seen.insert((&topic.topic, 0))
+        {
+            streams.push(Ok(first));
+        }
+    }
+    let found = summarize_each(client, &streams, StreamUse::Read, with_codec).await;
+    let mut codecs = BTreeMap::new();
+    for (info, codec) in found.iter().flatten() {
+        if let Some(codec) = codec {
+            codecs.insert(info.name.clone(), *codec);
+        }
+    }
+
+    let mut found = found.into_iter();
+    let mut wanted = Vec::new();
+    for topic in &request.topics {
+        let codec = stream_of(&topic.topic, 0).ok().and_then(|first| codecs.get(&first).copied());
+        wanted.extend(topic.partitions.iter().zip(&mut found).map(|(partition, found)| Wanted {
+            offset: partition.fetch_offset,
+            bytes_max: usize::try_from(partition.partition_max_bytes).unwrap_or(0),
+            info: found.map(|(info, _)| info),
+            codec,
+        }));
+    }
+    wanted
+}
+
+/// A description without consumers and notes, and the codec that the notes name.
+fn with_codec(mut info: StreamInfo) -> (StreamInfo, Option<Codec>) {
+    let codec =
+        Configs::of(&info).0.get("compression.type").and_then(|name| Codec::from_name(name));
+    info.consumers = Vec::new();
+    info.options.notes.clear();
+    (info, codec)
 }
 
 fn stored_bytes(wanted: &[Wanted]) -> u64 {
@@ -200,7 +257,7 @@ fn is_ready(wanted: &[Wanted], new_bytes: u64, bytes_min: i32) -> bool {
     let mut bytes = 0_u64;
     for partition in wanted {
         let Ok((info, from)) = partition.position() else { return true };
-        let average = info.bytes / (info.sequences.end - info.sequences.start).max(1);
+        let average = average_bytes(info);
         bytes = bytes.saturating_add((info.sequences.end - from).saturating_mul(average + 1));
     }
     wanted.is_empty() || bytes.max(new_bytes) >= u64::try_from(bytes_min).unwrap_or(0)
@@ -209,120 +266,33 @@ fn is_ready(wanted: &[Wanted], new_bytes: u64, bytes_min: i32) -> bool {
 /// Reads the record batches of each partition.
 async fn read(
     client: &Client,
+    version: i16,
     wanted: &[Wanted],
     bytes_max: i32,
-) -> Result<(Vec<Result<Vec<u8>, ErrorCode>>, Reservation), Refusal> {
+    misses: &mut Misses,
+) -> Result<(Vec<Batches>, Reservation), Refusal> {
     let mut results = vec![Ok(Vec::new()); wanted.len()];
     let mut indices = Vec::new();
-    let mut reads = Vec::new();
-    let mut partitions = Vec::new();
+    let mut sources = Vec::new();
     for (index, partition) in wanted.iter().enumerate() {
         if let Ok((info, from)) = partition.position()
             && from < info.sequences.end
         {
+            let codec = partition
+                .codec
+                .filter(|codec| *codec != Codec::Zstd || version >= ZSTD_VERSION_MIN);
             indices.push(index);
-            reads.push((info, from));
-            partitions.push(PartitionAnswer {
-                batches: BatchWriter::default(),
-                bytes_max: partition.bytes_max,
-                has_arrival_times: info.options.timestamps == TimestampMode::Arrival,
-            });
+            sources.push(Source { info, from, bytes_max: partition.bytes_max, codec });
         }
     }
-    if reads.is_empty() {
+    if sources.is_empty() {
         return Ok((results, Reservation::default()));
     }
 
-    let memory = client.broker.config.resources.response_memory();
-    let limit = if memory.is_scarce() { SCARCE_BYTES_MAX } else { ANSWER_BYTES_MAX };
-    let bytes_max = usize::try_from(bytes_max).unwrap_or(0).min(limit);
-    let mut answer = Answer {
-        partitions,
-        bytes: 0,
-        bytes_max,
-        memory: memory.clone(),
-        reservation: memory.reserve(COPIES * bytes_max).await?,
-        lacking_bytes: None,
-    };
-    let errors = loop {
-        let errors;
-        (answer, errors) = client.streams().read_many(&reads, answer).await?;
-        let Some(bytes) = answer.lacking_bytes.take() else { break errors };
-        answer.reservation = memory.reserve_anew(answer.reservation, bytes).await?;
-    };
-    for (index, partition) in indices.iter().zip(answer.partitions) {
-        if !partition.batches.is_empty() {
-            results[*index] = Ok(partition.batches.finish());
-        }
+    let bytes_max = usize::try_from(bytes_max).unwrap_or(0);
+    let (filled, reservation) = fill(client, &sources, bytes_max, misses).await?;
+    for (index, batches) in indices.into_iter().zip(filled) {
+        results[index] = batches;
     }
-    for (read, error) in errors {
-        // The records before an error are sent first. The next request begins at the error.
-        let result = &mut results[indices[read]];
-        if result.as_ref().is_ok_and(Vec::is_empty) {
-            *result = Err(match error {
-                // The record is lost. `OFFSET_OUT_OF_RANGE` would reset the consumer's offset.
-                ClientError::Stream(StreamError::OutOfRange { .. }) => ErrorCode::CORRUPT_MESSAGE,
-                error => Refusal::from(error).code,
-            });
-        }
-    }
-    Ok((results, answer.reservation))
-}
-
-/// Encodes records until a limit is reached.
-struct Answer {
-    partitions: Vec<PartitionAnswer>,
-    bytes: usize,
-    bytes_max: usize,
-    memory: MemoryBudget,
-    reservation: Reservation,
-    /// The memory for the first record, if it was not free. The answer is still empty then.
-    lacking_bytes: Option<usize>,
-}
-
-struct PartitionAnswer {
-    batches: BatchWriter,
-    bytes_max: usize,
-    has_arrival_times: bool,
-}
-
-impl MergedVisitor for Answer {
-    fn visit(&mut self, index: usize, record: RecordView<'_>) -> MergeStep {
-        let PartitionAnswer { batches, bytes_max, has_arrival_times } = &mut self.partitions[index];
-        let envelope = record.envelope;
-        let record_bytes = RECORD_OVERHEAD_BYTES + envelope.encoded().len() + record.bytes.len();
-        // The first record is sent even above the limits, or the consumer would stay there.
-        if self.bytes > 0 && self.bytes + record_bytes > self.bytes_max {
-            return MergeStep::EndAll;
-        }
-        let bytes_before = batches.len();
-        if self.bytes > 0 && bytes_before + record_bytes > *bytes_max {
-            return MergeStep::EndStream;
-        }
-        let encoded_bytes_max = RECORD_OVERHEAD_BYTES
-            + REPLACEMENT_BYTES * envelope.encoded().len()
-            + record.bytes.len();
-        let needed_bytes = COPIES * (self.bytes + encoded_bytes_max);
-        if !self.memory.try_grow(&mut self.reservation, needed_bytes) {
-            self.lacking_bytes = (self.bytes == 0).then_some(needed_bytes);
-            return MergeStep::EndAll;
-        }
-
-        let timestamp = envelope.timestamp().unwrap_or_else(|| record.stream_time_ms());
-        if envelope.command().is_some() {
-            // Clients step past a marker. As a record, a command would look like a tombstone.
-            batches.push_marker(record.sequence, timestamp);
-        } else {
-            let fetched = FetchedRecord {
-                offset: record.sequence,
-                timestamp,
-                is_arrival_time: *has_arrival_times && envelope.timestamp().is_none(),
-                key: envelope.key(),
-                value: (!envelope.is_tombstone()).then_some(record.bytes),
-            };
-            batches.push(fetched, envelope.headers().map(|header| (header.name, header.value)));
-        }
-        self.bytes += batches.len() - bytes_before;
-        MergeStep::Continue
-    }
+    Ok((results, reservation))
 }

@@ -1,0 +1,300 @@
+//! Fills the answer to a Fetch with records, in up to three rounds:
+//!
+//! 1. The partition that has missed the most answers. Only the first record of an answer may exceed
+//!    the limits, so each partition must come first at some time.
+//! 2. All others, oldest records first, which reads each stored batch once. This round ends at half
+//!    of the answer, unless it has reached every partition by then.
+//! 3. Partitions that it has not reached, as [`choose`] decides.
+//!
+//! Bounds: [`ANSWER_BYTES_MAX`] before compression, or one longer record.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use cairnlog_replication::frontend::{
+    MemoryBudget, MergeStep, MergedVisitor, RecordView, Reservation,
+};
+use cairnlog_replication::{ClientError, Lsn, StreamError, StreamInfo, TimestampMode};
+use tokio::task::spawn_blocking;
+
+use super::turns::{Candidate, choose, share_of};
+use crate::broker::Client;
+use crate::refusal::Refusal;
+use crate::wire::ErrorCode;
+use crate::wire::batch::{BatchWriter, Codec, FetchedRecord, compress_batches};
+
+const ANSWER_BYTES_MAX: usize = 8 << 20;
+/// The limit while other responses hold much of the memory.
+const SCARCE_BYTES_MAX: usize = 1 << 20;
+/// The most that the encoding adds to the key, value and headers of a record that begins a batch.
+const RECORD_OVERHEAD_BYTES: usize = 96;
+/// A record is in memory twice while it is compressed, and while it is copied into the frame.
+const COPIES: usize = 2;
+/// The most that a compressor needs besides its input and its output.
+const CODEC_BYTES_MAX: usize = 3 << 20;
+/// An invalid byte in the name of a header becomes U+FFFD, which has this length.
+const REPLACEMENT_BYTES: usize = 3;
+
+/// The record batches of a partition.
+pub(super) type Batches = Result<Vec<u8>, ErrorCode>;
+
+/// For the streams that a connection's last answer has left out, by their log and id: how many
+/// answers in a row have done so.
+pub(super) type Misses = BTreeMap<(u32, Lsn), u32>;
+
+/// A partition that has records to send.
+pub(super) struct Source<'a> {
+    pub(super) info: &'a StreamInfo,
+    pub(super) from: u64,
+    pub(super) bytes_max: usize,
+    pub(super) codec: Option<Codec>,
+}
+
+impl Source<'_> {
+    fn key(&self) -> (u32, Lsn) {
+        (self.info.log, self.info.id)
+    }
+
+    fn candidate(&self, index: usize, misses: &Misses) -> Candidate {
+        let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
+        let record_bytes = size(average_bytes(self.info)).saturating_add(RECORD_OVERHEAD_BYTES);
+        let unread_bytes = size(self.info.sequences.end - self.from).saturating_mul(record_bytes);
+        Candidate {
+            index,
+            misses: misses.get(&self.key()).copied().unwrap_or(0),
+            record_bytes,
+            wanted_bytes: unread_bytes.min(self.bytes_max),
+        }
+    }
+}
+
+/// The average length of a stream's records.
+pub(super) fn average_bytes(info: &StreamInfo) -> u64 {
+    info.bytes / (info.sequences.end - info.sequences.start).max(1)
+}
+
+/// Returns the batches of each source, and the memory that was reserved for them.
+pub(super) async fn fill(
+    client: &Client,
+    sources: &[Source<'_>],
+    bytes_max: usize,
+    misses: &mut Misses,
+) -> Result<(Vec<Batches>, Reservation), Refusal> {
+    let mut answer = Answer::reserve(client, sources, bytes_max).await?;
+    let mut candidates = Vec::new();
+    for (index, source) in sources.iter().enumerate() {
+        candidates.push(source.candidate(index, misses));
+    }
+
+    let first = candidates.iter().min_by_key(|one| Reverse(one.misses)).copied();
+    if let Some(first) = first.filter(|first| first.misses > 0) {
+        let share_bytes = share_of(answer.bytes_max, sources.len());
+        answer = answer.read(client, sources, vec![first.index], Some(share_bytes)).await?;
+        candidates.remove(first.index);
+    }
+
+    let others = candidates.iter().map(|one| one.index).collect();
+    answer = answer.read(client, sources, others, None).await?;
+
+    candidates.retain(|one| !answer.partitions[one.index].is_reached);
+    let free_bytes = answer.bytes_max.saturating_sub(answer.bytes);
+    let share_bytes = share_of(free_bytes, candidates.len());
+    let chosen = choose(candidates, free_bytes, share_bytes);
+    answer = answer.read(client, sources, chosen, Some(share_bytes)).await?;
+
+    let earlier = std::mem::take(misses);
+    for (source, partition) in sources.iter().zip(&answer.partitions) {
+        if partition.batches.is_empty() && partition.error.is_none() {
+            let count = earlier.get(&source.key()).copied().unwrap_or(0);
+            misses.insert(source.key(), count.saturating_add(1));
+        }
+    }
+    if answer.codec_bytes == 0 {
+        return Ok(answer.finish());
+    }
+    // Compression would stall the other connections of this thread.
+    let finished = spawn_blocking(move || answer.finish()).await;
+    finished.map_err(|error| Refusal::new(ErrorCode::NOT_LEADER_OR_FOLLOWER, error.to_string()))
+}
+
+/// Encodes records until a limit is reached.
+struct Answer {
+    partitions: Vec<PartitionAnswer>,
+    round: Round,
+    bytes: usize,
+    bytes_max: usize,
+    /// The memory for a compressor, or 0 if no partition needs one.
+    codec_bytes: usize,
+    memory: MemoryBudget,
+    reservation: Reservation,
+    /// The memory for the first record, if it was not free. The answer is still empty then.
+    lacking_bytes: Option<usize>,
+}
+
+/// One read of several partitions.
+#[derive(Default)]
+struct Round {
+    indices: Vec<usize>,
+    /// How many of them are not reached yet.
+    unreached: usize,
+    /// Limits each partition after its first record. `None` in round 2.
+    share_bytes: Option<usize>,
+}
+
+struct PartitionAnswer {
+    batches: BatchWriter,
+    bytes_max: usize,
+    codec: Option<Codec>,
+    has_arrival_times: bool,
+    /// Whether it has had its turn in this answer.
+    is_reached: bool,
+    error: Option<ErrorCode>,
+}
+
+impl PartitionAnswer {
+    fn new(source: &Source<'_>) -> PartitionAnswer {
+        PartitionAnswer {
+            batches: BatchWriter::default(),
+            bytes_max: source.bytes_max,
+            codec: source.codec,
+            has_arrival_times: source.info.options.timestamps == TimestampMode::Arrival,
+            is_reached: false,
+            error: None,
+        }
+    }
+
+    fn finish(self) -> Batches {
+        // The records before an error are sent first. The next request begins at the error.
+        if let Some(code) = self.error
+            && self.batches.is_empty()
+        {
+            return Err(code);
+        }
+        let plain = self.batches.finish();
+        let compressed = self.codec.and_then(|codec| compress_batches(&plain, codec));
+        Ok(compressed.unwrap_or(plain))
+    }
+}
+
+impl Answer {
+    async fn reserve(
+        client: &Client,
+        sources: &[Source<'_>],
+        bytes_max: usize,
+    ) -> Result<Answer, Refusal> {
+        let memory = client.broker.config.resources.response_memory();
+        let limit = if memory.is_scarce() { SCARCE_BYTES_MAX } else { ANSWER_BYTES_MAX };
+        let bytes_max = bytes_max.min(limit);
+        let is_compressed = sources.iter().any(|source| source.codec.is_some());
+        let codec_bytes = if is_compressed { CODEC_BYTES_MAX } else { 0 };
+        let reservation = memory.reserve(COPIES * bytes_max + codec_bytes).await?;
+        Ok(Answer {
+            partitions: sources.iter().map(PartitionAnswer::new).collect(),
+            round: Round::default(),
+            bytes: 0,
+            bytes_max,
+            codec_bytes,
+            memory: memory.clone(),
+            reservation,
+            lacking_bytes: None,
+        })
+    }
+
+    /// Runs a round for partitions that no earlier one has reached.
+    async fn read(
+        mut self,
+        client: &Client,
+        sources: &[Source<'_>],
+        indices: Vec<usize>,
+        share_bytes: Option<usize>,
+    ) -> Result<Answer, Refusal> {
+        let reads: Vec<_> =
+            indices.iter().map(|index| (sources[*index].info, sources[*index].from)).collect();
+        self.round = Round { unreached: indices.len(), indices, share_bytes };
+        let errors = loop {
+            let (answer, errors) = client.streams().read_many(&reads, self).await?;
+            self = answer;
+            let Some(bytes) = self.lacking_bytes.take() else { break errors };
+            self.reservation = self.memory.reserve_anew(self.reservation, bytes).await?;
+        };
+        for (read, error) in errors {
+            let partition = &mut self.partitions[self.round.indices[read]];
+            partition.is_reached = true;
+            partition.error = Some(match error {
+                // The record is lost. `OFFSET_OUT_OF_RANGE` would reset the consumer's offset.
+                ClientError::Stream(StreamError::OutOfRange { .. }) => ErrorCode::CORRUPT_MESSAGE,
+                error => Refusal::from(error).code,
+            });
+        }
+        Ok(self)
+    }
+
+    /// Whether the partition with this index may add a record of this size.
+    fn admit(&mut self, index: usize, record_bytes: usize) -> MergeStep {
+        let partition = &mut self.partitions[index];
+        let others_unreached = self.round.unreached - usize::from(!partition.is_reached);
+        let (answer_bytes_max, at_limit) = match self.round.share_bytes {
+            Some(_) => (self.bytes_max, MergeStep::EndStream),
+            None if others_unreached > 0 => (self.bytes_max / 2, MergeStep::EndAll),
+            None => (self.bytes_max, MergeStep::EndAll),
+        };
+        // The first record is sent even above the limits, or the consumer would stay there.
+        if self.bytes > 0 && self.bytes + record_bytes > answer_bytes_max {
+            return at_limit;
+        }
+        partition.is_reached = true;
+        self.round.unreached = others_unreached;
+
+        let bytes_before = partition.batches.len();
+        let share_bytes = self.round.share_bytes.filter(|_| bytes_before > 0);
+        let bytes_max = partition.bytes_max.min(share_bytes.unwrap_or(usize::MAX));
+        if self.bytes > 0 && bytes_before + record_bytes > bytes_max {
+            return MergeStep::EndStream;
+        }
+        MergeStep::Continue
+    }
+
+    fn finish(mut self) -> (Vec<Batches>, Reservation) {
+        self.reservation.shrink_to(COPIES * self.bytes + self.codec_bytes);
+        (self.partitions.into_iter().map(PartitionAnswer::finish).collect(), self.reservation)
+    }
+}
+
+impl MergedVisitor for Answer {
+    fn visit(&mut self, read: usize, record: RecordView<'_>) -> MergeStep {
+        let index = self.round.indices[read];
+        let envelope = record.envelope;
+        let record_bytes = RECORD_OVERHEAD_BYTES + envelope.encoded().len() + record.bytes.len();
+        let step = self.admit(index, record_bytes);
+        if step != MergeStep::Continue {
+            return step;
+        }
+        let encoded_bytes_max = RECORD_OVERHEAD_BYTES
+            + REPLACEMENT_BYTES * envelope.encoded().len()
+            + record.bytes.len();
+        let needed_bytes = COPIES * (self.bytes + encoded_bytes_max) + self.codec_bytes;
+        if !self.memory.try_grow(&mut self.reservation, needed_bytes) {
+            self.lacking_bytes = (self.bytes == 0).then_some(needed_bytes);
+            return MergeStep::EndAll;
+        }
+
+        let PartitionAnswer { batches, has_arrival_times, .. } = &mut self.partitions[index];
+        let bytes_before = batches.len();
+        let timestamp = envelope.timestamp().unwrap_or_else(|| record.stream_time_ms());
+        if envelope.command().is_some() {
+            // Clients step past a marker. As a record, a command would look like a tombstone.
+            batches.push_marker(record.sequence, timestamp);
+        } else {
+            let fetched = FetchedRecord {
+                offset: record.sequence,
+                timestamp,
+                is_arrival_time: *has_arrival_times && envelope.timestamp().is_none(),
+                key: envelope.key(),
+                value: (!envelope.is_tombstone()).then_some(record.bytes),
+            };
+            batches.push(fetched, envelope.headers().map(|header| (header.name, header.value)));
+        }
+        self.bytes += batches.len() - bytes_before;
+        MergeStep::Continue
+    }
+}

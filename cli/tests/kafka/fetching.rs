@@ -1,0 +1,76 @@
+//! How a Fetch divides its response among partitions, and compresses it.
+
+use cairnlog_kafka::wire::{Batch, UNPACKED_BYTES_MAX};
+
+use super::client::{Connection, fetch_request, record, records_in};
+use super::start;
+use crate::common::Scratch;
+
+/// The byte of a batch that has the number of its codec.
+const CODEC_AT: usize = 22;
+
+#[test]
+fn a_backlog_leaves_room_for_a_new_record() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 13, &[]), 0);
+    for number in 0..48 {
+        assert_eq!(kafka.produce("a", number / 4, &record(&"x".repeat(1000))).0, 0);
+    }
+    assert_eq!(kafka.produce("a", 12, &record("alert")).0, 0);
+
+    let partitions = kafka.fetch(fetch_request("a", &[0; 13], 1 << 20).with_max_bytes(20_000));
+    assert_eq!(records_in(&partitions[12]).len(), 1);
+    let bytes: usize = partitions.iter().map(|one| one.records.as_ref().unwrap().len()).sum();
+    assert!((15_000..=20_000).contains(&bytes), "{bytes}");
+}
+
+/// KAFKAFETCH-3, with records above the limit of the response, or of their partition.
+#[test]
+fn partitions_take_turns() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 3, &[]), 0);
+    for number in 0..9 {
+        assert_eq!(kafka.produce("a", number / 3, &record("a plum")).0, 0);
+    }
+    for (bytes_max, partition_bytes) in [(1, 1 << 20), (1 << 20, 1)] {
+        let mut kafka = Connection::to(&node);
+        let mut offsets = [0_i64; 3];
+        for _ in 0..6 {
+            let request = fetch_request("a", &offsets, partition_bytes).with_max_bytes(bytes_max);
+            for (next, partition) in offsets.iter_mut().zip(kafka.fetch(request)) {
+                for found in records_in(&partition) {
+                    assert_eq!(found.offset, *next);
+                    *next += 1;
+                }
+            }
+        }
+        assert_eq!(offsets, [2; 3]);
+    }
+}
+
+#[test]
+fn a_fetch_has_the_codec_of_its_topic() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    let value = "a plum ".repeat(1000);
+    for (codec, name) in (0_u8..).zip(["producer", "gzip", "snappy", "lz4", "zstd"]) {
+        assert_eq!(kafka.create(name, 2, &[("compression.type", name)]), 0);
+        assert_eq!(kafka.produce(name, 1, &record(&value)).0, 0);
+        // The setting is stored with partition 0, which this consumer does not ask for.
+        let mut request = fetch_request(name, &[0, 0], 1 << 20);
+        request.topics[0].partitions.remove(0);
+        let bytes = kafka.fetch(request).remove(0).records.unwrap();
+        assert_eq!(bytes[CODEC_AT], codec);
+        let batch = Batch::parse(&bytes).unwrap();
+        let unpacked = batch.unpack(UNPACKED_BYTES_MAX).unwrap();
+        assert_eq!(batch.records(&unpacked).unwrap()[0].value, Some(value.as_bytes()));
+    }
+
+    let before_zstd = kafka.call(9, fetch_request("zstd", &[0, 0], 1 << 20));
+    assert_eq!(before_zstd.responses[0].partitions[1].records.as_ref().unwrap()[CODEC_AT], 0);
+}
