@@ -11,12 +11,12 @@ use kafka_protocol::messages::{
     DescribeConfigsRequest, DescribeGroupsRequest, DescribeLogDirsRequest, FindCoordinatorRequest,
     GroupId, HeartbeatRequest, IncrementalAlterConfigsRequest, InitProducerIdRequest,
     JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, ListGroupsRequest, ListOffsetsRequest,
-    MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, SyncGroupRequest,
-    alter_configs_request, create_partitions_request, create_topics_request,
-    delete_records_request, describe_configs_request, describe_groups_response,
-    describe_log_dirs_request, incremental_alter_configs_request, join_group_request,
-    leave_group_request, list_offsets_request, metadata_request, offset_commit_request,
-    offset_fetch_request,
+    MetadataRequest, OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest,
+    SyncGroupRequest, alter_configs_request, create_partitions_request, create_topics_request,
+    delete_records_request, delete_topics_request, describe_configs_request,
+    describe_groups_response, describe_log_dirs_request, incremental_alter_configs_request,
+    join_group_request, leave_group_request, list_offsets_request, metadata_request,
+    offset_commit_request, offset_delete_request, offset_fetch_request,
 };
 use kafka_protocol::protocol::StrBytes;
 
@@ -34,10 +34,13 @@ const RESOURCE_TOPIC: i8 = 2;
 const RESOURCE_BROKER: i8 = 4;
 
 /// The requests that anybody may send, with the reason.
-const OPEN: [(ApiKey, &str); 3] = [
+const OPEN: [(ApiKey, &str); 6] = [
     (ApiKey::ApiVersions, "a client needs the versions for its login"),
     (ApiKey::SaslHandshake, "begins a login"),
     (ApiKey::SaslAuthenticate, "is the login"),
+    (ApiKey::DescribeAcls, "is refused for everybody"),
+    (ApiKey::CreateAcls, "is refused for everybody"),
+    (ApiKey::DeleteAcls, "is refused for everybody"),
 ];
 
 /// Who is refused. No response may reveal a secret, whatever its error code.
@@ -84,6 +87,9 @@ const CASES: &[Case] = &[
     case(ApiKey::ListGroups, Rule::NeedsLogin, list_groups),
     case(ApiKey::JoinGroup, Rule::Needs(&[Group]), |client| join_group(client).error_code),
     case(ApiKey::LeaveGroup, Rule::Needs(&[Group]), leave_group),
+    case(ApiKey::OffsetDelete, Rule::Needs(&[Group, Read]), delete_offset),
+    // The next case needs a group with an offset.
+    case(ApiKey::OffsetCommit, Rule::Needs(&[Group]), |client| commit_as(client, text(""), -1, 1)),
     case(ApiKey::DeleteGroups, Rule::Needs(&[Group]), delete_group),
     case(ApiKey::DescribeConfigs, Rule::Needs(&[]), |one| configs(one, RESOURCE_TOPIC, TOPIC)),
     case(ApiKey::DescribeConfigs, Rule::NeedsLogin, |one| configs(one, RESOURCE_BROKER, "1")),
@@ -257,7 +263,8 @@ fn group_id() -> GroupId {
 }
 
 fn find_coordinator(client: &mut Client) -> i16 {
-    client.call(FindCoordinatorRequest::default().with_key(text(GROUP))).error_code
+    let request = FindCoordinatorRequest::default().with_coordinator_keys(vec![text(GROUP)]);
+    client.call(request).coordinators[0].error_code
 }
 
 fn join_group(client: &mut Client) -> JoinGroupResponse {
@@ -290,6 +297,11 @@ fn heartbeat(client: &mut Client) -> i16 {
 }
 
 fn commit(client: &mut Client, offset: i64) -> i16 {
+    let member_id = client.member_id.clone();
+    commit_as(client, member_id, FIRST_GENERATION, offset)
+}
+
+fn commit_as(client: &mut Client, member_id: StrBytes, generation: i32, offset: i64) -> i16 {
     let partition = offset_commit_request::OffsetCommitRequestPartition::default()
         .with_committed_offset(offset)
         .with_committed_metadata(Some(text("courier")));
@@ -298,23 +310,40 @@ fn commit(client: &mut Client, offset: i64) -> i16 {
         .with_partitions(vec![partition]);
     let request = OffsetCommitRequest::default()
         .with_group_id(group_id())
-        .with_member_id(client.member_id.clone())
-        .with_generation_id_or_member_epoch(FIRST_GENERATION)
+        .with_member_id(member_id)
+        .with_generation_id_or_member_epoch(generation)
         .with_topics(vec![offsets]);
     client.call(request).topics[0].partitions[0].error_code
 }
 
 fn fetch_one_offset(client: &mut Client) -> i16 {
-    let wanted = offset_fetch_request::OffsetFetchRequestTopic::default()
+    let wanted = offset_fetch_request::OffsetFetchRequestTopics::default()
         .with_name(topic(TOPIC))
         .with_partition_indexes(vec![0]);
-    let request = OffsetFetchRequest::default().with_group_id(group_id());
-    client.call(request.with_topics(Some(vec![wanted]))).topics[0].partitions[0].error_code
+    let group = offset_fetch_request::OffsetFetchRequestGroup::default()
+        .with_group_id(group_id())
+        .with_topics(Some(vec![wanted]));
+    let response = client.call(OffsetFetchRequest::default().with_groups(vec![group]));
+    response.groups[0].topics[0].partitions[0].error_code
 }
 
 fn fetch_all_offsets(client: &mut Client) -> i16 {
-    let request = OffsetFetchRequest::default().with_group_id(group_id());
-    client.call(request.with_topics(None)).error_code
+    let group = offset_fetch_request::OffsetFetchRequestGroup::default()
+        .with_group_id(group_id())
+        .with_topics(None);
+    client.call(OffsetFetchRequest::default().with_groups(vec![group])).groups[0].error_code
+}
+
+fn delete_offset(client: &mut Client) -> i16 {
+    let wanted = offset_delete_request::OffsetDeleteRequestTopic::default()
+        .with_name(topic(TOPIC))
+        .with_partitions(vec![offset_delete_request::OffsetDeleteRequestPartition::default()]);
+    let request = OffsetDeleteRequest::default().with_group_id(group_id());
+    let response = client.call(request.with_topics(vec![wanted]));
+    match response.error_code {
+        0 => response.topics[0].partitions[0].error_code,
+        code => code,
+    }
 }
 
 fn group(client: &mut Client) -> describe_groups_response::DescribedGroup {
@@ -395,6 +424,7 @@ fn delete_records(client: &mut Client) -> i16 {
 }
 
 fn delete_topic(client: &mut Client) -> i16 {
-    let request = DeleteTopicsRequest::default().with_topic_names(vec![topic(TOPIC)]);
+    let wanted = delete_topics_request::DeleteTopicState::default().with_name(Some(topic(TOPIC)));
+    let request = DeleteTopicsRequest::default().with_topics(vec![wanted]);
     client.call(request).responses[0].error_code
 }
