@@ -38,6 +38,7 @@ pub mod operator;
 mod produce;
 mod refusal;
 mod requests;
+mod restoring;
 mod topic_ids;
 mod topics;
 
@@ -53,4 +54,5 @@ pub use listener::{Listener, Running};
 pub use names::{
     PARTITIONS_MAX, partition_of_stream, stream_of_partition, topic_of_stream, topic_stream,
 };
+pub use restoring::RESTORING_TYPE;
 pub use topics::Topic;

@@ -149,7 +149,7 @@ pub(crate) struct BackupPruneArgs {
     pub(crate) format: Format,
 }
 
-/// Restore a log or single streams from a backup, to any point in time.
+/// Restore a log, a topic or single streams from a backup, to any point in time.
 ///
 /// The directory must be empty. If the command is interrupted, run it again to resume.
 ///
@@ -158,11 +158,15 @@ pub(crate) struct BackupPruneArgs {
 /// connects to the new cluster, the old cluster stops, so test a restore with other addresses and
 /// other certificates.
 ///
-/// With --stream, the command restores the whole log into --dir, and copies the selected streams
-/// from there to running servers, under new names. Run it again with the same directory to copy
-/// more streams, and delete the directory when you are done.
+/// With --topic or --stream, the command restores the whole log into --dir, and copies from there to
+/// running servers. Run it again with the same directory to copy more, and delete the directory when
+/// you are done.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment, after_help = examples::RESTORE)]
+#[command(
+    verbatim_doc_comment, after_help = examples::RESTORE,
+    group = ArgGroup::new("copied").args(["topic", "stream"]).conflicts_with("log"),
+    group = ArgGroup::new("naming").args(["new_prefix", "keep_offsets"]).multiple(true)
+)]
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
     pub(crate) backup: Backup,
@@ -171,8 +175,7 @@ pub(crate) struct RestoreArgs {
     /// Restore only this log (2 or greater) on a stopped node that has lost it. --dir is the node's
     /// main directory. Use this only if no node has a copy: a node with a copy would stop that log.
     /// [default: all logs]
-    #[arg(long, value_name = "LOG", value_parser = clap::value_parser!(u32).range(2..),
-          conflicts_with = "stream")]
+    #[arg(long, value_name = "LOG", value_parser = clap::value_parser!(u32).range(2..))]
     pub(crate) log: Option<u32>,
     /// Restore the records below this LSN. [default: everything]
     #[arg(long, value_name = "LSN", value_parser = parse_lsn)]
@@ -188,16 +191,40 @@ pub(crate) struct RestoreArgs {
     /// ID of the node that will serve the restored log.
     #[arg(long, value_name = "N", default_value = "1", value_parser = parse_node)]
     pub(crate) node_id: NodeId,
+    /// Kafka topic to bring back on --server, with all partitions, offsets, timestamps, settings and
+    /// the offsets of its groups. Without --to-time, a deleted topic returns as it was just before
+    /// its deletion.
+    #[arg(long, value_name = "TOPIC", requires = "servers")]
+    pub(crate) topic: Option<String>,
     /// Stream to copy to --server. If no stream has exactly this name, all streams with this prefix
-    /// are copied.
-    #[arg(long, value_name = "NAME", requires_all = ["new_prefix", "servers"])]
+    /// are copied. Without --keep-offsets, a copy begins at offset 0, and has no consumers.
+    #[arg(long, value_name = "NAME", requires_all = ["naming", "servers"])]
     pub(crate) stream: Option<String>,
-    /// Name or prefix that replaces that of --stream in the copies. The new streams must not exist
-    /// yet.
-    #[arg(long = "as", value_name = "NEW", requires = "stream")]
+    /// Name or prefix that replaces that of --topic or --stream in the copies. The new streams must
+    /// not exist yet. [default with --topic and --keep-offsets: the same name]
+    #[arg(long = "as", value_name = "NEW", requires = "copied")]
     pub(crate) new_prefix: Option<String>,
+    /// Bring streams back as --topic does: records and consumers keep their offsets.
+    #[arg(long, requires = "copied")]
+    pub(crate) keep_offsets: bool,
+    /// Let --topic and --keep-offsets raise the log to format level 8, which versions before 0.1.3
+    /// cannot open. That is needed if the oldest offset is above 0. Also replace a topic or stream
+    /// that never had a record, such as one that a client has created by using it.
+    #[arg(long, requires = "copied")]
+    pub(crate) confirm: bool,
     #[command(flatten)]
     pub(crate) cluster: Option<Cluster>,
+}
+
+impl RestoreArgs {
+    pub(crate) fn keeps_offsets(&self) -> bool {
+        self.keep_offsets || self.topic.is_some()
+    }
+
+    /// Whether the user has chosen a point in the history of the backup.
+    pub(crate) fn has_target(&self) -> bool {
+        self.to_time.is_some() || self.to_lsn.is_some()
+    }
 }
 
 /// Parses the URL of a backup. Errors do not repeat the value, which may contain keys.

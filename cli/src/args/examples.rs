@@ -155,7 +155,11 @@ pub(super) const RESTORE: &str = r"Examples:
 
   # Copy one stream from the backup to a running server, under a new name
   cairnlog restore --from my-backup --dir scratch \
-    --stream orders/eu --as recovered/eu --server 127.0.0.1:7400";
+    --stream orders/eu --as recovered/eu --server 127.0.0.1:7400
+
+  # Bring a topic back with its offsets and groups. Omit --as if it was deleted
+  cairnlog restore --from my-backup --dir scratch \
+    --topic orders.eu --as earlier.eu --server 127.0.0.1:7400";
 
 pub(super) const ROLLBACK: &str = "Examples:
   # Show what a rollback by 10 minutes would remove

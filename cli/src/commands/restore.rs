@@ -3,19 +3,25 @@
 //! All logs of a server are restored, unless `--log` selects one. `--salvage` restores what is
 //! intact in a damaged backup.
 
+mod exact;
+mod records;
+mod scratch;
+mod selection;
 mod streams;
 
 use std::iter::once;
 use std::path::Path;
 
+use cairnlog_engine::LogReader;
 use cairnlog_engine::disk::LOGS_DIRECTORY;
-use cairnlog_engine::{LogReader, Lsn};
 use cairnlog_replication::backup::{
     BackupError, BackupPlace, BackupUrl, LogStore, RestoreError, RestoreOptions, Restored, Store,
     Target, directory_of, first_record_ms, logs_in, read_manifest, restore,
 };
 use serde_json::{Value, json};
 
+use self::scratch::Scratch;
+use self::selection::Wanted;
 use super::backup::{LogReport, backup_failure, combine_reports, local_time, open};
 use super::facts;
 use super::ownership::switch_to_owner_of;
@@ -28,9 +34,9 @@ use crate::progress::Progress;
 
 pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     switch_to_owner_of(&args.directory.path);
-    let completeness = match (&args.stream, &args.new_prefix, &args.cluster) {
-        (Some(name), Some(new_name), Some(cluster)) => {
-            restore_streams(args, name, new_name, cluster)?
+    let completeness = match &args.cluster {
+        Some(cluster) if args.stream.is_some() || args.topic.is_some() => {
+            restore_streams(args, cluster)?
         }
         _ => restore_log(args)?,
     };
@@ -40,91 +46,60 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     }
 }
 
+#[derive(Clone, Copy)]
 enum Completeness {
     Complete,
     /// `--salvage` has restored the log from a damaged backup.
     RecordsMayBeLost,
 }
 
-/// `--stream`: restores the log, unless an earlier run has done so, and copies streams from it.
-fn restore_streams(
-    args: &RestoreArgs,
-    name: &str,
-    new_name: &str,
-    cluster: &Cluster,
-) -> Result<Completeness, Failure> {
-    let directory = &args.directory.path;
-    let mut earlier_end_time = None;
-    let completeness = if let Ok(reader) = LogReader::open(directory) {
-        check_earlier_restore(args, &reader)?;
-        earlier_end_time = last_record_ms(&reader).and_then(local_time);
-        Completeness::Complete
+/// `--stream` and `--topic`: restores the log, unless an earlier run has done so, and copies
+/// streams from it.
+fn restore_streams(args: &RestoreArgs, cluster: &Cluster) -> Result<Completeness, Failure> {
+    let wanted = Wanted::of(args)?;
+    let mut scratch = Scratch::open(args)?;
+    if args.keeps_offsets() {
+        wanted.go_before_deletion(args, &mut scratch)?;
+        exact::copy(&scratch, &wanted, args, cluster)?;
     } else {
-        restore_log(args)?
-    };
-
-    streams::copy(directory, name, new_name, cluster, args.directory.format)?;
-    if let Some(time) = earlier_end_time {
+        streams::copy(&scratch, &wanted, cluster, args.directory.format)?;
+    }
+    if let Some(time) = &scratch.outdated_end {
         print_message(format_args!(
             "--dir already contained a restored log, so the streams were copied from that log, \
              which ends at {time}. For newer records, use an empty --dir"
         ));
     }
-    Ok(completeness)
-}
-
-/// Checks that the log already in the directory is an earlier restore that this run can reuse.
-fn check_earlier_restore(args: &RestoreArgs, reader: &LogReader) -> Result<(), Failure> {
-    let directory = &args.directory.path;
-    let url = &args.backup.url;
-    let is_from_backup = BackupPlace::restored_from(url)
-        .is_known_in(directory)
-        .map_err(|error| backup_failure(url, &error.into()))?;
-
-    let reason = if !is_from_backup {
-        format!("the directory contains a log that was not restored from {url}: use another --dir")
-    } else if reader.writer_lives() {
-        "another process is writing to the log in this directory: use another --dir".to_owned()
-    } else if args.to_lsn.is_some() || args.to_time.is_some() {
-        "cannot apply --to-lsn or --to-time, because --dir already contains a restored log: use an \
-         empty --dir, or omit these flags to copy streams from that log"
-            .to_owned()
-    } else {
-        return Ok(());
-    };
-    Err(format!("{}: {reason}", directory.display()).into())
-}
-
-/// The timestamp of the last record. `None` if the log is empty, or its last record cannot be read.
-fn last_record_ms(reader: &LogReader) -> Option<u64> {
-    let last_lsn = Lsn::new(reader.range().end.get() - 1);
-    let mut records = reader.iter(last_lsn..).ok()?;
-    Some(records.next_record().ok()??.time_ms)
+    Ok(scratch.completeness)
 }
 
 fn restore_log(args: &RestoreArgs) -> Result<Completeness, Failure> {
-    let url = &args.backup.url;
-    let backup = open(url)?;
+    let backup = open(&args.backup.url)?;
     let log = args.log.unwrap_or(1);
     let store = LogStore::new(&*backup, log);
-    let directory = &directory_of(&args.directory.path, log);
     if log > 1 {
         check_single_log_restore(args, log, &store)?;
     }
-    let target = choose_target(args, &store)?;
+    let options = RestoreOptions::default().with_target(choose_target(args, &store)?);
+    restore_into(args, &store, &directory_of(&args.directory.path, log), options)
+}
 
+fn restore_into(
+    args: &RestoreArgs,
+    store: &dyn Store,
+    directory: &Path,
+    options: RestoreOptions,
+) -> Result<Completeness, Failure> {
+    let url = &args.backup.url;
     // With `--salvage`, the restore replaces a damaged manifest with an older copy.
-    let logs = logs_in(&store).map_err(|error| backup_failure(url, &error.into()))?;
+    let logs = logs_in(store).map_err(|error| backup_failure(url, &error.into()))?;
     let uses_old_manifest =
         args.salvage && logs.iter().any(|(_, store)| read_manifest(store).is_err());
 
-    let options = RestoreOptions::default()
-        .with_target(target)
-        .with_node(args.node_id)
-        .with_salvage(args.salvage);
+    let options = options.with_node(args.node_id).with_salvage(args.salvage);
     let mut progress = Progress::of_job("restored");
     let result =
-        restore(&store, directory, options, &mut |p| progress.show(p.done_bytes, p.total_bytes));
+        restore(store, directory, options, &mut |p| progress.show(p.done_bytes, p.total_bytes));
     progress.clear();
     let restored = result.map_err(|error| restore_failure(url, error))?;
     // Record where the log came from, so that a later `--stream` run can reuse it.
@@ -132,7 +107,9 @@ fn restore_log(args: &RestoreArgs) -> Result<Completeness, Failure> {
         .note_in(directory)
         .map_err(|error| backup_failure(url, &error.into()))?;
 
-    print_report(&restored, directory, args.directory.format)?;
+    if !args.keeps_offsets() {
+        print_report(&restored, directory, args.directory.format)?;
+    }
     if uses_old_manifest {
         print_message(
             "the manifest (the index of the backup) is corrupt: it was rebuilt, or an older copy \
@@ -140,7 +117,7 @@ fn restore_log(args: &RestoreArgs) -> Result<Completeness, Failure> {
         );
     }
     print_incomplete_logs(&restored);
-    if args.stream.is_none() {
+    if args.stream.is_none() && args.topic.is_none() {
         print_paused_expiry(directory);
         if restored.is_server && args.directory.format == Format::Text {
             print_next_step(args, restored.log);

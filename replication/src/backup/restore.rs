@@ -76,11 +76,19 @@ pub struct RestoreOptions {
     pub node: NodeId,
     /// Restore what is intact if objects are damaged. Default: false.
     pub salvages: bool,
+    /// Restore only the log at the top of the backup, and leave the others empty. Default: false.
+    #[doc(hidden)]
+    pub skips_other_logs: bool,
 }
 
 impl Default for RestoreOptions {
     fn default() -> RestoreOptions {
-        RestoreOptions { target: Target::End, node: NodeId::FIRST, salvages: false }
+        RestoreOptions {
+            target: Target::End,
+            node: NodeId::FIRST,
+            salvages: false,
+            skips_other_logs: false,
+        }
     }
 }
 

@@ -138,7 +138,8 @@ impl Client {
         numbers.into_iter().map(|log| self.for_log(logs, log)).collect()
     }
 
-    async fn fetch_log_list(&self) -> Result<LogList, ClientError> {
+    #[doc(hidden)]
+    pub async fn fetch_log_list(&self) -> Result<LogList, ClientError> {
         let (list, _is_newest): (LogList, bool) =
             self.request_about_streams(&JsonRequest::Logs).await?;
         Ok(list)

@@ -16,8 +16,8 @@ pub(super) const ENVELOPES: &[Mutation] = &[
         what: "envelopes: an older backup program gets batches that it cannot read",
         edits: &[(
             "server/copying.rs",
-            "if form == RecordForm::Body &&",
-            "if false && form == RecordForm::Body &&",
+            "if level > level_max {",
+            "if false && level > level_max {",
         )],
         test: "all::older_requests_get_bodies_or_a_reason",
     },

@@ -95,6 +95,8 @@ run cairnlog-restore.1
 equal "$(cairnlog read --dir restored --stream orders/eu)" $'apple\npear'
 run cairnlog-restore.2
 equal "$(cairnlog read "${server[@]}" --stream recovered/eu)" $'apple\npear'
+run cairnlog-restore.3
+equal "$(cairnlog read "${server[@]}" --stream earlier/eu)" $'apple\npear'
 
 # Several logs.
 run cairnlog-log-add

@@ -27,7 +27,10 @@ pub(super) fn select_logs(
     store: &dyn Store,
     options: RestoreOptions,
 ) -> Result<Vec<SelectedLog>, RestoreError> {
-    let logs = logs_in(store).map_err(BackupError::from)?;
+    let mut logs = logs_in(store).map_err(BackupError::from)?;
+    if options.skips_other_logs {
+        logs.truncate(1);
+    }
     if logs.len() > 1 && matches!(options.target, Target::Lsn(_)) {
         let text = "cannot restore to an LSN, because the backup has several logs, each with its \
                     own LSNs: restore to a time instead";

@@ -1,0 +1,361 @@
+//! `restore --topic` and `--keep-offsets`: copies streams with their offsets and consumers.
+//!
+//! A *unit* is a topic or a single stream. One append creates it, and one completes it. In between,
+//! its streams are *unfinished*: their content type is [`RESTORING_TYPE`], with the offset that the
+//! copy has reached. Kafka's clients wait meanwhile, and nothing expires.
+//!
+//! Invariants
+//!  EXACT-1. A run deletes no record that a client has appended. It replaces only empty streams, and
+//!      unfinished ones that end at the noted offset. Test: `an_unfinished_topic_is_replaced`.
+//!  EXACT-2. Without `--confirm`, no log rises to [`LEVEL_SKIPS`].
+//!      Test: `a_deleted_topic_comes_back_as_it_was`.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use cairnlog_engine::format::version::LEVEL_SKIPS;
+use cairnlog_engine::internals::TOPIC_NOTE;
+use cairnlog_engine::streams::StreamRecord;
+use cairnlog_http::health::replicas_of;
+use cairnlog_kafka::{RESTORING_TYPE, Topic};
+use cairnlog_replication::{
+    Client, ClientError, ConsumerInfo, ErrorKind, NewRecord, Outcome, StreamAppend, StreamError,
+    StreamInfo, StreamSettings, TimestampMode,
+};
+use serde_json::json;
+
+use super::records::{change_to, copy_in_batches, send, settings_for_copy};
+use super::scratch::Scratch;
+use super::selection::{Selected, Wanted};
+use crate::args::{Cluster, RestoreArgs};
+use crate::commands::{connecting, facts};
+use crate::exit::Failure;
+
+/// The maximum number of commits in one append.
+const COMMITS_MAX: usize = 32;
+/// How often a client may create the topic again between its deletion and its creation.
+const REPLACEMENTS_MAX: usize = 20;
+
+pub(super) fn copy(
+    scratch: &Scratch,
+    wanted: &Wanted,
+    args: &RestoreArgs,
+    cluster: &Cluster,
+) -> Result<(), Failure> {
+    let readers = scratch.readers()?;
+    let streams = wanted.select(scratch, &readers)?;
+    if streams.is_empty() {
+        return Err(wanted.not_found(&readers));
+    }
+    if let Some(stream) = streams.iter().find(|one| one.info.settings.has_type(RESTORING_TYPE)) {
+        let name = &stream.info.name;
+        let text =
+            format!("the backup has an unfinished restore of {name:?}: use another --to-time");
+        return Err(Failure::no(text));
+    }
+    connecting::run(async {
+        let destination = Destination { client: connecting::connect(cluster).await?, args };
+        destination.copy(&streams).await?;
+        destination.client.close().await;
+        Ok(())
+    })?;
+
+    let infos = streams.iter().map(|stream| &stream.info);
+    let records: u64 = infos.clone().map(|info| info.sequences.end - info.sequences.start).sum();
+    let consumers: BTreeSet<_> =
+        infos.flat_map(|info| &info.consumers).map(|one| &one.name).collect();
+    let report = match &args.topic {
+        Some(topic) => json!({
+            "topic": args.new_prefix.as_ref().unwrap_or(topic),
+            "partitions": streams.len(),
+            "records": records,
+            "groups": consumers.len(),
+        }),
+        None => json!({"streams": streams.len(), "records": records, "consumers": consumers.len()}),
+    };
+    facts::print(&report, args.directory.format)?;
+    wanted.print_other_partitions(&readers);
+    Ok(())
+}
+
+/// The servers that get the copies.
+struct Destination<'a> {
+    client: Client,
+    args: &'a RestoreArgs,
+}
+
+impl Destination<'_> {
+    async fn copy(&self, streams: &[Selected<'_>]) -> Result<(), Failure> {
+        let unit_length = if self.args.topic.is_some() { streams.len() } else { 1 };
+        self.check(streams, unit_length).await?;
+
+        let unfinished = |failure: Failure| {
+            failure.with_note("the copy is unfinished: run the command again, or delete the copy")
+        };
+        for unit in streams.chunks(unit_length) {
+            self.create(unit).await?;
+            let is_topic = unit[0].info.options.notes.contains_key(TOPIC_NOTE);
+            for stream in unit {
+                let filling = Filling::new(&self.client, stream);
+                Filling { dates_records: is_topic, ..filling }.run().await.map_err(unfinished)?;
+            }
+        }
+        // Until now, a repeated run can replace every unit.
+        for unit in streams.chunks(unit_length) {
+            let parts: Vec<_> = unit.iter().map(completion_of).collect();
+            send(&self.client, &parts).await.map_err(|error| unfinished(error.into()))?;
+        }
+        Ok(())
+    }
+
+    /// Refuses before anything is changed, and names all that needs `--confirm`.
+    async fn check(&self, streams: &[Selected<'_>], unit_length: usize) -> Result<(), Failure> {
+        let mut empty = None;
+        for unit in streams.chunks(unit_length) {
+            let existing = self.replaceable(unit).await?;
+            empty = empty.or(existing.into_iter().find(|info| !is_untouched_copy(info)));
+        }
+        if self.args.confirm {
+            return Ok(());
+        }
+        let mut effects = Vec::from_iter(self.rise_of_level(streams).await?);
+        if let Some(StreamInfo { name, .. }) = empty {
+            effects.push(format!(
+                "{name:?} already exists, but never had a record, and would be replaced. Stop its \
+                 consumers first, or they continue at their present offsets"
+            ));
+        }
+        if effects.is_empty() {
+            return Ok(());
+        }
+        let effects = effects.join(". ");
+        Err(Failure::no(format!("nothing was copied. {effects}. To proceed, add --confirm")))
+    }
+
+    /// Describes the rise of a format level that the copies need, if any.
+    async fn rise_of_level(&self, streams: &[Selected<'_>]) -> Result<Option<String>, Failure> {
+        let logs = self.client.fetch_log_list().await?;
+        let status = connecting::parse_status(&self.client.status().await?)?;
+        let replicas = replicas_of(&status);
+        for Selected { info, new_name, .. } in streams {
+            let log = logs.log_of(new_name);
+            let replica = replicas.iter().find(|replica| replica.log == log);
+            let level = replica.and_then(|replica| replica.status.format_level);
+            if info.sequences.start > 0 && level < Some(u64::from(LEVEL_SKIPS)) {
+                return Ok(Some(format!(
+                    "{:?} begins at offset {}, so keeping its offsets raises log {log} to format \
+                     level {LEVEL_SKIPS}. Versions before 0.1.3 can then neither run a node nor \
+                     use the backup, and there is no way back",
+                    info.name, info.sequences.start
+                )));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The streams that are in the place of a unit. Fails if one of them must stay (EXACT-1).
+    async fn replaceable(&self, unit: &[Selected<'_>]) -> Result<Vec<StreamInfo>, Failure> {
+        use StreamError::{Deleted, Expired, Unknown};
+
+        let mut names: BTreeSet<String> = unit.iter().map(|one| one.new_name.clone()).collect();
+        let mut existing = Vec::new();
+        while let Some(name) = names.pop_first() {
+            let info = match self.client.stream_info(&name).await {
+                Ok(info) => info,
+                Err(ClientError::Stream(Unknown(_) | Deleted(_) | Expired(_))) => continue,
+                Err(error) => return Err(error.into()),
+            };
+            if info.sequences.end > 0 && !is_untouched_copy(&info) {
+                return Err(self.occupied(&info));
+            }
+            if self.args.topic.is_some() {
+                // The present topic may have more partitions.
+                names.extend(Topic::of(&info).streams().into_iter().skip(1));
+            }
+            existing.push(info);
+        }
+        Ok(existing)
+    }
+
+    fn occupied(&self, info: &StreamInfo) -> Failure {
+        let state = if info.settings.has_type(RESTORING_TYPE) {
+            "is an unfinished copy to which a client has appended"
+        } else {
+            "already exists"
+        };
+        let failure = Failure::no(format!(
+            "the destination stream {:?} {state}: choose another name with --as",
+            info.name
+        ));
+        if self.args.topic.is_none() {
+            return failure;
+        }
+        failure.with_note("to bring back a single partition, use --stream with --keep-offsets")
+    }
+
+    /// Creates the unfinished streams of a unit.
+    async fn create(&self, unit: &[Selected<'_>]) -> Result<(), Failure> {
+        let parts: Vec<_> = unit.iter().map(creation_of).collect();
+        for _ in 0..REPLACEMENTS_MAX {
+            match send(&self.client, &parts).await {
+                Err(ClientError::Stream(StreamError::Exists(_))) => self.clear(unit).await?,
+                Err(error) => return Err(creation_failure(error)),
+                Ok(()) => return Ok(()),
+            }
+        }
+        Err(Failure::no(format!("clients keep creating {:?}: stop them", unit[0].new_name)))
+    }
+
+    async fn clear(&self, unit: &[Selected<'_>]) -> Result<(), Failure> {
+        let existing = self.replaceable(unit).await?;
+        let mut parts = Vec::new();
+        for info in &existing {
+            if !self.args.confirm && !is_untouched_copy(info) {
+                let text = format!("a client has just created {:?}: add --confirm", info.name);
+                return Err(Failure::no(text));
+            }
+            let part = StreamAppend::to(&info.name).identified(info.id);
+            parts.push(part.expecting(info.sequences.end).deleting());
+        }
+        if !parts.is_empty() {
+            send(&self.client, &parts).await?;
+        }
+        Ok(())
+    }
+}
+
+fn creation_failure(error: ClientError) -> Failure {
+    if error.kind() == ErrorKind::Invalid && error.to_string().contains("unknown variant `skip`") {
+        let text = "the leader's version cannot keep offsets that begin above 0: upgrade all nodes";
+        return text.into();
+    }
+    error.into()
+}
+
+fn unfinished_type(next_sequence: u64) -> String {
+    format!("{RESTORING_TYPE}; next={next_sequence}")
+}
+
+/// Whether a stream is unfinished, and has only records of the backup.
+fn is_untouched_copy(info: &StreamInfo) -> bool {
+    info.settings.content_type == Some(unfinished_type(info.sequences.end))
+}
+
+/// The size limit applies from the start, so that it counts every record.
+fn unfinished_settings(original: &StreamInfo, next_sequence: u64) -> StreamSettings {
+    StreamSettings::default()
+        .content_type(unfinished_type(next_sequence))
+        .retain_bytes(original.settings.retain_bytes)
+}
+
+fn creation_of<'a>(stream: &'a Selected<'_>) -> StreamAppend<'a> {
+    let info = &stream.info;
+    // Another mode would refuse records that are older than the mode, or drop their timestamps.
+    let options = change_to(&info.options).timestamps(TimestampMode::ClientPrefer);
+    StreamAppend::to(&stream.new_name)
+        .creating_new(unfinished_settings(info, info.sequences.start))
+        .configuring(options.delete_empty_seconds(None))
+        .skipping_to(info.sequences.start)
+}
+
+/// An append that only an unfinished stream accepts.
+fn part_for<'a>(stream: &'a Selected<'_>) -> StreamAppend<'a> {
+    StreamAppend::to(&stream.new_name).of_type(RESTORING_TYPE)
+}
+
+/// Records that a client appends after the last restored one do no harm, so they are accepted.
+fn completion_of<'a>(stream: &'a Selected<'_>) -> StreamAppend<'a> {
+    let part = part_for(stream)
+        .setting(settings_for_copy(&stream.info))
+        .configuring(change_to(&stream.info.options));
+    if stream.info.is_closed { part.closing() } else { part }
+}
+
+/// Gives an unfinished stream its records and consumers.
+struct Filling<'a> {
+    client: &'a Client,
+    stream: &'a Selected<'a>,
+    /// The most recently active ones come first. The first [`COMMITS_MAX`] move along with the
+    /// records, so that their workers get none that they have processed.
+    consumers: Vec<&'a ConsumerInfo>,
+    next_sequence: u64,
+    /// Whether a record without a timestamp gets its old stream time as one. That is the timestamp
+    /// that Kafka's clients have seen.
+    dates_records: bool,
+}
+
+impl<'a> Filling<'a> {
+    fn new(client: &'a Client, stream: &'a Selected<'a>) -> Filling<'a> {
+        let mut consumers = Vec::from_iter(&stream.info.consumers);
+        consumers.sort_by_key(|consumer| Reverse(consumer.time_ms));
+        let next_sequence = stream.info.sequences.start;
+        Filling { client, stream, consumers, next_sequence, dates_records: false }
+    }
+
+    async fn run(mut self) -> Result<(), Failure> {
+        let Selected { reader, info, .. } = self.stream;
+        copy_in_batches(reader, info, async |batch| self.append(batch).await).await?;
+        if self.next_sequence != info.sequences.end {
+            let (name, offset) = (&info.name, self.next_sequence);
+            return Err(format!("cannot read {name:?} from offset {offset} on in --dir").into());
+        }
+
+        let moved = if info.sequences.is_empty() { 0 } else { COMMITS_MAX };
+        let mut remaining = Vec::new();
+        for (index, consumer) in self.consumers.iter().enumerate().rev() {
+            if index >= moved || !consumer.metadata.is_empty() {
+                remaining.push(*consumer);
+            }
+        }
+        for consumers in remaining.chunks(COMMITS_MAX) {
+            match self.commit(consumers).await {
+                // Near its limits for consumers and metadata, a stream accepts only single commits.
+                Err(error) if error.outcome() == Outcome::Final => {
+                    for consumer in consumers.chunks(1) {
+                        self.commit(consumer).await?;
+                    }
+                }
+                result => result?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn append(&mut self, batch: &[StreamRecord]) -> Result<(), ClientError> {
+        let info = &self.stream.info;
+        let start = self.next_sequence;
+        let end = start + batch.len() as u64;
+        let mut part =
+            part_for(self.stream).expecting(start).setting(unfinished_settings(info, end));
+        for StreamRecord { record, .. } in batch {
+            let envelope = record.envelope();
+            let old_time = self.dates_records.then(|| record.stream_time_ms());
+            let timestamp = envelope.timestamp().or(old_time);
+            if let Some(command) = envelope.command() {
+                // A trim removes nothing, because the original begins at or after its point.
+                part = part.command(command, timestamp);
+            } else if let Some(copy) = NewRecord::copy_of(envelope, record.bytes()) {
+                part = part.whole(match timestamp {
+                    Some(timestamp) => copy.timestamp(timestamp),
+                    None => copy,
+                });
+            }
+        }
+        for consumer in self.consumers.iter().take(COMMITS_MAX) {
+            if consumer.next > start || start == info.sequences.start {
+                part = part.committing(&consumer.name, consumer.next.min(end));
+            }
+        }
+        send(self.client, &[part]).await?;
+        self.next_sequence = end;
+        Ok(())
+    }
+
+    async fn commit(&self, consumers: &[&ConsumerInfo]) -> Result<(), ClientError> {
+        let mut part = part_for(self.stream);
+        for consumer in consumers {
+            part = part.committing_with(&consumer.name, consumer.next, &consumer.metadata);
+        }
+        send(self.client, &[part]).await
+    }
+}

@@ -1,0 +1,96 @@
+//! What both kinds of copies share: records in batches that the servers accept, and settings.
+//!
+//! Bounds: memory for [`BYTES_MAX`] of records, and one more record.
+
+use cairnlog_engine::streams::{StreamReader, StreamRecord};
+use cairnlog_replication::events::now_ms;
+use cairnlog_replication::{
+    AppendOptions, Client, ClientError, ErrorKind, OptionsChange, StreamAppend, StreamInfo,
+    StreamOptions, StreamSettings,
+};
+
+use crate::exit::Failure;
+
+/// The maximum number of records in one append.
+const RECORDS_MAX: usize = 4096;
+/// The maximum size of one append.
+const BYTES_MAX: usize = 1 << 20;
+/// The size of the length prefix that a batch stores for each record.
+const LENGTH_BYTES: usize = 4;
+
+pub(super) async fn send(client: &Client, parts: &[StreamAppend<'_>]) -> Result<(), ClientError> {
+    client.append_to_streams(parts, AppendOptions::default()).await.map(drop)
+}
+
+/// Passes all records of a stream to `append`, in batches that are not empty.
+pub(super) async fn copy_in_batches(
+    reader: &StreamReader,
+    info: &StreamInfo,
+    mut append: impl AsyncFnMut(&[StreamRecord]) -> Result<(), ClientError>,
+) -> Result<(), Failure> {
+    let mut records = reader.read(&info.name, info.sequences.start)?;
+    let mut pending = Vec::new();
+    let mut pending_bytes = 0;
+    let mut batch_bytes_max = BYTES_MAX;
+    loop {
+        while pending.len() < RECORDS_MAX
+            && pending_bytes <= batch_bytes_max
+            && let Some(record) = records.next_record()?
+        {
+            pending_bytes += bytes_in_batch(&record);
+            pending.push(record);
+        }
+        if pending.is_empty() {
+            return Ok(());
+        }
+
+        let count = count_fitting_records(&pending, batch_bytes_max);
+        let bytes: usize = pending[..count].iter().map(bytes_in_batch).sum();
+        let result = append(&pending[..count]).await;
+        match result {
+            Ok(()) => {
+                pending.drain(..count);
+                pending_bytes -= bytes;
+            }
+            // A batch must fit into a segment of the servers. Retry with half the size.
+            Err(error) if error.kind() == ErrorKind::Invalid && count > 1 => {
+                batch_bytes_max = bytes / 2;
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// How many of the leading records fit into one batch. At least 1, to guarantee progress.
+fn count_fitting_records(records: &[StreamRecord], bytes_max: usize) -> usize {
+    let mut bytes = 0;
+    for (index, record) in records.iter().enumerate() {
+        bytes += bytes_in_batch(record);
+        if bytes > bytes_max {
+            return index.max(1);
+        }
+    }
+    records.len()
+}
+
+fn bytes_in_batch(record: &StreamRecord) -> usize {
+    record.record.stored_bytes() + LENGTH_BYTES
+}
+
+/// The settings without an expiry time that has passed, which would delete the copy immediately.
+pub(super) fn settings_for_copy(info: &StreamInfo) -> StreamSettings {
+    let expire_at_ms = info.settings.expire_at_ms.filter(|time_ms| *time_ms > now_ms());
+    info.settings.clone().expire_at_ms(expire_at_ms)
+}
+
+/// The change that gives a new stream these options.
+pub(super) fn change_to(options: &StreamOptions) -> OptionsChange {
+    let mut change = OptionsChange::default()
+        .timestamps(options.timestamps)
+        .uncapped(options.uncapped)
+        .delete_empty_seconds(options.delete_empty_seconds);
+    for (name, text) in &options.notes {
+        change = change.note(name, text);
+    }
+    change
+}

@@ -1,0 +1,181 @@
+//! The restored log in `--dir`, from which `--stream` and `--topic` copy.
+//!
+//! The first run restores into `--dir` itself, and leaves an empty file that is named after the
+//! point of that restore. Another point is restored into a subdirectory with such a name, which
+//! replaces the previous subdirectory. So a run can be repeated with the same flags, or with others.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use cairnlog_engine::internals::last_deletion;
+use cairnlog_engine::streams::StreamReader;
+use cairnlog_engine::{LogReader, Lsn};
+use cairnlog_replication::backup::{
+    BackupPlace, LogStore, RestoreOptions, Store, Target, directories, logs_in, read_manifest,
+};
+use cairnlog_replication::events::now_ms;
+
+use super::{Completeness, choose_target, restore_into};
+use crate::args::RestoreArgs;
+use crate::commands::backup::{self, backup_failure, local_time};
+use crate::commands::open;
+use crate::exit::{Context, Failure};
+
+/// Begins the names of the file and of the subdirectory.
+const POINT_PREFIX: &str = "restore-point-";
+
+pub(super) struct Scratch {
+    directory: PathBuf,
+    /// The number, in the backup, of the log at the top of `directory`.
+    top_log: u32,
+    pub(super) completeness: Completeness,
+    /// The time at which the log ends, if the backup may have newer records.
+    pub(super) outdated_end: Option<String>,
+}
+
+/// The append that has deleted a stream. Later ones are greater.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Deletion {
+    pub(super) time_ms: u64,
+    log: u32,
+    lsn: Lsn,
+}
+
+impl Scratch {
+    /// The log at the point that the flags select.
+    pub(super) fn open(args: &RestoreArgs) -> Result<Scratch, Failure> {
+        let directory = &args.directory.path;
+        if let Ok(reader) = LogReader::open(directory) {
+            check_earlier_restore(args, &reader)?;
+            if !args.has_target() && !args.keeps_offsets() {
+                let last_lsn = Lsn::new(reader.range().end.get() - 1);
+                let outdated_end = time_of(&reader, last_lsn).and_then(local_time);
+                return Ok(Scratch { outdated_end, ..Scratch::of(directory) });
+            }
+        }
+
+        let backup = backup::open(&args.backup.url)?;
+        let target = choose_target(args, &*backup)?;
+        let point = match target {
+            Target::Time(time_ms) => format!("time-{time_ms}"),
+            Target::Lsn(lsn) => format!("lsn-{lsn}"),
+            // If a manifest is unreadable, no earlier run counts as current.
+            Target::End => format!("end-{}", fingerprint_of_end(&*backup).unwrap_or_else(now_ms)),
+        };
+        Scratch::at(args, &*backup, &point, RestoreOptions::default().with_target(target))
+    }
+
+    /// The log that has a deletion, up to that deletion.
+    pub(super) fn before(args: &RestoreArgs, deletion: Deletion) -> Result<Scratch, Failure> {
+        let Deletion { time_ms, log, lsn } = deletion;
+        let backup = backup::open(&args.backup.url)?;
+        let mut options = RestoreOptions::default().with_target(Target::Lsn(lsn));
+        options.skips_other_logs = true;
+        let point = format!("deletion-{time_ms}-{log}-{lsn}");
+        let scratch = Scratch::at(args, &LogStore::new(&*backup, log), &point, options)?;
+        Ok(Scratch { top_log: log, ..scratch })
+    }
+
+    fn at(
+        args: &RestoreArgs,
+        store: &dyn Store,
+        point: &str,
+        options: RestoreOptions,
+    ) -> Result<Scratch, Failure> {
+        let directory = &args.directory.path;
+        let path = directory.join(format!("{POINT_PREFIX}{point}"));
+        if LogReader::open(directory).is_err() {
+            let completeness = restore_into(args, store, directory, options)?;
+            fs::write(&path, "").context(path.display())?;
+            return Ok(Scratch { completeness, ..Scratch::of(directory) });
+        }
+        if path.is_file() {
+            return Ok(Scratch::of(directory));
+        }
+        if LogReader::open(&path).is_ok() {
+            return Ok(Scratch::of(&path));
+        }
+        remove_other_points(directory, &path).context(directory.display())?;
+        let completeness = restore_into(args, store, &path, options)?;
+        Ok(Scratch { completeness, ..Scratch::of(&path) })
+    }
+
+    fn of(directory: &Path) -> Scratch {
+        Scratch {
+            directory: directory.to_owned(),
+            top_log: 1,
+            completeness: Completeness::Complete,
+            outdated_end: None,
+        }
+    }
+
+    /// A reader for each log, in the order of their numbers.
+    pub(super) fn readers(&self) -> Result<Vec<StreamReader>, Failure> {
+        directories(&self.directory).iter().map(|(_, path)| open::stream_reader(path)).collect()
+    }
+
+    /// Scans the logs for the deletion of a stream. The table of streams is not enough, because it
+    /// remembers only recent deletions.
+    pub(super) fn last_deletion_of(&self, name: &str) -> Result<Option<Deletion>, Failure> {
+        let mut last = None;
+        for (log, path) in directories(&self.directory) {
+            let reader = open::log_reader(&path)?;
+            if let Some(lsn) = last_deletion(&reader, name)? {
+                let time_ms = time_of(&reader, lsn).unwrap_or(0);
+                let log = if log == 1 { self.top_log } else { log };
+                last = last.max(Some(Deletion { time_ms, log, lsn }));
+            }
+        }
+        Ok(last)
+    }
+}
+
+/// Checks that the log already in the directory is an earlier restore that this run can reuse.
+fn check_earlier_restore(args: &RestoreArgs, reader: &LogReader) -> Result<(), Failure> {
+    let directory = &args.directory.path;
+    let url = &args.backup.url;
+    let is_from_backup = BackupPlace::restored_from(url)
+        .is_known_in(directory)
+        .map_err(|error| backup_failure(url, &error.into()))?;
+
+    let reason = if !is_from_backup {
+        format!("the directory contains a log that was not restored from {url}: use another --dir")
+    } else if reader.writer_lives() {
+        "another process is writing to the log in this directory: use another --dir".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(format!("{}: {reason}", directory.display()).into())
+}
+
+/// A number that changes when a log of the backup grows.
+fn fingerprint_of_end(store: &dyn Store) -> Option<u64> {
+    let mut sum = 0_u64;
+    for (_, store) in logs_in(store).ok()? {
+        let manifest = read_manifest(&store).ok()?;
+        if let Some(object) = manifest.spans.last().and_then(|span| span.objects.last()) {
+            sum = sum.wrapping_add(object.end.lsn.get()).wrapping_add(object.last_ms);
+        }
+    }
+    Some(sum)
+}
+
+fn remove_other_points(directory: &Path, kept: &Path) -> std::io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let is_point = entry.file_name().to_string_lossy().starts_with(POINT_PREFIX);
+        if is_point && entry.file_type()?.is_dir() && entry.path() != kept {
+            // After an interruption, the rest must not look like a complete log.
+            let removed = entry.path().with_extension("removed");
+            fs::rename(entry.path(), &removed)?;
+            fs::remove_dir_all(removed)?;
+        }
+    }
+    Ok(())
+}
+
+/// `None` if the record cannot be read.
+fn time_of(reader: &LogReader, lsn: Lsn) -> Option<u64> {
+    let mut records = reader.iter(lsn..).ok()?;
+    Some(records.next_record().ok()??.time_ms)
+}
