@@ -43,7 +43,7 @@ use super::wire::messages::{
 const REQUEST_BYTES_MAX: usize = 64 << 20;
 /// Most batches unpack to less than this, so the first attempt reserves no more.
 const USUAL_BYTES_MAX: usize = 2 << 20;
-/// The most that a decompressor needs besides its output: the window of zstd.
+/// The most that a decompressor needs besides its output: the blocks of lz4.
 const CODEC_BYTES_MAX: usize = 8 << 20;
 /// Earlier versions have message sets instead of record batches.
 const VERSION_MIN: i16 = 3;
@@ -131,7 +131,7 @@ impl Writers {
             self.swept = Instant::now();
         }
 
-        let checked = check_request(version, &request);
+        let checked = check_request(client, version, &request);
         let mut bytes_left = REQUEST_BYTES_MAX;
         let mut topics = Vec::new();
         for topic in request.topic_data {
@@ -242,12 +242,16 @@ fn behind_failure() -> Refusal {
     Refusal::new(ErrorCode::NOT_LEADER_OR_FOLLOWER, text)
 }
 
-fn check_request(version: i16, request: &ProduceRequest) -> Result<(), Refusal> {
+fn refuse_transaction(client: &Client) -> Refusal {
+    client.deny(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS.to_owned())
+}
+
+fn check_request(client: &Client, version: i16, request: &ProduceRequest) -> Result<(), Refusal> {
     if version < VERSION_MIN {
         let text = "use a client for Kafka 0.11 or later";
         Err(Refusal::new(ErrorCode::UNSUPPORTED_VERSION, text))
     } else if request.transactional_id.is_some() {
-        Err(Refusal::new(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS))
+        Err(refuse_transaction(client))
     } else if !(-1..=1).contains(&request.acks) {
         Err(Refusal::new(ErrorCode::INVALID_REQUIRED_ACKS, "acks must be 0, 1 or all"))
     } else {
@@ -491,7 +495,7 @@ pub(super) fn init_producer_id(
 ) -> InitProducerIdResponse {
     let id = client.check_cluster().map_err(|refusal| refusal.code).and_then(|()| {
         if request.transactional_id.is_some() {
-            return Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
+            return Err(refuse_transaction(client).code);
         }
         new_producer_id(&client.broker).ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)
     });
