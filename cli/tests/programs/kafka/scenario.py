@@ -105,6 +105,9 @@ def run(library, name):
     same(library.first_since(topic, 1, records[-1].timestamp + 1), None)
 
     same(library.configs(topic)["retention.ms"], "86400000")
+    for codec in CODECS[1:]:
+        library.alter_configs(topic, {"compression.type": codec})
+        same(library.first_since(topic, 1, wanted.timestamp), wanted)
     changed = {"retention.ms": "172800000", "segment.ms": "3600000"}
     library.alter_configs(topic, changed)
     same({key: library.configs(topic).get(key) for key in changed}, changed)
