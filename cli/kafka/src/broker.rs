@@ -16,6 +16,7 @@ use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, Semaphore, watch};
 use tokio::time::Instant;
 
 use super::cluster::{Address, Cluster, View};
+use super::configs::Retention;
 use super::refusal::{Refusal, needs_operator};
 use super::wire::ErrorCode;
 
@@ -49,8 +50,8 @@ pub struct BrokerConfig {
     pub creates_by_use: bool,
     /// The retention of a topic whose creator names none.
     pub keep_seconds: Option<u64>,
-    /// Whether the settings of the node limit how much every log retains.
-    pub has_retention: bool,
+    /// The limits of log 1.
+    pub retention: Retention,
     /// Logs a warning for the operator.
     pub warn: Box<dyn Fn(String) + Send + Sync>,
 }

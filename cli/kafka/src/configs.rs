@@ -3,47 +3,46 @@
 //! Every setting is accepted and reported, because frameworks send many, and stop at a refusal.
 //! Those with an effect are read from the stream, which other front ends can change too. The others
 //! are kept in the note [`NOTE`] of partition 0.
+//!
+//! Invariants, tested by `a_change_shortens_no_retention_by_the_way` in tests/kafka
+//!  CONFIGS-1. A topic reports no longer retention than any of its partitions has.
+//!  CONFIGS-2. Unless it is forced, a change touches only what differs from the reported settings.
 
 use std::collections::BTreeMap;
 
 use cairnlog_replication::{OptionsChange, StreamInfo, StreamSettings, TimestampMode};
 
+use super::config_names::{
+    CLEANUP_POLICY, CLIENT_TIME, RETENTION_BYTES, RETENTION_MS, TIMESTAMP_TYPE, remark_on,
+};
+use super::names::signed;
 use super::refusal::Refusal;
 use super::wire::ErrorCode;
 
 const NOTE: &str = "kafka.configs";
-const CLEANUP_POLICY: &str = "cleanup.policy";
-const RETENTION_BYTES: &str = "retention.bytes";
-const RETENTION_MS: &str = "retention.ms";
-const TIMESTAMP_TYPE: &str = "message.timestamp.type";
 const ARRIVAL_TIME: &str = "LogAppendTime";
-const CLIENT_TIME: &str = "CreateTime";
 
-/// The values of the settings that were not given. Only the first four have an effect. The others
-/// are listed because some clients refuse to change a setting that the topic does not report.
-pub(super) const DEFAULTS: [(&str, &str); 21] = [
-    (CLEANUP_POLICY, "delete"),
-    (TIMESTAMP_TYPE, CLIENT_TIME),
-    (RETENTION_BYTES, "-1"),
-    (RETENTION_MS, "-1"),
-    ("compression.type", "uncompressed"),
-    ("delete.retention.ms", "86400000"),
-    ("file.delete.delay.ms", "60000"),
-    ("flush.messages", "1"),
-    ("flush.ms", "0"),
-    ("index.interval.bytes", "4096"),
-    ("max.compaction.lag.ms", "9223372036854775807"),
-    ("max.message.bytes", "16777216"),
-    ("min.cleanable.dirty.ratio", "0.5"),
-    ("min.compaction.lag.ms", "0"),
-    ("min.insync.replicas", "1"),
-    ("preallocate", "false"),
-    ("segment.bytes", "1073741824"),
-    ("segment.index.bytes", "10485760"),
-    ("segment.jitter.ms", "0"),
-    ("segment.ms", "604800000"),
-    ("unclean.leader.election.enable", "false"),
-];
+/// The limits of a partition or a log. `None` keeps everything.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Retention {
+    /// The limit for the age.
+    pub seconds: Option<u64>,
+    /// The limit for the size.
+    pub bytes: Option<u64>,
+}
+
+impl Retention {
+    pub(super) fn of(settings: &StreamSettings) -> Retention {
+        Retention { seconds: settings.retain_seconds, bytes: settings.retain_bytes }
+    }
+
+    pub(super) fn shortest(self, other: Retention) -> Retention {
+        Retention {
+            seconds: self.seconds.into_iter().chain(other.seconds).min(),
+            bytes: self.bytes.into_iter().chain(other.bytes).min(),
+        }
+    }
+}
 
 /// The settings that were given for a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,11 +51,16 @@ pub(super) struct Configs(pub(super) BTreeMap<String, String>);
 impl Configs {
     /// The settings of the topic whose partition 0 is this stream.
     pub(super) fn of(info: &StreamInfo) -> Configs {
+        Configs::with_retention(info, Retention::of(&info.settings))
+    }
+
+    /// Like [`Configs::of`], but reports these limits instead of the stream's.
+    pub(super) fn with_retention(info: &StreamInfo, retention: Retention) -> Configs {
         let note = info.options.notes.get(NOTE);
         let stored = note.and_then(|text| serde_json::from_str(text).ok());
         let mut configs = Configs(stored.unwrap_or_default());
 
-        let StreamSettings { retain_seconds, retain_bytes, .. } = info.settings;
+        let Retention { seconds: retain_seconds, bytes: retain_bytes } = retention;
         if configs.retain_seconds(None) != Ok(retain_seconds) {
             configs.set_limit(RETENTION_MS, retain_seconds.map(|limit| limit.saturating_mul(1000)));
         }
@@ -77,8 +81,23 @@ impl Configs {
         !policy.split(',').any(|part| part.trim() == "delete")
     }
 
-    pub(super) fn has_age_limit(&self) -> bool {
-        matches!(self.retain_seconds(None), Ok(Some(_)))
+    /// A sentence for each setting that differs from `before`, and is misspelt or ignored.
+    pub(super) fn remarks(&self, before: &Configs) -> Vec<String> {
+        let is_new = |name: &str| self.0.get(name) != before.0.get(name);
+        let changed = self.0.iter().filter(|(name, _)| is_new(name));
+        let mut remarks: Vec<_> =
+            changed.filter_map(|(name, value)| remark_on(name, value)).collect();
+        if is_new(RETENTION_MS) || is_new(RETENTION_BYTES) {
+            remarks.extend(self.remark_on_retention());
+        }
+        remarks
+    }
+
+    /// A sentence if the policy overrules a limit.
+    pub(super) fn remark_on_retention(&self) -> Option<String> {
+        let mut names = [RETENTION_MS, RETENTION_BYTES].into_iter();
+        let name = names.find(|name| self.given_limit(name) != self.limit(name))?;
+        Some(format!("{name} is ignored, because {CLEANUP_POLICY} lacks `delete`"))
     }
 
     /// `base` with the retention of this topic. `default_seconds` applies without `retention.ms`.
@@ -126,14 +145,17 @@ impl Configs {
 
     /// A limit of at least 1. `None` if it is negative or missing, or if no retention applies.
     fn limit(&self, name: &str) -> Result<Option<u64>, Refusal> {
+        Ok(self.given_limit(name)?.filter(|_| !self.keeps_everything()))
+    }
+
+    fn given_limit(&self, name: &str) -> Result<Option<u64>, Refusal> {
         let Some(text) = self.0.get(name) else { return Ok(None) };
         let number: i64 = text.trim().parse().map_err(|_| invalid(name, "a whole number"))?;
-        let limit = u64::try_from(number).ok().filter(|_| !self.keeps_everything());
-        Ok(limit.map(|limit| limit.max(1)))
+        Ok(u64::try_from(number).ok().map(|limit| limit.max(1)))
     }
 
     fn set_limit(&mut self, name: &str, limit: Option<u64>) {
-        let text = limit.map_or_else(|| "-1".to_owned(), |limit| limit.to_string());
+        let text = limit.map_or_else(|| "-1".to_owned(), |limit| signed(limit).to_string());
         self.0.insert(name.to_owned(), text);
     }
 
@@ -143,6 +165,65 @@ impl Configs {
             Some(ARRIVAL_TIME) => Ok(true),
             Some(_) => Err(invalid(TIMESTAMP_TYPE, "`CreateTime` or `LogAppendTime`")),
         }
+    }
+}
+
+/// How a client has specified the new settings.
+#[derive(Clone, Copy)]
+pub(super) enum Edit<'a> {
+    /// All of them, so it may have left one out by mistake.
+    Replacing,
+    /// Those that it wants to change.
+    Incremental,
+    /// These apply to every partition, even if they are reported already.
+    Forced(&'a [String]),
+}
+
+/// Decides what a change of a topic's settings means for each partition (CONFIGS-2).
+pub(super) struct ConfigsChange<'a> {
+    /// What the topic reports.
+    pub(super) before: &'a Configs,
+    pub(super) after: &'a Configs,
+    pub(super) edit: Edit<'a>,
+    /// The server's age limit for topics without `retention.ms`.
+    pub(super) default_seconds: Option<u64>,
+}
+
+impl ConfigsChange<'_> {
+    pub(super) fn settings(&self, current: &StreamSettings) -> Result<StreamSettings, Refusal> {
+        // The server's default must not begin to delete records because another setting changes.
+        let limits = current.retain_seconds.zip(self.default_seconds);
+        let default_seconds = limits.map(|(own, default)| match self.edit {
+            Edit::Replacing => own.max(default),
+            Edit::Incremental | Edit::Forced(_) => default,
+        });
+        let mut settings = self.after.settings(current, default_seconds)?;
+        if !self.changes_limit(RETENTION_MS) {
+            settings.retain_seconds = current.retain_seconds;
+        }
+        if !self.changes_limit(RETENTION_BYTES) {
+            settings.retain_bytes = current.retain_bytes;
+        }
+        Ok(settings)
+    }
+
+    /// The options for a partition whose timestamp mode is `mode` at present.
+    pub(super) fn options(&self, mode: TimestampMode) -> Result<OptionsChange, Refusal> {
+        let is_changed = self.before.has_arrival_time() != self.after.has_arrival_time();
+        if is_changed || self.forces(TIMESTAMP_TYPE) {
+            return self.after.options(mode);
+        }
+        Ok(OptionsChange::default().timestamps(mode))
+    }
+
+    fn changes_limit(&self, name: &str) -> bool {
+        self.before.given_limit(name) != self.after.given_limit(name)
+            || self.before.keeps_everything() != self.after.keeps_everything()
+            || self.forces(name)
+    }
+
+    fn forces(&self, name: &str) -> bool {
+        matches!(self.edit, Edit::Forced(names) if names.iter().any(|forced| forced == name))
     }
 }
 

@@ -14,7 +14,7 @@
 //! | `produce`, `fetch`, `offsets` | records and their positions |
 //! | `metadata`, `admin`, `acls` | brokers, and the administration of topics |
 //! | `groups` | drives the coordinator, and stores the offsets of groups |
-//! | `topics`, `configs` | how topics are stored in streams |
+//! | `partitions`, `topics`, `configs`, `config_names` | how topics are stored in streams |
 //! | `broker`, `cluster`, `login` | what connections share, the nodes, and who a client is |
 //! | `names`, `topic_ids`, `refusal` | the names of streams, ids, and errors for clients |
 //! | `wire`, `coordinator` | the protocol, and the state of groups, without I/O |
@@ -25,6 +25,7 @@ mod acls;
 mod admin;
 mod broker;
 mod cluster;
+mod config_names;
 mod configs;
 mod connection;
 mod fetch;
@@ -35,6 +36,7 @@ mod metadata;
 mod names;
 mod offsets;
 pub mod operator;
+mod partitions;
 mod produce;
 mod refusal;
 mod requests;
@@ -50,6 +52,7 @@ pub mod wire;
 
 pub use broker::BrokerConfig;
 pub use cluster::PROTOCOL;
+pub use configs::Retention;
 pub use listener::{Listener, Running};
 pub use names::{
     PARTITIONS_MAX, partition_of_stream, stream_of_partition, topic_of_stream, topic_stream,

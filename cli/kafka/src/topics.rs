@@ -1,4 +1,4 @@
-//! Finds, creates, changes and deletes the streams of a topic.
+//! Lists, looks up and creates the streams of topics. `partitions` changes and deletes them.
 //!
 //! Invariants
 //!  TOPICS-1. One atomic append creates, grows, configures or deletes all partitions, and their
@@ -14,10 +14,9 @@ use cairnlog_replication::{
     Ack, ClientError, OptionsChange, StreamAppend, StreamError, StreamInfo, StreamSettings,
     TimestampMode,
 };
-use tokio::sync::OwnedMutexGuard;
 
 use super::broker::{Broker, Client};
-use super::configs::Configs;
+use super::configs::{Configs, Retention};
 use super::names::{PARTITIONS_MAX, stream_of_partition, stream_of_topic, topic_of_stream};
 use super::refusal::{Refusal, is_missing};
 use super::topic_ids::{NO_ID, TopicId, id_of};
@@ -126,95 +125,6 @@ pub(super) async fn summarize_with_consumers<T: Send + 'static>(
     streams.iter().map(result_for).collect()
 }
 
-/// The partitions of a topic that the client may manage. `None` stands for a partition that another
-/// front end has deleted.
-pub(super) struct Partitions {
-    pub(super) first: StreamInfo,
-    pub(super) others: Vec<Option<StreamInfo>>,
-    /// Keeps the list complete until it is used (TOPICS-2).
-    _lock: OwnedMutexGuard<()>,
-}
-
-impl Partitions {
-    pub(super) async fn find(client: &Client, topic: &str) -> Result<Partitions, Refusal> {
-        let stream = stream_of_topic(topic)?;
-        client.check(Permission::Manage, &stream)?;
-        let lock = client.broker.lock_topic(topic).await;
-        let first = client.streams().look(&stream, StreamUse::Look).await?;
-        let names: Vec<_> = Topic::of(&first).later_streams().map(Ok).collect();
-        let mut others = Vec::new();
-        for found in look_up(client, &names, StreamUse::Look).await {
-            others.push(match found {
-                Ok(info) => Some(info),
-                Err(refusal) if refusal.code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => None,
-                Err(refusal) => return Err(refusal),
-            });
-        }
-        Ok(Partitions { first, others, _lock: lock })
-    }
-
-    fn existing(&self) -> impl Iterator<Item = &StreamInfo> {
-        std::iter::once(&self.first).chain(self.others.iter().flatten())
-    }
-
-    pub(super) async fn delete(&self, broker: &Broker) -> Result<(), Refusal> {
-        let parts: Vec<_> = self.existing().map(|info| part_for(info).deleting()).collect();
-        store(broker, &self.first.name, &parts).await
-    }
-
-    /// Adds partitions, with the settings of partition 0.
-    pub(super) async fn grow(
-        &self,
-        broker: &Broker,
-        count: i32,
-        is_dry_run: bool,
-    ) -> Result<(), Refusal> {
-        let current = Topic::of(&self.first).partitions;
-        if count <= current {
-            let text = format!("the topic has {current} partitions, and can only get more");
-            return Err(Refusal::new(ErrorCode::INVALID_PARTITIONS, text));
-        }
-        check_count(count)?;
-        if is_dry_run {
-            return Ok(());
-        }
-
-        let first = &self.first;
-        let names: Vec<String> =
-            (current..count).map(|index| stream_of_partition(&first.name, index)).collect();
-        let options = OptionsChange::default().timestamps(first.options.timestamps);
-        let mut parts =
-            vec![part_for(first).configuring(with_count(OptionsChange::default(), count))];
-        for name in &names {
-            let part = StreamAppend::to(name).creating_new(first.settings.clone());
-            parts.push(part.configuring(options.clone()));
-        }
-        store(broker, &first.name, &parts).await
-    }
-
-    /// Replaces the settings of the topic.
-    pub(super) async fn configure(
-        &self,
-        broker: &Broker,
-        configs: &Configs,
-        default_seconds: Option<u64>,
-        is_dry_run: bool,
-    ) -> Result<(), Refusal> {
-        check_policy(broker, configs, self.first.log)?;
-        let mut parts = Vec::new();
-        for info in self.existing() {
-            let mut options = configs.options(info.options.timestamps)?;
-            if info.id == self.first.id {
-                options = configs.with_note(options);
-            }
-            let settings = configs.settings(&info.settings, default_seconds)?;
-            let part = part_for(info).configuring(options);
-            parts.push(if settings == info.settings { part } else { part.setting(settings) });
-        }
-        if is_dry_run { Ok(()) } else { store(broker, &self.first.name, &parts).await }
-    }
-}
-
 /// Creates a topic. A stream of that name becomes a listed topic, and is reported as existing.
 pub(super) async fn create(
     client: &Client,
@@ -257,6 +167,7 @@ pub(super) async fn create(
     }
     if !is_dry_run {
         store(broker, &created.stream, &parts).await?;
+        warn_of_settings(broker, topic, &configs.remarks(&Configs::default()));
         // The topic exists, even if its id cannot be looked up.
         let first = broker.streams.look(&created.stream, StreamUse::Look).await;
         created.id = first.as_ref().map_or(NO_ID, id_of);
@@ -264,19 +175,25 @@ pub(super) async fn create(
     Ok(created)
 }
 
+pub(super) fn warn_of_settings(broker: &Broker, topic: &str, remarks: &[String]) {
+    if !remarks.is_empty() {
+        broker.warn(format!("in the Kafka topic {topic:?}, {:.2048}", remarks.join("; ")));
+    }
+}
+
 fn already_exists(topic: &str) -> Refusal {
     Refusal::new(ErrorCode::TOPIC_ALREADY_EXISTS, format!("Topic '{topic}' already exists."))
 }
 
-fn part_for(info: &StreamInfo) -> StreamAppend<'_> {
+pub(super) fn part_for(info: &StreamInfo) -> StreamAppend<'_> {
     StreamAppend::to(&info.name).identified(info.id)
 }
 
-fn with_count(options: OptionsChange, count: i32) -> OptionsChange {
+pub(super) fn with_count(options: OptionsChange, count: i32) -> OptionsChange {
     options.note(TOPIC_NOTE, count.to_string())
 }
 
-fn check_count(count: i32) -> Result<(), Refusal> {
+pub(super) fn check_count(count: i32) -> Result<(), Refusal> {
     if (1..=PARTITIONS_MAX).contains(&count) {
         return Ok(());
     }
@@ -285,7 +202,7 @@ fn check_count(count: i32) -> Result<(), Refusal> {
 }
 
 /// Refuses a topic without the policy `delete` in a log whose own retention would delete records.
-fn check_policy(broker: &Broker, configs: &Configs, log: u32) -> Result<(), Refusal> {
+pub(super) fn check_policy(broker: &Broker, configs: &Configs, log: u32) -> Result<(), Refusal> {
     if !configs.keeps_everything() || !has_retention(broker, log) {
         return Ok(());
     }
@@ -299,23 +216,33 @@ fn check_policy(broker: &Broker, configs: &Configs, log: u32) -> Result<(), Refu
 
 /// Whether a log deletes old records, whatever its streams say.
 pub(super) fn has_retention(broker: &Broker, log: u32) -> bool {
-    let status = broker.cluster.status();
-    match status.logs.iter().find(|other| other.entry.number == log) {
-        Some(log) => log.entry.retain_bytes.is_some() || log.entry.retain_seconds.is_some(),
-        None => broker.config.has_retention,
+    log_retention(broker, log) != Retention { seconds: None, bytes: None }
+}
+
+/// The limits of a log, which overrule those of its streams.
+pub(super) fn log_retention(broker: &Broker, log: u32) -> Retention {
+    let logs = if log > 1 { broker.cluster.status().logs } else { Vec::new() };
+    match logs.iter().find(|other| other.entry.number == log) {
+        Some(log) => Retention { seconds: log.entry.retain_seconds, bytes: log.entry.retain_bytes },
+        None => broker.config.retention,
     }
 }
 
 /// Appends the changes of a topic whose partition 0 is `first`.
-async fn store(broker: &Broker, first: &str, parts: &[StreamAppend<'_>]) -> Result<(), Refusal> {
+pub(super) async fn store(broker: &Broker, first: &str, parts: &[StreamAppend<'_>]) -> Result<(), Refusal> {
     let Err(error) = broker.streams.append(parts, Ack::Quorum).await else { return Ok(()) };
     let refusal = match &error {
         ClientError::Stream(StreamError::Exists(name)) if name == first => {
             already_exists(&first.replace('/', "."))
         }
-        ClientError::Stream(
-            StreamError::Exists(_) | StreamError::InLog { .. } | StreamError::SeveralLogs(_),
-        ) => {
+        ClientError::Stream(StreamError::Exists(_)) => {
+            let text = format!(
+                "the partitions of a topic need free names: {error}. If it is the rest of a \
+                 half-deleted topic, delete that topic first"
+            );
+            Refusal::new(ErrorCode::INVALID_PARTITIONS, text)
+        }
+        ClientError::Stream(StreamError::InLog { .. } | StreamError::SeveralLogs(_)) => {
             let text = format!("the partitions of a topic need free names in one log: {error}");
             Refusal::new(ErrorCode::INVALID_PARTITIONS, text)
         }

@@ -15,9 +15,9 @@ pub(super) const KAFKA: &[Mutation] = &[
     Mutation {
         what: "kafka: a topic that grows keeps its old count",
         edits: &[(
-            TOPICS,
+            "../kafka/src/partitions.rs",
             "with_count(OptionsChange::default(), count)",
-            "with_count(OptionsChange::default(), current)",
+            "with_count(OptionsChange::default(), self.count)",
         )],
         test: "all::topics_are_administered",
     },

@@ -11,9 +11,10 @@ pub(super) use self::settings::{alter_configs, describe_configs, incremental_alt
 use super::broker::Client;
 use super::configs::Configs;
 use super::names::{signed, stream_of};
+use super::partitions::Partitions;
 use super::refusal::{Refusal, code_and_message};
 use super::topic_ids::{NO_ID, TopicId, id_of};
-use super::topics::{self, Partitions};
+use super::topics;
 use super::wire::ErrorCode;
 use super::wire::messages::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreatePartitionsRequest,
@@ -64,8 +65,11 @@ async fn create_topic(
     let configs = Configs(given.collect());
     let created = topics::create(client, &topic.name, count, &configs, is_dry_run).await?;
 
-    let described = settings::entries_of(&configs).map(|(name, value, config_source)| {
-        CreatableTopicConfigs { name, value: Some(value), config_source, ..Default::default() }
+    let described = settings::entries_of(&configs).map(|entry| CreatableTopicConfigs {
+        name: entry.name,
+        value: Some(entry.value),
+        config_source: entry.source,
+        ..Default::default()
     });
     let replicas = client.view().replicas_of(created.log).len();
     Ok(CreatableTopicResult {
@@ -133,7 +137,7 @@ async fn delete_topic(client: &Client, name: &str, id: TopicId) -> Result<(), Re
     if id != NO_ID && id != id_of(&partitions.first) {
         return Err(Refusal::unknown_id());
     }
-    partitions.delete(&client.broker).await
+    partitions.delete(client).await
 }
 
 pub(super) async fn create_partitions(

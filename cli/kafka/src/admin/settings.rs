@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use cairnlog_replication::frontend::StreamUse;
-
 use super::outcome;
 use crate::broker::Client;
-use crate::configs::{Configs, DEFAULTS};
-use crate::names::stream_of_topic;
+use crate::cluster::Address;
+use crate::config_names::{DEFAULTS, ValueType, default_of, type_of};
+use crate::configs::{Configs, Edit};
+use crate::names::signed;
+use crate::partitions::Partitions;
 use crate::refusal::Refusal;
-use crate::topics::Partitions;
 use crate::wire::ErrorCode;
 use crate::wire::messages::{
     AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse,
@@ -35,14 +35,71 @@ const CHANGES_MAX: usize = 1000;
 /// All settings of a topic have at most this size, so a longer list cannot be stored.
 const LIST_BYTES_MAX: usize = 4096;
 
-/// The name, the value and the source of a setting.
-type Entry = (String, String, i8);
+/// The names under which a broker reports the defaults of topics.
+const BROKER_NAMES: [(&str, &str); 8] = [
+    ("compression.type", "compression.type"),
+    ("log.cleanup.policy", "cleanup.policy"),
+    ("log.message.timestamp.type", "message.timestamp.type"),
+    ("log.retention.bytes", "retention.bytes"),
+    ("log.segment.bytes", "segment.bytes"),
+    ("message.max.bytes", "max.message.bytes"),
+    ("min.insync.replicas", "min.insync.replicas"),
+    ("unclean.leader.election.enable", "unclean.leader.election.enable"),
+];
+
+/// A setting as it is reported.
+pub(super) struct Entry {
+    pub(super) name: String,
+    pub(super) value: String,
+    pub(super) source: i8,
+    value_type: ValueType,
+}
 
 /// The settings of a topic, with the defaults of those that were not given.
 pub(super) fn entries_of(configs: &Configs) -> impl Iterator<Item = Entry> {
-    let given = configs.0.iter().map(|(name, value)| (name.clone(), value.clone(), SOURCE_TOPIC));
-    let defaults = DEFAULTS.into_iter().filter(|(name, _)| !configs.0.contains_key(*name));
-    given.chain(defaults.map(|(name, value)| (name.to_owned(), value.to_owned(), SOURCE_DEFAULT)))
+    let entry = |name: &str, value: &str, source| Entry {
+        name: name.to_owned(),
+        value: value.to_owned(),
+        source,
+        value_type: type_of(name),
+    };
+    let given = configs.0.iter().map(move |(name, value)| entry(name, value, SOURCE_TOPIC));
+    let defaults = DEFAULTS.into_iter().filter(|(name, ..)| !configs.0.contains_key(*name));
+    given.chain(defaults.map(move |(name, value, _)| entry(name, value, SOURCE_DEFAULT)))
+}
+
+/// The settings of this node, with the address of the broker with the id `name`.
+fn broker_entries(client: &Client, name: &str) -> Vec<Entry> {
+    let entry = |name: &str, value: String, value_type| Entry {
+        name: name.to_owned(),
+        value,
+        source: SOURCE_BROKER,
+        value_type,
+    };
+    let config = &client.broker.config;
+    let view = client.view();
+    let id: i32 = name.parse().unwrap_or(view.own_id);
+    let seconds = config.keep_seconds.into_iter().chain(config.retention.seconds).min();
+    let retention_ms = seconds.map_or(-1, |seconds| signed(seconds.saturating_mul(1000)));
+    let mut entries = vec![
+        entry("auto.create.topics.enable", config.creates_by_use.to_string(), ValueType::Boolean),
+        entry("broker.id", id.to_string(), ValueType::Int),
+        entry("default.replication.factor", view.replicas_of(1).len().to_string(), ValueType::Int),
+        entry("delete.topic.enable", true.to_string(), ValueType::Boolean),
+        entry("log.retention.ms", retention_ms.to_string(), ValueType::Long),
+        entry("num.partitions", config.partitions.to_string(), ValueType::Int),
+    ];
+    if let Some(Address { host, port }) = view.brokers.get(&id) {
+        let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
+        // This is the name of the listener. Its port also serves TLS and SASL.
+        let listener = format!("PLAINTEXT://{host}:{port}");
+        entries.push(entry("advertised.listeners", listener, ValueType::String));
+    }
+    for (name, of_topic) in BROKER_NAMES {
+        let value = default_of(of_topic).unwrap_or_default().to_owned();
+        entries.push(entry(name, value, type_of(of_topic)));
+    }
+    entries
 }
 
 pub(crate) async fn describe_configs(
@@ -59,12 +116,13 @@ pub(crate) async fn describe_configs(
         let described = describe(client, &resource).await;
         let keys = resource.configuration_keys.unwrap_or_default();
         let entries = described.iter().flatten();
-        let entries = entries.filter(|(name, ..)| keys.is_empty() || keys.contains(name));
-        let configs = entries.map(|(name, value, source)| DescribeConfigsResourceResult {
-            name: name.clone(),
-            value: Some(value.clone()),
-            read_only: *source == SOURCE_BROKER,
-            config_source: *source,
+        let entries = entries.filter(|entry| keys.is_empty() || keys.contains(&entry.name));
+        let configs = entries.map(|entry| DescribeConfigsResourceResult {
+            name: entry.name.clone(),
+            value: Some(entry.value.clone()),
+            read_only: entry.source == SOURCE_BROKER,
+            config_source: entry.source,
+            config_type: entry.value_type as i8,
             ..Default::default()
         });
         let configs = configs.collect();
@@ -86,18 +144,12 @@ async fn describe(
 ) -> Result<Vec<Entry>, Refusal> {
     match resource.resource_type {
         RESOURCE_TOPIC => {
-            let stream = stream_of_topic(&resource.resource_name)?;
-            client.check_describe(&stream)?;
-            let info = client.streams().look(&stream, StreamUse::Look).await?;
-            Ok(entries_of(&Configs::of(&info)).collect())
+            let partitions = Partitions::look(client, &resource.resource_name).await?;
+            Ok(entries_of(&partitions.configs(&client.broker)).collect())
         }
         RESOURCE_BROKER => {
             client.check_cluster()?;
-            let entry = |name: &str, value: String| (name.to_owned(), value, SOURCE_BROKER);
-            Ok(vec![
-                entry("default.replication.factor", client.view().replicas_of(1).len().to_string()),
-                entry("num.partitions", client.broker.config.partitions.to_string()),
-            ])
+            Ok(broker_entries(client, &resource.resource_name))
         }
         _ => Err(Refusal::new(ErrorCode::INVALID_REQUEST, "only topics and brokers have settings")),
     }
@@ -112,7 +164,7 @@ pub(crate) async fn alter_configs(
         let given = resource.configs.into_iter().filter_map(|set| Some((set.name, set.value?)));
         let replace = |configs: &mut Configs| {
             *configs = Configs(given.collect());
-            Ok(())
+            Ok(Edit::Replacing)
         };
         let kind = resource.resource_type;
         let name = resource.resource_name;
@@ -127,7 +179,7 @@ pub(crate) async fn incremental_alter_configs(
 ) -> IncrementalAlterConfigsResponse {
     let mut responses = Vec::new();
     for resource in request.resources {
-        let edit = |configs: &mut Configs| apply_all(configs, resource.configs);
+        let edit = |configs: &mut Configs| apply_all(configs, resource.configs).map(|()| Edit::Incremental);
         let kind = resource.resource_type;
         let name = resource.resource_name;
         responses.push(alter(client, kind, name, edit, request.validate_only).await);
@@ -139,7 +191,7 @@ async fn alter(
     client: &Client,
     resource_type: i8,
     resource_name: String,
-    edit: impl FnOnce(&mut Configs) -> Result<(), Refusal>,
+    edit: impl FnOnce(&mut Configs) -> Result<Edit<'static>, Refusal>,
     is_dry_run: bool,
 ) -> AlterConfigsResourceResponse {
     let altered = async {
@@ -149,12 +201,10 @@ async fn alter(
             return Err(Refusal::new(ErrorCode::INVALID_REQUEST, text));
         }
         let partitions = Partitions::find(client, &resource_name).await?;
-        let before = Configs::of(&partitions.first);
-        let mut configs = before.clone();
-        edit(&mut configs)?;
-        // The server's default must not begin to delete records because another setting changes.
-        let default_seconds = client.broker.config.keep_seconds.filter(|_| before.has_age_limit());
-        partitions.configure(&client.broker, &configs, default_seconds, is_dry_run).await
+        let before = partitions.configs(&client.broker);
+        let mut after = before.clone();
+        let edit = edit(&mut after)?;
+        partitions.configure(&client.broker, &before, &after, edit, is_dry_run).await
     };
     let (error_code, error_message) = outcome(altered.await);
     AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
@@ -192,7 +242,7 @@ fn apply(configs: &mut Configs, change: IncrementalAlterableConfig) -> Result<()
         }
     };
 
-    let default = DEFAULTS.iter().find(|(name, _)| *name == change.name).map(|(_, value)| *value);
+    let default = default_of(&change.name);
     let current = configs.0.get(&change.name).map(String::as_str).or(default).unwrap_or_default();
     let list_bytes = current.len().max(operand.len());
     if list_bytes > LIST_BYTES_MAX {

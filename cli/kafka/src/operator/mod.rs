@@ -21,6 +21,7 @@ use self::clients::ListOwnClients;
 use self::groups::{DeleteGroup, DescribeGroup, ListGroups, ListMembers, SeekGroup};
 use self::request::Call;
 pub use self::request::{OperatorError, OperatorErrorKind, Request};
+use self::topics::{ChangeTopic, DescribeTopic, ListTopics};
 use crate::broker::{Broker, Client};
 use crate::cluster::Address;
 use crate::groups::Groups;
@@ -110,6 +111,13 @@ impl Operator {
         request: Value,
     ) -> Result<String, OperatorError> {
         Ok(match name {
+            ListTopics::NAME => encode(topics::handlers::list(client, from_value(request)?).await),
+            DescribeTopic::NAME => {
+                encode(topics::handlers::describe(client, from_value(request)?).await)
+            }
+            ChangeTopic::NAME => {
+                encode(topics::handlers::change(client, from_value(request)?).await)
+            }
             ListClients::NAME => encode(clients::list(self, client, from_value(request)?).await),
             ListOwnClients::NAME => encode(clients::list_own(client, &from_value(request)?)),
             ListGroups::NAME => encode(groups::report::list(&self.groups, client).await),

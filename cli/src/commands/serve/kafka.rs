@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cairnlog_http::{Site, SiteConfig};
-use cairnlog_kafka::{BrokerConfig, Listener, PROTOCOL, Running};
+use cairnlog_kafka::{BrokerConfig, Listener, PROTOCOL, Retention, Running};
 use cairnlog_replication::ServerConfig;
 use cairnlog_replication::frontend::{NodeMonitor, NodeStreams};
 use tokio::runtime::Handle;
@@ -52,8 +52,7 @@ impl Prepared {
             partitions: args.kafka_partitions,
             creates_by_use: !args.kafka_no_auto_create,
             keep_seconds: args.kafka_keep_for,
-            has_retention: config.engine.retain_bytes.is_some()
-                || config.engine.retain_seconds.is_some(),
+            retention: Retention { bytes: config.engine.retain_bytes, seconds: config.engine.retain_seconds },
             warn: Box::new(move |text| events.send(warning(text))),
         };
         Ok(Prepared { listeners, config, runtimes: runtimes.to_vec() })

@@ -1,5 +1,7 @@
 //! The requests of operators about topics, and their responses. `handlers` serves them.
 
+pub(super) mod handlers;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -41,8 +43,11 @@ pub enum TopicChange {
         /// By Kafka's names.
         settings: BTreeMap<String, String>,
     },
-    /// Gives all partitions these settings, by Kafka's names. `None` restores the default.
+    /// Changes those of these settings that differ from the reported ones. They have Kafka's names,
+    /// and `None` restores the default.
     Configure(BTreeMap<String, Option<String>>),
+    /// Like `Configure`, but also gives all partitions the values that are reported already.
+    Force(BTreeMap<String, Option<String>>),
     /// Adds partitions, until there are this many.
     Grow(i32),
     /// Adds this many partitions.
@@ -99,6 +104,9 @@ pub struct TopicDescription {
     pub summary: TopicSummary,
     /// The partitions that exist.
     pub streams: Vec<PartitionDescription>,
+    /// More than `partitions` if partition 0 was not created as a topic, but other streams have the
+    /// names of later partitions.
+    pub partitions_by_name: i32,
     /// The settings that were given or have an effect, as DescribeConfigs reports them.
     pub settings: BTreeMap<String, String>,
     /// A sentence for each thing that needs the operator's attention.

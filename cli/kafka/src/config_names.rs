@@ -1,0 +1,86 @@
+//! The settings that Kafka defines for a topic: their names, defaults and types.
+
+pub(super) const CLEANUP_POLICY: &str = "cleanup.policy";
+pub(super) const RETENTION_BYTES: &str = "retention.bytes";
+pub(super) const RETENTION_MS: &str = "retention.ms";
+pub(super) const TIMESTAMP_TYPE: &str = "message.timestamp.type";
+pub(super) const COMPRESSION_TYPE: &str = "compression.type";
+pub(super) const CLIENT_TIME: &str = "CreateTime";
+
+/// The settings that have an effect.
+pub(super) const EFFECTIVE: [&str; 5] =
+    [CLEANUP_POLICY, TIMESTAMP_TYPE, RETENTION_BYTES, RETENTION_MS, COMPRESSION_TYPE];
+const COMPRESSIONS: [&str; 6] = ["gzip", "snappy", "lz4", "zstd", "producer", "uncompressed"];
+/// A name that differs from a known one in at most this many letters is taken for a typo.
+const TYPO_LETTERS_MAX: usize = 3;
+
+/// The type of a value, with its number on the wire.
+#[derive(Clone, Copy)]
+pub(super) enum ValueType {
+    Boolean = 1,
+    String = 2,
+    Int = 3,
+    Long = 5,
+    Double = 6,
+    List = 7,
+}
+
+/// The values of the settings that were not given. Those without an effect are listed because some
+/// clients refuse to change a setting that the topic does not report.
+pub(super) const DEFAULTS: [(&str, &str, ValueType); 21] = [
+    (CLEANUP_POLICY, "delete", ValueType::List),
+    (TIMESTAMP_TYPE, CLIENT_TIME, ValueType::String),
+    (RETENTION_BYTES, "-1", ValueType::Long),
+    (RETENTION_MS, "-1", ValueType::Long),
+    (COMPRESSION_TYPE, "uncompressed", ValueType::String),
+    ("delete.retention.ms", "86400000", ValueType::Long),
+    ("file.delete.delay.ms", "60000", ValueType::Long),
+    ("flush.messages", "1", ValueType::Long),
+    ("flush.ms", "0", ValueType::Long),
+    ("index.interval.bytes", "4096", ValueType::Int),
+    ("max.compaction.lag.ms", "9223372036854775807", ValueType::Long),
+    ("max.message.bytes", "16777216", ValueType::Int),
+    ("min.cleanable.dirty.ratio", "0.5", ValueType::Double),
+    ("min.compaction.lag.ms", "0", ValueType::Long),
+    ("min.insync.replicas", "1", ValueType::Int),
+    ("preallocate", "false", ValueType::Boolean),
+    ("segment.bytes", "1073741824", ValueType::Int),
+    ("segment.index.bytes", "10485760", ValueType::Int),
+    ("segment.jitter.ms", "0", ValueType::Long),
+    ("segment.ms", "604800000", ValueType::Long),
+    ("unclean.leader.election.enable", "false", ValueType::Boolean),
+];
+
+pub(super) fn default_of(name: &str) -> Option<&'static str> {
+    DEFAULTS.iter().find(|(known, ..)| *known == name).map(|(_, value, _)| *value)
+}
+
+pub(super) fn type_of(name: &str) -> ValueType {
+    let known = DEFAULTS.iter().find(|(known, ..)| *known == name);
+    known.map_or(ValueType::String, |(.., value_type)| *value_type)
+}
+
+/// Why a setting does not do what its sender expects. `None` if it does.
+pub(super) fn remark_on(name: &str, value: &str) -> Option<String> {
+    if name == COMPRESSION_TYPE && !COMPRESSIONS.contains(&value.trim()) {
+        return Some(format!("{name}={value:.64} is ignored: use {}", COMPRESSIONS.join(", ")));
+    }
+    if name == CLEANUP_POLICY && value.contains("compact") {
+        return Some(format!("{name}=compact removes no records by key"));
+    }
+    if EFFECTIVE.contains(&name) || default_of(name) == Some(value) {
+        return None;
+    }
+    if default_of(name).is_some() {
+        return Some(format!("{name} is stored, but ignored"));
+    }
+    let name = format!("{name:.64}");
+    let nearest =
+        DEFAULTS.iter().map(|(known, ..)| (strsim::levenshtein(known, &name), *known)).min();
+    Some(match nearest {
+        Some((..=TYPO_LETTERS_MAX, known)) => {
+            format!("{name:?} is unknown, and ignored: did you mean {known}?")
+        }
+        _ => format!("{name:?} is unknown, and ignored"),
+    })
+}

@@ -1,0 +1,296 @@
+//! Lists, describes and changes topics for operators.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairnlog_replication::StreamInfo;
+use cairnlog_replication::frontend::{Permission, Permissions, StreamUse, TOPIC_NOTE};
+
+use super::{
+    ChangeTopic, DescribeTopic, ListTopics, PartitionDescription, TopicChange, TopicDescription,
+    TopicSummary, TrimPoint,
+};
+use crate::broker::Client;
+use crate::config_names::{EFFECTIVE, RETENTION_BYTES, RETENTION_MS, default_of, remark_on};
+use crate::configs::{Configs, Edit, Retention};
+use crate::names::{partition_of_stream, signed, stream_of_topic, topic_of_stream};
+use crate::operator::OperatorError;
+use crate::partitions::{Partitions, count_by_names, if_present};
+use crate::refusal::Refusal;
+use crate::topics::{Topic, log_retention, part_for};
+use crate::wire::ErrorCode;
+use crate::{offsets, topics};
+
+/// A list looks up the partitions of this many topics at a time.
+const TOPICS_PER_STEP: usize = 50;
+/// No index has the topics without partition 0, so a list searches this many streams for them.
+const SEARCHED_STREAMS_MAX: usize = 20_000;
+
+pub(in crate::operator) async fn list(
+    client: &Client,
+    request: ListTopics,
+) -> Result<Vec<TopicSummary>, OperatorError> {
+    let prefix = request.prefix.replace('.', "/");
+    let mut listed = topics::list(client).await?;
+    listed.retain(|(_, topic)| {
+        topic.stream.starts_with(&prefix) && client.may(Permission::Read, &topic.stream)
+    });
+
+    let mut summaries = without_partition_0(client, &prefix).await?;
+    for step in listed.chunks(TOPICS_PER_STEP) {
+        let streams: Vec<_> = step.iter().flat_map(|(_, topic)| topic.streams()).map(Ok).collect();
+        let summarize = |info: StreamInfo| partition_of(&info);
+        let found = topics::summarize_each(client, &streams, StreamUse::Look, summarize).await;
+        let mut found = found.into_iter();
+        for (name, Topic { partitions: count, log, .. }) in step {
+            let mut existing = Vec::new();
+            for (_, partition) in (0..*count).zip(&mut found) {
+                existing.extend(if_present(partition)?);
+            }
+            if !existing.is_empty() {
+                summaries.insert(name.clone(), summary_of(client, name, *log, *count, &existing));
+            }
+        }
+    }
+    Ok(summaries.into_values().collect())
+}
+
+async fn without_partition_0(
+    client: &Client,
+    prefix: &str,
+) -> Result<BTreeMap<String, TopicSummary>, Refusal> {
+    let permissions = client.permissions.clone().unwrap_or_else(|_| Permissions::none());
+    let summarize = |info: StreamInfo| (info.log, partition_of(&info));
+    let streams = client.streams();
+    let streams =
+        streams.list_readable(&permissions, prefix, None, SEARCHED_STREAMS_MAX, summarize).await?;
+    // Partition 0 sorts before the others, so the limit cannot hide it.
+    let names: BTreeSet<&str> = streams.iter().map(|(_, found)| found.stream.as_str()).collect();
+    let mut by_topic = BTreeMap::<String, (u32, Vec<PartitionDescription>)>::new();
+    for (log, found) in &streams {
+        let (first, _) = partition_of_stream(&found.stream);
+        if !names.contains(first)
+            && first.starts_with(prefix)
+            && client.may(Permission::Read, first)
+            && let Some(name) = topic_of_stream(first)
+        {
+            by_topic.entry(name).or_insert((*log, Vec::new())).1.push(found.clone());
+        }
+    }
+    let mut summaries = BTreeMap::new();
+    for (name, (log, existing)) in by_topic {
+        let count = existing.iter().map(|found| found.partition + 1).max().unwrap_or(1);
+        summaries.insert(name.clone(), summary_of(client, &name, log, count, &existing));
+    }
+    Ok(summaries)
+}
+
+fn partition_of(info: &StreamInfo) -> PartitionDescription {
+    PartitionDescription {
+        partition: partition_of_stream(&info.name).1,
+        stream: info.name.clone(),
+        first: info.sequences.start,
+        next: info.sequences.end,
+        bytes: info.bytes,
+        retain_seconds: info.settings.retain_seconds,
+        retain_bytes: info.settings.retain_bytes,
+    }
+}
+
+fn summary_of(
+    client: &Client,
+    name: &str,
+    log: u32,
+    count: i32,
+    existing: &[PartitionDescription],
+) -> TopicSummary {
+    let present: BTreeSet<i32> = existing.iter().map(|found| found.partition).collect();
+    let shortest = existing
+        .iter()
+        .map(|found| Retention { seconds: found.retain_seconds, bytes: found.retain_bytes })
+        .fold(log_retention(&client.broker, log), Retention::shortest);
+    TopicSummary {
+        name: name.to_owned(),
+        log: log.max(1),
+        partitions: count,
+        missing_partitions: (0..count).filter(|index| !present.contains(index)).collect(),
+        records: existing.iter().map(|found| found.next - found.first).sum(),
+        bytes: existing.iter().map(|found| found.bytes).sum(),
+        retain_seconds: shortest.seconds,
+        retain_bytes: shortest.bytes,
+    }
+}
+
+pub(in crate::operator) async fn describe(
+    client: &Client,
+    request: DescribeTopic,
+) -> Result<TopicDescription, OperatorError> {
+    client.check(Permission::Read, &stream_of_topic(&request.topic)?)?;
+    let partitions = Partitions::look(client, &request.topic).await?;
+    Ok(description_of(client, &partitions).await?)
+}
+
+async fn description_of(client: &Client, topic: &Partitions) -> Result<TopicDescription, Refusal> {
+    let Partitions { name, stream, first, .. } = topic;
+    let is_plain = first.name == *stream && !first.options.notes.contains_key(TOPIC_NOTE);
+    let partitions_by_name =
+        if is_plain { count_by_names(client, stream).await? } else { topic.count };
+
+    let mut streams: Vec<_> = topic.existing().map(partition_of).collect();
+    let mut summary = summary_of(client, name, first.log, topic.count, &streams);
+    if !client.may(Permission::Read, stream) {
+        streams.clear();
+        summary = TopicSummary { records: 0, bytes: 0, ..summary };
+    }
+    let Configs(mut settings) = topic.configs(&client.broker);
+    for name in EFFECTIVE {
+        let default = default_of(name).unwrap_or_default();
+        settings.entry(name.to_owned()).or_insert_with(|| default.to_owned());
+    }
+
+    let mut warnings = Vec::new();
+    if topic.is_half_deleted() {
+        warnings.push(topic.advice_for_half_deleted());
+    }
+    if topic.existing().any(|info| Retention::of(&info.settings) != Retention::of(&first.settings))
+    {
+        warnings.push(format!(
+            "the partitions differ in their retention, and the topic reports the shortest: \
+             `cairnlog topic set {name} --force` with --keep-for or --keep-bytes sets all of them"
+        ));
+    }
+    warnings.extend(topic.existing().find_map(|info| info.overruled.clone()));
+    Ok(TopicDescription { summary, streams, partitions_by_name, settings, warnings })
+}
+
+pub(in crate::operator) async fn change(
+    client: &Client,
+    request: ChangeTopic,
+) -> Result<TopicDescription, OperatorError> {
+    let name = request.topic.as_str();
+    let found = Partitions::find(client, name).await;
+    let mut warnings = Vec::new();
+    match request.change {
+        TopicChange::Create { partitions, settings } => {
+            warnings = create(client, name, if_present(found)?, partitions, settings).await?;
+        }
+        TopicChange::Configure(given) => {
+            warnings = configure(client, &found?, given, Edit::Incremental).await?;
+        }
+        TopicChange::Force(given) => {
+            let names: Vec<String> = given.keys().cloned().collect();
+            warnings = configure(client, &found?, given, Edit::Forced(&names)).await?;
+        }
+        TopicChange::Grow(count) => found?.grow(&client.broker, count, false).await?,
+        TopicChange::GrowBy(added) => {
+            let topic = found?;
+            topic.grow(&client.broker, topic.count.saturating_add(added), false).await?;
+        }
+        TopicChange::Trim { before, partitions } => {
+            trim(client, &found?, before, &partitions).await?;
+        }
+        TopicChange::Delete => {
+            let topic = found?;
+            let description = description_of(client, &topic).await?;
+            topic.delete(client).await?;
+            return Ok(TopicDescription { warnings, ..description });
+        }
+    }
+
+    let described = async { description_of(client, &Partitions::look(client, name).await?).await };
+    let mut description = described.await.map_err(|refusal| {
+        let text = format!("the topic was changed, but cannot be described: {}", refusal.text);
+        Refusal::new(refusal.code, text)
+    })?;
+    description.warnings.extend(warnings);
+    Ok(description)
+}
+
+/// Returns the warnings.
+async fn create(
+    client: &Client,
+    name: &str,
+    found: Option<Partitions>,
+    count: Option<i32>,
+    settings: BTreeMap<String, String>,
+) -> Result<Vec<String>, Refusal> {
+    let Some(topic) = found.filter(Partitions::is_half_deleted) else {
+        let count = count.unwrap_or(client.broker.config.partitions);
+        let configs = Configs(settings);
+        topics::create(client, name, count, &configs, false).await?;
+        return Ok(configs.remarks(&Configs::default()));
+    };
+    topic.complete(&client.broker, count.unwrap_or(topic.count)).await?;
+    let mut text = "the topic was half-deleted: its remaining partitions keep their records and \
+                    settings, and the others begin at offset 0"
+        .to_owned();
+    // They were meant for an empty topic, and could delete the records that are left.
+    if !settings.is_empty() {
+        text += ". The given settings were not applied: use `cairnlog topic set`";
+    }
+    Ok(vec![text])
+}
+
+/// Returns the warnings.
+async fn configure(
+    client: &Client,
+    topic: &Partitions,
+    given: BTreeMap<String, Option<String>>,
+    edit: Edit<'_>,
+) -> Result<Vec<String>, Refusal> {
+    let before = topic.configs(&client.broker);
+    let mut after = before.clone();
+    let has_retention = given.contains_key(RETENTION_MS) || given.contains_key(RETENTION_BYTES);
+    let mut warnings = Vec::new();
+    for (name, value) in given {
+        if let Some(value) = value {
+            warnings.extend(remark_on(&name, &value));
+            after.0.insert(name, value);
+        } else if after.0.remove(&name).is_none() && default_of(&name).is_none() {
+            warnings.extend(remark_on(&name, ""));
+        }
+    }
+    warnings.extend(after.remark_on_retention().filter(|_| has_retention));
+    topic.configure(&client.broker, &before, &after, edit, false).await?;
+    Ok(warnings)
+}
+
+async fn trim(
+    client: &Client,
+    topic: &Partitions,
+    before: TrimPoint,
+    chosen: &[i32],
+) -> Result<(), Refusal> {
+    let mut by_index: BTreeMap<i32, &StreamInfo> =
+        topic.existing().map(|info| (partition_of_stream(&info.name).1, info)).collect();
+    if let Some(index) = chosen.iter().find(|index| !by_index.contains_key(*index)) {
+        let text = format!("the topic {:?} has no partition {index}", topic.name);
+        return Err(Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, text));
+    }
+    by_index.retain(|index, _| chosen.is_empty() || chosen.contains(index));
+
+    let mut parts = Vec::new();
+    for (index, info) in by_index {
+        let end = info.sequences.end;
+        let first = match before {
+            TrimPoint::End => end,
+            TrimPoint::Offset(offset) if offset <= end => offset,
+            TrimPoint::Offset(offset) => {
+                let text = format!(
+                    "nothing was trimmed: partition {index} ends at offset {end}, before {offset}"
+                );
+                return Err(Refusal::new(ErrorCode::OFFSET_OUT_OF_RANGE, text));
+            }
+            TrimPoint::TimeMs(time_ms) => {
+                let (offset, _) = offsets::find(client, info, signed(time_ms)).await?;
+                u64::try_from(offset).unwrap_or(end)
+            }
+        };
+        if first > info.sequences.start {
+            parts.push(part_for(info).trimming(first));
+        }
+    }
+    if parts.is_empty() {
+        return Ok(());
+    }
+    topics::store(&client.broker, &topic.stream, &parts).await
+}

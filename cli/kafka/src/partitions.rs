@@ -1,0 +1,247 @@
+//! Finds, changes and deletes all partitions of a topic that exists. `topics` has the invariants.
+//!
+//! Other front ends can delete the stream of any partition, which leaves a *half-deleted* topic.
+//! Without partition 0, only their names identify the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairnlog_replication::frontend::{Permission, Permissions, StreamUse};
+use cairnlog_replication::{Event, EventKind, OptionsChange, StreamAppend, StreamInfo};
+use tokio::sync::OwnedMutexGuard;
+
+use super::broker::{Broker, Client};
+use super::configs::{Configs, ConfigsChange, Edit, Retention};
+use super::names::{partition_of_stream, stream_of_partition, stream_of_topic};
+use super::refusal::{Refusal, is_missing};
+use super::topics::{
+    Topic, check_count, check_policy, log_retention, look_up, part_for, store, warn_of_settings,
+    with_count,
+};
+use super::wire::ErrorCode;
+
+/// How many streams are listed at a time.
+const PAGE_STREAMS: usize = 1000;
+
+/// The partitions of a topic.
+pub(super) struct Partitions {
+    /// The name for Kafka's clients.
+    pub(super) name: String,
+    /// The stream of partition 0, which may be missing.
+    pub(super) stream: String,
+    /// Includes the missing ones.
+    pub(super) count: i32,
+    /// The first partition that exists. Only partition 0 has notes.
+    pub(super) first: StreamInfo,
+    others: Vec<StreamInfo>,
+    /// Keeps the list complete until it is used (TOPICS-2).
+    _lock: Option<OwnedMutexGuard<()>>,
+}
+
+impl Partitions {
+    /// Finds a topic that the client may manage, to change it.
+    pub(super) async fn find(client: &Client, topic: &str) -> Result<Partitions, Refusal> {
+        client.check(Permission::Manage, &stream_of_topic(topic)?)?;
+        let lock = client.broker.lock_topic(topic).await;
+        Ok(Partitions { _lock: Some(lock), ..Partitions::look(client, topic).await? })
+    }
+
+    /// Finds a topic that the client may know of, to describe it.
+    pub(super) async fn look(client: &Client, topic: &str) -> Result<Partitions, Refusal> {
+        let stream = stream_of_topic(topic)?;
+        client.check_describe(&stream)?;
+        let mut head = look_if_present(client, &stream).await?;
+        let mut count: i32 = 1;
+        if head.is_none() {
+            count = count_by_names(client, &stream).await?;
+            // The names may be those of a topic that was created just now.
+            head = look_if_present(client, &stream).await?;
+        }
+        let count = head.as_ref().map_or(count, |info| Topic::of(info).partitions);
+
+        let names: Vec<_> =
+            (1..count).map(|index| Ok(stream_of_partition(&stream, index))).collect();
+        let mut existing: Vec<StreamInfo> = head.into_iter().collect();
+        for found in look_up(client, &names, StreamUse::Look).await {
+            existing.extend(if_present(found)?);
+        }
+        if existing.is_empty() {
+            let text = format!("the topic {topic:?} does not exist");
+            return Err(Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, text));
+        }
+        let first = existing.remove(0);
+        let name = topic.to_owned();
+        Ok(Partitions { name, stream, count, first, others: existing, _lock: None })
+    }
+
+    pub(super) fn existing(&self) -> impl Iterator<Item = &StreamInfo> {
+        std::iter::once(&self.first).chain(&self.others)
+    }
+
+    pub(super) fn is_half_deleted(&self) -> bool {
+        usize::try_from(self.count) != Ok(1 + self.others.len())
+    }
+
+    fn has_partition_0(&self) -> bool {
+        self.first.name == self.stream
+    }
+
+    /// The settings, with the shortest retention of the partitions and of their log.
+    pub(super) fn configs(&self, broker: &Broker) -> Configs {
+        let limits = self.existing().map(|info| Retention::of(&info.settings));
+        let shortest = limits.fold(log_retention(broker, self.first.log), Retention::shortest);
+        Configs::with_retention(&self.first, shortest)
+    }
+
+    pub(super) async fn delete(&self, client: &Client) -> Result<(), Refusal> {
+        // A partition that was created again as a stream may be in a newer log.
+        let mut by_log = BTreeMap::<u32, Vec<StreamAppend<'_>>>::new();
+        for info in self.existing() {
+            by_log.entry(info.log.max(1)).or_default().push(part_for(info).deleting());
+        }
+        while let Some((_, parts)) = by_log.pop_last() {
+            store(&client.broker, &self.stream, &parts).await?;
+        }
+
+        let mut event = Event::new(EventKind::TopicDeleted)
+            .text("topic", self.name.clone())
+            .text("address", client.peer.to_string());
+        if let Some(token) = client.permissions.as_ref().ok().and_then(Permissions::to_forwarded) {
+            event = event.text("token", token.name);
+        }
+        (client.broker.config.emit)(event);
+        Ok(())
+    }
+
+    /// Adds partitions, with the settings of partition 0.
+    pub(super) async fn grow(
+        &self,
+        broker: &Broker,
+        count: i32,
+        is_dry_run: bool,
+    ) -> Result<(), Refusal> {
+        if !self.has_partition_0() {
+            return Err(Refusal::new(ErrorCode::POLICY_VIOLATION, self.advice_for_half_deleted()));
+        }
+        if count <= self.count {
+            return Err(self.cannot_shrink());
+        }
+        check_count(count)?;
+        if is_dry_run {
+            return Ok(());
+        }
+        self.add(broker, (self.count..count).collect(), count).await
+    }
+
+    /// Creates each of `count` partitions that is missing, without records.
+    pub(super) async fn complete(&self, broker: &Broker, count: i32) -> Result<(), Refusal> {
+        if count < self.count {
+            return Err(self.cannot_shrink());
+        }
+        check_count(count)?;
+        let mut missing: BTreeSet<i32> = (0..count).collect();
+        for info in self.existing() {
+            missing.remove(&partition_of_stream(&info.name).1);
+        }
+        self.add(broker, missing, count).await
+    }
+
+    async fn add(&self, broker: &Broker, added: BTreeSet<i32>, count: i32) -> Result<(), Refusal> {
+        let first = &self.first;
+        let names: Vec<String> =
+            added.into_iter().map(|index| stream_of_partition(&self.stream, index)).collect();
+        let mut parts = Vec::new();
+        if self.has_partition_0() {
+            parts.push(part_for(first).configuring(with_count(OptionsChange::default(), count)));
+        }
+        for name in &names {
+            let mut options = OptionsChange::default().timestamps(first.options.timestamps);
+            if *name == self.stream {
+                options = with_count(options, count);
+            }
+            let part = StreamAppend::to(name).creating_new(first.settings.clone());
+            parts.push(part.configuring(options));
+        }
+        store(broker, &self.stream, &parts).await
+    }
+
+    fn cannot_shrink(&self) -> Refusal {
+        let text = format!("the topic has {} partitions, and can only get more", self.count);
+        Refusal::new(ErrorCode::INVALID_PARTITIONS, text)
+    }
+
+    pub(super) fn advice_for_half_deleted(&self) -> String {
+        let name = &self.name;
+        format!(
+            "the topic is half-deleted: `cairnlog topic delete {name}` deletes the rest, and \
+             `cairnlog topic create {name}` creates the missing partitions without records"
+        )
+    }
+
+    /// Changes the settings from `before`, which [`Partitions::configs`] has returned.
+    pub(super) async fn configure(
+        &self,
+        broker: &Broker,
+        before: &Configs,
+        after: &Configs,
+        edit: Edit<'_>,
+        is_dry_run: bool,
+    ) -> Result<(), Refusal> {
+        check_policy(broker, after, self.first.log)?;
+        let change =
+            ConfigsChange { before, after, edit, default_seconds: broker.config.keep_seconds };
+        let mut parts = Vec::new();
+        for info in self.existing() {
+            let mut options = change.options(info.options.timestamps)?;
+            if info.name == self.stream {
+                options = after.with_note(options);
+            }
+            let settings = change.settings(&info.settings)?;
+            let part = part_for(info).configuring(options);
+            parts.push(if settings == info.settings { part } else { part.setting(settings) });
+        }
+        if !is_dry_run {
+            store(broker, &self.stream, &parts).await?;
+            warn_of_settings(broker, &self.name, &after.remarks(before));
+        }
+        Ok(())
+    }
+}
+
+/// `None` for a stream that does not exist.
+pub(super) fn if_present<T>(found: Result<T, Refusal>) -> Result<Option<T>, Refusal> {
+    match found {
+        Err(refusal) if refusal.code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+async fn look_if_present(client: &Client, stream: &str) -> Result<Option<StreamInfo>, Refusal> {
+    match client.streams().look(stream, StreamUse::Look).await {
+        Err(error) if is_missing(&error) => Ok(None),
+        found => Ok(Some(found?)),
+    }
+}
+
+/// The number of partitions that the names of the streams suggest. `first` is that of partition 0.
+pub(super) async fn count_by_names(client: &Client, first: &str) -> Result<i32, Refusal> {
+    let prefix = format!("{first}~");
+    let all = Permissions::all();
+    let mut count: i32 = 1;
+    let mut after: Option<String> = None;
+    loop {
+        let name_of = |info: StreamInfo| info.name;
+        let streams = client.streams();
+        let mut names =
+            streams.list_readable(&all, &prefix, after.as_deref(), PAGE_STREAMS, name_of).await?;
+        for name in &names {
+            let (stream, partition) = partition_of_stream(name);
+            if stream == first {
+                count = count.max(partition + 1);
+            }
+        }
+        if names.len() < PAGE_STREAMS {
+            return Ok(count);
+        }
+        after = names.pop();
+    }
+}
