@@ -20,7 +20,7 @@ use args::Command;
 use commands::{
     append, backup, bench, cert, clients, compact, completions, config, demo, digest, doctor, du,
     fork, inspect, leading, log, man, read, repair, restore, rollback, serve, status, stream,
-    token, trim, unpack, verify, work,
+    token, topic, trim, unpack, verify, work,
 };
 use exit::{Exit, Failure};
 
@@ -65,6 +65,7 @@ fn run() -> Result<(), Failure> {
         Command::Read(args) => read::run(args),
         Command::Work(args) => work::run(args),
         Command::Stream(command) => stream::run(command),
+        Command::Topic(command) => topic::run(command),
         Command::Log(command) => log::run(command),
         Command::Verify(args) => verify::run(args),
         Command::Digest(args) => digest::run(args),

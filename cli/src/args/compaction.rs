@@ -1,4 +1,4 @@
-//! Flags of `du`, `compact` and `stream erase`.
+//! Flags of `du`, `compact`, `stream erase` and `topic erase`.
 
 use cairnlog_engine::Lsn;
 use cairnlog_replication::backup::BackupUrl;
@@ -6,7 +6,7 @@ use clap::Args as ClapArgs;
 
 use super::backup::UrlParser;
 use super::examples;
-use super::location::{Target, default_to_local_server, prefer_directory_variable};
+use super::location::{ChosenLog, Location, Servers, Target, default_to_local_server, prefer_directory_variable};
 use super::units::seconds;
 
 /// Free the disk space of deleted records anywhere in a log.
@@ -137,6 +137,52 @@ pub(crate) struct EraseArgs {
     /// Erase. Without this flag, the command only explains what it would do, and exits with code 1.
     #[arg(long)]
     pub(crate) confirm: bool,
+    /// The partitions that `topic erase` has deleted.
+    #[arg(skip)]
+    pub(crate) deleted_partitions: Vec<String>,
+}
+
+#[derive(Debug, ClapArgs)]
+pub(crate) struct TopicEraseArgs {
+    /// Erase in this backup too, besides that of `serve --backup-to`. Can be repeated.
+    #[arg(long, value_name = "URL", value_parser = UrlParser)]
+    backup: Vec<BackupUrl>,
+    /// Do not fail because of this backup, which a node remembers. Can be repeated.
+    #[arg(long, value_name = "URL", value_parser = UrlParser)]
+    skip_backup: Vec<BackupUrl>,
+    /// Delete the forks and `.replaced` files that may have erased records.
+    #[arg(long)]
+    delete_copies: bool,
+    /// How long to wait for a node or a consumer that makes no progress.
+    #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds(1..=86_400))]
+    timeout: u64,
+    /// Erase. Without this flag, the command only explains what it would do, and exits with code 1.
+    #[arg(long)]
+    confirm: bool,
+}
+
+impl TopicEraseArgs {
+    /// The flags of the erasure that follows the deletion of the topic.
+    pub(crate) fn erasure(&self, servers: &Servers) -> EraseArgs {
+        EraseArgs {
+            stream: None,
+            target: Target {
+                location: Location::Servers(servers.cluster.clone()),
+                log: ChosenLog { number: None },
+                format: servers.format,
+            },
+            dead_for: None,
+            backup: self.backup.clone(),
+            skip_backup: self.skip_backup.clone(),
+            check_partitions: None,
+            delete_copies: self.delete_copies,
+            keep_branches: false,
+            resume: Vec::new(),
+            timeout: self.timeout,
+            confirm: self.confirm,
+            deleted_partitions: Vec::new(),
+        }
+    }
 }
 
 impl EraseArgs {

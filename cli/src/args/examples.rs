@@ -69,6 +69,32 @@ pub(super) const STREAM_COMMIT: &str = "Example:
 pub(super) const STREAM_REMOVE_CONSUMER: &str = "Example:
   cairnlog stream remove-consumer orders/eu --server 127.0.0.1:7400 --consumer mailer";
 
+pub(super) const TOPIC_LIST: &str = "Example:
+  cairnlog topic list";
+
+pub(super) const TOPIC_CREATE: &str = "Example:
+  cairnlog topic create shop.payments --server 127.0.0.1:7400 --partitions 3 --keep-for 30d";
+
+pub(super) const TOPIC_DESCRIBE: &str = "Example:
+  cairnlog topic describe shop.payments";
+
+pub(super) const TOPIC_SET: &str = "Example:
+  # Keep the records of all partitions for 90 days
+  cairnlog topic set shop.payments --server 127.0.0.1:7400 --keep-for 90d";
+
+pub(super) const TOPIC_GROW: &str = "Example:
+  cairnlog topic grow shop.payments --server 127.0.0.1:7400 --partitions 6";
+
+pub(super) const TOPIC_TRIM: &str = "Example:
+  cairnlog topic trim shop.payments --server 127.0.0.1:7400 --before '7d ago'";
+
+pub(super) const TOPIC_DELETE: &str = "Example:
+  cairnlog topic delete shop.payments --server 127.0.0.1:7400";
+
+pub(super) const TOPIC_ERASE: &str = "Example:
+  # Show what an erasure would do
+  cairnlog topic erase shop.payments --server 127.0.0.1:7400";
+
 pub(super) const SERVE: &str = r"Examples:
   # Run a single server: QUIC on 127.0.0.1:7400, HTTP and the web UI on 127.0.0.1:7480
   cairnlog serve --dir my-log

@@ -26,6 +26,7 @@ mod reference_tests;
 mod serve;
 mod settings;
 mod streams;
+mod topics;
 mod units;
 mod usage;
 mod values;
@@ -46,7 +47,7 @@ pub(crate) use clients::ClientsArgs;
 pub(crate) use cluster::{
     CertCommand, HandoverArgs, MemberArgs, MemberChange, PromoteArgs, StatusArgs, TokenArgs,
 };
-pub(crate) use compaction::{CompactArgs, DuArgs, EraseArgs};
+pub(crate) use compaction::{CompactArgs, DuArgs, EraseArgs, TopicEraseArgs};
 pub(crate) use directory::{
     DigestArgs, ForkArgs, RepairArgs, RollbackArgs, RollbackTarget, TrimArgs, VerifyArgs,
 };
@@ -59,6 +60,7 @@ pub(crate) use records::{AppendArgs, BenchArgs, ReadArgs, WorkArgs};
 pub(crate) use serve::{ConfigArgs, Coordination, ServeArgs};
 pub(crate) use settings::{Setting, settings};
 pub(crate) use streams::{StreamCommand, StreamSettingArgs};
+pub(crate) use topics::{NamedTopic, TopicCommand};
 pub(crate) use values::{Format, InputFormat, RecordFormat, Switch, ack_of_directory, config_for};
 pub(crate) use variables::{add_variables_note, unknown_variables};
 
@@ -89,7 +91,7 @@ pub(crate) enum Command {
     Append(AppendArgs),
     Read(ReadArgs),
     Work(WorkArgs),
-    /// Manage streams (like topics), their retention, and consumer offsets.
+    /// Manage streams, their retention, and consumer offsets.
     ///
     /// A stream is a named sequence of records in a log. Its records have the offsets 0, 1, 2,
     /// without gaps. Use `cairnlog append --stream NAME` to write to a stream, and `cairnlog read
@@ -99,6 +101,13 @@ pub(crate) enum Command {
     /// streams. Afterwards, you cannot downgrade to a version without streams.
     #[command(subcommand, verbatim_doc_comment)]
     Stream(StreamCommand),
+    /// Manage Kafka topics with all their partitions: size, retention, deletion.
+    ///
+    /// Each partition is a stream: the topic orders.eu has the streams orders/eu, orders/eu~1, and
+    /// so on. These commands need a running server, but not its --kafka. To bring back a deleted
+    /// topic, use `cairnlog restore --topic`.
+    #[command(subcommand, verbatim_doc_comment, alias = "topics")]
+    Topic(TopicCommand),
 
     Serve(Box<ServeArgs>),
     Config(Box<ConfigArgs>),

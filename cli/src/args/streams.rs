@@ -162,10 +162,10 @@ pub(crate) struct Stream {
 
 /// A setting that the user has specified. `None` stands for the value `none`, which clears it.
 #[derive(Clone, Debug)]
-struct Given<T>(Option<T>);
+pub(super) struct Given<T>(pub(super) Option<T>);
 
 /// Extends a parser to accept `none`, which clears the setting.
-fn or_none<T>(
+pub(super) fn or_none<T>(
     parse: impl Fn(&str) -> Result<T, String> + Clone,
 ) -> impl Fn(&str) -> Result<Given<T>, String> + Clone {
     move |text| Ok(Given(if text == "none" { None } else { Some(parse(text)?) }))
@@ -195,7 +195,7 @@ pub(crate) struct StreamSettingArgs {
     expire_at: Option<Given<u64>>,
 }
 
-fn parse_size_limit(text: &str) -> Result<u64, String> {
+pub(super) fn parse_size_limit(text: &str) -> Result<u64, String> {
     match parse_bytes(text)? {
         0 => Err(
             "a size limit of 0 is not allowed: use 1 byte or more, or `none` to keep everything"

@@ -1,4 +1,5 @@
-//! `stream erase`: remove the dead records from the files of all nodes and backups.
+//! `stream erase` and `topic erase`: remove the dead records from the files of all nodes and
+//! backups.
 //!
 //! | module | does |
 //! | --- | --- |
@@ -23,20 +24,21 @@ mod partitions;
 mod report;
 mod servers;
 
+use cairnlog_kafka::operator::topics::{ChangeTopic, DescribeTopic, TopicChange};
+use cairnlog_kafka::{stream_of_partition, topic_stream};
 use serde_json::{Value, json};
 
 use self::report::Report;
 use super::connecting;
-use crate::args::{EraseArgs, Location};
+use super::operator::ask;
+use crate::args::{EraseArgs, Location, NamedTopic, TopicEraseArgs};
 use crate::exit::Failure;
 use crate::output::{escape_controls, print_as};
 
 pub(super) fn run(args: &EraseArgs) -> Result<(), Failure> {
-    // Errors of the output are ignored before a failure: a closed pipe would give exit code 0.
     if !args.confirm {
-        let text = explanation(args);
-        let _ = print(args, &text, &json!({"erased": false, "explanation": text}));
-        return Err(Failure::no("nothing was changed: run the command again with --confirm"));
+        let deletion = args.stream.as_ref().map(|name| format!("deletes the stream {name:?}"));
+        return Err(unconfirmed(args, deletion));
     }
     let report = match &args.target.location {
         Location::Directory(path) => directory::erase(args, path)?,
@@ -52,16 +54,48 @@ pub(super) fn run(args: &EraseArgs) -> Result<(), Failure> {
     Err(Failure::no("not everything is erased"))
 }
 
+pub(super) fn run_for_topic(topic: &NamedTopic, flags: &TopicEraseArgs) -> Result<(), Failure> {
+    let name = &topic.name;
+    let cluster = &topic.servers.cluster;
+    let mut args = flags.erasure(&topic.servers);
+    let not_erased = |failure: Failure| {
+        failure.with_note(
+            "nothing was erased. If the topic was deleted before, run `cairnlog stream erase` \
+             without a name",
+        )
+    };
+    if !args.confirm {
+        let found = ask(cluster, &DescribeTopic { topic: name.clone() }).map_err(not_erased)?;
+        let records = found.summary.records;
+        let deletion = format!("deletes all partitions of the topic {name}, with {records} records");
+        return Err(unconfirmed(&args, Some(deletion)));
+    }
+
+    connecting::run(servers::check_before_deletion(&args, cluster))?;
+    let deletion = ChangeTopic { topic: name.clone(), change: TopicChange::Delete };
+    let count = ask(cluster, &deletion).map_err(not_erased)?.partitions_by_name;
+    let first = topic_stream(name)?;
+    args.deleted_partitions = (0..count).map(|index| stream_of_partition(&first, index)).collect();
+    args.check_partitions = u16::try_from(count).ok().map(|count| (first, count));
+    run(&args).map_err(|failure| {
+        failure.with_note("the topic is deleted: continue with `cairnlog stream erase`")
+    })
+}
+
+/// Prints what the command would do with `--confirm`.
+fn unconfirmed(args: &EraseArgs, deletion: Option<String>) -> Failure {
+    let text = explanation(args, deletion);
+    // Errors of the output are ignored before a failure: a closed pipe would give exit code 0.
+    let _ = print(args, &text, &json!({"erased": false, "explanation": text}));
+    Failure::no("nothing was changed: run the command again with --confirm")
+}
+
 fn print(args: &EraseArgs, text: &str, json: &Value) -> Result<(), Failure> {
     print_as(args.target.format, &escape_controls(text), json)
 }
 
-/// What the command would do with `--confirm`.
-fn explanation(args: &EraseArgs) -> String {
-    let mut effects = Vec::new();
-    if let Some(name) = &args.stream {
-        effects.push(format!("deletes the stream {name:?}"));
-    }
+fn explanation(args: &EraseArgs, deletion: Option<String>) -> String {
+    let mut effects: Vec<String> = deletion.into_iter().collect();
     let logs = args.target.log.number.map_or("all logs".to_owned(), |log| format!("log {log}"));
     let age = args.dead_for.map(|seconds| format!(" at least {seconds} s ago")).unwrap_or_default();
     effects.push(format!(

@@ -1,6 +1,7 @@
 //! `stream`: create, list, change and delete streams.
 
 mod list;
+mod partition;
 mod printing;
 
 use std::ops::ControlFlow;
@@ -84,7 +85,9 @@ fn run_at(command: &StreamCommand, location: &Location) -> Result<(), Failure> {
         _ => Access::Append,
     };
     Streams::with(location, access, |streams| {
+        let warning = stream.and_then(|name| partition::warning(streams, command, name));
         execute(streams, command, stream, target.format)?;
+        warning.iter().for_each(print_message);
         match stream {
             Some(name) => print_outcome(streams, command, name, target.format),
             None => Ok(()),

@@ -86,6 +86,17 @@ pub(super) async fn erase(args: &EraseArgs, cluster: &Cluster) -> Result<Report,
     Ok(report)
 }
 
+/// Fails if an erasure of all logs would be refused because of its flags.
+pub(super) async fn check_before_deletion(
+    args: &EraseArgs,
+    cluster: &Cluster,
+) -> Result<(), Failure> {
+    let client = connecting::connect(cluster).await?;
+    let numbers = client.logs().await?;
+    client.close().await;
+    check_skipped_backups(args, cluster, &numbers).await
+}
+
 /// Fails if `--skip-backup` names a backup in which a leader would erase by itself.
 async fn check_skipped_backups(
     args: &EraseArgs,
@@ -156,7 +167,14 @@ async fn start(
 async fn branches(args: &EraseArgs, client: &Client) -> Result<Vec<String>, ClientError> {
     match &args.stream {
         Some(stream) => client.branches_keeping(stream).await,
-        None => client.branches_keeping_any().await,
+        None if args.deleted_partitions.is_empty() => client.branches_keeping_any().await,
+        None => {
+            let mut branches = Vec::new();
+            for stream in &args.deleted_partitions {
+                branches.extend(client.branches_keeping(stream).await?);
+            }
+            Ok(branches)
+        }
     }
 }
 

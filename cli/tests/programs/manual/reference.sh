@@ -75,6 +75,19 @@ prints cairnlog-compact '^rewrote 0 segments'
 run cairnlog-stream-delete
 equal "$(cairnlog stream list "${server[@]}" --prefix clicks)" ''
 
+# Topics.
+run cairnlog-topic-create
+run cairnlog-topic-set
+run cairnlog-topic-grow
+run cairnlog-topic-trim
+run cairnlog-topic-list
+prints cairnlog-topic-list '^shop.payments +6 .* 90d '
+run cairnlog-topic-describe
+prints cairnlog-topic-describe '^5 +shop/payments~5 .* 90d '
+EXITS=1 run cairnlog-topic-erase
+run cairnlog-topic-delete
+equal "$(cairnlog stream list "${server[@]}" --prefix shop/payments)" ''
+
 # Digests and backups.
 run cairnlog-digest
 grep -q '^0 2 ' orders.digests

@@ -1,0 +1,138 @@
+//! `topic`: list, create, change and delete whole topics. A server does the work.
+
+use std::collections::BTreeMap;
+
+use cairnlog_kafka::operator::topics::{
+    ChangeTopic, DescribeTopic, ListTopics, TopicChange, TopicDescription, TopicSummary,
+};
+use serde_json::json;
+
+use super::erase;
+use super::operator::ask;
+use crate::args::{Format, NamedTopic, Servers, TopicCommand};
+use crate::exit::Failure;
+use crate::output::human::{duration, or_dash, size};
+use crate::output::{print, print_as, print_json, print_message, table};
+
+pub(crate) fn run(command: &TopicCommand) -> Result<(), Failure> {
+    let (topic, change) = match command {
+        TopicCommand::List { prefix, servers } => return list(prefix, servers),
+        TopicCommand::Describe { topic } => return describe(topic),
+        TopicCommand::Erase { topic, flags } => return erase::run_for_topic(topic, flags),
+        TopicCommand::Create { topic, partitions, settings } => {
+            let settings = settings.by_name(&[])?;
+            (topic, TopicChange::Create { partitions: *partitions, settings })
+        }
+        TopicCommand::Set { topic, settings, unset, force } => {
+            let set = settings.by_name(unset)?.into_iter().map(|(name, value)| (name, Some(value)));
+            let given: BTreeMap<_, _> =
+                set.chain(unset.iter().map(|name| (name.clone(), None))).collect();
+            (topic, if *force { TopicChange::Force(given) } else { TopicChange::Configure(given) })
+        }
+        TopicCommand::Grow { topic, partitions: Some(count), .. } => {
+            (topic, TopicChange::Grow(*count))
+        }
+        TopicCommand::Grow { topic, add, .. } => (topic, TopicChange::GrowBy(add.unwrap_or(0))),
+        TopicCommand::Trim { topic, before, partition } => {
+            (topic, TopicChange::Trim { before: *before, partitions: partition.clone() })
+        }
+        TopicCommand::Delete { topic } => (topic, TopicChange::Delete),
+    };
+    let request = ChangeTopic { topic: topic.name.clone(), change };
+    let changed = ask(&topic.servers.cluster, &request)?;
+    let text = match request.change {
+        TopicChange::Delete => {
+            let TopicSummary { name, records, bytes, .. } = &changed.summary;
+            format!("deleted the topic {name}, with {records} records ({})\n", size(*bytes))
+        }
+        TopicChange::Trim { .. } => partition_table(&changed),
+        _ => summary_table(std::slice::from_ref(&changed.summary)),
+    };
+    print_with_warnings(&changed, &text, topic.servers.format)
+}
+
+fn list(prefix: &str, servers: &Servers) -> Result<(), Failure> {
+    let topics = ask(&servers.cluster, &ListTopics { prefix: prefix.to_owned() })?;
+    match servers.format {
+        Format::Json => topics.iter().try_for_each(|topic| print_json(&json!(topic))),
+        Format::Text => print(&summary_table(&topics)),
+    }
+}
+
+fn describe(topic: &NamedTopic) -> Result<(), Failure> {
+    let found = ask(&topic.servers.cluster, &DescribeTopic { topic: topic.name.clone() })?;
+    let mut settings = vec![["setting", "value"].map(str::to_owned)];
+    settings.extend(found.settings.iter().map(|(name, value)| [name.clone(), value.clone()]));
+    let summary = summary_table(std::slice::from_ref(&found.summary));
+    let text = [summary, partition_table(&found), table(&settings)].join("\n");
+    print_with_warnings(&found, &text, topic.servers.format)
+}
+
+fn print_with_warnings(
+    topic: &TopicDescription,
+    text: &str,
+    format: Format,
+) -> Result<(), Failure> {
+    for warning in &topic.warnings {
+        print_message(format_args!("warning: {warning}"));
+    }
+    if topic.partitions_by_name > topic.summary.partitions {
+        print_message(format_args!(
+            "warning: {} was created as a stream, so the streams with its name and a suffix up to \
+             ~{} are left out",
+            topic.summary.name,
+            topic.partitions_by_name - 1
+        ));
+    }
+    print_as(format, text, &json!(topic))
+}
+
+fn summary_table(topics: &[TopicSummary]) -> String {
+    let heads = ["topic", "partitions", "records", "size", "keep-for", "keep-bytes", "log"];
+    let mut rows = vec![heads.map(str::to_owned)];
+    for topic in topics {
+        let partitions = match topic.missing_partitions.len() {
+            0 => topic.partitions.to_string(),
+            missing => format!("{} ({missing} missing)", topic.partitions),
+        };
+        rows.push([
+            topic.name.clone(),
+            partitions,
+            topic.records.to_string(),
+            size(topic.bytes),
+            age_limit(topic.retain_seconds),
+            or_dash(topic.retain_bytes.map(size)),
+            topic.log.to_string(),
+        ]);
+    }
+    table(&rows)
+}
+
+fn partition_table(topic: &TopicDescription) -> String {
+    let mut by_index = BTreeMap::new();
+    for index in &topic.summary.missing_partitions {
+        let number = index.to_string();
+        let row = [number.as_str(), "(missing)", "-", "-", "-", "-", "-"];
+        by_index.insert(*index, row.map(str::to_owned));
+    }
+    for found in &topic.streams {
+        let row = [
+            found.partition.to_string(),
+            found.stream.clone(),
+            found.first.to_string(),
+            found.next.to_string(),
+            size(found.bytes),
+            age_limit(found.retain_seconds),
+            or_dash(found.retain_bytes.map(size)),
+        ];
+        by_index.insert(found.partition, row);
+    }
+    let heads = ["partition", "stream", "first", "next", "size", "keep-for", "keep-bytes"];
+    let mut rows = vec![heads.map(str::to_owned)];
+    rows.extend(by_index.into_values());
+    table(&rows)
+}
+
+fn age_limit(seconds: Option<u64>) -> String {
+    or_dash(seconds.map(|seconds| duration(seconds.saturating_mul(1000))))
+}
