@@ -11,6 +11,7 @@ use super::cluster::View;
 use super::configs::Configs;
 use super::names::{stream_of_partition, stream_of_topic};
 use super::refusal::Refusal;
+use super::restoring::restoring_refusal;
 use super::topic_ids::NO_ID;
 use super::topics::{self, Topic};
 use super::wire::ErrorCode;
@@ -33,7 +34,7 @@ pub(super) async fn metadata(
 ) -> Option<MetadataResponse> {
     let mut topics = Vec::new();
     // In version 0, an empty list stands for all topics.
-    let found = match request.topics.filter(|topics| version > 0 || !topics.is_empty()) {
+    let mut found = match request.topics.filter(|topics| version > 0 || !topics.is_empty()) {
         Some(wanted) => {
             let names = names_in(client, wanted, &mut topics).await;
             find_or_create(client, names, request.allow_auto_topic_creation).await
@@ -44,6 +45,11 @@ pub(super) async fn metadata(
             topics.into_iter().map(|(name, topic)| (name, Ok(topic))).collect()
         }
     };
+    for (_, topic) in &mut found {
+        if topic.as_ref().is_ok_and(|topic| topic.is_restoring) {
+            *topic = Err(restoring_refusal());
+        }
+    }
 
     let others = found.iter().flat_map(|(_, topic)| topic).flat_map(Topic::later_streams);
     let others: Vec<_> = others.map(Ok).collect();

@@ -9,6 +9,7 @@ use cairnlog_replication::{Ack, StreamAppend, StreamInfo};
 use super::broker::Client;
 use super::names::{signed, stream_of};
 use super::refusal::Refusal;
+use super::restoring::unless_restoring;
 use super::topics::look_up;
 use super::wire::ErrorCode;
 use super::wire::messages::{
@@ -49,7 +50,8 @@ pub(super) async fn list_offsets(
     for topic in request.topics {
         let mut partitions = Vec::new();
         for (partition, info) in topic.partitions.iter().zip(&mut infos) {
-            let found = async { find(client, &info?, partition.timestamp).await };
+            let found =
+                async { find(client, &unless_restoring(info?)?, partition.timestamp).await };
             let (error_code, (offset, timestamp)) = match found.await {
                 Ok(found) => (ErrorCode::NONE, found),
                 Err(refusal) => (refusal.code, (-1, -1)),
@@ -74,7 +76,11 @@ struct Candidate {
 }
 
 /// The offset for a time, with the timestamp of its record. -1 stands for none.
-pub(super) async fn find(client: &Client, info: &StreamInfo, time: i64) -> Result<(i64, i64), Refusal> {
+pub(super) async fn find(
+    client: &Client,
+    info: &StreamInfo,
+    time: i64,
+) -> Result<(i64, i64), Refusal> {
     let timestamp = match time {
         LATEST => return Ok((signed(info.sequences.end), -1)),
         EARLIEST => return Ok((signed(info.sequences.start), -1)),

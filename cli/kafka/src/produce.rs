@@ -33,6 +33,7 @@ use super::broker::{Broker, Client, random_number};
 use super::metadata::NO_TRANSACTIONS;
 use super::names::{signed, stream_of};
 use super::refusal::Refusal;
+use super::restoring::unless_restoring;
 use super::wire::ErrorCode;
 use super::wire::batch::{Batch, BatchError, Record, UNPACKED_BYTES_MAX};
 use super::wire::messages::{
@@ -373,7 +374,7 @@ impl Backlog {
 
 impl Description {
     async fn of(broker: &Broker, stream: &str) -> Result<Description, Refusal> {
-        let info = broker.streams.look(stream, StreamUse::Look).await?;
+        let info = unless_restoring(broker.streams.look(stream, StreamUse::Look).await?)?;
         Ok(Description { info, time: Instant::now() })
     }
 
@@ -410,7 +411,8 @@ async fn write(
     let refusal = loop {
         let Err(refusal) = write_to(&broker, &stream, &mut backlog).await else { return };
         // Without a batch, it is the lookup that has failed.
-        let may_stay = refusal.code == ErrorCode::KAFKA_STORAGE_ERROR && !backlog.replies.is_empty();
+        let may_stay =
+            refusal.code == ErrorCode::KAFKA_STORAGE_ERROR && !backlog.replies.is_empty();
         if !may_stay || backlog.refuse_until_retried(&refusal).is_err() {
             break refusal;
         }
@@ -447,10 +449,13 @@ async fn write_to(broker: &Broker, stream: &str, backlog: &mut Backlog) -> Resul
             return Ok(());
         }
 
-        let appended = unless_stranded(broker, ErrorCode::REQUEST_TIMED_OUT, writer.next_receipts());
+        let appended =
+            unless_stranded(broker, ErrorCode::REQUEST_TIMED_OUT, writer.next_receipts());
         let (appended, ()) = tokio::join!(appended, description.renew_if_stale(broker));
         let results = match appended? {
-            Ok(receipts) => receipts.iter().map(|receipt| Ok(description.stored(receipt))).collect(),
+            Ok(receipts) => {
+                receipts.iter().map(|receipt| Ok(description.stored(receipt))).collect()
+            }
             Err(error) => {
                 let refusal = broker.refusal_of_change(stream, error);
                 if refusal.is_retriable() || writer.has_failed() {

@@ -19,6 +19,7 @@ use super::broker::{Broker, Client};
 use super::configs::{Configs, Retention};
 use super::names::{PARTITIONS_MAX, stream_of_partition, stream_of_topic, topic_of_stream};
 use super::refusal::{Refusal, is_missing};
+use super::restoring::is_restoring;
 use super::topic_ids::{NO_ID, TopicId, id_of};
 use super::wire::ErrorCode;
 
@@ -31,6 +32,7 @@ pub struct Topic {
     pub partitions: i32,
     pub(super) log: u32,
     pub(super) id: TopicId,
+    pub(super) is_restoring: bool,
 }
 
 impl Topic {
@@ -38,7 +40,13 @@ impl Topic {
     pub fn of(info: &StreamInfo) -> Topic {
         let count = info.options.notes.get(TOPIC_NOTE).and_then(|text| text.parse::<i32>().ok());
         let partitions = count.unwrap_or(1).clamp(1, PARTITIONS_MAX);
-        Topic { stream: info.name.clone(), partitions, log: info.log, id: id_of(info) }
+        Topic {
+            stream: info.name.clone(),
+            partitions,
+            log: info.log,
+            id: id_of(info),
+            is_restoring: is_restoring(info),
+        }
     }
 
     /// The stream of each partition besides the first one.
@@ -155,7 +163,7 @@ pub(super) async fn create(
 
     let log = broker.streams.log_for_new(&stream);
     check_policy(broker, configs, log)?;
-    let mut created = Topic { stream, partitions: count, log, id: NO_ID };
+    let mut created = Topic { stream, partitions: count, log, id: NO_ID, is_restoring: false };
     let names = created.streams();
     let mut parts = Vec::new();
     for name in &names {
@@ -229,7 +237,11 @@ pub(super) fn log_retention(broker: &Broker, log: u32) -> Retention {
 }
 
 /// Appends the changes of a topic whose partition 0 is `first`.
-pub(super) async fn store(broker: &Broker, first: &str, parts: &[StreamAppend<'_>]) -> Result<(), Refusal> {
+pub(super) async fn store(
+    broker: &Broker,
+    first: &str,
+    parts: &[StreamAppend<'_>],
+) -> Result<(), Refusal> {
     let Err(error) = broker.streams.append(parts, Ack::Quorum).await else { return Ok(()) };
     let refusal = match &error {
         ClientError::Stream(StreamError::Exists(name)) if name == first => {

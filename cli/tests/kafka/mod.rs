@@ -11,6 +11,7 @@ mod limits;
 mod lost;
 mod metadata;
 mod producers;
+mod restoring;
 mod stable;
 
 use std::io::{Read, Write};

@@ -11,6 +11,7 @@ mod du;
 mod envelopes;
 mod paging;
 mod size_limits;
+mod skips;
 
 use std::path::PathBuf;
 use std::process::Command;

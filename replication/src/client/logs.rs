@@ -138,6 +138,7 @@ impl Client {
         numbers.into_iter().map(|log| self.for_log(logs, log)).collect()
     }
 
+    /// The list of logs, according to the leader.
     #[doc(hidden)]
     pub async fn fetch_log_list(&self) -> Result<LogList, ClientError> {
         let (list, _is_newest): (LogList, bool) =

@@ -26,6 +26,7 @@ use super::broker::Client;
 use super::configs::Configs;
 use super::names::{signed, stream_of};
 use super::refusal::Refusal;
+use super::restoring::unless_restoring;
 use super::topic_ids::{TopicId, parse_id};
 use super::topics::{names_of, summarize_each};
 use super::wire::ErrorCode;
@@ -231,7 +232,7 @@ async fn describe(client: &Client, request: &FetchRequest) -> Vec<Wanted> {
         wanted.extend(topic.partitions.iter().zip(&mut found).map(|(partition, found)| Wanted {
             offset: partition.fetch_offset,
             bytes_max: usize::try_from(partition.partition_max_bytes).unwrap_or(0),
-            info: found.map(|(info, _)| info),
+            info: found.and_then(|(info, _)| unless_restoring(info)),
             codec,
         }));
     }

@@ -1,15 +1,19 @@
 //! Finds and changes the positions of a group, which is a consumer of streams.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::identity;
 use std::ops::Range;
 use std::sync::Arc;
 
-use cairnlog_replication::frontend::{ConsumedStreams, ConsumerFilter, Permission, StreamUse, TOPIC_NOTE};
+use cairnlog_replication::frontend::{
+    ConsumedStreams, ConsumerFilter, Permission, StreamUse, TOPIC_NOTE,
+};
 use cairnlog_replication::{Ack, ConsumerInfo, Lsn, StreamAppend, StreamInfo};
 
 use crate::broker::Client;
 use crate::names::{partition_of_stream, stream_of, topic_of_stream};
 use crate::refusal::Refusal;
+use crate::restoring::unless_restoring;
 use crate::topics::{self, summarize_with_consumers};
 use crate::wire::ErrorCode;
 
@@ -99,15 +103,18 @@ pub(super) async fn partitions_of(
     let streams: Vec<_> = indices.iter().map(readable).collect();
     let group: Arc<str> = group.into();
     let filter = ConsumerFilter::Named(Arc::clone(&group));
-    let summarize = move |info: StreamInfo| Partition {
-        position: info.consumers.into_iter().find(|consumer| *consumer.name == *group),
-        stream: info.name,
-        id: info.id,
-        sequences: info.sequences,
+    let summarize = move |info: StreamInfo| {
+        unless_restoring(info).map(|info| Partition {
+            position: info.consumers.into_iter().find(|consumer| *consumer.name == *group),
+            stream: info.name,
+            id: info.id,
+            sequences: info.sequences,
+        })
     };
     let found =
         summarize_with_consumers(client, &streams, StreamUse::Look, filter, summarize).await;
-    found.into_iter().map(|found| found.map_err(|refusal| code_for_group(&refusal))).collect()
+    let found = found.into_iter().map(|found| found.and_then(identity));
+    found.map(|found| found.map_err(|refusal| code_for_group(&refusal))).collect()
 }
 
 /// The listed topics that the client may read, with the indices of their partitions.

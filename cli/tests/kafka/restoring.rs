@@ -1,0 +1,148 @@
+//! `restore --topic`, as Kafka's clients see it.
+
+use std::process::Command;
+
+use cairnlog_kafka::RESTORING_TYPE;
+use kafka_protocol::error::ResponseError as Error;
+use kafka_protocol::messages::DeleteTopicsRequest;
+use kafka_protocol::records::Record;
+use serde_json::Value;
+
+use super::client::{Connection, fetch_request, record, records_in, topic};
+use super::{run, start};
+use crate::common::serving::{Node, eventually, text};
+use crate::common::{Scratch, answer, assert_code, feed};
+
+fn back_up(node: &Node, scratch: &Scratch) {
+    answer(node.client("backup").arg("--to").arg(scratch.path().join("backup")));
+}
+
+fn restore(node: &Node, scratch: &Scratch, flags: &str) -> Command {
+    let mut restore = node.client(&format!("restore {flags}"));
+    restore.arg("--from").arg(scratch.path().join("backup"));
+    restore.arg("--dir").arg(scratch.path().join("restored"));
+    restore
+}
+
+/// The messages of a command that ends with this exit code.
+fn messages(mut command: Command, code: i32) -> String {
+    let output = command.output().unwrap();
+    assert_code(&output, code);
+    String::from_utf8(output.stderr).unwrap()
+}
+
+fn delete(kafka: &mut Connection, name: &str) {
+    let request = DeleteTopicsRequest::default().with_topic_names(vec![topic(name)]);
+    assert_eq!(kafka.call(5, request).responses[0].error_code, 0);
+}
+
+fn level(node: &Node) -> u64 {
+    serde_json::from_str::<Value>(&node.status()).unwrap()["format_level"].as_u64().unwrap()
+}
+
+fn descriptions(node: &Node) -> Vec<[Value; 5]> {
+    let listed = run(node, "stream list --format json", &[]);
+    let infos = listed.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let fields = ["name", "first_sequence", "next_sequence", "settings", "options"];
+    infos.map(|info| fields.map(|field| info[field].clone())).collect()
+}
+
+/// EXACT-2.
+#[test]
+fn a_deleted_topic_comes_back_as_it_was() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("shop.orders", 3, &[("retention.ms", "86400000")]), 0);
+    for (timestamp, partition) in (1000..).zip([0, 0, 0, 0, 1, 2]) {
+        let record = Record { timestamp, ..record("a plum") };
+        assert_eq!(kafka.produce("shop.orders", partition, &record).0, 0);
+    }
+    text(feed(&mut node.client("append --stream shop/orders~1"), b"no timestamp\n"));
+    run(&node, "stream trim shop/orders --before 2", &[]);
+    run(&node, "stream trim shop/orders~2 --before 1", &[]);
+    eventually("a commit", || match kafka.commit(("", -1), "shop.orders", 3) {
+        0 => Ok(()),
+        code => Err(code.to_string()),
+    });
+    let content = |kafka: &mut Connection| -> Vec<_> {
+        let partitions = kafka.fetch(fetch_request("shop.orders", &[2, 0], 1 << 20));
+        let records = partitions.iter().flat_map(records_in);
+        records.map(|record| (record.offset, record.timestamp, record.value)).collect()
+    };
+    let before = (descriptions(&node), content(&mut kafka));
+
+    // The backup has the deletion, an empty successor, and a second log.
+    delete(&mut kafka, "shop.orders");
+    assert_eq!(kafka.create("shop.orders", 4, &[]), 0);
+    run(&node, "log add --folder debug/ --confirm 2", &[]);
+    back_up(&node, &scratch);
+    let said = messages(restore(&node, &scratch, "--topic shop.orders"), 1);
+    assert!(said.contains("format level 8") && said.contains("would be replaced"), "{said}");
+    assert_eq!(level(&node), 7);
+
+    messages(restore(&node, &scratch, "--topic shop.orders --confirm"), 0);
+    assert_eq!(level(&node), 8);
+    assert_eq!(kafka.committed("shop.orders"), Ok((3, "note".to_owned())));
+    node.kill();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!((descriptions(&node), content(&mut kafka)), before);
+    assert_eq!(kafka.produce("shop.orders", 2, &record("new")), (0, 1));
+    let said = messages(restore(&node, &scratch, "--topic shop.orders --confirm"), 1);
+    assert!(said.contains("already exists"), "{said}");
+
+    // The same --dir notices that the backup has grown.
+    back_up(&node, &scratch);
+    let manifest = std::fs::read_to_string(scratch.path().join("backup/manifest.json")).unwrap();
+    assert!(manifest.starts_with(r#"{"format":6,"#), "{manifest}");
+    messages(restore(&node, &scratch, "--topic shop.orders --as copy"), 0);
+    assert_eq!(run(&node, "read --stream copy~2 --from 1", &[]), "new\n");
+}
+
+/// EXACT-1.
+#[test]
+fn an_unfinished_topic_is_replaced() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 1, &[]), 0);
+    assert_eq!(kafka.produce("a", 0, &record("one")), (0, 0));
+    back_up(&node, &scratch);
+    let interrupt_at = |next: u64| {
+        run(&node, "stream set a --content-type", &[&format!("{RESTORING_TYPE}; next={next}")])
+    };
+
+    interrupt_at(0);
+    let retry = Error::NotLeaderOrFollower.code();
+    assert_eq!(kafka.metadata(Some("a")).topics[0].error_code, Error::LeaderNotAvailable.code());
+    assert_eq!(kafka.fetch(fetch_request("a", &[7], 1 << 20))[0].error_code, retry);
+    assert_eq!(Connection::to(&node).produce("a", 0, &record("early")).0, retry);
+    kafka.committed("a").unwrap_err();
+    let said = messages(restore(&node, &scratch, "--topic a --confirm"), 1);
+    assert!(said.contains("a client has appended"), "{said}");
+
+    interrupt_at(1);
+    messages(restore(&node, &scratch, "--topic a"), 0);
+    assert_eq!(Connection::to(&node).produce("a", 0, &record("two")), (0, 1));
+    assert_eq!(level(&node), 5);
+}
+
+#[test]
+fn a_copy_of_a_stream_says_what_it_leaves_out() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    assert_eq!(Connection::to(&node).create("a.b", 2, &[]), 0);
+    text(feed(&mut node.client("append --stream a/b"), b"one\ntwo\n"));
+    run(&node, "stream commit a/b --consumer billing --next 1", &[]);
+    back_up(&node, &scratch);
+    let end_lsn = serde_json::from_str::<Value>(&node.status()).unwrap()["end_lsn"].clone();
+    let copy = |flags: &str| restore(&node, &scratch, &format!("{flags} --to-lsn {end_lsn}"));
+
+    let said = messages(copy("--stream a.b --as c"), 1);
+    assert!(said.contains("use --topic a.b"), "{said}");
+    let said = messages(copy("--stream a/b --as c"), 0);
+    assert!(said.contains("only partition 0") && said.contains("--keep-offsets"), "{said}");
+    messages(copy("--stream a/ --as d/ --keep-offsets"), 0);
+    assert_eq!(run(&node, "read --stream d/b --consumer billing", &[]), "two\n");
+}
