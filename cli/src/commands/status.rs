@@ -17,7 +17,7 @@ mod watch;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairnlog_engine::format::version::LEVEL_COMPACTION;
+use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_SKIPS};
 use cairnlog_http::health::{ClusterHealth, KnownAddress, NodeHealth, or_null, replicas_of};
 use cairnlog_replication::internals::ParsedStatus;
 use futures_util::future::join_all;
@@ -101,6 +101,7 @@ fn describe_format_levels(responses: &[Response]) -> String {
     }
     let is_compacted = levels.values().any(|level| *level >= u64::from(LEVEL_COMPACTION));
     let features = match levels.values().max() {
+        Some(level) if *level >= u64::from(LEVEL_SKIPS) => "restored offsets",
         Some(level) if *level > u64::from(LEVEL_COMPACTION) => "Kafka's clients",
         _ if is_compacted => "compaction",
         _ => "keys and headers",
