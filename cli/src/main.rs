@@ -19,7 +19,7 @@ use std::process::ExitCode;
 use args::Command;
 use commands::{
     append, backup, bench, cert, clients, compact, completions, config, demo, digest, doctor, du,
-    fork, inspect, leading, log, man, read, repair, restore, rollback, serve, status, stream,
+    fork, group, inspect, leading, log, man, read, repair, restore, rollback, serve, status, stream,
     token, topic, trim, unpack, verify, work,
 };
 use exit::{Exit, Failure};
@@ -66,6 +66,7 @@ fn run() -> Result<(), Failure> {
         Command::Work(args) => work::run(args),
         Command::Stream(command) => stream::run(command),
         Command::Topic(command) => topic::run(command),
+        Command::Group(command) => group::run(command),
         Command::Log(command) => log::run(command),
         Command::Verify(args) => verify::run(args),
         Command::Digest(args) => digest::run(args),

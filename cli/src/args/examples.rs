@@ -31,6 +31,19 @@ pub(super) const WORK: &str = r"Example:
   cairnlog work --server 127.0.0.1:7400 --consumer shouter --prefix orders/ \
     --results shouted --failed dead-letters --once -- tr a-z A-Z";
 
+pub(super) const GROUP_LIST: &str = "Example:
+  cairnlog group list";
+
+pub(super) const GROUP_DESCRIBE: &str = "Example:
+  cairnlog group describe shouter";
+
+pub(super) const GROUP_SEEK: &str = "Example:
+  # Process the records of the last two hours again
+  cairnlog group seek shouter --to '2h ago' --server 127.0.0.1:7400";
+
+pub(super) const GROUP_DELETE: &str = "Example:
+  cairnlog group delete shouter --server 127.0.0.1:7400";
+
 pub(super) const STREAM_LIST: &str = "Example:
   cairnlog stream list --server 127.0.0.1:7400 --prefix orders/";
 

@@ -13,6 +13,7 @@ mod cluster;
 mod compaction;
 mod directory;
 mod examples;
+mod groups;
 mod kafka;
 mod location;
 mod logs;
@@ -51,6 +52,7 @@ pub(crate) use compaction::{CompactArgs, DuArgs, EraseArgs, TopicEraseArgs};
 pub(crate) use directory::{
     DigestArgs, ForkArgs, RepairArgs, RollbackArgs, RollbackTarget, TrimArgs, VerifyArgs,
 };
+pub(crate) use groups::GroupCommand;
 pub(crate) use kafka::group_permission_name;
 pub(crate) use location::{ChosenLog, Cluster, Directory, Location, Servers};
 pub(crate) use logs::{LogCommand, LogLimitArgs};
@@ -108,6 +110,12 @@ pub(crate) enum Command {
     /// topic, use `cairnlog restore --topic`.
     #[command(subcommand, verbatim_doc_comment, alias = "topics")]
     Topic(TopicCommand),
+    /// Show consumer groups with their lag and members, move them, and delete them.
+    ///
+    /// A group is a consumer with the same name in all its streams: a group of Kafka clients, the
+    /// workers of `cairnlog work`, or any program that commits offsets.
+    #[command(subcommand, verbatim_doc_comment, alias = "groups")]
+    Group(GroupCommand),
 
     Serve(Box<ServeArgs>),
     Config(Box<ConfigArgs>),

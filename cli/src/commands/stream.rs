@@ -17,7 +17,7 @@ use super::location::of_all_logs;
 use super::server_logs::{LeftOut, location_of_stream, report_uncovered_logs};
 use super::status::left_out;
 use super::streams::{Access, ReadEvent, ReadRange, Streams};
-use super::{connecting, erase};
+use super::{connecting, group, erase};
 use crate::args::{Format, Location, StreamCommand, StreamSettingArgs};
 use crate::exit::Failure;
 use crate::output::print_message;
@@ -42,7 +42,13 @@ pub(crate) fn run(command: &StreamCommand) -> Result<(), Failure> {
         return run_in_all_logs(command, location);
     }
     if let Some(name) = stream {
-        return run_at(command, &location_of_stream(location, target.log, name));
+        run_at(command, &location_of_stream(location, target.log, name))?;
+        if let StreamCommand::Commit { consumer, .. } = command
+            && let Location::Servers(cluster) = location
+        {
+            group::warn_if_running(cluster, name, consumer);
+        }
+        return Ok(());
     }
 
     run_at(command, location)?;

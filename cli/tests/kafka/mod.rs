@@ -9,6 +9,7 @@ mod full_disk;
 mod groups;
 mod limits;
 mod lost;
+mod offsets;
 mod metadata;
 mod producers;
 mod restoring;

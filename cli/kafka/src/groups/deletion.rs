@@ -2,10 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cairnlog_replication::frontend::Permission;
+
 use super::positions::{GroupStreams, code_for_group, has_offsets, move_consumer, partitions_of, store, topic_partition};
 use super::{Groups, code_of_result};
 use crate::broker::Client;
 use crate::coordinator::GroupDescription;
+use crate::names::stream_of_topic;
 use crate::refusal::Refusal;
 use crate::wire::messages::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, OffsetDeleteRequest,
@@ -46,6 +49,10 @@ impl Groups {
         let _turn = self.take_turn_after_adoption(group).await;
         let subscribed = match self.subscribed_topics(client, group).await {
             Ok(subscribed) => subscribed,
+            // The group may have offsets that the client cannot see.
+            Err(ErrorCode::GROUP_ID_NOT_FOUND) if names_unreadable(client, &request) => {
+                BTreeSet::new()
+            }
             Err(error_code) => return OffsetDeleteResponse { error_code, ..Default::default() },
         };
         let mut topics = Vec::new();
@@ -89,6 +96,11 @@ impl Groups {
             }
         }
     }
+}
+
+fn names_unreadable(client: &Client, request: &OffsetDeleteRequest) -> bool {
+    let mut streams = request.topics.iter().filter_map(|topic| stream_of_topic(&topic.name).ok());
+    streams.any(|stream| !client.may(Permission::Read, &stream))
 }
 
 /// `None` if the members are no consumers, or are rebalancing.

@@ -58,6 +58,13 @@ run cairnlog-stream-info
 prints cairnlog-stream-info 'lag 1, name mailer'
 run cairnlog-stream-remove-consumer
 equal "$(stream_field orders/eu '[.consumers[].name]')" '["shouter"]'
+run cairnlog-group-list
+prints cairnlog-group-list '^shouter +Empty +0 +1 +0 '
+run cairnlog-group-seek
+run cairnlog-group-describe
+prints cairnlog-group-describe '^shouter +Empty +0 +2$'
+run cairnlog-group-delete
+equal "$(stream_field orders/eu .consumers)" '[]'
 run cairnlog-stream-create
 equal "$(stream_field clicks '.settings | [.content_type, .retain_seconds]')" '["application/json",604800]'
 run cairnlog-stream-set

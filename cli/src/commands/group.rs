@@ -1,0 +1,165 @@
+//! `group`: list, describe, move and delete the groups of Kafka clients and of workers.
+
+use cairnlog_kafka::operator::groups::{
+    DeleteGroup, DescribeGroup, GroupChange, GroupList, GroupReport, ListGroups, ListMembers,
+    SeekGroup,
+};
+use cairnlog_kafka::{partition_of_stream, topic_of_stream};
+use serde_json::json;
+
+use super::operator::{ask, try_ask};
+use crate::args::{Cluster, Format, GroupCommand};
+use crate::exit::Failure;
+use crate::output::human::{or_dash, time};
+use crate::output::{print_as, print_message, table};
+
+/// The warning about a running group names this many members.
+const NAMED_MEMBERS_MAX: usize = 5;
+
+pub(crate) fn run(command: &GroupCommand) -> Result<(), Failure> {
+    match command {
+        GroupCommand::List { servers } => {
+            let list = ask(&servers.cluster, &ListGroups {})?;
+            print_as(servers.format, &format_list(&list), &json!(list))?;
+            report_gaps(list.omitted, list.unknown_members.as_deref());
+        }
+        GroupCommand::Describe { group, servers } => {
+            let report = ask(&servers.cluster, &DescribeGroup { group: group.clone() })?;
+            print_as(servers.format, &format_report(&report), &json!(report))?;
+            report_gaps(report.omitted, report.unknown_members.as_deref());
+        }
+        GroupCommand::Seek { selected, to, dry_run, servers } => {
+            let request = SeekGroup {
+                group: selected.group.clone(),
+                to: *to,
+                topics: selected.topics.clone(),
+                streams: selected.streams.clone(),
+                is_dry_run: *dry_run,
+            };
+            print_change(&ask(&servers.cluster, &request)?, servers.format)?;
+            if *dry_run {
+                print_message("nothing was changed, because of --dry-run");
+            }
+        }
+        GroupCommand::Delete { selected, servers } => {
+            let request = DeleteGroup {
+                group: selected.group.clone(),
+                topics: selected.topics.clone(),
+                streams: selected.streams.clone(),
+            };
+            print_change(&ask(&servers.cluster, &request)?, servers.format)?;
+        }
+    }
+    Ok(())
+}
+
+/// Warns if Kafka clients may overwrite the offset that a command has changed.
+pub(super) fn warn_if_running(cluster: &Cluster, stream: &str, group: &str) {
+    if topic_of_stream(partition_of_stream(stream).0).is_none() {
+        return;
+    }
+    // The change has succeeded, also on servers that do not know this request.
+    let Ok(response) = try_ask(cluster, &ListMembers { group: group.to_owned() }) else { return };
+    match response {
+        Ok(members) if members.is_empty() => {}
+        Ok(members) => {
+            let named = members.iter().take(NAMED_MEMBERS_MAX);
+            let named: Vec<String> =
+                named.map(|member| format!("{:?} at {}", member.client_id, member.host)).collect();
+            print_message(format_args!(
+                "warning: the Kafka group {group:?} is running, and its members ({}) will \
+                 overwrite this offset: stop them, and use `cairnlog group seek`",
+                named.join(", ")
+            ));
+        }
+        Err(_) => print_message(format_args!(
+            "warning: cannot tell whether {group:?} is a running Kafka group, whose members would \
+             overwrite this offset"
+        )),
+    }
+}
+
+fn format_list(list: &GroupList) -> String {
+    let heads = ["group", "state", "members", "streams", "lag", "last commit"];
+    let mut rows = vec![heads.map(str::to_owned)];
+    for group in &list.groups {
+        rows.push([
+            group.name.clone(),
+            group.state.clone(),
+            group.members.to_string(),
+            group.streams.to_string(),
+            group.lag.to_string(),
+            or_dash(group.commit_ms.map(time)),
+        ]);
+    }
+    table(&rows)
+}
+
+fn format_report(report: &GroupReport) -> String {
+    let mut tables = vec![table(&[
+        ["group", "state", "members", "lag"].map(str::to_owned),
+        [
+            report.name.clone(),
+            report.state.clone(),
+            report.members.len().to_string(),
+            report.lag.to_string(),
+        ],
+    ])];
+
+    if !report.members.is_empty() {
+        let heads = ["member", "instance", "client id", "host", "streams"];
+        let mut rows = vec![heads.map(str::to_owned)];
+        for member in &report.members {
+            rows.push([
+                member.id.clone(),
+                or_dash(member.instance_id.as_ref()),
+                dash_if_empty(&member.client_id),
+                dash_if_empty(&member.host),
+                member.streams.len().to_string(),
+            ]);
+        }
+        tables.push(table(&rows));
+    }
+
+    let heads =
+        ["stream", "topic", "partition", "start", "offset", "end", "lag", "last commit", "member"];
+    let mut rows = vec![heads.map(str::to_owned)];
+    for offset in &report.offsets {
+        rows.push([
+            offset.stream.clone(),
+            or_dash(offset.topic.as_ref()),
+            or_dash(offset.partition),
+            offset.start.to_string(),
+            or_dash(offset.offset),
+            offset.end.to_string(),
+            offset.lag.to_string(),
+            or_dash(offset.commit_ms.map(time)),
+            or_dash(offset.member.as_ref()),
+        ]);
+    }
+    tables.push(table(&rows));
+    tables.join("\n")
+}
+
+fn dash_if_empty(text: &str) -> String {
+    or_dash((!text.is_empty()).then_some(text))
+}
+
+fn print_change(change: &GroupChange, format: Format) -> Result<(), Failure> {
+    let mut rows = vec![["stream", "old offset", "new offset"].map(str::to_owned)];
+    for offset in &change.offsets {
+        rows.push([offset.stream.clone(), or_dash(offset.before), or_dash(offset.after)]);
+    }
+    print_as(format, &table(&rows), &json!(change))?;
+    report_gaps(change.omitted, None);
+    Ok(())
+}
+
+fn report_gaps(omitted: usize, unknown_members: Option<&str>) {
+    if omitted > 0 {
+        print_message(format_args!("{omitted} more rows are not shown"));
+    }
+    if let Some(reason) = unknown_members {
+        print_message(format_args!("warning: {reason}"));
+    }
+}
