@@ -8,7 +8,7 @@ use super::positions::{GroupStreams, code_for_group, has_offsets, move_consumer,
 use super::{Groups, code_of_result};
 use crate::broker::Client;
 use crate::coordinator::GroupDescription;
-use crate::names::stream_of_topic;
+use crate::names::stream_of;
 use crate::refusal::Refusal;
 use crate::wire::messages::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, OffsetDeleteRequest,
@@ -49,8 +49,9 @@ impl Groups {
         let _turn = self.take_turn_after_adoption(group).await;
         let subscribed = match self.subscribed_topics(client, group).await {
             Ok(subscribed) => subscribed,
-            // The group may have offsets that the client cannot see.
-            Err(ErrorCode::GROUP_ID_NOT_FOUND) if names_unreadable(client, &request) => {
+            // Each partition reports the missing permission instead.
+            Err(ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::NON_EMPTY_GROUP)
+                if may_read_no_topic(client, &request) => {
                 BTreeSet::new()
             }
             Err(error_code) => return OffsetDeleteResponse { error_code, ..Default::default() },
@@ -98,9 +99,11 @@ impl Groups {
     }
 }
 
-fn names_unreadable(client: &Client, request: &OffsetDeleteRequest) -> bool {
-    let mut streams = request.topics.iter().filter_map(|topic| stream_of_topic(&topic.name).ok());
-    streams.any(|stream| !client.may(Permission::Read, &stream))
+fn may_read_no_topic(client: &Client, request: &OffsetDeleteRequest) -> bool {
+    let mut streams = request.topics.iter().flat_map(|topic| {
+        topic.partitions.iter().filter_map(|one| stream_of(&topic.name, one.partition_index).ok())
+    });
+    !request.topics.is_empty() && streams.all(|stream| !client.may(Permission::Read, &stream))
 }
 
 /// `None` if the members are no consumers, or are rebalancing.
