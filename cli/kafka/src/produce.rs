@@ -378,6 +378,12 @@ impl Description {
         Ok(Description { info, time: Instant::now() })
     }
 
+    /// Whether the stream may have been replaced while its producer was quiet.
+    fn may_be_of_predecessor(&self, broker: &Broker) -> bool {
+        self.time.elapsed() >= DESCRIPTION_AGE_MAX
+            && !broker.streams.has_same_start_and_mode(&self.info)
+    }
+
     /// After an error, the old description stays: it must not fail a batch that is stored.
     async fn renew_if_stale(&mut self, broker: &Broker) {
         let is_recent = self.time.elapsed() < DESCRIPTION_AGE_MAX;
@@ -439,7 +445,8 @@ async fn write_to(broker: &Broker, stream: &str, backlog: &mut Backlog) -> Resul
     loop {
         // Take all that has arrived, so that one append can join it.
         let pieces = &mut backlog.pieces;
-        let mut next = if writer.is_idle() { pieces.recv().await } else { pieces.try_recv().ok() };
+        let was_idle = writer.is_idle();
+        let mut next = if was_idle { pieces.recv().await } else { pieces.try_recv().ok() };
         while let Some((piece, reply)) = next {
             backlog.admit(reply)?;
             writer.push(piece);
@@ -447,6 +454,12 @@ async fn write_to(broker: &Broker, stream: &str, backlog: &mut Backlog) -> Resul
         }
         if writer.is_idle() {
             return Ok(());
+        }
+        if was_idle && description.may_be_of_predecessor(broker) {
+            // The successor may be a topic that is being restored.
+            let described = Description::of(broker, stream);
+            description =
+                unless_stranded(broker, ErrorCode::NOT_LEADER_OR_FOLLOWER, described).await??;
         }
 
         let appended =

@@ -1,6 +1,7 @@
 //! `restore --topic`, as Kafka's clients see it.
 
 use std::process::Command;
+use std::time::Duration;
 
 use cairnlog_kafka::RESTORING_TYPE;
 use kafka_protocol::error::ResponseError as Error;
@@ -11,10 +12,12 @@ use serde_json::Value;
 use super::client::{Connection, fetch_request, record, records_in, topic};
 use super::{run, start};
 use crate::common::serving::{Node, eventually, text};
-use crate::common::{Scratch, answer, assert_code, feed};
+use crate::common::{Scratch, answer, assert_code, bare, feed};
 
-fn back_up(node: &Node, scratch: &Scratch) {
-    answer(node.client("backup").arg("--to").arg(scratch.path().join("backup")));
+fn back_up(node: &Node, scratch: &Scratch) -> Value {
+    let report =
+        answer(node.client("backup --format json").arg("--to").arg(scratch.path().join("backup")));
+    serde_json::from_slice(&report).unwrap()
 }
 
 fn restore(node: &Node, scratch: &Scratch, flags: &str) -> Command {
@@ -76,6 +79,10 @@ fn a_deleted_topic_comes_back_as_it_was() {
     delete(&mut kafka, "shop.orders");
     assert_eq!(kafka.create("shop.orders", 4, &[]), 0);
     run(&node, "log add --folder debug/ --confirm 2", &[]);
+    eventually("log 2", || {
+        let ready = bare("ready --all-logs --http").arg(&node.http).output().unwrap();
+        if ready.status.success() { Ok(()) } else { Err(format!("{ready:?}")) }
+    });
     back_up(&node, &scratch);
     let said = messages(restore(&node, &scratch, "--topic shop.orders"), 1);
     assert!(said.contains("format level 8") && said.contains("would be replaced"), "{said}");
@@ -129,14 +136,26 @@ fn an_unfinished_topic_is_replaced() {
 }
 
 #[test]
+fn a_quiet_producer_waits_for_the_restore() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 1, &[]), 0);
+    assert_eq!(kafka.produce("a", 0, &record("one")), (0, 0));
+    delete(&mut kafka, "a");
+    run(&node, "stream create a --content-type", &[RESTORING_TYPE]);
+    std::thread::sleep(Duration::from_secs(1));
+    assert_eq!(kafka.produce("a", 0, &record("early")).0, Error::NotLeaderOrFollower.code());
+}
+
+#[test]
 fn a_copy_of_a_stream_says_what_it_leaves_out() {
     let scratch = Scratch::new();
     let node = start(&scratch, &[]);
     assert_eq!(Connection::to(&node).create("a.b", 2, &[]), 0);
     text(feed(&mut node.client("append --stream a/b"), b"one\ntwo\n"));
     run(&node, "stream commit a/b --consumer billing --next 1", &[]);
-    back_up(&node, &scratch);
-    let end_lsn = serde_json::from_str::<Value>(&node.status()).unwrap()["end_lsn"].clone();
+    let end_lsn = back_up(&node, &scratch)["end_lsn"].clone();
     let copy = |flags: &str| restore(&node, &scratch, &format!("{flags} --to-lsn {end_lsn}"));
 
     let said = messages(copy("--stream a.b --as c"), 1);

@@ -28,7 +28,7 @@ fn kept_offsets_wait_until_the_last_old_node_is_upgraded() {
         let output = restore.arg("--dir").arg(scratch.path().join("restored")).output().unwrap();
         if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
     };
-    for (leader, reason) in [(1, "Start or upgrade node 3"), (3, "upgrade all nodes")] {
+    for (leader, reason) in [(1, "Start or upgrade node 3"), (3, "cannot begin a stream")] {
         eventually("a refusal by this leader", || {
             lead(&cluster, leader);
             let said = restore(&cluster, "trimmed").unwrap_err();

@@ -19,8 +19,8 @@ use cairnlog_engine::streams::StreamRecord;
 use cairnlog_http::health::replicas_of;
 use cairnlog_kafka::{RESTORING_TYPE, Topic};
 use cairnlog_replication::{
-    Client, ClientError, ConsumerInfo, ErrorKind, NewRecord, Outcome, StreamAppend, StreamError,
-    StreamInfo, StreamSettings, TimestampMode,
+    Client, ClientError, ConsumerInfo, NewRecord, Outcome, StreamAppend, StreamError, StreamInfo,
+    StreamSettings, TimestampMode,
 };
 use serde_json::json;
 
@@ -199,8 +199,7 @@ impl Destination<'_> {
         for _ in 0..REPLACEMENTS_MAX {
             match send(&self.client, &parts).await {
                 Err(ClientError::Stream(StreamError::Exists(_))) => self.clear(unit).await?,
-                Err(error) => return Err(creation_failure(error)),
-                Ok(()) => return Ok(()),
+                result => return result.map_err(Failure::from),
             }
         }
         Err(Failure::no(format!("clients keep creating {:?}: stop them", unit[0].new_name)))
@@ -222,14 +221,6 @@ impl Destination<'_> {
         }
         Ok(())
     }
-}
-
-fn creation_failure(error: ClientError) -> Failure {
-    if error.kind() == ErrorKind::Invalid && error.to_string().contains("unknown variant `skip`") {
-        let text = "the leader's version cannot keep offsets that begin above 0: upgrade all nodes";
-        return text.into();
-    }
-    error.into()
 }
 
 fn unfinished_type(next_sequence: u64) -> String {
