@@ -14,7 +14,8 @@
 //! | `produce`, `fetch`, `offsets` | records and their positions |
 //! | `metadata`, `admin`, `acls` | brokers, and the administration of topics |
 //! | `groups` | drives the coordinator, and stores the offsets of groups |
-//! | `partitions`, `topics`, `configs`, `config_names`, `restoring` | how topics are stored in streams |
+//! | `partitions`, `topics`, `configs`, `config_names` | how topics are stored in streams |
+//! | `restoring` | topics that a restore has not finished |
 //! | `broker`, `cluster`, `login` | what connections share, the nodes, and who a client is |
 //! | `names`, `topic_ids`, `refusal` | the names of streams, ids, and errors for clients |
 //! | `wire`, `coordinator` | the protocol, and the state of groups, without I/O |

@@ -1,5 +1,5 @@
 //! Keeps clients away from a topic while `cairnlog restore` fills it. A consumer would otherwise
-//! find no offset, or one beyond the end, and jump. A producer would take the offsets of old records.
+//! find no offset, or one beyond the end, and jump. A producer would take old offsets.
 
 use cairnlog_replication::StreamInfo;
 

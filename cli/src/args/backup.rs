@@ -158,9 +158,9 @@ pub(crate) struct BackupPruneArgs {
 /// connects to the new cluster, the old cluster stops, so test a restore with other addresses and
 /// other certificates.
 ///
-/// With --topic or --stream, the command restores the whole log into --dir, and copies from there to
-/// running servers. Run it again with the same directory to copy more, and delete the directory when
-/// you are done.
+/// With --topic or --stream, the command restores the whole log into --dir, and copies from there
+/// to running servers. Run it again with the same directory to copy more, and delete the directory
+/// when you are done.
 #[derive(Debug, ClapArgs)]
 #[command(
     verbatim_doc_comment, after_help = examples::RESTORE,

@@ -3,8 +3,8 @@
 //! All logs of a server are restored, unless `--log` selects one. `--salvage` restores what is
 //! intact in a damaged backup.
 //!
-//! `--stream` and `--topic` restore into a `scratch` directory, and copy a `selection` of its streams
-//! to servers: `exact` with their offsets, and `streams` without.
+//! `--stream` and `--topic` restore into a `scratch` directory, and copy a `selection` of its
+//! streams to servers: `exact` with their offsets, and `streams` without.
 
 mod exact;
 mod records;

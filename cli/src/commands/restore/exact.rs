@@ -5,8 +5,8 @@
 //! copy has reached. Kafka's clients wait meanwhile, and nothing expires.
 //!
 //! Invariants
-//!  EXACT-1. A run deletes no record that a client has appended. It replaces only empty streams, and
-//!      unfinished ones that end at the noted offset. Test: `an_unfinished_topic_is_replaced`.
+//!  EXACT-1. A run deletes no record that a client has appended. It replaces only empty streams,
+//!      and unfinished ones that end at the noted offset. Test: `an_unfinished_topic_is_replaced`.
 //!  EXACT-2. Without `--confirm`, no log rises to [`LEVEL_SKIPS`].
 //!      Test: `a_deleted_topic_comes_back_as_it_was`.
 

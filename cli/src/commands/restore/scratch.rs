@@ -2,7 +2,7 @@
 //!
 //! The first run restores into `--dir` itself, and leaves an empty file that is named after the
 //! point of that restore. Another point is restored into a subdirectory with such a name, which
-//! replaces the previous subdirectory. So a run can be repeated with the same flags, or with others.
+//! replaces the previous subdirectory. So a run can be repeated with any flags.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -83,6 +83,8 @@ impl Scratch {
         options: RestoreOptions,
     ) -> Result<Scratch, Failure> {
         let directory = &args.directory.path;
+        // A salvaged log is not reused, because only its restore reports what is lost.
+        let point = if args.salvage { format!("salvage-{}", now_ms()) } else { point.to_owned() };
         let path = directory.join(format!("{POINT_PREFIX}{point}"));
         if LogReader::open(directory).is_err() {
             let completeness = restore_into(args, store, directory, options)?;
