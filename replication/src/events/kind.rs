@@ -312,6 +312,9 @@ kinds! {
     75 => BackupRepaired: Warn, "backup_repaired", "an object of the backup was written again";
     /// The leader cannot replace such an object. `object`, `reason`.
     76 => BackupDamaged: Error, "backup_damaged", "an object of the backup cannot be repaired";
+    /// A client has deleted a topic through this node. `topic`, `address`, and `token` if the
+    /// client has one.
+    77 => TopicDeleted: Info, "topic_deleted", "a topic was deleted";
 }
 
 /// Number of kinds.
