@@ -185,7 +185,7 @@ async fn create(client: &Client, name: &str, stream: &str) -> Result<Topic, Refu
             }
             let text = format!(
                 "the Kafka topic {name:?} has lost its first partition, the stream {stream:?}: \
-                 delete {second:?} and the later partitions too, or restore the stream"
+                 restore the topic, or see `cairnlog topic describe {name}`"
             );
             client.broker.warn(text.clone());
             return Err(Refusal::new(ErrorCode::LEADER_NOT_AVAILABLE, text));
@@ -243,8 +243,8 @@ fn partitions_of(
             Err(refusal) => {
                 if is_unknown(&refusal) {
                     client.broker.warn(format!(
-                        "a partition of a Kafka topic is missing: create the stream \
-                         \"{}~{partition_index}\" again",
+                        "a partition of a Kafka topic is missing: restore the stream \
+                         \"{}~{partition_index}\", or see `cairnlog topic describe`",
                         topic.stream
                     ));
                 }

@@ -32,7 +32,7 @@ pub(crate) enum TopicCommand {
         #[command(flatten)]
         topic: NamedTopic,
         /// Number of partitions, 1 to 1000. [default: the server's --kafka-partitions]
-        #[arg(long, short = 'p', value_name = "COUNT",
+        #[arg(long, value_name = "COUNT",
               value_parser = value_parser!(i32).range(1..=1000))]
         partitions: Option<i32>,
         #[command(flatten)]
@@ -137,7 +137,7 @@ pub(crate) struct TopicSettingArgs {
     #[arg(long, value_name = "BYTES", value_parser = or_none(parse_size_limit))]
     keep_bytes: Option<Given<u64>>,
     /// A setting by its Kafka name, for example compression.type=zstd. Can be repeated.
-    #[arg(long, aliases = ["config", "topic-config"], short = 'c', value_name = "NAME=VALUE",
+    #[arg(long, aliases = ["config", "topic-config"], value_name = "NAME=VALUE",
           value_parser = parse_setting)]
     set: Vec<(String, String)>,
 }

@@ -14,6 +14,7 @@ mod metadata;
 mod producers;
 mod restoring;
 mod stable;
+mod topics;
 
 use std::io::{Read, Write};
 use std::os::unix::fs::FileExt;
