@@ -66,7 +66,7 @@ const HTTP: &[&[&str]] = &[
 /// that this API accepts and returns, and the types of its fields. None of it gives access to a
 /// node.
 const FRONT_END_DATA: &str = "Ack AppendedToStreams BranchInfo Claim ClaimOptions ClientError
-    Command Envelope ErrorKind EventKind Header Level LogStatus Lsn NewRecord OptionsChange Role
+    Command Envelope ErrorKind Event EventKind Header Level LogStatus Lsn NewRecord OptionsChange Role
     ConsumerInfo Epoch Outcome ProducerBatch Status StreamAppend StreamError StreamInfo StreamOptions StreamSettings TimestampMode";
 
 fn root() -> PathBuf {

@@ -40,7 +40,7 @@ impl Address {
 /// What this node knows about the listeners of the others.
 #[derive(Debug)]
 pub(super) struct Cluster {
-    monitor: NodeMonitor,
+    pub(super) monitor: NodeMonitor,
     peers: Mutex<BTreeMap<u64, Peer>>,
     /// Counts the views, so that each guesses another leader.
     views: AtomicUsize,

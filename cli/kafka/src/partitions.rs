@@ -108,7 +108,7 @@ impl Partitions {
         if let Some(token) = client.permissions.as_ref().ok().and_then(Permissions::to_forwarded) {
             event = event.text("token", token.name);
         }
-        (client.broker.config.emit)(event);
+        client.broker.cluster.monitor.emit(event);
         Ok(())
     }
 

@@ -23,7 +23,7 @@ const TYPE_LONG: i8 = 5;
 #[track_caller]
 fn assert_says(mut command: Command, code: i32, expected: &str) {
     let output = command.output().unwrap();
-    assert_code(&output, code);
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains(expected), "{output:?}");
 }
 

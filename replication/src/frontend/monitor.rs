@@ -11,6 +11,7 @@ use tokio::task::JoinHandle;
 
 use super::{Permission, Permissions};
 use crate::client::error::ClientError;
+use crate::events::Event;
 use crate::protocol::node_id::NodeId;
 use crate::server::Process;
 use crate::server::handle::Server;
@@ -76,6 +77,14 @@ impl NodeMonitor {
         match self.process.upgrade() {
             Some(process) => process.peer_statuses(time_limit).await,
             None => BTreeMap::new(),
+        }
+    }
+
+    /// Logs and counts an event of a front end.
+    #[doc(hidden)]
+    pub fn emit(&self, event: Event) {
+        if let Some(process) = self.process.upgrade() {
+            process.node.site.event_sink.emit(event);
         }
     }
 
