@@ -6,7 +6,9 @@ use clap::Args as ClapArgs;
 
 use super::backup::UrlParser;
 use super::examples;
-use super::location::{ChosenLog, Location, Servers, Target, default_to_local_server, prefer_directory_variable};
+use super::location::{
+    ChosenLog, Location, Servers, Target, default_to_local_server, prefer_directory_variable,
+};
 use super::units::seconds;
 
 /// Free the disk space of deleted records anywhere in a log.

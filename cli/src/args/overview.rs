@@ -12,7 +12,10 @@ struct Group {
 }
 
 const GROUPS: [Group; 6] = [
-    Group { title: "Records and streams", commands: &["append", "read", "work", "stream", "topic", "group"] },
+    Group {
+        title: "Records and streams",
+        commands: &["append", "read", "work", "stream", "topic", "group"],
+    },
     Group {
         title: "Run a server",
         commands: &["serve", "config", "status", "clients", "ready", "token", "cert"],

@@ -67,7 +67,8 @@ pub(super) fn run_for_topic(topic: &NamedTopic, flags: &TopicEraseArgs) -> Resul
     if !args.confirm {
         let found = ask(cluster, &DescribeTopic { topic: name.clone() }).map_err(not_erased)?;
         let records = found.summary.records;
-        let deletion = format!("deletes all partitions of the topic {name}, with {records} records");
+        let deletion =
+            format!("deletes all partitions of the topic {name}, with {records} records");
         return Err(unconfirmed(&args, Some(deletion)));
     }
 

@@ -179,7 +179,9 @@ pub(crate) async fn incremental_alter_configs(
 ) -> IncrementalAlterConfigsResponse {
     let mut responses = Vec::new();
     for resource in request.resources {
-        let edit = |configs: &mut Configs| apply_all(configs, resource.configs).map(|()| Edit::Incremental);
+        let edit = |configs: &mut Configs| {
+            apply_all(configs, resource.configs).map(|()| Edit::Incremental)
+        };
         let kind = resource.resource_type;
         let name = resource.resource_name;
         responses.push(alter(client, kind, name, edit, request.validate_only).await);

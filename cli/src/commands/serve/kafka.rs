@@ -52,7 +52,10 @@ impl Prepared {
             partitions: args.kafka_partitions,
             creates_by_use: !args.kafka_no_auto_create,
             keep_seconds: args.kafka_keep_for,
-            retention: Retention { bytes: config.engine.retain_bytes, seconds: config.engine.retain_seconds },
+            retention: Retention {
+                bytes: config.engine.retain_bytes,
+                seconds: config.engine.retain_seconds,
+            },
             warn: Box::new(move |text| events.send(warning(text))),
         };
         Ok(Prepared { listeners, config, runtimes: runtimes.to_vec() })
