@@ -13,6 +13,7 @@ use super::broker::{Broker, Client};
 use super::configs::{Configs, ConfigsChange, Edit, Retention};
 use super::names::{partition_of_stream, stream_of_partition, stream_of_topic};
 use super::refusal::{Refusal, is_missing};
+use super::restoring::{is_restoring, restoring_refusal};
 use super::topics::{
     Topic, check_count, check_policy, log_retention, look_up, part_for, store, warn_of_settings,
     with_count,
@@ -147,6 +148,10 @@ impl Partitions {
 
     async fn add(&self, broker: &Broker, added: BTreeSet<i32>, count: i32) -> Result<(), Refusal> {
         let first = &self.first;
+        // The new partitions would inherit that state, and no restore would end it.
+        if is_restoring(first) {
+            return Err(restoring_refusal());
+        }
         let names: Vec<String> =
             added.into_iter().map(|index| stream_of_partition(&self.stream, index)).collect();
         let mut parts = Vec::new();

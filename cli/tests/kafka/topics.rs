@@ -83,6 +83,9 @@ fn a_topic_command_covers_all_partitions() {
     assert_eq!(each(&node, "topic grow a.b --add 1", "retain_bytes"), json!([9000, 9000, 9000]));
     assert_says(node.client("topic grow a.b --partitions 2"), 2, "can only get more");
     assert_says(node.client("topic set a.b --set retention.msec=1"), 0, "mean retention.ms?");
+    run(&node, "stream set a/b --content-type", &[cairnlog_kafka::RESTORING_TYPE]);
+    assert_says(node.client("topic describe a.b"), 0, "has not finished");
+    assert_says(node.client("topic grow a.b --add 1"), 2, "has not finished");
     run(&node, "topic delete a.b", &[]);
     assert_eq!(run(&node, "stream list", &[]), "");
     assert_says(node.client("topic delete a.b"), 1, "does not exist");

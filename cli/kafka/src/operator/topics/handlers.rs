@@ -16,6 +16,7 @@ use crate::names::{partition_of_stream, signed, stream_of_topic, topic_of_stream
 use crate::operator::OperatorError;
 use crate::partitions::{Partitions, count_by_names, if_present};
 use crate::refusal::Refusal;
+use crate::restoring::{is_restoring, restoring_refusal};
 use crate::topics::{Topic, log_retention, part_for};
 use crate::wire::ErrorCode;
 use crate::{offsets, topics};
@@ -148,6 +149,9 @@ async fn description_of(client: &Client, topic: &Partitions) -> Result<TopicDesc
     }
 
     let mut warnings = Vec::new();
+    if topic.existing().any(is_restoring) {
+        warnings.push(restoring_refusal().text);
+    }
     if topic.is_half_deleted() {
         warnings.push(topic.advice_for_half_deleted());
     }
