@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::answer::{Batches, Misses, Source, average_bytes, fill};
 use super::broker::Client;
+use super::config_names::COMPRESSION_TYPE;
 use super::configs::Configs;
 use super::names::{signed, stream_of};
 use super::refusal::Refusal;
@@ -241,8 +242,7 @@ async fn describe(client: &Client, request: &FetchRequest) -> Vec<Wanted> {
 
 /// A description without consumers and notes, and the codec that the notes name.
 fn with_codec(mut info: StreamInfo) -> (StreamInfo, Option<Codec>) {
-    let codec =
-        Configs::of(&info).0.get("compression.type").and_then(|name| Codec::from_name(name));
+    let codec = Configs::of(&info).0.get(COMPRESSION_TYPE).and_then(|name| Codec::from_name(name));
     info.consumers = Vec::new();
     info.options.notes.clear();
     (info, codec)
