@@ -1,6 +1,6 @@
 //! `restore --topic` and `--keep-offsets`: copies streams with their offsets and consumers.
 //!
-//! A *unit* is a topic or a single stream. One append creates it, and one completes it. In between,
+//! A *bundle* is a topic or one stream. One append creates it, and one completes it. In between,
 //! its streams are *unfinished*: their content type is [`RESTORING_TYPE`], with the offset that the
 //! copy has reached. Kafka's clients wait meanwhile, and nothing expires.
 //!
@@ -86,33 +86,33 @@ struct Destination<'a> {
 
 impl Destination<'_> {
     async fn copy(&self, streams: &[Selected<'_>]) -> Result<(), Failure> {
-        let unit_length = if self.args.topic.is_some() { streams.len() } else { 1 };
-        self.check(streams, unit_length).await?;
+        let bundle_length = if self.args.topic.is_some() { streams.len() } else { 1 };
+        self.check(streams, bundle_length).await?;
 
         let unfinished = |failure: Failure| {
             failure.with_note("the copy is unfinished: run the command again, or delete the copy")
         };
-        for unit in streams.chunks(unit_length) {
-            self.create(unit).await?;
-            let is_topic = unit[0].info.options.notes.contains_key(TOPIC_NOTE);
-            for stream in unit {
+        for bundle in streams.chunks(bundle_length) {
+            self.create(bundle).await?;
+            let is_topic = bundle[0].info.options.notes.contains_key(TOPIC_NOTE);
+            for stream in bundle {
                 let filling = Filling::new(&self.client, stream);
                 Filling { dates_records: is_topic, ..filling }.run().await.map_err(unfinished)?;
             }
         }
-        // Until now, a repeated run can replace every unit.
-        for unit in streams.chunks(unit_length) {
-            let parts: Vec<_> = unit.iter().map(completion_of).collect();
+        // Until now, a repeated run can replace every bundle.
+        for bundle in streams.chunks(bundle_length) {
+            let parts: Vec<_> = bundle.iter().map(completion_of).collect();
             send(&self.client, &parts).await.map_err(|error| unfinished(error.into()))?;
         }
         Ok(())
     }
 
     /// Refuses before anything is changed, and names all that needs `--confirm`.
-    async fn check(&self, streams: &[Selected<'_>], unit_length: usize) -> Result<(), Failure> {
+    async fn check(&self, streams: &[Selected<'_>], bundle_length: usize) -> Result<(), Failure> {
         let mut empty = None;
-        for unit in streams.chunks(unit_length) {
-            let existing = self.replaceable(unit).await?;
+        for bundle in streams.chunks(bundle_length) {
+            let existing = self.replaceable(bundle).await?;
             empty = empty.or(existing.into_iter().find(|info| !is_untouched_copy(info)));
         }
         if self.args.confirm {
@@ -153,11 +153,11 @@ impl Destination<'_> {
         Ok(None)
     }
 
-    /// The streams that are in the place of a unit. Fails if one of them must stay (EXACT-1).
-    async fn replaceable(&self, unit: &[Selected<'_>]) -> Result<Vec<StreamInfo>, Failure> {
+    /// The streams that are in the place of a bundle. Fails if one of them must stay (EXACT-1).
+    async fn replaceable(&self, bundle: &[Selected<'_>]) -> Result<Vec<StreamInfo>, Failure> {
         use StreamError::{Deleted, Expired, Unknown};
 
-        let mut names: BTreeSet<String> = unit.iter().map(|one| one.new_name.clone()).collect();
+        let mut names: BTreeSet<String> = bundle.iter().map(|one| one.new_name.clone()).collect();
         let mut existing = Vec::new();
         while let Some(name) = names.pop_first() {
             let info = match self.client.stream_info(&name).await {
@@ -193,20 +193,20 @@ impl Destination<'_> {
         failure.with_note("to bring back a single partition, use --stream with --keep-offsets")
     }
 
-    /// Creates the unfinished streams of a unit.
-    async fn create(&self, unit: &[Selected<'_>]) -> Result<(), Failure> {
-        let parts: Vec<_> = unit.iter().map(creation_of).collect();
+    /// Creates the unfinished streams of a bundle.
+    async fn create(&self, bundle: &[Selected<'_>]) -> Result<(), Failure> {
+        let parts: Vec<_> = bundle.iter().map(creation_of).collect();
         for _ in 0..REPLACEMENTS_MAX {
             match send(&self.client, &parts).await {
-                Err(ClientError::Stream(StreamError::Exists(_))) => self.clear(unit).await?,
+                Err(ClientError::Stream(StreamError::Exists(_))) => self.clear(bundle).await?,
                 result => return result.map_err(Failure::from),
             }
         }
-        Err(Failure::no(format!("clients keep creating {:?}: stop them", unit[0].new_name)))
+        Err(Failure::no(format!("clients keep creating {:?}: stop them", bundle[0].new_name)))
     }
 
-    async fn clear(&self, unit: &[Selected<'_>]) -> Result<(), Failure> {
-        let existing = self.replaceable(unit).await?;
+    async fn clear(&self, bundle: &[Selected<'_>]) -> Result<(), Failure> {
+        let existing = self.replaceable(bundle).await?;
         let mut parts = Vec::new();
         for info in &existing {
             if !self.args.confirm && !is_untouched_copy(info) {
