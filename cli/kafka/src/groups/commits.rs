@@ -16,7 +16,9 @@ use cairnlog_replication::frontend::now_ms;
 use futures_util::future::join_all;
 
 use super::label::Committed;
-use super::positions::{GroupStreams, Partition, code_for_group, is_listed, partitions_of, store, topic_partition};
+use super::positions::{
+    GroupStreams, Partition, code_for_group, is_listed, partitions_of, store, topic_partition,
+};
 use super::{Groups, code_of_result};
 use crate::broker::Client;
 use crate::coordinator::MemberRef;

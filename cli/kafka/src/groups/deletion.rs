@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairnlog_replication::frontend::Permission;
 
-use super::positions::{GroupStreams, code_for_group, has_offsets, move_consumer, partitions_of, store, topic_partition};
+use super::positions::{
+    GroupStreams, code_for_group, has_offsets, move_consumer, partitions_of, store, topic_partition,
+};
 use super::{Groups, code_of_result};
 use crate::broker::Client;
 use crate::coordinator::GroupDescription;
@@ -51,7 +53,8 @@ impl Groups {
             Ok(subscribed) => subscribed,
             // Each partition reports the missing permission instead.
             Err(ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::NON_EMPTY_GROUP)
-                if may_read_no_topic(client, &request) => {
+                if may_read_no_topic(client, &request) =>
+            {
                 BTreeSet::new()
             }
             Err(error_code) => return OffsetDeleteResponse { error_code, ..Default::default() },

@@ -1,4 +1,4 @@
-//! The requests about groups. A *group* is a consumer of streams, with the same name in each: a
+//! The requests about groups. A group is a consumer of streams, with the same name in each: a
 //! group of Kafka clients, workers, or any program that commits offsets.
 
 pub(super) mod change;
