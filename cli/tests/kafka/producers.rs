@@ -3,8 +3,12 @@
 use std::time::{Duration, Instant};
 
 use kafka_protocol::error::ResponseError as Error;
-use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
-use kafka_protocol::messages::{FetchRequest, IncrementalAlterConfigsRequest, InitProducerIdRequest};
+use kafka_protocol::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
+use kafka_protocol::messages::{
+    FetchRequest, IncrementalAlterConfigsRequest, InitProducerIdRequest,
+};
 use kafka_protocol::records::Record;
 
 use super::client::{Connection, batch_of, fetch_request, numbered, produce_request, record, text};
