@@ -6,7 +6,7 @@
 //! Invariants
 //!  PRODUCE-1. After an error that the client retries, the connection stores no later batch of that
 //!      partition, and is closed. Otherwise that batch would overtake the retry. Test:
-//!      `nothing_overtakes_a_retry` in tests/kafka. After a storage error, the connection stays open
+//!      `nothing_overtakes_a_retry` in tests/kafka. After a storage error, it stays open
 //!      if the partition's next batches are the refused ones, because some clients end when they
 //!      lose their only broker. Test: `a_producer_waits_for_a_full_disk` there.
 //!
