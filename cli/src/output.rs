@@ -81,11 +81,7 @@ pub(crate) fn is_terminal() -> bool {
 
 /// Prints the result of a command. Only a terminal gets it [escaped](escape_for_terminal).
 pub(crate) fn print(text: &str) -> Result<(), Failure> {
-    if is_terminal() {
-        print_unescaped(&escape_for_terminal(text))
-    } else {
-        print_unescaped(text)
-    }
+    if is_terminal() { print_unescaped(&escape_for_terminal(text)) } else { print_unescaped(text) }
 }
 
 /// Prints a text that may control the terminal.
