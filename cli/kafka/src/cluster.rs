@@ -11,12 +11,14 @@ use cairnlog_replication::frontend::NodeMonitor;
 use cairnlog_replication::internals::ParsedStatus;
 use cairnlog_replication::{Role, Status};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Mutex as AsyncMutex, watch};
 use tokio::time::{Instant, sleep};
 
 /// The key of the listeners in the status field `advertised`.
 pub const PROTOCOL: &str = "kafka";
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time limit for a status while clients wait for it.
+const QUICK_STATUS_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long a request waits for an election. Some clients give up after a few quick errors.
 const ELECTION_WAIT: Duration = Duration::from_secs(3);
 const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -42,6 +44,8 @@ impl Address {
 pub(super) struct Cluster {
     pub(super) monitor: NodeMonitor,
     peers: Mutex<BTreeMap<u64, Peer>>,
+    /// The epoch of each log with a leader, at the last [`Cluster::check_peers`].
+    checked_epochs: AsyncMutex<BTreeMap<u32, u64>>,
     /// Counts the views, so that each guesses another leader.
     views: AtomicUsize,
     /// Since when each [`Cluster::refresh`] has found no log with a leader.
@@ -73,6 +77,7 @@ impl Cluster {
         Cluster {
             monitor,
             peers: Mutex::default(),
+            checked_epochs: AsyncMutex::default(),
             views: AtomicUsize::new(0),
             leaderless_since: watch::Sender::new(None),
         }
@@ -86,8 +91,27 @@ impl Cluster {
             *since = is_leaderless.then(|| before.unwrap_or_else(Instant::now));
             *since != before
         });
+        self.fetch_peers(STATUS_TIMEOUT).await
+    }
 
-        let statuses = self.monitor.peer_statuses(STATUS_TIMEOUT).await;
+    /// Finds out which nodes are up, once after each election. The response that names a new leader
+    /// must not list the dead one. librdkafka would keep requests queued for it, and would not
+    /// connect to it for up to 10 s after its return.
+    async fn check_peers(&self) {
+        let mut checked = self.checked_epochs.lock().await;
+        let epochs = epochs_with_leader(&self.status());
+        if *checked != epochs {
+            self.fetch_peers(QUICK_STATUS_TIMEOUT).await;
+            *checked = epochs;
+        }
+    }
+
+    fn has_checked_peers(&self, status: &Status) -> bool {
+        self.checked_epochs.try_lock().is_ok_and(|checked| *checked == epochs_with_leader(status))
+    }
+
+    async fn fetch_peers(&self, time_limit: Duration) -> Vec<u64> {
+        let statuses = self.monitor.peer_statuses(time_limit).await;
         let mut peers = self.peers.lock();
         peers.retain(|id, _| statuses.keys().any(|node| node.get() == *id));
         let mut without_listener = Vec::new();
@@ -136,7 +160,12 @@ impl Cluster {
             let view = self.view(listener, own_address);
             let is_known =
                 |id: u64| id == view.status.node_id || self.peers.lock().contains_key(&id);
-            if trusted_leader(&view.status).is_some_and(is_known) || Instant::now() >= deadline {
+            let has_leader = trusted_leader(&view.status).is_some_and(is_known);
+            if has_leader && !self.has_checked_peers(&view.status) {
+                self.check_peers().await;
+                return self.view(listener, own_address);
+            }
+            if has_leader || Instant::now() >= deadline {
                 return view;
             }
             sleep(ELECTION_POLL_INTERVAL).await;
@@ -215,6 +244,11 @@ impl View {
 pub(super) fn logs_of(status: &Status) -> impl Iterator<Item = (u32, &Status)> {
     let others = status.logs.iter().map(|log| (log.entry.number, &log.status));
     std::iter::once((1, status)).chain(others)
+}
+
+fn epochs_with_leader(status: &Status) -> BTreeMap<u32, u64> {
+    let led = logs_of(status).filter(|(_, log)| trusted_leader(log).is_some());
+    led.map(|(number, log)| (number, log.epoch)).collect()
 }
 
 /// The leader of a log, unless this node's knowledge may be stale. A follower remembers its last

@@ -66,6 +66,9 @@ fn a_stable_group_survives_a_handover_and_a_failover() {
     at_coordinator(&cluster, "a heartbeat after the handover", goes_on);
     cluster.kill(next);
     at_coordinator(&cluster, "a heartbeat after the failover", goes_on);
+    let found = Connection::to(&cluster.nodes[&cluster.leader()]).metadata(Some("no topic"));
+    let dead = i32::try_from(next).unwrap();
+    assert!(found.brokers.iter().all(|broker| broker.node_id.0 != dead), "{found:?}");
 
     // The last node cannot know that there are no groups.
     cluster.kill(cluster.leader());
