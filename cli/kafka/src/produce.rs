@@ -51,8 +51,14 @@ const VERSION_MIN: i16 = 3;
 /// How often a connection ends the tasks of the partitions for which no batch waits.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// A description is renewed after this time, because the log's retention removes records without a
-/// trim. A response waits at most as long for the new one.
+/// trim.
 const DESCRIPTION_AGE_MAX: Duration = Duration::from_secs(1);
+/// A follower that lags waits this long for its replica, and only then asks the leader.
+const SLOW_LOOKUP: Duration = Duration::from_secs(1);
+/// How long a response waits for a new description.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time without renewals after a slow lookup, which would otherwise delay every append.
+const RENEWAL_PAUSE: Duration = Duration::from_secs(10);
 /// Where a batch has its checksum.
 const CHECKSUM_BYTES: Range<usize> = 17..21;
 
@@ -92,7 +98,9 @@ struct Backlog {
 /// A description of a partition, for the responses.
 struct Description {
     info: StreamInfo,
+    /// When it was last looked up, or used during a pause.
     time: Instant,
+    paused_until: Instant,
 }
 
 /// The writers of one connection.
@@ -374,8 +382,9 @@ impl Backlog {
 
 impl Description {
     async fn of(broker: &Broker, stream: &str) -> Result<Description, Refusal> {
+        let started = Instant::now();
         let info = unless_restoring(broker.streams.look(stream, StreamUse::Look).await?)?;
-        Ok(Description { info, time: Instant::now() })
+        Ok(Description { info, time: Instant::now(), paused_until: end_of_pause(started) })
     }
 
     /// Whether the stream may have been replaced while its producer was quiet.
@@ -386,13 +395,20 @@ impl Description {
 
     /// After an error, the old description stays: it must not fail a batch that is stored.
     async fn renew_if_stale(&mut self, broker: &Broker) {
+        let started = Instant::now();
+        if started < self.paused_until {
+            self.time = started;
+            return;
+        }
         let is_recent = self.time.elapsed() < DESCRIPTION_AGE_MAX;
         if is_recent && broker.streams.has_same_start_and_mode(&self.info) {
             return;
         }
-        let renewed = timeout(DESCRIPTION_AGE_MAX, Description::of(broker, &self.info.name)).await;
+        let renewed = timeout(RENEWAL_TIMEOUT, Description::of(broker, &self.info.name)).await;
         if let Ok(Ok(renewed)) = renewed {
             *self = renewed;
+        } else {
+            self.paused_until = end_of_pause(started);
         }
     }
 
@@ -404,6 +420,11 @@ impl Description {
             first_offset: self.info.sequences.start.min(receipt.sequences.start),
         }
     }
+}
+
+/// When a renewal may follow the lookup that has just ended.
+fn end_of_pause(started: Instant) -> Instant {
+    if started.elapsed() < SLOW_LOOKUP { started } else { Instant::now() + RENEWAL_PAUSE }
 }
 
 /// Stores the pieces of one partition, until the connection drops the queue or an error ends it.
