@@ -136,7 +136,7 @@ impl LogList {
     /// without log 1.
     fn past_owners_of(&self, stream: &str) -> impl Iterator<Item = u32> {
         let mut longest_prefix = 0;
-        // The server's own streams are always in log 1.
+        // Requests for the server's own streams always go to log 1.
         let logs = if stream.starts_with(RESERVED_PREFIX) { &[][..] } else { &self.logs };
         logs.iter().filter_map(move |log| {
             let key = log.shard_key(stream)?;

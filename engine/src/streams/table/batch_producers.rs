@@ -135,6 +135,10 @@ impl BatchProducers {
         time_ms: u64,
     ) -> Vec<Evicted> {
         let mut ids = batches.clone().map(|batch| batch.producer);
+        let unknown = ids.clone().filter(|id| self.get(*id).is_none()).count();
+        if self.len() + unknown <= PRODUCERS_MAX {
+            return Vec::new();
+        }
         if let Some(first) = ids.next()
             && ids.all(|id| id == first)
         {
