@@ -4,15 +4,21 @@
 #   docker compose -f cli/packaging/compose.yaml exec node-1 cairnlog status
 #   docker compose -f cli/packaging/compose.yaml down --volumes
 #
+# Kafka clients use 127.0.0.1:9092 on the host, and node-1:19092 in other containers. They need neither TLS nor a token, so
+# publish the ports only on 127.0.0.1.
+#
 # All containers share one folder of certificates. On three machines, give each node only its own.
 name: cairnlog
 
 x-node: &node
   image: cairnlog
+  # Each setting of `cairnlog serve` has a variable, such as `CAIRNLOG_KAFKA_KEEP_FOR: 7d`.
   environment:
     CAIRNLOG_PEER: 1=node-1:7400 2=node-2:7400 3=node-3:7400
     # `compact = true` for a new cluster. One that is already in the volumes stays as it is.
     CAIRNLOG_COMPACT_NEW: "on"
+    # The ranges from which Docker and Podman take their networks.
+    CAIRNLOG_TRUST_NETWORK: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
     # For the commands of clients. `serve` has a flag for its certificates.
     CAIRNLOG_SERVER: node-1:7400,node-2:7400,node-3:7400
     CAIRNLOG_TLS_DIR: /etc/cairnlog/tls/client
@@ -38,15 +44,18 @@ services:
     volumes: ["tls:/etc/cairnlog/tls"]
   node-1:
     <<: *node
-    command: serve --dir /var/lib/cairnlog/log --node-id 1 --tls-dir /etc/cairnlog/tls/node-1
+    command: serve --dir /var/lib/cairnlog/log --node-id 1 --tls-dir /etc/cairnlog/tls/node-1 --kafka 0.0.0.0:9092=127.0.0.1:9092 --kafka 0.0.0.0:19092=node-1:19092
+    ports: ["127.0.0.1:9092:9092"]
     volumes: ["tls:/etc/cairnlog/tls", "log-1:/var/lib/cairnlog"]
   node-2:
     <<: *node
-    command: serve --dir /var/lib/cairnlog/log --node-id 2 --tls-dir /etc/cairnlog/tls/node-2
+    command: serve --dir /var/lib/cairnlog/log --node-id 2 --tls-dir /etc/cairnlog/tls/node-2 --kafka 0.0.0.0:9093=127.0.0.1:9093 --kafka 0.0.0.0:19092=node-2:19092
+    ports: ["127.0.0.1:9093:9093"]
     volumes: ["tls:/etc/cairnlog/tls", "log-2:/var/lib/cairnlog"]
   node-3:
     <<: *node
-    command: serve --dir /var/lib/cairnlog/log --node-id 3 --tls-dir /etc/cairnlog/tls/node-3
+    command: serve --dir /var/lib/cairnlog/log --node-id 3 --tls-dir /etc/cairnlog/tls/node-3 --kafka 0.0.0.0:9094=127.0.0.1:9094 --kafka 0.0.0.0:19092=node-3:19092
+    ports: ["127.0.0.1:9094:9094"]
     volumes: ["tls:/etc/cairnlog/tls", "log-3:/var/lib/cairnlog"]
 
 volumes:

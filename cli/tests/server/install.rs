@@ -1,6 +1,7 @@
 //! What an installation consists of: the files of `cli/packaging/`, the manual pages,
 //! `cairnlog ready`, and the server's user.
 
+use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
@@ -111,6 +112,7 @@ fn containers_start_servers() {
     assert_eq!(commands.len(), 3);
     assert!(compose.contains("CAIRNLOG_COMPACT_NEW: \"on\""));
     for command in commands {
+        assert!(command.contains(" --kafka "), "{command}");
         let peers = ["--peer", peers.unwrap()];
         let arguments = [&command.split(' ').collect::<Vec<_>>()[..], &peers].concat();
         assert_eq!(directory(&arguments), Path::new("/var/lib/cairnlog/log"));
@@ -123,6 +125,22 @@ fn containers_start_servers() {
     assert_eq!(default[0], "serve");
     let arguments: Vec<&str> = default[1..].iter().map(String::as_str).collect();
     assert_eq!(directory(&arguments), Path::new("/var/lib/cairnlog/log"));
+}
+
+#[test]
+fn the_chart_accepts_every_setting() {
+    let (_, schema) = packaged("chart/values.schema.json");
+    let schema: serde_json::Value = serde_json::from_str(&schema).unwrap();
+    let settings = schema["properties"]["settings"]["properties"].as_object().unwrap();
+    let mut of_chart: BTreeSet<&str> = settings.keys().map(String::as_str).collect();
+    // The chart derives these from its other values.
+    of_chart.extend(["dir", "http", "listen", "node_id", "peer", "tls_dir", "token_file"]);
+
+    let printed = String::from_utf8(answer(bare("config").args(["--dir", "unused"]))).unwrap();
+    let lines = printed.lines().filter_map(|line| line.trim_start_matches("# ").split_once(" ="));
+    let of_server: BTreeSet<&str> =
+        lines.map(|(key, _)| key).filter(|key| !key.contains(' ')).collect();
+    assert_eq!(of_chart, of_server);
 }
 
 #[test]
