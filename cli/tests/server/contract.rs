@@ -12,6 +12,7 @@ use cairnlog_replication::{BackupStatus, CertificateStatus, MismatchStatus, Role
 use serde_json::Value;
 
 const PAGE: &str = include_str!("../../docs/monitoring.md");
+const ALERTS: &str = include_str!("../../packaging/alerts.yaml");
 
 /// The table under a headline: its rows, each a list of cells. The first cell is without
 /// backquotes.
@@ -179,11 +180,10 @@ fn every_field_and_metric_is_on_the_page() {
     assert!(found.is_empty(), "not on the page: {found:?}");
 }
 
-/// The value of `key` in each alerting rule of the page.
+/// The value of `key` in each alerting rule.
 fn values_in_alerts(key: &str) -> Vec<&'static str> {
-    let rules = PAGE.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap();
     let mut values = Vec::new();
-    for rule in rules.split("- alert: ").skip(1) {
+    for rule in ALERTS.split("- alert: ").skip(1) {
         let value = rule.lines().find_map(|line| line.trim().strip_prefix(key)?.strip_prefix(": "));
         values.push(value.unwrap_or_else(|| panic!("{key} is missing in {rule}")));
     }

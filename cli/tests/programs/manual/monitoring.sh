@@ -1,9 +1,10 @@
 # shellcheck shell=bash
 # Runs the examples of cli/docs/monitoring.md. tests/server/contract.rs checks the metrics and links in the alerting rules.
 
-code alerts >alerts.yaml
+code alerts >prometheus.yml
+cp "$CLONE/cli/packaging/alerts.yaml" .
 needs promtool prometheus
-promtool check rules alerts.yaml
+promtool check config prometheus.yml
 
 cairnlog serve --dir log 2>events &
 eventually cairnlog ready
