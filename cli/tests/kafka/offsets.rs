@@ -19,8 +19,10 @@ use kafka_protocol::records::Record;
 use serde_json::{Value, json};
 
 use super::client::{Connection, record, text, topic};
-use super::{run, start};
-use crate::common::serving::{Node, serve};
+use super::groups::{at_coordinator, expect_code};
+use super::{KAFKA, run, start};
+use crate::common::replicas::{Cluster, Loopback};
+use crate::common::serving::{Node, eventually, serve};
 use crate::common::{Scratch, bare, feed};
 
 /// Commits in partition 0 without a member, which must succeed.
@@ -106,28 +108,65 @@ fn any_offset_comes_back() {
 #[test]
 #[ignore = "slow"]
 fn throwaway_groups_make_room() {
-    for (count, metadata) in [(1100, String::new()), (100, "m".repeat(4096))] {
+    for (count, crowd, metadata) in [(1100, 400, String::new()), (100, 16, "m".repeat(4096))] {
         let scratch = Scratch::new();
         let node = start(&scratch, &[]);
         let mut kafka = Connection::to(&node);
         assert_eq!(kafka.create("a", 1, &[]), 0);
+        kafka.produce("a", 0, &record("x"));
         for index in 0..count {
-            if index == 35 {
+            if index == crowd {
+                assert!(!json_of(&node, "stream info a").to_string().contains("evictable"));
                 run(&node, "stream commit a --consumer mailer --next 0", &[]);
                 commit(&mut kafka, "mailer", "a", 0, "of a Kafka tool");
                 commit(&mut kafka, "billing", "a", 0, "");
                 join(&mut kafka);
             }
-            commit(&mut kafka, &format!("pod-{index}"), "a", 0, &metadata);
+            commit(&mut kafka, &format!("pod-{index}"), "a", index % 2, &metadata);
         }
-        assert_eq!(offsets(&mut kafka, &format!("pod-{}", count - 1)), [(0, metadata)]);
-        assert!(offsets(&mut kafka, "pod-40").is_empty());
-        for kept in ["mailer", "billing"] {
+        assert_eq!(offsets(&mut kafka, &format!("pod-{}", count - 1)), [(1, metadata)]);
+        for evicted in [crowd, crowd + 1] {
+            assert!(offsets(&mut kafka, &format!("pod-{evicted}")).is_empty());
+        }
+        for kept in ["mailer", "billing", "pod-0"] {
             assert_eq!(offsets(&mut kafka, kept).len(), 1, "{kept}");
         }
         run(&node, "stream commit a --consumer archive --next 0", &[]);
-        node.wait_for_log(&["evicted the offsets", "pod-40"]);
+        node.wait_for_log(&["evicted the offsets", format!("pod-{crowd}").as_str()]);
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_crowd_commits_below_the_level_for_labels() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &["--level-max", "6"]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 1, &[]), 0);
+    for index in 0..=400 {
+        commit(&mut kafka, &format!("pod-{index}"), "a", 0, "");
+    }
+    assert_eq!(offsets(&mut kafka, "pod-400"), [(0, String::new())]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_follower_moves_a_group_and_knows_its_members() {
+    let cluster = Cluster::new(Loopback, &KAFKA);
+    let follower = &cluster.nodes[&2];
+    let mut kafka = Connection::to(&cluster.nodes[&1]);
+    eventually("a topic", || match kafka.create("a", 1, &[]) {
+        code if code == 0 || code == Error::TopicAlreadyExists.code() => Ok(()),
+        code => Err(code.to_string()),
+    });
+    assert_eq!(kafka.produce("a", 0, &record("x")), (0, 0));
+    at_coordinator(&cluster, "a commit", |kafka| expect_code(kafka.commit(("", -1), "a", -2), 0));
+    assert_eq!(json_of(follower, "group describe billing")["offsets"][0]["offset"], -2);
+    run(follower, "group seek billing --to end", &[]);
+    assert_eq!(offsets(&mut kafka, "billing"), [(1, String::new())]);
+
+    let member = join(&mut kafka);
+    assert!(messages_of(follower, "group seek billing --to start", 1).contains(&member));
 }
 
 #[test]

@@ -11,18 +11,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cairnlog_replication::ConsumerInfo;
 use cairnlog_replication::frontend::now_ms;
+use cairnlog_replication::{Ack, ClientError, ConsumerInfo};
 use futures_util::future::join_all;
 
 use super::label::Committed;
 use super::positions::{
-    GroupStreams, Partition, code_for_group, is_listed, partitions_of, store, topic_partition,
+    GroupStreams, Partition, code_for_group, is_listed, partitions_of, topic_partition,
 };
 use super::{Groups, code_of_result};
 use crate::broker::Client;
 use crate::coordinator::MemberRef;
-use crate::refusal::Refusal;
+use crate::refusal::{Refusal, needs_operator};
 use crate::wire::ErrorCode;
 use crate::wire::messages::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -81,6 +81,40 @@ fn position_for<'a>(
     Ok((!is_stored).then_some(NewPosition { partition, next, metadata }))
 }
 
+/// The result of [`store_offsets`].
+struct Attempt {
+    /// Whether each offset is valid.
+    checked: Vec<Result<(), ErrorCode>>,
+    /// Whether the valid ones are stored.
+    stored: Result<(), ClientError>,
+}
+
+async fn store_offsets(
+    client: &Client,
+    group: &str,
+    topic: &OffsetCommitRequestTopic,
+    found: &[Result<Partition, ErrorCode>],
+    is_new_evictable: bool,
+) -> Attempt {
+    // Of several offsets for one partition, the last one counts.
+    let mut positions = BTreeMap::new();
+    let mut checked = Vec::new();
+    for (wanted, partition) in topic.partitions.iter().zip(found) {
+        let partition = partition.as_ref().map_err(|code| *code);
+        let position = partition.and_then(|one| position_for(one, wanted, is_new_evictable));
+        checked.push(position.map(|one| drop(positions.insert(wanted.partition_index, one))));
+    }
+    let mut parts = Vec::new();
+    for one in positions.values().flatten() {
+        parts.push(one.partition.part().committing_with(group, one.next, &one.metadata));
+    }
+    if parts.is_empty() {
+        return Attempt { checked, stored: Ok(()) };
+    }
+    let stored = client.streams().append(&parts, Ack::Quorum).await.map(drop);
+    Attempt { checked, stored }
+}
+
 impl Groups {
     /// Stores the offsets in one topic with one append. Returns the error code of each partition.
     async fn commit_topic(
@@ -98,19 +132,15 @@ impl Groups {
             Err(code) => return vec![code; indices.len()],
         };
 
-        // Of several offsets for one partition, the last one counts.
-        let mut positions = BTreeMap::new();
-        let mut checked = Vec::new();
-        for (wanted, partition) in topic.partitions.iter().zip(&found) {
-            let partition = partition.as_ref().map_err(|code| *code);
-            let position = partition.and_then(|one| position_for(one, wanted, is_new_evictable));
-            checked.push(position.map(|one| drop(positions.insert(wanted.partition_index, one))));
+        let mut attempt = store_offsets(client, group, topic, &found, is_new_evictable).await;
+        if is_new_evictable && attempt.stored.as_ref().is_err_and(needs_operator) {
+            // `level_max` or an old node may rule out the format level that the label needs.
+            attempt = store_offsets(client, group, topic, &found, false).await;
         }
-        let mut parts = Vec::new();
-        for one in positions.values().flatten() {
-            parts.push(one.partition.part().committing_with(group, one.next, &one.metadata));
-        }
-        let stored = store(client, &parts).await.map_err(|refusal| code_for_group(&refusal));
+        let Attempt { checked, stored } = attempt;
+        let stream = found.iter().flatten().next().map_or("", |one| one.stream.as_str());
+        let stored =
+            stored.map_err(|error| code_for_group(&client.broker.refusal_of_change(stream, error)));
         checked.into_iter().map(|checked| code_of_result(checked.and(stored))).collect()
     }
 

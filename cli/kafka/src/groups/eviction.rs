@@ -15,7 +15,7 @@ use cairnlog_replication::{ConsumerInfo, StreamAppend, StreamInfo};
 use tokio::sync::OwnedMutexGuard;
 
 use super::label::Committed;
-use super::positions::{code_for_group, is_listed, store};
+use super::positions::{code_for_group, store};
 use super::{Groups, Queue};
 use crate::broker::Client;
 use crate::topics::summarize_with_consumers;
@@ -23,12 +23,9 @@ use crate::wire::ErrorCode;
 
 /// This many commits may add positions at a time. They fit between [`FULL`] and the limits.
 pub(super) const NEWCOMERS_MAX: usize = 16;
-/// A partition with this many consumers is *crowded*. Earlier groups get no label, so that older
-/// versions and native clients see their metadata unchanged.
-const CROWD: usize = 32;
-/// A label raises the format level. So a stream that is no listed topic and has no metadata gets
-/// labels only when it needs them.
-const CROWD_OF_STREAM: usize = 900;
+/// From this load on, a partition is *crowded*. Earlier groups get no label, because it raises the
+/// format level, and older versions show it to clients.
+const CROWDED: Load = Load { consumers: 400, metadata_bytes: 64 << 10 };
 /// Eviction begins at `FULL`, and ends below `ROOMY`.
 const FULL: Load = Load { consumers: 980, metadata_bytes: 184 << 10 };
 const ROOMY: Load = Load { consumers: 930, metadata_bytes: 160 << 10 };
@@ -53,12 +50,6 @@ impl Load {
     }
 }
 
-fn is_crowded(info: &StreamInfo) -> bool {
-    let has_level = is_listed(info) || Load::of(info).metadata_bytes > 0;
-    let crowd = if has_level { CROWD } else { CROWD_OF_STREAM };
-    info.consumers.len() >= crowd
-}
-
 impl Groups {
     /// Makes room for a new group in these partitions of a topic. Returns whether its new
     /// positions are evictable.
@@ -72,15 +63,15 @@ impl Groups {
             return Ok(false);
         }
         let names: Vec<_> = streams.iter().cloned().map(Ok).collect();
-        let load_of = |info: StreamInfo| (Load::of(&info), is_crowded(&info));
+        let load_of = |info: StreamInfo| Load::of(&info);
         let all = ConsumerFilter::All;
         let loads = summarize_with_consumers(client, &names, StreamUse::Look, all, load_of).await;
-        let loads: Result<Vec<(Load, bool)>, _> = loads.into_iter().collect();
+        let loads: Result<Vec<Load>, _> = loads.into_iter().collect();
         let loads = loads.map_err(|refusal| code_for_group(&refusal))?;
 
         let mut result = Ok(());
         let mut evicted = BTreeSet::new();
-        for (stream, (load, _)) in streams.iter().zip(&loads) {
+        for (stream, load) in streams.iter().zip(&loads) {
             if result.is_ok() && load.reaches(FULL) {
                 result = self.evict(client, stream).await.map(|groups| evicted.extend(groups));
             }
@@ -94,7 +85,7 @@ impl Groups {
                 evicted.len()
             ));
         }
-        result.map(|()| loads.iter().any(|(_, is_crowded)| *is_crowded))
+        result.map(|()| loads.iter().any(|load| load.reaches(CROWDED)))
     }
 
     /// Evicts the groups with the oldest commits from a full partition, and returns their names.
@@ -112,6 +103,10 @@ impl Groups {
         let mut chosen: Vec<ConsumerInfo> = Vec::new();
         let mut turns = Vec::new();
         let choice = self.with_lease(|term, now_ms| {
+            // No group is known to be empty yet, and new ones must not use up the last room.
+            if term.coordinator.is_adopting(now_ms) {
+                return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+            }
             for one in candidates {
                 if !load.reaches(ROOMY) || chosen.len() == EVICTED_MAX {
                     break;
@@ -125,8 +120,9 @@ impl Groups {
                     chosen.push(one);
                 }
             }
+            Ok(())
         });
-        choice.await?;
+        choice.await??;
 
         // A group may have committed before its turn was taken.
         let current = look(client, stream).await?;
@@ -134,11 +130,10 @@ impl Groups {
             current.consumers.iter().any(|now| now.time_ms == one.time_ms && now.name == one.name)
         });
         if !chosen.is_empty() {
-            let mut part = StreamAppend::to(stream).identified(before.id);
-            for one in &chosen {
-                part = part.removing_consumer(&one.name);
-            }
-            store(client, &[part]).await.map_err(|refusal| code_for_group(&refusal))?;
+            let part = StreamAppend::to(stream).identified(before.id);
+            let part = chosen.iter().fold(part, removing_unless_moved);
+            // The client retries, and then the choice is made anew.
+            store(client, &[part]).await.map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?;
         }
         Ok(chosen.into_iter().map(|one| one.name).collect())
     }
@@ -146,6 +141,15 @@ impl Groups {
     /// Like [`Groups::take_turn`], but `None` instead of a wait.
     fn take_free_turn(&self, group: &str) -> Option<OwnedMutexGuard<()>> {
         self.lock_of(Queue::Offsets(group.to_owned())).try_lock_owned().ok()
+    }
+}
+
+/// Native clients take no turns. If one has moved the position, the append is refused.
+fn removing_unless_moved<'a>(part: StreamAppend<'a>, seen: &'a ConsumerInfo) -> StreamAppend<'a> {
+    match seen.next {
+        // `committing_from` refuses a move from 0 to 0.
+        0 => part.advancing(&seen.name, 0).removing_consumer(&seen.name),
+        next => part.committing_from(&seen.name, next..0),
     }
 }
 
