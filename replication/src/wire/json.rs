@@ -185,3 +185,16 @@ impl Layout for JsonBody {
         Text::<JSON_BYTES_MAX>::take(from).map(JsonBody::parse)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::golden_tests::assert_kept;
+
+    #[test]
+    fn administration_bytes_stay() {
+        let request = JsonRequest::Administer { body: "{}".to_owned(), needs_leader: true };
+        let bytes = JsonBody::new(request.clone()).into_text().into_bytes();
+        assert_kept("administration", [(request, bytes)]);
+    }
+}
