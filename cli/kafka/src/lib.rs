@@ -15,7 +15,7 @@
 //! | `metadata`, `admin`, `acls` | brokers, and the administration of topics |
 //! | `groups` | drives the coordinator, and stores the offsets of groups |
 //! | `partitions`, `topics`, `configs`, `config_names` | how topics are stored in streams |
-//! | `restoring` | topics that a restore has not finished |
+//! | `restoring`, `remnants` | topics that a restore has not finished, or that lack partition 0 |
 //! | `broker`, `cluster`, `login` | what connections share, the nodes, and who a client is |
 //! | `names`, `topic_ids`, `refusal` | the names of streams, ids, and errors for clients |
 //! | `wire`, `coordinator` | the protocol, and the state of groups, without I/O |
@@ -40,6 +40,7 @@ pub mod operator;
 mod partitions;
 mod produce;
 mod refusal;
+mod remnants;
 mod requests;
 mod restoring;
 mod topic_ids;

@@ -1,7 +1,7 @@
 //! Finds, changes and deletes all partitions of a topic that exists. `topics` has the invariants.
 //!
 //! Other front ends can delete the stream of any partition, which leaves a *half-deleted* topic.
-//! Without partition 0, only their names identify the others.
+//! Without partition 0, `remnants` identifies the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,18 +10,17 @@ use cairnlog_replication::{Event, EventKind, OptionsChange, StreamAppend, Stream
 use tokio::sync::OwnedMutexGuard;
 
 use super::broker::{Broker, Client};
+use super::config_names::{RETENTION_BYTES, RETENTION_MS};
 use super::configs::{Configs, ConfigsChange, Edit, Retention};
 use super::names::{partition_of_stream, stream_of_partition, stream_of_topic};
 use super::refusal::{Refusal, is_missing};
+use super::remnants;
 use super::restoring::{is_restoring, restoring_refusal};
 use super::topics::{
     Topic, check_count, check_policy, log_retention, look_up, part_for, store, warn_of_settings,
     with_count,
 };
 use super::wire::ErrorCode;
-
-/// How many streams are listed at a time.
-const PAGE_STREAMS: usize = 1000;
 
 /// The partitions of a topic.
 pub(super) struct Partitions {
@@ -31,7 +30,7 @@ pub(super) struct Partitions {
     pub(super) stream: String,
     /// Includes the missing ones.
     pub(super) count: i32,
-    /// The first partition that exists. Only partition 0 has notes.
+    /// The first partition that exists. It has its notes only if it is partition 0.
     pub(super) first: StreamInfo,
     others: Vec<StreamInfo>,
     /// Keeps the list complete until it is used (TOPICS-2).
@@ -51,13 +50,15 @@ impl Partitions {
         let stream = stream_of_topic(topic)?;
         client.check_describe(&stream)?;
         let mut head = look_if_present(client, &stream).await?;
-        let mut count: i32 = 1;
+        let mut candidates = Vec::new();
         if head.is_none() {
-            count = count_by_names(client, &stream).await?;
+            candidates = remnants::find(client, &stream).await?;
             // The names may be those of a topic that was created just now.
             head = look_if_present(client, &stream).await?;
         }
-        let count = head.as_ref().map_or(count, |info| Topic::of(info).partitions);
+        let count = head
+            .as_ref()
+            .map_or_else(|| remnants::count_of(&candidates), |info| Topic::of(info).partitions);
 
         let names: Vec<_> =
             (1..count).map(|index| Ok(stream_of_partition(&stream, index))).collect();
@@ -66,7 +67,13 @@ impl Partitions {
             existing.extend(if_present(found)?);
         }
         if existing.is_empty() {
-            let text = format!("the topic {topic:?} does not exist");
+            let mut text = format!("the topic {topic:?} does not exist");
+            if let Some(candidate) = candidates.first() {
+                let name = stream_of_partition(&stream, candidate.partition);
+                text += &format!(
+                    ". The stream {name:?} is not known to be its partition: use `cairnlog stream`"
+                );
+            }
             return Err(Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, text));
         }
         let first = existing.remove(0);
@@ -91,6 +98,17 @@ impl Partitions {
         let limits = self.existing().map(|info| Retention::of(&info.settings));
         let shortest = limits.fold(log_retention(broker, self.first.log), Retention::shortest);
         Configs::with_retention(&self.first, shortest)
+    }
+
+    /// Whether this setting is a limit that the log has, and no partition.
+    pub(super) fn inherits(&self, broker: &Broker, name: &str) -> bool {
+        let limit: fn(Retention) -> Option<u64> = match name {
+            RETENTION_MS => |retention| retention.seconds,
+            RETENTION_BYTES => |retention| retention.bytes,
+            _ => return false,
+        };
+        self.existing().all(|info| limit(Retention::of(&info.settings)).is_none())
+            && limit(log_retention(broker, self.first.log)).is_some()
     }
 
     pub(super) async fn delete(&self, client: &Client) -> Result<(), Refusal> {
@@ -159,10 +177,11 @@ impl Partitions {
             parts.push(part_for(first).configuring(with_count(OptionsChange::default(), count)));
         }
         for name in &names {
-            let mut options = OptionsChange::default().timestamps(first.options.timestamps);
-            if *name == self.stream {
-                options = with_count(options, count);
-            }
+            let options = OptionsChange::default().timestamps(first.options.timestamps);
+            let options = match partition_of_stream(name).1 {
+                0 => with_count(options, count),
+                partition => remnants::with_mark(options, partition, count),
+            };
             let part = StreamAppend::to(name).creating_new(first.settings.clone());
             parts.push(part.configuring(options));
         }
@@ -224,29 +243,5 @@ async fn look_if_present(client: &Client, stream: &str) -> Result<Option<StreamI
     match client.streams().look(stream, StreamUse::Look).await {
         Err(error) if is_missing(&error) => Ok(None),
         found => Ok(Some(found?)),
-    }
-}
-
-/// The number of partitions that the names of the streams suggest. `first` is that of partition 0.
-pub(super) async fn count_by_names(client: &Client, first: &str) -> Result<i32, Refusal> {
-    let prefix = format!("{first}~");
-    let all = Permissions::all();
-    let mut count: i32 = 1;
-    let mut after: Option<String> = None;
-    loop {
-        let name_of = |info: StreamInfo| info.name;
-        let streams = client.streams();
-        let mut names =
-            streams.list_readable(&all, &prefix, after.as_deref(), PAGE_STREAMS, name_of).await?;
-        for name in &names {
-            let (stream, partition) = partition_of_stream(name);
-            if stream == first {
-                count = count.max(partition + 1);
-            }
-        }
-        if names.len() < PAGE_STREAMS {
-            return Ok(count);
-        }
-        after = names.pop();
     }
 }

@@ -19,6 +19,7 @@ use super::broker::{Broker, Client};
 use super::configs::{Configs, Retention};
 use super::names::{PARTITIONS_MAX, stream_of_partition, stream_of_topic, topic_of_stream};
 use super::refusal::{Refusal, is_missing};
+use super::remnants::with_mark;
 use super::restoring::is_restoring;
 use super::topic_ids::{NO_ID, TopicId, id_of};
 use super::wire::ErrorCode;
@@ -166,11 +167,11 @@ pub(super) async fn create(
     let mut created = Topic { stream, partitions: count, log, id: NO_ID, is_restoring: false };
     let names = created.streams();
     let mut parts = Vec::new();
-    for name in &names {
-        let mut options = options.clone();
-        if parts.is_empty() {
-            options = with_count(configs.with_note(options), count);
-        }
+    for (partition, name) in (0..count).zip(&names) {
+        let options = match partition {
+            0 => with_count(configs.with_note(options.clone()), count),
+            _ => with_mark(options.clone(), partition, count),
+        };
         parts.push(StreamAppend::to(name).creating_new(settings.clone()).configuring(options));
     }
     if !is_dry_run {

@@ -98,7 +98,7 @@ pub(crate) enum TopicCommand {
     },
     /// Delete all partitions of a topic, with their records and the offsets of groups.
     ///
-    /// If partition 0 is gone already, the streams NAME~1 to NAME~999 count as its partitions.
+    /// It also deletes the rest of a topic that has lost some partitions.
     #[command(verbatim_doc_comment, after_help = examples::TOPIC_DELETE)]
     #[command(mut_args(require_servers))]
     Delete {

@@ -78,8 +78,8 @@ fn print_with_warnings(
     }
     if topic.partitions_by_name > topic.summary.partitions {
         print_message(format_args!(
-            "warning: {} was created as a stream, so the streams with its name and a suffix up to \
-             ~{} are left out",
+            "warning: streams that are named like partitions of {}, up to ~{}, are not known to \
+             belong to it, and are left out",
             topic.summary.name,
             topic.partitions_by_name - 1
         ));

@@ -4,6 +4,7 @@ use std::process::Command;
 
 use kafka_protocol::messages::alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
 use kafka_protocol::messages::{AlterConfigsRequest, DeleteTopicsRequest, DescribeConfigsRequest};
 use kafka_protocol::records::Record;
 use serde_json::{Value, json};
@@ -18,6 +19,8 @@ use crate::common::{Scratch, add_token, answer, assert_code, contents, feed};
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 const TYPE_LONG: i8 = 5;
+const SOURCE_DEFAULT: i8 = 5;
+const UNKNOWN_TOPIC: i16 = 3;
 
 /// Checks the exit code of a command, and that its standard error has this text.
 #[track_caller]
@@ -39,13 +42,22 @@ fn each(node: &Node, command: &str, field: &str) -> Value {
 
 /// The value and the type of a setting.
 fn reported(kafka: &mut Connection, kind: i8, name: &str, setting: &str) -> (String, i8) {
+    let found = described(kafka, kind, name, setting);
+    (found.value.unwrap().to_string(), found.config_type)
+}
+
+fn described(
+    kafka: &mut Connection,
+    kind: i8,
+    name: &str,
+    setting: &str,
+) -> DescribeConfigsResourceResult {
     let resource = DescribeConfigsResource::default()
         .with_resource_type(kind)
         .with_resource_name(text(name))
         .with_configuration_keys(Some(vec![text(setting)]));
     let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
-    let found = kafka.call(4, request).results.remove(0).configs.remove(0);
-    (found.value.unwrap().to_string(), found.config_type)
+    kafka.call(4, request).results.remove(0).configs.remove(0)
 }
 
 fn replace_settings(kafka: &mut Connection, name: &str, settings: &[(&str, &str)]) {
@@ -124,6 +136,9 @@ fn brokers_and_topics_report_the_limits_of_the_server() {
     let mut kafka = Connection::to(&node);
     assert_eq!(kafka.create("a", 1, &[]), 0);
     assert_eq!(reported(&mut kafka, TOPIC, "a", "retention.ms").0, "3600000");
+    replace_settings(&mut kafka, "a", &[("retention.ms", "3600000")]);
+    assert_eq!(each(&node, "topic describe a", "retain_seconds"), json!([null]));
+    assert_eq!(described(&mut kafka, TOPIC, "a", "retention.ms").config_source, SOURCE_DEFAULT);
     let listener = format!("PLAINTEXT://{}", kafka.socket.peer_addr().unwrap());
     for (setting, expected) in [
         ("advertised.listeners", listener.as_str()),
@@ -159,6 +174,26 @@ fn a_half_deleted_topic_is_listed_completed_and_deleted() {
     assert_eq!(kafka.call(5, deletion).responses[0].error_code, 0);
     assert_eq!(run(&node, "stream list", &[]), "a~old 0..0 0\n");
     node.wait_for_log(&["topic_deleted", "janitor"]);
+}
+
+/// REMNANTS-1.
+#[test]
+fn a_name_alone_makes_no_partition() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    run(&node, "stream create a~5", &[]);
+    assert_eq!(each(&node, "topic create a --partitions 1", "partition"), json!([0]));
+    run(&node, "topic grow a --add 1", &[]);
+    run(&node, "stream delete a", &[]);
+    assert_eq!(json_of(node.client("topic list"))["partitions"], 2);
+    assert_says(node.client("topic delete a"), 0, "left out");
+
+    let deletion = DeleteTopicsRequest::default().with_topic_names(vec![topic("a")]);
+    assert_eq!(kafka.call(5, deletion).responses[0].error_code, UNKNOWN_TOPIC);
+    assert_says(node.client("topic erase a --confirm"), 1, "a~5");
+    assert_eq!(run(&node, "topic list --format json", &[]), "");
+    assert_eq!(run(&node, "stream list", &[]), "a~5 0..0 0\n");
 }
 
 #[test]

@@ -145,7 +145,14 @@ async fn describe(
     match resource.resource_type {
         RESOURCE_TOPIC => {
             let partitions = Partitions::look(client, &resource.resource_name).await?;
-            Ok(entries_of(&partitions.configs(&client.broker)).collect())
+            let mut entries: Vec<Entry> = entries_of(&partitions.configs(&client.broker)).collect();
+            for entry in &mut entries {
+                // Tools copy a topic's own settings to other clusters, where they delete records.
+                if partitions.inherits(&client.broker, &entry.name) {
+                    entry.source = SOURCE_DEFAULT;
+                }
+            }
+            Ok(entries)
         }
         RESOURCE_BROKER => {
             client.check_cluster()?;

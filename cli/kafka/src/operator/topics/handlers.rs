@@ -14,8 +14,9 @@ use crate::config_names::{EFFECTIVE, RETENTION_BYTES, RETENTION_MS, default_of, 
 use crate::configs::{Configs, Edit, Retention};
 use crate::names::{partition_of_stream, signed, stream_of_topic, topic_of_stream};
 use crate::operator::OperatorError;
-use crate::partitions::{Partitions, count_by_names, if_present};
+use crate::partitions::{Partitions, if_present};
 use crate::refusal::Refusal;
+use crate::remnants::{self, Candidate};
 use crate::restoring::{is_restoring, restoring_refusal};
 use crate::topics::{Topic, log_retention, part_for};
 use crate::wire::ErrorCode;
@@ -60,27 +61,33 @@ async fn without_partition_0(
     prefix: &str,
 ) -> Result<BTreeMap<String, TopicSummary>, Refusal> {
     let permissions = client.permissions.clone().unwrap_or_else(|_| Permissions::none());
-    let summarize = |info: StreamInfo| (info.log, partition_of(&info));
+    let summarize = |info: StreamInfo| (info.log, Candidate::of(&info), partition_of(&info));
     let streams = client.streams();
     let streams =
         streams.list_readable(&permissions, prefix, None, SEARCHED_STREAMS_MAX, summarize).await?;
     // Partition 0 sorts before the others, so the limit cannot hide it.
-    let names: BTreeSet<&str> = streams.iter().map(|(_, found)| found.stream.as_str()).collect();
-    let mut by_topic = BTreeMap::<String, (u32, Vec<PartitionDescription>)>::new();
-    for (log, found) in &streams {
+    let names: BTreeSet<&str> = streams.iter().map(|(.., found)| found.stream.as_str()).collect();
+    let mut by_topic = BTreeMap::<String, (u32, Vec<Candidate>, Vec<PartitionDescription>)>::new();
+    for (log, candidate, found) in &streams {
         let (first, _) = partition_of_stream(&found.stream);
         if !names.contains(first)
             && first.starts_with(prefix)
             && client.may(Permission::Read, first)
             && let Some(name) = topic_of_stream(first)
         {
-            by_topic.entry(name).or_insert((*log, Vec::new())).1.push(found.clone());
+            let (_, candidates, existing) =
+                by_topic.entry(name).or_insert((*log, Vec::new(), Vec::new()));
+            candidates.push(*candidate);
+            existing.push(found.clone());
         }
     }
     let mut summaries = BTreeMap::new();
-    for (name, (log, existing)) in by_topic {
-        let count = existing.iter().map(|found| found.partition + 1).max().unwrap_or(1);
-        summaries.insert(name.clone(), summary_of(client, &name, log, count, &existing));
+    for (name, (log, candidates, mut existing)) in by_topic {
+        let count = remnants::count_of(&candidates);
+        existing.retain(|found| found.partition < count);
+        if !existing.is_empty() {
+            summaries.insert(name.clone(), summary_of(client, &name, log, count, &existing));
+        }
     }
     Ok(summaries)
 }
@@ -132,9 +139,12 @@ pub(in crate::operator) async fn describe(
 
 async fn description_of(client: &Client, topic: &Partitions) -> Result<TopicDescription, Refusal> {
     let Partitions { name, stream, first, .. } = topic;
-    let is_plain = first.name == *stream && !first.options.notes.contains_key(TOPIC_NOTE);
-    let partitions_by_name =
-        if is_plain { count_by_names(client, stream).await? } else { topic.count };
+    let mut partitions_by_name = topic.count;
+    if !first.options.notes.contains_key(TOPIC_NOTE) {
+        for candidate in remnants::find(client, stream).await? {
+            partitions_by_name = partitions_by_name.max(candidate.partition + 1);
+        }
+    }
 
     let mut streams: Vec<_> = topic.existing().map(partition_of).collect();
     let mut summary = summary_of(client, name, first.log, topic.count, &streams);

@@ -104,8 +104,8 @@ pub struct TopicDescription {
     pub summary: TopicSummary,
     /// The partitions that exist.
     pub streams: Vec<PartitionDescription>,
-    /// More than `partitions` if partition 0 was not created as a topic, but other streams have the
-    /// names of later partitions.
+    /// More than `partitions` if partition 0 is missing or was not created as a topic, and other
+    /// streams have the names of later partitions.
     pub partitions_by_name: i32,
     /// The settings that were given or have an effect, as DescribeConfigs reports them.
     pub settings: BTreeMap<String, String>,
