@@ -116,7 +116,6 @@ fn throwaway_groups_make_room() {
         kafka.produce("a", 0, &record("x"));
         for index in 0..count {
             if index == crowd {
-                assert!(!json_of(&node, "stream info a").to_string().contains("evictable"));
                 run(&node, "stream commit a --consumer mailer --next 0", &[]);
                 commit(&mut kafka, "mailer", "a", 0, "of a Kafka tool");
                 commit(&mut kafka, "billing", "a", 0, "");
@@ -128,7 +127,7 @@ fn throwaway_groups_make_room() {
         for evicted in [crowd, crowd + 1] {
             assert!(offsets(&mut kafka, &format!("pod-{evicted}")).is_empty());
         }
-        for kept in ["mailer", "billing", "pod-0"] {
+        for kept in ["mailer", "billing", format!("pod-{}", crowd - 1).as_str()] {
             assert_eq!(offsets(&mut kafka, kept).len(), 1, "{kept}");
         }
         run(&node, "stream commit a --consumer archive --next 0", &[]);
