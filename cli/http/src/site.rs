@@ -19,6 +19,7 @@ use axum::http::header::{CACHE_CONTROL, HOST};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use axum::routing::{MethodFilter, MethodRouter, on};
+use cairnlog_kafka::operator::Operator;
 use cairnlog_replication::frontend::{
     AccessPolicy, Caller, ConsumerFilter, Frontend, NodeStreams, Permissions, Resources,
     TokenFileError, https_settings,
@@ -68,6 +69,7 @@ pub struct Site {
     tls: Mutex<Option<Arc<ServerConfig>>>,
     /// Set when the log is open.
     streams: OnceLock<NodeStreams>,
+    operator: OnceLock<Arc<Operator>>,
     router: TowerToHyperService<Router>,
     connections: Arc<Connections>,
 }
@@ -91,7 +93,7 @@ struct Granted {
 enum Api {
     DurableStreams,
     S2,
-    WebUi,
+    WebUi(page::Route),
 }
 
 impl Api {
@@ -100,10 +102,8 @@ impl Api {
             Some(Api::DurableStreams)
         } else if s2::handles_path(path) {
             Some(Api::S2)
-        } else if page::is_api(path) {
-            Some(Api::WebUi)
         } else {
-            None
+            page::Route::at(path).map(Api::WebUi)
         }
     }
 
@@ -111,7 +111,7 @@ impl Api {
         match self {
             Api::DurableStreams => Frontend::Durable,
             Api::S2 => Frontend::S2,
-            Api::WebUi => Frontend::Http,
+            Api::WebUi(_) => Frontend::Http,
         }
     }
 
@@ -119,7 +119,7 @@ impl Api {
     fn error_response(self, http_error: HttpError) -> Response<Body> {
         match self {
             Api::S2 => s2::error_response(http_error),
-            Api::DurableStreams | Api::WebUi => http_error.into_response(),
+            Api::DurableStreams | Api::WebUi(_) => http_error.into_response(),
         }
     }
 }
@@ -137,6 +137,7 @@ impl Site {
             monitor: Monitor::new(observe, recent_events),
             tls: Mutex::default(),
             streams: OnceLock::new(),
+            operator: OnceLock::new(),
             router: TowerToHyperService::new(router()),
             connections: Arc::new(Connections::new(Limits::default())),
         };
@@ -159,7 +160,8 @@ impl Site {
     }
 
     /// Begins to serve streams. Call this when the log is open.
-    pub fn open(&self, streams: NodeStreams) {
+    pub fn open(&self, streams: NodeStreams, operator: Arc<Operator>) {
+        self.operator.get_or_init(move || operator);
         self.streams.get_or_init(move || streams.with_consumers(ConsumerFilter::None));
     }
 
@@ -241,7 +243,7 @@ impl Site {
 
         let allowed_origin = cors::allowed_origin(&self.config.access, request.headers());
         let producer = ProducerRequest::of(request.headers());
-        let mut response = if request.method() == Method::OPTIONS && api != Api::WebUi {
+        let mut response = if request.method() == Method::OPTIONS && !matches!(api, Api::WebUi(_)) {
             cors::preflight(request.headers())
         } else {
             let granted = self.authorize_request(caller, &mut request).await;
@@ -278,7 +280,6 @@ impl Site {
     }
 
     fn streams(&self) -> Result<&NodeStreams, HttpError> {
-        let not_open = || HttpError::retry_later("the node is still opening its log: retry");
         self.streams.get().ok_or_else(not_open)
     }
 
@@ -325,9 +326,9 @@ impl Site {
                 }
                 Ok(response)
             }
-            Api::WebUi => {
-                let (head, _) = request.into_parts();
-                Box::pin(page::respond(&context, &self.monitor, head)).await
+            Api::WebUi(route) => {
+                let operator = self.operator.get().ok_or_else(not_open)?;
+                Box::pin(page::respond(&context, &self.monitor, operator, route, request)).await
             }
         }
     }
@@ -359,6 +360,10 @@ impl Handler for Site {
     fn tls(&self) -> Option<Arc<ServerConfig>> {
         self.certificate()
     }
+}
+
+fn not_open() -> HttpError {
+    HttpError::retry_later("the node is still opening its log: retry")
 }
 
 /// Builds the router, which serves the probes, passes all other requests to [`Site::route`], and

@@ -206,7 +206,7 @@ async fn serve(
     let streams = streams.map_err(|error| error.to_string())?;
     let kafka = kafka.serve(streams.clone(), server.monitor(), &site);
     // From here on, the HTTP server (the site) also serves streams.
-    site.open(streams);
+    site.open(streams, kafka.operator());
     announce_serving(&server, node, http_address, event_log);
 
     let server_error = tokio::select! {

@@ -1,5 +1,5 @@
-//! The private routes of the web UI: the tree of prefixes, the consumers by lag, and the details of
-//! a stream.
+//! The private routes of the web UI: the tree of prefixes, the consumers by lag, the details of a
+//! stream, and topics, groups and clients.
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ impl Browser<'_> {
     /// Returns the status and the body of the response.
     fn send(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let authorization = self.token.map(|token| format!("Authorization: Bearer {token}\r\n"));
-        let headers = authorization.unwrap_or_default();
+        let headers = authorization.unwrap_or_default() + "Content-Type: application/json\r\n";
         let response =
             exchange(&self.node.http, &format!("{method} {path}"), &headers, body).unwrap();
         (response.status, response.body)
@@ -111,7 +111,10 @@ fn every_node_pages_through_two_logs() {
 
         let leaf = browser.get("tree", &[("prefix", "shop/01/")]);
         assert_eq!(leaf["entries"][0]["stream"]["log"], 2);
-        assert_eq!(leaf["entries"][0]["stream"]["lag_max"], 30);
+        assert_eq!(leaf["entries"][0]["sums"]["lag_max"], 30);
+        let sums = json!({"records": 990, "bytes": 5940, "consumers": 60, "lag_max": 30,
+            "is_partial": false});
+        assert_eq!(browser.get("tree", &[])["entries"][0]["sums"], sums);
         assert_eq!(browser.get("consumers", &[("stream", "shop/01/orders")])["log"], 2);
     }
 }
@@ -132,6 +135,76 @@ fn a_prefix_hides_only_its_own_streams() {
     // The length of the prefix falls inside the first character of `after`.
     assert_eq!(browser.get("tree", &[("prefix", "a"), ("after", "é/")])["entries"], json!([]));
     assert_eq!(browser.send("GET", "/page/api/lag?after=7", "").0, 400);
+    node.stop();
+}
+
+#[test]
+fn the_tree_sorts_across_its_pages() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    let browser = Browser::of(&node);
+    let part = |stream: &str, bytes: usize| {
+        let record = json!({"body": "x".repeat(bytes)});
+        json!({"stream": stream, "create": true, "records": [record]})
+    };
+    browser.append(&(1..=55).map(|bytes| part(&format!("s{bytes}"), bytes)).collect());
+    browser.append(&json!([part("a/1", 40), part("a/2/3", 40)]));
+
+    let mut names: Vec<String> = (1..=55).map(|bytes| format!("s{bytes}")).collect();
+    names.push("a/".to_owned());
+    assert_eq!(browser.column("tree", ("sort", "bytes"), "entries", "name"), json!(names));
+    names.reverse();
+    assert_eq!(browser.column("tree", ("sort", "-bytes"), "entries", "name"), json!(names));
+    node.stop();
+}
+
+#[test]
+fn a_follower_changes_a_whole_topic_and_seeks_its_group() {
+    let cluster = Cluster::automatic(Loopback, &[]);
+    let browser = Browser::of(&cluster.nodes[&(cluster.leader() % 3 + 1)]);
+    let change = |change: Value| {
+        let request = json!({"topic": "orders", "change": change});
+        browser.succeed("POST", "/page/api/change-topic", &request.to_string())
+    };
+    change(json!({"create": {"partitions": 3, "settings": {}}}));
+    browser.create("orders", 4);
+    let topic = change(json!({"force": {"retention.ms": "3600000"}}));
+    assert_eq!(topic["streams"][2]["retain_seconds"], 3600);
+    assert_eq!(browser.get("topics", &[])[0]["records"], 5);
+    assert_eq!(browser.get("consumers", &[("stream", "orders")])["topic"], "orders");
+
+    for (is_dry_run, lag) in [(true, 4), (false, 5)] {
+        let seek = json!({"group": "mailer", "to": {"time_ms": 1}, "is_dry_run": is_dry_run});
+        browser.succeed("POST", "/page/api/seek-group", &seek.to_string());
+        assert_eq!(browser.get("groups", &[])["groups"][0]["lag"], lag);
+    }
+    assert_ne!(browser.get("clients", &[])["clients"], json!([]));
+}
+
+#[test]
+fn a_page_of_another_origin_changes_nothing() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    let browser = Browser::of(&node);
+    browser.create("orders", 1);
+    for (route, body) in [
+        ("change-topic", r#"{"topic":"orders","change":"delete"}"#),
+        ("seek-group", r#"{"group":"mailer","to":"end"}"#),
+        ("delete-group", r#"{"group":"mailer"}"#),
+    ] {
+        for (method, origin, content_type, status) in [
+            ("POST", "https://example.com", "application/json", 403),
+            ("POST", "http://localhost:5173", "text/plain", 415),
+            ("OPTIONS", "http://localhost:5173", "application/json", 405),
+            ("GET", "http://localhost:5173", "application/json", 405),
+        ] {
+            let request = format!("{method} /page/api/{route}");
+            let headers = format!("Origin: {origin}\r\nContent-Type: {content_type}\r\n");
+            let response = exchange(&node.http, &request, &headers, body).unwrap();
+            assert_eq!(response.status, status, "{request} {headers}");
+        }
+    }
+    assert_eq!(browser.consumers("", "lag"), json!([1]));
     node.stop();
 }
 
@@ -181,6 +254,11 @@ fn a_token_sees_only_its_prefixes() {
     assert_eq!(narrow.consumers("", "stream"), json!(["shop/us/orders", "shop/eu/orders"]));
     assert_eq!(narrow.get("lag", &[])["total"], 2);
     assert_eq!(narrow.send("GET", "/page/api/consumers?stream=secrets/a", "").0, 403);
+    let group = narrow.get("group", &[("group", "mailer")]);
+    assert_eq!((&group["lag"], &group["may_change"]), (&json!(5), &json!(false)));
+    for (browser, may_change) in [(&narrow, false), (&admin, true)] {
+        assert_eq!(browser.get("topic", &[("topic", "shop.eu.orders")])["may_change"], may_change);
+    }
 
     let blind = Browser { node: &node, token: Some(&blind) };
     assert_eq!(blind.tree(""), json!([]));

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 
 use serde_json::{Value, json};
 
-use super::Permission::{Append, Issue, Manage, Read};
+use super::Permission::{Append, Group, Issue, Manage, Read};
 use super::routes::{self, Route, is_match};
 use super::{Permission, Server, assert_reveals_nothing, bearer};
 use crate::common::Scratch;
@@ -23,6 +23,7 @@ const OPEN: [(&str, &str); 7] = [
 ];
 
 const TEXT: &str = "content-type: text/plain\r\n";
+const JSON: &str = "content-type: application/json\r\n";
 const EVENTS: &str = "accept: text/event-stream\r\n";
 const SESSION: &str = "content-type: s2s/proto\r\n";
 const PROTOBUF: &str = "content-type: application/protobuf\r\n";
@@ -36,6 +37,9 @@ const SETUP: &[Case] = &[
     case("POST /v1/log/append")
         .body(r#"[{"stream":"treasury/ledger","consumer":"billing","from":0,"to":1}]"#),
     case("PUT /v1/streams/treasury%2Fold"),
+    case("POST /page/api/change-topic")
+        .headers(JSON)
+        .body(r#"{"topic":"treasury.coins","change":{"create":{"partitions":2,"settings":{}}}}"#),
     case("POST /v1/access-tokens").body(r#"{"id":"courier","scope":{"ops":["list-basins"]}}"#),
 ];
 
@@ -48,6 +52,16 @@ const CASES: &[Case] = &[
     case("GET /page/api/tree").filtered(),
     case("GET /page/api/tree?prefix=treasury/").filtered(),
     case("GET /page/api/consumers?stream=treasury/ledger").needs(&[Read]),
+    case("GET /page/api/tree?sort=-bytes").filtered(),
+    case("GET /page/api/clients").needs(&[Manage]),
+    case("GET /page/api/topics").filtered(),
+    case("GET /page/api/topic?topic=treasury.coins").needs(&[Read]),
+    case("GET /page/api/groups").filtered(),
+    case("GET /page/api/group?group=billing").outsider_gets(Some(404)),
+    case("POST /page/api/seek-group").needs(&[Read, Group]).headers(JSON).body(r#"{"group":"billing","to":"end","topics":["treasury.coins"]}"#),
+    case("POST /page/api/delete-group").needs(&[Read, Group]).headers(JSON).body(r#"{"group":"billing","topics":["treasury.coins"]}"#),
+    case("POST /page/api/change-topic").needs(&[Manage]).headers(JSON).body(r#"{"topic":"treasury.coins","change":{"force":{"retention.ms":"9000"}}}"#),
+    case("POST /page/api/change-topic").needs(&[Manage]).headers(JSON).body(r#"{"topic":"treasury.coins","change":"delete"}"#),
     case("GET /v1/stream/treasury%2Fledger").needs(&[Read]),
     case("GET /v1/stream/treasury%2Fledger?offset=-1&live=long-poll").needs(&[Read]),
     case("GET /v1/stream/treasury%2Fledger?offset=-1&live=sse").needs(&[Read]),

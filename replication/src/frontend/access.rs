@@ -49,6 +49,13 @@ impl Caller {
         self.peer.is_loopback() && self.own.is_loopback()
     }
 
+    /// The address from which the client has connected.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn client_address(self) -> IpAddr {
+        self.peer
+    }
+
     /// The address of this machine to which the client has connected.
     #[must_use]
     pub fn server_address(self) -> IpAddr {

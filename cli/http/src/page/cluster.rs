@@ -103,6 +103,8 @@ fn describe_log(health: &ClusterHealth<'_>, log: u32) -> Value {
         "at_risk_records": status.at_risk_records,
         "at_risk_bytes": status.at_risk_bytes,
         "at_risk_ms": status.at_risk_ms,
+        "append_p50_ms": status.append_p50_ms,
+        "append_p99_ms": status.append_p99_ms,
     })
 }
 

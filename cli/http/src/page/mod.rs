@@ -4,43 +4,104 @@
 mod cluster;
 mod disk;
 mod files;
+mod operator;
 mod streams;
+mod tree;
 
-use axum::http::request::Parts;
-use axum::http::{Method, StatusCode};
+use axum::body::Body;
+use axum::http::{Method, Request, StatusCode};
+use cairnlog_kafka::operator::groups::{DeleteGroup, ListGroups, SeekGroup};
+use cairnlog_kafka::operator::topics::{ChangeTopic, ListTopics};
+use cairnlog_kafka::operator::{ListClients, Operator};
 
 pub(super) use self::files::File;
+use self::operator::{ask, change, describe_group, describe_topic};
 use super::common::request::check_query_encoding;
 use super::common::{Context, HttpError, Reply, response};
 use super::monitoring::Monitor;
 
-// These routes are not a stable API: they may change together with the web UI.
-const CLUSTER_PATH: &str = "/page/api/cluster";
-const CONSUMERS_PATH: &str = "/page/api/consumers";
-const DISK_PATH: &str = "/page/api/disk";
-const LAG_PATH: &str = "/page/api/lag";
-const TREE_PATH: &str = "/page/api/tree";
+/// The list has this many of the noisiest clients.
+const CLIENTS_MAX: usize = 500;
 
-/// Whether `path` belongs to the API of the web UI.
-pub(super) fn is_api(path: &str) -> bool {
-    matches!(path, CLUSTER_PATH | CONSUMERS_PATH | DISK_PATH | LAG_PATH | TREE_PATH)
+/// These routes are not a stable API: they may change together with the web UI.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Route {
+    ChangeTopic,
+    Clients,
+    Cluster,
+    Consumers,
+    DeleteGroup,
+    Disk,
+    Group,
+    Groups,
+    Lag,
+    SeekGroup,
+    Topic,
+    Topics,
+    Tree,
+}
+
+impl Route {
+    pub(super) fn at(path: &str) -> Option<Route> {
+        Some(match path {
+            "/page/api/change-topic" => Route::ChangeTopic,
+            "/page/api/clients" => Route::Clients,
+            "/page/api/cluster" => Route::Cluster,
+            "/page/api/consumers" => Route::Consumers,
+            "/page/api/delete-group" => Route::DeleteGroup,
+            "/page/api/disk" => Route::Disk,
+            "/page/api/group" => Route::Group,
+            "/page/api/groups" => Route::Groups,
+            "/page/api/lag" => Route::Lag,
+            "/page/api/seek-group" => Route::SeekGroup,
+            "/page/api/topic" => Route::Topic,
+            "/page/api/topics" => Route::Topics,
+            "/page/api/tree" => Route::Tree,
+            _ => return None,
+        })
+    }
+
+    fn check_method(self, method: &Method) -> Result<(), HttpError> {
+        let is_change = matches!(self, Route::ChangeTopic | Route::DeleteGroup | Route::SeekGroup);
+        if is_change && method != Method::POST {
+            return Err(HttpError::method_not_allowed("POST"));
+        }
+        if !is_change && method != Method::GET && method != Method::HEAD {
+            return Err(HttpError::method_not_allowed("GET, HEAD"));
+        }
+        Ok(())
+    }
 }
 
 /// Responds to a request for the API of the web UI.
-pub(super) async fn respond(context: &Context<'_>, monitor: &Monitor, head: Parts) -> Reply {
-    if head.method != Method::GET && head.method != Method::HEAD {
-        return Err(HttpError::method_not_allowed("GET, HEAD"));
-    }
+pub(super) async fn respond(
+    context: &Context<'_>,
+    monitor: &Monitor,
+    operator: &Operator,
+    route: Route,
+    request: Request<Body>,
+) -> Reply {
+    let (head, body) = request.into_parts();
+    route.check_method(&head.method)?;
     let uri = &head.uri;
     check_query_encoding(uri)?;
 
-    let json = match uri.path() {
-        CONSUMERS_PATH => streams::describe(context, uri).await?.to_string(),
-        DISK_PATH => disk::describe(monitor, context.permissions, uri).await.to_string(),
-        LAG_PATH => streams::rank_consumers(context, uri).await?.to_string(),
-        TREE_PATH => streams::list_tree(context, uri).await?.to_string(),
-        _ => cluster::describe(monitor, context.permissions).await.to_string(),
-    };
+    let json = match route {
+        Route::ChangeTopic => change::<ChangeTopic>(context, operator, &head, body).await?,
+        Route::Clients => ask(context, operator, &ListClients { max: CLIENTS_MAX }).await?,
+        Route::Cluster => cluster::describe(monitor, context.permissions).await,
+        Route::Consumers => streams::describe(context, uri).await?,
+        Route::DeleteGroup => change::<DeleteGroup>(context, operator, &head, body).await?,
+        Route::Disk => disk::describe(monitor, context.permissions, uri).await,
+        Route::Group => describe_group(context, operator, uri).await?,
+        Route::Groups => ask(context, operator, &ListGroups {}).await?,
+        Route::Lag => streams::rank_consumers(context, uri).await?,
+        Route::SeekGroup => change::<SeekGroup>(context, operator, &head, body).await?,
+        Route::Topic => describe_topic(context, operator, uri).await?,
+        Route::Topics => ask(context, operator, &ListTopics::default()).await?,
+        Route::Tree => tree::list(context, uri).await?,
+    }
+    .to_string();
     // Count the response against the memory budget until it has been sent.
     let json = context.resources.response_memory().charge(json.into_bytes()).await?;
     Ok(response::json(StatusCode::OK, json))

@@ -3,9 +3,9 @@
 //! Bounds: a page has at most [`PAGE_ROWS`] rows.
 
 use axum::http::Uri;
-use cairnlog_replication::StreamInfo;
+use cairnlog_kafka::{partition_of_stream, topic_of_stream};
 use cairnlog_replication::frontend::{
-    ConsumerFilter, ConsumerQuery, Permission, StreamUse, TreeEntry,
+    ConsumerFilter, ConsumerQuery, Permission, StreamUse, TOPIC_NOTE,
 };
 use serde_json::{Value, json};
 
@@ -18,41 +18,6 @@ pub(super) const PAGE_ROWS: usize = 50;
 pub(super) fn parameter(uri: &Uri, name: &str) -> Option<String> {
     let (_, value) = query_pairs(uri).find(|(key, _)| key == name)?;
     (!value.is_empty()).then_some(value)
-}
-
-/// A page of one level of the tree of prefixes. `next` is the parameter `after` of the next page.
-pub(super) async fn list_tree(context: &Context<'_>, uri: &Uri) -> Result<Value, HttpError> {
-    let prefix = parameter(uri, "prefix").unwrap_or_default();
-    let after = parameter(uri, "after");
-
-    let streams = context.streams.with_consumers(ConsumerFilter::All);
-    // One additional entry shows whether there is a next page.
-    let listed = streams.list_tree(context.permissions, &prefix, after.as_deref(), PAGE_ROWS + 1);
-    let entries = listed.await?;
-    let next = (entries.len() > PAGE_ROWS).then(|| entries[PAGE_ROWS - 1].name());
-
-    let mut rows = Vec::new();
-    for entry in entries.iter().take(PAGE_ROWS) {
-        let stream = match entry {
-            TreeEntry::Prefix(_) => Value::Null,
-            TreeEntry::Stream(info) => summarize(info),
-        };
-        rows.push(json!({"name": entry.name(), "stream": stream}));
-    }
-    Ok(json!({"entries": rows, "next": next}))
-}
-
-fn summarize(info: &StreamInfo) -> Value {
-    json!({
-        "log": info.log,
-        "records": info.sequences.end - info.sequences.start,
-        "bytes": info.bytes,
-        "created_ms": info.created_ms,
-        "closed": info.is_closed,
-        "content_type": info.settings.content_type,
-        "consumers": info.consumers.len(),
-        "lag_max": info.consumers.iter().map(|consumer| consumer.lag).max(),
-    })
 }
 
 /// A page of all consumers, with the greatest lag first. `next` is the parameter `after` of the
@@ -99,7 +64,11 @@ pub(super) async fn describe(context: &Context<'_>, uri: &Uri) -> Result<Value, 
     let info = streams.look(&name, StreamUse::Look).await?;
     let claims = context.streams.claims_of(&info).await?;
     let claims: Value = claims.iter().map(|open| json!([open.claim, open.left_ms])).collect();
+    let (first, partition) = partition_of_stream(&name);
+    let is_partition = partition > 0 || info.options.notes.contains_key(TOPIC_NOTE);
     Ok(json!({
+        "topic": topic_of_stream(first).filter(|_| is_partition),
+        "may_change": context.permissions.allows(Permission::Manage, &name),
         "log": info.log,
         "first": info.sequences.start,
         "end": info.sequences.end,

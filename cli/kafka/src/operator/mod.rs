@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_replication::frontend::{NodeMonitor, Permissions};
+use cairnlog_replication::frontend::{NodeMonitor, Permission, Permissions};
 use serde::Serialize;
 use serde_json::{Value, from_value};
 use tokio::runtime::Handle;
@@ -74,6 +74,11 @@ impl Operator {
         let responses = self.monitor.administer_peers(&call.encode(), OTHERS_TIMEOUT).await;
         let decode = |text: String| R::decode(&text).map_err(|error| error.text);
         responses.into_iter().map(|(node, text)| (node.get(), text.and_then(decode))).collect()
+    }
+
+    /// Whether a client with these permissions may change the group.
+    pub fn allows_group(&self, permissions: &Permissions, group: &str) -> bool {
+        permissions.allows(Permission::Append, &(self.broker.config.group_permission_name)(group))
     }
 
     async fn respond(self: Arc<Self>, body: String, sender: IpAddr) -> String {

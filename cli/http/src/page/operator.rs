@@ -1,0 +1,89 @@
+//! The routes of the web UI for topics, groups and clients. They send the same requests as the
+//! commands, and the [`Operator`] checks the permissions.
+
+use axum::body::Body;
+use axum::http::request::Parts;
+use axum::http::{StatusCode, Uri};
+use cairnlog_kafka::operator::groups::DescribeGroup;
+use cairnlog_kafka::operator::topics::DescribeTopic;
+use cairnlog_kafka::operator::{Operator, OperatorError, OperatorErrorKind, Request};
+use cairnlog_kafka::topic_stream;
+use cairnlog_replication::frontend::Permission;
+use serde_json::{Value, json};
+
+use super::streams::parameter;
+use crate::common::request::header;
+use crate::common::{Context, HttpError, body};
+
+/// A decoded request is outside of the memory budget, so it has to be short.
+const CHANGE_BYTES_MAX: usize = 16 << 10;
+
+pub(super) async fn ask<R: Request>(
+    context: &Context<'_>,
+    operator: &Operator,
+    request: &R,
+) -> Result<Value, HttpError> {
+    let peer = context.caller.client_address();
+    let response = operator.ask(context.permissions, peer, request).await.map_err(http_error)?;
+    Ok(json!(response))
+}
+
+pub(super) async fn describe_topic(
+    context: &Context<'_>,
+    operator: &Operator,
+    uri: &Uri,
+) -> Result<Value, HttpError> {
+    let topic = parameter(uri, "topic").unwrap_or_default();
+    let stream = topic_stream(&topic).map_err(HttpError::bad_request)?;
+    let mut json = ask(context, operator, &DescribeTopic { topic }).await?;
+    json["may_change"] = context.permissions.allows(Permission::Manage, &stream).into();
+    Ok(json)
+}
+
+pub(super) async fn describe_group(
+    context: &Context<'_>,
+    operator: &Operator,
+    uri: &Uri,
+) -> Result<Value, HttpError> {
+    let group = parameter(uri, "group").unwrap_or_default();
+    let may_change = operator.allows_group(context.permissions, &group);
+    let mut json = ask(context, operator, &DescribeGroup { group }).await?;
+    json["may_change"] = may_change.into();
+    Ok(json)
+}
+
+/// Makes the change that `content` describes.
+pub(super) async fn change<R: Request + Send>(
+    context: &Context<'_>,
+    operator: &Operator,
+    head: &Parts,
+    content: Body,
+) -> Result<Value, HttpError> {
+    // A page of another origin can send this type only after a preflight request, which these
+    // routes refuse.
+    if header(&head.headers, "content-type")? != Some("application/json") {
+        let message = "the content type must be application/json";
+        return Err(HttpError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
+    }
+    let memory = context.resources.request_memory();
+    let received = body::receive(memory, &head.headers, content).await?;
+    if received.bytes().len() > CHANGE_BYTES_MAX {
+        let message = format!("the request body exceeds the limit of {CHANGE_BYTES_MAX} bytes");
+        return Err(HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, message));
+    }
+    let request: R = serde_json::from_slice(received.bytes()).map_err(|error| {
+        HttpError::bad_request(format!("the request body is not valid: {error}"))
+    })?;
+    ask(context, operator, &request).await
+}
+
+fn http_error(error: OperatorError) -> HttpError {
+    let status = match error.kind {
+        OperatorErrorKind::Denied => StatusCode::FORBIDDEN,
+        OperatorErrorKind::Missing => StatusCode::NOT_FOUND,
+        OperatorErrorKind::Conflict => StatusCode::CONFLICT,
+        OperatorErrorKind::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        OperatorErrorKind::Invalid => StatusCode::UNPROCESSABLE_ENTITY,
+    };
+    HttpError::new(status, error.text)
+}
