@@ -19,8 +19,8 @@ use std::process::ExitCode;
 use args::Command;
 use commands::{
     append, backup, bench, cert, clients, compact, completions, config, demo, digest, doctor, du,
-    fork, group, inspect, leading, log, man, read, repair, restore, rollback, serve, status, stream,
-    token, topic, trim, unpack, verify, work,
+    fork, group, inspect, leading, log, man, read, repair, restore, rollback, serve, status,
+    stream, token, topic, trim, unpack, verify, work,
 };
 use exit::{Exit, Failure};
 

@@ -188,7 +188,7 @@ pub mod internals {
         LivingCheck, LivingStreams, LogUsage, MergeStep, MissingRecords, Prerequisite,
         ReplayedTable, ReplicaStreams, SavedStreams, StreamChange, StreamPage, StreamSubmission,
         StreamTime, StreamUse, TOPIC_NOTE, UsageEntry, UsageKind, UsageQuery, has_deletion,
-        is_server_stream, last_deletion, read_merged, skip_streams,
+        is_server_stream, list_deletions, read_merged, skip_streams,
     };
 }
 

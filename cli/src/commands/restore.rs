@@ -10,6 +10,7 @@ mod exact;
 mod records;
 mod scratch;
 mod selection;
+mod strays;
 mod streams;
 
 use std::iter::once;
@@ -59,8 +60,8 @@ enum Completeness {
 /// `--stream` and `--topic`: restores the log, unless an earlier run has done so, and copies
 /// streams from it.
 fn restore_streams(args: &RestoreArgs, cluster: &Cluster) -> Result<Completeness, Failure> {
-    let wanted = Wanted::of(args)?;
-    let mut scratch = Scratch::open(args)?;
+    let mut wanted = Wanted::of(args)?;
+    let mut scratch = Scratch::open(args, &[])?;
     if args.keeps_offsets() {
         wanted.go_before_deletion(args, &mut scratch)?;
         exact::copy(&scratch, &wanted, args, cluster)?;

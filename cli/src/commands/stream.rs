@@ -17,7 +17,7 @@ use super::location::of_all_logs;
 use super::server_logs::{LeftOut, location_of_stream, report_uncovered_logs};
 use super::status::left_out;
 use super::streams::{Access, ReadEvent, ReadRange, Streams};
-use super::{connecting, group, erase};
+use super::{connecting, erase, group};
 use crate::args::{Format, Location, StreamCommand, StreamSettingArgs};
 use crate::exit::Failure;
 use crate::output::print_message;

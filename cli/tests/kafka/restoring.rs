@@ -165,3 +165,46 @@ fn a_copy_of_a_stream_says_what_it_leaves_out() {
     messages(copy("--stream a/ --as d/ --keep-offsets"), 0);
     assert_eq!(run(&node, "read --stream d/b --consumer billing", &[]), "two\n");
 }
+
+#[test]
+fn each_partition_comes_back_as_it_was_before_its_own_deletion() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 4, &[]), 0);
+    eventually("a commit beyond the end", || match kafka.commit(("", -1), "a", 99) {
+        0 => Ok(()),
+        code => Err(code.to_string()),
+    });
+    let streams = ["a~2", "a", "a~1", "a~3"];
+    for stream in streams {
+        text(feed(node.client("append --stream").arg(stream), b"last\n"));
+        if stream == "a~3" {
+            back_up(&node, &scratch);
+        }
+        messages(node.client(&format!("stream delete {stream}")), 0);
+    }
+
+    messages(restore(&node, &scratch, "--topic a"), 0);
+    for stream in streams {
+        assert_eq!(run(&node, "read --stream", &[stream]), "last\n", "{stream}");
+    }
+    assert_eq!(kafka.committed("a"), Ok((99, "note".to_owned())));
+}
+
+#[test]
+fn a_half_completed_prefix_is_completed() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    for stream in ["a/x", "a/y"] {
+        text(feed(node.client("append --create --stream").arg(stream), b"one\n"));
+    }
+    back_up(&node, &scratch);
+    let before = descriptions(&node);
+    // Without the mark, nothing shows that `a/x` is a copy.
+    for (mark, code) in [("", 1), ("; filled=2", 0)] {
+        run(&node, "stream set a/y --content-type", &[&format!("{RESTORING_TYPE}; next=1{mark}")]);
+        messages(restore(&node, &scratch, "--stream a/ --keep-offsets"), code);
+    }
+    assert_eq!(descriptions(&node), before);
+}

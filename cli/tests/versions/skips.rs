@@ -23,7 +23,7 @@ fn kept_offsets_wait_until_the_last_old_node_is_upgraded() {
     cluster.start_all();
     cluster.nodes.values().for_each(Node::wait_until_ready);
     let restore = |cluster: &Cluster<Loopback>, stream: &str| {
-        let mut restore = cluster.client("restore --keep-offsets --confirm", &[1, 2, 3]);
+        let mut restore = cluster.client("restore --keep-offsets --confirm", &[1, 2]);
         restore.args(["--stream", stream, "--from"]).arg(&url);
         let output = restore.arg("--dir").arg(scratch.path().join("restored")).output().unwrap();
         if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
@@ -41,7 +41,13 @@ fn kept_offsets_wait_until_the_last_old_node_is_upgraded() {
     cluster.nodes.remove(&3).unwrap().stop();
     cluster.programs.clear();
     cluster.start(3);
+    // Node 3 has reported its version to both others, and is away while the level rises.
+    for leader in [3, 2, 3, 1] {
+        lead(&cluster, leader);
+    }
+    cluster.nodes.remove(&3).unwrap().stop();
     eventually("a copy that begins at 1", || restore(&cluster, "trimmed"));
+    cluster.start(3);
     eventually("the record on node 3", || {
         let read = cluster.client("read --stream trimmed --from 1", &[3]).output().unwrap();
         let has_level = cluster.status(3)["format_level"] == 8;

@@ -102,7 +102,7 @@ pub(crate) mod server {
     pub use super::error::Prerequisite;
     pub use super::names::is_server_stream;
     pub use super::queries::changes::StreamChange;
-    pub use super::queries::deletions::{has_deletion, last_deletion};
+    pub use super::queries::deletions::{has_deletion, list_deletions};
     pub use super::queries::prefix::FolderRecord;
     pub use super::reading::{MergeStep, read_merged};
     pub use super::replica_streams::ReplicaStreams;

@@ -12,11 +12,11 @@
 mod commits;
 mod deletion;
 mod eviction;
+mod keeping;
 mod label;
+mod members;
 mod oversight;
 mod positions;
-mod keeping;
-mod members;
 mod slots;
 
 use std::collections::HashMap;

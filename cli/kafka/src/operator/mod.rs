@@ -126,10 +126,18 @@ impl Operator {
             ListClients::NAME => encode(clients::list(self, client, from_value(request)?).await),
             ListOwnClients::NAME => encode(clients::list_own(client, &from_value(request)?)),
             ListGroups::NAME => encode(groups::report::list(&self.groups, client).await),
-            DescribeGroup::NAME => encode(groups::report::describe(&self.groups, client, from_value(request)?).await),
-            ListMembers::NAME => encode(groups::report::members(&self.groups, client, from_value(request)?).await),
-            SeekGroup::NAME => encode(groups::change::seek(&self.groups, client, from_value(request)?).await),
-            DeleteGroup::NAME => encode(groups::change::delete(&self.groups, client, from_value(request)?).await),
+            DescribeGroup::NAME => {
+                encode(groups::report::describe(&self.groups, client, from_value(request)?).await)
+            }
+            ListMembers::NAME => {
+                encode(groups::report::members(&self.groups, client, from_value(request)?).await)
+            }
+            SeekGroup::NAME => {
+                encode(groups::change::seek(&self.groups, client, from_value(request)?).await)
+            }
+            DeleteGroup::NAME => {
+                encode(groups::change::delete(&self.groups, client, from_value(request)?).await)
+            }
             _ => {
                 let text = format!("the server does not know the request `{name}`: upgrade it");
                 return Err(OperatorError::new(OperatorErrorKind::Invalid, text));

@@ -30,11 +30,14 @@ use super::selection::{Selected, Wanted};
 use crate::args::{Cluster, RestoreArgs};
 use crate::commands::{connecting, facts};
 use crate::exit::Failure;
+use crate::output::print_message;
 
 /// The maximum number of commits in one append.
 const COMMITS_MAX: usize = 32;
 /// How often a client may create the topic again between its deletion and its creation.
 const REPLACEMENTS_MAX: usize = 20;
+/// Once several bundles are all filled, the content type of the last ends in this and their number.
+const FILLED: &str = "; filled=";
 
 pub(super) fn copy(
     scratch: &Scratch,
@@ -87,11 +90,12 @@ struct Destination<'a> {
 impl Destination<'_> {
     async fn copy(&self, streams: &[Selected<'_>]) -> Result<(), Failure> {
         let bundle_length = if self.args.topic.is_some() { streams.len() } else { 1 };
+        if let Some(remaining) = self.left_to_complete(streams).await? {
+            print_message("an interrupted run has copied all records: completing its streams");
+            return self.complete(remaining, bundle_length).await;
+        }
         self.check(streams, bundle_length).await?;
 
-        let unfinished = |failure: Failure| {
-            failure.with_note("the copy is unfinished: run the command again, or delete the copy")
-        };
         for bundle in streams.chunks(bundle_length) {
             self.create(bundle).await?;
             let is_topic = bundle[0].info.options.notes.contains_key(TOPIC_NOTE);
@@ -100,7 +104,57 @@ impl Destination<'_> {
                 Filling { dates_records: is_topic, ..filling }.run().await.map_err(unfinished)?;
             }
         }
-        // Until now, a repeated run can replace every bundle.
+        // Until now, a repeated run can replace every bundle. From now on, it completes the rest.
+        if streams.len() > bundle_length
+            && let Some(last) = streams.last()
+        {
+            let end = last.info.sequences.end;
+            let filled = format!("{}{FILLED}{}", unfinished_type(end), streams.len());
+            let settings = unfinished_settings(&last.info, end).content_type(filled);
+            let parts = [part_for(last).setting(settings)];
+            send(&self.client, &parts).await.map_err(|error| unfinished(error.into()))?;
+        }
+        self.complete(streams, bundle_length).await
+    }
+
+    /// The unfinished streams, if an earlier run has filled all streams, and completed some.
+    async fn left_to_complete<'s, 'r>(
+        &self,
+        streams: &'s [Selected<'r>],
+    ) -> Result<Option<&'s [Selected<'r>]>, Failure> {
+        let filled = format!("{FILLED}{}", streams.len());
+        let mut completed = streams.len();
+        for (index, stream) in streams.iter().enumerate().rev() {
+            let Some(info) = self.look_up(&stream.new_name).await? else { return Ok(None) };
+            let content_type = info.settings.content_type.as_deref().unwrap_or_default();
+            if index + 1 == streams.len() && !content_type.ends_with(&filled) {
+                return Ok(None);
+            }
+            if info.settings.has_type(RESTORING_TYPE) {
+                // Streams are completed in order, so another run has left this one.
+                if index + 1 != completed {
+                    return Ok(None);
+                }
+                completed = index;
+            }
+        }
+        Ok((completed > 0).then_some(&streams[completed..]))
+    }
+
+    async fn look_up(&self, name: &str) -> Result<Option<StreamInfo>, Failure> {
+        use StreamError::{Deleted, Expired, Unknown};
+
+        match self.client.stream_info(name).await {
+            Err(ClientError::Stream(Unknown(_) | Deleted(_) | Expired(_))) => Ok(None),
+            found => Ok(Some(found?)),
+        }
+    }
+
+    async fn complete(
+        &self,
+        streams: &[Selected<'_>],
+        bundle_length: usize,
+    ) -> Result<(), Failure> {
         for bundle in streams.chunks(bundle_length) {
             let parts: Vec<_> = bundle.iter().map(completion_of).collect();
             send(&self.client, &parts).await.map_err(|error| unfinished(error.into()))?;
@@ -155,16 +209,10 @@ impl Destination<'_> {
 
     /// The streams that are in the place of a bundle. Fails if one of them must stay (EXACT-1).
     async fn replaceable(&self, bundle: &[Selected<'_>]) -> Result<Vec<StreamInfo>, Failure> {
-        use StreamError::{Deleted, Expired, Unknown};
-
         let mut names: BTreeSet<String> = bundle.iter().map(|one| one.new_name.clone()).collect();
         let mut existing = Vec::new();
         while let Some(name) = names.pop_first() {
-            let info = match self.client.stream_info(&name).await {
-                Ok(info) => info,
-                Err(ClientError::Stream(Unknown(_) | Deleted(_) | Expired(_))) => continue,
-                Err(error) => return Err(error.into()),
-            };
+            let Some(info) = self.look_up(&name).await? else { continue };
             if info.sequences.end > 0 && !is_untouched_copy(&info) {
                 return Err(self.occupied(&info));
             }
@@ -223,13 +271,18 @@ impl Destination<'_> {
     }
 }
 
+fn unfinished(failure: Failure) -> Failure {
+    failure.with_note("the copy is unfinished: run the command again, or delete the copy")
+}
+
 fn unfinished_type(next_sequence: u64) -> String {
     format!("{RESTORING_TYPE}; next={next_sequence}")
 }
 
 /// Whether a stream is unfinished, and has only records of the backup.
 fn is_untouched_copy(info: &StreamInfo) -> bool {
-    info.settings.content_type == Some(unfinished_type(info.sequences.end))
+    let content_type = info.settings.content_type.as_deref().unwrap_or_default();
+    content_type.split(FILLED).next() == Some(unfinished_type(info.sequences.end).as_str())
 }
 
 /// The size limit applies from the start, so that it counts every record.

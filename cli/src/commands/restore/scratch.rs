@@ -2,13 +2,14 @@
 //!
 //! The first run restores into `--dir` itself, and leaves an empty file that is named after the
 //! point of that restore. Another point is restored into a subdirectory with such a name, which
-//! replaces the previous subdirectory. So a run can be repeated with any flags.
+//! replaces those that are not `kept`. So a run can be repeated with any flags.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use cairnlog_engine::internals::last_deletion;
-use cairnlog_engine::streams::StreamReader;
+use cairnlog_engine::internals::list_deletions;
+use cairnlog_engine::streams::{StreamInfo, StreamReader};
 use cairnlog_engine::{LogReader, Lsn};
 use cairnlog_replication::backup::{
     BackupPlace, LogStore, RestoreOptions, Store, Target, directories, logs_in, read_manifest,
@@ -25,9 +26,7 @@ use crate::exit::{Context, Failure};
 const POINT_PREFIX: &str = "restore-point-";
 
 pub(super) struct Scratch {
-    directory: PathBuf,
-    /// The number, in the backup, of the log at the top of `directory`.
-    top_log: u32,
+    pub(super) directory: PathBuf,
     pub(super) completeness: Completeness,
     /// The time at which the log ends, if the backup may have newer records.
     pub(super) outdated_end: Option<String>,
@@ -41,9 +40,12 @@ pub(super) struct Deletion {
     lsn: Lsn,
 }
 
+/// The deletions of streams by name, the oldest first.
+pub(super) type Deletions = BTreeMap<String, Vec<Deletion>>;
+
 impl Scratch {
     /// The log at the point that the flags select.
-    pub(super) fn open(args: &RestoreArgs) -> Result<Scratch, Failure> {
+    pub(super) fn open(args: &RestoreArgs, kept: &[PathBuf]) -> Result<Scratch, Failure> {
         let directory = &args.directory.path;
         if let Ok(reader) = LogReader::open(directory) {
             check_earlier_restore(args, &reader)?;
@@ -62,18 +64,21 @@ impl Scratch {
             // If a manifest is unreadable, no earlier run counts as current.
             Target::End => format!("end-{}", fingerprint_of_end(&*backup).unwrap_or_else(now_ms)),
         };
-        Scratch::at(args, &*backup, &point, RestoreOptions::default().with_target(target))
+        Scratch::at(args, &*backup, &point, RestoreOptions::default().with_target(target), kept)
     }
 
     /// The log that has a deletion, up to that deletion.
-    pub(super) fn before(args: &RestoreArgs, deletion: Deletion) -> Result<Scratch, Failure> {
+    pub(super) fn before(
+        args: &RestoreArgs,
+        deletion: Deletion,
+        kept: &[PathBuf],
+    ) -> Result<Scratch, Failure> {
         let Deletion { time_ms, log, lsn } = deletion;
         let backup = backup::open(&args.backup.url)?;
         let mut options = RestoreOptions::default().with_target(Target::Lsn(lsn));
         options.skips_other_logs = true;
         let point = format!("deletion-{time_ms}-{log}-{lsn}");
-        let scratch = Scratch::at(args, &LogStore::new(&*backup, log), &point, options)?;
-        Ok(Scratch { top_log: log, ..scratch })
+        Scratch::at(args, &LogStore::new(&*backup, log), &point, options, kept)
     }
 
     fn at(
@@ -81,6 +86,7 @@ impl Scratch {
         store: &dyn Store,
         point: &str,
         options: RestoreOptions,
+        kept: &[PathBuf],
     ) -> Result<Scratch, Failure> {
         let directory = &args.directory.path;
         // A salvaged log is not reused, because only its restore reports what is lost.
@@ -97,7 +103,7 @@ impl Scratch {
         if LogReader::open(&path).is_ok() {
             return Ok(Scratch::of(&path));
         }
-        remove_other_points(directory, &path).context(directory.display())?;
+        remove_other_points(directory, &path, kept).context(directory.display())?;
         let completeness = restore_into(args, store, &path, options)?;
         Ok(Scratch { completeness, ..Scratch::of(&path) })
     }
@@ -105,7 +111,6 @@ impl Scratch {
     fn of(directory: &Path) -> Scratch {
         Scratch {
             directory: directory.to_owned(),
-            top_log: 1,
             completeness: Completeness::Complete,
             outdated_end: None,
         }
@@ -116,20 +121,27 @@ impl Scratch {
         directories(&self.directory).iter().map(|(_, path)| open::stream_reader(path)).collect()
     }
 
-    /// Scans the logs for the deletion of a stream. The table of streams is not enough, because it
-    /// remembers only recent deletions.
-    pub(super) fn last_deletion_of(&self, name: &str) -> Result<Option<Deletion>, Failure> {
-        let mut last = None;
+    /// Scans the logs for deletions. The table of streams remembers only the recent ones.
+    pub(super) fn deletions(&self, is_wanted: &dyn Fn(&str) -> bool) -> Result<Deletions, Failure> {
+        let mut deletions = Deletions::new();
         for (log, path) in directories(&self.directory) {
             let reader = open::log_reader(&path)?;
-            if let Some(lsn) = last_deletion(&reader, name)? {
+            for (name, lsn) in list_deletions(&reader, is_wanted)? {
                 let time_ms = time_of(&reader, lsn).unwrap_or(0);
-                let log = if log == 1 { self.top_log } else { log };
-                last = last.max(Some(Deletion { time_ms, log, lsn }));
+                deletions.entry(name).or_default().push(Deletion { time_ms, log, lsn });
             }
         }
-        Ok(last)
+        deletions.values_mut().for_each(|of_stream| of_stream.sort());
+        Ok(deletions)
     }
+}
+
+/// A stream, with the reader of its log.
+pub(super) type Found<'a> = (&'a StreamReader, StreamInfo);
+
+/// If the stream exists in several logs, the one with the highest number counts.
+pub(super) fn find<'a>(readers: &'a [StreamReader], name: &str) -> Option<Found<'a>> {
+    readers.iter().rev().find_map(|reader| Some((reader, reader.info(name).ok()?)))
 }
 
 /// Checks that the log already in the directory is an earlier restore that this run can reuse.
@@ -162,11 +174,12 @@ fn fingerprint_of_end(store: &dyn Store) -> Option<u64> {
     Some(sum)
 }
 
-fn remove_other_points(directory: &Path, kept: &Path) -> std::io::Result<()> {
+fn remove_other_points(directory: &Path, next: &Path, kept: &[PathBuf]) -> std::io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let is_point = entry.file_name().to_string_lossy().starts_with(POINT_PREFIX);
-        if is_point && entry.file_type()?.is_dir() && entry.path() != kept {
+        let is_needed = entry.path() == next || kept.contains(&entry.path());
+        if is_point && entry.file_type()?.is_dir() && !is_needed {
             // After an interruption, the rest must not look like a complete log.
             let removed = entry.path().with_extension("removed");
             fs::rename(entry.path(), &removed)?;

@@ -6,7 +6,8 @@ use cairnlog_engine::streams::{RESERVED_PREFIX, StreamReader};
 use cairnlog_kafka::{RESTORING_TYPE, Topic, partition_of_stream, topic_of_stream, topic_stream};
 use cairnlog_replication::{StreamError, StreamInfo};
 
-use super::scratch::Scratch;
+use super::scratch::{Found, Scratch, find};
+use super::strays::Strays;
 use crate::args::RestoreArgs;
 use crate::commands::backup::local_time;
 use crate::commands::streams::PAGE_STREAMS;
@@ -24,6 +25,7 @@ pub(super) struct Wanted {
     /// Replaces `name` in the names of the copies.
     new_name: String,
     topic: Option<String>,
+    strays: Strays,
 }
 
 /// A stream of the restored log.
@@ -38,12 +40,13 @@ impl Wanted {
         let Some(topic) = &args.topic else {
             let name = args.stream.clone().unwrap_or_default();
             let new_name = args.new_prefix.clone().unwrap_or_else(|| name.clone());
-            return Ok(Wanted { name, new_name, topic: None });
+            return Ok(Wanted { name, new_name, topic: None, strays: Strays::default() });
         };
         Ok(Wanted {
             name: topic_stream(topic)?,
             new_name: topic_stream(args.new_prefix.as_ref().unwrap_or(topic))?,
             topic: Some(topic.clone()),
+            strays: Strays::default(),
         })
     }
 
@@ -57,14 +60,17 @@ impl Wanted {
     /// Goes back to the point before the deletion, unless the user has chosen a point. It passes
     /// the empty successors that clients create by use, and unfinished restores.
     pub(super) fn go_before_deletion(
-        &self,
+        &mut self,
         args: &RestoreArgs,
         scratch: &mut Scratch,
     ) -> Result<(), Failure> {
         if args.has_target() {
             return Ok(());
         }
-        while let Some(deletion) = scratch.last_deletion_of(&self.name)? {
+        let deletions = scratch
+            .deletions(&|name| name == self.name || partition_of_stream(name).0 == self.name)?;
+        let mut point = None;
+        for deletion in deletions.get(&self.name).into_iter().flatten().rev() {
             let time = local_time(deletion.time_ms).unwrap_or_default();
             let deleted = format!("{} was deleted at {time}", self.subject());
             if self.is_in_use(&scratch.readers()?) {
@@ -75,7 +81,11 @@ impl Wanted {
                 break;
             }
             print_message(format_args!("{deleted}: restoring the records before that"));
-            *scratch = Scratch::before(args, deletion)?;
+            *scratch = Scratch::before(args, *deletion, &[])?;
+            point = Some(*deletion);
+        }
+        if self.topic.is_some() {
+            self.strays = Strays::restore(args, scratch, &self.name, point, &deletions)?;
         }
         Ok(())
     }
@@ -98,12 +108,14 @@ impl Wanted {
 
     /// The partitions of the topic, or the stream, or else all streams with that prefix.
     pub(super) fn select<'a>(
-        &self,
+        &'a self,
         scratch: &Scratch,
         readers: &'a [StreamReader],
     ) -> Result<Vec<Selected<'a>>, Failure> {
         let mut found = match find(readers, &self.name) {
-            Some((_, first)) if self.topic.is_some() => partitions_of(readers, &first)?,
+            Some((_, first)) if self.topic.is_some() => {
+                partitions_of(readers, &self.strays, &first)?
+            }
             Some(stream) => vec![stream],
             None => {
                 self.check_not_deleted(scratch, readers)?;
@@ -133,7 +145,7 @@ impl Wanted {
         let is_recently_deleted = readers.iter().any(|reader| {
             matches!(reader.info(&self.name), Err(Deleted(_) | Expired(_) | LeftToBranches(_)))
         });
-        let deletion = scratch.last_deletion_of(&self.name)?;
+        let deletion = scratch.deletions(&|name| name == self.name)?.into_values().flatten().max();
         if deletion.is_none() && !is_recently_deleted {
             return Ok(());
         }
@@ -175,21 +187,14 @@ impl Wanted {
     }
 }
 
-/// A stream, with the reader of its log.
-type Found<'a> = (&'a StreamReader, StreamInfo);
-
-/// If the stream exists in several logs, the one with the highest number counts.
-fn find<'a>(readers: &'a [StreamReader], name: &str) -> Option<Found<'a>> {
-    readers.iter().rev().find_map(|reader| Some((reader, reader.info(name).ok()?)))
-}
-
 fn partitions_of<'a>(
     readers: &'a [StreamReader],
+    strays: &'a Strays,
     first: &StreamInfo,
 ) -> Result<Vec<Found<'a>>, Failure> {
     let mut partitions = Vec::new();
     for name in Topic::of(first).streams() {
-        let Some(found) = find(readers, &name) else {
+        let Some(found) = strays.find(&name).or_else(|| find(readers, &name)) else {
             return Err(Failure::no(format!(
                 "the partition {name:?} was deleted {DELETED_ADVICE}"
             )));

@@ -19,47 +19,52 @@ use crate::streams::operation::Operation;
 /// # Errors
 /// The log cannot be read.
 pub fn has_deletion(log: &LogReader, name: &str) -> Result<bool, ReadError> {
-    Ok(last_deletion(log, name)?.is_some())
+    Ok(!list_deletions(log, &|stream| stream == name)?.is_empty())
 }
 
-/// The first LSN of the newest append that deletes a stream with this name.
+/// The deletions of the wanted streams, each with the first LSN of its append.
 ///
 /// # Errors
 /// The log cannot be read.
-pub fn last_deletion(log: &LogReader, name: &str) -> Result<Option<Lsn>, ReadError> {
+pub fn list_deletions(
+    log: &LogReader,
+    is_wanted: &dyn Fn(&str) -> bool,
+) -> Result<Vec<(String, Lsn)>, ReadError> {
     let view = View::Snapshot(Arc::clone(log.snapshot()));
-    let mut found = None;
+    let mut found = Vec::new();
     view.each_batch(view.range(), |item| {
         if let LogItem::Batch { header, bytes } = item {
-            found = found.max(last_deletion_in(header, bytes, name)?);
+            found.extend(deletions_in(header, bytes, is_wanted)?);
         }
         Ok::<(), ReadError>(())
     })?;
     Ok(found)
 }
 
-fn last_deletion_in(
+fn deletions_in(
     header: &BatchHeader,
     batch: &[u8],
-    name: &str,
-) -> Result<Option<Lsn>, ReadError> {
+    is_wanted: &dyn Fn(&str) -> bool,
+) -> Result<Vec<(String, Lsn)>, ReadError> {
     let mut runs = stream_runs(header, batch);
     runs.retain(|run| StreamRun::of(run) == Some(StreamRun::Operations));
     if runs.is_empty() {
-        return Ok(None);
+        return Ok(Vec::new());
     }
 
     let places = places_in(header, batch)?;
-    for run in runs.iter().rev() {
-        if let Some(place) = places.get(run.first_record as usize)
+    let mut found = Vec::new();
+    for record in runs.iter().flat_map(|run| run.first_record..run.first_record + run.record_count)
+    {
+        if let Some(place) = places.get(record as usize)
             && let Ok(Operation::Delete { stream, .. }) = Operation::decode(&batch[place.body()])
-            && stream == name
+            && is_wanted(&stream)
         {
-            let first_record = start_of_append(header, batch, run.first_record);
-            return Ok(Some(header.base_lsn.plus(first_record.into())));
+            let first_record = start_of_append(header, batch, record);
+            found.push((stream, header.base_lsn.plus(first_record.into())));
         }
     }
-    Ok(None)
+    Ok(found)
 }
 
 /// The index of the first record of the atomic append that has the record with this index.
