@@ -132,6 +132,11 @@ impl Running {
         Arc::clone(&self.operator)
     }
 
+    /// Lets the next leader continue the stable groups. Call it before the server shuts down.
+    pub async fn prepare_stop(&self) {
+        self.groups.prepare_stop().await;
+    }
+
     /// Sends the answers in flight, and closes the connections.
     pub async fn end(&self) {
         self.broker.stopping.send_replace(true);

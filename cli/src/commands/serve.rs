@@ -222,6 +222,7 @@ async fn serve(
         // The server has reported the reason as an event.
         return Err(Failure { message: None, ..error.into() });
     }
+    kafka.prepare_stop().await;
     let result = stop(server, node_thread, &mut signals).await;
     kafka.end().await;
     site.end().await;

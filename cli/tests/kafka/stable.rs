@@ -6,9 +6,10 @@ use kafka_protocol::messages::ListGroupsRequest;
 use super::client::Connection;
 use super::groups::{PATIENT, at_coordinator, expect_code, heartbeat, join, join_without_sync};
 use super::{KAFKA, run, start};
-use crate::common::Scratch;
+use crate::common::releases::released;
 use crate::common::replicas::{Cluster, Loopback};
-use crate::common::serving::{Node, eventually, serve};
+use crate::common::serving::{ANY_PORTS, Node, eventually, serve};
+use crate::common::{Scratch, cairnlog, of_program};
 
 /// The member is adopted, or is unknown if the adoption has ended.
 fn assert_must_join(node: &Node, member: (&str, i32)) {
@@ -52,6 +53,34 @@ fn groups_from_before_another_leader_are_not_restored() {
         assert_must_join(&node, (&id, generation));
         node.stop();
     }
+}
+
+#[test]
+fn a_leader_that_stops_at_once_passes_the_groups_on() {
+    let scratch = Scratch::new();
+    let mut node = start(&scratch, &[]);
+    let (id, generation) = join(&mut Connection::to(&node), "").unwrap();
+    for _ in 0..3 {
+        node.stop();
+        node = start(&scratch, &[]);
+    }
+    assert_eq!(heartbeat(&mut Connection::to(&node), (&id, generation)), 0);
+}
+
+#[test]
+#[ignore = "needs the last release"]
+fn the_last_release_ignores_and_outdates_stored_groups() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let (id, generation) = join(&mut Connection::to(&node), "").unwrap();
+    node.stop();
+
+    let mut command = of_program(&released(), &cairnlog("serve", &scratch.log()));
+    let old = Node::start_ready(command.args(ANY_PORTS).args(KAFKA));
+    assert_eq!(run(&old, "stream list", &[]), "");
+    assert_must_join(&old, (&id, generation));
+    old.stop();
+    assert_must_join(&start(&scratch, &[]), (&id, generation));
 }
 
 #[test]

@@ -34,6 +34,19 @@ impl NodeStreams {
     pub fn leader_notes(&self, folder: &str, epoch: Epoch) -> LeaderNotes<'_> {
         LeaderNotes { log: self.first_log(), notes: self.notes(folder), epoch }
     }
+
+    /// Waits for the next change of the leader of log 1. Never returns if that log is not open.
+    #[doc(hidden)]
+    pub async fn leader_changed(&self) {
+        let leaders = self.first_log().node().ok().and_then(|node| Some(node.log()?.leaders()));
+        if let Some(mut leaders) = leaders {
+            leaders.mark_unchanged();
+            if leaders.changed().await.is_ok() {
+                return;
+            }
+        }
+        std::future::pending::<()>().await;
+    }
 }
 
 impl LeaderNotes<'_> {

@@ -6,8 +6,8 @@
 //! Invariants
 //!  KEEPING-1. Snapshots are restored only if no other leader, no restore and no rollback came
 //!      after their stamp. Test: `groups_from_before_another_leader_are_not_restored`.
-//!  KEEPING-2. A join, sync or leave is answered when the log has its change or has no stamp, or
-//!      after [`ANSWER_DELAY_MAX`] under the lease. Test: `a_stable_group_survives_restarts`.
+//!  KEEPING-2. A join, sync or leave succeeds only when the log has its change, or no stamp of this
+//!      epoch. Test: `a_stable_group_survives_restarts`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,10 +24,12 @@ const FOLDER: &str = "kafka-groups";
 const STAMP: &str = "stamp";
 /// The time limit of one access to the log. A load that takes longer restores nothing.
 const ACCESS_TIME_MAX: Duration = Duration::from_secs(4);
-/// Groups go on while the log takes no change at all.
+/// After this time, a member is told to try again: the log takes not even a deletion.
 const ANSWER_DELAY_MAX: Duration = Duration::from_secs(5);
 /// How often a failed write is repeated, and the stamp is checked for a new log.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a node that is about to stop waits for its writes.
+const STOP_DELAY_MAX: Duration = Duration::from_secs(2);
 /// Writes fail for a shorter time at each change of the leader.
 const WARNING_DELAY: Duration = Duration::from_secs(10);
 
@@ -40,7 +42,8 @@ impl Groups {
                 continue;
             };
             let notes = self.broker.streams.leader_notes(FOLDER, epoch);
-            let mut keeper = Keeper { groups: self, term_id, epoch, notes, stamp: None };
+            let mut keeper =
+                Keeper { groups: self, term_id, epoch, notes, stamp: None, may_have_stamp: false };
             keeper.run().await;
         }
     }
@@ -59,9 +62,19 @@ impl Groups {
         let found =
             self.in_term(term_id, |term, _| (term.kept.subscribe(), term.coordinator.changes()));
         let (mut kept, changes) = found.ok_or(ErrorCode::NOT_COORDINATOR)?;
-        let _ = timeout(ANSWER_DELAY_MAX, kept.wait_for(|kept| *kept >= Some(changes))).await;
+        if timeout(ANSWER_DELAY_MAX, kept.wait_for(|kept| *kept >= Some(changes))).await.is_err() {
+            return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
+        }
         let is_same_term = self.with_lease(|term, _| term.id == term_id).await?;
         if is_same_term { Ok(()) } else { Err(ErrorCode::NOT_COORDINATOR) }
+    }
+
+    /// Waits for the stamp of the current term, which may have only just begun.
+    pub(crate) async fn prepare_stop(&self) {
+        if self.serves_clients() {
+            // After the time limit, the groups rebalance.
+            let _ = timeout(STOP_DELAY_MAX, self.wait_until_loaded()).await;
+        }
     }
 
     /// Like [`Groups::with_term`], but `None` if that term has ended.
@@ -78,6 +91,8 @@ struct Keeper<'a> {
     notes: LeaderNotes<'a>,
     /// The stamp of this term, if the log is known to have it.
     stamp: Option<String>,
+    /// Whether the log may have a stamp of this epoch. A write that failed may have been stored.
+    may_have_stamp: bool,
 }
 
 impl Keeper<'_> {
@@ -95,6 +110,9 @@ impl Keeper<'_> {
                 Err(reason) => {
                     self.stamp = None;
                     if in_time(self.notes.delete(STAMP)).await.is_ok() {
+                        self.may_have_stamp = false;
+                    }
+                    if !self.may_have_stamp {
                         kept = changes;
                     }
                     if written_at.elapsed() >= WARNING_DELAY {
@@ -116,7 +134,7 @@ impl Keeper<'_> {
         })
     }
 
-    async fn load(&self) -> Option<Slots> {
+    async fn load(&mut self) -> Option<Slots> {
         let deadline = Instant::now() + ACCESS_TIME_MAX;
         let mut is_late = false;
         let notes = loop {
@@ -132,6 +150,8 @@ impl Keeper<'_> {
             }
             sleep(TICK_INTERVAL).await;
         };
+        let own_epoch = format!("{} ", self.epoch.get());
+        self.may_have_stamp = notes.get(STAMP).is_some_and(|stamp| stamp.starts_with(&own_epoch));
         let is_current = match notes.get(STAMP) {
             Some(stamp) if !is_late => self.is_current(stamp, deadline).await,
             _ => false,
@@ -200,6 +220,7 @@ impl Keeper<'_> {
         let stamp = format!("{} {lineages}", self.epoch.get());
         if self.stamp.as_ref() != Some(&stamp) {
             let notes = BTreeMap::from([(STAMP.to_owned(), stamp.clone())]);
+            self.may_have_stamp = true;
             in_time(self.notes.write(&notes)).await?;
             self.stamp = Some(stamp);
         }

@@ -26,7 +26,7 @@ use std::time::Duration;
 use cairnlog_replication::Epoch;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedMutexGuard, Semaphore, oneshot, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::eviction::NEWCOMERS_MAX;
 pub(super) use self::label::Committed;
@@ -36,7 +36,8 @@ use super::cluster::logs_of;
 use super::coordinator::{Answer, Coordinator, GroupError, Settings, Ticket};
 use super::wire::ErrorCode;
 
-const MEMORY_BYTES_MAX: usize = 32 << 20;
+/// Holds 20,000 groups whose only member has vanished, until their sessions end.
+const MEMORY_BYTES_MAX: usize = 128 << 20;
 /// How long a new coordinator waits for the members of the previous one: two of their heartbeats.
 const ADOPTION_MS: u64 = 6000;
 /// How long the first member of a group waits for others that start at the same time.
@@ -113,7 +114,8 @@ impl Groups {
         loop {
             self.with_term(|term, now_ms| term.coordinator.handle_time(now_ms));
             self.turns.lock().retain(|_, turn| turn.strong_count() > 0);
-            sleep(TICK_INTERVAL).await;
+            // A term begins at once: if it ended without its stamp, all groups would rebalance.
+            let _ = timeout(TICK_INTERVAL, self.broker.streams.leader_changed()).await;
         }
     }
 

@@ -40,7 +40,7 @@ impl Groups {
         if self.serves_clients() { Some(self.take_turn_after_adoption(group).await) } else { None }
     }
 
-    fn serves_clients(&self) -> bool {
+    pub(super) fn serves_clients(&self) -> bool {
         self.broker.cluster.status().advertised.contains_key(PROTOCOL)
     }
 }
