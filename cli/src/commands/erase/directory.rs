@@ -151,6 +151,7 @@ fn erase_stopped_server(args: &EraseArgs, root: &Path) -> Result<Report, Failure
             tls_dir: Some(certificates.path().join("client")),
             round_trip_ms: None,
             log: None,
+            is_guess: false,
         };
         let report = servers::erase(args, &cluster).await;
         server.shutdown().await?;
