@@ -188,7 +188,6 @@ fn a_wrong_request_names_its_mistake() {
         (request("a", &["fly"]), "unknown variant `fly`"),
         (with("scope", json!({"ops": ["read"], "stream": {"exact": "a"}})), "unknown field"),
         (with("scope", json!({"ops": ["read"], "basins": {"prefix": "a/"}})), "first /"),
-        (with("scope", json!({"ops": ["read"], "streams": {"exact": "a"}})), "match no stream"),
         (with("scope", json!({"ops": ["read"], "streams": {"exact": "a".repeat(513)}})), "of 512"),
         (auto_prefix, "requires a `prefix`"),
     ] {
@@ -649,4 +648,24 @@ fn a_node_without_a_leader_accepts_no_token() {
         503 => Ok(()),
         status => Err(status.to_string()),
     });
+}
+
+#[test]
+fn a_scope_without_basins_gets_the_root_basin_of_its_issuer() {
+    let scratch = Scratch::new();
+    let narrow = add_token(&token_file(&scratch), "narrow", &["--read", "orders", "--issue"]);
+    let (node, secret) = serve_with_issuer(&scratch);
+    let root = Client::new(&node, &secret);
+    root.fill("orders");
+    root.fill("shop%2Forders");
+    let scope = json!({"ops": ["read"], "streams": {"exact": "orders"}});
+
+    let user = Client::new(&node, &root.issue(&json!({"id": "a", "scope": scope})));
+    assert_eq!(user.read("orders"), 200);
+    assert_eq!(user.in_basin("shop").read("orders"), 403);
+    let (_, list) = root.get("access-tokens");
+    assert_eq!(list["access_tokens"][0]["scope"]["basins"], json!({"exact": "cairnlog"}));
+
+    let without_basin = Client::new(&node, &narrow).issue(&json!({"id": "b", "scope": scope}));
+    assert_eq!(Client::new(&node, &without_basin).read("orders"), 403);
 }

@@ -59,12 +59,6 @@ impl TokenRequest {
             let reason = "a basin is the part of a name before the first /";
             return Err(format!("scope.basins: {reason}: put the rest into `streams`"));
         }
-        // A default would open all basins to the token of an issuer who has forgotten the field.
-        if scope.streams.is_some() && scope.basins.is_none() {
-            return Err("scope.basins: it is missing, so the token would match no stream: name \
-                        the basin, or add \"basins\": {\"exact\": \"cairnlog\"} for full names"
-                .to_owned());
-        }
         if self.auto_prefix_streams && !matches!(scope.streams, Some(NameSet::Prefix(_))) {
             return Err("auto_prefix_streams requires a `prefix` in scope.streams".to_owned());
         }
