@@ -194,9 +194,13 @@ impl Client {
             return Ok(());
         }
         let text = match &self.permissions {
-            Ok(_) => format!(
+            Ok(granted) if granted.is_revoked() => {
+                format!("cannot use the group {group:?}: the token was revoked, or has expired")
+            }
+            Ok(granted) => format!(
                 "the token has no permission for the group {group:?}, which `cairnlog token \
-                 --group` grants"
+                 --group` grants (token {:?})",
+                granted.to_forwarded().unwrap_or_default().name
             ),
             Err(reason) => reason.clone(),
         };

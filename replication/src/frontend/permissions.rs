@@ -180,7 +180,14 @@ impl Permissions {
         if self.allows(permission, stream) {
             return Ok(());
         }
-        Err(PermissionDenied { permission, stream: stream.to_owned(), lack: Lack::Permission })
+        Err(self.denial(permission, stream))
+    }
+
+    /// The error for a permission that the token file does not grant.
+    fn denial(&self, permission: Permission, stream: &str) -> PermissionDenied {
+        let lack = if self.is_revoked() { Lack::ValidToken } else { Lack::Permission };
+        let token_name = self.file_token().map(|token| token.name.clone());
+        PermissionDenied { permission, stream: stream.to_owned(), lack, token_name }
     }
 
     /// Requires the right to an operation on the stream with this full name.
@@ -234,15 +241,17 @@ impl Permissions {
             return Ok(());
         };
         let permission = required_for(operation)[0];
-        Err(PermissionDenied { permission, stream: stream.to_owned(), lack })
+        Err(PermissionDenied { permission, stream: stream.to_owned(), lack, token_name: None })
     }
 
     fn check_file(&self, operation: Operation, stream: &str) -> Result<(), PermissionDenied> {
         for &permission in required_for(operation) {
             if !self.file_allows(permission, stream) {
-                let is_issued = self.issued_token().is_some();
-                let lack = if is_issued { Lack::PermissionOfIssuer } else { Lack::Permission };
-                return Err(PermissionDenied { permission, stream: stream.to_owned(), lack });
+                let mut denial = self.denial(permission, stream);
+                if self.issued_token().is_some() {
+                    denial.lack = Lack::PermissionOfIssuer;
+                }
+                return Err(denial);
             }
         }
         Ok(())
@@ -310,10 +319,12 @@ pub struct PermissionDenied {
     /// The stream, or the prefix, that the operation is about.
     pub stream: String,
     lack: Lack,
+    token_name: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lack {
+    ValidToken,
     Permission,
     PermissionOfIssuer,
     /// The scope of an issued token lacks the operation.
@@ -328,8 +339,16 @@ impl fmt::Display for PermissionDenied {
         let stream = &self.stream;
         match self.lack {
             Lack::Permission => {
-                write!(formatter, "the token has no permission to {verb} the stream {stream:?}")
+                write!(formatter, "the token has no permission to {verb} the stream {stream:?}")?;
+                match &self.token_name {
+                    Some(name) => write!(formatter, " (token {name:?})"),
+                    None => Ok(()),
+                }
             }
+            Lack::ValidToken => write!(
+                formatter,
+                "cannot {verb} the stream {stream:?}: the token was revoked, or has expired"
+            ),
             Lack::PermissionOfIssuer => write!(
                 formatter,
                 "the token that issued this one has no permission to {verb} the stream {stream:?}"
@@ -391,8 +410,12 @@ mod tests {
         let denied = permissions.check(Permission::Append, "orders/eu").unwrap_err();
         assert_eq!(
             denied.to_string(),
-            "the token has no permission to append to the stream \"orders/eu\""
+            "the token has no permission to append to the stream \"orders/eu\" (token \"first\")"
         );
+
+        assert!(token.reloads(""));
+        let denied = permissions.check(Permission::Read, "orders/eu").unwrap_err();
+        assert!(denied.to_string().contains("was revoked"), "{denied}");
     }
 
     /// PERMISSIONS-1.
