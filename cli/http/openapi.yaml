@@ -1541,6 +1541,13 @@ components:
         members: {type: array, items: {type: integer}, description: The node IDs of the voters.}
         epoch: {$ref: "#/components/schemas/Count"}
         commit_lsn: {$ref: "#/components/schemas/Count", description: The records of log 1 below this LSN are committed.}
+        token_file:
+          description: Only with `--token-file`, for a caller that may read all streams.
+          type: object
+          properties:
+            tokens: {$ref: "#/components/schemas/Count"}
+            fingerprint: {type: string, description: Equal on nodes with the same tokens.}
+            age_ms: {$ref: "#/components/schemas/Count", description: For how long the node has used these tokens.}
         advertised:
           description: Only with `--kafka`.
           type: object

@@ -29,7 +29,7 @@ pub use crate::server::predecessor::retry_while_in_use;
 #[doc(inline)]
 pub use crate::status::parsed::{
     Nullable, ParsedArchive, ParsedBackup, ParsedCertificate, ParsedCompaction, ParsedConsumer,
-    ParsedFollower, ParsedJob, ParsedListeners, ParsedStatus, ParsedStreams,
+    ParsedFollower, ParsedJob, ParsedListeners, ParsedStatus, ParsedStreams, ParsedTokenFile,
 };
 #[cfg(feature = "server")]
 #[doc(inline)]

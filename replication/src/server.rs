@@ -31,9 +31,10 @@ mod usage;
 use std::sync::{Arc, OnceLock};
 
 use cairnlog_engine::streams::LogEntry;
+use parking_lot::Mutex;
 
 use crate::node::LocalNode;
-use crate::status::report::{LogStatus, Role, Status};
+use crate::status::report::{LoadedTokens, LogStatus, Role, Status};
 use crate::traffic::Traffic;
 use logs::Logs;
 use memory::ClientMemory;
@@ -55,6 +56,8 @@ pub(crate) struct Process {
     pub(crate) logs: Arc<Logs>,
     /// Empty until the program registers its handler.
     pub(crate) administration: Arc<OnceLock<administration::Handler>>,
+    /// Empty without a token file.
+    pub(crate) token_file: Arc<Mutex<Option<LoadedTokens>>>,
 }
 
 impl Process {
@@ -65,6 +68,7 @@ impl Process {
         }
         if self.node.site.log_number() == 1 {
             status.advertised.clone_from(&self.node.site.config.advertised);
+            status.token_file.clone_from(&self.token_file.lock());
             status.logs = match status.role {
                 Role::Witness => self.witnessed_logs(),
                 _ => self.log_statuses(),

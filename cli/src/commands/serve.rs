@@ -35,7 +35,7 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::internals::trim_heap;
 use cairnlog_http::{NodeSnapshot, Site, SiteConfig, raise_open_files};
 use cairnlog_replication::events::EventSender;
-use cairnlog_replication::frontend::{AccessPolicy, Resources, Tokens};
+use cairnlog_replication::frontend::{AccessPolicy, NodeMonitor, Resources, Tokens};
 use cairnlog_replication::internals::rejoin_advice;
 use cairnlog_replication::{Event, EventKind, NodeId, Server, ServerConfig, ServerError};
 use tokio::net::TcpListener;
@@ -182,6 +182,7 @@ async fn serve(
         event_log.announce(warning(text));
     }
     let site_config = site_config(args)?;
+    let access = Arc::clone(&site_config.access);
     let kafka =
         kafka::Prepared::bind(args, &mut config, &site_config, &http_threads, event_log).await?;
     // Filled once the server has started. Until then, HTTP reports that the log is opening.
@@ -207,6 +208,7 @@ async fn serve(
     let kafka = kafka.serve(streams.clone(), server.monitor(), &site);
     // From here on, the HTTP server (the site) also serves streams.
     site.open(streams, kafka.operator());
+    tokio::spawn(report_tokens_regularly(server.monitor(), access));
     announce_serving(&server, node, http_address, event_log);
 
     let server_error = tokio::select! {
@@ -241,6 +243,14 @@ async fn bind_http(address: &str) -> Result<TcpListener, Failure> {
             failure
         }
     })
+}
+
+/// Keeps the status up to date with the token file, which the site reloads.
+async fn report_tokens_regularly(monitor: NodeMonitor, access: Arc<AccessPolicy>) {
+    while access.requires_token() {
+        monitor.report_tokens(&access);
+        sleep(AccessPolicy::RELOAD_INTERVAL).await;
+    }
 }
 
 async fn trim_heap_regularly() {

@@ -315,6 +315,8 @@ kinds! {
     /// A client has deleted a topic through this node. `topic`, `address`, and `token` if the
     /// client has one.
     77 => TopicDeleted: Info, "topic_deleted", "a topic was deleted";
+    /// The tokens in the token file have changed. `tokens`.
+    78 => TokensReloaded: Info, "tokens_reloaded", "this node uses a changed token file";
 }
 
 /// Number of kinds.

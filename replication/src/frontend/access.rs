@@ -179,6 +179,10 @@ impl AccessPolicy {
         Ok(Permissions::of_token(tokens.handle(&token.sha256)))
     }
 
+    pub(super) fn token_file(&self) -> Option<&TokenFile> {
+        self.tokens.as_ref()
+    }
+
     /// The token of the file with this hash, if it may issue tokens at present.
     pub(super) fn issuer(&self, sha256: &str) -> Option<TokenHandle> {
         let handle = self.tokens.as_ref()?.handle(sha256);

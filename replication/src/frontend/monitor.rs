@@ -3,19 +3,19 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairnlog_engine::internals::UsageQuery;
 use serde_json::Value;
 use tokio::task::JoinHandle;
 
-use super::{Permission, Permissions};
+use super::{AccessPolicy, Permission, Permissions};
 use crate::client::error::ClientError;
-use crate::events::Event;
+use crate::events::{Event, EventKind};
 use crate::protocol::node_id::NodeId;
 use crate::server::Process;
 use crate::server::handle::Server;
-use crate::status::report::Status;
+use crate::status::report::{LoadedTokens, Status};
 use crate::traffic::Traffic;
 use crate::wire::usage::DiskUsage;
 
@@ -88,6 +88,24 @@ impl NodeMonitor {
         }
     }
 
+    /// Puts the present tokens of `policy` into the status, and logs an event if they have changed.
+    #[doc(hidden)]
+    pub fn report_tokens(&self, policy: &AccessPolicy) {
+        let Some(process) = self.process.upgrade() else { return };
+        let Some(file) = policy.token_file() else { return };
+        let fingerprint = file.fingerprint();
+        let tokens = file.count() as u64;
+
+        let mut reported = process.token_file.lock();
+        if let Some(previous) = &*reported {
+            if previous.fingerprint == fingerprint {
+                return;
+            }
+            self.emit(Event::new(EventKind::TokensReloaded).number("tokens", tokens));
+        }
+        *reported = Some(LoadedTokens { fingerprint, tokens, since: Instant::now() });
+    }
+
     /// Registers the handler for `Client::administer`, unless there is one. It gets the body and
     /// the sender's address, and starts the task that responds.
     #[doc(hidden)]
@@ -153,6 +171,10 @@ impl Permissions {
         // The empty prefix stands for all streams.
         if !self.allows(Permission::Read, "") {
             hide_stream_names(status);
+            // Its fingerprint derives from prefixes of names, and from secrets.
+            if let Some(fields) = status.as_object_mut() {
+                fields.remove("token_file");
+            }
         }
     }
 }

@@ -100,8 +100,14 @@ impl Server {
         let memory = Arc::new(ClientMemory::new(&node.site.config, logs.known.clone()));
         let administration = Arc::default();
         let traffic = Arc::new(Traffic::new());
-        let process =
-            Arc::new(Process { node: Arc::new(node), memory, traffic, logs, administration });
+        let process = Arc::new(Process {
+            node: Arc::new(node),
+            memory,
+            traffic,
+            logs,
+            administration,
+            token_file: Arc::default(),
+        });
 
         let (sender, failed) = mpsc::channel(1);
         let node = Arc::clone(&process.node);

@@ -141,6 +141,7 @@ impl Process {
             traffic: Arc::clone(&self.traffic),
             logs: Arc::clone(&self.logs),
             administration: Arc::clone(&self.administration),
+            token_file: Arc::clone(&self.token_file),
         })
     }
 

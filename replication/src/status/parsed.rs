@@ -92,6 +92,7 @@ lenient! {
         pub followers: Vec<ParsedFollower>,
         pub certificates: Option<Vec<ParsedCertificate>>,
         pub advertised: ParsedListeners,
+        pub token_file: Option<ParsedTokenFile>,
         /// The other logs of the node.
         #[serde(skip)]
         pub logs: Vec<ParsedStatus>,
@@ -189,6 +190,13 @@ lenient! {
         pub certificate: Option<String>,
         pub ends_ms: Option<u64>,
         pub warning: Option<String>,
+    }
+
+    /// The field `token_file`.
+    pub struct ParsedTokenFile {
+        pub fingerprint: String,
+        pub tokens: u64,
+        pub age_ms: u64,
     }
 
     /// The field `advertised`.

@@ -3,6 +3,7 @@
 //! The JSON fields are a public interface: operators depend on them.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use cairnlog_engine::answers::{Archive, JobStatus};
 use cairnlog_engine::streams::{CompactionStatus, CompactionWait, LogEntry, StreamsSummary};
@@ -84,6 +85,14 @@ pub struct LogStatus {
     pub entry: LogEntry,
     /// The log's status on this node.
     pub status: Status,
+}
+
+/// The content of the token file that a node uses.
+#[derive(Clone, Debug)]
+pub(crate) struct LoadedTokens {
+    pub(crate) fingerprint: String,
+    pub(crate) tokens: u64,
+    pub(crate) since: Instant,
 }
 
 /// The status of a node.
@@ -186,6 +195,7 @@ pub struct Status {
     pub jobs: Vec<JobStatus>,
     /// See [`ServerConfig::advertised`](crate::ServerConfig#structfield.advertised).
     pub advertised: BTreeMap<String, Vec<String>>,
+    pub(crate) token_file: Option<LoadedTokens>,
     /// The logs of this node besides log 1.
     pub logs: Vec<LogStatus>,
     /// Metrics: name, help, value.
@@ -265,6 +275,11 @@ impl Status {
         status["compaction"] = json!(self.compaction.as_ref().map(compaction_to_json));
         status["compaction_refused_because"] = json!(self.compaction_refused_because);
         status["jobs"] = json!(self.jobs);
+        if let Some(file) = &self.token_file {
+            let age_ms = u64::try_from(file.since.elapsed().as_millis()).unwrap_or(u64::MAX);
+            status["token_file"] =
+                json!({"fingerprint": file.fingerprint, "tokens": file.tokens, "age_ms": age_ms});
+        }
         if !self.advertised.is_empty() {
             status["advertised"] = json!(self.advertised);
         }

@@ -5,6 +5,9 @@ use std::collections::BTreeSet;
 
 use super::{Kind, NodeHealth, ParsedStatus, Problem, Replica, replicas_of};
 
+/// Token files may differ for this long after a change, while the nodes reload them.
+const TOKEN_ROLLOUT_MS: u64 = 10_000;
+
 /// A node's replication progress in one log, according to the leader of that log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
@@ -153,6 +156,7 @@ impl<'a> ClusterHealth<'a> {
         }
         problems.extend(self.detect_foreign_cluster(node));
         problems.extend(self.detect_missing_kafka(node));
+        problems.extend(self.detect_other_tokens(node));
         problems.sort_by_key(|problem| problem.log);
         problems
     }
@@ -171,6 +175,26 @@ impl<'a> ClusterHealth<'a> {
              {other}. Check its --dir and --peer"
         );
         Some(Problem::new(1, Kind::NotReady, &text))
+    }
+
+    /// Returns a problem if at least as many nodes have another token file as have this node's.
+    fn detect_other_tokens(&self, node: &ParsedStatus) -> Option<Problem> {
+        let own = node.token_file.as_ref()?;
+        let files = || self.nodes.iter().filter_map(|other| other.token_file.as_ref());
+        if files().any(|file| file.age_ms < TOKEN_ROLLOUT_MS) {
+            return None;
+        }
+        let count = |wanted: &str| files().filter(|file| file.fingerprint == wanted).count();
+        let other = files().find(|file| {
+            file.fingerprint != own.fingerprint
+                && count(&file.fingerprint) >= count(&own.fingerprint)
+        })?;
+        let text = format!(
+            "the token file differs from that of other nodes (tokens: {} here, {} there), so a \
+             revoked token may still work: copy the right file to all nodes",
+            own.tokens, other.tokens
+        );
+        Some(Problem::new(1, Kind::TokensDiffer, &text))
     }
 
     /// Returns a problem if the node may lead log 1, and lacks the listener that others have.
@@ -217,6 +241,21 @@ mod tests {
         assert_eq!(problem.kind, Kind::WithoutKafka);
         assert_eq!([health.problems(&with), health.problems(&witness)], [[], []]);
         assert_eq!(ClusterHealth::of([&without, &witness]).problems(&without), []);
+    }
+
+    #[test]
+    fn another_token_file_is_a_problem_after_the_rollout() {
+        let node = |fingerprint: &str, age_ms: u64| {
+            let file = json!({"fingerprint": fingerprint, "age_ms": age_ms});
+            ParsedStatus::from(json!({"ready": true, "token_file": file}))
+        };
+        let [missed, updated] = ["0a", "7f"].map(|text| node(text, TOKEN_ROLLOUT_MS));
+        let older_release = ParsedStatus::from(json!({"ready": true}));
+        let health = ClusterHealth::of([&missed, &updated, &updated, &older_release]);
+        let [problem] = &health.problems(&missed)[..] else { panic!("one problem") };
+        assert_eq!(problem.kind, Kind::TokensDiffer);
+        assert_eq!([health.problems(&updated), health.problems(&older_release)], [[], []]);
+        assert_eq!(ClusterHealth::of([&missed, &node("7f", 0)]).problems(&missed), []);
     }
 
     #[test]

@@ -59,6 +59,8 @@ pub enum Kind {
     Certificate,
     /// Other nodes serve Kafka's clients, but this one does not.
     WithoutKafka,
+    /// Other nodes have another token file.
+    TokensDiffer,
 }
 
 impl Kind {
@@ -110,6 +112,7 @@ impl Kind {
             Kind::Unfinished => "unfinished",
             Kind::Certificate => "certificate",
             Kind::WithoutKafka => "without_kafka",
+            Kind::TokensDiffer => "tokens_differ",
         }
     }
 }

@@ -1,12 +1,18 @@
 //! The tokens that a running server accepts: its token file as of the last successful reload.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use parking_lot::RwLock;
+use serde_json::json;
 
-use super::{Token, TokenFileError, Tokens, hash_of, hashes_are_equal};
+use super::{Expiry, Token, TokenFileError, Tokens, hash_of, hashes_are_equal};
+
+/// A fingerprint covers only this many digits of each hash, so that it cannot confirm the guess of
+/// a secret that a person has chosen. It misses one in 65,536 changes of nothing but a secret.
+const COVERED_HASH_DIGITS: usize = 4;
+const FINGERPRINT_DIGITS: usize = 16;
 
 /// The tokens by the hashes of their secrets.
 type TokenTable = RwLock<HashMap<String, Arc<Token>>>;
@@ -54,6 +60,22 @@ impl TokenFile {
         Ok(())
     }
 
+    /// The number of tokens, with the expired ones.
+    pub(crate) fn count(&self) -> usize {
+        self.tokens.read().len()
+    }
+
+    /// Equal for files with the same tokens, whatever their order and layout. Nodes of different
+    /// versions compare it, so its input must not change.
+    pub(crate) fn fingerprint(&self) -> String {
+        let mut entries: Vec<String> =
+            self.tokens.read().values().map(|token| canonical_text(token)).collect();
+        entries.sort_unstable();
+        let mut fingerprint = hash_of(&entries.concat());
+        fingerprint.truncate(FINGERPRINT_DIGITS);
+        fingerprint
+    }
+
     /// The token with this secret, even if it has expired.
     pub(crate) fn find(&self, secret: &str) -> Option<Arc<Token>> {
         let hash = hash_of(secret);
@@ -72,4 +94,15 @@ impl TokenFile {
     pub(crate) fn handle(&self, sha256: &str) -> TokenHandle {
         TokenHandle { tokens: Arc::downgrade(&self.tokens), sha256: sha256.into() }
     }
+}
+
+fn canonical_text(token: &Token) -> String {
+    let prefixes = [&token.read, &token.append, &token.manage]
+        .map(|prefixes| prefixes.iter().collect::<BTreeSet<_>>());
+    let expiry_ms = match token.expiry() {
+        Expiry::At(expiry_ms) => Some(expiry_ms),
+        Expiry::Never | Expiry::Invalid => None,
+    };
+    let hash = token.sha256.get(..COVERED_HASH_DIGITS);
+    json!([token.name, hash, expiry_ms, prefixes, token.issue]).to_string()
 }

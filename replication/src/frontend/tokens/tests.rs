@@ -65,3 +65,22 @@ fn a_token_ends() {
     assert!(token("2020-01-01T00:00:00Z").has_expired());
     assert!(!token("2999-01-01T00:00:00+01:00").has_expired());
 }
+
+#[test]
+fn a_fingerprint_depends_on_the_tokens_alone() {
+    let fingerprint = |text: &str| {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), text).unwrap();
+        TokenFile::open(file.path()).unwrap().fingerprint()
+    };
+    let first = file_with("read = ['a', 'b']\nexpires = 2111-11-11\n");
+    let respelt = file_with("expires = '2111-11-11T00:00:00Z'\nread = ['b', 'a'] # why\n");
+    let second = file_with("").replace('0', "1");
+    assert_eq!(
+        fingerprint(&format!("{first}{second}")),
+        fingerprint(&format!("{second}{respelt}"))
+    );
+    for (from, to) in [("0", "2"), ("read", "append"), ("'b'", "'c'"), ("2111", "2112")] {
+        assert_ne!(fingerprint(&first), fingerprint(&first.replace(from, to)), "{from}");
+    }
+}

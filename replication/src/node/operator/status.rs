@@ -151,6 +151,7 @@ impl Log {
             compaction_refused_because: self.compaction_refusal.lock().clone(),
             jobs: self.engine().jobs(),
             advertised: BTreeMap::new(),
+            token_file: None,
             logs: Vec::new(),
             counters: counters(&stats, &protocol),
             events: self.site.event_sink.counts(),

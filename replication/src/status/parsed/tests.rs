@@ -1,12 +1,14 @@
 //! Compares the parsed status with the JSON that nodes send.
 
+use std::time::Instant;
+
 use cairnlog_engine::answers::{Archive, JobStatus};
 use cairnlog_engine::streams::{CompactionStatus, CompactionWait, LogEntry, StreamsSummary};
 use serde_json::{Value, json};
 
 use super::{Nullable, ParsedStatus};
 use crate::status::report::{
-    BackupStatus, FollowerStatus, LogStatus, MismatchStatus, Role, Status,
+    BackupStatus, FollowerStatus, LoadedTokens, LogStatus, MismatchStatus, Role, Status,
 };
 use crate::transport::CertificateStatus;
 
@@ -62,6 +64,7 @@ fn full_status() -> Status {
         compaction: Some(compaction),
         compaction_refused_because: Some(text()),
         jobs: vec![job],
+        token_file: Some(LoadedTokens { fingerprint: text(), tokens: 2, since: Instant::now() }),
         advertised: [("kafka".to_owned(), vec![text()])].into(),
         ..Status::default()
     }
