@@ -14,6 +14,8 @@ use super::moment::{Moment, parse_moment};
 use super::peers::parse_node;
 use super::values::Format;
 
+const NEW_TOKEN_FLAGS: [&str; 6] = ["read", "append", "manage", "group", "issue", "expires"];
+
 /// Show the role, version, replication lag and problems of each node.
 ///
 /// Prints one row for each log on each node, including the members that are not in --server.
@@ -144,10 +146,10 @@ pub(crate) enum CertCommand {
     },
 }
 
-/// Create an access token for the HTTP API and the web UI.
+/// Create, list or revoke access tokens for HTTP and Kafka.
 ///
 /// Prints the token, and adds its hash to the file that the server reads with --token-file. The
-/// token itself is not stored. To revoke it, delete its entry from the file.
+/// token itself is not stored. After each change, copy the file to all nodes.
 ///
 /// Clients send the token as `Authorization: Bearer TOKEN`. Each permission applies to the streams
 /// whose names start with a prefix. The prefix "" matches all streams.
@@ -155,8 +157,8 @@ pub(crate) enum CertCommand {
 #[command(verbatim_doc_comment, after_help = examples::TOKEN)]
 pub(crate) struct TokenArgs {
     /// Name that identifies the token in the file.
-    #[arg(value_name = "NAME")]
-    pub(crate) name: String,
+    #[arg(value_name = "NAME", required_unless_present = "list")]
+    pub(crate) name: Option<String>,
     /// Token file. It is created if it is missing.
     #[arg(long, value_name = "FILE", env = "CAIRNLOG_TOKEN_FILE")]
     pub(crate) file: PathBuf,
@@ -179,6 +181,15 @@ pub(crate) struct TokenArgs {
     /// Time at which the token expires, for example 2030-12-31. [default: never]
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     pub(crate) expires: Option<Moment>,
+    /// List the tokens in the file, with their permissions.
+    #[arg(long, conflicts_with_all = NEW_TOKEN_FLAGS, conflicts_with_all = ["name", "revoke"])]
+    pub(crate) list: bool,
+    /// Remove the token NAME from the file. This also revokes the tokens that it has issued.
+    #[arg(long, conflicts_with_all = NEW_TOKEN_FLAGS)]
+    pub(crate) revoke: bool,
+    /// Output format of --list.
+    #[arg(long, value_enum, default_value_t = Format::Text, conflicts_with = "name")]
+    pub(crate) format: Format,
 }
 
 #[cfg(test)]

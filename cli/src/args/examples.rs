@@ -138,9 +138,15 @@ pub(super) const READY: &str = "Example:
   # In a rolling restart, wait until the node is back
   until cairnlog ready --all-logs; do sleep 1; done";
 
-pub(super) const TOKEN: &str = "Example:
+pub(super) const TOKEN: &str = "Examples:
   # Create a token that may read and append to the streams in orders/
-  cairnlog token shop --file tokens.toml --read orders/ --append orders/";
+  cairnlog token shop --file tokens.toml --read orders/ --append orders/
+
+  # List the tokens
+  cairnlog token --list --file tokens.toml
+
+  # Revoke a token
+  cairnlog token --revoke shop --file tokens.toml";
 
 pub(super) const CERT_DEV: &str = "Example:
   # Create certificates for four nodes, which HTTPS clients reach as log.example.com

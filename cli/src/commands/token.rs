@@ -1,39 +1,132 @@
-//! `token`: adds an access token for HTTP to a token file, and prints its secret.
+//! `token`: adds, lists and revokes the access tokens of a token file.
 //!
 //! Crash: the file is replaced atomically, so it has either the old or the new content.
 
 use std::collections::BTreeSet;
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::path::{Path, absolute};
 
+use cairnlog_kafka::topic_stream;
 use cairnlog_replication::events::now_ms;
 use cairnlog_replication::frontend::{Token, Tokens};
 use cairnlog_replication::internals::decode_text;
 use chrono::{DateTime, SecondsFormat};
+use serde_json::{Value, json};
 
 use super::ownership::switch_to_owner_of;
-use crate::args::{Moment, TokenArgs, group_permission_name};
+use crate::args::{Format, Moment, TokenArgs, group_permission_name};
 use crate::exit::{Context, Failure};
 use crate::output;
+use crate::output::human::or_dash;
 
 /// The token file contains names of streams, so only its owner may read it.
 const FILE_MODE: u32 = 0o600;
 
 pub(crate) fn run(args: &TokenArgs) -> Result<(), Failure> {
+    match &args.name {
+        None => list(&args.file, args.format),
+        Some(name) if args.revoke => revoke(&args.file, name),
+        Some(name) => add(args, name),
+    }
+}
+
+fn list(path: &Path, format: Format) -> Result<(), Failure> {
+    let file = Tokens::read(path).map_err(|error| error.to_string())?;
+    let heads = ["name", "read", "append", "manage", "group", "issue", "expires"];
+    let mut rows = vec![heads.map(str::to_owned)];
+    let mut entries: Vec<Value> = Vec::new();
+    let group_prefix = group_permission_name("");
+    for mut token in file.tokens {
+        let groups = token.append.iter().filter_map(|prefix| prefix.strip_prefix(&group_prefix));
+        let groups: Vec<String> = groups.map(str::to_owned).collect();
+        token.append.retain(|prefix| !prefix.starts_with(&group_prefix));
+        entries.push(json!({
+            "name": token.name,
+            "read": token.read,
+            "append": token.append,
+            "manage": token.manage,
+            "group": groups,
+            "issue": token.issue,
+            "expires": token.expires,
+        }));
+        rows.push([
+            token.name,
+            quote_all(&token.read),
+            quote_all(&token.append),
+            quote_all(&token.manage),
+            quote_all(&groups),
+            if token.issue { "yes" } else { "no" }.to_owned(),
+            token.expires.unwrap_or_else(|| "never".to_owned()),
+        ]);
+    }
+    output::print_as(format, &output::table(&rows), &json!({"tokens": entries}))
+}
+
+fn quote_all(prefixes: &[String]) -> String {
+    let quoted: Vec<String> = prefixes.iter().map(|prefix| format!("{prefix:?}")).collect();
+    or_dash((!quoted.is_empty()).then(|| quoted.join(",")))
+}
+
+fn revoke(path: &Path, name: &str) -> Result<(), Failure> {
+    // Replacing a link would leave the token in the file behind it.
+    let path = fs::canonicalize(path).context(path.display())?;
+    let old_text = fs::read(&path).and_then(decode_text).context(path.display())?;
+    let tokens = Tokens::parse(&old_text).context(path.display())?.tokens;
+    let Some(text) = without_token(&old_text, &tokens, name) else {
+        let advice = "`cairnlog token --list` shows the names";
+        return Err(format!("{} has no token named {name:?}: {advice}", path.display()).into());
+    };
+
+    // A server that can no longer read the file would keep the token.
+    let access = fs::metadata(&path).context(path.display())?;
+    replace_file(&path, &text, Some(&access)).context(path.display())?;
+    output::print(&format!("revoked the token {name:?}: copy {} to all nodes\n", path.display()))
+}
+
+/// Removes each entry with the secret of the token `name` from `text`, whose content is `tokens`.
+/// `None` if there is no such token.
+fn without_token(text: &str, tokens: &[Token], name: &str) -> Option<String> {
+    let named = tokens.iter().filter(|token| token.name == name);
+    let hashes: BTreeSet<&String> = named.map(|token| &token.sha256).collect();
+    if hashes.is_empty() {
+        return None;
+    }
+    let is_kept = |token: &&Token| !hashes.contains(&token.sha256);
+
+    // Remove lines, so that the file keeps its comments.
+    let mut edited = String::new();
+    let mut entries = tokens.iter();
+    let mut entry = None;
+    for line in text.split_inclusive('\n') {
+        if line.trim_start().starts_with("[[") {
+            entry = entries.next();
+        }
+        if entry.as_ref().is_none_or(is_kept) || line.trim_start().starts_with('#') {
+            edited.push_str(line);
+        }
+    }
+
+    // That fails for unusual layouts, such as inline tables.
+    let kept = Tokens::from(tokens.iter().filter(is_kept).cloned().collect::<Vec<_>>());
+    let is_exact = Tokens::parse(&edited).is_ok_and(|parsed| parsed == kept);
+    Some(if is_exact { edited } else { kept.to_toml() })
+}
+
+fn add(args: &TokenArgs, name: &str) -> Result<(), Failure> {
     check_arguments(args)?;
     let path = &args.file;
-    let old_text = read_and_check_name_is_unused(path, &args.name)?;
+    let old_text = read_and_check_name_is_unused(path, name)?;
 
-    let mut token = Token::named(&args.name);
+    let mut token = Token::named(name);
     token.expires = args.expires.and_then(to_rfc3339);
     token.read.clone_from(&args.read);
     token.append.clone_from(&args.append);
     token.append.extend(args.group.iter().map(|group| group_permission_name(group)));
     token.manage.clone_from(&args.manage);
     token.issue = args.issue;
-    for text in wildcard_warnings(&token) {
+    for text in wildcard_warnings(&token).into_iter().chain(topic_warnings(args)) {
         output::print_message(format_args!("warning: {text}"));
     }
     let secret = token.generate_secret().map_err(|error| error.to_string())?;
@@ -47,7 +140,7 @@ pub(crate) fn run(args: &TokenArgs) -> Result<(), Failure> {
 
     // The server that reads the file may run as another user.
     switch_to_owner_of(path);
-    replace_file(path, &text).context(path.display())?;
+    replace_file(path, &text, None).context(path.display())?;
     output::print(&format!("{secret}\n"))
 }
 
@@ -69,9 +162,29 @@ pub(super) fn wildcard_warnings(token: &Token) -> Vec<String> {
     warnings
 }
 
+/// Warns about each prefix that is spelt as a topic, and not as the stream of that topic.
+fn topic_warnings(args: &TokenArgs) -> Vec<String> {
+    let prefixes: BTreeSet<&String> =
+        args.read.iter().chain(&args.append).chain(&args.manage).collect();
+    let mut warnings = Vec::new();
+    for prefix in prefixes {
+        if let Ok(stream) = topic_stream(prefix)
+            && stream != *prefix
+        {
+            warnings.push(format!(
+                "the prefix {prefix:?} matches no Kafka topic, because the stream of a topic has \
+                 `/` for each `.`: for topics, use {stream:?}"
+            ));
+        }
+    }
+    warnings
+}
+
 fn check_arguments(args: &TokenArgs) -> Result<(), Failure> {
     if [&args.read, &args.append, &args.manage, &args.group].into_iter().all(Vec::is_empty) {
-        return Err("the token would have no permissions: add --read, --append or --manage".into());
+        let text = "the token would have no permissions: add --read, --append or --manage. For \
+                    existing tokens, use --list or --revoke";
+        return Err(text.into());
     }
     if let Some(time) = args.expires
         && time.ms() <= now_ms()
@@ -92,7 +205,7 @@ fn read_and_check_name_is_unused(path: &Path, name: &str) -> Result<String, Fail
     };
     let existing = Tokens::read(path).map_err(|error| error.to_string())?;
     if existing.tokens.iter().any(|token| token.name == name) {
-        let advice = "choose another name, or delete the existing entry from the file";
+        let advice = "choose another name, or remove that token with --revoke";
         return Err(
             format!("{} already has a token named {name:?}: {advice}", path.display()).into()
         );
@@ -107,13 +220,43 @@ fn to_rfc3339(time: Moment) -> Option<String> {
     Some(time.to_rfc3339_opts(SecondsFormat::Secs, true))
 }
 
-fn replace_file(path: &Path, text: &str) -> io::Result<()> {
+/// The new file gets the owner, the group and the mode of `access`, if there is one.
+fn replace_file(path: &Path, text: &str, access: Option<&Metadata>) -> io::Result<()> {
     let temporary = path.with_extension("unfinished");
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(FILE_MODE);
 
     let mut file = options.open(&temporary)?;
+    if let Some(access) = access {
+        fchown(&file, Some(access.uid()), Some(access.gid()))?;
+        file.set_permissions(access.permissions())?;
+    }
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    fs::rename(&temporary, path)
+    fs::rename(&temporary, path)?;
+    // Without this, a power cut could bring a revoked token back. Not every folder can be synced.
+    if let Some(folder) = absolute(path)?.parent() {
+        let _ = File::open(folder).and_then(|folder| folder.sync_all());
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn revoking_removes_the_secret_and_keeps_the_rest() {
+        let entry = |name: &str, digit: &str| {
+            format!("[[token]]\nname = '{name}'\nsha256 = '{}'\n", digit.repeat(64))
+        };
+        let revoke = |text: &str| without_token(text, &Tokens::parse(text).unwrap().tokens, "a");
+        let kept = format!("# billing\n{}", entry("b", "1"));
+        assert_eq!(revoke(&kept), None);
+        let text = format!("{}{kept}{}", entry("a", "0"), entry("copy", "0"));
+        assert_eq!(revoke(&text), Some(kept));
+
+        let inline = format!("token = [{{name = 'a', sha256 = '{}'}}]", "0".repeat(64));
+        assert_eq!(Tokens::parse(&revoke(&inline).unwrap()), Ok(Tokens::default()));
+    }
 }

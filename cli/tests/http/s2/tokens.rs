@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::{ask_with, bodies, open, records};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, TIMEOUT, eventually, serve, text};
-use crate::common::{Scratch, answer, bare, cairnlog};
+use crate::common::{Scratch, answer, bare, cairnlog, complaint};
 
 const EVERYTHING: [&str; 7] = ["--read", "", "--append", "", "--manage", "", "--issue"];
 const EVENTS: &str = "Accept: text/event-stream\r\n";
@@ -668,4 +668,26 @@ fn a_scope_without_basins_gets_the_root_basin_of_its_issuer() {
 
     let without_basin = Client::new(&node, &narrow).issue(&json!({"id": "b", "scope": scope}));
     assert_eq!(Client::new(&node, &without_basin).read("orders"), 403);
+}
+
+#[test]
+fn tokens_of_the_file_are_listed_and_revoked() {
+    let scratch = Scratch::new();
+    let run = |command: &str| bare(command).arg("--file").arg(token_file(&scratch)).output();
+    let added = run("token shop --read shop. --group billing").unwrap();
+    assert!(complaint(&added).contains("for topics, use \"shop/\""));
+    let secret = String::from_utf8(added.stdout).unwrap();
+    let listed = text(run("token --list --format json").unwrap());
+    let expected = json!({"tokens": [{"name": "shop", "read": ["shop."], "append": [],
+        "manage": [], "group": ["billing"], "issue": false, "expires": null}]});
+    assert_eq!(serde_json::from_str::<Value>(&listed).unwrap(), expected);
+
+    let (node, root) = serve_with_issuer(&scratch);
+    let shop = Client::new(&node, secret.trim());
+    assert_eq!(shop.status("GET", "streams"), 200);
+    assert!(run("token --revoke shop").unwrap().status.success());
+    node.wait_for_log(&["tokens_reloaded"]);
+    assert_eq!(shop.status("GET", "streams"), 401);
+    assert_eq!(Client::new(&node, &root).status("GET", "streams"), 200);
+    assert!(complaint(&run("token --revoke shop").unwrap()).contains("has no token named"));
 }
