@@ -187,14 +187,17 @@ prints cairnlog-promote.2 '^done +false$'
 # Files for an installation.
 run cairnlog-config
 grep -q '^dir = "my-log"' serve.toml
-run cairnlog-token
+run cairnlog-token.1
 cairnlog serve --config serve.toml --token-file tokens.toml 2>serve.log &
 eventually cairnlog ready
 read_with_token() {
-    curl -s -o /dev/null -w '%{http_code}' -H "Authorization: Bearer $(output cairnlog-token)" "http://127.0.0.1:7480/v1/stream/$1"
+    curl -s -o /dev/null -w '%{http_code}' -H "Authorization: Bearer $(output cairnlog-token.1)" "http://127.0.0.1:7480/v1/stream/$1"
 }
 equal "$(read_with_token 'orders/eu?offset=now')" 200
 equal "$(read_with_token 'greetings?offset=now')" 403
+run cairnlog-token.2
+prints cairnlog-token.2 '^shop +"orders/"'
+run cairnlog-token.3
 run cairnlog-completions
 complete -p cairnlog
 HOME=$PWD run cairnlog-man
