@@ -2,6 +2,7 @@
 //! deletion, and together on three nodes that fail. The programs are in `programs/kafka/`.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -59,16 +60,34 @@ fn every_library_uses_topics_and_groups() {
     server.stop();
 }
 
+/// A script that runs three nodes in `scratch`.
+fn cluster_driver(programs: &Path, script: &str, scratch: &Scratch) -> Command {
+    let serve = bare("serve");
+    let mut driver = python(programs, script);
+    // The nodes inherit the variables of the driver.
+    for (name, _) in serve.get_envs().filter(|(_, value)| value.is_none()) {
+        driver.env_remove(name);
+    }
+    driver.arg(serve.get_program()).arg(scratch.path());
+    driver
+}
+
+#[test]
+#[ignore = "needs outside clients"]
+fn groups_of_node_clients_outlast_retention_and_a_failover() {
+    let programs = needs::clients();
+    let _turn = PROCESSORS.lock();
+    let scratch = Scratch::new();
+    let script = include_str!("../programs/kafka/node-groups.mjs");
+    fs::write(scratch.path().join("node-groups.mjs"), script).unwrap();
+    symlink(programs.join("node_modules"), scratch.path().join("node_modules")).unwrap();
+    assert!(passes(&mut cluster_driver(&programs, "node_groups.py", &scratch)));
+}
+
 fn check_history(programs: &Path, arguments: &[&str]) {
     let _turn = PROCESSORS.lock();
     let scratch = Scratch::new();
-    let serve = bare("serve");
-    let mut history = python(programs, "history.py");
-    // The nodes inherit the variables of the driver.
-    for (name, _) in serve.get_envs().filter(|(_, value)| value.is_none()) {
-        history.env_remove(name);
-    }
-    assert!(passes(history.arg(serve.get_program()).arg(scratch.path()).args(arguments)));
+    assert!(passes(cluster_driver(programs, "history.py", &scratch).args(arguments)));
 }
 
 /// A leader is killed and a leader is paused, before all nodes restart.
