@@ -47,8 +47,7 @@ jobs:
   archives:
     if: github.ref_type == 'tag'
     needs: linux
-    # The oldest runner, because the programs need the glibc that they were built with.
-    runs-on: ubuntu-22.04
+    runs-on: ubuntu-24.04
     timeout-minutes: 60
     permissions:
       contents: write
@@ -56,12 +55,15 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - name: Cross compiler
+      - run: rustup target add aarch64-unknown-linux-gnu
+      # The programs need the glibc that they were built with, so the runner's Rust builds them in an older system.
+      - name: Archives for glibc 2.35
         run: |
-          sudo apt-get update
-          sudo apt-get install -y gcc-aarch64-linux-gnu libc6-dev-arm64-cross
-          rustup target add aarch64-unknown-linux-gnu
-      - run: cli/packaging/archive
+          docker run --rm --volume "$PWD:/src" --volume "$(rustc --print sysroot):/rust:ro" --workdir /src ubuntu:jammy bash -ec '
+            apt-get update
+            apt-get install -y build-essential ca-certificates git gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+            git config --global safe.directory /src
+            PATH=/rust/bin:$PATH cli/packaging/archive'
       - name: The unpacked program works
         run: |
           tar -x -f target/archives/*-x86_64-*.tar.gz -C "$RUNNER_TEMP" --strip-components 1
