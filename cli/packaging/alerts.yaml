@@ -71,12 +71,12 @@ groups:
         annotations:
           summary: Expiry is paused, so streams keep records that should have expired.
           page: streams.md#after-a-restore
-      # Adapt the number of records to your traffic. Every node reports the lag, so only the leader's counts.
+      # Adapt the number of records to your traffic. Without permission to read all streams, Prometheus gets only the total lag.
       - alert: CairnlogConsumerLag
-        expr: max without(instance, pod) (cairnlog_slow_consumer_lag_records and on(instance, log) cairnlog_role{role="leader"} == 1) > 1000
+        expr: max without(instance, pod) (cairnlog_slow_consumer_lag_records or on(instance, log) cairnlog_consumers_lag_records) > 1000
         for: 15m
         annotations:
-          summary: The consumer {{ $labels.consumer }} is {{ $value | humanize }} records behind. `cairnlog group describe` shows its members.
+          summary: The lag of {{ or $labels.consumer "all consumers" }} is {{ $value | humanize }} records. See `cairnlog group list`.
           page: monitoring.md#consumer-lag
       # All kinds of problems that need an operator and have no rule of their own.
       - alert: CairnlogProblem
