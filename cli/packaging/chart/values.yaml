@@ -12,7 +12,7 @@ image:
 # Required: the name of a secret with the keys ca.pem, and node-N-cert.pem and node-N-key.pem for each node.
 tlsSecret: ""
 # The name of a secret with the key tokens.toml, made by `cairnlog token`. Without it, other pods get only /livez,
-# /readyz, /status and /metrics over HTTP.
+# /readyz, /status and /metrics over HTTP, and Kafka clients are refused, unless they are in `settings.trust_network`.
 tokenSecret: ""
 
 # 3 or 5. It cannot change after the installation.
@@ -24,8 +24,8 @@ storage:
   # Empty for the default storage class.
   className: ""
 
-# Settings of `cairnlog serve`, with the keys of its configuration file. values.schema.json lists those that the chart
-# supports. Without retention, the log grows until the volume is full.
+# Settings of `cairnlog serve`, with the keys of its configuration file. The chart itself sets dir, node_id, listen,
+# http, peer, tls_dir and token_file. Without retention, the log grows until the volume is full.
 settings:
   # `compact = true` for a new cluster. One that is already in the volumes stays as it is.
   compact_new: true
@@ -33,10 +33,17 @@ settings:
 #  log_format: json
 #  backup_to: s3://bucket/prefix
 #  backup_keep_for: 30d
+#  kafka_partitions: 6
+# Kafka clients use port 9092 by default, and `kafka: []` closes it. Here, a second listener serves clients outside of
+# Kubernetes, for which you provide a route to each pod.
+#  kafka: ["0.0.0.0:9092", "0.0.0.0:9094=kafka-$(CAIRNLOG_NODE_ID).example.com:9094"]
 
 # Further variables of the server, as in a container. For example the keys of the bucket in `backup_to`.
 env: []
 envFrom: []
+# Further volumes, as in a pod, for settings with a path. For example a secret for `etcd_tls_dir`.
+volumes: []
+volumeMounts: []
 
 # With the default settings, a server with one log needs up to 640 MiB, and 0.5 KiB for each stream.
 resources:
@@ -71,10 +78,10 @@ podSecurityContext:
   seccompProfile:
     type: RuntimeDefault
 
-# The pause between two pods of a rolling restart. A new pod has a new address, and DNS caches keep the old one for
+# The minimum pause between two pods of a rolling restart. A new pod has a new address, and DNS caches keep the old one for
 # 30 s by default.
 minReadySeconds: 30
-# A leader hands over and flushes before it stops.
+# A leader hands over and flushes before it stops. The chart adds minReadySeconds, for which a pod keeps running.
 terminationGracePeriodSeconds: 60
 
 clusterDomain: cluster.local

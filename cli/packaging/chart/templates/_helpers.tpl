@@ -32,11 +32,27 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{- if kindIs "bool" . -}}
 {{- ternary "on" "off" . -}}
 {{- else if kindIs "string" . -}}
-{{- /* Kubernetes expands $(NAME) in arguments. */ -}}
-{{- replace "$" "$$" . -}}
+{{- /* Kubernetes expands $(NAME) in arguments. Only the ID of the node may be expanded. */ -}}
+{{- replace "$" "$$" . | replace "$$(CAIRNLOG_NODE_ID)" "$(CAIRNLOG_NODE_ID)" -}}
+{{- else if kindIs "slice" . -}}
+{{- include "cairnlog.flagValue" (join "," .) -}}
 {{- else -}}
 {{- /* Helm reads numbers as floats, and would print 1e+09. */ -}}
 {{- int64 . -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The ports of the Kafka listeners, separated by spaces. */}}
+{{- define "cairnlog.kafkaPorts" -}}
+{{- if kindIs "invalid" .Values.settings.kafka -}}
+9092
+{{- else -}}
+{{- $ports := list -}}
+{{- range include "cairnlog.flagValue" .Values.settings.kafka | splitList "," | compact -}}
+{{- $port := splitList "=" . | first | regexFind ":[1-9][0-9]*$" | trimPrefix ":" -}}
+{{- $ports = required (printf "settings.kafka has %q: specify an address with a port, such as 0.0.0.0:9092" .) $port | append $ports -}}
+{{- end -}}
+{{- uniq $ports | join " " -}}
 {{- end -}}
 {{- end -}}
 

@@ -1,4 +1,4 @@
-# Gives each pod a DNS name, for the other nodes and for QUIC clients.
+# Gives each pod a DNS name, for the other nodes and for QUIC and Kafka clients.
 apiVersion: v1
 kind: Service
 metadata:
@@ -16,6 +16,9 @@ spec:
     - {name: quic, port: 7400, targetPort: quic, protocol: UDP}
     # For metrics, also of nodes that are not ready.
     - {name: http, port: 7480, targetPort: http, protocol: TCP}
+    {{- range $index, $port := include "cairnlog.kafkaPorts" . | splitList " " | compact }}
+    - {name: kafka{{ if $index }}-{{ add1 $index }}{{ end }}, port: {{ $port }}, protocol: TCP}
+    {{- end }}
 ---
 # HTTP. Any ready node responds to any request.
 apiVersion: v1

@@ -37,7 +37,7 @@ spec:
       automountServiceAccountToken: false
       # The variables for a service named `cairnlog-…` would look like settings.
       enableServiceLinks: false
-      terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
+      terminationGracePeriodSeconds: {{ add .Values.terminationGracePeriodSeconds .Values.minReadySeconds }}
       securityContext:
         {{- toYaml .Values.podSecurityContext | nindent 8 }}
       {{- with .Values.image.pullSecrets }}
@@ -85,8 +85,15 @@ spec:
             - --token-file=/etc/cairnlog/tokens/tokens.toml
             {{- end }}
             {{- range $key, $value := omit .Values.settings "compact_new" }}
-            {{- if not (kindIs "invalid" $value) }}
-            - {{ printf "--%s=%s" (replace "_" "-" $key) (include "cairnlog.flagValue" $value) | quote }}
+            {{- $flag := printf "--%s" (replace "_" "-" $key) }}
+            {{- $text := include "cairnlog.flagValue" $value }}
+            {{- /* These flags take no value. */}}
+            {{- if has $key (list "adopt" "kafka_no_auto_create") }}
+            {{- if eq $text "on" }}
+            - {{ quote $flag }}
+            {{- end }}
+            {{- else if and $text (not (kindIs "invalid" $value)) }}
+            - {{ printf "%s=%s" $flag $text | quote }}
             {{- end }}
             {{- end }}
           env:
@@ -104,6 +111,15 @@ spec:
             - name: CAIRNLOG_COMPACT_NEW
               value: {{ include "cairnlog.flagValue" . | quote }}
             {{- end }}
+            {{- $variables := list }}
+            {{- range .Values.env }}
+            {{- $variables = append $variables .name }}
+            {{- end }}
+            {{- if and (kindIs "invalid" .Values.settings.kafka) (not (has "CAIRNLOG_KAFKA" $variables)) }}
+            # Not --kafka, which the image of an older version would refuse. A node advertises its host in --peer.
+            - name: CAIRNLOG_KAFKA
+              value: "{{ $wildcard }}:9092"
+            {{- end }}
             {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -114,6 +130,9 @@ spec:
           ports:
             - {name: quic, containerPort: 7400, protocol: UDP}
             - {name: http, containerPort: 7480, protocol: TCP}
+            {{- range $index, $port := include "cairnlog.kafkaPorts" . | splitList " " | compact }}
+            - {name: kafka{{ if $index }}-{{ add1 $index }}{{ end }}, containerPort: {{ $port }}, protocol: TCP}
+            {{- end }}
           # A rolling restart must wait until all logs of the new pod are ready. The threshold is never reached,
           # because a restart does not help a node that recovers, copies the log, or waits for a quorum.
           startupProbe:
@@ -134,10 +153,12 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # The service needs time to stop sending new connections to this pod.
+          # The service needs 5 s to stop sending new connections to this pod. The pod also keeps the pause itself:
+          # evictions ignore minReadySeconds, and with `Parallel` so does Kubernetes before 1.34.
           lifecycle:
             preStop:
-              sleep: {seconds: 5}
+              sleep:
+                seconds: {{ max 5 .Values.minReadySeconds }}
           # `kubectl describe pod` then shows why the server exited.
           terminationMessagePolicy: FallbackToLogsOnError
           resources:
@@ -153,6 +174,9 @@ spec:
             - {name: tls, mountPath: /etc/cairnlog/tls, readOnly: true}
             {{- if .Values.tokenSecret }}
             - {name: tokens, mountPath: /etc/cairnlog/tokens, readOnly: true}
+            {{- end }}
+            {{- with .Values.volumeMounts }}
+            {{- toYaml . | nindent 12 }}
             {{- end }}
       volumes:
         - name: tls
@@ -173,6 +197,9 @@ spec:
             defaultMode: 288
             items:
               - {key: tokens.toml, path: tokens.toml}
+        {{- end }}
+        {{- with .Values.volumes }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
   volumeClaimTemplates:
     - apiVersion: v1
