@@ -19,6 +19,21 @@ fn the_page_works() {
     server.stop();
 }
 
+#[test]
+#[cfg(feature = "kafka")]
+#[ignore = "needs outside clients"]
+fn a_browser_runs_topics_and_groups() {
+    let programs = needs::clients();
+    needs::browser();
+    let scratch = Scratch::new();
+    let packages = Scratch::new();
+    let server = serve(&scratch, &["--kafka", "127.0.0.1:0"]);
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/web_ui/page-kafka.test.mjs");
+    let mut test = node(&packages, &programs, script);
+    answer(test.env("SERVER_URL", format!("http://{}", server.http)));
+    server.stop();
+}
+
 /// Prepares the cluster that `page-cluster.test.mjs` describes, and runs that script.
 #[test]
 #[ignore = "needs outside clients"]

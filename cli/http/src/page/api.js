@@ -7,7 +7,8 @@ import { askForToken, currentToken, offerToken } from "./token.js";
 
 /** Longer than the 12 s after which the server itself reports that a log has no leader. */
 const TIMEOUT_MS = 15_000;
-const APPEND_TIMEOUT_MS = 30_000;
+const WRITE_TIMEOUT_MS = 30_000;
+const TOKEN_NEEDED = "This server requires an access token. Its operator creates one with the command: cairnlog token";
 
 /** The server has responded with an error. `status` is the HTTP status, and `body` the JSON of the response. */
 export class ResponseError extends Error {
@@ -33,14 +34,11 @@ export class NoResponse extends Error {}
 /** @param {unknown} error */
 export const isForbidden = (error) => error instanceof ResponseError && error.status === 403;
 
-/**
- * The message of an error, as a sentence.
- * @param {unknown} error
- */
-export function messageOf(error) {
-    const message = error instanceof Error ? error.message : String(error);
-    return message.replace(/^[a-z]+ /, (word) => word[0].toUpperCase() + word.slice(1)).replace(/\.?$/, ".");
-}
+/** @param {string} text */
+export const sentence = (text) => text.replace(/^[a-z]+ /, (word) => word[0].toUpperCase() + word.slice(1)).replace(/\.?$/, ".");
+
+/** @param {unknown} error */
+export const messageOf = (error) => sentence(error instanceof Error ? error.message : String(error));
 
 /** @param {number} ms */
 export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
@@ -65,7 +63,19 @@ export async function get(path, parameters, signal, headers = {}) {
  */
 export async function post(path, contentType, body) {
     const headers = { "content-type": contentType };
-    await request(path, { method: "POST", headers, body, timeout_ms: APPEND_TIMEOUT_MS });
+    await request(path, { method: "POST", headers, body, timeout_ms: WRITE_TIMEOUT_MS });
+}
+
+/**
+ * Sends JSON, and returns the JSON of the response. It never waits for a token: the user could have given up by then.
+ * @param {string} method
+ * @param {string} path
+ * @param {unknown} [content]
+ */
+export async function change(method, path, content) {
+    const headers = { "content-type": "application/json" };
+    const text = await request(path, { method, headers, body: JSON.stringify(content), timeout_ms: WRITE_TIMEOUT_MS }, false);
+    return text ? JSON.parse(text) : null;
 }
 
 /**
@@ -73,7 +83,7 @@ export async function post(path, contentType, body) {
  * @param {string} path
  * @param {{ signal?: AbortSignal, timeout_ms: number, headers: Record<string, string>, method?: string, body?: string }} options
  */
-async function request(path, { signal, timeout_ms, headers, ...options }) {
+async function request(path, { signal, timeout_ms, headers, ...options }, waitsForToken = true) {
     for (;;) {
         signal?.throwIfAborted();
         const token = currentToken();
@@ -100,9 +110,9 @@ async function request(path, { signal, timeout_ms, headers, ...options }) {
         if (response.ok) return text;
         const error = new ResponseError(response, text);
         if (error.status === 403) offerToken();
-        if (error.status !== 401) throw error;
+        if (error.status !== 401 || !waitsForToken) throw error;
         // The user may have entered a new token for another request in the meantime.
-        if (token === currentToken()) await askForToken(messageOf(error));
+        if (token === currentToken()) await askForToken(token ? messageOf(error) : TOKEN_NEEDED);
     }
 }
 

@@ -5,7 +5,7 @@
 import { element, setText } from "./dom.js";
 import { clock, duration } from "./format.js";
 
-const SAMPLES = 300;
+export const SAMPLES = 300;
 const HEIGHT = 100;
 const SVG = "http://www.w3.org/2000/svg";
 

@@ -1,11 +1,12 @@
 // The cluster: its problems and figures, charts of the last minutes, each log on each node, and recent events.
 
-/** @import { Archive, Cluster, Compaction, Log, NodeEvent, NodeStatus, Replica } from "./responses.d.ts" */
+/** @import { Archive, Cluster, Compaction, Log, NodeEvent, NodeStatus, Replica, Samples } from "./responses.d.ts" */
 
-import { Chart, roundBytesMax, roundMax } from "./chart.js";
+import { Chart, roundBytesMax, roundMax, SAMPLES } from "./chart.js";
 import { byId, element, fact, numberCell, render, setText, timeElement } from "./dom.js";
 import { linkToStreams } from "./fragment.js";
 import { bytes, dateTime, duration, number, plural } from "./format.js";
+import { Table } from "./table.js";
 import { markedText, plainText } from "./text.js";
 
 /** @param {number} value */
@@ -15,6 +16,25 @@ const records = new Chart("Records per second", [""], number, roundMax);
 const traffic = new Chart("Bytes per second", [""], bytes, roundBytesMax);
 const latency = new Chart("Append latency", ["p50", "p99"], milliseconds, roundMax);
 byId("charts").append(records.figure, traffic.figure, latency.figure);
+const logTable = new Table("log-rows", logCells);
+
+/** A report of the leaders stands for the samples of this time after it. */
+const REPORT_MS = 5000;
+/** @type {{ time_ms: number, logs: Log[] }[]} What the leaders have reported since the web UI was opened, newest first. */
+let reports = [];
+
+/**
+ * A node measures only the appends that it leads, so the reports of the leaders fill the gaps in its samples.
+ * @param {Samples} samples
+ * @param {"append_p50_ms" | "append_p99_ms"} field
+ */
+function latencies(samples, field) {
+    return samples[field].map((own, at, all) => {
+        const sample_ms = samples.end_ms - (all.length - 1 - at) * samples.interval_ms;
+        const report = reports.find(({ time_ms }) => time_ms <= sample_ms && sample_ms < time_ms + REPORT_MS);
+        return own ?? (highest([0, ...(report?.logs ?? []).map((log) => log[field])]) || null);
+    });
+}
 
 /** @param {Cluster} cluster */
 export function showCluster({ status, problems, logs, replicas, samples, events }) {
@@ -29,13 +49,14 @@ export function showCluster({ status, problems, logs, replicas, samples, events 
     if (isOpen) {
         render(byId("facts"), factsOf(status, logs));
         showReplicas(logs, replicas, status.node_id);
-        render(byId("log-rows"), logs.map(logRow));
+        logTable.show(logs.map((log) => ({ ...log, streams: 0, bytes: 0, dead_bytes: 0, ...log.streams })));
     }
 
     const { end_ms, interval_ms } = samples;
     records.update([samples.records], end_ms, interval_ms);
     traffic.update([samples.bytes], end_ms, interval_ms);
-    latency.update([samples.append_p50_ms, samples.append_p99_ms], end_ms, interval_ms);
+    reports = [{ time_ms: end_ms, logs }, ...reports].slice(0, SAMPLES);
+    latency.update([latencies(samples, "append_p50_ms"), latencies(samples, "append_p99_ms")], end_ms, interval_ms);
     render(byId("events"), events.toReversed().map(eventItem));
 }
 
@@ -70,6 +91,7 @@ const tile = (name, value, detail) => fact(name, element("strong", {}, value), e
  */
 function factsOf(status, logs) {
     const own = [status, ...(status.logs ?? [])];
+    const free = status.disk_free_bytes;
     const archives = own.flatMap((log) => log.archive ?? []);
     const streams = logs.flatMap((log) => log.streams ?? []);
     const backups = logs.flatMap((log) => log.backup ?? []);
@@ -77,9 +99,11 @@ function factsOf(status, logs) {
     const total = (field) => sum(streams.map((log) => log[field]));
     return [
         tile("Streams", element("a", { href: "#streams" }, number(total("streams"))), `${bytes(total("bytes"))} of records`),
-        tile("Consumer lag", element("a", { href: "#consumers" }, number(total("lag"))), plural(total("consumers"), "consumer")),
+        tile("Consumer lag", element("a", { href: "#groups" }, number(total("lag"))), plural(total("consumers"), "consumer offset")),
         riskTile(logs),
         tile("Disk, this node", bytes(sum(own.map((log) => log.log_bytes))), `${bytes(total("dead_bytes"))} of deleted records`),
+        typeof free === "number" &&
+            tile("Free, this node", element("a", { href: "#disk" }, bytes(free)), `of ${bytes(status.disk_total_bytes ?? 0)}`),
         archives.length > 0 && compressionTile(archives),
         backups.length > 0
             ? tile("Backup", duration(highest(backups.map((backup) => backup.age_ms))), "behind the log")
@@ -167,24 +191,22 @@ function describeCompaction(compaction) {
     return lines;
 }
 
-/** @param {Log} log */
-function logRow({ log, folder, leader, epoch, commit_lsn, streams, log_bytes }) {
+/** @param {Omit<Log, "streams"> & { streams: number, bytes: number, dead_bytes: number }} row */
+function logCells({ log, folder, leader, epoch, commit_lsn, streams, bytes: living_bytes, dead_bytes, log_bytes }) {
     const prefix = folder
         ? element("a", { class: "name", href: linkToStreams(folder) }, ...markedText(folder))
         : element("span", { class: "faint" }, log === 1 ? "default" : "–");
-    return element(
-        "tr",
-        {},
+    return [
         element("th", { scope: "row" }, String(log)),
         element("td", {}, prefix),
         element("td", { class: leader ? "" : "bad" }, leader ? `node ${leader}` : "none"),
         numberCell(number(epoch ?? 0), "optional"),
         numberCell(number(commit_lsn ?? 0), "optional"),
-        numberCell(number(streams?.streams ?? 0)),
-        numberCell(bytes(streams?.bytes ?? 0), "optional"),
-        numberCell(bytes(streams?.dead_bytes ?? 0), "optional"),
+        numberCell(number(streams)),
+        numberCell(bytes(living_bytes), "optional"),
+        numberCell(bytes(dead_bytes), "optional"),
         numberCell(bytes(log_bytes ?? 0)),
-    );
+    ];
 }
 
 /** @param {NodeEvent} event */

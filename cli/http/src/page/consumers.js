@@ -4,10 +4,11 @@
 
 import { repeat } from "./api.js";
 import { buttonOf, byId, element, numberCell, render, setText, timeElement, typedById } from "./dom.js";
-import { linkToConsumers, linkToStream, replaceFragment } from "./fragment.js";
+import { linkToGroup, linkToList, linkToStream, replaceFragment } from "./fragment.js";
 import { age, number, plural } from "./format.js";
 import { Pager } from "./pager.js";
-import { markedText } from "./text.js";
+import { nameElement } from "./report.js";
+import { Order } from "./table.js";
 
 /** Each request scans all streams. The server's own summary does so at the same interval. */
 const REFRESH_MS = 5000;
@@ -17,6 +18,7 @@ const TYPING_MS = 200;
 const search = typedById("consumer-search", HTMLInputElement);
 const body = byId("consumer-rows");
 const pages = byId("consumer-pages");
+const order = new Order(body, show);
 
 /** @returns {Pager<LagPage>} */
 const newPager = () => new Pager("page/api/lag", { search: search.value });
@@ -45,7 +47,7 @@ export function closeConsumers() {
 
 function update() {
     if (pager.query.search !== search.value) pager = newPager();
-    const link = linkToConsumers(search.value);
+    const link = linkToList("consumers", search.value);
     replaceFragment(link);
     byId("to-consumers").setAttribute("href", link);
     show();
@@ -54,15 +56,17 @@ function update() {
 
 function show() {
     const { page, error } = pager;
-    const consumers = (page?.consumers ?? []).toSorted((a, b) => b.lag - a.lag);
-    const lagMax = Math.max(consumers[0]?.lag ?? 0, 1);
+    const consumers = order.sorted(page?.consumers ?? []);
+    const lagMax = Math.max(...consumers.map(({ lag }) => lag), 1);
     const isEmpty = consumers.length === 0 && !error;
     const note = isEmpty && element("tr", {}, element("td", { colspan: "8", class: "empty" }, reasonForNone()));
     render(body, [note, ...consumers.map((consumer) => consumerRow(consumer, lagMax))]);
     body.classList.toggle("stale", error !== "");
     setText(byId("consumers-error"), error);
-    setText(byId("consumer-count"), page ? plural(page.total, "consumer") : "");
-    render(pages, [pager.buttons()]);
+    const buttons = pager.buttons();
+    const limit = buttons && !(order.field === "lag" && order.isDescending) ? ", sorted only within this page" : "";
+    setText(byId("consumer-count"), page ? `${plural(page.total, "consumer offset")}${limit}` : "");
+    render(pages, [buttons]);
 }
 
 function reasonForNone() {
@@ -81,7 +85,7 @@ function consumerRow(consumer, lagMax) {
     const source =
         stream === null
             ? element("span", { class: "faint" }, `all of log ${log}`)
-            : element("a", { class: "name", href: linkToStream(stream) }, ...markedText(stream));
+            : nameElement(stream, linkToStream(stream));
     const bar = element("progress", { max: String(lagMax), value: String(lag), "aria-hidden": "true" });
     return element(
         "tr",
@@ -99,16 +103,16 @@ function consumerRow(consumer, lagMax) {
 
 /**
  * The name of a consumer, with a warning if it has missed records.
- * @param {Consumer} consumer
+ * @param {Consumer & { stream?: string | null }} consumer
  * @param {number} first The offset of the oldest retained record.
  */
-export function consumerCell({ name, next }, first) {
+export function consumerCell({ name, next, stream }, first) {
     const warning = `${plural(first - next, "record")} removed before processing`;
     const missed = next < first && element("small", { class: "warn" }, warning);
-    return element("th", { scope: "row" }, element("span", { class: "name" }, ...markedText(name)), missed);
+    return element("th", { scope: "row" }, nameElement(name, stream !== null && linkToGroup(name)), missed);
 }
 
-/** @param {Consumer} consumer */
+/** @param {{ time_ms: number }} consumer */
 export const lastCommit = ({ time_ms }) => (time_ms > 0 ? timeElement(time_ms, `${age(time_ms)} ago`) : "never");
 
 search.addEventListener("input", () => {

@@ -1,20 +1,33 @@
 // The details of the shown stream: its log, its settings and its consumers.
 
-/** @import { Stream, StreamDetails } from "./responses.d.ts" */
+/** @import { Consumer, Stream, StreamDetails } from "./responses.d.ts" */
 
+import { allowActions } from "./change.js";
 import { consumerCell, lastCommit } from "./consumers.js";
 import { byId, element, fact, numberCell, render, setText, timeElement } from "./dom.js";
 import { bytes, dateTime, duration, exactDuration, number } from "./format.js";
+import { linkToTopic } from "./fragment.js";
+import { nameElement } from "./report.js";
+import { Table } from "./table.js";
 import { plainText } from "./text.js";
+
+const consumerTable = new Table("stream-consumer-rows", (/** @type {Consumer & { first: number, claimed: string }} */ consumer) => [
+    consumerCell(consumer, consumer.first),
+    numberCell(number(consumer.lag)),
+    numberCell(number(consumer.next), "optional"),
+    numberCell(lastCommit(consumer), "optional"),
+    element("td", {}, consumer.claimed),
+]);
 
 /**
  * @param {Stream} stream
  * @param {StreamDetails} details
  */
 export function showDetails(stream, details) {
-    const { log, first, end, branch_offset } = details;
+    const { log, first, end, branch_offset, topic } = details;
     const created_ms = Date.parse(stream.created_at);
     render(byId("stream-facts"), [
+        topic !== null && fact("Partition of", nameElement(topic, linkToTopic(topic))),
         fact("Log", number(log)),
         fact("State", stream.closed ? "closed" : "open"),
         fact("Records", number(end - first)),
@@ -25,6 +38,9 @@ export function showDetails(stream, details) {
     ]);
     showSettings(details);
     showConsumers(details);
+    // A partition is changed together with its topic. A browser would resolve these two names in a path.
+    byId("stream-actions").hidden = topic !== null || [".", ".."].includes(stream.name);
+    allowActions("stream-actions", details.may_change);
     byId("stream-details").hidden = false;
 }
 
@@ -67,20 +83,11 @@ function showConsumers({ first, end, consumers, claims }) {
     const starting = claims
         .filter(([claim]) => !consumers.some(({ name }) => name === claim.consumer))
         .map(([claim]) => ({ name: claim.consumer, next: first, lag: end - first, time_ms: 0 }));
-    const all = [...consumers, ...starting].toSorted((a, b) => b.lag - a.lag);
-    const rows = all.map((consumer) => {
+    const rows = [...consumers, ...starting].map((consumer) => {
         const open = claims.find(([claim]) => claim.consumer === consumer.name);
-        return element(
-            "tr",
-            {},
-            consumerCell(consumer, first),
-            numberCell(number(consumer.lag)),
-            numberCell(number(consumer.next), "optional"),
-            numberCell(lastCommit(consumer), "optional"),
-            element("td", {}, open ? describeClaim(open) : "–"),
-        );
+        return { ...consumer, first, claimed: open ? describeClaim(open) : "–" };
     });
-    render(byId("stream-consumer-rows"), rows);
+    consumerTable.show(rows);
     byId("stream-consumers").hidden = rows.length === 0;
 }
 

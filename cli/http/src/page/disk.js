@@ -4,19 +4,27 @@
 
 import { get, messageOf, repeat } from "./api.js";
 import { byId, element, numberCell, render, setText } from "./dom.js";
-import { linkToDisk, linkToStream, linkToStreams } from "./fragment.js";
+import { linkToDisk, linkToStream, linkToTopic } from "./fragment.js";
 import { bytes, number } from "./format.js";
+import { Order } from "./table.js";
 import { markedText } from "./text.js";
 
 /** Each request scans all streams on all nodes. */
 const REFRESH_MS = 10_000;
 
 let prefix = "";
+/** @type {DiskUsage | null} */
+let latest = null;
+
+const replicaOrder = new Order(byId("disk-rows"), () => latest && show(latest));
+const entryOrder = new Order(byId("largest-rows"), () => latest && show(latest));
 
 const refresher = repeat(REFRESH_MS, async (signal) => {
     try {
         const usage = await get("page/api/disk", { prefix }, signal);
-        if (!signal.aborted) show(usage);
+        if (signal.aborted) return;
+        latest = usage;
+        show(usage);
     } catch (error) {
         if (!signal.aborted) setText(byId("disk-error"), `This view cannot be updated. ${messageOf(error)} Retrying.`);
     }
@@ -25,6 +33,7 @@ const refresher = repeat(REFRESH_MS, async (signal) => {
 /** @param {URLSearchParams} fields */
 export function openDisk(fields) {
     prefix = fields.get("prefix") ?? "";
+    latest = null;
     const up = element("a", { href: linkToDisk(prefix.replace(/[^/]*\/?$/, "")) }, "Up");
     render(byId("disk-prefix"), prefix ? [element("span", { class: "name" }, ...markedText(prefix)), " ", up] : []);
     render(byId("largest-rows"), [noteRow("Loading…")]);
@@ -39,10 +48,11 @@ const noteRow = (text) => element("tr", {}, element("td", { colspan: "5", class:
 /** @param {DiskUsage} usage */
 function show({ entries, other_streams, other_bytes, replicas, missing }) {
     setText(byId("disk-error"), missing.length > 0 ? `Left out: ${missing.join("; ")}.` : "");
-    render(byId("disk-rows"), replicas.flatMap(replicaRows));
+    render(byId("disk-rows"), replicaOrder.sorted(replicas).flatMap(replicaRows));
 
     const others = { name: "", kind: "", streams: other_streams, bytes: other_bytes };
-    const shown = other_streams > 0 ? [...entries, others] : entries;
+    const shown = entryOrder.sorted(entries);
+    if (other_streams > 0) shown.push(others);
     const bytesMax = Math.max(entries[0]?.bytes ?? 0, other_bytes, 1);
     const note = shown.length === 0 && noteRow("There are no streams that you can read.");
     render(byId("largest-rows"), [note, ...shown.map((entry) => entryRow(entry, bytesMax))]);
@@ -54,7 +64,7 @@ function show({ entries, other_streams, other_bytes, replicas, missing }) {
  */
 function entryRow(entry, bytesMax) {
     const { name, kind } = entry;
-    const href = { prefix: linkToDisk(name), topic: linkToStreams(name), stream: linkToStream(name) }[kind];
+    const href = { prefix: linkToDisk(name), topic: linkToTopic(name.replaceAll("/", ".")), stream: linkToStream(name) }[kind];
     const bar = element("progress", { max: String(bytesMax), value: String(entry.bytes), "aria-hidden": "true" });
     return element(
         "tr",

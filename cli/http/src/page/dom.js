@@ -112,3 +112,15 @@ export const fact = (name, ...value) => element("div", {}, element("dt", {}, nam
  * @param {Event} event
  */
 export const buttonOf = ({ target }) => (target instanceof Element ? target.closest("button") : null);
+
+/** @param {Content[]} content */
+export const rowHead = (...content) => element("th", { scope: "row" }, ...content);
+
+/** @param {Content} content */
+export const optionalCell = (content) => element("td", { class: "optional" }, content);
+
+/**
+ * The value of a `datetime-local` field, in milliseconds since 1970.
+ * @param {HTMLInputElement} field
+ */
+export const timeOf = (field) => Math.max(new Date(field.value).getTime(), 0);

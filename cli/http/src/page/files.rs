@@ -25,7 +25,9 @@ macro_rules! files {
 const FILES: &[File] = files![
     "api.js",
     "append.js",
+    "change.js",
     "chart.js",
+    "clients.js",
     "cluster.js",
     "consumers.js",
     "details.js",
@@ -34,6 +36,7 @@ const FILES: &[File] = files![
     "envelope.js",
     "format.js",
     "fragment.js",
+    "groups.js",
     "icon.svg",
     "index.html",
     "page.css",
@@ -41,10 +44,15 @@ const FILES: &[File] = files![
     "pager.js",
     "record.js",
     "records.js",
+    "report.js",
+    "retention.js",
+    "seek.js",
     "stream.js",
     "streams.js",
+    "table.js",
     "text.js",
     "token.js",
+    "topics.js",
 ];
 
 impl File {

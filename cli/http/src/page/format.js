@@ -16,7 +16,7 @@ export const plural = (value, noun) => `${number(value)} ${noun}${value === 1 ? 
  * At most three digits, for values that only need a size.
  * @param {number} value
  */
-const rounded = (value) => (value >= 1000 ? grouped : three).format(value);
+export const rounded = (value) => (value >= 1000 ? grouped : three).format(value);
 
 /** @param {number} value */
 export function bytes(value) {

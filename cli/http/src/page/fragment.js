@@ -3,6 +3,8 @@
 // #                                          the cluster
 // #streams&prefix=TEXT&open=PREFIX&open=…    the tree of streams
 // #consumers&search=TEXT                     all consumers
+// #topics, #groups, #clients                 these lists, also with &search=TEXT
+// #topic=NAME, #group=NAME                   one topic, one group
 // #disk&prefix=TEXT                          what fills the disks
 // #stream=NAME&record=OFFSET&filter=TEXT     one stream
 
@@ -42,8 +44,17 @@ export function linkToStreams(prefix, expanded = []) {
 /** @param {string} prefix */
 export const linkToDisk = (prefix) => `#disk${field("prefix", prefix)}`;
 
-/** @param {string} search */
-export const linkToConsumers = (search) => `#consumers${field("search", search)}`;
+/**
+ * @param {string} view
+ * @param {string} search
+ */
+export const linkToList = (view, search) => `#${view}${field("search", search)}`;
+
+/** @param {string} name */
+export const linkToTopic = (name) => `#topic=${encodeURIComponent(name)}`;
+
+/** @param {string} name */
+export const linkToGroup = (name) => `#group=${encodeURIComponent(name)}`;
 
 /**
  * @param {string} name

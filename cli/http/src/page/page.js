@@ -3,15 +3,18 @@
 /** @import { Cluster } from "./responses.d.ts" */
 
 import { get, isForbidden, messageOf, repeat } from "./api.js";
+import { clientsView } from "./clients.js";
 import { showCluster, showHealth } from "./cluster.js";
 import { closeConsumers, openConsumers } from "./consumers.js";
 import { closeDisk, openDisk } from "./disk.js";
 import { byId, setText } from "./dom.js";
 import { readFragment } from "./fragment.js";
 import { clock, setServerTime } from "./format.js";
+import { groupsView, groupView } from "./groups.js";
 import { closeStream, openStream } from "./stream.js";
 import { closeStreams, openStreams } from "./streams.js";
 import { plainText } from "./text.js";
+import { topicsView, topicView } from "./topics.js";
 
 const REFRESH_MS = 2000;
 
@@ -32,6 +35,11 @@ const VIEWS = [
     { id: "streams", tab: "to-streams", title: "Streams", open: openStreams, close: closeStreams },
     { id: "consumers", tab: "to-consumers", title: "Consumers", open: openConsumers, close: closeConsumers },
     { id: "disk", tab: "to-disk", title: "Disk", open: openDisk, close: closeDisk },
+    { ...topicView, tab: "to-topics" },
+    { ...topicsView, tab: "to-topics", title: "Topics" },
+    { ...groupView, tab: "to-groups" },
+    { ...groupsView, tab: "to-groups", title: "Groups" },
+    { ...clientsView, tab: "to-clients", title: "Clients" },
     CLUSTER,
 ];
 

@@ -56,16 +56,23 @@ export class Pager {
         return this.#cursors.length === 1;
     }
 
-    /** The controls that turn the page, or `null` if there is only one page. */
     buttons() {
-        const isLast = !this.page?.next;
-        if (this.isFirst() && isLast) return null;
-        return element(
-            "div",
-            { class: "pager" },
-            element("button", { type: "button", value: "previous", disabled: this.isFirst() }, "Previous"),
-            element("span", {}, `Page ${number(this.#cursors.length)}`),
-            element("button", { type: "button", value: "next", disabled: isLast }, "Next"),
-        );
+        return pageButtons(this.#cursors.length, !this.page?.next);
     }
+}
+
+/**
+ * The controls that turn the page, or `null` if there is only one page.
+ * @param {number} page The first is 1.
+ * @param {boolean} isLast
+ */
+export function pageButtons(page, isLast) {
+    if (page === 1 && isLast) return null;
+    return element(
+        "div",
+        { class: "pager" },
+        element("button", { type: "button", value: "previous", disabled: page === 1 }, "Previous"),
+        element("span", {}, `Page ${number(page)}`),
+        element("button", { type: "button", value: "next", disabled: isLast }, "Next"),
+    );
 }

@@ -217,7 +217,7 @@ export class RecordList {
 
     async showTarget() {
         await this.showOlder();
-        // On a narrow screen, the records begin below the details of the stream.
+        // On a narrow screen, the records may begin below the details of the stream.
         list.querySelector(".target")?.scrollIntoView({ block: "nearest" });
     }
 

@@ -22,6 +22,8 @@ export interface NodeStatus extends LogStatus {
     node_id: number;
     version: string;
     build_commit?: string | null;
+    disk_free_bytes?: number | null;
+    disk_total_bytes?: number | null;
     logs?: LogStatus[];
 }
 
@@ -45,6 +47,8 @@ export interface Log {
     at_risk_records: number | null;
     at_risk_bytes: number | null;
     at_risk_ms: number | null;
+    append_p50_ms: number | null;
+    append_p99_ms: number | null;
 }
 
 export interface Replica {
@@ -92,21 +96,27 @@ export interface NodeEvent {
     text: string;
 }
 
-/** `page/api/tree`: see `streams.rs`. An entry without a stream is a prefix. */
+/** `page/api/tree`: see `tree.rs`. An entry without a stream is a prefix. */
 export interface TreePage {
-    entries: { name: string; stream: StreamSummary | null }[];
+    entries: { name: string; stream: StreamSummary | null; sums: Sums }[];
+    /** Set if only this many streams were sorted. */
+    sorted_max?: number | null;
     next: string | null;
 }
 
 export interface StreamSummary {
     log: number;
-    records: number;
-    bytes: number;
     created_ms: number;
     closed: boolean;
     content_type: string | null;
+}
+
+export interface Sums {
+    records: number;
+    bytes: number;
     consumers: number;
     lag_max: number | null;
+    is_partial: boolean;
 }
 
 /** `page/api/disk`: see `disk.rs`. */
@@ -165,6 +175,8 @@ export interface RankedConsumer extends Consumer {
 
 /** `page/api/consumers`: see `streams.rs`. */
 export interface StreamDetails {
+    topic: string | null;
+    may_change: boolean;
     log: number;
     first: number;
     end: number;
@@ -186,6 +198,110 @@ export interface Claim {
     from: number;
     to: number;
     attempt: number;
+}
+
+/** An element of `page/api/topics`. For topics and groups, see `cli/kafka/src/operator`. */
+export interface TopicSummary {
+    name: string;
+    log: number;
+    partitions: number;
+    missing_partitions: number[];
+    records: number;
+    bytes: number;
+    retain_seconds: number | null;
+    retain_bytes: number | null;
+}
+
+/** `page/api/topic`. */
+export interface Topic extends TopicSummary {
+    streams: Partition[];
+    settings: Record<string, string>;
+    warnings: string[];
+    may_change: boolean;
+}
+
+export interface Partition {
+    partition: number;
+    stream: string;
+    first: number;
+    next: number;
+    bytes: number;
+    retain_seconds: number | null;
+    retain_bytes: number | null;
+}
+
+/** `page/api/groups`. */
+export interface GroupList {
+    groups: GroupRow[];
+    omitted: number;
+    unknown_members: string | null;
+}
+
+export interface GroupRow {
+    name: string;
+    state: string;
+    members: number;
+    streams: number;
+    lag: number;
+    commit_ms: number | null;
+}
+
+/** `page/api/group`. */
+export interface Group {
+    name: string;
+    state: string;
+    lag: number;
+    members: GroupMember[];
+    offsets: GroupOffset[];
+    omitted: number;
+    unknown_members: string | null;
+    may_change: boolean;
+}
+
+export interface GroupMember {
+    id: string;
+    instance_id: string | null;
+    client_id: string;
+    host: string;
+    streams: string[];
+}
+
+export interface GroupOffset {
+    stream: string;
+    topic: string | null;
+    partition: number | null;
+    offset: number | null;
+    end: number;
+    lag: number;
+    commit_ms: number | null;
+    member: string | null;
+}
+
+/** `page/api/seek-group`. */
+export interface GroupChange {
+    offsets: { stream: string; before: number | null; after: number | null }[];
+    omitted: number;
+}
+
+/** `page/api/clients`. */
+export interface ClientList {
+    clients: Client[];
+    omitted: number;
+    missing: string[];
+}
+
+export interface Client {
+    node_id: number;
+    frontend: string;
+    token: string | null;
+    client_id: string;
+    address: string;
+    connections: number;
+    requests_per_second: number;
+    errors_per_second: number;
+    received_bytes_per_second: number;
+    sent_bytes_per_second: number;
+    idle_ms: number;
 }
 
 /** An element of `v1/streams`. */

@@ -1,13 +1,16 @@
 // The view of one stream: keeps its details, the form to append, and its records current.
 
-/** @import { Stream } from "./responses.d.ts" */
+/** @import { RecordBatch, Stream, StreamDetails } from "./responses.d.ts" */
 
-import { get, isForbidden, messageOf, repeat } from "./api.js";
+import { change, get, isForbidden, messageOf, repeat, ResponseError } from "./api.js";
 import { isJson, showAppend } from "./append.js";
+import { openChange, openDeletion } from "./change.js";
 import { hideDetails, showDetails } from "./details.js";
-import { byId, element, render, setText, typedById } from "./dom.js";
+import { byId, element, render, setText, timeOf, typedById } from "./dom.js";
+import { plural } from "./format.js";
 import { linkToStream, linkToStreams, replaceFragment } from "./fragment.js";
 import { RecordList } from "./records.js";
+import { AGE, describeLimits, LimitField } from "./retention.js";
 import { markedText } from "./text.js";
 
 const REFRESH_MS = 2000;
@@ -19,6 +22,8 @@ let name = "";
 let target = null;
 /** @type {{ stream: Stream, list: RecordList } | null} `null` until the stream is found. */
 let shown = null;
+/** @type {StreamDetails} */
+let shownDetails;
 
 const refresher = repeat(REFRESH_MS, load);
 
@@ -55,6 +60,7 @@ function showMissing(reason) {
     hideDetails();
     byId("record-panel").hidden = true;
     setText(byId("stream-note"), reason);
+    setText(byId("jump-note"), "");
     setText(byId("stream-error"), "");
 }
 
@@ -70,6 +76,7 @@ async function load(signal) {
         showStream(stream);
         const details = await get("page/api/consumers", { stream: name }, signal);
         if (signal.aborted) return;
+        shownDetails = details;
         showDetails(stream, details);
         setText(byId("stream-error"), "");
     } catch (error) {
@@ -110,4 +117,60 @@ filter.addEventListener("input", () => {
 byId("go").addEventListener("submit", (event) => {
     event.preventDefault();
     location.hash = linkToStream(name, Number(typedById("go-to", HTMLInputElement).value));
+});
+
+const streamPath = () => `v1/streams/${encodeURIComponent(name)}`;
+
+/**
+ * The offset of the first record whose stream time is at least `timestamp`, if any.
+ * @param {number} timestamp
+ * @param {AbortSignal} signal
+ */
+async function offsetAt(timestamp, signal) {
+    try {
+        /** @type {RecordBatch} */
+        const { records } = await get(`${streamPath()}/records`, { timestamp, count: 1 }, signal, { "s2-format": "base64" });
+        return records?.[0]?.seq_num ?? null;
+    } catch (error) {
+        // The record is too long for a response.
+        if (error instanceof ResponseError && error.body.next_seq_num) return error.body.next_seq_num - 1;
+        if (error instanceof ResponseError && error.body.tail) return null;
+        throw error;
+    }
+}
+
+byId("jump").addEventListener("submit", async (event) => {
+    event.preventDefault();
+    if (!shown) return;
+    const { signal } = shown.list;
+    try {
+        const offset = await offsetAt(timeOf(typedById("jump-to", HTMLInputElement)), signal);
+        if (signal.aborted) return;
+        setText(byId("jump-note"), offset === null ? "There is no record at or after this time." : "");
+        if (offset !== null) location.hash = linkToStream(name, offset);
+    } catch (error) {
+        if (!signal.aborted) setText(byId("jump-note"), messageOf(error));
+    }
+});
+
+byId("toggle-details").addEventListener("click", () => {
+    const toggle = byId("toggle-details");
+    toggle.setAttribute("aria-expanded", String(toggle.getAttribute("aria-expanded") === "false"));
+});
+
+byId("stream-retention").addEventListener("click", () => {
+    const path = streamPath();
+    const field = new LimitField(AGE, [shownDetails.settings.retain_seconds ?? null]);
+    async function apply() {
+        const age = field.value();
+        await change("PATCH", path, { retention_policy: age === null ? { infinite: {} } : { age } });
+    }
+    const plan = () => ({ effect: describeLimits([field]), apply });
+    openChange({ title: `Change the retention of ${name}`, fields: [field.element], plan, onDone: refresher.start });
+});
+
+byId("stream-delete").addEventListener("click", () => {
+    const path = streamPath();
+    const effect = `This deletes ${plural(shownDetails.end - shownDetails.first, "record")}, and the offsets of all consumers.`;
+    openDeletion(`Delete the stream ${name}`, effect, () => change("DELETE", path), "#streams");
 });

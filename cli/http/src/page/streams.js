@@ -1,12 +1,13 @@
 // The streams as a tree of prefixes. Only the expanded prefixes are loaded, with one page of each.
 
-/** @import { StreamSummary, TreePage } from "./responses.d.ts" */
+/** @import { StreamSummary, Sums, TreePage } from "./responses.d.ts" */
 
 import { repeat } from "./api.js";
 import { buttonOf, byId, element, numberCell, render, timeElement, typedById } from "./dom.js";
 import { linkToStream, linkToStreams, replaceFragment } from "./fragment.js";
 import { age, bytes, number } from "./format.js";
 import { Pager } from "./pager.js";
+import { Order } from "./table.js";
 import { markedText, plainText } from "./text.js";
 
 const REFRESH_MS = 3000;
@@ -16,6 +17,7 @@ const COLUMNS = "8";
 
 const search = typedById("prefix", HTMLInputElement);
 const body = byId("stream-rows");
+const order = new Order(body, restart);
 
 /** @type {string[]} The expanded prefixes, oldest first. */
 let expanded = [];
@@ -51,7 +53,9 @@ function update() {
 
 /** @param {string} prefix */
 function levelOf(prefix) {
-    const level = levels.get(prefix) ?? new Pager("page/api/tree", { prefix });
+    const isDefault = order.field === "name" && !order.isDescending;
+    const sort = isDefault ? "" : `${order.isDescending ? "-" : ""}${order.field}`;
+    const level = levels.get(prefix) ?? new Pager("page/api/tree", { prefix, sort });
     levels.set(prefix, level);
     return level;
 }
@@ -96,11 +100,15 @@ function rowsOf(prefix, depth) {
     const rows = [];
     if (level.error) rows.push(wideRow("bad", element("span", { role: "alert" }, level.error)));
     else if (entries.length === 0) rows.push(wideRow(depth === 0 ? "empty" : "faint", reasonForNone(prefix)));
+    if (level.page?.sorted_max) {
+        const text = `Only the first ${number(level.page.sorted_max)} streams by name are sorted. The Disk view has the largest of all.`;
+        rows.push(wideRow("warn", text));
+    }
 
-    for (const { name, stream } of entries) {
+    for (const { name, stream, sums } of entries) {
         // The root shows whole names. So does a stream whose name is the prefix itself.
         const label = (depth > 0 && name.slice(prefix.length)) || name;
-        const cells = stream ? streamCells(name, label, depth, stream) : [prefixCell(name, label, depth)];
+        const cells = stream ? streamCells(name, label, depth, stream, sums) : prefixCells(name, label, depth, sums);
         rows.push(element("tr", { "data-level": prefix, class: level.error ? "stale" : false }, ...cells));
         if (!stream && expanded.includes(name)) rows.push(...rowsOf(name, depth + 1));
     }
@@ -132,11 +140,24 @@ function indented(depth, ...content) {
  * @param {string} name
  * @param {string} label
  * @param {number} depth
+ * @param {Sums} sums
  */
-function prefixCell(name, label, depth) {
+function prefixCells(name, label, depth, sums) {
     const attributes = { type: "button", class: "prefix", value: name, "aria-expanded": String(expanded.includes(name)) };
     const toggle = element("button", attributes, element("span", { class: "name" }, ...markedText(label)));
-    return element("th", { scope: "row", colspan: COLUMNS }, indented(depth, toggle));
+    const rest = element("td", { colspan: "3", class: "optional" });
+    return [element("th", { scope: "row" }, indented(depth, toggle)), ...sumCells(sums), rest];
+}
+
+/** @param {Sums} sums */
+function sumCells(sums) {
+    const least = sums.is_partial ? "≥ " : "";
+    return [
+        numberCell(least + number(sums.records)),
+        numberCell(least + bytes(sums.bytes)),
+        numberCell(sums.consumers > 0 ? least + number(sums.consumers) : "–", "optional"),
+        numberCell(sums.lag_max === null ? "–" : least + number(sums.lag_max), "optional"),
+    ];
 }
 
 /**
@@ -144,29 +165,29 @@ function prefixCell(name, label, depth) {
  * @param {string} label
  * @param {number} depth
  * @param {StreamSummary} stream
+ * @param {Sums} sums
  */
-function streamCells(name, label, depth, stream) {
+function streamCells(name, label, depth, stream, sums) {
     const link = element("a", { class: "name", href: linkToStream(name), title: plainText(name) }, ...markedText(label));
     // Below the prefix `/`, the stream `/` would otherwise have the same label as the prefix `//`.
     if (depth > 0 && label === name) link.append(element("span", { class: "faint" }, " (full name)"));
     const closed = stream.closed && element("span", { class: "badge" }, "closed");
     return [
         element("th", { scope: "row" }, indented(depth, link, closed)),
-        numberCell(number(stream.records)),
-        numberCell(bytes(stream.bytes)),
-        numberCell(stream.consumers > 0 ? number(stream.consumers) : "–", "optional"),
-        numberCell(stream.lag_max === null ? "–" : number(stream.lag_max), "optional"),
+        ...sumCells(sums),
         numberCell(number(stream.log), "optional"),
         element("td", { class: "optional faint type" }, stream.content_type ?? "–"),
         numberCell(timeElement(stream.created_ms, `${age(stream.created_ms)} ago`), "optional"),
     ];
 }
 
-search.addEventListener("input", () => {
+function restart() {
     levels.clear();
     turnedLevel = null;
     update();
-});
+}
+
+search.addEventListener("input", restart);
 
 body.addEventListener("click", (event) => {
     const button = buttonOf(event);

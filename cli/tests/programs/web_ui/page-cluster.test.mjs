@@ -42,9 +42,16 @@ const roots = [markupPrefix, "eu/", "many/", "us/"];
 
 await step("a token is requested, and the view then loads", async () => {
     await open("streams");
+    await page.getByText("This server requires an access token.").waitFor();
     await enterToken(TOKEN);
     await waitForTexts(TREE_NAMES, roots);
     await page.getByRole("columnheader", { name: "Records" }).waitFor();
+});
+await step("prefixes have sums, by which they sort", async () => {
+    await button("Size").click();
+    await waitForTexts(TREE_NAMES, ["eu/", markupPrefix, "us/", "many/"]);
+    await button("Name").click();
+    await waitForTexts("#stream-rows td:nth-child(3)", ["160 B", "200 B", "≥ 0 B", "122 B"]);
 });
 await step("prefixes expand with the keyboard, and stay expanded after a reload", async () => {
     await button("us/").press("Enter");
@@ -96,7 +103,7 @@ await step("all consumers of both logs come in pages, with the greatest lag firs
     const lags = [90, 70, ...range(60).map((at) => 60 - at)].map(String);
     await tab("Consumers").click();
     await waitForTexts(LAGS, lags.slice(0, 50));
-    await waitForTexts("#consumer-count", ["62 consumers"]);
+    await waitForTexts("#consumer-count", ["62 consumer offsets"]);
     await page.getByRole("rowheader", { name: MARKUP }).waitFor();
     await button("Next").click();
     await waitForTexts(LAGS, lags.slice(50));
@@ -146,6 +153,12 @@ await step("each log is shown on each node", async () => {
     await page.getByRole("list", { name: "Problems" }).getByText("Node 3 is unreachable").waitFor();
     await page.getByRole("link", { name: /\d problems/ }).waitFor();
 });
+await step("a follower charts the latency of the leaders", async () => {
+    const reading = page.getByText(/^p99 [\d.,]+ ms$/);
+    const parts = [{ stream: "us/west/orders", records: records(1) }];
+    const timer = setInterval(() => post("log/append", parts).catch(console.error), 200);
+    await reading.waitFor().finally(() => clearInterval(timer));
+});
 await step("a token with a narrow prefix sees only its streams and consumers", async () => {
     await button("Access token").click();
     await enterToken(process.env.NARROW_TOKEN);
@@ -154,5 +167,14 @@ await step("a token with a narrow prefix sees only its streams and consumers", a
     await open("consumers");
     await waitForTexts("#consumer-rows th", ["billing"]);
 });
+await step("a token that only reads is offered no change, and sees no clients", async () => {
+    for (const [view, name] of [["group", "billing"], ["topic", "eu.orders"], ["stream", "eu/orders"]]) {
+        await open(`${view}=${name}`);
+        await page.locator(`#${view}-actions small`).waitFor();
+        assert.equal(await page.locator(`#${view}-actions button:enabled`).count(), 0);
+    }
+    await open("clients");
+    await page.getByText("needs a token that may manage all streams").waitFor();
+});
 
-await finish(["", "streams&open=eu%2F", "consumers", "stream=eu%2Forders"], /status of (401|503)/);
+await finish(["", "streams&open=eu%2F", "consumers", "stream=eu%2Forders"], /status of (401|403|503)/);
