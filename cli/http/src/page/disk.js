@@ -4,7 +4,7 @@
 
 import { get, messageOf, repeat } from "./api.js";
 import { byId, element, numberCell, render, setText } from "./dom.js";
-import { linkToDisk, linkToStream, linkToTopic } from "./fragment.js";
+import { linkToDisk, linkToStream, linkToStreams, linkToTopic } from "./fragment.js";
 import { bytes, number } from "./format.js";
 import { Order } from "./table.js";
 import { markedText } from "./text.js";
@@ -64,7 +64,9 @@ function show({ entries, other_streams, other_bytes, replicas, missing }) {
  */
 function entryRow(entry, bytesMax) {
     const { name, kind } = entry;
-    const href = { prefix: linkToDisk(name), topic: linkToTopic(name.replaceAll("/", ".")), stream: linkToStream(name) }[kind];
+    // Streams can be named like partitions without having a name in Kafka.
+    const topic = /^[\w/-]+$/.test(name) ? linkToTopic(name.replaceAll("/", ".")) : linkToStreams(name);
+    const href = { prefix: linkToDisk(name), topic, stream: linkToStream(name) }[kind];
     const bar = element("progress", { max: String(bytesMax), value: String(entry.bytes), "aria-hidden": "true" });
     return element(
         "tr",

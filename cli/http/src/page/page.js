@@ -99,7 +99,7 @@ addEventListener("hashchange", () => {
     byId("content").scrollTo(0, 0);
     // The link that had the focus may be in a view that is hidden now.
     const focused = document.activeElement;
-    if (focused === document.body || focused?.getClientRects().length === 0) byId("content").focus();
+    if (focused === document.body || focused?.getClientRects().length === 0) byId("content").focus({ preventScroll: true });
 });
 showFragment();
 repeat(REFRESH_MS, refreshCluster).start();

@@ -27,10 +27,13 @@ struct StreamFacts {
     created_ms: u64,
     closed: bool,
     content_type: Option<String>,
+    /// A page that was loaded from an older node reads the figures here.
+    #[serde(flatten)]
+    sums: Sums,
 }
 
 /// The figures of a stream, or of the streams with a prefix.
-#[derive(Default, Serialize)]
+#[derive(Clone, Copy, Default, Serialize)]
 struct Sums {
     records: u64,
     bytes: u64,
@@ -42,18 +45,19 @@ struct Sums {
 
 impl Row {
     fn of(info: &StreamInfo) -> Row {
-        let stream = StreamFacts {
-            log: info.log,
-            created_ms: info.created_ms,
-            closed: info.is_closed,
-            content_type: info.settings.content_type.clone(),
-        };
         let sums = Sums {
             records: info.sequences.end - info.sequences.start,
             bytes: info.bytes,
             consumers: info.consumers.len() as u64,
             lag_max: info.consumers.iter().map(|consumer| consumer.lag).max(),
             is_partial: false,
+        };
+        let stream = StreamFacts {
+            log: info.log,
+            created_ms: info.created_ms,
+            closed: info.is_closed,
+            content_type: info.settings.content_type.clone(),
+            sums,
         };
         Row { name: info.name.clone(), stream: Some(stream), sums }
     }
