@@ -37,7 +37,9 @@ const library = {
       return (topic, messages) => producer.send({ topic, messages });
     },
     async join(receive) {
-      const consumer = kafka.consumer({ ...group, maxWaitTimeInMs: FETCH_WAIT_MS });
+      // It looks for a new coordinator only when it has used up its retries, and restarts.
+      const retry = { maxRetryTime: 500 };
+      const consumer = kafka.consumer({ ...group, retry, maxWaitTimeInMs: FETCH_WAIT_MS });
       await consumer.connect();
       await consumer.subscribe({ topics, fromBeginning: true });
       await consumer.run({ eachMessage: async (one) => receive({ ...one, ...one.message }) });
