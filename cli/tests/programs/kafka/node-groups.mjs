@@ -20,7 +20,7 @@ const brokers = process.argv[2].split(",");
 const name = process.argv[3];
 const topics = [`${name}.orders`, `${name}.payments`];
 // These only shorten the rebalances.
-const group = { groupId: name, heartbeatInterval: 500 };
+const group = { groupId: name, heartbeatInterval: 500, sessionTimeout: 6000 };
 const FETCH_WAIT_MS = 500;
 
 const say = (text) => console.error(`${process.uptime().toFixed(1)} s ${name}: ${text}`);
@@ -122,6 +122,7 @@ await admin.connect();
 const numPartitions = PARTITIONS.length;
 await admin.createTopics({ topics: topics.map((topic) => ({ topic, numPartitions })) });
 const send = await library.producer();
+say("the topics and the producer");
 
 const leave = await join("early");
 await consume("the first records", await produce());
