@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use cairnlog_kafka::operator::topics::TrimPoint;
 use cairnlog_kafka::topic_stream;
+use cairnlog_replication::events::now_ms;
 use clap::{ArgGroup, Args as ClapArgs, Subcommand, value_parser};
 
 use super::compaction::TopicEraseArgs;
@@ -79,7 +80,7 @@ pub(crate) enum TopicCommand {
         partitions: Option<i32>,
         /// Number of partitions to add.
         #[arg(long, alias = "num", value_name = "COUNT",
-              value_parser = value_parser!(i32).range(1..1000))]
+              value_parser = value_parser!(i32).range(1..=999))]
         add: Option<i32>,
     },
     /// Delete the records before an offset or a time.
@@ -182,5 +183,9 @@ fn parse_trim_point(text: &str) -> Result<TrimPoint, String> {
         return Ok(TrimPoint::Offset(offset));
     }
     let moment = parse_moment(text).map_err(|error| format!("{error}, an offset, or `end`"))?;
-    Ok(TrimPoint::TimeMs(moment.ms()))
+    let time_ms = moment.ms();
+    if time_ms > now_ms() {
+        return Err("the time is in the future: to delete all records, use `end`".to_owned());
+    }
+    Ok(TrimPoint::TimeMs(time_ms))
 }

@@ -86,6 +86,7 @@ fn a_topic_command_covers_all_partitions() {
     assert_eq!(json_of(node.client("topic list --prefix a."))["records"], 5);
 
     assert_says(node.client("topic trim a.b --before 3"), 1, "partition 1 ends at offset 2");
+    assert_says(node.client("topic trim a.b --before 2099-01-01"), 2, "in the future");
     for (before, expected) in
         [("1 --partition 0", [1, 0]), ("1970-01-01T00:00:05Z", [2, 1]), ("end", [3, 2])]
     {
