@@ -6,6 +6,7 @@
 //! `--stream` and `--topic` restore into a `scratch` directory, and copy a `selection` of its
 //! streams to servers: `exact` with their offsets, and `streams` without.
 
+mod backlog;
 mod exact;
 mod records;
 mod scratch;
@@ -61,6 +62,9 @@ enum Completeness {
 /// streams from it.
 fn restore_streams(args: &RestoreArgs, cluster: &Cluster) -> Result<Completeness, Failure> {
     let mut wanted = Wanted::of(args)?;
+    if args.keeps_offsets() && !args.has_target() {
+        backlog::wait(args, cluster)?;
+    }
     let mut scratch = Scratch::open(args, &[])?;
     if args.keeps_offsets() {
         wanted.go_before_deletion(args, &mut scratch)?;

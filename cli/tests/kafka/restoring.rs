@@ -103,8 +103,25 @@ fn a_deleted_topic_comes_back_as_it_was() {
     back_up(&node, &scratch);
     let manifest = std::fs::read_to_string(scratch.path().join("backup/manifest.json")).unwrap();
     assert!(manifest.starts_with(r#"{"format":6,"#), "{manifest}");
-    messages(restore(&node, &scratch, "--topic shop.orders --as copy"), 0);
+    let said = messages(restore(&node, &scratch, "--topic shop.orders --as copy"), 0);
+    assert!(said.contains("still exists at the end of the backup"), "{said}");
     assert_eq!(run(&node, "read --stream copy~2 --from 1", &[]), "new\n");
+}
+
+#[test]
+fn a_restore_waits_for_the_continuous_backup() {
+    let scratch = Scratch::new();
+    let backup = scratch.path().join("backup");
+    let node = start(&scratch, &["--backup-to", backup.to_str().unwrap()]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 1, &[]), 0);
+    eventually("a manifest", || {
+        if backup.join("manifest.json").exists() { Ok(()) } else { Err(node.status()) }
+    });
+    assert_eq!(kafka.produce("a", 0, &record("last")), (0, 0));
+    delete(&mut kafka, "a");
+    messages(restore(&node, &scratch, "--topic a"), 0);
+    assert_eq!(run(&node, "read --stream a", &[]), "last\n");
 }
 
 /// EXACT-1.

@@ -74,6 +74,9 @@ impl Wanted {
             let time = local_time(deletion.time_ms).unwrap_or_default();
             let deleted = format!("{} was deleted at {time}", self.subject());
             if self.is_in_use(&scratch.readers()?) {
+                if point.is_some() {
+                    break;
+                }
                 print_message(format_args!(
                     "{deleted}, and its name was used again: restoring the later records. For \
                      the earlier ones, use --to-time"
@@ -83,6 +86,13 @@ impl Wanted {
             print_message(format_args!("{deleted}: restoring the records before that"));
             *scratch = Scratch::before(args, *deletion, &[])?;
             point = Some(*deletion);
+        }
+        if point.is_none() && find(&scratch.readers()?, &self.name).is_some() {
+            print_message(format_args!(
+                "warning: {} still exists at the end of the backup, so the copy lacks any later \
+                 records and changes. `cairnlog backup list` shows the age of the backup",
+                self.subject()
+            ));
         }
         if self.topic.is_some() {
             self.strays = Strays::restore(args, scratch, &self.name, point, &deletions)?;
