@@ -195,7 +195,7 @@ fn each_partition_comes_back_as_it_was_before_its_own_deletion() {
     });
     let streams = ["a~2", "a", "a~1", "a~3"];
     for stream in streams {
-        text(feed(node.client("append --stream").arg(stream), b"last\n"));
+        text(feed(&mut node.client(&format!("append --stream {stream}")), b"last\n"));
         if stream == "a~3" {
             back_up(&node, &scratch);
         }
@@ -214,7 +214,7 @@ fn a_half_completed_prefix_is_completed() {
     let scratch = Scratch::new();
     let node = start(&scratch, &[]);
     for stream in ["a/x", "a/y"] {
-        text(feed(node.client("append --create --stream").arg(stream), b"one\n"));
+        text(feed(&mut node.client(&format!("append --create --stream {stream}")), b"one\n"));
     }
     back_up(&node, &scratch);
     let before = descriptions(&node);
