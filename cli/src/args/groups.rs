@@ -42,7 +42,8 @@ pub(crate) enum GroupCommand {
         #[command(flatten)]
         selected: GroupSelection,
         /// Where the group continues: `start`, `end`, an offset, or a time such as 14:03,
-        /// 2026-12-22T14:03:00Z or `2h ago`. A partition without that offset gets the nearest.
+        /// 2026-12-22T14:03:00Z or `2h ago`. A partition without that offset gets the nearest. An
+        /// offset beyond all partitions is refused.
         #[arg(long, value_name = "PLACE", value_parser = parse_target)]
         to: SeekTarget,
         /// Print the new offsets, and change nothing.

@@ -152,7 +152,11 @@ fn a_crowd_commits_below_the_level_for_labels() {
 #[ignore = "slow"]
 fn a_follower_moves_a_group_and_knows_its_members() {
     let cluster = Cluster::new(Loopback, &KAFKA);
-    let follower = &cluster.nodes[&2];
+    let at_follower = |command: &str, code: i32| {
+        let output = cluster.client(command, &[2]).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        output
+    };
     let mut kafka = Connection::to(&cluster.nodes[&1]);
     eventually("a topic", || match kafka.create("a", 1, &[]) {
         code if code == 0 || code == Error::TopicAlreadyExists.code() => Ok(()),
@@ -160,12 +164,14 @@ fn a_follower_moves_a_group_and_knows_its_members() {
     });
     assert_eq!(kafka.produce("a", 0, &record("x")), (0, 0));
     at_coordinator(&cluster, "a commit", |kafka| expect_code(kafka.commit(("", -1), "a", -2), 0));
-    assert_eq!(json_of(follower, "group describe billing")["offsets"][0]["offset"], -2);
-    run(follower, "group seek billing --to end", &[]);
+    let described = at_follower("group describe billing --format json", 0).stdout;
+    assert_eq!(serde_json::from_slice::<Value>(&described).unwrap()["offsets"][0]["offset"], -2);
+    at_follower("group seek billing --to end", 0);
     assert_eq!(offsets(&mut kafka, "billing"), [(1, String::new())]);
 
     let member = join(&mut kafka);
-    assert!(messages_of(follower, "group seek billing --to start", 1).contains(&member));
+    let refusal = at_follower("group seek billing --to start", 1).stderr;
+    assert!(String::from_utf8(refusal).unwrap().contains(&member));
 }
 
 #[test]
