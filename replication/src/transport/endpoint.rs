@@ -420,6 +420,21 @@ impl Endpoint {
     }
 }
 
+/// quinn's endpoint with the socket and the settings of a node, for benchmarks. It listens on a
+/// port of 127.0.0.1, with a throw-away certificate. Requires a tokio runtime.
+///
+/// # Errors
+/// [`TransportError::Bind`] if the port is not available.
+#[cfg(feature = "server")]
+pub fn bare_endpoint(port: u16, limits: &Limits) -> Result<quinn::Endpoint, TransportError> {
+    let security = Security::throw_away()?;
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let mut bare = Endpoint::open(address, &security, limits, None)?.inner.quinn.clone();
+    bare.set_server_config(Some(incoming_settings(&security, limits)?));
+    bare.set_default_client_config(outgoing_settings(&security, limits, 1)?.peers);
+    Ok(bare)
+}
+
 fn is_loopback(address: SocketAddr) -> bool {
     address.ip().to_canonical().is_loopback()
 }

@@ -34,6 +34,8 @@ pub use certificates::{
     Authority, development_hosts, make_development_certificates, make_development_certificates_for,
 };
 pub use client::{ClientConnection, Lane, LaneReceiver, LaneSender};
+#[cfg(feature = "server")]
+pub use endpoint::bare_endpoint;
 pub use endpoint::{Accepted, Endpoint};
 pub use error::TransportError;
 pub(crate) use frames::await_optional;
