@@ -318,6 +318,7 @@ fn parse_load(output: &str) -> Result<LoadResult> {
         value: figure("appends_per_second")?,
         p50_ns: Some(figure("p50_us")? * 1e3),
         p99_ns: Some(figure("p99_us")? * 1e3),
+        p999_ns: Some(figure("p999_us")? * 1e3),
         ..Figures::default()
     };
     Ok(LoadResult { figures, max_ns: figure("max_us")? * 1e3 })
@@ -341,9 +342,11 @@ mod tests {
 
     #[test]
     fn the_output_of_bench_is_parsed() {
-        let output = r#"{"appends_per_second":1234.5,"p50_us":250.5,"p99_us":900,"max_us":1000}"#;
+        let output = r#"{"appends_per_second":1234.5,"p50_us":250.5,"p99_us":900,
+            "p999_us":950,"max_us":1000}"#;
         let load = parse_load(output).expect("all figures are there");
         assert_eq!((load.figures.value, load.figures.p50_ns), (1234.5, Some(250_500.0)));
+        assert_eq!(load.figures.p999_ns, Some(950_000.0));
         assert_eq!(load.max_ns.to_bits(), 1e6_f64.to_bits());
         assert!(parse_load(r#"{"appends_per_second":1}"#).is_err());
         assert!(parse_load("").is_err());

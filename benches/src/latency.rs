@@ -78,9 +78,15 @@ impl Latencies {
     /// The latency that `percent` of the appends did not exceed. `None`: there are no samples.
     #[must_use]
     pub fn percentile_ns(&self, percent: usize) -> Option<f64> {
-        assert!(percent <= 100, "a percentage");
+        self.permille_ns(10 * percent)
+    }
+
+    /// The latency that `permille` of 1,000 appends did not exceed. `None`: there are no samples.
+    #[must_use]
+    pub fn permille_ns(&self, permille: usize) -> Option<f64> {
+        assert!(permille <= 1000, "a share of the appends");
         let last = self.sorted_ns.len().checked_sub(1)?;
-        Some(f64::from(self.sorted_ns[last * percent / 100]))
+        Some(f64::from(self.sorted_ns[last * permille / 1000]))
     }
 }
 
@@ -90,11 +96,12 @@ mod tests {
 
     #[test]
     fn percentiles_of_a_known_set() {
-        let mut recorder = Recorder::new(1000);
-        (0..=100).rev().for_each(|latency_ns| recorder.record(latency_ns));
+        let mut recorder = Recorder::new(2000);
+        (0..=1000).rev().for_each(|latency_ns| recorder.record(latency_ns));
         let latencies = Latencies::merge(vec![recorder]);
-        assert_eq!(latencies.percentile_ns(50), Some(50.0));
-        assert_eq!(latencies.percentile_ns(99), Some(99.0));
+        assert_eq!(latencies.percentile_ns(50), Some(500.0));
+        assert_eq!(latencies.percentile_ns(99), Some(990.0));
+        assert_eq!(latencies.permille_ns(999), Some(999.0));
         assert_eq!(Latencies::merge(Vec::new()).percentile_ns(50), None);
     }
 

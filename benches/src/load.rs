@@ -85,6 +85,7 @@ impl Outcome {
             value: approximate(self.appends) / self.elapsed.as_secs_f64(),
             p50_ns: self.latencies.percentile_ns(50),
             p99_ns: self.latencies.percentile_ns(99),
+            p999_ns: self.latencies.permille_ns(999),
             ..Figures::default()
         }
     }

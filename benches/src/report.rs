@@ -5,13 +5,14 @@
 //! `rounds` takes the measurements.
 
 /// The columns of the table. A column without content is left out.
-const COLUMNS: [&str; 9] = [
+const COLUMNS: [&str; 10] = [
     "workload",
     "target",
     "median",
     "range",
     "p50",
     "p99",
+    "p99.9",
     "CPU s per 100k",
     "device bytes per byte",
     "first row ÷ this row",
@@ -27,6 +28,8 @@ pub struct Figures {
     pub p50_ns: Option<f64>,
     /// 99th percentile of the latency.
     pub p99_ns: Option<f64>,
+    /// 99.9th percentile of the latency.
+    pub p999_ns: Option<f64>,
     /// CPU seconds of all nodes for 100,000 appends.
     pub cpu_seconds: Option<f64>,
     /// Bytes written to the device, per byte of payload.
@@ -60,6 +63,7 @@ impl Summary {
                 value: median(values().collect()).expect("every target has a turn"),
                 p50_ns: median_of(|turn| turn.p50_ns),
                 p99_ns: median_of(|turn| turn.p99_ns),
+                p999_ns: median_of(|turn| turn.p999_ns),
                 cpu_seconds: median_of(|turn| turn.cpu_seconds),
                 device_bytes: median_of(|turn| turn.device_bytes),
                 flushes: median_of(|turn| turn.flushes),
@@ -269,9 +273,10 @@ impl Report {
                 cells[3] = format!("{} to {}", row.unit.show(*lowest), row.unit.show(*highest));
                 cells[4] = show(Unit::Nanoseconds, median.p50_ns);
                 cells[5] = show(Unit::Nanoseconds, median.p99_ns);
-                cells[6] = show(Unit::Number, median.cpu_seconds);
-                cells[7] = show(Unit::Number, median.device_bytes);
-                cells[8] = show(Unit::Ratio, ratio.filter(|_| is_comparable));
+                cells[6] = show(Unit::Nanoseconds, median.p999_ns);
+                cells[7] = show(Unit::Number, median.cpu_seconds);
+                cells[8] = show(Unit::Number, median.device_bytes);
+                cells[9] = show(Unit::Ratio, ratio.filter(|_| is_comparable));
             }
         }
         cells
@@ -353,7 +358,12 @@ mod tests {
         assert_eq!(median(vec![3.0, 1.0, 2.0]), Some(2.0));
         assert_eq!(median(vec![4.0, 1.0]), Some(2.5));
         assert_eq!(median(Vec::new()), None);
-        let turn = |value| Figures { value, p99_ns: Some(2.0 * value), ..Figures::default() };
+        let turn = |value| Figures {
+            value,
+            p99_ns: Some(2.0 * value),
+            p999_ns: Some(3.0 * value),
+            ..Figures::default()
+        };
         let summary = Summary::of(&[turn(9.0), turn(1.0), turn(2.0)]);
         assert_eq!(summary.median, turn(2.0));
         assert_eq!([summary.lowest, summary.highest], [1.0, 9.0]);
