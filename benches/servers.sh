@@ -8,6 +8,7 @@
 # `servers` needs NATS 2.10 or later (Debian 13 has it), Redis and PostgreSQL. `limits` needs wrk. On Debian, as root,
 # this script installs missing packages. Otherwise the table shows what is left out. The packages start no services and
 # create no database: the benchmark starts its own servers in its own directory, and removes both.
+# Servers in PATH come first. Put the newest releases there: Debian's are older, and can be much slower.
 set -eu
 
 here=$(pwd)
@@ -39,7 +40,12 @@ missing() {
     [ "$tables" != limits ] || return 0
     command -v nats-server >/dev/null || echo nats-server
     command -v redis-server >/dev/null && command -v redis-cli >/dev/null || echo redis-server
-    ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || echo postgresql
+    if command -v postgres >/dev/null; then
+        # Root runs the server as the user postgres, which this package creates.
+        [ "$(id -u)" -ne 0 ] || id postgres >/dev/null 2>&1 || echo postgresql-common
+    else
+        ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || echo postgresql
+    fi
 }
 
 install_missing() {

@@ -9,6 +9,7 @@
 //! turn (`max_wal_size`), and the table is emptied before each turn. PostgreSQL does not run as
 //! root, so the user `postgres` of the Debian package runs it.
 
+use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -46,8 +47,20 @@ pub(crate) struct Postgres {
     processes: Vec<u32>,
 }
 
-/// The program directory of the newest version that Debian has installed.
+/// The directory of the programs: that of `postgres` in `PATH`, or else Debian's.
 pub(crate) fn programs() -> Result<PathBuf> {
+    programs_in_path().map_or_else(programs_of_debian, Ok)
+}
+
+fn programs_in_path() -> Option<PathBuf> {
+    let path = env::var_os("PATH")?;
+    let server =
+        env::split_paths(&path).map(|dir| dir.join("postgres")).find(|file| file.is_file())?;
+    Some(server.canonicalize().ok()?.parent()?.to_path_buf())
+}
+
+/// The program directory of the newest version that Debian has installed.
+fn programs_of_debian() -> Result<PathBuf> {
     let entries = fs::read_dir(DEBIAN_DIR).map_err(|error| format!("{DEBIAN_DIR}: {error}"))?;
     let version = |path: &PathBuf| path.file_name()?.to_str()?.parse::<u32>().ok();
     let paths = entries.filter_map(|entry| Some(entry.ok()?.path()));
