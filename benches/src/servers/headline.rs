@@ -1,6 +1,6 @@
 //! The first table of `README.md`: one line for each server, with its guarantee and its figures.
 
-use cairnlog_benches::report::{Report, Unit};
+use cairnlog_benches::report::{Figures, Report, Unit};
 
 use crate::workload::Kind;
 
@@ -25,8 +25,8 @@ pub(crate) fn lines(lone: &Report, loaded: &Report) -> Vec<Line> {
 }
 
 fn line_of(kind: Kind, lone: &Report, loaded: &Report) -> Option<Line> {
-    let lone = lone.medians(kind.name())?;
-    let loaded = loaded.medians(kind.name())?;
+    let lone = medians_of(kind, lone)?;
+    let loaded = medians_of(kind, loaded)?;
     Some(Line {
         kind,
         appends_per_second: loaded.value,
@@ -34,6 +34,15 @@ fn line_of(kind: Kind, lone: &Report, loaded: &Report) -> Option<Line> {
         lone_p50_ns: lone.p50_ns?,
         lone_p99_ns: lone.p99_ns?,
     })
+}
+
+/// Redis has one line, with the faster of `WAIT` and `WAITAOF` in each workload.
+fn medians_of(kind: Kind, report: &Report) -> Option<&Figures> {
+    let medians = report.medians(kind.name())?;
+    match report.medians(Kind::RedisWaitaof.name()) {
+        Some(waitaof) if kind == Kind::Redis && waitaof.value > medians.value => Some(waitaof),
+        _ => Some(medians),
+    }
 }
 
 /// Formats the lines as a Markdown table.
@@ -73,6 +82,17 @@ mod tests {
         let summary = Ok(Summary::of(&[figures]));
         let row = Row { name: Kind::Cairnlog.name(), unit: Unit::AppendsPerSecond, summary };
         Report { title: "", goals: &[], rows: vec![row] }
+    }
+
+    #[test]
+    fn redis_has_the_figures_of_its_faster_command() {
+        let row =
+            |kind: Kind, value| Row { name: kind.name(), ..report(value, 1.0, 1.0).rows.remove(0) };
+        for [wait, waitaof] in [[1.0, 2.0], [2.0, 1.0]] {
+            let rows = vec![row(Kind::Redis, wait), row(Kind::RedisWaitaof, waitaof)];
+            let both = Report { title: "", goals: &[], rows };
+            assert_eq!(medians_of(Kind::Redis, &both).map(|medians| medians.value), Some(2.0));
+        }
     }
 
     #[test]

@@ -64,14 +64,14 @@ struct Arguments {
 fn main() -> ExitCode {
     let Arguments { servers, headline, beside, options } = Arguments::parse();
     let mut workloads = options.select(WORKLOADS, |workload| [workload.name, workload.title]);
-    let mut kinds: &[Kind] = &Kind::ALL;
+    let mut kinds = Kind::ALL.to_vec();
     if headline.is_some() {
         workloads = vec![&LONE, &LOADED];
-        kinds = &Kind::HEADLINE;
+        kinds.retain(|kind| Kind::HEADLINE.contains(kind) || *kind == Kind::RedisWaitaof);
     }
 
     servers.run("servers", &options.dir, |supervisor, cairnlog| {
-        let mut targets = start_targets(kinds, supervisor, cairnlog)?;
+        let mut targets = start_targets(&kinds, supervisor, cairnlog)?;
         start_builds(supervisor, &beside, &mut targets)?;
         println!();
         rounds::fill(&mut targets, supervisor.dir());

@@ -2,13 +2,14 @@
 //!
 //! Quorum: XADD, then `WAIT 1 0` on the same connection. The primary syncs its file before it
 //! answers, and a replica before it confirms. The manual does not promise the latter, but the event
-//! loop does it. WAITAOF of Redis 7.2 promises it, and makes a single append wait for a timer.
+//! loop does it. `WAITAOF 1 1 0` promises it from Redis 7.2 on, and is a target of its own.
 //! Local: XADD alone. Each append in flight has its own connection, because WAIT blocks the
 //! connection.
 //!
 //! Redis writes no snapshots (`save ""`). Before each turn, the stream is emptied and the
 //! append-only file rewritten.
 
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -19,9 +20,9 @@ use cairnlog_benches::load::record_of;
 use cairnlog_benches::process::{Supervisor, free_port, wait_until};
 use cairnlog_benches::report::Figures;
 
-use crate::resp;
+use crate::resp::{self, Wait};
 use crate::target::Target;
-use crate::workload::Workload;
+use crate::workload::{Level, Workload};
 
 const NODES: usize = 3;
 
@@ -31,12 +32,15 @@ pub(crate) struct Redis {
     /// The first is the primary.
     ports: Vec<u16>,
     processes: Vec<u32>,
+    /// How an append waits for a quorum.
+    wait: Wait,
 }
 
 impl Redis {
-    pub(crate) fn start(supervisor: Arc<Supervisor>) -> Result<Self> {
-        let dir = supervisor.make_dir("redis")?;
-        let mut redis = Self { supervisor, ports: Vec::new(), processes: Vec::new() };
+    pub(crate) fn start(supervisor: Arc<Supervisor>, wait: Wait) -> Result<Self> {
+        let dir =
+            supervisor.make_dir(if wait == Wait::Synced { "redis-waitaof" } else { "redis" })?;
+        let mut redis = Self { supervisor, ports: Vec::new(), processes: Vec::new(), wait };
         for node in 1..=NODES {
             redis.start_node(&dir, node)?;
         }
@@ -44,11 +48,22 @@ impl Redis {
             let info = redis.ask(redis.ports[0], &["INFO", "replication"])?;
             Ok(info.matches("state=online").count() == NODES - 1)
         })?;
+        if wait == Wait::Synced && !redis.has_waitaof()? {
+            for &process in &redis.processes {
+                redis.supervisor.kill(process)?;
+            }
+            return Err("WAITAOF needs Redis 7.2 or later".into());
+        }
         Ok(redis)
     }
 
+    fn has_waitaof(&self) -> Result<bool> {
+        Ok(self.ask(self.ports[0], &["COMMAND", "INFO", "WAITAOF"])?.contains("waitaof"))
+    }
+
     fn start_node(&mut self, dir: &Path, node: usize) -> Result<()> {
-        let own_dir = self.supervisor.make_dir(&format!("redis/{node}"))?;
+        let own_dir = dir.join(node.to_string());
+        fs::create_dir(&own_dir)?;
         let port = free_port()?;
         let mut server = Command::new("redis-server");
         server.args(["--bind", "127.0.0.1", "--port", &port.to_string()]);
@@ -93,6 +108,10 @@ impl Target for Redis {
 
     fn measure(&mut self, workload: &Workload, duration: Duration) -> Result<Figures> {
         let record = record_of(workload.record_bytes);
-        resp::drive(self.ports[0], workload.in_flight, workload.level, &record, duration)
+        let wait = match workload.level {
+            Level::Quorum => self.wait,
+            Level::Local => Wait::Nothing,
+        };
+        resp::drive(self.ports[0], workload.in_flight, wait, &record, duration)
     }
 }

@@ -18,7 +18,6 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
 use crate::target::WARM_UP;
-use crate::workload::Level;
 
 /// The key of the stream.
 pub(crate) const STREAM: &str = "log";
@@ -27,19 +26,30 @@ const RESPONSE_BYTES_MAX: usize = 512;
 /// The longest wait for responses at the end of a load.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(30);
 
+/// The command that follows each XADD.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wait {
+    /// No command.
+    Nothing,
+    /// `WAIT 1 0`: a replica has confirmed the record.
+    Confirmed,
+    /// `WAITAOF 1 1 0`: the primary and a replica have synced the record.
+    Synced,
+}
+
 /// Appends for `duration` after the warm-up, one at a time on each connection.
 pub(crate) fn drive(
     port: u16,
     connections: usize,
-    level: Level,
+    wait: Wait,
     record: &[u8],
     duration: Duration,
 ) -> Result<Figures> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let append = append_of(record, level)?;
+    let append = append_of(record, wait)?;
     let deadline = WARM_UP + duration + RESPONSE_TIME_MAX;
     let connections = runtime.block_on(async {
-        let all = run_all(port, connections, level, &append, duration);
+        let all = run_all(port, connections, wait, &append, duration);
         tokio::time::timeout(deadline, all).await.map_err(|_| "Redis does not respond")?
     })?;
     let appends = connections.iter().map(|connection| connection.appends).sum();
@@ -51,7 +61,7 @@ pub(crate) fn drive(
 async fn run_all(
     port: u16,
     connections: usize,
-    level: Level,
+    wait: Wait,
     append: &[u8],
     duration: Duration,
 ) -> Result<Vec<Connection>> {
@@ -66,7 +76,7 @@ async fn run_all(
     let start = |stream| {
         let recorder = Recorder::new(SAMPLES_MAX / connections);
         let connection = Connection { measured_from, measured_until, recorder, appends: 0 };
-        tokio::spawn(connection.run(stream, append.to_vec(), level))
+        tokio::spawn(connection.run(stream, append.to_vec(), wait))
     };
     let tasks: Vec<JoinHandle<Result<Connection>>> = streams.into_iter().map(start).collect();
     let mut finished = Vec::new();
@@ -86,13 +96,13 @@ struct Connection {
 }
 
 impl Connection {
-    async fn run(mut self, mut stream: TcpStream, append: Vec<u8>, level: Level) -> Result<Self> {
+    async fn run(mut self, mut stream: TcpStream, append: Vec<u8>, wait: Wait) -> Result<Self> {
         let mut answer = Vec::with_capacity(RESPONSE_BYTES_MAX);
         let mut started = Instant::now();
         while started < self.measured_until {
             stream.write_all(&append).await?;
             answer.clear();
-            while !is_acknowledged(&answer, level)? {
+            while !is_acknowledged(&answer, wait)? {
                 if answer.len() >= RESPONSE_BYTES_MAX {
                     return Err("the response of Redis is too long".into());
                 }
@@ -111,40 +121,39 @@ impl Connection {
     }
 }
 
-/// Encodes XADD, and for a quorum also WAIT for one replica without a timeout.
-fn append_of(record: &[u8], level: Level) -> Result<Vec<u8>> {
+/// Encodes XADD, and the command that waits.
+fn append_of(record: &[u8], wait: Wait) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     write!(bytes, "*5\r\n$4\r\nXADD\r\n${}\r\n{STREAM}\r\n$1\r\n*\r\n", STREAM.len())?;
     write!(bytes, "$1\r\nd\r\n${}\r\n", record.len())?;
     bytes.extend_from_slice(record);
     bytes.extend_from_slice(b"\r\n");
-    if level == Level::Quorum {
-        bytes.extend_from_slice(b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n");
-    }
+    let command = match wait {
+        Wait::Nothing => "",
+        Wait::Confirmed => "*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n",
+        Wait::Synced => "*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$1\r\n0\r\n",
+    };
+    bytes.extend_from_slice(command.as_bytes());
     Ok(bytes)
 }
 
 /// Whether `answer` is complete: the id of the entry, such as `$15\r\n1700000000000-0\r\n`, and for
 /// a quorum the number of replicas that have it, such as `:1\r\n`.
-fn is_acknowledged(answer: &[u8], level: Level) -> Result<bool> {
+fn is_acknowledged(answer: &[u8], wait: Wait) -> Result<bool> {
     let Some((head, rest)) = line_of(answer) else { return Ok(false) };
     if !head.starts_with(b"$") {
         return Err(format!("unexpected response of Redis: {}", head.escape_ascii()).into());
     }
     let Some((_id, rest)) = line_of(rest) else { return Ok(false) };
-    if level != Level::Quorum {
-        return if rest.is_empty() {
-            Ok(true)
-        } else {
-            Err("Redis sent more than one response".into())
-        };
-    }
-    let Some((replicas, rest)) = line_of(rest) else { return Ok(false) };
-    let is_one = matches!(replicas, b":1" | b":2") && rest.is_empty();
-    if is_one {
-        Ok(true)
-    } else {
-        Err(format!("unexpected response of Redis: {}", replicas.escape_ascii()).into())
+    let expected: &[&str] = match wait {
+        Wait::Nothing => &[""],
+        Wait::Confirmed => &[":1\r\n", ":2\r\n"],
+        // The first number counts the primary.
+        Wait::Synced => &["*2\r\n:1\r\n:1\r\n", "*2\r\n:1\r\n:2\r\n"],
+    };
+    match expected.iter().find(|whole| whole.as_bytes().starts_with(rest)) {
+        Some(whole) => Ok(whole.len() == rest.len()),
+        None => Err(format!("unexpected response of Redis: {}", rest.escape_ascii()).into()),
     }
 }
 
@@ -162,11 +171,11 @@ mod tests {
     fn an_incomplete_response_is_no_acknowledgement() {
         let whole = b"$15\r\n1700000000000-0\r\n:1\r\n";
         for end in 0..whole.len() {
-            let is_there = is_acknowledged(&whole[..end], Level::Quorum);
+            let is_there = is_acknowledged(&whole[..end], Wait::Confirmed);
             assert!(!is_there.expect("no error"), "{end}");
         }
-        assert!(is_acknowledged(whole, Level::Quorum).expect("no error"));
-        assert!(is_acknowledged(&whole[..whole.len() - 4], Level::Local).expect("no error"));
+        assert!(is_acknowledged(whole, Wait::Confirmed).expect("no error"));
+        assert!(is_acknowledged(&whole[..whole.len() - 4], Wait::Nothing).expect("no error"));
     }
 
     #[test]
@@ -177,14 +186,25 @@ mod tests {
             b"$15\r\n1700000000000-0\r\n-ERR no\r\n",
             b"$15\r\n1700000000000-0\r\n:1\r\n:1\r\n",
         ] {
-            assert!(is_acknowledged(answer, Level::Quorum).is_err(), "{}", answer.escape_ascii());
+            assert!(is_acknowledged(answer, Wait::Confirmed).is_err(), "{}", answer.escape_ascii());
         }
-        assert!(is_acknowledged(b"$1\r\n1\r\n:1\r\n", Level::Local).is_err());
+        assert!(is_acknowledged(b"$1\r\n1\r\n:1\r\n", Wait::Nothing).is_err());
+    }
+
+    #[test]
+    fn waitaof_needs_the_primary_and_a_replica() {
+        let whole = b"$1\r\n1\r\n*2\r\n:1\r\n:2\r\n";
+        for end in 0..=whole.len() {
+            let is_there = is_acknowledged(&whole[..end], Wait::Synced).expect("no error");
+            assert_eq!(is_there, end == whole.len());
+        }
+        assert!(is_acknowledged(b"$1\r\n1\r\n*2\r\n:0\r\n:2\r\n", Wait::Synced).is_err());
+        assert!(is_acknowledged(b"$1\r\n1\r\n*2\r\n:1\r\n:0\r\n", Wait::Synced).is_err());
     }
 
     #[test]
     fn commands_are_encoded() {
-        let bytes = append_of(b"ab", Level::Quorum).expect("a vector takes all");
+        let bytes = append_of(b"ab", Wait::Confirmed).expect("a vector takes all");
         let expected = "*5\r\n$4\r\nXADD\r\n$3\r\nlog\r\n$1\r\n*\r\n$1\r\nd\r\n$2\r\nab\r\n\
                         *3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n";
         assert_eq!(String::from_utf8(bytes).expect("text"), expected);

@@ -13,6 +13,7 @@ use crate::cairnlog::Cairnlog;
 use crate::nats::{self, Nats, SyncInterval};
 use crate::postgres::Postgres;
 use crate::redis::Redis;
+use crate::resp::Wait;
 use crate::workload::{Kind, Workload};
 
 /// Load before the clock starts.
@@ -37,7 +38,7 @@ pub(crate) fn version(kind: Kind, supervisor: &Supervisor, cairnlog: &Path) -> R
     let program = match kind {
         Kind::Cairnlog | Kind::CairnlogRecycled => cairnlog.to_path_buf(),
         Kind::NatsAlways | Kind::NatsDefault => nats::PROGRAM.into(),
-        Kind::Redis => "redis-server".into(),
+        Kind::Redis | Kind::RedisWaitaof => "redis-server".into(),
         Kind::Postgres => crate::postgres::programs()?.join("postgres"),
     };
     let output = supervisor.run(Command::new(program).arg("--version"))?;
@@ -55,7 +56,8 @@ pub(crate) fn start(
         Kind::CairnlogRecycled => Box::new(Cairnlog::recycling(supervisor, cairnlog, "recycled")?),
         Kind::NatsAlways => Box::new(Nats::start(supervisor, SyncInterval::Always)?),
         Kind::NatsDefault => Box::new(Nats::start(supervisor, SyncInterval::Default)?),
-        Kind::Redis => Box::new(Redis::start(Arc::clone(supervisor))?),
+        Kind::Redis => Box::new(Redis::start(Arc::clone(supervisor), Wait::Confirmed)?),
+        Kind::RedisWaitaof => Box::new(Redis::start(Arc::clone(supervisor), Wait::Synced)?),
         Kind::Postgres => Box::new(Postgres::start(Arc::clone(supervisor))?),
     })
 }

@@ -20,17 +20,20 @@ pub(crate) enum Kind {
     CairnlogRecycled,
     NatsAlways,
     NatsDefault,
+    /// With `WAIT`.
     Redis,
+    RedisWaitaof,
     Postgres,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::Cairnlog,
         Self::CairnlogRecycled,
         Self::NatsAlways,
         Self::NatsDefault,
         Self::Redis,
+        Self::RedisWaitaof,
         Self::Postgres,
     ];
 
@@ -45,6 +48,7 @@ impl Kind {
             Self::NatsAlways => "NATS, `sync_interval: always`",
             Self::NatsDefault => "NATS, default settings",
             Self::Redis => "Redis",
+            Self::RedisWaitaof => "Redis, `WAITAOF`",
             Self::Postgres => "PostgreSQL",
         }
     }
@@ -55,13 +59,15 @@ impl Kind {
             Self::Cairnlog | Self::CairnlogRecycled | Self::NatsAlways => "synced on two nodes",
             Self::NatsDefault => "written on two nodes, **not synced**",
             Self::Redis => "synced on the primary, and confirmed by a replica that syncs",
+            Self::RedisWaitaof => "synced on the primary and on a replica",
             Self::Postgres => "synced on the primary and on a standby",
         }
     }
 
     /// Whether the server has the ack level.
     pub(crate) fn supports(self, level: Level) -> bool {
-        level == Level::Quorum || !matches!(self, Self::NatsAlways | Self::NatsDefault)
+        level == Level::Quorum
+            || !matches!(self, Self::NatsAlways | Self::NatsDefault | Self::RedisWaitaof)
     }
 
     /// Whether the server overwrites its old files, and so is faster when they exist.
