@@ -24,9 +24,14 @@ pub(crate) struct Cairnlog {
 }
 
 impl Cairnlog {
-    /// Starts nodes with default settings, so their log grows. Appends go to a stream.
-    pub(crate) fn with_stream(supervisor: &Arc<Supervisor>, program: &Path) -> Result<Self> {
-        let config = ClusterConfig { name: "cairnlog", nodes: 3, retain: None, elects: true };
+    /// Starts nodes with default settings, so their log grows. Appends go to a stream. `name` is
+    /// the name of their directory.
+    pub(crate) fn with_stream(
+        supervisor: &Arc<Supervisor>,
+        program: &Path,
+        name: &'static str,
+    ) -> Result<Self> {
+        let config = ClusterConfig { name, nodes: 3, retain: None, elects: true };
         let cluster = Cluster::start(supervisor, program, config)?;
         cluster.create_stream(STREAM)?;
         let processes = cluster.processes();

@@ -49,11 +49,16 @@ struct Arguments {
 
     /// Run only the two workloads of the first table in README.md. Print that table before the
     /// usual one, and write its chart to this SVG file
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["only", "beside"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["only", "beside", "target"])]
     headline: Option<PathBuf>,
 
-    /// Another build of `cairnlog`, measured in the same run without streams and on recycled
-    /// segments. Can be repeated
+    /// Measure only these targets, separated by commas. `cairnlog` is always measured, because
+    /// all ratios refer to it
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    target: Vec<Kind>,
+
+    /// Another build of `cairnlog`, measured in the same run as the targets `cairnlog` and
+    /// `cairnlog-recycled` are. Can be repeated
     #[arg(long, value_name = "PATH")]
     beside: Vec<PathBuf>,
 
@@ -62,9 +67,12 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    let Arguments { servers, headline, beside, options } = Arguments::parse();
+    let Arguments { servers, headline, target, beside, options } = Arguments::parse();
     let mut workloads = options.select(WORKLOADS, |workload| [workload.name, workload.title]);
     let mut kinds = Kind::ALL.to_vec();
+    if !target.is_empty() {
+        kinds.retain(|kind| *kind == Kind::Cairnlog || target.contains(kind));
+    }
     if headline.is_some() {
         workloads = vec![&LONE, &LOADED];
         kinds.retain(|kind| Kind::HEADLINE.contains(kind) || *kind == Kind::RedisWaitaof);
@@ -72,7 +80,7 @@ fn main() -> ExitCode {
 
     servers.run("servers", &options.dir, |supervisor, cairnlog| {
         let mut targets = start_targets(&kinds, supervisor, cairnlog)?;
-        start_builds(supervisor, &beside, &mut targets)?;
+        start_builds(&kinds, supervisor, &beside, &mut targets)?;
         println!();
         rounds::fill(&mut targets, supervisor.dir());
         let run = |workload: &&'static Workload| {
@@ -123,17 +131,23 @@ fn start_targets(
     Ok(targets)
 }
 
-/// Starts a cluster of each other build.
+/// Starts the clusters of each other build.
 fn start_builds(
+    kinds: &[Kind],
     supervisor: &Arc<Supervisor>,
     builds: &[PathBuf],
     targets: &mut Vec<Running>,
 ) -> Result<()> {
     for (number, build) in (1..).zip(builds) {
         let name: &'static str = format!("build-{number}").leak();
-        let target = Box::new(Cairnlog::recycling(supervisor, build, name)?);
+        let target = Box::new(Cairnlog::with_stream(supervisor, build, name)?);
         println!("- {name}: `{}`", build.display());
-        targets.push(Running { name, kind: Kind::CairnlogRecycled, target });
+        targets.push(Running { name, kind: Kind::Cairnlog, target });
+        if kinds.contains(&Kind::CairnlogRecycled) {
+            let name: &'static str = format!("{name}-recycled").leak();
+            let target = Box::new(Cairnlog::recycling(supervisor, build, name)?);
+            targets.push(Running { name, kind: Kind::CairnlogRecycled, target });
+        }
     }
     Ok(())
 }

@@ -52,7 +52,7 @@ pub(crate) fn start(
     cairnlog: &Path,
 ) -> Result<Box<dyn Target>> {
     Ok(match kind {
-        Kind::Cairnlog => Box::new(Cairnlog::with_stream(supervisor, cairnlog)?),
+        Kind::Cairnlog => Box::new(Cairnlog::with_stream(supervisor, cairnlog, "cairnlog")?),
         Kind::CairnlogRecycled => Box::new(Cairnlog::recycling(supervisor, cairnlog, "recycled")?),
         Kind::NatsAlways => Box::new(Nats::start(supervisor, SyncInterval::Always)?),
         Kind::NatsDefault => Box::new(Nats::start(supervisor, SyncInterval::Default)?),

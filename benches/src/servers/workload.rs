@@ -1,6 +1,7 @@
 //! The workloads of `servers` and their goals, as data.
 
 use cairnlog_benches::report::{Bound, Goal, Report};
+use clap::ValueEnum;
 
 /// When an append is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,7 +13,7 @@ pub(crate) enum Level {
 }
 
 /// The measured servers, in the order of the table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Kind {
     /// One stream, and default settings.
     Cairnlog,
