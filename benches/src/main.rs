@@ -24,7 +24,8 @@ use clap::Parser;
 ///
 /// An append counts when it is durable, except in buffered workloads. `direct` is not a log but a
 /// bare loop of one thread: `pwritev2` with `O_DIRECT` and `RWF_DSYNC`, or for a scan four reads of
-/// 1 MiB at a time.
+/// 1 MiB at a time. `direct` overwrites a file, and `direct-growing` writes new blocks: beside
+/// 4,096 appends in flight, with four threads and writes of 1 MiB.
 /// `src/peers` states what each peer guarantees.
 #[derive(Parser)]
 #[command(name = "compare")]

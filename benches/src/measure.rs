@@ -86,6 +86,14 @@ fn measure(workload: &Workload, case: Case, dir: &Path, settings: &Settings) -> 
             let value = outcome.figures().value * approximate(record.len().try_into()?);
             Figures { value, ..Figures::default() }
         }
+        Task::Batches { writers, records } => {
+            let batch = record.repeat(records);
+            let load = Load::Durable { writers };
+            let (outcome, counters) = timed(case.kind, load, &batch, dir, duration)?;
+            let value = outcome.figures().value * approximate(records.try_into()?);
+            let device_bytes = device_bytes_per_byte(&outcome, counters, batch.len());
+            Figures { value, device_bytes, ..Figures::default() }
+        }
         Task::Fio => {
             Figures { value: fio::bytes_per_second(dir, WARM_UP, duration)?, ..Figures::default() }
         }

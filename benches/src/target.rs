@@ -7,6 +7,7 @@ use std::path::Path;
 use crate::Result;
 use crate::engine::Engine;
 use crate::peers::direct::Direct;
+use crate::peers::direct_growing::DirectGrowing;
 #[cfg(feature = "peers")]
 use crate::peers::{commitlog::Commitlog, fjall::Fjall, okaywal::Okaywal, raft_engine::RaftEngine};
 
@@ -57,6 +58,8 @@ pub enum Kind {
     EngineRecycled,
     /// A bare loop of aligned writes or reads, without a log.
     Direct,
+    /// A bare loop of aligned writes to new blocks.
+    DirectGrowing,
     /// The program `fio`, with four durable writes of 1 MiB in flight.
     Fio,
     /// A bare loop that reads from the page cache and computes a CRC.
@@ -75,10 +78,11 @@ pub enum Kind {
 
 impl Kind {
     /// All logs.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Engine,
         Self::EngineRecycled,
         Self::Direct,
+        Self::DirectGrowing,
         Self::Fio,
         Self::ReadWithCrc,
         Self::Okaywal,
@@ -95,6 +99,7 @@ impl Kind {
             Self::Engine => "engine",
             Self::EngineRecycled => "engine-recycled",
             Self::Direct => "direct",
+            Self::DirectGrowing => "direct-growing",
             Self::Fio => "fio",
             Self::ReadWithCrc => "read-with-crc",
             Self::Okaywal => "okaywal",
@@ -109,9 +114,12 @@ impl Kind {
     #[must_use]
     pub fn is_built(self) -> bool {
         match self {
-            Self::Engine | Self::EngineRecycled | Self::Direct | Self::Fio | Self::ReadWithCrc => {
-                true
-            }
+            Self::Engine
+            | Self::EngineRecycled
+            | Self::Direct
+            | Self::DirectGrowing
+            | Self::Fio
+            | Self::ReadWithCrc => true,
             Self::Okaywal
             | Self::Fjall
             | Self::RaftEngine
@@ -124,6 +132,7 @@ impl Kind {
     pub fn open(self, dir: &Path) -> Result<Box<dyn Target>> {
         match self {
             Self::Direct => Ok(Box::new(Direct::open(dir)?)),
+            Self::DirectGrowing => Ok(Box::new(DirectGrowing::new(dir))),
             Self::Engine => Ok(Box::new(Engine::open_growing(dir)?)),
             Self::EngineRecycled => Ok(Box::new(Engine::open_recycling(dir)?)),
             Self::Fio | Self::ReadWithCrc => Err(format!("{} is not a log", self.name()).into()),

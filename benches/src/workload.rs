@@ -52,6 +52,13 @@ pub enum Task {
     Append(Load),
     /// Append. Measures bytes of payload per second.
     Bandwidth(Load),
+    /// Append durably, many records in each write. Measures records per second.
+    Batches {
+        /// Number of threads.
+        writers: usize,
+        /// Records in each write.
+        records: usize,
+    },
     /// Run `fio`. Measures bytes per second.
     Fio,
     /// Append. Measures bytes written to the disk per byte of payload.
@@ -110,6 +117,7 @@ const ONE_WRITER: &[Case] = &[
     durable(Kind::Engine, 1),
     durable(Kind::EngineRecycled, 1),
     durable(Kind::Direct, 1),
+    durable(Kind::DirectGrowing, 1),
     durable(Kind::Okaywal, 1),
     durable(Kind::Fjall, 1),
     durable(Kind::RaftEngine, 1),
@@ -154,9 +162,12 @@ pub const WORKLOADS: &[Workload] = &[
         &[
             Case { kind: Kind::Engine, task: Task::Append(SATURATING) },
             Case { kind: Kind::EngineRecycled, task: Task::Append(SATURATING) },
+            Case { kind: Kind::DirectGrowing, task: Task::Batches { writers: 4, records: 1024 } },
         ],
         &[
+            // One of these two is enough: some disks are slower on new blocks.
             Goal::ratio_at_least(0.85, RECYCLED),
+            Goal::ratio_at_least(0.95, Kind::DirectGrowing.name()),
             Goal {
                 figure: "device bytes per byte",
                 value: |report, row| report.medians(row)?.device_bytes,
@@ -265,6 +276,7 @@ pub const WORKLOADS: &[Workload] = &[
             device_bytes(Kind::Engine),
             device_bytes(Kind::EngineRecycled),
             device_bytes(Kind::Direct),
+            device_bytes(Kind::DirectGrowing),
             device_bytes(Kind::Okaywal),
             device_bytes(Kind::Fjall),
             device_bytes(Kind::RaftEngine),

@@ -34,10 +34,7 @@ pub struct Direct {
 impl Direct {
     /// Creates the file in `dir` and writes every block once.
     pub fn open(dir: &Path) -> Result<Self> {
-        let flags = OFlags::CREATE | OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC;
-        let file = open(dir.join(FILE_NAME), flags, Mode::RUSR | Mode::WUSR).map_err(|error| {
-            format!("cannot create a file with O_DIRECT in {}: {error}", dir.display())
-        })?;
+        let file = create(dir, FILE_NAME)?;
         let mut fill = AlignedBuffer::new(FILL_BYTES);
         fill.copy_from_slice(&record_of(FILL_BYTES));
         for offset in (0..RECYCLE_BYTES).step_by(FILL_BYTES) {
@@ -48,7 +45,19 @@ impl Direct {
     }
 }
 
-fn write_all(file: &OwnedFd, bytes: &[u8], offset: u64, flags: ReadWriteFlags) -> Result<()> {
+pub(super) fn create(dir: &Path, name: &str) -> Result<OwnedFd> {
+    let flags = OFlags::CREATE | OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC;
+    open(dir.join(name), flags, Mode::RUSR | Mode::WUSR).map_err(|error| {
+        format!("cannot create a file with O_DIRECT in {}: {error}", dir.display()).into()
+    })
+}
+
+pub(super) fn write_all(
+    file: &OwnedFd,
+    bytes: &[u8],
+    offset: u64,
+    flags: ReadWriteFlags,
+) -> Result<()> {
     let written = pwritev2(file, &[IoSlice::new(bytes)], offset, flags)?;
     if written == bytes.len() { Ok(()) } else { Err("short write".into()) }
 }

@@ -3,6 +3,7 @@
 //! | peer | an append returns after | survives a power cut |
 //! | --- | --- | --- |
 //! | [`direct`] | `pwritev2(RWF_DSYNC)` | yes, but no log: no length, checksum or recovery |
+//! | [`direct_growing`] | the same, to new blocks | yes, but no log |
 //! | [`fio`] | a write with `O_DSYNC` | yes, but no log |
 //! | `okaywal` | `fdatasync` of the segment, shared by a group of appends | yes |
 //! | `fjall` | `fsync` of the journal, one per append | yes |
@@ -12,6 +13,7 @@
 #[cfg(feature = "peers")]
 pub mod commitlog;
 pub mod direct;
+pub mod direct_growing;
 pub mod fio;
 #[cfg(feature = "peers")]
 pub mod fjall;
