@@ -172,14 +172,6 @@ impl Goal {
         Self { row, figure: "", bound, unit, of: "", value: Report::value }
     }
 
-    /// The goal that the 99th percentile of the latency of `row` is at most `limit_ns`.
-    #[must_use]
-    pub const fn p99_at_most(limit_ns: f64, row: &'static str) -> Self {
-        let value = |report: &Report, row: &str| report.medians(row)?.p99_ns;
-        let goal = Self::value(Bound::AtMost(limit_ns), Unit::Nanoseconds, row);
-        Self { figure: "p99", value, ..goal }
-    }
-
     /// The goal in words, such as `p50 ≤ 1.05×`.
     fn words(&self) -> String {
         let (sign, limit) = match self.bound {
@@ -245,6 +237,24 @@ impl Report {
     pub fn ratio(&self, row: &str, figure: fn(&Figures) -> Option<f64>) -> Option<f64> {
         let cairnlog = figure(self.medians(self.rows.first()?.name)?)?;
         Some(cairnlog / figure(self.medians(row)?)?)
+    }
+
+    /// Cairnlog's figure divided by the lowest of those `rows` that were measured.
+    #[must_use]
+    pub fn ratio_to_lowest(
+        &self,
+        rows: &[&str],
+        figure: fn(&Figures) -> Option<f64>,
+    ) -> Option<f64> {
+        rows.iter().filter_map(|row| self.ratio(row, figure)).reduce(f64::max)
+    }
+
+    /// Cairnlog's main figure divided by the highest of those `rows` that were measured.
+    #[must_use]
+    pub fn ratio_to_highest(&self, rows: &[&str]) -> Option<f64> {
+        rows.iter()
+            .filter_map(|row| self.ratio(row, |medians| Some(medians.value)))
+            .reduce(f64::min)
     }
 
     /// Whether a target failed.
@@ -407,6 +417,20 @@ mod tests {
 | 8 writers | peer | p50 ≤ 1.05× the peer's | **no** (1.10×) |
 ";
         assert_eq!(goals_markdown(&reports).as_deref(), Some(goals));
+    }
+
+    #[test]
+    fn the_best_measured_peer_counts() {
+        let rows = vec![
+            row("Cairnlog", Ok(summary(8.0, 1.0))),
+            row("slow", Ok(summary(2.0, 4.0))),
+            row("fast", Ok(summary(4.0, 2.0))),
+        ];
+        let report = Report { title: "", goals: &[], rows };
+        let peers = ["slow", "fast", "absent"];
+        assert_eq!(report.ratio_to_highest(&peers), Some(2.0));
+        assert_eq!(report.ratio_to_lowest(&peers, |medians| medians.p50_ns), Some(0.5));
+        assert_eq!(report.ratio_to_highest(&["absent"]), None);
     }
 
     #[test]

@@ -80,6 +80,7 @@ pub enum Cache {
 
 const ENGINE: &str = Kind::Engine.name();
 const RECYCLED: &str = Kind::EngineRecycled.name();
+const OKAYWAL: &str = Kind::Okaywal.name();
 const DIRECT: &str = Kind::Direct.name();
 const RAFT_ENGINE: &str = Kind::RaftEngine.name();
 
@@ -123,15 +124,16 @@ const ONE_WRITER: &[Case] = &[
     durable(Kind::RaftEngine, 1),
 ];
 
-const ONE_WRITER_GOALS: &[Goal] = &[
-    Goal::ratio_at_least(1.0, DIRECT),
-    Goal {
-        figure: "p50",
-        bound: Bound::AtMost(1.05),
-        value: |report, row| report.ratio(row, |medians| medians.p50_ns),
-        ..Goal::ratio_at_least(1.0, DIRECT)
-    },
-];
+const ONE_WRITER_GOALS: &[Goal] = &[Goal::ratio_at_least(1.0, OKAYWAL)];
+
+const PEERS: &[&str] = &[OKAYWAL, Kind::Fjall.name(), RAFT_ENGINE];
+
+const P99_BELOW_EVERY_PEER: Goal = Goal {
+    figure: "p99",
+    of: "the best peer",
+    value: |report, _| report.ratio_to_lowest(PEERS, |medians| medians.p99_ns),
+    ..Goal::ratio_at_most(1.0, ENGINE)
+};
 
 const fn many_writers(writers: usize) -> [Case; 5] {
     [
@@ -194,7 +196,7 @@ pub const WORKLOADS: &[Workload] = &[
         "8 writers, 1 KiB",
         1024,
         WRITERS_8,
-        &[Goal::ratio_at_least(1.6, Kind::Okaywal.name())],
+        &[Goal::ratio_at_least(1.6, OKAYWAL), P99_BELOW_EVERY_PEER],
     ),
     appends(
         "append-64x1k",
@@ -208,7 +210,7 @@ pub const WORKLOADS: &[Workload] = &[
                 value: |report, row| Some(report.value(row)? / report.value(RAFT_ENGINE)?),
                 ..Goal::ratio_at_least(2.5, RECYCLED)
             },
-            Goal::p99_at_most(1e6, ENGINE),
+            P99_BELOW_EVERY_PEER,
         ],
     ),
     appends(

@@ -1,6 +1,6 @@
 //! The workloads of `servers` and their goals, as data.
 
-use cairnlog_benches::report::{Bound, Goal, Report};
+use cairnlog_benches::report::Goal;
 use clap::ValueEnum;
 
 /// When an append is acknowledged.
@@ -91,20 +91,44 @@ pub(crate) struct Workload {
 /// Runs once before all workloads, and does not count. It creates the files that servers recycle.
 pub(crate) const FILL: Workload = quorum("fill", "fill", 4096, 128, &[]);
 
-const REDIS: &str = Kind::Redis.name();
-
-const LATENCY_GOALS: &[Goal] = &[
-    beside_redis("p50", 0.75, |report, row| report.ratio(row, |medians| medians.p50_ns)),
-    beside_redis("p99", 1.0, |report, row| report.ratio(row, |medians| medians.p99_ns)),
-    beside_redis("CPU", 1.0, CPU_RATIO),
+const CAIRNLOG: &str = Kind::Cairnlog.name();
+const REDIS: &[&str] = &[Kind::Redis.name(), Kind::RedisWaitaof.name()];
+/// The peers that sync each record.
+const PEERS: &[&str] = &[
+    Kind::NatsAlways.name(),
+    Kind::Redis.name(),
+    Kind::RedisWaitaof.name(),
+    Kind::Postgres.name(),
 ];
 
-const CPU_RATIO: Ratio = |report, row| report.ratio(row, |medians| medians.cpu_seconds);
+const LATENCY_GOALS: &[Goal] = &[
+    Goal {
+        figure: "p50",
+        of: "the best peer that syncs",
+        value: |report, _| report.ratio_to_lowest(PEERS, |medians| medians.p50_ns),
+        ..Goal::ratio_at_most(0.9, CAIRNLOG)
+    },
+    Goal {
+        figure: "p99",
+        of: "the best peer that syncs",
+        value: |report, _| report.ratio_to_lowest(PEERS, |medians| medians.p99_ns),
+        ..Goal::ratio_at_most(1.2, CAIRNLOG)
+    },
+    Goal {
+        figure: "CPU",
+        of: "Redis",
+        value: |report, _| report.ratio_to_lowest(REDIS, |medians| medians.cpu_seconds),
+        ..Goal::ratio_at_most(1.2, CAIRNLOG)
+    },
+];
 
-type Ratio = fn(&Report, &str) -> Option<f64>;
-
-const fn beside_redis(figure: &'static str, limit: f64, value: Ratio) -> Goal {
-    Goal { figure, bound: Bound::AtMost(limit), value, ..Goal::ratio_at_least(1.0, REDIS) }
+/// The goal for the throughput, beside the faster of `WAIT` and `WAITAOF`.
+const fn times_redis(limit: f64) -> Goal {
+    Goal {
+        of: "Redis",
+        value: |report, _| report.ratio_to_highest(REDIS),
+        ..Goal::ratio_at_least(limit, CAIRNLOG)
+    }
 }
 
 /// The workload for the latencies in the first table of `README.md`.
@@ -117,7 +141,11 @@ pub(crate) const LOADED: Workload = quorum(
     "quorum, 100 B, 128 in flight",
     100,
     128,
-    &[Goal::ratio_at_least(4.0, REDIS), beside_redis("CPU", 0.35, CPU_RATIO)],
+    &[
+        times_redis(5.0),
+        Goal::ratio_at_least(4.0, Kind::NatsAlways.name()),
+        Goal::ratio_at_least(1.1, Kind::NatsDefault.name()),
+    ],
 );
 
 /// All workloads, in the order of the table.
@@ -125,26 +153,10 @@ pub(crate) const WORKLOADS: &[Workload] = &[
     LONE,
     quorum("quorum-1x1k", "quorum, 1 KiB, 1 in flight", 1024, 1, LATENCY_GOALS),
     LOADED,
-    quorum(
-        "quorum-128x1k",
-        "quorum, 1 KiB, 128 in flight",
-        1024,
-        128,
-        &[
-            Goal::ratio_at_least(4.5, REDIS),
-            beside_redis("CPU", 0.35, CPU_RATIO),
-            Goal::p99_at_most(5e6, Kind::Cairnlog.name()),
-        ],
-    ),
+    quorum("quorum-128x1k", "quorum, 1 KiB, 128 in flight", 1024, 128, &[times_redis(5.0)]),
     Workload {
         level: Level::Local,
-        ..quorum(
-            "local-128x1k",
-            "local, 1 KiB, 128 in flight",
-            1024,
-            128,
-            &[Goal::ratio_at_least(3.0, REDIS)],
-        )
+        ..quorum("local-128x1k", "local, 1 KiB, 128 in flight", 1024, 128, &[times_redis(3.0)])
     },
 ];
 

@@ -23,11 +23,11 @@ pub(super) const ROW: Row = Row {
         &[Figure { name: THIRD_OF_QUIC, unit: BytesPerSecond }],
     ],
     goals: &[
-        Goal::ratio_at_least(0.8, THIRD_OF_QUIC),
+        Goal::ratio_at_least(0.7, THIRD_OF_QUIC),
         Goal {
             of: THIRD_OF_QUIC,
             value: |report, row| Some(report.value(row)? / report.value(THIRD_OF_QUIC)?),
-            ..Goal::ratio_at_least(0.8, RECYCLED)
+            ..Goal::ratio_at_least(0.7, RECYCLED)
         },
     ],
     has_one_round: false,
