@@ -30,6 +30,7 @@ BATCH_BYTES = 256 << 10
 # With its default limits, librdkafka pauses for a second whenever its queue is full.
 LONG_QUEUE = ["-X", "queued.min.messages=10000000", "-X", "queued.max.messages.kbytes=2000000"]
 IDEMPOTENCE = ["-X", "enable.idempotence=true"]
+PARTITIONS = 6
 IDLE_CONSUMERS = 100
 IDLE_PARTITIONS = 1000
 IDLE_SECONDS = 10
@@ -97,20 +98,23 @@ def print_rates(what: str, count: int, kafka: list[float], rust: list[float]) ->
 def measure_rates(cluster: Cluster, rounds: int, record_bytes: int, count: int) -> None:
     lines = cluster.folder / "lines"
     lines.write_text(("x" * record_bytes + "\n") * count)
-    produced, idempotent, appended, consumed, read = [], [], [], [], []
+    produced, idempotent, spread, appended, consumed, read = [], [], [], [], [], []
     for turn in range(rounds):
         topic = cluster.create_topic(f"kafka-{record_bytes}-{turn}")
         stream = cluster.create_topic(f"rust-{record_bytes}-{turn}")
         other_topic = cluster.create_topic(f"idempotent-{record_bytes}-{turn}")
+        wide_topic = cluster.create_topic(f"spread-{record_bytes}-{turn}", PARTITIONS)
         kcat = ["kcat", "-b", BROKERS]
         produce = [*kcat, "-P", "-X", f"batch.size={BATCH_BYTES}"]
         produced.append(seconds_of([*produce, "-t", topic], lines))
         idempotent.append(seconds_of([*produce, "-t", other_topic, *IDEMPOTENCE], lines))
+        spread.append(seconds_of([*produce, "-t", wide_topic, *IDEMPOTENCE], lines))
         appended.append(seconds_of(cluster.client("append", "--stream", stream), lines))
         consumed.append(seconds_of([*kcat, "-C", "-t", topic, "-q", "-c", str(count), *LONG_QUEUE]))
         read.append(seconds_of(cluster.client("read", "--stream", topic)))
     print_rates(f"produce, records of {record_bytes:,} B", count, produced, appended)
     print_rates("the same with idempotence", count, idempotent, appended)
+    print_rates(f"with idempotence, on {PARTITIONS} partitions", count, spread, appended)
     print_rates(f"consume, records of {record_bytes:,} B", count, consumed, read)
 
 
