@@ -5,10 +5,12 @@ use std::ops::Deref;
 use crate::Lsn;
 use crate::error::{Corruption, ReadError};
 use crate::format::batch::{
-    BatchHeader, HEADER_BYTES, ProducerRun, RECORD_PREFIX_BYTES, RecordPlace, record_places,
+    BatchHeader, HEADER_BYTES, ProducerRun, RECORD_PREFIX_BYTES, RecordPlace, places_by_lengths,
+    record_places,
 };
 use crate::format::bytes::to_u64;
 use crate::format::stream_runs::{StreamRun, stream_runs};
+use crate::format::version::Fault;
 use crate::record::{BatchBytes, KeptBytes, Record};
 
 /// A record of a stream.
@@ -44,13 +46,16 @@ impl<R: AsRef<[u8]>> AsRef<[u8]> for StreamRecord<R> {
 
 /// The place of each record in a batch.
 pub(super) fn places_in(header: &BatchHeader, batch: &[u8]) -> Result<Vec<RecordPlace>, ReadError> {
-    record_places(header, batch).map_err(|fault| {
-        ReadError::from(Corruption {
-            segment: header.segment,
-            offset: header.offset + HEADER_BYTES as u64,
-            lsn: header.base_lsn,
-            fault,
-        })
+    record_places(header, batch).map_err(|fault| malformed_records(header, fault))
+}
+
+/// The error for a batch whose records cannot be decoded.
+pub(super) fn malformed_records(header: &BatchHeader, fault: Fault) -> ReadError {
+    ReadError::from(Corruption {
+        segment: header.segment,
+        offset: header.offset + HEADER_BYTES as u64,
+        lsn: header.base_lsn,
+        fault,
     })
 }
 
@@ -71,7 +76,7 @@ pub(super) fn stream_bytes(header: &BatchHeader, batch: &[u8], runs: &[ProducerR
     }
 
     // If the lengths are invalid, the batch counts as empty. Its readers report the corruption.
-    let places = record_places(header, batch).unwrap_or_default();
+    let places = places_by_lengths(header, batch).unwrap_or_default();
     let mut bytes = 0;
     for run in record_runs {
         let records = places.iter().skip(run.first_record as usize).take(run.record_count as usize);

@@ -2,14 +2,14 @@
 
 use std::io::BufReader;
 
-use super::batch::places_in;
+use super::batch::malformed_records;
 use super::error::StreamError;
 use super::operation::Operation;
 use super::table::StreamTable;
 use crate::Lsn;
 use crate::checkpoint::CheckpointReader;
 use crate::error::IoFailure;
-use crate::format::batch::BatchHeader;
+use crate::format::batch::{BatchHeader, places_by_lengths};
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::read::LogItem;
 use crate::read::View;
@@ -106,7 +106,12 @@ pub(super) fn apply_batch_up_to(
     let end_lsn = end_lsn.min(header.end_lsn());
     let wanted_count = u32::try_from(end_lsn.since(header.base_lsn)).unwrap_or(u32::MAX);
     let runs = stream_runs(header, batch);
-    let places = if runs.is_empty() { Vec::new() } else { places_in(header, batch)? };
+    let places = if runs.is_empty() {
+        Vec::new()
+    } else {
+        // The table never depends on an envelope.
+        places_by_lengths(header, batch).map_err(|fault| malformed_records(header, fault))?
+    };
     // A checkpoint may end in the middle of a batch, so skip the records that it covers.
     let applied_count = u32::try_from(table.end_lsn().since(header.base_lsn)).unwrap_or(u32::MAX);
 

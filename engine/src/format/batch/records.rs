@@ -131,6 +131,16 @@ impl Records {
     /// invalid, or `batch` is too short. No writer produces such a batch.
     #[inline]
     pub fn next_place_in(&mut self, batch: &[u8]) -> Result<Option<RecordPlace>, Fault> {
+        self.next_with(batch, validated_body_start_in)
+    }
+
+    /// Takes the next record. `find_body` is called only if it has an envelope.
+    #[inline]
+    fn next_with(
+        &mut self,
+        batch: &[u8],
+        find_body: impl FnOnce(&[u8], Range<usize>) -> Result<usize, Fault>,
+    ) -> Result<Option<RecordPlace>, Fault> {
         if self.remaining == 0 {
             return if self.offset == self.end { Ok(None) } else { Err(Fault::Field) };
         }
@@ -150,28 +160,49 @@ impl Records {
         }
         let end = to_usize(end);
         let has_envelope = prefix & ENVELOPE_BIT != 0;
-        let body_start = if has_envelope { body_start_in(batch, start..end)? } else { start };
+        let body_start = if has_envelope { find_body(batch, start..end)? } else { start };
         self.offset = end;
         self.remaining -= 1;
         Ok(Some(RecordPlace { start, body_start, end }))
     }
 }
 
-/// Validates the envelope of a record, and returns the offset of its body.
+/// The offset of the body of a record that has an envelope.
+#[inline]
 fn body_start_in(batch: &[u8], stored: Range<usize>) -> Result<usize, Fault> {
     if level_of(batch) < LEVEL_ENVELOPES {
         return Err(Fault::Field);
     }
-    let record = &batch[stored.clone()];
-    let (envelope, body) = record.split_at(Envelope::length_in(record).map_err(|_| Fault::Field)?);
+    let envelope_bytes = Envelope::length_in(&batch[stored.clone()]).map_err(|_| Fault::Field)?;
+    Ok(stored.start + envelope_bytes)
+}
+
+/// Like [`body_start_in`], and validates the whole envelope.
+fn validated_body_start_in(batch: &[u8], stored: Range<usize>) -> Result<usize, Fault> {
+    let body_start = body_start_in(batch, stored.clone())?;
+    let (envelope, body) = (&batch[stored.start..body_start], &batch[body_start..stored.end]);
     Envelope::decode_with_body(envelope, body).map_err(|_| Fault::Field)?;
-    Ok(stored.start + envelope.len())
+    Ok(body_start)
 }
 
 /// The places of all records in a batch. See [`Records::next_place_in`] for the error.
 pub(crate) fn record_places(header: &BatchHeader, batch: &[u8]) -> Result<Vec<RecordPlace>, Fault> {
     let mut records = Records::new(header);
     std::iter::from_fn(|| records.next_place_in(batch).transpose()).collect()
+}
+
+/// Like [`record_places`], for callers that read no envelope: it validates only their lengths.
+pub(crate) fn places_by_lengths(
+    header: &BatchHeader,
+    batch: &[u8],
+) -> Result<Vec<RecordPlace>, Fault> {
+    let count_max = batch.len() / RECORD_PREFIX_BYTES;
+    let mut places = Vec::with_capacity(count_max.min(header.record_count as usize));
+    let mut records = Records::new(header);
+    while let Some(place) = records.next_with(batch, body_start_in)? {
+        places.push(place);
+    }
+    Ok(places)
 }
 
 /// The offset of each length prefix in a batch, and then the end of the last record. Does not look

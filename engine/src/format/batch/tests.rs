@@ -144,3 +144,22 @@ fn a_batch_has_every_prefix() {
     damaged[HEADER_BYTES] ^= 1;
     assert!(prefix(&damaged, header.base_lsn.next(), 512).is_err());
 }
+
+#[test]
+fn places_by_lengths_validates_only_the_length_of_an_envelope() {
+    let both_ways = |record: &[u8]| {
+        let (mut batch, header) = sample(&[record.to_vec()], &[]);
+        batch[VERSION_AT] = LEVEL_ENVELOPES;
+        let prefix = record_prefix(record.len(), true);
+        batch[HEADER_BYTES..][..prefix.len()].copy_from_slice(&prefix);
+        (places_by_lengths(&header, &batch), record_places(&header, &batch))
+    };
+    let (by_lengths, validated) = both_ways(&[2, 1, 7, b'x']);
+    assert_eq!(by_lengths, validated);
+    assert_eq!(validated.unwrap()[0].body().len(), 1);
+
+    let reserved_flag = [2, 64, 7, b'x'];
+    assert_eq!(both_ways(&reserved_flag), (by_lengths, Err(Fault::Field)));
+    let too_long = [4, 1, 7, b'x'];
+    assert_eq!(both_ways(&too_long), (Err(Fault::Field), Err(Fault::Field)));
+}
