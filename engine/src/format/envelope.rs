@@ -146,7 +146,8 @@ impl<'a> Envelope<'a> {
     ///
     /// # Errors
     /// The bytes are neither empty nor exactly one valid envelope.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "most callers need few fields of the large result")]
+    #[inline(always)]
     pub fn decode(encoded: &'a [u8]) -> Result<Envelope<'a>, EnvelopeError> {
         if encoded.is_empty() {
             return Ok(Envelope::default());
@@ -168,7 +169,8 @@ impl<'a> Envelope<'a> {
     /// # Errors
     /// The envelope is invalid, or the body should be null and is not.
     #[doc(hidden)]
-    #[inline]
+    #[expect(clippy::inline_always, reason = "most callers need few fields of the large result")]
+    #[inline(always)]
     pub fn decode_with_body(encoded: &'a [u8], body: &[u8]) -> Result<Envelope<'a>, EnvelopeError> {
         let envelope = Envelope::decode(encoded)?;
         if envelope.has_null_body() && !body.is_empty() {
@@ -193,6 +195,7 @@ impl<'a> Envelope<'a> {
     /// # Errors
     /// The length field is malformed, or exceeds the record.
     #[doc(hidden)]
+    #[inline]
     pub fn length_in(record: &[u8]) -> Result<usize, EnvelopeError> {
         let mut input = Input(record);
         input.take_counted()?;
@@ -311,7 +314,8 @@ impl<'a> Fields<'a> {
     }
 
     /// Decodes all but the headers.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "most callers need few fields of the large result")]
+    #[inline(always)]
     fn decode(encoded: &'a [u8]) -> Result<Fields<'a>, EnvelopeError> {
         let mut outer = Input(encoded);
         let mut input = Input(outer.take_counted()?);
@@ -385,6 +389,7 @@ impl Command<'_> {
 }
 
 /// Appends the encoding of a header to `out`.
+#[inline]
 pub(crate) fn put_header(name: &[u8], value: Option<&[u8]>, out: &mut Vec<u8>) {
     put_number(name.len() as u64, out);
     out.extend_from_slice(name);
@@ -440,6 +445,7 @@ impl<'a> Input<'a> {
         self.take_long_number()
     }
 
+    #[inline]
     fn take_long_number(&mut self) -> Result<u64, EnvelopeError> {
         let mut number = 0;
         for (index, &byte) in self.0.iter().enumerate().take(NUMBER_BYTES_MAX) {

@@ -80,6 +80,7 @@ impl<'a> NewRecord<'a> {
         self
     }
 
+    #[inline]
     fn push_header(&mut self, name: &[u8], value: Option<&[u8]>) {
         if self.headers.is_empty() {
             self.headers = Vec::with_capacity(HEADERS_CAPACITY_BYTES);
