@@ -352,9 +352,17 @@ impl<'a> Fields<'a> {
 
     /// Encodes the envelope. The result is empty if the record needs none.
     pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut encoded = Vec::new();
+        self.put(&mut encoded);
+        encoded
+    }
+
+    /// Appends the result of [`Fields::encode`] to `out`.
+    #[inline]
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
         let flags = self.flags();
         if flags == 0 && self.headers.is_empty() {
-            return Vec::new();
+            return;
         }
 
         let shift = (self.shift != 0).then(|| to_zigzag(self.shift));
@@ -364,15 +372,14 @@ impl<'a> Fields<'a> {
         let numbers_bytes: usize = numbers.iter().flatten().copied().map(number_bytes).sum();
         let length = 1 + numbers_bytes + key.len() + self.headers.len();
 
-        let mut encoded = Vec::with_capacity(NUMBER_BYTES_MAX + length);
-        put_number(length as u64, &mut encoded);
-        encoded.push(flags);
+        out.reserve(NUMBER_BYTES_MAX + length);
+        put_number(length as u64, out);
+        out.push(flags);
         for number in numbers.iter().flatten() {
-            put_number(*number, &mut encoded);
+            put_number(*number, out);
         }
-        encoded.extend_from_slice(key);
-        encoded.extend_from_slice(self.headers);
-        encoded
+        out.extend_from_slice(key);
+        out.extend_from_slice(self.headers);
     }
 }
 

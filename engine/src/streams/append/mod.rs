@@ -16,6 +16,7 @@
 mod batches;
 mod conditions;
 mod duplicates;
+mod envelope_list;
 mod expiring;
 pub(super) mod new_record;
 mod outcome;
@@ -35,6 +36,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use self::envelope_list::EnvelopeList;
 use super::logs::{KnownLogs, LogList};
 use super::operation::ProducerBatch;
 use super::operation::options::OptionsChange;
@@ -62,9 +64,9 @@ pub struct StreamAppend<'a> {
     stream: Option<Cow<'a, str>>,
     #[serde(skip)]
     records: Vec<&'a [u8]>,
-    /// The encoded envelopes of `records`, up to the last record that has one.
+    /// The encoded envelopes of `records`.
     #[serde(skip)]
-    envelopes: Vec<Cow<'a, [u8]>>,
+    envelopes: EnvelopeList<'a>,
     /// Whether records may have envelopes. A server that does not support these refuses the field,
     /// so it never stores such a record as a plain one.
     #[serde(rename = "envelopes", skip_serializing_if = "std::ops::Not::not")]

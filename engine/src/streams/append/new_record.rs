@@ -107,7 +107,12 @@ impl<'a> NewRecord<'a> {
     #[doc(hidden)]
     #[must_use]
     pub fn encode_envelope(&self) -> Vec<u8> {
+        self.fields().encode()
+    }
+
+    #[inline]
+    pub(super) fn fields(&self) -> Fields<'_> {
         let kind = if self.body.is_some() { BodyKind::Bytes } else { BodyKind::Tombstone };
-        Fields::of_client(self.timestamp, self.key, kind, &self.headers).encode()
+        Fields::of_client(self.timestamp, self.key, kind, &self.headers)
     }
 }

@@ -15,8 +15,15 @@ impl<'a> StreamAppend<'a> {
     #[expect(clippy::needless_pass_by_value, reason = "callers build the record in the argument")]
     #[inline]
     pub fn whole(mut self, record: NewRecord<'a>) -> StreamAppend<'a> {
-        self.push_record(Cow::Owned(record.encode_envelope()), record.body());
+        self.push_whole(&record);
         self
+    }
+
+    /// Like [`StreamAppend::whole`], but in place: a part is too large to be moved for each record.
+    #[doc(hidden)]
+    pub fn push_whole(&mut self, record: &NewRecord<'a>) {
+        self.envelopes.add_fields(self.records.len(), &record.fields());
+        self.push_body(record.body());
     }
 
     /// Adds a command. It is stored as a record with a null body, and takes effect in the same
@@ -64,15 +71,22 @@ impl<'a> StreamAppend<'a> {
         self
     }
 
-    /// Works in place, because a part is too large to be moved for each record.
-    fn push_record(&mut self, envelope: Cow<'a, [u8]>, body: &'a [u8]) {
-        if !envelope.is_empty() {
-            self.has_envelopes = true;
-            if self.envelopes.len() < self.records.len() {
-                self.envelopes.resize(self.records.len(), Cow::Borrowed(&[]));
-            }
-            self.envelopes.push(envelope);
+    /// Like [`StreamAppend::with_envelope`], but in place.
+    #[doc(hidden)]
+    #[inline]
+    pub fn push_record(&mut self, envelope: Cow<'a, [u8]>, body: &'a [u8]) {
+        let index = self.records.len();
+        match envelope {
+            Cow::Borrowed(envelope) => self.envelopes.add_borrowed(index, envelope),
+            Cow::Owned(envelope) => self.envelopes.add_copy(index, &envelope),
         }
+        self.push_body(body);
+    }
+
+    /// Completes the record whose envelope was just added.
+    #[inline]
+    fn push_body(&mut self, body: &'a [u8]) {
+        self.has_envelopes |= !self.envelopes.is_empty();
         self.records.push(body);
     }
 
@@ -104,7 +118,7 @@ impl<'a> StreamAppend<'a> {
     #[must_use]
     #[inline]
     pub fn envelope_bytes(&self, index: usize) -> &[u8] {
-        self.envelopes.get(index).map_or(&[], |envelope| envelope)
+        self.envelopes.get(index)
     }
 
     /// The length of all records, with their envelopes.
@@ -112,6 +126,6 @@ impl<'a> StreamAppend<'a> {
     #[must_use]
     pub fn stored_bytes(&self) -> usize {
         let body_bytes: usize = self.records.iter().map(|record| record.len()).sum();
-        body_bytes + self.envelopes.iter().map(|envelope| envelope.len()).sum::<usize>()
+        body_bytes + self.envelopes.iter().map(<[u8]>::len).sum::<usize>()
     }
 }

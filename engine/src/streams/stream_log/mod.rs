@@ -228,7 +228,11 @@ impl StreamLog {
         stream: &'a str,
         records: impl IntoIterator<Item = NewRecord<'a>>,
     ) -> Result<StreamTicket, StreamError> {
-        self.submit_part(records.into_iter().fold(StreamAppend::to(stream), StreamAppend::whole))
+        let mut part = StreamAppend::to(stream);
+        for record in records {
+            part.push_whole(&record);
+        }
+        self.submit_part(part)
     }
 
     /// Submits the records of one part through the planner.
