@@ -295,7 +295,7 @@ async fn piece_of(
 
     let mut append = StreamAppend::to_log();
     for record in batch.records(&unpacked)? {
-        append = append.whole(new_record(record));
+        append.push_whole(&new_record(record));
     }
     let piece = Piece::with_records_of(&append, memory).await?;
     Ok(piece.with_batch(producer_batch(&batch)?))

@@ -384,7 +384,7 @@ fn join<'a>(mut append: StreamAppend<'a>, group: &'a [Piece]) -> StreamAppend<'a
         {
             append = append.command(command, envelope.timestamp());
         } else {
-            append = append.with_envelope(Cow::Borrowed(encoded), body);
+            append.push_record(Cow::Borrowed(encoded), body);
         }
     }
     append

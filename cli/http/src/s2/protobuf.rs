@@ -71,7 +71,7 @@ pub(super) fn to_append<'a>(
     whole::check_batch(permissions, stream, records.clone())?;
     let mut append = whole::begin_append(stream, input.match_seq_num, input.fencing_token)?;
     for (index, record) in records.enumerate() {
-        append = record.add_to(append, index)?;
+        record.add_to(&mut append, index)?;
     }
     Ok(append)
 }

@@ -54,11 +54,12 @@ impl<'a, H: Iterator<Item = HeaderPair<'a>> + Clone> InputRecord<'a, H> {
     /// must first pass its batch to [`check_batch`].
     pub(super) fn add_to(
         self,
-        append: StreamAppend<'a>,
+        append: &mut StreamAppend<'a>,
         index: usize,
-    ) -> Result<StreamAppend<'a>, HttpError> {
+    ) -> Result<(), HttpError> {
         if let Some(command) = self.command(index)? {
-            return Ok(append.command(command, self.timestamp));
+            *append = std::mem::take(append).command(command, self.timestamp);
+            return Ok(());
         }
 
         let mut record =
@@ -70,7 +71,8 @@ impl<'a, H: Iterator<Item = HeaderPair<'a>> + Clone> InputRecord<'a, H> {
         if let Some(timestamp) = self.timestamp {
             record = record.timestamp(timestamp);
         }
-        Ok(append.whole(record))
+        append.push_whole(&record);
+        Ok(())
     }
 
     /// Validates the record, and returns its command if it is one.

@@ -88,7 +88,7 @@ async fn append_json(
 
     let mut append = whole::begin_append(name, match_seq_num, fencing_token.as_deref())?;
     for (index, record) in records.iter().enumerate() {
-        append = record.as_input().add_to(append, index)?;
+        record.as_input().add_to(&mut append, index)?;
     }
     on_demand.append(context, name, append).await
 }
@@ -139,7 +139,7 @@ fn build_append<'a>(
         let record = record.to_new_record().map_err(|reason| {
             HttpError::invalid(format!("record {index} for stream {stream:?}: {reason}"))
         })?;
-        append = append.whole(record);
+        append.push_whole(&record);
     }
     if let Some(id) = &part.id {
         append = append.claimed(id);

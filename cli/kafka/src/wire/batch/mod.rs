@@ -28,6 +28,8 @@ use super::ErrorCode;
 /// The most bytes to which one batch may unpack.
 pub const UNPACKED_BYTES_MAX: usize = 16 << 20;
 const RECORDS_MAX: u32 = 65_536;
+/// The length of a record and its six fields take at least one byte each.
+const RECORD_BYTES_MIN: usize = 7;
 /// The limit for the headers of one record, which is the same over HTTP.
 const HEADERS_MAX: usize = 349_525;
 
@@ -194,7 +196,8 @@ impl<'a> Batch<'a> {
     /// Checks and returns the records in what [`Self::unpack`] gave.
     pub fn records<'b>(&self, unpacked: &'b [u8]) -> Result<Vec<Record<'b>>, BatchError> {
         let mut rest = unpacked;
-        let mut records = Vec::new();
+        let count_max = unpacked.len() / RECORD_BYTES_MIN;
+        let mut records = Vec::with_capacity(count_max.min(self.record_count as usize));
         for _ in 0..self.record_count {
             records.push(Record::read(&mut rest, self.base_timestamp)?);
         }
