@@ -13,7 +13,6 @@ use crate::common::HttpError;
 use crate::s2::records::Format;
 use crate::s2::whole::{HeaderPair, InputRecord};
 use crate::s2::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
-use crate::wire::append_input::HeaderSummary;
 
 /// An append to one stream.
 #[derive(Debug, Deserialize)]
@@ -59,7 +58,7 @@ impl Record {
         let headers =
             self.headers.iter().map(|header| (header.name, header.value.unwrap_or_default()));
         InputRecord {
-            header_summary: headers.clone().fold(HeaderSummary::default(), HeaderSummary::with),
+            header_summary: self.headers.summary(),
             headers,
             body: &self.body,
             timestamp: self.timestamp,

@@ -13,34 +13,38 @@ use serde::{Deserialize, Deserializer};
 use crate::common::HttpError;
 use crate::s2::BATCH_BYTES_MAX;
 use crate::s2::records::Format;
+use crate::wire::append_input::HeaderSummary;
 
 /// More headers than this cannot fit into a batch of S2, because each counts at least 3 bytes.
 pub(super) const HEADERS_MAX: usize = BATCH_BYTES_MAX / 3;
 
 /// The first size of the buffer. Most headers fit, so it seldom has to grow.
 const FIRST_CAPACITY_BYTES: usize = 128;
+/// The length that stands for a null value.
+const NULL_LENGTH: u32 = u32::MAX;
 
 /// The headers of one record. Their names are not validated yet.
 #[derive(Debug, Default)]
 pub(super) struct HeaderList {
-    /// All names and values, one after the other.
+    /// All names and values, one after the other. Each follows its length, which has 4 bytes.
     bytes: Vec<u8>,
-    /// The lengths of the name and the value of each header. `None` is a null value.
-    lengths: Vec<(u32, Option<u32>)>,
+    summary: HeaderSummary,
 }
 
 impl HeaderList {
     pub(super) fn count(&self) -> usize {
-        self.lengths.len()
+        self.summary.count
+    }
+
+    pub(super) fn summary(&self) -> HeaderSummary {
+        self.summary
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = Header<'_>> + Clone {
         let mut rest = self.bytes.as_slice();
-        self.lengths.iter().map(move |&(name_bytes, value_bytes)| {
-            let (name, after_name) = rest.split_at(name_bytes as usize);
-            let (value, after_value) = after_name.split_at(value_bytes.unwrap_or(0) as usize);
-            rest = after_value;
-            Header { name, value: value_bytes.map(|_| value) }
+        std::iter::from_fn(move || {
+            let name = take_string(&mut rest)?;
+            Some(Header { name, value: take_string(&mut rest) })
         })
     }
 
@@ -55,14 +59,28 @@ impl HeaderList {
     }
 
     fn push(&mut self, name: &[u8], value: Option<&[u8]>) {
-        let length =
-            |bytes: &[u8]| u32::try_from(bytes.len()).expect("a request has at most 16 MiB");
-        if self.lengths.is_empty() {
-            self.bytes.reserve(FIRST_CAPACITY_BYTES);
+        if self.bytes.is_empty() {
+            self.bytes = Vec::with_capacity(FIRST_CAPACITY_BYTES);
         }
-        self.bytes.extend_from_slice(name);
-        self.bytes.extend_from_slice(value.unwrap_or_default());
-        self.lengths.push((length(name), value.map(length)));
+        put_string(Some(name), &mut self.bytes);
+        put_string(value, &mut self.bytes);
+        self.summary = self.summary.with((name, value.unwrap_or_default()));
+    }
+}
+
+fn put_string(string: Option<&[u8]>, out: &mut Vec<u8>) {
+    let length = |bytes: &[u8]| u32::try_from(bytes.len()).expect("a request has at most 16 MiB");
+    out.extend_from_slice(&string.map_or(NULL_LENGTH, length).to_le_bytes());
+    out.extend_from_slice(string.unwrap_or_default());
+}
+
+/// Takes what [`put_string`] has written. Returns `None` for null, and at the end.
+fn take_string<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (length, later) = rest.split_first_chunk::<4>()?;
+    *rest = later;
+    match u32::from_le_bytes(*length) {
+        NULL_LENGTH => None,
+        length => rest.split_off(..length as usize),
     }
 }
 
@@ -123,5 +141,23 @@ impl<'de> Visitor<'de> for PairVisitor {
             Some(_) => Err(A::Error::invalid_length(3, &self)),
             None => Ok(Pair(name, value)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn null_and_empty_strings_do_not_end_the_list() {
+        let list: HeaderList = serde_json::from_str(r#"[["a",null],["",""],["b","cd"]]"#).unwrap();
+        let expected = [
+            Header { name: b"a", value: None },
+            Header { name: b"", value: Some(b"") },
+            Header { name: b"b", value: Some(b"cd") },
+        ];
+        assert!(list.iter().eq(expected));
+        let HeaderSummary { count, bytes, has_empty_name } = list.summary();
+        assert_eq!((count, bytes, has_empty_name), (3, 4, true));
     }
 }
