@@ -13,7 +13,7 @@ mod task;
 
 use std::sync::Arc;
 
-use cairnlog_engine::streams::NewRecord;
+use cairnlog_engine::streams::{NewRecord, StreamAppend};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 
@@ -258,12 +258,16 @@ impl AppendSubmitter {
                 "cannot append keys, headers or timestamps without a stream: use `stream_appender`",
             ));
         };
-        let envelopes: Vec<Vec<u8>> = records.iter().map(NewRecord::encode_envelope).collect();
-        if envelopes.iter().any(|envelope| !envelope.is_empty()) {
+        let mut part = StreamAppend::default();
+        for record in records {
+            part.push_whole(record);
+        }
+        if part.has_envelopes() {
             *form = RecordForm::Whole;
         }
         let form = *form;
-        let whole = envelopes.iter().map(Vec::as_slice).zip(records.iter().map(NewRecord::body));
+        let envelopes = (0..records.len()).map(|index| part.envelope_bytes(index));
+        let whole = envelopes.zip(records.iter().map(NewRecord::body));
         check_limits(records.len(), frames.of(form).frame_bytes(whole.clone()))?;
         let frame = frames.of(form).encode(whole);
         self.send(frame, records.len(), form).await

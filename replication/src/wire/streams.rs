@@ -52,7 +52,7 @@ impl StreamPart {
             let (envelope, body) = form
                 .split(record)
                 .map_err(|error| format!("cannot append record {index} of the request: {error}"))?;
-            append = append.with_envelope(envelope.into(), body);
+            append.push_record(envelope.into(), body);
         }
         Ok(append)
     }
