@@ -11,6 +11,7 @@ mod jetstream;
 mod nats;
 mod pgbench;
 mod postgres;
+mod probe;
 mod redis;
 mod resp;
 mod rounds;
@@ -29,6 +30,7 @@ use cairnlog_benches::report::Report;
 use clap::Parser;
 
 use crate::cairnlog::Cairnlog;
+use crate::probe::Task;
 use crate::rounds::Running;
 use crate::workload::{Kind, LOADED, LONE, WORKLOADS, Workload};
 
@@ -42,8 +44,11 @@ use crate::workload::{Kind, LOADED, LONE, WORKLOADS, Workload};
 ///
 /// PostgreSQL does not run as root. If you are root, the user `postgres` must have access to --dir.
 #[derive(Parser)]
-#[command(name = "servers")]
+#[command(name = "servers", args_conflicts_with_subcommands = true)]
 struct Arguments {
+    #[command(subcommand)]
+    task: Option<Task>,
+
     #[command(flatten)]
     servers: ServerOptions,
 
@@ -67,7 +72,10 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    let Arguments { servers, headline, target, beside, options } = Arguments::parse();
+    let Arguments { task, servers, headline, target, beside, options } = Arguments::parse();
+    if let Some(task) = task {
+        task.run();
+    }
     let mut workloads = options.select(WORKLOADS, |workload| [workload.name, workload.title]);
     let mut kinds = Kind::ALL.to_vec();
     if !target.is_empty() {

@@ -12,6 +12,7 @@ use cairnlog_benches::report::Figures;
 use crate::cairnlog::Cairnlog;
 use crate::nats::{self, Nats, SyncInterval};
 use crate::postgres::Postgres;
+use crate::probe::Probe;
 use crate::redis::Redis;
 use crate::resp::Wait;
 use crate::workload::{Kind, Workload};
@@ -40,6 +41,7 @@ pub(crate) fn version(kind: Kind, supervisor: &Supervisor, cairnlog: &Path) -> R
         Kind::NatsAlways | Kind::NatsDefault => nats::PROGRAM.into(),
         Kind::Redis | Kind::RedisWaitaof => "redis-server".into(),
         Kind::Postgres => crate::postgres::programs()?.join("postgres"),
+        Kind::Probe => return Ok(format!("servers {}", env!("CARGO_PKG_VERSION"))),
     };
     let output = supervisor.run(Command::new(program).arg("--version"))?;
     Ok(output.lines().next().unwrap_or_default().trim().to_owned())
@@ -59,5 +61,6 @@ pub(crate) fn start(
         Kind::Redis => Box::new(Redis::start(Arc::clone(supervisor), Wait::Confirmed)?),
         Kind::RedisWaitaof => Box::new(Redis::start(Arc::clone(supervisor), Wait::Synced)?),
         Kind::Postgres => Box::new(Postgres::start(Arc::clone(supervisor))?),
+        Kind::Probe => Box::new(Probe::new(Arc::clone(supervisor))?),
     })
 }

@@ -25,10 +25,12 @@ pub(crate) enum Kind {
     Redis,
     RedisWaitaof,
     Postgres,
+    /// Only QUIC and durable writes.
+    Probe,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::Cairnlog,
         Self::CairnlogRecycled,
         Self::NatsAlways,
@@ -36,6 +38,7 @@ impl Kind {
         Self::Redis,
         Self::RedisWaitaof,
         Self::Postgres,
+        Self::Probe,
     ];
 
     /// The servers in the first table of `README.md`.
@@ -51,13 +54,16 @@ impl Kind {
             Self::Redis => "Redis",
             Self::RedisWaitaof => "Redis, `WAITAOF`",
             Self::Postgres => "PostgreSQL",
+            Self::Probe => "bare probe",
         }
     }
 
     /// Where a record is when the server acknowledges it at `Level::Quorum`.
     pub(crate) const fn guarantee(self) -> &'static str {
         match self {
-            Self::Cairnlog | Self::CairnlogRecycled | Self::NatsAlways => "synced on two nodes",
+            Self::Cairnlog | Self::CairnlogRecycled | Self::NatsAlways | Self::Probe => {
+                "synced on two nodes"
+            }
             Self::NatsDefault => "written on two nodes, **not synced**",
             Self::Redis => "synced on the primary, and confirmed by a replica that syncs",
             Self::RedisWaitaof => "synced on the primary and on a replica",
@@ -68,7 +74,10 @@ impl Kind {
     /// Whether the server has the ack level.
     pub(crate) fn supports(self, level: Level) -> bool {
         level == Level::Quorum
-            || !matches!(self, Self::NatsAlways | Self::NatsDefault | Self::RedisWaitaof)
+            || !matches!(
+                self,
+                Self::NatsAlways | Self::NatsDefault | Self::RedisWaitaof | Self::Probe
+            )
     }
 
     /// Whether the server overwrites its old files, and so is faster when they exist.
