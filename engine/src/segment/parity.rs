@@ -14,6 +14,7 @@
 //! Crash: a temporary file may be left. The scrub then writes the parity again.
 
 mod encoder;
+mod planes;
 mod rebuilt_file;
 mod writer;
 

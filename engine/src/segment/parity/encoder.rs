@@ -1,9 +1,9 @@
 //! Computes the parity units of a slab while its data units arrive one after the other.
 //!
 //! The encoder of `reed-solomon-simd` holds a whole slab (4 MiB) in memory. To use less memory,
-//! this encoder calls the crate's transforms directly. It collects a chunk of about as many data
-//! units as there are parity units, applies the inverse FFT to the chunk, and XORs the result into
-//! a running sum. One FFT of the final sum yields the parity.
+//! this encoder collects a chunk of about as many data units as there are parity units, applies the
+//! inverse FFT to the chunk, and XORs the result into a running sum. That is nearly all the work,
+//! so it uses `planes`. The crate's FFT of the final sum yields the parity.
 //!
 //! Invariants
 //!  ENCODER-1. The parity equals that of the crate's own encoder.
@@ -11,26 +11,24 @@
 //!
 //! Bounds: two chunks of memory, 256 KiB for a full slab.
 
-use reed_solomon_simd::engine::utils::xor_within;
-use reed_solomon_simd::engine::{Engine as _, Naive, ShardsRefMut};
+use reed_solomon_simd::engine::{Engine as _, GF_MODULUS, Naive, ShardsRefMut, tables};
 
+use super::planes::{Cell, Factor, Planes};
 use crate::format::parity::UNIT_BYTES;
 
-/// The element that the transforms operate on.
-type Cell = [u8; 64];
 const UNIT_CELLS: usize = UNIT_BYTES / size_of::<Cell>();
 
 /// Computes the parity units of one slab.
 pub(super) struct SlabEncoder {
-    /// The crate's simplest FFT implementation. Its faster engines need 8 MiB of lookup tables.
-    /// This engine encodes 480 MB/s, which is enough for a scrub that reads 64 MiB/s.
-    engine: Naive,
     data_units: usize,
     parity_units: usize,
-    chunk_units: usize,
     added_units: usize,
-    /// The work area. The first half holds the running sum, and the second half the current chunk.
-    cells: Vec<Cell>,
+    /// The units that are not in the sum yet.
+    chunk: Vec<Planes>,
+    /// It has the length of a full chunk.
+    sum: Vec<Planes>,
+    /// Empty until the slab is finished.
+    parity: Vec<Cell>,
 }
 
 impl SlabEncoder {
@@ -39,9 +37,9 @@ impl SlabEncoder {
         // the FFT needs a power of two.
         let is_single = data_units == 1;
         let chunk_units = if is_single { 1 } else { parity_units.next_power_of_two() };
-        let cells = vec![[0; 64]; 2 * chunk_units * UNIT_CELLS];
-        let engine = Naive::new();
-        SlabEncoder { engine, data_units, parity_units, chunk_units, added_units: 0, cells }
+        let chunk = Vec::with_capacity(chunk_units);
+        let sum = vec![Planes::ZERO; chunk_units];
+        SlabEncoder { data_units, parity_units, added_units: 0, chunk, sum, parity: Vec::new() }
     }
 
     /// Number of data units that were added so far.
@@ -52,41 +50,63 @@ impl SlabEncoder {
     /// Adds the next data unit.
     pub(super) fn add(&mut self, unit: &[u8]) {
         assert!(self.added_units < self.data_units, "the slab is full");
-        let slot = self.chunk_units + self.added_units % self.chunk_units;
-        let cells = &mut self.cells[slot * UNIT_CELLS..][..UNIT_CELLS];
-        cells.as_flattened_mut().copy_from_slice(unit);
+        self.chunk.push(Planes::from_unit(unit));
         self.added_units += 1;
-        if self.added_units.is_multiple_of(self.chunk_units) || self.added_units == self.data_units
-        {
+        if self.chunk.len() == self.sum.len() || self.added_units == self.data_units {
             self.add_chunk();
         }
     }
 
     /// Transforms the current chunk, and adds it to the sum.
     fn add_chunk(&mut self) {
-        let chunk_units = self.chunk_units;
-        // The index of the chunk's first unit. `added_units - 1` is the unit that was added last.
-        let start = (self.added_units - 1) / chunk_units * chunk_units;
-        let filled = self.added_units - start;
-        // The last chunk may be partial; pad it with zeros.
-        self.cells[(chunk_units + filled) * UNIT_CELLS..].fill([0; 64]);
-        let mut cells = ShardsRefMut::new(2 * chunk_units, UNIT_CELLS, &mut self.cells);
-        // Transform the second half in place, and then XOR it into the first half. The arguments of
-        // `ifft` are the position, the size, the number of non-zero units, and the skew offset.
-        self.engine.ifft(&mut cells, chunk_units, chunk_units, filled, start + chunk_units);
-        xor_within(&mut cells, 0, chunk_units, chunk_units);
+        let chunk_units = self.sum.len();
+        // The last chunk may be partial.
+        self.chunk.resize(chunk_units, Planes::ZERO);
+        inverse_fft(&mut self.chunk, self.added_units.next_multiple_of(chunk_units));
+        for (sum, unit) in self.sum.iter_mut().zip(&self.chunk) {
+            sum.add_unit(unit);
+        }
+        self.chunk.clear();
     }
 
     /// The parity units, after all data units were added.
     pub(super) fn finish(&mut self) -> impl Iterator<Item = &[u8]> {
         assert_eq!(self.added_units, self.data_units, "slabs come whole");
-        let chunk_units = self.chunk_units;
+        let chunk_units = self.sum.len();
         let parity_units = self.parity_units;
-        let mut cells = ShardsRefMut::new(2 * chunk_units, UNIT_CELLS, &mut self.cells);
-        self.engine.fft(&mut cells, 0, chunk_units, parity_units.min(chunk_units), 0);
-        let units = self.cells.chunks_exact(UNIT_CELLS).take(chunk_units);
+        // The parity takes the memory of the chunk.
+        self.chunk = Vec::new();
+        self.parity = vec![[0; 64]; chunk_units * UNIT_CELLS];
+        for (sum, cells) in self.sum.iter().zip(self.parity.chunks_exact_mut(UNIT_CELLS)) {
+            sum.clone().write_to(cells.as_flattened_mut());
+        }
+
+        let mut cells = ShardsRefMut::new(chunk_units, UNIT_CELLS, &mut self.parity);
+        Naive::new().fft(&mut cells, 0, chunk_units, parity_units.min(chunk_units), 0);
+        let units = self.parity.chunks_exact(UNIT_CELLS);
         // `cycle` matters only for a single data unit, which is repeated for each parity unit.
         units.cycle().take(parity_units).map(|cells| cells.as_flattened())
+    }
+}
+
+/// Does what the crate's `Engine::ifft` does. The number of units is a power of two.
+fn inverse_fft(units: &mut [Planes], skew_offset: usize) {
+    let skew = tables::get_skew();
+    let mut distance = 1;
+    while distance < units.len() {
+        for (index, block) in units.chunks_exact_mut(2 * distance).enumerate() {
+            let logarithm = skew[skew_offset + (2 * index + 1) * distance - 1];
+            // The modulus stands for the factor 0, which has no logarithm.
+            let factor = (logarithm != GF_MODULUS).then(|| Factor::from_logarithm(logarithm));
+            let (firsts, seconds) = block.split_at_mut(distance);
+            for (first, second) in firsts.iter_mut().zip(seconds) {
+                second.add_unit(first);
+                if let Some(factor) = &factor {
+                    first.add_product(second, factor);
+                }
+            }
+        }
+        distance *= 2;
     }
 }
 
