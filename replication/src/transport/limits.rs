@@ -31,9 +31,10 @@ pub(crate) const CLIENT_WINDOW_BYTES_MIN: u64 = 16 << 10;
 const WINDOW_BYTES_MAX: u64 = 1 << 32;
 /// The largest UDP payload, for jumbo frames and for loopback. MTU discovery finds out what the
 /// path supports. Large packets are better, because a packet costs about the same at any size. But
-/// quinn passes ten packets to the kernel in one call, which is limited to 65,507 bytes: larger
-/// packets would be dropped silently.
-pub(super) const PACKET_BYTES_MAX: u16 = 6550;
+/// quinn passes ten packets to the kernel in one call. With the headers of UDP, IPv6 and Ethernet,
+/// they must stay below 64 KiB. Otherwise Linux splits them in software, at three times the cost,
+/// and above 65,507 bytes they are dropped silently.
+pub(super) const PACKET_BYTES_MAX: u16 = 6540;
 /// The accepting side acknowledges after this many packets, or after [`ACK_DELAY`]. quinn's default
 /// is every second packet.
 const PACKETS_PER_ACK: u32 = 10;
@@ -243,6 +244,13 @@ mod tests {
             // quinn has no getters for its settings.
             assert!(format!("{config:?}").contains(setting), "{setting} is not in {config:?}");
         }
+    }
+
+    #[test]
+    fn ten_packets_and_their_headers_can_be_offloaded() {
+        // UDP, IPv6, and Ethernet with a VLAN tag.
+        let header_bytes: usize = [8, 40, 18].iter().sum();
+        assert!(10 * usize::from(PACKET_BYTES_MAX) + header_bytes < (64 << 10));
     }
 
     #[test]
