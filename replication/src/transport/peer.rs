@@ -25,7 +25,7 @@ use quinn::{Connection, ConnectionError, RecvStream, SendDatagramError, SendStre
 use tokio::sync::{Mutex, OwnedSemaphorePermit};
 
 use super::error::TransportError;
-use super::frames::{Frame, FrameReader, Step, await_optional};
+use super::frames::{Frame, FrameReader, STEP_BYTES, Step, await_optional};
 use super::greeting;
 use super::security::node_of;
 use super::validity::CertificateStatus;
@@ -284,7 +284,7 @@ impl Receiving {
                     let opened = opened.map_err(TransportError::of_connection)?;
                     self.data = Some(FrameReader::new(opened, BATCHES_HEAD_BYTES));
                 }
-                step = await_optional(self.data.as_mut().map(FrameReader::read_some)) => match step {
+                step = await_optional(self.data.as_mut().map(read_data)) => match step {
                     Ok(Step::More) => {}
                     Ok(Step::Frame(frame)) => return decode_data(frame),
                     Ok(Step::End) => self.data = None,
@@ -297,6 +297,11 @@ impl Receiving {
             }
         }
     }
+}
+
+/// Reads several packets of log data, so that the other channels are not polled for each packet.
+async fn read_data(reader: &mut FrameReader) -> Result<Step, TransportError> {
+    reader.read_part(STEP_BYTES).await
 }
 
 /// Encodes a [`Message::Batches`] whose bytes continue with `parts`. The frame is returned in
