@@ -4,6 +4,10 @@
 //! their results. A background task, in `task`, sends the frames to the leader and returns the
 //! results. If the appends go to a stream, `grouper` combines those that wait at the same time.
 //!
+//! Tokio makes a task yield after 128 operations on channels and semaphores. Each yield sends what
+//! was submitted so far, and can cost a durable write on every node. So both halves use only one
+//! such operation for several short appends. Test: `a_burst_of_appends_is_not_interrupted`.
+//!
 //! Bounds: frames of `in_flight_bytes_max` bytes, or one longer frame; [`APPENDS_IN_FLIGHT_MAX`]
 //! idempotent appends. Results that the caller has not collected stay in memory, about 100 bytes
 //! each.
@@ -15,6 +19,7 @@ use std::sync::Arc;
 
 use cairnlog_engine::streams::{NewRecord, StreamAppend};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::task::unconstrained;
 use tokio::time::Instant;
 
 use self::grouper::{FramesByForm, Grouper};
@@ -27,6 +32,13 @@ use super::producers::{AppenderProducer, Producers};
 use super::window::{AppendResult, earlier_append_failed};
 use crate::wire::envelopes::RecordForm;
 use crate::wire::request::APPENDS_IN_FLIGHT_MAX;
+
+/// A submitter lets the runtime interrupt it each time it has encoded this much.
+const YIELD_POINT_BYTES: usize = 4 << 10;
+/// A shorter append counts as this much toward [`YIELD_POINT_BYTES`].
+const COUNTED_BYTES_MIN: usize = 512;
+/// The maximum number of results that are taken from their channel at once.
+const RESULTS_PER_RECEIVE_MAX: usize = 32;
 
 /// A pipeline of appends to a log or a stream: many in flight, stored in order.
 ///
@@ -51,11 +63,16 @@ pub struct AppendSubmitter {
     budget: InFlightBudget,
     destination: Destination,
     submissions: mpsc::UnboundedSender<Submission>,
+    bytes_since_yield_point: usize,
 }
 
 /// The half of an [`Appender`] that receives the results.
 #[derive(Debug)]
-pub struct AppendAnswers(mpsc::UnboundedReceiver<AppendResult>);
+pub struct AppendAnswers {
+    results: mpsc::UnboundedReceiver<AppendResult>,
+    /// The results that were taken from the channel and not returned yet, newest first.
+    received: Vec<AppendResult>,
+}
 
 /// Where the appends go, with the state that encoding them needs.
 #[derive(Debug)]
@@ -178,8 +195,15 @@ impl Appender {
         );
         tokio::spawn(task.run());
 
-        let submitter = AppendSubmitter { cluster, budget, destination, submissions };
-        Ok(Appender { submitter, answers: AppendAnswers(results), in_flight: 0 })
+        let submitter = AppendSubmitter {
+            cluster,
+            budget,
+            destination,
+            submissions,
+            bytes_since_yield_point: 0,
+        };
+        let answers = AppendAnswers { results, received: Vec::new() };
+        Ok(Appender { submitter, answers, in_flight: 0 })
     }
 
     /// Waits until the limit on appends in flight allows it, then sends the records as one atomic
@@ -280,7 +304,13 @@ impl AppendSubmitter {
         record_count: usize,
         form: RecordForm,
     ) -> Result<(), ClientError> {
-        let permits = self.budget.acquire(frame.len()).await?;
+        self.bytes_since_yield_point += frame.len().max(COUNTED_BYTES_MIN);
+        let permits = if self.bytes_since_yield_point < YIELD_POINT_BYTES {
+            unconstrained(self.budget.acquire(frame.len())).await?
+        } else {
+            self.bytes_since_yield_point = 0;
+            self.budget.acquire(frame.len()).await?
+        };
         let deadline = self.cluster.deadline();
         let submission = Submission { frame, record_count, form, deadline, permits };
         self.submissions.send(submission).map_err(|_| earlier_append_failed())?;
@@ -298,6 +328,10 @@ impl AppendAnswers {
     /// # Errors
     /// The append failed, and the appender has ended.
     pub async fn next(&mut self) -> Option<Result<Appended, ClientError>> {
-        self.0.recv().await
+        if self.received.is_empty() {
+            self.results.recv_many(&mut self.received, RESULTS_PER_RECEIVE_MAX).await;
+            self.received.reverse();
+        }
+        self.received.pop()
     }
 }

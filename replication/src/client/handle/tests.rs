@@ -53,6 +53,31 @@ async fn an_append_finds_the_leader() {
     client.close().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_burst_of_appends_is_not_interrupted() {
+    let fake = Fake::new();
+    let client = client(&fake).await;
+    let mut appender = client.appender(AppendOptions::default()).await.expect("up");
+    let record = [[b'x'; 1024]];
+    for _ in 0..128 {
+        appender.submit(&record).await.expect("there is room");
+    }
+    tokio::time::sleep(Duration::from_secs(5)).await;
+
+    let other_task = tokio::spawn(async {});
+    for lsn in 1..=128 {
+        let appended = appender.next().await.expect("in flight").expect("it is led");
+        assert_eq!(appended.lsns.start, Lsn::new(lsn));
+        appender.submit(&record).await.expect("there is room");
+    }
+    assert!(!other_task.is_finished(), "the burst has yielded");
+
+    for _ in 0..512 {
+        appender.submit(&["x"]).await.expect("there is room");
+    }
+    assert!(other_task.is_finished(), "a long burst starves other tasks");
+}
+
 /// Another node announces the new leader, so that no append waits until the connection breaks.
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_is_followed_at_once() {
