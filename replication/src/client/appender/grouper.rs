@@ -112,23 +112,31 @@ impl Grouper {
         let Submission { mut frame, record_count, form, deadline, permits } =
             self.waiting.pop_front()?;
         let frames = self.frames.of(form);
-        let mut group_bytes = frames.records_of(&frame).len();
-        let mut members = vec![Member { record_count, bytes: group_bytes, form, permits }];
+        let first_bytes = frames.records_of(&frame).len();
 
-        while self.may_combine
-            && let Some(next) = self.waiting.pop_front()
-        {
-            let records = self.frames.of(next.form).records_of(&next.frame);
-            let bytes = records.len();
-            if next.form != form || group_bytes + bytes > GROUP_BYTES_MAX {
-                self.waiting.push_front(next);
+        let mut joining_count = 0;
+        let mut joining_bytes = 0;
+        for next in &self.waiting {
+            if !self.may_combine || next.form != form {
                 break;
             }
+            let bytes = frames.records_of(&next.frame).len();
+            if first_bytes + joining_bytes + bytes > GROUP_BYTES_MAX {
+                break;
+            }
+            joining_count += 1;
+            joining_bytes += bytes;
+        }
+
+        frame.reserve_exact(joining_bytes);
+        let mut members = Vec::with_capacity(1 + joining_count);
+        members.push(Member { record_count, bytes: first_bytes, form, permits });
+        for next in self.waiting.drain(..joining_count) {
+            let records = frames.records_of(&next.frame);
             frame.extend_from_slice(records);
-            group_bytes += bytes;
             members.push(Member {
                 record_count: next.record_count,
-                bytes,
+                bytes: records.len(),
                 form,
                 permits: next.permits,
             });
