@@ -330,6 +330,40 @@ async fn a_stream_appender_keeps_the_numbers_of_a_program() {
     server.shutdown().await.unwrap();
 }
 
+/// The batches of this log are so small that only a single request can put a whole burst into one.
+/// The runtime has one thread, so all appends of a burst wait at the same time.
+#[tokio::test]
+async fn a_stream_appender_learns_to_send_larger_groups() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut configs = configs(folder.path(), 1);
+    configs[0].engine.batch_bytes_max = 40 << 10;
+    let server = start_again(&configs[0]).await;
+    let client = client(folder.path(), &configs).await;
+    client.create_stream("a", StreamSettings::default()).await.unwrap();
+    let batch_count = || {
+        let mut counters = server.status().counters.into_iter();
+        counters.find(|(name, ..)| *name == "batches_total").unwrap().2
+    };
+
+    let mut appender = client.stream_appender("a", AppendOptions::default()).await.unwrap();
+    let mut stored = 0;
+    loop {
+        let batches_before = batch_count();
+        for _ in 0..128 {
+            appender.submit(&[[b'x'; 1024]]).await.unwrap();
+        }
+        while let Some(appended) = appender.next().await {
+            assert_eq!(appended.unwrap().sequences, Some(stored..stored + 1));
+            stored += 1;
+        }
+        if batch_count() - batches_before < 2.0 {
+            break;
+        }
+        assert!(stored < 50_000, "the groups stay small");
+    }
+    server.shutdown().await.unwrap();
+}
+
 async fn shut_down(servers: Vec<Server>) {
     for server in servers {
         server.shutdown().await.unwrap();

@@ -32,8 +32,11 @@ use crate::wire::envelopes::RecordForm;
 use crate::wire::request::{Ack, Reason, Sequence};
 use crate::wire::request_codec::StreamFrames;
 
-/// Maximum size of the encoded records of a group. It fits in a segment of the minimum size.
-const GROUP_BYTES_MAX: usize = 32 << 10;
+/// Maximum size of the encoded records of a group while the limit of the servers is unknown. It
+/// fits in a segment of the minimum size.
+const SMALL_GROUP_BYTES: usize = 32 << 10;
+/// Maximum size of the encoded records of any group. Even empty records stay below `RECORDS_MAX`.
+const GROUP_BYTES_MAX: usize = 256 << 10;
 
 /// The frames of appends to one stream, for both forms of records.
 #[derive(Clone, Debug)]
@@ -64,6 +67,10 @@ pub(super) struct Grouper {
     next_sequence: Option<Sequence>,
     /// If false, each append is a group of its own.
     may_combine: bool,
+    /// What the servers accept as one group. `None` until they were asked.
+    group_bytes_max: Option<usize>,
+    /// Whether an append has ever been left out of a group for lack of room.
+    has_filled_group: bool,
     /// The appends that are in no group yet, oldest first.
     waiting: VecDeque<Submission>,
     /// The appends of each group that has no result yet, oldest first.
@@ -98,6 +105,8 @@ impl Grouper {
             // GROUPER-3. Appends without sequence numbers stay alone too, because they cannot be
             // sent again as GROUPER-2 requires.
             may_combine: numbering == Numbering::Client,
+            group_bytes_max: None,
+            has_filled_group: false,
             waiting: VecDeque::new(),
             groups: VecDeque::new(),
         }
@@ -107,6 +116,19 @@ impl Grouper {
         self.waiting.push_back(submission);
     }
 
+    /// Whether larger groups would help, and [`Grouper::handle_record_limit`] was not called yet.
+    pub(super) fn needs_record_limit(&self) -> bool {
+        self.has_filled_group && self.group_bytes_max.is_none()
+    }
+
+    /// Sizes later groups by the longest record that the servers accept, if they have reported it.
+    /// An append may be at least that long.
+    pub(super) fn handle_record_limit(&mut self, record_bytes_max: Option<usize>) {
+        // A quarter leaves room for what the leader adds to short records, such as timestamps.
+        let bytes = record_bytes_max.unwrap_or(0) / 4;
+        self.group_bytes_max = Some(bytes.clamp(SMALL_GROUP_BYTES, GROUP_BYTES_MAX));
+    }
+
     /// Takes the oldest waiting appends, and assigns the next sequence number to them.
     pub(super) fn next_group(&mut self) -> Option<Group> {
         let Submission { mut frame, record_count, form, deadline, permits } =
@@ -114,6 +136,7 @@ impl Grouper {
         let frames = self.frames.of(form);
         let first_bytes = frames.records_of(&frame).len();
 
+        let bytes_max = self.group_bytes_max.unwrap_or(SMALL_GROUP_BYTES);
         let mut joining_count = 0;
         let mut joining_bytes = 0;
         for next in &self.waiting {
@@ -121,7 +144,8 @@ impl Grouper {
                 break;
             }
             let bytes = frames.records_of(&next.frame).len();
-            if first_bytes + joining_bytes + bytes > GROUP_BYTES_MAX {
+            if first_bytes + joining_bytes + bytes > bytes_max {
+                self.has_filled_group = true;
                 break;
             }
             joining_count += 1;
@@ -243,9 +267,39 @@ mod tests {
         std::iter::from_fn(|| grouper.next_group()).map(|group| group.frame).collect()
     }
 
+    /// The number of groups for so many appends of 1,000 bytes.
+    async fn count_groups(grouper: &mut Grouper, append_count: usize) -> usize {
+        let budget = InFlightBudget::new(1 << 20, append_count);
+        let form = RecordForm::Body;
+        let body = [7; 1000];
+        for _ in 0..append_count {
+            let frame = grouper.frames.of(form).encode(std::iter::once((&[][..], &body[..])));
+            let permits = budget.acquire(frame.len()).await.expect("the budget is open");
+            let deadline = Instant::now();
+            grouper.add(Submission { frame, record_count: 1, form, deadline, permits });
+        }
+        take_frames(grouper).len()
+    }
+
+    #[tokio::test]
+    async fn groups_grow_as_far_as_the_servers_allow() {
+        for (limit, groups) in [(None, 16), (Some(60 << 10), 16), (Some(16 << 20), 2)] {
+            let frames = FramesByForm::new(Ack::Quorum, sequence(0), "orders");
+            let mut grouper = Grouper::new(frames, sequence(0), Numbering::Client);
+            assert_eq!(count_groups(&mut grouper, 32).await, 1);
+            assert!(!grouper.needs_record_limit());
+            assert_eq!(count_groups(&mut grouper, 512).await, 16);
+            assert!(grouper.needs_record_limit());
+
+            grouper.handle_record_limit(limit);
+            assert_eq!(count_groups(&mut grouper, 512).await, groups);
+            assert!(!grouper.needs_record_limit());
+        }
+    }
+
     #[tokio::test]
     async fn waiting_appends_share_a_frame_until_it_is_refused() {
-        let records = [vec![1], vec![], vec![2; 100], vec![3; GROUP_BYTES_MAX], vec![4]];
+        let records = [vec![1], vec![], vec![2; 100], vec![3; SMALL_GROUP_BYTES], vec![4]];
         let appends = [&records[..2], &records[2..3], &records[3..4], &records[4..]];
 
         let frames = FramesByForm::new(Ack::Quorum, sequence(0), "orders");

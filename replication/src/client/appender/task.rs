@@ -15,6 +15,7 @@ use crate::Epoch;
 use crate::client::append::decode_appended;
 use crate::client::cluster::{Cluster, decode_and_check, explain_old_version};
 use crate::client::error::ClientError;
+use crate::client::handle::decode_json_text;
 use crate::client::leader_watch::LeaderChange;
 use crate::client::net::{BoxFuture, Lane};
 use crate::client::options::Ack;
@@ -22,7 +23,9 @@ use crate::client::producers::{AppenderProducer, Producers};
 use crate::client::retry::{Idempotence, Route};
 use crate::client::streams::decode_appended_to_stream;
 use crate::client::window::{AppendResult, Window};
+use crate::status::parsed::ParsedStatus;
 use crate::transport::await_optional;
+use crate::wire::messages::Request;
 use crate::wire::request::{Outcome, Reason};
 
 pub(super) struct AppenderTask {
@@ -43,6 +46,8 @@ pub(super) struct AppenderTask {
     /// first append. Its response can still prove that this attempt was not stored.
     left_lane: Option<Lane>,
     opening_lane: Option<BoxFuture<'static, Result<Lane, ClientError>>>,
+    /// The request for the longest record that the servers accept, which `grouper` needs.
+    limit_request: Option<BoxFuture<'static, Option<usize>>>,
     /// Pause before the next lane is opened.
     pause: Duration,
     /// The latest epoch in which an append was acknowledged or whose leader was used.
@@ -60,6 +65,7 @@ enum Event {
         reason: String,
     },
     LeaderChanged(LeaderChange),
+    RecordLimit(Option<usize>),
     /// The deadline of the oldest append has passed.
     DeadlinePassed,
     BothHalvesDropped,
@@ -89,6 +95,7 @@ impl AppenderTask {
             lane: None,
             left_lane: None,
             opening_lane: None,
+            limit_request: None,
             pause: Duration::ZERO,
             epoch,
             last_error: None,
@@ -126,6 +133,12 @@ impl AppenderTask {
                     self.switch_server(ClientError::retryable(text));
                 }
                 Event::LeaderChanged(change) => self.handle_leader_change(change),
+                Event::RecordLimit(bytes) => {
+                    self.limit_request = None;
+                    if let Some(grouper) = &mut self.grouper {
+                        grouper.handle_record_limit(bytes);
+                    }
+                }
                 Event::DeadlinePassed => self.handle_deadline(),
                 Event::BothHalvesDropped => return,
             }
@@ -282,6 +295,7 @@ impl AppenderTask {
                 Ok(frame) => Event::Response(frame),
                 Err(reason) => Event::LaneBroken { reason },
             },
+            bytes = await_optional(self.limit_request.as_mut()) => Event::RecordLimit(bytes),
             change = leader_change, if is_idempotent => Event::LeaderChanged(change),
             () = await_optional(expiry) => Event::DeadlinePassed,
             () = self.results.closed(), if is_submitter_dropped => Event::BothHalvesDropped,
@@ -330,6 +344,23 @@ impl AppenderTask {
         self.route.reset_backoff();
         self.cluster.record_leader(self.route.target(), epoch);
         self.last_error = None;
+        self.request_limit_if_needed();
+    }
+
+    /// Asks the leader for its limit on records, which is the same on all nodes. No append waits
+    /// for the response. Without one, groups stay small.
+    fn request_limit_if_needed(&mut self) {
+        let is_needed = self.grouper.as_ref().is_some_and(Grouper::needs_record_limit);
+        if !is_needed || self.limit_request.is_some() {
+            return;
+        }
+        let cluster = Arc::clone(&self.cluster);
+        let leader = self.route.target().to_owned();
+        self.limit_request = Some(Box::pin(async move {
+            let response = cluster.request_from_server(&leader, &Request::Status).await;
+            let status = response.and_then(decode_json_text).ok()?;
+            ParsedStatus::from_text(&status).record_bytes_max
+        }));
     }
 
     /// Continues as a new producer, after the servers have forgotten the current one. Returns false
@@ -390,6 +421,7 @@ impl AppenderTask {
         self.lane = None;
         self.left_lane = None;
         self.opening_lane = None;
+        self.limit_request = None;
 
         let failed_target = self.route.target().to_owned();
         self.pause = self.cluster.advance_route(&mut self.route, &error);
