@@ -6,7 +6,8 @@
 //! does the same for the table of streams (`ReplicaStreams`).
 //!
 //! `checkpoints` saves the tables. `upkeep` does the work that may read much of the log, and runs
-//! in a separate thread so that the tables do not wait for it. `health` reports failures.
+//! in a separate thread so that the tables do not wait for it. `health` reports failures. `pace`
+//! decides how often the task runs.
 //!
 //! Invariant TABLES-1. The table of producers of a leader contains every idempotent append. After
 //! `Appends::handle_epoch`, no append of an earlier epoch is admitted, and those in flight become
@@ -17,6 +18,7 @@
 
 mod checkpoints;
 mod health;
+mod pace;
 #[cfg(test)]
 mod tests;
 mod upkeep;
@@ -32,6 +34,7 @@ use tokio::time::Instant;
 
 use self::checkpoints::Checkpoints;
 use self::health::{Health, report_damaged_checkpoints};
+use self::pace::Pace;
 use self::upkeep::Upkeep;
 use super::{CommittedLogs, Log};
 use crate::driver::ack_progress::AckProgress;
@@ -42,10 +45,9 @@ use crate::producers::{
     ProducerTable, follow, initial_table, require_checkpoint, table_for_leader,
     wait_for_pending_writes,
 };
+use crate::protocol::segment_offset::SegmentOffset;
 use crate::ticks;
 
-/// The interval between updates while the log grows: short, so that new records are still cached.
-const UPDATE_INTERVAL: Duration = Duration::from_millis(10);
 /// The pause after an error. Also the interval of updates in a quiet log with streams or retention.
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 /// A node that has not loaded its streams after this time leaves the leadership to other nodes.
@@ -58,6 +60,7 @@ pub(super) async fn run(log: Arc<Log>) {
     let mut ending = log.site.ending.subscribe();
     let mut tables = Tables::default();
     let mut upkeep = Upkeep::default();
+    let mut pace = Pace::new(log.site.config.engine.hot_bytes_max, Instant::now());
     loop {
         let before_update = progress.borrow().clone();
         let update = log.run_blocking(move |log| {
@@ -86,11 +89,15 @@ pub(super) async fn run(log: Arc<Log>) {
 
         let led = tables.leader_epoch;
         let next_update_in = result.ok();
+        let end = SegmentOffset::of(&log.replica().durable_place());
+        let pause = pace.next_pause(end, Instant::now());
+        let next_update =
+            wait_for_next_update(&mut progress, &before_update, pause, next_update_in);
         // A change of leadership triggers an update at once, except after a failed update: that
         // change may still be unhandled, so the loop would spin.
         let is_running = tokio::select! {
             _ = ending.wait_for(|ending| *ending) => false,
-            is_running = wait_for_next_update(&mut progress, &before_update, next_update_in) => is_running,
+            is_running = next_update => is_running,
             () = log.streams_enabled.notified() => true,
             changed = epochs.wait_for(|progress| progress.led != led), if next_update_in.is_some() => {
                 changed.is_ok()
@@ -104,23 +111,24 @@ pub(super) async fn run(log: Arc<Log>) {
     }
 }
 
-/// Waits until the log has made progress since `before_update`, but at most for `due_in`, which is
-/// `None` after a failed update. Returns false if the event loop has ended.
+/// Waits for `pause`, and then until the log has made progress since `before_update` or `due_in` is
+/// over. `due_in` is `None` after a failed update. Returns false if the event loop has ended.
 async fn wait_for_next_update(
     progress: &mut watch::Receiver<AckProgress>,
     before_update: &AckProgress,
+    pause: Duration,
     due_in: Option<Duration>,
 ) -> bool {
     let Some(due_in) = due_in else {
         tokio::time::sleep(SLOW_INTERVAL).await;
         return true;
     };
-    tokio::time::sleep(UPDATE_INTERVAL).await;
+    tokio::time::sleep(pause).await;
     // Each heartbeat renews the lease of a leader, which changes nothing in the tables.
     let changed = progress.wait_for(|current| {
         *current != AckProgress { confirmed_ms: current.confirmed_ms, ..before_update.clone() }
     });
-    match tokio::time::timeout(due_in.saturating_sub(UPDATE_INTERVAL), changed).await {
+    match tokio::time::timeout(due_in.saturating_sub(pause), changed).await {
         Ok(changed) => changed.is_ok(),
         Err(_elapsed) => true,
     }

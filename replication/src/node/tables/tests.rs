@@ -86,7 +86,8 @@ async fn a_table_that_never_lags_is_kept_at_the_start_of_each_segment() {
 async fn a_renewed_lease_causes_no_update() {
     let before_update = AckProgress::default();
     let (sender, mut progress) = watch::channel(before_update.clone());
-    let waiting = wait_for_next_update(&mut progress, &before_update, Some(10 * SLOW_INTERVAL));
+    let due_in = Some(10 * SLOW_INTERVAL);
+    let waiting = wait_for_next_update(&mut progress, &before_update, pace::PAUSE_MIN, due_in);
     let mut waiting = std::pin::pin!(waiting);
 
     sender.send_modify(|progress| progress.confirmed_ms = Some(40));
