@@ -70,6 +70,7 @@ impl NodeLoop {
         let progress =
             self.status_source.ack_progress(&self.node, self.durable, commit_lsn, now_ms);
         publish_if_changed(&self.ack_progress, progress);
+        // This is second, because a task that it wakes reads the led epoch from the progress.
         publish_if_changed(&self.leaders, self.node.epoch_and_leader());
 
         if is_due {

@@ -163,13 +163,13 @@ impl Opening {
 
     /// Reports a failure when the event loop ends, unless the server shuts down.
     fn monitor_event_loop(&self, handle: &Handle) {
-        let mut progress = handle.ack_progress();
+        let mut leaders = handle.leaders();
         let failing = self.failing.clone();
         let loop_task = Arc::clone(&self.task);
         let ending = self.node.site.ending.subscribe();
         tokio::spawn(async move {
-            // The channel closes with the event loop.
-            while progress.changed().await.is_ok() {}
+            // The channel closes with the event loop. Appends do not change its value.
+            while leaders.changed().await.is_ok() {}
             if *ending.borrow() {
                 return;
             }

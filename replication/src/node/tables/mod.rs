@@ -56,7 +56,8 @@ const SLOW_LOAD: Duration = Duration::from_secs(10);
 /// Updates the tables until the node ends.
 pub(super) async fn run(log: Arc<Log>) {
     let mut progress = log.ack_progress();
-    let mut epochs = log.ack_progress();
+    // Unlike the progress, this does not wake the task for each append.
+    let mut leaders = log.leaders();
     let mut ending = log.site.ending.subscribe();
     let mut tables = Tables::default();
     let mut upkeep = Upkeep::default();
@@ -99,7 +100,7 @@ pub(super) async fn run(log: Arc<Log>) {
             _ = ending.wait_for(|ending| *ending) => false,
             is_running = next_update => is_running,
             () = log.streams_enabled.notified() => true,
-            changed = epochs.wait_for(|progress| progress.led != led), if next_update_in.is_some() => {
+            changed = leaders.wait_for(|_| log.led() != led), if next_update_in.is_some() => {
                 changed.is_ok()
             }
         };
