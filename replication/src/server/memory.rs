@@ -49,7 +49,9 @@ use crate::events::{Event, EventKind};
 use crate::node::CommittedLogs;
 use crate::node::config::ServerConfig;
 use crate::traffic::ConnectionMeter;
-use crate::transport::{CLIENT_WINDOW_BYTES_MIN, ClientConnection, LOG_MAX, TransportError};
+use crate::transport::{
+    CLIENT_WINDOW_BYTES_MIN, ClientConnection, LOG_MAX, TransportError, poll_once,
+};
 use crate::wire::request::RECORDS_MAX;
 
 // The division of the limit, as in the table above.
@@ -488,6 +490,10 @@ impl Client {
         let received_frames =
             || if holds == Holds::Frame { self.connection.received_pieces() } else { 0 };
         let mut transfer = pin!(transfer);
+        // Most transfers end at once, and need neither a timer nor the connection's statistics.
+        if let Some(result) = poll_once(&mut transfer) {
+            return result;
+        }
         let mut idle_checks = 0;
         let mut frames_before = received_frames();
         while idle_checks < IDLE_CHECKS_MAX {

@@ -166,6 +166,9 @@ pub(super) async fn receive(
 /// lanes is in the middle of a frame, because this lane's unread bytes may be what blocks the other
 /// lane.
 async fn wait_for_budget(client: &Client, frame_bytes: usize) -> Option<RequestBudget> {
+    if let Some(budget) = client.try_request_budget(frame_bytes) {
+        return Some(budget);
+    }
     let mut budget = pin!(client.request_budget(frame_bytes));
     loop {
         let frames_before = client.connection.received_pieces();

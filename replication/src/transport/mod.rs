@@ -38,7 +38,7 @@ pub use client::{ClientConnection, Lane, LaneReceiver, LaneSender};
 pub use endpoint::bare_endpoint;
 pub use endpoint::{Accepted, Endpoint};
 pub use error::TransportError;
-pub(crate) use frames::await_optional;
+pub(crate) use frames::{await_optional, poll_once};
 pub(crate) use limits::CLIENT_WINDOW_BYTES_MIN;
 pub use limits::Limits;
 #[cfg(feature = "etcd")]
