@@ -6,12 +6,14 @@
 //! leaves that to three threads: `disk_thread`, `catch_up` and `anti_entropy`.
 
 use std::hash::{BuildHasher, RandomState};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::JoinHandle;
+use tokio::time::sleep;
 
 use super::anti_entropy::spawn_repair;
 use super::catch_up::spawn_catch_up;
@@ -67,6 +69,8 @@ async fn run(
     clock: Clock,
 ) -> Result<(), StorageError> {
     let mut events = Vec::with_capacity(EVENTS_MAX);
+    let mut timer = pin!(sleep(Duration::ZERO));
+    let mut timer_due_ms = None;
     node_loop.begin(&lineages)?;
     loop {
         if node_loop.take_appended() {
@@ -77,18 +81,23 @@ async fn run(
             }
             node_loop.storage.replica().start_write();
         }
-        let wait = clock.time_until(node_loop.poll_timeout());
-        let next_events = inbox.recv_many(&mut events, EVENTS_MAX);
-        let received = tokio::time::timeout(wait, next_events).await;
+        // Most events leave the deadline as it is, so the timer stays registered.
+        let due_ms = node_loop.poll_timeout();
+        if timer_due_ms != Some(due_ms) {
+            timer_due_ms = Some(due_ms);
+            timer.set(sleep(clock.time_until(due_ms)));
+        }
+        tokio::select! {
+            biased;
+            // `recv_many` returns 0 only if all senders are gone.
+            count = inbox.recv_many(&mut events, EVENTS_MAX) => if count == 0 { return Ok(()) },
+            () = &mut timer => timer_due_ms = None,
+        }
         for event in events.drain(..) {
             if matches!(event, Event::Stop) {
                 return Ok(());
             }
             node_loop.handle(clock.now_ms(), event)?;
-        }
-        // `recv_many` returns 0 only if all senders are gone. A timeout does not end the loop.
-        if received == Ok(0) {
-            return Ok(());
         }
         node_loop.advance(clock.now_ms())?;
     }
