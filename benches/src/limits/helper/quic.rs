@@ -32,7 +32,7 @@ use tokio::time::timeout;
 use crate::row::{RECORD_BYTES, WARM_UP};
 
 /// As in `transport::limits`.
-const PACKET_BYTES_MAX: u16 = 6550;
+const PACKET_BYTES_MAX: u16 = 6540;
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 const SEND_WINDOW_BYTES: u64 = 20 << 20;
