@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -80,7 +81,7 @@ pub(super) type ResponseSender = mpsc::Sender<Result<FrameGroup, String>>;
 /// The client's end of a lane. Dropping it ends the lane.
 #[derive(Debug)]
 pub(super) struct Lane {
-    requests: mpsc::UnboundedSender<Vec<u8>>,
+    requests: mpsc::UnboundedSender<Bytes>,
     responses: mpsc::Receiver<Result<FrameGroup, String>>,
     /// The rest of the last received group.
     ready: FrameGroup,
@@ -93,7 +94,7 @@ pub(super) struct Lane {
 /// The end of a [`Lane`] that faces the network.
 pub(super) struct NetworkEnd {
     /// Frames to send, with their length prefixes.
-    pub(super) requests: mpsc::UnboundedReceiver<Vec<u8>>,
+    pub(super) requests: mpsc::UnboundedReceiver<Bytes>,
     pub(super) responses: ResponseSender,
 }
 
@@ -117,8 +118,8 @@ impl Lane {
     }
 
     /// Queues a frame, with its length prefix. If the lane is broken, [`Lane::receive`] reports it.
-    pub(super) fn send(&self, frame: Vec<u8>) {
-        let _ = self.requests.send(frame);
+    pub(super) fn send(&self, frame: impl Into<Bytes>) {
+        let _ = self.requests.send(frame.into());
     }
 
     /// The next frame. Cancel-safe.
@@ -152,14 +153,14 @@ impl Lane {
 }
 
 async fn forward_requests(
-    mut requests: mpsc::UnboundedReceiver<Vec<u8>>,
+    mut requests: mpsc::UnboundedReceiver<Bytes>,
     mut sender: transport::LaneSender,
 ) {
     let mut frames = Vec::new();
     while requests.recv_many(&mut frames, FRAMES_PER_WRITE_MAX).await > 0 {
         // Responses that the server sent before it stopped reading are still valid, so only the
         // receiving task ends the lane.
-        if sender.send_all(std::mem::take(&mut frames)).await.is_err() {
+        if sender.send_frames(std::mem::take(&mut frames)).await.is_err() {
             return;
         }
     }

@@ -11,6 +11,7 @@
 //!
 //! Bounds: [`IDLE_MAX`] idle producers.
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::error::ClientError;
@@ -103,11 +104,12 @@ impl AppenderProducer {
         self.is_last_append_committed = false;
     }
 
-    /// Writes the current producer into a frame.
-    pub(super) fn write_into(&self, frame: &mut [u8]) {
+    /// Writes the current producer into a frame. Only a replaced producer needs a copy for that.
+    pub(super) fn write_into(&self, frame: &mut Bytes) {
         if self.replacement.is_some() {
-            let sequence = self.sequence(frame);
-            write_sequence(&mut frame[self.sequence_offset..], sequence);
+            let mut copy = frame.to_vec();
+            write_sequence(&mut copy[self.sequence_offset..], self.sequence(frame));
+            *frame = Bytes::from(copy);
         }
     }
 
@@ -159,16 +161,16 @@ mod tests {
             let records = [b"x".to_vec(), b"yz".to_vec()];
             let made = |first| front(7, first).encode(&records).expect("it is short");
             let mut names = AppenderProducer::new(front(7, 0).sequence_offset(), Numbering::Client);
-            let mut frame = made(5);
+            let mut frame = Bytes::from(made(5));
             names.write_into(&mut frame);
             assert_eq!(frame, made(5), "the new producer continues");
             assert_eq!(names.sequence(&frame), Sequence { producer_id: 7, first: 5 });
             names.replace(Sequence { producer_id: 8, first: 0 }, &made(5));
             assert_eq!(names.sequence(&frame), Sequence { producer_id: 8, first: 0 });
             for (number, expected) in [(5, 0), (7, 2)] {
-                let mut frame = made(number);
+                let mut frame = Bytes::from(made(number));
                 names.write_into(&mut frame);
-                assert_eq!(Ok(frame), front(8, expected).encode(&records));
+                assert_eq!(Ok(frame.to_vec()), front(8, expected).encode(&records));
             }
         }
     }

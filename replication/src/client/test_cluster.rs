@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::{Notify, mpsc};
 
 use super::leader_watch::LeaderChange;
@@ -198,7 +199,7 @@ impl Link for Node {
 }
 
 impl Node {
-    async fn serve(self, mut sent: mpsc::UnboundedReceiver<Vec<u8>>, answers: ResponseSender) {
+    async fn serve(self, mut sent: mpsc::UnboundedReceiver<Bytes>, answers: ResponseSender) {
         while let Some(frame) = sent.recv().await {
             let request = Request::decode(&frame[LENGTH_BYTES..]).expect("a client sends requests");
             if self.answer(request, &answers).await.is_err() {

@@ -24,6 +24,7 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::append::Appended;
@@ -37,7 +38,7 @@ pub(super) type AppendResult = Result<Appended, ClientError>;
 #[derive(Debug)]
 struct Pending<G> {
     /// The encoded append. `None` once it has been sent and can never be resent.
-    frame: Option<Vec<u8>>,
+    frame: Option<Bytes>,
     deadline: Instant,
     /// An earlier attempt may have been carried out.
     is_in_doubt: bool,
@@ -91,12 +92,12 @@ impl<G> Window<G> {
             self.later_failures.push_back(Err(earlier_append_failed()));
             return;
         }
-        let frame = Some(frame);
+        let frame = Some(Bytes::from(frame));
         self.pending.push_back(Pending { frame, deadline, is_in_doubt: false, _guard: guard });
     }
 
-    /// The next frame to send.
-    pub(super) fn next_frame(&mut self) -> Option<Vec<u8>> {
+    /// The next frame to send. It shares its memory with the frame that is kept for a retry.
+    pub(super) fn next_frame(&mut self) -> Option<Bytes> {
         // WINDOW-4 and WINDOW-5.
         if self.has_failed || (self.sent > 0 && !self.has_lane_acknowledged) {
             return None;
@@ -172,7 +173,7 @@ impl<G> Window<G> {
             return None;
         }
         self.reset_lane();
-        let frames = self.pending.drain(..).map(|pending| pending.frame);
+        let frames = self.pending.drain(..).map(|pending| pending.frame.map(Vec::from));
         Some(frames.map(|frame| frame.expect("an idempotent append keeps its frame")).collect())
     }
 

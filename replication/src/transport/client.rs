@@ -168,17 +168,15 @@ impl LaneSender {
     /// # Errors
     /// As for [`LaneSender::send`].
     pub async fn send_all(&mut self, frames: Vec<Vec<u8>>) -> Result<(), TransportError> {
-        // quinn searches all unacknowledged chunks for each chunk that it sends. Concatenating
-        // short frames keeps the number of chunks low.
-        let mut chunks: Vec<Vec<u8>> = Vec::new();
-        for frame in frames {
-            match chunks.last_mut() {
-                Some(last) if last.len() + frame.len() <= CHUNK_BYTES_MAX => last.extend(frame),
-                _ => chunks.push(frame),
-            }
-        }
-        let mut chunks: Vec<Bytes> = chunks.into_iter().map(Bytes::from).collect();
-        self.write(&mut chunks).await
+        self.send_frames(frames).await
+    }
+
+    /// Like [`LaneSender::send_all`], also for shared frames.
+    pub(crate) async fn send_frames<F: AsRef<[u8]> + Into<Bytes>>(
+        &mut self,
+        frames: Vec<F>,
+    ) -> Result<(), TransportError> {
+        self.write(&mut join_short_frames(frames)).await
     }
 
     /// Sends the next part of a frame that is too large to be sent at once.
@@ -210,6 +208,26 @@ impl LaneSender {
     pub async fn finish(&mut self) -> Result<(), TransportError> {
         self.stream.finish().map_err(|error| TransportError::Closed(error.to_string()))
     }
+}
+
+/// quinn searches all unacknowledged chunks for each chunk that it sends. Concatenating short
+/// frames keeps the number of chunks low. A frame that stays alone is not copied.
+fn join_short_frames<F: AsRef<[u8]> + Into<Bytes>>(frames: Vec<F>) -> Vec<Bytes> {
+    let fits = |chunk: &[u8], next: &F| chunk.len() + next.as_ref().len() <= CHUNK_BYTES_MAX;
+    let mut chunks: Vec<Bytes> = Vec::new();
+    let mut frames = frames.into_iter().peekable();
+    while let Some(first) = frames.next() {
+        if frames.peek().is_some_and(|next| fits(first.as_ref(), next)) {
+            let mut chunk = first.as_ref().to_vec();
+            while let Some(next) = frames.next_if(|next| fits(chunk.as_slice(), next)) {
+                chunk.extend_from_slice(next.as_ref());
+            }
+            chunks.push(Bytes::from(chunk));
+        } else {
+            chunks.push(first.into());
+        }
+    }
+    chunks
 }
 
 impl Drop for LaneSender {
@@ -288,5 +306,20 @@ impl LaneReceiver {
     /// As for [`LaneReceiver::receive`].
     pub fn take_come(&mut self) -> Result<Option<Vec<u8>>, TransportError> {
         Ok(self.frames.try_next()?.map(|frame| frame.body))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_short_frames_are_joined() {
+        let long = vec![4_u8; CHUNK_BYTES_MAX];
+        let frames = vec![vec![1], vec![2], vec![3], long.clone(), vec![5]];
+        let address = frames[3].as_ptr();
+        let chunks = join_short_frames(frames);
+        assert_eq!(chunks, [vec![1, 2, 3], long, vec![5]]);
+        assert_eq!(chunks[1].as_ptr(), address);
     }
 }

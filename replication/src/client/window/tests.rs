@@ -146,7 +146,7 @@ fn nothing_is_sent_behind_a_failure() {
         let mut window = window(idempotence, 4);
         assert_eq!(sent(&mut window), [0]);
         assert!(window.handle_response(Ok(appended(1))));
-        assert_eq!(window.next_frame(), Some(vec![1]));
+        assert_eq!(window.next_frame(), Some(Bytes::from_static(&[1])));
         assert!(window.handle_response(Err(ClientError::permanent("invalid"))));
         assert_eq!(sent(&mut window), [] as [u8; 0]);
         assert_eq!(outcomes(&mut window), [None, FINAL, FINAL, FINAL]);
@@ -208,4 +208,13 @@ fn every_append_is_answered_once() {
         done += outcomes(&mut window).len();
         assert_eq!(done, submitted, "seed {seed}");
     }
+}
+
+#[test]
+fn a_frame_is_sent_without_a_copy() {
+    let mut window = Window::new(Idempotence::Idempotent);
+    let frame = vec![7; 100];
+    let address = frame.as_ptr();
+    window.submit(frame, Instant::now(), ());
+    assert_eq!(window.next_frame().unwrap().as_ptr(), address);
 }
