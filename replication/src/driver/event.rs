@@ -142,6 +142,8 @@ pub(crate) enum Event {
     LeaderCommitted { leader: NodeId, epoch: Epoch, commit_lsn: Lsn },
     /// A request waits until a quorum has confirmed this leader, whose lease has expired.
     ConfirmationWanted,
+    /// A client waits for a follower that the quorum may not need.
+    FollowersAwaited,
     /// An operator wants to change the members.
     ChangeMembers(MembershipChange),
     /// This node is about to stop. If it leads, it hands over to another node. The loop drops the
@@ -169,7 +171,8 @@ impl Event {
             Event::Message { message, .. } => {
                 !message.is_datagram() && !message.is_for_anti_entropy()
             }
-            Event::RepairAdvanced(_)
+            Event::FollowersAwaited
+            | Event::RepairAdvanced(_)
             | Event::CheckpointPartWritten { .. }
             | Event::RangeRead { .. } => false,
             _ => true,

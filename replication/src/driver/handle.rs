@@ -1,6 +1,7 @@
 //! The handle of a running event loop: sends events to the loop, and reads what the loop publishes.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairnlog_engine::answers::Epoch;
 use parking_lot::Mutex;
@@ -13,6 +14,7 @@ use super::event::Event;
 use super::log_wakeup::LogWakeup;
 use super::node_status::NodeStatus;
 use crate::protocol::node_id::NodeId;
+use crate::protocol::pacing::SUSPENSION_MS;
 
 /// A handle to a running event loop. Clones control the same loop.
 #[derive(Clone)]
@@ -23,6 +25,8 @@ pub(crate) struct Handle {
     pub(super) ack_progress: watch::Receiver<AckProgress>,
     pub(super) leaders: watch::Receiver<Option<(Epoch, NodeId)>>,
     pub(super) status: Arc<Mutex<NodeStatus>>,
+    /// When [`Event::FollowersAwaited`] must be sent again.
+    pub(super) next_awaited_ms: Arc<AtomicU64>,
     pub(super) clock: Clock,
     pub(super) lease_ms: u64,
 }
@@ -43,6 +47,15 @@ impl Handle {
     /// Reports that records were appended, so that the loop sends them to the followers.
     pub(crate) fn notify_appended(&self) {
         self.log_wakeup.wake();
+    }
+
+    /// Reports that a client waits for a follower, so that each one gets new records at once.
+    pub(crate) fn notify_followers_awaited(&self) {
+        let now_ms = self.now_ms();
+        if now_ms >= self.next_awaited_ms.load(Ordering::Relaxed) {
+            self.next_awaited_ms.store(now_ms + SUSPENSION_MS / 2, Ordering::Relaxed);
+            self.send(Event::FollowersAwaited);
+        }
     }
 
     /// A counter that changes whenever appends may have become durable or failed. An async task can

@@ -187,6 +187,7 @@ impl NodeLoop {
             ack_progress: self.ack_progress.subscribe(),
             leaders: self.leaders.subscribe(),
             status: Arc::clone(&self.status),
+            next_awaited_ms: Arc::default(),
             clock,
             lease_ms,
         }
@@ -352,6 +353,7 @@ impl NodeLoop {
             }
             // As an activity, it has ended the pause of the heartbeats.
             Event::ConfirmationWanted => {}
+            Event::FollowersAwaited => self.node.suspend_pacing(self.now_ms),
             // The caller ends the loop.
             Event::Stop => {}
         }
@@ -557,7 +559,7 @@ impl NodeLoop {
 
         // Send new records to the peers before this node writes them.
         self.storage.replica().place_if_idle();
-        self.node.handle_log_growth();
+        self.node.handle_appended(self.now_ms, self.storage.replica().end_place());
         self.report_durable_end();
 
         let log = self.storage.replica().log();

@@ -160,6 +160,11 @@ impl Log {
         self.handle.status()
     }
 
+    /// Notifies a leader that a follower has readers that wait for new records.
+    pub(crate) fn report_readers_at_follower(&self) {
+        self.handle.notify_followers_awaited();
+    }
+
     /// Notifies a follower that the leader of `epoch` has committed the records before `lsn`.
     pub(crate) fn report_leader_commit(&self, leader: NodeId, epoch: Epoch, lsn: Lsn) {
         self.following.lock().reported_lsn = lsn;

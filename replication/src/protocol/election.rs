@@ -394,6 +394,7 @@ impl Node {
     /// heartbeats, or advances the campaign.
     pub fn handle_timeout(&mut self, now_ms: u64) {
         self.save_history_if_due(now_ms);
+        self.release_held_records_if_due(now_ms);
         match &self.role {
             Role::Leader(leader) if leader.is_campaign_due(now_ms) => {
                 let sets = Sets::of(self.settings.members.clone());
@@ -433,7 +434,7 @@ impl Node {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<u64> {
         let role_due_ms = match &self.role {
-            Role::Leader(leader) => Some(leader.due_ms()),
+            Role::Leader(leader) => Some(leader.next_timeout_ms()),
             Role::Candidate(candidate) => Some(candidate.due_ms()),
             Role::Follower { .. } => None,
         };

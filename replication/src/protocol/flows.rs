@@ -200,10 +200,14 @@ impl Node {
     /// Resumes all flows because the log has new batches, which need not be durable yet.
     pub fn handle_log_growth(&mut self) {
         for peer in self.peer_ids() {
-            if let Some(outbound) = self.outbound(peer) {
-                outbound.handle_log_growth();
-                self.request_next_read(peer);
-            }
+            self.resume_flow(peer);
+        }
+    }
+
+    pub(super) fn resume_flow(&mut self, peer: NodeId) {
+        if let Some(outbound) = self.outbound(peer) {
+            outbound.handle_log_growth();
+            self.request_next_read(peer);
         }
     }
 

@@ -13,6 +13,7 @@ use super::members::{Members, MembershipChange};
 use super::message::Message;
 use super::node::{Node, Role};
 use super::node_id::NodeId;
+use super::pacing::Pacing;
 use super::peer::Peer;
 use super::quorum::commit_position;
 use super::segment_offset::SegmentOffset;
@@ -26,6 +27,7 @@ pub(super) struct Leader {
     /// The heartbeats and their responses, from which the lease is derived.
     pub(super) rounds: HeartbeatRounds,
     pub(super) idleness: Idleness,
+    pacing: Pacing,
     /// The change of members that an operator requested in this epoch.
     pub(super) requested_change: Option<MembershipChange>,
     /// Whether a batch of this epoch is committed.
@@ -54,6 +56,7 @@ impl Leader {
             has_committed: false,
             rounds: HeartbeatRounds::default(),
             idleness: Idleness::new(now_ms),
+            pacing: Pacing::default(),
             epoch_start_ms: now_ms,
             last_commit_lsn: commit_lsn,
             earlier_commit_lsn: commit_lsn,
@@ -109,6 +112,11 @@ impl Leader {
         self.campaign_at_ms.map_or(heartbeat_ms, |at_ms| at_ms.min(heartbeat_ms))
     }
 
+    /// Like [`Leader::due_ms`], but includes the records that spare followers wait for.
+    pub(super) fn next_timeout_ms(&self) -> u64 {
+        self.due_ms().min(self.pacing.due_ms().unwrap_or(u64::MAX))
+    }
+
     /// Schedules a campaign for a later epoch, unless one is scheduled already.
     pub(super) fn schedule_campaign(&mut self, at_ms: u64) {
         self.campaign_at_ms.get_or_insert(at_ms);
@@ -120,6 +128,12 @@ impl Leader {
 }
 
 impl Node {
+    /// `None` unless this node leads.
+    pub(super) fn pacing(&mut self) -> Option<&mut Pacing> {
+        let Role::Leader(leader) = &mut self.role else { return None };
+        Some(&mut leader.pacing)
+    }
+
     /// What each member has acknowledged in this epoch. Each heartbeat carries this list.
     fn acked_by_members(&self) -> Vec<(NodeId, SegmentOffset)> {
         let mut acked = Vec::new();
@@ -198,6 +212,11 @@ impl Node {
 
         if let Role::Leader(leader) = &mut self.role {
             leader.has_committed = true;
+            if committed.lsn > self.commit_lsn {
+                let members = leader.members.directories.keys().zip(&acked);
+                let quorum = members.filter(|(_, end)| end.lsn >= committed.lsn);
+                leader.pacing.handle_commit(quorum.map(|(node, _)| *node));
+            }
         }
         // A new leader may know a higher `commit_lsn` than its followers have acknowledged so far.
         self.commit(committed.lsn.max(self.commit_lsn));

@@ -36,6 +36,7 @@ pub mod message;
 pub mod node;
 pub mod node_id;
 mod outbound;
+pub(crate) mod pacing;
 mod peer;
 pub(crate) mod quorum;
 mod reconfiguration;

@@ -308,7 +308,10 @@ async fn serve_json(
         JsonRequest::SequenceAtTimestamp { stream, id, timestamp } => {
             run(sender, log.search_stream_time(stream, id, timestamp)).await
         }
-        JsonRequest::CommitLsn { uses } => run(sender, log.confirmed_commit(&uses)).await,
+        JsonRequest::CommitLsn { uses } => {
+            log.report_readers_at_follower();
+            run(sender, log.confirmed_commit(&uses)).await
+        }
         JsonRequest::WatchCommits => {
             report_commits(log, sender).await?;
             Ok(Response::Failed(log.not_leading()))
@@ -418,6 +421,7 @@ async fn report_commits(log: &Log, sender: &mut LaneSender) -> Result<(), Transp
         let lsn = log.committed_lsn();
         if reported_lsn != Some(lsn) {
             reported_lsn = Some(lsn);
+            log.report_readers_at_follower();
             let committed = Committed { node: log.site.config.node.get(), epoch: epoch.get(), lsn };
             send_response(sender, &Response::Json(json(&committed))).await?;
         }

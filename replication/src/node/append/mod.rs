@@ -251,6 +251,9 @@ impl Log {
         epoch: Epoch,
         mut append: Append<'_>,
     ) -> Result<Decision, Failure> {
+        if append.ack == Ack::All {
+            self.handle.notify_followers_awaited();
+        }
         let prepared;
         if let Content::Streams(parts) = append.content
             && self.has_streams()

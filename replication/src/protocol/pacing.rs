@@ -1,0 +1,193 @@
+//! Paces the flows to the followers that commits do not wait for.
+//!
+//! A *spare follower* had not acknowledged the newest commit when the leader made it. While small
+//! appends follow each other closely, it gets them together, once in [`INTERVAL_MS`]. That saves
+//! most of its packets and syncs. If it acknowledges them first, another follower becomes spare.
+//!
+//! Invariants
+//!
+//! - PACING-1. No record is held for longer than [`HOLD_MS_MAX`], so a follower that fails delays
+//!   a commit by at most that time. Test: `a_spare_follower_replaces_a_silent_one`.
+//! - PACING-2. Nothing is held while clients wait for all replicas. Test:
+//!   `nothing_is_held_while_clients_wait_for_all_replicas`.
+
+use cairnlog_engine::replica::LogPosition;
+
+use super::node::Node;
+use super::node_id::NodeId;
+
+/// The first append after this time goes to all followers at once.
+const INTERVAL_MS: u64 = 5;
+/// A little longer, so that usually an append ends the wait, and all followers compete for it.
+const HOLD_MS_MAX: u64 = INTERVAL_MS + 2;
+/// A write of this size gains little from growing further.
+const HELD_BYTES_MAX: u64 = 512 << 10;
+/// How long a client that waits for a follower turns pacing off.
+pub(crate) const SUSPENSION_MS: u64 = 1000;
+
+/// When a leader serves its spare followers.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Pacing {
+    /// The members that had acknowledged the newest commit. Empty before the first one.
+    quorum: Vec<NodeId>,
+    /// When all flows were last resumed for new records, and where the log ended then.
+    released: Option<(u64, LogPosition)>,
+    /// The end of the log, if records are held.
+    held_end: Option<LogPosition>,
+    suspended_until_ms: u64,
+}
+
+impl Pacing {
+    pub(super) fn handle_commit(&mut self, quorum: impl Iterator<Item = NodeId>) {
+        self.quorum.clear();
+        self.quorum.extend(quorum);
+    }
+
+    /// When the held records must be sent.
+    pub(super) fn due_ms(&self) -> Option<u64> {
+        let (released_ms, _) = self.released?;
+        self.held_end.map(|_| released_ms + HOLD_MS_MAX)
+    }
+
+    /// Decides whether the spare followers wait for the records before `end`.
+    fn holds(&mut self, now_ms: u64, end: LogPosition) -> bool {
+        if let Some((released_ms, released_end)) = self.released {
+            if end == released_end {
+                return false;
+            }
+            let is_small = end.segment == released_end.segment
+                && end.offset.abs_diff(released_end.offset) < HELD_BYTES_MAX;
+            let is_early = now_ms < released_ms + INTERVAL_MS || self.held_end == Some(end);
+            let is_enabled = !self.quorum.is_empty() && now_ms >= self.suspended_until_ms;
+            if is_small && is_early && is_enabled {
+                self.held_end = Some(end);
+                return true;
+            }
+        }
+        self.released = Some((now_ms, end));
+        self.held_end = None;
+        false
+    }
+}
+
+impl Node {
+    /// Like [`Node::handle_log_growth`], but spare followers may get the new batches later.
+    pub(crate) fn handle_appended(&mut self, now_ms: u64, end: LogPosition) {
+        let has_peers = !self.peers.is_empty();
+        if !has_peers || !self.pacing().is_some_and(|pacing| pacing.holds(now_ms, end)) {
+            self.handle_log_growth();
+            return;
+        }
+        for peer in self.peer_ids() {
+            if self.pacing().is_some_and(|pacing| pacing.quorum.contains(&peer)) {
+                self.resume_flow(peer);
+            }
+        }
+    }
+
+    /// Serves all followers at once for [`SUSPENSION_MS`], because a client waits for one of them.
+    pub(crate) fn suspend_pacing(&mut self, now_ms: u64) {
+        let Some(pacing) = self.pacing() else { return };
+        pacing.suspended_until_ms = now_ms + SUSPENSION_MS;
+        self.release_held_records(now_ms);
+    }
+
+    /// PACING-1.
+    pub(super) fn release_held_records_if_due(&mut self, now_ms: u64) {
+        if self.pacing().and_then(|pacing| pacing.due_ms()).is_some_and(|due_ms| due_ms <= now_ms) {
+            self.release_held_records(now_ms);
+        }
+    }
+
+    fn release_held_records(&mut self, now_ms: u64) {
+        let Some(pacing) = self.pacing() else { return };
+        if let Some(end) = pacing.held_end.take() {
+            pacing.released = Some((now_ms, end));
+            self.handle_log_growth();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::action::{Action, Lookup, SentPiece};
+    use crate::protocol::common_tests::{actions, end, new_leader_of_three, node_id, promise};
+    use crate::protocol::divergence::Summary;
+    use crate::protocol::message::Message;
+
+    const FLOW: u64 = 99;
+
+    /// A leader that has sent a record at 1000 ms, which only node 2 has acknowledged.
+    fn leader() -> Node {
+        let mut node = new_leader_of_three();
+        let own = Summary { promised: promise(1), end: end(1, 1), ..Summary::empty(11) };
+        for peer in [2, 3] {
+            let summary = Summary { promised: promise(1), ..Summary::empty(10 + u128::from(peer)) };
+            let hello = Message::Hello { summary, wants_summary: false };
+            node.handle_message(1000, node_id(peer), hello, &own);
+            node.register_flow(node_id(peer), FLOW, LogPosition::START, None);
+            node.handle_ready(node_id(peer), FLOW);
+        }
+        node.handle_durable(end(1, 20), &own);
+        assert_eq!(append(&mut node, 1000, 2), [2, 3]);
+        node.handle_ack(node_id(2), FLOW, end(1, 2));
+        node
+    }
+
+    /// Serves the requested reads from a log that ends at `lsn`. Returns who gets records.
+    fn receivers(node: &mut Node, lsn: u64) -> Vec<u64> {
+        let mut receivers = Vec::new();
+        for action in actions(node) {
+            let Action::LookUp(Lookup::Read(read)) = action else { continue };
+            if read.from != end(1, lsn) {
+                node.handle_sent(read.peer, FLOW, Some(SentPiece { end: end(1, lsn), bytes: 1 }));
+                receivers.push(read.peer.get());
+            }
+            node.handle_sent(read.peer, FLOW, None);
+        }
+        actions(node);
+        receivers
+    }
+
+    fn append(node: &mut Node, now_ms: u64, lsn: u64) -> Vec<u64> {
+        node.handle_appended(now_ms, end(1, lsn));
+        receivers(node, lsn)
+    }
+
+    #[test]
+    fn a_spare_follower_gets_close_appends_together() {
+        let mut node = leader();
+        assert_eq!(append(&mut node, 1001, 3), [2]);
+        assert_eq!(append(&mut node, 1002, 4), [2]);
+        assert_eq!(append(&mut node, 1000 + INTERVAL_MS, 5), [2, 3]);
+        assert_eq!(append(&mut node, 1100, 6), [2, 3]);
+    }
+
+    /// PACING-1.
+    #[test]
+    fn a_spare_follower_replaces_a_silent_one() {
+        let mut node = leader();
+        node.handle_timeout(1000);
+        assert_eq!(append(&mut node, 1001, 3), [2]);
+        let due_ms = 1000 + HOLD_MS_MAX;
+        assert!(node.poll_timeout().is_some_and(|at_ms| at_ms <= due_ms));
+        node.handle_timeout(due_ms);
+        assert_eq!(receivers(&mut node, 3), [3]);
+        node.handle_ack(node_id(3), FLOW, end(1, 3));
+        assert_eq!(node.commit_lsn(), end(1, 3).lsn);
+        assert_eq!(append(&mut node, due_ms, 4), [3]);
+    }
+
+    /// PACING-2.
+    #[test]
+    fn nothing_is_held_while_clients_wait_for_all_replicas() {
+        let mut node = leader();
+        assert_eq!(append(&mut node, 1001, 3), [2]);
+        node.suspend_pacing(1001);
+        assert_eq!(receivers(&mut node, 3), [3]);
+        assert_eq!(append(&mut node, 1002, 4), [2, 3]);
+        assert_eq!(append(&mut node, 1001 + SUSPENSION_MS, 5), [2, 3]);
+        assert_eq!(append(&mut node, 1002 + SUSPENSION_MS, 6), [2]);
+    }
+}
