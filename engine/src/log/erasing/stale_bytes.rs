@@ -27,7 +27,9 @@ use crate::segment::batches::Window;
 use crate::segment::{Segment, open_segment};
 use crate::sync::{Arc, pause};
 use crate::wal::scan::{Chain, LogPosition};
-use crate::wal::writer::ZERO_CHUNK_BYTES;
+
+/// Files are checked and overwritten in chunks of this size.
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// How long to wait for the writes in flight.
 const DRAIN_MS_MAX: u64 = 10_000;
@@ -77,7 +79,7 @@ impl LogShared {
 
         let file_bytes = file.len()?;
         let start = unwritten_offset(end).min(file_bytes);
-        for (offset, length) in chunks(start..file_bytes, ZERO_CHUNK_BYTES) {
+        for (offset, length) in chunks(start..file_bytes, CHUNK_BYTES) {
             self.reset_maintenance_stall_timer();
             let chunk = offset..offset + to_u64(length);
             if !is_clear(&*file, &chunk)? {
@@ -155,7 +157,7 @@ impl LogShared {
         let pace = self.pace();
         let mut stale = Vec::new();
         let mut check = |unused: Range<u64>| {
-            for (offset, length) in chunks(unused, ZERO_CHUNK_BYTES) {
+            for (offset, length) in chunks(unused, CHUNK_BYTES) {
                 let chunk = offset..offset + to_u64(length);
                 if !is_clear(&*file, &chunk)? {
                     stale.push(chunk);

@@ -6,6 +6,9 @@
 //! the background, once for many blocks. But then every block is written twice, which costs more
 //! than it saves if the writes are large. So zeros are written only while the load is light.
 //!
+//! A sync waits for all zeros before it, however few they are. So they go out in rare, large
+//! chunks, each of which lasts for hundreds of writes.
+//!
 //! Invariant
 //!  PREWRITE-1. Zeros never overwrite a batch. Their range starts after all assigned positions, and
 //!      no write that reaches into the range starts before the zeros have been written. Tests:
@@ -21,16 +24,18 @@ use crate::format::{COUNT_MAX, to_u64};
 use crate::wal::steps::{PreparedSegment, Prewrite};
 
 /// The load is heavy if, on average, a write starts with this many bytes in flight, including its
-/// own. Writing that many zeros takes about as long as the change of metadata that they avoid.
-const HEAVY_LOAD_BYTES: usize = 128 << 10;
+/// own. Zeros would then save little time, and delay one write in a hundred.
+const HEAVY_LOAD_BYTES: usize = 24 << 10;
 /// Each write contributes one part in this many to the average.
 const AVERAGED_WRITES: usize = 16;
 /// A program that opens the log for fewer writes than this gains nothing from zeros.
 const WRITES_BEFORE_ZEROS: u64 = 6;
-/// `Config::prewrite_bytes` is written in at least this many chunks.
-const CHUNKS: u64 = 8;
+/// `Config::prewrite_bytes` has this many parts. A chunk has up to half of them.
+const PARTS: u64 = 8;
+/// A chunk has one part for this much load. By default, it then lasts for 512 writes.
+const LOAD_BYTES_PER_PART: usize = 2 << 10;
 /// The largest write of zeros. The sync of an append can wait for one such write.
-pub(crate) const ZERO_CHUNK_BYTES: usize = 256 << 10;
+pub(crate) const ZERO_CHUNK_BYTES: usize = 4 << 20;
 /// A `written_end` beyond the end of any segment.
 const NO_MORE_ZEROS: u64 = COUNT_MAX;
 
@@ -116,11 +121,14 @@ impl Writer {
         }
 
         let block_bytes = u64::from(self.config.block_bytes);
-        let chunk_bytes = (self.config.prewrite_bytes / CHUNKS).clamp(1, to_u64(ZERO_CHUNK_BYTES));
+        let part_bytes = self.config.prewrite_bytes / PARTS;
+        let parts = (self.prewriting.load_bytes + LOAD_BYTES_PER_PART / 2) / LOAD_BYTES_PER_PART;
+        let chunk_bytes = part_bytes * to_u64(parts).clamp(1, PARTS / 2);
+        let chunk_bytes = chunk_bytes.clamp(1, to_u64(ZERO_CHUNK_BYTES));
         let chunk_bytes = chunk_bytes.min(active.bytes).next_multiple_of(block_bytes);
         // If the log has overtaken the zeros, they start a little ahead, so that the next batches
         // need not wait for them.
-        let margin_bytes = (chunk_bytes / CHUNKS).next_multiple_of(block_bytes);
+        let margin_bytes = (chunk_bytes / PARTS).next_multiple_of(block_bytes);
         let start = self.prewriting.written_end.max(active.offset + margin_bytes);
         let end = (start + chunk_bytes).min(active.data_end);
         if start >= end || end - active.offset > self.config.prewrite_bytes {
