@@ -112,11 +112,15 @@ impl Node {
 mod tests {
     use super::*;
     use crate::protocol::action::{Action, Lookup, SentPiece};
-    use crate::protocol::common_tests::{actions, end, new_leader_of_three, node_id, promise};
+    use crate::protocol::common_tests::{self, actions, new_leader_of_three, node_id, promise};
     use crate::protocol::divergence::Summary;
     use crate::protocol::message::Message;
 
     const FLOW: u64 = 99;
+
+    fn end(epoch: u64, lsn: u64) -> LogPosition {
+        LogPosition { segment: 1, offset: lsn * 512, ..common_tests::end(epoch, lsn) }
+    }
 
     /// A leader that has sent a record at 1000 ms, which only node 2 has acknowledged.
     fn leader() -> Node {
