@@ -175,7 +175,7 @@ enum Value<'a> {
 
 impl<'a> Fields<'a> {
     /// The number and the value of the next field.
-    #[expect(clippy::inline_always, reason = "this crate is optimized for size by default")]
+    #[expect(clippy::inline_always, reason = "it runs for each field of each record")]
     #[inline(always)]
     fn next_field(&mut self) -> Result<Option<(u32, Value<'a>)>, ParseError> {
         if self.0.is_empty() {
