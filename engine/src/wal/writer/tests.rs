@@ -391,6 +391,27 @@ fn zeros_stay_ahead_of_the_log_and_end_after_a_failure() {
 }
 
 #[test]
+fn chunks_of_zeros_grow_with_the_load_until_it_is_heavy() {
+    let chunk_kib = |prewrite_bytes: u64, load_kib: usize| {
+        let mut writer = writer();
+        append(&mut writer, 100);
+        writer.config.prewrite_bytes = prewrite_bytes;
+        let active = writer.segment.as_mut().unwrap();
+        active.bytes = 64 << 20;
+        active.data_end = active.bytes;
+        for _ in 0..200 {
+            writer.prewriting.handle_write(load_kib << 10);
+        }
+        writer.start_prewrite().map_or(0, |zeros| (zeros.offsets.end - zeros.offsets.start) >> 10)
+    };
+    let default_bytes = Config::default().prewrite_bytes;
+    let chunks_kib = [1, 4, 8, 20, 28].map(|load_kib| chunk_kib(default_bytes, load_kib));
+    assert_eq!(chunks_kib, [1024, 2048, 4096, 4096, 0]);
+    assert_eq!(chunk_kib(1 << 20, 20), 512, "at most half of `prewrite_bytes`");
+    assert_eq!(chunk_kib(32 << 20, 20), 4096, "at most `ZERO_CHUNK_BYTES`");
+}
+
+#[test]
 fn only_mixed_batches_of_streams_stay_small() {
     /// The number of records of 16 KiB that the first batch takes. `None` is no stream.
     fn records_in_batch(stream_of: fn(u64) -> Option<u64>) -> Option<u64> {
