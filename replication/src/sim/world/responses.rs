@@ -29,6 +29,9 @@ impl World {
     /// The requests of a client arrive at a node.
     pub(super) fn open_lane(&mut self, id: NodeId, requests: Vec<Request>) -> Result<(), Broken> {
         let now_ms = self.now_ms;
+        if requests.iter().any(|request| request.ack == Ack::All) {
+            self.schedule_work(id, now_ms, Work::Receive(Box::new(NodeEvent::FollowersAwaited)));
+        }
         let Some(process) = self.process_mut(id) else { return Ok(()) };
         let is_paused = process.node_loop.node.heartbeat_pause_ms() > 0;
         process.appends.open_lane(requests, process.storage.replica().log(), now_ms);
