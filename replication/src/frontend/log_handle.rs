@@ -175,7 +175,7 @@ impl LogHandle {
 
     /// Returns a commit LSN that the leader reported after this call began. Concurrent calls share
     /// one request.
-    async fn request_commit_lsn(
+    pub(super) async fn request_commit_lsn(
         &self,
         node: &Arc<LocalNode>,
         stream_use: Option<(&str, StreamUse)>,

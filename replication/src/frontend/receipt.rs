@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use cairnlog_engine::streams::{Envelope, ReplicaStreams, StreamAppend, StreamPlace};
 use cairnlog_engine::{Epoch, Lsn, LsnRange, RecordRef};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::NodeStreams;
 use super::log_handle::{LogHandle, request_permit};
@@ -31,6 +31,8 @@ use crate::wire::request::Visibility;
 /// A follower waits this long for its replica to receive an acknowledged append. Then it reads the
 /// append on another node.
 const REPLICA_WAIT: Duration = Duration::from_millis(250);
+/// If an acknowledged append has not arrived after this time, the leader may be holding it back.
+const PACING_SUSPECTED_AFTER: Duration = Duration::from_millis(1);
 /// The maximum wait for the timestamps of a receipt. After a longer wait, the client of the front
 /// end could time out and retry an append that is already stored.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -325,8 +327,17 @@ impl LogHandle {
         {
             replica.report_leader_commit(leader, epoch, end_lsn);
         }
-        let _ =
-            timeout(REPLICA_WAIT, replica.wait_until_visible(end_lsn, Visibility::Committed)).await;
+        let visible = replica.wait_until_visible(end_lsn, Visibility::Committed);
+        let suspend_pacing = async {
+            sleep(PACING_SUSPECTED_AFTER).await;
+            // This request tells the leader that a client waits for a follower.
+            let _ = Box::pin(self.request_commit_lsn(&node, None)).await;
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            _ = timeout(REPLICA_WAIT, visible) => {}
+            () = suspend_pacing => {}
+        }
         true
     }
 
