@@ -104,7 +104,7 @@ impl Hooks for SlowSecondSegment {
     }
 }
 
-/// A file that must be filled with zeros to get its space, and takes 100 ms for each write.
+/// A file that must be filled with zeros to get its space, and takes 1 s for each write.
 #[derive(Debug)]
 struct SlowFile {
     file: Arc<dyn DiskFile>,
@@ -134,7 +134,7 @@ impl DiskFile for SlowFile {
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.is_written.store(true, Ordering::SeqCst);
-        std::thread::sleep(Duration::from_millis(100));
+        std::thread::sleep(Duration::from_secs(1));
         self.file.write_at(bytes, offset)
     }
 
@@ -149,7 +149,7 @@ fn a_close_does_not_wait_for_the_next_segment() {
     within(120, || {
         let disk = SimDisk::new(1);
         let slow = Arc::new(HookedDisk::<SlowSecondSegment>::new(&disk));
-        // The zeros take 256 writes, which is 25 s.
+        // The zeros take 16 writes, which is 16 s.
         let config = Config::with_segment_bytes(64 << 20);
         let (log, _) = Log::open_with_threads_on(slow.clone(), config).unwrap();
         log.append(b"one").unwrap();
