@@ -212,7 +212,7 @@ fn every_append_is_answered_once() {
 
 #[test]
 fn a_frame_is_sent_without_a_copy() {
-    let mut window = Window::new(Idempotence::Idempotent);
+    let mut window = Window::new(Idempotent);
     let frame = vec![7; 100];
     let address = frame.as_ptr();
     window.submit(frame, Instant::now(), ());
