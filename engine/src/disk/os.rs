@@ -61,7 +61,7 @@ pub const CONTROL_DIRECTORY: &str = "control";
 pub const LOGS_DIRECTORY: &str = "logs";
 const UNLISTED_DIRECTORIES: [&str; 4] = [".", "..", CONTROL_DIRECTORY, LOGS_DIRECTORY];
 const LOCK_NAME: &str = "lock";
-/// Rounds of the self-test: enough for a median that ignores one slow flush.
+/// Rounds of the self-test: enough that one of them meets no write of another program.
 const SELF_TEST_ROUNDS: usize = 5;
 
 /// How bytes are made durable.
@@ -244,9 +244,8 @@ fn require_regular_file(file: &File) -> io::Result<()> {
     }
 }
 
-fn median(mut nanos: [u128; SELF_TEST_ROUNDS]) -> u128 {
-    nanos.sort_unstable();
-    nanos[SELF_TEST_ROUNDS / 2]
+fn fastest(nanos: [u128; SELF_TEST_ROUNDS]) -> u128 {
+    nanos.into_iter().min().expect("the self-test has rounds")
 }
 
 /// Creates a directory with its missing parents, and syncs the parent of each. Otherwise a power
@@ -406,7 +405,7 @@ impl Disk for OsDisk {
         // Write-then-sync must be at least 25% faster to be chosen. With io_uring its second
         // request costs another 15 to 30 µs, and a measurement of so few writes varies by about
         // 10%.
-        let is_write_then_sync_faster = median(then_sync_nanos) * 4 < median(dsync_nanos) * 3;
+        let is_write_then_sync_faster = fastest(then_sync_nanos) * 4 < fastest(dsync_nanos) * 3;
         self.write_then_sync.store(is_write_then_sync_faster, Ordering::Relaxed);
         Ok(())
     }
