@@ -13,6 +13,7 @@
 
 use cairnlog_engine::replica::LogPosition;
 
+use super::handover::REQUEST_INTERVAL_MS;
 use super::node::Node;
 use super::node_id::NodeId;
 
@@ -87,8 +88,18 @@ impl Node {
 
     /// Serves all followers at once for [`SUSPENSION_MS`], because a client waits for one of them.
     pub(crate) fn suspend_pacing(&mut self, now_ms: u64) {
+        self.suspend_pacing_for(now_ms, SUSPENSION_MS);
+    }
+
+    /// Keeps all followers up to date until after the next request for a handover, so that it can
+    /// go to a spare follower if this one is declined.
+    pub(crate) fn suspend_pacing_for_handover(&mut self, now_ms: u64) {
+        self.suspend_pacing_for(now_ms, REQUEST_INTERVAL_MS + SUSPENSION_MS);
+    }
+
+    fn suspend_pacing_for(&mut self, now_ms: u64, duration_ms: u64) {
         let Some(pacing) = self.pacing() else { return };
-        pacing.suspended_until_ms = now_ms + SUSPENSION_MS;
+        pacing.suspended_until_ms = pacing.suspended_until_ms.max(now_ms + duration_ms);
         self.release_held_records(now_ms);
     }
 
@@ -181,6 +192,15 @@ mod tests {
         node.handle_ack(node_id(3), FLOW, end(1, 3));
         assert_eq!(node.commit_lsn(), end(1, 3).lsn);
         assert_eq!(append(&mut node, due_ms, 4), [3]);
+    }
+
+    #[test]
+    fn nothing_is_held_between_two_requests_for_a_handover() {
+        let mut node = leader();
+        node.suspend_pacing_for_handover(1000);
+        node.suspend_pacing(1001);
+        assert_eq!(append(&mut node, 1000 + REQUEST_INTERVAL_MS, 3), [2, 3]);
+        assert_eq!(append(&mut node, 1001 + REQUEST_INTERVAL_MS, 4), [2, 3]);
     }
 
     /// PACING-2.

@@ -28,6 +28,9 @@ impl NodeLoop {
         while let Some(task) = self.failover.poll_task() {
             match task {
                 ElectionTask::Send(to, message) => {
+                    if message == Message::HandOver {
+                        self.node.suspend_pacing_for_handover(now_ms);
+                    }
                     // Only a handover because of a fault is reported. A handover before
                     // a graceful shutdown is routine.
                     if message == Message::HandOver && !is_stopping {
