@@ -285,6 +285,9 @@ impl LogShared {
             finished.add_wakers(self.progress.advance(state.writer.durable_end().lsn));
             finished.set_event(LogEvent::Settled);
             self.threads.background.raise();
+            if state.writer.take_zeros_due() {
+                self.threads.round_due.raise();
+            }
         }
     }
 
@@ -296,7 +299,7 @@ impl LogShared {
                 let segment =
                     Segment::unsealed(header.clone(), Arc::clone(file), extent, Index::default());
                 self.segments.add(segment);
-                self.threads.segment_started.raise();
+                self.threads.round_due.raise();
             }
             Content::Batch(batch) => self.publish_batch(write.end.segment, batch),
             Content::Raw(batches) => {

@@ -34,7 +34,7 @@ use crate::sync::{Arc, Instant, MutexGuard};
 use crate::{ChangeError, IoFailure, Lsn};
 
 /// Pause between two rounds while appends continue. The pause ends early when the writer starts a
-/// new segment.
+/// new segment or needs zeros.
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
 /// Longest pause between two rounds while nothing is appended.
 const IDLE_PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -133,7 +133,7 @@ impl LogShared {
                 if !needs_another_round {
                     break;
                 }
-                self.threads.segment_started.wait_and_clear(ROUND_PAUSE);
+                self.threads.round_due.wait_and_clear(ROUND_PAUSE);
             }
             self.release_idle_buffers();
         }

@@ -11,9 +11,9 @@ pub(crate) struct ThreadSignals {
     is_stopping: AtomicBool,
     /// Raised when the maintenance thread has something to do.
     pub(crate) background: Signal,
-    /// Raised when the writer starts a new segment, and when the log stops. Interrupts the pause
-    /// between two rounds of maintenance.
-    pub(crate) segment_started: Signal,
+    /// Raised when the writer starts a new segment or needs zeros, and when the log stops.
+    /// Interrupts the pause between two rounds of maintenance.
+    pub(crate) round_due: Signal,
     /// Raised when a batch gets its first buffered record, and when the log stops.
     pub(crate) buffered: Signal,
     /// Raised when the log stops. Interrupts the pauses of the background threads.
@@ -25,7 +25,7 @@ impl ThreadSignals {
     pub(crate) fn stop(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
         self.background.raise();
-        self.segment_started.raise();
+        self.round_due.raise();
         self.buffered.raise();
         self.stopping.raise();
     }

@@ -48,7 +48,7 @@ use std::sync::Arc;
 
 use disk_full::DiskFullState;
 use open_batch::OpenBatch;
-use prewrite::Prewriting;
+use prewrite::{Prewriting, load_of};
 use quorum_room::QuorumRoom;
 
 use super::commit::Commit;
@@ -395,7 +395,7 @@ impl Writer {
         self.ready_bytes -= bytes;
         self.in_flight_bytes += bytes;
         assert!(self.in_flight_bytes <= self.config.inflight_bytes_max.max(bytes));
-        self.prewriting.handle_write(self.in_flight_bytes);
+        self.prewriting.handle_write(load_of(&assigned.content, self.in_flight_bytes));
 
         let write = assigned.write.clone();
         self.in_flight.push_back(assigned);

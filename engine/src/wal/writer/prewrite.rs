@@ -21,11 +21,13 @@ use std::sync::Arc;
 
 use super::{AssignedWrite, Writer};
 use crate::format::{COUNT_MAX, to_u64};
-use crate::wal::steps::{PreparedSegment, Prewrite};
+use crate::wal::steps::{Content, PreparedSegment, Prewrite};
 
 /// The load is heavy if, on average, a write starts with this many bytes in flight, including its
 /// own. Zeros would then save little time, and delay one write in a hundred.
 const HEAVY_LOAD_BYTES: usize = 24 << 10;
+/// A replica that writes more at once is catching up.
+const JOINED_BYTES_MAX: usize = 256 << 10;
 /// Each write contributes one part in this many to the average.
 const AVERAGED_WRITES: usize = 16;
 /// A program that opens the log for fewer writes than this gains nothing from zeros.
@@ -50,6 +52,8 @@ pub(super) struct Prewriting {
     segment: u64,
     /// The blocks before this offset need no zeros.
     written_end: u64,
+    /// The next chunk is due when the log reaches this offset.
+    due_offset: Option<u64>,
     in_flight: Option<ZerosInFlight>,
     /// No write may start, because an erasure is writing zeros.
     holds_writes: bool,
@@ -63,18 +67,30 @@ struct ZerosInFlight {
     end: u64,
 }
 
+/// The load of a write that starts with `in_flight_bytes`, including its own. A replica that gets a
+/// few small batches together may soon get them one by one, so it has the load of its leader.
+pub(super) fn load_of(content: &Content, in_flight_bytes: usize) -> usize {
+    match content {
+        Content::Raw(batches) if in_flight_bytes <= JOINED_BYTES_MAX => {
+            in_flight_bytes / batches.len().max(1)
+        }
+        _ => in_flight_bytes,
+    }
+}
+
 impl Prewriting {
-    /// Records that a write starts, and that `in_flight_bytes` are in flight with it.
-    pub(super) fn handle_write(&mut self, in_flight_bytes: usize) {
+    /// Records that a write with this load starts.
+    pub(super) fn handle_write(&mut self, load_bytes: usize) {
         self.write_count += 1;
         self.load_bytes -= self.load_bytes / AVERAGED_WRITES;
-        self.load_bytes += in_flight_bytes / AVERAGED_WRITES;
+        self.load_bytes += load_bytes / AVERAGED_WRITES;
     }
 
     /// Records that `segment` becomes the active one.
     pub(super) fn handle_roll(&mut self, segment: &PreparedSegment) {
         self.segment = segment.number;
         self.written_end = segment.written_end;
+        self.due_offset = None;
     }
 
     /// Whether this write must wait for the zeros in flight (PREWRITE-1).
@@ -101,6 +117,13 @@ impl Writer {
     /// Makes all writes that have not started wait as for zeros in their range, or ends that.
     pub(crate) fn hold_writes(&mut self, holds_writes: bool) {
         self.prewriting.holds_writes = holds_writes;
+    }
+
+    /// Whether a chunk has become due since the last call. If it is written at once, all replicas
+    /// write it at the same record, and so delay one commit instead of several.
+    pub(crate) fn take_zeros_due(&mut self) -> bool {
+        let offset = self.segment.as_ref().map_or(0, |active| active.offset);
+        self.prewriting.due_offset.take_if(|due_offset| offset >= *due_offset).is_some()
     }
 
     /// The next range of the active segment to fill with zeros, if one is due. The caller must
@@ -131,7 +154,11 @@ impl Writer {
         let margin_bytes = (chunk_bytes / PARTS).next_multiple_of(block_bytes);
         let start = self.prewriting.written_end.max(active.offset + margin_bytes);
         let end = (start + chunk_bytes).min(active.data_end);
-        if start >= end || end - active.offset > self.config.prewrite_bytes {
+        if start >= end {
+            return None;
+        }
+        if end - active.offset > self.config.prewrite_bytes {
+            self.prewriting.due_offset = Some(end - self.config.prewrite_bytes);
             return None;
         }
 

@@ -382,7 +382,9 @@ fn zeros_stay_ahead_of_the_log_and_end_after_a_failure() {
     }
     assert!((28 << 10..=32 << 10).contains(&(zeros_end.unwrap() - writer.end.offset)));
 
+    assert!(!writer.take_zeros_due());
     append(&mut writer, 7000);
+    assert!(writer.take_zeros_due() && !writer.take_zeros_due());
     assert_eq!(Some(writer.start_prewrite().unwrap().offsets.start), zeros_end);
     writer.handle_prewritten(&Err(io::ErrorKind::StorageFull.into()));
     append(&mut writer, 7000);
