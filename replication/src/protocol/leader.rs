@@ -27,7 +27,7 @@ pub(super) struct Leader {
     /// The heartbeats and their responses, from which the lease is derived.
     pub(super) rounds: HeartbeatRounds,
     pub(super) idleness: Idleness,
-    pacing: Pacing,
+    pacing: Box<Pacing>,
     /// The change of members that an operator requested in this epoch.
     pub(super) requested_change: Option<MembershipChange>,
     /// Whether a batch of this epoch is committed.
@@ -56,7 +56,7 @@ impl Leader {
             has_committed: false,
             rounds: HeartbeatRounds::default(),
             idleness: Idleness::new(now_ms),
-            pacing: Pacing::default(),
+            pacing: Box::default(),
             epoch_start_ms: now_ms,
             last_commit_lsn: commit_lsn,
             earlier_commit_lsn: commit_lsn,

@@ -308,10 +308,7 @@ async fn serve_json(
         JsonRequest::SequenceAtTimestamp { stream, id, timestamp } => {
             run(sender, log.search_stream_time(stream, id, timestamp)).await
         }
-        JsonRequest::CommitLsn { uses } => {
-            log.report_readers_at_follower();
-            run(sender, log.confirmed_commit(&uses)).await
-        }
+        JsonRequest::CommitLsn { uses } => run(sender, log.commit_for_follower(&uses)).await,
         JsonRequest::WatchCommits => {
             report_commits(log, sender).await?;
             Ok(Response::Failed(log.not_leading()))

@@ -70,6 +70,15 @@ impl Log {
         Ok(has_appended)
     }
 
+    /// [`Log::confirmed_commit`] for a follower, whose readers then wait for the records before it.
+    pub(crate) async fn commit_for_follower(
+        self: &Arc<Self>,
+        uses: &[(String, StreamUse)],
+    ) -> Result<Committed, Failure> {
+        self.report_readers_at_follower();
+        self.confirmed_commit(uses).await
+    }
+
     /// On the leader: records the uses of streams that a follower reports, and returns a commit LSN
     /// after all records that any node has acknowledged at `quorum` so far.
     pub(crate) async fn confirmed_commit(
