@@ -4,8 +4,11 @@
 #   docker compose -f cli/packaging/compose.yaml exec node-1 cairnlog status
 #   docker compose -f cli/packaging/compose.yaml down --volumes
 #
-# Kafka clients use 127.0.0.1:9092 on the host, and node-1:19092 in other containers. They need neither TLS nor a token, so
-# publish the ports only on 127.0.0.1.
+# Kafka clients use 127.0.0.1:9092 on the host, and node-1:19092 in other containers.
+#
+# Every client with a private IPv4 address that reaches a node can read, change and delete all streams, without TLS or a token.
+# So publish ports only on 127.0.0.1. This applies to Kafka, and also to HTTP if you set CAIRNLOG_HTTP, even just for metrics.
+# It includes the streams that are already in the volumes. To refuse these clients, remove CAIRNLOG_TRUST_NETWORK.
 #
 # All containers share one folder of certificates. On three machines, give each node only its own.
 name: cairnlog
@@ -17,7 +20,8 @@ x-node: &node
     CAIRNLOG_PEER: 1=node-1:7400 2=node-2:7400 3=node-3:7400
     # `compact = true` for a new cluster. One that is already in the volumes stays as it is.
     CAIRNLOG_COMPACT_NEW: "on"
-    # The ranges from which Docker and Podman take their networks.
+    # The ranges from which Docker and Podman take their networks. A fixed subnet could conflict with an existing network.
+    # You can narrow the list to the subnet that `docker network inspect cairnlog_default` prints.
     CAIRNLOG_TRUST_NETWORK: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
     # For the commands of clients. `serve` has a flag for its certificates.
     CAIRNLOG_SERVER: node-1:7400,node-2:7400,node-3:7400
