@@ -81,7 +81,8 @@ podSecurityContext:
 # The minimum pause between two pods of a rolling restart. A new pod has a new address, and DNS caches keep the old one for
 # 30 s by default.
 minReadySeconds: 30
-# A leader hands over and flushes before it stops. The chart adds minReadySeconds, for which a pod keeps running.
+# A leader hands over and flushes before it stops. A terminating pod first waits for minReadySeconds, so the chart
+# adds that time to this value.
 terminationGracePeriodSeconds: 60
 
 clusterDomain: cluster.local

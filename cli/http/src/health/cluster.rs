@@ -177,7 +177,7 @@ impl<'a> ClusterHealth<'a> {
         Some(Problem::new(1, Kind::NotReady, &text))
     }
 
-    /// Returns a problem if at least as many nodes have another token file as have this node's.
+    /// Returns a problem if another token file is at least as common as this node's file.
     fn detect_other_tokens(&self, node: &ParsedStatus) -> Option<Problem> {
         let own = node.token_file.as_ref()?;
         let files = || self.nodes.iter().filter_map(|other| other.token_file.as_ref());

@@ -34,7 +34,10 @@ export class NoResponse extends Error {}
 /** @param {unknown} error */
 export const isForbidden = (error) => error instanceof ResponseError && error.status === 403;
 
-/** @param {string} text */
+/**
+ * Capitalizes the first word, and ends the text with a period.
+ * @param {string} text
+ */
 export const sentence = (text) => text.replace(/^[a-z]+ /, (word) => word[0].toUpperCase() + word.slice(1)).replace(/\.?$/, ".");
 
 /** @param {unknown} error */

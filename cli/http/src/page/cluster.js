@@ -18,7 +18,7 @@ const latency = new Chart("Append latency", ["p50", "p99"], milliseconds, roundM
 byId("charts").append(records.figure, traffic.figure, latency.figure);
 const logTable = new Table("log-rows", logCells);
 
-/** A report of the leaders stands for the samples of this time after it. */
+/** For how long the latencies that the leaders have reported are used for missing samples. */
 const REPORT_MS = 5000;
 /** @type {{ time_ms: number, logs: Log[] }[]} What the leaders have reported since the web UI was opened, newest first. */
 let reports = [];

@@ -38,7 +38,7 @@ export function showDetails(stream, details) {
     ]);
     showSettings(details);
     showConsumers(details);
-    // A partition is changed together with its topic. A browser would resolve these two names in a path.
+    // A partition is changed together with its topic. A browser removes "." and ".." from the path of a request.
     byId("stream-actions").hidden = topic !== null || [".", ".."].includes(stream.name);
     allowActions("stream-actions", details.may_change);
     byId("stream-details").hidden = false;

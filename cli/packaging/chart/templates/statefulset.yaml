@@ -153,8 +153,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # The service needs 5 s to stop sending new connections to this pod. The pod also keeps the pause itself:
-          # evictions ignore minReadySeconds, and with `Parallel` so does Kubernetes before 1.34.
+          # The service needs 5 s to stop sending new connections to this pod. The sleep also enforces minReadySeconds,
+          # which evictions ignore. Before Kubernetes 1.34, rolling updates with `Parallel` ignore it too.
           lifecycle:
             preStop:
               sleep:
