@@ -141,8 +141,8 @@ pub(super) fn records_in(partition: &PartitionData) -> Vec<Record> {
 
 pub(crate) struct Connection {
     pub(super) socket: TcpStream,
-    /// The versions of the requests without a response.
     pub(super) client_id: StrBytes,
+    /// The versions of the requests without a response.
     versions: VecDeque<i16>,
 }
 

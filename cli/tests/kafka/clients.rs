@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::client::{fetch_request, log_in, record, text};
-use super::{run, start};
+use super::{json_of, run, start};
 use crate::common::http::exchange;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
@@ -50,7 +50,7 @@ fn clients_of_all_front_ends_are_listed_and_measured() {
     }
     assert_eq!(exchange(&node.http, "POST /v1/stream/orders", "", "z").unwrap().status, 401);
 
-    let list: Value = serde_json::from_str(&run(&node, "clients", &["--format", "json"])).unwrap();
+    let list = json_of(node.client("clients"));
     let summary = |client: &Value| {
         json!([client["token"], client["client_id"], client["requests"], client["errors"]])
     };

@@ -18,6 +18,7 @@ mod topics;
 
 use std::io::{Read, Write};
 use std::os::unix::fs::FileExt;
+use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,8 +35,8 @@ use serde_json::{Value, json};
 use self::client::{
     Connection, batch_of, fetch_request, numbered, produce_request, record, records_in, text, topic,
 };
-use crate::common::serving::{Node, serve};
-use crate::common::{Scratch, answer, bare, cairnlog, contents, feed};
+use crate::common::serving::{Node, eventually, serve};
+use crate::common::{Scratch, answer, assert_code, bare, cairnlog, contents, feed};
 
 const KAFKA: [&str; 2] = ["--kafka", "127.0.0.1:0"];
 
@@ -47,6 +48,25 @@ fn start(scratch: &Scratch, flags: &[&str]) -> Node {
 fn run(node: &Node, command: &str, arguments: &[&str]) -> String {
     let output = answer(bare(command).args(arguments).args(["--server", &node.quic]));
     String::from_utf8(output).unwrap()
+}
+
+fn json_of(mut command: Command) -> Value {
+    serde_json::from_slice(&answer(command.args(["--format", "json"]))).unwrap()
+}
+
+/// The standard error of a command that must end with this exit code.
+fn messages(mut command: Command, code: i32) -> String {
+    let output = command.output().unwrap();
+    assert_code(&output, code);
+    String::from_utf8(output.stderr).unwrap()
+}
+
+/// Creates a topic with one partition, and retries until the cluster accepts it.
+fn create_topic(node: &Node, name: &str) {
+    eventually("a topic", || match Connection::to(node).create(name, 1, &[]) {
+        code if code == 0 || code == Error::TopicAlreadyExists.code() => Ok(()),
+        code => Err(code.to_string()),
+    });
 }
 
 #[test]

@@ -20,9 +20,9 @@ use serde_json::{Value, json};
 
 use super::client::{Connection, record, text, topic};
 use super::groups::{at_coordinator, expect_code};
-use super::{KAFKA, run, start};
+use super::{KAFKA, create_topic, json_of, messages, run, start};
 use crate::common::replicas::{Cluster, Loopback};
-use crate::common::serving::{Node, eventually, serve};
+use crate::common::serving::serve;
 use crate::common::{Scratch, bare, feed};
 
 /// Commits in partition 0 without a member, which must succeed.
@@ -66,17 +66,6 @@ fn join(kafka: &mut Connection) -> String {
         .with_assignments(vec![own.with_assignment(assignment)]);
     assert_eq!(kafka.call(3, sync).error_code, 0);
     joined.member_id.to_string()
-}
-
-fn json_of(node: &Node, command: &str) -> Value {
-    serde_json::from_str(&run(node, command, &["--format", "json"])).unwrap()
-}
-
-/// The standard error of a command that must end with this exit code.
-fn messages_of(node: &Node, command: &str, code: i32) -> String {
-    let output = bare(command).args(["--server", &node.quic]).output().unwrap();
-    assert_eq!(output.status.code(), Some(code), "{output:?}");
-    String::from_utf8(output.stderr).unwrap()
 }
 
 /// COMMITS-3.
@@ -158,10 +147,7 @@ fn a_follower_moves_a_group_and_knows_its_members() {
         output
     };
     let mut kafka = Connection::to(&cluster.nodes[&1]);
-    eventually("a topic", || match kafka.create("a", 1, &[]) {
-        code if code == 0 || code == Error::TopicAlreadyExists.code() => Ok(()),
-        code => Err(code.to_string()),
-    });
+    create_topic(&cluster.nodes[&1], "a");
     assert_eq!(kafka.produce("a", 0, &record("x")), (0, 0));
     at_coordinator(&cluster, "a commit", |kafka| expect_code(kafka.commit(("", -1), "a", -2), 0));
     let described = at_follower("group describe billing --format json", 0).stdout;
@@ -224,19 +210,19 @@ fn a_kafka_group_is_moved_unless_it_runs() {
         run(&node, &format!("group seek billing --to {to}"), &[]);
         assert_eq!(offsets(&mut kafka, "billing"), expected.map(|next| (next, String::new())));
     }
-    assert!(messages_of(&node, "group seek billing --to 4", 1).contains("ends at 3"));
+    assert!(messages(node.client("group seek billing --to 4"), 1).contains("ends at 3"));
     run(&node, "group delete billing --topic a", &[]);
-    messages_of(&node, "group describe billing", 1);
+    messages(node.client("group describe billing"), 1);
 
     // A member that has never committed has lag too.
     let member = join(&mut kafka);
-    let row = json_of(&node, "group list")["groups"][0].clone();
+    let row = json_of(node.client("group list"))["groups"][0].clone();
     assert_eq!(json!([row["state"], row["members"], row["lag"]]), json!(["Stable", 1, 3]));
-    assert_eq!(json_of(&node, "group describe billing")["offsets"][0]["member"], member);
+    assert_eq!(json_of(node.client("group describe billing"))["offsets"][0]["member"], member);
     for command in ["group seek billing --to end --topic a", "group delete billing"] {
-        assert!(messages_of(&node, command, 1).contains(&member));
+        assert!(messages(node.client(command), 1).contains(&member));
     }
-    let warning = messages_of(&node, "stream commit a --consumer billing --next 1", 0);
+    let warning = messages(node.client("stream commit a --consumer billing --next 1"), 0);
     assert!(warning.contains("is running"), "{warning}");
 }
 
@@ -250,11 +236,11 @@ fn a_native_consumer_is_a_group_in_all_logs() {
         append.args(["--server", &node.quic, "--stream", stream]);
         assert!(feed(&mut append, b"x\ny\n").status.success());
         let command = format!("stream commit {stream} --consumer mailer --next 1");
-        assert!(!messages_of(&node, &command, 0).contains("Kafka"));
+        assert!(!messages(node.client(&command), 0).contains("Kafka"));
     }
-    assert_eq!(json_of(&node, "group list")["groups"][0]["lag"], 2);
+    assert_eq!(json_of(node.client("group list"))["groups"][0]["lag"], 2);
     run(&node, "group seek mailer --to", &["1h ago"]);
-    assert_eq!(json_of(&node, "group describe mailer")["lag"], 4);
+    assert_eq!(json_of(node.client("group describe mailer"))["lag"], 4);
     run(&node, "group delete mailer", &[]);
-    assert_eq!(json_of(&node, "group list")["groups"], json!([]));
+    assert_eq!(json_of(node.client("group list"))["groups"], json!([]));
 }

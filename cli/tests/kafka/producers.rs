@@ -12,11 +12,11 @@ use kafka_protocol::messages::{
 use kafka_protocol::records::Record;
 
 use super::client::{Connection, batch_of, fetch_request, numbered, produce_request, record, text};
-use super::{KAFKA, run, start};
+use super::{KAFKA, create_topic, run, start};
 use crate::common::Scratch;
 use crate::common::mounted::Mounted;
 use crate::common::replicas::{Cluster, Loopback};
-use crate::common::serving::{Node, eventually, serve_directory};
+use crate::common::serving::{eventually, serve_directory};
 
 fn new_producer(kafka: &mut Connection) -> i64 {
     kafka.call(4, InitProducerIdRequest::default().with_transactional_id(None)).producer_id.0
@@ -24,13 +24,6 @@ fn new_producer(kafka: &mut Connection) -> i64 {
 
 fn record_of(producer_id: i64, sequence: i32) -> Record {
     Record { producer_id, ..numbered("x", sequence) }
-}
-
-fn create_topic(node: &Node, name: &str) {
-    eventually("a topic", || match Connection::to(node).create(name, 1, &[]) {
-        code if code == 0 || code == Error::TopicAlreadyExists.code() => Ok(()),
-        code => Err(code.to_string()),
-    });
 }
 
 #[test]

@@ -10,9 +10,9 @@ use kafka_protocol::records::Record;
 use serde_json::Value;
 
 use super::client::{Connection, fetch_request, record, records_in, topic};
-use super::{run, start};
+use super::{messages, run, start};
 use crate::common::serving::{Node, eventually, text};
-use crate::common::{Scratch, answer, assert_code, bare, feed};
+use crate::common::{Scratch, answer, bare, feed};
 
 fn back_up(node: &Node, scratch: &Scratch) -> Value {
     let report =
@@ -25,13 +25,6 @@ fn restore(node: &Node, scratch: &Scratch, flags: &str) -> Command {
     restore.arg("--from").arg(scratch.path().join("backup"));
     restore.arg("--dir").arg(scratch.path().join("restored"));
     restore
-}
-
-/// The messages of a command that ends with this exit code.
-fn messages(mut command: Command, code: i32) -> String {
-    let output = command.output().unwrap();
-    assert_code(&output, code);
-    String::from_utf8(output.stderr).unwrap()
 }
 
 fn delete(kafka: &mut Connection, name: &str) {

@@ -10,7 +10,7 @@ use kafka_protocol::records::Record;
 use serde_json::{Value, json};
 
 use super::client::{Connection, log_in, record, text, topic};
-use super::{run, start};
+use super::{json_of, messages, run, start};
 use crate::common::releases::released;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve_short_segments};
@@ -24,14 +24,9 @@ const UNKNOWN_TOPIC: i16 = 3;
 
 /// Checks the exit code of a command, and that its standard error has this text.
 #[track_caller]
-fn assert_says(mut command: Command, code: i32, expected: &str) {
-    let output = command.output().unwrap();
-    assert_eq!(output.status.code(), Some(code), "{output:?}");
-    assert!(String::from_utf8_lossy(&output.stderr).contains(expected), "{output:?}");
-}
-
-fn json_of(mut command: Command) -> Value {
-    serde_json::from_slice(&answer(command.args(["--format", "json"]))).unwrap()
+fn assert_says(command: Command, code: i32, expected: &str) {
+    let said = messages(command, code);
+    assert!(said.contains(expected), "{said}");
 }
 
 /// A field of each partition that the command prints.

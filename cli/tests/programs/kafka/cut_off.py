@@ -4,9 +4,6 @@ Within 10 s, a producer and a group of three must have caught up at the other no
 """
 
 import argparse
-import os
-import subprocess
-import sys
 import time
 
 import history
@@ -30,11 +27,7 @@ def cut_off(cluster: history.Cluster, clients: history.Clients, node: int) -> No
 
 
 def run(cluster: history.Cluster, clients: history.Clients, library: str) -> None:
-    for _ in range(CONSUMERS):
-        clients.start("consume", library, java_member=[])
-    share = history.PARTITIONS // CONSUMERS
-    members = clients.consumers
-    clients.wait_for("equal shares", lambda: all(one.owned[-1:] == [share] for one in members))
+    clients.start_group(library, CONSUMERS)
     clients.start("produce", library)
     clients.wait_for_answers()
 
@@ -51,10 +44,9 @@ def main() -> None:
     parser.add_argument("library", choices=["confluent", "java"])
     parser.add_argument("--in-namespace", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
-    # The rules for packets must apply only to a network of our own.
-    if not options.in_namespace:
-        os.execvp("unshare", ["unshare", "-rn", sys.executable, "-B", *sys.argv, "--in-namespace"])
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    if options.library == "java" and not options.jars:
+        parser.error("java requires --jars")
+    history.enter_network_namespace(options)
     with history.running(options) as (cluster, clients):
         run(cluster, clients, options.library)
     print("passed")

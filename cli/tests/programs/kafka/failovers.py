@@ -37,20 +37,16 @@ def pause_in_failover(cluster: history.Cluster, clients: history.Clients) -> flo
 
 
 def run(cluster: history.Cluster, clients: history.Clients, library: str, kills: int) -> None:
-    for _ in range(CONSUMERS):
-        clients.start("consume", library, java_member=[])
-    share = history.PARTITIONS // CONSUMERS
-    members = clients.consumers
-    clients.wait_for("equal shares", lambda: all(one.owned[-1:] == [share] for one in members))
+    clients.start_group(library, CONSUMERS)
     clients.start("produce", library)
     clients.wait_for("all partitions", lambda: len(clients.delivered_at) == history.PARTITIONS)
-    for member in members:
+    for member in clients.consumers:
         member.owned.clear()
 
     for _ in range(kills):
         pause = pause_in_failover(cluster, clients)
         history.say(f"the group has paused for {pause:.1f} s")
-        assert not any(member.owned for member in members), "the group has rebalanced"
+        assert not any(member.owned for member in clients.consumers), "the group has rebalanced"
         assert pause <= PAUSE_SECONDS_MAX, "the pause is too long"
     clients.stop_producers()
     history.finish(cluster, clients)

@@ -237,6 +237,14 @@ class Clients:
         self.workers.append(Worker(command, path))
         (self.producers if role == "produce" else self.consumers).append(self.workers[-1])
 
+    def start_group(self, library: str, size: int) -> None:
+        """Starts the consumers, and waits until each owns an equal share of the partitions."""
+        for _ in range(size):
+            self.start("consume", library, java_member=[])
+        share = PARTITIONS // size
+        members = self.consumers
+        self.wait_for("equal shares", lambda: all(one.owned[-1:] == [share] for one in members))
+
     def replace_consumer(self, how, library):
         self.listen()
         leaving = self.consumers.pop(0)
@@ -431,6 +439,13 @@ def common_parser(description):
     return parser
 
 
+def enter_network_namespace(options: argparse.Namespace) -> None:
+    """Restarts the script in its own network, so that its packet filters affect nothing else."""
+    if not options.in_namespace:
+        os.execvp("unshare", ["unshare", "-rn", sys.executable, "-B", *sys.argv, "--in-namespace"])
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+
+
 def main():
     parser = common_parser(__doc__)
     parser.add_argument("seconds", type=float, help="how long faults go on, after one of each kind")
@@ -439,10 +454,7 @@ def main():
     parser.add_argument("--in-namespace", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.cut_off:
-        # The rules for packets must apply only to a network of our own.
-        if not options.in_namespace:
-            os.execvp("unshare", ["unshare", "-rn", sys.executable, *sys.argv, "--in-namespace"])
-        subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+        enter_network_namespace(options)
     say(f"seed {options.seed}")
     with running(options) as (cluster, clients):
         run(cluster, clients, options)
