@@ -68,7 +68,7 @@ struct ZerosInFlight {
 }
 
 /// The load of a write that starts with `in_flight_bytes`, including its own. A replica that gets a
-/// few small batches together may soon get them one by one, so it has the load of its leader.
+/// few small batches together may soon get them one by one, so their average size is its load.
 pub(super) fn load_of(content: &Content, in_flight_bytes: usize) -> usize {
     match content {
         Content::Raw(batches) if in_flight_bytes <= JOINED_BYTES_MAX => {

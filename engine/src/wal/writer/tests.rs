@@ -8,6 +8,7 @@ use crate::format::stream_runs::StreamRun;
 use crate::format::{BatchHeader, ProducerRun};
 use crate::wal::replication_buffer::BufferRead;
 use crate::wal::steps::{DiscardedBatch, Push};
+use crate::wal::tail_cache::CachedBatch;
 
 const BLOCK: u32 = 512;
 const SEGMENT: u64 = 64 << 10;
@@ -411,6 +412,20 @@ fn chunks_of_zeros_grow_with_the_load_until_it_is_heavy() {
     assert_eq!(chunks_kib, [1024, 2048, 4096, 4096, 0]);
     assert_eq!(chunk_kib(1 << 20, 20), 512, "at most half of `prewrite_bytes`");
     assert_eq!(chunk_kib(32 << 20, 20), 4096, "at most `ZERO_CHUNK_BYTES`");
+}
+
+#[test]
+fn joined_batches_have_the_load_of_one_unless_the_replica_is_catching_up() {
+    let mut writer = writer();
+    push(&mut writer, 100);
+    let bytes = writes(&mut writer).remove(0).bytes;
+    let batch = CachedBatch { base_lsn: Lsn::FIRST, end_lsn: Lsn::new(2), bytes };
+
+    let joined = Content::Raw(vec![batch.clone(); 8]);
+    assert_eq!(load_of(&joined, 32 << 10), 4 << 10);
+    assert_eq!(load_of(&joined, 256 << 10), 32 << 10);
+    assert_eq!(load_of(&joined, 260 << 10), 260 << 10, "the replica is catching up");
+    assert_eq!(load_of(&Content::Batch(batch), 32 << 10), 32 << 10);
 }
 
 #[test]
