@@ -22,7 +22,7 @@ const QUEUED_BATCHES_MAX: usize = 256;
 /// The file is allocated in steps of the engine's segments.
 const ALLOCATION_BYTES: u64 = 64 << 20;
 const ZERO_BYTES: usize = 2 << 20;
-/// Writes of this size get no zeros. Two of them in flight are what the engine calls a heavy load.
+/// Writes of at least this size get no zeros.
 const LARGE_WRITE_BYTES: usize = 64 << 10;
 
 /// The channels to the thread. Both close if a write fails.
