@@ -180,7 +180,8 @@ fn body_start_in(batch: &[u8], stored: Range<usize>) -> Result<usize, Fault> {
 /// Like [`body_start_in`], and validates the whole envelope.
 fn validated_body_start_in(batch: &[u8], stored: Range<usize>) -> Result<usize, Fault> {
     let body_start = body_start_in(batch, stored.clone())?;
-    let (envelope, body) = (&batch[stored.start..body_start], &batch[body_start..stored.end]);
+    let envelope = &batch[stored.start..body_start];
+    let body = &batch[body_start..stored.end];
     Envelope::decode_with_body(envelope, body).map_err(|_| Fault::Field)?;
     Ok(body_start)
 }

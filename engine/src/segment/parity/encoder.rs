@@ -25,7 +25,7 @@ pub(super) struct SlabEncoder {
     added_units: usize,
     /// The units that are not in the sum yet.
     chunk: Vec<Planes>,
-    /// It has the length of a full chunk.
+    /// The XOR of the transformed chunks. It has the length of a full chunk.
     sum: Vec<Planes>,
     /// Empty until the slab is finished.
     parity: Vec<Cell>,
@@ -74,7 +74,7 @@ impl SlabEncoder {
         assert_eq!(self.added_units, self.data_units, "slabs come whole");
         let chunk_units = self.sum.len();
         let parity_units = self.parity_units;
-        // The parity takes the memory of the chunk.
+        // Free the chunk first, to stay within two chunks of memory.
         self.chunk = Vec::new();
         self.parity = vec![[0; 64]; chunk_units * UNIT_CELLS];
         for (sum, cells) in self.sum.iter().zip(self.parity.chunks_exact_mut(UNIT_CELLS)) {

@@ -108,7 +108,7 @@ pub(super) fn save_evicted(
         let entry = OverflowEntry::of(table, stream.id, oldest.producer, now_ms);
         let kept_ms = entry.kept_ms();
         if now_ms.saturating_sub(evicted.time_ms) > kept_ms.max(KEPT_MS_MIN) {
-            // It is idle, or would replace a more recent one.
+            // The evicted producer is idle, or saving it would evict a more recent one.
             continue;
         }
         if table.find(&entry.name).is_err() && created.insert(entry.name.clone()) {
