@@ -148,7 +148,7 @@ pub(super) async fn delete_records(
 async fn trim(client: &Client, topic: &str, partition: i32, offset: i64) -> Result<u64, Refusal> {
     let stream = stream_of(topic, partition)?;
     client.check(Permission::Manage, &stream)?;
-    let info = client.streams().look(&stream, StreamUse::Look).await?;
+    let info = unless_restoring(client.streams().look(&stream, StreamUse::Look).await?)?;
     let first = match offset {
         LATEST => info.sequences.end,
         _ => u64::try_from(offset)

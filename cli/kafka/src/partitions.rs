@@ -89,6 +89,10 @@ impl Partitions {
         usize::try_from(self.count) != Ok(1 + self.others.len())
     }
 
+    pub(super) fn check_not_restoring(&self) -> Result<(), Refusal> {
+        if self.existing().any(is_restoring) { Err(restoring_refusal()) } else { Ok(()) }
+    }
+
     fn has_partition_0(&self) -> bool {
         self.first.name == self.stream
     }
@@ -166,10 +170,8 @@ impl Partitions {
 
     async fn add(&self, broker: &Broker, added: BTreeSet<i32>, count: i32) -> Result<(), Refusal> {
         let first = &self.first;
-        // The new partitions would inherit that state, and no restore would end it.
-        if is_restoring(first) {
-            return Err(restoring_refusal());
-        }
+        // The new partitions would inherit the mark of a restore, and nothing would remove it.
+        self.check_not_restoring()?;
         let names: Vec<String> =
             added.into_iter().map(|index| stream_of_partition(&self.stream, index)).collect();
         let mut parts = Vec::new();
@@ -210,6 +212,8 @@ impl Partitions {
         edit: Edit<'_>,
         is_dry_run: bool,
     ) -> Result<(), Refusal> {
+        // The settings include the content type, in which a restore keeps its progress.
+        self.check_not_restoring()?;
         check_policy(broker, after, self.first.log)?;
         let change =
             ConfigsChange { before, after, edit, default_seconds: broker.config.keep_seconds };

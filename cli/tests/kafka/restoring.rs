@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use cairnlog_kafka::RESTORING_TYPE;
 use kafka_protocol::error::ResponseError as Error;
-use kafka_protocol::messages::DeleteTopicsRequest;
+use kafka_protocol::messages::delete_records_request::{
+    DeleteRecordsPartition, DeleteRecordsTopic,
+};
+use kafka_protocol::messages::{DeleteRecordsRequest, DeleteTopicsRequest};
 use kafka_protocol::records::Record;
 use serde_json::Value;
 
@@ -136,6 +139,10 @@ fn an_unfinished_topic_is_replaced() {
     assert_eq!(kafka.fetch(fetch_request("a", &[7], 1 << 20))[0].error_code, retry);
     assert_eq!(Connection::to(&node).produce("a", 0, &record("early")).0, retry);
     kafka.committed("a").unwrap_err();
+    let partitions = vec![DeleteRecordsPartition::default().with_offset(1)];
+    let trimmed = DeleteRecordsTopic::default().with_name(topic("a")).with_partitions(partitions);
+    let trim = DeleteRecordsRequest::default().with_topics(vec![trimmed]);
+    assert_eq!(kafka.call(2, trim).topics[0].partitions[0].error_code, retry);
     let said = messages(restore(&node, &scratch, "--topic a --confirm"), 1);
     assert!(said.contains("a client has appended"), "{said}");
 

@@ -94,6 +94,8 @@ fn a_topic_command_covers_all_partitions() {
     run(&node, "stream set a/b --content-type", &[cairnlog_kafka::RESTORING_TYPE]);
     assert_says(node.client("topic describe a.b"), 0, "has not finished");
     assert_says(node.client("topic grow a.b --add 1"), 2, "has not finished");
+    assert_says(node.client("topic trim a.b --before end"), 2, "has not finished");
+    assert_says(node.client("topic set a.b --keep-for 1h"), 2, "has not finished");
     run(&node, "topic delete a.b", &[]);
     assert_eq!(run(&node, "stream list", &[]), "");
     assert_says(node.client("topic delete a.b"), 1, "does not exist");

@@ -17,7 +17,6 @@ use crate::operator::OperatorError;
 use crate::partitions::{Partitions, if_present};
 use crate::refusal::Refusal;
 use crate::remnants::{self, Candidate};
-use crate::restoring::{is_restoring, restoring_refusal};
 use crate::topics::{Topic, log_retention, part_for};
 use crate::wire::ErrorCode;
 use crate::{offsets, topics};
@@ -159,8 +158,8 @@ async fn description_of(client: &Client, topic: &Partitions) -> Result<TopicDesc
     }
 
     let mut warnings = Vec::new();
-    if topic.existing().any(is_restoring) {
-        warnings.push(restoring_refusal().text);
+    if let Err(refusal) = topic.check_not_restoring() {
+        warnings.push(refusal.text);
     }
     if topic.is_half_deleted() {
         warnings.push(topic.advice_for_half_deleted());
@@ -274,6 +273,7 @@ async fn trim(
     before: TrimPoint,
     chosen: &[i32],
 ) -> Result<(), Refusal> {
+    topic.check_not_restoring()?;
     let mut by_index: BTreeMap<i32, &StreamInfo> =
         topic.existing().map(|info| (partition_of_stream(&info.name).1, info)).collect();
     if let Some(index) = chosen.iter().find(|index| !by_index.contains_key(*index)) {
