@@ -17,11 +17,11 @@ use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, LazyLock};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairnlog_replication::frontend::{
-    MemoryBudget, OrderedWriter, Permission, Piece, PieceReceipt, Reservation, StreamUse,
+    MemoryBudget, OrderedWriter, Permission, Piece, PieceReceipt, Reservation, StreamUse, now_ms,
 };
 use cairnlog_replication::{
     Ack, NewRecord, ProducerBatch, StreamAppend, StreamInfo, TimestampMode,
@@ -523,9 +523,7 @@ async fn unless_stranded<T>(
 /// No id may repeat, because the records of the later producer would pass for duplicates.
 fn new_producer_id(broker: &Broker) -> Option<u64> {
     let serial = NEXT_SERIAL.as_ref()?.fetch_add(1, Ordering::Relaxed);
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let now_ms = u64::try_from(now.as_millis()).ok()?;
-    Some(ProducerBatch::producer_id(now_ms, broker.cluster.status().node_id, serial))
+    Some(ProducerBatch::producer_id(now_ms(), broker.cluster.status().node_id, serial))
 }
 
 pub(super) fn init_producer_id(

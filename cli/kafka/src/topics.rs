@@ -2,7 +2,8 @@
 //!
 //! Invariants
 //!  TOPICS-1. One atomic append creates, grows, configures or deletes all partitions, and their
-//!      number is stored with partition 0. Test: `topics_are_administered` in tests/kafka.
+//!      number is stored with partition 0. If the partitions are in several logs, a deletion takes
+//!      one append for each log. Test: `topics_are_administered` in tests/kafka.
 //!  TOPICS-2. A node changes a topic one request at a time. Otherwise a deletion or a new retention
 //!      would miss the partitions that are added meanwhile. Test:
 //!      `a_deletion_includes_partitions_that_are_being_added` in tests/kafka.

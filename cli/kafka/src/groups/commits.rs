@@ -38,7 +38,7 @@ const TOPICS_AT_ONCE: usize = 32;
 const RETRY_OFFSET_FETCH: ErrorCode = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
 /// An unchanged position is written again after this time, which keeps its consumer active.
 const REWRITE_MS: u64 = 24 * 3600 * 1000;
-/// The same for an evictable position, because the oldest ones are evicted.
+/// An evictable position is written again sooner, because the oldest ones are evicted.
 const REWRITE_EVICTABLE_MS: u64 = 60_000;
 /// From this version of OffsetFetch on, a request has a list of groups.
 const GROUP_LIST_VERSION: i16 = 8;

@@ -24,7 +24,7 @@ const FOLDER: &str = "kafka-groups";
 const STAMP: &str = "stamp";
 /// The time limit of one access to the log. A load that takes longer restores nothing.
 const ACCESS_TIME_MAX: Duration = Duration::from_secs(4);
-/// After this time, a member is told to try again: the log takes not even a deletion.
+/// A member must retry if its change is not stored, nor the stamp deleted, within this time.
 const ANSWER_DELAY_MAX: Duration = Duration::from_secs(5);
 /// How often a failed write is repeated, and the stamp is checked for a new log.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
