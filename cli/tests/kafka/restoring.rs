@@ -210,6 +210,27 @@ fn each_partition_comes_back_as_it_was_before_its_own_deletion() {
 }
 
 #[test]
+fn a_restore_warns_of_a_partition_that_was_created_again() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    for command in [
+        "topic create a --partitions 3",
+        "topic delete a",
+        "topic create a --partitions 3",
+        "stream delete a~1",
+        "stream create a~1",
+    ] {
+        messages(node.client(command), 0);
+    }
+    text(feed(&mut node.client("append --stream a"), b"one\n"));
+    back_up(&node, &scratch);
+
+    let said = messages(restore(&node, &scratch, "--topic a --as copy"), 0);
+    assert!(said.contains(r#"the partition "a~1" was deleted"#), "{said}");
+    assert!(!said.contains("a~2"), "{said}");
+}
+
+#[test]
 fn a_half_completed_prefix_is_completed() {
     let scratch = Scratch::new();
     let node = start(&scratch, &[]);

@@ -11,7 +11,9 @@ use cairnlog_kafka::Topic;
 use super::Completeness;
 use super::scratch::{Deletion, Deletions, Found, Scratch, find};
 use crate::args::RestoreArgs;
+use crate::commands::backup::local_time;
 use crate::exit::Failure;
+use crate::output::print_message;
 
 #[derive(Default)]
 pub(super) struct Strays {
@@ -32,15 +34,24 @@ impl Strays {
     ) -> Result<Strays, Failure> {
         let readers = scratch.readers()?;
         let Some((_, first)) = find(&readers, first) else { return Ok(Strays::default()) };
-        let is_earlier = |deletion: &Deletion| point.is_none_or(|point| *deletion < point);
+        let earlier_topic_end = last_deletion_before(deletions, &first.name, point);
         let mut names_by_point = BTreeMap::<Option<Deletion>, Vec<String>>::new();
         for name in Topic::of(&first).streams().into_iter().skip(1) {
-            let own = deletions.get(&name).into_iter().flatten().copied();
             let own_point = if find(&readers, &name).is_some() {
-                own.filter(|deletion| !is_earlier(deletion)).min()
+                let own = deletions.get(&name).into_iter().flatten().copied();
+                own.filter(|deletion| !is_before(*deletion, point)).min()
             } else {
-                own.filter(is_earlier).max().or(point)
+                last_deletion_before(deletions, &name, point).or(point)
             };
+            if let Some(deletion) = last_deletion_before(deletions, &name, own_point)
+                && earlier_topic_end.is_none_or(|end| deletion > end)
+            {
+                let time = local_time(deletion.time_ms).unwrap_or_default();
+                print_message(format_args!(
+                    "warning: the partition {name:?} was deleted at {time}, and created again: \
+                     restoring its later records. For the earlier ones, use --to-time"
+                ));
+            }
             if own_point != point {
                 names_by_point.entry(own_point).or_default().push(name);
             }
@@ -74,6 +85,19 @@ impl Strays {
     pub(super) fn find(&self, name: &str) -> Option<Found<'_>> {
         find(&self.copies[*self.indices.get(name)?], name)
     }
+}
+
+/// A `point` of `None` is the end of the backup.
+fn is_before(deletion: Deletion, point: Option<Deletion>) -> bool {
+    point.is_none_or(|point| deletion < point)
+}
+
+fn last_deletion_before(
+    deletions: &Deletions,
+    name: &str,
+    point: Option<Deletion>,
+) -> Option<Deletion> {
+    deletions.get(name)?.iter().copied().rfind(|deletion| is_before(*deletion, point))
 }
 
 fn are_equal(names: &[String], one: &[StreamReader], other: &[StreamReader]) -> bool {
