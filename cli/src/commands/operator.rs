@@ -1,4 +1,4 @@
-//! Sends the requests about topics, groups and clients to a server that knows them.
+//! Sends the requests about topics, groups and clients to a server that supports them.
 
 use cairnlog_kafka::operator::{OperatorError, OperatorErrorKind, Request};
 use cairnlog_replication::ClientError;

@@ -5,9 +5,7 @@ use cairnlog_kafka::{Topic, partition_of_stream, stream_of_partition};
 use cairnlog_replication::{ClientError, StreamError, StreamInfo};
 
 use crate::args::EraseArgs;
-
-/// The number of streams that are listed at a time.
-const PAGE_STREAMS: usize = 1000;
+use crate::commands::streams::PAGE_STREAMS;
 
 /// A topic of which some partitions outlive the erasure.
 pub(super) struct Partitions {

@@ -34,9 +34,10 @@ use crate::output::print_message;
 
 /// The maximum number of commits in one append.
 const COMMITS_MAX: usize = 32;
-/// How often a client may create the topic again between its deletion and its creation.
+/// The maximum number of attempts to replace a topic that clients keep creating.
 const REPLACEMENTS_MAX: usize = 20;
-/// Once several bundles are all filled, the content type of the last ends in this and their number.
+/// Marks that a run with several bundles has copied all records. The mark and the number of streams
+/// are appended to the content type of the last stream.
 const FILLED: &str = "; filled=";
 
 pub(super) fn copy(
@@ -100,8 +101,7 @@ impl Destination<'_> {
             self.create(bundle).await?;
             let is_topic = bundle[0].info.options.notes.contains_key(TOPIC_NOTE);
             for stream in bundle {
-                let filling = Filling::new(&self.client, stream);
-                Filling { dates_records: is_topic, ..filling }.run().await.map_err(unfinished)?;
+                Filling::new(&self.client, stream, is_topic).run().await.map_err(unfinished)?;
             }
         }
         // Until now, a repeated run can replace every bundle. From now on, it completes the rest.
@@ -329,18 +329,19 @@ struct Filling<'a> {
 }
 
 impl<'a> Filling<'a> {
-    fn new(client: &'a Client, stream: &'a Selected<'a>) -> Filling<'a> {
+    fn new(client: &'a Client, stream: &'a Selected<'a>, dates_records: bool) -> Filling<'a> {
         let mut consumers = Vec::from_iter(&stream.info.consumers);
         consumers.sort_by_key(|consumer| Reverse(consumer.time_ms));
         let next_sequence = stream.info.sequences.start;
-        Filling { client, stream, consumers, next_sequence, dates_records: false }
+        Filling { client, stream, consumers, next_sequence, dates_records }
     }
 
     async fn run(mut self) -> Result<(), Failure> {
         let Selected { reader, info, .. } = self.stream;
         copy_in_batches(reader, info, async |batch| self.append(batch).await).await?;
         if self.next_sequence != info.sequences.end {
-            let (name, offset) = (&info.name, self.next_sequence);
+            let name = &info.name;
+            let offset = self.next_sequence;
             return Err(format!("cannot read {name:?} from offset {offset} on in --dir").into());
         }
 

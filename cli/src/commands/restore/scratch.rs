@@ -67,7 +67,7 @@ impl Scratch {
         Scratch::at(args, &*backup, &point, RestoreOptions::default().with_target(target), kept)
     }
 
-    /// The log that has a deletion, up to that deletion.
+    /// Restores only the log that contains `deletion`, up to the record before it.
     pub(super) fn before(
         args: &RestoreArgs,
         deletion: Deletion,

@@ -57,8 +57,8 @@ impl Wanted {
         }
     }
 
-    /// Goes back to the point before the deletion, unless the user has chosen a point. It passes
-    /// the empty successors that clients create by use, and unfinished restores.
+    /// Goes back to the point before the deletion, unless the user has chosen a point. Skips later
+    /// streams of the same name that are empty (auto-created by clients) or unfinished restores.
     pub(super) fn go_before_deletion(
         &mut self,
         args: &RestoreArgs,
@@ -108,7 +108,7 @@ impl Wanted {
             && Topic::of(&first).streams().iter().any(had_records)
     }
 
-    /// Whether `--stream` names the folder of living streams.
+    /// Whether `--stream` is a prefix of existing streams.
     fn is_prefix(&self, readers: &[StreamReader]) -> bool {
         let prefix = format!("{}/", self.name.trim_end_matches('/'));
         let is_empty =
