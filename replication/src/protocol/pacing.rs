@@ -31,11 +31,17 @@ pub(crate) const SUSPENSION_MS: u64 = 1000;
 pub(super) struct Pacing {
     /// The members that had acknowledged the newest commit. Empty before the first one.
     quorum: Vec<NodeId>,
-    /// When all flows were last resumed for new records, and where the log ended then.
-    released: Option<(u64, LogPosition)>,
+    last_release: Option<Release>,
     /// The end of the log, if records are held.
     held_end: Option<LogPosition>,
     suspended_until_ms: u64,
+}
+
+/// When all flows were resumed for new records, and where the log ended then.
+#[derive(Clone, Copy, Debug)]
+struct Release {
+    at_ms: u64,
+    end: LogPosition,
 }
 
 impl Pacing {
@@ -46,26 +52,26 @@ impl Pacing {
 
     /// When the held records must be sent.
     pub(super) fn due_ms(&self) -> Option<u64> {
-        let (released_ms, _) = self.released?;
-        self.held_end.map(|_| released_ms + HOLD_MS_MAX)
+        let release = self.last_release?;
+        self.held_end.map(|_| release.at_ms + HOLD_MS_MAX)
     }
 
     /// Decides whether the spare followers wait for the records before `end`.
     fn holds(&mut self, now_ms: u64, end: LogPosition) -> bool {
-        if let Some((released_ms, released_end)) = self.released {
-            if end == released_end {
+        if let Some(release) = self.last_release {
+            if end == release.end {
                 return false;
             }
-            let is_small = end.segment == released_end.segment
-                && end.offset.abs_diff(released_end.offset) < HELD_BYTES_MAX;
-            let is_early = now_ms < released_ms + INTERVAL_MS || self.held_end == Some(end);
+            let is_small = end.segment == release.end.segment
+                && end.offset.abs_diff(release.end.offset) < HELD_BYTES_MAX;
+            let is_early = now_ms < release.at_ms + INTERVAL_MS || self.held_end == Some(end);
             let is_enabled = !self.quorum.is_empty() && now_ms >= self.suspended_until_ms;
             if is_small && is_early && is_enabled {
                 self.held_end = Some(end);
                 return true;
             }
         }
-        self.released = Some((now_ms, end));
+        self.last_release = Some(Release { at_ms: now_ms, end });
         self.held_end = None;
         false
     }
@@ -113,7 +119,7 @@ impl Node {
     fn release_held_records(&mut self, now_ms: u64) {
         let Some(pacing) = self.pacing() else { return };
         if let Some(end) = pacing.held_end.take() {
-            pacing.released = Some((now_ms, end));
+            pacing.last_release = Some(Release { at_ms: now_ms, end });
             self.handle_log_growth();
         }
     }
