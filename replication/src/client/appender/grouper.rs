@@ -67,7 +67,7 @@ pub(super) struct Grouper {
     next_sequence: Option<Sequence>,
     /// If false, each append is a group of its own.
     may_combine: bool,
-    /// What the servers accept as one group. `None` until they were asked.
+    /// What the servers accept as one group. `None` until they have responded.
     group_bytes_max: Option<usize>,
     /// Whether an append has ever been left out of a group for lack of room.
     has_filled_group: bool,

@@ -28,6 +28,9 @@ use crate::transport::await_optional;
 use crate::wire::messages::Request;
 use crate::wire::request::{Outcome, Reason};
 
+/// The pause after a failed request for the limit on records.
+const LIMIT_RETRY_PAUSE: Duration = Duration::from_secs(1);
+
 pub(super) struct AppenderTask {
     cluster: Arc<Cluster>,
     route: Route,
@@ -348,7 +351,7 @@ impl AppenderTask {
     }
 
     /// Asks the leader for its limit on records, which is the same on all nodes. No append waits
-    /// for the response. Without one, groups stay small.
+    /// for the response. Until it arrives, groups stay small.
     fn request_limit_if_needed(&mut self) {
         let is_needed = self.grouper.as_ref().is_some_and(Grouper::needs_record_limit);
         if !is_needed || self.limit_request.is_some() {
@@ -356,11 +359,7 @@ impl AppenderTask {
         }
         let cluster = Arc::clone(&self.cluster);
         let leader = self.route.target().to_owned();
-        self.limit_request = Some(Box::pin(async move {
-            let response = cluster.request_from_server(&leader, &Request::Status).await;
-            let status = response.and_then(decode_json_text).ok()?;
-            ParsedStatus::from_text(&status).record_bytes_max
-        }));
+        self.limit_request = Some(Box::pin(fetch_record_limit(cluster, leader)));
     }
 
     /// Continues as a new producer, after the servers have forgotten the current one. Returns false
@@ -429,5 +428,44 @@ impl AppenderTask {
         // The result does not matter here: `handle_deadline` deals with an expired deadline.
         self.try_extend_deadline(&error);
         self.last_error = Some(error);
+    }
+}
+
+/// Requests the status of `server` until it responds. `None` if its version reports no limit.
+async fn fetch_record_limit(cluster: Arc<Cluster>, server: String) -> Option<usize> {
+    loop {
+        let response = cluster.request_from_server(&server, &Request::Status).await;
+        if let Ok(status) = response.and_then(decode_json_text) {
+            return ParsedStatus::from_text(&status).record_bytes_max;
+        }
+        sleep(LIMIT_RETRY_PAUSE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::client::handle::Client;
+    use crate::client::options::ClientConfig;
+    use crate::client::test_cluster::Fake;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_request_for_the_limit_is_retried() {
+        let fake = Fake::new();
+        let connecting =
+            Client::connect_with_dialer(ClientConfig::new(["a"]), Box::new(fake.clone()));
+        let client = connecting.await.unwrap();
+        let wait = Duration::from_secs(100);
+
+        fake.with(|world| world.up.remove("b"));
+        let mut request = pin!(fetch_record_limit(Arc::clone(&client.cluster), "b".to_owned()));
+        assert!(timeout(wait, &mut request).await.is_err());
+
+        fake.with(|world| world.up.insert("b".to_owned()));
+        assert!(timeout(wait, request).await.is_ok());
     }
 }
