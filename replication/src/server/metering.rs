@@ -22,14 +22,27 @@ impl Process {
     }
 
     /// A node sends from the socket on which it listens. It may do so before it has connected as a
-    /// peer. Then only its port is compared, because the settings may have a host name.
+    /// peer, so the configured addresses count too.
     fn is_node(&self, address: SocketAddr) -> bool {
         let site = &self.node.site;
-        let port = format!(":{}", address.port());
-        address.port() == site.endpoint.local_addr().port()
-            || site.config.peers.values().flatten().any(|peer| peer.ends_with(&port))
+        may_send_from(site.endpoint.local_addr(), address)
+            || site.config.peers.values().flatten().any(|peer| matches_peer(peer, address))
             || site.peers.is_connected_from(address)
     }
+}
+
+/// Whether `sender` may be the configured `peer`. For a host name, only the port is compared.
+fn matches_peer(peer: &str, sender: SocketAddr) -> bool {
+    match peer.parse::<SocketAddr>() {
+        Ok(socket) => may_send_from(socket, sender),
+        Err(_) => peer.ends_with(&format!(":{}", sender.port())),
+    }
+}
+
+/// Whether the packets of `socket` may come from the canonical address `sender`.
+fn may_send_from(socket: SocketAddr, sender: SocketAddr) -> bool {
+    let ip = socket.ip().to_canonical();
+    socket.port() == sender.port() && (ip.is_unspecified() || ip == sender.ip())
 }
 
 pub(super) fn kind_of(request: &Request) -> RequestKind {
@@ -62,5 +75,21 @@ pub(super) fn is_error(response: &Response) -> bool {
         Response::Failed(failure) => !matches!(failure.reason, Reason::NotLeading(Some(_))),
         Response::StreamRefused(_) => true,
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_on_another_host_may_have_the_port_of_a_node() {
+        let sender = SocketAddr::from(([192, 0, 2, 1], 7400));
+        for peer in ["192.0.2.1:7400", "[::ffff:192.0.2.1]:7400", "[::]:7400", "node:7400"] {
+            assert!(matches_peer(peer, sender), "{peer}");
+        }
+        for peer in ["192.0.2.2:7400", "192.0.2.1:7401", "node:17400"] {
+            assert!(!matches_peer(peer, sender), "{peer}");
+        }
     }
 }
