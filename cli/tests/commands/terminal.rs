@@ -611,7 +611,7 @@ fn only_a_terminal_gets_heads_units_and_times() {
         ("stream info audit", "expire-at 2099-01-02 00:00:00Z", "expire_at_ms 4070995200000"),
         ("stream info audit", "consumer next lag committed mailer 0 1 2", "name mailer, next 0"),
         ("stream log-consumers", "consumer next lag committed all 1 ", "all 1 "),
-        ("status --verbose", "clock_ahead 0s", "clock_ahead_ms"),
+        ("status --verbose", "at_risk 0s", "at_risk_ms"),
     ] {
         let text = shown(run(words));
         assert!(text.contains(for_person), "{words}: {text}");
