@@ -355,6 +355,15 @@ impl World {
         self
     }
 
+    /// Lets a leader without a quorum continue in degraded mode. Only an operator promotes nodes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_degraded_mode(mut self) -> World {
+        self.degrade_after_ms = Some(200);
+        self.register = None;
+        self
+    }
+
     /// Adds a *standby*: a node that copies the log, and that no other node has in its
     /// configuration. It never votes. Does nothing in a cluster of fewer than three nodes.
     #[must_use]
