@@ -216,7 +216,9 @@ impl<'a> Generator<'a> {
 
         let mut kafka = server.kafka(&format!("{kind}-1000"))?;
         kafka.create_topic(1000)?;
-        for first in (0..1000).step_by(100).cycle().take(usize::try_from(2 * produces)?) {
+        // With fewer records, it would matter where the blocks of the index happen to end.
+        let records_per_partition = if self.size == Size::Small { 30 } else { 60 };
+        for first in (0..1000).step_by(100).cycle().take(10 * records_per_partition) {
             kafka.produce(first..first + 100, NO_PRODUCER, &mut random)?;
         }
         Ok(())

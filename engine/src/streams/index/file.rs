@@ -2,7 +2,7 @@
 //! batch of the log. The entries are sorted by those two fields. Files that cover adjacent ranges
 //! of the log can be merged, as in an LSM tree. Layout: FORMAT.md, "Streams".
 //!
-//! Bounds: [`SAMPLES_MAX`] keys for each open file, one block for each search, and
+//! Bounds: [`SAMPLES_MAX`] keys for each open file, two blocks for each search, and
 //! [`BLOCKS_PER_READ`] for each file that is merged.
 
 use std::io;
@@ -324,7 +324,7 @@ impl IndexFile {
     /// Returns the last batch of a stream at or before the record `key`, if there is one, and the
     /// following batches of the stream. Returns at most `max` batches.
     pub(super) fn find(&self, stream_id: u64, key: Key, max: usize) -> io::Result<Vec<BatchEntry>> {
-        let mut reader = BlockReader { file: self, number: None, entries: Vec::new() };
+        let mut reader = BlockReader { file: self, blocks: Default::default() };
         let mut start = reader.first_position(|entry| {
             entry.stream_id > stream_id || (entry.stream_id == stream_id && key.is_before(entry))
         })?;
@@ -350,9 +350,15 @@ impl IndexFile {
     }
 }
 
-/// Reads the entries of a file by their positions, and keeps the last block.
+/// Reads the entries of a file by their positions.
 struct BlockReader<'a> {
     file: &'a IndexFile,
+    /// The last even and the last odd block. A search can step back and forth between neighbors.
+    blocks: [Block; 2],
+}
+
+#[derive(Default)]
+struct Block {
     number: Option<u64>,
     entries: Vec<RunEntry>,
 }
@@ -360,11 +366,12 @@ struct BlockReader<'a> {
 impl BlockReader<'_> {
     fn get(&mut self, position: u64) -> io::Result<RunEntry> {
         let number = position / self.file.block_entries();
-        if self.number != Some(number) {
-            self.entries = self.file.blocks(number..number + 1)?;
-            self.number = Some(number);
+        let block = &mut self.blocks[to_usize(number % 2)];
+        if block.number != Some(number) {
+            block.entries = self.file.blocks(number..number + 1)?;
+            block.number = Some(number);
         }
-        Ok(self.entries[to_usize(position % self.file.block_entries())])
+        Ok(block.entries[to_usize(position % self.file.block_entries())])
     }
 
     /// The position of the first entry for which `is_after` holds, or else the end of the file.

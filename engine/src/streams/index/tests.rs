@@ -64,6 +64,24 @@ fn write(index: &mut Index, disk: &SimDisk, due: usize) {
     index.obsolete_files.drain(..).for_each(|name| disk.remove(&name).unwrap());
 }
 
+#[test]
+fn a_search_reads_no_block_twice() {
+    let disk = SimDisk::new(1);
+    let mut index = Index::default();
+    index.restart(Lsn::FIRST);
+    for sequence in 0..100 {
+        let run = StreamRun::Records { stream_id: Lsn::FIRST, first_sequence: sequence };
+        add(&mut index, &header(1 + sequence, 1), &[run.over(0, 1)]);
+    }
+    write(&mut index, &disk, 1);
+    let file = &index.files[0];
+    for sequence in 0..100 {
+        let before = disk.bytes_read();
+        assert_eq!(file.find(1, Key::Sequence(sequence), 1).unwrap().len(), 1);
+        assert!(disk.bytes_read() - before < 3 * file.block_bytes(), "{sequence}");
+    }
+}
+
 /// INDEX-1, RECENT-1.
 #[test]
 fn every_record_is_found() {
