@@ -26,6 +26,7 @@
 mod direct;
 mod file;
 mod locked_file;
+mod self_test;
 #[cfg(unix)]
 mod unix;
 #[cfg(windows)]
@@ -34,6 +35,7 @@ mod windows;
 pub(super) use file::OsFile;
 #[cfg(all(target_os = "linux", feature = "uring"))]
 pub(super) use file::into_fatal_sync_error;
+pub use self_test::DurableWrite;
 pub use system::{disk_space, free_bytes, sync_directory};
 #[cfg(unix)]
 use unix as system;
@@ -61,17 +63,6 @@ pub const CONTROL_DIRECTORY: &str = "control";
 pub const LOGS_DIRECTORY: &str = "logs";
 const UNLISTED_DIRECTORIES: [&str; 4] = [".", "..", CONTROL_DIRECTORY, LOGS_DIRECTORY];
 const LOCK_NAME: &str = "lock";
-/// Rounds of the self-test: enough that one of them meets no write of another program.
-const SELF_TEST_ROUNDS: usize = 5;
-
-/// How bytes are made durable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DurableWrite {
-    /// One `pwritev2` with `RWF_DSYNC`.
-    Dsync,
-    /// `pwrite`, then `fdatasync`.
-    WriteThenSync,
-}
 
 impl DurableWrite {
     fn from_flag(write_then_sync: &AtomicBool) -> DurableWrite {
@@ -244,10 +235,6 @@ fn require_regular_file(file: &File) -> io::Result<()> {
     }
 }
 
-fn fastest(nanos: [u128; SELF_TEST_ROUNDS]) -> u128 {
-    nanos.into_iter().min().expect("the self-test has rounds")
-}
-
 /// Creates a directory with its missing parents, and syncs the parent of each. Otherwise a power
 /// cut could remove the whole log.
 fn create_directory(path: &Path) -> io::Result<()> {
@@ -384,29 +371,18 @@ impl Disk for OsDisk {
             return Ok(());
         }
 
-        // The two methods alternate, and each write goes to the next block.
+        // Each write goes to the next block.
         let zeros = Aligned::zeroed(ALIGNMENT);
         let block_bytes = u64::try_from(ALIGNMENT).expect("ALIGNMENT fits in u64");
         let mut offset = 0;
-        let mut measure = |method| -> io::Result<u128> {
+        let method = self_test::choose(|method| {
             self.set_durable_write(method);
             let start = Instant::now();
             file.write_durable_at(&zeros, offset % bytes)?;
             offset += block_bytes;
-            Ok(start.elapsed().as_nanos())
-        };
-        let mut dsync_nanos = [0; SELF_TEST_ROUNDS];
-        let mut then_sync_nanos = [0; SELF_TEST_ROUNDS];
-        for round in 0..SELF_TEST_ROUNDS {
-            dsync_nanos[round] = measure(DurableWrite::Dsync)?;
-            then_sync_nanos[round] = measure(DurableWrite::WriteThenSync)?;
-        }
-
-        // Write-then-sync must be at least 25% faster to be chosen. With io_uring its second
-        // request costs another 15 to 30 µs, and a measurement of so few writes varies by about
-        // 10%.
-        let is_write_then_sync_faster = fastest(then_sync_nanos) * 4 < fastest(dsync_nanos) * 3;
-        self.write_then_sync.store(is_write_then_sync_faster, Ordering::Relaxed);
+            Ok(start.elapsed())
+        })?;
+        self.set_durable_write(method);
         Ok(())
     }
 
