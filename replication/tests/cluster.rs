@@ -36,8 +36,8 @@ fn nodes_of(seed: u64) -> u64 {
 
 fn world(seed: u64) -> World {
     let mut world = World::new(seed, nodes_of(seed));
-    // Half of the clusters of two. By chance alone, a short run may never reach this mode.
-    if seed % 8 == 3 {
+    // These clusters have two nodes. By chance alone, a short run may never reach this mode.
+    if matches!(seed, 3 | 11) {
         world = world.with_degraded_mode();
     }
     if variable("CAIRNLOG_OLDER_COPIES").is_some() { world.with_older_copies() } else { world }
