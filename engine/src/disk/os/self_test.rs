@@ -4,8 +4,8 @@ use std::io;
 use std::time::Duration;
 
 const ROUNDS_MIN: usize = 5;
-/// Writes of other programs can delay several rounds in a row. So the test continues while the
-/// dearer method is ahead, up to these limits.
+/// Writes of other programs can delay several rounds in a row. So the test continues while
+/// write-then-sync is ahead, up to these limits.
 const ROUNDS_MAX: usize = 40;
 const DURATION_MAX: Duration = Duration::from_millis(200);
 
