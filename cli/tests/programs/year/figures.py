@@ -1,8 +1,9 @@
 """What the servers use in a month, and how much that may grow."""
 
 from dataclasses import dataclass
-from statistics import mean
+from statistics import mean, median
 
+from client import Client
 from load import Load
 from servers import MIB, Node
 
@@ -24,10 +25,29 @@ class Usage:
 
 
 @dataclass
+class Replay:
+    """What one node needs to send the whole compacted topic."""
+
+    records: float
+    cpu_seconds: float
+
+
+def measure_replay(node: Node, load: Load) -> Replay:
+    before = node.cpu_seconds()
+    records = load.compacted.replay(Client([node]))
+    return Replay(records, node.cpu_seconds() - before)
+
+
+def median_replay(replays: list[Replay]) -> Replay:
+    return Replay(median(one.records for one in replays), median(one.cpu_seconds for one in replays))
+
+
+@dataclass
 class Month:
     nodes: list[Usage]
     living_bytes: int
     backup_bytes: int
+    replay: Replay
 
     def __str__(self) -> str:
         disk = " ".join(f"{node.disk_bytes / MIB:.0f}" for node in self.nodes)
@@ -35,7 +55,8 @@ class Month:
         cpu = " ".join(f"{node.cpu_seconds_per_append * 1000:.2f}" for node in self.nodes)
         return (
             f"disk {disk} MiB, memory {memory} MiB, CPU {cpu} ms per append, "
-            f"living {self.living_bytes / MIB:.0f} MiB, backup {self.backup_bytes / MIB:.0f} MiB"
+            f"living {self.living_bytes / MIB:.0f} MiB, backup {self.backup_bytes / MIB:.0f} MiB, "
+            f"replay {self.replay.records:.0f} records in {self.replay.cpu_seconds * 1000:.1f} ms"
         )
 
 
@@ -88,7 +109,12 @@ def process_growth(early: Month, late: Month) -> dict[str, float]:
     def cpu(month: Month) -> float:
         return sum(node.cpu_seconds_per_append for node in month.nodes)
 
-    return {"memory": memory(late) / memory(early), "CPU": cpu(late) / cpu(early)}
+    return {
+        "memory": memory(late) / memory(early),
+        "CPU": cpu(late) / cpu(early),
+        "records of a replay": late.replay.records / early.replay.records,
+        "CPU of a replay": late.replay.cpu_seconds / early.replay.cpu_seconds,
+    }
 
 
 def check_growth(factors: dict[str, float]) -> None:

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from urllib.parse import quote
 
 from client import Client
+from compacted import CompactedTopic
 from servers import DAY_SECONDS, MIB, Clock, Json
 
 # Records are pieces of this text, which compression shrinks only by a quarter.
@@ -64,7 +65,7 @@ class Stream:
 
 
 class Load:
-    def __init__(self, client: Client, clock: Clock) -> None:
+    def __init__(self, client: Client, clock: Clock, changes_keys: bool) -> None:
         self.client = client
         self.clock = clock
         self.streams: dict[str, Stream] = {}
@@ -75,6 +76,9 @@ class Load:
         self.busy_partitions = self.create_topic("events", 3, just_over(2)) + self.create_topic("clicks", 1, just_over(1))
         self.kept_partitions = self.create_topic("settings", 2, math.inf)
         self.ledger = self.create(Stream("ledger", record_bytes=100))
+        self.compacted = CompactedTopic(client)
+        # Without `kafka_compact`, that topic would keep every change.
+        self.changes_keys = changes_keys
 
     def create_topic(self, topic: str, count: int, keep_seconds: float) -> list[Stream]:
         settings = {} if keep_seconds == math.inf else {"retention.ms": str(keep_seconds * 1000)}
@@ -131,6 +135,8 @@ class Load:
                 at_noon()
             # So every segment has a record that is kept for ever.
             self.append(self.ledger, 1)
+            if self.changes_keys:
+                self.compacted.append_batch()
             for stream in busy:
                 self.append(stream, BATCH_RECORDS)
 
@@ -158,6 +164,7 @@ class Load:
         """Each stream has all records that are not due."""
         for stream in self.streams.values():
             stream.compare(client, stream.first_living(self.clock.now()), stream.end)
+        self.compacted.replay(client)
 
     def check_groups(self, client: Client) -> None:
         for group, offset in self.groups.items():

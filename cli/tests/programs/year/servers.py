@@ -1,5 +1,6 @@
 """Real servers on small disks, with a clock that can be moved on."""
 
+import ctypes
 import http.client
 import json
 import os
@@ -154,5 +155,7 @@ class Node:
     def cpu_seconds(self) -> float:
         """Of all processes that this node has had."""
         assert self.process
-        user, system = Path(f"/proc/{self.process.pid}/stat").read_text().split()[13:15]
-        return self.earlier_cpu_seconds + (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+        clock = ctypes.c_int()
+        error = ctypes.CDLL(None).clock_getcpuclockid(self.process.pid, ctypes.byref(clock))
+        assert not error, f"node {self.number} has no CPU clock: {os.strerror(error)}"
+        return self.earlier_cpu_seconds + time.clock_gettime(clock.value)

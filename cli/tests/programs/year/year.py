@@ -3,7 +3,8 @@
 
 Their clocks move on by a day after each day's load. A node restarts each week, one is killed or gets a flipped bit each
 month, and one gets a new disk. No record may be missing before it is due, and no append may be refused for space. The
-last month may need 1.2 times the disk, memory and CPU time of month 2. The backup must restore everything.
+last month may need 1.2 times the disk, memory and CPU time of month 2, also for the replay of a compacted topic. The
+backup must restore everything.
 
 Needs root and a C compiler, and runs in private namespaces. A failure leaves the events and the disks in TMPDIR.
 """
@@ -19,7 +20,15 @@ import time
 from pathlib import Path
 
 from client import Client, forbid_refusal
-from figures import Meter, Month, check_growth, disk_growth, process_growth
+from figures import (
+    Meter,
+    Month,
+    check_growth,
+    disk_growth,
+    measure_replay,
+    median_replay,
+    process_growth,
+)
 from load import Load
 from servers import MAKE_FILE_SYSTEM, MIB, Clock, Json, Node, run, wait_while
 
@@ -58,7 +67,7 @@ class Year:
             node.start()
         self.wait_until_ready()
         self.client = Client(self.nodes)
-        self.load = Load(self.client, self.clock)
+        self.load = Load(self.client, self.clock, changes_keys=not options.no_settings)
 
     def wait_until_ready(self) -> None:
         for node in self.nodes:
@@ -146,11 +155,14 @@ class Year:
 
     def run_month(self, month: int) -> Month:
         meters = [Meter(node, self.load) for node in self.nodes]
+        replays = []
         for day in range(self.options.month_days):
             self.run_day(month, day)
             for meter in meters:
                 meter.sample()
-        figures = Month([meter.usage() for meter in meters], self.load.living_bytes(), backup_bytes())
+            replays += [measure_replay(node, self.load) for node in self.nodes]
+        usages = [meter.usage() for meter in meters]
+        figures = Month(usages, self.load.living_bytes(), backup_bytes(), median_replay(replays))
         print(f"month {month} ({time.monotonic() - STARTED:.0f} s): {figures}")
         for node in self.nodes:
             self.load.check_all(Client([node]))
