@@ -179,9 +179,9 @@ fn check_file(streams: &Streams<'_>, file: &DigestFile) -> Result<FileCheck, Fai
                 hashers[index].add(number, record);
             }
         }
-        Covered::Removed(lsns) => {
-            let end_index = lines.partition_point(|line| line.numbers.start < lsns.end);
-            is_compacted[index_of(lsns.start)..end_index].fill(true);
+        Covered::Removed(numbers) => {
+            let end_index = lines.partition_point(|line| line.numbers.start < numbers.end);
+            is_compacted[index_of(numbers.start)..end_index].fill(true);
         }
     })?;
 

@@ -27,7 +27,8 @@ const LAG_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) enum Covered<'a> {
     /// A record, with its number.
     Record(u64, &'a OutputRecord<'a>),
-    /// LSNs whose records compaction has removed, if some of those may have been covered.
+    /// LSNs whose records compaction has removed, if some of those may have been covered. Or
+    /// the offsets of a hole.
     Removed(Range<u64>),
 }
 
@@ -229,12 +230,12 @@ impl<'a> Subject<'a> {
     ) -> Result<u64, Failure> {
         // A server that lags will have the last records soon, so the read waits for them.
         let follows = matches!(self.streams, Streams::Servers { .. });
-        let range =
-            ReadRange { from: Some(numbers.start), end: Some(numbers.end), since_ms: 0, follows };
+        // The read has no end, because only the record after a hole tells it from a loss.
+        let range = ReadRange { from: Some(numbers.start), follows, ..ReadRange::default() };
 
         let mut next = numbers.start;
         let mut last_record_at = Instant::now();
-        self.streams.read(name, range, |event| {
+        let result = self.streams.read(name, range, |event| {
             let ReadEvent::Record(record) = event else {
                 if last_record_at.elapsed() > LAG_TIMEOUT {
                     let text = format!(
@@ -246,14 +247,24 @@ impl<'a> Subject<'a> {
                 return Ok(ControlFlow::Continue(()));
             };
             let number = record.sequence.unwrap_or_default();
+            if next < number {
+                visit(Covered::Removed(next..number.min(numbers.end)));
+            }
             next = number + 1;
             last_record_at = Instant::now();
             if number < numbers.end {
                 visit(Covered::Record(number, record));
             }
             Ok(if next < numbers.end { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
-        })?;
-        Ok(next)
+        });
+        match result {
+            // A hole has led the read to a loss that is not among the wanted records.
+            Err(Failure { missing_records: Some(lost), .. }) if lost.start >= numbers.end => {
+                visit(Covered::Removed(next..numbers.end));
+                Ok(numbers.end)
+            }
+            result => result.map(|()| next),
+        }
     }
 }
 
