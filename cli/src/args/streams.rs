@@ -1,5 +1,6 @@
 //! Flags of `stream`.
 
+use cairnlog_engine::streams::KeyOptions;
 use cairnlog_replication::StreamSettings;
 use cairnlog_replication::events::now_ms;
 use clap::{Args as ClapArgs, Subcommand};
@@ -29,13 +30,14 @@ pub(crate) enum StreamCommand {
     ///
     /// By default, a stream has no content type and no retention limits, and never expires.
     #[command(verbatim_doc_comment, after_help = examples::STREAM_CREATE)]
+    #[command(mut_arg("no_keep_last_per_key", |flag| flag.hide(true)))]
     Create {
         #[command(flatten)]
         stream: Stream,
         #[command(flatten)]
         settings: StreamSettingArgs,
     },
-    /// Change the content type, retention or expiry of a stream.
+    /// Change the content type, retention, expiry or compaction by key of a stream.
     ///
     /// Settings that you do not specify keep their values. The value `none` clears a setting.
     #[command(verbatim_doc_comment, after_help = examples::STREAM_SET)]
@@ -193,6 +195,20 @@ pub(crate) struct StreamSettingArgs {
     /// Delete the stream at this time, for example 2030-12-31. `none` turns this off.
     #[arg(long, value_name = "TIME", value_parser = or_none(parse_future))]
     expire_at: Option<Given<u64>>,
+    /// Compaction by key: delete a record once a later one has the same key. Records without a key
+    /// stay, and offsets do not change. Versions before 0.1.3 can then no longer open the log.
+    #[arg(long)]
+    keep_last_per_key: bool,
+    /// Turn compaction by key off. Deleted records do not come back.
+    #[arg(long, conflicts_with_all = ["keep_last_per_key", "key_lag", "keep_tombstones"])]
+    no_keep_last_per_key: bool,
+    /// With compaction by key, keep every record for at least this long. [default: 1h]
+    #[arg(long, value_name = "SECONDS", value_parser = seconds(0..=u64::MAX / 1000))]
+    key_lag: Option<u64>,
+    /// With compaction by key, keep a tombstone for at least this long after the older records of
+    /// its key are deleted. [default: 1d]
+    #[arg(long, value_name = "SECONDS", value_parser = seconds(0..=u64::MAX / 1000))]
+    keep_tombstones: Option<u64>,
 }
 
 pub(super) fn parse_size_limit(text: &str) -> Result<u64, String> {
@@ -230,5 +246,27 @@ impl StreamSettingArgs {
         apply(self.expire_idle.as_ref(), &mut settings.expire_idle_seconds);
         apply(self.expire_at.as_ref(), &mut settings.expire_at_ms);
         settings
+    }
+
+    /// Returns the options of compaction by key with the changes that the user has given.
+    pub(crate) fn applied_to_keys(
+        &self,
+        present: Option<KeyOptions>,
+    ) -> Result<Option<KeyOptions>, String> {
+        if self.no_keep_last_per_key {
+            return Ok(None);
+        }
+        if present.is_none() && !self.keep_last_per_key {
+            if self.key_lag.is_some() || self.keep_tombstones.is_some() {
+                let text = "--key-lag and --keep-tombstones apply only to a stream with \
+                            compaction by key: add --keep-last-per-key";
+                return Err(text.to_owned());
+            }
+            return Ok(None);
+        }
+        let mut keys = present.unwrap_or_default();
+        keys.lag_seconds = self.key_lag.unwrap_or(keys.lag_seconds);
+        keys.tombstone_seconds = self.keep_tombstones.unwrap_or(keys.tombstone_seconds);
+        Ok(Some(keys))
     }
 }

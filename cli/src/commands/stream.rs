@@ -7,10 +7,10 @@ mod printing;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use cairnlog_engine::streams::StreamReader;
+use cairnlog_engine::streams::{KeyOptions, StreamReader};
 use cairnlog_http::health::format_log_numbers;
 use cairnlog_replication::backup::directories;
-use cairnlog_replication::{ConsumerInfo, StreamAppend, StreamInfo, StreamSettings};
+use cairnlog_replication::{ConsumerInfo, OptionsChange, StreamAppend, StreamInfo, StreamSettings};
 use serde::de::IgnoredAny;
 
 use super::location::of_all_logs;
@@ -148,7 +148,8 @@ fn execute(
         }
         StreamCommand::LogConsumers(_) => print_consumers(&streams.consumers(None)?, format),
         StreamCommand::Create { settings, .. } => {
-            streams.append(append.creating_new(settings.applied_to(StreamSettings::default())))
+            let creation = append.creating_new(settings.applied_to(StreamSettings::default()));
+            streams.append(with_keys(creation, None, settings)?)
         }
         StreamCommand::Set { stream, settings } => {
             change_settings(streams, append, &streams.info(&stream.name)?, settings)
@@ -206,7 +207,20 @@ fn change_settings<'a>(
             change = change.expecting(info.sequences.end);
         }
     }
-    streams.append(change.setting(settings))
+    streams.append(with_keys(change.setting(settings), info.options.keys, given)?)
+}
+
+/// Adds a change of compaction by key only if there is one, because older servers refuse it.
+fn with_keys<'a>(
+    append: StreamAppend<'a>,
+    present: Option<KeyOptions>,
+    given: &StreamSettingArgs,
+) -> Result<StreamAppend<'a>, Failure> {
+    let keys = given.applied_to_keys(present)?;
+    if keys == present {
+        return Ok(append);
+    }
+    Ok(append.configuring(OptionsChange::default().keys(keys)))
 }
 
 /// Checks that the records of a stream are JSON.

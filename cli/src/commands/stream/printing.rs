@@ -50,7 +50,9 @@ fn list_line(info: &StreamInfo) -> String {
 
 fn list_row(info: &StreamInfo) -> [String; 7] {
     let age = info.settings.retain_seconds.map(seconds);
-    let limits: Vec<String> = age.into_iter().chain(info.settings.retain_bytes.map(size)).collect();
+    let bytes = info.settings.retain_bytes.map(size);
+    let keys = info.options.keys.map(|_| "last per key".to_owned());
+    let limits: Vec<String> = [keys, age, bytes].into_iter().flatten().collect();
     [
         info.name.clone(),
         info.sequences.start.to_string(),
@@ -106,6 +108,16 @@ fn row(name: &str, value: String) -> [String; 2] {
 /// The properties that most streams do not have.
 fn optional_rows(info: &StreamInfo) -> Vec<[String; 2]> {
     let mut rows = Vec::new();
+    if let Some(keys) = info.options.keys {
+        rows.push(row("keep-last-per-key", "yes".to_owned()));
+        rows.push(row("key-lag", seconds(keys.lag_seconds)));
+        rows.push(row("keep-tombstones", seconds(keys.tombstone_seconds)));
+        rows.push(row("cleaned before offset", info.cleaned_sequence.to_string()));
+    }
+    if info.removed_records > 0 {
+        rows.push(row("kept records", info.kept_records().to_string()));
+        rows.push(row("removed records", info.removed_records.to_string()));
+    }
     let options = json!(info.options);
     for key in ["timestamps", "uncapped"] {
         rows.extend(options.get(key).map(|value| row(key, plain(value))));
