@@ -24,13 +24,14 @@ const consumerTable = new Table("stream-consumer-rows", (/** @type {Consumer & {
  * @param {StreamDetails} details
  */
 export function showDetails(stream, details) {
-    const { log, first, end, branch_offset, topic } = details;
+    const { log, first, end, removed, branch_offset, topic } = details;
     const created_ms = Date.parse(stream.created_at);
     render(byId("stream-facts"), [
         topic !== null && fact("Partition of", nameElement(topic, linkToTopic(topic))),
         fact("Log", number(log)),
         fact("State", stream.closed ? "closed" : "open"),
-        fact("Records", number(end - first)),
+        fact("Records", number(end - first - removed)),
+        removed > 0 && fact("Removed by key", number(removed)),
         fact("Offsets", end > first ? offsets(first, end) : "none"),
         fact("Size", bytes(stream.bytes)),
         fact("Created", timeElement(created_ms, dateTime(created_ms))),
@@ -62,12 +63,15 @@ const offsets = (from, to) => (to - from === 1 ? number(from) : `${number(from)}
 const setting = (name, value) => fact(name, value || element("span", { class: "faint" }, "not set"));
 
 /** @param {StreamDetails} details */
-function showSettings({ settings, overruled }) {
+function showSettings({ settings, keys, overruled }) {
     const { content_type, retain_seconds, retain_bytes, expire_idle_seconds, expire_at_ms } = settings;
     render(byId("stream-settings"), [
         setting("Content type", content_type),
         setting("Retention by age", retain_seconds && exactDuration(retain_seconds)),
         setting("Retention by size", retain_bytes && bytes(retain_bytes)),
+        keys !== null && fact("Compaction by key", "on"),
+        keys !== null && fact("Key lag", exactDuration(keys.lag_seconds)),
+        keys !== null && fact("Tombstones stay for", exactDuration(keys.tombstone_seconds)),
         setting("Expires if idle for", expire_idle_seconds && exactDuration(expire_idle_seconds)),
         setting("Expires at", expire_at_ms && timeElement(expire_at_ms, dateTime(expire_at_ms))),
     ]);

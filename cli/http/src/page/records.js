@@ -1,7 +1,7 @@
-// The records of a stream, newest first: a range without gaps, which grows at both ends. The filter hides rows of it.
+// The records of a stream, newest first: all in a range of offsets, which grows at both ends. The filter hides rows of it.
 
 /** @import { RecordBatch, Stream, StreamRecord } from "./responses.d.ts" */
-/** @typedef {{ records: StreamRecord[], next: number }} Loaded Records, and the offset after them. */
+/** @typedef {{ records: StreamRecord[], from: number, next: number }} Loaded All records from `from` to before `next`. */
 
 import { get, messageOf, NoResponse, ResponseError, sleep } from "./api.js";
 import { byId, setText, typedById } from "./dom.js";
@@ -38,6 +38,8 @@ export class RecordList {
     /** The stream has the offsets from `start` to before `end`. */
     start = 0;
     end = 0;
+    /** How many of these offsets are in holes. */
+    removed = 0;
     /** The list has the offsets from `first` to before `next`. */
     first = 0;
     next = 0;
@@ -84,7 +86,7 @@ export class RecordList {
         this.start = first_seq_num;
         this.end = next_seq_num;
         this.isClosed = closed;
-        const count = next_seq_num - first_seq_num;
+        const count = Math.max(next_seq_num - first_seq_num - this.removed, 0);
         this.pageRecords = Math.ceil(Math.min(PAGE_MAX, (PAGE_BYTES * count) / Math.max(bytes, 1))) || PAGE_MAX;
     }
 
@@ -127,11 +129,10 @@ export class RecordList {
     async loadNewest() {
         const { skips } = this;
         const loaded = skips
-            ? await this.loadRange(Math.max(this.end - this.pageRecords, this.start), this.end)
+            ? await this.loadBefore(this.end)
             : await this.load({ seq_num: this.next, count: PAGE_MAX, wait: WAIT_S });
         if (this.signal.aborted || !isFollowing()) return false;
-        const from = loaded.records[0]?.seq_num ?? loaded.next;
-        if (skips && this.next >= 0) this.skipped += Math.max(from - this.next, 0);
+        if (skips && this.next >= 0) this.skipped += Math.max(loaded.from - this.next, 0);
         this.add(loaded);
         this.clearNote();
         // If records arrive faster than they are shown, the next request skips to the newest. With a filter, a skip may
@@ -163,11 +164,11 @@ export class RecordList {
         const last = records.at(-1);
         const next = last ? last.seq_num + 1 : (tail?.seq_num ?? query.seq_num);
         this.end = Math.max(this.end, tail?.seq_num ?? next);
-        return { records, next };
+        return { records, from: Math.min(Math.max(query.seq_num, this.start), next), next };
     }
 
     /**
-     * Loads the records from `from` to before `to`. Long records may take several requests.
+     * Loads the records from `from` to before `to`, but at most a page. Long records may take several requests.
      * @param {number} from
      * @param {number} to
      * @returns {Promise<Loaded>}
@@ -175,21 +176,44 @@ export class RecordList {
     async loadRange(from, to) {
         const records = [];
         let next = from;
-        while (next < to) {
-            const loaded = await this.load({ seq_num: next, count: to - next });
+        while (next < to && records.length < this.pageRecords) {
+            const loaded = await this.load({ seq_num: next, count: Math.min(to - next, this.pageRecords - records.length) });
             if (loaded.records.length === 0) break;
             records.push(...loaded.records.filter(({ seq_num }) => seq_num < to));
             next = Math.min(loaded.next, to);
         }
-        return { records, next };
+        return { records, from, next };
+    }
+
+    /**
+     * Loads about a page of the records before `end`. Reads go only forward, so in a stream with holes, the steps back
+     * grow until one has more than a page, and that one is bisected.
+     * @param {number} end
+     * @returns {Promise<Loaded>}
+     */
+    async loadBefore(end) {
+        const page = await this.loadRange(Math.max(end - this.pageRecords, this.start), end);
+        let tooEarly = Infinity;
+        while (page.next === end && page.records.length < this.pageRecords && page.from > this.start) {
+            const to = page.from;
+            const step = tooEarly < to ? Math.ceil((to - tooEarly) / 2) : 2 * (end - to);
+            const { records, from, next } = await this.loadRange(Math.max(to - step, this.start), to);
+            if (next < to) {
+                if (records.length === 0) break;
+                tooEarly = from;
+            } else {
+                page.records.unshift(...records);
+                page.from = from;
+            }
+        }
+        return page;
     }
 
     /**
      * Shows records above the others, or instead of them if there is a gap.
      * @param {Loaded} loaded
      */
-    add({ records, next }) {
-        const from = records[0]?.seq_num ?? next;
+    add({ records, from, next }) {
         if (from > this.next || next < this.next) this.restart(from);
         const rows = this.rowsOf(records.filter((record) => record.seq_num >= this.next));
         const isUpdate = list.childElementCount > 0 && rows.length <= HIGHLIGHTED_MAX;
@@ -224,10 +248,10 @@ export class RecordList {
     async showOlder() {
         const to = this.first;
         await this.whileBusy(older, async () => {
-            const { records } = await this.loadRange(Math.max(to - this.pageRecords, this.start), to);
+            const { records, from } = await this.loadBefore(to);
             if (to !== this.first) return;
             list.append(...this.rowsOf(records));
-            this.first = records[0]?.seq_num ?? this.start;
+            this.first = from;
             this.clearNote();
         });
     }
@@ -236,7 +260,7 @@ export class RecordList {
         if (follow.checked) return this.scrollToNewest();
         const from = this.next;
         await this.whileBusy(newer, async () => {
-            const loaded = await this.loadRange(from, Math.min(from + this.pageRecords, this.end));
+            const loaded = await this.loadRange(from, this.end);
             if (from === this.next) this.add(loaded);
         });
     }
@@ -265,7 +289,7 @@ export class RecordList {
     showButtons() {
         const missing = this.end - this.next;
         newer.hidden = missing <= 0 || isFollowing();
-        setText(newer, `${number(missing)} newer`);
+        setText(newer, `${this.removed > 0 ? "Up to " : ""}${number(missing)} newer`);
         older.hidden = this.first <= this.start;
         const isTrimmed = older.hidden && this.start > 0;
         setText(byId("oldest"), isTrimmed ? `Records before offset ${number(this.start)} were removed.` : "");

@@ -180,6 +180,9 @@ export interface StreamDetails {
     log: number;
     first: number;
     end: number;
+    /** The number of offsets in holes. */
+    removed: number;
+    keys: { lag_seconds: number; tombstone_seconds: number } | null;
     settings: {
         content_type?: string;
         retain_bytes?: number;

@@ -77,6 +77,7 @@ async function load(signal) {
         const details = await get("page/api/consumers", { stream: name }, signal);
         if (signal.aborted) return;
         shownDetails = details;
+        if (shown) shown.list.removed = details.removed;
         showDetails(stream, details);
         setText(byId("stream-error"), "");
     } catch (error) {
@@ -171,6 +172,7 @@ byId("stream-retention").addEventListener("click", () => {
 
 byId("stream-delete").addEventListener("click", () => {
     const path = streamPath();
-    const effect = `This deletes ${plural(shownDetails.end - shownDetails.first, "record")}, and the offsets of all consumers.`;
+    const { first, end, removed } = shownDetails;
+    const effect = `This deletes ${plural(end - first - removed, "record")}, and the offsets of all consumers.`;
     openDeletion(`Delete the stream ${name}`, effect, () => change("DELETE", path), "#streams");
 });

@@ -46,7 +46,7 @@ struct Sums {
 impl Row {
     fn of(info: &StreamInfo) -> Row {
         let sums = Sums {
-            records: info.sequences.end - info.sequences.start,
+            records: info.kept_records(),
             bytes: info.bytes,
             consumers: info.consumers.len() as u64,
             lag_max: info.consumers.iter().map(|consumer| consumer.lag).max(),
