@@ -103,17 +103,30 @@ impl Client {
         } else {
             self.clients_for_prefix(&wanted.prefix).await
         };
-        let Some(Claimed { claim, log }) = Client::claim_from(&logs, wanted, wanted.wait).await?
-        else {
-            return Ok(None);
-        };
+        let started = Instant::now();
+        loop {
+            let wait = wanted.wait.saturating_sub(started.elapsed());
+            let Some(Claimed { claim, log }) = Client::claim_from(&logs, wanted, wait).await?
+            else {
+                return Ok(None);
+            };
+            if let Some(records) = log.read_or_release(&claim).await? {
+                return Ok(Some((claim, records)));
+            }
+        }
+    }
 
-        match log.read_claimed(&claim).await {
-            Ok(records) => Ok(Some((claim, records))),
-            Err(error) => {
-                // Release the claim, so that another worker gets the records at once.
-                let _ = log.keep_claim_in_this_log(&claim, 0).await;
-                Err(error)
+    /// The records of a claim. `None` if the claim has gained a hole, and must be taken again.
+    pub(crate) async fn read_or_release(
+        &self,
+        claim: &Claim,
+    ) -> Result<Option<Vec<StreamRecord>>, ClientError> {
+        match self.read_claimed(claim).await {
+            Ok(records) if records.len() as u64 == claim.to - claim.first => Ok(Some(records)),
+            incomplete => {
+                // Release the claim, so that a worker gets the records at once.
+                let _ = self.keep_claim_in_this_log(claim, 0).await;
+                incomplete.map(|_| None)
             }
         }
     }
@@ -192,15 +205,14 @@ impl Client {
     }
 
     async fn read_claimed(&self, claim: &Claim) -> Result<Vec<StreamRecord>, ClientError> {
-        let count = claim.to - claim.first;
-        let mut options = StreamReadOptions::default().with_from(claim.first).with_count(count);
+        let mut options = StreamReadOptions::default().with_from(claim.first).with_to(claim.to);
         options.min_lsn = Some(claim.last_lsn.next());
         let mut reader = self.read_stream(&claim.stream, options).await?;
         let mut records = Vec::new();
         while let Some(record) = reader.next_record().await? {
             records.push(record);
         }
-        if records.len() as u64 != count {
+        if reader.next_sequence() != Some(claim.to) {
             return Err(ClientError::retryable(
                 "the claimed records were deleted before they could be read",
             ));

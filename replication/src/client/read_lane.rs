@@ -9,13 +9,13 @@ use super::cluster::{Cluster, decode_and_check};
 use super::error::ClientError;
 use super::net::Lane;
 use super::retry::Route;
-use crate::transport::COMPACTION_VERSION;
+use crate::transport::{COMPACTION_VERSION, SKIPS_VERSION};
 use crate::wire::envelopes::RecordForm;
-use crate::wire::gaps::AtGap;
+use crate::wire::gaps::{AtGap, ReadWithHoles};
 use crate::wire::json::{JsonBody, JsonRequest};
 use crate::wire::messages::{LogRead, Request, Response};
 use crate::wire::request::Outcome;
-use crate::wire::streams::StreamRead;
+use crate::wire::streams::{StreamRead, StreamStart};
 
 /// What a reader does once it has read all available records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +75,11 @@ impl ReadLane {
         if self.version() >= COMPACTION_VERSION { AtGap::SendMarker } else { AtGap::Fail }
     }
 
+    /// Like [`ReadLane::at_gap`], for the holes of a stream.
+    pub(super) fn at_hole(&self) -> AtGap {
+        if self.version() >= SKIPS_VERSION { AtGap::SendMarker } else { AtGap::Fail }
+    }
+
     fn version(&self) -> u8 {
         self.open.as_ref().map_or(0, |open| open.lane.version())
     }
@@ -95,8 +100,21 @@ impl ReadLane {
         })
     }
 
-    /// Requests records of a stream, with their envelopes if the server supports them.
-    pub(super) fn send_stream_read(&self, read: StreamRead) -> Result<(), ClientError> {
+    /// Requests records of a stream, with the newest kind of read that the server supports. An
+    /// older server may send records beyond the offset `to`.
+    pub(super) fn send_stream_read(
+        &self,
+        mut read: StreamRead,
+        to: Option<u64>,
+    ) -> Result<(), ClientError> {
+        if self.at_hole() == AtGap::SendMarker {
+            let request = JsonRequest::ReadWithHoles(ReadWithHoles { read, to });
+            return self.send(&Request::json(request));
+        }
+        // An older server has no holes, so a count can express the end.
+        if let (StreamStart::Sequence(from), Some(to)) = (read.from, to) {
+            read.count = Some(to.saturating_sub(from).min(read.count.unwrap_or(u64::MAX)));
+        }
         let body = JsonBody::new(JsonRequest::Read(read));
         self.send(&match self.form() {
             RecordForm::Body => Request::Streams(body),

@@ -1,6 +1,5 @@
 //! [`Record`]: a record that a client has read.
 
-use std::collections::VecDeque;
 use std::ops::Deref;
 
 use bytes::Bytes;
@@ -45,14 +44,6 @@ impl Record {
     #[must_use]
     pub fn stream_time_ms(&self) -> u64 {
         self.envelope().stream_time_ms(self.time_ms)
-    }
-
-    /// Decodes the records of a response, whose bytes have this form.
-    pub(super) fn decode_all(
-        records: Vec<WireRecord>,
-        form: RecordForm,
-    ) -> Result<VecDeque<Record>, ClientError> {
-        records.into_iter().map(|record| Record::decode(record, form)).collect()
     }
 
     /// Decodes one record of a response, whose bytes have this form.

@@ -32,7 +32,7 @@ const REDIRECTS_MAX: u32 = 12;
 
 impl Client {
     /// Reads a stream from any server. The reader continues at another server if the connection
-    /// breaks.
+    /// breaks. It skips the offsets of records that were superseded or erased by their key.
     ///
     /// # Errors
     /// [`ClientError::Unreachable`] if no server responded before the deadline. With a consumer,
@@ -66,6 +66,7 @@ impl Client {
             redirects_left: REDIRECTS_MAX,
             lane,
             remaining,
+            to: options.to,
             missing,
             received: VecDeque::new(),
             next_on_lane: None,
@@ -131,6 +132,8 @@ pub struct StreamReadOptions {
     pub(crate) id: Option<Lsn>,
     pub(crate) consumer: Option<String>,
     pub(crate) min_lsn: Option<Lsn>,
+    /// Stop before this sequence number. Default: `None`.
+    pub to: Option<u64>,
     /// Read at most this many records. Default: `None`.
     pub count: Option<u64>,
     /// Wait for more records at the end, until the stream is closed. Default: false.
@@ -139,6 +142,7 @@ pub struct StreamReadOptions {
 
 impl StreamReadOptions {
     setters! {
+        with_to(to: u64 => Some(to)),
         with_count(count: u64 => Some(count)),
         with_follow(follows: bool),
     }
@@ -198,6 +202,8 @@ pub struct StreamReader {
     lane: ReadLane,
     /// The request for the records that the caller does not have yet.
     remaining: StreamRead,
+    /// The offset to stop before.
+    to: Option<u64>,
     missing: Option<Range<u64>>,
     /// Received records that were not returned yet.
     received: VecDeque<StreamRecord>,
@@ -207,8 +213,8 @@ pub struct StreamReader {
 }
 
 impl StreamReader {
-    /// The sequence number of the next record. `None` if the reader has not begun yet, unless it
-    /// begins at a given number.
+    /// The sequence number at which the read continues. The next record has a higher one if it
+    /// follows a hole. `None` if the reader has not begun yet, unless it begins at a given number.
     #[must_use]
     pub fn next_sequence(&self) -> Option<u64> {
         match self.remaining.from {
@@ -236,8 +242,12 @@ impl StreamReader {
     pub async fn next_record(&mut self) -> Result<Option<StreamRecord>, ClientError> {
         let mut deadline = self.lane.cluster().deadline();
         loop {
+            if self.to.is_some_and(|to| self.next_sequence() >= Some(to)) {
+                self.lane.close();
+                return Ok(None);
+            }
             if let Some(next) = self.received.pop_front() {
-                self.remaining.from = StreamStart::Sequence(next.sequence + 1);
+                self.remaining.from = StreamStart::Sequence(next.sequence.saturating_add(1));
                 self.remaining.count = self.remaining.count.map(|count| count.saturating_sub(1));
                 self.remaining.min_lsn = Some(next.record.lsn.next());
                 self.lane.reset_backoff();
@@ -267,7 +277,7 @@ impl StreamReader {
         if !self.lane.is_open() {
             self.lane.open(deadline).await?;
             self.next_on_lane = None;
-            self.lane.send_stream_read(self.remaining.clone())?;
+            self.lane.send_stream_read(self.remaining.clone(), self.to)?;
         }
 
         let waits_for_new_records = self.remaining.follows && self.next_on_lane.is_some();
@@ -275,7 +285,13 @@ impl StreamReader {
         match self.lane.response(deadline).await? {
             Response::Json(text) => self.handle_first_response(&text)?,
             Response::Records(records) => self.handle_records(records)?,
-            Response::End(_) => self.has_ended = true,
+            Response::End(_) => {
+                self.has_ended = true;
+                // The read may have ended in a hole.
+                if let Some(sequence) = self.next_on_lane {
+                    self.remaining.from = StreamStart::Sequence(sequence);
+                }
+            }
             _ => {
                 return Err(ClientError::retryable(
                     "the server sent an unexpected response to a read",
@@ -311,11 +327,24 @@ impl StreamReader {
                 "the server sent records before it reported their starting offset",
             ));
         };
-        self.received.reserve(records.len());
-        for record in Record::decode_all(records, self.lane.form())? {
-            self.received.push_back(StreamRecord::new(*sequence, record));
-            *sequence += 1;
+        let form = self.lane.form();
+        let at_hole = self.lane.at_hole();
+        let mut decoded = VecDeque::with_capacity(records.len());
+        for record in records {
+            match at_hole.hole_of(&record) {
+                None => {
+                    decoded.push_back(StreamRecord::new(*sequence, Record::decode(record, form)?));
+                    *sequence = sequence.saturating_add(1);
+                }
+                Some(hole) if hole.start == *sequence && !hole.is_empty() => {
+                    *sequence = hole.end;
+                }
+                Some(_) => {
+                    return Err(ClientError::retryable("the server skipped unexpected offsets"));
+                }
+            }
         }
+        self.received = decoded;
         Ok(())
     }
 }

@@ -80,22 +80,27 @@ impl NodeStreams {
         &self,
         wanted: &ClaimOptions,
     ) -> Result<Option<ClaimedRecords>, ClientError> {
-        let Some(grant) = self.wait_for_grant(wanted, RecordCopies::Include).await? else {
-            return Ok(None);
-        };
-        match self.read_claimed_records(&grant.claim, grant.records).await {
-            Ok(records) => Ok(Some(ClaimedRecords { claim: grant.claim, records })),
-            Err(error) => {
-                // Release the claim (a renewal for 0 s), so that another worker gets the records
-                // immediately. If the release fails, the claim expires instead.
-                let _ = self.keep_claim(&grant.claim, 0).await;
-                Err(error)
+        while let Some(grant) = self.wait_for_grant(wanted, RecordCopies::Include).await? {
+            let claim = grant.claim;
+            match self.read_claimed_records(&claim, grant.records).await {
+                Ok(records) if records.len() as u64 == claim.to - claim.first => {
+                    return Ok(Some(ClaimedRecords { claim, records }));
+                }
+                incomplete => {
+                    // Release the claim (a renewal for 0 s), so that a worker gets the records
+                    // immediately. If the release fails, the claim expires instead.
+                    let _ = self.keep_claim(&claim, 0).await;
+                    // Without an error, the claim has gained a hole, and is taken again.
+                    incomplete?;
+                }
             }
         }
+        Ok(None)
     }
 
     /// Claims records as [`claim_with_records`](Self::claim_with_records) does, but returns only
-    /// their sequence numbers.
+    /// their sequence numbers. If a read finds a hole among them, release the claim, and request
+    /// another one.
     ///
     /// # Errors
     /// [`ClientError::Stream`] if the options name a stream that does not exist. Retryable if no
@@ -125,8 +130,8 @@ impl NodeStreams {
         let claims = with_time_limit(self.log(info.log)?.open_claims(&info.name)).await?;
         let open_claims = claims.into_iter().map(|(claim, left_ms)| {
             // Only the worker that owns a claim may know its holder token. A follower does not
-            // receive these two fields from the leader, so clear them on the leader too.
-            let claim = Claim { holder: None, has_failed_alone: false, ..claim };
+            // receive these fields from the leader, so clear them on the leader too.
+            let claim = Claim { holder: None, has_failed_alone: false, skipped: 0, ..claim };
             OpenClaim { claim, left_ms }
         });
         Ok(open_claims.collect())
@@ -246,7 +251,8 @@ impl NodeStreams {
 
         let end = claim.to;
         let mut cursor = ReadCursor::at(claim.first);
-        let read = self.read_records(&info, &mut cursor, Vec::new(), move |records, record| {
+        cursor.end_before(end);
+        let read = self.read_records(&info, &mut cursor, Vec::new(), |records, record| {
             records.push(OwnedRecord {
                 sequence: record.sequence,
                 lsn: record.lsn,
@@ -254,11 +260,7 @@ impl NodeStreams {
                 bytes: record.bytes.to_vec(),
                 envelope: record.envelope.encoded().to_vec(),
             });
-            if record.sequence + 1 < end {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
+            ControlFlow::Continue(())
         });
         let (records, progress) = read.await?;
         if progress.next_sequence < end {

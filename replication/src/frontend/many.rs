@@ -202,7 +202,8 @@ impl NodeStreams {
                 }
                 let _permit = request_permit(&node)?;
                 let (info, from) = reads[index];
-                let read = read_remotely(node.client(), info, from, |record| {
+                let sequences = from..info.sequences.end;
+                let read = read_remotely(node.client(), info, sequences, |record| {
                     match merge.visit(index, info.sequences.end, record) {
                         MergeStep::Continue => ControlFlow::Continue(()),
                         MergeStep::EndStream | MergeStep::EndAll => ControlFlow::Break(()),
@@ -296,7 +297,8 @@ impl LogHandle {
             let mut ends = Vec::new();
             for (index, name, id, sequences) in wanted {
                 match streams.read_identified(&name, id, sequences.start) {
-                    Ok(reader) => {
+                    Ok(mut reader) => {
+                        reader.end_before(sequences.end);
                         readers.push(reader);
                         ends.push((index, sequences.end));
                     }

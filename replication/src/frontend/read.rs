@@ -4,7 +4,7 @@
 //!  STREAMREAD-1. A read is refused only because of a deletion or a trim that is committed.
 //!      Test: `a_description_stays_with_its_stream` in tests/node_streams/responses.rs.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use cairnlog_engine::internals::ConsumerFilter;
@@ -20,6 +20,7 @@ use crate::client::streams::StreamReadOptions;
 use crate::node::Log;
 use crate::node::error::RequestError;
 use crate::node::read::cursor::{ReadAttempt, ReadEnd, RecordCursor, Visit, check_id};
+use crate::wire::gaps::AtGap;
 use crate::wire::request::Visibility;
 
 /// A record of a stream, as a read passes it to its visitor.
@@ -61,6 +62,7 @@ impl<'a> RecordView<'a> {
 #[derive(Debug)]
 pub struct ReadCursor {
     pub(super) next_sequence: u64,
+    pub(super) end_sequence: u64,
     pub(super) open: Option<RecordCursor>,
 }
 
@@ -68,10 +70,17 @@ impl ReadCursor {
     /// A cursor before the record with this sequence number.
     #[must_use]
     pub fn at(sequence: u64) -> ReadCursor {
-        ReadCursor { next_sequence: sequence, open: None }
+        ReadCursor { next_sequence: sequence, end_sequence: u64::MAX, open: None }
     }
 
-    /// The sequence number of the record with which the next read begins.
+    /// Makes the following reads stop before this sequence number. If a hole reaches that far, the
+    /// cursor moves exactly there. A read that stops there is not
+    /// [at the end](ReadProgress::is_at_end) of the stream.
+    pub fn end_before(&mut self, sequence: u64) {
+        self.end_sequence = sequence;
+    }
+
+    /// The sequence number at which the next read begins. It may be in a hole.
     #[must_use]
     pub fn next_sequence(&self) -> u64 {
         self.next_sequence
@@ -88,7 +97,7 @@ impl ReadCursor {
 /// How far a read of a stream has progressed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadProgress {
-    /// The sequence number of the next record.
+    /// The sequence number at which the next read begins.
     pub next_sequence: u64,
     /// The LSN of the last record that was read. `None` if the read had no record.
     pub last_lsn: Option<Lsn>,
@@ -130,6 +139,8 @@ impl NodeStreams {
     /// further record. The record at which it breaks counts as read. `visit` may run in another
     /// thread, so the read owns `state` and returns it.
     ///
+    /// The read skips *holes*: the offsets of records that were superseded or erased by their key.
+    ///
     /// The read does not wait for new records: see [`watch`](Self::watch). It may also end early,
     /// before a record that cannot be read. The next read then returns the error.
     ///
@@ -157,7 +168,8 @@ impl NodeStreams {
         }
 
         cursor.close();
-        let read = read_remotely(node.client(), info, from, |record| visitor.pass(record));
+        let sequences = from..cursor.end_sequence;
+        let read = read_remotely(node.client(), info, sequences, |record| visitor.pass(record));
         let progress = match Box::pin(read).await {
             Ok(progress) => progress,
             // The visitor keeps its records, and the next read returns the error.
@@ -289,10 +301,11 @@ impl LogHandle {
         F: FnMut(&mut T, RecordView<'_>) -> ControlFlow<()> + Send + 'static,
     {
         let from = cursor.next_sequence;
-        let open = cursor
-            .open
-            .take()
-            .unwrap_or_else(|| RecordCursor::of_stream(&info.name, info.id, from));
+        let mut open = match cursor.open.take() {
+            Some(open) => open,
+            None => RecordCursor::of_stream(&info.name, info.id, from, AtGap::SendMarker),
+        };
+        open.end_before(cursor.end_sequence);
         let visit = |visitor: &mut Visitor<T, F>, sequence, record: RecordRef<'_>| match visitor
             .pass(RecordView::of(sequence, record))
         {
@@ -320,6 +333,7 @@ impl LogHandle {
 
         let mut visitor = read.state;
         let progress = &mut visitor.progress;
+        progress.next_sequence = read.cursor.next_number();
         if let ReadEnd::Exhausted { closed_at } = read.end {
             progress.is_at_end = true;
             if let Some(lsn) = closed_at {
@@ -327,16 +341,17 @@ impl LogHandle {
                 progress.is_closed = replica.wait_until_visible(lsn, Visibility::Committed).await;
             }
         }
-        *cursor = ReadCursor { next_sequence: progress.next_sequence, open: Some(read.cursor) };
+        cursor.next_sequence = progress.next_sequence;
+        cursor.open = Some(read.cursor);
         Ok((visitor, None))
     }
 }
 
-/// Reads a stream through other nodes, up to its current end.
+/// Reads these offsets of a stream through other nodes, but stops at its current end.
 pub(super) async fn read_remotely(
     client: &Client,
     info: &StreamInfo,
-    from: u64,
+    sequences: Range<u64>,
     mut visit: impl FnMut(RecordView<'_>) -> ControlFlow<()> + Send,
 ) -> Result<ReadProgress, ClientError> {
     let current = client.describe_and_touch_stream(&info.name, StreamUse::Look).await?;
@@ -345,11 +360,13 @@ pub(super) async fn read_remotely(
     }
 
     let end = current.sequences.end;
-    let mut progress = ReadProgress::before(from);
-    if from < end {
-        let options = options_for(&current).with_from(from).with_count(end - from);
+    let mut progress = ReadProgress::before(sequences.start);
+    if sequences.start < end {
+        let options = options_for(&current).with_from(sequences.start).with_to(sequences.end);
         let mut reader = client.read_stream(&info.name, options).await?;
-        while let Some(next) = reader.next_record().await? {
+        while progress.next_sequence < end
+            && let Some(next) = reader.next_record().await?
+        {
             let record = RecordView {
                 sequence: next.sequence,
                 lsn: next.record.lsn,
@@ -361,6 +378,11 @@ pub(super) async fn read_remotely(
             if visit(record).is_break() {
                 return Ok(progress);
             }
+        }
+        progress.next_sequence = reader.next_sequence().unwrap_or(progress.next_sequence);
+        // If a new hole has carried the read past `end`, the stream has grown.
+        if progress.next_sequence >= sequences.end || progress.next_sequence > end {
+            return Ok(progress);
         }
     }
     progress.is_at_end = true;

@@ -49,7 +49,7 @@ impl NodeStreams {
         mut visit: impl FnMut(&mut T, RecordTuple<'_>) -> ControlFlow<()> + Send + 'static,
     ) -> Result<(T, ReadProgress, Option<RecordCursor>), ClientError> {
         let (next_sequence, open) = start;
-        let mut cursor = ReadCursor { next_sequence, open };
+        let mut cursor = ReadCursor { open, ..ReadCursor::at(next_sequence) };
         let read = self.read_records(info, &mut cursor, state, move |state, record| {
             visit(state, (record.sequence, record.lsn, record.time_ms, record.bytes))
         });

@@ -138,8 +138,8 @@ impl<E: Encoder> ReadSession<E> {
         heartbeat_interval: Duration,
     ) -> Result<Option<Arc<Chunk>>, ChunkError> {
         self.reader.limits_mut().metered_bytes = self.remaining_bytes();
-        let end_sequence = self.reader.next_sequence().saturating_add(self.remaining_records());
-        request.end_sequence = request.end_sequence.min(end_sequence);
+        let remaining_records = usize::try_from(self.remaining_records()).unwrap_or(usize::MAX);
+        request.records_max = request.records_max.min(remaining_records);
 
         let mut deadline = Instant::now() + heartbeat_interval;
         if let Some(idle_timeout) = self.limits.idle_timeout {

@@ -59,6 +59,7 @@ pub(super) fn kind_of(request: &Request) -> RequestKind {
         Request::Streams(body) | Request::WholeStreamRead(body) => match body.request() {
             Some(
                 JsonRequest::Read(_)
+                | JsonRequest::ReadWithHoles(_)
                 | JsonRequest::ScanPrefix(_)
                 | JsonRequest::Claim { .. }
                 | JsonRequest::TakeClaim(_),

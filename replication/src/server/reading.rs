@@ -27,7 +27,7 @@ use crate::node::requests::json;
 use crate::node::{Log, failure};
 use crate::transport::{LaneSender, TransportError};
 use crate::wire::envelopes::RecordForm;
-use crate::wire::gaps::{AtGap, push_marker};
+use crate::wire::gaps::{AtGap, ReadWithHoles, push_marker};
 use crate::wire::messages::{LogRead, Response};
 use crate::wire::request::{Failure, Outcome, Reason, Visibility};
 use crate::wire::request_codec::RecordsFrame;
@@ -161,13 +161,37 @@ pub(super) async fn read(
     }
 }
 
-/// Sends records of a stream until the read is complete. Returns the LSN up to which the log was
-/// searched.
-pub(super) async fn read_stream(
+/// Serves the read of a stream by a client that does not support holes. Returns the last response.
+pub(super) async fn up_to_hole(
     log: &Arc<Log>,
     client: &Client,
     wanted: StreamRead,
     form: RecordForm,
+    sender: &mut LaneSender,
+) -> Result<Response, TransportError> {
+    response(read_stream(log, client, wanted, None, form, AtGap::Fail, sender).await)
+}
+
+/// Serves the read of a stream by a client that supports holes. Returns the last response.
+pub(super) async fn across_holes(
+    log: &Arc<Log>,
+    client: &Client,
+    wanted: ReadWithHoles,
+    sender: &mut LaneSender,
+) -> Result<Response, TransportError> {
+    let ReadWithHoles { read, to } = wanted;
+    response(read_stream(log, client, read, to, RecordForm::Whole, AtGap::SendMarker, sender).await)
+}
+
+/// Sends records of a stream until the read is complete. Returns the LSN up to which the log was
+/// searched.
+async fn read_stream(
+    log: &Arc<Log>,
+    client: &Client,
+    wanted: StreamRead,
+    to: Option<u64>,
+    form: RecordForm,
+    at_hole: AtGap,
     sender: &mut LaneSender,
 ) -> Result<Lsn, ReadError> {
     let follows = wanted.follows;
@@ -197,14 +221,13 @@ pub(super) async fn read_stream(
         let Some(cursor) = open_cursor.take() else {
             let read_start = find_first_record(log, wanted.clone()).await?;
             send_response(sender, &Response::Json(json(&read_start))).await?;
-            open_cursor = Some(RecordCursor::of_stream(
-                &wanted.stream,
-                read_start.id,
-                read_start.first_sequence,
-            ));
+            let StreamReadBegins { id, first_sequence } = read_start;
+            let mut cursor = RecordCursor::of_stream(&wanted.stream, id, first_sequence, at_hole);
+            cursor.end_before(to.unwrap_or(u64::MAX));
+            open_cursor = Some(cursor);
             continue;
         };
-        if records_left == 0 {
+        if records_left == 0 || cursor.is_at_end_offset() {
             return Ok(visible_lsn);
         }
 
@@ -360,8 +383,8 @@ enum Content {
         frame: RecordsFrame,
         /// The number of records in `frame`, without the markers of gaps.
         record_count: usize,
-        /// The LSN after the last record or gap in `frame`. `None` in a read of a stream.
-        next_lsn: Option<Lsn>,
+        /// The LSN or the offset after the last record or marker in `frame`.
+        next_number: u64,
     },
     /// The next record does not fit into the budget.
     TooLong {
@@ -370,26 +393,27 @@ enum Content {
 }
 
 impl Content {
-    fn starting_at(next_lsn: Option<Lsn>, capacity: usize) -> Content {
-        Content::Records { frame: RecordsFrame::with_capacity(capacity), record_count: 0, next_lsn }
+    fn starting_at(next_number: u64, capacity: usize) -> Content {
+        let frame = RecordsFrame::with_capacity(capacity);
+        Content::Records { frame, record_count: 0, next_number }
     }
 
-    /// Adds the marker of a gap, if the cursor of the log has skipped records before `lsn`.
-    fn mark_gap_before(&mut self, lsn: Lsn) {
-        if let Content::Records { frame, next_lsn: Some(next_lsn), .. } = self
-            && *next_lsn < lsn
+    /// Adds a marker, if the cursor has skipped records before this LSN or offset.
+    fn mark_gap_before(&mut self, number: u64) {
+        if let Content::Records { frame, next_number, .. } = self
+            && *next_number < number
         {
-            push_marker(frame, &(*next_lsn..lsn));
-            *next_lsn = lsn;
+            push_marker(frame, *next_number..number);
+            *next_number = number;
         }
     }
 
-    fn push(&mut self, record: RecordRef<'_>, prefix: &[u8]) {
-        self.mark_gap_before(record.lsn);
-        if let Content::Records { frame, record_count, next_lsn } = self {
+    fn push(&mut self, number: u64, record: RecordRef<'_>, prefix: &[u8]) {
+        self.mark_gap_before(number);
+        if let Content::Records { frame, record_count, next_number } = self {
             frame.push_prefixed(record.lsn, record.epoch, record.time_ms, prefix, record.bytes());
             *record_count += 1;
-            *next_lsn = next_lsn.map(Lsn::next);
+            *next_number += 1;
         }
     }
 
@@ -415,9 +439,10 @@ async fn read_response(
     let target_bytes = budget.response_bytes;
     let bytes_max = 2 * target_bytes;
     let read_budget = client.read_budget().await;
-    let first_lsn = cursor.next_lsn();
+    let first_number = cursor.next_number();
+    let is_of_stream = cursor.is_of_stream();
 
-    let add_record = move |content: &mut Content, _, record: RecordRef<'_>| {
+    let add_record = move |content: &mut Content, sequence: u64, record: RecordRef<'_>| {
         // Capture the permit in this closure, so that it is held until the disk read ends, even if
         // the client disconnects.
         let _read_budget = &read_budget;
@@ -430,14 +455,15 @@ async fn read_response(
             }
             // Allocate an eighth more, because the last record usually overshoots the target.
             let capacity = target_bytes + target_bytes / 8;
-            *content = Content::starting_at(first_lsn, capacity);
+            *content = Content::starting_at(first_number, capacity);
         }
 
         let (_, frame_bytes) = content.size();
         if frame_bytes + RECORD_OVERHEAD_BYTES + record_bytes > bytes_max {
             return Visit::Decline;
         }
-        content.push(record, prefix);
+        let number = if is_of_stream { sequence } else { record.lsn.get() };
+        content.push(number, record, prefix);
         let (record_count, frame_bytes) = content.size();
         let is_full = record_count >= records_max || frame_bytes >= target_bytes;
         if is_full { Visit::Stop } else { Visit::Continue }
@@ -445,11 +471,10 @@ async fn read_response(
     let mut step = log.read(cursor, Content::Empty, add_record).await?;
 
     // The range may end with a gap, or consist of one.
-    if let Some(end_lsn) = step.cursor.next_lsn() {
-        if matches!(step.state, Content::Empty) && first_lsn < Some(end_lsn) {
-            step.state = Content::starting_at(first_lsn, RECORD_OVERHEAD_BYTES);
-        }
-        step.state.mark_gap_before(end_lsn);
+    let end_number = step.cursor.next_number();
+    if matches!(step.state, Content::Empty) && first_number < end_number {
+        step.state = Content::starting_at(first_number, RECORD_OVERHEAD_BYTES);
     }
+    step.state.mark_gap_before(end_number);
     Ok(step)
 }

@@ -274,7 +274,7 @@ fn response_without_log(process: &Process, request: Request) -> Option<Response>
         Request::Lineages(_) => return Some(Response::Lineages(Lineages::default())),
         Request::WatchLeader => return None,
         Request::Streams(body) | Request::WholeStreamRead(body) => {
-            !matches!(body.into_request(), Ok(JsonRequest::Read(_)))
+            !matches!(body.into_request(), Ok(JsonRequest::Read(_) | JsonRequest::ReadWithHoles(_)))
         }
         Request::Append { .. }
         | Request::AppendToStreams(_)
@@ -301,9 +301,8 @@ async fn serve_json(
     sender: &mut LaneSender,
 ) -> Result<Response, TransportError> {
     match request {
-        JsonRequest::Read(read) => {
-            reading::response(reading::read_stream(log, client, read, form, sender).await)
-        }
+        JsonRequest::Read(read) => reading::up_to_hole(log, client, read, form, sender).await,
+        JsonRequest::ReadWithHoles(read) => reading::across_holes(log, client, read, sender).await,
         JsonRequest::ScanPrefix(scan) => run(sender, log.locate(scan, client.read_budget())).await,
         JsonRequest::SequenceAtTimestamp { stream, id, timestamp } => {
             run(sender, log.search_stream_time(stream, id, timestamp)).await

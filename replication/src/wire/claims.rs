@@ -43,17 +43,29 @@ pub(crate) struct HeldClaim {
     claim: Claim,
     holder: Option<String>,
     has_failed_alone: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped: Option<u64>,
 }
 
 impl From<Claim> for HeldClaim {
     fn from(claim: Claim) -> HeldClaim {
-        HeldClaim { holder: claim.holder.clone(), has_failed_alone: claim.has_failed_alone, claim }
+        HeldClaim {
+            holder: claim.holder.clone(),
+            has_failed_alone: claim.has_failed_alone,
+            skipped: (claim.skipped > 0).then_some(claim.skipped),
+            claim,
+        }
     }
 }
 
 impl From<HeldClaim> for Claim {
     fn from(held: HeldClaim) -> Claim {
-        Claim { holder: held.holder, has_failed_alone: held.has_failed_alone, ..held.claim }
+        Claim {
+            holder: held.holder,
+            has_failed_alone: held.has_failed_alone,
+            skipped: held.skipped.unwrap_or(0),
+            ..held.claim
+        }
     }
 }
 

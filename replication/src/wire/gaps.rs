@@ -1,19 +1,36 @@
-//! Reads of a log in which compaction has left gaps.
+//! Reads of a log in which compaction has left gaps, and of a stream with holes.
 //!
 //! A client that supports gaps sends a `Request::ReadWithGaps`. The responses then have
 //! [whole](super::envelopes::RecordForm::Whole) records, and a *marker* in the place of each gap.
 //! A marker is a record without any bytes, which no whole record is. Its LSN is the start of the
 //! gap, and its time field holds the end. The client decides whether a gap is an error.
 //!
-//! Any other read ends at the first gap, as if the log began after that gap.
+//! A client that supports holes sends a [`ReadWithHoles`]. Its markers have offsets in these two
+//! fields: the read continues at the offset in the time field. A marker is a part of a frame of
+//! records, because a cleaned stream can have a hole before each record.
+//!
+//! Any other read ends at the first gap or hole, as if the log or the stream began after it.
+
+use std::ops::Range;
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::{Lsn, LsnRange};
+use serde::{Deserialize, Serialize};
 
 use super::request::WireRecord;
 use super::request_codec::RecordsFrame;
+use super::streams::StreamRead;
 
-/// What a server does when a read of the log reaches a gap.
+/// A read of a stream that gets whole records, and a marker for each hole.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ReadWithHoles {
+    pub(crate) read: StreamRead,
+    /// The offset to stop before.
+    pub(crate) to: Option<u64>,
+}
+
+/// What a server does when a read reaches a gap of the log, or a hole of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AtGap {
     Fail,
@@ -26,9 +43,31 @@ impl AtGap {
         let is_marker = self == AtGap::SendMarker && record.data.is_empty();
         is_marker.then(|| record.lsn..Lsn::new(record.time_ms))
     }
+
+    /// The hole that a received record of a stream marks, if it is a marker.
+    pub(crate) fn hole_of(self, record: &WireRecord) -> Option<Range<u64>> {
+        self.gap_of(record).map(|hole| hole.start.get()..hole.end.get())
+    }
 }
 
-/// Adds the marker of a gap to a response.
-pub(crate) fn push_marker(frame: &mut RecordsFrame, gap: &LsnRange) {
-    frame.push(gap.start, Epoch::NONE, gap.end.get(), &[]);
+/// Adds the marker of skipped LSNs or offsets to a response.
+pub(crate) fn push_marker(frame: &mut RecordsFrame, skipped: Range<u64>) {
+    frame.push(Lsn::new(skipped.start), Epoch::NONE, skipped.end, &[]);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::golden_tests::assert_kept;
+    use crate::wire::json::JsonRequest;
+
+    #[test]
+    fn hole_bytes_stay() {
+        let read = StreamRead { stream: "a".to_owned(), ..StreamRead::default() };
+        let request = JsonRequest::ReadWithHoles(ReadWithHoles { read, to: Some(9) });
+        let request = serde_json::to_vec(&request).unwrap();
+        let mut frame = RecordsFrame::with_capacity(0);
+        push_marker(&mut frame, 2..7);
+        assert_kept("holes", [("ReadWithHoles", request), ("Marker", frame.finish())]);
+    }
 }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::claims::{PassClaims, RenewClaim, TakeClaim};
 use super::erasure::Copies;
+use super::gaps::ReadWithHoles;
 use super::prefix::Scan;
 use super::request::{Failure, JSON_BYTES_MAX, Outcome, Reason};
 use super::streams::{Claim, ClaimOptions, LogLimits, NewLogs, StreamRead, StreamRequest};
@@ -129,6 +130,9 @@ pub(crate) enum JsonRequest {
     /// To the handler that the node's program has registered, which defines `body` and the
     /// response. With `needs_leader`, a follower redirects the client.
     Administer { body: String, needs_leader: bool },
+
+    /// Like `Read`, from a client that supports holes. Since protocol version 15.
+    ReadWithHoles(ReadWithHoles),
 }
 
 /// The JSON text of a frame, and the request that it contains. Any text is a valid body.

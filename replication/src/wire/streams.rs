@@ -1,6 +1,7 @@
 //! The fields of requests about streams, their responses, and their errors. All but the records are
 //! JSON in their frames, so that they can gain fields.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
@@ -122,8 +123,11 @@ pub struct Claim {
     /// The sequence number after the last record.
     pub to: u64,
     /// The sequence number of the first record. If it is above `from`, the records in `from..first`
-    /// were removed before the consumer could process them.
+    /// were removed before the consumer could process them: see [`missing`](Self::missing).
     pub first: u64,
+    /// The length of the hole that ends at `first`.
+    #[serde(skip)]
+    pub(crate) skipped: u64,
     /// How many times the first record has been delivered to a worker, including this time. After a
     /// crash of the leader, the count starts again at 1.
     pub attempt: u32,
@@ -143,6 +147,14 @@ pub struct Claim {
 }
 
 impl Claim {
+    /// The records that a trim, retention or a repair has removed before the consumer could process
+    /// them. Records that were superseded by their key, or erased by it, do not count.
+    #[must_use]
+    pub fn missing(&self) -> Option<Range<u64>> {
+        let end = self.first.saturating_sub(self.skipped);
+        (self.from < end).then_some(self.from..end)
+    }
+
     /// An append that commits the records. Send it together with their result, so that both are
     /// stored atomically. It is refused if the consumer is not at `from` any more.
     pub fn commit(&self) -> StreamAppend<'_> {
@@ -247,7 +259,8 @@ pub enum StreamStart {
 pub struct StreamReadBegins {
     /// The id of the stream.
     pub id: Lsn,
-    /// The sequence number of the first record that follows. The others are consecutive.
+    /// The sequence number at which the read begins. Records are consecutive, except at the
+    /// marker of a hole.
     pub first_sequence: u64,
 }
 

@@ -75,15 +75,17 @@ pub(super) async fn post(context: &Context<'_>, request: Request<Body>) -> Reply
     };
     let options = request.apply_limits(options)?;
 
-    let Some(claim) = context.streams.claim(&options).await? else {
-        return Ok(response::json(StatusCode::OK, NO_RECORDS));
-    };
-    let json = read_as_json(context, &claim, format).await;
-    if json.is_err() {
-        // Another worker gets the records immediately. If the release fails, the claim expires.
-        let _ = context.streams.keep_claim(&claim, RELEASE_SECONDS).await;
+    while let Some(claim) = context.streams.claim(&options).await? {
+        let json = read_as_json(context, &claim, format).await;
+        if !matches!(json, Ok(Some(_))) {
+            // A worker gets the records immediately. If the release fails, the claim expires.
+            let _ = context.streams.keep_claim(&claim, RELEASE_SECONDS).await;
+        }
+        if let Some(json) = json? {
+            return Ok(response::json(StatusCode::OK, json));
+        }
     }
-    Ok(response::json(StatusCode::OK, json?))
+    Ok(response::json(StatusCode::OK, NO_RECORDS))
 }
 
 impl ClaimRequest {
@@ -127,12 +129,12 @@ async fn renew(context: &Context<'_>, claim: &Claim, seconds: Option<u64>) -> Re
 }
 
 /// The response with the records of a claim. If their memory is not free at once, the first read
-/// only measures them.
+/// only measures them. `None` if the claim has gained a hole, and must be taken again.
 async fn read_as_json(
     context: &Context<'_>,
     claim: &Claim,
     format: Format,
-) -> Result<Bytes, HttpError> {
+) -> Result<Option<Bytes>, HttpError> {
     let info = context.streams.look(&claim.stream, StreamUse::Read).await?;
     let memory = context.resources.response_memory();
     let closing = json_after_records(claim);
@@ -140,13 +142,14 @@ async fn read_as_json(
     loop {
         let writer = RecordsWriter {
             format,
-            end_sequence: claim.to,
+            records: 0,
             json: Some(RECORDS_OPENING.to_vec()),
             needed_bytes: RECORDS_OPENING.len() + closing.len(),
             memory: memory.clone(),
             reservation,
         };
         let mut cursor = ReadCursor::at(claim.first);
+        cursor.end_before(claim.to);
         let (mut writer, progress) =
             context.streams.read_records(&info, &mut cursor, writer, RecordsWriter::add).await?;
         cursor.close();
@@ -155,11 +158,14 @@ async fn read_as_json(
         if progress.next_sequence < claim.to {
             return Err(HttpError::node_is_behind());
         }
+        if writer.records < claim.to - claim.first {
+            return Ok(None);
+        }
 
         if let Some(mut json) = writer.json {
             json.extend_from_slice(closing.as_bytes());
             writer.reservation.shrink_to(json.len());
-            return Ok(writer.reservation.attach_to(json));
+            return Ok(Some(writer.reservation.attach_to(json)));
         }
         reservation = memory.reserve_anew(writer.reservation, writer.needed_bytes).await?;
     }
@@ -168,7 +174,7 @@ async fn read_as_json(
 /// Encodes the records of a claim, each after it has reserved the memory.
 struct RecordsWriter {
     format: Format,
-    end_sequence: u64,
+    records: u64,
     /// `None` once the memory for a record was not free.
     json: Option<Vec<u8>>,
     needed_bytes: usize,
@@ -196,30 +202,24 @@ impl RecordsWriter {
         } else {
             self.json = None;
         }
-
-        if record.sequence + 1 < self.end_sequence {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
-        }
+        self.records += 1;
+        ControlFlow::Continue(())
     }
 }
 
 /// The rest of the JSON response after the records. The worker sends the `commit` object back in
 /// its append, to complete the claim.
 fn json_after_records(claim: &Claim) -> String {
-    let Claim { stream, id, consumer, from, to, first, attempt, .. } = claim;
+    let Claim { stream, id, consumer, from, to, attempt, .. } = claim;
     let mut commit =
         json!({"stream": stream, "id": id, "consumer": consumer, "from": from, "to": to});
     if let Some(holder) = &claim.holder {
         commit["holder"] = holder.as_str().into();
     }
 
-    // The records before `first` were removed before any worker processed them.
-    let missing = if first > from {
-        format!("\"missing\":{{\"from\":{from},\"to\":{first}}},")
-    } else {
-        String::new()
+    let missing = match claim.missing() {
+        Some(range) => format!("\"missing\":{{\"from\":{},\"to\":{}}},", range.start, range.end),
+        None => String::new(),
     };
     format!("],{missing}\"attempt\":{attempt},\"commit\":{commit}}}")
 }

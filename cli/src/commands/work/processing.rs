@@ -54,13 +54,12 @@ impl Worker<'_> {
         claim: &Claim,
         records: &[StreamRecord],
     ) -> Result<(), Failure> {
-        let Claim { stream, from: consumer_position, first: first_available, .. } = claim;
-        if first_available > consumer_position {
-            // These records were removed from the stream before the consumer reached them.
-            let last = first_available - 1;
+        if let Some(missing) = claim.missing() {
             print_message(format_args!(
-                "records {consumer_position} to {last} of {stream:?} were deleted before this \
-                 consumer could process them"
+                "records {} to {} of {:?} were deleted before this consumer could process them",
+                missing.start,
+                missing.end - 1,
+                claim.stream
             ));
         }
         let renewal = Renewal::start(self.client, claim);

@@ -37,6 +37,8 @@ pub(super) enum StopReason {
     LeftOut { bytes: usize },
     /// The record was left out, because the chunk would need `bytes` with it, which are not free.
     LacksMemory { bytes: usize },
+    /// The record is not the one of which earlier chunks have a part: that one is in a hole now.
+    SplitRecordRemoved,
 }
 
 /// A chunk while records are added to it.
@@ -82,6 +84,15 @@ impl<E: Encoder> ChunkBuilder<E> {
     /// Offers the next record of the stream. Returns `Break` when the chunk accepts no more
     /// records.
     pub(super) fn add(&mut self, record: RecordView<'_>) -> ControlFlow<()> {
+        if self.chunk.last_record.is_none() {
+            if self.plan.delivered_bytes > 0 && record.sequence != self.plan.first_sequence {
+                self.stop_reason = StopReason::SplitRecordRemoved;
+                return ControlFlow::Break(());
+            }
+            // Move past a hole, even if this chunk does not complete the record.
+            self.chunk.next_sequence = record.sequence;
+        }
+
         let limits = self.plan.limits;
         let stream_time_ms = record.stream_time_ms();
         let is_too_old = limits.from_stream_time_ms.is_some_and(|from_ms| stream_time_ms < from_ms);
@@ -171,6 +182,7 @@ impl<E: Encoder> ChunkBuilder<E> {
         let request = &self.plan.request;
         self.chunk.bytes.len() >= request.target_bytes
             || self.chunk.next_sequence >= request.end_sequence
+            || self.chunk.records >= request.records_max
             || self.skipped_bytes >= SKIPPED_BYTES_MAX
     }
 }
@@ -214,9 +226,13 @@ mod tests {
 
     /// Offers records whose times are their numbers.
     fn build(plan: ChunkPlan, records: &[&[u8]]) -> (Chunk, StopReason) {
+        build_from(0, plan, records)
+    }
+
+    fn build_from(first: u64, plan: ChunkPlan, records: &[&[u8]]) -> (Chunk, StopReason) {
         let mut builder =
             ChunkBuilder::new(Commas, plan, MemoryBudget::default(), Reservation::default());
-        for (sequence, &bytes) in (0..).zip(records) {
+        for (sequence, &bytes) in (first..).zip(records) {
             let lsn = Lsn::new(sequence + 1);
             if builder
                 .add(RecordView {
@@ -238,7 +254,8 @@ mod tests {
     fn a_chunk_ends_where_it_is_requested_to() {
         let by_length = ChunkRequest::new(4).with_header(b"[");
         let by_number = ChunkRequest::new(CAPACITY).with_header(b"[").with_end_sequence(2);
-        for request in [by_length, by_number] {
+        let by_count = ChunkRequest::new(CAPACITY).with_header(b"[").with_records_max(2);
+        for request in [by_length, by_number, by_count] {
             let (chunk, stop_reason) = build(ChunkPlan { request, ..plan() }, &[b"a", b"b", b"c"]);
             assert_eq!(chunk.bytes, b"[a,b");
             assert_eq!(chunk.next_sequence, 2);
@@ -266,6 +283,18 @@ mod tests {
             assert_eq!(chunk.bytes, b"a,b");
             assert_eq!(chunk.cutoff, Some(Cutoff::Limit));
         }
+    }
+
+    #[test]
+    fn no_other_record_continues_a_split_one() {
+        let long = vec![b'x'; CAPACITY + 3];
+        let (chunk, _) = build_from(5, ChunkPlan { may_split: true, ..plan() }, &[&long]);
+        assert_eq!(chunk.next_sequence, 5);
+
+        let resumed = ChunkPlan { first_sequence: 5, delivered_bytes: CAPACITY, ..plan() };
+        assert_eq!(build_from(5, resumed, &[&long]).0.bytes, b"xxx");
+        let (chunk, stop_reason) = build_from(6, resumed, &[&long]);
+        assert_eq!((chunk.records, stop_reason), (0, StopReason::SplitRecordRemoved));
     }
 
     #[test]

@@ -106,15 +106,17 @@ pub struct ChunkRequest {
     /// The chunk begins with these bytes.
     pub header: &'static [u8],
     /// The chunk ends before the record with this sequence number, which must be greater than that
-    /// of the reader's next record.
+    /// of the reader's next record. If a hole reaches that far, the next chunk begins there.
     pub end_sequence: u64,
+    /// The chunk ends when it has this many [records](Chunk::records). It must be at least 1.
+    pub records_max: usize,
 }
 
 impl ChunkRequest {
     /// Requests about `target_bytes` of the next records, without a header.
     #[must_use]
     pub fn new(target_bytes: usize) -> ChunkRequest {
-        ChunkRequest { target_bytes, header: b"", end_sequence: u64::MAX }
+        ChunkRequest { target_bytes, header: b"", end_sequence: u64::MAX, records_max: usize::MAX }
     }
 
     /// Sets [`header`](Self::header).
@@ -128,9 +130,15 @@ impl ChunkRequest {
     pub fn with_end_sequence(self, end_sequence: u64) -> ChunkRequest {
         ChunkRequest { end_sequence, ..self }
     }
+
+    /// Sets [`records_max`](Self::records_max).
+    #[must_use]
+    pub fn with_records_max(self, records_max: usize) -> ChunkRequest {
+        ChunkRequest { records_max, ..self }
+    }
 }
 
-/// Consecutive records of a stream, encoded. A chunk holds its part of the response budget.
+/// The next records of a stream, encoded. A chunk holds its part of the response budget.
 #[derive(Debug)]
 pub struct Chunk {
     /// The header, followed by the encoded records.

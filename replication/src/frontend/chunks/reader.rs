@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::builder::{ChunkBuilder, ChunkPlan, StopReason};
 use super::shared::{ReadKey, SharedRead, SharedReads};
 use super::{Chunk, ChunkError, ChunkRequest, Cutoff, Encoder, ReadLimits};
+use crate::client::error::ClientError;
 use crate::frontend::memory::{MemoryBudget, MemoryExhausted, Reservation};
 use crate::frontend::{NodeStreams, ReadCursor, Resources, StreamWatch};
 
@@ -172,8 +173,8 @@ impl<E: Encoder> ChunkReader<E> {
     /// Reads the next chunk, without waiting for new records.
     ///
     /// A chunk has no records if the reader is at the end of the stream, if it has a
-    /// [cutoff](Chunk::cutoff), if this node does not have the records yet, or if the encoder has
-    /// [skipped](Encoder::skips) all of them.
+    /// [cutoff](Chunk::cutoff), if this node does not have the records yet, if the encoder has
+    /// [skipped](Encoder::skips) all of them, or if a hole reaches the end of the request.
     ///
     /// # Errors
     /// The stream or the next record is gone, the log cannot be read, or no memory became free.
@@ -306,12 +307,23 @@ impl<E: Encoder> ChunkReader<E> {
         };
         let builder =
             ChunkBuilder::new(self.encoder.clone(), plan, self.memory.clone(), reservation);
+        self.cursor.end_before(request.end_sequence);
         let (builder, progress) = self
             .streams
             .read_records(&self.info, &mut self.cursor, builder, ChunkBuilder::add)
             .await?;
         let (mut chunk, stop_reason) = builder.build();
         chunk.set_progress(progress);
+        if stop_reason == StopReason::Complete {
+            // A hole may reach from the last record to the end of the request.
+            chunk.next_sequence = progress.next_sequence;
+        }
+        let is_all_hole = chunk.last_record.is_none() && chunk.next_sequence > plan.first_sequence;
+        if stop_reason == StopReason::SplitRecordRemoved || (self.is_inside_record() && is_all_hole)
+        {
+            self.cursor = ReadCursor::at(plan.first_sequence);
+            return Err(ClientError::retryable("a record was removed while it was sent").into());
+        }
 
         if let StopReason::Split { delivered_bytes } = stop_reason {
             self.delivered_bytes = delivered_bytes;
@@ -335,6 +347,7 @@ impl<E: Encoder> ChunkReader<E> {
             log: self.info.log,
             stream_id: self.info.id,
             sequences: self.next_sequence()..request.end_sequence,
+            records_max: request.records_max,
             header: request.header,
             limits: self.limits,
             encoder: self.encoder.clone(),

@@ -42,6 +42,7 @@ pub(super) struct ReadKey<E> {
     pub(super) stream_id: Lsn,
     /// The chunk begins at the start of this range, and ends within it.
     pub(super) sequences: Range<u64>,
+    pub(super) records_max: usize,
     pub(super) header: &'static [u8],
     pub(super) limits: ReadLimits,
     pub(super) encoder: E,
@@ -121,6 +122,7 @@ mod tests {
             log: 1,
             stream_id: Lsn::new(1),
             sequences: from..u64::MAX,
+            records_max: usize::MAX,
             header: b"",
             limits: ReadLimits::default(),
             encoder,

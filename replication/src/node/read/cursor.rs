@@ -4,7 +4,10 @@
 //! Invariants
 //!  CURSOR-1. The records before a corrupt record can be read. Test:
 //!      `records_before_the_damage_can_be_read` in tests/reading.rs.
+//!  CURSOR-2. A client that numbers records by counting them gets none after a hole. Test:
+//!      `an_older_read_ends_at_a_hole` in tests/holes.rs.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use cairnlog_engine::internals::ConsumerFilter;
@@ -14,6 +17,7 @@ use cairnlog_engine::{Lsn, LsnRange, ReadError, RecordRef, Records};
 use super::visibility::out_of_range;
 use crate::node::error::RequestError;
 use crate::node::{Log, failure};
+use crate::wire::gaps::AtGap;
 use crate::wire::request::{Failure, Outcome, Reason};
 
 /// What the visitor of a read decides about a record.
@@ -30,7 +34,7 @@ pub(crate) enum Visit {
 /// Why a read has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadEnd {
-    /// The visitor has stopped, or the next record cannot be read.
+    /// The visitor has stopped, the cursor is at its end offset, or the next record cannot be read.
     Paused,
     /// There is no further record yet.
     Exhausted {
@@ -78,7 +82,10 @@ enum CursorPosition {
     Stream {
         name: String,
         id: Lsn,
-        next_sequence: u64,
+        /// The offsets that are left to read.
+        sequences: Range<u64>,
+        /// Whether holes are skipped. Otherwise they end the read.
+        skips_holes: bool,
     },
 }
 
@@ -99,9 +106,33 @@ impl RecordCursor {
         RecordCursor { position: CursorPosition::Log { range, skips_gaps: true }, source: None }
     }
 
-    pub(crate) fn of_stream(name: &str, id: Lsn, next_sequence: u64) -> RecordCursor {
-        let position = CursorPosition::Stream { name: name.to_owned(), id, next_sequence };
+    pub(crate) fn of_stream(name: &str, id: Lsn, from: u64, at_hole: AtGap) -> RecordCursor {
+        let position = CursorPosition::Stream {
+            name: name.to_owned(),
+            id,
+            sequences: from..u64::MAX,
+            skips_holes: at_hole != AtGap::Fail,
+        };
         RecordCursor { position, source: None }
+    }
+
+    /// Sets the end offset for the following reads of a stream.
+    pub(crate) fn end_before(&mut self, sequence: u64) {
+        if let CursorPosition::Stream { sequences, .. } = &mut self.position {
+            sequences.end = sequence;
+        }
+    }
+
+    pub(crate) fn is_at_end_offset(&self) -> bool {
+        matches!(&self.position, CursorPosition::Stream { sequences, .. } if sequences.is_empty())
+    }
+
+    /// The LSN or the offset at which the next read begins.
+    pub(crate) fn next_number(&self) -> u64 {
+        match &self.position {
+            CursorPosition::Log { range, .. } => range.start.get(),
+            CursorPosition::Stream { sequences, .. } => sequences.start,
+        }
     }
 
     /// The LSN of the next record. `None` for the cursor of a stream.
@@ -117,7 +148,7 @@ impl RecordCursor {
         self.source = None;
     }
 
-    fn is_of_stream(&self) -> bool {
+    pub(crate) fn is_of_stream(&self) -> bool {
         matches!(self.position, CursorPosition::Stream { .. })
     }
 
@@ -137,6 +168,11 @@ impl RecordCursor {
             Some(source) => source,
             None => self.position.open(log)?,
         };
+        if let CursorPosition::Stream { sequences, .. } = &self.position
+            && let RecordSource::Stream(records) = &mut source
+        {
+            records.end_before(sequences.end);
+        }
 
         let mut has_read = false;
         let mut buffer = None;
@@ -145,6 +181,9 @@ impl RecordCursor {
                 Ok(Some(next)) => next,
                 Ok(None) => {
                     self.position.advance_to_end_of(&source);
+                    if self.is_at_end_offset() {
+                        break ReadEnd::Paused;
+                    }
                     break ReadEnd::Exhausted { closed_at: source.closed_at() };
                 }
                 // The visitor keeps its records, and the next read returns the error.
@@ -154,6 +193,15 @@ impl RecordCursor {
                 }
                 Err(error) => return Err(error),
             };
+            if let CursorPosition::Stream { name, sequences, skips_holes: false, .. } =
+                &self.position
+                && sequence > sequences.start
+            {
+                if has_read {
+                    return Ok(ReadEnd::Paused);
+                }
+                return Err(log.hole_error(name, sequences.start..sequence));
+            }
             let lsn = record.lsn;
             let decision = visit(sequence, record);
             if decision == Visit::Decline {
@@ -180,10 +228,10 @@ impl CursorPosition {
                 let records = if *skips_gaps { records.skipping_removed() } else { records };
                 Ok(RecordSource::Log(Box::new(records)))
             }
-            CursorPosition::Stream { name, id, next_sequence } => {
+            CursorPosition::Stream { name, id, sequences, .. } => {
                 let streams =
                     log.streams.get().ok_or_else(|| StreamError::Unknown(name.clone()))?;
-                let records = streams.read(name, *next_sequence);
+                let records = streams.read(name, sequences.start);
                 // The id is checked last, because another stream can get the name at any moment.
                 check_id(streams, name, *id)?;
                 Ok(RecordSource::Stream(records?))
@@ -195,14 +243,23 @@ impl CursorPosition {
     fn advance_past(&mut self, lsn: Lsn, sequence: u64) {
         match self {
             CursorPosition::Log { range, .. } => range.start = lsn.next(),
-            CursorPosition::Stream { next_sequence, .. } => *next_sequence = sequence + 1,
+            CursorPosition::Stream { sequences, .. } => sequences.start = sequence + 1,
         }
     }
 
-    /// Moves past a gap that `source` has skipped after its last record.
+    /// Moves past a gap that `source` has skipped after its last record, or past a hole that
+    /// reaches the end offset.
     fn advance_to_end_of(&mut self, source: &RecordSource) {
-        if let (CursorPosition::Log { range, .. }, RecordSource::Log(records)) = (self, source) {
-            range.start = records.next_lsn();
+        match (self, source) {
+            (CursorPosition::Log { range, .. }, RecordSource::Log(records)) => {
+                range.start = records.next_lsn();
+            }
+            (CursorPosition::Stream { sequences, .. }, RecordSource::Stream(records))
+                if records.next_sequence() >= sequences.end =>
+            {
+                sequences.start = records.next_sequence();
+            }
+            _ => {}
         }
     }
 }
@@ -302,6 +359,16 @@ impl Log {
         // After an error, the gap ends at the record that cannot be read.
         let _ = records.next_record();
         removed.start..removed.end.plus(records.skipped_records())
+    }
+
+    /// To a reader that does not support holes, the stream begins after the hole (CURSOR-2).
+    fn hole_error(&self, name: &str, hole: Range<u64>) -> StreamError {
+        let streams = self.streams.get();
+        let info =
+            streams.and_then(|streams| streams.info_with(name, &ConsumerFilter::None).0.ok());
+        let end = info.map_or(hole.end, |info| info.sequences.end.max(hole.end));
+        let range = hole.end..end;
+        StreamError::OutOfRange { name: name.to_owned(), sequence: hole.start, range }
     }
 
     fn read_failure(&self, error: &ReadError) -> Failure {

@@ -8,6 +8,8 @@
 //!  WORK-1. A claim covers only committed records. See [`next_records`].
 //!  WORK-2. A claim never contains a command (a record that fences or trims its stream). The leader
 //!      commits the consumer past it. Test: `workers_step_over_commands` in tests/envelopes.rs.
+//!  WORK-3. A claim ends before a hole, or begins after it, because workers count their records.
+//!      Test: `claims_lie_between_holes` in tests/holes.rs.
 
 mod claims;
 pub(super) mod idle;
@@ -19,7 +21,7 @@ use std::time::Duration;
 
 use cairnlog_engine::internals::ConsumerFilter;
 use cairnlog_engine::streams::{
-    Envelope, ReplicaStreams, StreamChange, StreamError, StreamRecords,
+    Envelope, ReplicaStreams, StreamChange, StreamError, StreamRecord, StreamRecords,
 };
 use cairnlog_engine::{Epoch, Lsn};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -68,6 +70,17 @@ pub struct OwnedRecord {
 }
 
 impl OwnedRecord {
+    /// A copy, because the record itself keeps its whole batch in memory.
+    fn copy_of(next: &StreamRecord) -> OwnedRecord {
+        OwnedRecord {
+            sequence: next.sequence,
+            lsn: next.record.lsn,
+            time_ms: next.record.time_ms,
+            bytes: next.to_vec(),
+            envelope: next.record.envelope().encoded().to_vec(),
+        }
+    }
+
     /// The key, the headers and the client's timestamp.
     #[must_use]
     pub fn envelope(&self) -> Envelope<'_> {
@@ -424,6 +437,13 @@ fn next_records(
             }
             Err(error) => return Err(error),
         };
+        if !has_records {
+            claim.skipped = next.sequence - claim.first;
+            claim.first = next.sequence;
+        } else if next.sequence > claim.to {
+            // WORK-3.
+            break;
+        }
         let envelope = next.record.envelope();
         if envelope.command().is_some() {
             if has_records {
@@ -439,14 +459,7 @@ fn next_records(
         claim.to = next.sequence + 1;
         claim.last_lsn = next.record.lsn;
         if copies == RecordCopies::Include {
-            // A copy, because the record itself keeps its whole batch in memory.
-            records.push(OwnedRecord {
-                sequence: next.sequence,
-                lsn: next.record.lsn,
-                time_ms: next.record.time_ms,
-                bytes: next.to_vec(),
-                envelope: envelope.encoded().to_vec(),
-            });
+            records.push(OwnedRecord::copy_of(&next));
         }
     }
 
@@ -464,7 +477,7 @@ fn end_of_commands(next_sequence: u64, reader: &mut StreamRecords) -> u64 {
         && let Ok(Some(next)) = reader.next_record()
         && next.record.envelope().command().is_some()
     {
-        end += 1;
+        end = next.sequence + 1;
     }
     end
 }
