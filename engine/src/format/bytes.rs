@@ -111,3 +111,24 @@ pub(crate) fn chunks(range: Range<u64>, bytes_max: usize) -> impl Iterator<Item 
 pub(crate) fn round_up(bytes: usize, block_bytes: usize) -> usize {
     bytes.div_ceil(block_bytes) * block_bytes
 }
+
+/// Appends a number as unsigned LEB128.
+pub(crate) fn put_varint(mut number: u64, out: &mut Vec<u8>) {
+    while number >= 0x80 {
+        out.push(number.to_le_bytes()[0] | 0x80);
+        number >>= 7;
+    }
+    out.push(number.to_le_bytes()[0]);
+}
+
+pub(crate) fn take_varint(decoder: &mut Decoder<'_>) -> Option<u64> {
+    let mut number = 0_u64;
+    for shift in (0..u64::BITS).step_by(7) {
+        let byte = decoder.take::<u8>().ok()?;
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(number);
+        }
+    }
+    None
+}

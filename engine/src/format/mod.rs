@@ -11,6 +11,7 @@ mod digest;
 pub(crate) mod envelope;
 pub(crate) mod epoch;
 pub mod fork;
+pub(crate) mod holes;
 #[doc(hidden)]
 pub mod layout;
 pub mod living;

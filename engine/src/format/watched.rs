@@ -15,6 +15,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use super::bytes::{put_varint, take_varint};
 use super::layout::{Decoder, Layout, Malformed, Sink, put};
 use super::living::{LivingRange, LivingRecords};
 use crate::Lsn;
@@ -138,27 +139,6 @@ fn take_range(decoder: &mut Decoder<'_>, previous_id: Lsn) -> Option<LivingRange
     let first_sequence = take_varint(decoder)?;
     let end_sequence = first_sequence.checked_add(take_varint(decoder)?)?;
     Some(LivingRange { stream_id, first_sequence, end_sequence })
-}
-
-/// Appends a number as unsigned LEB128.
-fn put_varint(mut number: u64, out: &mut Vec<u8>) {
-    while number >= 0x80 {
-        out.push(number.to_le_bytes()[0] | 0x80);
-        number >>= 7;
-    }
-    out.push(number.to_le_bytes()[0]);
-}
-
-fn take_varint(decoder: &mut Decoder<'_>) -> Option<u64> {
-    let mut number = 0_u64;
-    for shift in (0..u64::BITS).step_by(7) {
-        let byte = decoder.take::<u8>().ok()?;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(number);
-        }
-    }
-    None
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@
 //! 100,000 streams need no more syncs than one. [`StreamReader`] reads the streams of a log that
 //! another process writes.
 //!
-//! - A **stream** is a named sequence of records with the sequence numbers 0, 1, 2 ... without
-//!   gaps. Each record also has its LSN in the log.
+//! - A **stream** is a named sequence of records with the sequence numbers 0, 1, 2 ... Only
+//!   removal by key leaves gaps: see [`KeyOptions`]. Each record also has its LSN in the log.
 //! - A **name** has 1 to 1024 bytes of UTF-8 without control characters, for example
 //!   `orders/2026/eu`.
 //! - A **record** has a body, and may have a key, headers and a timestamp: see [`NewRecord`] and
@@ -80,7 +80,7 @@ pub use compaction::{CompactionStatus, CompactionWait, Erasure};
 pub use error::StreamError;
 pub use logs::{LogEntry, LogList};
 pub use names::RESERVED_PREFIX;
-pub use operation::options::{OptionsChange, StreamOptions, TimestampMode};
+pub use operation::options::{KeyOptions, OptionsChange, StreamOptions, TimestampMode};
 pub use operation::settings::StreamSettings;
 pub use operation::{ProducerBatch, is_operation};
 pub use queries::ranking::{ConsumerPage, ConsumerQuery, ConsumerRank, RankedConsumer};

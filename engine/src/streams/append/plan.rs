@@ -144,7 +144,9 @@ impl<'a> Plan<'a> {
         if has_metadata || matches!(operation, Operation::ProduceBatch { .. }) {
             self.level = self.level.max(LEVEL_PRODUCER_BATCHES);
         }
-        if matches!(operation, Operation::Skip { .. }) {
+        let has_keys =
+            matches!(&operation, Operation::Configure { options, .. } if options.touches_keys());
+        if has_keys || matches!(operation, Operation::Skip { .. } | Operation::Remove(_)) {
             self.level = self.level.max(LEVEL_SKIPS);
         }
         if let Operation::Erase { end_lsn } = operation {

@@ -188,6 +188,7 @@ pub(super) fn admit_operation(
 ) -> Result<bool, StreamError> {
     live.table.check(operation)?;
     let mut plan = Plan::of_operation(operation.clone());
+    check_level(shared, &plan)?;
     let Some((first_lsn, _)) =
         shared.try_submit(plan.records(), plan.runs(), Some(live.refusals()))?
     else {

@@ -4,11 +4,13 @@
 //! Layout: FORMAT.md, "Streams".
 
 pub(super) mod options;
+pub(super) mod remove;
 pub(super) mod settings;
 
 use serde::{Deserialize, Serialize};
 
 use self::options::OptionsChange;
+use self::remove::Remove;
 use self::settings::StreamSettings;
 use super::logs::KnownLogs;
 use crate::Lsn;
@@ -93,6 +95,8 @@ pub(crate) enum Operation {
     ProduceBatch { stream: String, batch: ProducerBatch, first_sequence: u64, time_ms: u64 },
     /// The next record of a stream without records gets this sequence number.
     Skip { stream: String, next_sequence: u64 },
+    /// Removes records from the middle of a stream.
+    Remove(Remove),
 }
 
 /// Consecutive records of a producer that numbers its records from 0 in each of its epochs. See
@@ -135,7 +139,7 @@ pub(crate) struct Branch {
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_zero(value: &u64) -> bool {
+pub(super) fn is_zero(value: &u64) -> bool {
     *value == 0
 }
 

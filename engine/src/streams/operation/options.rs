@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::setters;
 use crate::streams::error::StreamError;
 
 /// The maximum number of notes of a stream.
@@ -37,6 +38,38 @@ impl TimestampMode {
     }
 }
 
+/// Makes a stream keep only the last record of each key, and all records without a key. Sequence
+/// numbers never change, so readers skip some.
+///
+/// ```
+/// # use cairnlog_engine::streams::{KeyOptions, OptionsChange, StreamAppend};
+/// let change = OptionsChange::default().keys(KeyOptions::default().lag_seconds(600));
+/// let append = StreamAppend::to("prices").configuring(change);
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct KeyOptions {
+    /// A record stays for at least this long after its arrival. Default: 1 hour.
+    pub lag_seconds: u64,
+    /// A tombstone stays for at least this long after the earlier records of its key are removed.
+    /// Default: 1 day.
+    pub tombstone_seconds: u64,
+}
+
+impl Default for KeyOptions {
+    fn default() -> KeyOptions {
+        KeyOptions { lag_seconds: 3600, tombstone_seconds: 24 * 3600 }
+    }
+}
+
+impl KeyOptions {
+    setters! {
+        lag_seconds(lag_seconds: u64),
+        tombstone_seconds(tombstone_seconds: u64),
+    }
+}
+
 /// The options of a stream. [`OptionsChange`] changes them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -53,6 +86,9 @@ pub struct StreamOptions {
     /// Default: `None`, never.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delete_empty_seconds: Option<u64>,
+    /// Keep only the last record of each key. Default: `None`, keep all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keys: Option<KeyOptions>,
     /// Named texts that programs keep with the stream. The log does not interpret them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub notes: BTreeMap<String, String>,
@@ -74,7 +110,9 @@ pub struct OptionsChange {
     #[serde(skip_serializing_if = "Option::is_none")]
     uncapped: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "present")]
-    delete_empty_seconds: Option<NewLimit>,
+    delete_empty_seconds: Option<NewLimit<u64>>,
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "present")]
+    keys: Option<NewLimit<KeyOptions>>,
     /// `None` removes the note.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     notes: BTreeMap<String, Option<String>>,
@@ -82,11 +120,13 @@ pub struct OptionsChange {
 
 /// The new value of an optional limit. In JSON, `null` removes the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct NewLimit(Option<u64>);
+struct NewLimit<T>(Option<T>);
 
 /// Keeps a field with the value `null` apart from a missing one.
-fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<NewLimit>, D::Error> {
-    NewLimit::deserialize(deserializer).map(Some)
+fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<Option<T>, D::Error> {
+    T::deserialize(deserializer).map(Some)
 }
 
 impl OptionsChange {
@@ -108,6 +148,14 @@ impl OptionsChange {
         self
     }
 
+    /// Sets [`StreamOptions::keys`], or clears it with `None`. Removed records do not return.
+    ///
+    /// Setting it raises the log to format level 8, which older versions cannot open.
+    pub fn keys(mut self, keys: impl Into<Option<KeyOptions>>) -> OptionsChange {
+        self.keys = Some(NewLimit(keys.into()));
+        self
+    }
+
     /// Adds or replaces a note. A stream has up to 8 notes, each with a name of 1 to 128 bytes and
     /// a text of up to 4 KiB.
     pub fn note(mut self, name: impl Into<String>, text: impl Into<String>) -> OptionsChange {
@@ -119,6 +167,18 @@ impl OptionsChange {
     pub fn remove_note(mut self, name: impl Into<String>) -> OptionsChange {
         self.notes.insert(name.into(), None);
         self
+    }
+
+    /// Whether the change mentions [`StreamOptions::keys`]. Older versions refuse such a change.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn touches_keys(&self) -> bool {
+        self.keys.is_some()
+    }
+
+    /// The change as the log stores it. It mentions `keys` only if they differ from `current`.
+    pub(in crate::streams) fn to_stored(&self, current: &StreamOptions) -> OptionsChange {
+        OptionsChange { keys: self.keys.filter(|keys| keys.0 != current.keys), ..self.clone() }
     }
 
     /// Whether the change restarts the time after which an empty stream is deleted.
@@ -134,6 +194,7 @@ impl StreamOptions {
             timestamps: TimestampMode::ClientPrefer,
             uncapped: false,
             delete_empty_seconds: None,
+            keys: None,
             notes: BTreeMap::new(),
         };
         &DEFAULTS
@@ -153,6 +214,9 @@ impl StreamOptions {
         options.uncapped = change.uncapped.unwrap_or(self.uncapped);
         if let Some(NewLimit(seconds)) = change.delete_empty_seconds {
             options.delete_empty_seconds = seconds;
+        }
+        if let Some(NewLimit(keys)) = change.keys {
+            options.keys = keys;
         }
         for (name, text) in &change.notes {
             match text {

@@ -21,7 +21,9 @@ use self::last_times::LastTimes;
 use super::error::StreamError;
 use super::index::{Index, Purge};
 use super::replay::{Finality, StoredTable, replay};
-use super::table::{ConsumerFilter, ConsumerInfo, Stream, StreamInfo, StreamPage, StreamTable};
+use super::table::{
+    ConsumerFilter, ConsumerInfo, Removed, Stream, StreamInfo, StreamPage, StreamTable,
+};
 use crate::Lsn;
 use crate::epoch::Epoch;
 use crate::error::IoFailure;
@@ -201,6 +203,13 @@ impl Streams {
     pub(super) fn committed_stream(&self, name: &str) -> Option<Stream> {
         let id = self.lock().table.find(name).ok()?.id;
         self.committed_streams(&[id]).pop()
+    }
+
+    /// What committed operations have removed from the stream with this id. `None` if they have
+    /// deleted it.
+    pub(super) fn committed_removed(&self, id: Lsn) -> Option<Removed> {
+        let live = self.lock();
+        live.table.removed_before(id, self.committed_lsn())
     }
 
     /// Describes a stream. Also returns the table's end LSN.

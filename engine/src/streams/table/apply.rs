@@ -64,6 +64,7 @@ impl StreamTable {
             Operation::Skip { stream, next_sequence } => {
                 self.change_stream(lsn, stream, |stream| stream.skip_to(*next_sequence));
             }
+            Operation::Remove(remove) => self.apply_remove(lsn, remove),
             Operation::Delete { stream, is_expired } => {
                 let cause =
                     if *is_expired { DeletionCause::Expired } else { DeletionCause::Requested };
@@ -93,13 +94,7 @@ impl StreamTable {
             Operation::Renew { stream } => {
                 self.change_stream(lsn, stream, |stream| stream.renew(lsn));
             }
-            Operation::AcceptLoss { end_lsn } => {
-                self.change_metadata(lsn, |metadata| {
-                    if metadata.lost.is_some_and(|lost| lost.end.get() <= *end_lsn) {
-                        metadata.lost = None;
-                    }
-                });
-            }
+            Operation::AcceptLoss { end_lsn } => self.accept_loss(lsn, *end_lsn),
             Operation::Expire { timeline } => {
                 self.change_metadata(lsn, |metadata| {
                     metadata.expiring_timeline = Some(timeline.clone());
@@ -192,6 +187,7 @@ impl StreamTable {
         assert!(!stream.is_deleted, "TABLE-4: stream {} is deleted twice", stream.id);
         stream.is_deleted = true;
         let stream = stream.clone();
+        self.hole_bytes -= stream.holes().encoded_bytes();
         self.unregister_branch(&stream);
         self.remove_name(&stream.name);
         self.update_limited(slot);
@@ -271,6 +267,15 @@ impl StreamTable {
         self.push_undo(lsn, Undo::Mark { slot, before });
     }
 
+    fn accept_loss(&mut self, lsn: Lsn, end_lsn: u64) {
+        self.change_metadata(lsn, |metadata| {
+            if metadata.lost.is_some_and(|lost| lost.end.get() <= end_lsn) {
+                metadata.lost = None;
+            }
+        });
+        self.forget_passes(lsn);
+    }
+
     fn replace_logs(&mut self, lsn: Lsn, logs: &KnownLogs) {
         self.change_metadata(lsn, |metadata| {
             let Some(previous) = metadata.logs.replace(logs.clone()) else {
@@ -308,7 +313,7 @@ impl StreamTable {
     }
 
     /// Changes the stream with this name, if there is one, and keeps a clone for a rollback.
-    fn change_stream(&mut self, lsn: Lsn, name: &str, change: impl FnOnce(&mut Stream)) {
+    pub(super) fn change_stream(&mut self, lsn: Lsn, name: &str, change: impl FnOnce(&mut Stream)) {
         let Some(slot) = self.slot_to_change(name) else {
             return;
         };
@@ -316,6 +321,8 @@ impl StreamTable {
         let stream = self.at_mut(slot);
         let before = Box::new(stream.clone());
         change(stream);
+        self.hole_bytes += self.at(slot).holes().encoded_bytes();
+        self.hole_bytes -= before.holes().encoded_bytes();
         self.update_consumed(slot, &before.consumers);
         self.update_limited(slot);
         self.push_undo(lsn, Undo::Changed { slot, before });

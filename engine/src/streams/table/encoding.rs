@@ -17,13 +17,14 @@ use serde::de::DeserializeOwned;
 use super::consumers::Positions;
 use super::metadata::Metadata;
 use super::stream::Extras;
-use super::{STREAMS_MAX, Stream, StreamTable};
+use super::{Holes, STREAMS_MAX, Stream, StreamTable};
 use crate::format::COUNT_MAX;
-use crate::format::bytes::to_u32;
+use crate::format::bytes::{to_u32, to_u64};
 use crate::format::consumer::is_name;
 use crate::format::layout::{Decoder, Layout, put};
 use crate::format::version::{
-    LEVEL_COMPACTION, LEVEL_ENVELOPES, LEVEL_LOGS, LEVEL_MIN, LEVEL_PRODUCER_BATCHES, LEVEL_STREAMS,
+    LEVEL_COMPACTION, LEVEL_ENVELOPES, LEVEL_LOGS, LEVEL_MIN, LEVEL_PRODUCER_BATCHES, LEVEL_SKIPS,
+    LEVEL_STREAMS,
 };
 use crate::streams::names::RESERVED_PREFIX;
 use crate::{Lsn, layout};
@@ -37,6 +38,8 @@ const END_MARKER: [u8; 8] = [0; 8];
 /// The size limit for a JSON section. The metadata is the largest section, because it lists the
 /// names of deleted streams.
 const JSON_BYTES_MAX: u32 = 8 << 20;
+/// Set in `extras_bytes` if the extras are followed by the length of the holes, and the holes.
+const HAS_HOLES: u32 = 1 << 31;
 
 layout! {
     /// Follows the magic. It is followed by the metadata as JSON, and then by the streams.
@@ -217,7 +220,9 @@ impl StreamTable {
     pub(crate) fn needed_level(input: &mut dyn Read) -> io::Result<u8> {
         let mut needs_envelopes = false;
         let mut needs_batches = false;
+        let mut needs_skips = false;
         let table = StreamTable::read_with(input, |_, stream| {
+            needs_skips |= stream.needs_level_of_skips();
             needs_batches |= stream.needs_level_of_batches();
             needs_envelopes |= stream.name.starts_with(RESERVED_PREFIX)
                 || stream.extras.is_some_and(|extras| extras.needs_level_of_envelopes());
@@ -225,6 +230,7 @@ impl StreamTable {
         })?;
         Ok(match table {
             None => LEVEL_MIN,
+            Some(_) if needs_skips => LEVEL_SKIPS,
             Some(_) if needs_batches => LEVEL_PRODUCER_BATCHES,
             Some(table) if table.erase_lsn().is_some() => LEVEL_COMPACTION,
             Some(_) if needs_envelopes => LEVEL_ENVELOPES,
@@ -335,6 +341,7 @@ impl StreamTable {
         self.register_branch(&stream);
         let slot = self.next_slot();
         self.consumed.insert_all(slot, &stream.consumers);
+        self.hole_bytes += stream.holes().encoded_bytes();
         self.streams.push(stream);
         self.update_topics(slot);
         self.update_limited(slot);
@@ -346,6 +353,8 @@ fn encode_stream(stream: &Stream, out: &mut Vec<u8>) {
     let mut extras = stream.extras.as_deref().cloned().unwrap_or_default();
     extras.consumers = stream.consumers.clone();
     let extras_json = if extras == Extras::default() { Vec::new() } else { to_json(&extras) };
+    let holes = stream.holes();
+    let flags = if holes.is_empty() { 0 } else { HAS_HOLES };
 
     let header = StreamHeader {
         id: stream.id,
@@ -357,19 +366,24 @@ fn encode_stream(stream: &Stream, out: &mut Vec<u8>) {
         created_ms: stream.created_ms,
         is_closed: stream.is_closed,
         name_bytes: u16::try_from(stream.name.len()).expect("a name has at most 1024 bytes"),
-        extras_bytes: to_u32(extras_json.len()),
+        extras_bytes: to_u32(extras_json.len()) | flags,
     };
     put(&header, out);
     out.extend_from_slice(stream.name.as_bytes());
     out.extend_from_slice(&extras_json);
+    if !holes.is_empty() {
+        put(&holes.encoded_bytes(), out);
+        holes.encode(out);
+    }
 }
 
-/// A saved stream whose name and extras are not decoded yet.
+/// A saved stream whose name, extras and holes are not decoded yet.
 struct EncodedStream {
     header: StreamHeader,
     name: Vec<u8>,
     /// Empty if the stream has no extras.
     extras_json: Vec<u8>,
+    holes: Vec<u8>,
 }
 
 impl EncodedStream {
@@ -385,12 +399,14 @@ impl EncodedStream {
 
         let header: StreamHeader = Decoder::new(&bytes).take()?;
         let name = read_bytes(input, header.name_bytes.into())?;
-        let extras_json = read_bytes(input, header.extras_bytes)?;
-        Ok(Some(EncodedStream { header, name, extras_json }))
+        let extras_json = read_bytes(input, header.extras_bytes & !HAS_HOLES)?;
+        let has_holes = header.extras_bytes & HAS_HOLES != 0;
+        let holes = if has_holes { read_holes(input)? } else { Vec::new() };
+        Ok(Some(EncodedStream { header, name, extras_json, holes }))
     }
 
     fn decode(self) -> io::Result<Stream> {
-        let EncodedStream { header, name, extras_json } = self;
+        let EncodedStream { header, name, extras_json, holes } = self;
         let name =
             std::str::from_utf8(&name).map_err(|_| invalid("a stream name is not valid UTF-8"))?;
         let extras = if extras_json.is_empty() { None } else { Some(from_json(&extras_json)?) };
@@ -411,8 +427,29 @@ impl EncodedStream {
             extras,
         };
         stream.consumers = stream.change_extras(|extras| std::mem::take(&mut extras.consumers));
+        if !holes.is_empty() {
+            decode_holes(&holes, &mut stream)
+                .ok_or_else(|| invalid("the holes of a stream are inconsistent"))?;
+        }
         Ok(stream)
     }
+}
+
+/// Gives a stream its saved holes. `None` if they are malformed, or break REMOVE-3.
+fn decode_holes(bytes: &[u8], stream: &mut Stream) -> Option<()> {
+    let holes = Holes::decode(bytes)?;
+    if holes.count_in(&stream.sequences()) != holes.count() {
+        return None;
+    }
+    stream.cleaning_mut()?.holes = holes;
+    Some(())
+}
+
+/// Reads encoded holes. Their length has no limit, because an erasure may always add some.
+fn read_holes(input: &mut dyn Read) -> io::Result<Vec<u8>> {
+    let mut length = [0; size_of::<u64>()];
+    input.read_exact(&mut length)?;
+    read_exactly(input, u64::from_le_bytes(length))
 }
 
 /// Reads the LSN of a table and the JSON of its metadata.
@@ -426,14 +463,19 @@ fn read_head(input: &mut dyn Read) -> io::Result<(Lsn, Vec<u8>)> {
     Ok((header.end_lsn, read_bytes(input, header.metadata_bytes)?))
 }
 
-/// Reads exactly `count` bytes. Allocates only for the bytes that the input really has.
+/// Reads a name or a JSON section of `count` bytes.
 fn read_bytes(input: &mut dyn Read, count: u32) -> io::Result<Vec<u8>> {
     if count > JSON_BYTES_MAX {
         return Err(invalid("a length field exceeds the maximum size of an entry"));
     }
+    read_exactly(input, count.into())
+}
+
+/// Reads exactly `count` bytes. Allocates only for the bytes that the input really has.
+fn read_exactly(input: &mut dyn Read, count: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    input.take(count.into()).read_to_end(&mut bytes)?;
-    if to_u32(bytes.len()) != count {
+    input.take(count).read_to_end(&mut bytes)?;
+    if to_u64(bytes.len()) != count {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     Ok(bytes)

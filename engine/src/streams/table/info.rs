@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::stream::Stream;
 use crate::Lsn;
-use crate::streams::operation::Branch;
 use crate::streams::operation::options::StreamOptions;
 use crate::streams::operation::settings::StreamSettings;
+use crate::streams::operation::{Branch, is_zero};
 
 /// A stream, as [`StreamLog::info`](crate::streams::StreamLog::info) describes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +22,16 @@ pub struct StreamInfo {
     /// The sequence numbers of its records.
     #[serde(flatten, with = "Sequences")]
     pub sequences: Range<u64>,
+    /// How many of these sequence numbers readers skip, because their records were removed by key.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub removed_records: u64,
+    /// No two records before this sequence number have the same key. See [`StreamOptions::keys`].
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub cleaned_sequence: u64,
+    /// An LSN that rises when records are removed by key, or [`StreamOptions::keys`] changes. It is
+    /// 0 until then.
+    #[serde(default, skip_serializing_if = "is_no_lsn")]
+    pub revision: Lsn,
     /// The LSN of its newest record; 0 if there never was one.
     pub last_lsn: Lsn,
     /// Length of its records in bytes. An estimate after a trim.
@@ -115,7 +125,17 @@ pub enum ConsumerFilter {
     Named(Arc<str>),
 }
 
+fn is_no_lsn(lsn: &Lsn) -> bool {
+    *lsn == Lsn::NONE
+}
+
 impl StreamInfo {
+    /// The number of records that a reader of the whole stream gets.
+    #[must_use]
+    pub fn kept_records(&self) -> u64 {
+        self.sequences.end.saturating_sub(self.sequences.start).saturating_sub(self.removed_records)
+    }
+
     /// The sequence number at which a consumer continues: the first record that it has not
     /// processed. If the consumer is new or that record was removed, it is the oldest record; see
     /// [`StreamInfo::missing_of`].
@@ -164,6 +184,9 @@ impl Stream {
             name: self.name.to_string(),
             id: self.id,
             sequences: self.sequences(),
+            removed_records: self.holes().count(),
+            cleaned_sequence: self.cleaned().map_or(0, |cleaned| cleaned.sequence),
+            revision: self.revision(),
             last_lsn: self.last_lsn,
             bytes: self.bytes,
             created_ms: self.created_ms,

@@ -17,8 +17,8 @@
 //!  TABLE-5. A leader numbers the records of a stream without a gap. A replay accepts gaps, which
 //!     a repair may have left.
 //!
-//! Bounds: [`STREAMS_MAX`] streams, and less than 512 bytes for each besides its name and its
-//! notes. Streams with equal notes share them.
+//! Bounds: [`STREAMS_MAX`] streams, and less than 512 bytes for each besides its name, holes
+//! and notes. Streams with equal notes share them.
 
 mod apply;
 mod batch_producers;
@@ -26,6 +26,7 @@ mod branches;
 mod consumed;
 mod consumers;
 mod encoding;
+pub(super) mod holes;
 mod info;
 mod late_limit;
 mod limited;
@@ -49,6 +50,7 @@ pub use self::consumers::KAFKA_LABEL;
 pub(super) use self::consumers::Positions;
 use self::consumers::{CONSUMERS_MAX, NameCache};
 use self::encoding::SaveProgress;
+pub(super) use self::holes::Removed;
 pub use self::info::{BranchInfo, ConsumerFilter, ConsumerInfo, StreamInfo, StreamPage};
 pub(super) use self::late_limit::LateLimit;
 use self::metadata::Metadata;
@@ -58,13 +60,15 @@ use self::shared_options::OptionsCache;
 pub(super) use self::size_samples::sample_interval_bytes;
 pub(super) use self::stream::Stream;
 pub use self::topics::TOPIC_NOTE;
-use self::undo::{Undo, UndoEntry};
+use self::undo::UndoEntry;
 use super::error::StreamError;
 use super::logs::KnownLogs;
 use super::names::RESERVED_PREFIX;
 use super::operation::Operation;
+use super::operation::remove::Remove;
 use crate::Lsn;
 use crate::format::consumer::is_name;
+pub(super) use crate::format::holes::Holes;
 
 /// The maximum number of streams in a log.
 pub(super) const STREAMS_MAX: usize = 1_000_000;
@@ -115,6 +119,8 @@ pub(crate) struct StreamTable {
     logs_or_erase_lsn: Lsn,
     /// See [`StreamTable::removal_lsn`].
     removal_lsn: Lsn,
+    /// See [`StreamTable::hole_bytes`].
+    hole_bytes: u64,
 }
 
 /// Whether time-based expiry of streams and records is enabled on a given timeline.
@@ -165,6 +171,7 @@ impl StreamTable {
             lineage: String::new(),
             logs_or_erase_lsn: Lsn::NONE,
             removal_lsn: Lsn::NONE,
+            hole_bytes: 0,
         }
     }
 
@@ -351,23 +358,6 @@ impl StreamTable {
         self.metadata_at(lsn).erase_lsn
     }
 
-    /// Metadata with the list of logs and the erasure from before the record at `lsn`.
-    fn metadata_at(&self, lsn: Lsn) -> &Metadata {
-        if self.logs_or_erase_lsn < lsn {
-            return &self.metadata;
-        }
-        // The undo entry of the first metadata change at or after `lsn` holds the metadata as it
-        // was before that change.
-        for entry in &self.undo_log {
-            if let Undo::Metadata { before } = &entry.undo
-                && entry.lsn >= lsn
-            {
-                return before;
-            }
-        }
-        &self.metadata
-    }
-
     /// Up to `max` streams whose names begin with `prefix` and sort after `after`, in name order.
     pub(super) fn list(
         &self,
@@ -413,6 +403,7 @@ impl StreamTable {
             Operation::Set { stream, .. }
             | Operation::Trim { stream, .. }
             | Operation::Skip { stream, .. }
+            | Operation::Remove(Remove { stream, .. })
             | Operation::Delete { stream, .. }
             | Operation::Produce { stream, .. }
             | Operation::ProduceBatch { stream, .. }

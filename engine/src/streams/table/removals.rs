@@ -17,8 +17,9 @@ impl StreamTable {
     /// A loaded table does not say when records were removed. If it shows any sign of a removal,
     /// this assumes that its last record was one.
     pub(in crate::streams) fn estimate_removal_lsn(&mut self) {
-        let has_removed =
-            |stream: &Stream| stream.first_sequence > 0 || stream.is_left_to_branches();
+        let has_removed = |stream: &Stream| {
+            stream.first_sequence > 0 || !stream.holes().is_empty() || stream.is_left_to_branches()
+        };
         if !self.metadata.deleted.is_empty() || self.streams.iter().any(has_removed) {
             self.removal_lsn = Lsn::new(self.end_lsn.get().saturating_sub(1));
         }
@@ -28,6 +29,7 @@ impl StreamTable {
         if matches!(
             operation,
             Operation::Trim { .. }
+                | Operation::Remove(_)
                 | Operation::Delete { .. }
                 | Operation::Commit { stream: None, .. }
                 | Operation::AcceptLoss { .. }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::batch_producers::BatchProducers;
 use super::branches::Inherited;
 use super::consumers::Positions;
+use super::holes::Cleaning;
 use super::producers::Producers;
 use super::shared_options::{OptionsCache, SharedOptions};
 use super::size_samples::SizeSamples;
@@ -76,6 +77,8 @@ pub(super) struct Extras {
     pub(super) was_uncapped: bool,
     #[serde(default, skip_serializing_if = "BatchProducers::is_empty")]
     pub(super) batch_producers: BatchProducers,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) cleaning: Option<Box<Cleaning>>,
 }
 
 impl Extras {
@@ -122,6 +125,9 @@ impl Stream {
     /// Changes the options with the operation at `lsn`.
     pub(super) fn configure(&mut self, lsn: Lsn, change: &OptionsChange) {
         let options = self.options().with(change);
+        if options.keys != self.options().keys {
+            self.revise(lsn);
+        }
         self.change_extras(|extras| {
             extras.was_uncapped |= options.uncapped;
             extras.options = (!options.is_default()).then(|| options.into());
@@ -175,6 +181,7 @@ impl Stream {
     pub(crate) fn has_time_limits(&self) -> bool {
         self.settings().is_some_and(StreamSettings::has_time_limits)
             || self.options().delete_empty_seconds.is_some()
+            || self.options().keys.is_some()
     }
 
     /// Changes the extras. Default extras are stored as `None`, so that equal streams compare
@@ -256,10 +263,12 @@ impl Stream {
             return;
         }
 
-        // The lengths of the removed records are unknown, so the bytes shrink in proportion.
-        let bytes = u128::from(self.bytes) * u128::from(new_count) / u128::from(old_count);
-        self.bytes = u64::try_from(bytes).unwrap_or(self.bytes);
+        let old_kept = self.kept_records().max(1);
         self.first_sequence = first_sequence.min(self.next_sequence);
+        self.drop_trimmed_holes();
+        // The lengths of the removed records are unknown, so the bytes shrink in proportion.
+        let bytes = u128::from(self.bytes) * u128::from(self.kept_records()) / u128::from(old_kept);
+        self.bytes = u64::try_from(bytes).unwrap_or(self.bytes);
         self.first_lsn = self.first_lsn.max(first_lsn);
         if let Some(extras) = &mut self.extras {
             extras.size_samples.trim(self.first_sequence);

@@ -182,6 +182,23 @@ impl StreamTable {
         clones.into_values().filter(|clone| clone.last_lsn < lsn).collect()
     }
 
+    /// Metadata with the list of logs and the erasure from before the record at `lsn`.
+    pub(super) fn metadata_at(&self, lsn: Lsn) -> &Metadata {
+        if self.logs_or_erase_lsn < lsn {
+            return &self.metadata;
+        }
+        // The undo entry of the first metadata change at or after `lsn` holds the metadata as it
+        // was before that change.
+        for entry in &self.undo_log {
+            if let Undo::Metadata { before } = &entry.undo
+                && entry.lsn >= lsn
+            {
+                return before;
+            }
+        }
+        &self.metadata
+    }
+
     /// The sorted ids of the streams whose records or consumers may have changed from `lsn` on.
     pub(in crate::streams) fn ids_changed_from(&self, lsn: Lsn) -> Vec<Lsn> {
         let mut ids = BTreeSet::new();
@@ -251,6 +268,8 @@ impl StreamTable {
             }
             Undo::Changed { slot, before } => {
                 let changed = std::mem::replace(self.at_mut(slot), *before);
+                self.hole_bytes += self.at(slot).holes().encoded_bytes();
+                self.hole_bytes -= changed.holes().encoded_bytes();
                 self.update_consumed(slot, &changed.consumers);
                 self.update_topics(slot);
                 self.update_limited(slot);
@@ -268,6 +287,7 @@ impl StreamTable {
                 let stream = self.at_mut(slot);
                 stream.is_deleted = false;
                 let stream = stream.clone();
+                self.hole_bytes += stream.holes().encoded_bytes();
                 self.register_branch(&stream);
                 self.insert_name(Arc::clone(&stream.name), slot);
                 self.update_topics(slot);

@@ -1,0 +1,202 @@
+//! What the table knows about records that were removed by key.
+//!
+//! Invariants
+//!  REMOVE-1. A `remove` changes only the stream with its id, and only that stream's own records
+//!     before the newest one. Test: `a_remove_is_clipped`.
+//!  REMOVE-2. A `remove` never changes the first sequence number, because a reader before that
+//!     number has lost records. Test: `a_remove_releases_the_front_of_the_log_but_no_offset`.
+//!  REMOVE-3. All holes lie within the sequence numbers of their stream.
+//!     Test: `a_trim_drops_holes_and_divides_by_kept_records`.
+
+use serde::{Deserialize, Serialize};
+
+use super::undo::Undo;
+use super::{Holes, Stream, StreamTable};
+use crate::Lsn;
+use crate::streams::operation::remove::{Dating, Remove};
+
+/// The state of a stream that has ever had holes or the option `keys`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Cleaning {
+    revision: Lsn,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cleaned: Option<PassPoint>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    dated: Option<PassPoint>,
+    /// In a checkpoint they follow the JSON, whose length is limited.
+    #[serde(skip)]
+    pub(super) holes: Holes,
+}
+
+/// A sequence number that a pass of the cleaner has reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct PassPoint {
+    pub(crate) sequence: u64,
+    /// The LSN of the last `remove` of that pass.
+    pub(crate) lsn: Lsn,
+}
+
+/// Which records of a stream are removed, as of some LSN.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Removed {
+    pub(crate) holes: Holes,
+    /// `holes` says nothing about earlier records, because a trim drops their holes.
+    pub(crate) first_sequence: u64,
+    pub(crate) first_lsn: Lsn,
+    pub(crate) revision: Lsn,
+}
+
+impl Stream {
+    fn cleaning(&self) -> Option<&Cleaning> {
+        self.extras.as_ref()?.cleaning.as_deref()
+    }
+
+    pub(super) fn cleaning_mut(&mut self) -> Option<&mut Cleaning> {
+        self.extras.as_mut()?.cleaning.as_deref_mut()
+    }
+
+    /// The sequence numbers whose records were removed by key. They may be uncommitted.
+    pub(crate) fn holes(&self) -> &Holes {
+        self.cleaning().map_or(Holes::none(), |cleaning| &cleaning.holes)
+    }
+
+    /// The number of records that are neither trimmed nor in a hole.
+    pub(crate) fn kept_records(&self) -> u64 {
+        self.next_sequence.saturating_sub(self.first_sequence).saturating_sub(self.holes().count())
+    }
+
+    /// The LSN of the last operation that has added holes, changed the option `keys`, or changed
+    /// [`Stream::cleaned`]. 0 if there was none.
+    pub(crate) fn revision(&self) -> Lsn {
+        self.cleaning().map_or(Lsn::NONE, |cleaning| cleaning.revision)
+    }
+
+    /// No two kept records before this point have the same key. A trim may have passed it.
+    pub(crate) fn cleaned(&self) -> Option<PassPoint> {
+        self.cleaning()?.cleaned
+    }
+
+    /// The tombstones before this point have been the only records of their keys since its LSN.
+    pub(crate) fn dated(&self) -> Option<PassPoint> {
+        self.cleaning()?.dated
+    }
+
+    /// Whether the stream has state that versions without holes cannot read.
+    pub(super) fn needs_level_of_skips(&self) -> bool {
+        self.cleaning().is_some()
+    }
+
+    /// Makes `lsn` the revision, and returns the state for the operation at that LSN to change.
+    pub(super) fn revise(&mut self, lsn: Lsn) -> &mut Cleaning {
+        let cleaning = self.extras.get_or_insert_default().cleaning.get_or_insert_default();
+        cleaning.revision = lsn;
+        cleaning
+    }
+
+    /// Adds holes with the operation at `lsn`. The caller ensures REMOVE-3.
+    pub(super) fn add_holes(&mut self, lsn: Lsn, holes: &Holes) {
+        let cleaning = self.revise(lsn);
+        cleaning.holes = cleaning.holes.union(holes);
+    }
+
+    /// REMOVE-3.
+    pub(super) fn drop_trimmed_holes(&mut self) {
+        let sequences = self.sequences();
+        if let Some(cleaning) = self.cleaning_mut() {
+            cleaning.holes = cleaning.holes.within(&sequences);
+        }
+    }
+
+    fn remove(&mut self, lsn: Lsn, remove: &Remove) {
+        let first_own = self.inherited().map_or(0, |inherited| inherited.branch.next_sequence);
+        let newest = self.next_sequence.saturating_sub(1);
+        let old_count = self.holes().count();
+        self.add_holes(lsn, &remove.ranges.within(&(self.first_sequence.max(first_own)..newest)));
+        self.subtract_removed_bytes(remove, self.holes().count() - old_count);
+
+        let end = self.next_sequence;
+        let point = remove.cleaned.map(|cleaned| PassPoint { sequence: cleaned.min(end), lsn });
+        let cleaning = self.revise(lsn);
+        cleaning.cleaned = point.or(cleaning.cleaned);
+        match remove.dated {
+            Some(Dating::Set) => cleaning.dated = point,
+            Some(Dating::Clear) => cleaning.dated = None,
+            None => {}
+        }
+    }
+
+    /// Accounts for an operation that has just removed this many records.
+    fn subtract_removed_bytes(&mut self, remove: &Remove, records: u64) {
+        let share = |bytes: u64, part: u64, whole: u64| {
+            let share = (u128::from(bytes) * u128::from(part)).checked_div(whole.into());
+            share.and_then(|share| u64::try_from(share).ok()).unwrap_or(bytes)
+        };
+        // A trim during the pass has already subtracted some of the records.
+        let removed_bytes = share(remove.bytes, records, remove.ranges.count());
+        self.bytes = self.bytes.checked_sub(removed_bytes).unwrap_or_else(|| {
+            // An earlier trim has estimated too few bytes.
+            share(self.bytes, self.kept_records(), self.kept_records() + records)
+        });
+    }
+}
+
+impl StreamTable {
+    /// The length of the encoded holes of all streams.
+    pub(in crate::streams) fn hole_bytes(&self) -> u64 {
+        self.hole_bytes
+    }
+
+    /// What the records below `lsn` have removed from the stream with this id. `None` if they have
+    /// deleted it.
+    pub(in crate::streams) fn removed_before(&self, id: Lsn, lsn: Lsn) -> Option<Removed> {
+        let index = self.streams.binary_search_by_key(&id, |stream| stream.id).ok()?;
+        let mut stream = &self.streams[index];
+        let mut is_deleted = stream.is_deleted;
+        if stream.revision().max(self.removal_lsn) >= lsn {
+            for entry in self.undo_log.iter().rev().take_while(|entry| entry.lsn >= lsn) {
+                match &entry.undo {
+                    Undo::Changed { before, .. } if before.id == id => stream = before.as_ref(),
+                    Undo::Deleted { slot, .. } if *slot as usize == index => is_deleted = false,
+                    _ => {}
+                }
+            }
+        }
+        (!is_deleted && !stream.is_left_to_branches()).then(|| Removed {
+            holes: stream.holes().clone(),
+            first_sequence: stream.first_sequence,
+            first_lsn: stream.first_lsn,
+            revision: stream.revision(),
+        })
+    }
+
+    pub(super) fn apply_remove(&mut self, lsn: Lsn, remove: &Remove) {
+        if !self.find(&remove.stream).is_ok_and(|stream| stream.id == remove.id) {
+            return;
+        }
+        // A loss may include an earlier `remove` of the pass, whose records are then still kept.
+        let first_lsn = remove.first_lsn.filter(|_| self.metadata.lost.is_none());
+        self.change_stream(lsn, &remove.stream, |stream| {
+            stream.remove(lsn, remove);
+            if let Some(first_lsn) = first_lsn {
+                stream.first_lsn = stream.first_lsn.max(first_lsn.min(stream.last_lsn));
+            }
+        });
+    }
+
+    /// Makes the next pass of each stream begin at its start, because a `remove` may be lost.
+    pub(super) fn forget_passes(&mut self, lsn: Lsn) {
+        for slot in 0..self.next_slot() {
+            let stream = self.at(slot);
+            if !stream.is_deleted && stream.cleaned().is_some() {
+                let name = stream.name.clone();
+                self.change_stream(lsn, &name, |stream| {
+                    let cleaning = stream.revise(lsn);
+                    cleaning.cleaned = None;
+                    cleaning.dated = None;
+                });
+            }
+        }
+    }
+}
