@@ -41,6 +41,7 @@ macro_rules! pages {
 pages! {
     readme: "README.md",
     streams: "cli/docs/streams.md",
+    keys: "cli/docs/keys.md",
     queues: "cli/docs/queues.md",
     http: "cli/docs/http.md",
     clients: "cli/docs/clients.md",
