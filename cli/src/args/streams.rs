@@ -30,7 +30,6 @@ pub(crate) enum StreamCommand {
     ///
     /// By default, a stream has no content type and no retention limits, and never expires.
     #[command(verbatim_doc_comment, after_help = examples::STREAM_CREATE)]
-    #[command(mut_arg("no_keep_last_per_key", |flag| flag.hide(true)))]
     Create {
         #[command(flatten)]
         stream: Stream,
