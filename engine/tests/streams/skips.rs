@@ -1,4 +1,4 @@
-//! Streams that begin above sequence number 0.
+//! Streams that begin above sequence number 0, or whose appends leave holes.
 
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamLog, StreamSettings};
@@ -60,5 +60,61 @@ fn a_refused_skip_raises_no_level() {
     let refused = log.append_all(&[beginning_at("b", 7)]);
     assert_eq!(refused, Err(StreamError::LevelMax { needed: 8, level_max: 7 }));
     log.info("b").unwrap_err();
+    assert_eq!(level_of(&disk), 3);
+}
+
+/// SKIPPING-1.
+#[test]
+fn an_append_leaves_holes() {
+    const FAR: u64 = 1 << 40;
+    let disk = SimDisk::new(1);
+    let log = open(&disk);
+    create(&log, &["a"]);
+    let part = StreamAppend::to("a").leaving_hole(2).record("2").record("3");
+    let part = part.leaving_hole(3).record("7").committing("reader", 8);
+    assert_eq!(log.append_all(&[part]).unwrap()[0], 2..8);
+    assert_eq!(level_of(&disk), 8);
+    let part = StreamAppend::to("a").record("8").leaving_hole(FAR - 9);
+    log.append_all(&[part.record(&FAR.to_string())]).unwrap();
+
+    let check = |log: StreamLog| {
+        let info = log.info("a").unwrap();
+        assert_eq!((info.kept_records(), info.sequences), (5, 0..FAR + 1));
+        for from in 0..11 {
+            let mut sequences = Vec::new();
+            for record in log.read("a", from).unwrap().map(Result::unwrap) {
+                assert_eq!(record.record.bytes(), record.sequence.to_string().as_bytes());
+                sequences.push(record.sequence);
+            }
+            let expected = [2, 3, 7, 8, FAR].into_iter().filter(|sequence| *sequence >= from);
+            assert_eq!(sequences, Vec::from_iter(expected));
+        }
+        log.close().unwrap();
+    };
+    log.checkpoint().unwrap();
+    check(log);
+    check(open(&disk));
+    remove_checkpoints_and_index(&disk);
+    check(open(&disk));
+}
+
+#[test]
+fn a_refused_hole_raises_no_level() {
+    let disk = SimDisk::new(1);
+    let log = open(&disk);
+    create(&log, &["a"]);
+    log.append("a", &["x"]).unwrap();
+    log.append_all(&[beginning_at("branch", 0).branching("a", None)]).unwrap();
+    for part in [
+        StreamAppend::to("a").leaving_hole(1),
+        StreamAppend::to("a").record("x").leaving_hole(1),
+        StreamAppend::to("a").leaving_hole(1).leaving_hole(1).record("x"),
+        StreamAppend::to("a").leaving_hole(u64::MAX).record("x"),
+        StreamAppend::to("branch").leaving_hole(1).record("x"),
+        beginning_at("b", 0).leaving_hole(1).record("x"),
+        StreamAppend::to_log().leaving_hole(1).record("x"),
+    ] {
+        log.append_all(&[part]).unwrap_err();
+    }
     assert_eq!(level_of(&disk), 3);
 }

@@ -222,6 +222,11 @@ enum Change<'a> {
     CommitWith(Cow<'a, str>, u64, Cow<'a, str>),
     /// The next record of the stream gets this sequence number.
     Skip(u64),
+    /// This many sequence numbers are left out before the record with this index in the part.
+    Hole {
+        record: u32,
+        length: u64,
+    },
 }
 
 impl Change<'_> {

@@ -64,6 +64,8 @@ enum Effect<'a> {
         part: usize,
         stream: &'a str,
         first_sequence: u64,
+        /// The length of the hole before these records.
+        skipped: u64,
         count: u32,
     },
     /// Records that belong to no stream.
@@ -71,6 +73,14 @@ enum Effect<'a> {
         part: usize,
         count: u64,
     },
+}
+
+/// Sequence numbers that are left out before a record.
+#[derive(Clone, Copy)]
+pub(super) struct Jump {
+    /// The index of the record in its part.
+    pub(super) record: u32,
+    pub(super) length: u64,
 }
 
 /// How the records of a plan refer to their stream.
@@ -180,7 +190,7 @@ impl<'a> Plan<'a> {
 
         let first_record = self.record_count();
         let count = to_u32(records.len());
-        let effect = Effect::StreamRecords { part, stream, first_sequence, count };
+        let effect = Effect::StreamRecords { part, stream, first_sequence, skipped: 0, count };
         self.steps.push(Step { first_record, effect });
         if stamped.must_remember {
             self.last_times.push(LastTime { part, previous_lsn, time: stamped.last_time });
@@ -194,6 +204,33 @@ impl<'a> Plan<'a> {
                 run_for_new_stream(record, first_sequence, first_record, count)
             }
         });
+    }
+
+    /// Splits the run of the records that were just added, at each of these ascending jumps.
+    pub(super) fn spread_last_records(&mut self, stream_id: Lsn, jumps: &[Jump]) {
+        let Step { first_record: base, effect } = self.steps.pop().expect("the part has records");
+        let Effect::StreamRecords { part, stream, mut first_sequence, count, .. } = effect else {
+            unreachable!("the last step has the records of the part");
+        };
+        self.runs.pop();
+
+        let mut previous = Jump { record: 0, length: 0 };
+        for jump in jumps.iter().copied().chain([Jump { record: count, length: 0 }]) {
+            let first_record = base + previous.record;
+            let skipped = previous.length;
+            let count = jump.record - previous.record;
+            if count == 0 {
+                self.positions[part].sequences.start += jump.length;
+            } else {
+                let effect = Effect::StreamRecords { part, stream, first_sequence, skipped, count };
+                self.steps.push(Step { first_record, effect });
+                let run = StreamRun::Records { stream_id, first_sequence };
+                self.runs.push(run.over(first_record, count));
+            }
+            first_sequence += u64::from(count) + jump.length;
+            previous = jump;
+        }
+        self.positions[part].sequences.end = first_sequence;
     }
 
     fn push_records(&mut self, bodies: &[&'a [u8]], stamped: Stamped<'a>) {
@@ -237,11 +274,11 @@ impl<'a> Plan<'a> {
             let lsn = first_lsn.plus(u64::from(step.first_record));
             match &step.effect {
                 Effect::Operation(operation) => table.apply_operation(lsn, operation),
-                Effect::StreamRecords { part, stream, first_sequence, count } => {
+                Effect::StreamRecords { part, stream, first_sequence, skipped, count } => {
                     self.positions[*part].last_lsn = lsn.plus(u64::from(*count) - 1);
 
                     let slot = table.find_slot(stream).expect("the stream was found or created");
-                    assert_eq!(table.at(slot).next_sequence, *first_sequence, "TABLE-5");
+                    assert_eq!(table.at(slot).next_sequence + skipped, *first_sequence, "TABLE-5");
                     let records = &self.records[step.first_record as usize..][..*count as usize];
                     let lengths = records.iter().map(Payload::length);
                     table.apply_records(slot, lsn, *first_sequence, lengths);

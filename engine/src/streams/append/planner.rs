@@ -85,7 +85,7 @@ struct Planner<'a, 't> {
 struct PartContext<'a> {
     /// `None` if the part addresses the log as a whole instead of a stream.
     stream: Option<&'a str>,
-    /// The number of records that the part appends to its stream.
+    /// The number of records that the part appends to its stream, including its holes.
     record_count: u64,
     /// The number of commits that the caller requested and that are already in the plan.
     commit_count: usize,
@@ -174,6 +174,9 @@ impl<'a: 't, 't> Planner<'a, 't> {
             part.request().map(|request| request.number),
         );
         self.plan.push_stream_part(name, stream_ref, position, &part.records, stamped);
+        if part.leaves_holes() {
+            context.record_count += self.plan.push_holes(self.table, part, target)?;
+        }
 
         // The table never depends on an envelope, so each command also needs its operation.
         if let Some(token) = fencing_token {
@@ -352,6 +355,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
             | Change::Configure(_)
             | Change::ConfigureNew(_)
             | Change::Skip(_)
+            | Change::Hole { .. }
             | Change::ProduceBatch(_) => Ok(()),
             // `Close` and `Produce` were checked together with the part. They bypass
             // `add_operation`, whose check would fail for a stream that this same append creates.

@@ -163,7 +163,7 @@ pub(in crate::streams) fn entries_of(
         let entry = own[0].entry;
         let places = own.iter().filter_map(|next| place_in(&offsets, next.run));
         let length: u64 = places.clone().map(|run| u64::from(run.length)).sum();
-        if header.is_compacted() {
+        if header.is_compacted() || !are_consecutive(own) {
             // Runs between these may be gone, so their counts do not tell where the records end.
             entries.push(RunEntry::from(entry));
         } else if length == 0 || own.len() > RUNS_MAX || fills_batch(header, length) {
@@ -207,6 +207,14 @@ fn joined_runs(header: &BatchHeader, runs: &[ProducerRun]) -> Vec<RunEntry> {
     }
     joined.sort_unstable_by_key(|next| (next.entry.stream_id, next.run.first_record));
     joined
+}
+
+/// Whether no hole lies between these runs of one stream.
+fn are_consecutive(runs: &[RunEntry]) -> bool {
+    runs.windows(2).all(|pair| {
+        let end = pair[0].entry.sequence.checked_add(pair[0].run.record_count.into());
+        end == Some(pair[1].entry.sequence)
+    })
 }
 
 /// Adds the start and the length to a run. `offsets` are those of [`record_offsets`].

@@ -15,7 +15,7 @@
 //!     Test: `a_saved_table_is_that_of_one_lsn`.
 //!  TABLE-4. A name leads to the stream with that name, and no deleted stream changes.
 //!  TABLE-5. A leader numbers the records of a stream without a gap. A replay accepts gaps, which
-//!     a repair may have left.
+//!     a repair may have left. A restored copy has them at its holes (SKIPPING-1).
 //!
 //! Bounds: [`STREAMS_MAX`] streams, and less than 512 bytes for each besides its name, holes
 //! and notes. Streams with equal notes share them.
