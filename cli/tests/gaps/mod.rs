@@ -4,6 +4,7 @@ mod checkpoints;
 mod clusters;
 mod digests;
 mod index;
+mod keys;
 mod reading;
 mod repairs;
 mod status;

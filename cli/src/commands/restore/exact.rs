@@ -2,7 +2,7 @@
 //!
 //! A *bundle* is a topic or one stream. One append creates it, and one completes it. In between,
 //! its streams are *unfinished*: their content type is [`RESTORING_TYPE`], with the offset that the
-//! copy has reached. Kafka's clients wait meanwhile, and nothing expires.
+//! copy has reached. Kafka's clients wait meanwhile, and nothing expires or is cleaned.
 //!
 //! Invariants
 //!  EXACT-1. A run deletes no record that a client has appended. It replaces only empty streams,
@@ -65,7 +65,7 @@ pub(super) fn copy(
     })?;
 
     let infos = streams.iter().map(|stream| &stream.info);
-    let records: u64 = infos.clone().map(|info| info.sequences.end - info.sequences.start).sum();
+    let records: u64 = infos.clone().map(StreamInfo::kept_records).sum();
     let consumers: BTreeSet<_> =
         infos.flat_map(|info| &info.consumers).map(|one| &one.name).collect();
     let report = match &args.topic {
@@ -195,12 +195,14 @@ impl Destination<'_> {
             let log = logs.log_of(new_name);
             let replica = replicas.iter().find(|replica| replica.log == log);
             let level = replica.and_then(|replica| replica.status.format_level);
-            if info.sequences.start > 0 && level < Some(u64::from(LEVEL_SKIPS)) {
+            if level < Some(u64::from(LEVEL_SKIPS))
+                && let Some(reason) = reason_for_level(info)
+            {
                 return Ok(Some(format!(
-                    "{:?} begins at offset {}, so keeping its offsets raises log {log} to format \
+                    "{:?} {reason}, so its copy raises log {log} to format \
                      level {LEVEL_SKIPS}. Versions before 0.1.3 can then neither run a node nor \
                      use the backup, and there is no way back",
-                    info.name, info.sequences.start
+                    info.name
                 )));
             }
         }
@@ -271,6 +273,17 @@ impl Destination<'_> {
     }
 }
 
+/// Why the copy of a stream needs [`LEVEL_SKIPS`], if it does.
+fn reason_for_level(info: &StreamInfo) -> Option<String> {
+    if info.sequences.start > 0 {
+        Some(format!("begins at offset {}", info.sequences.start))
+    } else if info.removed_records > 0 {
+        Some("has holes in its offsets".to_owned())
+    } else {
+        info.options.keys.map(|_| "keeps the last record of each key".to_owned())
+    }
+}
+
 fn unfinished(failure: Failure) -> Failure {
     failure.with_note("the copy is unfinished: run the command again, or delete the copy")
 }
@@ -294,8 +307,11 @@ fn unfinished_settings(original: &StreamInfo, next_sequence: u64) -> StreamSetti
 
 fn creation_of<'a>(stream: &'a Selected<'_>) -> StreamAppend<'a> {
     let info = &stream.info;
+    let mut options = info.options.clone();
+    // The lag and the time of tombstones must not remove records from an unfinished copy.
+    options.keys = None;
     // Another mode would refuse records that are older than the mode, or drop their timestamps.
-    let options = change_to(&info.options).timestamps(TimestampMode::ClientPrefer);
+    let options = change_to(&options).timestamps(TimestampMode::ClientPrefer);
     StreamAppend::to(&stream.new_name)
         .creating_new(unfinished_settings(info, info.sequences.start))
         .configuring(options.delete_empty_seconds(None))
@@ -369,10 +385,13 @@ impl<'a> Filling<'a> {
     async fn append(&mut self, batch: &[StreamRecord]) -> Result<(), ClientError> {
         let info = &self.stream.info;
         let start = self.next_sequence;
-        let end = start + batch.len() as u64;
+        let end = batch.last().map_or(start, |last| last.sequence + 1);
         let mut part =
             part_for(self.stream).expecting(start).setting(unfinished_settings(info, end));
-        for StreamRecord { record, .. } in batch {
+        let mut next = start;
+        for StreamRecord { sequence, record, .. } in batch {
+            part = part.leaving_hole(sequence - next);
+            next = sequence + 1;
             let envelope = record.envelope();
             let old_time = self.dates_records.then(|| record.stream_time_ms());
             let timestamp = envelope.timestamp().or(old_time);

@@ -62,8 +62,8 @@ fn print_left_out(streams: &[Selected<'_>]) {
     };
     print_message(format_args!(
         "a copy has new times of arrival, and begins at offset 0{example}. The offsets of \
-         consumers and groups ({consumers} here) and command records are left out. Use \
-         --keep-offsets to keep all offsets"
+         consumers and groups ({consumers} here) and command records are left out, and holes are \
+         closed. Use --keep-offsets to keep all offsets"
     ));
 }
 

@@ -1,0 +1,121 @@
+//! Streams with compaction by key: their flags, digests and restored copies.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use cairnlog_engine::streams::{NewRecord, StreamAppend};
+use serde_json::{Value, json};
+
+use super::{compact, open};
+use crate::common::serving::{serve_short_segments, text};
+use crate::common::{Scratch, answer, assert_code, cairnlog, complaint};
+
+const CREATE: &str = "stream create prices --keep-last-per-key --key-lag 0";
+
+fn json_lines(mut command: Command) -> Vec<Value> {
+    let printed = text(command.args(["--format", "json"]).output().unwrap());
+    printed.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+fn append_keys(directory: &Path, keys: impl IntoIterator<Item = u32>) {
+    let log = open(directory);
+    let keys: Vec<String> = keys.into_iter().map(|key| key.to_string()).collect();
+    for keys in keys.chunks(500) {
+        let records = keys.iter().map(|key| NewRecord::new("value").key(key));
+        log.append_all(&[records.fold(StreamAppend::to("prices"), StreamAppend::whole)]).unwrap();
+    }
+    log.close().unwrap();
+}
+
+fn clean(directory: &Path) {
+    let log = open(directory);
+    log.clean("prices").unwrap();
+    log.close().unwrap();
+}
+
+#[test]
+fn a_flag_changes_only_its_part_of_compaction_by_key() {
+    let scratch = Scratch::new();
+    let keys_after =
+        |command: &str| json_lines(cairnlog(command, &scratch.log()))[0]["options"]["keys"].clone();
+    assert_eq!(keys_after(CREATE), json!({"lag_seconds": 0, "tombstone_seconds": 86_400}));
+    for flags in ["--keep-tombstones 1m", "--keep-last-per-key", "--keep-for 7d"] {
+        let keys = keys_after(&format!("stream set prices {flags}"));
+        assert_eq!(keys, json!({"lag_seconds": 0, "tombstone_seconds": 60}));
+    }
+    assert_eq!(keys_after("stream set prices --no-keep-last-per-key"), Value::Null);
+    let refused = cairnlog("stream set prices --key-lag 1s", &scratch.log()).output().unwrap();
+    assert!(complaint(&refused).contains("add --keep-last-per-key"), "{refused:?}");
+}
+
+#[test]
+fn a_line_that_covers_a_hole_is_partly_kept() {
+    let scratch = Scratch::new();
+    let log = scratch.log();
+    let file = scratch.path().join("digests");
+    let digest = || answer(cairnlog("digest --stream prices", &log).arg("--file").arg(&file));
+    let verify = |mut command: Command| command.arg("--against").arg(&file).output().unwrap();
+    answer(&mut cairnlog(CREATE, &log));
+    for keys in [[1, 2], [3, 4]] {
+        append_keys(&log, keys);
+        digest();
+    }
+    // The hole crosses the end of the last line.
+    append_keys(&log, [4, 4]);
+    clean(&log);
+    let verified = text(verify(cairnlog("verify", &log)));
+    let summary = "1 of 2 digests match, 1 not checked (records partly kept)";
+    assert!(verified.contains(summary), "{verified}");
+    let node = serve_short_segments(&log, &[]);
+    assert!(text(verify(node.client("verify"))).contains(summary));
+    node.stop();
+
+    // A line that is written after its hole can be checked.
+    digest();
+    compact(&log);
+    assert!(text(verify(cairnlog("verify", &log))).contains("2 of 3 digests match"));
+
+    // A hole is no excuse for another line.
+    let content = fs::read_to_string(&file).unwrap();
+    fs::write(&file, content.replacen("\n0 ", "\n1 ", 1)).unwrap();
+    assert_eq!(verify(cairnlog("verify", &log)).status.code(), Some(1));
+}
+
+#[test]
+fn a_restored_copy_has_the_option_and_the_holes() {
+    let scratch = Scratch::new();
+    let log = scratch.log();
+    let backup = scratch.path().join("backup");
+    answer(&mut cairnlog(CREATE, &log));
+    // The runs of the 2,000 kept records do not fit into one segment.
+    append_keys(&log, (0..4000).map(|offset| offset / 2));
+    clean(&log);
+    answer(&mut cairnlog("stream commit prices --consumer reader --next 3998", &log));
+    answer(cairnlog("backup", &log).arg("--to").arg(&backup));
+
+    let node = serve_short_segments(&scratch.path().join("server"), &[]);
+    let restore = |flags: &str| {
+        let mut restore = node.client(&format!("restore --stream prices {flags}"));
+        restore.arg("--from").arg(&backup).arg("--dir").arg(scratch.path().join("restored"));
+        restore.output().unwrap()
+    };
+    let refused = restore("--keep-offsets");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("format level 8"), "{refused:?}");
+    assert_code(&restore("--keep-offsets --confirm"), 0);
+    assert_code(&restore("--as dense"), 0);
+
+    let info = |name: &str| json_lines(node.client(&format!("stream info {name}"))).remove(0);
+    assert_eq!(info("prices")["consumers"][0]["next"], 3998);
+    for (name, first, step) in [("prices", 1, 2), ("dense", 0, 1)] {
+        assert_eq!(info(name)["options"]["keys"]["lag_seconds"], 0);
+        assert_eq!(info(name)["first_sequence"], 0);
+        let records = json_lines(node.client(&format!("read --stream {name}")));
+        assert_eq!(records.len(), 2000);
+        for (key, record) in (0_u64..).zip(&records) {
+            assert_eq!(record["sequence"], first + step * key);
+            assert_eq!(record["key"], key.to_string());
+        }
+    }
+    node.stop();
+}
