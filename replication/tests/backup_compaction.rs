@@ -5,6 +5,7 @@
 
 mod copying;
 mod erasing;
+mod keys;
 mod pruning;
 mod restoring;
 

@@ -42,7 +42,7 @@ pub(super) async fn serve(
     let level = ReplicaStreams::format_level(log.replica());
     if level > level_max {
         let content = if level > LEVEL_PRODUCER_BATCHES {
-            "restored streams that begin above offset 0 (format level 8)"
+            "compaction by key, erased keys or restored offsets (format level 8)"
         } else if level == LEVEL_PRODUCER_BATCHES {
             "the state of Kafka's producers or consumers (format level 7)"
         } else if level == LEVEL_COMPACTION {
