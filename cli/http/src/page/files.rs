@@ -37,6 +37,7 @@ const FILES: &[File] = files![
     "format.js",
     "fragment.js",
     "groups.js",
+    "keys.js",
     "icon.svg",
     "index.html",
     "page.css",

@@ -9,6 +9,7 @@ import { hideDetails, showDetails } from "./details.js";
 import { byId, element, render, setText, timeOf, typedById } from "./dom.js";
 import { plural } from "./format.js";
 import { linkToStream, linkToStreams, replaceFragment } from "./fragment.js";
+import { openKeys } from "./keys.js";
 import { RecordList } from "./records.js";
 import { AGE, describeLimits, LimitField } from "./retention.js";
 import { markedText } from "./text.js";
@@ -169,6 +170,8 @@ byId("stream-retention").addEventListener("click", () => {
     const plan = () => ({ effect: describeLimits([field]), apply });
     openChange({ title: `Change the retention of ${name}`, fields: [field.element], plan, onDone: refresher.start });
 });
+
+byId("stream-keys").addEventListener("click", () => openKeys(name, shownDetails.keys, refresher.start));
 
 byId("stream-delete").addEventListener("click", () => {
     const path = streamPath();

@@ -130,6 +130,21 @@ await step("a group, a topic and a stream are deleted", async () => {
         await waitForTexts(`#${view}-rows th:visible`, [left]);
     }
 });
+await step("a stream is compacted by key, and its records are shown across holes", async () => {
+    await post("log/append", [{ stream: "prices", create: true, records: [{ body: "no key" }] }]);
+    const messages = Array.from({ length: 1500 }, (_, at) => ({ key: String(Math.floor(at / 500)), value: "price" }));
+    await producer.send({ topic: "prices", messages });
+    await openStream("prices");
+    await button("Compact by key").click();
+    await page.getByLabel("Records to keep").selectOption("last");
+    await page.getByLabel("Key lag").fill("0");
+    await reviewAndConfirm();
+    await fact("Compaction by key", "on").waitFor();
+    await fact("Records", "4").waitFor();
+    await page.reload();
+    for (const offset of [0, 500, 1000, 1500]) await page.locator(`#records li[data-offset="${offset}"]`).waitFor();
+    assert.equal(await page.locator("#records li").count(), 4);
+});
 await step("on a phone, the records begin on the first screen", async () => {
     await page.setViewportSize({ width: 390, height: 660 });
     await openStream("shop/orders");
