@@ -58,7 +58,7 @@ impl Source<'_> {
     fn candidate(&self, index: usize, misses: &Misses) -> Candidate {
         let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
         let record_bytes = size(average_bytes(self.info)).saturating_add(RECORD_OVERHEAD_BYTES);
-        let unread_bytes = size(self.info.sequences.end - self.from).saturating_mul(record_bytes);
+        let unread_bytes = size(records_from(self.info, self.from)).saturating_mul(record_bytes);
         Candidate {
             index,
             misses: misses.get(&self.key()).copied().unwrap_or(0),
@@ -70,7 +70,12 @@ impl Source<'_> {
 
 /// The average length of a stream's records.
 pub(super) fn average_bytes(info: &StreamInfo) -> u64 {
-    info.bytes / (info.sequences.end - info.sequences.start).max(1)
+    info.bytes / info.kept_records().max(1)
+}
+
+/// The most records that a stream can have from this offset on.
+pub(super) fn records_from(info: &StreamInfo, from: u64) -> u64 {
+    (info.sequences.end - from).min(info.kept_records())
 }
 
 /// Returns the batches of each source, and the memory that was reserved for them.

@@ -1,8 +1,8 @@
 //! Sends records to consumers: Fetch.
 //!
 //! Invariants
-//!  KAFKAFETCH-1. An answer has the records of a partition without a gap, from exactly the
-//!      requested offset, and at least one record if any partition has one. Test:
+//!  KAFKAFETCH-1. An answer skips no kept record of a partition, from exactly the requested
+//!      offset on, and has at least one record if any partition has one. Test:
 //!      `a_fetch_keeps_its_limits` in tests/kafka.
 //!  KAFKAFETCH-2. An offset is out of range only by an end that the leader has confirmed.
 //!  KAFKAFETCH-3. If a connection keeps asking for N partitions, each one that has records gets
@@ -21,7 +21,7 @@ use cairnlog_replication::{Lsn, StreamInfo};
 use futures_util::future::select_all;
 use tokio::time::{Instant, sleep_until};
 
-use self::answer::{Batches, Misses, Source, average_bytes, fill};
+use self::answer::{Batches, Misses, Source, average_bytes, fill, records_from};
 use super::broker::Client;
 use super::config_names::COMPRESSION_TYPE;
 use super::configs::Configs;
@@ -259,7 +259,7 @@ fn is_ready(wanted: &[Wanted], new_bytes: u64, bytes_min: i32) -> bool {
     for partition in wanted {
         let Ok((info, from)) = partition.position() else { return true };
         let average = average_bytes(info);
-        bytes = bytes.saturating_add((info.sequences.end - from).saturating_mul(average + 1));
+        bytes = bytes.saturating_add(records_from(info, from).saturating_mul(average + 1));
     }
     wanted.is_empty() || bytes.max(new_bytes) >= u64::try_from(bytes_min).unwrap_or(0)
 }

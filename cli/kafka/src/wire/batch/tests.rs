@@ -209,6 +209,23 @@ fn batches_end_at_markers_and_at_new_arrival_times() {
 }
 
 #[test]
+fn a_batch_skips_offsets_as_far_as_its_deltas_reach() {
+    let offsets = [5, 6, 90, 4 + (1 << 31), 5 + (1 << 31), 6 + (1 << 31) + (1 << 32)];
+    let written = || {
+        let mut writer = BatchWriter::default();
+        for offset in offsets {
+            writer.push(record(offset, 0, b"v"), std::iter::empty());
+        }
+        writer
+    };
+    // Clients continue after the last offset delta.
+    assert_eq!(written().finish()[23..27], i32::MAX.to_be_bytes());
+    let batches = their_batches(written());
+    assert_eq!(batches.iter().map(Vec::len).collect::<Vec<_>>(), [4, 1, 1]);
+    assert!(batches.concat().iter().map(|record| record.offset.cast_unsigned()).eq(offsets));
+}
+
+#[test]
 fn a_batch_ends_after_one_mebibyte() {
     let mut writer = BatchWriter::default();
     for offset in 0..5 {

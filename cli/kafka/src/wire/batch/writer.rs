@@ -11,6 +11,8 @@ const FULL_BATCH_BYTES: usize = 1 << 20;
 /// Each millisecond of arrival begins a batch. Below this length, such a batch is not worth the
 /// start of a compressor.
 const SHORT_BATCH_BYTES: usize = 512;
+/// A batch may skip offsets, but their differences are signed numbers of 32 bits.
+const OFFSET_DELTA_MAX: u32 = i32::MAX.cast_unsigned();
 /// Version 0, and the type 1 of a commit.
 const MARKER_KEY: [u8; 4] = [0, 0, 0, 1];
 /// Version 0, and epoch 0 of the coordinator.
@@ -27,7 +29,7 @@ pub struct FetchedRecord<'a> {
     pub value: Option<&'a [u8]>,
 }
 
-/// Joins records of consecutive offsets into batches.
+/// Joins records of ascending offsets into batches.
 #[derive(Debug, Default)]
 pub struct BatchWriter {
     bytes: Vec<u8>,
@@ -42,7 +44,16 @@ struct OpenBatch {
     base_offset: u64,
     base_timestamp: i64,
     greatest_timestamp: i64,
+    last_offset_delta: u32,
     count: u32,
+}
+
+impl OpenBatch {
+    /// `None` if the batch cannot express this offset.
+    fn delta_of(&self, offset: u64) -> Option<u32> {
+        let delta = u32::try_from(offset.checked_sub(self.base_offset)?).ok()?;
+        (delta <= OFFSET_DELTA_MAX).then_some(delta)
+    }
 }
 
 impl BatchWriter {
@@ -87,7 +98,8 @@ impl BatchWriter {
         let timestamp = i64::try_from(record.timestamp).unwrap_or(i64::MAX);
         let batch = self.batch_for(attributes, record.offset, timestamp);
         let timestamp_delta = zigzag(timestamp - batch.base_timestamp);
-        let offset_delta = zigzag(batch.count.into());
+        batch.last_offset_delta = batch.delta_of(record.offset).expect("the record fits its batch");
+        let offset_delta = zigzag(batch.last_offset_delta.into());
         batch.greatest_timestamp = batch.greatest_timestamp.max(timestamp);
         batch.count += 1;
 
@@ -121,7 +133,7 @@ impl BatchWriter {
             batch.attributes == attributes
                 // With this bit, clients give all records the timestamp of the batch.
                 && (attributes != LOG_APPEND_TIME || batch.base_timestamp == timestamp)
-                && offset.checked_sub(batch.base_offset) == Some(batch.count.into())
+                && batch.delta_of(offset).is_some_and(|delta| delta > batch.last_offset_delta)
                 && batch.count < RECORDS_MAX
                 && self.bytes.len() - batch.start < FULL_BATCH_BYTES
         });
@@ -137,6 +149,7 @@ impl BatchWriter {
                 base_offset: offset,
                 base_timestamp: timestamp,
                 greatest_timestamp: timestamp,
+                last_offset_delta: 0,
                 count: 0,
             }
         })
@@ -157,7 +170,7 @@ impl BatchWriter {
             &[MAGIC],
             &blank_checksum,
             &batch.attributes.to_be_bytes(),
-            &(batch.count - 1).to_be_bytes(),
+            &batch.last_offset_delta.to_be_bytes(),
             &batch.base_timestamp.to_be_bytes(),
             &batch.greatest_timestamp.to_be_bytes(),
             // The producer's id, and then its epoch.
