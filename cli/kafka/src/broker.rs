@@ -50,6 +50,9 @@ pub struct BrokerConfig {
     pub creates_by_use: bool,
     /// The retention of a topic whose creator names none.
     pub keep_seconds: Option<u64>,
+    /// Whether topics with the policy `compact` get the option `keys`. With `None`, they do if the
+    /// cluster was created with `compact_new`.
+    pub compacts: Option<bool>,
     /// The limits of log 1.
     pub retention: Retention,
     /// Logs a warning for the operator.
@@ -84,6 +87,11 @@ impl Broker {
             warned: Mutex::default(),
             topic_locks: Mutex::default(),
         }
+    }
+
+    /// Whether this node turns the option `keys` on for topics with the policy `compact`.
+    pub(super) fn compacts(&self) -> bool {
+        self.config.compacts.unwrap_or_else(|| self.cluster.monitor.was_created_compacting())
     }
 
     /// Waits until no other request to this node changes the topic.

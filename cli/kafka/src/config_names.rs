@@ -5,9 +5,11 @@ pub(super) const RETENTION_BYTES: &str = "retention.bytes";
 pub(super) const RETENTION_MS: &str = "retention.ms";
 pub(super) const TIMESTAMP_TYPE: &str = "message.timestamp.type";
 pub(super) const COMPRESSION_TYPE: &str = "compression.type";
+pub(super) const KEY_LAG_MS: &str = "min.compaction.lag.ms";
+pub(super) const TOMBSTONE_MS: &str = "delete.retention.ms";
 pub(super) const CLIENT_TIME: &str = "CreateTime";
 
-/// The settings that have an effect.
+/// The settings that have an effect on every topic.
 pub(super) const EFFECTIVE: [&str; 5] =
     [CLEANUP_POLICY, TIMESTAMP_TYPE, RETENTION_BYTES, RETENTION_MS, COMPRESSION_TYPE];
 const COMPRESSIONS: [&str; 6] = ["gzip", "snappy", "lz4", "zstd", "producer", "uncompressed"];
@@ -33,7 +35,7 @@ pub(super) const DEFAULTS: [(&str, &str, ValueType); 21] = [
     (RETENTION_BYTES, "-1", ValueType::Long),
     (RETENTION_MS, "-1", ValueType::Long),
     (COMPRESSION_TYPE, "uncompressed", ValueType::String),
-    ("delete.retention.ms", "86400000", ValueType::Long),
+    (TOMBSTONE_MS, "86400000", ValueType::Long),
     ("file.delete.delay.ms", "60000", ValueType::Long),
     ("flush.messages", "1", ValueType::Long),
     ("flush.ms", "0", ValueType::Long),
@@ -41,7 +43,7 @@ pub(super) const DEFAULTS: [(&str, &str, ValueType); 21] = [
     ("max.compaction.lag.ms", "9223372036854775807", ValueType::Long),
     ("max.message.bytes", "16777216", ValueType::Int),
     ("min.cleanable.dirty.ratio", "0.5", ValueType::Double),
-    ("min.compaction.lag.ms", "0", ValueType::Long),
+    (KEY_LAG_MS, "0", ValueType::Long),
     ("min.insync.replicas", "1", ValueType::Int),
     ("preallocate", "false", ValueType::Boolean),
     ("segment.bytes", "1073741824", ValueType::Int),
@@ -60,13 +62,20 @@ pub(super) fn type_of(name: &str) -> ValueType {
     known.map_or(ValueType::String, |(.., value_type)| *value_type)
 }
 
+/// A number of milliseconds, rounded up to seconds. `None` if it is negative, or no number.
+pub(super) fn seconds_in(text: &str) -> Option<u64> {
+    let ms: u64 = text.trim().parse().ok()?;
+    Some(ms.div_ceil(1000))
+}
+
 /// Why a setting does not do what its sender expects. `None` if it does.
 pub(super) fn remark_on(name: &str, value: &str) -> Option<String> {
     if name == COMPRESSION_TYPE && !COMPRESSIONS.contains(&value.trim()) {
         return Some(format!("{name}={value:.64} is ignored: use {}", COMPRESSIONS.join(", ")));
     }
-    if name == CLEANUP_POLICY && value.contains("compact") {
-        return Some(format!("{name}=compact removes no records by key"));
+    if name == KEY_LAG_MS || name == TOMBSTONE_MS {
+        let remark = format!("{name}={value:.64} is ignored: use a number of milliseconds");
+        return seconds_in(value).is_none().then_some(remark);
     }
     if EFFECTIVE.contains(&name) || default_of(name) == Some(value) {
         return None;

@@ -36,6 +36,10 @@ impl Retention {
         Retention { seconds: settings.retain_seconds, bytes: settings.retain_bytes }
     }
 
+    pub(super) fn has_limit(self) -> bool {
+        self.seconds.is_some() || self.bytes.is_some()
+    }
+
     pub(super) fn shortest(self, other: Retention) -> Retention {
         Retention {
             seconds: self.seconds.into_iter().chain(other.seconds).min(),
@@ -77,8 +81,16 @@ impl Configs {
 
     /// Whether the topic has a policy without `delete`, so that no retention applies to it.
     pub(super) fn keeps_everything(&self) -> bool {
+        !self.has_policy("delete")
+    }
+
+    pub(super) fn is_compacted(&self) -> bool {
+        self.has_policy("compact")
+    }
+
+    fn has_policy(&self, wanted: &str) -> bool {
         let policy = self.0.get(CLEANUP_POLICY).map_or("delete", String::as_str);
-        !policy.split(',').any(|part| part.trim() == "delete")
+        policy.split(',').any(|part| part.trim() == wanted)
     }
 
     /// A sentence for each setting that differs from `before`, and is misspelt or ignored.
@@ -154,7 +166,7 @@ impl Configs {
         Ok(u64::try_from(number).ok().map(|limit| limit.max(1)))
     }
 
-    fn set_limit(&mut self, name: &str, limit: Option<u64>) {
+    pub(super) fn set_limit(&mut self, name: &str, limit: Option<u64>) {
         let text = limit.map_or_else(|| "-1".to_owned(), |limit| signed(limit).to_string());
         self.0.insert(name.to_owned(), text);
     }
@@ -214,6 +226,11 @@ impl ConfigsChange<'_> {
             return self.after.options(mode);
         }
         Ok(OptionsChange::default().timestamps(mode))
+    }
+
+    /// Whether this setting gets another text, or is forced.
+    pub(super) fn changes(&self, name: &str) -> bool {
+        self.before.0.get(name) != self.after.0.get(name) || self.forces(name)
     }
 
     fn changes_limit(&self, name: &str) -> bool {

@@ -14,7 +14,7 @@
 //! | `produce`, `fetch`, `offsets` | records and their positions |
 //! | `metadata`, `admin`, `acls` | brokers, and the administration of topics |
 //! | `groups` | drives the coordinator, and stores the offsets of groups |
-//! | `partitions`, `topics`, `configs`, `config_names` | how topics are stored in streams |
+//! | `partitions`, `topics`, `keys`, `configs`, `config_names` | how topics are stored in streams |
 //! | `restoring`, `remnants` | topics that a restore has not finished, or that lack partition 0 |
 //! | `broker`, `cluster`, `login` | what connections share, the nodes, and who a client is |
 //! | `names`, `topic_ids`, `refusal` | the names of streams, ids, and errors for clients |
@@ -31,6 +31,7 @@ mod configs;
 mod connection;
 mod fetch;
 mod groups;
+mod keys;
 mod listener;
 mod login;
 mod metadata;

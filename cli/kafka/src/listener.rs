@@ -6,7 +6,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use cairnlog_replication::frontend::{Caller, ConnectionMeter, Frontend, NodeMonitor, NodeStreams};
 use rustix::process::{Resource, getrlimit};
@@ -22,6 +22,8 @@ use super::cluster::{Address, logs_of};
 use super::configs::Configs;
 use super::connection;
 use super::groups::Groups;
+use super::keys::LACKS_FLAG;
+use super::names::topic_of_stream;
 use super::operator::Operator;
 use super::topics::has_retention;
 
@@ -34,6 +36,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How often the addresses of the other nodes are fetched.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const RETENTION_CHECK_INTERVAL: Duration = Duration::from_secs(600);
+const LISTING_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// When the server stops, it waits this long for the answers in flight.
 const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(2);
 
@@ -122,7 +125,12 @@ impl Running {
         let background = Arc::clone(&running);
         tokio::spawn(async move {
             let Running { broker, groups, .. } = &*background;
-            tokio::join!(groups.run(), watch_peers(broker), watch_retention(broker))
+            tokio::join!(
+                groups.run(),
+                watch_peers(broker),
+                watch_retention(broker),
+                warn_of_uncleaned_topics(broker)
+            )
         });
         running
     }
@@ -239,6 +247,33 @@ async fn watch_peers(broker: &Broker) {
         reported = without_listener;
         sleep(REFRESH_INTERVAL).await;
     }
+}
+
+/// Warns once of compacted topics that lack the option `keys`. Those that are created later get a
+/// warning of their own.
+async fn warn_of_uncleaned_topics(broker: &Broker) {
+    let started_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+    let names: Vec<String> = loop {
+        let listed = broker.streams.list_topics(|info| {
+            let is_uncleaned = info.options.keys.is_none() && Configs::of(&info).is_compacted();
+            let is_older = u128::from(info.created_ms) < started_ms;
+            topic_of_stream(&info.name).filter(|_| is_uncleaned && is_older)
+        });
+        if let Ok(names) = listed.await {
+            break names.into_iter().flatten().collect();
+        }
+        sleep(LISTING_RETRY_DELAY).await;
+    };
+    if names.is_empty() {
+        return;
+    }
+    let remark = if broker.compacts() {
+        "cleanup.policy=compact removes no records by key yet, see `cairnlog topic describe`"
+    } else {
+        LACKS_FLAG
+    };
+    let count = names.len();
+    broker.warn(format!("in {count} of the Kafka topics, {remark}: {:.1024}", names.join(", ")));
 }
 
 /// Warns of topics that must keep their records, but whose log has got a retention limit.

@@ -6,19 +6,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairnlog_replication::frontend::{Permission, Permissions, StreamUse};
-use cairnlog_replication::{Event, EventKind, OptionsChange, StreamAppend, StreamInfo};
+use cairnlog_replication::{Event, EventKind, KeyOptions, OptionsChange, StreamAppend, StreamInfo};
 use tokio::sync::OwnedMutexGuard;
 
 use super::broker::{Broker, Client};
-use super::config_names::{RETENTION_BYTES, RETENTION_MS};
+use super::config_names::{CLEANUP_POLICY, RETENTION_BYTES, RETENTION_MS};
 use super::configs::{Configs, ConfigsChange, Edit, Retention};
+use super::keys;
 use super::names::{partition_of_stream, stream_of_partition, stream_of_topic};
 use super::refusal::{Refusal, is_missing};
 use super::remnants;
 use super::restoring::{is_restoring, restoring_refusal};
 use super::topics::{
-    Topic, check_count, check_policy, log_retention, look_up, part_for, store, warn_of_settings,
-    with_count,
+    Topic, check_count, check_policy, log_retention, look_up, obstacle_to_keys, part_for, store,
+    store_with_keys, warn_of_settings, with_count,
 };
 use super::wire::ErrorCode;
 
@@ -101,7 +102,30 @@ impl Partitions {
     pub(super) fn configs(&self, broker: &Broker) -> Configs {
         let limits = self.existing().map(|info| Retention::of(&info.settings));
         let shortest = limits.fold(log_retention(broker, self.first.log), Retention::shortest);
-        Configs::with_retention(&self.first, shortest)
+        let mut configs = Configs::with_retention(&self.first, shortest);
+        let options = self.existing().filter_map(|info| info.options.keys);
+        if let Some(option) = options.reduce(keys::shortest) {
+            keys::report(&mut configs, option, shortest);
+        }
+        configs
+    }
+
+    /// A sentence if the topic reports `compact`, but a partition keeps all records of each key.
+    pub(super) fn remark_on_keys(&self, broker: &Broker) -> Option<String> {
+        let configs = self.configs(broker);
+        if !configs.is_compacted() {
+            return None;
+        }
+        let info = self.existing().find(|info| info.options.keys.is_none())?;
+        let name = &info.name;
+        Some(match obstacle_to_keys(broker, info.log, &info.settings) {
+            Some(obstacle) => format!("in the stream {name:?}, {obstacle}"),
+            None => format!(
+                "the stream {name:?} keeps all records of each key: {} changes that for all \
+                 partitions, unless an older node or `level_max` prevents it",
+                keys::command_for(&self.name, &configs)
+            ),
+        })
     }
 
     /// Whether this setting is a limit that the log has, and no partition.
@@ -179,7 +203,10 @@ impl Partitions {
             parts.push(part_for(first).configuring(with_count(OptionsChange::default(), count)));
         }
         for name in &names {
-            let options = OptionsChange::default().timestamps(first.options.timestamps);
+            let mut options = OptionsChange::default().timestamps(first.options.timestamps);
+            if let Some(inherited) = first.options.keys {
+                options = options.keys(inherited);
+            }
             let options = match partition_of_stream(name).1 {
                 0 => with_count(options, count),
                 partition => remnants::with_mark(options, partition, count),
@@ -217,21 +244,71 @@ impl Partitions {
         check_policy(broker, after, self.first.log)?;
         let change =
             ConfigsChange { before, after, edit, default_seconds: broker.config.keep_seconds };
+        let noted = self.configs_to_note(&change);
+        let plain = self.changed_parts(&change, &noted, None)?;
+        if is_dry_run {
+            return Ok(());
+        }
+
+        let mut lacks_keys = false;
+        let mut obstacle = None;
+        for info in self.existing() {
+            if noted.is_compacted() && info.options.keys.is_none() {
+                let settings = change.settings(&info.settings)?;
+                lacks_keys = true;
+                obstacle = obstacle.or_else(|| obstacle_to_keys(broker, info.log, &settings));
+            }
+        }
+        let mut remarks = after.remarks(before);
+        if lacks_keys && obstacle.is_none() {
+            let keyed = self.changed_parts(&change, &noted, Some(keys::options_of(after)))?;
+            remarks.extend(store_with_keys(broker, &self.stream, &keyed, &plain).await?);
+        } else {
+            store(broker, &self.stream, &plain).await?;
+            // A topic that was compacted before has had its warning.
+            remarks.extend(obstacle.filter(|_| !before.is_compacted()).map(str::to_owned));
+        }
+        warn_of_settings(broker, &self.name, &remarks);
+        Ok(())
+    }
+
+    /// The settings for the note of partition 0. A topic reports `compact` if one of its streams
+    /// has got the option, and the change of another setting must not pass that on (CONFIGS-2).
+    fn configs_to_note(&self, change: &ConfigsChange<'_>) -> Configs {
+        let mut noted = change.after.clone();
+        if !change.changes(CLEANUP_POLICY) {
+            noted.0.remove(CLEANUP_POLICY);
+            noted.0.extend(Configs::of(&self.first).0.remove_entry(CLEANUP_POLICY));
+        }
+        noted
+    }
+
+    /// A part for each partition (KAFKAKEYS-1). Those without the option `keys` get `new_keys`.
+    fn changed_parts(
+        &self,
+        change: &ConfigsChange<'_>,
+        noted: &Configs,
+        new_keys: Option<KeyOptions>,
+    ) -> Result<Vec<StreamAppend<'_>>, Refusal> {
         let mut parts = Vec::new();
         for info in self.existing() {
             let mut options = change.options(info.options.timestamps)?;
             if info.name == self.stream {
-                options = after.with_note(options);
+                options = noted.with_note(options);
+            }
+            let wanted = match info.options.keys {
+                Some(current) => keys::changed(change, current),
+                None => new_keys,
+            };
+            // KAFKAKEYS-3
+            if wanted != info.options.keys {
+                options = options.keys(wanted);
             }
             let settings = change.settings(&info.settings)?;
             let part = part_for(info).configuring(options);
             parts.push(if settings == info.settings { part } else { part.setting(settings) });
         }
-        if !is_dry_run {
-            store(broker, &self.stream, &parts).await?;
-            warn_of_settings(broker, &self.name, &after.remarks(before));
-        }
-        Ok(())
+        Ok(parts)
     }
 }
 

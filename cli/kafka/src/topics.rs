@@ -12,12 +12,13 @@ use std::collections::BTreeMap;
 
 use cairnlog_replication::frontend::{ConsumerFilter, Permission, StreamUse, TOPIC_NOTE};
 use cairnlog_replication::{
-    Ack, ClientError, OptionsChange, StreamAppend, StreamError, StreamInfo, StreamSettings,
-    TimestampMode,
+    Ack, ClientError, ErrorKind, OptionsChange, StreamAppend, StreamError, StreamInfo,
+    StreamSettings, TimestampMode,
 };
 
 use super::broker::{Broker, Client};
 use super::configs::{Configs, Retention};
+use super::keys;
 use super::names::{PARTITIONS_MAX, stream_of_partition, stream_of_topic, topic_of_stream};
 use super::refusal::{Refusal, is_missing};
 use super::remnants::with_mark;
@@ -166,23 +167,48 @@ pub(super) async fn create(
     let log = broker.streams.log_for_new(&stream);
     check_policy(broker, configs, log)?;
     let mut created = Topic { stream, partitions: count, log, id: NO_ID, is_restoring: false };
+    if is_dry_run {
+        return Ok(created);
+    }
+
     let names = created.streams();
+    let plain = new_parts(&created, &names, configs, &settings, &options);
+    let mut remarks = configs.remarks(&Configs::default());
+    if !configs.is_compacted() {
+        store(broker, &created.stream, &plain).await?;
+    } else if let Some(obstacle) = obstacle_to_keys(broker, log, &settings) {
+        store(broker, &created.stream, &plain).await?;
+        remarks.insert(0, obstacle.to_owned());
+    } else {
+        let options = options.keys(keys::options_of(configs));
+        let keyed = new_parts(&created, &names, configs, &settings, &options);
+        remarks.extend(store_with_keys(broker, &created.stream, &keyed, &plain).await?);
+    }
+    warn_of_settings(broker, topic, &remarks);
+    // The topic exists, even if its id cannot be looked up.
+    let first = broker.streams.look(&created.stream, StreamUse::Look).await;
+    created.id = first.as_ref().map_or(NO_ID, id_of);
+    Ok(created)
+}
+
+/// The parts that create the streams of a topic, which have these names.
+fn new_parts<'a>(
+    topic: &Topic,
+    names: &'a [String],
+    configs: &Configs,
+    settings: &StreamSettings,
+    options: &OptionsChange,
+) -> Vec<StreamAppend<'a>> {
+    let count = topic.partitions;
     let mut parts = Vec::new();
-    for (partition, name) in (0..count).zip(&names) {
+    for (partition, name) in (0..count).zip(names) {
         let options = match partition {
             0 => with_count(configs.with_note(options.clone()), count),
             _ => with_mark(options.clone(), partition, count),
         };
         parts.push(StreamAppend::to(name).creating_new(settings.clone()).configuring(options));
     }
-    if !is_dry_run {
-        store(broker, &created.stream, &parts).await?;
-        warn_of_settings(broker, topic, &configs.remarks(&Configs::default()));
-        // The topic exists, even if its id cannot be looked up.
-        let first = broker.streams.look(&created.stream, StreamUse::Look).await;
-        created.id = first.as_ref().map_or(NO_ID, id_of);
-    }
-    Ok(created)
+    parts
 }
 
 pub(super) fn warn_of_settings(broker: &Broker, topic: &str, remarks: &[String]) {
@@ -226,7 +252,7 @@ pub(super) fn check_policy(broker: &Broker, configs: &Configs, log: u32) -> Resu
 
 /// Whether a log deletes old records, whatever its streams say.
 pub(super) fn has_retention(broker: &Broker, log: u32) -> bool {
-    log_retention(broker, log) != Retention { seconds: None, bytes: None }
+    log_retention(broker, log).has_limit()
 }
 
 /// The limits of a log, which overrule those of its streams.
@@ -245,7 +271,47 @@ pub(super) async fn store(
     parts: &[StreamAppend<'_>],
 ) -> Result<(), Refusal> {
     let Err(error) = broker.streams.append(parts, Ack::Quorum).await else { return Ok(()) };
-    let refusal = match &error {
+    Err(refusal_of(broker, first, error))
+}
+
+/// Why this node cannot give the option `keys` to a partition with these settings.
+pub(super) fn obstacle_to_keys(
+    broker: &Broker,
+    log: u32,
+    settings: &StreamSettings,
+) -> Option<&'static str> {
+    if !broker.compacts() {
+        return Some(keys::LACKS_FLAG);
+    }
+    let is_overruled = !Retention::of(settings).has_limit() && has_retention(broker, log);
+    is_overruled.then_some(keys::LACKS_RETENTION)
+}
+
+/// Appends `keyed`, which turns the option `keys` on. If an older node or `level_max` rules that
+/// out, it appends `plain` instead and returns a remark, because frameworks stop at a refusal.
+pub(super) async fn store_with_keys(
+    broker: &Broker,
+    first: &str,
+    keyed: &[StreamAppend<'_>],
+    plain: &[StreamAppend<'_>],
+) -> Result<Option<String>, Refusal> {
+    let Err(error) = broker.streams.append(keyed, Ack::Quorum).await else { return Ok(None) };
+    let is_ruled_out = match &error {
+        ClientError::Stream(StreamError::LevelMax { .. }) => true,
+        ClientError::Final(_) => error.kind() != ErrorKind::Storage,
+        _ => false,
+    };
+    if !is_ruled_out {
+        return Err(refusal_of(broker, first, error));
+    }
+    store(broker, first, plain).await?;
+    Ok(Some(format!(
+        "cleanup.policy=compact removes no records by key until it is set again: {error}"
+    )))
+}
+
+fn refusal_of(broker: &Broker, first: &str, error: ClientError) -> Refusal {
+    match &error {
         ClientError::Stream(StreamError::Exists(name)) if name == first => {
             already_exists(&first.replace('/', "."))
         }
@@ -264,6 +330,5 @@ pub(super) async fn store(
             Refusal::new(ErrorCode::POLICY_VIOLATION, error.to_string())
         }
         _ => broker.refusal_of_change(first, error),
-    };
-    Err(refusal)
+    }
 }

@@ -78,6 +78,11 @@ pub(crate) struct ServeArgs {
     /// for example 7d. [default: keep everything]
     #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=u64::MAX / 2000))]
     pub(crate) kafka_keep_for: Option<u64>,
+    /// Keep only the last record of each key in a Kafka topic with `cleanup.policy=compact`, from
+    /// when it is created or its settings are altered. Set it on all nodes. Older versions cannot
+    /// open a log with such a topic. [default: on if the cluster was created with --compact-new]
+    #[arg(long, value_enum, ignore_case = true, num_args = 0..=1, default_missing_value = "on")]
+    pub(crate) kafka_compact: Option<Switch>,
     /// Do not create a Kafka topic when a client uses an unknown name, as with Kafka's
     /// `auto.create.topics.enable=false`. Set it on all nodes.
     #[arg(long)]
@@ -173,9 +178,9 @@ pub(crate) struct ServeArgs {
     /// `off` pauses compaction and erasure on this node. [default: compact if it was turned on]
     #[arg(long, value_enum, ignore_case = true)]
     pub(crate) compact: Option<Switch>,
-    /// Like `--compact on`, but only for a cluster or single server that is created with this
-    /// setting. An existing one stays as it is, also if this node joins it. No effect with
-    /// `--compact off` or --level-max.
+    /// Like `--compact on --kafka-compact`, but only for a cluster or single server that is created
+    /// with this setting. An existing one stays as it is, also if this node joins it. No effect
+    /// with `--compact off` or --level-max.
     #[arg(long, value_enum, ignore_case = true, default_value_t = Switch::Off)]
     pub(crate) compact_new: Switch,
     /// Compress old segments, and new objects of --backup-to. Turn it on only when all nodes

@@ -7,6 +7,7 @@ mod cluster;
 mod fetching;
 mod full_disk;
 mod groups;
+mod keys;
 mod limits;
 mod lost;
 mod metadata;

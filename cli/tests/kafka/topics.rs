@@ -55,7 +55,7 @@ fn described(
     kafka.call(4, request).results.remove(0).configs.remove(0)
 }
 
-fn replace_settings(kafka: &mut Connection, name: &str, settings: &[(&str, &str)]) {
+pub(super) fn replace_settings(kafka: &mut Connection, name: &str, settings: &[(&str, &str)]) {
     let configs = settings.iter().map(|(name, value)| {
         AlterableConfig::default().with_name(text(name)).with_value(Some(text(value)))
     });
@@ -214,7 +214,7 @@ fn an_erasure_covers_all_partitions_of_a_topic() {
 }
 
 /// Repeats the command until the leader has heard from all nodes, which the first topic needs.
-fn create_through(cluster: &Cluster<Loopback>, node: usize, name: &str) {
+pub(super) fn create_through(cluster: &Cluster<Loopback>, node: usize, name: &str) {
     eventually("a topic", || {
         let command = format!("topic create {name} --partitions 2");
         let output = cluster.client(&command, &[node]).output().unwrap();

@@ -21,6 +21,7 @@ mod failover;
 mod follower;
 mod gaps;
 mod kafka;
+mod keys_kafka;
 #[path = "../../../engine/tests/mutations/mutation/mod.rs"]
 mod mutation;
 mod peer_repair;
@@ -71,6 +72,7 @@ static PROGRAM: Subject = Subject {
         erase::ERASE,
         gaps::GAPS,
         kafka::KAFKA,
+        keys_kafka::KEYS_KAFKA,
         sessions::SESSIONS,
         tokens::TOKENS,
     ],

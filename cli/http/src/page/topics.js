@@ -64,7 +64,7 @@ export const topicView = detailView("topic", (/** @type {Topic} */ topic) => {
         fact("Retention by size", limitText(SIZE, topic.retain_bytes)),
         fact("Consumers", element("a", { href: linkToList("consumers", topic.name.replaceAll(".", "/")) }, "Show their lag")),
     ]);
-    partitions.show(topic.streams.map((row) => ({ ...row, ...limitsOf(row), records: row.next - row.first })));
+    partitions.show(topic.streams.map((row) => ({ ...row, ...limitsOf(row), records: row.next - row.first - row.removed_records })));
     render(byId("topic-settings"), Object.entries(topic.settings).map(([name, value]) => fact(plainText(name), ...markedText(value))));
     allowActions("topic-actions", topic.may_change);
     return topic.warnings;

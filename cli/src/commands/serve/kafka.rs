@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 
 use super::log::EventLog;
 use super::warning;
-use crate::args::{ServeArgs, group_permission_name};
+use crate::args::{ServeArgs, Switch, group_permission_name};
 use crate::exit::Failure;
 use crate::tcp;
 
@@ -52,6 +52,7 @@ impl Prepared {
             partitions: args.kafka_partitions,
             creates_by_use: !args.kafka_no_auto_create,
             keep_seconds: args.kafka_keep_for,
+            compacts: args.kafka_compact.map(Switch::is_on),
             retention: Retention {
                 bytes: config.engine.retain_bytes,
                 seconds: config.engine.retain_seconds,

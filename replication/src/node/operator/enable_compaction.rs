@@ -22,8 +22,7 @@ const REFUSALS_BEFORE_WARNING: u32 = 6;
 
 /// Starts the task, if the settings ask for compaction.
 pub(in crate::node) fn spawn(log: &Arc<Log>) {
-    let was_created_compacting = log.first_log_lineage_id().is_some_and(is_compacting_id);
-    if log.site.config.engine.compact.unwrap_or(was_created_compacting) {
+    if log.site.config.engine.compact.unwrap_or_else(|| log.was_created_compacting()) {
         tokio::spawn(run(Arc::downgrade(log)));
     }
 }
@@ -55,6 +54,11 @@ async fn run(log: Weak<Log>) {
 }
 
 impl Log {
+    /// Whether the cluster was created with `compact_new`.
+    pub(crate) fn was_created_compacting(&self) -> bool {
+        self.first_log_lineage_id().is_some_and(is_compacting_id)
+    }
+
     /// The lineage of log 1, which tells how the cluster was created. `None` until log 1 is open.
     pub(super) fn first_log_lineage_id(&self) -> Option<u128> {
         if self.number() <= 1 {

@@ -97,6 +97,7 @@ fn partition_of(info: &StreamInfo) -> PartitionDescription {
         stream: info.name.clone(),
         first: info.sequences.start,
         next: info.sequences.end,
+        removed_records: info.removed_records,
         bytes: info.bytes,
         retain_seconds: info.settings.retain_seconds,
         retain_bytes: info.settings.retain_bytes,
@@ -120,7 +121,7 @@ fn summary_of(
         log: log.max(1),
         partitions: count,
         missing_partitions: (0..count).filter(|index| !present.contains(index)).collect(),
-        records: existing.iter().map(|found| found.next - found.first).sum(),
+        records: existing.iter().map(PartitionDescription::kept_records).sum(),
         bytes: existing.iter().map(|found| found.bytes).sum(),
         retain_seconds: shortest.seconds,
         retain_bytes: shortest.bytes,
@@ -171,6 +172,7 @@ async fn description_of(client: &Client, topic: &Partitions) -> Result<TopicDesc
              `cairnlog topic set {name} --force` with --keep-for or --keep-bytes sets all of them"
         ));
     }
+    warnings.extend(topic.remark_on_keys(&client.broker));
     warnings.extend(topic.existing().find_map(|info| info.overruled.clone()));
     Ok(TopicDescription { summary, streams, partitions_by_name, settings, warnings })
 }

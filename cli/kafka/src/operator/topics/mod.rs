@@ -124,12 +124,21 @@ pub struct PartitionDescription {
     pub first: u64,
     /// The offset of the next record.
     pub next: u64,
+    /// The offsets between the two whose records were removed by key.
+    #[serde(default)]
+    pub removed_records: u64,
     /// The size of its records.
     pub bytes: u64,
     /// Its age limit.
     pub retain_seconds: Option<u64>,
     /// Its size limit.
     pub retain_bytes: Option<u64>,
+}
+
+impl PartitionDescription {
+    fn kept_records(&self) -> u64 {
+        (self.next - self.first).saturating_sub(self.removed_records)
+    }
 }
 
 impl Request for ListTopics {

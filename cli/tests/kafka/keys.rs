@@ -1,0 +1,195 @@
+//! Compacted topics: their option `keys`, and requests that meet holes.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kafka_protocol::records::Record;
+use serde_json::{Value, json};
+
+use super::client::{Connection, batch_of, fetch_request, produce_request, record, records_in};
+use super::topics::{create_through, replace_settings};
+use super::{json_of, messages, run, start};
+use crate::common::releases::released;
+use crate::common::replicas::{Cluster, Loopback};
+use crate::common::serving::{Node, eventually};
+use crate::common::{Scratch, answer};
+
+const FLAG: &str = "--kafka-compact";
+const COMPACT: (&str, &str) = ("cleanup.policy", "compact");
+const BOTH: (&str, &str) = ("cleanup.policy", "compact,delete");
+const DEFAULT_TIMES: Option<(u64, u64)> = Some((3600, 86_400));
+
+fn info(node: &Node, stream: &str) -> Value {
+    json_of(node.client(&format!("stream info {stream}")))
+}
+
+/// The lag and the time of tombstones, if the stream has the option.
+fn times(node: &Node, stream: &str) -> Option<(u64, u64)> {
+    let info = info(node, stream);
+    let keys = &info["options"]["keys"];
+    keys["lag_seconds"].as_u64().zip(keys["tombstone_seconds"].as_u64())
+}
+
+/// KAFKAKEYS-1 and KAFKAKEYS-2.
+#[test]
+fn the_option_keys_follows_the_policy_also_without_the_flag() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[FLAG, "--kafka-keep-for", "100"]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 2, &[COMPACT, ("min.compaction.lag.ms", "7200000")]), 0);
+    assert_eq!(kafka.create("both", 1, &[BOTH]), 0);
+    assert_eq!(kafka.create("plain", 1, &[]), 0);
+    assert_eq!(["a", "a~1"].map(|name| times(&node, name)), [Some((7200, 86_400)); 2]);
+    assert_eq!(["both", "plain"].map(|name| times(&node, name)), [DEFAULT_TIMES, None]);
+    let age = |name: &str| info(&node, name)["settings"]["retain_seconds"].as_u64();
+    assert_eq!(["a", "both"].map(age), [None, Some(100)]);
+    node.stop();
+
+    let node = start(&scratch, &[]);
+    run(&node, "topic grow a --add 1", &[]);
+    run(&node, "topic set a --set delete.retention.ms=5000", &[]);
+    let all = || ["a", "a~1", "a~2"].map(|name| times(&node, name));
+    assert_eq!(all(), [Some((7200, 5)); 3]);
+    replace_settings(&mut Connection::to(&node), "a", &[("cleanup.policy", "delete")]);
+    assert_eq!(all(), [None; 3]);
+}
+
+#[test]
+fn the_option_keys_of_one_partition_is_reported_and_spreads_only_on_request() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[FLAG]);
+    assert_eq!(Connection::to(&node).create("a", 2, &[]), 0);
+    run(&node, "stream set a~1 --keep-last-per-key --key-lag 5", &[]);
+    let all = || ["a", "a~1"].map(|name| times(&node, name));
+    for command in ["topic set a --set segment.ms=1", "topic set a --set segment.ms=2"] {
+        let topic = json_of(node.client(command));
+        assert_eq!(topic["settings"]["cleanup.policy"], "compact");
+        assert_eq!(topic["settings"]["min.compaction.lag.ms"], "5000");
+        assert_eq!(all(), [None, Some((5, 86_400))]);
+    }
+    let advice = "topic set a --set cleanup.policy=compact --force";
+    assert!(messages(node.client("topic describe a"), 0).contains(advice));
+    run(&node, advice, &[]);
+    assert_eq!(all(), [DEFAULT_TIMES, Some((5, 86_400))]);
+}
+
+#[test]
+fn an_existing_topic_gets_the_option_keys_only_with_the_flag_and_a_change() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    assert_eq!(Connection::to(&node).create("a", 2, &[COMPACT]), 0);
+    assert!(messages(node.client("topic set a --set segment.ms=1"), 0).contains(FLAG));
+    node.wait_for_log(&["warning", "segment.ms"]);
+    assert_eq!(node.log_lines().iter().filter(|line| line.contains(FLAG)).count(), 1);
+    node.stop();
+
+    // An upgrade of the package or the chart brings this setting.
+    let node = start(&scratch, &["--compact-new", "on"]);
+    node.wait_for_log(&["warning", FLAG]);
+    run(&node, "topic set a --set segment.ms=2", &[]);
+    node.stop();
+
+    let node = start(&scratch, &[FLAG]);
+    node.wait_for_log(&["warning", "removes no records by key yet"]);
+    assert_eq!(times(&node, "a"), None);
+    run(&node, "topic set a --set segment.ms=3", &[]);
+    assert_eq!(["a", "a~1"].map(|name| times(&node, name)), [DEFAULT_TIMES; 2]);
+}
+
+#[test]
+fn a_new_installation_sets_the_option_keys_unless_it_declines() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &["--compact-new", "on"]);
+    assert_eq!(Connection::to(&node).create("a", 1, &[COMPACT]), 0);
+    node.stop();
+    let node = start(&scratch, &["--compact-new", "on", FLAG, "off"]);
+    assert_eq!(Connection::to(&node).create("b", 1, &[COMPACT]), 0);
+    assert_eq!(["a", "b"].map(|name| times(&node, name)), [DEFAULT_TIMES, None]);
+}
+
+#[test]
+fn a_topic_that_cannot_have_the_option_keys_gets_a_warning() {
+    for [setting, value] in [["--level-max", "7"], ["--retain-seconds", "1d"]] {
+        let scratch = Scratch::new();
+        let node = start(&scratch, &[FLAG, setting, value]);
+        assert_eq!(Connection::to(&node).create("a", 2, &[BOTH]), 0);
+        node.wait_for_log(&["warning", "removes no records by key"]);
+        run(&node, "topic set a --set segment.ms=1", &[]);
+        assert_eq!(times(&node, "a"), None);
+    }
+}
+
+/// KAFKAKEYS-3, whether the older node leads or follows.
+#[test]
+#[ignore = "needs the last release"]
+fn beside_an_older_node_a_topic_gets_a_warning_instead_of_the_option_keys() {
+    for leader in [1, 2] {
+        let mut cluster = Cluster::prepared(Loopback, &["--coordination", "manual"]);
+        cluster.programs.insert(1, released());
+        cluster.start_with(1, &[]);
+        cluster.start_with(2, &[FLAG]);
+        cluster.start_with(3, &[FLAG]);
+        cluster.promote(leader);
+        cluster.nodes.values().for_each(Node::wait_until_ready);
+        create_through(&cluster, 2, "a");
+        let said = messages(cluster.client("topic set a --set cleanup.policy=compact", &[2]), 0);
+        assert!(said.contains("keeps all records of each key"), "{said}");
+        answer(&mut cluster.client("topic set a --set cleanup.policy=delete", &[2]));
+    }
+}
+
+/// A topic `a` that keeps the offsets 10, 500 and 1099. A record's timestamp is its offset.
+fn fill_and_clean(node: &Node, kafka: &mut Connection) {
+    assert_eq!(kafka.create("a", 1, &[COMPACT]), 0);
+    let mut requests = Vec::new();
+    for timestamp in 0..1100 {
+        let key = match timestamp {
+            0..=10 => "early",
+            500 => "rare",
+            _ => "busy",
+        };
+        let keyed = Record { key: Some(Bytes::from(key)), timestamp, ..record(&"x".repeat(100)) };
+        requests.push(produce_request("a", 0, batch_of(&keyed)));
+    }
+    for step in requests.chunks(100) {
+        kafka.send(9, step);
+        for _ in step {
+            assert_eq!(kafka.produced().unwrap().0, 0);
+        }
+    }
+    run(node, "stream set a --keep-last-per-key --key-lag 0", &[]);
+    eventually("a pass", || {
+        let topic = json_of(node.client("topic describe a"));
+        let counts = json!([topic["records"], topic["streams"][0]["removed_records"]]);
+        if counts == json!([3, 1097]) { Ok(()) } else { Err(topic.to_string()) }
+    });
+}
+
+fn offsets_from(kafka: &mut Connection, offset: i64, bytes_max: i32) -> Vec<i64> {
+    let partition = kafka.fetch(fetch_request("a", &[offset], bytes_max)).remove(0);
+    assert_eq!((partition.error_code, partition.high_watermark), (0, 1100));
+    records_in(&partition).iter().map(|found| found.offset).collect()
+}
+
+#[test]
+fn requests_step_over_the_holes_of_cleaned_keys() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[FLAG]);
+    let mut kafka = Connection::to(&node);
+    fill_and_clean(&node, &mut kafka);
+    assert_eq!(offsets_from(&mut kafka, 0, 1 << 20), [10, 500, 1099]);
+    assert_eq!(offsets_from(&mut kafka, 11, 1), [500]);
+    for (time, expected) in [(-2, (0, -1)), (-1, (1100, -1)), (11, (500, 500)), (1100, (-1, -1))] {
+        assert_eq!(kafka.offset_at("a", time), expected, "{time}");
+    }
+
+    // The last record alone is enough. The wait would outlast the timeout of the socket.
+    let mut impatient = Connection::to(&node);
+    impatient.socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    let last = fetch_request("a", &[1099], 1 << 20).with_min_bytes(50).with_max_wait_ms(30_000);
+    assert_eq!(records_in(&impatient.fetch(last)[0]).len(), 1);
+
+    run(&node, "topic trim a --before 200", &[]);
+    assert_eq!(kafka.offset_at("a", -2), (200, -1));
+    assert_eq!(offsets_from(&mut kafka, 200, 1 << 20), [500, 1099]);
+}
