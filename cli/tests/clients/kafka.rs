@@ -84,6 +84,18 @@ fn groups_of_node_clients_outlast_retention_and_a_failover() {
     assert!(passes(&mut cluster_driver(&programs, "node_groups.py", &scratch)));
 }
 
+#[test]
+#[ignore = "needs outside clients"]
+fn libraries_read_cleaned_keys_and_quix_rebuilds_its_state() {
+    let programs = needs::clients();
+    let _turn = PROCESSORS.lock();
+    let scratch = Scratch::new();
+    let script = include_str!("../programs/kafka/node-keys.mjs");
+    fs::write(scratch.path().join("node-keys.mjs"), script).unwrap();
+    symlink(programs.join("node_modules"), scratch.path().join("node_modules")).unwrap();
+    assert!(passes(cluster_driver(&programs, "keys.py", &scratch).args(["libraries", "quix"])));
+}
+
 fn check_history(programs: &Path, arguments: &[&str]) {
     let _turn = PROCESSORS.lock();
     let scratch = Scratch::new();
