@@ -18,7 +18,7 @@ x-node: &node
   # Each setting of `cairnlog serve` has a variable, such as `CAIRNLOG_KAFKA_KEEP_FOR: 7d`.
   environment:
     CAIRNLOG_PEER: 1=node-1:7400 2=node-2:7400 3=node-3:7400
-    # `compact = true` for a new cluster. One that is already in the volumes stays as it is.
+    # `--compact on` and `--kafka-compact` for a new cluster. One that is already in the volumes stays as it is.
     CAIRNLOG_COMPACT_NEW: "on"
     # The ranges from which Docker and Podman take their networks. A fixed subnet could conflict with an existing network.
     # You can narrow the list to the subnet that `docker network inspect cairnlog_default` prints.

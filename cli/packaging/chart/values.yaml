@@ -27,7 +27,7 @@ storage:
 # Settings of `cairnlog serve`, with the keys of its configuration file. The chart itself sets dir, node_id, listen,
 # http, peer, tls_dir and token_file. Without retention, the log grows until the volume is full.
 settings:
-  # `compact = true` for a new cluster. One that is already in the volumes stays as it is.
+  # `--compact on` and `--kafka-compact` for a new cluster. One that is already in the volumes stays as it is.
   compact_new: true
 #  retain_bytes: 8GB
 #  log_format: json
