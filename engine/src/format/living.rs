@@ -3,10 +3,11 @@
 //!
 //! `LivingStreams` builds the set from a checkpoint, and `compacted` applies it to batches.
 //!
-//! Bounds: 32 bytes for each stream, and 24 more for each source of a branch.
+//! Bounds: 32 bytes for each stream, and 24 more for each source of a branch. Holes stay packed.
 
 use std::ops::Range;
 
+use super::holes::Holes;
 use crate::Lsn;
 
 /// Consecutive records that were appended to one stream.
@@ -15,6 +16,26 @@ pub(crate) struct LivingRange {
     pub(crate) stream_id: Lsn,
     pub(crate) first_sequence: u64,
     pub(crate) end_sequence: u64,
+}
+
+/// The own records of a stream that has holes: those from `first_sequence` on, outside the holes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SparseRange {
+    pub(crate) stream_id: Lsn,
+    pub(crate) first_sequence: u64,
+    pub(crate) holes: Holes,
+}
+
+impl SparseRange {
+    fn next_alive(&self, sequence: u64) -> u64 {
+        self.holes.next_kept(sequence.max(self.first_sequence))
+    }
+
+    /// The end of the consecutive records from `sequence` on. `None` if that record is trimmed.
+    fn end_from(&self, sequence: u64) -> Option<u64> {
+        let end = self.holes.ranges_from(sequence).next().map_or(u64::MAX, |hole| hole.start);
+        (self.first_sequence <= sequence).then_some(end)
+    }
 }
 
 /// The streams that exist at an LSN, and the records that they have: as their own, or through
@@ -26,6 +47,8 @@ pub struct LivingRecords {
     stream_ids: Vec<Lsn>,
     /// In ascending order. No two overlap.
     ranges: Vec<LivingRange>,
+    /// In the order of their streams. They overlap `ranges` where a branch inherits records.
+    sparse_ranges: Vec<SparseRange>,
 }
 
 impl LivingRecords {
@@ -46,7 +69,13 @@ impl LivingRecords {
             }
             continues
         });
-        LivingRecords { horizon_lsn, stream_ids, ranges }
+        LivingRecords { horizon_lsn, stream_ids, ranges, sparse_ranges: Vec::new() }
+    }
+
+    /// Adds the records of all streams with holes.
+    pub(crate) fn with_sparse(self, mut sparse_ranges: Vec<SparseRange>) -> LivingRecords {
+        sparse_ranges.sort_unstable_by_key(|range| range.stream_id);
+        LivingRecords { sparse_ranges, ..self }
     }
 
     /// The set describes the records below this LSN. It says nothing about later ones.
@@ -66,14 +95,30 @@ impl LivingRecords {
     pub fn has_any(&self, stream_id: Lsn, sequences: Range<u64>) -> bool {
         self.range_from(stream_id, sequences.start)
             .is_some_and(|range| range.first_sequence < sequences.end)
+            || self
+                .sparse_range(stream_id)
+                .is_some_and(|range| range.next_alive(sequences.start) < sequences.end)
     }
 
     /// Whether all of these records are alive.
     pub(crate) fn has_all(&self, records: LivingRange) -> bool {
-        self.range_from(records.stream_id, records.first_sequence).is_some_and(|range| {
-            range.first_sequence <= records.first_sequence
-                && records.end_sequence <= range.end_sequence
-        })
+        let sparse = self.sparse_range(records.stream_id);
+        let mut sequence = records.first_sequence;
+        while sequence < records.end_sequence {
+            let range = self.range_from(records.stream_id, sequence);
+            let end = match range.filter(|range| range.first_sequence <= sequence) {
+                Some(range) => Some(range.end_sequence),
+                None => sparse.and_then(|sparse| sparse.end_from(sequence)),
+            };
+            let Some(end) = end.filter(|end| *end > sequence) else { return false };
+            sequence = end;
+        }
+        true
+    }
+
+    fn sparse_range(&self, stream_id: Lsn) -> Option<&SparseRange> {
+        let index = self.sparse_ranges.binary_search_by_key(&stream_id, |range| range.stream_id);
+        self.sparse_ranges.get(index.ok()?)
     }
 
     /// The first range of a stream that ends after `sequence`.
@@ -94,6 +139,23 @@ impl LivingRecords {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_record_in_a_hole_is_alive_only_through_a_branch() {
+        let stream_id = Lsn::FIRST;
+        let range =
+            |first_sequence, end_sequence| LivingRange { stream_id, first_sequence, end_sequence };
+        let holes = Holes::from_iter([4..7, 9..10, 12..14]);
+        let living = LivingRecords::new(Lsn::MAX, Vec::new(), vec![range(1, 5), range(9, 10)])
+            .with_sparse(vec![SparseRange { stream_id, first_sequence: 3, holes }]);
+        let is_alive = |sequence: u64| ![0, 5, 6, 12, 13].contains(&sequence);
+        for end in 0..16 {
+            for start in 0..end {
+                assert_eq!(living.has_any(stream_id, start..end), (start..end).any(is_alive));
+                assert_eq!(living.has_all(range(start, end)), (start..end).all(is_alive));
+            }
+        }
+    }
 
     #[test]
     fn ranges_are_joined_within_a_stream_only() {

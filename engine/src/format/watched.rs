@@ -10,7 +10,7 @@
 //!      Test: `with_few_streams_exactly_the_deaths_in_the_segment_are_noticed`.
 //!
 //! Bounds: the result has 3 to 30 bytes for each watched range. The choice needs about 100 bytes
-//! for each range of the segment.
+//! for each stream of the segment, and for [`ENDED_RANGES_MAX`] ranges.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -22,6 +22,8 @@ use crate::Lsn;
 
 /// A sample of this size misses the death of a tenth of the bytes about once in 850 times.
 const SAMPLE_RANGES_MAX: usize = 64;
+/// The ranges that have ended are reduced to a sample at this number. Each hole ends a range.
+const ENDED_RANGES_MAX: usize = 4096;
 
 /// The watched ranges of one segment. They stay encoded, because a log has many segments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,9 +71,9 @@ impl Layout for WatchedRecords {
 /// Collects the living records of a segment, in the order of the log.
 #[derive(Debug, Default)]
 pub(crate) struct RecordSampler {
-    candidates: Vec<Candidate>,
-    /// For each stream, the index of the candidate that has its newest record.
-    newest: BTreeMap<Lsn, usize>,
+    ended: Vec<Candidate>,
+    /// For each stream, the candidate that has its newest record.
+    newest: BTreeMap<Lsn, Candidate>,
 }
 
 #[derive(Debug)]
@@ -84,29 +86,30 @@ struct Candidate {
 impl RecordSampler {
     pub(super) fn add_creation(&mut self, stream_id: Lsn, bytes: u64) {
         let range = LivingRange { stream_id, first_sequence: 0, end_sequence: 0 };
-        self.candidates.push(Candidate { range, bytes });
+        self.ended.push(Candidate { range, bytes });
     }
 
     pub(super) fn add_record(&mut self, stream_id: Lsn, sequence: u64, bytes: u64) {
         let end_sequence = sequence.saturating_add(1);
-        if let Some(index) = self.newest.get(&stream_id) {
-            let candidate = &mut self.candidates[*index];
-            if candidate.range.end_sequence == sequence {
-                candidate.range.end_sequence = end_sequence;
-                candidate.bytes += bytes;
-                return;
-            }
+        if let Some(candidate) = self.newest.get_mut(&stream_id)
+            && candidate.range.end_sequence == sequence
+        {
+            candidate.range.end_sequence = end_sequence;
+            candidate.bytes += bytes;
+            return;
         }
-        self.newest.insert(stream_id, self.candidates.len());
         let range = LivingRange { stream_id, first_sequence: sequence, end_sequence };
-        self.candidates.push(Candidate { range, bytes });
+        self.ended.extend(self.newest.insert(stream_id, Candidate { range, bytes }));
+        if self.ended.len() >= ENDED_RANGES_MAX {
+            reduce_to_sample(&mut self.ended);
+        }
     }
 
     /// Chooses the ranges to watch.
     pub(crate) fn finish(self) -> WatchedRecords {
-        let mut candidates = self.candidates;
-        candidates.sort_by_cached_key(|candidate| Reverse(candidate.priority()));
-        candidates.truncate(SAMPLE_RANGES_MAX);
+        let mut candidates = self.ended;
+        candidates.extend(self.newest.into_values());
+        reduce_to_sample(&mut candidates);
         candidates.sort_unstable_by_key(|candidate| candidate.range);
 
         let mut encoded = Vec::new();
@@ -134,6 +137,11 @@ impl Candidate {
     }
 }
 
+fn reduce_to_sample(candidates: &mut Vec<Candidate>) {
+    candidates.sort_by_cached_key(|candidate| Reverse(candidate.priority()));
+    candidates.truncate(SAMPLE_RANGES_MAX);
+}
+
 fn take_range(decoder: &mut Decoder<'_>, previous_id: Lsn) -> Option<LivingRange> {
     let stream_id = Lsn::new(previous_id.get().checked_add(take_varint(decoder)?)?);
     let first_sequence = take_varint(decoder)?;
@@ -147,6 +155,17 @@ mod tests {
 
     fn range(id: u64, first_sequence: u64, end_sequence: u64) -> LivingRange {
         LivingRange { stream_id: Lsn::new(id), first_sequence, end_sequence }
+    }
+
+    #[test]
+    fn holes_do_not_grow_the_sampler() {
+        let mut sampler = RecordSampler::default();
+        for sequence in (0..20_000).step_by(2) {
+            sampler.add_record(Lsn::FIRST, sequence, 10);
+        }
+        assert!(sampler.ended.len() < ENDED_RANGES_MAX);
+        let later = LivingRecords::new(Lsn::MAX, Vec::new(), vec![range(1, 8000, 20_000)]);
+        assert!(!sampler.finish().are_alive(&later));
     }
 
     /// WATCHED-1.

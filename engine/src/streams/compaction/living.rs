@@ -1,14 +1,14 @@
 //! Finds out from a checkpoint which records are alive.
 //!
-//! A record is *alive* if a stream that is not deleted has its sequence number: as its own record,
-//! or through any chain of branches.
+//! A record is *alive* if a stream that is not deleted has its sequence number: as its own record
+//! outside its holes, or through any chain of branches.
 //!
 //! Bounds: those of [`LivingRecords`]. The table of streams is not kept in memory.
 
 use std::io::{self, Read};
 
 use crate::Lsn;
-use crate::format::living::{LivingRange, LivingRecords};
+use crate::format::living::{LivingRange, LivingRecords, SparseRange};
 use crate::streams::table::{Stream, StreamTable};
 
 /// What compaction needs to know about the streams in a checkpoint.
@@ -34,13 +34,14 @@ impl LivingStreams {
     pub fn read(input: &mut dyn Read) -> io::Result<Option<LivingStreams>> {
         let mut stream_ids = Vec::new();
         let mut ranges = Vec::new();
+        let mut sparse = Vec::new();
         let mut bytes = 0_u64;
         let table = StreamTable::read_with(input, |_, stream| {
             bytes = bytes.saturating_add(stream.own_bytes());
             // The branches of a deleted stream name the records that they need.
             if !stream.is_left_to_branches() {
                 stream_ids.push(stream.id);
-                add_ranges(&stream, &mut ranges);
+                add_ranges(&stream, &mut ranges, &mut sparse);
             }
             Ok(())
         })?;
@@ -48,7 +49,7 @@ impl LivingStreams {
             return Ok(None);
         };
         Ok(Some(LivingStreams {
-            records: LivingRecords::new(table.end_lsn(), stream_ids, ranges),
+            records: LivingRecords::new(table.end_lsn(), stream_ids, ranges).with_sparse(sparse),
             bytes,
             is_compaction_on: table.erase_lsn().is_some(),
             consumed_lsn: table.consumed_lsn(),
@@ -65,10 +66,13 @@ impl LivingStreams {
 }
 
 /// Adds the records of a stream, each under the id of the stream that it was appended to.
-fn add_ranges(stream: &Stream, ranges: &mut Vec<LivingRange>) {
+fn add_ranges(stream: &Stream, ranges: &mut Vec<LivingRange>, sparse: &mut Vec<SparseRange>) {
     let mut first_sequence = stream.first_sequence;
     for extent in stream.extents() {
-        if extent.end_sequence > first_sequence {
+        if extent.stream_id == stream.id && !stream.holes().is_empty() {
+            let holes = stream.holes().clone();
+            sparse.push(SparseRange { stream_id: stream.id, first_sequence, holes });
+        } else if extent.end_sequence > first_sequence {
             let end_sequence = extent.end_sequence;
             ranges.push(LivingRange { stream_id: extent.stream_id, first_sequence, end_sequence });
             first_sequence = end_sequence;

@@ -1,7 +1,7 @@
 //! Checks that a log has every record that is alive in a checkpoint. Checksums cannot show that: a
 //! compacted batch that lacks a living record is intact. Performs no I/O on the log.
 //!
-//! Bounds: about 100 bytes and the name for each stream that has records.
+//! Bounds: about 100 bytes and the name for each stream that has records. Holes stay packed.
 
 use std::io::{self, Read};
 use std::ops::Range;
@@ -12,7 +12,7 @@ use crate::error::ReadError;
 use crate::format::batch::BatchHeader;
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::streams::batch::places_in;
-use crate::streams::table::StreamTable;
+use crate::streams::table::{Holes, StreamTable};
 
 /// Records that a stream has according to a checkpoint, and that the log lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,13 +26,15 @@ pub struct MissingRecords {
     pub lsn: Lsn,
 }
 
-/// Consecutive living records that were appended to one stream.
+/// Living records that were appended to one stream.
 #[derive(Debug)]
 struct Expected {
     origin_id: Lsn,
     name: Arc<str>,
     /// The records that were not seen yet.
     unseen: Range<u64>,
+    /// These records need not be seen.
+    holes: Holes,
     /// A lower bound for the LSN of the first unseen record.
     lsn_min: Lsn,
     missing: Option<Box<MissingRecords>>,
@@ -44,11 +46,14 @@ impl Expected {
     /// that could hold them: it has had all batches from `complete_from_lsn` on.
     fn skip_to(&mut self, sequence: u64, complete_from_lsn: Lsn) {
         if self.unseen.start < sequence
+            && !self.holes.covers(&(self.unseen.start..sequence))
             && self.lsn_min >= complete_from_lsn
             && self.missing.is_none()
         {
             let stream = self.name.to_string();
-            let sequences = self.unseen.start..sequence;
+            let start = self.holes.next_kept(self.unseen.start);
+            let next_hole = self.holes.ranges_from(start).next();
+            let sequences = start..next_hole.map_or(sequence, |hole| hole.start.min(sequence));
             self.missing = Some(Box::new(MissingRecords { stream, sequences, lsn: self.lsn_min }));
         }
         self.unseen.start = self.unseen.start.max(sequence);
@@ -61,6 +66,8 @@ pub struct LivingCheck {
     checkpoint_lsn: Lsn,
     /// Sorted by stream and sequence number. No two overlap.
     expected: Vec<Expected>,
+    /// The same for the own records of streams with holes, which a branch may expect too.
+    sparse: Vec<Expected>,
     /// The end of the last batch.
     end_lsn: Lsn,
     /// The check has had every batch from this LSN on. An earlier one was dropped, lost or damaged.
@@ -74,16 +81,20 @@ impl LivingCheck {
     /// # Errors
     /// `checkpoint` fails, or the table of streams is damaged.
     pub fn new(checkpoint: &mut dyn Read) -> io::Result<Option<LivingCheck>> {
-        let mut expected = Vec::new();
+        let mut expected: Vec<Expected> = Vec::new();
+        let mut sparse: Vec<Expected> = Vec::new();
         let table = StreamTable::read_with(checkpoint, |_, stream| {
             let mut start = stream.first_sequence;
             for extent in stream.extents().filter(|_| !stream.is_left_to_branches()) {
                 let end = extent.end_sequence.min(stream.next_sequence);
                 if start < end {
-                    expected.push(Expected {
+                    let holes = stream.holes().within(&(start..end));
+                    let list = if holes.is_empty() { &mut expected } else { &mut sparse };
+                    list.push(Expected {
                         origin_id: extent.stream_id,
                         name: Arc::clone(&stream.name),
                         unseen: start..end,
+                        holes,
                         lsn_min: stream.first_lsn.max(extent.stream_id),
                         missing: None,
                     });
@@ -92,6 +103,7 @@ impl LivingCheck {
             }
             Ok(())
         })?;
+        sparse.sort_by_key(|range| range.origin_id);
         expected.sort_by_key(|range| (range.origin_id, range.unseen.start));
         expected.dedup_by(|next, earlier| {
             let overlaps =
@@ -104,6 +116,7 @@ impl LivingCheck {
         Ok(table.map(|table| LivingCheck {
             checkpoint_lsn: table.end_lsn(),
             expected,
+            sparse,
             end_lsn: Lsn::FIRST,
             complete_from_lsn: Lsn::NONE,
         }))
@@ -141,22 +154,25 @@ impl LivingCheck {
     }
 
     fn add_record(&mut self, origin_id: Lsn, sequence: u64, lsn: Lsn) {
-        let index = self
-            .expected
-            .partition_point(|range| (range.origin_id, range.unseen.end) <= (origin_id, sequence));
-        if let Some(range) = self.expected.get_mut(index)
-            && range.origin_id == origin_id
-            && range.unseen.contains(&sequence)
-        {
-            range.skip_to(sequence, self.complete_from_lsn);
-            range.unseen.start = sequence + 1;
-            range.lsn_min = lsn.next();
+        for list in [&mut self.expected, &mut self.sparse] {
+            let index = list.partition_point(|range| {
+                (range.origin_id, range.unseen.end) <= (origin_id, sequence)
+            });
+            if let Some(range) = list.get_mut(index)
+                && range.origin_id == origin_id
+                && range.unseen.contains(&sequence)
+            {
+                range.skip_to(sequence, self.complete_from_lsn);
+                range.unseen.start = sequence + 1;
+                range.lsn_min = lsn.next();
+            }
         }
     }
 
     /// The records that are missing, with at most one range for each part of a stream.
     #[must_use]
     pub fn finish(mut self) -> Vec<MissingRecords> {
+        self.expected.append(&mut self.sparse);
         if self.end_lsn >= self.checkpoint_lsn {
             for range in &mut self.expected {
                 range.skip_to(range.unseen.end, self.complete_from_lsn);
