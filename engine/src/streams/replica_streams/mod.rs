@@ -36,7 +36,7 @@ use super::reading::StreamRecords;
 use super::reading::timestamp_search::sequence_at_timestamp;
 use super::replay::{Finality, StoredTable, replay};
 use super::retention::StreamRetention;
-use super::shared::{LiveTable, Streams, TableGuard, timeline_of};
+use super::shared::{LiveTable, Streams, TableGuard, leads, timeline_of};
 use super::table::{ConsumerFilter, ConsumerInfo, Expiry, StreamInfo, StreamPage};
 use crate::epoch::Epoch;
 use crate::error::{AppendError, ChangeError, IoFailure};
@@ -160,15 +160,7 @@ impl ReplicaStreams {
 
     /// Whether this replica is the leader of `epoch` now.
     pub(super) fn leads(&self, epoch: Epoch) -> bool {
-        if epoch == Epoch::NONE {
-            return false;
-        }
-        let shared = self.shared();
-        if !shared.config.is_replica {
-            // A standalone log has no other writer.
-            return true;
-        }
-        shared.epoch() == epoch && shared.lock_state().writer.leads()
+        leads(self.shared(), epoch)
     }
 
     /// Returns whether this replica still leads the epoch of its table. If it leads, the records

@@ -209,7 +209,21 @@ impl Streams {
     /// deleted it.
     pub(super) fn committed_removed(&self, id: Lsn) -> Option<Removed> {
         let live = self.lock();
-        live.table.removed_before(id, self.committed_lsn())
+        live.table.removed_before(id, self.final_removals_lsn(&live))
+    }
+
+    /// The removals that the table has below this LSN are committed.
+    pub(super) fn final_removals_lsn(&self, live: &LiveTable) -> Lsn {
+        let committed_lsn = self.committed_lsn();
+        let settled_lsn = live.table.settled_lsn();
+        // A new leader may have replaced the unsettled records, and committed its own.
+        if live.table.removal_lsn() >= settled_lsn
+            && let View::Live(shared) = self.view()
+            && !leads(&shared, live.leader_epoch)
+        {
+            return settled_lsn;
+        }
+        committed_lsn
     }
 
     /// Describes a stream. Also returns the table's end LSN.
@@ -315,6 +329,18 @@ impl Streams {
     ) -> Result<StreamInfo, StreamError> {
         Ok(self.retained(stream)?.describe(consumers))
     }
+}
+
+/// Whether this log is written by the leader of `epoch` now.
+pub(super) fn leads(shared: &LogShared, epoch: Epoch) -> bool {
+    if epoch == Epoch::NONE {
+        return false;
+    }
+    if !shared.config.is_replica {
+        // A standalone log has no other writer.
+        return true;
+    }
+    shared.epoch() == epoch && shared.lock_state().writer.leads()
 }
 
 /// The records of the view below this LSN are never rolled back.
