@@ -89,6 +89,12 @@ impl Retention {
         *self.limits.lock()
     }
 
+    /// Whether the log drops segments by their size or age.
+    pub(crate) fn has_limits(&self) -> bool {
+        let limits = self.limits();
+        limits.retain_bytes.is_some() || limits.retain_seconds.is_some()
+    }
+
     pub(super) fn set_limits(&self, limits: RetentionLimits) {
         *self.limits.lock() = limits;
     }

@@ -365,7 +365,7 @@ pub enum StreamError {
 /// What a format level adds to the one before it.
 fn features_of_level(level: u8) -> &'static str {
     if level >= LEVEL_SKIPS {
-        "restored streams that begin above offset 0"
+        "compaction by key, the erasure of a key and restored offsets"
     } else if level >= LEVEL_PRODUCER_BATCHES {
         "Kafka's idempotent producers and the metadata of offsets"
     } else if level >= LEVEL_COMPACTION {

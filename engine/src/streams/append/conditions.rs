@@ -2,7 +2,7 @@
 
 use serde::de::IgnoredAny;
 
-use super::{BranchPoint, StreamAppend};
+use super::{BranchPoint, Change, StreamAppend};
 use crate::Lsn;
 use crate::format::consumer::NAME_BYTES_MAX;
 use crate::format::envelope::Envelope;
@@ -69,6 +69,33 @@ impl Target<'_> {
     pub(super) fn last_kept_lsn(&self) -> Option<Lsn> {
         let is_empty = matches!(self, Target::Existing(stream) if stream.sequences().is_empty());
         Some(self.last_lsn()).filter(|lsn| !is_empty && *lsn != Lsn::NONE)
+    }
+
+    /// Checks that the stream may have the option `keys`.
+    pub(super) fn check_keys(&self, name: &str) -> Result<(), StreamError> {
+        let is_branch = match self {
+            Target::Existing(stream) => stream.source_id().is_some(),
+            Target::New { branch, .. } => branch.is_some(),
+        };
+        if is_branch {
+            let reason = format!(
+                "stream {name} is a branch, and cannot remove the records that it shares. Copy the \
+                 records to a new stream instead"
+            );
+            return Err(StreamError::setting("keys", reason));
+        }
+        Ok(())
+    }
+
+    /// Whether a part, after which the stream has the option `keys`, makes it begin to keep its
+    /// last values for ever.
+    pub(super) fn begins_keeping_keys(&self, part: &StreamAppend<'_>) -> bool {
+        let set = part.changes.iter().rev().find_map(|change| match change {
+            Change::Set(settings) => Some(settings.has_retention()),
+            _ => None,
+        });
+        let had_retention = self.settings().is_some_and(StreamSettings::has_retention);
+        !set.unwrap_or(had_retention) && (had_retention || self.options().keys.is_none())
     }
 
     /// Empty if the stream has none.
@@ -267,6 +294,14 @@ pub(super) fn resolve_branch(
         return Err(StreamError::out_of_range(&point.source, next_sequence, range));
     }
     source.check_branch_depth()?;
+    if !source.holes().is_empty() {
+        let reason = format!(
+            "records of stream {} were removed by key, so a branch could lack a key. Copy the \
+             records to a new stream instead",
+            source.name
+        );
+        return Err(StreamError::setting("branch", reason));
+    }
 
     let last_lsn = if next_sequence == range.end {
         source.last_lsn

@@ -39,6 +39,8 @@ pub(in crate::streams) struct Plan<'a> {
     erase_lsn: Lsn,
     /// The stream times that the next appends to the same streams need.
     last_times: Vec<LastTime>,
+    /// A stream that begins to keep the last record of each key for ever.
+    pub(super) keeper_of_keys: Option<&'a str>,
 }
 
 /// The stream time of the last record of a part.

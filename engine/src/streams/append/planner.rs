@@ -164,6 +164,12 @@ impl<'a: 't, 't> Planner<'a, 't> {
         }
 
         let options = self.add_options(name, part, &target)?;
+        if options.keys.is_some() {
+            target.check_keys(name)?;
+            if target.begins_keeping_keys(part) {
+                self.plan.keeper_of_keys = Some(name);
+            }
+        }
 
         let first_sequence = self.plan.push_skips(name, part, &target)?;
         let stamped = self.stamp(part, &target, &options)?;
@@ -237,8 +243,10 @@ impl<'a: 't, 't> Planner<'a, 't> {
             let changed = options.with(change);
             if changed != *options {
                 changed.check()?;
-                let operation =
-                    Operation::Configure { stream: name.to_owned(), options: change.clone() };
+                let operation = Operation::Configure {
+                    stream: name.to_owned(),
+                    options: change.to_stored(&options),
+                };
                 self.plan.push_operation(operation);
                 options = Cow::Owned(changed);
             }

@@ -149,6 +149,9 @@ pub(in crate::streams) fn admit_append<'a>(
     if let Some(run) = producer_run {
         plan.push_producer_run(run);
     }
+    if let Some(name) = plan.keeper_of_keys {
+        check_no_retention(live, shared, name)?;
+    }
     check_level(shared, &plan)?;
     if plan.erase_lsn() > Lsn::NONE {
         shared.end_segment_before(plan.erase_lsn());
@@ -163,6 +166,25 @@ pub(in crate::streams) fn admit_append<'a>(
     plan.remember_times(&mut live.last_times, || shared.progress.durable_lsn());
     let ticket = Ticket::new(shared, (first_lsn, commit), plan.records().len());
     Ok(Some(Admitted::Appended { ticket, positions: plan.into_positions() }))
+}
+
+/// Checks that the log drops no last values of the stream `name`, which has no retention itself.
+fn check_no_retention(live: &LiveTable, shared: &LogShared, name: &str) -> Result<(), StreamError> {
+    // A server applies the limits in the list of logs only some time after its start.
+    let entry = live
+        .table
+        .logs()
+        .and_then(|logs| logs.list.logs.iter().find(|entry| entry.number == logs.number));
+    let is_listed =
+        entry.is_some_and(|entry| entry.retain_bytes.is_some() || entry.retain_seconds.is_some());
+    if is_listed || shared.retention.has_limits() {
+        let reason = format!(
+            "the log's retention (retain_bytes or retain_seconds) would remove last values of \
+             stream {name}. Use a log without retention, or give the stream a retention of its own"
+        );
+        return Err(StreamError::setting("keys", reason));
+    }
+    Ok(())
 }
 
 /// Checks that the log has the format level that a valid append needs. So an append that would be

@@ -78,6 +78,11 @@ impl StreamSettings {
         self.retain_bytes.is_some() || self.has_time_limits()
     }
 
+    /// Whether some setting removes the oldest records.
+    pub(in crate::streams) fn has_retention(&self) -> bool {
+        self.retain_bytes.is_some() || self.retain_seconds.is_some()
+    }
+
     /// Whether records or the stream itself expire with time.
     pub(in crate::streams) fn has_time_limits(&self) -> bool {
         self.retain_seconds.is_some()

@@ -407,6 +407,14 @@ fn describe_overruling_setting(
     let settings = stream.settings()?;
     let name = &stream.name;
 
+    let has_retention = config.retain_bytes.is_some() || config.retain_seconds.is_some();
+    if has_retention && stream.options().keys.is_some() && !settings.has_retention() {
+        return Some(format!(
+            "the log's retention deletes records of stream {name}, although the stream keeps the \
+             last record of each key"
+        ));
+    }
+
     if let Some(stream_seconds) = settings.retain_seconds
         && let Some(log_seconds) = config.retain_seconds
         && log_seconds < stream_seconds

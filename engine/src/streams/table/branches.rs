@@ -67,7 +67,7 @@ impl Stream {
     }
 
     /// The id of the stream from which this one branches off, if it is a branch.
-    pub(super) fn source_id(&self) -> Option<Lsn> {
+    pub(in crate::streams) fn source_id(&self) -> Option<Lsn> {
         self.inherited().map(|inherited| inherited.branch.source_id)
     }
 
