@@ -10,7 +10,6 @@ pub(super) mod format;
 mod printer;
 
 use std::cell::Cell;
-use std::ops::ControlFlow;
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
@@ -22,7 +21,7 @@ use super::connecting;
 use super::server_logs::{LeftOut, location_of_stream, report_uncovered_logs};
 use super::status::left_out;
 use super::stream::{warn_if_unknown_consumer, warn_of_skipped_records};
-use super::streams::{Access, ReadEvent, ReadRange, Streams, forward_records, read_failure};
+use super::streams::{Access, ReadRange, Streams, forward_records, read_failure};
 use crate::args::{Cluster, Location, ReadArgs, RecordFormat};
 use crate::exit::Failure;
 use crate::output::print_message;
@@ -109,16 +108,7 @@ fn print_stream(
         follows: printer.follows(),
     };
 
-    streams.read(name, range, |event| {
-        let ReadEvent::Record(record) = event else { return printer.handle(event) };
-        let sequence = record.sequence.unwrap_or_default();
-        if sequence >= end {
-            return Ok(ControlFlow::Break(()));
-        }
-        let flow = printer.handle(event)?;
-        // Stop at the last requested record, instead of waiting for the one after it.
-        Ok(if sequence + 1 == end { ControlFlow::Break(()) } else { flow })
-    })
+    streams.read(name, range, |event| printer.handle(event))
 }
 
 async fn print_log_from_servers(

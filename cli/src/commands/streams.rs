@@ -49,8 +49,7 @@ pub(super) struct ReadRange {
     /// The sequence number of the first record. If `None`, the read starts at the oldest record
     /// appended at or after `since_ms`.
     pub(super) from: Option<u64>,
-    /// The exclusive end of the range. Servers may send later records, so the handler must stop the
-    /// read there.
+    /// The exclusive end of the range.
     pub(super) end: Option<u64>,
     /// The earliest record time to read, in milliseconds since 1970. 0 means no limit.
     pub(super) since_ms: u64,
@@ -220,16 +219,24 @@ fn read_directory(
 
     // The records end when their stream is deleted, even if a new stream gets the same name.
     let mut records = reader.read(stream, first)?;
-    let mut end = range.end.unwrap_or(u64::MAX);
-    if !range.follows {
-        end = end.min(reader.info(stream)?.sequences.end);
-    }
+    let end_in = |info: &StreamInfo| {
+        let wanted = range.end.unwrap_or(u64::MAX);
+        if range.follows { wanted } else { wanted.min(info.sequences.end) }
+    };
+    let mut info = reader.info(stream)?;
     let mut refreshed_at = Instant::now();
-    while records.next_sequence() < end {
+    while records.next_sequence() < end_in(&info) {
         if refreshed_at.elapsed() >= REFRESH_INTERVAL {
             reader.refresh()?;
             refreshed_at = Instant::now();
+            // The records that supersede those of a new hole may be beyond the earlier end.
+            if let Ok(current) = reader.info(stream)
+                && current.revision != info.revision
+            {
+                info = current;
+            }
         }
+        records.end_before(end_in(&info));
         if let Some(record) = records.next_record()? {
             if handle(ReadEvent::Record(&OutputRecord::from(&record)))?.is_break() {
                 break;
@@ -258,6 +265,7 @@ async fn read_servers(
         return Ok(());
     }
     let mut options = StreamReadOptions::default().with_follow(range.follows);
+    options.to = range.end;
     if let Some(from) = range.from {
         options = options.with_from(from);
     } else if range.since_ms > 0 {
