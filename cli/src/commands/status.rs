@@ -101,17 +101,23 @@ fn describe_format_levels(responses: &[Response]) -> String {
     }
     let is_compacted = levels.values().any(|level| *level >= u64::from(LEVEL_COMPACTION));
     let features = match levels.values().max() {
-        Some(level) if *level >= u64::from(LEVEL_SKIPS) => "restored offsets",
+        Some(level) if *level >= u64::from(LEVEL_SKIPS) => "compaction by key and restored offsets",
         Some(level) if *level > u64::from(LEVEL_COMPACTION) => "Kafka's clients",
         _ if is_compacted => "compaction",
         _ => "keys and headers",
     };
     let gaps = if is_compacted { ", and cannot read the whole log across a gap" } else { "" };
+    let may_have_holes = levels.values().any(|level| *level >= u64::from(LEVEL_SKIPS));
+    let holes = if may_have_holes {
+        " Rust clients and commands before 0.1.3 cannot read a stream across a hole."
+    } else {
+        ""
+    };
     let levels: Vec<String> =
         levels.iter().map(|(log, level)| format!("log {log} has format level {level}")).collect();
     format!(
         "\n{}. Versions without support for {features} are locked out: they cannot run a node, \
-         open the directory or write a backup. Older clients read only the bodies{gaps}.\n",
+         open the directory or write a backup. Older clients read only the bodies{gaps}.{holes}\n",
         levels.join(", ")
     )
 }

@@ -108,7 +108,7 @@ impl Log {
     ) -> Result<(), Failure> {
         if let Prerequisite::Level(level) = prerequisite {
             let (version, feature) = if level >= LEVEL_SKIPS {
-                (SKIPS_VERSION, "restored streams that begin above offset 0")
+                (SKIPS_VERSION, "compaction by key, the erasure of a key or restored offsets")
             } else if level >= LEVEL_PRODUCER_BATCHES {
                 (BATCHES_VERSION, "Kafka's idempotent producers or the metadata of offsets")
             } else if level >= LEVEL_COMPACTION {

@@ -233,6 +233,7 @@ pub(in crate::client) fn explain_old_version(address: &str, error: ClientError) 
         Some("administer") => {
             too_old_error(address, "has no commands for topics, groups and clients")
         }
+        Some("keys") => too_old_error(address, "does not support compaction by key"),
         Some("skip") => too_old_error(address, "cannot begin a stream above offset 0"),
         Some(part) => too_old_error(address, &format!("does not support `{part}`")),
         None => error,
