@@ -369,6 +369,45 @@ impl LogHandle {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{
+        Ack, ClientConfig, KeyOptions, NewRecord, OptionsChange, Server, ServerConfig,
+        StreamAppend, StreamSettings,
+    };
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_claim_that_gains_a_hole_is_released() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut config = ServerConfig::new(folder.path().join("log"));
+        config.engine = cairnlog_engine::Config::with_segment_bytes(1 << 20);
+        config.listen = "127.0.0.1:0".parse().unwrap();
+        let server = Server::start(config).await.unwrap();
+        let client = Client::connect(ClientConfig::new([server.local_addr()])).await.unwrap();
+        client.create_stream("a", StreamSettings::default()).await.unwrap();
+        let streams = server.streams();
+        let mut part = StreamAppend::to("a").record("kept");
+        for _ in 0..1200 {
+            part = part.whole(NewRecord::new("value").key("k"));
+        }
+        streams.append(&[part], Ack::Quorum).await.unwrap();
+        let wanted = ClaimOptions::of_stream("c", "a").with_limit(2).with_seconds(3600);
+        let (claim, _) = client.claim(&wanted).await.unwrap().unwrap();
+
+        let keys = OptionsChange::default().keys(KeyOptions::default().lag_seconds(0));
+        streams.append(&[StreamAppend::to("a").configuring(keys)], Ack::Quorum).await.unwrap();
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while client.stream_info("a").await.unwrap().removed_records == 0 {
+            assert!(Instant::now() < deadline, "no pass has run");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+
+        // The record after the hole must not take the place of the second one.
+        assert_eq!(streams.read_claimed_records(&claim, None).await.unwrap().len(), 1);
+        assert!(client.read_or_release(&claim).await.unwrap().is_none());
+        let (claim, records) = client.claim(&wanted).await.unwrap().unwrap();
+        assert_eq!((claim.first..claim.to, claim.attempt, records.len()), (0..1, 1, 1));
+        client.close().await;
+        server.shutdown().await.unwrap();
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_late_claim_may_still_be_granted() {

@@ -22,6 +22,7 @@ mod follower;
 mod gaps;
 mod kafka;
 mod keys_kafka;
+mod keys_wire;
 #[path = "../../../engine/tests/mutations/mutation/mod.rs"]
 mod mutation;
 mod peer_repair;
@@ -54,6 +55,7 @@ static REPLICATION: Subject = Subject {
         failover::FAILOVER,
         quorums::QUORUMS,
         follower::FOLLOWER,
+        keys_wire::KEYS_WIRE,
         producers::PRODUCERS,
         retention::RETENTION,
     ],
