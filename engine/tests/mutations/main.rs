@@ -16,6 +16,7 @@ mod gaps;
 mod guarding;
 mod handing;
 mod keeping;
+mod keys_copying;
 mod mutation;
 mod packing;
 mod raft;
@@ -52,6 +53,7 @@ static ENGINE: Subject = Subject {
         gaps::GAPS,
         compacting::COMPACTING,
         rounds::ROUNDS,
+        keys_copying::KEYS_COPYING,
     ],
 };
 

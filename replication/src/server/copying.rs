@@ -70,3 +70,17 @@ pub(super) async fn serve(
         };
     client.transfer_or_evict(budget.holds, respond(client, started, sender, &response)).await
 }
+
+#[cfg(test)]
+mod tests {
+    use cairnlog_engine::format::version::LEVEL_SKIPS;
+
+    use super::{RecordForm, level_for};
+
+    #[test]
+    fn a_client_that_states_no_level_gets_no_holes() {
+        for form in [RecordForm::Body, RecordForm::Whole] {
+            assert!(level_for(form) < LEVEL_SKIPS);
+        }
+    }
+}

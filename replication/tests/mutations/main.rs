@@ -21,6 +21,7 @@ mod failover;
 mod follower;
 mod gaps;
 mod kafka;
+mod keys_backup;
 mod keys_kafka;
 mod keys_wire;
 #[path = "../../../engine/tests/mutations/mutation/mod.rs"]
@@ -58,6 +59,7 @@ static REPLICATION: Subject = Subject {
         keys_wire::KEYS_WIRE,
         producers::PRODUCERS,
         retention::RETENTION,
+        keys_backup::KEYS_BACKUP,
     ],
 };
 
@@ -74,6 +76,7 @@ static PROGRAM: Subject = Subject {
         erase::ERASE,
         gaps::GAPS,
         kafka::KAFKA,
+        keys_backup::KEYS_COMMANDS,
         keys_kafka::KEYS_KAFKA,
         sessions::SESSIONS,
         tokens::TOKENS,
