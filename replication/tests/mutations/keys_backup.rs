@@ -6,13 +6,21 @@ use super::Mutation;
 pub(super) const KEYS_BACKUP: &[Mutation] = &[
     Mutation {
         what: "keys: the copier does not raise the manifests for holes",
-        edits: &[("backup/elements.rs", "if may_have_skips(batch) {", "if false && may_have_skips(batch) {")],
+        edits: &[(
+            "backup/elements.rs",
+            "if may_have_skips(batch) {",
+            "if false && may_have_skips(batch) {",
+        )],
         test: "all::both_manifests_are_raised_before_the_first_object_with_the_option_keys",
     },
     Mutation {
         what: "keys: a released backup copies a log with holes",
-        edits: &[("server/copying.rs", "RecordForm::Whole => LEVEL_PRODUCER_BATCHES,", "RecordForm::Whole => u8::MAX,")],
-        test: "lib::a_client_that_states_no_level_gets_no_holes",
+        edits: &[(
+            "server/copying.rs",
+            "RecordForm::Whole => LEVEL_PRODUCER_BATCHES,",
+            "RecordForm::Whole => u8::MAX,",
+        )],
+        test: "unit::a_client_that_states_no_level_gets_no_holes",
     },
 ];
 
@@ -30,7 +38,11 @@ pub(super) const KEYS_COMMANDS: &[Mutation] = &[
     },
     Mutation {
         what: "keys: a restored copy closes its holes",
-        edits: &[("commands/restore/exact.rs", "part.leaving_hole(sequence - next)", "part.leaving_hole((sequence - next).min(0))")],
+        edits: &[(
+            "commands/restore/exact.rs",
+            "part.leaving_hole(sequence - next)",
+            "part.leaving_hole((sequence - next).min(0))",
+        )],
         test: "all::a_restored_copy_has_the_option_and_the_holes",
     },
 ];
