@@ -159,8 +159,8 @@ pub mod transport;
 pub mod wire;
 
 pub use cairnlog_engine::streams::{
-    BranchInfo, Command, ConsumerInfo, Envelope, EnvelopeError, Header, Headers, NewRecord,
-    OptionsChange, ProducerBatch, StreamAppend, StreamError, StreamInfo, StreamOptions,
+    BranchInfo, Command, ConsumerInfo, Envelope, EnvelopeError, Header, Headers, KeyOptions,
+    NewRecord, OptionsChange, ProducerBatch, StreamAppend, StreamError, StreamInfo, StreamOptions,
     StreamPlace, StreamSettings, StreamsSummary, TimestampMode,
 };
 pub use cairnlog_engine::{Epoch, Lsn, LsnRange};
