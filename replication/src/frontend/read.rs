@@ -139,7 +139,7 @@ impl NodeStreams {
     /// further record. The record at which it breaks counts as read. `visit` may run in another
     /// thread, so the read owns `state` and returns it.
     ///
-    /// The read skips *holes*: the offsets of records that were superseded or erased by their key.
+    /// The read skips holes: the offsets of records that were superseded or erased by their key.
     ///
     /// The read does not wait for new records: see [`watch`](Self::watch). It may also end early,
     /// before a record that cannot be read. The next read then returns the error.

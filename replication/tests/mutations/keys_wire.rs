@@ -33,7 +33,7 @@ pub(super) const KEYS_WIRE: &[Mutation] = &[
     Mutation {
         what: "keys: a worker turns the end of its claim into a count",
         edits: &[("client/claims.rs", ".with_to(claim.to)", ".with_count(claim.to - claim.first)")],
-        test: "a_claim_that_gains_a_hole_is_released",
+        test: "unit::a_claim_that_gains_a_hole_is_released",
     },
     Mutation {
         what: "keys: a claim with a new hole stays with its worker",
@@ -42,7 +42,7 @@ pub(super) const KEYS_WIRE: &[Mutation] = &[
             "self.keep_claim_in_this_log(claim, 0)",
             "self.keep_claim_in_this_log(claim, 3600)",
         )],
-        test: "a_claim_that_gains_a_hole_is_released",
+        test: "unit::a_claim_that_gains_a_hole_is_released",
     },
     Mutation {
         what: "keys: an older client reads across a hole",
@@ -79,7 +79,7 @@ pub(super) const KEYS_WIRE: &[Mutation] = &[
             "if self.plan.delivered_bytes > 0 &&",
             "if false &&",
         )],
-        test: "no_other_record_continues_a_split_one",
+        test: "unit::no_other_record_continues_a_split_one",
     },
     Mutation {
         what: "keys: the gate leaves out the witness",
