@@ -1,4 +1,4 @@
-//! A packed set of sequence numbers: the *holes* of a stream, whose records were removed by key.
+//! A packed set of sequence numbers: the holes of a stream, whose records were removed by key.
 //! Layout: FORMAT.md, "Holes". Performs no I/O.
 //!
 //! A set is immutable, and a changed set shares the chunks that the change does not touch.
