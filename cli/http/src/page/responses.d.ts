@@ -228,6 +228,7 @@ export interface Partition {
     stream: string;
     first: number;
     next: number;
+    removed_records: number;
     bytes: number;
     retain_seconds: number | null;
     retain_bytes: number | null;
