@@ -67,7 +67,8 @@ const HTTP: &[&[&str]] = &[
 /// node.
 const FRONT_END_DATA: &str = "Ack AppendedToStreams BranchInfo Claim ClaimOptions ClientError
     Command Envelope ErrorKind Event EventKind Header Level LogStatus Lsn NewRecord OptionsChange Role
-    ConsumerInfo Epoch Outcome ProducerBatch Status StreamAppend StreamError StreamInfo StreamOptions StreamSettings TimestampMode";
+    ConsumerInfo Epoch KeyOptions Outcome ProducerBatch Status
+    StreamAppend StreamError StreamInfo StreamOptions StreamSettings TimestampMode";
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")

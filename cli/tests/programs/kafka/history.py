@@ -17,7 +17,9 @@ import sys
 import time
 import urllib.parse
 import urllib.request
+from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import Any
 
 from confluent_kafka.admin import AdminClient, NewTopic
 
@@ -42,11 +44,11 @@ JAVA_MEMBER = [
 START = time.monotonic()
 
 
-def say(text):
+def say(text: str) -> None:
     print(f"{time.strftime('%H:%M:%S')} {time.monotonic() - START:6.1f} s  {text}", flush=True)
 
 
-def eventually(what, ask):
+def eventually(what: str, ask: Callable[[], Any]) -> Any:
     deadline = time.monotonic() + TIMEOUT
     while not (answer := ask()):
         assert time.monotonic() < deadline, f"waited in vain for {what}"
@@ -54,12 +56,12 @@ def eventually(what, ask):
     return answer
 
 
-def host(node):
+def host(node: int) -> str:
     """An address that no other process uses."""
     return f"127.{(os.getpid() >> 8) % 250 + 1}.{os.getpid() % 256}.{node}"
 
 
-def addresses():
+def addresses() -> str:
     return ",".join(f"{host(node)}:{KAFKA_PORT}" for node in NODES)
 
 
@@ -82,7 +84,7 @@ def log_status(node, log):
     return next((other for other in now.get("logs", []) if other["log"] == log), {})
 
 
-def leader(log, among=NODES):
+def leader(log: int, among: Sequence[int] = NODES) -> int:
     def leads(node):
         now = log_status(node, log)
         return now.get("role") == "leader" and now["ready"]
@@ -94,7 +96,7 @@ def stream_of(partition):
     return TOPIC.replace(".", "/") + (f"~{partition}" if partition else "")
 
 
-def spawn(command, **streams):
+def spawn(command: Sequence[str | Path], **streams: Any) -> subprocess.Popen[bytes]:
     """Starts a process that ends with this one, even if this one is killed."""
     return subprocess.Popen(["setpriv", "--pdeathsig", "KILL", *command], **streams)
 
@@ -119,7 +121,7 @@ class Cluster:
         with open(self.folder / f"node-{node}.err", "ab") as errors:
             self.nodes[node] = spawn(command, stderr=errors)
 
-    def command(self, *arguments):
+    def command(self, *arguments: str) -> bytes:
         servers = ",".join(f"{host(node)}:{PEER_PORT}" for node in NODES)
         command = [self.program, *arguments, "--server", servers, "--format", "json"]
         command += ["--tls-dir", self.folder / "tls/client"]
@@ -149,7 +151,7 @@ class Cluster:
     def leaders(self):
         return ", ".join(f"node {leader(log)} leads log {log}" for log in self.logs)
 
-    def wait_until_ready(self):
+    def wait_until_ready(self) -> None:
         def is_ready(node):
             assert self.nodes[node].poll() is None, f"node {node} has ended"
             return all(log_status(node, log).get("ready") for log in self.logs)
@@ -162,7 +164,7 @@ class Cluster:
             leader(log, [other for other in NODES if other != node])
         time.sleep(seconds)
 
-    def kill(self, node, seconds):
+    def kill(self, node: int, seconds: float) -> None:
         self.nodes[node].kill()
         assert self.nodes[node].wait() == -signal.SIGKILL, f"node {node} had ended"
         self.outlast(node, seconds)
@@ -420,7 +422,7 @@ def running(options):
             process.wait()
 
 
-def common_parser(description):
+def common_parser(description: str | None) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=description)
     parser.add_argument("program", help="the program cairnlog")
     parser.add_argument("folder", type=Path, help="an empty folder for data and messages")

@@ -19,10 +19,10 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
-import aiokafka
+import aiokafka  # type: ignore[import-untyped]
 import confluent_kafka
 import history
-import kafka
+import kafka  # type: ignore[import-untyped]
 
 # A stream is due for a pass when it has more than 1,000 new records.
 UPDATES = 1500
