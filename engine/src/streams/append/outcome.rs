@@ -46,7 +46,7 @@ impl ReplicaStreams {
     /// # Errors
     /// The log or the index of streams cannot be read.
     pub fn tail_before(&self, name: &str, lsn: Lsn) -> Result<Option<StreamPlace>, StreamError> {
-        let Ok(stream) = self.streams.stream(name) else {
+        let Ok(stream) = self.streams.readable_stream(name) else {
             return Ok(None);
         };
         if stream.id >= lsn {

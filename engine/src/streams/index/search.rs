@@ -4,8 +4,8 @@
 //! searches again where the result ends.
 //!
 //! Invariants
-//!  SEARCH-1. A result has every batch with records of the wanted streams from the start of the
-//!     search up to [`Batches::end_lsn`]. Test: `a_prefix_read_equals_a_scan`.
+//!  SEARCH-1. A result has every batch with kept records of the wanted streams from the start of
+//!     the search up to [`Batches::end_lsn`]. Test: `a_prefix_read_equals_a_scan`.
 //!
 //! Bounds: memory for some blocks of a file, the requested number of batches, and one batch address
 //! for each wanted stream.
@@ -16,8 +16,9 @@ use std::sync::Arc;
 
 use super::file::IndexFile;
 use super::recent::overlapping;
-use super::{Entry, Index, Key};
+use super::{Entry, Index, Key, RunEntry};
 use crate::format::bytes::to_u64;
+use crate::format::holes::Holes;
 use crate::{Lsn, LsnRange};
 
 /// One search copies about this many entries from memory, while the index is locked.
@@ -31,6 +32,7 @@ pub(in crate::streams) struct WantedStream {
     pub(in crate::streams) id: Lsn,
     /// The stream has no records of interest outside of this range.
     pub(in crate::streams) lsns: LsnRange,
+    pub(in crate::streams) holes: Holes,
 }
 
 /// Where a batch begins.
@@ -66,7 +68,7 @@ pub(in crate::streams) struct Part {
 enum Source {
     File(Arc<IndexFile>),
     /// A copy of entries in memory.
-    Recent(Vec<Entry>),
+    Recent(Vec<RunEntry>),
 }
 
 impl Index {
@@ -81,7 +83,7 @@ impl Index {
                 end = end.min(Lsn::new(next.entry.lsn));
             }
             let wanted = &recent[overlapping(recent, &(start..end))];
-            let entries = wanted.iter().map(|next| next.entry).collect();
+            let entries = wanted.to_vec();
             return Some(Part { source: Source::Recent(entries), lsns: start..end });
         }
 
@@ -135,6 +137,8 @@ impl Part {
             batches_max,
             first_batches: vec![None; streams.len()],
             offsets: BTreeMap::new(),
+            last_entry: None,
+            run_end_sequence: 0,
         };
         match &self.source {
             Source::Recent(entries) => {
@@ -149,7 +153,7 @@ impl Part {
             Source::File(file) => {
                 let file = file.opened()?;
                 for next in file.iter() {
-                    search.add_entry(&next?.entry);
+                    search.add_entry(&next?);
                 }
             }
         }
@@ -174,22 +178,51 @@ struct Search<'a> {
     first_batches: Vec<Option<BatchAddress>>,
     /// The offsets of the other batches, by their first LSN.
     offsets: BTreeMap<Lsn, u64>,
+    /// The last run that was compared with holes. The runs of one entry arrive in order.
+    last_entry: Option<Entry>,
+    run_end_sequence: u64,
 }
 
 impl Search<'_> {
     fn look_up_each_stream(&mut self, file: &IndexFile) -> io::Result<()> {
         for stream in self.streams {
-            let start = self.start_of(stream);
-            let entries = file.find(stream.id.get(), Key::Lsn(start), BATCHES_PER_LOOKUP)?;
-            if let Some(last) = entries.get(BATCHES_PER_LOOKUP - 1) {
-                // The stream may have more batches than the lookup has returned.
-                self.lsns.end = self.lsns.end.min(Lsn::new(last.lsn));
-            }
-            for entry in &entries {
-                self.add_entry(entry);
-            }
+            self.look_up(file, stream)?;
         }
         Ok(())
+    }
+
+    fn look_up(&mut self, file: &IndexFile, stream: &WantedStream) -> io::Result<()> {
+        let mut key = Key::Lsn(self.start_of(stream));
+        let mut searched_sequence = 0;
+        loop {
+            let entries = file.find(stream.id.get(), key, BATCHES_PER_LOOKUP)?;
+            self.last_entry = None;
+            for entry in &entries {
+                entry.run_entries().for_each(|run| self.add_entry(&run));
+            }
+            // The stream may have more batches than the lookup has returned.
+            let Some(last) = entries.get(BATCHES_PER_LOOKUP - 1) else { return Ok(()) };
+            let next_kept = stream.holes.next_kept(last.sequence);
+            if next_kept <= last.sequence.max(searched_sequence) || last.lsn >= self.lsns.end.get()
+            {
+                self.lsns.end = self.lsns.end.min(Lsn::new(last.lsn));
+                return Ok(());
+            }
+            // The remaining entries of the hole are not read.
+            searched_sequence = next_kept;
+            key = Key::Sequence(next_kept);
+        }
+    }
+
+    /// Whether all records of a run are known to be in a hole.
+    fn is_in_hole(&mut self, next: &RunEntry, holes: &Holes) -> bool {
+        if holes.is_empty() || next.run.record_count == 0 {
+            return false;
+        }
+        let is_later_run = self.last_entry.replace(next.entry) == Some(next.entry);
+        let start = if is_later_run { self.run_end_sequence } else { next.entry.sequence };
+        self.run_end_sequence = start.saturating_add(next.run.record_count.into());
+        holes.covers(&(start..self.run_end_sequence))
     }
 
     /// A lower bound for the first record of interest of a stream.
@@ -198,13 +231,17 @@ impl Search<'_> {
     }
 
     /// Adds the batch of an entry, if the entry belongs to a wanted stream.
-    fn add_entry(&mut self, entry: &Entry) {
+    fn add_entry(&mut self, next: &RunEntry) {
+        let entry = &next.entry;
         let found = self.streams.binary_search_by_key(&entry.stream_id, |stream| stream.id.get());
         let Ok(index) = found else { return };
 
         let batch = BatchAddress::from(entry);
-        if batch.lsn > self.start_of(self.streams[index]) {
-            self.add_batch(batch);
+        let stream = self.streams[index];
+        if batch.lsn > self.start_of(stream) {
+            if !self.is_in_hole(next, &stream.holes) {
+                self.add_batch(batch);
+            }
         } else if self.first_batches[index].is_none_or(|first| first < batch) {
             self.first_batches[index] = Some(batch);
         }

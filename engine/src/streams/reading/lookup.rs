@@ -187,22 +187,25 @@ impl Streams {
     /// the number that the next record gets.
     ///
     /// If damage hides where the records around `lsn` are, the result is the first hidden record.
-    /// So all records before the result are before `lsn`.
+    /// So all kept records before the result are before `lsn`.
     pub(in crate::streams) fn sequence_at(
         &self,
         stream: &Stream,
         lsn: Lsn,
     ) -> Result<u64, StreamError> {
-        let sequence = self.indexed_sequence_at(stream, lsn)?;
+        // Entries before the first kept record may point to segments that were dropped.
+        let lsn = if stream.holes().is_empty() { lsn } else { lsn.max(stream.first_lsn) };
+        let mut sequence = self.indexed_sequence_at(stream, lsn)?;
         // The index has no records that are in flight. They follow the committed ones.
         if sequence == stream.next_sequence
             && stream.last_lsn >= lsn
             && let Some(committed) = self.committed_streams(&[stream.id]).pop()
         {
             let committed_sequence = self.indexed_sequence_at(&committed, lsn)?;
-            return Ok(committed_sequence.min(sequence).max(stream.first_sequence));
+            sequence = committed_sequence.min(sequence).max(stream.first_sequence);
         }
-        Ok(sequence)
+        // Nodes differ in which records of a hole their files still have.
+        Ok(stream.holes().next_kept(sequence))
     }
 
     /// Like [`Streams::sequence_at`], but overlooks records that are not committed.
@@ -308,15 +311,16 @@ impl Streams {
         name: &str,
         time_ms: u64,
     ) -> Result<u64, StreamError> {
-        let stream = self.stream(name)?;
+        let stream = self.readable_stream(name)?;
         let view = self.view();
         let lsn = view.lsn_at_time_or_damage(time_ms)?;
-        let sequence = self.sequence_at(&stream, lsn)?;
+        let found = self.sequence_at(&stream, lsn)?;
+        let sequence = stream.before_hole(found);
         if sequence > stream.first_sequence && lsn < view.horizon_lsn()? {
             // The search has stepped over any record that compaction has wrongly removed.
             self.check_not_missing(name, sequence - 1)?;
         }
-        Ok(sequence)
+        Ok(found)
     }
 
     /// The LSN of a committed record. `None` if the stream does not have the record.
@@ -329,7 +333,7 @@ impl Streams {
             // This is the newest record, whose LSN the table stores, so no index lookup is needed.
             return Ok((stream.last_lsn > Lsn::NONE).then_some(stream.last_lsn));
         }
-        if !stream.sequences().contains(&sequence) {
+        if !stream.sequences().contains(&sequence) || stream.holes().contains(sequence) {
             return Ok(None);
         }
 
@@ -363,13 +367,14 @@ impl Streams {
     }
 
     /// A lower bound for the LSN of a record: the start of its batch if the index has an entry for
-    /// it, and otherwise the start of an earlier batch or of the stream.
+    /// it, and otherwise the start of an earlier batch or of the stream. In a hole, the record is
+    /// the next kept one.
     pub(in crate::streams) fn batch_lsn_of(
         &self,
         stream: &Stream,
         sequence: u64,
     ) -> Result<Lsn, StreamError> {
-        let found = self.search_record(stream, sequence)?;
+        let found = self.search_record(stream, stream.holes().next_kept(sequence))?;
         Ok(found.entries.first().map_or(stream.first_lsn, |entry| Lsn::new(entry.lsn)))
     }
 
@@ -380,6 +385,7 @@ impl Streams {
         stream: &Stream,
         end_sequence: u64,
     ) -> Result<Option<VecDeque<StreamRecord>>, StreamError> {
+        let end_sequence = stream.before_hole(end_sequence);
         let sequences = stream.first_sequence..end_sequence;
         if sequences.is_empty() {
             return Ok(Some(VecDeque::new()));
@@ -397,7 +403,9 @@ impl Streams {
             return Ok(Some(VecDeque::new()));
         };
         let mut records = self.read_records(Lsn::new(entry.stream_id), entry)?.records;
-        records.retain(|record| sequences.contains(&record.sequence));
+        records.retain(|record| {
+            sequences.contains(&record.sequence) && !stream.holes().contains(record.sequence)
+        });
         Ok(Some(records))
     }
 

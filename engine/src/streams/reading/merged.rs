@@ -143,7 +143,13 @@ impl StreamRecords {
     ) -> Result<MergeStep, StreamError> {
         while let Some(record) = self.next_record()? {
             let step = visit(&record);
-            if step != MergeStep::Continue || self.buffer.is_empty() {
+            if step != MergeStep::Continue {
+                return Ok(step);
+            }
+            if !self.skip_holes()? {
+                break;
+            }
+            if !self.seek_in_buffer() && self.buffer.is_empty() {
                 return Ok(step);
             }
         }

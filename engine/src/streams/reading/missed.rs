@@ -11,7 +11,6 @@
 //! Bounds: one batch. Reads the log from the last record that the reader has seen.
 
 use std::io::BufReader;
-use std::ops::Range;
 use std::sync::Arc;
 
 use super::StreamRecords;
@@ -81,48 +80,56 @@ impl Streams {
     /// Fails if the record is dead in a table that has reached the horizon.
     fn check_alive(&self, view: &View, missed: &MissedRecord<'_>) -> Result<(), StreamError> {
         let horizon_lsn = view.horizon_lsn()?;
-        let (mut sequences, table_lsn) = self.with_table_and_lsn(|table| {
-            table.find_by_id(missed.stream_id).and_then(living_sequences)
-        });
+        let (mut stream, table_lsn) =
+            self.with_table_and_lsn(|table| table.find_by_id(missed.stream_id).cloned());
         if table_lsn < horizon_lsn {
-            sequences = self.saved_sequences(view, missed.stream_id)?;
+            stream = self.saved_stream(view, missed.stream_id, horizon_lsn)?;
         }
-        match sequences {
-            None => Err(StreamError::Deleted(missed.name.to_owned())),
-            Some(range) if missed.sequence < range.start => {
-                Err(StreamError::out_of_range(missed.name, missed.sequence, range))
-            }
-            Some(_) => Ok(()),
+        let Some(stream) = stream.filter(|stream| !stream.is_left_to_branches()) else {
+            return Err(StreamError::Deleted(missed.name.to_owned()));
+        };
+        let next_kept = stream.holes().next_kept(missed.sequence).max(stream.first_sequence);
+        if missed.sequence < next_kept {
+            let range = next_kept..stream.next_sequence;
+            return Err(StreamError::out_of_range(missed.name, missed.sequence, range));
         }
+        Ok(())
     }
 
-    /// The records of a stream in the newest checkpoint. `None` if the stream is deleted there.
-    fn saved_sequences(
+    /// The stream in the newest checkpoint, if that is ahead of the table. This happens while
+    /// another process writes the log.
+    pub(super) fn newer_saved_stream(&self, stream_id: Lsn) -> Option<Stream> {
+        let view = self.view();
+        let table_lsn = self.with_table(StreamTable::end_lsn);
+        if matches!(view, View::Live(_)) && table_lsn >= view.horizon_lsn().ok()? {
+            return None;
+        }
+        self.saved_stream(&view, stream_id, table_lsn.next()).ok()?
+    }
+
+    /// A stream in the newest checkpoint from `lsn_min` on. `None` if it is deleted there.
+    fn saved_stream(
         &self,
         view: &View,
         stream_id: Lsn,
-    ) -> Result<Option<Range<u64>>, StreamError> {
+        lsn_min: Lsn,
+    ) -> Result<Option<Stream>, StreamError> {
         let unreadable = |error| IoFailure::new("read", "the checkpoint of the streams", error);
-        let horizon_lsn = view.horizon_lsn()?;
         let mut lsns = checkpoint::list(view.disk(), Kind::State).map_err(unreadable)?;
-        lsns.retain(|lsn| *lsn >= horizon_lsn);
+        lsns.retain(|lsn| *lsn >= lsn_min);
         let (reader, _) = checkpoint::newest(view.disk(), Kind::State, &lsns, self.log_id, &|| ());
-        let reader = reader.ok_or(StreamError::NoTable { first_lsn: horizon_lsn })?;
+        let reader = reader.ok_or(StreamError::NoTable { first_lsn: lsn_min })?;
 
-        let mut sequences = None;
+        let mut saved = None;
         let read = StreamTable::read_with(&mut BufReader::new(reader), |_, stream| {
             if stream.id == stream_id {
-                sequences = living_sequences(&stream);
+                saved = Some(stream);
             }
             Ok(())
         });
         read.map_err(unreadable)?;
-        Ok(sequences)
+        Ok(saved)
     }
-}
-
-fn living_sequences(stream: &Stream) -> Option<Range<u64>> {
-    (!stream.is_left_to_branches()).then(|| stream.sequences())
 }
 
 /// Reads all batches that may have a living record, until it is found.

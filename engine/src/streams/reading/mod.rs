@@ -6,6 +6,8 @@
 //!
 //! Bounds: memory for [`ENTRIES_PER_SEARCH`] index entries, and one batch.
 
+mod counting;
+mod holes;
 pub(super) mod lookup;
 mod merged;
 mod missed;
@@ -17,6 +19,7 @@ pub(super) mod timestamp_search;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use self::holes::HolesAhead;
 use self::lookup::BatchRecords;
 use self::missed::MissedRecord;
 use super::batch::StreamRecord;
@@ -34,7 +37,8 @@ pub use tail::StreamTail;
 /// One search of the index returns at most this many entries.
 const ENTRIES_PER_SEARCH: usize = 64;
 
-/// The records of a stream in order, up to the newest durable one.
+/// The records of a stream in order, up to the newest durable one. Records that were removed by
+/// key are skipped, so sequence numbers may not be consecutive.
 #[derive(Debug)]
 pub struct StreamRecords {
     streams: Arc<Streams>,
@@ -45,6 +49,11 @@ pub struct StreamRecords {
     /// A branch has several extents. Any other stream has one.
     extents: Vec<Extent>,
     next_sequence: u64,
+    /// The read ends before this sequence number.
+    end_sequence: u64,
+    holes: HolesAhead,
+    /// Neither a hole nor the end of the read comes before this sequence number.
+    stop_sequence: u64,
     /// A lower bound for the LSN of the next record.
     next_lsn_min: Lsn,
     /// The next search of the index begins at this LSN.
@@ -79,7 +88,7 @@ impl StreamRecords {
         name: &str,
         sequence: u64,
     ) -> Result<StreamRecords, StreamError> {
-        let stream = streams.retained(&streams.stream(name)?)?;
+        let stream = streams.retained(&streams.readable_stream(name)?)?;
         let range = stream.sequences();
         if sequence < range.start || sequence > range.end {
             return Err(StreamError::out_of_range(name, sequence, range));
@@ -94,6 +103,9 @@ impl StreamRecords {
             stream_id: stream.id,
             extents: stream.extents().collect(),
             next_sequence: sequence,
+            end_sequence: u64::MAX,
+            holes: HolesAhead::default(),
+            stop_sequence: u64::MAX,
             next_lsn_min: stream.first_lsn,
             from_lsn: stream.first_lsn,
             missed_sequence: None,
@@ -110,7 +122,14 @@ impl StreamRecords {
         self.stream_id
     }
 
-    /// The number of the next record.
+    /// Ends the read before this sequence number. A later call can move the end.
+    #[doc(hidden)]
+    pub fn end_before(&mut self, sequence: u64) {
+        self.end_sequence = sequence;
+        self.stop_sequence = self.stop_sequence.min(sequence);
+    }
+
+    /// The number of the next record, or of an earlier one that was removed by key.
     #[must_use]
     pub fn next_sequence(&self) -> u64 {
         self.next_sequence
@@ -137,7 +156,7 @@ impl StreamRecords {
         }
         let record = self.buffer.pop_front().expect("the next record was loaded");
         self.next_lsn_min = record.record.lsn.next();
-        self.advance_position();
+        self.advance_to(self.next_sequence + 1);
         Ok(Some(record))
     }
 
@@ -151,9 +170,10 @@ impl StreamRecords {
         if committed_lsn <= self.checked_lsn {
             return Ok(());
         }
-        self.unread_end()?;
+        // This comes first, because the log may drop a record for a hole that is not loaded yet.
         let first_lsn = self.streams.view().first_lsn();
-        if self.seek_in_buffer() && self.buffer[0].record.lsn < first_lsn {
+        let has_unread = self.unread_end()?.is_some();
+        if has_unread && self.seek_in_buffer() && self.buffer[0].record.lsn < first_lsn {
             return Err(self.gap_error(self.next_sequence));
         }
         Ok(())
@@ -170,15 +190,25 @@ impl StreamRecords {
 
     /// Reads batches until the next record is in memory. Returns false if there is none.
     fn load_next(&mut self) -> Result<bool, StreamError> {
-        while !self.seek_in_buffer() {
-            if let Some(later) = self.buffer.front() {
-                let later_sequence = later.sequence;
-                if !self.search_without_index(later.record.lsn)? {
-                    return Err(self.gap_error(later_sequence));
-                }
-            } else if !self.read_next_batch()? {
-                return Ok(false);
+        while self.skip_holes()? {
+            if self.seek_in_buffer() {
+                return Ok(true);
             }
+            match self.load_batch() {
+                Ok(true) => {}
+                Err(_) if self.skip_new_hole() => {}
+                result => return result,
+            }
+        }
+        Ok(false)
+    }
+
+    /// Replaces a buffer that lacks the next record. Returns false if there is no further batch.
+    fn load_batch(&mut self) -> Result<bool, StreamError> {
+        let Some(later) = self.buffer.front() else { return self.read_next_batch() };
+        let later_sequence = later.sequence;
+        if !self.search_without_index(later.record.lsn)? {
+            return Err(self.gap_error(later_sequence));
         }
         Ok(true)
     }
@@ -214,11 +244,12 @@ impl StreamRecords {
         *extent.expect("the last extent has no end")
     }
 
-    /// Moves the position past the record that is being returned.
-    fn advance_position(&mut self) {
+    /// Moves the position past the record that is being returned, or past a hole.
+    #[inline]
+    fn advance_to(&mut self, sequence: u64) {
         let extent = self.current_extent();
-        self.next_sequence += 1;
-        if self.next_sequence == extent.end_sequence {
+        self.next_sequence = sequence;
+        if self.next_sequence >= extent.end_sequence {
             // The next extent belongs to another stream, so the search starts over. That stream's
             // id is the LSN of its creation, and thus a lower bound for its records.
             self.buffer.clear();
@@ -234,7 +265,8 @@ impl StreamRecords {
         let stream = self.streams.stream(&self.name);
         let range = match stream.and_then(|stream| self.streams.retained(&stream)) {
             Ok(stream) => {
-                let is_retained = stream.first_sequence <= self.next_sequence;
+                let is_retained = stream.first_sequence <= self.next_sequence
+                    && !stream.holes().contains(self.next_sequence);
                 if is_retained && self.next_sequence < first_available {
                     self.streams.warn(format!(
                         "a reader of stream {:?} has reached the offsets {}..{first_available}, \
@@ -254,9 +286,14 @@ impl StreamRecords {
     fn read_next_batch(&mut self) -> Result<bool, StreamError> {
         let committed_lsn = self.streams.committed_lsn();
         if self.entries.is_empty() {
+            let sequence = self.next_sequence;
             let Some(end) = self.unread_end()? else {
                 return Ok(false);
             };
+            if self.next_sequence > sequence {
+                // The record after a new hole may be newer than `committed_lsn`, so start over.
+                return Ok(true);
+            }
             if end.lsn <= self.streams.view().first_lsn() {
                 // Retention has dropped all records, and the index may have forgotten them.
                 return Err(self.gap_error(self.next_sequence));
@@ -318,7 +355,7 @@ impl StreamRecords {
             stream_id: self.current_extent().stream_id,
             key: Key::Sequence(self.next_sequence),
             lsns: self.from_lsn..self.streams.committed_lsn().min(end.lsn),
-            entries_max: ENTRIES_PER_SEARCH,
+            entries_max: self.holes.entries_wanted(self.next_sequence),
         }
     }
 
@@ -340,7 +377,8 @@ impl StreamRecords {
         self.entries.pop_front()
     }
 
-    /// The end of the stream. `None` if all records were read.
+    /// The end of the stream. `None` if all wanted records were read. Also loads the holes, and
+    /// skips the one at the position.
     fn unread_end(&mut self) -> Result<Option<StreamEnd>, StreamError> {
         let committed_lsn = self.streams.committed_lsn();
         let live = self.streams.lock();
@@ -353,12 +391,19 @@ impl StreamRecords {
             return Err(StreamError::out_of_range(&self.name, self.next_sequence, range));
         }
         self.checked_lsn = committed_lsn.min(live.table.end_lsn());
+        let end = StreamEnd { lsn: stream.records_end(), sequence: range.end };
+        let has_holes = !stream.holes().is_empty() || self.has_saved_holes();
+        drop(live);
+
+        if has_holes {
+            self.load_holes(range.end)?;
+        }
         if self.next_sequence >= range.end {
             // The next record comes later, so earlier damage does not concern this reader.
             self.from_lsn = self.from_lsn.max(self.checked_lsn);
             return Ok(None);
         }
-        Ok(Some(StreamEnd { lsn: stream.records_end(), sequence: range.end }))
+        Ok((self.next_sequence < self.end_sequence).then_some(end))
     }
 
     /// If the stream is closed and all its records were read, returns an LSN. The end of the stream

@@ -35,7 +35,8 @@ impl Streams {
                 Some(sequence) => sequence,
                 None => self.sequence_at(&stream, first_lsn)?,
             };
-            stream.trim(first_sequence, first_lsn);
+            // A reader in a hole before the first record has lost nothing.
+            stream.trim(stream.before_hole(first_sequence), first_lsn);
         }
         Ok(stream)
     }

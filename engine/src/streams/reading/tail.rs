@@ -18,12 +18,21 @@ use crate::sync::Instant;
 const BUFFER_OVERHEAD_BYTES: usize = 128 << 10;
 
 impl StreamRecords {
+    /// Drops the next entries that lie wholly in a hole. Returns false if no entry is left, or if
+    /// the holes at the next one are not loaded.
+    fn drop_entries_in_holes(&mut self) -> bool {
+        let Some(first) = self.entries.front().map(|entry| entry.sequence) else { return false };
+        self.drop_entries_before(self.holes.next_kept(first));
+        !self.holes.omits(first)
+    }
+
     /// Buffers the records of further batches whose index entries are known. A read error only ends
     /// the prefetch: the reader reports the error when it gets to that batch and reads it again.
     fn prefetch(&mut self) {
         let committed_lsn = self.streams.committed_lsn();
         let mut bytes = 0;
         while bytes < READ_AHEAD_BYTES
+            && self.drop_entries_in_holes()
             && let Some(entry) = self.entries.front()
             && entry.lsn < committed_lsn.get()
             && let Ok(batch) = self.streams.read_records(self.current_extent().stream_id, entry)
@@ -57,6 +66,11 @@ impl Reader for StreamRecords {
 
     fn find_next(&mut self) -> Result<NextRecord, StreamError> {
         if self.has_failed {
+            return Ok(NextRecord::Absent);
+        }
+        let has_next = self.check_not_removed().and_then(|()| self.skip_holes());
+        self.has_failed = has_next.is_err();
+        if !has_next? {
             return Ok(NextRecord::Absent);
         }
         if self.seek_in_buffer() {

@@ -393,7 +393,7 @@ impl ReplicaStreams {
     /// # Errors
     /// As for [`ReplicaStreams::info`], or the record cannot be read.
     pub fn lsn_before(&self, stream: &str, sequence: u64) -> Result<Option<Lsn>, StreamError> {
-        let stream = self.streams.stream(stream)?;
+        let stream = self.streams.readable_stream(stream)?;
         match sequence.checked_sub(1) {
             Some(previous) => match self.streams.lsn_of_record(&stream, previous) {
                 // The reader of the next record does not need this one.
@@ -402,6 +402,35 @@ impl ReplicaStreams {
             },
             None => Ok(Some(Lsn::NONE)),
         }
+    }
+
+    /// The sequence number from which a read gets the last `count` kept records before `end`.
+    ///
+    /// # Errors
+    /// As for [`ReplicaStreams::info`].
+    #[doc(hidden)]
+    pub fn sequence_before_last(
+        &self,
+        stream: &str,
+        end: u64,
+        count: u64,
+    ) -> Result<u64, StreamError> {
+        Ok(self.streams.readable_stream(stream)?.sequence_before_last(end, count))
+    }
+
+    /// The sequence number that follows the next `count` kept records from `start` on, or else the
+    /// end of the stream.
+    ///
+    /// # Errors
+    /// As for [`ReplicaStreams::info`].
+    #[doc(hidden)]
+    pub fn sequence_after_next(
+        &self,
+        stream: &str,
+        start: u64,
+        count: u64,
+    ) -> Result<u64, StreamError> {
+        Ok(self.streams.readable_stream(stream)?.sequence_after_next(start, count))
     }
 
     /// Records below this LSN are committed.

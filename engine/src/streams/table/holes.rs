@@ -101,6 +101,13 @@ impl Stream {
         cleaning.holes = cleaning.holes.union(holes);
     }
 
+    /// Gives a clone the holes that the stream had before its uncommitted operations.
+    pub(in crate::streams) fn return_to(&mut self, removed: &Removed) {
+        self.first_lsn = self.first_lsn.min(removed.first_lsn);
+        self.revise(removed.revision).holes = removed.holes.clone();
+        self.drop_trimmed_holes();
+    }
+
     /// REMOVE-3.
     pub(super) fn drop_trimmed_holes(&mut self) {
         let sequences = self.sequences();

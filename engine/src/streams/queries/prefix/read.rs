@@ -31,7 +31,7 @@ use crate::streams::batch::{StreamRecord, for_each_record};
 use crate::streams::error::StreamError;
 use crate::streams::index::{BatchAddress, Batches, WantedStream};
 use crate::streams::shared::Streams;
-use crate::streams::table::Stream;
+use crate::streams::table::{Holes, Stream};
 use crate::{Lsn, LsnRange};
 
 /// One read stops after this many bytes of batches and index files.
@@ -188,7 +188,11 @@ impl<'a> PrefixRead<'a> {
                 if stream.last_lsn >= self.next_lsn && !stream.sequences().is_empty() {
                     // The records that a branch inherits are not records of its prefix.
                     let lsns = stream.first_lsn.max(stream.id)..stream.records_end();
-                    wanted.push(WantedStream { id: stream.id, lsns });
+                    wanted.push(WantedStream {
+                        id: stream.id,
+                        lsns,
+                        holes: stream.holes().clone(),
+                    });
                 }
                 if index + 1 == STREAMS_PER_LOCK {
                     continue_after = Some(Arc::clone(&stream.name));
@@ -197,6 +201,11 @@ impl<'a> PrefixRead<'a> {
             drop(live);
 
             if continue_after.is_none() {
+                for stream in wanted.iter_mut().filter(|stream| !stream.holes.is_empty()) {
+                    let removed = self.streams.committed_removed(stream.id).unwrap_or_default();
+                    stream.lsns.start = stream.lsns.start.min(removed.first_lsn).max(stream.id);
+                    stream.holes = removed.holes;
+                }
                 wanted.sort_unstable_by_key(|stream| stream.id);
                 return Some(wanted);
             }
@@ -321,16 +330,42 @@ impl<'a> PrefixRead<'a> {
             if !stream.name.starts_with(self.prefix) || stream.is_left_to_branches() {
                 return None;
             }
-            Some((Arc::clone(&stream.name), stream.first_sequence))
+            let mut selected = Selected {
+                name: Arc::clone(&stream.name),
+                first_sequence: stream.first_sequence,
+                holes: None,
+            };
+            if !stream.holes().is_empty() {
+                drop(live);
+                let removed = self.streams.committed_removed(stream_id)?;
+                selected.first_sequence = selected.first_sequence.max(removed.first_sequence);
+                selected.holes = Some(removed.holes);
+            }
+            Some(selected)
         };
-        for_each_record(header, batch, select, |(name, first_sequence), record| {
-            // The batch may have records that were trimmed from the stream.
-            if record.sequence >= first_sequence && record.record.lsn >= from_lsn {
-                self.page.push(name, record);
+        for_each_record(header, batch, select, |stream, record| {
+            if stream.keeps(record.sequence) && record.record.lsn >= from_lsn {
+                self.page.push(stream.name, record);
             }
         })?;
         self.next_lsn = self.next_lsn.max(header.end_lsn());
         Ok(())
+    }
+}
+
+/// A stream of the prefix, while its records in one batch are visited.
+#[derive(Clone)]
+struct Selected {
+    name: Arc<str>,
+    first_sequence: u64,
+    holes: Option<Holes>,
+}
+
+impl Selected {
+    /// A batch may still have records that were trimmed, or removed by key (READHOLES-1).
+    fn keeps(&self, sequence: u64) -> bool {
+        sequence >= self.first_sequence
+            && self.holes.as_ref().is_none_or(|holes| !holes.contains(sequence))
     }
 }
 

@@ -211,7 +211,8 @@ impl StreamRetention {
         if stream.records_end() <= lsn {
             return self.trim_to(stream, stream.next_sequence, limit);
         }
-        self.trim_to(stream, self.streams.sequence_at(stream, lsn)?, limit)
+        // A consumer in a hole before the first young record has lost nothing.
+        self.trim_to(stream, stream.before_hole(self.streams.sequence_at(stream, lsn)?), limit)
     }
 
     fn may_be_too_large(&self, stream: &Stream) -> bool {
