@@ -1174,6 +1174,13 @@ components:
           required: [min_age_secs]
           properties:
             min_age_secs: {$ref: "#/components/schemas/Count"}
+        keep_last_per_key:
+          description: Absent unless the stream keeps only the last record of each key.
+          type: object
+          required: [lag_secs, tombstone_secs]
+          properties:
+            lag_secs: {$ref: "#/components/schemas/Count"}
+            tombstone_secs: {$ref: "#/components/schemas/Count"}
       examples:
         - {retention_policy: {age: 86400}, storage_class: standard, timestamping: {mode: client-prefer, uncapped: false}}
     ConfigChange:
@@ -1205,6 +1212,25 @@ components:
           properties:
             min_age_secs:
               description: Deletes the stream when it has no records, and nothing was appended for this many seconds. 0 means never.
+              type: [integer, "null"]
+              format: uint64
+              minimum: 0
+              maximum: 18446744073709551615
+        keep_last_per_key:
+          description: |
+            Removes records that a later one with the same key supersedes, so reads skip some offsets. Null turns it off, and a `PUT` without
+            the field leaves it as it is. It raises the log to format level 8.
+          type: [object, "null"]
+          additionalProperties: false
+          properties:
+            lag_secs:
+              description: A reader that is less than this many seconds behind gets every record. The default is 3600.
+              type: [integer, "null"]
+              format: uint64
+              minimum: 0
+              maximum: 18446744073709551615
+            tombstone_secs:
+              description: Tombstones stay for at least this many seconds. The default is 86400.
               type: [integer, "null"]
               format: uint64
               minimum: 0

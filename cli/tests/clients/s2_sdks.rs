@@ -25,6 +25,12 @@ const SESSIONS: Topic = Topic {
     second_log: "python-zstd/",
     needs_issuer: false,
 };
+const KEYS: Topic = Topic {
+    javascript: include_str!("../programs/s2/s2-keys.test.mjs"),
+    python: include_str!("../programs/s2/s2_keys.py"),
+    second_log: "last-values/",
+    needs_issuer: false,
+};
 const BASINS: Topic = Topic {
     javascript: include_str!("../programs/s2/s2-basins.test.mjs"),
     python: include_str!("../programs/s2/s2_basins.py"),
@@ -98,6 +104,12 @@ fn the_sdks_have_sessions_with_one_node() {
 #[ignore = "needs outside clients"]
 fn the_sdks_have_sessions_with_a_follower() {
     SESSIONS.run_on_a_follower();
+}
+
+#[test]
+#[ignore = "needs outside clients"]
+fn the_sdks_read_across_holes_at_a_follower() {
+    KEYS.run_on_a_follower();
 }
 
 #[test]

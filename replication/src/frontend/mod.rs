@@ -122,6 +122,7 @@ mod claims;
 mod clients;
 mod consumed;
 mod consumers;
+mod counting;
 mod describe;
 mod incoming;
 mod issued;

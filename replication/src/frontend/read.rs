@@ -416,7 +416,7 @@ async fn with_committed_refusal<T>(
 
 /// Calls `find` with the name of the stream, and then checks that the name still refers to the
 /// stream in `info`, and not to a newer one.
-async fn look_up<T: Send + 'static>(
+pub(super) async fn look_up<T: Send + 'static>(
     replica: &Arc<Log>,
     info: &StreamInfo,
     find: impl FnOnce(&ReplicaStreams, &str) -> Result<T, StreamError> + Send + 'static,

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use cairnlog_replication::StreamInfo;
 use cairnlog_replication::frontend::{
     ChunkReader, ChunkRequest, Encoder, MemoryBudget, NodeStreams, Permission, Permissions,
-    ReadCursor, RecordView,
+    ReadCursor, RecordView, StreamUse,
 };
 use futures_util::{Stream, StreamExt, stream};
 
@@ -153,15 +153,16 @@ impl CatchUp {
 
     /// The end of the stream, or an earlier offset if records of average length would exceed
     /// [`RESPONSE_BYTES`]. The headers report this offset, so it is fixed before any record is
-    /// read.
+    /// read. It follows a kept record, because an offset needs the LSN of its previous record.
     async fn choose_end_offset(&self, streams: &NodeStreams) -> Result<Offset, HttpError> {
         let info = &self.info;
-        let records = info.sequences.end - info.sequences.start;
+        let records = info.kept_records();
         // The first two `max(1)` avoid a division by zero. The third allows at least one record.
         let average_bytes = (info.bytes / records.max(1)).max(1);
         let records_max = (RESPONSE_BYTES / average_bytes).max(1);
 
-        let sequence = self.start.sequence().saturating_add(records_max);
+        let sequence =
+            streams.sequence_after_next(info, self.start.sequence(), records_max).await?;
         if sequence >= info.sequences.end {
             return Ok(Offset::end_of(streams, info));
         }
@@ -202,18 +203,19 @@ impl CatchUp {
     /// Computes the length of the body that ends before the sequence number `end`, by reading all
     /// of its records.
     async fn measure_body(&self, streams: &NodeStreams, end: u64) -> Result<u64, HttpError> {
-        let add_record = move |step: &mut Measured, record: RecordView<'_>| {
+        let add_record = |step: &mut Measured, record: RecordView<'_>| {
             step.messages += u64::from(is_message(record));
             step.body_bytes += record.bytes.len();
             step.envelope_bytes += record.envelope.encoded().len();
             let read_bytes = step.body_bytes + step.envelope_bytes;
-            if read_bytes >= MEASURE_STEP_BYTES || record.sequence + 1 >= end {
+            if read_bytes >= MEASURE_STEP_BYTES {
                 return ControlFlow::Break(());
             }
             ControlFlow::Continue(())
         };
 
         let mut cursor = ReadCursor::at(self.start.sequence());
+        cursor.end_before(end);
         let mut messages = 0;
         let mut content_bytes = 0;
         while cursor.next_sequence() < end {
@@ -227,6 +229,11 @@ impl CatchUp {
             }
             messages += step.messages;
             content_bytes += step.body_bytes as u64;
+        }
+        // The first chunk may have records that were removed before they were measured. A length
+        // that is too short would cut the body without an error.
+        if streams.look_again(&self.info, StreamUse::Look).await?.revision != self.info.revision {
+            return Err(HttpError::node_is_behind());
         }
 
         let format = BodyFormat::of(&self.info);

@@ -12,7 +12,7 @@
 use axum::http::header::{IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE};
 use axum::http::{HeaderMap, HeaderName};
 use cairnlog_replication::frontend::{NodeStreams, StreamUse};
-use cairnlog_replication::{StreamAppend, StreamInfo};
+use cairnlog_replication::{Lsn, StreamAppend, StreamInfo};
 
 use super::headers::Continuation;
 use super::offset::Offset;
@@ -23,9 +23,14 @@ const IMPOSSIBLE_END: u64 = u64::MAX;
 
 /// Returns the ETag for a response with the records from `start` to `end`. The format is
 /// `"ID:START:END"`, with `:c` after `END` if the stream is closed there.
+///
+/// If the stream has a revision, `START` ends with `rREVISION`. So a cache drops a response whose
+/// records were removed by key, but such a removal fails no conditional write.
 pub(super) fn etag(info: &StreamInfo, start: Offset, end: Continuation) -> String {
     let closed_suffix = if end.is_closed { ":c" } else { "" };
-    format!("\"{}:{start}:{}{closed_suffix}\"", info.id, end.offset)
+    let has_revision = info.revision != Lsn::NONE;
+    let revision = if has_revision { format!("r{}", info.revision) } else { String::new() };
+    format!("\"{}:{start}{revision}:{}{closed_suffix}\"", info.id, end.offset)
 }
 
 /// Whether `If-None-Match` shows that the client has already cached the response with this ETag.

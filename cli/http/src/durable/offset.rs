@@ -84,6 +84,9 @@ impl Offset {
             return Ok(None);
         }
         let Some(previous_lsn) = streams.lsn_before(info, self.sequence).await? else {
+            if info.removed_records > 0 && self.sequence > info.sequences.start {
+                return Ok(self.may_follow_hole(streams, info).then_some(self));
+            }
             // The previous record was removed, so the fingerprint can only be checked for
             // plausibility. Even that check is impossible for a fork (a stream that inherits
             // records from another stream), because inherited records are older than the fork
@@ -104,17 +107,27 @@ impl Offset {
         Ok(is_valid.then_some(actual))
     }
 
+    /// Whether this offset may have followed a record that is in a hole now.
+    fn may_follow_hole(self, streams: &NodeStreams, info: &StreamInfo) -> bool {
+        let latest_lsn = Lsn::new(info.last_lsn.get().saturating_sub(self.lsns_before_last(info)));
+        (self.is_within_lifetime_of(info) || info.branch.is_some())
+            && streams.has_kept(info.log, self.lineage(), latest_lsn)
+    }
+
+    /// The distance to the stream's last record. It is modular, because the fingerprint contains
+    /// only the last digits of an LSN.
+    fn lsns_before_last(self, info: &StreamInfo) -> u64 {
+        let last_digits = info.last_lsn.get() % LSN_MODULUS;
+        (last_digits + LSN_MODULUS - self.lsn_digits()) % LSN_MODULUS
+    }
+
     /// Whether the fingerprint could refer to an LSN between the stream's creation and its last
     /// record. If not, the offset is from another stream, such as an older stream with the same
     /// name.
     fn is_within_lifetime_of(self, info: &StreamInfo) -> bool {
-        let last_digits = info.last_lsn.get() % LSN_MODULUS;
-        // The distance is modular, because the fingerprint contains only the last digits of the
-        // LSN.
-        let lsns_before_last = (last_digits + LSN_MODULUS - self.lsn_digits()) % LSN_MODULUS;
         // The id of a stream is the LSN of its creation. `max(1)` always accepts `last_lsn` itself.
         let lifetime_lsns = info.last_lsn.since(info.id).max(1);
-        lsns_before_last < lifetime_lsns
+        self.lsns_before_last(info) < lifetime_lsns
     }
 
     fn lsn_digits(self) -> u64 {

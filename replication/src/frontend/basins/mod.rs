@@ -19,7 +19,7 @@ mod error;
 
 use std::ops::RangeInclusive;
 
-use cairnlog_engine::streams::{StreamError, TimestampMode};
+use cairnlog_engine::streams::{KeyOptions, StreamError, TimestampMode};
 use serde::{Deserialize, Serialize};
 
 pub use self::error::BasinError;
@@ -49,6 +49,9 @@ pub struct StreamConfig {
     pub delete_empty_seconds: Option<u64>,
     /// Whether S2's clients see the storage class `express`. It has no other effect.
     pub is_express: bool,
+    /// As [`StreamOptions::keys`](crate::StreamOptions::keys).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keys: Option<KeyOptions>,
 }
 
 /// The configuration of a basin. It takes effect only where a front end applies it.

@@ -88,8 +88,7 @@ impl<E: Encoder> LiveRead<E> {
         let reader = self.session.reader();
         let prefers_small_batch = reader.is_caught_up() || reader.memory().is_scarce();
         let bytes = if prefers_small_batch { SMALL_BATCH_BYTES } else { FULL_BATCH_BYTES };
-        ChunkRequest::new(bytes)
-            .with_end_sequence(reader.next_sequence().saturating_add(BATCH_RECORDS_MAX as u64))
+        ChunkRequest::new(bytes).with_records_max(BATCH_RECORDS_MAX)
     }
 
     /// `info` is the current description of the stream.

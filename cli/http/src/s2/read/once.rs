@@ -158,10 +158,9 @@ impl<F: BatchFormat> BatchRead<'_, F> {
     /// records.
     async fn read_records(&self, info: &StreamInfo) -> Result<Option<Chunk>, HttpError> {
         let from = self.from.max(info.sequences.start);
-        let available = info.sequences.end.saturating_sub(from);
-        let requested = self.query.records_max.unwrap_or(u64::MAX);
-        let count = available.min(requested).min(BATCH_RECORDS_MAX as u64);
-        if count == 0 {
+        let requested = self.query.records_max.and_then(|count| usize::try_from(count).ok());
+        let count = requested.unwrap_or(usize::MAX).min(BATCH_RECORDS_MAX);
+        if count == 0 || from >= info.sequences.end {
             return Ok(None);
         }
 
@@ -172,14 +171,16 @@ impl<F: BatchFormat> BatchRead<'_, F> {
         limits.record_bytes = Some(RECORD_BYTES_MAX);
 
         let bytes = if reader.memory().is_scarce() { SMALL_BATCH_BYTES } else { FULL_BATCH_BYTES };
-        let request =
-            ChunkRequest::new(bytes).with_header(F::OPENING).with_end_sequence(from + count);
+        let request = ChunkRequest::new(bytes)
+            .with_header(F::OPENING)
+            .with_records_max(count)
+            .with_end_sequence(info.sequences.end);
         let chunk = reader.read(request).await?;
         if let Some(Cutoff::RecordTooLong { bytes }) = chunk.cutoff {
             return Err(record_too_long(&info.name, chunk.next_sequence, bytes));
         }
         // Records exist, and no limit of the query excluded them, so this node has not received
-        // them yet.
+        // them yet, or newer records have just superseded them. A retry helps in both cases.
         if chunk.records == 0 && chunk.cutoff != Some(Cutoff::Limit) {
             return Err(HttpError::node_is_behind());
         }

@@ -131,9 +131,7 @@ impl Query {
                 }
                 Ok(sequence)
             }
-            Start::TailOffset(records) => {
-                Ok(retained.end.saturating_sub(records).max(retained.start))
-            }
+            Start::TailOffset(records) => Ok(streams.sequence_before_last(info, records).await?),
         }
     }
 }

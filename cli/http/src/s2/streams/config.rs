@@ -9,7 +9,9 @@
 //!      `a_follower_serves_a_basin_in_two_logs` in tests/http/s2/basins.rs.
 
 use cairnlog_replication::frontend::{BasinInfo, NodeStreams, StreamConfig};
-use cairnlog_replication::{ClientError, OptionsChange, StreamInfo, StreamOptions, TimestampMode};
+use cairnlog_replication::{
+    ClientError, KeyOptions, OptionsChange, StreamInfo, StreamOptions, TimestampMode,
+};
 use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
@@ -70,6 +72,26 @@ pub(in crate::s2) struct ConfigChange {
     delete_on_empty: Field<Object<DeleteOnEmpty>>,
     /// Stored, but without effect.
     storage_class: Field<StorageClass>,
+    /// An extension of S2's configuration.
+    keep_last_per_key: Field<Object<KeepLastPerKey>>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct KeepLastPerKey {
+    lag_secs: Field<u64>,
+    tombstone_secs: Field<u64>,
+}
+
+impl KeepLastPerKey {
+    fn apply(self, current: Option<KeyOptions>, defaults: Option<KeyOptions>) -> KeyOptions {
+        let defaults = defaults.unwrap_or_default();
+        let mut keys = current.unwrap_or(defaults);
+        keys.lag_seconds = self.lag_secs.resolve(keys.lag_seconds, defaults.lag_seconds);
+        keys.tombstone_seconds =
+            self.tombstone_secs.resolve(keys.tombstone_seconds, defaults.tombstone_seconds);
+        keys
+    }
 }
 
 #[derive(Clone, Copy, Debug, Deserialize)]
@@ -135,6 +157,21 @@ impl ConfigChange {
         config.delete_empty_seconds = delete_empty_seconds
             .resolve(current.delete_empty_seconds, defaults.delete_empty_seconds);
         config.is_express = is_express.resolve(current.is_express, defaults.is_express);
+        let keys = self
+            .keep_last_per_key
+            .map(|Object(object)| Some(object.apply(current.keys, defaults.keys)));
+        // Null turns the option off, even if the basin has it, because no other value does.
+        config.keys = keys.resolve(current.keys, None);
+        config
+    }
+
+    /// Like [`ConfigChange::over`], for an existing stream. S2's clients cannot send
+    /// `keep_last_per_key`, so it stays as it is unless the request has it.
+    pub(super) fn replace(self, current: StreamConfig, defaults: StreamConfig) -> StreamConfig {
+        let mut config = self.over(defaults);
+        if matches!(self.keep_last_per_key, Field::Omitted) {
+            config.keys = current.keys;
+        }
         config
     }
 
@@ -161,6 +198,7 @@ fn of_options(options: &StreamOptions) -> StreamConfig {
     config.timestamps = options.timestamps;
     config.uncapped = options.uncapped;
     config.delete_empty_seconds = options.delete_empty_seconds;
+    config.keys = options.keys;
     // Other programs can write any text into the note, but S2's clients know only two classes.
     config.is_express = options.notes.get(STORAGE_CLASS_NOTE).is_some_and(|class| class == EXPRESS);
     config
@@ -183,6 +221,7 @@ pub(super) async fn options_change(
     let needs_options = wanted.timestamps == TimestampMode::ClientRequire
         || (wanted.timestamps == TimestampMode::Arrival && basin.is_some())
         || wanted.uncapped
+        || wanted.keys.is_some()
         || wanted.delete_empty_seconds.is_some();
     let may_store =
         needs_options || !current.is_default() || streams.log_has_envelopes(name).await?;
@@ -200,6 +239,9 @@ fn difference(current: StreamConfig, wanted: StreamConfig) -> OptionsChange {
     }
     if wanted.delete_empty_seconds != current.delete_empty_seconds {
         change = change.delete_empty_seconds(wanted.delete_empty_seconds);
+    }
+    if wanted.keys != current.keys {
+        change = change.keys(wanted.keys);
     }
     match (current.is_express, wanted.is_express) {
         (false, true) => change.note(STORAGE_CLASS_NOTE, EXPRESS),
@@ -221,6 +263,10 @@ pub(in crate::s2) fn to_json(config: StreamConfig) -> Value {
     });
     if let Some(seconds) = config.delete_empty_seconds {
         json["delete_on_empty"] = json!({"min_age_secs": seconds});
+    }
+    if let Some(keys) = config.keys {
+        json["keep_last_per_key"] =
+            json!({"lag_secs": keys.lag_seconds, "tombstone_secs": keys.tombstone_seconds});
     }
     json
 }

@@ -120,8 +120,8 @@ pub(super) async fn create_or_update(
     let config = body.map(|Object(config)| config);
     let created_basin = context.streams.basin_of_stream(name).await?;
     let created_basin = created_basin.as_ref();
-    let replacement = config.map(|config| config.over(defaults_in(created_basin)));
-    let replace = |current| replacement.unwrap_or(current);
+    let defaults = defaults_in(created_basin);
+    let replace = |current| config.map_or(current, |config| config.replace(current, defaults));
 
     for _ in 0..ATTEMPTS_MAX {
         match create_new(context.streams, created_basin, name, config.unwrap_or_default()).await {

@@ -1,0 +1,131 @@
+//! Streams that keep the last record of each key, through both HTTP APIs.
+
+use serde_json::{Value, json};
+
+use super::{ask, event, field, follow, get, open};
+use crate::common::Scratch;
+use crate::common::http::Response;
+use crate::common::serving::{Node, eventually, serve};
+
+/// Both holes are longer than a batch of the S2 API.
+const KEPT: [u64; 4] = [0, 1500, 1501, 2999];
+const BYTES: &str = "Content-Type: application/octet-stream\r\n";
+
+/// Appends a third of the records of the stream `a`.
+fn append_from(node: &Node, first: u64) {
+    let record = |number: u64| {
+        let key = if KEPT.contains(&number) { number } else { 2999 };
+        json!({"key": key.to_string(), "body": format!("{number} ")})
+    };
+    let records: Value = (first..first + 1000).map(record).collect();
+    assert_eq!(ask(node, "POST", "streams/a/records", json!({"records": records})).0, 200);
+}
+
+/// Returns the response to a read of Durable Streams after the first 1,000 records.
+fn fill(node: &Node) -> Response {
+    assert_eq!(ask(node, "PUT", "streams/a", Value::Null).0, 201);
+    append_from(node, 0);
+    let response = catch_up(node, "-1", "");
+    append_from(node, 1000);
+    append_from(node, 2000);
+    response
+}
+
+fn clean(node: &Node) {
+    let (status, config) =
+        ask(node, "PATCH", "streams/a", json!({"keep_last_per_key": {"lag_secs": 0}}));
+    assert_eq!(status, 200, "{config}");
+    eventually("a pass", || match catch_up(node, "-1", "").body {
+        body if body == "0 1500 1501 2999 " => Ok(()),
+        body => Err(format!("{} bytes", body.len())),
+    });
+}
+
+fn catch_up(node: &Node, offset: &str, headers: &str) -> Response {
+    Response::read(open(node, "GET", &format!("stream/a?offset={offset}"), headers, "")).unwrap()
+}
+
+fn post(node: &Node, headers: &str, body: &str) -> u16 {
+    Response::read(open(node, "POST", "stream/a", headers, body)).unwrap().status
+}
+
+fn header<'a>(response: &'a Response, name: &str) -> &'a str {
+    let value = response.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+    value.unwrap_or_default()
+}
+
+fn offsets(batch: &Value) -> Vec<u64> {
+    let records = batch["records"].as_array().unwrap_or_else(|| panic!("{batch}"));
+    records.iter().map(|record| record["seq_num"].as_u64().unwrap()).collect()
+}
+
+#[test]
+fn only_its_own_field_changes_compaction_by_key() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    let after = |method: &str, config: Value| {
+        let (status, response) = ask(&node, method, "streams/a", config);
+        assert!(status < 300, "{response}");
+        get(&node, "streams/a").1.get("keep_last_per_key").cloned()
+    };
+    let times = |lag: u64| Some(json!({"lag_secs": lag, "tombstone_secs": 86400}));
+    assert_eq!(after("PUT", json!({"keep_last_per_key": {}})), times(3600));
+    assert_eq!(after("PATCH", json!({"keep_last_per_key": {"lag_secs": 5}})), times(5));
+    assert_eq!(after("PATCH", json!({"keep_last_per_key": {}})), times(5));
+    assert_eq!(after("PUT", json!({"retention_policy": {"age": 60}})), times(5));
+    assert_eq!(after("PATCH", json!({"keep_last_per_key": null})), None);
+}
+
+#[test]
+fn limits_of_s2_count_kept_records() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    fill(&node);
+    clean(&node);
+    let read = |query: &str| offsets(&get(&node, &format!("streams/a/records?{query}")).1);
+    assert_eq!(read("seq_num=0"), KEPT);
+    assert_eq!(read("seq_num=7&count=2"), KEPT[1..3]);
+    assert_eq!(read("tail_offset=3"), KEPT[1..]);
+    assert_eq!(read("tail_offset=5"), KEPT);
+
+    let batch = event(&mut follow(&node, "streams/a/records?seq_num=0&count=3", ""));
+    assert_eq!(offsets(&serde_json::from_str(field(&batch, "data")).unwrap()), KEPT[..3]);
+    let rest = event(&mut follow(&node, "streams/a/records?seq_num=0", field(&batch, "id")));
+    assert_eq!(offsets(&serde_json::from_str(field(&rest, "data")).unwrap()), KEPT[3..]);
+}
+
+#[test]
+fn a_hole_outdates_caches_but_no_offset_or_condition() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    let early = fill(&node);
+    let cached = catch_up(&node, "-1", "");
+    let etag = header(&cached, "etag");
+    let condition = format!("If-None-Match: {etag}\r\n");
+    assert_eq!(catch_up(&node, "-1", &condition).status, 304);
+
+    clean(&node);
+    assert_eq!(catch_up(&node, "-1", &condition).status, 200);
+    for mode in ["", "&live=long-poll"] {
+        let offset = format!("{}{mode}", header(&early, "stream-next-offset"));
+        assert_eq!(catch_up(&node, &offset, "").body, "1500 1501 2999 ");
+    }
+    assert_eq!(post(&node, &format!("{BYTES}If-Match: {etag}\r\n"), "next"), 204);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_hole_does_not_lift_the_size_limit_of_a_catch_up() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    fill(&node);
+    clean(&node);
+    let record = "x".repeat(1_000_000);
+    for _ in 0..70 {
+        assert_eq!(post(&node, BYTES, &record), 204);
+    }
+    // A 304 has the same headers, without 64 MiB of records.
+    let response = catch_up(&node, "-1", "If-None-Match: *\r\n");
+    let end: u64 = header(&response, "stream-next-offset")[..16].parse().unwrap();
+    assert!((3060..3070).contains(&end), "{}", response.head);
+}

@@ -1,0 +1,115 @@
+//! Converts a number of records into a position in a stream that may have holes.
+//!
+//! Bounds: a node with a replica asks its table of streams. Any other node reads the records.
+
+use std::ops::{ControlFlow, Range};
+
+use cairnlog_engine::streams::StreamInfo;
+
+use super::NodeStreams;
+use super::read::{ReadCursor, RecordView, look_up};
+use super::route::{Need, local_log};
+use crate::client::error::ClientError;
+
+/// The result of reading records only to count them.
+struct Counted {
+    records: u64,
+    next_sequence: u64,
+}
+
+impl NodeStreams {
+    /// The sequence number from which a read gets the last `count` records in `info`.
+    ///
+    /// # Errors
+    /// As for [`read_records`](Self::read_records).
+    pub async fn sequence_before_last(
+        &self,
+        info: &StreamInfo,
+        count: u64,
+    ) -> Result<u64, ClientError> {
+        let Range { start, end } = info.sequences;
+        if count >= info.kept_records() {
+            return Ok(start);
+        }
+        if info.removed_records == 0 || count == 0 {
+            return Ok(end - count);
+        }
+        let node = self.log(info.log)?.node()?;
+        let Some(replica) = local_log(&node, Need::Stream(info)) else {
+            // Boxed, so that the futures of waiting readers stay small.
+            return Box::pin(self.count_backward(info, count)).await;
+        };
+        look_up(replica, info, move |streams, name| streams.sequence_before_last(name, end, count))
+            .await
+    }
+
+    /// The sequence number that follows the next `count` records from `start` on, or else the end
+    /// in `info`.
+    ///
+    /// # Errors
+    /// As for [`read_records`](Self::read_records).
+    pub async fn sequence_after_next(
+        &self,
+        info: &StreamInfo,
+        start: u64,
+        count: u64,
+    ) -> Result<u64, ClientError> {
+        let end = info.sequences.end;
+        if count >= info.kept_records().min(end.saturating_sub(start)) {
+            return Ok(end);
+        }
+        if info.removed_records == 0 {
+            return Ok(start + count);
+        }
+        let node = self.log(info.log)?.node()?;
+        let Some(replica) = local_log(&node, Need::Stream(info)) else {
+            return Ok(Box::pin(self.count_forward(info, start..end, count)).await?.next_sequence);
+        };
+        let lookup = look_up(replica, info, move |streams, name| {
+            streams.sequence_after_next(name, start, count)
+        });
+        Ok(lookup.await?.min(end))
+    }
+
+    /// Reads ever longer ranges from the end on, until they have `count` records.
+    async fn count_backward(&self, info: &StreamInfo, count: u64) -> Result<u64, ClientError> {
+        let mut end = info.sequences.end;
+        let mut missing = count;
+        let mut length = count;
+        while end > info.sequences.start {
+            let start = end.saturating_sub(length).max(info.sequences.start);
+            let found = self.count_forward(info, start..end, u64::MAX).await?.records;
+            if let Some(surplus) = found.checked_sub(missing) {
+                return Ok(self.count_forward(info, start..end, surplus).await?.next_sequence);
+            }
+            missing -= found;
+            end = start;
+            length = length.saturating_mul(2);
+        }
+        Ok(end)
+    }
+
+    /// Reads up to `records_max` records of a range.
+    async fn count_forward(
+        &self,
+        info: &StreamInfo,
+        sequences: Range<u64>,
+        records_max: u64,
+    ) -> Result<Counted, ClientError> {
+        let add = move |records: &mut u64, _: RecordView<'_>| {
+            *records += 1;
+            if *records < records_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        };
+        let mut cursor = ReadCursor::at(sequences.start);
+        cursor.end_before(sequences.end);
+        let mut records = 0;
+        while records < records_max && cursor.next_sequence() < sequences.end {
+            let (total, progress) = self.read_records(info, &mut cursor, records, add).await?;
+            records = total;
+            if progress.last_lsn.is_none() {
+                break;
+            }
+        }
+        Ok(Counted { records, next_sequence: cursor.next_sequence() })
+    }
+}
