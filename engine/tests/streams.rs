@@ -21,6 +21,7 @@ mod crashes;
 mod dead_front;
 mod deadlines;
 mod envelopes;
+mod key_storage;
 mod levels;
 mod logs;
 mod model;

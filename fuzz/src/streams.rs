@@ -89,6 +89,7 @@ fn check_table(bytes: &[u8]) {
         }
         let _ = log.sequence_at_time(name, stream.created_ms);
         let _ = log.append(name, &["more"]);
+        let _ = log.clean(name);
         let _ = log.commit(name, "consumer", stream.sequences.start);
         let _ = match number % 3 {
             0 => log.trim(name, stream.sequences.end),

@@ -382,3 +382,79 @@ impl Chunks {
         self.list.push(PlacedChunk { count_before, chunk });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const END: u64 = 30_000;
+
+    fn set_of(is_member: impl Fn(u64) -> bool) -> Holes {
+        (0..END).filter(|number| is_member(*number)).map(|number| number..number + 1).collect()
+    }
+
+    fn encoded(holes: &Holes) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        holes.encode(&mut bytes);
+        bytes
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
+
+        /// HOLESET-1. Each step adds every n-th number of a range.
+        #[test]
+        fn a_set_does_not_depend_on_its_history(
+            steps in prop::collection::vec((0..END, 0..9000_u64, 1..6_u64), 0..5),
+            start in 0..END / 2,
+            end in END / 2..END,
+        ) {
+            let adds = |&(first, length, n): &(u64, u64, u64), number: u64| {
+                (first..first + length).contains(&number) && (number - first).is_multiple_of(n)
+            };
+            let steps = [vec![(0, END, 3)], steps].concat();
+            let mut holes = Holes::default();
+            for step in &steps {
+                holes = holes.union(&set_of(|number| adds(step, number)));
+            }
+            let holes = holes.within(&(start..end));
+            let is_member = |number: u64| {
+                (start..end).contains(&number) && steps.iter().any(|step| adds(step, number))
+            };
+
+            let bytes = encoded(&set_of(is_member));
+            prop_assert_eq!(holes.encoded_bytes(), to_u64(bytes.len()));
+            prop_assert_eq!(Holes::decode(&bytes), Some(holes.clone()));
+            prop_assert_eq!(encoded(&holes), bytes);
+            let mut count = 0;
+            for number in 0..END {
+                if number.is_multiple_of(47) {
+                    prop_assert_eq!(holes.contains(number), is_member(number));
+                    prop_assert_eq!(holes.count_in(&(0..number)), count);
+                    prop_assert!(!is_member(holes.next_kept(number)));
+                }
+                count += u64::from(is_member(number));
+            }
+        }
+    }
+
+    #[test]
+    fn a_change_joins_ranges_across_chunks_and_shares_the_other_chunks() {
+        let holes = set_of(|number| number.is_multiple_of(2));
+        let edge = holes.chunks()[0].chunk.span.end;
+        let joined = holes.union(&set_of(|number| number == edge));
+        assert_eq!(joined.next_kept(edge - 1), edge + 2);
+        assert!(Arc::ptr_eq(&holes.chunks()[4].chunk, &joined.chunks()[4].chunk));
+    }
+
+    #[test]
+    fn malformed_bytes_are_refused() {
+        assert_eq!(Holes::decode(&[0, 2, 0x80, 1, 1]), Some(Holes::from_iter([0..2, 130..131])));
+        let overflow = [vec![0xff; 9], vec![1, 1]].concat();
+        for bytes in [vec![1], vec![1, 0], vec![1, 1, 0, 1], vec![1, 1, 0x80], overflow] {
+            assert_eq!(Holes::decode(&bytes), None, "{bytes:?}");
+        }
+    }
+}

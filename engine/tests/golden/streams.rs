@@ -1,7 +1,7 @@
 //! The format of streams does not change: the directory `fixtures/streams` has the original
 //! streams, and the same calls write the same bytes. The directory `fixtures/logs` has the same
 //! streams, and a list of logs. The directory `fixtures/envelopes` adds a stream with envelopes,
-//! and `fixtures/compacted` has the streams after an erasure.
+//! and `fixtures/compacted` has the streams after an erasure. `fixtures/keys` adds holes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::format::parity::Layout;
 use cairnlog_engine::offline::verify_on;
 use cairnlog_engine::streams::{
-    Command, Header, LogEntry, LogList, NewRecord, OptionsChange, StreamAppend, StreamError,
-    StreamLog, StreamSettings, StreamTicket, TimestampMode,
+    Command, Header, KeyOptions, LogEntry, LogList, NewRecord, OptionsChange, StreamAppend,
+    StreamError, StreamLog, StreamSettings, StreamTicket, TimestampMode,
 };
 use cairnlog_engine::{Lsn, Record};
 
@@ -29,6 +29,8 @@ enum Contents {
     StreamsAndEnvelopes,
     /// The streams, after an erasure of many dead records between them.
     Compacted,
+    /// The streams, and one that has skipped offsets and was cleaned by key.
+    StreamsAndKeys,
 }
 
 const FIXTURES: [(&str, Contents); 3] = [
@@ -38,6 +40,8 @@ const FIXTURES: [(&str, Contents); 3] = [
 ];
 
 const COMPACTED_FIXTURE: (&str, Contents) = ("compacted", Contents::Compacted);
+/// Its bytes are not compared with new ones, because the cleaner may choose other operations.
+const KEYS_FIXTURE: (&str, Contents) = ("keys", Contents::StreamsAndKeys);
 
 /// A time after that of every batch.
 const FUTURE_MS: u64 = 1_800_000_000_000;
@@ -92,6 +96,9 @@ fn written_now(contents: Contents) -> SimDisk {
     }
     if contents == Contents::StreamsAndEnvelopes {
         append_envelopes(&log);
+    }
+    if contents == Contents::StreamsAndKeys {
+        append_keys(&log);
     }
     if contents == Contents::Compacted {
         let removal = StreamAppend::to_log().removing_consumer("archive");
@@ -148,6 +155,34 @@ fn check_envelopes(log: &StreamLog) {
     assert_eq!(trim.command(), Some(Command::Trim(1)));
 }
 
+fn key_options() -> KeyOptions {
+    KeyOptions::default().lag_seconds(0).tombstone_seconds(1 << 40)
+}
+
+/// Uses every operation and field of level 8.
+fn append_keys(log: &StreamLog) {
+    let part = StreamAppend::to("prices").creating(StreamSettings::default()).skipping_to(200);
+    log.append_all(&[part]).expect("it is new");
+    let part = StreamAppend::to("prices")
+        .configuring(OptionsChange::default().keys(key_options()))
+        .whole(NewRecord::new("1").key("apple"))
+        .record("no key")
+        .whole(NewRecord::new("2").key("pear"))
+        .whole(NewRecord::tombstone().key("pear"))
+        .whole(NewRecord::new("3").key("apple"));
+    log.append_all(&[part]).expect("all records are valid");
+    assert_eq!(log.clean("prices"), Ok(2));
+}
+
+fn check_keys(log: &StreamLog) {
+    let info = log.info("prices").expect("it exists");
+    assert_eq!((info.sequences, info.removed_records, info.cleaned_sequence), (200..205, 2, 205));
+    assert_eq!(info.options.keys, Some(key_options()));
+    let records = log.read("prices", 200).expect("the stream has the offset");
+    let sequences = records.map(|found| found.expect("nothing is damaged").sequence);
+    assert_eq!(Vec::from_iter(sequences), [201, 203, 204]);
+}
+
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
 }
@@ -193,14 +228,18 @@ fn check(log: &StreamLog, contents: Contents) {
     if contents == Contents::StreamsAndEnvelopes {
         check_envelopes(log);
     }
+    if contents == Contents::StreamsAndKeys {
+        check_keys(log);
+    }
 }
 
 /// With the checkpoint and the index, and from the records alone.
 #[test]
 fn old_streams_can_be_read() {
     for (fixture, contents, keeps_all) in FIXTURES
-        .iter()
-        .flat_map(|(name, contents)| [(name, *contents, true), (name, *contents, false)])
+        .into_iter()
+        .chain([KEYS_FIXTURE])
+        .flat_map(|(name, contents)| [(name, contents, true), (name, contents, false)])
     {
         let disk = SimDisk::new(2);
         for (name, bytes) in read_fixture(fixture) {
@@ -255,7 +294,7 @@ fn the_format_of_streams_is_unchanged() {
 #[test]
 #[ignore = "tool: creates missing fixtures; run it only for a new format version"]
 fn write_the_fixture_with_streams() {
-    for (fixture_name, contents) in FIXTURES.into_iter().chain([COMPACTED_FIXTURE]) {
+    for (fixture_name, contents) in FIXTURES.into_iter().chain([COMPACTED_FIXTURE, KEYS_FIXTURE]) {
         if fixture(fixture_name).exists() {
             continue;
         }

@@ -17,6 +17,7 @@ mod guarding;
 mod handing;
 mod keeping;
 mod keys_copying;
+mod keys_table;
 mod mutation;
 mod packing;
 mod raft;
@@ -53,6 +54,7 @@ static ENGINE: Subject = Subject {
         gaps::GAPS,
         compacting::COMPACTING,
         rounds::ROUNDS,
+        keys_table::KEYS_TABLE,
         keys_copying::KEYS_COPYING,
     ],
 };

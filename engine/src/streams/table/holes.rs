@@ -207,3 +207,6 @@ impl StreamTable {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

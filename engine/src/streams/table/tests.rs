@@ -19,6 +19,8 @@ impl PartialEq for StreamTable {
         for table in [self, other] {
             let limited = table.streams.iter().filter(|one| !one.is_deleted && one.has_limits());
             assert!(table.limited_from(Lsn::NONE).eq(limited));
+            let hole_bytes = streams(table).into_iter().map(|one| one.holes().encoded_bytes());
+            assert_eq!(table.hole_bytes(), hole_bytes.sum::<u64>());
             assert_eq!(table.consumed, ConsumedSlots::of(&table.streams));
             let consumed = table.streams.iter().skip(1);
             let consumed = consumed.filter(|one| one.consumers.get("c1").is_some());
@@ -52,6 +54,7 @@ fn apply(table: &mut StreamTable, choice: u8) {
             Operation::Create { stream, time_ms: lsn.get(), settings, branch }
         }
         (0, _) => Operation::Delete { stream, is_expired: choice.is_multiple_of(2) },
+        (1, Ok((_, found))) if choice > 80 => remove_from(found, lsn),
         (1, _) => Operation::Close { stream },
         (2, Ok((_, found))) => {
             let first_sequence = found.first_sequence.midpoint(found.next_sequence);
@@ -97,6 +100,12 @@ fn apply(table: &mut StreamTable, choice: u8) {
     };
     table.apply_operation(lsn, &operation);
     table.advance(lsn.next());
+}
+
+fn remove_from(stream: &Stream, lsn: Lsn) -> Operation {
+    let start = lsn.get() % 3;
+    let ranges = Holes::from_iter([start..start + 1, 4..6]);
+    Operation::Remove(Remove { ranges, cleaned: Some(6), ..Remove::new(&stream.name, stream.id) })
 }
 
 fn save(table: &mut StreamTable, mut between: impl FnMut(&mut StreamTable)) -> Vec<u8> {

@@ -1,0 +1,165 @@
+//! Mutations of how the table keeps holes, and how compaction frees them.
+
+use super::Mutation;
+
+pub(super) const KEYS_TABLE: &[Mutation] = &[
+    Mutation {
+        what: "keys: a remove reaches another stream of that name",
+        edits: &[("streams/table/holes.rs", "stream.id == remove.id", "stream.id > Lsn::NONE")],
+        test: "unit::table::holes::tests::a_remove_is_clipped",
+    },
+    Mutation {
+        what: "keys: the newest record is removed",
+        edits: &[(
+            "streams/table/holes.rs",
+            "let newest = self.next_sequence.saturating_sub(1);",
+            "let newest = self.next_sequence;",
+        )],
+        test: "unit::table::holes::tests::a_remove_is_clipped",
+    },
+    Mutation {
+        what: "keys: a hole covers future offsets",
+        edits: &[(
+            "streams/table/holes.rs",
+            "let newest = self.next_sequence.saturating_sub(1);",
+            "let newest = u64::MAX;",
+        )],
+        test: "unit::table::holes::tests::a_remove_is_clipped",
+    },
+    Mutation {
+        what: "keys: a remove raises the first offset",
+        edits: &[(
+            "streams/table/holes.rs",
+            "stream.remove(lsn, remove);",
+            "stream.remove(lsn, remove); stream.trim(stream.holes().next_kept(0), Lsn::NONE);",
+        )],
+        test: "unit::table::holes::tests::a_remove_releases",
+    },
+    Mutation {
+        what: "keys: a remove releases no segment",
+        edits: &[("streams/table/holes.rs", "self.metadata.lost.is_none()", "false")],
+        test: "unit::table::holes::tests::a_remove_releases",
+    },
+    Mutation {
+        what: "keys: a remove after a loss releases kept records",
+        edits: &[("streams/table/holes.rs", "self.metadata.lost.is_none()", "true")],
+        test: "unit::table::holes::tests::an_accepted_loss",
+    },
+    Mutation {
+        what: "keys: a trim keeps its holes",
+        edits: &[("streams/table/stream.rs", "self.drop_trimmed_holes();", "")],
+        test: "unit::table::holes::tests::a_trim_drops",
+    },
+    Mutation {
+        what: "keys: a trim divides by offsets",
+        edits: &[("streams/table/stream.rs", "self.kept_records().max(1)", "old_count")],
+        test: "unit::table::holes::tests::a_trim_drops",
+    },
+    Mutation {
+        what: "keys: the option is no time limit",
+        edits: &[("streams/table/stream.rs", "|| self.options().keys.is_some()", "")],
+        test: "unit::table::holes::tests::the_option_and_holes",
+    },
+    Mutation {
+        what: "keys: an accepted loss keeps what was cleaned",
+        edits: &[("streams/table/apply.rs", "self.forget_passes(lsn);", "")],
+        test: "unit::table::holes::tests::an_accepted_loss",
+    },
+    Mutation {
+        what: "keys: a former leader shows its holes",
+        edits: &[("streams/shared/mod.rs", "return settled_lsn;", "return committed_lsn;")],
+        test: "unit::table::holes::tests::a_former_leader",
+    },
+    Mutation {
+        what: "keys: a checkpoint raises no level",
+        edits: &[(
+            "streams/table/encoding.rs",
+            "needs_skips |= stream.needs_level_of_skips();",
+            "needs_skips |= false;",
+        )],
+        test: "unit::table::holes::tests::the_option_and_holes",
+    },
+    Mutation {
+        what: "keys: saved holes have the limit of the JSON",
+        edits: &[(
+            "streams/table/encoding.rs",
+            "read_exactly(input, u64::from_le_bytes(length))",
+            "read_bytes(input, u64::from_le_bytes(length) as u32)",
+        )],
+        test: "unit::table::holes::tests::a_checkpoint_with_32",
+    },
+    Mutation {
+        what: "keys: the encoding depends on the chunks",
+        edits: &[(
+            "format/holes.rs",
+            "fits || pending.end >= chunk.span.start",
+            "fits || pending.end > chunk.span.start",
+        )],
+        test: "unit::format::holes::tests::a_change_joins",
+    },
+    Mutation {
+        what: "keys: compaction keeps the records in holes",
+        edits: &[(
+            "format/living.rs",
+            "self.holes.next_kept(sequence.max(self.first_sequence))",
+            "sequence.max(self.first_sequence)",
+        )],
+        test: "all::streams::key_storage::compaction_frees",
+    },
+    Mutation {
+        what: "keys: compaction removes holes that a branch inherits",
+        edits: &[(
+            "format/living.rs",
+            "range.first_sequence < sequences.end",
+            "range.first_sequence < sequences.end && self.sparse_range(stream_id).is_none()",
+        )],
+        test: "all::streams::key_storage::compaction_frees",
+    },
+    Mutation {
+        what: "keys: a surveyed segment misses new holes",
+        edits: &[("format/living.rs", "|hole| hole.start", "|_| u64::MAX")],
+        test: "unit::a_record_in_a_hole_is_alive",
+    },
+    Mutation {
+        what: "keys: a hole counts as missing records",
+        edits: &[(
+            "streams/compaction/living_check.rs",
+            "stream.holes().within(&(start..end))",
+            "Holes::default()",
+        )],
+        test: "all::streams::key_storage::compaction_frees",
+    },
+    Mutation {
+        what: "keys: a stream with holes is branched",
+        edits: &[("streams/append/conditions.rs", "!source.holes().is_empty()", "false")],
+        test: "all::streams::key_storage::branches_get",
+    },
+    Mutation {
+        what: "keys: a branch gets the option",
+        edits: &[("streams/append/planner.rs", "target.check_keys(name)?;", "")],
+        test: "all::streams::key_storage::branches_get",
+    },
+    Mutation {
+        what: "keys: a log with retention accepts the option",
+        edits: &[(
+            "streams/append/submit.rs",
+            "is_listed || shared.retention.has_limits()",
+            "is_listed",
+        )],
+        test: "all::streams::key_storage::a_log_with_retention",
+    },
+    Mutation {
+        what: "keys: an unchanged option is logged as null",
+        edits: &[("streams/append/planner.rs", "change.to_stored(&options)", "change.clone()")],
+        test: "all::streams::key_storage::only_setting",
+    },
+    Mutation {
+        what: "keys: the option raises no level",
+        edits: &[(
+            "streams/append/plan.rs",
+            "options.touches_keys()",
+            "options.touches_keys() && false",
+        )],
+        test: "all::streams::key_storage::only_setting",
+    },
+];
