@@ -22,6 +22,7 @@ mod follower;
 mod gaps;
 mod kafka;
 mod keys_backup;
+mod keys_http;
 mod keys_kafka;
 mod keys_wire;
 #[path = "../../../engine/tests/mutations/mutation/mod.rs"]
@@ -76,6 +77,7 @@ static PROGRAM: Subject = Subject {
         erase::ERASE,
         gaps::GAPS,
         kafka::KAFKA,
+        keys_http::KEYS_HTTP,
         keys_backup::KEYS_COMMANDS,
         keys_kafka::KEYS_KAFKA,
         sessions::SESSIONS,

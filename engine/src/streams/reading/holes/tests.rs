@@ -209,8 +209,26 @@ fn a_replay_costs_what_it_returns() {
             disk.bytes_read() - before
         })
     };
-    let (few, many) = (costs(2), costs(600));
-    assert!(few.iter().zip(many).all(|(few, many)| many <= 2 * few), "{few:?} {many:?}");
+    let few = costs(2);
+    // One search of the index returns all entries of the shorter hole.
+    for many in [costs(50), costs(600)] {
+        assert!(few.iter().zip(many).all(|(few, many)| many <= 2 * few), "{few:?} {many:?}");
+    }
+}
+
+#[test]
+fn a_dropped_hole_puts_no_reader_out_of_range() {
+    let log = filled(&SimDisk::new(1));
+    for _ in 0..100 {
+        append(&log, b"k", 9000);
+    }
+    // The log keeps the records since its second newest checkpoint.
+    log.checkpoint().unwrap();
+    clean(&log);
+    log.checkpoint().unwrap();
+    assert!(log.log().trim(Lsn::new(90)).unwrap() > Lsn::new(20));
+    assert_eq!(log.info("s").unwrap().sequences, 11..111);
+    assert_eq!(sequences(&mut log.read("s", 11).unwrap()), [110]);
 }
 
 /// READHOLES-3.
