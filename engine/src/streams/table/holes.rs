@@ -96,7 +96,7 @@ impl Stream {
     }
 
     /// Adds holes with the operation at `lsn`. The caller ensures REMOVE-3.
-    pub(super) fn add_holes(&mut self, lsn: Lsn, holes: &Holes) {
+    fn add_holes(&mut self, lsn: Lsn, holes: &Holes) {
         let cleaning = self.revise(lsn);
         cleaning.holes = cleaning.holes.union(holes);
     }
