@@ -9,8 +9,8 @@
 use std::io;
 use std::sync::Arc;
 
-use super::holes::overlapping_holes;
-use super::{BadFile, BatchEntry, Hole, Index, IndexFile, Key, Query};
+use super::blanks::overlapping_blanks;
+use super::{BadFile, BatchEntry, Blank, Index, IndexFile, Key, Query};
 use crate::{Lsn, LsnRange};
 
 /// The parts of the index that one query needs, as they were at one moment.
@@ -20,7 +20,7 @@ pub(in crate::streams) struct Lookup {
     files: Vec<Arc<IndexFile>>,
     /// The matches after those of the files.
     recent: Vec<BatchEntry>,
-    holes: Vec<Hole>,
+    blanks: Vec<Blank>,
     /// The end of the index.
     pub(in crate::streams) end_lsn: Lsn,
 }
@@ -34,11 +34,11 @@ struct FirstFile {
 impl Index {
     /// Begins a search. Performs no I/O.
     pub(in crate::streams) fn look_up(&self, query: &Query) -> Lookup {
-        let holes = self.holes_in(&(query.lsns.start..Lsn::MAX)).to_vec();
+        let blanks = self.blanks_in(&(query.lsns.start..Lsn::MAX)).to_vec();
         let mut query = query.clone();
-        // The batch before an LSN matters only to tell which records a hole hides.
+        // The batch before an LSN matters only to tell which records a blank hides.
         if let Key::Lsn(lsn) = query.key
-            && holes.last().is_none_or(|hole| hole.lsns.end <= lsn)
+            && blanks.last().is_none_or(|blank| blank.lsns.end <= lsn)
         {
             query.lsns.start = query.lsns.start.max(lsn);
         }
@@ -53,7 +53,7 @@ impl Index {
             files.extend(later.take_while(|file| file.start_lsn < query.lsns.end).cloned());
             recent = self.recent.find_unsealed(&query);
         }
-        Lookup { query, files, recent, holes, end_lsn: self.end.lsn }
+        Lookup { query, files, recent, blanks, end_lsn: self.end.lsn }
     }
 }
 
@@ -62,13 +62,13 @@ impl Lookup {
         !self.files.is_empty()
     }
 
-    /// The holes that overlap `lsns`, from the start of the query on.
-    pub(in crate::streams) fn holes_in(&self, lsns: &LsnRange) -> &[Hole] {
-        overlapping_holes(&self.holes, lsns)
+    /// The blanks that overlap `lsns`, from the start of the query on.
+    pub(in crate::streams) fn blanks_in(&self, lsns: &LsnRange) -> &[Blank] {
+        overlapping_blanks(&self.blanks, lsns)
     }
 
     /// Returns the entry of the batch that may contain the queried record, and the following
-    /// entries of the stream, in order. The caller checks for holes between them.
+    /// entries of the stream, in order. The caller checks for blanks between them.
     pub(in crate::streams) fn take_entries(&mut self) -> Result<Vec<BatchEntry>, BadFile> {
         let entries_max = self.query.entries_max;
         let mut matches = Vec::new();

@@ -2,7 +2,7 @@
 //!
 //! The index is derived from the batches, and is only a hint: a reader verifies the runs or the
 //! batch that an entry points to. Background work writes the index files into the log's directory.
-//! A missing or damaged file leaves a hole, which is rebuilt from its range of the log.
+//! A missing or damaged file leaves a blank, which is rebuilt from its range of the log.
 //!
 //! As in an LSM tree, new entries are kept in memory in the order of the log, and are written to a
 //! file sorted by stream, [`ENTRIES_IN_MEMORY`] at a time. [`FILES_MERGED`] files of one level are
@@ -10,17 +10,17 @@
 //!
 //! Invariants
 //!  INDEX-1. Every living record of a stream below [`Index::end_lsn`] has an entry that points to
-//!     its batch, or lies in a hole. Test: `every_record_is_found`.
-//!  INDEX-2. The files, the holes and the entries in memory cover the log without a gap.
+//!     its batch, or lies in a blank. Test: `every_record_is_found`.
+//!  INDEX-2. The files, the blanks and the entries in memory cover the log without a gap.
 //!     Test: `a_bad_index_file_costs_only_its_range`.
 //!
 //! Bounds: the entries in memory, and some blocks of each file that is merged. The newest
 //! [`OPEN_FILES_MAX`] files stay open.
 
+mod blanks;
 mod entry;
 mod erase;
 mod file;
-mod holes;
 mod lookup;
 mod purge;
 mod recent;
@@ -33,12 +33,12 @@ use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 
+pub(super) use self::blanks::{Blank, BlankCause};
 use self::entry::RunEntry;
 pub(super) use self::entry::{BatchEntry, Entry, RUNS_MAX, entries_of};
 pub(super) use self::erase::ErasedRecords;
 use self::file::Coverage;
 pub(super) use self::file::{IndexFile, merge};
-pub(super) use self::holes::{Hole, HoleCause};
 pub(super) use self::purge::Purge;
 use self::recent::Recent;
 pub(super) use self::search::{BatchAddress, Batches, WantedStream};
@@ -64,7 +64,7 @@ const FILES_MERGED: usize = 8;
 const LEVEL_MAX: u32 = 3;
 /// Older files are opened for each search.
 const OPEN_FILES_MAX: usize = 32;
-/// A file between two holes is written only if it has more entries than this.
+/// A file between two blanks is written only if it has more entries than this.
 const TINY_FILE_ENTRIES: u64 = 127;
 
 /// A search for the batches of one stream.
@@ -119,9 +119,9 @@ pub(super) struct Index {
     /// Oldest first.
     files: Vec<Arc<IndexFile>>,
     /// Oldest first, without overlaps.
-    holes: Vec<Hole>,
+    blanks: Vec<Blank>,
     recent: Recent,
-    /// The start of the part of the log after all files and holes.
+    /// The start of the part of the log after all files and blanks.
     recent_lsn: Lsn,
     /// The estimated size of the stream records from `recent_lsn` on, including length prefixes and
     /// runs.
@@ -193,7 +193,7 @@ impl Index {
             }
             let starts = candidates.iter().map(|file| file.start_lsn);
             match starts.filter(|lsn| *lsn > index.end.lsn).min() {
-                Some(next_lsn) => index.skip_to(next_lsn, HoleCause::NoFile),
+                Some(next_lsn) => index.skip_to(next_lsn, BlankCause::NoFile),
                 None => break,
             }
         }
@@ -208,7 +208,7 @@ impl Index {
         self.warnings.add(disk, warning);
     }
 
-    /// Records below this LSN are covered, or lie in a hole.
+    /// Records below this LSN are covered, or lie in a blank.
     pub(super) fn end_lsn(&self) -> Lsn {
         self.end.lsn
     }
@@ -217,7 +217,7 @@ impl Index {
     pub(super) fn restart(&mut self, lsn: Lsn) {
         self.recent = Recent::default();
         self.tallies = Tallies::default();
-        self.holes.clear();
+        self.blanks.clear();
         self.recent_bytes = 0;
         self.recent_batch_bytes = 0;
         self.end = LogPosition { lsn, ..LogPosition::START };
@@ -255,12 +255,12 @@ impl Index {
         self.end = LogPosition::after(header);
     }
 
-    /// Drops the files, tallies and holes that lie entirely below `first_lsn`.
+    /// Drops the files, tallies and blanks that lie entirely below `first_lsn`.
     pub(super) fn drop_before(&mut self, first_lsn: Lsn) {
         let dropped = self.files.partition_point(|file| file.end.lsn <= first_lsn);
         self.obsolete_files.extend(self.files.drain(..dropped).map(|file| file.name.clone()));
         self.tallies.drop_before(first_lsn);
-        self.remove_holes_in(&(Lsn::NONE..first_lsn));
+        self.remove_blanks_in(&(Lsn::NONE..first_lsn));
     }
 
     pub(super) fn has_recent_entries(&self) -> bool {
@@ -291,18 +291,18 @@ impl Index {
         self.recent_batch_bytes = 0;
     }
 
-    /// The files from `from_lsn` on that should be written. Tiny files between holes stay in
+    /// The files from `from_lsn` on that should be written. Tiny files between blanks stay in
     /// memory, so that scattered damage does not use up the file descriptors.
     pub(super) fn unwritten_files(&self, from_lsn: Lsn) -> Vec<Arc<IndexFile>> {
         self.files
             .iter()
             .filter(|file| file.is_in_memory() && file.start_lsn >= from_lsn)
-            .filter(|file| file.entries > TINY_FILE_ENTRIES || !self.is_between_holes(file))
+            .filter(|file| file.entries > TINY_FILE_ENTRIES || !self.is_between_blanks(file))
             .cloned()
             .collect()
     }
 
-    /// The start of the part of the log after all files and holes.
+    /// The start of the part of the log after all files and blanks.
     pub(super) fn recent_lsn(&self) -> Lsn {
         self.recent_lsn
     }
@@ -374,7 +374,7 @@ impl Index {
     }
 }
 
-/// Whether files have the same level, no hole between them, and are not too large or outdated.
+/// Whether files have the same level, no blank between them, and are not too large or outdated.
 fn can_merge(files: &[Arc<IndexFile>]) -> bool {
     let level = files[0].level;
     let entries: u64 = files.iter().map(|file| file.entries).sum();

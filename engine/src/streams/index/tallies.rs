@@ -63,7 +63,7 @@ impl Tallies {
         }
     }
 
-    /// Adds the counts of a rebuilt hole.
+    /// Adds the counts of a rebuilt blank.
     pub(super) fn fill_from(&mut self, rebuilt: Tallies) {
         for tally in rebuilt.tallies {
             // The tallies of a discarded file have stayed.

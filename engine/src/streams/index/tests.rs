@@ -139,11 +139,11 @@ fn every_record_is_found() {
     assert_eq!((reopened.end, &reopened.obsolete_files), (index.end, &vec![]));
     check(&reopened);
     assert_eq!(disk.files().len(), reopened.files.len());
-    // A file that leads to records of another log is of no use, and leaves a hole.
+    // A file that leads to records of another log is of no use, and leaves a blank.
     let second = reopened.files[1].end;
     let cut = Index::open(&shared(&disk), 7, Lsn::FIRST, |end| end != second).unwrap();
     assert_eq!((cut.files.len(), cut.obsolete_files.len()), (reopened.files.len() - 1, 1));
-    assert_eq!(cut.holes[0].lsns, reopened.files[1].start_lsn..second.lsn);
+    assert_eq!(cut.blanks[0].lsns, reopened.files[1].start_lsn..second.lsn);
 }
 
 #[test]
@@ -184,7 +184,7 @@ fn a_merged_file_survives_a_power_cut() {
 }
 
 #[test]
-fn large_files_and_files_around_a_hole_are_not_merged() {
+fn large_files_and_files_around_a_blank_are_not_merged() {
     let files = |level: u32, entry_count: usize, lsn_count: u64| -> Vec<Arc<IndexFile>> {
         let entry = Entry { stream_id: 1, sequence: 0, lsn: 1, offset: 0 };
         let file = |number: u64| {
@@ -246,7 +246,7 @@ fn a_file_is_replaced_in_several_steps() {
         assert_eq!((count(&index), count(&reopened)), (11, 11));
     }
     index.replace_outdated(&disk, &old, replacement);
-    assert!(index.take_obsolete_files().is_empty() && index.holes.is_empty());
+    assert!(index.take_obsolete_files().is_empty() && index.blanks.is_empty());
     assert!(index.position_of(&old).is_none());
     assert_eq!((count(&index), disk.files()), (11, vec![old.name.clone()]));
 }

@@ -52,8 +52,8 @@ impl Index {
         outdated: &Arc<IndexFile>,
         replacement: Index,
     ) {
-        if self.replace_with_hole(outdated) {
-            self.fill_hole(disk, outdated.start_lsn, replacement);
+        if self.replace_with_blank(outdated) {
+            self.fill_blank(disk, outdated.start_lsn, replacement);
         } else {
             self.abandon(replacement);
         }

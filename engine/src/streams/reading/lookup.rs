@@ -2,7 +2,7 @@
 //! which are then read to get the records.
 //!
 //! Invariants
-//!  LOOKUP-1. A search never leads past a record that may be in a hole of the index, so no reader
+//!  LOOKUP-1. A search never leads past a record that may be in a blank of the index, so no reader
 //!     skips it, and retention does not trim it early. Test: `searches_stop_at_damaged_records`.
 //!
 //! Threads: any. These calls may read the disk, so the table must not be locked.
@@ -19,7 +19,7 @@ use crate::record::BatchBytes;
 use crate::segment::batches::read_batch;
 use crate::streams::batch::{StreamRecord, for_each_record};
 use crate::streams::error::StreamError;
-use crate::streams::index::{BatchAddress, BatchEntry, Entry, Hole, HoleCause, Key, Query};
+use crate::streams::index::{BatchAddress, BatchEntry, Blank, BlankCause, Entry, Key, Query};
 use crate::streams::shared::Streams;
 use crate::streams::shared::indexing::{
     INDEX_WAIT_MS, can_rebuild, has_impatient_readers, index_error, rebuilding_error,
@@ -41,8 +41,8 @@ pub(in crate::streams) struct Found {
 /// What the index has for a query at one moment.
 struct Candidates {
     found: Found,
-    /// The holes that may have the queried record, unless the batch before them has it.
-    holes: Vec<Hole>,
+    /// The blanks that may have the queried record, unless the batch before them has it.
+    blanks: Vec<Blank>,
 }
 
 /// The records of one stream in one batch.
@@ -71,16 +71,16 @@ impl BatchRecords {
 
 impl Streams {
     /// Finds the batch that may have the queried record, and the following ones of its stream.
-    /// Rebuilds the holes that may have the queried record, and no others.
+    /// Rebuilds the blanks that may have the queried record, and no others.
     pub(in crate::streams) fn search_index(&self, query: &Query) -> Result<Found, StreamError> {
         let view = self.view();
         let mut bad_files = Vec::new();
         let mut deadline_ms = None;
-        // This search has already tried to read the batches of the holes before this LSN.
+        // This search has already tried to read the batches of the blanks before this LSN.
         let mut tried_lsn = Lsn::NONE;
         loop {
-            let Candidates { mut found, holes } = self.candidates(&view, query, &mut bad_files)?;
-            if holes.is_empty() {
+            let Candidates { mut found, blanks } = self.candidates(&view, query, &mut bad_files)?;
+            if blanks.is_empty() {
                 return Ok(found);
             }
             if found.entries.first().is_some_and(|entry| self.has_queried_record(entry, query)) {
@@ -88,15 +88,15 @@ impl Streams {
                 return Ok(found);
             }
 
-            let untried = holes.iter().find(|hole| match hole.cause {
-                HoleCause::NoFile | HoleCause::Pending => true,
-                _ if hole.lsns.start < tried_lsn => false,
+            let untried = blanks.iter().find(|blank| match blank.cause {
+                BlankCause::NoFile | BlankCause::Pending => true,
+                _ if blank.lsns.start < tried_lsn => false,
                 // A reader that needs the record does not rely on an earlier failure.
-                _ => matches!(query.key, Key::Sequence(_)) || can_rebuild(&view, hole),
+                _ => matches!(query.key, Key::Sequence(_)) || can_rebuild(&view, blank),
             });
-            let Some(hole) = untried else {
-                found.damage = holes.into_iter().find_map(|hole| match hole.cause {
-                    HoleCause::Damaged(error) => Some(error),
+            let Some(blank) = untried else {
+                found.damage = blanks.into_iter().find_map(|blank| match blank.cause {
+                    BlankCause::Damaged(error) => Some(error),
                     _ => None,
                 });
                 if found.damage.is_some() {
@@ -108,9 +108,9 @@ impl Streams {
             let now_ms = view.disk().elapsed_ms();
             let is_late = now_ms > *deadline_ms.get_or_insert(now_ms + INDEX_WAIT_MS);
             if !is_late || !has_impatient_readers(&view) {
-                let start_lsn = hole.lsns.start.max(view.first_lsn());
+                let start_lsn = blank.lsns.start.max(view.first_lsn());
                 tried_lsn = tried_lsn.max(self.rebuild_step(&view, start_lsn)?);
-            } else if can_rebuild(&view, hole) {
+            } else if can_rebuild(&view, blank) {
                 return Err(rebuilding_error());
             } else {
                 tried_lsn = Lsn::MAX;
@@ -151,13 +151,13 @@ impl Streams {
         if let Some(later) = entries.iter().find(|entry| query.key.is_before(entry)) {
             let later_lsn = Lsn::new(later.lsn);
             lsns.end = lsns.end.min(later_lsn);
-            // The search that continues after these entries examines the next hole.
-            if let Some(hole) = lookup.holes_in(&(later_lsn..Lsn::MAX)).first() {
-                entries.retain(|entry| entry.lsn <= hole.lsns.start.max(later_lsn).get());
+            // The search that continues after these entries examines the next blank.
+            if let Some(blank) = lookup.blanks_in(&(later_lsn..Lsn::MAX)).first() {
+                entries.retain(|entry| entry.lsn <= blank.lsns.start.max(later_lsn).get());
             }
         }
         let found = Found { entries, damage: None, is_complete: lookup.end_lsn >= query.lsns.end };
-        Ok(Candidates { found, holes: lookup.holes_in(&lsns).to_vec() })
+        Ok(Candidates { found, blanks: lookup.blanks_in(&lsns).to_vec() })
     }
 
     /// Whether the batch of an entry is known to have the record that a query asks for.
@@ -430,7 +430,7 @@ impl Streams {
             stream_id: stream.origin_id_of(sequence),
             key: Key::Sequence(sequence),
             lsns: self.committed_range(stream),
-            // The second entry limits the holes that may have the record.
+            // The second entry limits the blanks that may have the record.
             entries_max: 2,
         })
     }

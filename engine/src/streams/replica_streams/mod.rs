@@ -514,7 +514,7 @@ impl ReplicaStreams {
         self.streams.index_new_batches()?;
 
         let _turn = self.index_turn.lock();
-        let rebuilt = self.streams.rebuild_holes();
+        let rebuilt = self.streams.rebuild_blanks();
         let mut index = self.streams.index.lock();
         if index.is_file_due() || (flush == IndexFlush::Now && index.has_recent_entries()) {
             index.seal();

@@ -84,8 +84,8 @@ pub(super) fn count_in_snapshot(streams: &Streams) -> Result<u64, StreamError> {
     let mut indexed_bytes_max = 0;
     for segment in view.segments().all() {
         let lsns = segment.header.base_lsn..segment.extent().end_lsn;
-        let has_holes = !streams.index.lock().holes_in(&lsns).is_empty();
-        if has_holes || (lsns.start < horizon_lsn && may_be_compacted(&view, &segment)) {
+        let has_blanks = !streams.index.lock().blanks_in(&lsns).is_empty();
+        if has_blanks || (lsns.start < horizon_lsn && may_be_compacted(&view, &segment)) {
             counted_bytes += read_count(&view, &segment, &mut 0).bytes;
         } else {
             indexed_bytes += streams.index.lock().tallies.bytes_in(&lsns);

@@ -1,7 +1,7 @@
-//! Keeps the index of streams up to date: adds new batches, rebuilds holes, and writes, merges and
+//! Keeps the index of streams up to date: adds new batches, rebuilds blanks, and writes, merges and
 //! purges files.
 //!
-//! Threads: any thread extends the index and rebuilds holes. Only the background work calls
+//! Threads: any thread extends the index and rebuilds blanks. Only the background work calls
 //! [`Streams::write_index`]. The index is never locked while the disk is read: see [`IndexTurns`].
 
 mod rewriting;
@@ -22,13 +22,13 @@ use crate::jobs::Job;
 use crate::read::{Records, View};
 use crate::streams::batch::stream_bytes;
 use crate::streams::error::StreamError;
-use crate::streams::index::{Hole, HoleCause, Index, IndexFile, Purge, entries_of, merge};
+use crate::streams::index::{Blank, BlankCause, Index, IndexFile, Purge, entries_of, merge};
 use crate::sync::plain::{Mutex, MutexGuard};
 
 /// How long a client of a replica waits for the index, and how long the background work rebuilds
-/// holes before it does its other work.
+/// blanks before it does its other work.
 pub(in crate::streams) const INDEX_WAIT_MS: u64 = 1000;
-/// If whole segments of this total size are not indexed, as after a restore, they become a hole.
+/// If whole segments of this total size are not indexed, as after a restore, they become a blank.
 /// Reads of newer records then need not wait for them.
 const BACKLOG_BYTES_MAX: u64 = 32 << 20;
 /// An extension that fills this many files writes them itself, to limit its memory.
@@ -40,7 +40,7 @@ const UNWRITTEN_FILES_MAX: usize = 4;
 pub(super) struct IndexTurns {
     /// Held while files of the index are written or replaced. No reader waits for it.
     files: Mutex<Upgrade>,
-    /// Held during each step of the rebuild of a hole.
+    /// Held during each step of the rebuild of a blank.
     rebuild: Mutex<()>,
     /// Held while batches are added. Only the readers of those batches wait for it.
     extension: Mutex<()>,
@@ -110,18 +110,18 @@ impl Streams {
         }
     }
 
-    /// Rebuilds the holes whose batches are readable, for about [`INDEX_WAIT_MS`].
-    pub(in crate::streams) fn rebuild_holes(&self) -> Result<(), StreamError> {
+    /// Rebuilds the blanks whose batches are readable, for about [`INDEX_WAIT_MS`].
+    pub(in crate::streams) fn rebuild_blanks(&self) -> Result<(), StreamError> {
         let view = self.view();
         let mut from_lsn = Lsn::NONE;
         let mut deadline_ms = None;
         loop {
             let index = self.index.lock();
-            let holes = index.holes_in(&(from_lsn..Lsn::MAX));
-            let Some(hole) = holes.iter().find(|hole| can_rebuild(&view, hole)) else {
+            let blanks = index.blanks_in(&(from_lsn..Lsn::MAX));
+            let Some(blank) = blanks.iter().find(|blank| can_rebuild(&view, blank)) else {
                 return Ok(());
             };
-            let start_lsn = hole.lsns.start.max(from_lsn);
+            let start_lsn = blank.lsns.start.max(from_lsn);
             drop(index);
 
             let now_ms = view.disk().elapsed_ms();
@@ -132,20 +132,20 @@ impl Streams {
         }
     }
 
-    /// Rebuilds about one file of the hole that begins at `start_lsn`. Returns the LSN at which the
-    /// next step continues. Batches that cannot be read remain holes.
+    /// Rebuilds about one file of the blank that begins at `start_lsn`. Returns the LSN at which
+    /// the next step continues. Batches that cannot be read remain blanks.
     pub(in crate::streams) fn rebuild_step(
         &self,
         view: &View,
         start_lsn: Lsn,
     ) -> Result<Lsn, StreamError> {
         let _turn = lock_for_read(view, &self.index_turns.rebuild)?;
-        let hole = self.index.lock().holes_in(&(start_lsn..start_lsn.next())).first().cloned();
+        let blank = self.index.lock().blanks_in(&(start_lsn..start_lsn.next())).first().cloned();
         // Another thread may have done this step meanwhile.
-        let Some(hole) = hole else { return Ok(start_lsn) };
+        let Some(blank) = blank else { return Ok(start_lsn) };
 
         let rebuilt = Mutex::new(Index::starting_at(start_lsn));
-        match scan(&rebuilt, view, hole.lsns.end, view.end_lsn()) {
+        match scan(&rebuilt, view, blank.lsns.end, view.end_lsn()) {
             Err(_) if start_lsn < view.first_lsn() => return Ok(view.first_lsn()),
             Err(error) => return Err(error.into()),
             Ok(_) if rebuilt.lock().end_lsn() == start_lsn => {
@@ -162,7 +162,7 @@ impl Streams {
         self.try_write_files(&rebuilt, view, start_lsn);
         let rebuilt = rebuilt.into_inner();
         let end_lsn = rebuilt.end_lsn();
-        self.index.lock().fill_hole(view.disk(), start_lsn, rebuilt);
+        self.index.lock().fill_blank(view.disk(), start_lsn, rebuilt);
         if let Some(_turn) = self.index_turns.files.try_lock() {
             self.index.lock().close_old_files(view.shared_disk(), self.log_id);
         }
@@ -267,7 +267,7 @@ enum ScanEnd {
 }
 
 /// Adds the next batches that begin before `stop_lsn`, and do not reach past `readable_lsn`.
-/// Damaged and lost records become holes.
+/// Damaged and lost records become blanks.
 fn scan(
     index: &Mutex<Index>,
     view: &View,
@@ -290,16 +290,16 @@ fn scan(
             }
             Ok(None) => break,
             Err(ReadError::Lost { range }) => {
-                index.lock().skip_to(range.end.min(stop_lsn), HoleCause::Lost)
+                index.lock().skip_to(range.end.min(stop_lsn), BlankCause::Lost)
             }
             Err(error) => match records.end_of_damage(&error).map(|lsn| lsn.min(stop_lsn)) {
                 Some(lsn) if lsn <= readable_lsn => {
-                    index.lock().skip_to(lsn, HoleCause::Damaged(error))
+                    index.lock().skip_to(lsn, BlankCause::Damaged(error))
                 }
                 _ => return Err(error),
             },
         }
-        // An error ends a reader, so a new one continues after the hole.
+        // An error ends a reader, so a new one continues after the blank.
         records = Records::new(view.clone(), indexed_lsn()..readable_lsn)?;
     }
     Ok(ScanEnd::Complete)
@@ -316,12 +316,12 @@ fn end_of_backlog(view: &View, indexed_lsn: Lsn, end_lsn: Lsn) -> Option<Lsn> {
     (bytes > BACKLOG_BYTES_MAX).then_some(last.header.base_lsn)
 }
 
-/// Whether the batches of a hole are expected to be readable.
-pub(in crate::streams) fn can_rebuild(view: &View, hole: &Hole) -> bool {
-    match hole.cause {
-        HoleCause::NoFile | HoleCause::Pending => true,
-        HoleCause::Damaged(_) => view.is_believed_intact(hole.lsns.start),
-        HoleCause::Lost => false,
+/// Whether the batches of a blank are expected to be readable.
+pub(in crate::streams) fn can_rebuild(view: &View, blank: &Blank) -> bool {
+    match blank.cause {
+        BlankCause::NoFile | BlankCause::Pending => true,
+        BlankCause::Damaged(_) => view.is_believed_intact(blank.lsns.start),
+        BlankCause::Lost => false,
     }
 }
 

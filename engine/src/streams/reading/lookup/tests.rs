@@ -136,7 +136,7 @@ impl Damaged {
     }
 }
 
-/// HOLES-1.
+/// BLANKS-1.
 #[test]
 fn damage_fails_only_the_reads_that_need_it() {
     Damaged::for_each(|damaged| {
@@ -245,7 +245,7 @@ fn a_read_does_not_wait_for_a_rebuild_that_it_does_not_need() {
     assert_eq!(count_from(&log, "rare", 0), Ok(2));
     assert_eq!(count_from(&log, "busy", 30), Ok(30));
     let index = log.replica_streams().streams.index.lock();
-    assert_eq!(index.holes_in(&(Lsn::NONE..Lsn::MAX)).len(), 1);
+    assert_eq!(index.blanks_in(&(Lsn::NONE..Lsn::MAX)).len(), 1);
 }
 
 #[test]

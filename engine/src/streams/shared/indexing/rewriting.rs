@@ -78,7 +78,7 @@ impl Streams {
         let mut index = index.lock();
         let has_advanced = scanned.is_ok()
             && index.end_lsn() > from_lsn
-            && index.holes_in(&lsns).is_empty()
+            && index.blanks_in(&lsns).is_empty()
             && index.write_replacement(view.disk(), self.log_id, outdated).is_ok();
         index.close_old_files(view.shared_disk(), self.log_id);
         remove_files(view.disk(), index.take_obsolete_files());
@@ -104,7 +104,7 @@ impl Streams {
                 Ok(None) => {}
                 // Neither damage nor a full disk stops an erasure: the file is removed and rebuilt.
                 Err(_) => {
-                    self.index.lock().replace_with_hole(&file);
+                    self.index.lock().replace_with_blank(&file);
                 }
             }
             self.index.lock().close_old_files(view.shared_disk(), self.log_id);
