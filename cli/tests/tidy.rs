@@ -25,7 +25,7 @@ const STREAMS: &str =
     retention replica_streams append checkpoint queries stream_log stream_reader test_random";
 const FRONTEND: &str = "memory incoming network scope tokens permissions access monitor route
     known_ends log_limits log_handle node_streams notes leader_notes issued append receipt ordered describe
-    consumers tree basins read read_index consumed prefix many claims chunks live session
+    consumers tree basins read counting read_index consumed prefix many claims chunks live session
     clients released";
 
 /// A folder whose modules are in an order.
