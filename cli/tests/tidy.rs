@@ -22,7 +22,8 @@ const REPLICATION: &str =
     admission traffic status lineage backup node client server frontend internals sim";
 const STREAMS: &str =
     "error names logs operation batch index table replay shared reading compaction
-    retention replica_streams append checkpoint queries stream_log stream_reader test_random";
+    retention replica_streams append checkpoint queries cleaning
+    stream_log stream_reader test_random";
 const FRONTEND: &str = "memory incoming network scope tokens permissions access monitor route
     known_ends log_limits log_handle node_streams notes leader_notes issued append receipt ordered describe
     consumers tree basins read counting read_index consumed prefix many claims chunks live session

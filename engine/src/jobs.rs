@@ -53,6 +53,8 @@ pub enum Job {
     BackupPruning,
     /// Reads the backup back, and repairs it. Only the leader runs it.
     BackupVerification,
+    /// Removes the records that later ones with the same key supersede. Only the leader runs it.
+    KeyCleaning,
 }
 
 impl Job {
@@ -73,6 +75,7 @@ impl Job {
             Job::Backup => "backup",
             Job::BackupPruning => "backup_pruning",
             Job::BackupVerification => "backup_verification",
+            Job::KeyCleaning => "key_cleaning",
         }
     }
 

@@ -46,6 +46,7 @@
 // - `reading`: the records of one stream.
 // - `compaction`, `retention`: which records are removed.
 // - `replica_streams` owns all of these. `append`, `checkpoint` and `queries` extend it.
+// - `cleaning`: which records are removed by key.
 // - `stream_log`, `stream_reader`: the API for embedders.
 //
 // An assertion here checks only what this process has computed, and its panic poisons the log. The
@@ -54,6 +55,7 @@
 mod append;
 mod batch;
 mod checkpoint;
+mod cleaning;
 mod compaction;
 mod error;
 mod index;
@@ -96,6 +98,7 @@ pub use crate::format::envelope::{Command, Envelope, EnvelopeError, Header, Head
 pub(crate) mod server {
     pub use super::append::StreamSubmission;
     pub use super::checkpoint::saving::{SavedStreams, skip_streams};
+    pub use super::cleaning::{Cleaner, CleaningLimits, CleaningStep};
     pub use super::compaction::living::LivingStreams;
     pub use super::compaction::living_check::{LivingCheck, MissingRecords};
     pub use super::compaction::replayed_table::ReplayedTable;

@@ -67,7 +67,7 @@ impl StreamReader {
         }
 
         let mut some_expire = false;
-        reader.streams.scan_streams_with_limits(|stream| {
+        reader.streams.scan(|stream| {
             some_expire = stream.has_time_limits();
             if some_expire { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });

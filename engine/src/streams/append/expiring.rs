@@ -30,7 +30,14 @@ impl ReplicaStreams {
         live.roll_back_refused(self.log.shared());
         let operation = due.confirm(&live, &self.retention.expiry.lock());
         let Some(operation) = operation else { return Ok(true) };
-        match admit_operation(&mut live, self.log.shared(), &operation) {
+        let admitted = admit_operation(&mut live, self.log.shared(), &operation);
+        if let Some(proposal) = due.proposal() {
+            if matches!(admitted, Ok(true)) {
+                proposal.handle_appended(&live);
+            }
+            return admitted;
+        }
+        match admitted {
             // An operator has to accept the loss first.
             Err(error @ StreamError::Lost(_)) => {
                 self.log.shared().jobs.record_error(Job::StreamRetention, error);

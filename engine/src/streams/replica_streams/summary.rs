@@ -15,13 +15,15 @@ use crate::segment_lengths::SegmentLengths;
 use crate::streams::compaction::CompactionWait;
 use crate::streams::names::RESERVED_PREFIX;
 use crate::streams::shared::Streams;
-use crate::streams::table::{Positions, Stream};
+use crate::streams::table::{Positions, Stream, StreamTable};
 use crate::{Config, Lsn, LsnRange};
 
 /// The time between two summaries.
 const SUMMARY_INTERVAL_MS: u64 = 5000;
 /// A summary lists at most this many streams whose records the log removes early.
 const OVERRULED_MAX: usize = 10;
+/// It looks for them among this many streams with the option `keys`, and all with limits.
+const KEYED_STREAMS_MAX: usize = 8192;
 /// A summary lists this many consumers with the greatest lag.
 const SLOWEST_MAX: usize = 10;
 /// A summary lists at most this many consumers that have missed records.
@@ -72,6 +74,8 @@ pub struct StreamsSummary {
     /// A warning that names what pins the oldest segment. Set only if at least half of the stored
     /// bytes belong to removed records. With compaction on, only a consumer pins segments.
     pub held_back: Option<String>,
+    /// How long the cleaner has been working through the streams that are due. 0 if none is.
+    pub cleaning_wait_ms: u64,
     holder: Option<Holder>,
     missed: MissedRecords,
 }
@@ -288,12 +292,23 @@ impl ReplicaStreams {
 
         let (expires, _) = self.expires();
         summary.expiry_paused = !expires;
+        if self.streams.with_table(StreamTable::has_keyed_streams) && self.leads(self.led()) {
+            let since_ms = self.retention.expiry.lock().cleaning_due_since_ms;
+            summary.cleaning_wait_ms = now_ms.saturating_sub(since_ms.unwrap_or(now_ms));
+        }
         self.streams.scan_streams_with_limits(|stream| {
             summary.overruled.extend(self.overruled(stream));
             if summary.overruled.len() < OVERRULED_MAX {
                 ControlFlow::Continue(())
             } else {
                 ControlFlow::Break(())
+            }
+        });
+        self.streams.with_table(|table| {
+            let keyed = table.keyed_from(Lsn::NONE).take(KEYED_STREAMS_MAX);
+            let unlimited = keyed.filter(|stream| !stream.has_limits());
+            for stream in unlimited.take(OVERRULED_MAX - summary.overruled.len()) {
+                summary.overruled.extend(self.overruled(stream));
             }
         });
 

@@ -4,7 +4,7 @@
 //! Only the writer of the log decides, and it appends each decision as an operation. So all readers
 //! and replicas agree, whatever their clocks show. `scan` finds the operations, `ages` tells what
 //! is old enough, `measurement` what exceeds a new size limit, and `due` checks each operation
-//! again before it is appended.
+//! again before it is appended. `proposal` lets the cleaner use that check.
 //!
 //! Invariants
 //!  EXPIRY-1. If the clock jumps while the log is open, no record or stream expires more than an
@@ -16,13 +16,14 @@
 //!  EXPIRY-3. An outage does not count as idle time that deletes a stream.
 //!     Test: `an_outage_is_not_idleness`.
 
-mod ages;
+pub(in crate::streams) mod ages;
 mod due;
 mod measurement;
+pub(in crate::streams) mod proposal;
 mod scan;
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use serde::{Deserialize, Serialize};
 
@@ -66,6 +67,10 @@ pub(in crate::streams) struct ExpiryState {
     next_scan_ms: u64,
     /// The operations of the last scan for which the log had no capacity. They go first.
     deferred: Vec<DueOperation>,
+    /// The streams from which a key is being erased.
+    erased_ids: Vec<Weak<Lsn>>,
+    /// Since when streams wait for the cleaner.
+    pub(in crate::streams) cleaning_due_since_ms: Option<u64>,
 }
 
 /// When a stream was last used.
@@ -91,9 +96,17 @@ impl ExpiryState {
         *self = ExpiryState { clock, ..ExpiryState::default() };
     }
 
+    fn enter_timeline(&mut self, timeline: &str) {
+        if self.timeline.as_deref() != Some(timeline) {
+            self.measurements.clear();
+            self.timeline = Some(timeline.to_owned());
+        }
+    }
+
     /// Keeps an operation for which the log had no capacity, so that the next scan returns it.
     pub(in crate::streams) fn defer(&mut self, due: &DueOperation) {
-        self.deferred.push(DueOperation { basis: Arc::clone(&due.basis), decision: due.decision });
+        self.deferred
+            .push(DueOperation { basis: Arc::clone(&due.basis), decision: due.decision.clone() });
     }
 
     /// The time since a stream was used. `None` if it has not been used since this replica became

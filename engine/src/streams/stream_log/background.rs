@@ -1,5 +1,5 @@
 //! The background work of a standalone (not replicated) log with streams: writes the index, removes
-//! what has expired, and takes checkpoints of the table.
+//! what has expired or is superseded, and takes checkpoints of the table.
 //!
 //! Crash: the next open replays the log from the last checkpoint, and indexes it from the end of
 //! the last index file.
@@ -12,12 +12,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use super::cleaning::run_slice;
 use crate::checkpoint::CheckpointSchedule;
 use crate::error::{ChangeError, IoFailure};
 use crate::jobs::{Job, Jobs};
 use crate::log::Placement;
 use crate::log::signals::Signal;
 use crate::streams::checkpoint::saving::SavedStreams;
+use crate::streams::cleaning::Cleaner;
 use crate::streams::error::StreamError;
 use crate::streams::replica_streams::{IndexFlush, ReplicaStreams};
 use crate::sync::plain::Mutex;
@@ -32,7 +34,8 @@ const PAUSE_FACTOR: u64 = 20;
 const EXTRA_CHECKPOINT_PAUSE_MS: u64 = 1000;
 /// The time between two rounds of work. It is short, so that new batches are still in memory.
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
-/// A log that is open for less time, as for one command, looks up first records only on demand.
+/// A log that is open for less time, as for one command, looks up first records and cleans
+/// streams only on demand.
 const FIRST_REFRESH_DELAY_MS: u64 = 1000;
 
 /// The handle of the background work. Dropping it stops the work.
@@ -50,6 +53,7 @@ struct Work {
     /// Paces the checkpoints that are written for an LSN before the newest checkpoint (see
     /// `checkpoint::earlier`). Locked only while `schedule` is locked.
     earlier_schedule: Mutex<CheckpointSchedule>,
+    cleaner: Mutex<Cleaner>,
     opened_ms: u64,
     signal: Signal,
     is_stopping: AtomicBool,
@@ -61,6 +65,7 @@ impl Background {
             streams: Arc::clone(streams),
             schedule: Mutex::new(CheckpointSchedule::by_bytes(CHECKPOINT_BYTES, PAUSE_FACTOR)),
             earlier_schedule: Mutex::new(CheckpointSchedule::by_bytes(u64::MAX, PAUSE_FACTOR)),
+            cleaner: Mutex::default(),
             opened_ms: streams.log.shared().disk.elapsed_ms(),
             signal: Signal::default(),
             is_stopping: AtomicBool::new(false),
@@ -81,6 +86,11 @@ impl Background {
         if !self.work.has_thread() {
             self.work.run_round();
         }
+    }
+
+    /// The background work cleans no stream while this is locked.
+    pub(super) fn cleaner(&self) -> &Mutex<Cleaner> {
+        &self.work.cleaner
     }
 
     /// Takes a checkpoint now.
@@ -170,6 +180,11 @@ impl Work {
         }
         if self.elapsed_ms() >= self.opened_ms + FIRST_REFRESH_DELAY_MS {
             self.streams.streams.refresh_first_records();
+            if let Some(mut cleaner) = self.cleaner.try_lock()
+                && run_slice(&mut cleaner, &self.streams)
+            {
+                self.signal.raise();
+            }
         }
     }
 

@@ -13,6 +13,7 @@
 
 mod async_api;
 mod background;
+mod cleaning;
 mod compacting;
 mod waiting;
 

@@ -1,7 +1,9 @@
 //! The set of streams with retention or expiry settings. It lets expiry visit them every second
-//! without a scan of all other streams.
+//! without a scan of all other streams. The cleaner has a set of its own, which it visits less often.
 //!
 //! The set is derived from the streams, so checkpoints do not store it.
+
+use std::collections::BTreeSet;
 
 use super::{Stream, StreamTable};
 use crate::Lsn;
@@ -12,8 +14,29 @@ const NEARBY_SLOTS: usize = 16;
 impl StreamTable {
     /// The streams with limits from this id on, in the order of their ids.
     pub(in crate::streams) fn limited_from(&self, first_id: Lsn) -> impl Iterator<Item = &Stream> {
+        self.streams_among(&self.limited_ids, first_id)
+    }
+
+    /// Like [`StreamTable::limited_from`], for the streams with the option `keys`.
+    pub(in crate::streams) fn keyed_from(&self, first_id: Lsn) -> impl Iterator<Item = &Stream> {
+        self.streams_among(&self.keyed_ids, first_id)
+    }
+
+    pub(in crate::streams) fn has_keyed_streams(&self) -> bool {
+        !self.keyed_ids.is_empty()
+    }
+
+    pub(in crate::streams) fn is_keyed(&self, id: Lsn) -> bool {
+        self.keyed_ids.contains(&id)
+    }
+
+    fn streams_among<'a>(
+        &'a self,
+        ids: &'a BTreeSet<Lsn>,
+        first_id: Lsn,
+    ) -> impl Iterator<Item = &'a Stream> {
         let mut slot = 0;
-        self.limited_ids.range(first_id..).map(move |&id| {
+        ids.range(first_id..).map(move |&id| {
             let mut nearby = self.streams.iter().skip(slot).take(NEARBY_SLOTS);
             slot = match nearby.position(|stream| stream.id == id) {
                 Some(distance) => slot + distance,
@@ -30,6 +53,11 @@ impl StreamTable {
             self.limited_ids.insert(stream.id);
         } else {
             self.limited_ids.remove(&stream.id);
+        }
+        if !stream.is_deleted && !stream.is_left_to_branches() && stream.options().keys.is_some() {
+            self.keyed_ids.insert(stream.id);
+        } else {
+            self.keyed_ids.remove(&stream.id);
         }
     }
 }

@@ -101,6 +101,8 @@ pub(crate) struct StreamTable {
     topics: BTreeSet<Arc<str>>,
     /// The ids of the streams that have limits and are not deleted.
     limited_ids: BTreeSet<Lsn>,
+    /// The same for the option `keys`.
+    keyed_ids: BTreeSet<Lsn>,
     /// The number of branches per source stream, keyed by stream id. Counts of zero are removed.
     branch_counts: HashMap<Lsn, u32>,
     metadata: Metadata,
@@ -160,6 +162,7 @@ impl StreamTable {
             sorted_slots: BTreeMap::new(),
             topics: BTreeSet::new(),
             limited_ids: BTreeSet::new(),
+            keyed_ids: BTreeSet::new(),
             branch_counts: HashMap::new(),
             metadata: Metadata::default(),
             consumed: ConsumedSlots::default(),

@@ -172,9 +172,10 @@ impl Stream {
         !self.was_uncapped() && self.options().timestamps != TimestampMode::ClientRequire
     }
 
-    /// Whether some setting or option removes records or the stream itself.
+    /// Whether some setting or option lets retention remove records or the stream itself.
     pub(crate) fn has_limits(&self) -> bool {
-        self.has_time_limits() || self.settings().is_some_and(StreamSettings::has_limits)
+        self.options().delete_empty_seconds.is_some()
+            || self.settings().is_some_and(StreamSettings::has_limits)
     }
 
     /// Whether records or the stream itself expire with time.

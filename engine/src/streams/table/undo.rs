@@ -264,6 +264,7 @@ impl StreamTable {
                 assert_eq!(stream.id, entry.lsn, "TABLE-2: a rollback removes the wrong stream");
                 self.remove_name(&stream.name);
                 self.limited_ids.remove(&stream.id);
+                self.keyed_ids.remove(&stream.id);
                 self.unregister_branch(&stream);
             }
             Undo::Changed { slot, before } => {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::error::ReadError;
 use crate::read::View;
 use crate::streams::retention::clock::TrustedClock;
+use crate::streams::shared::Streams;
 use crate::streams::table::Stream;
 use crate::{Lsn, LsnRange};
 
@@ -18,7 +19,7 @@ pub(super) const RENEWALS_PER_IDLE_LIMIT: u64 = 8;
 /// The ages of the records that were committed at one moment. Later records count as young, and so
 /// do all records under a limit that was not looked up. So the results stay safe as time passes.
 #[derive(Debug)]
-pub(super) struct Ages {
+pub(in crate::streams) struct Ages {
     clock: TrustedClock,
     /// The committed records that the log had at that moment.
     lsns: LsnRange,
@@ -54,6 +55,23 @@ impl Ages {
         }
         self.old_records.insert(limit_ms, ranges);
         Ok(())
+    }
+
+    /// Whether the record at `lsn` is at least this old. Reads the log once for each limit.
+    pub(in crate::streams) fn is_older(
+        &mut self,
+        streams: &Streams,
+        lsn: Lsn,
+        seconds: u64,
+    ) -> Result<bool, ReadError> {
+        if seconds == 0 {
+            return Ok(lsn < self.lsns.end);
+        }
+        let limit_ms = seconds_to_ms(seconds);
+        if !self.old_records.contains_key(&limit_ms) {
+            self.look_up(&streams.view(), limit_ms)?;
+        }
+        Ok(self.end_of_old_records(limit_ms, lsn).is_some())
     }
 
     /// The LSN below which the records of a stream are too old, or `None` if even its oldest record

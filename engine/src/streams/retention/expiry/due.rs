@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::ExpiryState;
 use super::ages::Ages;
+use super::proposal::Proposal;
 use crate::Lsn;
 use crate::epoch::Epoch;
 use crate::streams::operation::Operation;
@@ -33,6 +34,10 @@ pub(super) struct Basis {
 }
 
 impl Basis {
+    pub(super) fn is_current(&self, live: &LiveTable, state: &ExpiryState) -> bool {
+        live.leader_epoch() == self.epoch && state.timeline.as_ref() == Some(&self.timeline)
+    }
+
     pub(super) fn has_expired(&self, stream: &Stream, state: &ExpiryState) -> bool {
         let idle_ms = state.idle_ms(stream.id, self.started_ms);
         self.ages.as_ref().is_some_and(|ages| ages.has_expired(stream, idle_ms))
@@ -45,8 +50,10 @@ impl Basis {
 }
 
 /// Refers to a stream by its id, because another stream may take over the name.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Decision {
+    /// An operation of the cleaner, or of the erasure of a key.
+    Proposed(Arc<Proposal>),
     /// Ties expiry to the timeline, so that a later restore pauses it.
     EnableExpiry,
     Delete {
@@ -91,13 +98,14 @@ impl DueOperation {
         live: &LiveTable,
         state: &ExpiryState,
     ) -> Option<Operation> {
-        let Basis { epoch, timeline, .. } = &*self.basis;
-        if live.leader_epoch() != *epoch || state.timeline.as_ref() != Some(timeline) {
+        if !self.basis.is_current(live, state) {
             return None;
         }
 
+        let timeline = &self.basis.timeline;
         let expiry = live.table.expiry_on(timeline);
         match self.decision {
+            Decision::Proposed(ref proposal) => proposal.confirm(live, state),
             Decision::EnableExpiry => (expiry == Expiry::Undecided)
                 .then(|| Operation::Expire { timeline: timeline.clone() }),
             Decision::Delete { stream_id } => {

@@ -121,17 +121,15 @@ impl StreamRetention {
         let live = self.streams.lock();
         let epoch = live.leader_epoch();
         let end_id = live.table.end_lsn();
+        let has_keyed_streams = live.table.has_keyed_streams();
         let expiry = live.table.expiry_on(&timeline);
         let mut state = self.expiry.lock();
         state.clock.handle_reading(reading);
         state.uses.retain(|id, _| live.table.slot_of(*id).is_some());
-        if state.timeline.as_ref() != Some(&timeline) {
-            state.measurements.clear();
-        }
+        state.enter_timeline(&timeline);
         state.measurements.retain(|id, measurement| {
             live.table.find_by_id(*id).is_some_and(|stream| measurement.is_current(stream))
         });
-        state.timeline = Some(timeline.clone());
         let ages = Ages::new(state.clock.clone(), committed_lsns, shared.config.is_replica);
         drop(state);
         drop(live);
@@ -156,7 +154,7 @@ impl StreamRetention {
         }
 
         let mut decisions = Vec::new();
-        if expiry == Expiry::Undecided && first_id.is_some() {
+        if expiry == Expiry::Undecided && (first_id.is_some() || has_keyed_streams) {
             decisions.push(Decision::EnableExpiry);
         }
         let basis = Arc::new(Basis { epoch, timeline, started_ms: reading.elapsed_ms, ages });

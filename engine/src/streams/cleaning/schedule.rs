@@ -1,0 +1,328 @@
+//! Decides which stream the cleaner visits next, and reports to the jobs of the log.
+//!
+//! Two rounds go through the streams with the option, in the order of their ids, and alternate. One
+//! finds the streams that have doubled since their last pass. The other finds those with any new
+//! record after a day, and those whose tombstones can go.
+//!
+//! Invariants, with tests in tests/streams/cleaning.rs
+//!  TURNS-1. A round gives each stream at most one pass, so no busy or failing one starves others.
+//!  TURNS-2. Daily passes take at most 1/20 of the time.
+//!
+//! Bounds: an id and a time for each stream that has failed. Times come from `Disk::elapsed_ms`.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::elapsed_ms;
+use super::pass::first_new;
+use crate::Lsn;
+use crate::epoch::Epoch;
+use crate::jobs::Job;
+use crate::streams::error::StreamError;
+use crate::streams::operation::options::KeyOptions;
+use crate::streams::replica_streams::ReplicaStreams;
+use crate::streams::retention::expiry::ages::Ages;
+use crate::streams::table::Stream;
+
+const DAY_SECONDS: u64 = 24 * 3600;
+const ROUND_PAUSE_MS_MIN: u64 = 1000;
+const ROUND_PAUSE_MS_MAX: u64 = 300_000;
+/// What each stream and each search of the index adds to the pause after its round. A million idle
+/// streams are visited once a minute.
+const PAUSE_PER_STREAM_US: u64 = 60;
+const PAUSE_PER_SEARCH_US: u64 = 5000;
+/// The pause after a daily or failed pass is this many times as long as the pass took.
+const PAUSE_FACTOR: u64 = 19;
+const RETRY_MS_MIN: u64 = 5000;
+const STREAMS_PER_STEP: usize = 1024;
+
+/// Why a stream gets a pass.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Urgency {
+    Requested,
+    Doubled,
+    #[default]
+    Daily,
+}
+
+/// A stream that gets a pass now.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Turn {
+    pub(super) id: Lsn,
+    pub(super) urgency: Urgency,
+}
+
+/// How a pass has ended.
+pub(super) enum Outcome {
+    Done { is_partial: bool },
+    Cancelled,
+    Failed { reason: String, is_lasting: bool },
+}
+
+/// The progress of both rounds, and what they remember of earlier passes.
+#[derive(Debug, Default)]
+pub(super) struct Schedule {
+    doubled: Round,
+    daily: Round,
+    /// The round that has advanced last.
+    last: Urgency,
+    /// The streams that stay due, because their last pass has filled its map.
+    pub(super) unfinished: BTreeSet<Lsn>,
+    /// When each stream whose last pass has failed is due again.
+    retries_ms: BTreeMap<Lsn, u64>,
+    /// The newest failure, until its stream recovers.
+    failure: Option<Failure>,
+}
+
+#[derive(Debug)]
+struct Failure {
+    id: Lsn,
+    reason: String,
+}
+
+#[derive(Debug, Default)]
+struct Round {
+    /// The round begins or goes on at this time.
+    next_ms: u64,
+    /// `None` until the round needs them.
+    ages: Option<Ages>,
+    /// The next streams to examine, and the id after them.
+    candidates: VecDeque<Candidate>,
+    next_id: Lsn,
+    /// Streams from this id on were created during the round, and wait for the next one.
+    end_id: Lsn,
+    /// When the round found its first due stream. Each later one may have waited since then.
+    due_since_ms: Option<u64>,
+    pause_us: u64,
+}
+
+/// What the table says about a stream.
+#[derive(Debug)]
+struct Candidate {
+    id: Lsn,
+    options: KeyOptions,
+    first_new: u64,
+    next_sequence: u64,
+    /// The records that earlier passes have kept.
+    kept_records: u64,
+    last_lsn: Lsn,
+    /// Of the last pass, or else of the creation.
+    cleaned_lsn: Lsn,
+    dated_lsn: Option<Lsn>,
+}
+
+impl Candidate {
+    fn of(stream: &Stream) -> Option<Candidate> {
+        let old = stream.first_sequence..first_new(stream);
+        Some(Candidate {
+            id: stream.id,
+            options: stream.options().keys?,
+            first_new: old.end,
+            next_sequence: stream.next_sequence,
+            kept_records: old.end - old.start - stream.holes().count_in(&old),
+            last_lsn: stream.last_lsn,
+            cleaned_lsn: stream.cleaned().map_or(stream.id, |cleaned| cleaned.lsn),
+            dated_lsn: stream.dated().map(|dated| dated.lsn),
+        })
+    }
+}
+
+impl Round {
+    /// Takes the next streams from the table.
+    fn refill(&mut self, streams: &ReplicaStreams) {
+        let live = streams.streams.lock();
+        if self.end_id == Lsn::NONE {
+            self.end_id = live.table.end_lsn();
+        }
+        let keyed = live.table.keyed_from(self.next_id).take(STREAMS_PER_STEP);
+        for stream in keyed.take_while(|stream| stream.id < self.end_id) {
+            self.candidates.extend(Candidate::of(stream));
+            self.next_id = stream.id.next();
+            self.pause_us += PAUSE_PER_STREAM_US;
+        }
+    }
+
+    fn is_older(
+        &mut self,
+        streams: &ReplicaStreams,
+        lsn: Lsn,
+        seconds: u64,
+    ) -> Result<bool, StreamError> {
+        let ages = self.ages.get_or_insert_with(|| streams.retention.ages());
+        Ok(ages.is_older(&streams.streams, lsn, seconds)?)
+    }
+
+    /// Whether a stream has more than `count` new records beyond its lag.
+    fn has_more_than(
+        &mut self,
+        streams: &ReplicaStreams,
+        candidate: &Candidate,
+        count: u64,
+    ) -> Result<bool, StreamError> {
+        let sequence = candidate.first_new.saturating_add(count);
+        if sequence >= candidate.next_sequence {
+            return Ok(false);
+        }
+        let lag_seconds = candidate.options.lag_seconds;
+        if self.is_older(streams, candidate.last_lsn, lag_seconds)? {
+            return Ok(true);
+        }
+        let committed = streams.streams.committed_streams(&[candidate.id]).pop();
+        let Some(stream) = committed.filter(|stream| sequence < stream.next_sequence) else {
+            return Ok(false);
+        };
+        self.pause_us += PAUSE_PER_SEARCH_US;
+        let lsn = streams.streams.batch_lsn_of(&stream, stream.holes().next_kept(sequence))?;
+        self.is_older(streams, lsn, lag_seconds)
+    }
+
+    fn is_due_daily(
+        &mut self,
+        streams: &ReplicaStreams,
+        candidate: &Candidate,
+    ) -> Result<bool, StreamError> {
+        if let Some(lsn) = candidate.dated_lsn
+            && self.is_older(streams, lsn, candidate.options.tombstone_seconds)?
+        {
+            return Ok(true);
+        }
+        Ok(candidate.first_new < candidate.next_sequence
+            && self.is_older(streams, candidate.cleaned_lsn, DAY_SECONDS)?
+            && self.has_more_than(streams, candidate, 0)?)
+    }
+
+    fn end(&mut self, now_ms: u64) {
+        let pause_ms = (self.pause_us / 1000).clamp(ROUND_PAUSE_MS_MIN, ROUND_PAUSE_MS_MAX);
+        *self = Round { next_ms: now_ms + pause_ms, ..Round::default() };
+    }
+}
+
+impl Schedule {
+    /// When [`Schedule::advance`] is due.
+    pub(super) fn next_ms(&self) -> u64 {
+        self.doubled.next_ms.min(self.daily.next_ms)
+    }
+
+    /// Examines up to [`STREAMS_PER_STEP`] streams, and returns the first one that is due.
+    pub(super) fn advance(&mut self, streams: &ReplicaStreams, records_min: u64) -> Option<Turn> {
+        let jobs = &streams.log.shared().jobs;
+        let mut turn = None;
+        if can_clean(streams) {
+            jobs.record_progress(Job::KeyCleaning);
+            turn = self.find_due(streams, records_min);
+        } else {
+            jobs.turn_off(Job::KeyCleaning);
+            *self = Schedule::default();
+            let now_ms = elapsed_ms(streams);
+            self.doubled.end(now_ms);
+            self.daily.end(now_ms);
+        }
+        let since_ms = self.doubled.due_since_ms.into_iter().chain(self.daily.due_since_ms).min();
+        streams.retention.expiry.lock().cleaning_due_since_ms = since_ms;
+        turn
+    }
+
+    fn find_due(&mut self, streams: &ReplicaStreams, records_min: u64) -> Option<Turn> {
+        let now_ms = elapsed_ms(streams);
+        let is_daily = self.daily.next_ms <= now_ms
+            && (self.last == Urgency::Doubled || self.doubled.next_ms > now_ms);
+        self.last = if is_daily { Urgency::Daily } else { Urgency::Doubled };
+        let round = if is_daily { &mut self.daily } else { &mut self.doubled };
+        if round.candidates.is_empty() {
+            round.refill(streams);
+        }
+        if round.candidates.is_empty() {
+            round.end(now_ms);
+            if !is_daily {
+                self.report_round(streams);
+            }
+            return None;
+        }
+
+        while let Some(candidate) = round.candidates.pop_front() {
+            let id = candidate.id;
+            let is_due = match self.retries_ms.get(&id) {
+                Some(retry_ms) => Ok(!is_daily && *retry_ms <= now_ms),
+                None if is_daily => round.is_due_daily(streams, &candidate),
+                None if self.unfinished.contains(&id) => Ok(true),
+                None => {
+                    let count = candidate.kept_records.max(records_min);
+                    round.has_more_than(streams, &candidate, count)
+                }
+            };
+            // The pass meets the error too, and reports it.
+            if is_due.unwrap_or(true) {
+                round.due_since_ms.get_or_insert(now_ms);
+                return Some(Turn { id, urgency: self.last });
+            }
+        }
+        None
+    }
+
+    pub(super) fn finish_turn(
+        &mut self,
+        streams: &ReplicaStreams,
+        turn: Turn,
+        spent_ms: u64,
+        outcome: Outcome,
+    ) {
+        let id = turn.id;
+        let now_ms = elapsed_ms(streams);
+        let pause_ms = spent_ms.saturating_mul(PAUSE_FACTOR);
+        if turn.urgency == Urgency::Daily {
+            self.daily.next_ms = now_ms.saturating_add(pause_ms);
+        }
+        // What the rounds have noted about this stream is outdated.
+        for round in [&mut self.doubled, &mut self.daily] {
+            round.candidates.retain(|candidate| candidate.id != id);
+        }
+        match outcome {
+            Outcome::Done { is_partial } => {
+                self.retries_ms.remove(&id);
+                if is_partial {
+                    self.unfinished.insert(id);
+                } else {
+                    self.unfinished.remove(&id);
+                }
+            }
+            Outcome::Cancelled => {}
+            Outcome::Failed { reason, is_lasting } => {
+                let day_ms = DAY_SECONDS * 1000;
+                let pause_ms = if is_lasting { day_ms } else { pause_ms };
+                self.retries_ms.insert(id, now_ms + pause_ms.clamp(RETRY_MS_MIN, day_ms));
+                report_failure(streams, id, &reason);
+                self.failure = Some(Failure { id, reason });
+            }
+        }
+    }
+
+    /// No round is complete while a stream waits for its retry.
+    fn report_round(&mut self, streams: &ReplicaStreams) {
+        let is_keyed = |id: &Lsn| streams.streams.with_table(|table| table.is_keyed(*id));
+        self.unfinished.retain(is_keyed);
+        self.retries_ms.retain(|id, _| is_keyed(id));
+        self.failure.take_if(|failure| !self.retries_ms.contains_key(&failure.id));
+        if let Some(Failure { id, reason }) = &self.failure {
+            report_failure(streams, *id, reason);
+        } else if let Some(id) = self.retries_ms.keys().next() {
+            report_failure(streams, *id, "its last pass has failed, and will be retried");
+        }
+        streams.log.shared().jobs.finish_round(Job::KeyCleaning);
+    }
+}
+
+fn can_clean(streams: &ReplicaStreams) -> bool {
+    let live = streams.streams.lock();
+    let has_work = live.leader_epoch() != Epoch::NONE
+        && live.table.has_keyed_streams()
+        && live.table.first_lost_lsn().is_none();
+    drop(live);
+    has_work && streams.expires().0
+}
+
+fn report_failure(streams: &ReplicaStreams, id: Lsn, reason: &str) {
+    let name = streams.streams.with_table(|table| Some(table.find_by_id(id)?.name.to_string()));
+    if let Some(name) = name {
+        let error = format!("stream {name:?}: {reason}");
+        streams.log.shared().jobs.record_error(Job::KeyCleaning, error);
+    }
+}

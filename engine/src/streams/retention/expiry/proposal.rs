@@ -1,0 +1,140 @@
+//! Gives the operations that remove records by key the same checks as those of retention.
+//!
+//! Invariants, with tests in tests/streams/cleaning.rs
+//!  PROPOSAL-1. An operation is appended only if epoch, timeline, id and revision are those under
+//!     which its records were read. That is checked under the lock that assigns its LSN.
+//!  PROPOSAL-2. A pass appends nothing while expiry is paused, a loss is not accepted, or a key of
+//!     its stream is being erased.
+
+use std::sync::{Arc, OnceLock};
+
+use super::ExpiryState;
+use super::ages::Ages;
+use super::due::{Basis, Decision, DueOperation};
+use crate::Lsn;
+use crate::epoch::Epoch;
+use crate::streams::operation::Operation;
+use crate::streams::retention::StreamRetention;
+use crate::streams::shared::{LiveTable, timeline_of};
+use crate::streams::table::{Expiry, Stream};
+
+/// What must not change between reading a stream and removing some of its records.
+#[derive(Clone, Debug)]
+pub(in crate::streams) struct Expected {
+    basis: Arc<Basis>,
+    name: Arc<str>,
+    id: Lsn,
+    pub(in crate::streams) revision: Lsn,
+    /// For the erasure of a key: keeps its entry in `ExpiryState::erased_ids` alive.
+    erasure: Option<Arc<Lsn>>,
+}
+
+/// An operation that is appended only if its stream is as expected.
+#[derive(Debug)]
+pub(in crate::streams) struct Proposal {
+    expected: Expected,
+    operation: Operation,
+    receipt: OnceLock<Receipt>,
+}
+
+/// Where a proposal was appended.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::streams) struct Receipt {
+    pub(in crate::streams) lsn: Lsn,
+    /// After a further refusal of the log, another record may have that LSN.
+    pub(in crate::streams) refusals: u64,
+}
+
+impl Expected {
+    /// Makes this an erasure, which cancels all passes over its stream until it is dropped.
+    pub(in crate::streams) fn begin_erasure(&mut self, state: &mut ExpiryState) {
+        state.erased_ids.retain(|id| id.strong_count() > 0);
+        state.erased_ids.push(Arc::downgrade(self.erasure.insert(Arc::new(self.id))));
+    }
+
+    pub(in crate::streams) fn holds(&self, live: &LiveTable, state: &ExpiryState) -> bool {
+        let Ok(stream) = live.table.find(&self.name) else { return false };
+        let is_same_stream = stream.id == self.id && stream.revision() == self.revision;
+        let is_paused = live.table.expiry_on(&self.basis.timeline) == Expiry::Paused;
+        let is_erased = state.erased_ids.iter().any(|id| id.upgrade().as_deref() == Some(&self.id));
+        is_same_stream
+            && self.basis.is_current(live, state)
+            && live.table.first_lost_lsn().is_none()
+            && (self.erasure.is_some() || !(is_paused || is_erased))
+    }
+
+    /// The operation that lets a later rollback pause the cleaner, unless the log has one.
+    pub(in crate::streams) fn enable_expiry(&self, live: &LiveTable) -> Option<DueOperation> {
+        let is_needed = live.table.expiry_on(&self.basis.timeline) == Expiry::Undecided;
+        let basis = Arc::clone(&self.basis);
+        is_needed.then_some(DueOperation { basis, decision: Decision::EnableExpiry })
+    }
+
+    pub(in crate::streams) fn propose(&self, operation: Operation) -> Arc<Proposal> {
+        Arc::new(Proposal { expected: self.clone(), operation, receipt: OnceLock::new() })
+    }
+}
+
+impl Proposal {
+    pub(in crate::streams) fn due(self: &Arc<Self>) -> DueOperation {
+        let basis = Arc::clone(&self.expected.basis);
+        DueOperation { basis, decision: Decision::Proposed(Arc::clone(self)) }
+    }
+
+    /// `None` until the operation is appended. Changes only under the lock of the table.
+    pub(in crate::streams) fn receipt(&self) -> Option<Receipt> {
+        self.receipt.get().copied()
+    }
+
+    pub(in crate::streams) fn handle_appended(&self, live: &LiveTable) {
+        let lsn = Lsn::new(live.table.end_lsn().get() - 1);
+        self.receipt.get_or_init(|| Receipt { lsn, refusals: live.refusals() });
+    }
+
+    pub(super) fn confirm(&self, live: &LiveTable, state: &ExpiryState) -> Option<Operation> {
+        let is_valid = self.receipt().is_none() && self.expected.holds(live, state);
+        is_valid.then(|| self.operation.clone())
+    }
+}
+
+impl DueOperation {
+    pub(in crate::streams) fn proposal(&self) -> Option<&Proposal> {
+        match &self.decision {
+            Decision::Proposed(proposal) => Some(proposal),
+            _ => None,
+        }
+    }
+}
+
+impl StreamRetention {
+    /// Clones the committed state of a stream, and notes what must not change. `None` if the stream
+    /// or its revision is not committed.
+    pub(in crate::streams) fn observe(&self, id: Lsn) -> Option<(Stream, Expected)> {
+        let shared = self.log.shared();
+        let timeline = timeline_of(shared);
+        self.expiry.lock().enter_timeline(&timeline);
+
+        let mut live = self.streams.lock();
+        // After a later refusal, other records could be committed at the LSNs in the table.
+        let committed_lsn = self.streams.committed_lsn();
+        if live.leader_epoch() != Epoch::NONE {
+            live.roll_back_refused(shared);
+        }
+        let revision = live.table.find_by_id(id)?.revision();
+        let stream = live.table.streams_before(&[id], committed_lsn).pop()?;
+        let started_ms = shared.disk.elapsed_ms();
+        let basis = Basis { epoch: live.leader_epoch(), timeline, started_ms, ages: None };
+        let name = Arc::clone(&stream.name);
+        let expected = Expected { basis: Arc::new(basis), name, id, revision, erasure: None };
+        (revision < committed_lsn).then_some((stream, expected))
+    }
+
+    /// The ages of the records that are committed now.
+    pub(in crate::streams) fn ages(&self) -> Ages {
+        let reading = self.read_clocks();
+        let lsns = self.log.first_lsn()..self.streams.committed_lsn();
+        let mut state = self.expiry.lock();
+        state.clock.handle_reading(reading);
+        Ages::new(state.clock.clone(), lsns, self.log.shared().config.is_replica)
+    }
+}
