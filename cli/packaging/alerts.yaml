@@ -71,6 +71,11 @@ groups:
         annotations:
           summary: Expiry is paused, so streams keep records that should have expired.
           page: streams.md#after-a-restore
+      - alert: CairnlogCleaningBehind
+        expr: cairnlog_cleaning_wait_seconds > 2 * 86400
+        annotations:
+          summary: Streams have waited 2 days for the removal of superseded records. Raise scrub_bytes_per_second, or spread them over more leaders.
+          page: monitoring.md#background-jobs
       # Adapt the number of records to your traffic. Without permission to read all streams, Prometheus gets only the total lag.
       - alert: CairnlogConsumerLag
         expr: max without(instance, pod) (cairnlog_slow_consumer_lag_records or on(instance, log) cairnlog_consumers_lag_records) > 1000

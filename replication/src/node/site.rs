@@ -52,6 +52,7 @@ pub(crate) struct Site {
     pub(crate) ending: watch::Sender<bool>,
     quorum_store: OnceLock<Arc<QuorumStore>>,
     siblings: Siblings,
+    cleaning_turn: Arc<Semaphore>,
 }
 
 impl Site {
@@ -72,6 +73,7 @@ impl Site {
             ending: watch::Sender::new(false),
             quorum_store: OnceLock::new(),
             siblings,
+            cleaning_turn: Arc::new(Semaphore::new(1)),
         }
     }
 
@@ -93,6 +95,14 @@ impl Site {
     /// The node of another log in this process. The node of log 1 has no siblings.
     pub(crate) fn sibling(&self, log: u32) -> Option<Arc<LocalNode>> {
         (self.siblings)(log)
+    }
+
+    /// The one permit for a pass of the cleaner. All logs of the process use that of log 1.
+    pub(super) fn cleaning_turn(&self) -> Arc<Semaphore> {
+        match self.sibling(1) {
+            Some(first) => Arc::clone(&first.site.cleaning_turn),
+            None => Arc::clone(&self.cleaning_turn),
+        }
     }
 
     /// This node's voter for the register. `None` before it has started, and without

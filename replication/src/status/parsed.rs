@@ -138,6 +138,7 @@ lenient! {
         pub overruled: Vec<String>,
         pub held_back_because: Option<String>,
         pub expiry_paused_because: Option<String>,
+        pub cleaning_wait_ms: Option<u64>,
     }
 
     /// An entry of `streams.slowest_consumers`.

@@ -348,5 +348,6 @@ fn streams_to_json(streams: &StreamsSummary) -> Value {
         "slowest_consumers": slowest_consumers,
         "overruled": streams.overruled,
         "expiry_paused_because": streams.expiry_paused.then_some(EXPIRY_PAUSED),
+        "cleaning_wait_ms": streams.cleaning_wait_ms,
     })
 }

@@ -7,7 +7,7 @@
 //!
 //! `checkpoints` saves the tables. `upkeep` does the work that may read much of the log, and runs
 //! in a separate thread so that the tables do not wait for it. `health` reports failures. `pace`
-//! decides how often the task runs.
+//! decides how often the task runs. `cleaning` removes superseded records.
 //!
 //! Invariant TABLES-1. The table of producers of a leader contains every idempotent append. After
 //! `Appends::handle_epoch`, no append of an earlier epoch is admitted, and those in flight become
@@ -17,6 +17,7 @@
 //! installs a snapshot gets the tables of the leader as such a checkpoint.
 
 mod checkpoints;
+mod cleaning;
 mod health;
 mod pace;
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! stop the others, and is tried again in the next round.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use cairnlog_engine::internals::Job;
 use cairnlog_engine::streams::{CompactionWait, StreamError};
@@ -13,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::checkpoints::{PAUSE_FACTOR, RETENTION_PAUSE_MS};
+use super::cleaning::Cleaning;
 use crate::driver::clock::Clock;
 use crate::events::{Event, EventKind};
 use crate::node::Log;
@@ -27,6 +29,7 @@ pub(super) struct Upkeep {
     round: Option<JoinHandle<()>>,
     /// Retention has a thread of its own, because a round can take minutes.
     retention: Option<JoinHandle<()>>,
+    cleaning: Cleaning,
     earlier_checkpoints: Arc<Mutex<EarlierCheckpoints>>,
     compaction_warnings: CompactionWarnings,
 }
@@ -37,6 +40,7 @@ impl Upkeep {
         if log.leads() && log.streams.get().is_some() {
             log.jobs().turn_on(Job::StreamRetention);
             self.start_retention_unless_running(log);
+            self.cleaning.start_unless_running(log);
         } else {
             log.jobs().turn_off(Job::StreamRetention);
         }
@@ -60,7 +64,11 @@ impl Upkeep {
             return;
         }
         let log = Arc::clone(log);
+        let needs_cleaning = Arc::clone(&self.cleaning.is_needed);
         self.retention = Some(tokio::task::spawn_blocking(move || {
+            if let Some(streams) = log.streams.get() {
+                needs_cleaning.store(streams.has_keyed_streams(), Ordering::Relaxed);
+            }
             if let Err(error) = enforce_stream_limits(&log) {
                 log.jobs().record_error(Job::StreamRetention, error);
             }

@@ -249,6 +249,11 @@ pub(super) const LOG_METRICS: &[Metric<ParsedStatus>] = &[
                resume-expiry` resumes it.",
     },
     Metric {
+        name: "cleaning_wait_seconds",
+        source: Millis(|log| log.streams.as_ref()?.cleaning_wait_ms),
+        help: "How long streams have been waiting for the removal of superseded records.",
+    },
+    Metric {
         name: "consumers",
         source: Number(|log| log.streams.as_ref()?.consumers),
         help: "Number of consumers.",

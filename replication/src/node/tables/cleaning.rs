@@ -1,0 +1,130 @@
+//! Drives the cleaner on a leader whose log has streams that keep the last record of each key.
+//!
+//! Bounds: the logs of a node take turns, so only one pass has memory at a time.
+//! Threads: a task, whose steps run in blocking threads.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use cairnlog_engine::internals::{Cleaner, CleaningStep, Job};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::node::Log;
+
+/// The longest time for which the task does not notice that it should end.
+const SLEEP_MAX: Duration = Duration::from_secs(1);
+/// A pass whose log takes or commits nothing for this time leaves the turn to other logs.
+const STALL_MAX: Duration = Duration::from_secs(60);
+
+/// The task of the cleaner. Dropping this ends it.
+#[derive(Default)]
+pub(super) struct Cleaning {
+    /// Whether a stream has the option. Retention sets it, so other logs wake no further thread.
+    pub(super) is_needed: Arc<AtomicBool>,
+    task: Option<JoinHandle<()>>,
+}
+
+impl Cleaning {
+    pub(super) fn start_unless_running(&mut self, log: &Arc<Log>) {
+        let is_running = self.task.as_ref().is_some_and(|task| !task.is_finished());
+        if !is_running && should_run(log, &self.is_needed) {
+            self.task = Some(tokio::spawn(run(Arc::clone(log), Arc::clone(&self.is_needed))));
+        }
+    }
+}
+
+impl Drop for Cleaning {
+    fn drop(&mut self) {
+        if let Some(task) = &self.task {
+            task.abort();
+        }
+    }
+}
+
+fn should_run(log: &Log, is_needed: &AtomicBool) -> bool {
+    is_needed.load(Ordering::Relaxed) && log.leads() && !log.site.is_shutting_down()
+}
+
+async fn run(log: Arc<Log>, is_needed: Arc<AtomicBool>) {
+    let mut turn = None;
+    let mut driver = Box::<Driver>::default();
+    while should_run(&log, &is_needed) {
+        if driver.cleaner.has_pass() && turn.is_none() {
+            turn = wait_for_turn(&log).await;
+        }
+        let stepped = log.run_blocking(move |log| (driver.step(log), driver)).await;
+        let Ok((pause, returned)) = stepped else {
+            log.jobs().record_error(Job::KeyCleaning, "a step has panicked");
+            sleep(SLEEP_MAX).await;
+            return;
+        };
+        driver = returned;
+        if !driver.cleaner.has_pass() {
+            drop(turn.take());
+        }
+        if !pause.is_zero() {
+            sleep(pause.min(SLEEP_MAX)).await;
+        }
+    }
+    log.jobs().turn_off(Job::KeyCleaning);
+}
+
+/// The logs get their turns in the order in which they have asked.
+async fn wait_for_turn(log: &Log) -> Option<OwnedSemaphorePermit> {
+    let mut permit = pin!(log.site.cleaning_turn().acquire_owned());
+    loop {
+        match timeout(SLEEP_MAX, &mut permit).await {
+            Ok(permit) => return permit.ok(),
+            Err(_elapsed) => log.jobs().record_progress(Job::KeyCleaning),
+        }
+    }
+}
+
+#[derive(Default)]
+struct Driver {
+    cleaner: Cleaner,
+    /// Since when the pass waits for capacity or for a commit.
+    stalled_since: Option<Instant>,
+}
+
+impl Driver {
+    /// Takes one step, and returns the pause before the next one.
+    fn step(&mut self, log: &Log) -> Duration {
+        let (Some(streams), Some(epoch)) = (log.streams.get(), log.led()) else { return SLEEP_MAX };
+        let stalled_since = self.stalled_since.take().unwrap_or_else(Instant::now);
+        match self.cleaner.step(streams) {
+            Ok(CleaningStep::Submit(due)) => {
+                // The record must not come between the check of an expected LSN and its append.
+                let _paused = log.appends.pause();
+                let leads = log.led() == Some(epoch);
+                let submitted = if leads { streams.try_submit_due(epoch, &due) } else { Ok(false) };
+                match submitted {
+                    Ok(true) => {
+                        log.handle.notify_appended();
+                        return Duration::ZERO;
+                    }
+                    Ok(false) => {}
+                    Err(error) => self.cleaner.abandon(streams, &error),
+                }
+            }
+            Ok(CleaningStep::AwaitCommit) => {}
+            Ok(CleaningStep::Pause { ms }) => return Duration::from_millis(ms),
+            Ok(CleaningStep::Idle) => return Duration::from_millis(self.cleaner.idle_ms(streams)),
+            // The cleaner has reported the error.
+            Ok(CleaningStep::Worked | CleaningStep::Done { .. } | CleaningStep::Cancelled)
+            | Err(_) => return Duration::ZERO,
+        }
+
+        self.stalled_since = Some(stalled_since);
+        let stalled = stalled_since.elapsed();
+        if stalled > STALL_MAX {
+            let reason = "the log commits no records. Check the disk and the other nodes";
+            self.cleaner.abandon(streams, &reason);
+        }
+        Duration::from_millis(1) + stalled / 4
+    }
+}
