@@ -82,7 +82,7 @@ impl Plan<'_> {
             return Err(refusal("the append that creates a stream cannot leave holes"));
         };
         let has_producer = part.request().is_some() || part.batches().next().is_some();
-        if has_producer || stream.inherited().is_some() {
+        if has_producer || stream.source_id().is_some() {
             return Err(refusal("a producer, or an append to a branch, cannot leave holes"));
         }
 
