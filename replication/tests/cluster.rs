@@ -22,7 +22,7 @@ use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairnlog_replication::sim::{
-    AppendReport, Broken, CompactionReport, Recovery, Report, RetentionReport, World,
+    AppendReport, Broken, CompactionReport, KeysReport, Recovery, Report, RetentionReport, World,
 };
 use parking_lot::Mutex;
 
@@ -249,6 +249,46 @@ fn retention_removes_only_what_is_due() {
     }
 }
 
+/// Runs a cluster whose streams keep the last record of each key. Six of seven compact their log
+/// and have a backup. Three of these have a disaster.
+fn run_with_keys(seed: u64) -> Result<KeysReport, Broken> {
+    let compacting = || World::compacting(seed, nodes_of(seed)).with_backup();
+    let world = match seed % 7 {
+        0 => World::new(seed, nodes_of(seed)),
+        3 => compacting().with_disaster(Recovery::Restore),
+        4 => compacting().with_disaster(Recovery::Rollback),
+        5 => compacting().with_disaster(Recovery::ForcedPromotion),
+        _ => compacting(),
+    };
+    traced_if_requested(world).run_with_keys()
+}
+
+/// The same faults and promises, while leaders remove superseded records and old tombstones.
+#[test]
+#[ignore = "slow"]
+fn cleaning_keeps_the_last_value_of_each_key() {
+    if let Some(seed) = variable("CAIRNLOG_SEED") {
+        println!("{:?}", run_with_keys(seed).unwrap());
+        return;
+    }
+    let seeds = variable("CAIRNLOG_SEEDS").unwrap_or(16);
+    let report = run_all(seeds, run_with_keys, KeysReport::add);
+    println!("{seeds} seeds: {report:?}");
+    let cases = [
+        ("removed records", report.removed_records),
+        ("cancelled passes", report.cancelled_passes),
+        ("replays across holes", report.replays_across_holes),
+        ("replays without tombstones", report.replays_without_tombstones),
+        ("readers that changed nodes", report.moved_readers),
+        ("restores with holes", report.restores_with_holes),
+        ("disasters with holes", report.recoveries_with_holes - report.restores_with_holes),
+    ];
+    for (case, count) in cases {
+        assert!(count >= seeds / 2, "{seeds} clusters had only {count} {case}");
+    }
+    assert!(report.leaders_after_absence >= seeds / 16, "too few leaders had missed a tombstone");
+}
+
 /// The short form of the tests above: too few runs to reach their rare cases.
 #[test]
 fn a_few_clusters_of_each_kind_keep_their_promises() {
@@ -258,6 +298,7 @@ fn a_few_clusters_of_each_kind_keep_their_promises() {
     }
     run_compacting(1).unwrap();
     run_with_retention(1).unwrap();
+    run_with_keys(1).unwrap();
 }
 
 /// WORLD-1.
@@ -269,6 +310,7 @@ fn the_same_seed_gives_the_same_run() {
     }
     // This run has a backup, whose code also uses threads and the real clock.
     assert_eq!(run_compacting(7).unwrap(), run_compacting(7).unwrap());
+    assert_eq!(run_with_keys(7).unwrap(), run_with_keys(7).unwrap());
 }
 
 /// Most nodes are lost, an operator continues the log with another one, and the lost nodes return.

@@ -10,9 +10,11 @@
 //!
 //! Compaction may remove operations, and the records that were dead at a node's horizon (`deaths`).
 //! The limits of streams may remove only records that are due (`retention`).
+//! The cleaner may remove only records that no replay needs (`keys`).
 
 mod deaths;
 mod history;
+mod keys;
 mod retention;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +25,7 @@ use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::Replica;
 
 pub(super) use self::history::History;
+pub(super) use self::keys::{Removed, Twin};
 use self::retention::Retention;
 use super::record::RecordHeader;
 pub use super::report::Report;

@@ -9,6 +9,7 @@
 //! - [`check`] verifies the promises to the clients.
 
 pub mod check;
+mod keyed;
 pub mod network;
 pub mod random;
 mod record;
@@ -16,5 +17,5 @@ mod report;
 pub mod world;
 
 pub use check::Broken;
-pub use report::{AppendReport, CompactionReport, Report, RetentionReport};
+pub use report::{AppendReport, CompactionReport, KeysReport, Report, RetentionReport};
 pub use world::{Recovery, World};

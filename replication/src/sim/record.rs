@@ -7,6 +7,7 @@ use cairnlog_engine::Lsn;
 
 /// The header has this many numbers of 8 bytes each.
 const HEADER_FIELDS: usize = 5;
+pub(super) const HEADER_BYTES: usize = 8 * HEADER_FIELDS;
 /// The streams that get records without conditions, and are deleted at times.
 pub(super) const SCRATCH_STREAMS: [&str; 5] = ["s0", "s1", "s2", "s3", "s4"];
 /// The fourth field of a record in one of these streams. It is distinctive, so that a search of raw
@@ -52,6 +53,8 @@ pub(super) enum Condition {
     InStream(usize),
     /// No condition. The record is in the one of [`LIMITED_STREAMS`] with this index.
     InLimitedStream(usize),
+    /// No condition. The rest of the record describes a change of a stream with keys.
+    Keyed,
 }
 
 impl RecordHeader {
@@ -64,6 +67,7 @@ impl RecordHeader {
             Condition::Job(job) => (2, job),
             Condition::Result(job) => (3, job),
             Condition::InLimitedStream(index) => (4, index as u64),
+            Condition::Keyed => (5, 0),
             Condition::InStream(index) => (IN_STREAM, index as u64),
         };
         let fields: [u64; HEADER_FIELDS] =
@@ -84,6 +88,7 @@ impl RecordHeader {
             2 => Condition::Job(value),
             3 => Condition::Result(value),
             4 => Condition::InLimitedStream(usize::try_from(value).ok()?),
+            5 => Condition::Keyed,
             IN_STREAM => Condition::InStream(usize::try_from(value).ok()?),
             // Operations are JSON, so they have no zero bytes.
             _ => return None,

@@ -207,3 +207,39 @@ impl RetentionReport {
         self.scans_before_failover += other.scans_before_failover;
     }
 }
+
+/// Statistics of the streams that keep the last record of each key, in one or more runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeysReport {
+    /// Records that finished passes have removed.
+    pub removed_records: u64,
+    /// Passes that a change of their stream or of the leader has ended.
+    pub cancelled_passes: u64,
+    /// Replays on running nodes that have skipped records.
+    pub replays_across_holes: u64,
+    /// Those of them in which a deleted key had lost its tombstone.
+    pub replays_without_tombstones: u64,
+    /// Readers that have reached the end in time, on another node than their first one.
+    pub moved_readers: u64,
+    /// Logs with holes that were restored, rolled back, or promoted by force.
+    pub recoveries_with_holes: u64,
+    /// Those of them that were restored from a backup.
+    pub restores_with_holes: u64,
+    /// Leaders that were away while a tombstone for one of their values came and went.
+    pub leaders_after_absence: u64,
+}
+
+impl KeysReport {
+    /// Adds the statistics of another run. The order does not matter.
+    pub fn add(&mut self, other: &KeysReport) {
+        self.removed_records += other.removed_records;
+        self.cancelled_passes += other.cancelled_passes;
+        self.replays_across_holes += other.replays_across_holes;
+        self.replays_without_tombstones += other.replays_without_tombstones;
+        self.moved_readers += other.moved_readers;
+        self.recoveries_with_holes += other.recoveries_with_holes;
+        self.restores_with_holes += other.restores_with_holes;
+        self.leaders_after_absence += other.leaders_after_absence;
+    }
+}

@@ -10,6 +10,7 @@
 //! | `faults`, `damage`, `lineages` | crashes, partitions, bad disks, and operators |
 //! | `compaction`, `backup` | compaction and erasure, on the nodes and in a backup |
 //! | `retention` | the limits of streams, and the clients of such streams |
+//! | `keys`, `replays` | the cleaner, and the writers and readers of the streams that it cleans |
 //! | `disasters`, `new_cluster` | recovery from a compacted log, and the cluster that follows |
 //! | `responses`, `notices`, `streams`, `recovered` | nothing: these modules check guarantees |
 //!
@@ -29,6 +30,7 @@ mod event_loop;
 #[cfg(test)]
 mod failover_tests;
 mod faults;
+mod keys;
 mod lineages;
 mod machine;
 mod new_cluster;
@@ -36,6 +38,7 @@ mod notices;
 mod process;
 mod recovered;
 mod register;
+mod replays;
 mod request;
 mod responses;
 mod retention;
@@ -50,6 +53,7 @@ use cairnlog_engine::internals::DueOperation;
 use self::backup::Backup;
 use self::clients::Clients;
 use self::damage::TailLoss;
+use self::keys::KeyedRun;
 use self::lineages::Split;
 use self::machine::{LogSettings, Machine};
 use self::new_cluster::Disaster;
@@ -140,6 +144,8 @@ enum Event {
     Append,
     /// A client reads.
     Read,
+    /// The clients of the streams with keys take a turn.
+    UseKeys,
     Fault,
     /// All faults end.
     Heal,
@@ -173,6 +179,10 @@ enum Work {
         epoch: Epoch,
         operations: Vec<DueOperation>,
     },
+    /// The cleaner takes a few steps.
+    Clean,
+    /// The node appends what its cleaner has decided.
+    SubmitRemoval(Box<DueOperation>),
 }
 
 /// Orders the events: by time, and at the same time in the order in which they were scheduled.
@@ -217,6 +227,8 @@ pub struct World {
     is_harsh: bool,
     /// See [`World::run_with_retention`].
     has_limited_streams: bool,
+    /// See [`World::run_with_keys`].
+    keyed: KeyedRun,
     /// See [`World::with_backup`].
     backup: Option<Backup>,
     /// See [`World::with_disaster`]. `None` once it has happened.
@@ -317,6 +329,7 @@ impl World {
             may_restore_older_copies: false,
             is_harsh: false,
             has_limited_streams: false,
+            keyed: KeyedRun::default(),
             backup: None,
             disaster: None,
             standby: None,
@@ -407,7 +420,7 @@ impl World {
         while let Some((key, event)) = self.events.pop_first() {
             self.now_ms = key.time_ms;
             self.report.events += 1;
-            if self.has_limited_streams {
+            if self.has_limited_streams || self.keyed.is_on {
                 self.synchronize_clocks();
             }
             if matches!(event, Event::CheckRecovery)
@@ -447,6 +460,7 @@ impl World {
             }
             Event::Append => self.send_appends()?,
             Event::Read => self.read_as_client()?,
+            Event::UseKeys => self.use_keys()?,
             Event::Fault => self.inject_fault()?,
             Event::Heal => self.heal()?,
             Event::CheckRecovery => {
@@ -482,6 +496,8 @@ impl World {
             Work::FinishRepair => self.finish_repair(id),
             Work::Scrub => self.scrub(id),
             Work::Upkeep => self.run_upkeep(id),
+            Work::Clean => self.clean(id),
+            Work::SubmitRemoval(operation) => self.submit_removal(id, &operation),
             Work::ScanForRetention => self.scan_for_retention(id),
             Work::ApplyRetention { epoch, operations } => {
                 self.apply_retention(id, epoch, &operations)

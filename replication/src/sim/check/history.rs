@@ -14,8 +14,10 @@ use cairnlog_engine::Lsn;
 
 use super::Broken;
 use super::deaths::Deaths;
+use super::keys::Keys;
 use super::retention::Retention;
 use crate::producers::ProducerTable;
+use crate::sim::keyed::KeyedChange;
 use crate::sim::record::{Condition, LIMITED_STREAMS, RecordHeader, SCRATCH_STREAMS};
 
 /// The state after the committed records before `end_lsn`.
@@ -32,6 +34,7 @@ pub(in crate::sim) struct History {
     results: u64,
     deaths: Deaths,
     retention: Retention,
+    keys: Keys,
 }
 
 impl Default for History {
@@ -45,6 +48,7 @@ impl Default for History {
             results: 0,
             deaths: Deaths::default(),
             retention: Retention::default(),
+            keys: Keys::default(),
         }
     }
 }
@@ -73,6 +77,10 @@ impl History {
         &self.retention
     }
 
+    pub(in crate::sim) fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
     pub(super) fn retention_mut(&mut self) -> &mut Retention {
         &mut self.retention
     }
@@ -85,6 +93,7 @@ impl History {
             let operation: serde_json::Value = serde_json::from_slice(record).unwrap_or_default();
             self.deaths.handle_operation(lsn, &operation);
             let checked = self.retention.handle_operation(lsn, &operation);
+            let checked = checked.and_then(|()| self.keys.check_operation(lsn, &operation));
             return checked.map_err(|text| Broken(format!("{operation} at LSN {lsn} {text}")));
         };
         let broken = |what: &str| Err(Broken(format!("{header:?} at LSN {lsn} {what}")));
@@ -111,6 +120,10 @@ impl History {
                 let bytes = record.len() as u64;
                 self.retention.handle_record(lsn, LIMITED_STREAMS[index], header.number, bytes);
             }
+            Condition::Keyed => match KeyedChange::from_description(record) {
+                Some(change) => self.keys.handle_change(lsn, change),
+                None => return broken("describes no change"),
+            },
             Condition::Lsn(expected) if expected == lsn => {}
             Condition::Job(job) if job == self.jobs => self.jobs += 1,
             Condition::Result(job) if job == self.results && job < self.jobs => self.results += 1,

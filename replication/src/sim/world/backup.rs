@@ -43,6 +43,8 @@ const RESTORE_PER_MILLE: u64 = 350;
 const EARLIER_POINT_PER_MILLE: u64 = 500;
 /// The longest atomic append creates a stream, adds a record, and commits a position.
 const APPEND_RECORDS_MAX: u64 = 3;
+/// With keys, it creates two streams, configures one, and adds a record to each.
+const KEYED_APPEND_RECORDS_MAX: u64 = 5;
 
 #[derive(Debug, Default)]
 pub(super) struct Backup {
@@ -262,10 +264,15 @@ impl World {
         self.continue_with(id, &disk, None).map_err(failure)?;
 
         self.verify_survivor(id, &disk, end_lsn).map_err(failure)?;
+        let recoveries_before = self.keyed.report.recoveries_with_holes;
         let restored_lsn = self.check_survivor(&disk, end_lsn).map_err(failure)?;
+        let report = &mut self.keyed.report;
+        report.restores_with_holes += report.recoveries_with_holes - recoveries_before;
         // A restore drops an atomic append that `end_lsn` would split.
         let is_at_end = self.restorable_lsns().is_some_and(|lsns| lsns.end == end_lsn);
-        let dropped_max = if is_at_end { 0 } else { APPEND_RECORDS_MAX - 1 };
+        let records_max =
+            if self.keyed.is_on { KEYED_APPEND_RECORDS_MAX } else { APPEND_RECORDS_MAX };
+        let dropped_max = if is_at_end { 0 } else { records_max - 1 };
         if !(restored_lsn..=restored_lsn.plus(dropped_max)).contains(&end_lsn) {
             return Err(failure(format!("it ends at LSN {restored_lsn}")));
         }

@@ -121,7 +121,11 @@ impl World {
 
     /// SIM-DISASTERS-2. The records from `committed_lsn` on may differ from those of the cluster.
     /// Returns the end of the log, and leaves the disk as it is.
-    pub(super) fn check_survivor(&self, disk: &SimDisk, committed_lsn: Lsn) -> Result<Lsn, String> {
+    pub(super) fn check_survivor(
+        &mut self,
+        disk: &SimDisk,
+        committed_lsn: Lsn,
+    ) -> Result<Lsn, String> {
         let replica = self.open_survivor(&disk.after(PowerCut::KeepingAll))?;
         let end_lsn = replica.log().durable_lsn();
         if end_lsn < replica.horizon_lsn() {
@@ -132,6 +136,8 @@ impl World {
         streams.follow().map_err(|error| error.to_string())?;
         if end_lsn <= committed_lsn {
             self.check_table_of_streams(&streams)?;
+            let removed_records = self.check_keyed_streams(&streams, end_lsn)?;
+            self.keyed.report.recoveries_with_holes += u64::from(removed_records > 0);
         }
         check_all_records(&streams).map(|()| end_lsn)
     }

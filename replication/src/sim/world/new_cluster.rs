@@ -109,7 +109,12 @@ impl World {
         self.events.retain(|_, event| {
             matches!(
                 event,
-                Event::Append | Event::Read | Event::Fault | Event::Heal | Event::CheckRecovery
+                Event::Append
+                    | Event::Read
+                    | Event::UseKeys
+                    | Event::Fault
+                    | Event::Heal
+                    | Event::CheckRecovery
             )
         });
         for from in self.node_ids() {
@@ -121,6 +126,7 @@ impl World {
         self.register = self.register.as_ref().map(|_| Register::default());
         self.backup = self.backup.as_ref().map(|_| Backup::default());
         self.clients.start_over();
+        self.keyed.reader = None;
         self.later_members.clear();
         self.ever_lost_data.clear();
         self.restored.clear();

@@ -107,7 +107,7 @@ impl Process {
 impl World {
     /// Starts a node unless it runs, and connects it to the others.
     pub(super) fn start(&mut self, id: NodeId) -> Result<(), Broken> {
-        if self.process(id).is_some() {
+        if self.process(id).is_some() || self.is_away(id) {
             return Ok(());
         }
         // An operator adds a standby to a cluster that exists.
@@ -131,6 +131,7 @@ impl World {
         self.schedule_work(id, scrub_ms, Work::Scrub);
         self.schedule_upkeep(id);
         self.schedule_retention_scan(id);
+        self.schedule_cleaning(id);
         self.update_retention(id);
         for peer in self.node_ids().into_iter().filter(|peer| *peer != id) {
             let connect_ms = self.now_ms + 1 + self.random.below(CONNECT_DELAY_MS_MAX);

@@ -4,6 +4,7 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{NewRecord, ProducerBatch, StreamAppend, StreamSettings};
 
 use crate::admission::{Append, Content};
+use crate::sim::keyed::{DESCRIPTIONS, KeyedChange};
 use crate::sim::record::{Condition, LIMITED_STREAMS, RecordHeader, SCRATCH_STREAMS};
 use crate::wire::request::{Ack, Sequence};
 
@@ -50,6 +51,8 @@ pub(super) enum Change {
     LimitedStream(&'static str, Limit),
     SetLimit(&'static str, Limit),
     DeleteStream(&'static str),
+    /// Changes a stream with keys, and adds the record that describes the change.
+    Keyed(KeyedChange),
     /// Turns compaction on, and erases what was dead at this LSN, which may be 0.
     Erase(Lsn),
     /// Adds a job if it gets this sequence number.
@@ -102,6 +105,7 @@ impl Change {
     pub(super) fn condition(self) -> Condition {
         match self {
             Change::Log { expected_lsn: Some(lsn) } => Condition::Lsn(lsn),
+            Change::Keyed(_) => Condition::Keyed,
             Change::Job(job) => Condition::Job(job),
             Change::Result(job) => Condition::Result(job),
             Change::Stream(stream) => {
@@ -159,6 +163,9 @@ impl Request {
                 vec![StreamAppend::to(stream).setting(limit.settings())]
             }
             Change::DeleteStream(stream) => vec![StreamAppend::to(stream).deleting()],
+            Change::Keyed(change) => {
+                vec![with_records(DESCRIPTIONS), change.part(&self.records[0])]
+            }
             Change::Erase(Lsn::NONE) => vec![StreamAppend::to_log().compacting()],
             Change::Erase(end_lsn) => vec![StreamAppend::to_log().erasing(end_lsn)],
             Change::Job(job) => vec![with_records(JOBS).expecting(job)],

@@ -295,7 +295,7 @@ fn first_record_lsn(request: &Request, acknowledgement: &Acknowledgement) -> Res
         (Change::DeleteStream(_) | Change::SetLimit(..) | Change::Erase(_), Some(_)) => {
             Ok(lsns.start)
         }
-        (Change::Stream(_) | Change::LimitedStream(..), Some(part))
+        (Change::Stream(_) | Change::LimitedStream(..) | Change::Keyed(_), Some(part))
             if lsns.contains(&part.last_lsn) =>
         {
             Ok(part.last_lsn)

@@ -123,7 +123,7 @@ impl World {
         self.process_outputs(id)
     }
 
-    fn streams_of_leader(&self, id: NodeId) -> Option<&ReplicaStreams> {
+    pub(super) fn streams_of_leader(&self, id: NodeId) -> Option<&ReplicaStreams> {
         let process = self.process(id)?;
         process.tables.streams().filter(|streams| Some(streams.led()) == process.progress().led)
     }

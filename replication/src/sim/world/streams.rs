@@ -3,7 +3,7 @@
 //! Invariants
 //!  SIM-STREAMS-1. A table that has followed the log through every change of leader equals one that
 //!      is read again, and all nodes have the same streams.
-//!  SIM-STREAMS-2. Every stream has all of its records, without a gap.
+//!  SIM-STREAMS-2. Every stream has all of its records, without a gap, unless it is cleaned.
 //!  SIM-STREAMS-3. The streams of jobs and of results have as many records as the history.
 //!  SIM-STREAMS-4. Records keep their envelopes, and the stream time of a stream never decreases.
 
@@ -15,6 +15,7 @@ use super::World;
 use super::request::{JOBS, KEY, RESULTS, STREAMS_WITH_ENVELOPES};
 use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
+use crate::sim::keyed::KEYED_STREAMS;
 use crate::sim::record::LIMITED_STREAMS;
 
 /// What all nodes must agree on about a stream.
@@ -24,6 +25,8 @@ struct StreamState {
     id: Lsn,
     next_sequence: u64,
     is_closed: bool,
+    removed_records: u64,
+    revision: Lsn,
 }
 
 impl World {
@@ -72,6 +75,8 @@ impl World {
         }
         self.check_table_of_streams(&reread).map_err(|text| Broken(format!("node {id} {text}")))?;
         self.check_limited_streams(&reread).map_err(|text| Broken(format!("node {id} {text}")))?;
+        self.check_keyed_streams(&reread, reread.committed_lsn())
+            .map_err(|text| Broken(format!("in the end node {id}: {text}")))?;
         Ok(states)
     }
 }
@@ -79,6 +84,9 @@ impl World {
 /// SIM-STREAMS-2 and SIM-STREAMS-4, in a log that was never trimmed.
 pub(super) fn check_all_records(streams: &ReplicaStreams) -> Result<(), String> {
     for state in states_of(streams).map_err(|error| error.to_string())? {
+        if KEYED_STREAMS.iter().any(|stream| stream.name == state.name) {
+            continue;
+        }
         check_records(streams, &state).map_err(|text| format!("stream {}: {text}", state.name))?;
     }
     Ok(())
@@ -91,6 +99,8 @@ fn states_of(streams: &ReplicaStreams) -> Result<Vec<StreamState>, StreamError> 
         id: info.id,
         next_sequence: info.sequences.end,
         is_closed: info.is_closed,
+        removed_records: info.removed_records,
+        revision: info.revision,
     });
     Ok(states.collect())
 }

@@ -6,7 +6,7 @@
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::internals::{ReplicaStreams, SavedStreams};
+use cairnlog_engine::internals::{Cleaner, CleaningLimits, ReplicaStreams, SavedStreams};
 use cairnlog_engine::replica::Replica;
 
 use super::{Work, World};
@@ -28,6 +28,8 @@ pub(super) struct Tables {
     producers: Option<ProducerTable>,
     /// `None` while the log has no streams, and after an error.
     streams: Option<ReplicaStreams>,
+    /// It ends with `streams`, from which its pass reads.
+    cleaner: Option<Cleaner>,
     /// The epoch that this node leads, once the admitter has its table.
     led: Option<Epoch>,
     /// The segment that the log ended in at the last checkpoint.
@@ -38,6 +40,15 @@ pub(super) struct Tables {
 impl Tables {
     pub(super) fn streams(&self) -> Option<&ReplicaStreams> {
         self.streams.as_ref()
+    }
+
+    /// The cleaner, and the table that it works on. A new cleaner gets these limits.
+    pub(super) fn cleaner(
+        &mut self,
+        limits: CleaningLimits,
+    ) -> Option<(&mut Cleaner, &ReplicaStreams)> {
+        let streams = self.streams.as_ref()?;
+        Some((self.cleaner.get_or_insert_with(|| Cleaner::new(limits)), streams))
     }
 
     /// Whether the log has started a segment since the last checkpoint.
@@ -60,6 +71,7 @@ impl Tables {
             && (streams.follow().is_err() || streams.keep_index().is_err())
         {
             self.streams = None;
+            self.cleaner = None;
         }
     }
 
