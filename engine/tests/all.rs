@@ -19,6 +19,7 @@ mod growth;
 mod horizon;
 mod io_faults;
 mod jobs;
+mod last_values;
 mod lies;
 mod model;
 mod packing;
