@@ -17,6 +17,7 @@ mod guarding;
 mod handing;
 mod keeping;
 mod keys_copying;
+mod keys_oracle;
 mod keys_reading;
 mod keys_table;
 mod mutation;
@@ -55,6 +56,7 @@ static ENGINE: Subject = Subject {
         gaps::GAPS,
         compacting::COMPACTING,
         rounds::ROUNDS,
+        keys_oracle::KEYS_ORACLE,
         keys_reading::KEYS_READING,
         keys_table::KEYS_TABLE,
         keys_copying::KEYS_COPYING,

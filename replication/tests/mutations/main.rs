@@ -22,6 +22,7 @@ mod follower;
 mod gaps;
 mod kafka;
 mod keys_backup;
+mod keys_clusters;
 mod keys_http;
 mod keys_kafka;
 mod keys_wire;
@@ -60,6 +61,7 @@ static REPLICATION: Subject = Subject {
         keys_wire::KEYS_WIRE,
         producers::PRODUCERS,
         retention::RETENTION,
+        keys_clusters::KEYS_CLUSTERS,
         keys_backup::KEYS_BACKUP,
     ],
 };

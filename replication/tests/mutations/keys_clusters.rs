@@ -1,0 +1,23 @@
+//! Mutations of the cleaner that the oracle of simulated clusters notices.
+
+use super::Mutation;
+
+const SIMULATOR: &str = "cluster::cleaning_keeps_the_last_value_of_each_key";
+const PASS: &str = "../../engine/src/streams/cleaning/pass.rs";
+
+pub(super) const KEYS_CLUSTERS: &[Mutation] = &[
+    Mutation {
+        what: "keys, clusters: a young tombstone goes with the old ones",
+        edits: &[(PASS, "expired_end = Some(dated.sequence);", "expired_end = Some(u64::MAX);")],
+        test: SIMULATOR,
+    },
+    Mutation {
+        what: "keys, clusters: a delayed remove is appended without its checks",
+        edits: &[(
+            "../../engine/src/streams/retention/expiry/proposal.rs",
+            "self.receipt().is_none() && self.expected.holds(live, state)",
+            "self.receipt().is_none() || self.expected.holds(live, state)",
+        )],
+        test: SIMULATOR,
+    },
+];
