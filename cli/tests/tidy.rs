@@ -23,7 +23,7 @@ const REPLICATION: &str =
 const STREAMS: &str =
     "error names logs operation batch index table replay shared reading compaction
     retention replica_streams append checkpoint queries cleaning
-    stream_log stream_reader test_random";
+    key_erasure stream_log stream_reader test_random";
 const FRONTEND: &str = "memory incoming network scope tokens permissions access monitor route
     known_ends log_limits log_handle node_streams notes leader_notes issued append receipt ordered describe
     consumers tree basins read counting read_index consumed prefix many claims chunks live session

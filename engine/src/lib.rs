@@ -185,10 +185,11 @@ pub mod internals {
     pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
     pub use crate::streams::server::{
         AllDue, Cleaner, CleaningLimits, CleaningStep, ConsumerFilter, DueOperation, FolderRecord,
-        Hold, KAFKA_LABEL, Largest, LivingCheck, LivingStreams, LogUsage, MergeStep,
-        MissingRecords, Prerequisite, ReplayedTable, ReplicaStreams, SavedStreams, StreamChange,
-        StreamPage, StreamSubmission, StreamTime, StreamUse, TOPIC_NOTE, UsageEntry, UsageKind,
-        UsageQuery, has_deletion, is_server_stream, list_deletions, read_merged, skip_streams,
+        Hold, KAFKA_LABEL, KeyRemoval, KeySearch, KeyStep, Largest, LivingCheck, LivingStreams,
+        LogUsage, MergeStep, MissingRecords, Prerequisite, ReplayedTable, ReplicaStreams,
+        SavedStreams, StreamChange, StreamPage, StreamSubmission, StreamTime, StreamUse,
+        TOPIC_NOTE, UsageEntry, UsageKind, UsageQuery, has_deletion, is_server_stream,
+        list_deletions, read_merged, skip_streams,
     };
 }
 

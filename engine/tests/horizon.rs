@@ -2,6 +2,7 @@
 
 mod checkpoints;
 mod crashes;
+mod erased_keys;
 mod erasure;
 mod fixture;
 mod full_disk;

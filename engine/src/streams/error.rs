@@ -360,6 +360,15 @@ pub enum StreamError {
          were active recently. Keep producers open instead of creating new ones"
     )]
     TooManyBatchProducers(usize),
+    /// No record has the key, or one that may have it has to stay: a branch inherits it, it ends a
+    /// closed stream, or the log's retention has dropped it without a trim.
+    #[error("cannot erase the key in stream {name:?}: {reason}")]
+    KeyNotErased {
+        /// The stream.
+        name: String,
+        /// What is in the way, and the next step. It never contains the key.
+        reason: String,
+    },
 }
 
 /// What a format level adds to the one before it.

@@ -47,6 +47,7 @@
 // - `compaction`, `retention`: which records are removed.
 // - `replica_streams` owns all of these. `append`, `checkpoint` and `queries` extend it.
 // - `cleaning`: which records are removed by key.
+// - `key_erasure` finds and removes the records of one key.
 // - `stream_log`, `stream_reader`: the API for embedders.
 //
 // An assertion here checks only what this process has computed, and its panic poisons the log. The
@@ -59,6 +60,7 @@ mod cleaning;
 mod compaction;
 mod error;
 mod index;
+mod key_erasure;
 mod logs;
 mod names;
 mod operation;
@@ -103,6 +105,7 @@ pub(crate) mod server {
     pub use super::compaction::living_check::{LivingCheck, MissingRecords};
     pub use super::compaction::replayed_table::ReplayedTable;
     pub use super::error::Prerequisite;
+    pub use super::key_erasure::{KeyRemoval, KeySearch, KeyStep};
     pub use super::names::is_server_stream;
     pub use super::queries::changes::StreamChange;
     pub use super::queries::deletions::{has_deletion, list_deletions};

@@ -17,6 +17,7 @@ mod guarding;
 mod handing;
 mod keeping;
 mod keys_copying;
+mod keys_erasure;
 mod keys_oracle;
 mod keys_reading;
 mod keys_table;
@@ -56,6 +57,7 @@ static ENGINE: Subject = Subject {
         gaps::GAPS,
         compacting::COMPACTING,
         rounds::ROUNDS,
+        keys_erasure::KEYS_ERASURE,
         keys_oracle::KEYS_ORACLE,
         keys_reading::KEYS_READING,
         keys_table::KEYS_TABLE,

@@ -281,8 +281,16 @@ impl Streams {
 
     /// Visits all streams until `visit` breaks. The table is locked during each visit, but is
     /// unlocked after [`ENTRIES_PER_LOCK`] entries, so the scan is not a consistent snapshot.
-    pub(super) fn scan(&self, mut visit: impl FnMut(&Stream) -> ControlFlow<()>) {
-        let mut first_id = Lsn::NONE;
+    pub(super) fn scan(&self, visit: impl FnMut(&Stream) -> ControlFlow<()>) {
+        self.scan_from(Lsn::NONE, visit);
+    }
+
+    /// Like [`Streams::scan`], from this id on, in the order of the ids.
+    pub(super) fn scan_from(
+        &self,
+        mut first_id: Lsn,
+        mut visit: impl FnMut(&Stream) -> ControlFlow<()>,
+    ) {
         loop {
             let live = self.lock();
             // The slots may have been renumbered while the table was unlocked.

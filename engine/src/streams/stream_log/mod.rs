@@ -15,6 +15,7 @@ mod async_api;
 mod background;
 mod cleaning;
 mod compacting;
+mod erasing_keys;
 mod waiting;
 
 use std::borrow::Cow;

@@ -156,7 +156,7 @@ impl Stream {
 }
 
 impl StreamTable {
-    pub(super) fn has_branches(&self, stream: &Stream) -> bool {
+    pub(in crate::streams) fn has_branches(&self, stream: &Stream) -> bool {
         self.branch_counts.contains_key(&stream.id)
     }
 
