@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cairnlog_engine::internals::KeySearch;
 use serde::de::DeserializeOwned;
 
 use super::error::ClientError;
@@ -80,6 +81,24 @@ impl Client {
     /// There is no leader, or it has an older version.
     pub async fn branches_keeping_any(&self) -> Result<Vec<String>, ClientError> {
         self.request_about_streams(&JsonRequest::BranchesKeeping { stream: None }).await
+    }
+
+    /// Lets the leader of a stream's log take one step in finding or removing the records of a key.
+    ///
+    /// # Errors
+    /// A record with the key has to stay, there is no leader, or a node has an older version.
+    #[doc(hidden)]
+    pub async fn search_key(
+        &self,
+        search: &KeySearch,
+        key: &[u8],
+    ) -> Result<KeySearch, ClientError> {
+        let request =
+            &JsonRequest::SearchKey { search: Box::new(search.clone()), key: key.to_vec() };
+        self.in_log_of_stream(search.stream(), |client| async move {
+            client.request_about_streams(request).await
+        })
+        .await
     }
 
     pub(crate) async fn request_from_node<T: DeserializeOwned>(

@@ -364,6 +364,7 @@ async fn serve_json(
         JsonRequest::NodeErasure { node_id, end_lsn, copies } => {
             run(sender, log.erasure_for_client(node_id, end_lsn, copies)).await
         }
+        JsonRequest::SearchKey { search, key } => run(sender, log.search_key(search, key)).await,
         JsonRequest::DiskUsage { query, log } => run(sender, process.serve_usage(query, log)).await,
         JsonRequest::BranchesKeeping { stream } => run(sender, log.branches_keeping(stream)).await,
         JsonRequest::Administer { body, needs_leader } => {

@@ -6,7 +6,7 @@
 //!      read from these words what a node lacks. Test: `unsupported_json_keeps_its_refusal`.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::UsageQuery;
+use cairnlog_engine::internals::{KeySearch, UsageQuery};
 use cairnlog_engine::streams::StreamUse;
 use serde::{Deserialize, Serialize};
 
@@ -131,6 +131,10 @@ pub(crate) enum JsonRequest {
     /// response. With `needs_leader`, a follower redirects the client.
     Administer { body: String, needs_leader: bool },
 
+    /// Since protocol version 15, to the leader: one step in finding or removing the records of a
+    /// key. The response is the next `KeySearch`.
+    SearchKey { search: Box<KeySearch>, key: Vec<u8> },
+
     /// Like `Read`, from a client that supports holes. Since protocol version 15.
     ReadWithHoles(ReadWithHoles),
 }
@@ -194,6 +198,14 @@ impl Layout for JsonBody {
 mod tests {
     use super::*;
     use crate::golden_tests::assert_kept;
+
+    #[test]
+    fn key_search_bytes_stay() {
+        let search = Box::new(KeySearch::new("a"));
+        let request = JsonRequest::SearchKey { search, key: b"42".to_vec() };
+        let bytes = JsonBody::new(request.clone()).into_text().into_bytes();
+        assert_kept("key_search", [(request, bytes)]);
+    }
 
     #[test]
     fn administration_bytes_stay() {

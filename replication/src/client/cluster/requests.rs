@@ -230,6 +230,7 @@ pub(in crate::client) fn explain_old_version(address: &str, error: ClientError) 
         Some("start_compaction" | "log_compaction" | "node_compaction") => {
             too_old_error(address, "does not compact on request")
         }
+        Some("search_key") => too_old_error(address, "cannot erase a key"),
         Some("administer") => {
             too_old_error(address, "has no commands for topics, groups and clients")
         }

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::internals::{AllDue, DueOperation};
 use cairnlog_engine::streams::{ReplicaStreams, StreamAppend, StreamError};
-use cairnlog_engine::{Epoch, Lsn};
+use cairnlog_engine::{Epoch, Lsn, OrderedAppender};
 use tokio::task::JoinSet;
 
 use crate::backup::{BackupPlace, StoreError};
@@ -108,6 +108,18 @@ impl Log {
         let lane = self.new_lane();
         let search = self.with_streams(|streams| Ok::<_, StreamError>(streams.all_due()));
         let AllDue { operations, search_error } = search.await?;
+        let end_lsn = self.commit_due(epoch, &lane, operations).await?;
+        Ok(EnforcedLimits { end_lsn, search_error })
+    }
+
+    /// Appends the operations that are not obsolete, and returns a commit LSN after them. Fails if
+    /// the log has discarded records since `lane` was made.
+    pub(super) async fn commit_due(
+        self: &Arc<Self>,
+        epoch: Epoch,
+        lane: &OrderedAppender,
+        operations: Vec<DueOperation>,
+    ) -> Result<Lsn, Failure> {
         let mut pending = VecDeque::from(operations);
         let mut deadline = Instant::now() + WAIT_MAX;
         loop {
@@ -123,7 +135,7 @@ impl Log {
             // A failed write discards them too.
             lane.check_refusals().map_err(|error| self.stream_failure(&error.into()))?;
             if pending.is_empty() {
-                return Ok(EnforcedLimits { end_lsn, search_error });
+                return Ok(end_lsn);
             }
             if pending.len() < count_before {
                 deadline = Instant::now() + WAIT_MAX;

@@ -7,6 +7,7 @@ mod compaction;
 pub(super) mod enable_compaction;
 mod erasure;
 pub(super) mod job_warnings;
+mod key_erasure;
 mod membership;
 mod promote;
 mod readiness;
