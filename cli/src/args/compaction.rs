@@ -1,5 +1,7 @@
 //! Flags of `du`, `compact`, `stream erase` and `topic erase`.
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use cairnlog_engine::Lsn;
 use cairnlog_replication::backup::BackupUrl;
 use clap::Args as ClapArgs;
@@ -83,6 +85,11 @@ pub(crate) struct DuArgs {
 /// down erases by itself when it returns. With --dir, the log must not be in use, and a server must
 /// be the only member of its cluster.
 ///
+/// With --key, STREAM stays, and first loses all records with that key, also tombstones. So do the
+/// other partitions of its Kafka topic. Nothing changes if no record has the key, if such a record
+/// is shared with a branch or ends a closed stream, or if the log's retention has dropped records
+/// that are not trimmed.
+///
 /// The command cannot reach:
 ///   - deleted blocks of the device, and snapshots of the file system
 ///   - backups that no node remembers, and old objects in a bucket with versions or locks
@@ -96,9 +103,12 @@ pub(crate) struct DuArgs {
 #[derive(Debug, ClapArgs)]
 #[command(verbatim_doc_comment, after_help = examples::STREAM_ERASE)]
 pub(crate) struct EraseArgs {
-    /// Stream to delete first. If that fails, nothing is erased. [default: none]
+    /// Stream to delete first, or to remove --key from. If that fails, nothing is erased.
+    /// [default: none]
     #[arg(value_name = "STREAM")]
     pub(crate) stream: Option<String>,
+    #[command(flatten)]
+    pub(crate) key: ErasedKey,
     #[command(flatten)]
     pub(crate) target: Target,
     /// Erase only what has been dead for this long, for example 25d, and keep the later restore
@@ -144,8 +154,26 @@ pub(crate) struct EraseArgs {
     pub(crate) deleted_partitions: Vec<String>,
 }
 
+#[derive(Clone, Debug, ClapArgs)]
+pub(crate) struct ErasedKey {
+    /// Delete only the records with this key, in all partitions. [default: all records]
+    #[arg(long, value_name = "KEY", allow_negative_numbers = true)]
+    key: Option<String>,
+    /// Like --key, for a binary key in Base64.
+    #[arg(long, value_name = "BASE64", value_parser = binary_key, conflicts_with = "key")]
+    key_base64: Option<Box<[u8]>>,
+}
+
+impl ErasedKey {
+    pub(crate) fn bytes(&self) -> Option<&[u8]> {
+        self.key.as_deref().map(str::as_bytes).or(self.key_base64.as_deref())
+    }
+}
+
 #[derive(Debug, ClapArgs)]
 pub(crate) struct TopicEraseArgs {
+    #[command(flatten)]
+    key: ErasedKey,
     /// Erase in this backup too, besides that of `serve --backup-to`. Can be repeated.
     #[arg(long, value_name = "URL", value_parser = UrlParser)]
     backup: Vec<BackupUrl>,
@@ -168,6 +196,7 @@ impl TopicEraseArgs {
     pub(crate) fn erasure(&self, servers: &Servers) -> EraseArgs {
         EraseArgs {
             stream: None,
+            key: self.key.clone(),
             target: Target {
                 location: Location::Servers(servers.cluster.clone()),
                 log: ChosenLog { number: None },
@@ -202,6 +231,11 @@ impl EraseArgs {
             None => Ok(()),
         }
     }
+}
+
+fn binary_key(text: &str) -> Result<Box<[u8]>, &'static str> {
+    let key = BASE64_STANDARD.decode(text).map_err(|_| "expected Base64, for example AAAAKg==")?;
+    Ok(key.into_boxed_slice())
 }
 
 fn started_erasure(text: &str) -> Result<(u32, Lsn), &'static str> {

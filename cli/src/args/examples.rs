@@ -72,7 +72,12 @@ pub(super) const STREAM_DELETE: &str = "Example:
 pub(super) const STREAM_ERASE: &str = "Example:
   # Delete a stream, and remove all deleted records from the disk
   echo 'Ann Smith' | cairnlog append --dir shop --create --stream customers/42
-  cairnlog stream erase customers/42 --dir shop --confirm";
+  cairnlog stream erase customers/42 --dir shop --confirm
+
+  # Remove the records of one key from a stream, and from the disk
+  echo '{\"key\": \"42\", \"data\": \"Ann Smith\"}' |
+    cairnlog append --dir shop --create --stream names --input-format json
+  cairnlog stream erase names --key 42 --dir shop --confirm";
 
 pub(super) const STREAM_COMMIT: &str = "Example:
   # Store that the consumer has processed offset 0, and read the records after it

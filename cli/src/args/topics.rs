@@ -109,6 +109,7 @@ pub(crate) enum TopicCommand {
     /// Delete a topic, and remove all deleted records from every node and the backup.
     ///
     /// This is `topic delete`, followed by `stream erase`, whose help has the costs and the limits.
+    /// With --key, the topic stays, and loses only the records with that key.
     /// Without --confirm, the command changes nothing.
     #[command(verbatim_doc_comment, after_help = examples::TOPIC_ERASE)]
     #[command(mut_args(require_servers))]

@@ -6,13 +6,14 @@
 //! | `servers` | erases on running servers, and waits for them |
 //! | `directory` | erases in the directory of a program, or of a stopped server |
 //! | `backup` | erases in the backups of `--backup`, and reports the other ones |
+//! | `key` | removes the records of `--key` first |
 //! | `partitions` | finds the other partitions of a Kafka topic |
 //! | `report` | collects the results, and prints them |
 //!
 //! Invariants, with tests in tests/erasure/mod.rs
 //!  ERASE-COMMAND-1. The exit code is 0 only if everything is erased. Tests: all of them.
-//!  ERASE-COMMAND-2. Nothing is erased unless the named stream was deleted by this run, in a log
-//!      that the erasure covers. Test: `a_mistyped_name_erases_nothing`.
+//!  ERASE-COMMAND-2. Nothing is erased unless the named stream or key was deleted by this run, in
+//!      a log that the erasure covers. Test: `a_mistyped_name_erases_nothing`.
 //!  ERASE-COMMAND-3. The next command resumes the erasure of a log only if this run has started or
 //!      resumed it, and no branch or partition is in the way: their records die after that erasure.
 //!      Tests: `the_next_command_confirms_an_erasure_in_a_busy_log`,
@@ -20,9 +21,12 @@
 
 mod backup;
 mod directory;
+mod key;
 mod partitions;
 mod report;
 mod servers;
+
+use std::time::Duration;
 
 use cairnlog_kafka::operator::topics::{ChangeTopic, DescribeTopic, TopicChange};
 use cairnlog_kafka::{stream_of_partition, topic_stream};
@@ -35,10 +39,15 @@ use crate::args::{EraseArgs, Location, NamedTopic, TopicEraseArgs};
 use crate::exit::Failure;
 use crate::output::{escape_controls, print_as};
 
+/// The shortest time between two lines of progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
 pub(super) fn run(args: &EraseArgs) -> Result<(), Failure> {
+    if args.key.bytes().is_some() && args.stream.is_none() {
+        return Err("cannot erase a key without the name of a stream: specify one".into());
+    }
     if !args.confirm {
-        let deletion = args.stream.as_ref().map(|name| format!("deletes the stream {name:?}"));
-        return Err(unconfirmed(args, deletion));
+        return Err(unconfirmed(args, describe_deletion(args)?));
     }
     let report = match &args.target.location {
         Location::Directory(path) => directory::erase(args, path)?,
@@ -49,8 +58,9 @@ pub(super) fn run(args: &EraseArgs) -> Result<(), Failure> {
     if report.is_erased() {
         return print(args, &report.to_text(None), &report.to_json(None));
     }
-    let next = next_command(args, &report);
-    let _ = print(args, &report.to_text(Some(&next)), &report.to_json(Some(&next)));
+    // The next command has no key, so it would succeed in spite of such problems.
+    let next = (!report.has_key_problems()).then(|| next_command(args, &report));
+    let _ = print(args, &report.to_text(next.as_deref()), &report.to_json(next.as_deref()));
     Err(Failure::no("not everything is erased"))
 }
 
@@ -58,6 +68,10 @@ pub(super) fn run_for_topic(topic: &NamedTopic, flags: &TopicEraseArgs) -> Resul
     let name = &topic.name;
     let cluster = &topic.servers.cluster;
     let mut args = flags.erasure(&topic.servers);
+    if args.key.bytes().is_some() {
+        args.stream = Some(topic_stream(name)?);
+        return run(&args);
+    }
     let not_erased = |failure: Failure| {
         failure.with_note(
             "nothing was erased. If the topic was deleted before, run `cairnlog stream erase` \
@@ -81,6 +95,23 @@ pub(super) fn run_for_topic(topic: &NamedTopic, flags: &TopicEraseArgs) -> Resul
     run(&args).map_err(|failure| {
         failure.with_note("the topic is deleted: continue with `cairnlog stream erase`")
     })
+}
+
+/// What the command deletes before it erases. A directory is not opened, since that may change it.
+fn describe_deletion(args: &EraseArgs) -> Result<Option<String>, Failure> {
+    let Some(name) = &args.stream else { return Ok(None) };
+    let count = match (args.key.bytes(), &args.target.location) {
+        (None, _) => return Ok(Some(format!("deletes the stream {name:?}"))),
+        (Some(_), Location::Directory(_)) => String::new(),
+        (Some(key), Location::Servers(cluster)) => {
+            let count = connecting::run_with_network_thread(servers::count_key(args, cluster, key));
+            format!(" ({} now)", count?)
+        }
+    };
+    Ok(Some(format!(
+        "removes the records with this key{count}, also tombstones, from {name:?} and any other \
+         partitions of its topic. Clients of older versions cannot read past them"
+    )))
 }
 
 /// Prints what the command would do with `--confirm`.

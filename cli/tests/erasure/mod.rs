@@ -2,6 +2,7 @@
 
 mod compact;
 mod directories;
+mod keys;
 mod leftovers;
 mod repeating;
 mod search;

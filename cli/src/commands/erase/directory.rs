@@ -8,6 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use cairnlog_engine::Lsn;
+use cairnlog_engine::internals::KeySearch;
 use cairnlog_engine::streams::{StreamError, StreamLog};
 use cairnlog_replication::backup::{DirectorySource, directories};
 use cairnlog_replication::events::now_ms;
@@ -16,6 +17,7 @@ use cairnlog_replication::{
     ClientError, NodeId, Server, ServerConfig, ServerError, make_development_certificates,
 };
 
+use super::key::FoundKey;
 use super::report::{Report, Subject};
 use super::{backup, not_deleted, partitions, servers};
 use crate::args::{Cluster, EraseArgs};
@@ -63,14 +65,19 @@ fn erase_stream_log(args: &EraseArgs, directory: &Path, log: StreamLog) -> Resul
     Ok(report)
 }
 
-/// Looks for partitions. Then deletes the stream, or checks the erasure that is resumed.
+/// Looks for partitions. Then deletes the stream or key, or checks the erasure that is resumed.
 fn prepare(args: &EraseArgs, log: &StreamLog, report: &mut Report) -> Result<(), Failure> {
     args.check_resumed_logs(&[1])?;
     let describe = |stream: &str| log.info(stream).map_err(ClientError::Stream);
     let list = |prefix: &str, after: Option<&str>, max| {
         log.list(prefix, after, max).map_err(ClientError::Stream)
     };
-    report.set_partitions(partitions::find(args, describe, list)?);
+    let partitions = partitions::find(args, describe, list)?;
+    if let Some(key) = args.key.bytes() {
+        let step = |search: &KeySearch| log.search_key(search, key).map_err(Failure::from);
+        return FoundKey::search(args, partitions, &step)?.remove(&step, report);
+    }
+    report.set_partitions(partitions);
     if let Some(end_lsn) = args.resumed_lsn(1) {
         if log.compaction().erase_lsn < end_lsn {
             let text = format!("the log has no erasure up to LSN {end_lsn}: omit --resume");

@@ -51,6 +51,10 @@ pub(super) struct Report {
     end_lsns: BTreeMap<u32, Lsn>,
     /// The logs whose erasure an earlier run has started.
     resumed_logs: BTreeSet<u32>,
+    /// With `--key`: the number of records that had the key.
+    removed_records: Option<u64>,
+    /// Why files may have the key even after the erasure.
+    key_problems: Vec<String>,
 }
 
 impl Report {
@@ -64,7 +68,21 @@ impl Report {
             remembered_backups: BTreeSet::new(),
             end_lsns: BTreeMap::new(),
             resumed_logs: BTreeSet::new(),
+            removed_records: None,
+            key_problems: Vec::new(),
         }
+    }
+
+    pub(super) fn set_removed_records(&mut self, count: u64) {
+        self.removed_records = Some(count);
+    }
+
+    pub(super) fn add_key_problem(&mut self, problem: String) {
+        self.key_problems.push(problem);
+    }
+
+    pub(super) fn has_key_problems(&self) -> bool {
+        !self.key_problems.is_empty()
     }
 
     pub(super) fn add_branches(&mut self, log: u32, branches: Vec<String>) {
@@ -200,6 +218,7 @@ impl Report {
     pub(super) fn is_erased(&self) -> bool {
         let mut entries = self.entries.values().flat_map(BTreeMap::values);
         !self.entries.is_empty()
+            && !self.has_key_problems()
             && self.partitions.is_none()
             && !self.branches.keys().any(|log| self.is_held_by_branch(*log))
             && entries.all(|entry| entry.is(ErasureState::Erased))
@@ -218,6 +237,9 @@ impl Report {
     /// `next` is the command that continues the erasure.
     pub(super) fn to_text(&self, next: Option<&str>) -> String {
         let mut lines = Vec::new();
+        if let Some(count) = self.removed_records {
+            lines.push(("key".to_owned(), format!("records removed: {count}")));
+        }
         let backups = self.entries.keys().filter(|subject| subject.is_backup()).count();
         for (subject, logs) in &self.entries {
             let text = match subject {
@@ -238,6 +260,9 @@ impl Report {
         for partition in self.remaining_partitions() {
             let text = format!("the partition {partition} keeps its records: delete that stream");
             lines.push(("topic".to_owned(), text));
+        }
+        for problem in &self.key_problems {
+            lines.push(("key".to_owned(), format!("not erased: {problem}")));
         }
         if !self.resumed_logs.is_empty() {
             let end = |log| format!("LSN {} in log {log}", self.end_lsns[log]);
@@ -270,14 +295,18 @@ impl Report {
                 results.push(result);
             }
         }
-        json!({
+        let mut report = json!({
             "erased": self.is_erased(),
             "results": results,
             "branches": self.branches.values().flatten().collect::<Vec<_>>(),
             "partitions": self.remaining_partitions(),
             "resumed_logs": self.resumed_logs,
             "next": next,
-        })
+        });
+        if let Some(count) = self.removed_records {
+            report["key"] = json!({"removed_records": count, "problems": self.key_problems});
+        }
+        report
     }
 }
 

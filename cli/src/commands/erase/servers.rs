@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::Lsn;
+use cairnlog_engine::internals::KeySearch;
 use cairnlog_replication::{
     Ack, AppendOptions, Client, ClientError, Copies, ErasureProgress, ErasureState, LogErasure,
     StreamAppend,
@@ -13,8 +14,10 @@ use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
 
+use super::key::FoundKey;
+use super::partitions::Partitions;
 use super::report::{Report, Subject};
-use super::{backup, not_deleted, not_in_log, partitions};
+use super::{PROGRESS_INTERVAL, backup, not_deleted, not_in_log, partitions};
 use crate::args::{Cluster, EraseArgs};
 use crate::commands::connecting;
 use crate::exit::Failure;
@@ -23,8 +26,6 @@ use crate::output::print_message;
 /// The pause between two requests doubles from the first value up to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The shortest time between two lines of progress.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A log in which the erasure has started.
 struct StartedLog {
@@ -43,13 +44,16 @@ pub(super) async fn erase(args: &EraseArgs, cluster: &Cluster) -> Result<Report,
     args.check_resumed_logs(&numbers)?;
     check_skipped_backups(args, cluster, &numbers).await?;
     let mut report = Report::new(args);
-    let describe = |stream: &str| Handle::current().block_on(client.stream_info(stream));
-    let list = |prefix: &str, after: Option<&str>, max| {
-        Handle::current().block_on(client.list_streams(prefix, after, max))
-    };
-    report.set_partitions(block_in_place(|| partitions::find(args, describe, list))?);
-    if let Some(stream) = &args.stream {
-        delete(&client, stream, args.target.log.number).await?;
+    let mut removed = None;
+    if let Some(key) = args.key.bytes() {
+        let found = find_key(args, &client, key).await?;
+        found.remove(&|search| step(&client, search, key), &mut report)?;
+        removed = Some(found);
+    } else {
+        report.set_partitions(find_partitions(args, &client)?);
+        if let Some(stream) = &args.stream {
+            delete(&client, stream, args.target.log.number).await?;
+        }
     }
 
     let mut logs = Vec::new();
@@ -79,11 +83,47 @@ pub(super) async fn erase(args: &EraseArgs, cluster: &Cluster) -> Result<Report,
         }
     }
     backup::report_remembered(args, &mut report);
+    if let (Some(removed), Some(key)) = (removed, args.key.bytes()) {
+        removed.check_later_records(&|search| step(&client, search, key), &mut report);
+    }
     for log in logs {
         log.client.close().await;
     }
     client.close().await;
     Ok(report)
+}
+
+fn find_partitions(args: &EraseArgs, client: &Client) -> Result<Option<Partitions>, ClientError> {
+    let describe = |stream: &str| Handle::current().block_on(client.stream_info(stream));
+    let list = |prefix: &str, after: Option<&str>, max| {
+        Handle::current().block_on(client.list_streams(prefix, after, max))
+    };
+    block_in_place(|| partitions::find(args, describe, list))
+}
+
+/// The number of records that the erasure of a key would remove.
+pub(super) async fn count_key(
+    args: &EraseArgs,
+    cluster: &Cluster,
+    key: &[u8],
+) -> Result<u64, Failure> {
+    let client = connecting::connect(&Cluster { log: None, ..cluster.clone() }).await?;
+    let found = find_key(args, &client, key).await;
+    client.close().await;
+    Ok(found?.records())
+}
+
+async fn find_key(args: &EraseArgs, client: &Client, key: &[u8]) -> Result<FoundKey, Failure> {
+    let partitions = find_partitions(args, client)?;
+    let others = partitions.iter().flat_map(|topic| &topic.remaining);
+    for stream in args.stream.iter().chain(others) {
+        check_in_log(client, stream, args.target.log.number).await?;
+    }
+    FoundKey::search(args, partitions, &|search| step(client, search, key))
+}
+
+fn step(client: &Client, search: &KeySearch, key: &[u8]) -> Result<KeySearch, Failure> {
+    Ok(block_in_place(|| Handle::current().block_on(client.search_key(search, key)))?)
 }
 
 /// Fails if an erasure of all logs would be refused because of its flags.
@@ -124,7 +164,7 @@ async fn check_skipped_backups(
     Ok(())
 }
 
-async fn delete(client: &Client, stream: &str, log: Option<u32>) -> Result<(), Failure> {
+async fn check_in_log(client: &Client, stream: &str, log: Option<u32>) -> Result<(), Failure> {
     if let Some(log) = log {
         // The deletion would follow a redirect to a log that is not erased.
         let found = client.list_streams_in_log(log, stream, None, 1).await?;
@@ -132,6 +172,11 @@ async fn delete(client: &Client, stream: &str, log: Option<u32>) -> Result<(), F
             return Err(not_in_log(stream, log));
         }
     }
+    Ok(())
+}
+
+async fn delete(client: &Client, stream: &str, log: Option<u32>) -> Result<(), Failure> {
+    check_in_log(client, stream, log).await?;
     let deletion = [StreamAppend::to(stream).deleting()];
     let deleted = client.append_to_streams(&deletion, AppendOptions::default()).await;
     if deleted.map_err(not_deleted)?.ack < Ack::Quorum {

@@ -15,3 +15,7 @@ grep -q 'done$' <(output free-space-now)
 run erase-a-customer
 equal "$(cairnlog read "${server[@]}" --stream customers/41)" stays
 equal "$(cairnlog read "${server[@]}" | grep -c 'goes\|customers/42')" 0
+printf '{"key": "%s", "data": "%s"}\n' 41 stays 42 goes |
+    cairnlog append "${server[@]}" --stream addresses --create --input-format json
+run erase-a-key
+equal "$(cairnlog read "${server[@]}" --stream addresses)" stays

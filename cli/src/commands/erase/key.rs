@@ -1,0 +1,103 @@
+//! `--key`: removes the records of a key from a stream and the other partitions of its topic,
+//! before the erasure. No output has the key.
+
+use std::time::Instant;
+
+use cairnlog_engine::internals::KeySearch;
+
+use super::partitions::Partitions;
+use super::report::Report;
+use super::{PROGRESS_INTERVAL, next_command};
+use crate::args::EraseArgs;
+use crate::exit::Failure;
+use crate::output::print_message;
+
+/// Takes one step of a search, in a directory or on a leader.
+type Step<'a> = &'a dyn Fn(&KeySearch) -> Result<KeySearch, Failure>;
+
+/// The finished searches for a key, one for each stream.
+pub(super) struct FoundKey(Vec<KeySearch>);
+
+impl FoundKey {
+    /// Reads all streams, and changes nothing. Fails if no record has the key, or one has to stay.
+    pub(super) fn search(
+        args: &EraseArgs,
+        partitions: Option<Partitions>,
+        step: Step<'_>,
+    ) -> Result<FoundKey, Failure> {
+        let others = partitions.map(|topic| topic.remaining).unwrap_or_default();
+        let searches = args.stream.iter().chain(&others).map(|stream| KeySearch::new(stream));
+        let found = finish("searching", searches, step)
+            .map_err(|failure| failure.with_note("nothing was changed"))?;
+        if found.records() == 0 {
+            return Err(Failure::no(format!(
+                "no record has the key, so nothing was changed. The files may still have it in \
+                 records that were trimmed, superseded, or removed by an earlier run. To erase \
+                 those, run `{}`",
+                next_command(args, &Report::new(args))
+            )));
+        }
+        Ok(found)
+    }
+
+    pub(super) fn records(&self) -> u64 {
+        self.0.iter().map(KeySearch::found_records).sum()
+    }
+
+    pub(super) fn remove(&self, step: Step<'_>, report: &mut Report) -> Result<(), Failure> {
+        finish("removing the key from", self.0.iter().map(KeySearch::removing), step).map_err(
+            |failure| failure.with_note("the key is not erased: run the same command again"),
+        )?;
+        report.set_removed_records(self.records());
+        for search in self.0.iter().filter(|search| search.lost_records() > 0) {
+            report.add_key_problem(format!(
+                "a repair has discarded {} records of {}, whose keys are unknown: replace each \
+                 backup from before that repair",
+                search.lost_records(),
+                search.stream()
+            ));
+        }
+        Ok(())
+    }
+
+    /// Reports records with the key that were appended since the search.
+    pub(super) fn check_later_records(&self, step: Step<'_>, report: &mut Report) {
+        let problem = match finish("checking", self.0.iter().map(KeySearch::of_later_records), step)
+        {
+            Ok(later) if later.records() == 0 => return,
+            Ok(_) => "new records have the key: stop their writer, and erase the key again".into(),
+            Err(failure) => {
+                format!("cannot check the new records: {}", failure.message.unwrap_or_default())
+            }
+        };
+        report.add_key_problem(problem);
+    }
+}
+
+/// Runs the searches to their ends, with lines of progress that begin with `verb`.
+fn finish(
+    verb: &str,
+    searches: impl Iterator<Item = KeySearch>,
+    step: Step<'_>,
+) -> Result<FoundKey, Failure> {
+    let mut finished = Vec::new();
+    let mut printed_at = Instant::now();
+    for mut search in searches {
+        while !search.is_done() {
+            search = step(&search)?;
+            if printed_at.elapsed() >= PROGRESS_INTERVAL {
+                let unread = search.unread();
+                print_message(format_args!(
+                    "{verb} {}: offset {} of {}, {} records with the key",
+                    search.stream(),
+                    unread.start,
+                    unread.end,
+                    search.found_records()
+                ));
+                printed_at = Instant::now();
+            }
+        }
+        finished.push(search);
+    }
+    Ok(FoundKey(finished))
+}

@@ -1,0 +1,147 @@
+//! `stream erase --key` and `topic erase --key`.
+
+use std::process::Command;
+
+use cairnlog_engine::internals::KeySearch;
+use cairnlog_replication::{Client, ClientConfig};
+use serde_json::json;
+
+use super::directories::append;
+use super::repeating::next_command;
+use super::search::search;
+use super::{
+    ALL, CUSTOMER, MARKER, PATIENT, append_to, assert_erased, compacting_cluster, printed, read,
+    wait_for_compaction,
+};
+use crate::common::serving::{eventually, serve_short_segments};
+use crate::common::{Scratch, answer, assert_code, cairnlog};
+
+/// Appends pairs of another key's record and the customer's, and returns the bodies of the former.
+fn fill(mut append: Command, stream: &str, pairs: usize) -> String {
+    let other = json!({"key": "other", "data": "stays"});
+    let doomed = json!({"key": CUSTOMER, "data": MARKER.repeat(10)});
+    append.args(["--input-format", "json"]);
+    append_to(append, stream, &format!("{other}\n{doomed}\n").repeat(pairs));
+    "stays\n".repeat(pairs)
+}
+
+#[track_caller]
+fn assert_refused(command: &mut Command, expected: &str) {
+    let output = command.output().unwrap();
+    assert_code(&output, 1);
+    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(said.contains(expected) && !said.contains(CUSTOMER), "{said}");
+}
+
+#[test]
+fn a_key_leaves_a_directory_and_its_backup() {
+    let scratch = Scratch::new();
+    let log = &*scratch.log();
+    let backup = &*scratch.path().join("backup");
+    let kept = fill(append(log), "shop", 300);
+    answer(cairnlog("backup", log).arg("--to").arg(backup));
+    let erase = || cairnlog("stream erase", log);
+    let key = ["shop", "--key", CUSTOMER];
+    assert_refused(erase().args(key), "removes the records with this key");
+    assert_code(&erase().args(["--key", CUSTOMER]).args(PATIENT).output().unwrap(), 2);
+    assert_refused(erase().args(["shop", "--key", "ann"]).args(PATIENT), "no record has the key");
+    assert_ne!(search(backup, CUSTOMER), []);
+
+    let lines = printed(erase().args(key).args(PATIENT).arg("--backup").arg(backup), 0);
+    assert!(lines.starts_with("key      records removed: 300\ndir      erased\n"), "{lines}");
+    let restored = scratch.path().join("restored");
+    answer(cairnlog("restore", &restored).arg("--from").arg(backup));
+    assert_erased(scratch.path());
+    assert!(read(cairnlog("read", &restored), "shop") == kept);
+
+    let mut binary = append(log);
+    binary.args(["--input-format", "json"]);
+    append_to(binary, "shop", &json!({"key_base64": "AP8=", "data": MARKER}).to_string());
+    printed(erase().args(["shop", "--key-base64", "AP8="]).args(PATIENT), 0);
+    assert_erased(log);
+    assert!(read(cairnlog("read", log), "shop") == kept);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_key_leaves_all_partitions_on_all_nodes_and_in_the_backup() {
+    let scratch = Scratch::new();
+    let backup = scratch.path().join("backup");
+    let url = backup.to_str().unwrap();
+    let flags = ["--backup-to", url, "--backup-interval-seconds", "1", "--pack", "on"];
+    let cluster = compacting_cluster(&flags);
+    cluster.add_log(2, "eu/");
+    wait_for_compaction(&cluster, 2);
+    answer(cluster.client("topic create", &ALL).args(["eu.shop", "--partitions", "3"]));
+    let kept = fill(cluster.client("append", &ALL), "eu/shop", 1000);
+    fill(cluster.client("append", &ALL), "eu/shop~2", 1000);
+    let folders = [cluster.directory(1), cluster.directory(2), cluster.directory(3), backup];
+    for folder in &folders {
+        eventually("the key in each folder", || {
+            let has_key = folder.is_dir() && !search(folder, CUSTOMER).is_empty();
+            if has_key { Ok(()) } else { Err(folder.display().to_string()) }
+        });
+    }
+
+    let mut in_log_1 = cluster.client("stream erase", &ALL);
+    in_log_1.args(["eu/shop", "--key", CUSTOMER, "--log", "1"]).args(PATIENT);
+    assert_refused(&mut in_log_1, "log 1 has no stream");
+    let key = ["eu.shop", "--key", CUSTOMER];
+    for number in ALL {
+        assert_refused(cluster.client("topic erase", &[number]).args(key), "(2000 now)");
+    }
+    printed(cluster.client("topic erase", &ALL).args(key).args(PATIENT), 0);
+    folders.iter().for_each(|folder| assert_erased(folder));
+    for number in ALL {
+        assert!(read(cluster.client("read", &[number]), "eu/shop~2") == kept);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_next_leader_continues_a_removal() {
+    let mut cluster = compacting_cluster(&[]);
+    let kept = fill(cluster.client("append", &ALL), "shop", 5100);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let mut config = ClientConfig::new(&cluster.addresses);
+    config.tls_folder = Some(cluster.certificates("client"));
+    let client = runtime.block_on(Client::connect(config)).unwrap();
+    let run_until = |mut search: KeySearch, is_far_enough: fn(&KeySearch) -> bool| {
+        while !is_far_enough(&search) {
+            search = runtime.block_on(client.search_key(&search, CUSTOMER.as_bytes())).unwrap();
+        }
+        search
+    };
+    let found = run_until(KeySearch::new("shop"), KeySearch::is_done);
+    let begun = run_until(found.removing(), |search| search.found_records() > 0);
+    assert!(begun.found_records() < found.found_records());
+
+    let leader = cluster.leader();
+    cluster.kill(leader);
+    run_until(begun, KeySearch::is_done);
+    cluster.start(leader);
+    let erase = || cluster.client("stream erase", &ALL);
+    let next = "run `cairnlog stream erase --confirm --server ";
+    assert_refused(erase().args(["shop", "--key", CUSTOMER]).args(PATIENT), next);
+    printed(erase().args(PATIENT), 0);
+    for number in ALL {
+        assert_erased(&cluster.directory(number));
+        assert!(read(cluster.client("read", &[number]), "shop") == kept);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_next_command_needs_no_key() {
+    let scratch = Scratch::new();
+    let node = serve_short_segments(&scratch.log(), &["--compact", "on"]);
+    fill(node.client("append"), "shop", 10);
+    answer(node.client("stream commit-log").args(["--consumer", "audit", "--next", "1"]));
+    let flags = ["shop", "--key", CUSTOMER, "--confirm", "--timeout", "1"];
+    let report = printed(node.client("stream erase").args(flags), 1);
+    assert!(!report.contains(CUSTOMER), "{report}");
+
+    answer(node.client("stream remove-consumer").args(["--consumer", "audit"]));
+    printed(&mut next_command(&report), 0);
+    assert_erased(&scratch.log());
+}
