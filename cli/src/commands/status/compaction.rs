@@ -36,6 +36,12 @@ pub(super) fn to_text(health: &ClusterHealth<'_>) -> String {
                 size(compaction.written_bytes),
                 describe_progress(compaction),
             ]);
+            let seconds = streams.cleaning_wait_ms.unwrap_or(0) / 1000;
+            if seconds > 0 {
+                is_relevant = true;
+                let wait = format!("streams have waited up to {seconds} s for compaction by key");
+                let _ = writeln!(waits, "node {node_id}, log {}: {wait}", replica.log);
+            }
             if let Some(reason) = compaction.waits_because.as_deref() {
                 let work = if is_erasing(compaction) { "the erasure" } else { "compaction" };
                 let reason = escape_controls(reason);
