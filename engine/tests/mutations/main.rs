@@ -16,6 +16,7 @@ mod gaps;
 mod guarding;
 mod handing;
 mod keeping;
+mod keys_cleaning;
 mod keys_copying;
 mod keys_erasure;
 mod keys_oracle;
@@ -57,6 +58,7 @@ static ENGINE: Subject = Subject {
         gaps::GAPS,
         compacting::COMPACTING,
         rounds::ROUNDS,
+        keys_cleaning::KEYS_CLEANING,
         keys_erasure::KEYS_ERASURE,
         keys_oracle::KEYS_ORACLE,
         keys_reading::KEYS_READING,
