@@ -1,5 +1,5 @@
 //! The set of streams with retention or expiry settings. It lets expiry visit them every second
-//! without a scan of all other streams. The cleaner has a set of its own, which it visits less often.
+//! without a scan of all other streams. The cleaner has a set of its own.
 //!
 //! The set is derived from the streams, so checkpoints do not store it.
 
@@ -54,7 +54,7 @@ impl StreamTable {
         } else {
             self.limited_ids.remove(&stream.id);
         }
-        if !stream.is_deleted && !stream.is_left_to_branches() && stream.options().keys.is_some() {
+        if !stream.is_deleted && stream.options().keys.is_some() {
             self.keyed_ids.insert(stream.id);
         } else {
             self.keyed_ids.remove(&stream.id);
