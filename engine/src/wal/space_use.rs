@@ -26,7 +26,7 @@ pub(crate) enum SpaceUse {
     /// Consumes space: records, and all operations that are not listed below.
     Takes,
     /// Commits of consumer positions in streams. These positions show an operator what may be
-    /// trimmed.
+    /// trimmed. Also removals by key, which free space, but would use up the smaller reserves.
     Positions,
     /// May shorten retention: the settings and options of a stream, or the limits of logs.
     Configures,
@@ -82,6 +82,7 @@ fn space_use_of_operation(record: &[u8]) -> SpaceUse {
     match kind {
         b"commit" if !has(r#","next":"#) => SpaceUse::Deletes,
         b"commit" if has(r#","stream":"#) => SpaceUse::Positions,
+        b"remove" => SpaceUse::Positions,
         // Without records, a mark or a producer only guards the other operations of its append.
         b"set" | b"configure" | b"logs" | b"expire" | b"mark" | b"produce" => SpaceUse::Configures,
         b"commit" | b"trim" => SpaceUse::Trims,
@@ -90,5 +91,16 @@ fn space_use_of_operation(record: &[u8]) -> SpaceUse {
         b"delete" | b"accept_loss" => SpaceUse::Deletes,
         b"erase" => SpaceUse::Compacts,
         _ => SpaceUse::Takes,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removal_by_key_has_room_on_a_full_disk_and_leaves_room_for_trims() {
+        let used = space_use_of_operation(br#"{"operation":"remove","stream":"a"}"#);
+        assert!(SpaceUse::Takes < used && used < SpaceUse::Trims);
     }
 }
