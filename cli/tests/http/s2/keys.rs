@@ -3,9 +3,10 @@
 use serde_json::{Value, json};
 
 use super::{ask, event, field, follow, get, open};
-use crate::common::Scratch;
 use crate::common::http::Response;
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve};
+use crate::common::{Scratch, answer, bare, cairnlog};
 
 /// Both holes are longer than a batch of the S2 API.
 const KEPT: [u64; 4] = [0, 1500, 1501, 2999];
@@ -128,4 +129,51 @@ fn a_hole_does_not_lift_the_size_limit_of_a_catch_up() {
     let response = catch_up(&node, "-1", "If-None-Match: *\r\n");
     let end: u64 = header(&response, "stream-next-offset")[..16].parse().unwrap();
     assert!((3060..3070).contains(&end), "{}", response.head);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_hole_does_not_hide_that_an_offset_was_rolled_back() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    let kept = header(&fill(&node), "stream-next-offset").to_owned();
+    let status: Value = serde_json::from_str(&node.status()).unwrap();
+    append_from(&node, 3000);
+    let undone = header(&catch_up(&node, "-1", ""), "stream-next-offset").to_owned();
+    node.stop();
+    answer(cairnlog("rollback", &scratch.log()).args(["--to-lsn", &status["end_lsn"].to_string()]));
+
+    let node = serve(&scratch, &[]);
+    answer(bare("stream").args(["resume-expiry", "--server", &node.quic]));
+    append_from(&node, 3000);
+    append_from(&node, 2000);
+    clean(&node);
+    assert_eq!(catch_up(&node, &kept, "").body, "1500 1501 2999 ");
+    assert_eq!(catch_up(&node, &undone, "").status, 410);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_witness_counts_kept_records() {
+    let mut cluster = Cluster::prepared(Loopback, &["--witness", "3"]);
+    cluster.start_all();
+    let leader = cluster.leader();
+    let leader = &cluster.nodes[&leader];
+    // The format level rises only after the leader has heard from all nodes.
+    eventually("the option", || {
+        match ask(leader, "PUT", "streams/b", json!({"keep_last_per_key": {}})) {
+            (200 | 201, _) => Ok(()),
+            (_, error) => Err(error.to_string()),
+        }
+    });
+    fill(leader);
+    clean(leader);
+    for count in 1..=KEPT.len() {
+        let path = format!("streams/a/records?tail_offset={count}");
+        let batch = eventually("a response", || match get(&cluster.nodes[&3], &path) {
+            (503, error) => Err(error.to_string()),
+            (_, batch) => Ok(batch),
+        });
+        assert_eq!(offsets(&batch), KEPT[KEPT.len() - count..]);
+    }
 }
