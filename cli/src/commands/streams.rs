@@ -237,7 +237,17 @@ fn read_directory(
             }
         }
         records.end_before(end_in(&info));
-        if let Some(record) = records.next_record()? {
+        let next = records.next_record();
+        if matches!(next, Err(StreamError::Superseded { .. })) {
+            reader.refresh()?;
+            let current = reader.info(stream)?;
+            if current.id == info.id && current.revision != info.revision {
+                info = current;
+                records = reader.read(stream, records.next_sequence())?;
+                continue;
+            }
+        }
+        if let Some(record) = next? {
             if handle(ReadEvent::Record(&OutputRecord::from(&record)))?.is_break() {
                 break;
             }

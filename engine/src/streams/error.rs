@@ -369,6 +369,19 @@ pub enum StreamError {
         /// What is in the way, and the next step. It never contains the key.
         reason: String,
     },
+    /// The writer has removed the record by key since a [`StreamReader`](super::StreamReader) was
+    /// refreshed, and the reader may lack the record that supersedes it. Refresh it, and read again
+    /// from `sequence`.
+    #[error(
+        "offset {sequence} of stream {name:?} was removed by key during the read: refresh the \
+         reader, and read again from that offset"
+    )]
+    Superseded {
+        /// The stream.
+        name: String,
+        /// The number of the removed record.
+        sequence: u64,
+    },
 }
 
 /// What a format level adds to the one before it.

@@ -101,4 +101,18 @@ pub(super) const KEYS_READING: &[Mutation] = &[
         )],
         test: "unit::a_dropped_hole_puts_no_reader_out_of_range",
     },
+    Mutation {
+        what: "keys: a snapshot skips a record whose successor it lacks",
+        edits: &[("streams/reading/holes.rs", "if has_grown &&", "if false && has_grown &&")],
+        test: "unit::an_overtaken_reader_never_lacks_a_key_in_silence",
+    },
+    Mutation {
+        what: "keys: a trim by age takes a hole with it",
+        edits: &[(
+            "streams/retention/expiry/scan.rs",
+            "stream.before_hole(self.streams.sequence_at(stream, lsn)?)",
+            "self.streams.sequence_at(stream, lsn)?",
+        )],
+        test: "unit::a_trim_by_age_puts_no_reader_in_a_hole_out_of_range",
+    },
 ];

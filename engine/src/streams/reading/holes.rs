@@ -8,6 +8,8 @@
 //!     Test: `a_replay_costs_what_it_returns`.
 //!  READHOLES-3. A reader loads the present holes before it reports an error.
 //!     Test: `a_reader_in_another_process_learns_of_new_holes`.
+//!  READHOLES-4. A reader of a snapshot skips a newer hole only if the stream has not grown since.
+//!     Test: `an_overtaken_reader_never_lacks_a_key_in_silence`.
 //!
 //! Bounds: a reader copies [`HOLES_AHEAD_MAX`] holes, so a stalled one keeps no old version of all
 //! holes alive. One whose table is outdated also holds those of a checkpoint.
@@ -125,19 +127,24 @@ impl StreamRecords {
     /// Handles a next record that cannot be read. Returns whether it is in a hole by now, which the
     /// reader has then skipped (READHOLES-3).
     #[cold]
-    pub(super) fn skip_new_hole(&mut self) -> bool {
+    pub(super) fn skip_new_hole(&mut self) -> Result<bool, StreamError> {
         let sequence = self.next_sequence;
-        if self.unread_end().is_err() {
-            return false;
-        }
+        // The failed read has used up an entry, whose batch may also have the next kept record.
+        self.entries.clear();
+        let Ok(end) = self.unread_end() else { return Ok(false) };
         if self.next_sequence == sequence
             && let Some(saved) = self.streams.newer_saved_stream(self.stream_id)
             && saved.holes().contains(sequence)
         {
+            let has_grown = end.is_some_and(|end| end.sequence < saved.next_sequence);
+            if has_grown && self.live_log.is_none() {
+                // The read would end without any value for this record's key (READHOLES-4).
+                return Err(StreamError::Superseded { name: self.name.clone(), sequence });
+            }
             self.holes.saved = Some(Box::new(saved));
-            return self.unread_end().is_ok() && self.next_sequence > sequence;
+            return Ok(self.unread_end().is_ok() && self.next_sequence > sequence);
         }
-        self.next_sequence > sequence
+        Ok(self.next_sequence > sequence)
     }
 
     fn skip_known_holes(&mut self) {

@@ -139,7 +139,8 @@ impl StreamRecords {
     ///
     /// # Errors
     /// [`StreamError::Deleted`] or [`StreamError::OutOfRange`] if the record was removed meanwhile,
-    /// or [`StreamError::Read`]. No record follows after an error.
+    /// [`StreamError::Superseded`] if another process writes the log, or [`StreamError::Read`]. No
+    /// record follows after an error.
     pub fn next_record(&mut self) -> Result<Option<StreamRecord>, StreamError> {
         if self.has_failed {
             return Ok(None);
@@ -196,7 +197,7 @@ impl StreamRecords {
             }
             match self.load_batch() {
                 Ok(true) => {}
-                Err(_) if self.skip_new_hole() => {}
+                Err(_) if self.skip_new_hole()? => {}
                 result => return result,
             }
         }

@@ -11,8 +11,8 @@ use crate::streams::operation::Operation;
 use crate::streams::operation::remove::Remove;
 use crate::streams::reading::{MergeStep, read_merged};
 use crate::streams::{
-    KeyOptions, NewRecord, OptionsChange, StreamAppend, StreamLog, StreamReader, StreamRecords,
-    StreamSettings,
+    KeyOptions, NewRecord, OptionsChange, StreamAppend, StreamError, StreamLog, StreamReader,
+    StreamRecords, StreamSettings,
 };
 use crate::{Config, Lsn};
 
@@ -231,21 +231,62 @@ fn a_dropped_hole_puts_no_reader_out_of_range() {
     assert_eq!(sequences(&mut log.read("s", 11).unwrap()), [110]);
 }
 
-/// READHOLES-3.
 #[test]
-fn a_reader_in_another_process_learns_of_new_holes() {
+fn a_trim_by_age_puts_no_reader_in_a_hole_out_of_range() {
+    let disk = SimDisk::new(1);
+    let log = filled(&disk);
+    append(&log, b"kk", 10);
+    disk.pass_ms(7_200_000);
+    append(&log, b"k", 10);
+    clean(&log);
+    let settings = StreamSettings { retain_seconds: Some(3600), ..StreamSettings::default() };
+    log.set("s", settings).unwrap();
+    // Without threads, an append does the background work.
+    log.create("other", StreamSettings::default()).unwrap();
+    for _ in 0..20 {
+        disk.pass_ms(60_000);
+        log.append("other", &["tick"]).unwrap();
+    }
+    let info = log.info("s").unwrap();
+    assert_eq!((info.sequences, info.removed_records), (11..14, 2));
+    assert_eq!(sequences(&mut log.read("s", 11).unwrap()), [13]);
+}
+
+/// A reader of 111 records. Since it was opened, the writer has appended `later_keys`, and has
+/// cleaned and compacted the stream.
+fn overtaken_reader(later_keys: &[u8]) -> StreamReader {
     let disk = SimDisk::new(1);
     let log = filled(&disk);
     // The read begins in a segment that the reader has not opened before its compaction.
     for _ in 0..100 {
         append(&log, b"k", 9000);
     }
-    log.checkpoint().unwrap();
-    log.close().unwrap();
-    let reader = StreamReader::open_on(Arc::new(disk.clone())).unwrap();
+    log.checkpoint().expect("nothing fails");
+    log.close().expect("nothing fails");
+    let reader = StreamReader::open_on(Arc::new(disk.clone())).expect("the log opens");
 
     let log = open(&disk);
+    for key in later_keys.chunks(1) {
+        append(&log, key, 10);
+    }
     clean(&log);
-    assert!(log.erase().unwrap().is_complete());
-    assert_eq!(sequences(&mut reader.read("s", 50).unwrap()), [110]);
+    assert!(log.erase().expect("nothing fails").is_complete());
+    log.close().expect("nothing fails");
+    reader
+}
+
+/// READHOLES-3.
+#[test]
+fn a_reader_in_another_process_learns_of_new_holes() {
+    assert_eq!(sequences(&mut overtaken_reader(b"").read("s", 50).unwrap()), [110]);
+}
+
+/// READHOLES-4.
+#[test]
+fn an_overtaken_reader_never_lacks_a_key_in_silence() {
+    let mut reader = overtaken_reader(b"k");
+    let error = reader.read("s", 50).unwrap().find_map(Result::err);
+    let Some(StreamError::Superseded { sequence, .. }) = error else { panic!("{error:?}") };
+    reader.refresh().unwrap();
+    assert_eq!(sequences(&mut reader.read("s", sequence).unwrap()), [111]);
 }
