@@ -12,7 +12,7 @@ use super::metadata::{DeletedName, Metadata};
 use super::producers::ReplacedRequest;
 use super::size_samples::SizeSamples;
 use super::stream::Stream;
-use super::{ConsumerFilter, ConsumerInfo, StreamTable};
+use super::{ConsumerFilter, ConsumerInfo, Holes, StreamTable};
 use crate::Lsn;
 
 /// Slots are freed when deleted streams outnumber the others by more than this.
@@ -116,6 +116,12 @@ impl StreamTable {
         while self.undo_log.front().is_some_and(|entry| entry.lsn < lsn) {
             let entry = self.undo_log.pop_front().expect("the undo log has an entry");
             self.forgotten_lsn = self.forgotten_lsn.max(entry.lsn.next());
+            // The slot may stay for long. A save in progress has its own clone of the stream.
+            if let Undo::Deleted { slot, .. } = entry.undo
+                && let Some(cleaning) = self.streams[slot as usize].cleaning_mut()
+            {
+                cleaning.holes = Holes::default();
+            }
         }
         self.settled_lsn = self.settled_lsn.max(lsn.min(self.end_lsn));
         self.free_slots();

@@ -145,6 +145,23 @@ fn earlier_holes_stay_available_until_the_commit() {
     assert_eq!(holes_before(delete_lsn.next()), None);
 }
 
+#[test]
+fn a_settled_deletion_frees_the_holes_but_not_those_of_a_save() {
+    let mut table = table();
+    remove(&mut table, removing(0..5));
+    table.begin_saving();
+    let mut saved = table.save_head(ID).unwrap();
+    let lsn = apply(&mut table, Operation::delete("a"));
+    table.settle(lsn);
+    assert_eq!(table.streams[0].holes(), &hole(0..5), "a rollback needs them");
+    table.settle(lsn.next());
+    assert!(table.streams[0].holes().is_empty());
+
+    saved.extend(table.save_chunk(u32::MAX).unwrap().bytes);
+    let loaded = StreamTable::read(&mut saved.as_slice()).unwrap().unwrap();
+    assert_eq!(loaded.at(0).holes(), &hole(0..5));
+}
+
 #[cfg(not(shuttle))]
 #[test]
 fn a_former_leader_hides_the_holes_that_it_has_not_committed() {
