@@ -391,6 +391,17 @@ impl ReplicaStreams {
     /// A warning, if the log's retention removes records that this stream's settings would keep.
     pub(in crate::streams) fn overruled(&self, stream: &Stream) -> Option<String> {
         let shared = self.log.shared();
+        let keeps_keys = stream.options().keys.is_some()
+            && stream.settings().is_none_or(|settings| !settings.has_retention());
+        // The configuration lacks the limits that come from the list of logs.
+        if keeps_keys && shared.retention.has_limits() {
+            return Some(format!(
+                "the log's retention deletes records of stream {}, although the stream keeps the \
+                 last record of each key",
+                stream.name
+            ));
+        }
+
         let first = shared.segments.first()?;
         let last = shared.segments.last()?;
         // `retain_bytes` can have removed records only if one more segment would exceed it.
@@ -421,14 +432,6 @@ fn describe_overruling_setting(
 ) -> Option<String> {
     let settings = stream.settings()?;
     let name = &stream.name;
-
-    let has_retention = config.retain_bytes.is_some() || config.retain_seconds.is_some();
-    if has_retention && stream.options().keys.is_some() && !settings.has_retention() {
-        return Some(format!(
-            "the log's retention deletes records of stream {name}, although the stream keeps the \
-             last record of each key"
-        ));
-    }
 
     if let Some(stream_seconds) = settings.retain_seconds
         && let Some(log_seconds) = config.retain_seconds
