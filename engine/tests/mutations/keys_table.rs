@@ -162,4 +162,31 @@ pub(super) const KEYS_TABLE: &[Mutation] = &[
         )],
         test: "all::streams::key_storage::only_setting",
     },
+    Mutation {
+        what: "keys: a deleted stream keeps its holes in memory",
+        edits: &[(
+            "streams/table/undo.rs",
+            "cleaning.holes = Holes::default();",
+            "let _ = cleaning;",
+        )],
+        test: "unit::table::holes::tests::a_settled_deletion",
+    },
+    Mutation {
+        what: "keys: retention in the list of logs is overlooked",
+        edits: &[(
+            "streams/append/submit.rs",
+            "entry.number == logs.number",
+            "entry.number != logs.number",
+        )],
+        test: "all::streams::key_storage::retention_in_the_list",
+    },
+    Mutation {
+        what: "keys: only the configured retention is reported",
+        edits: &[(
+            "streams/replica_streams/summary.rs",
+            "shared.retention.has_limits()",
+            "shared.config.retain_seconds.is_some()",
+        )],
+        test: "all::streams::key_storage::a_later_retention",
+    },
 ];

@@ -66,7 +66,7 @@ fn bytes_of_files(disk: &SimDisk, is_counted: impl Fn(&str) -> bool) -> u64 {
     names.map(|name| disk.read_file(&name).len() as u64).sum()
 }
 
-fn index_bytes(disk: &SimDisk) -> u64 {
+pub(super) fn index_bytes(disk: &SimDisk) -> u64 {
     bytes_of_files(disk, |name| name.ends_with(".streams"))
 }
 

@@ -1,9 +1,11 @@
 //! Which streams can keep only the last record of each key, and what that frees on the disk.
 
-use cairnlog_engine::internals::LivingCheck;
-use cairnlog_engine::streams::KeyOptions;
+use cairnlog_engine::internals::{LivingCheck, ReplicaStreams, UsageQuery};
+use cairnlog_engine::replica::Replica;
+use cairnlog_engine::streams::{KeyOptions, LogEntry, LogList};
 
-use super::compacted::missing_records;
+use super::compacted::{index_bytes, missing_records};
+use super::logs::entry;
 use super::*;
 
 fn with_keys() -> OptionsChange {
@@ -62,6 +64,64 @@ fn compaction_frees_holes_unless_a_branch_inherits_them() {
     assert!(log.erase().unwrap().is_complete());
     assert_eq!(sequences_of(&log, "a"), [0, 60, 61]);
     assert_eq!((stored_count(), missing_records(log.log())), (3, Vec::new()));
+}
+
+/// PURGE-1. Each of 20 streams has 50 batches, of which three keep a record.
+#[test]
+fn the_index_loses_the_entries_in_holes() {
+    let disk = SimDisk::new(1);
+    let log = open(&disk);
+    let names: Vec<String> = (0..20).map(|number| format!("stream {number}")).collect();
+    names.iter().for_each(|name| create(&log, &[name.as_str()]));
+    for sequence in 0..50 {
+        let key = match sequence {
+            0 => "first",
+            20 => "middle",
+            _ => "busy",
+        };
+        let parts =
+            names.iter().map(|name| StreamAppend::to(name).whole(NewRecord::new("x").key(key)));
+        log.append_all(&Vec::from_iter(parts)).unwrap();
+    }
+    log.close().unwrap();
+    let unpurged_bytes = index_bytes(&disk);
+
+    let log = open(&disk);
+    for name in &names {
+        configure(&log, name, with_keys()).unwrap();
+        log.clean(name).unwrap();
+    }
+    assert!(log.erase().unwrap().is_complete());
+    log.close().unwrap();
+    assert!(index_bytes(&disk) < unpurged_bytes / 2, "{} bytes", index_bytes(&disk));
+    let log = open(&disk);
+    for name in &names {
+        assert_eq!(sequences_of(&log, name), [0, 20, 49]);
+    }
+}
+
+#[test]
+fn holes_count_as_dead_bytes_until_compaction() {
+    let disk = SimDisk::new(1);
+    let usage = || {
+        let reader = StreamReader::open_on(sim(&disk)).unwrap();
+        reader.usage(&UsageQuery::default()).unwrap().0
+    };
+    let log = log_with_updates(&disk);
+    log.delete("b").unwrap();
+    log.clean("a").unwrap();
+    log.close().unwrap();
+    let cleaned = usage();
+    assert!((9000..9100).contains(&cleaned.living_bytes), "{cleaned:?}");
+    assert!((160_000..200_000).contains(&cleaned.dead_bytes), "{cleaned:?}");
+    assert!(cleaned.hold.is_some());
+
+    let log = open(&disk);
+    assert!(log.erase().unwrap().is_complete());
+    log.close().unwrap();
+    let compacted = usage();
+    assert_eq!(compacted.living_bytes, cleaned.living_bytes);
+    assert!(compacted.dead_bytes < 3000, "{compacted:?}");
 }
 
 #[test]
@@ -130,6 +190,46 @@ fn a_log_with_retention_refuses_to_keep_last_values_for_ever() {
     log.set("c", StreamSettings::default().retain_seconds(60)).unwrap();
     configure(&log, "c", with_keys()).unwrap();
     assert_eq!(refused_setting(log.set("c", StreamSettings::default())), "keys");
+}
+
+#[test]
+fn retention_in_the_list_of_logs_refuses_the_option_only_in_its_log() {
+    let by_age = LogEntry { retain_seconds: Some(3600), ..entry(2, "debug/", 2, 1) };
+    let by_size = LogEntry { retain_bytes: Some(1 << 30), ..entry(2, "debug/", 2, 1) };
+    for limited in [by_age, by_size] {
+        let list = LogList { version: 1, logs: vec![limited] };
+        let set_option = |number: u32, name: &str| {
+            let log = open(&SimDisk::new(1));
+            log.append_all(&[StreamAppend::set_logs(number, &list)]).unwrap();
+            create(&log, &[name]);
+            configure(&log, name, with_keys())
+        };
+        assert_eq!(set_option(1, "a"), Ok(()));
+        assert_eq!(refused_setting(set_option(2, "debug/a")), "keys");
+    }
+}
+
+/// A server applies the limits from its list of logs in this way.
+#[test]
+fn a_later_retention_of_the_log_is_reported() {
+    let disk = SimDisk::new(1);
+    let log = open(&disk);
+    create(&log, &["a", "plain"]);
+    log.create("limited", StreamSettings::default().retain_seconds(60)).unwrap();
+    configure(&log, "a", with_keys()).unwrap();
+    configure(&log, "limited", with_keys()).unwrap();
+    assert_eq!(log.info("a").unwrap().overruled, None);
+    log.close().unwrap();
+
+    let (replica, _) = Replica::open_on(sim(&disk), config()).unwrap();
+    replica.set_commit_lsn(replica.log().durable_lsn());
+    replica.log().set_retention(None, Some(3600)).unwrap();
+    let streams = ReplicaStreams::open(&replica).unwrap();
+    streams.keep_index().unwrap();
+    let warning = streams.info("a").0.unwrap().overruled.unwrap();
+    assert!(warning.ends_with("keeps the last record of each key"), "{warning}");
+    assert!(streams.take_warnings().contains(&warning));
+    assert_eq!(streams.summary().overruled, [warning]);
 }
 
 #[test]
