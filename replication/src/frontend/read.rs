@@ -3,6 +3,8 @@
 //! Invariants
 //!  STREAMREAD-1. A read is refused only because of a deletion or a trim that is committed.
 //!      Test: `a_description_stays_with_its_stream` in tests/node_streams/responses.rs.
+//!  STREAMREAD-2. The end in an earlier description does not count as the end of the stream if a
+//!      pass may have superseded records by later ones. Test: `a_pass_moves_the_present_end`.
 
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
@@ -181,6 +183,24 @@ impl NodeStreams {
         Ok((visitor.state, progress))
     }
 
+    /// Call this after a read up to the end in `info`. Returns a newer description if the read may
+    /// lack a key, because a record beyond that end has superseded it meanwhile (STREAMREAD-2).
+    ///
+    /// # Errors
+    /// As for [`look_again`](Self::look_again).
+    #[doc(hidden)]
+    pub async fn look_if_superseded(
+        &self,
+        info: &StreamInfo,
+    ) -> Result<Option<StreamInfo>, ClientError> {
+        if info.options.keys.is_none() {
+            return Ok(None);
+        }
+        let current = Box::pin(self.look_again(info, StreamUse::Look)).await?;
+        let has_grown = current.sequences.end > info.sequences.end;
+        Ok((has_grown && current.revision != info.revision).then_some(current))
+    }
+
     /// The LSN of the record before a sequence number. [`Lsn::NONE`] before the first record.
     /// `None` if this node does not know the LSN, for example after a trim.
     ///
@@ -352,21 +372,28 @@ pub(super) async fn read_remotely(
     client: &Client,
     info: &StreamInfo,
     sequences: Range<u64>,
-    mut visit: impl FnMut(RecordView<'_>) -> ControlFlow<()> + Send,
+    visit: impl FnMut(RecordView<'_>) -> ControlFlow<()> + Send,
 ) -> Result<ReadProgress, ClientError> {
     let current = client.describe_and_touch_stream(&info.name, StreamUse::Look).await?;
     if current.id != info.id {
         return Err(ClientError::Stream(StreamError::Deleted(info.name.clone())));
     }
+    read_described(client, &current, sequences, visit).await
+}
 
+/// Reads at least up to the end in `current`, and on to that of the serving node (STREAMREAD-2).
+async fn read_described(
+    client: &Client,
+    current: &StreamInfo,
+    sequences: Range<u64>,
+    mut visit: impl FnMut(RecordView<'_>) -> ControlFlow<()> + Send,
+) -> Result<ReadProgress, ClientError> {
     let end = current.sequences.end;
     let mut progress = ReadProgress::before(sequences.start);
     if sequences.start < end {
-        let options = options_for(&current).with_from(sequences.start).with_to(sequences.end);
-        let mut reader = client.read_stream(&info.name, options).await?;
-        while progress.next_sequence < end
-            && let Some(next) = reader.next_record().await?
-        {
+        let options = options_for(current).with_from(sequences.start).with_to(sequences.end);
+        let mut reader = client.read_stream(&current.name, options).await?;
+        while let Some(next) = reader.next_record().await? {
             let record = RecordView {
                 sequence: next.sequence,
                 lsn: next.record.lsn,
@@ -380,8 +407,7 @@ pub(super) async fn read_remotely(
             }
         }
         progress.next_sequence = reader.next_sequence().unwrap_or(progress.next_sequence);
-        // If a new hole has carried the read past `end`, the stream has grown.
-        if progress.next_sequence >= sequences.end || progress.next_sequence > end {
+        if progress.next_sequence >= sequences.end {
             return Ok(progress);
         }
     }
@@ -430,4 +456,55 @@ pub(super) async fn look_up<T: Send + 'static>(
         result
     });
     with_committed_refusal(replica, lookup).await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use super::*;
+    use crate::{
+        Ack, ClientConfig, KeyOptions, NewRecord, OptionsChange, Server, ServerConfig,
+        StreamAppend, StreamSettings,
+    };
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_pass_moves_the_present_end() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut config = ServerConfig::new(folder.path().join("log"));
+        config.engine = cairnlog_engine::Config::with_segment_bytes(1 << 20);
+        config.listen = "127.0.0.1:0".parse().unwrap();
+        let server = Server::start(config).await.unwrap();
+        let client = Client::connect(ClientConfig::new([server.local_addr()])).await.unwrap();
+        client.create_stream("a", StreamSettings::default()).await.unwrap();
+        let streams = server.streams();
+        let keys = OptionsChange::default().keys(KeyOptions::default().lag_seconds(0));
+        streams.append(&[StreamAppend::to("a").configuring(keys)], Ack::Quorum).await.unwrap();
+        let part = StreamAppend::to("a").whole(NewRecord::new("old").key("k")).record("kept");
+        streams.append(&[part], Ack::Quorum).await.unwrap();
+        let early = streams.look("a", StreamUse::Look).await.unwrap();
+        assert!(streams.look_if_superseded(&early).await.unwrap().is_none());
+
+        let mut part = StreamAppend::to("a");
+        for _ in 0..1200 {
+            part = part.whole(NewRecord::new("new").key("k"));
+        }
+        streams.append(&[part], Ack::Quorum).await.unwrap();
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while client.stream_info("a").await.unwrap().kept_records() > 2 {
+            assert!(Instant::now() < deadline, "no pass has run");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+
+        assert!(streams.look_if_superseded(&early).await.unwrap().is_some());
+        let mut offsets = Vec::new();
+        let read = read_described(&client, &early, 0..u64::MAX, |record| {
+            offsets.push(record.sequence);
+            ControlFlow::Continue(())
+        });
+        assert!(Box::pin(read).await.unwrap().is_at_end);
+        assert_eq!(offsets, [1, 1201]);
+        client.close().await;
+        server.shutdown().await.unwrap();
+    }
 }

@@ -31,6 +31,11 @@ pub(super) const KEYS_WIRE: &[Mutation] = &[
         test: "all::a_front_end_stops_at_an_end_in_a_hole",
     },
     Mutation {
+        what: "keys: a remote read stops at an end that a pass has outdated",
+        edits: &[("frontend/read.rs", ".with_to(sequences.end)", ".with_to(end)")],
+        test: "unit::a_pass_moves_the_present_end",
+    },
+    Mutation {
         what: "keys: a worker turns the end of its claim into a count",
         edits: &[("client/claims.rs", ".with_to(claim.to)", ".with_count(claim.to - claim.first)")],
         test: "unit::a_claim_that_gains_a_hole_is_released",
