@@ -104,17 +104,28 @@ impl CatchUp {
         let etag = condition::etag(&self.info, self.start, end);
 
         let mut response = end.into_response(StatusCode::OK);
+        let mut may_lack_keys = false;
         if condition::is_cached(request_headers, &etag) {
             *response.status_mut() = StatusCode::NOT_MODIFIED;
         } else {
-            let ResponseBody { body, length } =
+            let ResponseBody { body, length, is_streamed } =
                 self.build_body(context, end.offset.sequence()).await?;
+            may_lack_keys = if is_streamed {
+                // The headers precede the read, during which later records may supersede these.
+                self.info.options.keys.is_some() && !self.info.is_closed
+            } else {
+                context.streams.look_if_superseded(&self.info).await?.is_some()
+            };
             if let Some(length) = length {
                 response.headers_mut().insert(CONTENT_LENGTH, header_value(length));
             }
             self.set_body(&mut response, body);
         }
         self.add_state_headers(response.headers_mut(), etag, end);
+        if may_lack_keys {
+            // The client then reads on (STREAMREAD-2).
+            response.headers_mut().remove(UP_TO_DATE);
+        }
         Ok(response)
     }
 
@@ -178,7 +189,7 @@ impl CatchUp {
                 BodyFormat::JsonArray => Body::from("[]"),
                 BodyFormat::Concatenated => Body::empty(),
             };
-            return Ok(ResponseBody { body, length: None });
+            return Ok(ResponseBody { body, length: None, is_streamed: false });
         }
 
         // The first chunk is read before the headers are sent, so that an error can still set the
@@ -188,7 +199,8 @@ impl CatchUp {
         let mut reader = BodyReader { records, permissions, end, has_begun: false };
         let first_chunk = reader.read_chunk().await?;
         if reader.is_finished() {
-            return Ok(ResponseBody { body: Body::from(first_chunk), length: None });
+            let body = Body::from(first_chunk);
+            return Ok(ResponseBody { body, length: None, is_streamed: false });
         }
 
         let mut length = None;
@@ -197,7 +209,7 @@ impl CatchUp {
         }
         let chunks = stream::iter([Ok(first_chunk)]).chain(reader.into_stream());
         // `fuse` is needed because the compression layer polls a body again after its end.
-        Ok(ResponseBody { body: Body::from_stream(chunks.fuse()), length })
+        Ok(ResponseBody { body: Body::from_stream(chunks.fuse()), length, is_streamed: true })
     }
 
     /// Computes the length of the body that ends before the sequence number `end`, by reading all
@@ -256,6 +268,8 @@ struct ResponseBody {
     /// The length of a streamed body, if the client needs it. For a body that is entirely in
     /// memory, hyper sets `Content-Length` itself.
     length: Option<u64>,
+    /// Whether records are read after the headers were sent.
+    is_streamed: bool,
 }
 
 /// Reads the chunks of one body.

@@ -177,3 +177,18 @@ fn a_witness_counts_kept_records() {
         assert_eq!(offsets(&batch), KEPT[KEPT.len() - count..]);
     }
 }
+
+/// STREAMREAD-2.
+#[test]
+fn a_catch_up_that_a_pass_can_overtake_is_not_up_to_date() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    assert_eq!(ask(&node, "PUT", "streams/a", json!({"keep_last_per_key": {}})).0, 201);
+    for _ in 0..3 {
+        assert_eq!(post(&node, BYTES, &"x".repeat(200_000)), 204);
+    }
+    let long = catch_up(&node, "-1", "");
+    assert_eq!((long.status, header(&long, "stream-up-to-date")), (200, ""));
+    let rest = catch_up(&node, header(&long, "stream-next-offset"), "");
+    assert_eq!(header(&rest, "stream-up-to-date"), "true");
+}

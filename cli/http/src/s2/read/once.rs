@@ -4,6 +4,7 @@
 //! Invariants
 //!  S2ONCE-1. The records and the tail in a response are consistent: both come from the same lookup
 //!      of the stream. Test: `a_read_describes_one_state` in tests/http/s2/responses.rs.
+//!      The tail is newer only if the client must read on to get every key (STREAMREAD-2).
 
 use std::time::Duration;
 
@@ -140,7 +141,10 @@ impl<F: BatchFormat> BatchRead<'_, F> {
             Some(Chunk { last_record: Some(last), next_sequence, .. })
                 if *next_sequence == info.sequences.end =>
             {
-                position(info.sequences.end, last.stream_time_ms)
+                match self.context.streams.look_if_superseded(info).await? {
+                    Some(current) => tail::to_json(self.context.streams, &current).await?,
+                    None => position(info.sequences.end, last.stream_time_ms),
+                }
             }
             _ => tail::to_json(self.context.streams, info).await?,
         };
