@@ -229,9 +229,10 @@ fn read_directory(
         if refreshed_at.elapsed() >= REFRESH_INTERVAL {
             reader.refresh()?;
             refreshed_at = Instant::now();
-            // The records that supersede those of a new hole may be beyond the earlier end.
+            // The records that supersede those of a new hole may be beyond the earlier end. The
+            // reader can also learn of a hole between two refreshes, from a checkpoint.
             if let Ok(current) = reader.info(stream)
-                && current.revision != info.revision
+                && (current.options.keys.is_some() || current.revision != info.revision)
             {
                 info = current;
             }
@@ -325,5 +326,45 @@ pub(super) fn read_failure(error: ClientError) -> Failure {
         Failure { exit: Exit::No, ..Failure::from(error) }
     } else {
         Failure::from(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairnlog_engine::streams::StreamLog;
+    use cairnlog_replication::{KeyOptions, NewRecord, OptionsChange, StreamSettings};
+
+    use super::*;
+
+    #[test]
+    fn a_read_of_a_directory_goes_on_to_the_record_that_supersedes() {
+        let folder = tempfile::tempdir().unwrap();
+        let directory = folder.path().join("log");
+        let open_log = || StreamLog::open(&directory, Config::with_segment_bytes(1 << 20)).unwrap();
+        let update = || StreamAppend::to("a").whole(NewRecord::new("value").key("k"));
+        let log = open_log();
+        log.create("a", StreamSettings::default()).unwrap();
+        let keys = OptionsChange::default().keys(KeyOptions::default().lag_seconds(0));
+        log.append_all(&[StreamAppend::to("a").configuring(keys)]).unwrap();
+        log.append("a", &["first"]).unwrap();
+        log.append_all(&[update().record("last")]).unwrap();
+        log.close().unwrap();
+
+        let mut offsets = Vec::new();
+        let read = read_directory(&directory, "a", ReadRange::default(), |event| {
+            if offsets.is_empty() {
+                let log = open_log();
+                log.append_all(&[update()]).unwrap();
+                std::thread::sleep(REFRESH_INTERVAL);
+                log.clean("a").unwrap();
+                log.close().unwrap();
+            }
+            if let ReadEvent::Record(record) = event {
+                offsets.push(record.sequence.unwrap());
+            }
+            Ok(ControlFlow::Continue(()))
+        });
+        read.unwrap();
+        assert_eq!(offsets, [0, 2, 3]);
     }
 }
