@@ -17,7 +17,7 @@ pub(super) const GAPS: &[Mutation] = &[
     },
     Mutation {
         what: "gaps: a gap at the end of a read is not reported",
-        edits: &[(READING, "step.state.mark_gap_before(end_lsn);", "")],
+        edits: &[(READING, "step.state.mark_gap_before(end_number);", "")],
         test: "all::a_client_fails_at_a_gap_unless_it_skips",
     },
     Mutation {
