@@ -20,6 +20,9 @@ x-node: &node
     CAIRNLOG_PEER: 1=node-1:7400 2=node-2:7400 3=node-3:7400
     # `--compact on` and `--kafka-compact` for a new cluster. One that is already in the volumes stays as it is.
     CAIRNLOG_COMPACT_NEW: "on"
+    # Whether Kafka topics with `cleanup.policy=compact` keep only the last record of each key, once they are created or altered.
+    # By default they do if the cluster was created with CAIRNLOG_COMPACT_NEW. "on" or "off" overrides that.
+    # CAIRNLOG_KAFKA_COMPACT: "on"
     # The ranges from which Docker and Podman take their networks. A fixed subnet could conflict with an existing network.
     # You can narrow the list to the subnet that `docker network inspect cairnlog_default` prints.
     CAIRNLOG_TRUST_NETWORK: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16

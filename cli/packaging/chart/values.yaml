@@ -29,6 +29,9 @@ storage:
 settings:
   # `--compact on` and `--kafka-compact` for a new cluster. One that is already in the volumes stays as it is.
   compact_new: true
+  # Whether Kafka topics with `cleanup.policy=compact` keep only the last record of each key, once they are created or altered.
+  # With null, they do if the cluster was created with `compact_new`. true or false overrides that.
+  kafka_compact: null
 #  retain_bytes: 8GB
 #  log_format: json
 #  backup_to: s3://bucket/prefix

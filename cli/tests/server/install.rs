@@ -102,6 +102,13 @@ fn a_new_node_with_compact_new_leaves_an_old_cluster_as_it_is() {
     assert!(!old.nodes.values().any(compacts));
 }
 
+/// A value in these files would also reach a cluster that is only upgraded.
+#[test]
+fn containers_offer_kafka_compact_and_leave_it_unset() {
+    assert!(packaged("chart/values.yaml").1.contains("\n  kafka_compact: null"));
+    assert!(packaged("compose.yaml").1.contains("# CAIRNLOG_KAFKA_COMPACT: "));
+}
+
 #[test]
 fn containers_start_servers() {
     let (_, compose) = packaged("compose.yaml");
