@@ -113,10 +113,13 @@ impl Plan<'_> {
         }
 
         self.spread_last_records(stream.id, &jumps);
+        // The table does not notice that a record after a hole is the oldest one of its stream.
+        let first_lsn = stream.sequences().is_empty().then(|| table.end_lsn());
         let mut next = 0;
         while next < holes.span().end {
             let remove = Remove::new(&stream.name, stream.id).with_ranges(&holes, next, usize::MAX);
             next = remove.ranges.span().end;
+            let remove = Remove { first_lsn, ..remove };
             self.push_operation(Operation::Remove(remove));
         }
         Ok(skipped)

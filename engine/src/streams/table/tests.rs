@@ -335,3 +335,16 @@ fn stored_numbers_reach_no_assertion() {
     table.roll_back(Lsn::new(2));
     assert_eq!(table.find("s0").unwrap().sequences(), 2..4);
 }
+
+/// Otherwise the stream seems to have lost records when the log drops the segment of its creation.
+#[test]
+fn a_stream_that_begins_with_a_hole_needs_the_log_from_its_first_record() {
+    let mut table = table_of(&[0]);
+    for lsn in [100, 200].map(Lsn::new) {
+        table.advance(lsn);
+        let append = [StreamAppend::to("s0").leaving_hole(5).record("a plum")];
+        let mut plan = Plan::build(&table, &append, 0, &|_| unreachable!("no timestamps")).unwrap();
+        plan.apply(&mut table, lsn);
+        assert_eq!(table.find("s0").unwrap().needed_lsn(), Some(Lsn::new(100)));
+    }
+}
