@@ -1,8 +1,9 @@
-//! A log with streams whose table or index has arbitrary bytes.
+//! A log with streams whose table, index or next append has arbitrary bytes.
 //!
 //! Properties
 //!  S1. A table that opens can be used: no call panics, and the log opens again.
 //!  S2. With any index, reads return the records of the stream in order, or an error.
+//!  S3. No description of an append causes a panic, or sequence numbers that do not ascend.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -23,10 +24,11 @@ const BLOCK_BYTES: usize = 1024;
 /// Streams and records that are read.
 const READS_MAX: usize = 16;
 
-/// Checks S1 or S2, as the first byte says.
+/// Checks S1, S2 or S3, as the first byte says.
 pub fn check(bytes: &[u8]) {
     match bytes.split_first() {
         Some((0, table)) => check_table(table),
+        Some((b'{', _)) => check_append(&String::from_utf8_lossy(bytes)),
         Some((_, edits)) => check_index(edits),
         None => {}
     }
@@ -134,5 +136,19 @@ fn check_index(edits: &[u8]) {
                 assert!(*read == *record(name, next).as_bytes(), "S2");
             }
         }
+    }
+}
+
+/// Appends three records with a description, as a client sends it.
+fn check_append(description: &str) {
+    let Ok(part) = StreamAppend::described(description) else { return };
+    let log = open(&SimDisk::new(7)).expect("nothing fails");
+    let creation = StreamAppend::to("a").creating(StreamSettings::default());
+    log.append_all(&[creation]).expect("nothing fails");
+    if log.append_all(&[part.record("x").record("y").record("z")]).is_ok()
+        && let Ok(records) = log.read("a", 0)
+    {
+        let sequences = records.map_while(Result::ok).map(|record| record.sequence);
+        assert!(sequences.is_sorted_by(|first, second| first < second), "S3");
     }
 }
