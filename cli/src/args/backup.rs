@@ -207,9 +207,10 @@ pub(crate) struct RestoreArgs {
     /// Bring streams back as --topic does: records and consumers keep their offsets.
     #[arg(long, requires = "copied")]
     pub(crate) keep_offsets: bool,
-    /// Let --topic and --keep-offsets raise the log to format level 8, which versions before 0.1.3
-    /// cannot open. That is needed if the oldest offset is above 0. Also replace a topic or stream
-    /// that never had a record, such as one that a client has created by using it.
+    /// Let a copy raise the log to format level 8, which versions before 0.1.3 cannot open. That is
+    /// needed for compaction by key, and to keep offsets that begin above 0 or have holes. Also let
+    /// --topic and --keep-offsets replace a topic or stream that never had a record, such as one
+    /// that a client has created by using it.
     #[arg(long, requires = "copied")]
     pub(crate) confirm: bool,
     #[command(flatten)]

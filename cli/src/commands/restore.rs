@@ -7,6 +7,7 @@
 //! streams to servers: `exact` with their offsets, and `streams` without.
 
 mod backlog;
+mod confirming;
 mod exact;
 mod records;
 mod scratch;
@@ -70,7 +71,7 @@ fn restore_streams(args: &RestoreArgs, cluster: &Cluster) -> Result<Completeness
         wanted.go_before_deletion(args, &mut scratch)?;
         exact::copy(&scratch, &wanted, args, cluster)?;
     } else {
-        streams::copy(&scratch, &wanted, cluster, args.directory.format)?;
+        streams::copy(&scratch, &wanted, args, cluster)?;
     }
     if let Some(time) = &scratch.outdated_end {
         print_message(format_args!(

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{compact, open};
 use crate::common::serving::{serve_short_segments, text};
-use crate::common::{Scratch, answer, assert_code, cairnlog, complaint};
+use crate::common::{Scratch, answer, assert_code, cairnlog, complaint, feed};
 
 const CREATE: &str = "stream create prices --keep-last-per-key --key-lag 0";
 
@@ -100,8 +100,9 @@ fn a_restored_copy_has_the_option_and_the_holes() {
         restore.arg("--from").arg(&backup).arg("--dir").arg(scratch.path().join("restored"));
         restore.output().unwrap()
     };
-    let refused = restore("--keep-offsets");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("format level 8"), "{refused:?}");
+    for refused in ["--as dense", "--keep-offsets"].map(restore) {
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("format level 8"), "{refused:?}");
+    }
     assert_code(&restore("--keep-offsets --confirm"), 0);
     assert_code(&restore("--as dense"), 0);
 
@@ -118,4 +119,56 @@ fn a_restored_copy_has_the_option_and_the_holes() {
         }
     }
     node.stop();
+
+    let server = scratch.path().join("server");
+    answer(&mut cairnlog("verify", &server));
+}
+
+#[test]
+fn a_copy_tries_the_option_first_and_gets_it_last() {
+    let scratch = Scratch::new();
+    let log = scratch.log();
+    answer(&mut cairnlog(CREATE, &log));
+    // The last record fits into no segment of the server, so each copy ends before it.
+    let lines = format!("a\nb\n{}\n", "x".repeat(100_000));
+    text(feed(&mut cairnlog("append --stream prices", &log), lines.as_bytes()));
+
+    let node = serve_short_segments(&scratch.path().join("server"), &["--retain-seconds", "1d"]);
+    let restore = |name: &str, flags: &str| {
+        let backup = scratch.path().join(format!("backup-{name}"));
+        answer(cairnlog("backup", &log).arg("--to").arg(&backup));
+        let mut restore = node.client(&format!("restore --stream prices --as {name} {flags}"));
+        restore.arg("--from").arg(&backup).arg("--dir").arg(scratch.path().join(name));
+        String::from_utf8(restore.output().unwrap().stderr).unwrap()
+    };
+    for said in [restore("dense", "--confirm"), restore("exact", "--confirm --keep-offsets")] {
+        assert!(said.contains("would remove last values"), "{said}");
+    }
+    assert!(json_lines(node.client("stream list")).is_empty());
+
+    answer(&mut cairnlog("stream set prices --keep-for 1h", &log));
+    let said = restore("aging", "--confirm --keep-offsets");
+    assert!(said.contains("the copy is unfinished"), "{said}");
+    let info = json_lines(node.client("stream info aging")).remove(0);
+    assert_eq!(info["next_sequence"], 2);
+    assert_eq!(info["options"]["keys"], Value::Null);
+    assert_eq!(info["settings"]["retain_seconds"], Value::Null);
+    node.stop();
+}
+
+#[test]
+fn du_counts_removed_records_as_dead() {
+    let scratch = Scratch::new();
+    let log = scratch.log();
+    let sizes = || {
+        let report = json_lines(cairnlog("du", &log)).remove(0);
+        let replica = &report["replicas"][0];
+        [&report["entries"][0]["bytes"], &replica["living_bytes"], &replica["dead_bytes"]]
+            .map(|bytes| bytes.as_u64().unwrap())
+    };
+    answer(&mut cairnlog(CREATE, &log));
+    append_keys(&log, [1, 2, 1, 2]);
+    let [bytes, ..] = sizes();
+    clean(&log);
+    assert_eq!(sizes(), [bytes / 2; 3]);
 }

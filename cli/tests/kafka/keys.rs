@@ -7,6 +7,7 @@ use kafka_protocol::records::Record;
 use serde_json::{Value, json};
 
 use super::client::{Connection, batch_of, fetch_request, produce_request, record, records_in};
+use super::restoring::delete;
 use super::topics::{create_through, replace_settings};
 use super::{json_of, messages, run, start};
 use crate::common::releases::released;
@@ -192,4 +193,25 @@ fn requests_step_over_the_holes_of_cleaned_keys() {
     run(&node, "topic trim a --before 200", &[]);
     assert_eq!(kafka.offset_at("a", -2), (200, -1));
     assert_eq!(offsets_from(&mut kafka, 200, 1 << 20), [500, 1099]);
+}
+
+#[test]
+fn a_restored_topic_has_its_holes_and_the_option_keys() {
+    let scratch = Scratch::new();
+    let backup = scratch.path().join("backup");
+    let node = start(&scratch, &[FLAG]);
+    let mut kafka = Connection::to(&node);
+    fill_and_clean(&node, &mut kafka);
+    run(&node, "topic grow a --add 1", &[]);
+    let options = || ["a", "a~1"].map(|name| info(&node, name)["options"].clone());
+    let before = options();
+    delete(&mut kafka, "a");
+    answer(node.client("backup").arg("--to").arg(&backup));
+
+    let mut restore = node.client("restore --topic a");
+    restore.arg("--from").arg(&backup).arg("--dir").arg(scratch.path().join("restored"));
+    messages(restore, 0);
+    assert_eq!(options(), before);
+    assert_eq!(offsets_from(&mut kafka, 0, 1 << 20), [10, 500, 1099]);
+    assert_eq!(offsets_from(&mut kafka, 11, 1 << 20), [500, 1099]);
 }

@@ -30,7 +30,7 @@ fn restore(node: &Node, scratch: &Scratch, flags: &str) -> Command {
     restore
 }
 
-fn delete(kafka: &mut Connection, name: &str) {
+pub(super) fn delete(kafka: &mut Connection, name: &str) {
     let request = DeleteTopicsRequest::default().with_topic_names(vec![topic(name)]);
     assert_eq!(kafka.call(5, request).responses[0].error_code, 0);
 }

@@ -37,6 +37,15 @@ pub(super) const KEYS_COMMANDS: &[Mutation] = &[
         test: "all::a_restored_copy_has_the_option_and_the_holes",
     },
     Mutation {
+        what: "keys: an unfinished copy is cleaned",
+        edits: &[(
+            "commands/restore/records.rs",
+            "OptionsChange::default().keys(None)",
+            "OptionsChange::default()",
+        )],
+        test: "all::a_copy_tries_the_option_first_and_gets_it_last",
+    },
+    Mutation {
         what: "keys: a restored copy closes its holes",
         edits: &[(
             "commands/restore/exact.rs",

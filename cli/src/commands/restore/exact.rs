@@ -7,16 +7,14 @@
 //! Invariants
 //!  EXACT-1. A run deletes no record that a client has appended. It replaces only empty streams,
 //!      and unfinished ones that end at the noted offset. Test: `an_unfinished_topic_is_replaced`.
-//!  EXACT-2. Without `--confirm`, no log rises to [`LEVEL_SKIPS`].
+//!  EXACT-2. Without `--confirm`, no log rises to format level 8.
 //!      Test: `a_deleted_topic_comes_back_as_it_was`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use cairnlog_engine::format::version::LEVEL_SKIPS;
 use cairnlog_engine::internals::TOPIC_NOTE;
 use cairnlog_engine::streams::StreamRecord;
-use cairnlog_http::health::replicas_of;
 use cairnlog_kafka::{RESTORING_TYPE, Topic};
 use cairnlog_replication::{
     Client, ClientError, ConsumerInfo, NewRecord, Outcome, StreamAppend, StreamError, StreamInfo,
@@ -24,7 +22,8 @@ use cairnlog_replication::{
 };
 use serde_json::json;
 
-use super::records::{change_to, copy_in_batches, send, settings_for_copy};
+use super::confirming::{refuse_unconfirmed, rise_of_level};
+use super::records::{change_to, copy_in_batches, send, settings_for_copy, without_keys};
 use super::scratch::Scratch;
 use super::selection::{Selected, Wanted};
 use crate::args::{Cluster, RestoreArgs};
@@ -97,8 +96,12 @@ impl Destination<'_> {
         }
         self.check(streams, bundle_length).await?;
 
+        // The servers refuse an option before any record is copied.
+        for (index, bundle) in streams.chunks(bundle_length).enumerate() {
+            let created = self.create(bundle).await;
+            created.map_err(|failure| if index == 0 { failure } else { unfinished(failure) })?;
+        }
         for bundle in streams.chunks(bundle_length) {
-            self.create(bundle).await?;
             let is_topic = bundle[0].info.options.notes.contains_key(TOPIC_NOTE);
             for stream in bundle {
                 Filling::new(&self.client, stream, is_topic).run().await.map_err(unfinished)?;
@@ -172,41 +175,14 @@ impl Destination<'_> {
         if self.args.confirm {
             return Ok(());
         }
-        let mut effects = Vec::from_iter(self.rise_of_level(streams).await?);
+        let mut effects = Vec::from_iter(rise_of_level(&self.client, streams, self.args).await?);
         if let Some(StreamInfo { name, .. }) = empty {
             effects.push(format!(
                 "{name:?} already exists, but never had a record, and would be replaced. Stop its \
                  consumers first, or they continue at their present offsets"
             ));
         }
-        if effects.is_empty() {
-            return Ok(());
-        }
-        let effects = effects.join(". ");
-        Err(Failure::no(format!("nothing was copied. {effects}. To proceed, add --confirm")))
-    }
-
-    /// Describes the rise of a format level that the copies need, if any.
-    async fn rise_of_level(&self, streams: &[Selected<'_>]) -> Result<Option<String>, Failure> {
-        let logs = self.client.fetch_log_list().await?;
-        let status = connecting::parse_status(&self.client.status().await?)?;
-        let replicas = replicas_of(&status);
-        for Selected { info, new_name, .. } in streams {
-            let log = logs.log_of(new_name);
-            let replica = replicas.iter().find(|replica| replica.log == log);
-            let level = replica.and_then(|replica| replica.status.format_level);
-            if level < Some(u64::from(LEVEL_SKIPS))
-                && let Some(reason) = reason_for_level(info)
-            {
-                return Ok(Some(format!(
-                    "{:?} {reason}, so its copy raises log {log} to format \
-                     level {LEVEL_SKIPS}. Versions before 0.1.3 can then neither run a node nor \
-                     use the backup, and there is no way back",
-                    info.name
-                )));
-            }
-        }
-        Ok(None)
+        refuse_unconfirmed(&effects)
     }
 
     /// The streams that are in the place of a bundle. Fails if one of them must stay (EXACT-1).
@@ -273,17 +249,6 @@ impl Destination<'_> {
     }
 }
 
-/// Why the copy of a stream needs [`LEVEL_SKIPS`], if it does.
-fn reason_for_level(info: &StreamInfo) -> Option<String> {
-    if info.sequences.start > 0 {
-        Some(format!("begins at offset {}", info.sequences.start))
-    } else if info.removed_records > 0 {
-        Some("has holes in its offsets".to_owned())
-    } else {
-        info.options.keys.map(|_| "keeps the last record of each key".to_owned())
-    }
-}
-
 fn unfinished(failure: Failure) -> Failure {
     failure.with_note("the copy is unfinished: run the command again, or delete the copy")
 }
@@ -307,13 +272,15 @@ fn unfinished_settings(original: &StreamInfo, next_sequence: u64) -> StreamSetti
 
 fn creation_of<'a>(stream: &'a Selected<'_>) -> StreamAppend<'a> {
     let info = &stream.info;
-    let mut options = info.options.clone();
-    // The lag and the time of tombstones must not remove records from an unfinished copy.
-    options.keys = None;
+    let mut settings = unfinished_settings(info, info.sequences.start);
+    if info.options.keys.is_some() {
+        // The retention decides whether a log accepts the option. `Filling` first clears both.
+        settings.retain_seconds = info.settings.retain_seconds;
+    }
     // Another mode would refuse records that are older than the mode, or drop their timestamps.
-    let options = change_to(&options).timestamps(TimestampMode::ClientPrefer);
+    let options = change_to(&info.options).timestamps(TimestampMode::ClientPrefer);
     StreamAppend::to(&stream.new_name)
-        .creating_new(unfinished_settings(info, info.sequences.start))
+        .creating_new(settings)
         .configuring(options.delete_empty_seconds(None))
         .skipping_to(info.sequences.start)
 }
@@ -354,6 +321,10 @@ impl<'a> Filling<'a> {
 
     async fn run(mut self) -> Result<(), Failure> {
         let Selected { reader, info, .. } = self.stream;
+        if info.options.keys.is_some() {
+            let part = part_for(self.stream).setting(unfinished_settings(info, self.next_sequence));
+            send(self.client, &[without_keys(part)]).await?;
+        }
         copy_in_batches(reader, info, async |batch| self.append(batch).await).await?;
         if self.next_sequence != info.sequences.end {
             let name = &info.name;

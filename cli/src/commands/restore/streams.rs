@@ -11,10 +11,11 @@ use cairnlog_replication::{
 };
 use serde_json::json;
 
-use super::records::{change_to, copy_in_batches, send, settings_for_copy};
+use super::confirming::{refuse_unconfirmed, rise_of_level};
+use super::records::{change_to, copy_in_batches, send, settings_for_copy, without_keys};
 use super::scratch::Scratch;
 use super::selection::{Selected, Wanted};
-use crate::args::{Cluster, Format};
+use crate::args::{Cluster, RestoreArgs};
 use crate::commands::{connecting, facts};
 use crate::exit::Failure;
 use crate::output::print_message;
@@ -22,13 +23,16 @@ use crate::output::print_message;
 pub(super) fn copy(
     scratch: &Scratch,
     wanted: &Wanted,
+    args: &RestoreArgs,
     cluster: &Cluster,
-    format: Format,
 ) -> Result<(), Failure> {
     let readers = scratch.readers()?;
     let streams = wanted.select(scratch, &readers)?;
     let records = connecting::run(async {
         let client = connecting::connect(cluster).await?;
+        if !args.confirm {
+            refuse_unconfirmed(rise_of_level(&client, &streams, args).await?.as_slice())?;
+        }
         let mut records = 0;
         for (copied, stream) in streams.iter().enumerate() {
             match copy_one(&client, stream.reader, &stream.info, &stream.new_name).await {
@@ -44,7 +48,7 @@ pub(super) fn copy(
         Ok(records)
     })?;
 
-    facts::print(&json!({ "streams": streams.len(), "records": records }), format)?;
+    facts::print(&json!({ "streams": streams.len(), "records": records }), args.directory.format)?;
     if streams.is_empty() {
         return Err(wanted.not_found(&readers));
     }
@@ -110,6 +114,12 @@ struct NewStream<'a> {
 
 impl NewStream<'_> {
     async fn fill(&mut self, reader: &StreamReader, info: &StreamInfo) -> Result<(), Failure> {
+        // The servers refuse this option before any record is copied.
+        if let Some(keys) = info.options.keys {
+            let change = OptionsChange::default().keys(keys);
+            self.send(StreamAppend::to(self.name).configuring(change)).await?;
+            self.send(without_keys(StreamAppend::to(self.name))).await?;
+        }
         // The stream times of the copies depend on this option, so it is set first.
         if info.options.uncapped {
             let change = OptionsChange::default().uncapped(true);
