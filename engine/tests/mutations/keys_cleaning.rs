@@ -171,4 +171,14 @@ pub(super) const KEYS_CLEANING: &[Mutation] = &[
         edits: &[(PASS, ".saturating_sub(used_bytes)", ".saturating_add(used_bytes + 1000)")],
         test: "all::streams::cleaning::a_pass_with_too_many_holes",
     },
+    Mutation {
+        what: "keys: the ranges of a pass grow without a limit",
+        edits: &[(PASS, "if self.has_full_ranges()", "if false")],
+        test: "all::streams::cleaning::a_pass_with_too_many_ranges",
+    },
+    Mutation {
+        what: "keys: `cleaned` passes records whose ranges did not fit",
+        edits: &[(PASS, "if is_cut_short", "if false")],
+        test: "all::streams::cleaning::a_pass_with_too_many_ranges",
+    },
 ];

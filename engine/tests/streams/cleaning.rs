@@ -387,6 +387,32 @@ fn a_pass_with_too_many_holes_is_a_problem_and_is_retried_daily() {
     assert_eq!(leader.kept("t"), [7]);
 }
 
+/// PASS-5.
+#[test]
+fn a_pass_with_too_many_ranges_leaves_the_rest_to_the_next_one() {
+    let mut leader = Leader::with("a-a-a-a-a-A-");
+    leader.cleaner = Cleaner::new(CleaningLimits { range_bytes_max: 1, ..small_limits() });
+    for (removed_records, cleaned_sequence) in [(2, 0), (4, 0), (5, 12)] {
+        leader.pass_seconds(200);
+        assert!(leader.run());
+        let info = leader.streams.info("s").0.unwrap();
+        assert_eq!(info.removed_records, removed_records);
+        assert_eq!(info.cleaned_sequence, cleaned_sequence);
+    }
+    assert_eq!(leader.kept("s"), [1, 3, 5, 7, 9, 10, 11]);
+}
+
+/// PASS-5.
+#[test]
+fn tombstones_that_do_not_fit_into_a_pass_keep_their_date() {
+    let mut leader = Leader::with("A-B-C-");
+    leader.cleaner = Cleaner::new(CleaningLimits { range_bytes_max: 1, ..small_limits() });
+    assert_eq!(leader.clean().len(), 6);
+    leader.pass_seconds(101);
+    assert_eq!(leader.clean(), [1, 3, 4, 5]);
+    assert_eq!(leader.clean(), [1, 3, 5]);
+}
+
 /// PROPOSAL-2.
 #[test]
 fn no_pass_repeats_what_a_rollback_has_undone() {

@@ -6,7 +6,8 @@
 //! with a `key_map`. `removal` checks the result, and proposes its operations one by one.
 //!
 //! Crash: a pass is not resumed. Each prefix of its operations leaves every key its last value.
-//! Bounds: 58 MiB for the map, 40 MiB for the ranges to remove, and one batch.
+//! Bounds: 58 MiB for the map, 20 MiB for the ranges to remove, and one batch. After the reads, up
+//! to 60 MiB for a second version of the holes take the place of the map.
 //! Threads: any one. A step may read the disk, but waits for no commit and no clock.
 
 mod key_map;
@@ -71,6 +72,8 @@ pub struct CleaningLimits {
     pub due_records_min: u64,
     /// No pass grows the encoded holes of the log beyond this length.
     pub hole_bytes_max: usize,
+    /// A pass collects no further ranges once their encoding exceeds this length.
+    pub range_bytes_max: usize,
     /// Whether passes begin without a request.
     pub is_scheduled: bool,
 }
@@ -83,6 +86,7 @@ impl Default for CleaningLimits {
             ranges_per_operation: usize::MAX,
             due_records_min: 1000,
             hole_bytes_max: HOLE_BYTES_MAX,
+            range_bytes_max: 16 << 20,
             is_scheduled: true,
         }
     }
@@ -173,7 +177,7 @@ impl Cleaner {
         self.finish(streams, Outcome::Failed { reason: reason.to_string(), is_lasting });
     }
 
-    /// Whether the last pass over this stream has stopped at a full map.
+    /// Whether the last pass over this stream has left records for lack of memory.
     pub(super) fn is_unfinished(&self, id: Lsn) -> bool {
         self.schedule.unfinished.contains(&id)
     }

@@ -8,6 +8,8 @@
 //!  PASS-3. The last record of a key is removed only if it is a tombstone, and the earlier records
 //!     of that key have been gone for the time of tombstones.
 //!  PASS-4. No pass grows the holes of the log beyond their limit.
+//!  PASS-5. A pass whose ranges reach their limit keeps all later records, and changes neither
+//!     `cleaned` nor `dated`. So it acts like one that a crash has ended.
 
 use super::key_map::KeyMap;
 use super::reader::{Item, PassReader};
@@ -51,7 +53,7 @@ pub(super) struct Pass {
     expired_end: Option<u64>,
     has_kept_tombstone: bool,
     pub(super) read_bytes: u64,
-    /// Whether a full map has ended the first read.
+    /// Whether the map or the ranges were full, so that another pass has to follow.
     pub(super) is_partial: bool,
     pub(super) has_too_many_holes: bool,
 }
@@ -141,9 +143,6 @@ impl Pass {
                 Item::End if is_mapping => return Ok(self.end_mapping()),
                 Item::End => return self.end_collecting(streams),
             }
-            if self.removal.is_oversized() {
-                return Err(self.refuse_holes());
-            }
             if self.read_bytes >= bytes_max {
                 break;
             }
@@ -196,7 +195,9 @@ impl Pass {
         let is_expired =
             envelope.is_tombstone() && self.expired_end.is_some_and(|end| sequence < end);
         let is_newest = sequence + 1 == stream.next_sequence;
-        if is_superseded || (is_expired && !is_newest) {
+        if self.has_full_ranges() {
+            self.removal.keep(sequence);
+        } else if is_superseded || (is_expired && !is_newest) {
             self.removal.remove(record);
         } else {
             // The newest record always stays. If it were dated again, an idle stream would be due
@@ -207,10 +208,15 @@ impl Pass {
         Ok(())
     }
 
+    fn has_full_ranges(&self) -> bool {
+        self.removal.collected_bytes() > to_u64(self.limits.range_bytes_max)
+    }
+
     fn end_collecting(&mut self, streams: &ReplicaStreams) -> Result<CleaningStep, StreamError> {
         if !self.map.has_found_all_from(self.trimmed_end) {
             return Err(inconsistency("the second read has missed the last record of a key"));
         }
+        let is_cut_short = self.has_full_ranges();
         // The new holes need the memory.
         self.map = KeyMap::new(0, 0);
         let used_bytes = streams.streams.with_table(StreamTable::hole_bytes);
@@ -218,13 +224,17 @@ impl Pass {
             return Err(self.refuse_holes());
         }
 
+        self.stage = Stage::Removing;
+        self.is_partial |= is_cut_short;
+        if is_cut_short {
+            return Ok(CleaningStep::Worked);
+        }
         self.removal.cleaned = Some(self.mapped_end);
         // A date that each pass moved would never become old.
         if self.expired_end.is_some() || self.removal.stream().dated().is_none() {
             let dating = if self.has_kept_tombstone { Dating::Set } else { Dating::Clear };
             self.removal.dated = Some(dating);
         }
-        self.stage = Stage::Removing;
         Ok(CleaningStep::Worked)
     }
 

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{CleaningStep, HOLE_BYTES_MAX, inconsistency};
+use super::{CleaningStep, inconsistency};
 use crate::Lsn;
 use crate::format::bytes::to_u64;
 use crate::format::holes::{Holes, HolesBuilder};
@@ -167,9 +167,9 @@ impl Removal {
         self.bytes += to_u64(record.record.stored_bytes());
     }
 
-    /// Whether the ranges that are being collected need more memory than all holes may have.
-    pub(super) fn is_oversized(&self) -> bool {
-        self.collected.encoded_bytes() > to_u64(HOLE_BYTES_MAX)
+    /// The encoded length of the ranges that are being collected.
+    pub(super) fn collected_bytes(&self) -> u64 {
+        self.collected.encoded_bytes()
     }
 
     /// Ends the reports. Returns whether the holes of the stream grow by at most `room_bytes`.

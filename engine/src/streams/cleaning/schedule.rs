@@ -65,7 +65,7 @@ pub(super) struct Schedule {
     daily: Round,
     /// The round that has advanced last.
     last: Urgency,
-    /// The streams that stay due, because their last pass has filled its map.
+    /// The streams that stay due, because their last pass has filled its map or its ranges.
     pub(super) unfinished: BTreeSet<Lsn>,
     /// When each stream whose last pass has failed is due again.
     retries_ms: BTreeMap<Lsn, u64>,
