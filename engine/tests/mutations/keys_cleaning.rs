@@ -181,4 +181,24 @@ pub(super) const KEYS_CLEANING: &[Mutation] = &[
         edits: &[(PASS, "if is_cut_short", "if false")],
         test: "all::streams::cleaning::a_pass_with_too_many_ranges",
     },
+    Mutation {
+        what: "keys: the rest of a burst waits for a day",
+        edits: &[(SCHEDULE, "self.bursts.insert(id);", "")],
+        test: "all::streams::cleaning::the_rest_of_a_burst",
+    },
+    Mutation {
+        what: "keys: the further pass splits the burst again",
+        edits: &[(SCHEDULE, ".max(QUIET_SECONDS)", ".min(QUIET_SECONDS)")],
+        test: "all::streams::cleaning::the_rest_of_a_burst",
+    },
+    Mutation {
+        what: "keys: a burst gets more than one further pass",
+        edits: &[(SCHEDULE, "if turn.urgency == Urgency::AfterBurst", "if false")],
+        test: "all::streams::cleaning::the_rest_of_a_burst",
+    },
+    Mutation {
+        what: "keys: passes after bursts take all the time",
+        edits: &[(SCHEDULE, "Urgency::Daily | Urgency::AfterBurst", "Urgency::Daily")],
+        test: "all::streams::cleaning::the_pass_after_a_burst",
+    },
 ];

@@ -334,6 +334,53 @@ fn a_stream_is_due_when_it_has_doubled_or_after_a_day() {
     assert_eq!(leader.kept("s"), [1, 2, 3, 4, 11]);
 }
 
+/// TURNS-3.
+#[test]
+fn the_rest_of_a_burst_gets_one_pass_when_it_is_quiet_and_beyond_the_lag() {
+    for (lag_seconds, wait_seconds) in [(0, 5), (60, 60)] {
+        let mut leader = Leader::with("aaaa");
+        leader.append(StreamAppend::to("s").configuring(keys(lag_seconds)));
+        leader.pass_seconds(lag_seconds + 1);
+        assert!(leader.run());
+        for _ in 0..2 {
+            leader.append(records("s", "a"));
+            leader.pass_seconds(wait_seconds - 1);
+            assert!(!leader.run());
+        }
+        leader.pass_seconds(2);
+        assert!(leader.run());
+        assert_eq!(leader.kept("s"), [5]);
+
+        leader.append(records("s", "a"));
+        for _ in 0..2 {
+            leader.pass_seconds(100);
+            assert!(!leader.run());
+        }
+    }
+}
+
+/// TURNS-2 and TURNS-3.
+#[test]
+fn the_pass_after_a_burst_uses_the_share_of_daily_passes() {
+    let mut config = replica_config();
+    config.log_id = Some(LOG);
+    config.lineage_id = Some(LOG + 1);
+    config.scrub_bytes_per_second = 1 << 20;
+    let mut leader = Leader::on(Node::open_with(1, SimDisk::new(1), config), "aa");
+    for _ in 0..20 {
+        leader.append(StreamAppend::to("s").record(&[7_u8; 10_000]));
+    }
+    leader.append(new_stream("t", "aaaa"));
+    assert!(leader.run() && leader.run() && !leader.run());
+    leader.append(records("s", "a"));
+    leader.append(records("t", "a"));
+    leader.pass_seconds(6);
+    assert!(leader.run() && !leader.run());
+    leader.pass_seconds(6);
+    assert!(leader.run());
+    assert_eq!(leader.kept("t"), [4]);
+}
+
 /// TURNS-2.
 #[test]
 fn daily_passes_keep_their_rate_and_their_share_of_the_time() {

@@ -2,13 +2,16 @@
 //!
 //! Two rounds go through the streams with the option, in the order of their ids, and alternate. One
 //! finds the streams that have doubled since their last pass. The other finds those with any new
-//! record after a day, and those whose tombstones can go.
+//! record after a day, those whose tombstones can go, and those with the rest of a burst.
 //!
 //! Invariants, with tests in tests/streams/cleaning.rs
 //!  TURNS-1. A round gives each stream at most one pass, so no busy or failing one starves others.
 //!  TURNS-2. Daily passes take at most 1/20 of the time.
+//!  TURNS-3. A pass that is due by count may split a burst. So one further pass follows, from the
+//!     share of the daily ones, once the stream is quiet and all its records are beyond the lag.
 //!
-//! Bounds: an id and a time for each stream that has failed. Times come from `Disk::elapsed_ms`.
+//! Bounds: an id and a time for each stream that has failed, and an id for each one that awaits a
+//! further pass. A new leader knows none of them. Times come from `Disk::elapsed_ms`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -24,6 +27,8 @@ use crate::streams::retention::expiry::ages::Ages;
 use crate::streams::table::Stream;
 
 const DAY_SECONDS: u64 = 24 * 3600;
+/// A burst has ended when its stream has had no append for this time.
+const QUIET_SECONDS: u64 = 5;
 const ROUND_PAUSE_MS_MIN: u64 = 1000;
 const ROUND_PAUSE_MS_MAX: u64 = 300_000;
 /// What each stream and each search of the index adds to the pause after its round. A million idle
@@ -40,6 +45,7 @@ const STREAMS_PER_STEP: usize = 1024;
 pub(super) enum Urgency {
     Requested,
     Doubled,
+    AfterBurst,
     #[default]
     Daily,
 }
@@ -67,6 +73,8 @@ pub(super) struct Schedule {
     last: Urgency,
     /// The streams that stay due, because their last pass has filled its map or its ranges.
     pub(super) unfinished: BTreeSet<Lsn>,
+    /// The streams that await the further pass of TURNS-3.
+    bursts: BTreeSet<Lsn>,
     /// When each stream whose last pass has failed is due again.
     retries_ms: BTreeMap<Lsn, u64>,
     /// The newest failure, until its stream recovers.
@@ -175,6 +183,12 @@ impl Round {
         self.is_older(streams, lsn, lag_seconds)
     }
 
+    /// Whether appends have ceased, and all records are beyond the lag. False if that is unknown.
+    fn is_quiet(&mut self, streams: &ReplicaStreams, candidate: &Candidate) -> bool {
+        let seconds = candidate.options.lag_seconds.max(QUIET_SECONDS);
+        self.is_older(streams, candidate.last_lsn, seconds).unwrap_or(false)
+    }
+
     fn is_due_daily(
         &mut self,
         streams: &ReplicaStreams,
@@ -240,8 +254,18 @@ impl Schedule {
 
         while let Some(candidate) = round.candidates.pop_front() {
             let id = candidate.id;
+            let has_burst = is_daily && self.bursts.contains(&id) && !self.unfinished.contains(&id);
+            let mut urgency = self.last;
+            if has_burst && round.is_quiet(streams, &candidate) {
+                if candidate.first_new < candidate.next_sequence {
+                    urgency = Urgency::AfterBurst;
+                } else {
+                    self.bursts.remove(&id);
+                }
+            }
             let is_due = match self.retries_ms.get(&id) {
                 Some(retry_ms) => Ok(!is_daily && *retry_ms <= now_ms),
+                None if urgency == Urgency::AfterBurst => Ok(true),
                 None if is_daily => round.is_due_daily(streams, &candidate),
                 None if self.unfinished.contains(&id) => Ok(true),
                 None => {
@@ -252,7 +276,7 @@ impl Schedule {
             // The pass meets the error too, and reports it.
             if is_due.unwrap_or(true) {
                 round.due_since_ms.get_or_insert(now_ms);
-                return Some(Turn { id, urgency: self.last });
+                return Some(Turn { id, urgency });
             }
         }
         None
@@ -268,7 +292,7 @@ impl Schedule {
         let id = turn.id;
         let now_ms = elapsed_ms(streams);
         let pause_ms = spent_ms.saturating_mul(PAUSE_FACTOR);
-        if turn.urgency == Urgency::Daily {
+        if matches!(turn.urgency, Urgency::Daily | Urgency::AfterBurst) {
             self.daily.next_ms = now_ms.saturating_add(pause_ms);
         }
         // What the rounds have noted about this stream is outdated.
@@ -278,6 +302,11 @@ impl Schedule {
         match outcome {
             Outcome::Done { is_partial } => {
                 self.retries_ms.remove(&id);
+                if turn.urgency == Urgency::AfterBurst {
+                    self.bursts.remove(&id);
+                } else if turn.urgency == Urgency::Doubled && !self.unfinished.contains(&id) {
+                    self.bursts.insert(id);
+                }
                 if is_partial {
                     self.unfinished.insert(id);
                 } else {
@@ -299,6 +328,7 @@ impl Schedule {
     fn report_round(&mut self, streams: &ReplicaStreams) {
         let is_keyed = |id: &Lsn| streams.streams.with_table(|table| table.is_keyed(*id));
         self.unfinished.retain(is_keyed);
+        self.bursts.retain(is_keyed);
         self.retries_ms.retain(|id, _| is_keyed(id));
         self.failure.take_if(|failure| !self.retries_ms.contains_key(&failure.id));
         if let Some(Failure { id, reason }) = &self.failure {
