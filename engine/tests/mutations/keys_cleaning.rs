@@ -201,4 +201,18 @@ pub(super) const KEYS_CLEANING: &[Mutation] = &[
         edits: &[(SCHEDULE, "Urgency::Daily | Urgency::AfterBurst", "Urgency::Daily")],
         test: "all::streams::cleaning::the_pass_after_a_burst",
     },
+    Mutation {
+        what: "keys: a remove is admitted for a new stream of that name",
+        edits: &[(PROPOSAL, "stream.id == self.id", "true")],
+        test: "unit::a_proposal_is_bound",
+    },
+    Mutation {
+        what: "keys: a remove is admitted on another timeline",
+        edits: &[(
+            "streams/retention/expiry/due.rs",
+            "state.timeline.as_ref() == Some(&self.timeline)",
+            "state.timeline.is_some()",
+        )],
+        test: "unit::a_proposal_is_bound",
+    },
 ];

@@ -138,3 +138,36 @@ impl StreamRetention {
         Ages::new(state.clock.clone(), lsns, self.log.shared().config.is_replica)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Config;
+    use crate::disk::sim::SimDisk;
+    use crate::streams::operation::remove::Remove;
+    use crate::streams::{StreamLog, StreamSettings};
+
+    /// PROPOSAL-1. Streams without the option all have revision 0, as at the erasure of a key.
+    #[test]
+    fn a_proposal_is_bound_to_its_id_and_its_timeline() {
+        let config = Config::with_segment_bytes(1 << 20);
+        let log = StreamLog::open_on(Arc::new(SimDisk::new(1)), config).unwrap();
+        log.create("a", StreamSettings::default()).unwrap();
+        let id = log.info("a").unwrap().id;
+        let retention = &log.replica_streams().retention;
+        let (_, expected) = retention.observe(id).unwrap();
+        let due = expected.propose(Operation::Remove(Remove::new("a", id))).due();
+        let is_confirmed_on = |timeline: &str| {
+            let live = retention.streams.lock();
+            let mut state = retention.expiry.lock();
+            state.enter_timeline(timeline);
+            due.confirm(&live, &state).is_some()
+        };
+        assert!(!is_confirmed_on("another"));
+        assert!(is_confirmed_on(&expected.basis.timeline));
+
+        log.delete("a").unwrap();
+        log.create("a", StreamSettings::default()).unwrap();
+        assert!(!is_confirmed_on(&expected.basis.timeline));
+    }
+}
