@@ -441,7 +441,7 @@ fn a_pass_with_too_many_ranges_leaves_the_rest_to_the_next_one() {
     leader.cleaner = Cleaner::new(CleaningLimits { range_bytes_max: 1, ..small_limits() });
     for (removed_records, cleaned_sequence) in [(2, 0), (4, 0), (5, 12)] {
         leader.pass_seconds(200);
-        assert!(leader.run());
+        assert!(leader.run() && !leader.run());
         let info = leader.streams.info("s").0.unwrap();
         assert_eq!(info.removed_records, removed_records);
         assert_eq!(info.cleaned_sequence, cleaned_sequence);
