@@ -20,4 +20,13 @@ pub(super) const KEYS_CLUSTERS: &[Mutation] = &[
         )],
         test: SIMULATOR,
     },
+    Mutation {
+        what: "keys: each log of a node runs a pass of its own",
+        edits: &[(
+            "node/site.rs",
+            "match self.sibling(1)",
+            "match self.sibling(1).filter(|_| false)",
+        )],
+        test: "unit::the_logs_of_a_node_take_turns",
+    },
 ];

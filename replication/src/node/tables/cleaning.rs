@@ -128,3 +128,55 @@ impl Driver {
         Duration::from_millis(1) + stalled / 4
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::handle::tests::log;
+    use crate::{
+        Ack, Client, ClientConfig, KeyOptions, NewLogs, NewRecord, OptionsChange, Server,
+        ServerConfig, StreamAppend, StreamSettings, StreamUse,
+    };
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_logs_of_a_node_take_turns_with_their_passes() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut config = ServerConfig::new(folder.path().join("log"));
+        config.engine = cairnlog_engine::Config::with_segment_bytes(1 << 20);
+        config.listen = "127.0.0.1:0".parse().unwrap();
+        let server = Server::start(config).await.unwrap();
+        let client = Client::connect(ClientConfig::new([server.local_addr()])).await.unwrap();
+        client.create_stream("a", StreamSettings::default()).await.unwrap();
+        let second =
+            NewLogs { folder: "b/".to_owned(), count: 1, confirm: Some(2), ..NewLogs::default() };
+        assert!(client.add_logs(&second).await.unwrap().is_done);
+
+        let turn = wait_for_turn(log(&server)).await.unwrap();
+        let streams = server.streams();
+        let names = ["a", "b/a"];
+        for name in names {
+            let mut part = StreamAppend::to(name).creating(StreamSettings::default());
+            for _ in 0..1200 {
+                part = part.whole(NewRecord::new("value").key("k"));
+            }
+            streams.append(&[part], Ack::Quorum).await.unwrap();
+            let keys = OptionsChange::default().keys(KeyOptions::default().lag_seconds(0));
+            streams.append(&[StreamAppend::to(name).configuring(keys)], Ack::Quorum).await.unwrap();
+        }
+        // A pass that did not wait would have ended by then.
+        sleep(4 * SLEEP_MAX).await;
+        for name in names {
+            assert_eq!(streams.look(name, StreamUse::Look).await.unwrap().removed_records, 0);
+        }
+
+        drop(turn);
+        let deadline = Instant::now() + Duration::from_secs(60);
+        for name in names {
+            while streams.look(name, StreamUse::Look).await.unwrap().kept_records() > 1 {
+                assert!(Instant::now() < deadline, "{name} has had no pass");
+                sleep(Duration::from_millis(20)).await;
+            }
+        }
+        server.shutdown().await.unwrap();
+    }
+}
