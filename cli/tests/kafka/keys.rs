@@ -3,10 +3,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kafka_protocol::messages::DeleteRecordsRequest;
+use kafka_protocol::messages::delete_records_request::{
+    DeleteRecordsPartition, DeleteRecordsTopic,
+};
 use kafka_protocol::records::Record;
 use serde_json::{Value, json};
 
-use super::client::{Connection, batch_of, fetch_request, produce_request, record, records_in};
+use super::client::{
+    Connection, batch_of, fetch_request, produce_request, record, records_in, topic,
+};
 use super::restoring::delete;
 use super::topics::{create_through, replace_settings};
 use super::{json_of, messages, run, start};
@@ -95,6 +101,21 @@ fn an_existing_topic_gets_the_option_keys_only_with_the_flag_and_a_change() {
     assert_eq!(times(&node, "a"), None);
     run(&node, "topic set a --set segment.ms=3", &[]);
     assert_eq!(["a", "a~1"].map(|name| times(&node, name)), [DEFAULT_TIMES; 2]);
+}
+
+#[test]
+fn a_plain_new_server_warns_once_instead_of_setting_the_option_keys() {
+    for flags in [&[][..], &["--compact", "on"][..]] {
+        let scratch = Scratch::new();
+        let node = start(&scratch, flags);
+        assert_eq!(Connection::to(&node).create("a", 2, &[COMPACT]), 0);
+        run(&node, "topic grow a --add 1", &[]);
+        run(&node, "topic set a --set cleanup.policy=compact --set segment.ms=1 --force", &[]);
+        node.wait_for_log(&["warning", "segment.ms"]);
+        assert_eq!(["a", "a~1", "a~2"].map(|name| times(&node, name)), [None; 3], "{flags:?}");
+        let lines = node.log_lines();
+        assert_eq!(lines.iter().filter(|line| line.contains(FLAG)).count(), 1, "{lines:#?}");
+    }
 }
 
 #[test]
@@ -214,4 +235,39 @@ fn a_restored_topic_has_its_holes_and_the_option_keys() {
     assert_eq!(options(), before);
     assert_eq!(offsets_from(&mut kafka, 0, 1 << 20), [10, 500, 1099]);
     assert_eq!(offsets_from(&mut kafka, 11, 1 << 20), [500, 1099]);
+}
+
+/// Returns the new first offset of the topic `a`.
+fn delete_before(kafka: &mut Connection, offset: i64) -> i64 {
+    let partitions = vec![DeleteRecordsPartition::default().with_offset(offset)];
+    let trimmed = DeleteRecordsTopic::default().with_name(topic("a")).with_partitions(partitions);
+    let response = kafka.call(2, DeleteRecordsRequest::default().with_topics(vec![trimmed]));
+    let partition = &response.topics[0].partitions[0];
+    assert_eq!(partition.error_code, 0);
+    partition.low_watermark
+}
+
+#[test]
+fn delete_records_into_a_hole_keeps_the_later_keys() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[FLAG]);
+    let mut kafka = Connection::to(&node);
+    fill_and_clean(&node, &mut kafka);
+    // Before the first kept record, at both ends of a hole, and inside the last one.
+    for first in [5, 11, 499, 700] {
+        assert_eq!(delete_before(&mut kafka, first), first);
+        assert_eq!(kafka.offset_at("a", -2), (first, -1));
+        let kept: Vec<i64> = [10, 500, 1099].into_iter().filter(|one| *one >= first).collect();
+        assert_eq!(offsets_from(&mut kafka, first, 1 << 20), kept);
+        assert_eq!(kafka.offset_at("a", 0), (kept[0], kept[0]));
+        assert_eq!(json_of(node.client("topic describe a"))["records"], kept.len());
+        let earlier = kafka.fetch(fetch_request("a", &[first - 1], 1 << 20)).remove(0);
+        assert_eq!(earlier.error_code, 1, "OFFSET_OUT_OF_RANGE");
+    }
+    node.stop();
+
+    let node = start(&scratch, &[FLAG]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(delete_before(&mut kafka, 600), 700);
+    assert_eq!(offsets_from(&mut kafka, 700, 1 << 20), [1099]);
 }
