@@ -46,6 +46,10 @@ pub(super) fn run(args: &EraseArgs) -> Result<(), Failure> {
     if args.key.bytes().is_some() && args.stream.is_none() {
         return Err("cannot erase a key without the name of a stream: specify one".into());
     }
+    // An unset shell variable gives the empty key, and some producers give it to every record.
+    if args.key.bytes().is_some_and(<[u8]>::is_empty) {
+        return Err("the key is empty, so nothing was changed: specify the key to erase".into());
+    }
     if !args.confirm {
         return Err(unconfirmed(args, describe_deletion(args)?));
     }

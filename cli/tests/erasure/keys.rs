@@ -14,7 +14,7 @@ use super::{
     wait_for_compaction,
 };
 use crate::common::serving::{eventually, serve_short_segments};
-use crate::common::{Scratch, answer, assert_code, cairnlog};
+use crate::common::{Running, Scratch, answer, assert_code, cairnlog};
 
 /// Appends pairs of another key's record and the customer's, and returns the bodies of the former.
 fn fill(mut append: Command, stream: &str, pairs: usize) -> String {
@@ -144,4 +144,40 @@ fn the_next_command_needs_no_key() {
     answer(node.client("stream remove-consumer").args(["--consumer", "audit"]));
     printed(&mut next_command(&report), 0);
     assert_erased(&scratch.log());
+}
+
+#[test]
+fn an_unset_variable_erases_nothing() {
+    let scratch = Scratch::new();
+    let node = serve_short_segments(&scratch.log(), &[]);
+    append_to(node.client("append --input-format json"), "shop", r#"{"key":"","data":"stays"}"#);
+    for command in ["stream erase", "topic erase"] {
+        for flag in ["--key", "--key-base64"] {
+            for words in [&["shop", flag, ""][..], &["shop", flag], &[flag, "shop"]] {
+                assert_code(&node.client(command).args(words).args(PATIENT).output().unwrap(), 2);
+            }
+        }
+    }
+    assert_eq!(read(node.client("read"), "shop"), "stays\n");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_new_record_with_the_key_fails_the_erasure() {
+    let scratch = Scratch::new();
+    let node = serve_short_segments(&scratch.log(), &["--compact", "on"]);
+    let kept = fill(node.client("append"), "shop", 10);
+    // The erasure waits for this consumer.
+    answer(node.client("stream commit-log").args(["--consumer", "audit", "--next", "1"]));
+    let mut erase = node.client("stream erase shop --key");
+    let mut erase = Running::start(erase.arg(CUSTOMER).args(PATIENT));
+    eventually("the removal", || {
+        let found = read(node.client("read"), "shop");
+        if found == kept { Ok(()) } else { Err(found) }
+    });
+    fill(node.client("append"), "shop", 1);
+    answer(node.client("stream remove-consumer").args(["--consumer", "audit"]));
+    let report = erase.read_all();
+    assert!(report.contains("new records have the key") && !report.contains("\nnext"), "{report}");
+    assert_eq!(erase.end(), Some(1));
 }
