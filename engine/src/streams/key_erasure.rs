@@ -147,10 +147,16 @@ impl KeySearch {
         self.found_records
     }
 
-    /// The number of records whose keys are unknown, because a repair has discarded them.
+    /// The advice for records whose keys are unknown, if a repair has discarded any.
     #[must_use]
-    pub fn lost_records(&self) -> u64 {
-        self.lost_records
+    pub fn describe_loss(&self) -> Option<String> {
+        (self.lost_records > 0).then(|| {
+            format!(
+                "a repair has discarded {} records of {:?}, whose keys are unknown: replace each \
+                 backup from before that repair",
+                self.lost_records, self.stream
+            )
+        })
     }
 
     /// A command that only takes an offset, because the newest record cannot become a hole.

@@ -3,12 +3,15 @@
 use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
 use cairnlog_engine::internals::KeySearch;
+use cairnlog_engine::offline::repair_on;
 use cairnlog_engine::streams::{
     Command, NewRecord, OptionsChange, StreamAppend, StreamError, StreamLog, StreamSettings,
     TimestampMode,
 };
 
-use super::fixture::{MARKER, assert_intact, assert_unmarked, config, marked_files, open};
+use super::fixture::{
+    MARKER, assert_intact, assert_unmarked, config, files_ending, marked_files, open, positions,
+};
 use crate::common::sim;
 
 const KEY: &[u8] = MARKER.as_bytes();
@@ -186,4 +189,38 @@ fn a_limit_on_the_level_prevents_the_marker_too() {
     let log = StreamLog::open_on(sim(&SimDisk::new(1)), config).unwrap();
     put(&log, "s", &[MARKER]);
     assert_refused(&log, "s", "level_max");
+}
+
+#[test]
+fn the_losses_of_a_repair_are_reported_each_time() {
+    let disk = SimDisk::new(1);
+    let mut config = config();
+    config.parity = false;
+    let reopen = || StreamLog::open_on(sim(&disk), config.clone()).unwrap();
+    let log = reopen();
+    put(&log, "s", &[MARKER]);
+    for number in 0..40_u8 {
+        log.append("s", &[[number; 9000]]).unwrap();
+    }
+    put(&log, "s", &[MARKER, "a"]);
+    log.close().unwrap();
+    for name in files_ending(&disk, ".seg") {
+        let bytes = disk.read_file(&name);
+        if let Some(at) = positions(&bytes, &[17; 64]).next() {
+            disk.flip_bit(&name, (at as u64 + 100) * 8);
+        }
+    }
+    assert_eq!(repair_on(&disk, true).unwrap().lost().len(), 1);
+    for name in [files_ending(&disk, ".checkpoint"), files_ending(&disk, ".streams")].concat() {
+        disk.remove_file(&name);
+    }
+
+    let log = reopen();
+    assert!(matches!(log.erase_key("s", KEY), Err(StreamError::Lost(_))));
+    log.accept_loss().unwrap();
+    for expected in ["its readable records are removed", "no record has the key"] {
+        let text = log.erase_key("s", KEY).unwrap_err().to_string();
+        assert!(text.contains(expected) && text.contains("a repair has discarded"), "{text}");
+        assert_eq!(log.info("s").unwrap().removed_records, 2);
+    }
 }

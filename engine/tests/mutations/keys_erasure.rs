@@ -63,4 +63,9 @@ pub(super) const KEYS_ERASURE: &[Mutation] = &[
         )],
         test: "all::horizon::erased_keys::values_and_tombstones",
     },
+    Mutation {
+        what: "erased keys: the losses of a repair are not reported",
+        edits: &[("streams/key_erasure.rs", "(self.lost_records > 0).then(", "false.then(")],
+        test: "all::horizon::erased_keys::the_losses_of_a_repair",
+    },
 ];

@@ -30,11 +30,13 @@ impl FoundKey {
         let found = finish("searching", searches, step)
             .map_err(|failure| failure.with_note("nothing was changed"))?;
         if found.records() == 0 {
+            let losses = found.losses().map(|loss| format!(". Also, {loss}")).collect::<Vec<_>>();
             return Err(Failure::no(format!(
                 "no record has the key, so nothing was changed. The files may still have it in \
                  records that were trimmed, superseded, or removed by an earlier run. To erase \
-                 those, run `{}`",
-                next_command(args, &Report::new(args))
+                 those, run `{}`{}",
+                next_command(args, &Report::new(args)),
+                losses.concat()
             )));
         }
         Ok(found)
@@ -49,15 +51,14 @@ impl FoundKey {
             |failure| failure.with_note("the key is not erased: run the same command again"),
         )?;
         report.set_removed_records(self.records());
-        for search in self.0.iter().filter(|search| search.lost_records() > 0) {
-            report.add_key_problem(format!(
-                "a repair has discarded {} records of {}, whose keys are unknown: replace each \
-                 backup from before that repair",
-                search.lost_records(),
-                search.stream()
-            ));
+        for loss in self.losses() {
+            report.add_key_problem(loss);
         }
         Ok(())
+    }
+
+    fn losses(&self) -> impl Iterator<Item = String> {
+        self.0.iter().filter_map(KeySearch::describe_loss)
     }
 
     /// Reports records with the key that were appended since the search.

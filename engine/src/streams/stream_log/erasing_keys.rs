@@ -31,19 +31,20 @@ impl StreamLog {
     pub fn erase_key(&self, stream: &str, key: &[u8]) -> Result<Erasure, StreamError> {
         let found = self.finish_search(KeySearch::new(stream), key)?;
         if found.found_records() == 0 {
-            return Err(found.refusal(
+            let loss = found.describe_loss().map(|loss| format!(". Also, {loss}"));
+            return Err(found.refusal(format!(
                 "no record has the key. Removed records may have it: `erase` without a key removes \
-                 those from the files",
-            ));
+                 those from the files{}",
+                loss.unwrap_or_default()
+            )));
         }
         self.finish_search(found.removing(), key)?;
         let erasure = self.erase()?;
-        match found.lost_records() {
-            0 => Ok(erasure),
-            count => Err(found.refusal(format!(
-                "its readable records are removed, but a repair has discarded {count} records \
-                 whose keys are unknown. Replace each backup from before that repair"
-            ))),
+        match found.describe_loss() {
+            None => Ok(erasure),
+            Some(loss) => {
+                Err(found.refusal(format!("its readable records are removed, but {loss}")))
+            }
         }
     }
 
