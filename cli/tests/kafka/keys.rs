@@ -271,3 +271,38 @@ fn delete_records_into_a_hole_keeps_the_later_keys() {
     assert_eq!(delete_before(&mut kafka, 600), 700);
     assert_eq!(offsets_from(&mut kafka, 700, 1 << 20), [1099]);
 }
+
+#[test]
+#[ignore = "slow"]
+fn all_readers_get_past_the_marker_of_an_erased_key() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &["--compact", "on"]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 1, &[]), 0);
+    for (offset, key) in [(0, "stays"), (1, "goes")] {
+        let keyed = Record { key: Some(Bytes::from(key)), ..record(key) };
+        assert_eq!(kafka.produce("a", 0, &keyed), (0, offset));
+    }
+    run(&node, "topic erase a --key goes --confirm --timeout 120", &[]);
+    let backup = scratch.path().join("backup");
+    answer(node.client("backup").arg("--to").arg(&backup));
+    let mut restore = node.client("restore --topic a --as copy --confirm");
+    answer(restore.arg("--from").arg(&backup).arg("--dir").arg(scratch.path().join("restored")));
+
+    for topic in ["a", "copy"] {
+        for (from, expected) in [(0, &[(0, false), (2, true)][..]), (1, &[(2, true)][..])] {
+            let partition = kafka.fetch(fetch_request(topic, &[from], 1 << 20)).remove(0);
+            let records = records_in(&partition);
+            let kinds: Vec<_> = records.iter().map(|found| (found.offset, found.control)).collect();
+            assert_eq!((&kinds[..], partition.high_watermark), (expected, 3));
+        }
+    }
+    assert_eq!(node.get("/v1/stream/a?offset=-1"), Ok((200, "stays".to_owned())));
+    let (_, batch) = node.get("/v1/streams/a/records?seq_num=1").unwrap();
+    let batch: Value = serde_json::from_str(&batch).unwrap();
+    assert_eq!(batch["records"][0]["seq_num"], 2);
+    assert_eq!(batch["records"][0]["headers"], json!([["", "trim"]]));
+    let mut work = node.client("work --stream a --consumer worker --once");
+    assert_eq!(answer(work.args(["--", "cat"])), b"stays\n");
+    assert_eq!(info(&node, "a")["consumers"][0]["next"], 3);
+}

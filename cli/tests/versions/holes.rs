@@ -73,6 +73,15 @@ fn an_old_node_prevents_holes_and_an_old_client_prints_no_wrong_offset() {
             let is_clear = said.contains("compaction by key") && said.contains(advice);
             if is_clear { Ok(()) } else { Err(said) }
         });
+        for number in [1, 3] {
+            eventually("the refusal to erase a key", || {
+                let mut erase = cluster.client("stream erase prices --key 1 --confirm", &[number]);
+                let output = erase.output().unwrap();
+                assert!(!output.status.success(), "{output:?}");
+                let said = String::from_utf8_lossy(&output.stderr).into_owned();
+                if said.contains("upgrade") { Ok(()) } else { Err(said) }
+            });
+        }
     }
     // The old node knows no end offset.
     assert_eq!(answer(&mut cluster.client("read --stream prices --to 2", &[3])), b"0\n1\n");
