@@ -277,6 +277,8 @@ fn cleaning_keeps_the_last_value_of_each_key() {
     let cases = [
         ("removed records", report.removed_records),
         ("cancelled passes", report.cancelled_passes),
+        ("erased keys", report.erased_keys),
+        ("erasures during a pass", report.erasures_in_passes),
         ("replays across holes", report.replays_across_holes),
         ("replays without tombstones", report.replays_without_tombstones),
         ("readers that changed nodes", report.moved_readers),

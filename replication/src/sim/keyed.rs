@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use cairnlog_engine::Record;
 use cairnlog_engine::streams::{
-    KeyOptions, NewRecord, OptionsChange, StreamAppend, StreamSettings,
+    Command, KeyOptions, NewRecord, OptionsChange, StreamAppend, StreamSettings,
 };
 use serde::{Deserialize, Serialize};
 
@@ -32,15 +32,27 @@ pub(super) const KEYED_STREAMS: [KeyedStream; 3] = [
 /// The index of the stream that clients neither delete, trim nor reconfigure.
 pub(super) const LASTING_STREAM: usize = 0;
 
-/// The last value of each key.
+/// The key that an operator may erase at any time.
+pub(super) const ERASED_KEY: u64 = u64::MAX;
+
+/// The last value of each key but [`ERASED_KEY`].
 pub(super) type Values = BTreeMap<u64, u64>;
 
 /// What a record of such a stream says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Content {
-    Value { key: u64, value: u64 },
-    Tombstone { key: u64 },
-    Keyless { value: u64 },
+    Value {
+        key: u64,
+        value: u64,
+    },
+    Tombstone {
+        key: u64,
+    },
+    Keyless {
+        value: u64,
+    },
+    /// The command that an erasure appends after a newest record with its key.
+    Marker,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +78,9 @@ impl Content {
     pub(super) fn of(record: &Record) -> Option<Content> {
         let envelope = record.envelope();
         let key = envelope.key().and_then(|key| key.try_into().ok()).map(u64::from_le_bytes);
+        if envelope.command() == Some(Command::Trim(0)) {
+            return Some(Content::Marker);
+        }
         if envelope.is_tombstone() {
             return Some(Content::Tombstone { key: key? });
         }
@@ -78,15 +93,17 @@ impl Content {
     pub(super) fn key(self) -> Option<u64> {
         match self {
             Content::Value { key, .. } | Content::Tombstone { key } => Some(key),
-            Content::Keyless { .. } => None,
+            Content::Keyless { .. } | Content::Marker => None,
         }
     }
 
     pub(super) fn apply_to(self, values: &mut Values) {
         match self {
+            Content::Value { key: ERASED_KEY, .. } | Content::Keyless { .. } | Content::Marker => {
+                None
+            }
             Content::Value { key, value } => values.insert(key, value),
             Content::Tombstone { key } => values.remove(&key),
-            Content::Keyless { .. } => None,
         };
     }
 }
@@ -110,6 +127,7 @@ impl KeyedChange {
         let with_option = OptionsChange::default().keys(options);
         let part = StreamAppend::to(name);
         match self.action {
+            Action::Append(Content::Marker) => part.command(Command::Trim(0), Some(0)),
             Action::Append(content) => {
                 let record = match content {
                     Content::Tombstone { .. } => NewRecord::tombstone(),

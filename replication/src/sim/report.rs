@@ -216,6 +216,10 @@ pub struct KeysReport {
     pub removed_records: u64,
     /// Passes that a change of their stream or of the leader has ended.
     pub cancelled_passes: u64,
+    /// Erasures of a key that have reached their end.
+    pub erased_keys: u64,
+    /// Their removals that began between two steps of a pass.
+    pub erasures_in_passes: u64,
     /// Replays on running nodes that have skipped records.
     pub replays_across_holes: u64,
     /// Those of them in which a deleted key had lost its tombstone.
@@ -235,6 +239,8 @@ impl KeysReport {
     pub fn add(&mut self, other: &KeysReport) {
         self.removed_records += other.removed_records;
         self.cancelled_passes += other.cancelled_passes;
+        self.erased_keys += other.erased_keys;
+        self.erasures_in_passes += other.erasures_in_passes;
         self.replays_across_holes += other.replays_across_holes;
         self.replays_without_tombstones += other.replays_without_tombstones;
         self.moved_readers += other.moved_readers;

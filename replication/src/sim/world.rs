@@ -11,6 +11,7 @@
 //! | `compaction`, `backup` | compaction and erasure, on the nodes and in a backup |
 //! | `retention` | the limits of streams, and the clients of such streams |
 //! | `keys`, `replays` | the cleaner, and the writers and readers of the streams that it cleans |
+//! | `erased_keys` | an operator who erases a key of these streams |
 //! | `disasters`, `new_cluster` | recovery from a compacted log, and the cluster that follows |
 //! | `responses`, `notices`, `streams`, `recovered` | nothing: these modules check guarantees |
 //!
@@ -26,6 +27,7 @@ mod connections;
 mod damage;
 mod disasters;
 mod disk_thread;
+mod erased_keys;
 mod event_loop;
 #[cfg(test)]
 mod failover_tests;

@@ -29,4 +29,13 @@ pub(super) const KEYS_CLUSTERS: &[Mutation] = &[
         )],
         test: "unit::the_logs_of_a_node_take_turns",
     },
+    Mutation {
+        what: "keys, clusters: an erasure leaves records of its key",
+        edits: &[(
+            "../../engine/src/streams/key_erasure.rs",
+            "if !needs_marker {",
+            "if !needs_marker && record.sequence % 2 == 0 {",
+        )],
+        test: SIMULATOR,
+    },
 ];

@@ -5,7 +5,8 @@
 //!  SIM-KEYS-1. A replay gives the last value of each key, and no deleted key.
 //!  SIM-KEYS-2. Each record is the one that was appended at its offset.
 //!  SIM-KEYS-3. Only records with a key are missing: none within the lag, no last tombstone before
-//!      its time, and never the newest record.
+//!      its time, and never the newest record. An erased key may lose its last record at any time,
+//!      but only after all earlier ones.
 //!  SIM-KEYS-4. No `remove` is committed for a stream that lacks the option at that LSN.
 
 use std::collections::BTreeMap;
@@ -13,7 +14,7 @@ use std::collections::BTreeMap;
 use cairnlog_engine::Lsn;
 use serde_json::Value;
 
-use crate::sim::keyed::{Action, Content, KEYED_STREAMS, KeyedChange, Values};
+use crate::sim::keyed::{Action, Content, ERASED_KEY, KEYED_STREAMS, KeyedChange, Values};
 
 /// The committed changes, with their LSNs.
 #[derive(Debug, Default)]
@@ -148,7 +149,13 @@ impl Twin {
             let key = entry.content.key();
             let later = &self.records[index + 1..];
             let mut kept_seconds = options.lag_seconds;
-            if later.iter().all(|other| other.content.key() != key) {
+            let is_last = later.iter().all(|other| other.content.key() != key);
+            if key == Some(ERASED_KEY) {
+                if is_last && found.values().any(|content| content.key() == key) {
+                    return Err(format!("lacks {entry:?}, but has an earlier record of its key"));
+                }
+                kept_seconds = 0;
+            } else if is_last {
                 kept_seconds = kept_seconds.max(options.tombstone_seconds);
                 removed.keys.extend(key);
             }

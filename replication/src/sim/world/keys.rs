@@ -8,13 +8,16 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::{CleaningLimits, CleaningStep, DueOperation};
 use cairnlog_engine::streams::StreamAppend;
 
+use super::erased_keys::KeyErasure;
 use super::replays::MovingReader;
 use super::request::{Change, Request};
 use super::{APPENDS_END_MS, CLIENTS_START_MS, Event, LULL_WITHOUT_APPENDS_MS, Work, World};
 use crate::protocol::node_id::NodeId;
 use crate::protocol::view::RoleKind;
 use crate::sim::check::DiskState;
-use crate::sim::keyed::{Action, Content, KEYED_STREAMS, KeyedChange, LASTING_STREAM, Values};
+use crate::sim::keyed::{
+    Action, Content, ERASED_KEY, KEYED_STREAMS, KeyedChange, LASTING_STREAM, Values,
+};
 use crate::sim::{Broken, KeysReport};
 use crate::wire::request::Ack;
 
@@ -43,6 +46,7 @@ pub(super) struct KeyedRun {
     pub(super) is_on: bool,
     pub(super) reader: Option<MovingReader>,
     pub(super) absence: Option<Absence>,
+    pub(super) erasure: Option<KeyErasure>,
     pub(super) report: KeysReport,
     wants_absence: bool,
 }
@@ -58,7 +62,7 @@ pub(super) struct Absence {
 }
 
 /// With these limits, a few records fill the map, and need several steps and operations.
-fn small_limits(process_number: u64) -> CleaningLimits {
+pub(super) fn small_limits(process_number: u64) -> CleaningLimits {
     // The small map cannot keep up with the clients, so only some processes have it.
     let is_tiny = process_number.is_multiple_of(3);
     CleaningLimits {
@@ -96,8 +100,11 @@ impl World {
         }
         for id in self.node_ids() {
             if self.is_awake(id) && self.running(id).is_append_target() {
-                self.send_keyed_change(id)?;
+                let stream = self.random.index(KEYED_STREAMS.len());
+                let action = self.pick_action(stream);
+                self.send_keyed_change(id, stream, action)?;
             }
+            self.erase_key(id)?;
         }
         self.begin_absence();
         self.promote_returned_node()
@@ -107,9 +114,13 @@ impl World {
         self.process(id).is_some_and(|process| process.paused_until_ms <= self.now_ms)
     }
 
-    fn send_keyed_change(&mut self, id: NodeId) -> Result<(), Broken> {
-        let stream = self.random.index(KEYED_STREAMS.len());
-        let keyed = KeyedChange { stream, action: self.pick_action(stream), sent_ms: self.now_ms };
+    pub(super) fn send_keyed_change(
+        &mut self,
+        id: NodeId,
+        stream: usize,
+        action: Action,
+    ) -> Result<(), Broken> {
+        let keyed = KeyedChange { stream, action, sent_ms: self.now_ms };
         let change = Change::Keyed(keyed);
         let record = self.clients.short_record(change, &mut self.random);
         let mut request = Request::without_records(Ack::Quorum, change);
@@ -130,6 +141,8 @@ impl World {
             (Action::Append(Content::Tombstone { key }), 10),
             (Action::Append(Content::Tombstone { key: oldest_key.min(old_key) }), 15),
             (Action::Append(Content::Keyless { value }), 4),
+            (Action::Append(Content::Value { key: ERASED_KEY, value }), 10),
+            (Action::Append(Content::Tombstone { key: ERASED_KEY }), 2),
             (Action::Trim(start), 2 * disturbs),
             (Action::ClearOption, 3 * disturbs),
             (Action::SetOption, 12 * disturbs),
@@ -245,6 +258,14 @@ impl World {
         operation: &DueOperation,
     ) -> Result<(), Broken> {
         self.schedule_cleaning(id);
+        self.append_removal(id, operation)
+    }
+
+    pub(super) fn append_removal(
+        &mut self,
+        id: NodeId,
+        operation: &DueOperation,
+    ) -> Result<(), Broken> {
         let Some(streams) = self.running(id).tables.streams() else { return Ok(()) };
         // The node may no longer lead, or its disk may be full.
         let _ = streams.try_submit_due(streams.led(), operation);

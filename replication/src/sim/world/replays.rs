@@ -49,7 +49,7 @@ impl World {
 
     /// The LSN up to which a node shows its streams. `None` if it cannot be read, or if its table
     /// may come from a checkpoint that its log has not committed yet.
-    fn readable_lsn(&mut self, id: NodeId) -> Option<Lsn> {
+    pub(super) fn readable_lsn(&mut self, id: NodeId) -> Option<Lsn> {
         if !self.is_awake(id) || self.disk_state(id) == DiskState::Damaged {
             return None;
         }
@@ -171,7 +171,7 @@ impl World {
 }
 
 /// Up to `records_max` records from the offset `start` on, by their offsets.
-fn read(
+pub(super) fn read(
     streams: &ReplicaStreams,
     name: &str,
     start: u64,
