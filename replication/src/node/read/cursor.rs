@@ -93,7 +93,7 @@ enum CursorPosition {
 #[derive(Debug)]
 enum RecordSource {
     Log(Box<Records>),
-    Stream(StreamRecords),
+    Stream(Box<StreamRecords>),
 }
 
 impl RecordCursor {
@@ -234,7 +234,7 @@ impl CursorPosition {
                 let records = streams.read(name, sequences.start);
                 // The id is checked last, because another stream can get the name at any moment.
                 check_id(streams, name, *id)?;
-                Ok(RecordSource::Stream(records?))
+                Ok(RecordSource::Stream(Box::new(records?)))
             }
         }
     }
