@@ -67,14 +67,15 @@ fn a_line_that_covers_a_hole_is_partly_kept() {
     let verified = text(verify(cairnlog("verify", &log)));
     let summary = "1 of 2 digests match, 1 not checked (records partly kept)";
     assert!(verified.contains(summary), "{verified}");
-    let node = serve_short_segments(&log, &[]);
-    assert!(text(verify(node.client("verify"))).contains(summary));
-    node.stop();
 
     // A line that is written after its hole can be checked.
     digest();
     compact(&log);
-    assert!(text(verify(cairnlog("verify", &log))).contains("2 of 3 digests match"));
+    let summary = "2 of 3 digests match, 1 not checked (records partly kept)";
+    assert!(text(verify(cairnlog("verify", &log))).contains(summary));
+    let node = serve_short_segments(&log, &[]);
+    assert!(text(verify(node.client("verify"))).contains(summary));
+    node.stop();
 
     // A hole is no excuse for another line.
     let content = fs::read_to_string(&file).unwrap();
@@ -167,8 +168,11 @@ fn du_counts_removed_records_as_dead() {
             .map(|bytes| bytes.as_u64().unwrap())
     };
     answer(&mut cairnlog(CREATE, &log));
-    append_keys(&log, [1, 2, 1, 2]);
+    append_keys(&log, (0..1000).chain(0..1000));
     let [bytes, ..] = sizes();
     clean(&log);
-    assert_eq!(sizes(), [bytes / 2; 3]);
+    let [stream_bytes, living_bytes, dead_bytes] = sizes();
+    assert_eq!([stream_bytes, living_bytes], [bytes / 2; 2]);
+    // That count is an estimate from the files of the index.
+    assert!(dead_bytes.abs_diff(bytes / 2) < bytes / 20, "{dead_bytes} of {bytes}");
 }

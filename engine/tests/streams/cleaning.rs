@@ -339,7 +339,9 @@ fn a_stream_is_due_when_it_has_doubled_or_after_a_day() {
 fn the_rest_of_a_burst_gets_one_pass_when_it_is_quiet_and_beyond_the_lag() {
     for (lag_seconds, wait_seconds) in [(0, 5), (60, 60)] {
         let mut leader = Leader::with("aaaa");
-        leader.append(StreamAppend::to("s").configuring(keys(lag_seconds)));
+        if lag_seconds > 0 {
+            leader.append(StreamAppend::to("s").configuring(keys(lag_seconds)));
+        }
         leader.pass_seconds(lag_seconds + 1);
         assert!(leader.run());
         for _ in 0..2 {

@@ -16,7 +16,7 @@ const BYTES: &str = "Content-Type: application/octet-stream\r\n";
 fn append_from(node: &Node, first: u64) {
     let record = |number: u64| {
         let key = if KEPT.contains(&number) { number } else { 2999 };
-        json!({"key": key.to_string(), "body": format!("{number} ")})
+        json!({"headers": [["cairnlog-key", key.to_string()]], "body": format!("{number} ")})
     };
     let records: Value = (first..first + 1000).map(record).collect();
     assert_eq!(ask(node, "POST", "streams/a/records", json!({"records": records})).0, 200);
