@@ -101,20 +101,19 @@ pub(super) fn run_for_topic(topic: &NamedTopic, flags: &TopicEraseArgs) -> Resul
     })
 }
 
-/// What the command deletes before it erases. A directory is not opened, since that may change it.
+/// What the command deletes before it erases. A directory is only read.
 fn describe_deletion(args: &EraseArgs) -> Result<Option<String>, Failure> {
     let Some(name) = &args.stream else { return Ok(None) };
     let count = match (args.key.bytes(), &args.target.location) {
         (None, _) => return Ok(Some(format!("deletes the stream {name:?}"))),
-        (Some(_), Location::Directory(_)) => String::new(),
+        (Some(key), Location::Directory(path)) => directory::count_key(args, path, name, key)?,
         (Some(key), Location::Servers(cluster)) => {
-            let count = connecting::run_with_network_thread(servers::count_key(args, cluster, key));
-            format!(" ({} now)", count?)
+            connecting::run_with_network_thread(servers::count_key(args, cluster, key))?
         }
     };
     Ok(Some(format!(
-        "removes the records with this key{count}, also tombstones, from {name:?} and any other \
-         partitions of its topic. Clients of older versions cannot read past them"
+        "removes the records with this key ({count} now), also tombstones, from {name:?} and any \
+         other partitions of its topic. Clients of older versions cannot read past them"
     )))
 }
 

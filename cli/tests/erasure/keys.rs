@@ -42,7 +42,7 @@ fn a_key_leaves_a_directory_and_its_backup() {
     answer(cairnlog("backup", log).arg("--to").arg(backup));
     let erase = || cairnlog("stream erase", log);
     let key = ["shop", "--key", CUSTOMER];
-    assert_refused(erase().args(key), "removes the records with this key");
+    assert_refused(erase().args(key), "removes the records with this key (300 now)");
     assert_code(&erase().args(["--key", CUSTOMER]).args(PATIENT).output().unwrap(), 2);
     assert_refused(erase().args(["shop", "--key", "ann"]).args(PATIENT), "no record has the key");
     assert_ne!(search(backup, CUSTOMER), []);
@@ -147,6 +147,23 @@ fn the_next_command_needs_no_key() {
 }
 
 #[test]
+fn the_preview_of_a_directory_counts_in_all_partitions() {
+    let scratch = Scratch::new();
+    let log = &*scratch.log();
+    let node = serve_short_segments(log, &[]);
+    answer(node.client("topic create shop").args(["--partitions", "2"]));
+    fill(node.client("append"), "shop", 3);
+    fill(node.client("append"), "shop~1", 4);
+    answer(node.client("stream trim shop").args(["--before", "2"]));
+    let erase = || cairnlog("stream erase", log);
+    eventually("the count", || {
+        let text = printed(erase().args(["shop", "--key", CUSTOMER]), 1);
+        if text.contains("(6 now)") { Ok(()) } else { Err(text) }
+    });
+    assert_refused(erase().args(["shpo", "--key", CUSTOMER]), "there is no stream");
+}
+
+#[test]
 fn an_unset_variable_erases_nothing() {
     let scratch = Scratch::new();
     let node = serve_short_segments(&scratch.log(), &[]);
@@ -164,6 +181,17 @@ fn an_unset_variable_erases_nothing() {
 #[test]
 #[ignore = "slow"]
 fn a_new_record_with_the_key_fails_the_erasure() {
+    assert_fails_after_an_append_to("shop");
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_key_in_a_new_partition_fails_the_erasure() {
+    assert_fails_after_an_append_to("shop~1");
+}
+
+/// While an erasure waits, the topic grows, and `stream` gets a record with the key.
+fn assert_fails_after_an_append_to(stream: &str) {
     let scratch = Scratch::new();
     let node = serve_short_segments(&scratch.log(), &["--compact", "on"]);
     let kept = fill(node.client("append"), "shop", 10);
@@ -175,7 +203,8 @@ fn a_new_record_with_the_key_fails_the_erasure() {
         let found = read(node.client("read"), "shop");
         if found == kept { Ok(()) } else { Err(found) }
     });
-    fill(node.client("append"), "shop", 1);
+    answer(node.client("topic grow shop").args(["--add", "1"]));
+    fill(node.client("append"), stream, 1);
     answer(node.client("stream remove-consumer").args(["--consumer", "audit"]));
     let report = erase.read_all();
     assert!(report.contains("new records have the key") && !report.contains("\nnext"), "{report}");

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::KeySearch;
-use cairnlog_engine::streams::{StreamError, StreamLog};
+use cairnlog_engine::streams::{StreamError, StreamLog, StreamReader};
 use cairnlog_replication::backup::{DirectorySource, directories};
 use cairnlog_replication::events::now_ms;
 use cairnlog_replication::lineage::only_member_of;
@@ -20,10 +20,10 @@ use cairnlog_replication::{
 use super::key::FoundKey;
 use super::report::{Report, Subject};
 use super::{backup, not_deleted, partitions, servers};
-use crate::args::{Cluster, EraseArgs};
+use crate::args::{Cluster, EraseArgs, Location};
 use crate::commands::compact::with_progress;
 use crate::commands::ownership::switch_to_owner_of;
-use crate::commands::server_logs::is_additional_log;
+use crate::commands::server_logs::{is_additional_log, location_of_stream};
 use crate::commands::{connecting, open};
 use crate::exit::{Context, Failure};
 
@@ -50,6 +50,52 @@ pub(super) fn erase(args: &EraseArgs, path: &Path) -> Result<Report, Failure> {
         return erase_stream_log(args, root, log);
     }
     erase_stopped_server(args, root)
+}
+
+/// The number of readable records with the key in all partitions. Changes no file.
+pub(super) fn count_key(
+    args: &EraseArgs,
+    path: &Path,
+    stream: &str,
+    key: &[u8],
+) -> Result<u64, Failure> {
+    let location = location_of_stream(&args.target.location, args.target.log, stream);
+    let path = if let Location::Directory(log) = &location { log.as_path() } else { path };
+    let reader = open::stream_reader(path)?;
+    let describe = |stream: &str| reader.info(stream).map_err(ClientError::Stream);
+    let list = |prefix: &str, after: Option<&str>, max| {
+        reader.list(prefix, after, max).map_err(ClientError::Stream)
+    };
+    let partitions = partitions::find(args, describe, list)?;
+    let mut count = count_key_in_stream(&reader, stream, key)?;
+    for other in partitions.iter().flat_map(|topic| &topic.remaining) {
+        count += count_key_in_stream(&reader, other, key)?;
+    }
+    Ok(count)
+}
+
+fn count_key_in_stream(
+    reader: &StreamReader,
+    stream: &str,
+    key: &[u8],
+) -> Result<u64, StreamError> {
+    let mut count = 0;
+    let mut start = 0;
+    loop {
+        let result = reader.read(stream, start).and_then(|mut records| {
+            while let Some(record) = records.next_record()? {
+                count += u64::from(record.record.envelope().key() == Some(key));
+            }
+            Ok(())
+        });
+        match result {
+            // The records before the range are trimmed or lost.
+            Err(StreamError::OutOfRange { range, .. }) if range.start > start => {
+                start = range.start
+            }
+            result => return result.map(|()| count),
+        }
+    }
 }
 
 fn erase_stream_log(args: &EraseArgs, directory: &Path, log: StreamLog) -> Result<Report, Failure> {

@@ -61,10 +61,21 @@ impl FoundKey {
         self.0.iter().filter_map(KeySearch::describe_loss)
     }
 
-    /// Reports records with the key that were appended since the search.
-    pub(super) fn check_later_records(&self, step: Step<'_>, report: &mut Report) {
-        let problem = match finish("checking", self.0.iter().map(KeySearch::of_later_records), step)
-        {
+    /// Reports records with the key that were appended since the search. `partitions` are the
+    /// present ones, because the topic may have grown.
+    pub(super) fn check_later_records(
+        &self,
+        partitions: Result<Option<Partitions>, Failure>,
+        step: Step<'_>,
+        report: &mut Report,
+    ) {
+        let later = partitions.and_then(|partitions| {
+            let mut added = partitions.map(|topic| topic.remaining).unwrap_or_default();
+            added.retain(|stream| self.0.iter().all(|search| search.stream() != stream.as_str()));
+            let known = self.0.iter().map(KeySearch::of_later_records);
+            finish("checking", known.chain(added.iter().map(|stream| KeySearch::new(stream))), step)
+        });
+        let problem = match later {
             Ok(later) if later.records() == 0 => return,
             Ok(_) => "new records have the key: stop their writer, and erase the key again".into(),
             Err(failure) => {

@@ -84,7 +84,8 @@ pub(super) async fn erase(args: &EraseArgs, cluster: &Cluster) -> Result<Report,
     }
     backup::report_remembered(args, &mut report);
     if let (Some(removed), Some(key)) = (removed, args.key.bytes()) {
-        removed.check_later_records(&|search| step(&client, search, key), &mut report);
+        let partitions = find_partitions(args, &client).map_err(Failure::from);
+        removed.check_later_records(partitions, &|search| step(&client, search, key), &mut report);
     }
     for log in logs {
         log.client.close().await;
