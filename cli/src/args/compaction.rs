@@ -23,7 +23,7 @@ use super::units::seconds;
 /// changes. The exit code is 0 only if all nodes have finished.
 ///
 /// With --dir, the records must have been dead for --undo-seconds, and the directory must not
-/// belong to a server.
+/// belong to a server. Streams with --keep-last-per-key first lose their superseded records.
 ///
 /// There is no way back: compaction stays on for this log, older versions can no longer open or
 /// back up the log, and `rollback` cannot go back to the compacted records.

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use cairnlog_engine::streams::{CompactionStatus, CompactionWait, StreamLog};
+use cairnlog_engine::streams::{CompactionStatus, CompactionWait, StreamError, StreamLog};
 use indicatif::BinaryBytes;
 use serde_json::json;
 
@@ -18,6 +18,7 @@ use crate::output::{self, escape_controls, print_message};
 use crate::progress::Progress;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+const STREAMS_PER_PAGE: usize = 1000;
 
 pub(crate) fn run(args: &CompactArgs) -> Result<(), Failure> {
     match &args.target.location {
@@ -45,6 +46,8 @@ fn compact_directory(args: &CompactArgs, directory: &Path) -> Result<(), Failure
 
     let was_on = log.compaction().is_on;
     let first_bytes = log.log().stats().segment_bytes;
+    // A failure, as on a full disk, must not keep compaction from freeing space.
+    let cleaned = clean_streams(&log);
     let result = with_progress(&log, || log.compact());
     let last_bytes = log.log().stats().segment_bytes;
     log.close()?;
@@ -58,9 +61,26 @@ fn compact_directory(args: &CompactArgs, directory: &Path) -> Result<(), Failure
     // Segments without a living record are deleted instead of rewritten.
     let freed_bytes = first_bytes.saturating_sub(last_bytes).max(status.freed_bytes);
     print_result(args, &status, freed_bytes)?;
+    cleaned?;
     match status.waits_for {
         None | Some(CompactionWait::UndoWindow) => Ok(()),
         Some(_) => Err(Failure::no("some segments could not be compacted")),
+    }
+}
+
+/// Runs the passes of compaction by key, for which other commands do not keep a directory open long
+/// enough. Tries all streams, and returns the first error.
+fn clean_streams(log: &StreamLog) -> Result<(), StreamError> {
+    let mut result = Ok(());
+    let mut after: Option<String> = None;
+    loop {
+        let mut page = log.list("", after.as_deref(), STREAMS_PER_PAGE)?;
+        for info in page.iter().filter(|info| info.options.keys.is_some()) {
+            let cleaned = log.clean(&info.name).map(drop);
+            result = result.and(cleaned);
+        }
+        let Some(last) = page.pop() else { return result };
+        after = Some(last.name);
     }
 }
 

@@ -176,3 +176,15 @@ fn du_counts_removed_records_as_dead() {
     // That count is an estimate from the files of the index.
     assert!(dead_bytes.abs_diff(bytes / 2) < bytes / 20, "{dead_bytes} of {bytes}");
 }
+
+#[test]
+fn compact_runs_the_passes_of_a_directory() {
+    let scratch = Scratch::new();
+    let log = scratch.log();
+    answer(&mut cairnlog(CREATE, &log));
+    append_keys(&log, [1, 2, 1, 1]);
+    answer(&mut cairnlog("compact", &log));
+    let records = json_lines(cairnlog("read --stream prices", &log));
+    let offsets: Vec<_> = records.iter().map(|record| record["sequence"].as_u64()).collect();
+    assert_eq!(offsets, [Some(1), Some(3)]);
+}
