@@ -374,37 +374,73 @@ mod tests {
         StreamAppend, StreamSettings,
     };
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_claim_that_gains_a_hole_is_released() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut config = ServerConfig::new(folder.path().join("log"));
+    async fn start_with_stream(folder: &std::path::Path) -> (Server, Client) {
+        let mut config = ServerConfig::new(folder.join("log"));
         config.engine = cairnlog_engine::Config::with_segment_bytes(1 << 20);
-        config.listen = "127.0.0.1:0".parse().unwrap();
-        let server = Server::start(config).await.unwrap();
-        let client = Client::connect(ClientConfig::new([server.local_addr()])).await.unwrap();
-        client.create_stream("a", StreamSettings::default()).await.unwrap();
-        let streams = server.streams();
+        config.listen = "127.0.0.1:0".parse().expect("a valid address");
+        let server = Server::start(config).await.expect("the server works");
+        let client = Client::connect(ClientConfig::new([server.local_addr()]))
+            .await
+            .expect("the server works");
+        client.create_stream("a", StreamSettings::default()).await.expect("the server works");
+        (server, client)
+    }
+
+    async fn append_updates(server: &Server) {
         let mut part = StreamAppend::to("a").record("kept");
         for _ in 0..1200 {
             part = part.whole(NewRecord::new("value").key("k"));
         }
-        streams.append(&[part], Ack::Quorum).await.unwrap();
-        let wanted = ClaimOptions::of_stream("c", "a").with_limit(2).with_seconds(3600);
-        let (claim, _) = client.claim(&wanted).await.unwrap().unwrap();
+        server.streams().append(&[part], Ack::Quorum).await.expect("the server works");
+    }
 
+    async fn remove_superseded(server: &Server, client: &Client) {
         let keys = OptionsChange::default().keys(KeyOptions::default().lag_seconds(0));
-        streams.append(&[StreamAppend::to("a").configuring(keys)], Ack::Quorum).await.unwrap();
+        server
+            .streams()
+            .append(&[StreamAppend::to("a").configuring(keys)], Ack::Quorum)
+            .await
+            .expect("the server works");
         let deadline = Instant::now() + Duration::from_secs(60);
-        while client.stream_info("a").await.unwrap().removed_records == 0 {
+        while client.stream_info("a").await.expect("the server works").removed_records == 0 {
             assert!(Instant::now() < deadline, "no pass has run");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_claim_that_gains_a_hole_is_released() {
+        let folder = tempfile::tempdir().unwrap();
+        let (server, client) = start_with_stream(folder.path()).await;
+        let streams = server.streams();
+        append_updates(&server).await;
+        let wanted = ClaimOptions::of_stream("c", "a").with_limit(2).with_seconds(3600);
+        let (claim, _) = client.claim(&wanted).await.unwrap().unwrap();
+
+        remove_superseded(&server, &client).await;
 
         // The record after the hole must not take the place of the second one.
         assert_eq!(streams.read_claimed_records(&claim, None).await.unwrap().len(), 1);
         assert!(client.read_or_release(&claim).await.unwrap().is_none());
         let (claim, records) = client.claim(&wanted).await.unwrap().unwrap();
         assert_eq!((claim.first..claim.to, claim.attempt, records.len()), (0..1, 1, 1));
+        client.close().await;
+        server.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_claim_that_gains_a_hole_is_taken_again() {
+        let folder = tempfile::tempdir().unwrap();
+        let (server, client) = start_with_stream(folder.path()).await;
+        let wanted = ClaimOptions::of_stream("c", "a").with_wait(Duration::from_secs(60));
+        // The request waits at the leader. Its response is not read until the pass is over.
+        let mut claiming = Box::pin(client.claim(&wanted));
+        assert!(timeout(Duration::from_millis(300), &mut claiming).await.is_err());
+        append_updates(&server).await;
+        remove_superseded(&server, &client).await;
+
+        let (claim, records) = claiming.await.unwrap().unwrap();
+        assert_eq!((claim.first..claim.to, records.len()), (0..1, 1));
         client.close().await;
         server.shutdown().await.unwrap();
     }
