@@ -236,7 +236,7 @@ impl<'a> Envelope<'a> {
     }
 
     /// Whether the record's body is null, as in Kafka. Its bytes are then empty. A tombstone
-    /// removes no other record.
+    /// removes other records only in a stream with compaction by key.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
         self.fields.kind == BodyKind::Tombstone

@@ -37,7 +37,8 @@ impl<'a> NewRecord<'a> {
         NewRecord { body: Some(body.as_ref()), ..NewRecord::tombstone() }
     }
 
-    /// A record whose body is null, which differs from an empty body. It removes no other record.
+    /// A record whose body is null, which differs from an empty body. It removes other records
+    /// only in a stream with compaction by key.
     #[inline]
     pub fn tombstone() -> NewRecord<'a> {
         NewRecord { body: None, key: None, timestamp: None, headers: Vec::new() }
