@@ -197,8 +197,8 @@ fn assert_fails_after_an_append_to(stream: &str) {
     let kept = fill(node.client("append"), "shop", 10);
     // The erasure waits for this consumer.
     answer(node.client("stream commit-log").args(["--consumer", "audit", "--next", "1"]));
-    let mut erase = node.client("stream erase shop --key");
-    let mut erase = Running::start(erase.arg(CUSTOMER).args(PATIENT));
+    let mut erase = node.client("stream erase shop");
+    let mut erase = Running::start(erase.args(["--key", CUSTOMER]).args(PATIENT));
     eventually("the removal", || {
         let found = read(node.client("read"), "shop");
         if found == kept { Ok(()) } else { Err(found) }

@@ -17,7 +17,7 @@ const READ: &str = "read --stream prices --format json";
 
 /// Appends records whose bodies are their offsets.
 fn fill(cluster: &Cluster<Loopback>) {
-    let append = || cluster.client("append --create --format json", &[1, 2]);
+    let append = || cluster.client("append --create --input-format json", &[1, 2]);
     eventually("a record with a key", || {
         let output = feed(append().args(["--stream", "other"]), br#"{"key":"k","data":"v"}"#);
         if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }

@@ -73,6 +73,8 @@ run cairnlog-stream-close
 equal "$(cairnlog stream list "${server[@]}" --prefix clicks)" 'clicks 0..0 0 closed'
 run cairnlog-stream-erase
 prints cairnlog-stream-erase '^dir +erased$'
+run cairnlog-stream-erase.2
+prints cairnlog-stream-erase.2 '^dir +erased$'
 run cairnlog-clients
 prints cairnlog-clients '^1 +native +- +127.0.0.1 '
 run cairnlog-du
