@@ -215,4 +215,14 @@ pub(super) const KEYS_CLEANING: &[Mutation] = &[
         )],
         test: "unit::a_proposal_is_bound",
     },
+    Mutation {
+        what: "keys: a rollback to just after the option does not pause the cleaner",
+        edits: &[("streams/append/planner.rs", "self.has_keyed_stream = true;", "")],
+        test: "all::no_pass_repeats_what_a_rollback_has_undone",
+    },
+    Mutation {
+        what: "keys: a dated tombstone is removed within a longer lag",
+        edits: &[("streams/table/holes.rs", "cleaning.forget_passes();", "")],
+        test: "all::a_longer_lag_keeps_the_tombstones",
+    },
 ];

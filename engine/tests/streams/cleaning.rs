@@ -467,7 +467,6 @@ fn tombstones_that_do_not_fit_into_a_pass_keep_their_date() {
 fn no_pass_repeats_what_a_rollback_has_undone() {
     let disk = SimDisk::new(1);
     let log = open(&disk);
-    log.resume_expiry().unwrap();
     log.append_all(&[new_stream("s", "aaa")]).unwrap();
     let end_lsn = log.log().end_lsn();
     assert_eq!(log.clean("s"), Ok(2));
@@ -480,6 +479,19 @@ fn no_pass_repeats_what_a_rollback_has_undone() {
     assert_eq!(log.clean("s"), Ok(0));
     log.resume_expiry().unwrap();
     assert_eq!(log.clean("s"), Ok(2));
+}
+
+#[test]
+fn a_longer_lag_keeps_the_tombstones_that_are_dated() {
+    let disk = SimDisk::new(1);
+    let log = open(&disk);
+    log.append_all(&[new_stream("s", "aAb")]).unwrap();
+    assert_eq!(log.clean("s"), Ok(1));
+    log.append_all(&[StreamAppend::to("s").configuring(keys(1000))]).unwrap();
+    for (seconds, removed_records) in [(200, 0), (900, 0), (200, 1)] {
+        disk.pass_ms(seconds * 1000);
+        assert_eq!(log.clean("s"), Ok(removed_records), "after {seconds} s");
+    }
 }
 
 /// Appends 40 values of one key to the new stream `s`, over several segments.

@@ -25,7 +25,7 @@ use crate::streams::operation::Operation;
 use crate::streams::operation::options::StreamOptions;
 use crate::streams::operation::settings::StreamSettings;
 use crate::streams::shared::last_times::LastRecord;
-use crate::streams::table::{ProposedCommit, STREAMS_MAX, StreamTable};
+use crate::streams::table::{Expiry, ProposedCommit, STREAMS_MAX, StreamTable};
 
 /// Returns the stream time of the newest record of a stream.
 pub(in crate::streams) type LastTimeOf<'t> =
@@ -53,8 +53,14 @@ impl<'a> Plan<'a> {
             return Ok(Plan::of_duplicate(positions));
         }
 
-        let mut planner =
-            Planner { table, now_ms, last_time_of, plan: Plan::default(), created_streams: 0 };
+        let mut planner = Planner {
+            table,
+            now_ms,
+            last_time_of,
+            plan: Plan::default(),
+            created_streams: 0,
+            has_keyed_stream: false,
+        };
         let mut names = HashSet::new();
         for part in parts {
             let name = part.stream_name();
@@ -65,6 +71,12 @@ impl<'a> Plan<'a> {
                 Some(name) => planner.add_stream_part(name, part)?,
                 None => planner.add_log_part(part)?,
             }
+        }
+        if planner.has_keyed_stream && table.expiry_on(table.timeline()) == Expiry::Undecided {
+            // In the same append, so that a rollback to any later point pauses the cleaner.
+            planner
+                .plan
+                .push_operation(Operation::Expire { timeline: table.timeline().to_owned() });
         }
         Ok(planner.plan.finish())
     }
@@ -79,6 +91,8 @@ struct Planner<'a, 't> {
     plan: Plan<'a>,
     /// The number of streams that the plan creates so far.
     created_streams: usize,
+    /// Whether the stream of some part has the option `keys`, or gets it.
+    has_keyed_stream: bool,
 }
 
 /// The state that is shared while the changes of one part are planned.
@@ -166,6 +180,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
         let options = self.add_options(name, part, &target)?;
         if options.keys.is_some() {
             target.check_keys(name)?;
+            self.has_keyed_stream = true;
             if target.begins_keeping_keys(part) {
                 self.plan.keeper_of_keys = Some(name);
             }

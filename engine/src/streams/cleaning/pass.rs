@@ -112,10 +112,6 @@ impl Pass {
         if let Some(step) = self.removal.obstacle(streams) {
             return Ok(step);
         }
-        let enabling = self.removal.expected().enable_expiry(&streams.streams.lock());
-        if let Some(operation) = enabling {
-            return Ok(CleaningStep::Submit(operation));
-        }
         // An error means nothing if the stream has changed during the step.
         self.read_some(streams).or_else(|error| self.removal.obstacle(streams).ok_or(error))
     }

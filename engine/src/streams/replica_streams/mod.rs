@@ -212,7 +212,7 @@ impl ReplicaStreams {
             result = self.catch_up(&mut live, self.log.durable_lsn(), Finality::Uncommitted);
         }
 
-        live.table.set_lineage(&timeline);
+        live.table.set_timeline(&timeline);
         let has_other_logs = live.table.logs().is_some() || self.expects_logs.load(Relaxed);
         live.table.require_log_list_on(has_other_logs.then_some(timeline));
 

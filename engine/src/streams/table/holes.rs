@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::undo::Undo;
 use super::{Holes, Stream, StreamTable};
 use crate::Lsn;
+use crate::streams::operation::options::KeyOptions;
 use crate::streams::operation::remove::{Dating, Remove};
 
 /// The state of a stream that has ever had holes or the option `keys`.
@@ -27,6 +28,13 @@ pub(super) struct Cleaning {
     /// In a checkpoint they follow the JSON, whose length is limited.
     #[serde(skip)]
     pub(super) holes: Holes,
+}
+
+impl Cleaning {
+    fn forget_passes(&mut self) {
+        self.cleaned = None;
+        self.dated = None;
+    }
 }
 
 /// A sequence number that a pass of the cleaner has reached.
@@ -93,6 +101,16 @@ impl Stream {
         let cleaning = self.extras.get_or_insert_default().cleaning.get_or_insert_default();
         cleaning.revision = lsn;
         cleaning
+    }
+
+    /// Call this before the operation at `lsn` changes the option `keys` to `new`.
+    pub(super) fn revise_keys(&mut self, lsn: Lsn, new: Option<KeyOptions>) {
+        let old_lag_seconds = self.options().keys.map_or(0, |keys| keys.lag_seconds);
+        let cleaning = self.revise(lsn);
+        if new.is_some_and(|keys| keys.lag_seconds > old_lag_seconds) {
+            // Tombstones that earlier passes have dated may be within the longer lag.
+            cleaning.forget_passes();
+        }
     }
 
     /// Adds holes with the operation at `lsn`. The caller ensures REMOVE-3.
@@ -198,11 +216,7 @@ impl StreamTable {
             let stream = self.at(slot);
             if !stream.is_deleted && stream.cleaned().is_some() {
                 let name = stream.name.clone();
-                self.change_stream(lsn, &name, |stream| {
-                    let cleaning = stream.revise(lsn);
-                    cleaning.cleaned = None;
-                    cleaning.dated = None;
-                });
+                self.change_stream(lsn, &name, |stream| stream.revise(lsn).forget_passes());
             }
         }
     }

@@ -115,8 +115,8 @@ pub(crate) struct StreamTable {
     saving: Option<SaveProgress>,
     /// If set, no stream is created until a list of logs was stored on this timeline.
     required_list_timeline: Option<String>,
-    /// Identifies the lineage of the log in claim ids. Only a leader sets it.
-    lineage: String,
+    /// The timeline of the log. Only a leader sets it.
+    timeline: String,
     /// The LSN of the newest list of logs or erasure that was applied since the table was loaded.
     logs_or_erase_lsn: Lsn,
     /// See [`StreamTable::removal_lsn`].
@@ -171,7 +171,7 @@ impl StreamTable {
             undo_log: VecDeque::new(),
             saving: None,
             required_list_timeline: None,
-            lineage: String::new(),
+            timeline: String::new(),
             logs_or_erase_lsn: Lsn::NONE,
             removal_lsn: Lsn::NONE,
             hole_bytes: 0,
@@ -246,9 +246,12 @@ impl StreamTable {
         self.metadata.deleted.iter().any(|deleted| deleted.name == name)
     }
 
-    /// Derives the lineage in claim ids from the timeline of the log.
-    pub(super) fn set_lineage(&mut self, timeline: &str) {
-        timeline.get(..LINEAGE_CHARS).unwrap_or_default().clone_into(&mut self.lineage);
+    pub(super) fn timeline(&self) -> &str {
+        &self.timeline
+    }
+
+    pub(super) fn set_timeline(&mut self, timeline: &str) {
+        timeline.clone_into(&mut self.timeline);
     }
 
     /// Refuses new streams until a list of logs is stored on `timeline`. `None` requires no list.
@@ -267,7 +270,7 @@ impl StreamTable {
     /// The id that claims use for the stream `id`. It includes the lineage, because after a restore
     /// another stream could be created at the same LSN.
     pub(super) fn claim_id(&self, id: Lsn) -> String {
-        format!("{}-{id}", self.lineage)
+        format!("{}-{id}", self.timeline.get(..LINEAGE_CHARS).unwrap_or_default())
     }
 
     /// Looks up a stream that is not closed, and returns its slot and its state.

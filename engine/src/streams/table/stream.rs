@@ -126,7 +126,7 @@ impl Stream {
     pub(super) fn configure(&mut self, lsn: Lsn, change: &OptionsChange) {
         let options = self.options().with(change);
         if options.keys != self.options().keys {
-            self.revise(lsn);
+            self.revise_keys(lsn, options.keys);
         }
         self.change_extras(|extras| {
             extras.was_uncapped |= options.uncapped;

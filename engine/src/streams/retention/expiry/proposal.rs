@@ -63,13 +63,6 @@ impl Expected {
             && (self.erasure.is_some() || !(is_paused || is_erased))
     }
 
-    /// The operation that lets a later rollback pause the cleaner, unless the log has one.
-    pub(in crate::streams) fn enable_expiry(&self, live: &LiveTable) -> Option<DueOperation> {
-        let is_needed = live.table.expiry_on(&self.basis.timeline) == Expiry::Undecided;
-        let basis = Arc::clone(&self.basis);
-        is_needed.then_some(DueOperation { basis, decision: Decision::EnableExpiry })
-    }
-
     pub(in crate::streams) fn propose(&self, operation: Operation) -> Arc<Proposal> {
         Arc::new(Proposal { expected: self.clone(), operation, receipt: OnceLock::new() })
     }

@@ -121,7 +121,6 @@ impl StreamRetention {
         let live = self.streams.lock();
         let epoch = live.leader_epoch();
         let end_id = live.table.end_lsn();
-        let has_keyed_streams = live.table.has_keyed_streams();
         let expiry = live.table.expiry_on(&timeline);
         let mut state = self.expiry.lock();
         state.clock.handle_reading(reading);
@@ -154,7 +153,7 @@ impl StreamRetention {
         }
 
         let mut decisions = Vec::new();
-        if expiry == Expiry::Undecided && (first_id.is_some() || has_keyed_streams) {
+        if expiry == Expiry::Undecided && first_id.is_some() {
             decisions.push(Decision::EnableExpiry);
         }
         let basis = Arc::new(Basis { epoch, timeline, started_ms: reading.elapsed_ms, ages });
