@@ -119,6 +119,9 @@ impl World {
             return self.change_members(id);
         }
 
+        if self.omits_fault_during_absence() {
+            return Ok(());
+        }
         self.report.faults += 1;
         let fault = self.random.pick_weighted(&FAULTS);
         self.trace(id, || format!("has the fault {fault:?}"));

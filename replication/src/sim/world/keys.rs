@@ -37,6 +37,8 @@ const REQUEST_PER_MILLE: u64 = 500;
 /// The absent node leaves between these times, and returns at the second one.
 const LEAVE_MS: u64 = 4000;
 pub(super) const RETURN_MS: u64 = 18_000;
+/// The share of faults that are left out until it leads.
+const OMITTED_FAULTS_PER_MILLE: u64 = 900;
 /// After its return, an operator promotes it at this interval.
 const PROMOTION_INTERVAL_MS: u64 = 1000;
 
@@ -177,6 +179,11 @@ impl World {
     /// Whether a node must not start yet.
     pub(super) fn is_away(&self, id: NodeId) -> bool {
         self.now_ms < RETURN_MS && self.keyed.absence.as_ref().is_some_and(|away| away.node == id)
+    }
+
+    /// With all faults, the remaining nodes rarely have a quorum for the time of a tombstone.
+    pub(super) fn omits_fault_during_absence(&mut self) -> bool {
+        self.keyed.absence.is_some() && self.random.per_mille(OMITTED_FAULTS_PER_MILLE)
     }
 
     fn promote_returned_node(&mut self) -> Result<(), Broken> {
