@@ -267,6 +267,7 @@ pub(super) fn warn_of_skipped_records(info: &StreamInfo, consumer: &str) {
 }
 
 /// Tells the user that expiry is paused after a restore or a rollback, if any stream has an expiry.
+/// Also warns of keys that did not come back.
 pub(super) fn print_paused_expiry(directory: &Path) {
     // Streams that cannot be read are reported when they are used.
     let some_expire = directories(directory)
@@ -277,5 +278,23 @@ pub(super) fn print_paused_expiry(directory: &Path) {
             "stream expiry is paused, so that the recovered streams and records are not deleted \
              because of their age. To resume expiry, run `cairnlog stream resume-expiry`",
         );
+        for (_, path) in directories(directory) {
+            warn_of_lacking_keys(&path);
+        }
+    }
+}
+
+fn warn_of_lacking_keys(directory: &Path) {
+    let names = StreamReader::open(directory).and_then(|reader| reader.streams_lacking_keys());
+    let names = names.unwrap_or_default();
+    if let Some((first, others)) = names.split_first() {
+        let others = match others.len() {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        print_message(format_args!(
+            "stream {first:?}{others} may lack keys, because the segments with their values of \
+             that moment were deleted. Choose a later moment, or restore a backup that has them"
+        ));
     }
 }

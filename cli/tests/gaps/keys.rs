@@ -4,7 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use cairnlog_engine::streams::{NewRecord, StreamAppend};
+use cairnlog_engine::streams::{
+    KeyOptions, NewRecord, OptionsChange, StreamAppend, StreamSettings,
+};
 use serde_json::{Value, json};
 
 use super::{compact, open};
@@ -187,4 +189,35 @@ fn compact_runs_the_passes_of_a_directory() {
     let records = json_lines(cairnlog("read --stream prices", &log));
     let offsets: Vec<_> = records.iter().map(|record| record["sequence"].as_u64()).collect();
     assert_eq!(offsets, [Some(1), Some(3)]);
+}
+
+#[test]
+fn a_rollback_warns_if_the_old_values_are_gone() {
+    for drops_segments in [false, true] {
+        let scratch = Scratch::new();
+        let directory = scratch.log();
+        let log = open(&directory);
+        log.create("prices", StreamSettings::default()).unwrap();
+        log.close().unwrap();
+        append_keys(&directory, [1]);
+        append_keys(&directory, [2; 20_000]);
+
+        let log = open(&directory);
+        let option = OptionsChange::default().keys(KeyOptions::default().lag_seconds(0));
+        log.append_all(&[StreamAppend::to("prices").configuring(option)]).unwrap();
+        let end_lsn = log.log().end_lsn();
+        log.append_all(&[StreamAppend::to("prices").whole(NewRecord::new("new").key("1"))])
+            .unwrap();
+        log.clean("prices").unwrap();
+        if drops_segments {
+            assert!(log.drop_unused().unwrap().get() > 1);
+        }
+        log.close().unwrap();
+
+        let output =
+            cairnlog(&format!("rollback --to-lsn {end_lsn}"), &directory).output().unwrap();
+        assert_code(&output, 0);
+        let warns = String::from_utf8_lossy(&output.stderr).contains("\"prices\" may lack keys");
+        assert_eq!(warns, drops_segments, "{output:?}");
+    }
 }

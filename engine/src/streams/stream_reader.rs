@@ -193,6 +193,26 @@ impl StreamReader {
         LogUsage::of_snapshot(&self.streams, query)
     }
 
+    /// The streams that keep the last record of each key, but whose oldest records the log has
+    /// dropped. After a rollback, these may have been last values.
+    ///
+    /// # Errors
+    /// The index of streams cannot be read.
+    #[doc(hidden)]
+    pub fn streams_lacking_keys(&self) -> Result<Vec<String>, StreamError> {
+        let mut names = Vec::new();
+        let mut next_id = Lsn::NONE;
+        while let Some(stream) =
+            self.streams.with_table(|table| table.keyed_from(next_id).next().cloned())
+        {
+            if self.streams.retained(&stream)?.kept_records() < stream.kept_records() {
+                names.push(stream.name.to_string());
+            }
+            next_id = stream.id.next();
+        }
+        Ok(names)
+    }
+
     /// Whether the directory belongs to a server.
     #[doc(hidden)]
     #[must_use]

@@ -470,6 +470,8 @@ impl Case {
         }
         self.log.checkpoint().unwrap();
         self.disk.pass_ms(2 * UNDO_SECONDS * 1000);
+        // A rollback beyond the undo window does not bring dropped segments back.
+        self.history.clear();
         let status = self.log.compact().unwrap();
         self.count(Reached::CompactedSegment, status.segments_compacted - before);
         self.check();
