@@ -43,8 +43,8 @@ const RESTORE_PER_MILLE: u64 = 350;
 const EARLIER_POINT_PER_MILLE: u64 = 500;
 /// The longest atomic append creates a stream, adds a record, and commits a position.
 const APPEND_RECORDS_MAX: u64 = 3;
-/// With keys, it creates two streams, configures one, and adds a record to each.
-const KEYED_APPEND_RECORDS_MAX: u64 = 5;
+/// With keys, it creates two streams, configures one, adds a record to each, and enables expiry.
+const KEYED_APPEND_RECORDS_MAX: u64 = 6;
 
 #[derive(Debug, Default)]
 pub(super) struct Backup {
