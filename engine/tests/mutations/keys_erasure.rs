@@ -4,12 +4,12 @@ use super::Mutation;
 
 pub(super) const KEYS_ERASURE: &[Mutation] = &[
     Mutation {
-        what: "erased keys: the newest record gets no marker",
+        what: "keys, erasure: the newest record gets no marker",
         edits: &[("streams/key_erasure.rs", "if needs_marker {", "if needs_marker && false {")],
         test: "all::horizon::erased_keys::a_marker_follows",
     },
     Mutation {
-        what: "erased keys: the marker has no timestamp",
+        what: "keys, erasure: the marker has no timestamp",
         edits: &[(
             "streams/key_erasure.rs",
             "Command::Trim(0), Some(0))",
@@ -18,7 +18,7 @@ pub(super) const KEYS_ERASURE: &[Mutation] = &[
         test: "all::horizon::erased_keys::a_marker_follows",
     },
     Mutation {
-        what: "erased keys: the end of a closed stream is not checked",
+        what: "keys, erasure: the end of a closed stream is not checked",
         edits: &[(
             "streams/key_erasure.rs",
             "if stream.is_closed && is_newest(stream, sequence) {",
@@ -27,12 +27,12 @@ pub(super) const KEYS_ERASURE: &[Mutation] = &[
         test: "all::horizon::erased_keys::a_closed_stream",
     },
     Mutation {
-        what: "erased keys: branches are not read",
+        what: "keys, erasure: branches are not read",
         edits: &[("streams/key_erasure.rs", "if !has_branches {", "if !has_branches || true {")],
         test: "all::horizon::erased_keys::an_inherited_record",
     },
     Mutation {
-        what: "erased keys: an inherited record counts as the branch's own",
+        what: "keys, erasure: an inherited record counts as the branch's own",
         edits: &[(
             "streams/key_erasure.rs",
             "if stream.origin_id_of(sequence) != stream.id {",
@@ -41,7 +41,7 @@ pub(super) const KEYS_ERASURE: &[Mutation] = &[
         test: "all::horizon::erased_keys::an_inherited_record",
     },
     Mutation {
-        what: "erased keys: dropped records count as trimmed",
+        what: "keys, erasure: dropped records count as trimmed",
         edits: &[(
             "streams/key_erasure.rs",
             "let first_retained = replica.streams.retained(stream)?.first_sequence;",
@@ -50,12 +50,12 @@ pub(super) const KEYS_ERASURE: &[Mutation] = &[
         test: "all::horizon::erased_keys::dropped_records",
     },
     Mutation {
-        what: "erased keys: a removal reaches a new stream of the same name",
+        what: "keys, erasure: a removal reaches a new stream of the same name",
         edits: &[("streams/key_erasure.rs", "stream_id: self.stream_id,", "stream_id: None,")],
         test: "all::horizon::erased_keys::changes_after_the_search",
     },
     Mutation {
-        what: "erased keys: a record without a key has the empty key",
+        what: "keys, erasure: a record without a key has the empty key",
         edits: &[(
             "streams/key_erasure.rs",
             "if record.record.envelope().key() == Some(key) {",
@@ -64,7 +64,7 @@ pub(super) const KEYS_ERASURE: &[Mutation] = &[
         test: "all::horizon::erased_keys::values_and_tombstones",
     },
     Mutation {
-        what: "erased keys: the losses of a repair are not reported",
+        what: "keys, erasure: the losses of a repair are not reported",
         edits: &[("streams/key_erasure.rs", "(self.lost_records > 0).then(", "false.then(")],
         test: "all::horizon::erased_keys::the_losses_of_a_repair",
     },
