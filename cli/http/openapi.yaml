@@ -7,7 +7,8 @@ info:
     Every node serves this API, and forwards writes to the leader. Reads are linearizable. The routes below `/v1/streams` and `/v1/basins` are
     compatible with the JSON API of S2, version 1. The routes below `/v1/log` are extensions.
 
-    - An *offset* (`seq_num`) is the number of a record in its stream. Offsets begin at 0 and have no gaps. The *tail* is the end of a stream.
+    - An *offset* (`seq_num`) is the number of a record in its stream. Offsets begin at 0, and only removal by key leaves holes.
+      The *tail* is the end of a stream.
     - Timestamps are in milliseconds since 1970. Responses and queries use *stream time*, which never decreases among retained records: the client's
       timestamp, capped at the leader's clock and raised to that of the previous record, or else the time of arrival.
     - A request body is parsed as JSON, may be compressed with `gzip`, `deflate` or `zstd`, and has at most 16 MiB.

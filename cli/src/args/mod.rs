@@ -95,9 +95,9 @@ pub(crate) enum Command {
     Work(WorkArgs),
     /// Manage streams, their retention, and consumer offsets.
     ///
-    /// A stream is a named sequence of records in a log. Its records have the offsets 0, 1, 2,
-    /// without gaps. Use `cairnlog append --stream NAME` to write to a stream, and `cairnlog read
-    /// --stream NAME` to read it.
+    /// A stream is a named sequence of records in a log. Its records have the offsets 0, 1, 2.
+    /// Only removal by key leaves holes. Use `cairnlog append --stream NAME` to write to a stream,
+    /// and `cairnlog read --stream NAME` to read it.
     ///
     /// Creating the first stream of a log requires all nodes to be connected and to support
     /// streams. Afterwards, you cannot downgrade to a version without streams.
