@@ -58,6 +58,15 @@ pub(super) const KEYS_CLEANING: &[Mutation] = &[
         test: "all::streams::cleaning::a_pass_waits_for_a_trim",
     },
     Mutation {
+        what: "keys: a pass skips what it cannot read",
+        edits: &[(
+            READER,
+            "Err(error) => Err(error),",
+            "Err(_) => Ok(Item::Lost(self.skip_to(u64::MAX))),",
+        )],
+        test: "all::streams::cleaning::a_pass_crosses_a_loss",
+    },
+    Mutation {
         what: "keys: a mapped key need not be found again",
         edits: &[(MAP, "is_found ||", "is_found || true ||")],
         test: "unit::each_flipped_bit_of_a_mapped_key",
