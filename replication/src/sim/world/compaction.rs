@@ -22,7 +22,7 @@ use cairnlog_engine::streams::{CompactionWait, StreamError};
 use super::request::{Change, Request};
 use super::{Recovery, Work, World};
 use crate::protocol::node_id::NodeId;
-use crate::sim::record::{RecordHeader, SCRATCH_STREAMS, numbers_in_streams};
+use crate::sim::record::{HEADER_BYTES, RecordHeader, SCRATCH_STREAMS, numbers_in_streams};
 use crate::sim::{Broken, CompactionReport};
 use crate::wire::request::Ack;
 
@@ -188,14 +188,30 @@ impl World {
         let erased = self.numbers_of_dead_records(end_lsn);
         let disk = &self.machines[&id].disk;
         for name in disk.files() {
-            let numbers = numbers_in_streams(&unpacked_content(disk, &name));
-            if let Some(number) = numbers.iter().find(|found| erased.contains(found)) {
+            let content = unpacked_content(disk, &name);
+            let mut numbers = numbers_in_streams(&content);
+            numbers.retain(|number| erased.contains(number));
+            if name.ends_with(".parity") {
+                // Parity mixes blocks, which can give a living record the number of a dead one.
+                numbers.retain(|number| self.has_start_of(&content, *number, end_lsn));
+            }
+            if let Some(number) = numbers.first() {
                 return Err(Broken(format!(
                     "node {id} has erased up to LSN {end_lsn}, but {name} has record {number}"
                 )));
             }
         }
         Ok(erased.len() as u64)
+    }
+
+    /// Whether `content` has the header of a dead record, and the first byte of its padding.
+    fn has_start_of(&self, content: &[u8], number: u64, end_lsn: Lsn) -> bool {
+        let dead_lsns = self.checker.history().deaths().dead_at(end_lsn);
+        dead_lsns
+            .filter_map(|lsn| self.checker.committed(lsn))
+            .filter(|record| record.starts_with(&number.to_le_bytes()))
+            .map(|record| &record[..record.len().min(HEADER_BYTES + 1)])
+            .any(|start| content.windows(start.len()).any(|window| window == start))
     }
 
     /// The numbers of the records that were dead when the log ended at `end_lsn`.
