@@ -188,7 +188,6 @@ impl NodeStreams {
     ///
     /// # Errors
     /// As for [`look_again`](Self::look_again).
-    #[doc(hidden)]
     pub async fn look_if_superseded(
         &self,
         info: &StreamInfo,
