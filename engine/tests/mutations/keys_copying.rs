@@ -20,6 +20,6 @@ pub(super) const KEYS_COPYING: &[Mutation] = &[
             "end == Some(pair[1].entry.sequence)",
             "end <= Some(pair[1].entry.sequence)",
         )],
-        test: "all::streams::skips::an_append_leaves_holes",
+        test: "unit::the_index_counts_no_records_across_a_hole",
     },
 ];

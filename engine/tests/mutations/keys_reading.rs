@@ -57,7 +57,7 @@ pub(super) const KEYS_READING: &[Mutation] = &[
     Mutation {
         what: "keys: a task prefetches the batches in holes",
         edits: &[("streams/reading/tail.rs", "self.holes.next_kept(first)", "first")],
-        test: "unit::a_replay_costs_what_it_returns",
+        test: "unit::a_task_prefetches_no_batch_in_a_hole",
     },
     Mutation {
         what: "keys: a prefix reads the batches in holes",

@@ -7,6 +7,7 @@ use std::task::{Context, Poll, Waker};
 use futures_core::Stream;
 
 use crate::disk::sim::SimDisk;
+use crate::read::Reader as _;
 use crate::streams::operation::Operation;
 use crate::streams::operation::remove::Remove;
 use crate::streams::reading::{MergeStep, read_merged};
@@ -97,10 +98,11 @@ const REPLAYS: [Replay; 4] = [read, read_prefix, read_by_merge, read_in_task];
 #[test]
 fn every_reader_skips_holes() {
     let log = filled(&SimDisk::new(1));
-    // These are more holes than a reader copies at once.
-    for key in 128..=255 {
+    for key in 128..160 {
         append(&log, &[b'-', key], 10);
     }
+    // This batch has more holes than a reader copies at once.
+    append(&log, &(160..=255).flat_map(|key| [b'-', key]).collect::<Vec<u8>>(), 10);
     clean(&log);
     let kept: Vec<u64> = KEPT.into_iter().chain((12..265).step_by(2)).chain([265, 266]).collect();
     for _ in 0..2 {
@@ -214,6 +216,28 @@ fn a_replay_costs_what_it_returns() {
     for many in [costs(50), costs(600)] {
         assert!(few.iter().zip(many).all(|(few, many)| many <= 2 * few), "{few:?} {many:?}");
     }
+}
+
+/// READHOLES-2.
+#[test]
+fn a_task_prefetches_no_batch_in_a_hole() {
+    let log = filled(&SimDisk::new(1));
+    clean(&log);
+    let mut records = log.read("s", 0).unwrap();
+    records.read_ahead().unwrap();
+    let buffered: Vec<u64> = records.buffer.iter().map(|record| record.sequence).collect();
+    assert_eq!(buffered, [0, 1, 4, 5, 6, 8, 9, 10]);
+}
+
+#[test]
+fn the_index_counts_no_records_across_a_hole() {
+    let log = filled(&SimDisk::new(1));
+    log.append_all(&[StreamAppend::to("s").record("11").leaving_hole(3).record("15")]).unwrap();
+    let mut records = log.read("s", 11).unwrap();
+    let end = records.unread_end().unwrap().unwrap();
+    records.search_entries(end).unwrap();
+    let entry = records.entries.back().unwrap();
+    assert_eq!((entry.sequence, entry.end_sequence()), (11, None));
 }
 
 #[test]
