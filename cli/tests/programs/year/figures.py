@@ -1,5 +1,6 @@
 """What the servers use in a month, and how much that may grow."""
 
+import time
 from dataclasses import dataclass
 from statistics import mean, median
 
@@ -30,16 +31,25 @@ class Replay:
 
     records: float
     cpu_seconds: float
+    # That time divided by the client's, whose work does not depend on the log's age. The speed of a shared machine drifts.
+    cpu_ratio: float
 
 
 def measure_replay(node: Node, load: Load) -> Replay:
-    before = node.cpu_seconds()
+    before = node.serving_seconds()
+    client_before = time.thread_time()
     records = load.compacted.replay(Client([node]))
-    return Replay(records, node.cpu_seconds() - before)
+    client_seconds = time.thread_time() - client_before
+    seconds = sum(after - before.get(thread, 0) for thread, after in node.serving_seconds().items())
+    return Replay(records, seconds, seconds / client_seconds)
 
 
 def median_replay(replays: list[Replay]) -> Replay:
-    return Replay(median(one.records for one in replays), median(one.cpu_seconds for one in replays))
+    return Replay(
+        records=median(one.records for one in replays),
+        cpu_seconds=median(one.cpu_seconds for one in replays),
+        cpu_ratio=median(one.cpu_ratio for one in replays),
+    )
 
 
 @dataclass
@@ -56,7 +66,8 @@ class Month:
         return (
             f"disk {disk} MiB, memory {memory} MiB, CPU {cpu} ms per append, "
             f"living {self.living_bytes / MIB:.0f} MiB, backup {self.backup_bytes / MIB:.0f} MiB, "
-            f"replay {self.replay.records:.0f} records in {self.replay.cpu_seconds * 1000:.1f} ms"
+            f"replay {self.replay.records:.0f} records in {self.replay.cpu_seconds * 1000:.1f} ms "
+            f"({self.replay.cpu_ratio:.2f} of the client's time)"
         )
 
 
@@ -113,7 +124,7 @@ def process_growth(early: Month, late: Month) -> dict[str, float]:
         "memory": memory(late) / memory(early),
         "CPU": cpu(late) / cpu(early),
         "records of a replay": late.replay.records / early.replay.records,
-        "CPU of a replay": late.replay.cpu_seconds / early.replay.cpu_seconds,
+        "CPU of a replay": late.replay.cpu_ratio / early.replay.cpu_ratio,
     }
 
 

@@ -1,6 +1,6 @@
 """Real servers on small disks, with a clock that can be moved on."""
 
-import ctypes
+import contextlib
 import http.client
 import json
 import os
@@ -16,6 +16,7 @@ from typing import Any
 
 Json = Any
 
+BACKGROUND_THREADS = {"cairnlog-scrub", "cairnlog-backup", "cairnlog-prune", "cairnlog-verify"}
 MIB = 1 << 20
 DAY_SECONDS = 24 * 3600
 PATIENCE_SECONDS = 120
@@ -155,7 +156,16 @@ class Node:
     def cpu_seconds(self) -> float:
         """Of all processes that this node has had."""
         assert self.process
-        clock = ctypes.c_int()
-        error = ctypes.CDLL(None).clock_getcpuclockid(self.process.pid, ctypes.byref(clock))
-        assert not error, f"node {self.number} has no CPU clock: {os.strerror(error)}"
-        return self.earlier_cpu_seconds + time.clock_gettime(clock.value)
+        user, system = Path(f"/proc/{self.process.pid}/stat").read_text().split()[13:15]
+        return self.earlier_cpu_seconds + (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+
+    def serving_seconds(self) -> dict[str, float]:
+        """The CPU time of each thread that may work for a request, by its id."""
+        assert self.process
+        seconds = {}
+        for thread in Path(f"/proc/{self.process.pid}/task").iterdir():
+            # The thread may end meanwhile.
+            with contextlib.suppress(OSError):
+                if (thread / "comm").read_text().strip() not in BACKGROUND_THREADS:
+                    seconds[thread.name] = int((thread / "schedstat").read_text().split()[0]) / 1e9
+        return seconds
