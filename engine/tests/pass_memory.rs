@@ -45,7 +45,7 @@ fn fill(log: &StreamLog, key_count: u64) {
 #[ignore = "slow"]
 fn a_pass_needs_at_most_100_mib() {
     let key_count: u64 =
-        std::env::var("CAIRNLOG_KEYS").map_or(2_200_000, |text| text.parse().unwrap());
+        std::env::var("CAIRNLOG_KEYS").map_or(1_200_000, |text| text.parse().unwrap());
     let key_count = key_count.next_multiple_of(KEYS_PER_APPEND);
     let name = format!("pass-memory-{}", std::process::id());
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);

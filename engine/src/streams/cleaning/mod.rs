@@ -6,7 +6,7 @@
 //! with a `key_map`. `removal` checks the result, and proposes its operations one by one.
 //!
 //! Crash: a pass is not resumed. Each prefix of its operations leaves every key its last value.
-//! Bounds: 58 MiB for the map, 20 MiB for the ranges to remove, and one batch. After the reads, up
+//! Bounds: 30 MiB for the map, 20 MiB for the ranges to remove, and one batch. After the reads, up
 //! to 60 MiB for a second version of the holes take the place of the map.
 //! Threads: any one. A step may read the disk, but waits for no commit and no clock.
 
@@ -81,7 +81,8 @@ pub struct CleaningLimits {
 impl Default for CleaningLimits {
     fn default() -> CleaningLimits {
         CleaningLimits {
-            keys_max: 2_000_000,
+            // This leaves room for the batches that a server's threads keep in their heaps.
+            keys_max: 1 << 20,
             records_per_step: 1024,
             ranges_per_operation: usize::MAX,
             due_records_min: 1000,
