@@ -116,4 +116,4 @@ fn read_exactly(file: &dyn DiskFile, buffer: &mut [u8], offset: u64) -> Option<(
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

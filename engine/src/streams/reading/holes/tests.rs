@@ -6,31 +6,21 @@ use std::task::{Context, Poll, Waker};
 
 use futures_core::Stream;
 
+use crate::Lsn;
 use crate::disk::sim::SimDisk;
 use crate::read::Reader as _;
 use crate::streams::operation::Operation;
 use crate::streams::operation::remove::Remove;
+use crate::streams::reading::runs::tests::open;
 use crate::streams::reading::{MergeStep, read_merged};
 use crate::streams::{
     KeyOptions, NewRecord, OptionsChange, StreamAppend, StreamError, StreamLog, StreamReader,
     StreamRecords, StreamSettings,
 };
-use crate::{Config, Lsn};
 
 /// A list of the batches of a stream, in which each byte is the key of one record.
 const BATCHES: [&str; 5] = ["xa", "bb", "ayb", "b", "abz"];
 const KEPT: [u64; 5] = [0, 5, 8, 9, 10];
-
-fn open(disk: &SimDisk) -> StreamLog {
-    let mut config = Config::with_segment_bytes(256 << 10);
-    config.block_bytes = 512;
-    config.record_bytes_max = 20 << 10;
-    config.batch_bytes_max = 16 << 10;
-    config.inflight_bytes_max = 512 << 10;
-    config.hot_bytes_max = 16 << 10;
-    config.parity = false;
-    StreamLog::open_on(Arc::new(disk.clone()), config).expect("the log opens")
-}
 
 fn append(log: &StreamLog, keys: &[u8], bytes: usize) {
     let body = vec![7_u8; bytes];

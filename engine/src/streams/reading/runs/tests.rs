@@ -12,7 +12,7 @@ use crate::{Config, Lsn};
 
 const RECORD_BYTES: usize = 195;
 
-fn open(disk: &SimDisk) -> StreamLog {
+pub(in crate::streams::reading) fn open(disk: &SimDisk) -> StreamLog {
     let mut config = Config::with_segment_bytes(256 << 10);
     config.block_bytes = 512;
     config.record_bytes_max = 20 << 10;
