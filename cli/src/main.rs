@@ -19,8 +19,8 @@ use std::process::ExitCode;
 use args::Command;
 use commands::{
     append, backup, bench, cert, clients, compact, completions, config, demo, digest, doctor, du,
-    fork, group, inspect, leading, log, man, read, repair, restore, rollback, serve, status,
-    stream, token, topic, trim, unpack, verify, work,
+    fork, group, inspect, leading, log, man, member, read, repair, restore, rollback, serve,
+    status, stream, token, topic, trim, unpack, verify, work,
 };
 use exit::{Exit, Failure};
 
@@ -88,7 +88,7 @@ fn run() -> Result<(), Failure> {
         Command::Ready(args) => status::ready::run(args),
         Command::Promote(args) => leading::promote(args),
         Command::Handover(args) => leading::hand_over(args),
-        Command::Member(args) => leading::change_members(args),
+        Command::Member(args) => member::run(args),
         Command::Cert(command) => cert::run(command),
         Command::Token(args) => token::run(args),
         Command::Demo { input } => demo::run(input.as_deref()),

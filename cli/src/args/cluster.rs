@@ -12,6 +12,7 @@ use super::location::{
 };
 use super::moment::{Moment, parse_moment};
 use super::peers::parse_node;
+use super::units::seconds;
 use super::values::Format;
 
 const NEW_TOKEN_FLAGS: [&str; 6] = ["read", "append", "manage", "group", "issue", "expires"];
@@ -96,6 +97,9 @@ pub(crate) struct HandoverArgs {
 /// Before you add a node, start it with a --peer for every node, including itself. It then
 /// replicates the log as a learner, which does not count toward a quorum. A cluster keeps at least
 /// 3 voters. The exit code is 1 if the change is rejected.
+///
+/// `member add` waits while the node catches up, and prints its lag. The exit code is 2 if the lag
+/// stops shrinking, or at --timeout. The change may then still take effect.
 #[derive(Debug, ClapArgs)]
 #[command(verbatim_doc_comment, after_help = examples::MEMBER, mut_args(require_servers))]
 pub(crate) struct MemberArgs {
@@ -105,6 +109,9 @@ pub(crate) struct MemberArgs {
     /// ID of the node.
     #[arg(value_name = "NODE", value_parser = parse_node)]
     pub(crate) node: NodeId,
+    /// Stop waiting after this time, even if the node is still catching up. [default: no limit]
+    #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=86_400))]
+    pub(crate) timeout: Option<u64>,
     #[command(flatten)]
     pub(crate) servers: Servers,
 }

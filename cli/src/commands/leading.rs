@@ -1,4 +1,4 @@
-//! The commands that change the leader or the voters: `promote`, `handover` and `member`.
+//! The commands that change the leader: `promote` and `handover`.
 //! `promote --force` starts a new cluster from one surviving directory.
 //!
 //! The exit code is 1 if the server rejects the request permanently, is not the leader, or loses
@@ -12,16 +12,14 @@ use std::time::Duration;
 
 use cairnlog_http::health::or_null;
 use cairnlog_replication::lineage::{self, LineageError};
-use cairnlog_replication::{ClientError, MembershipChange, Outcome};
+use cairnlog_replication::{ClientError, Outcome};
 use serde_json::json;
 
 use super::ownership::switch_to_owner_of;
 use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::status::{Reached, left_out};
 use super::{connecting, facts, status};
-use crate::args::{
-    Cluster, Format, HandoverArgs, Location, MemberArgs, MemberChange, PromoteArgs, Servers,
-};
+use crate::args::{Cluster, Format, HandoverArgs, Location, PromoteArgs};
 use crate::exit::{Context, Exit, Failure};
 use crate::output::print_message;
 
@@ -131,25 +129,10 @@ fn request_promotion(
 }
 
 /// Converts a client error. Every permanent rejection by a server gets exit code 1.
-fn rejection_failure(error: ClientError) -> Failure {
+pub(super) fn rejection_failure(error: ClientError) -> Failure {
     let is_refused = error.reason().is_some() && error.outcome() == Outcome::Final;
     let failure = Failure::from(error);
     if is_refused { Failure { exit: Exit::No, ..failure } } else { failure }
-}
-
-/// Asks the leader to add or remove a voting member.
-pub(crate) fn change_members(args: &MemberArgs) -> Result<(), Failure> {
-    let Servers { cluster, format } = &args.servers;
-    let nodes = status::query_with_leader(cluster);
-    let leader = status::leader_of(&nodes).map_err(Failure::no)?;
-    let server = &leader.server;
-    let change = MembershipChange { node: args.node, counts: args.change == MemberChange::Add };
-    let response = connecting::run(async {
-        let client = connecting::connect_to(cluster, server, PROMOTION_TIMEOUT).await?;
-        let result = client.change_member(server, change).await;
-        connecting::parse_json(&result.map_err(rejection_failure)?)
-    })?;
-    facts::print(&response, *format)
 }
 
 /// `handover`: chooses a follower as the next leader, and promotes it.

@@ -18,6 +18,7 @@ pub(crate) mod inspect;
 pub(crate) mod leading;
 pub(crate) mod log;
 pub(crate) mod man;
+pub(crate) mod member;
 pub(crate) mod read;
 pub(crate) mod repair;
 pub(crate) mod restore;

@@ -1,0 +1,139 @@
+//! `member`: adds or removes a voter.
+//!
+//! A leader waits only [`LEADER_WAIT`] for a change, but a new node must first copy every log. So
+//! `member add` follows the node's lag, and retries the request when the lag stops shrinking. It
+//! sends no requests meanwhile, because a leader with several logs would queue them.
+//!
+//! Bounds: the command continues only while the lag in some log reaches a new minimum.
+
+use std::collections::BTreeMap;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use cairnlog_http::health::replicas_of;
+use cairnlog_replication::{ClientError, MembershipChange, Outcome};
+
+use super::leading::rejection_failure;
+use super::status::Reached;
+use super::{connecting, facts, status};
+use crate::args::{MemberArgs, MemberChange, Servers};
+use crate::exit::Failure;
+use crate::output::{human, print_message};
+
+/// How long a leader waits for a change before it responds that the change has not finished.
+const LEADER_WAIT: Duration = Duration::from_secs(15);
+/// Longer than [`LEADER_WAIT`], so that the leader's response arrives.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(crate) fn run(args: &MemberArgs) -> Result<(), Failure> {
+    let Servers { cluster, format } = &args.servers;
+    let change = MembershipChange { node: args.node, counts: args.change == MemberChange::Add };
+    let started = Instant::now();
+    let timeout = args.timeout.map_or(Duration::MAX, Duration::from_secs);
+    let time_left = || timeout.saturating_sub(started.elapsed());
+    let mut lag = Lag { node_id: args.node.get(), lowest_by_log: BTreeMap::new() };
+    loop {
+        let nodes = status::query_with_leader(cluster);
+        let server = &status::leader_of(&nodes).map_err(Failure::no)?.server;
+        lag.update(&nodes);
+
+        let sent = Instant::now();
+        let result = connecting::run(async {
+            let time_limit = RESPONSE_TIMEOUT.min(time_left());
+            let client = connecting::connect_to(cluster, server, time_limit).await?;
+            Ok(client.change_member(server, change).await)
+        })?;
+        let error = match result {
+            Ok(response) => return facts::print(&connecting::parse_json(&response)?, *format),
+            Err(error) => error,
+        };
+        if !change.counts || !is_unfinished(&error, sent.elapsed()) {
+            return Err(rejection_failure(error));
+        }
+
+        let mut has_advanced = false;
+        while !time_left().is_zero() && lag.update(&status::query_all_members(cluster)?.0) {
+            has_advanced = true;
+            let behind = human::size(lag.bytes());
+            print_message(format_args!("node {} is catching up: {behind} behind", args.node));
+            thread::sleep(PROGRESS_INTERVAL.min(time_left()));
+        }
+        if !has_advanced || time_left().is_zero() {
+            return Err(rejection_failure(error));
+        }
+    }
+}
+
+/// Whether the request only ran out of time. If it fails sooner, a newer change may have
+/// superseded it, and a retry would cancel that change.
+fn is_unfinished(error: &ClientError, waited: Duration) -> bool {
+    error.outcome() == Outcome::Unknown && waited >= LEADER_WAIT
+}
+
+/// The replication lag of the new node, in bytes.
+struct Lag {
+    node_id: u64,
+    lowest_by_log: BTreeMap<u32, u64>,
+}
+
+impl Lag {
+    /// Records what the leaders report. Returns whether the lag in some log is lower than ever.
+    fn update(&mut self, nodes: &[Reached]) -> bool {
+        let mut has_shrunk = false;
+        for replica in nodes.iter().flat_map(|node| replicas_of(&node.status)) {
+            for follower in &replica.status.followers {
+                if follower.node_id == Some(self.node_id)
+                    && follower.connected == Some(true)
+                    && let Some(bytes) = follower.behind_bytes
+                {
+                    let lowest = self.lowest_by_log.entry(replica.log).or_insert(u64::MAX);
+                    has_shrunk |= bytes < *lowest;
+                    *lowest = bytes.min(*lowest);
+                }
+            }
+        }
+        has_shrunk
+    }
+
+    fn bytes(&self) -> u64 {
+        self.lowest_by_log.values().copied().fold(0, u64::saturating_add)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairnlog_replication::Why;
+    use serde_json::json;
+
+    use super::*;
+
+    /// The leader of two logs, with the lag of one follower in each.
+    fn leader(node_id: u64, connected: bool, lags: [u64; 2]) -> [Reached; 1] {
+        let [first, second] = lags
+            .map(|lag| json!([{"node_id": node_id, "connected": connected, "behind_bytes": lag}]));
+        let status = json!({"followers": first, "logs": [{"log": 2, "followers": second}]});
+        [Reached { server: "a:1".to_owned(), status: status.into() }]
+    }
+
+    #[test]
+    fn only_a_shrinking_lag_of_the_new_node_is_progress() {
+        let mut lag = Lag { node_id: 4, lowest_by_log: BTreeMap::new() };
+        assert!(!lag.update(&leader(4, false, [90, 50])), "not connected");
+        assert!(lag.update(&leader(4, true, [90, 50])));
+        assert!(!lag.update(&leader(4, true, [90, 50])), "stalled");
+        assert!(!lag.update(&leader(3, true, [0, 0])), "another node");
+        assert!(lag.update(&leader(4, true, [90, 20])), "log 2 alone");
+        assert_eq!(lag.bytes(), 110);
+        assert!(!lag.update(&leader(4, true, [99, 20])));
+        assert!(!lag.update(&leader(4, true, [95, 20])), "a fluctuating lag must end the wait");
+    }
+
+    #[test]
+    fn a_refused_or_superseded_change_is_not_retried() {
+        let why = || Why { reason: None, text: String::new() };
+        assert!(is_unfinished(&ClientError::Unknown(why()), LEADER_WAIT));
+        assert!(!is_unfinished(&ClientError::Unknown(why()), Duration::from_secs(3)));
+        assert!(!is_unfinished(&ClientError::Final(why()), LEADER_WAIT));
+    }
+}
