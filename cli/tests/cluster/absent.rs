@@ -134,3 +134,21 @@ fn an_erasure_waits_for_a_configured_standby() {
     let lines = unfinished_erasure(&cluster);
     assert!(lines.contains("node 4   waiting: not connected, and not a member"), "{lines}");
 }
+
+#[test]
+#[ignore = "slow"]
+fn adding_a_node_that_is_down_ends_at_the_timeout() {
+    let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    start_fourth(&mut cluster);
+    stop_all(&mut cluster);
+    start(&mut cluster, &[1, 2, 3], &[]);
+    let output = eventually("a leader that accepts the request", || {
+        let output = cluster.client("member add 4 --timeout 2", &[1]).output().unwrap();
+        let is_pending = String::from_utf8_lossy(&output.stderr).contains("outcome unknown");
+        if is_pending { Ok(output) } else { Err(format!("{output:?}")) }
+    });
+    assert_code(&output, 2);
+    // The leader sends this only after 15 s.
+    assert!(!String::from_utf8_lossy(&output.stderr).contains("has not finished yet"));
+}
