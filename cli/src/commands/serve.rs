@@ -32,7 +32,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::internals::trim_heap;
+use cairnlog_engine::internals::{limit_arenas, trim_heap};
 use cairnlog_http::{NodeSnapshot, Site, SiteConfig, raise_open_files};
 use cairnlog_replication::events::EventSender;
 use cairnlog_replication::frontend::{AccessPolicy, NodeMonitor, Resources, Tokens};
@@ -60,6 +60,7 @@ const HEAP_TRIM_INTERVAL: Duration = Duration::from_secs(60);
 const THREAD_FAILED: &str = "cannot start a thread";
 
 pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
+    limit_arenas();
     if let Ok(directory) = args.directory() {
         switch_to_owner_of(directory);
     }

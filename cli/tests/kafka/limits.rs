@@ -12,8 +12,8 @@ use serde_json::Value;
 
 use super::client::{Connection, batch_of, fetch_request, produce_request, record, text};
 use super::{KAFKA, run, start};
-use crate::common::Scratch;
-use crate::common::serving::{eventually, serve};
+use crate::common::serving::{ANY_PORTS, Node, eventually, serve};
+use crate::common::{Scratch, cairnlog};
 use crate::server::memory::{SERVER_BYTES_MAX, peak_bytes};
 
 const APPEND: i8 = 2;
@@ -100,12 +100,20 @@ fn stalled_producers_block_no_others() {
 #[test]
 #[ignore = "slow"]
 fn consumers_of_a_long_record_stay_within_the_memory() {
-    const RECORD_BYTES: usize = 11 << 20;
+    // The allocator keeps free blocks of the first size, and not of the second.
+    check_memory_of_consumers(7 << 20);
+    check_memory_of_consumers(11 << 20);
+}
+
+fn check_memory_of_consumers(record_bytes: usize) {
     let scratch = Scratch::new();
-    let node = serve(&scratch, &KAFKA);
+    let mut command = cairnlog("serve", &scratch.log());
+    // glibc then makes as many arenas as on a machine with 16 cores.
+    command.env("MALLOC_ARENA_TEST", "128");
+    let node = Node::start_ready(command.args(ANY_PORTS).args(KAFKA));
     let mut kafka = Connection::to(&node);
     assert_eq!(kafka.create("a", 1, &[]), 0);
-    assert_eq!(kafka.produce("a", 0, &record(&"x".repeat(RECORD_BYTES))).0, 0);
+    assert_eq!(kafka.produce("a", 0, &record(&"x".repeat(record_bytes))).0, 0);
 
     let consumers: Vec<_> = (0..80).map(|_| Connection::to(&node)).collect();
     std::thread::scope(|scope| {
@@ -120,7 +128,7 @@ fn consumers_of_a_long_record_stay_within_the_memory() {
                         Err(format!("{found:?}"))
                     }
                 });
-                assert!(records.unwrap().len() > RECORD_BYTES);
+                assert!(records.unwrap().len() > record_bytes);
             });
         }
     });

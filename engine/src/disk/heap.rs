@@ -5,7 +5,8 @@
 //! the backup come and go, so in time each arena would keep a few objects of the backup.
 //!
 //! Large blocks are therefore maps. But a new map costs a fault for each page, so the arenas keep
-//! such blocks while large appends arrive.
+//! such blocks while large appends arrive. What they keep is bounded, because both the size of
+//! these blocks and the number of arenas have a limit.
 //!
 //! Threads: any. The settings apply to the whole process.
 #![allow(unsafe_code)]
@@ -16,8 +17,10 @@ use crate::sync::plain::Mutex;
 const SMALL_APPEND_BYTES_MAX: usize = 512 << 10;
 /// The smallest large block.
 const LARGE_BLOCK_BYTES: i32 = 2 << 20;
-/// The highest threshold for maps that glibc accepts, and reaches by itself.
-const ARENA_BLOCK_BYTES_MAX: i32 = 32 << 20;
+/// Larger blocks are always maps. Each arena can keep a few free blocks of this size.
+const ARENA_BLOCK_BYTES_MAX: i32 = 8 << 20;
+/// As many as glibc allows on two cores.
+const ARENAS_MAX: i32 = 16;
 
 static LARGE_BLOCKS: Mutex<LargeBlocks> = Mutex::new(LargeBlocks::Unmanaged);
 
@@ -49,6 +52,14 @@ impl LargeBlocks {
     }
 }
 
+/// Limits the number of arenas, unless the operator has set it. A server calls this before it
+/// starts threads, because glibc reads the limit only until it has a few arenas.
+pub fn limit_arenas() {
+    if std::env::var_os("MALLOC_ARENA_MAX").is_none() {
+        allocator::set_arenas_max(ARENAS_MAX);
+    }
+}
+
 /// Returns the free pages of the heap to the system. A server calls this at its start, and then
 /// regularly. A library must not, because it changes the allocator's settings.
 pub fn trim_heap() {
@@ -77,6 +88,7 @@ mod allocator {
 
     const M_TRIM_THRESHOLD: c_int = -1;
     const M_MMAP_THRESHOLD: c_int = -3;
+    const M_ARENA_MAX: c_int = -8;
 
     unsafe extern "C" {
         fn mallopt(parameter: c_int, value: c_int) -> c_int;
@@ -92,6 +104,11 @@ mod allocator {
         }
     }
 
+    pub(super) fn set_arenas_max(count: i32) {
+        // SAFETY: it sets a number, and changes no arena.
+        unsafe { mallopt(M_ARENA_MAX, count) };
+    }
+
     pub(super) fn trim() {
         // SAFETY: it touches only free blocks, under the lock of their arena.
         unsafe { malloc_trim(0) };
@@ -101,6 +118,8 @@ mod allocator {
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 mod allocator {
     pub(super) fn set_map_threshold(_bytes: i32) {}
+
+    pub(super) fn set_arenas_max(_count: i32) {}
 
     pub(super) fn trim() {}
 }
