@@ -76,12 +76,13 @@ fn parse_time(
 ) -> Result<u64, String> {
     let time = if let Ok(number) = text.parse() {
         number
-    } else if let Some(ms) = parse_duration_ms(text)
-        && ms.is_multiple_of(unit_ms)
-    {
-        ms / unit_ms
     } else {
-        return Err(expected_time_error(unit));
+        let ms = parse_duration_ms(text).ok_or_else(|| expected_time_error(unit))?;
+        if !ms.is_multiple_of(unit_ms) {
+            let rounded = ms.div_ceil(unit_ms);
+            return Err(format!("expected a whole number of {unit}, for example {rounded}"));
+        }
+        ms / unit_ms
     };
     if !range.contains(&time) {
         return Err(format!("expected {} to {} {unit}", range.start(), range.end()));
@@ -181,6 +182,10 @@ mod tests {
         }
         assert!(seconds(all)("5w").unwrap_err().contains("ms, s, m, h or d"));
         assert_eq!(seconds(1..=60)("2m"), Err("expected 1 to 60 seconds".to_owned()));
+        assert_eq!(
+            seconds(0..=60)("500ms").unwrap_err(),
+            "expected a whole number of seconds, for example 1"
+        );
         assert_eq!(parse_duration("0.5"), Ok(0.5));
         assert_eq!(parse_duration("1m500ms"), Ok(60.5));
         assert!(parse_duration("5w").is_err() && parse_duration("2d").is_err());
