@@ -10,7 +10,9 @@ use std::path::Path;
 use cairnlog_engine::streams::{KeyOptions, StreamReader};
 use cairnlog_http::health::format_log_numbers;
 use cairnlog_replication::backup::directories;
-use cairnlog_replication::{ConsumerInfo, OptionsChange, StreamAppend, StreamInfo, StreamSettings};
+use cairnlog_replication::{
+    ConsumerInfo, OptionsChange, StreamAppend, StreamError, StreamInfo, StreamSettings,
+};
 use serde::de::IgnoredAny;
 
 use super::location::of_all_logs;
@@ -25,6 +27,9 @@ use printing::{Listing, print_consumers, print_info};
 
 /// The maximum number of names listed in the warning about an unknown consumer.
 const LISTED_CONSUMERS_MAX: usize = 100;
+/// The maximum number of attempts of `stream set`. An attempt is repeated only if the change of
+/// another client has succeeded instead.
+const SET_ATTEMPTS_MAX: usize = 100;
 
 pub(crate) fn run(command: &StreamCommand) -> Result<(), Failure> {
     if let StreamCommand::Erase(args) = command {
@@ -151,9 +156,7 @@ fn execute(
             let creation = append.creating_new(settings.applied_to(StreamSettings::default()));
             streams.append(with_keys(creation, None, settings)?)
         }
-        StreamCommand::Set { stream, settings } => {
-            change_settings(streams, append, &streams.info(&stream.name)?, settings)
-        }
+        StreamCommand::Set { stream, settings } => change_settings(streams, &stream.name, settings),
         StreamCommand::Close(_) => streams.append(append.closing()),
         StreamCommand::Trim { before, .. } => streams.append(append.trimming(*before)),
         StreamCommand::Delete(_) => streams.append(append.deleting()),
@@ -188,10 +191,28 @@ fn execute(
 }
 
 /// Changes the settings that the user has specified, and keeps the others.
-fn change_settings<'a>(
+///
+/// An append replaces all settings at once. So this is a compare-and-set, which starts again if
+/// another client has changed a setting in the meantime.
+fn change_settings(
     streams: &Streams<'_>,
-    append: StreamAppend<'a>,
-    info: &'a StreamInfo,
+    name: &str,
+    given: &StreamSettingArgs,
+) -> Result<(), Failure> {
+    let conflict = Failure::from(StreamError::settings_changed());
+    for _ in 0..SET_ATTEMPTS_MAX {
+        match replace_settings(streams, &streams.info(name)?, given) {
+            Err(failure) if failure.message == conflict.message => {}
+            result => return result,
+        }
+    }
+    Err(conflict)
+}
+
+/// Applies `given` to the settings in `info`, if the stream still has those.
+fn replace_settings(
+    streams: &Streams<'_>,
+    info: &StreamInfo,
     given: &StreamSettingArgs,
 ) -> Result<(), Failure> {
     let before = &info.settings;
@@ -199,7 +220,7 @@ fn change_settings<'a>(
     // The change is conditional. It fails if another client has changed the content type in the
     // meantime, or has appended records that were not validated as JSON.
     let old_type = before.content_type.as_deref().unwrap_or("application/octet-stream");
-    let mut change = append.of_type(old_type);
+    let mut change = StreamAppend::to(&info.name).of_type(old_type);
     if settings.is_json() && !before.is_json() {
         check_json(streams, info)?;
         // A closed stream accepts no more records, so it needs no such condition.
@@ -207,7 +228,9 @@ fn change_settings<'a>(
             change = change.expecting(info.sequences.end);
         }
     }
-    streams.append(with_keys(change.setting(settings), info.options.keys, given)?)
+    let change = with_keys(change.setting(settings), info.options.keys, given)?;
+    let conditional = change.clone().expecting_settings(before.clone(), info.options.keys);
+    streams.append_with_fallback(conditional, change)
 }
 
 /// Adds a change of compaction by key only if there is one, because older servers refuse it.

@@ -52,6 +52,32 @@ fn a_flag_changes_only_its_part_of_compaction_by_key() {
 }
 
 #[test]
+fn concurrent_changes_of_different_settings_all_stay() {
+    let scratch = Scratch::new();
+    let node = serve_short_segments(&scratch.log(), &[]);
+    answer(&mut node.client(CREATE));
+    let fields = [
+        ("--keep-for", "/settings/retain_seconds"),
+        ("--keep-bytes", "/settings/retain_bytes"),
+        ("--expire-idle", "/settings/expire_idle_seconds"),
+        ("--key-lag", "/options/keys/lag_seconds"),
+        ("--keep-tombstones", "/options/keys/tombstone_seconds"),
+    ];
+    for value in 9000..9005 {
+        std::thread::scope(|scope| {
+            for (flag, _) in fields {
+                let mut set = node.client(&format!("stream set prices {flag} {value}"));
+                scope.spawn(move || answer(&mut set));
+            }
+        });
+        let info = json_lines(node.client("stream info prices")).remove(0);
+        for (flag, pointer) in fields {
+            assert_eq!(info.pointer(pointer), Some(&json!(value)), "{flag}");
+        }
+    }
+}
+
+#[test]
 fn a_line_that_covers_a_hole_is_partly_kept() {
     let scratch = Scratch::new();
     let log = scratch.log();

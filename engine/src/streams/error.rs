@@ -412,6 +412,14 @@ impl StreamError {
         StreamError::Setting { name: name.to_owned(), reason: reason.into() }
     }
 
+    /// The refusal of an append whose expected settings are out of date. Clients recognize it by
+    /// its message.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn settings_changed() -> StreamError {
+        StreamError::setting("expected_settings", "another client has changed them: try again")
+    }
+
     pub(super) fn out_of_range(name: &str, sequence: u64, range: Range<u64>) -> StreamError {
         StreamError::OutOfRange { name: name.to_owned(), sequence, range }
     }

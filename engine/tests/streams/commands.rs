@@ -3,7 +3,7 @@
 use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::streams::{
-    Command, NewRecord, StreamAppend, StreamError, StreamLog, StreamSettings,
+    Command, KeyOptions, NewRecord, StreamAppend, StreamError, StreamLog, StreamSettings,
 };
 
 use super::{create, open, read_all, records_of, remove_checkpoints_and_index};
@@ -54,6 +54,24 @@ fn a_fence_outlives_its_record() {
         log.close().unwrap();
         remove_checkpoints_and_index(&disk);
     }
+}
+
+#[test]
+fn a_change_that_expects_other_settings_is_refused() {
+    let log = open(&SimDisk::new(1));
+    create(&log, &["a"]);
+    let set = |expected, keys, bytes: u64| {
+        let part = StreamAppend::to("a").expecting_settings(expected, keys);
+        log.append_all(&[part.setting(StreamSettings::default().retain_bytes(bytes))]).map(drop)
+    };
+    let current = || log.info("a").unwrap().settings;
+    set(StreamSettings::default(), None, 100).unwrap();
+
+    assert_eq!(set(StreamSettings::default(), None, 200), Err(StreamError::settings_changed()));
+    let keys = Some(KeyOptions::default());
+    assert_eq!(set(current(), keys, 200), Err(StreamError::settings_changed()));
+    assert_eq!(current().retain_bytes, Some(100));
+    set(current(), None, 200).unwrap();
 }
 
 #[test]

@@ -157,8 +157,8 @@ pub(super) fn check_claim(
     Ok(())
 }
 
-/// Checks, in this order, that the stream is open, and that the part's content type, mark,
-/// fencing token and expected sequence number are acceptable.
+/// Checks, in this order, that the stream is open, and that the part's expected settings, content
+/// type, mark, fencing token and expected sequence number are acceptable.
 pub(super) fn check_conditions(
     table: &StreamTable,
     name: &str,
@@ -167,6 +167,12 @@ pub(super) fn check_conditions(
 ) -> Result<(), StreamError> {
     if matches!(target, Target::Existing(_)) && part.needs_open_stream() {
         table.find_open(name)?;
+    }
+    if let Some(expected) = &part.expected_settings
+        && (expected.settings != target.settings().cloned().unwrap_or_default()
+            || expected.keys != target.options().keys)
+    {
+        return Err(StreamError::settings_changed());
     }
     if part.mark.as_ref().is_some_and(|mark| mark.len() > MARK_BYTES_MAX) {
         return Err(StreamError::setting(

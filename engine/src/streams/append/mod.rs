@@ -39,7 +39,7 @@ use serde::{Deserialize, Serialize};
 use self::envelope_list::EnvelopeList;
 use super::logs::{KnownLogs, LogList};
 use super::operation::ProducerBatch;
-use super::operation::options::OptionsChange;
+use super::operation::options::{KeyOptions, OptionsChange};
 use super::operation::settings::StreamSettings;
 use super::table::Request;
 use crate::Lsn;
@@ -88,6 +88,8 @@ pub struct StreamAppend<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     expected: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    expected_settings: Option<Box<ExpectedSettings>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     content_type: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     mark: Option<Cow<'a, str>>,
@@ -96,6 +98,14 @@ pub struct StreamAppend<'a> {
     /// Applied in this order, except that new settings, options and trims precede the records.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     changes: Vec<Change<'a>>,
+}
+
+/// The settings that a client has read, and from which it has derived its change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ExpectedSettings {
+    settings: StreamSettings,
+    keys: Option<KeyOptions>,
 }
 
 /// The greatest trim among the commands of a part. The commands decide what is trimmed. This only
@@ -284,6 +294,18 @@ impl<'a> StreamAppend<'a> {
     /// Appends only if the first record gets this sequence number.
     pub fn expecting(mut self, sequence: u64) -> StreamAppend<'a> {
         self.expected = Some(sequence);
+        self
+    }
+
+    /// Appends only if the stream has these settings and this compaction by key. Otherwise the
+    /// error is [`settings_changed`](super::StreamError::settings_changed).
+    #[doc(hidden)]
+    pub fn expecting_settings(
+        mut self,
+        settings: StreamSettings,
+        keys: Option<KeyOptions>,
+    ) -> StreamAppend<'a> {
+        self.expected_settings = Some(Box::new(ExpectedSettings { settings, keys }));
         self
     }
 

@@ -122,6 +122,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
     /// Adds a part that addresses the log itself.
     fn add_log_part(&mut self, part: &'a StreamAppend<'a>) -> Result<(), StreamError> {
         let has_condition = part.expected.is_some()
+            || part.expected_settings.is_some()
             || part.content_type.is_some()
             || part.mark.is_some()
             || part.branch.is_some()
