@@ -48,6 +48,7 @@ pages! {
     kafka: "cli/docs/kafka.md",
     installing: "cli/docs/installing.md",
     cluster: "cli/docs/cluster.md",
+    production: "cli/docs/run/production.md",
     sharding: "cli/docs/sharding.md",
     compaction: "cli/docs/compaction.md",
     security: "cli/docs/security.md",

@@ -32,7 +32,9 @@ from figures import (
 from load import Load
 from servers import MAKE_FILE_SYSTEM, MIB, Clock, Json, Node, run, wait_while
 
-MANUAL = Path(__file__).resolve().parents[3] / "docs/cluster.md"
+MANUAL = Path(__file__).resolve().parents[3] / "docs/run/production.md"
+# The settings of that page for addresses, directories and access. The servers here share one machine, and have their own.
+MACHINE_SETTINGS = {"node_id", "peer", "dir", "http", "kafka", "tls_dir", "token_file"}
 DISK_BYTES = {1: 512 * MIB, 2: 448 * MIB, 3: 576 * MIB}
 # The appends of 360 days, in sizes of the smallest disk.
 TURNOVER_MIN = 20
@@ -42,7 +44,8 @@ STARTED = time.monotonic()
 
 
 def production_settings() -> str:
-    settings = MANUAL.read_text().split("\n## Production set-up\n")[1].split("```toml\n")[1].split("```")[0]
+    lines = MANUAL.read_text().split("```toml\n")[1].split("```")[0].splitlines(keepends=True)
+    settings = "".join(line for line in lines if line.split(" = ")[0] not in MACHINE_SETTINGS)
     assert "/srv/backup" in settings
     return settings.replace("/srv/backup", os.path.abspath("backup")) + 'segment_bytes = "16MiB"\n'
 
