@@ -155,8 +155,7 @@ pub(super) async fn create(
     match broker.streams.look(&stream, StreamUse::Look).await {
         Ok(info) => {
             if !info.options.notes.contains_key(TOPIC_NOTE) && !is_dry_run {
-                let part = part_for(&info).configuring(with_count(OptionsChange::default(), 1));
-                store(broker, &stream, &[part]).await?;
+                list_stream(broker, &info).await?;
             }
             return Err(already_exists(topic));
         }
@@ -189,6 +188,13 @@ pub(super) async fn create(
     let first = broker.streams.look(&created.stream, StreamUse::Look).await;
     created.id = first.as_ref().map_or(NO_ID, id_of);
     Ok(created)
+}
+
+/// Makes a stream a listed topic with one partition. Other streams stay out of listings, because a
+/// log can have a million of them, and clients fetch the whole list again and again.
+pub(super) async fn list_stream(broker: &Broker, info: &StreamInfo) -> Result<(), Refusal> {
+    let part = part_for(info).configuring(with_count(OptionsChange::default(), 1));
+    store(broker, &info.name, &[part]).await
 }
 
 /// The parts that create the streams of a topic, which have these names.

@@ -101,6 +101,22 @@ fn a_topic_command_covers_all_partitions() {
     assert_says(node.client("topic delete a.b"), 1, "does not exist");
 }
 
+#[test]
+fn creating_the_topic_of_a_stream_lists_it() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &["--kafka-keep-for", "100", "--kafka-partitions", "3"]);
+    let mut kafka = Connection::to(&node);
+    assert_code(&feed(&mut node.client("append --create --stream a/b"), b"one\n"), 0);
+    assert!(kafka.metadata(None).topics.is_empty());
+    assert_says(node.client("topic create a.b"), 0, "records and settings of the stream");
+    assert_eq!(kafka.metadata(None).topics.len(), 1);
+    assert_eq!(each(&node, "topic describe a.b", "next"), json!([1]));
+    assert_eq!(each(&node, "topic describe a.b", "retain_seconds"), json!([null]));
+
+    run(&node, "stream create c", &[]);
+    assert_says(node.client("topic create c --keep-for 1h"), 1, "already exists");
+}
+
 /// CONFIGS-1, CONFIGS-2.
 #[test]
 fn a_change_shortens_no_retention_by_the_way() {

@@ -228,6 +228,19 @@ async fn create(
     count: Option<i32>,
     settings: BTreeMap<String, String>,
 ) -> Result<Vec<String>, Refusal> {
+    if let Some(topic) = &found
+        && topic.count == 1
+        && !topic.first.options.notes.contains_key(TOPIC_NOTE)
+        && count.is_none_or(|count| count == 1)
+        && settings.is_empty()
+    {
+        topic.check_not_restoring()?;
+        topics::list_stream(&client.broker, &topic.first).await?;
+        let stream = &topic.stream;
+        return Ok(vec![format!(
+            "the topic has the records and settings of the stream {stream:?}"
+        )]);
+    }
     let Some(topic) = found.filter(Partitions::is_half_deleted) else {
         let count = count.unwrap_or(client.broker.config.partitions);
         let configs = Configs(settings);
