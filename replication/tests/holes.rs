@@ -14,7 +14,9 @@ use cairnlog_replication::{
 use tempfile::TempDir;
 
 use crate::common::clocked::clocked_tests;
-use crate::common::{ask, electing, node, start_again, start_all, start_cluster, until_committed};
+use crate::common::{
+    ask, electing, node, start_again, start_all, start_cluster, until, until_committed,
+};
 
 clocked_tests!(
     a_client_reads_across_holes,
@@ -209,7 +211,13 @@ async fn a_front_end_stops_at_an_end_in_a_hole() {
 
 async fn the_option_for_keys_waits_for_the_witness() {
     let mut nodes = Nodes::start(3).await;
+    let rosters = [0, 1].map(|index| nodes.configs[index].directory.join("roster"));
+    until("each replica has a roster", || rosters.iter().all(|path| path.exists())).await;
     nodes.stop().await;
+    // As after an upgrade, the replicas do not know which versions the witness has run.
+    for path in rosters {
+        std::fs::remove_file(path).unwrap();
+    }
     nodes.servers = start_all(&nodes.configs[..2]).await;
     nodes.append(StreamAppend::to("a").record("1203")).await.unwrap();
     let refused = nodes.append(keep_last_per_key()).await.unwrap_err().to_string();

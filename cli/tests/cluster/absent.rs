@@ -67,9 +67,12 @@ fn a_member_that_is_down_blocks_only_an_erasure() {
     // Node 3 replaces what node 1 has lost.
     stop_all(&mut cluster);
     std::fs::write(cluster.directory(1).join("roster"), "damaged").unwrap();
-    start(&mut cluster, &[1, 3], &[]);
+    start(&mut cluster, &[1, 3], &["--kafka-compact"]);
     assert_eq!(cluster.status(1)["format_level"], 3);
     text(append_with_key(&cluster));
+    answer(&mut cluster.client("topic create prices --set cleanup.policy=compact", &[1]));
+    let info = text(cluster.client("stream info prices --format json", &[1]).output().unwrap());
+    assert!(info.contains("tombstone_seconds"), "{info}");
     let lines = unfinished_erasure(&cluster);
     assert!(lines.contains("node 2   waiting: not connected\n"), "{lines}");
 

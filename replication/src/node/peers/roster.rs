@@ -6,7 +6,8 @@
 //!
 //! Invariants
 //!  ROSTER-1. The roster vouches for the version of a node only if the node joined without a log,
-//!      and no node has seen it with a version before [`VOUCHED_VERSION`].
+//!      and no node has seen it with an older version. It tells two versions apart:
+//!      [`BATCHES_VERSION`] for the format levels up to 7, and [`SKIPS_VERSION`] for level 8.
 //!      Test: `one_older_version_ends_the_trust_in_a_node`.
 //!
 //! Bounds: [`NODES_MAX`] nodes in each set. The cluster waits for a node that does not fit.
@@ -18,19 +19,18 @@ use std::collections::BTreeSet;
 use super::facts::Facts;
 use crate::layout::{UpTo, layout};
 use crate::protocol::node_id::NodeId;
-use crate::transport::BATCHES_VERSION;
+use crate::transport::{BATCHES_VERSION, SKIPS_VERSION};
 
-/// The protocol version for which the roster can vouch. It supports the format levels up to 7.
-const VOUCHED_VERSION: u8 = BATCHES_VERSION;
 /// This many node ids fit in the 256 bytes of a fact.
 const NODES_PER_FACT: usize = 12;
-/// The three sets take at most 15 of the 64 facts of a message.
+/// The four sets take at most 20 of the 64 facts of a message.
 const NODES_MAX: usize = 5 * NODES_PER_FACT;
 
 /// The keys of the facts. Each value is a list of node ids, and a key may occur several times.
 const EVER_MEMBERS: &str = "ever_members";
 const WATCHED: &str = "watched_nodes";
 const OUTDATED: &str = "outdated_nodes";
+const BEFORE_SKIPS: &str = "nodes_before_skips";
 
 layout! {
     /// What is known about the past of the nodes of one log.
@@ -40,8 +40,10 @@ layout! {
         ever_members: BTreeSet<NodeId> as UpTo<NODES_MAX>,
         /// The nodes whose versions have been observed since they connected without a log.
         watched: BTreeSet<NodeId> as UpTo<NODES_MAX>,
-        /// The nodes that have connected with a version before [`VOUCHED_VERSION`].
+        /// The nodes that have connected with a version before [`BATCHES_VERSION`].
         outdated: BTreeSet<NodeId> as UpTo<NODES_MAX>,
+        /// The nodes that have connected with a version before [`SKIPS_VERSION`].
+        before_skips: BTreeSet<NodeId> as UpTo<NODES_MAX>,
     }
 }
 
@@ -56,8 +58,11 @@ impl Roster {
     }
 
     pub(super) fn note_version(&mut self, node: NodeId, version: u8) {
-        if version < VOUCHED_VERSION {
+        if version < BATCHES_VERSION {
             add(&mut self.outdated, [node]);
+        }
+        if version < SKIPS_VERSION {
+            add(&mut self.before_skips, [node]);
         }
     }
 
@@ -67,18 +72,20 @@ impl Roster {
     }
 
     pub(in crate::node) fn was_outdated(&self, node: NodeId) -> bool {
-        self.outdated.contains(&node) || self.outdated.len() == NODES_MAX
+        may_include(&self.outdated, node)
     }
 
     /// Whether a node is known never to have run a protocol version before `version` (ROSTER-1).
     pub(in crate::node) fn vouches_for(&self, node: NodeId, version: u8) -> bool {
-        version <= VOUCHED_VERSION && self.watched.contains(&node) && !self.was_outdated(node)
+        let older = if version <= BATCHES_VERSION { &self.outdated } else { &self.before_skips };
+        version <= SKIPS_VERSION && self.watched.contains(&node) && !may_include(older, node)
     }
 
     pub(super) fn merge(&mut self, other: Roster) {
         add(&mut self.ever_members, other.ever_members);
         add(&mut self.watched, other.watched);
         add(&mut self.outdated, other.outdated);
+        add(&mut self.before_skips, other.before_skips);
     }
 
     pub(super) fn facts(&self) -> Facts {
@@ -86,6 +93,7 @@ impl Roster {
             (EVER_MEMBERS, &self.ever_members),
             (WATCHED, &self.watched),
             (OUTDATED, &self.outdated),
+            (BEFORE_SKIPS, &self.before_skips),
         ];
         let mut facts = Facts::new();
         for (key, nodes) in sets {
@@ -103,12 +111,18 @@ impl Roster {
                 EVER_MEMBERS => &mut roster.ever_members,
                 WATCHED => &mut roster.watched,
                 OUTDATED => &mut roster.outdated,
+                BEFORE_SKIPS => &mut roster.before_skips,
                 _ => continue,
             };
             add(set, ids.split(',').filter_map(|id| NodeId::new(id.parse().ok()?)));
         }
         roster
     }
+}
+
+/// A full set may have had to leave the node out.
+fn may_include(set: &BTreeSet<NodeId>, node: NodeId) -> bool {
+    set.contains(&node) || set.len() == NODES_MAX
 }
 
 fn add(set: &mut BTreeSet<NodeId>, nodes: impl IntoIterator<Item = NodeId>) {
@@ -127,17 +141,24 @@ mod tests {
     fn one_older_version_ends_the_trust_in_a_node() {
         let node = NodeId::FIRST;
         let mut roster = Roster::default();
-        roster.note_version(node, VOUCHED_VERSION);
-        assert!(!roster.vouches_for(node, VOUCHED_VERSION), "its past is unknown");
+        roster.note_version(node, SKIPS_VERSION);
+        assert!(!roster.vouches_for(node, BATCHES_VERSION), "its past is unknown");
         roster.note_empty_node(node);
-        assert!(roster.vouches_for(node, VOUCHED_VERSION));
-        assert!(!roster.vouches_for(node, VOUCHED_VERSION + 1));
+        assert!(roster.vouches_for(node, BATCHES_VERSION));
+        assert!(roster.vouches_for(node, SKIPS_VERSION));
+        assert!(!roster.vouches_for(node, SKIPS_VERSION + 1));
 
         let mut of_peer = Roster::default();
-        of_peer.note_version(node, VOUCHED_VERSION - 1);
-        of_peer.note_version(node, VOUCHED_VERSION);
+        of_peer.note_version(node, BATCHES_VERSION);
+        of_peer.note_version(node, SKIPS_VERSION);
         roster.merge(Roster::of(&of_peer.facts()));
-        assert!(!roster.vouches_for(node, VOUCHED_VERSION));
+        assert!(roster.vouches_for(node, BATCHES_VERSION));
+        assert!(!roster.vouches_for(node, SKIPS_VERSION));
+
+        of_peer.note_version(node, BATCHES_VERSION - 1);
+        of_peer.note_version(node, BATCHES_VERSION);
+        roster.merge(Roster::of(&of_peer.facts()));
+        assert!(!roster.vouches_for(node, BATCHES_VERSION));
     }
 
     #[test]
@@ -149,7 +170,7 @@ mod tests {
             roster.note_version(node, 0);
         }
         let facts = roster.facts();
-        assert_eq!(facts.len(), 15);
+        assert_eq!(facts.len(), 20);
         assert!(facts.iter().all(|(_, ids)| ids.len() <= 256));
         assert_eq!(Roster::of(&facts), roster);
     }
