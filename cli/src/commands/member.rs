@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use cairnlog_http::health::replicas_of;
-use cairnlog_replication::{ClientError, MembershipChange, Outcome};
+use cairnlog_replication::{ClientError, ErrorKind, MembershipChange, Outcome};
 
 use super::leading::rejection_failure;
 use super::status::Reached;
@@ -66,9 +66,11 @@ pub(crate) fn run(args: &MemberArgs) -> Result<(), Failure> {
 }
 
 /// Whether the request only ran out of time. If it fails sooner, a newer change may have
-/// superseded it, and a retry would cancel that change.
+/// superseded it, and a retry would cancel that change. A leader waits less long for its other
+/// logs, and then responds with `Busy`.
 fn is_unfinished(error: &ClientError, waited: Duration) -> bool {
-    error.outcome() == Outcome::Unknown && waited >= LEADER_WAIT
+    error.outcome() == Outcome::Unknown
+        && (waited >= LEADER_WAIT || error.kind() == ErrorKind::Busy)
 }
 
 /// The replication lag of the new node, in bytes.
@@ -104,6 +106,7 @@ impl Lag {
 #[cfg(test)]
 mod tests {
     use cairnlog_replication::Why;
+    use cairnlog_replication::wire::request::Reason;
     use serde_json::json;
 
     use super::*;
@@ -135,5 +138,7 @@ mod tests {
         assert!(is_unfinished(&ClientError::Unknown(why()), LEADER_WAIT));
         assert!(!is_unfinished(&ClientError::Unknown(why()), Duration::from_secs(3)));
         assert!(!is_unfinished(&ClientError::Final(why()), LEADER_WAIT));
+        let other_log = Why { reason: Some(Reason::Busy), ..why() };
+        assert!(is_unfinished(&ClientError::Unknown(other_log), Duration::from_secs(10)));
     }
 }
