@@ -21,6 +21,9 @@ use super::values::Format;
 /// The default address of a server.
 pub(super) const DEFAULT_ADDRESS: &str = "127.0.0.1:7400";
 
+/// The variable for the certificate of clients. `CAIRNLOG_TLS_DIR` also applies to `serve`.
+pub(super) const CLIENT_TLS_VARIABLE: &str = "CAIRNLOG_CLIENT_TLS_DIR";
+
 /// Flags that need `--dir`.
 const DIRECTORY_FLAGS: [&str; 9] = [
     "backend",
@@ -54,7 +57,10 @@ pub(crate) struct Cluster {
     /// Directory with the client certificate for --server. `cairnlog cert dev` creates it as
     /// `client`. Without it, the command can only connect to servers on this machine that run
     /// without --tls-dir.
-    #[arg(long, value_name = "DIR", env = "CAIRNLOG_TLS_DIR")]
+    ///
+    /// The variable CAIRNLOG_CLIENT_TLS_DIR overrides CAIRNLOG_TLS_DIR. `serve` ignores it, so use
+    /// it in a shell that also starts servers.
+    #[arg(long, value_name = "DIR", env = tls_variable())]
     pub(crate) tls_dir: Option<PathBuf>,
     /// Longest round-trip time to --server, 1 to 60000. Connection timeouts are derived from it, so
     /// set it if a round trip takes more than 300 ms. [default: 20]
@@ -67,6 +73,12 @@ pub(crate) struct Cluster {
     /// Whether the local server is tried because the user gave neither `--server` nor `--dir`.
     #[arg(skip)]
     pub(crate) is_guess: bool,
+}
+
+/// The variable that sets the `--tls-dir` of a client. clap supports only one for each flag.
+fn tls_variable() -> &'static str {
+    let is_set = std::env::var_os(CLIENT_TLS_VARIABLE).is_some_and(|value| !value.is_empty());
+    if is_set { CLIENT_TLS_VARIABLE } else { "CAIRNLOG_TLS_DIR" }
 }
 
 /// Makes `--server` mandatory. For use with clap's `mut_args`.

@@ -9,6 +9,7 @@ use std::env;
 use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, Command, CommandFactory, Error};
 
+use super::location::CLIENT_TLS_VARIABLE;
 use super::serve::variable_for;
 use super::settings::{Source, most_similar, settings};
 use super::{Args, ServeArgs};
@@ -26,6 +27,7 @@ pub(crate) fn unknown_variables() -> Vec<String> {
 fn warnings_for_unknown(variables: impl Iterator<Item = (String, String)>) -> Vec<String> {
     // The build reads this variable, and it may still be set when the program runs.
     let mut known = BTreeSet::from(["CAIRNLOG_BUILD_COMMIT".to_owned()]);
+    known.insert(CLIENT_TLS_VARIABLE.to_owned());
     collect_variables(&Args::command(), &mut known);
 
     let mut warnings = Vec::new();
@@ -121,6 +123,7 @@ mod tests {
             ("CAIRNLOG_RETAIN_BYTE", "CAIRNLOG_RETAIN_BYTES"),
             ("CAIRNLOG_PEERS", "CAIRNLOG_PEER"),
             ("CAIRNLOG_TLS", "CAIRNLOG_TLS_DIR"),
+            ("CAIRNLOG_CLIENT_TLS", "CAIRNLOG_CLIENT_TLS_DIR"),
             ("CAIRNLOG_NODEID", "CAIRNLOG_NODE_ID"),
             ("CAIRNLOG_SERVERS", "CAIRNLOG_SERVER"),
         ] {

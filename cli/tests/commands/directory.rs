@@ -518,6 +518,27 @@ fn the_environment_counts() {
 }
 
 #[test]
+fn only_clients_read_the_variable_for_their_certificate() {
+    let run = |name: &str, args: &[&str], of_client: &str| {
+        let mut command = bare(name);
+        command.args(args).env("CAIRNLOG_TLS_DIR", "tls-of-node");
+        command.env("CAIRNLOG_CLIENT_TLS_DIR", of_client).output().unwrap()
+    };
+    // No directory exists, so the error shows which one the command has chosen.
+    for (output, chosen) in [
+        (run("read", &[], "tls-of-client"), "tls-of-client"),
+        (run("read", &[], ""), "tls-of-node"),
+        (run("read", &["--tls-dir", "tls-of-flag"], "tls-of-client"), "tls-of-flag"),
+    ] {
+        assert!(complaint(&output).contains(chosen), "{output:?}");
+    }
+    let output = run("config", &["--dir", "x"], "tls-of-client");
+    let settings = String::from_utf8_lossy(&output.stdout);
+    assert!(settings.contains("tls_dir = \"tls-of-node\""), "{output:?}");
+    assert!(output.stderr.is_empty(), "{output:?}");
+}
+
+#[test]
 fn directories_of_others_are_left_alone() {
     let scratch = Scratch::new();
     for name in ["data.db", "superblock.txt", "0001.seg"] {
