@@ -129,11 +129,12 @@ pub(crate) enum MemberChange {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CertCommand {
-    /// Create a CA and certificates for development.
+    /// Create a private CA, and certificates for nodes and clients.
     ///
     /// Creates a directory `node-N` for each node, for `serve --tls-dir`, and a directory `client`,
     /// for the --tls-dir of commands that use --server. If the output directory already has a CA,
-    /// only the missing certificates are created.
+    /// only the missing certificates are created. They also suit production, if you keep the key of
+    /// the CA secret.
     ///
     /// A client certificate grants all permissions: to read, append to and delete every stream, and
     /// to change the membership.
@@ -158,8 +159,9 @@ pub(crate) enum CertCommand {
 /// Prints the token, and adds its hash to the file that the server reads with --token-file. The
 /// token itself is not stored. After each change, copy the file to all nodes.
 ///
-/// Clients send the token as `Authorization: Bearer TOKEN`. Each permission applies to the streams
-/// whose names start with a prefix. The prefix "" matches all streams.
+/// HTTP clients send the token as `Authorization: Bearer TOKEN`, and Kafka clients as the password
+/// of SASL/PLAIN. Each permission applies to the streams whose names start with a prefix. The
+/// prefix "" matches all streams.
 #[derive(Debug, ClapArgs)]
 #[command(verbatim_doc_comment, after_help = examples::TOKEN)]
 pub(crate) struct TokenArgs {
@@ -175,7 +177,8 @@ pub(crate) struct TokenArgs {
     /// Allow appending to the streams with this prefix, and closing them.
     #[arg(long, value_name = "PREFIX")]
     pub(crate) append: Vec<String>,
-    /// Allow creating and deleting the streams with this prefix.
+    /// Allow creating, trimming and deleting the streams with this prefix, and setting their
+    /// retention and expiry.
     #[arg(long, value_name = "PREFIX")]
     pub(crate) manage: Vec<String>,
     /// Allow joining the Kafka consumer groups whose names start with this prefix, and committing

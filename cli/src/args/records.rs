@@ -35,7 +35,7 @@ pub(crate) struct AppendArgs {
     #[command(flatten)]
     pub(crate) location: Location,
     /// Stream to append to. It must exist, unless --create is given. Each batch of lines is atomic,
-    /// and no batch is stored after a failed one.
+    /// and no batch is stored after a failed one. Not with --producer or --print-lsn.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["producer", "print_lsn"])]
     pub(crate) stream: Option<String>,
     /// Create the stream if it does not exist.
@@ -51,7 +51,7 @@ pub(crate) struct AppendArgs {
     pub(crate) input_format: InputFormat,
     /// Spool up to 1 GiB of lines in this directory while no server is available. The next run with
     /// the same directory sends the remaining lines first. Each line is stored exactly once, even
-    /// after a crash. Only with --server.
+    /// after a crash. Only with --server, and not with --producer or --print-lsn.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["producer", "print_lsn"])]
     pub(crate) buffer: Option<PathBuf>,
     /// File to which skipped lines are appended. A stream with the content type application/json
@@ -66,7 +66,7 @@ pub(crate) struct AppendArgs {
     #[arg(long, value_parser = one_of(ACKS), env = "CAIRNLOG_ACK")]
     pub(crate) ack: Option<Ack>,
     /// Print the LSN of each record as soon as it is acknowledged, one per line. If standard output is
-    /// closed, the command continues without printing.
+    /// closed, the command continues without printing. Not with --stream or --buffer.
     #[arg(long)]
     pub(crate) print_lsn: bool,
     /// Idempotent producer ID, to append each line exactly once: 1 to 16 characters of A-Z a-z 0-9
@@ -74,7 +74,7 @@ pub(crate) struct AppendArgs {
     ///
     /// After a failure, run the command again with the same ID and the same input. It skips as many
     /// lines as the log already has from that ID, and appends the rest. So use a new ID for each
-    /// input.
+    /// input. Not with --stream or --buffer.
     ///
     /// The input is rejected if it has fewer lines than are stored, or if the last skipped line
     /// differs from the stored one. Other lines are not compared. Every line must end with a
@@ -161,7 +161,8 @@ pub(crate) struct ReadArgs {
     pub(crate) location: Location,
     #[command(flatten)]
     pub(crate) log: ChosenLog,
-    /// Stream to read. [default: the whole log]
+    /// Stream to read. Not with --visibility, --min-lsn, --log-id or --salvage. [default: the whole
+    /// log]
     #[arg(long, value_name = "NAME",
           conflicts_with_all = ["visibility", "min_lsn", "log_id", "salvage"])]
     pub(crate) stream: Option<String>,
@@ -192,11 +193,11 @@ pub(crate) struct ReadArgs {
     /// Output format.
     #[arg(long, value_enum, default_value_t = RecordFormat::Raw)]
     pub(crate) format: RecordFormat,
-    /// Read consistency. Only with --server. [default: committed]
+    /// Read consistency. Only with --server, and not with --stream. [default: committed]
     #[arg(long, value_parser = one_of(VISIBILITIES))]
     pub(crate) visibility: Option<Visibility>,
     /// Wait until the server has every record below this LSN. Use it to read your own writes from
-    /// another server. Only with --server.
+    /// another server. Only with --server, and not with --stream.
     #[arg(long, value_name = "LSN", value_parser = parse_lsn)]
     pub(crate) min_lsn: Option<Lsn>,
     /// At the end, wait for new records, like `tail -f`.
