@@ -1,8 +1,7 @@
 //! The examples at the end of the help texts.
 //!
 //! A text is a heading, followed by indented examples with empty lines between them. An example may
-//! start with a comment line. Each one becomes a code block in cli/docs/reference.md, which
-//! `tests/programs/manual/reference.sh` runs.
+//! start with a comment line. `tests/programs/manual/help.sh` runs each one.
 
 pub(super) const START: &str = "Get started:
   cairnlog serve --dir my-log &

@@ -3,7 +3,8 @@
 //!
 //! Doc comments on clap items are the help texts, including their line breaks. Field names
 //! determine the flags and the keys of the configuration file. `examples` has the examples of the
-//! help texts, and `overview` has the groups of commands.
+//! help texts, and `overview` has the groups of commands. `short_help` makes `-h` from the first
+//! sentence of each common flag.
 //!
 //! Precedence: flag, environment variable, configuration file, default.
 
@@ -22,10 +23,9 @@ mod overview;
 mod peers;
 mod ready;
 mod records;
-#[cfg(test)]
-mod reference_tests;
 mod serve;
 mod settings;
+mod short_help;
 mod streams;
 mod topics;
 mod units;
@@ -204,7 +204,11 @@ pub(crate) enum Command {
 /// Parses the arguments of this process. As usual with clap, `--help` and wrong usage end the
 /// process.
 pub(crate) fn parse() -> Result<Args, Failure> {
-    let matches = overview::with_groups(Args::command()).try_get_matches();
+    let mut root = Args::command();
+    if short_help::is_requested(std::env::args_os()) {
+        root = short_help::shorten(root, "cairnlog");
+    }
+    let matches = overview::with_groups(root).try_get_matches();
     let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
     let args = args.unwrap_or_else(|error| usage::exit(error));
     let (name, serve) = match &args.command {

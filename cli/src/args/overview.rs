@@ -41,11 +41,17 @@ pub(super) fn with_groups(root: Command) -> Command {
         template += &format!("\n{header}{title}:{header:#}\n");
         for name in commands {
             let command = root.find_subcommand(name).expect("a group lists existing commands");
+            if command.is_hide_set() {
+                continue;
+            }
             let about = command.get_about().cloned().unwrap_or_default();
             template += &format!("  {literal}{name:NAME_WIDTH$}{literal:#} {about}\n");
         }
     }
     template += &format!("\n{header}Options:{header:#}\n{{options}}\n\n");
+    if root.get_subcommands().any(Command::is_hide_set) {
+        template += "These are the common commands. `cairnlog --help` lists all of them.\n";
+    }
     template += "`cairnlog COMMAND --help` describes a command, with its flags and examples.";
     root.help_template(template)
 }
@@ -57,8 +63,7 @@ mod tests {
     use super::*;
     use crate::args::Args;
 
-    /// OVERVIEW-1. Man pages and reference.md use the order of the definitions, so that is compared
-    /// too.
+    /// OVERVIEW-1. Man pages use the order of the definitions, so that is compared too.
     #[test]
     fn every_command_is_in_one_group() {
         let root = Args::command();

@@ -2,12 +2,12 @@
 //!
 //! Each page has a script in `programs/manual/`. The script prepares what the page assumes, runs
 //! the page's examples with the functions of `examples.sh`, and checks their effects. A test fails
-//! if its script leaves out an example. The examples of `--help` are those of
-//! cli/docs/reference.md, which is generated from the same texts.
+//! if its script leaves out an example. The examples of `--help` have the script `help.sh`.
 //!
 //! A script has its own network, mounts and processes, so examples use their real addresses and
 //! paths.
 
+mod help_texts;
 mod rust_examples;
 
 use std::collections::BTreeMap;
@@ -32,7 +32,8 @@ macro_rules! pages {
             #[test]
             #[ignore = "needs root and the programs of the examples"]
             fn $name() {
-                run_examples($page, stringify!($name));
+                let page = fs::read_to_string(root().join($page)).unwrap();
+                run_examples(&examples_of(&page), stringify!($name));
             }
         )*
     };
@@ -55,11 +56,16 @@ pages! {
     backups: "cli/docs/backups.md",
     monitoring: "cli/docs/monitoring.md",
     troubleshooting: "cli/docs/troubleshooting.md",
-    reference: "cli/docs/reference.md",
     rust_client: "replication/README.md",
     engine: "engine/README.md",
     engine_testing: "engine/TESTING.md",
     format: "engine/FORMAT.md",
+}
+
+#[test]
+#[ignore = "needs root and the programs of the examples"]
+fn help() {
+    run_examples(&help_texts::examples(&[]), "help");
 }
 
 fn root() -> PathBuf {
@@ -129,14 +135,13 @@ fn isolated() -> Command {
     unshare
 }
 
-fn run_examples(page: &str, script: &str) {
-    let examples = examples_of(&fs::read_to_string(root().join(page)).unwrap());
+fn run_examples(examples: &[Example], script: &str) {
     let scratch = Scratch::new();
     let files = scratch.path().join("examples");
     let work = scratch.path().join("work");
     fs::create_dir(&files).unwrap();
     fs::create_dir(&work).unwrap();
-    for example in &examples {
+    for example in examples {
         let file = |ending: &str| files.join(format!("{}.{ending}", example.name));
         fs::write(file("code"), &example.code).unwrap();
         fs::write(file("language"), &example.language).unwrap();
@@ -162,21 +167,33 @@ fn run_examples(page: &str, script: &str) {
     let was_used = |example: &&Example| files.join(format!("{}.used", example.name)).exists();
     let unused = examples.iter().filter(|example| !was_used(example));
     let unused: Vec<&str> = unused.map(|example| example.name.as_str()).collect();
-    assert!(unused.is_empty(), "{script}.sh does not run these examples of {page}: {unused:?}");
+    assert!(unused.is_empty(), "{script}.sh does not run these examples: {unused:?}");
+}
+
+/// The pages in a folder. Only the manual has pages in subfolders: others may hold build output.
+fn pages_in(folder: &str) -> Vec<String> {
+    let mut pages = Vec::new();
+    for entry in fs::read_dir(root().join(folder)).unwrap() {
+        let entry = entry.unwrap();
+        let path = format!("{folder}/{}", entry.file_name().display());
+        if path.ends_with(".md") {
+            pages.push(path);
+        } else if folder.starts_with("cli/docs") && entry.path().is_dir() {
+            pages.extend(pages_in(&path));
+        }
+    }
+    pages
 }
 
 #[test]
 fn every_page_with_examples_has_a_script() {
     let mut pages = vec!["README.md".to_owned()];
     for folder in [".github", "benches", "cli/docs", "cli/tests", "engine", "fuzz", "replication"] {
-        for entry in fs::read_dir(root().join(folder)).unwrap() {
-            let name = entry.unwrap().file_name().display().to_string();
-            if name.ends_with(".md") {
-                pages.push(format!("{folder}/{name}"));
-            }
-        }
+        pages.extend(pages_in(folder));
     }
-    assert!(pages.len() > PAGES.len(), "the pages were found");
+    for listed in PAGES {
+        assert!(pages.iter().any(|page| page == listed), "{listed} was not found");
+    }
     for page in pages {
         let has_examples =
             !examples_of(&fs::read_to_string(root().join(&page)).unwrap()).is_empty();

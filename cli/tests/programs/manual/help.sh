@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The examples of cli/docs/reference.md, which are those of `--help` (cli/src/args/examples.rs).
+# The examples of `--help` (cli/src/args/examples.rs). The section of an example is its command.
 
 server=(--server 127.0.0.1:7400)
 cluster=(--server 127.0.0.1:7401 --tls-dir tls/client)
@@ -26,8 +26,8 @@ stop_servers() {
 }
 
 # The start, and the single server.
-run commands
-prints commands '^hello$'
+run cairnlog
+prints cairnlog '^hello$'
 stop_servers
 bash -c "exec $(code cairnlog-serve.1)" 2>serve.log &
 run cairnlog-ready
