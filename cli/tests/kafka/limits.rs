@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::client::{Connection, batch_of, fetch_request, produce_request, record, text};
 use super::{KAFKA, run, start};
-use crate::common::serving::{ANY_PORTS, Node, eventually, serve};
+use crate::common::serving::{ANY_PORTS, Node, eventually};
 use crate::common::{Scratch, cairnlog};
 use crate::server::memory::{SERVER_BYTES_MAX, peak_bytes};
 
