@@ -1,0 +1,53 @@
+#!/usr/bin/env bash
+# Measures all figures of README.md with one build, prints them as Markdown, and draws headline.svg.
+#
+#   benches/run.sh DIR
+#
+# DIR is a directory with 25 GB free on the disk to measure. The generated logs stay in DIR/aged-logs, and a later run reuses them.
+# The nodes with the aged log catch up in /dev/shm, where they need 11 GB. As root, the user `postgres` needs access to DIR.
+set -euo pipefail
+dir=$(realpath -e "${1:?usage: benches/run.sh DIR}")
+cd "$(dirname "$0")/.."
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+
+for program in nats-server redis-server postgres pgbench kcat wrk fio; do
+    command -v "$program" >/dev/null || { echo "run.sh: $program is not in PATH" >&2; exit 2; }
+done
+clients=${TEST_CLIENTS:-$target/clients}
+[[ -d $clients ]] || .ci/clients "$clients" >&2
+python=$clients/venv/bin/python
+
+# The server as it is packaged, and the libraries as cargo builds them for an embedder.
+cargo build --locked --profile dist -p cairnlog
+cargo build --locked --profile bench -p cairnlog-benches --features peers --bin compare --bin servers --bin limits --bin aged
+cairnlog=$target/dist/cairnlog
+programs=$target/release
+server_options=(--cairnlog "$cairnlog" --dir "$dir")
+
+section() {
+    sync
+    printf '\n## %s (%s s)\n\n' "$1" "$SECONDS"
+}
+
+"$cairnlog" --version
+
+section "Cluster"
+"$programs/servers" "${server_options[@]}" --rounds 5 --seconds 2 --headline benches/headline.svg
+
+section "Engine"
+"$programs/compare" --dir "$dir" --rounds 3 --seconds 1 \
+    --only append-1x1k --only append-8x1k --only append-64x1k --only tickets --only bandwidth --only scan-warm
+
+section "Ways in"
+"$programs/limits" "${server_options[@]}" --rounds 3 --seconds 1 --only records-single-3 --only records-batches-3
+"$python" benches/kafka.py "$cairnlog" "$dir" --rounds 3
+
+section "Failover"
+for _ in 1 2 3 4 5; do
+    TMPDIR=$dir "$cairnlog" demo 2>&1 | grep '^RTO'
+done
+"$programs/limits" "${server_options[@]}" --rounds 3 --seconds 1 --only restart --only catch-up
+
+section "An aged log"
+"$programs/aged" "${server_options[@]}" --keep "$dir/aged-logs" --sizes new,full --rounds 5 --only 01 --only 04 --only 06
+"$python" benches/aged.py "$cairnlog" "$dir/aged-logs/full-1/log" "$dir" --staging /dev/shm
