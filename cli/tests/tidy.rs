@@ -222,7 +222,12 @@ fn terms_of_page(page: &str) -> Vec<String> {
 fn terms_are_defined_once() {
     let mut terms_by_file: BTreeMap<String, Vec<String>> =
         all().into_iter().map(|(name, text)| (name, terms_of_header(&text))).collect();
-    for name in [".github/GLOSSARY.md", "cli/docs/concepts.md", "replication/PROTOCOL.md"] {
+    for name in [
+        ".github/GLOSSARY.md",
+        "cli/docs/concepts.md",
+        "cli/docs/reference/glossary.md",
+        "replication/PROTOCOL.md",
+    ] {
         let terms = terms_of_page(&fs::read_to_string(root().join(name)).expect(name));
         assert!(terms.len() > 5, "the terms of {name} were found");
         terms_by_file.insert(name.to_owned(), terms);

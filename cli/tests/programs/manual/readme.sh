@@ -1,12 +1,21 @@
 # shellcheck shell=bash
 # The examples of README.md.
 
-elsewhere run-it.1 .ci/deep
-VARIES='[0-9]+ (acknowledged|ms)|node [0-9]' run run-it.2
+needs kcat kcat
 
-run use-it.1
-run use-it.2
-run_rust use-it.3 readme_client
-equal "$(cairnlog read --stream fruit --from 2)" "a plum"
-run_rust use-it.4 readme_engine
-equal "$(env -u CAIRNLOG_SERVER cairnlog read --dir my-log)" "deposit 100"
+# `cargo run` would build the program that this test already has.
+cargo() {
+    equal "${*:1:4}" "run -p cairnlog --"
+    cairnlog "${@:5}"
+}
+run run-it.1
+grep -q '^RPO 0: ' <(output run-it.1)
+elsewhere run-it.2 .ci/tests
+
+run_rust embed-it readme_engine
+equal "$(cairnlog read --dir my-log)" "deposit 100"
+
+elsewhere serve-it.1 .ci/deep
+for number in 2 3 4 5; do run "serve-it.$number"; done
+run_rust serve-it.6 readme_client
+equal "$(cairnlog read --stream fruit --from 3)" "a plum"
