@@ -69,8 +69,8 @@ fn rust_sources_in(folder: &Path) -> String {
 /// Every error status that the server can respond with is in the table of errors.
 #[test]
 fn every_refusal_is_explained() {
-    let page = page("http.md");
-    let (page, _) = page.split_once("\n## Retries\n").unwrap();
+    let page = page("reference/http.md");
+    let (_, page) = page.split_once("\n## Errors\n").unwrap();
     let sources = rust_sources_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("http/src"));
     let refusals = (400..600).filter_map(|code| {
         let reason = StatusCode::from_u16(code).ok()?.canonical_reason()?;
@@ -215,7 +215,7 @@ fn a_cut_answer_never_counts_as_whole() {
     }
 }
 
-/// The Durable Streams programs of cli/docs/clients.md follow a stream, and append to it.
+/// The programs of cli/docs/advanced/durable-streams.md follow a stream, and append to it.
 #[test]
 #[ignore = "needs outside clients"]
 fn every_client_outlives_a_restart() {
@@ -261,7 +261,7 @@ fn every_client_outlives_a_restart() {
     }
 }
 
-/// The web page in cli/docs/clients.md misses no record, and shows none twice.
+/// The first web page in cli/docs/use/browsers.md misses no record, and shows none twice.
 #[test]
 #[ignore = "needs outside clients"]
 fn the_page_of_the_manual_continues() {
@@ -269,8 +269,8 @@ fn the_page_of_the_manual_continues() {
     let mut site = Site::new();
     let scratch = Scratch::new();
     let authority = site.authority();
-    let text = page("clients.md");
-    let example = examples(&text, "Browsers", "html").concat();
+    let text = page("use/browsers.md");
+    let example = examples(&text, "Try it without tokens", "html").concat();
     let script = example.replace("<script>", "").replace("</script>", "");
     site.ask("PUT", "chat/17", &[TEXT], "hello");
     let mut visits = visits(&site, &scratch, &programs);

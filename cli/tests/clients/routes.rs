@@ -1,5 +1,5 @@
 //! Ways from a client to a server: directly, and through nginx and HAProxy. Each proxy has the
-//! plainest configuration that a person would write, and that of cli/docs/security.md.
+//! plainest configuration that a person would write, and that of cli/docs/advanced/proxies.md.
 
 use std::fs;
 use std::net::TcpStream;
@@ -143,11 +143,12 @@ impl Site {
         })
     }
 
-    /// The configuration of cli/docs/security.md, as a person fills it in.
+    /// The configuration of cli/docs/advanced/proxies.md, as a person fills it in.
     fn of_the_manual(&self, language: &str, host: u8) -> String {
         let tls = self.path("tls/node-1");
         let address = self.address(host);
-        let text = examples(&page("security.md"), "Reverse proxies", language).concat();
+        let heading = if language == "nginx" { "Configure nginx" } else { "Configure HAProxy" };
+        let text = examples(&page("advanced/proxies.md"), heading, language).concat();
         let one_node =
             text.lines().filter(|line| !line.contains("node-2.") && !line.contains("node-3."));
         let text = one_node.collect::<Vec<_>>().join("\n") + "\n";

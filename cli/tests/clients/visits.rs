@@ -1,4 +1,4 @@
-//! The clients that people use, and what they run: programs of clients.md, and a program that reads
+//! The clients that people use, and what they run: programs of the manual, and a program that reads
 //! long answers.
 
 use std::fs;
@@ -23,7 +23,7 @@ pub(crate) enum Language {
 /// A client that people use.
 pub(crate) struct Client {
     pub(crate) name: &'static str,
-    /// The heading of its Durable Streams programs in cli/docs/clients.md, if it has any.
+    /// The heading of its programs in cli/docs/advanced/durable-streams.md, if it has any.
     pub(crate) section: Option<&'static str>,
     pub(crate) language: Language,
     /// How it reads `url` as text, and as JSON.
@@ -35,7 +35,7 @@ const FETCH: [&str; 2] = ["await (await fetch(url)).text()", "await (await fetch
 const CLIENTS: [Client; 7] = [
     Client {
         name: "curl",
-        section: Some("Durable Streams: curl"),
+        section: Some("Use curl"),
         language: Language::Shell,
         reads: ["curl -s --compressed $url"; 2],
     },
@@ -53,14 +53,14 @@ const CLIENTS: [Client; 7] = [
     },
     Client {
         name: "pypi",
-        section: Some("Durable Streams: Python"),
+        section: Some("Use Python"),
         language: Language::Python,
         reads: ["stream(url, live=False).read_text()", "stream(url, live=False).read_json()"],
     },
     Client { name: "fetch", section: None, language: Language::Node, reads: FETCH },
     Client {
         name: "npm",
-        section: Some("Durable Streams: JavaScript"),
+        section: Some("Use JavaScript"),
         language: Language::Node,
         reads: [
             "await (await stream({ url, live: false })).text()",
@@ -69,7 +69,7 @@ const CLIENTS: [Client; 7] = [
     },
     Client {
         name: "chromium",
-        section: Some("Durable Streams: browsers"),
+        section: Some("Use a browser"),
         language: Language::Browser,
         reads: FETCH,
     },
@@ -107,14 +107,15 @@ pub(crate) struct Visit {
 }
 
 impl Visit {
-    /// Writes the examples of cli/docs/clients.md, for this server.
+    /// Writes the examples of cli/docs/advanced/durable-streams.md, for this server.
     pub(crate) fn write_examples(&self) {
         let language = match self.client.language {
             Language::Shell => "sh",
             Language::Python => "python",
             Language::Node | Language::Browser => "js",
         };
-        for example in examples(&page("clients.md"), self.client.section.unwrap(), language) {
+        let guide = page("advanced/durable-streams.md");
+        for example in examples(&guide, self.client.section.unwrap(), language) {
             let name = example.lines().next().and_then(|line| line.split(' ').nth(1)).unwrap();
             let text = example.replace("http://127.0.0.1:7480", &self.route.url);
             fs::write(self.folder.join(name.trim_end_matches(':')), text).unwrap();
