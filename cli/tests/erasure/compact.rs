@@ -192,6 +192,7 @@ fn compact_covers_all_logs_and_those_that_are_added_later() {
 }
 
 /// Node 3 fills up first, so it has neither the deletion nor the record that turns compaction on.
+/// Row D22 of FAULTS.md.
 #[test]
 #[ignore = "needs root"]
 fn compact_frees_full_disks_of_unequal_size() {

@@ -258,6 +258,7 @@ fn a_marker_leaves_every_file_of_a_cluster_and_its_backup() {
     }
 }
 
+/// Row K13 of FAULTS.md.
 #[test]
 #[ignore = "slow"]
 fn a_node_that_is_down_erases_later() {

@@ -77,6 +77,7 @@ fn too_many_headers_or_changes_are_refused_with_the_limit() {
     assert!(refusal.error_message.as_ref().unwrap().contains("limit of 349525"));
 }
 
+/// Row I10 of FAULTS.md.
 #[test]
 fn stalled_producers_block_no_others() {
     let scratch = Scratch::new();

@@ -26,6 +26,7 @@ fn record_of(producer_id: i64, sequence: i32) -> Record {
     Record { producer_id, ..numbered("x", sequence) }
 }
 
+/// Row K12 of FAULTS.md.
 #[test]
 #[ignore = "slow"]
 fn a_retry_is_recognized_after_many_producers_and_a_failover() {
@@ -81,6 +82,7 @@ fn a_busy_producer_learns_of_a_trim_and_of_another_timestamp_type() {
 }
 
 /// PRODUCE-1.
+/// Row D23 of FAULTS.md.
 #[test]
 #[ignore = "needs root"]
 fn a_producer_waits_for_a_full_disk() {
@@ -112,6 +114,7 @@ fn a_producer_waits_for_a_full_disk() {
 }
 
 /// To a node, the end of both others looks like being cut off from them.
+/// Row N11 of FAULTS.md.
 #[test]
 #[ignore = "alone: asserts a time of 10 s"]
 fn a_node_that_is_cut_off_holds_no_request() {

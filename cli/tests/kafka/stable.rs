@@ -83,6 +83,7 @@ fn the_last_release_ignores_and_outdates_stored_groups() {
     assert_must_join(&start(&scratch, &[]), (&id, generation));
 }
 
+/// Row K12 of FAULTS.md.
 #[test]
 #[ignore = "slow"]
 fn a_stable_group_survives_a_handover_and_a_failover() {

@@ -153,6 +153,7 @@ fn explore(work: Work, test: &str) {
     );
 }
 
+/// Row C12 of FAULTS.md.
 #[test]
 #[ignore = "slow"]
 fn a_power_cut_at_every_operation_of_a_compaction() {
@@ -160,6 +161,7 @@ fn a_power_cut_at_every_operation_of_a_compaction() {
 }
 
 /// ERASING-2.
+/// Row C12 of FAULTS.md.
 #[test]
 #[ignore = "slow"]
 fn a_power_cut_at_every_operation_of_an_erasure() {

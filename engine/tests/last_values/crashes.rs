@@ -250,6 +250,7 @@ fn a_few_power_cuts_keep_the_last_values() {
     explore(&Explorer::new(command).outcomes(3).cut_every(7));
 }
 
+/// Row C12 of FAULTS.md.
 #[test]
 #[ignore = "slow"]
 fn a_power_cut_at_every_operation_keeps_the_last_values() {
