@@ -32,7 +32,7 @@ fn texts(list: &Value) -> impl Iterator<Item = &str> {
 }
 
 /// Cargo turns these features on for the whole program. Before you add one, check that it only adds
-/// items, or describe its effect in README.md.
+/// items, or describe its effect in REFERENCE.md.
 #[test]
 fn the_engine_turns_on_only_known_features_of_other_crates() {
     let manifest = manifest();
