@@ -96,7 +96,8 @@ pub struct Config {
     pub guards_time: bool,
     /// Drop the oldest segments while the log is larger than this. The value must be at least 1.
     /// The newest segment is never dropped, nor are the segments needed by the oldest retained
-    /// checkpoint. Default: `None`, keep everything.
+    /// checkpoint. A packed segment counts at its original size, and dead records count until
+    /// compaction has removed them. Default: `None`, keep everything.
     pub retain_bytes: Option<u64>,
     /// Drop segments whose last record is older than this, even while nothing is appended. The
     /// value must be at least 1. The newest segment is never dropped, nor are the segments needed
