@@ -128,8 +128,8 @@ pub(crate) struct RepairArgs {
 /// Only whole segments are deleted, so some records below --before may remain. The command prints
 /// the first remaining LSN. It keeps the newest segment, and every record that is needed by:
 ///
-/// - a checkpoint. A log with streams can be trimmed once it has two checkpoints, which is the case
-///   after two commands have changed its streams.
+/// - a checkpoint. A log with streams needs two checkpoints, and all records after the older one.
+///   --checkpoint writes new ones.
 /// - a consumer of the whole log (see `stream commit-log` and `stream remove-consumer`).
 /// - a named reader in a program that embeds the engine (`LogReader::consumer`).
 ///
@@ -148,6 +148,9 @@ pub(crate) struct TrimArgs {
     /// LSN of the first record to keep.
     #[arg(long, value_name = "LSN", value_parser = parse_lsn)]
     pub(crate) before: Lsn,
+    /// In a log with streams, first write the checkpoints that release the old segments.
+    #[arg(long)]
+    pub(crate) checkpoint: bool,
 }
 
 /// Roll a stopped log back to an earlier time or LSN.

@@ -28,7 +28,15 @@ pub(crate) fn run(args: &TrimArgs) -> Result<(), Failure> {
     // wants the space back.
     config.create = false;
     config.spare_segments_max = 0;
-    let (log, report) = open::log(directory, config)?;
+    let (mut log, report) = open::log(directory, config.clone())?;
+    if args.checkpoint && log.has_streams() && log.cell().is_empty() {
+        log.close()?;
+        let streams = open::stream_log(directory, config.clone())?;
+        let result = streams.checkpoint_for_trim();
+        streams.close()?;
+        result?;
+        log = open::log(directory, config)?.0;
+    }
     check_trim_is_safe(&log, directory)?;
 
     let consumers = if log.has_streams() {
@@ -53,7 +61,8 @@ pub(crate) fn run(args: &TrimArgs) -> Result<(), Failure> {
     } else if first_lsn == report.first_lsn && args.before > first_lsn {
         print_message(format_args!(
             "nothing was deleted: trim deletes only whole segments ({} each). It always keeps the \
-             newest segment, and the records that consumers or crash recovery still need",
+             newest segment, and the records that consumers or crash recovery still need (see \
+             --checkpoint)",
             BinaryBytes(segment_bytes(directory).unwrap_or_default())
         ));
     }
@@ -78,7 +87,7 @@ fn check_trim_is_safe(log: &Log, directory: &Path) -> Result<(), Failure> {
     } else if log.checkpoints().len() == 1 || (log.has_streams() && log.checkpoints().is_empty()) {
         "cannot trim the log yet: it has fewer than the two checkpoints (state snapshots) needed \
          for safe recovery. Checkpoints are written as the log grows: try again after more \
-         appends"
+         appends. In a log with streams and several segments, --checkpoint writes them now"
     } else {
         return Ok(());
     };

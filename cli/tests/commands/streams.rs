@@ -495,6 +495,24 @@ fn a_trim_keeps_what_a_consumer_of_the_log_needs() {
 }
 
 #[test]
+fn a_trim_writes_its_checkpoints_on_request() {
+    let scratch = Scratch::new();
+    let log = scratch.log();
+    let mut append = cairnlog("append", &log);
+    append.args(SEGMENT).args(["--stream", "a", "--create"]);
+    assert_code(&feed(&mut append, lines_of(0..50_000).as_bytes()), 0);
+    let mut trim = cairnlog("trim", &log);
+    assert!(refused(trim.args(["--before", "40000"]), 2).contains("--checkpoint"));
+
+    answer(trim.arg("--checkpoint"));
+    let rest = String::from_utf8(answer(cairnlog("read", &log).args(["--stream", "a"]))).unwrap();
+    let first: u64 = rest.lines().next().unwrap().parse().unwrap();
+    assert!((20_000..40_000).contains(&first), "{first}");
+    assert_eq!(rest, lines_of(first..50_000));
+    answer(&mut cairnlog("verify", &log));
+}
+
+#[test]
 #[ignore = "slow"]
 fn expired_chats_free_their_space() {
     let scratch = Scratch::new();

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::cleaning::run_slice;
+use crate::Lsn;
 use crate::checkpoint::CheckpointSchedule;
 use crate::error::{ChangeError, IoFailure};
 use crate::jobs::{Job, Jobs};
@@ -99,6 +100,25 @@ impl Background {
         self.work.checkpoint(&mut self.work.schedule.lock())
     }
 
+    /// Takes a checkpoint at the start of the segment with the last record, and one at the end.
+    pub(super) fn checkpoint_for_trim(&self) -> Result<(), StreamError> {
+        let log = &self.work.streams.log;
+        let last_lsn = Lsn::new(log.durable_lsn().get().saturating_sub(1));
+        let segment = log.shared().segments.find(last_lsn);
+        let start_lsn = segment.map_or(Lsn::NONE, |segment| segment.header.base_lsn);
+        let checkpoints = log.checkpoints();
+        let later_count = checkpoints.iter().filter(|lsn| **lsn > start_lsn).count();
+        // The earlier one comes first: the other may replace the checkpoint that it is built from.
+        if start_lsn > log.first_lsn().max(log.shared().horizon_lsn())
+            && later_count < log.shared().config.checkpoints_kept
+            && !checkpoints.contains(&start_lsn)
+        {
+            self.work.checkpoint_earlier(start_lsn)?;
+        }
+        self.work.streams.follow()?;
+        self.checkpoint()
+    }
+
     /// Stops the work, after a last index file and checkpoint. Later calls do nothing.
     pub(super) fn stop(&self) {
         if !self.work.streams.log.shared().process.is_current() {
@@ -161,7 +181,7 @@ impl Work {
     }
 
     /// Whether the checkpoints would stop a trim before the newest segment. A trim of the closed
-    /// log cannot take the checkpoints that it needs.
+    /// log takes no checkpoints by default.
     fn checkpoints_keep_old_segments(&self) -> bool {
         let shared = self.streams.log.shared();
         let Some(newest) = shared.segments.last() else { return false };
@@ -228,11 +248,16 @@ impl Work {
             self.jobs().finish_round(Job::RetentionCheckpoint);
             return;
         };
-        let result = self.streams.table_at(lsn).and_then(|table| {
-            Ok(shared.checkpoint(lsn, Placement::Earlier, &mut |out| out.write_all(&table))?)
-        });
+        let result = self.checkpoint_earlier(lsn);
         earlier_schedule.note(0, started_ms, shared.disk.elapsed_ms(), result.is_ok());
         self.jobs().record_round(Job::RetentionCheckpoint, &result);
+    }
+
+    /// Saves the table as it was at `lsn`, the start of a segment.
+    fn checkpoint_earlier(&self, lsn: Lsn) -> Result<(), StreamError> {
+        let table = self.streams.table_at(lsn)?;
+        let shared = self.streams.log.shared();
+        Ok(shared.checkpoint(lsn, Placement::Earlier, &mut |out| out.write_all(&table))?)
     }
 
     /// Appends the trims and deletions that the settings of streams require. The scan reports its

@@ -485,6 +485,15 @@ impl StreamLog {
         self.background.checkpoint()
     }
 
+    /// Takes the checkpoints that let a trim drop all segments before the one with the last record.
+    ///
+    /// # Errors
+    /// As for [`StreamLog::checkpoint`], or the records cannot be read.
+    #[doc(hidden)]
+    pub fn checkpoint_for_trim(&self) -> Result<(), StreamError> {
+        self.background.checkpoint_for_trim()
+    }
+
     /// Makes all appended records durable and closes the log, for every clone.
     ///
     /// # Errors
