@@ -42,6 +42,12 @@ pub(crate) fn run(command: &StreamCommand) -> Result<(), Failure> {
         let print = |page: &[StreamInfo]| listing.print_page(page);
         return connecting::run_with_network_thread(list::list(cluster, prefix, print));
     }
+    if let (StreamCommand::List { prefix, .. }, Location::Directory(path)) = (command, location)
+        && !target.log.is_given()
+    {
+        let mut listing = Listing::new(target.format);
+        return list::list_directory(path, prefix, |page| listing.print_page(page));
+    }
     // A restore pauses expiry in every log, so by default it is resumed in every log.
     if matches!(command, StreamCommand::ResumeExpiry(_)) && !target.log.is_given() {
         return run_in_all_logs(command, location);

@@ -203,7 +203,7 @@ impl Streams<'_> {
 
 /// Passes each page to `handle`. The argument of `fetch_page` is the last name of the previous
 /// page.
-fn for_each_page(
+pub(super) fn for_each_page(
     fetch_page: impl Fn(Option<&str>) -> Result<Vec<StreamInfo>, Failure>,
     mut handle: impl FnMut(&[StreamInfo]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {

@@ -41,6 +41,19 @@ fn three_logs(directory: &Path) {
 }
 
 #[test]
+fn stream_list_covers_all_logs() {
+    let scratch = Scratch::new();
+    let log = &*scratch.log();
+    three_logs(log);
+    let names = |flags: &[&str]| {
+        let listed = text_of(&answer(cairnlog("stream list", log).args(flags)));
+        listed.lines().filter_map(|line| line.split(' ').next()).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(names(&[]), "eu/a eu/early orders us/a");
+    assert_eq!(names(&["--log", "1"]), "eu/early orders");
+}
+
+#[test]
 fn verify_covers_all_logs() {
     let scratch = Scratch::new();
     let log = &*scratch.log();

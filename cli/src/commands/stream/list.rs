@@ -1,18 +1,23 @@
-//! `stream list` on servers: the streams of all logs, merged by name.
+//! `stream list`: the streams of all logs, merged by name.
 //!
 //! A log that is down does not hide the streams of the others. The command lists the available
-//! streams, reports the error of that log, and then fails.
+//! streams, and reports the error of that log. With servers, it then fails.
 //!
-//! Bounds: memory holds one page of [`PAGE_STREAMS`] streams per log.
+//! Bounds: memory holds one page of [`PAGE_STREAMS`] streams per log, and for a directory the
+//! table of each log.
+
+use std::path::Path;
 
 use cairnlog_http::health::{format_log_numbers, replicas_of};
+use cairnlog_replication::backup::directories;
 use cairnlog_replication::{Client, StreamInfo};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use crate::args::Cluster;
 use crate::commands::connecting::{self, REQUEST_TIMEOUT};
-use crate::commands::streams::PAGE_STREAMS;
+use crate::commands::open;
+use crate::commands::streams::{PAGE_STREAMS, for_each_page};
 use crate::exit::Failure;
 use crate::output::print_message;
 
@@ -53,11 +58,7 @@ pub(super) async fn list(
             }
         }
         logs.retain(|log| !failed_logs.contains(log));
-        // If two logs have a stream with the same name, keep the one in the higher-numbered log.
-        page.sort_by(|a, b| a.name.cmp(&b.name).then(b.log.cmp(&a.log)));
-        page.dedup_by(|next, first| next.name == first.name);
-        // The streams that are cut off here are fetched again for the next page.
-        page.truncate(PAGE_STREAMS);
+        merge(&mut page);
         print(&page)?;
         match page.pop() {
             Some(stream) => last_name = Some(stream.name),
@@ -72,6 +73,46 @@ pub(super) async fn list(
             }
         }
     }
+}
+
+/// Like [`list`], for the logs in a directory.
+pub(super) fn list_directory(
+    directory: &Path,
+    prefix: &str,
+    print: impl FnMut(&[StreamInfo]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut readers = vec![(1, open::stream_reader(directory)?)];
+    // The first entry is log 1.
+    for (log, path) in directories(directory).into_iter().skip(1) {
+        match open::stream_reader(&path) {
+            Ok(reader) => readers.push((log, reader)),
+            Err(failure) => {
+                let reason = failure.message.unwrap_or_default();
+                print_message(format_args!("log {log} is skipped: {reason}"));
+            }
+        }
+    }
+    let fetch_page = |after: Option<&str>| -> Result<Vec<StreamInfo>, Failure> {
+        let mut page = Vec::new();
+        for (log, reader) in &readers {
+            for mut stream in reader.list(prefix, after, PAGE_STREAMS)? {
+                stream.log = *log;
+                page.push(stream);
+            }
+        }
+        merge(&mut page);
+        Ok(page)
+    };
+    for_each_page(fetch_page, print)
+}
+
+/// Turns the concatenated pages of several logs into one page.
+fn merge(page: &mut Vec<StreamInfo>) {
+    // If two logs have a stream with the same name, keep the one in the higher-numbered log.
+    page.sort_by(|a, b| a.name.cmp(&b.name).then(b.log.cmp(&a.log)));
+    page.dedup_by(|next, first| next.name == first.name);
+    // The streams that are cut off here are fetched again for the next page.
+    page.truncate(PAGE_STREAMS);
 }
 
 /// The logs that can have streams below `prefix`.

@@ -219,7 +219,7 @@ fn commands_for_one_log_name_the_others() {
         assert_eq!(stderr(&chosen), "", "{command}");
     }
     node.stop();
-    for command in ["stream list", "promote --force --dry-run"] {
+    for command in ["stream log-consumers", "promote --force --dry-run"] {
         let output = cairnlog(command, &scratch.log()).output().unwrap();
         assert!(stderr(&output).contains(NOTE), "{command}: {output:?}");
     }
