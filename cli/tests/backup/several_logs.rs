@@ -199,6 +199,39 @@ fn a_restored_log_keeps_its_old_records() {
 
 #[test]
 #[ignore = "slow"]
+fn a_restore_pauses_the_age_limit_of_the_server() {
+    const RECORDS: u64 = 30_000;
+    let scratch = Scratch::new();
+    let url = &*scratch.path().join("backup");
+    let exceeds = |node: &Node, pointer: &str, lsn: u64| {
+        let status: Value = serde_json::from_str(&node.status()).unwrap();
+        let found = status.pointer(pointer).and_then(Value::as_u64);
+        if found > Some(lsn) { Ok(()) } else { Err(status.to_string()) }
+    };
+    let node = Node::start_ready(serve_command(&scratch.log()).args(["--retain-seconds", "1d"]));
+    answer(node.client("stream create").arg("audit"));
+    eventually("the log notes that records expire", || exceeds(&node, "/end_lsn", 2));
+    fill(&node, "audit", RECORDS);
+    node.stop();
+    answer(cairnlog("backup", &scratch.log()).arg("--to").arg(url));
+
+    let restored = scratch.path().join("restored");
+    assert!(restore(&restored, url).output().unwrap().status.success());
+    let node = Node::start_ready(serve_command(&restored).args(["--retain-seconds", "1"]));
+    node.wait_for_log(&[" warn expiry_paused: "]);
+    // A new log with the same limit and younger records shows when the limit takes effect.
+    add_log(&node, "2", "fresh/", &["--retain-seconds", "1"]);
+    fill(&node, "fresh/a", RECORDS);
+    eventually("the new log deletes", || exceeds(&node, "/logs/0/first_lsn", 1));
+    assert_eq!(records_in(&node, "audit") as u64, RECORDS);
+
+    answer(&mut node.client("stream resume-expiry"));
+    eventually("the restored log deletes", || exceeds(&node, "/first_lsn", 1));
+    node.stop();
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_lost_log_is_restored_alone() {
     let scratch = Scratch::new();
     let log = &*scratch.log();

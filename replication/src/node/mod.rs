@@ -17,6 +17,7 @@
 //! of the caller's runtime. A runtime with one thread is fastest, because most tasks only pass data
 //! on.
 
+mod age_limit;
 pub(crate) mod append;
 pub(crate) mod config;
 pub(crate) mod error;

@@ -381,6 +381,14 @@ impl ReplicaStreams {
         self.streams.with_table_and_lsn(|table| table.expiry_on(&timeline) != Expiry::Paused)
     }
 
+    /// Whether expiry is tied to a timeline, so that a restore pauses it. Unlike
+    /// [`ReplicaStreams::expires`], this never waits for the disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_decided_expiry(&self) -> bool {
+        self.streams.with_table(|table| table.expiry_on(table.timeline()) != Expiry::Undecided)
+    }
+
     /// Number of streams.
     #[must_use]
     pub fn stream_count(&self) -> usize {

@@ -37,6 +37,7 @@ use self::checkpoints::Checkpoints;
 use self::health::{Health, report_damaged_checkpoints};
 use self::pace::Pace;
 use self::upkeep::Upkeep;
+use super::age_limit::AgeLimit;
 use super::{CommittedLogs, Log};
 use crate::driver::ack_progress::AckProgress;
 use crate::driver::event::Event as LoopEvent;
@@ -148,6 +149,7 @@ struct Tables {
     leader_epoch: Option<Epoch>,
     checkpoints: Checkpoints,
     health: Health,
+    age_limit: AgeLimit,
 }
 
 impl Tables {
@@ -225,13 +227,14 @@ impl Tables {
     }
 
     /// Updates the table of streams, if the log has streams.
-    fn update_streams(&self, log: &Log) -> Result<(), StreamError> {
+    fn update_streams(&mut self, log: &Log) -> Result<(), StreamError> {
         if !log.has_streams() {
             return Ok(());
         }
         let streams = open_streams(log)?;
         streams.follow()?;
         publish_list_of_logs(log, streams);
+        self.age_limit.update(log.replica(), &log.site.config.engine, streams);
 
         if let Some(epoch) = self.leader_epoch
             && streams.led() != epoch

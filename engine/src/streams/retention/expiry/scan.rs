@@ -153,7 +153,9 @@ impl StreamRetention {
         }
 
         let mut decisions = Vec::new();
-        if expiry == Expiry::Undecided && first_id.is_some() {
+        // A server pauses the age limit of its whole log together with the limits of its streams.
+        let limits_log_age = shared.config.is_replica && shared.config.retain_seconds.is_some();
+        if expiry == Expiry::Undecided && (first_id.is_some() || limits_log_age) {
             decisions.push(Decision::EnableExpiry);
         }
         let basis = Arc::new(Basis { epoch, timeline, started_ms: reading.elapsed_ms, ages });

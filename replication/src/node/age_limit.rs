@@ -1,0 +1,41 @@
+//! Pauses the server's `retain_seconds` while the expiry of streams is paused, so that a restored
+//! log keeps its old records. The limits of further logs come from the list of logs instead.
+//!
+//! A log without streams has no pause: resuming it takes an operation, which would raise its level.
+
+use cairnlog_engine::streams::ReplicaStreams;
+use cairnlog_engine::{Config, Replica};
+
+/// Keeps the age limit of the engine in step with the table of streams.
+#[derive(Default)]
+pub(super) struct AgeLimit {
+    /// Whether expiry is enabled on this timeline. It then stays so until the log is closed.
+    is_final: bool,
+}
+
+impl AgeLimit {
+    /// Pauses the limit of a log that was just opened, until its table of streams is loaded.
+    pub(super) fn await_streams(replica: &Replica, config: &Config) {
+        if config.retain_seconds.is_some() && ReplicaStreams::are_on(replica) {
+            set_paused(replica, config, true);
+        }
+    }
+
+    /// Call this before the table is saved in a checkpoint, which lets retention drop segments.
+    pub(super) fn update(&mut self, replica: &Replica, config: &Config, streams: &ReplicaStreams) {
+        if self.is_final || config.retain_seconds.is_none() {
+            return;
+        }
+        let is_decided = streams.has_decided_expiry();
+        let is_paused = is_decided && !streams.expires().0;
+        self.is_final = is_decided && !is_paused;
+        set_paused(replica, config, is_paused);
+    }
+}
+
+fn set_paused(replica: &Replica, config: &Config, is_paused: bool) {
+    // A paused log must still count as limited, because that restricts compaction by key.
+    let retain_seconds = if is_paused { Some(u64::MAX) } else { config.retain_seconds };
+    // This cannot fail, because the log was opened with these limits.
+    let _ = replica.log().set_retention(config.retain_bytes, retain_seconds);
+}
