@@ -41,9 +41,10 @@ macro_rules! pages {
 
 pages! {
     readme: "README.md",
-    streams: "cli/docs/streams.md",
-    keys: "cli/docs/keys.md",
-    queues: "cli/docs/queues.md",
+    streams: "cli/docs/use/streams.md",
+    keys: "cli/docs/use/keys.md",
+    queues: "cli/docs/use/queues.md",
+    consumers: "cli/docs/run/consumers.md",
     http: "cli/docs/use/http.md",
     sdks: "cli/docs/use/sdks.md",
     browsers: "cli/docs/use/browsers.md",

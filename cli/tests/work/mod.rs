@@ -316,7 +316,7 @@ fn each_record_has_one_result() {
         *addresses.lock().unwrap() = known;
     };
     tell(&cluster);
-    let manual = include_str!("../../docs/queues.md").split("```python\n").nth(2).unwrap();
+    let manual = include_str!("../../docs/use/queues.md").split("```python\n").nth(2).unwrap();
     let mut python = needs::program("python3", "python3");
     python.args(["-c", DATABASE, manual.split("```").next().unwrap(), &count.to_string()]);
     let mut database = python.current_dir(scratch.path()).spawn().unwrap();

@@ -1,7 +1,11 @@
 # shellcheck shell=bash
-# The examples of cli/docs/keys.md.
+# The examples of cli/docs/use/keys.md.
 
 run keep-the-last-record-of-each-key.1
 is_cleaned() { [[ $(cairnlog stream info prices --format json | jq .removed_records) == 999 ]]; }
 eventually is_cleaned
 run keep-the-last-record-of-each-key.2
+run delete-a-key
+run rebuild-the-state
+run change-an-existing-stream
+equal "$(cairnlog stream info prices --format json | jq -c .options.keys)" '{"lag_seconds":600,"tombstone_seconds":604800}'
