@@ -8,90 +8,90 @@ groups:
         for: 1m
         annotations:
           summary: The server does not respond. Its last event has the reason.
-          page: troubleshooting.md#first-checks
+          page: run/emergencies.md#first-checks
       - alert: CairnlogNotReady
         expr: cairnlog_ready == 0
         for: 1m
         annotations:
           summary: A log is not ready on this node. `cairnlog status` has the reason.
-          page: troubleshooting.md#first-checks
+          page: run/emergencies.md#first-checks
       - alert: CairnlogRefuses
         expr: cairnlog_refuses == 1
         annotations:
           summary: Records cannot be stored. Usually the disk is full.
-          page: troubleshooting.md#the-disk-is-full
+          page: run/disk-space.md#the-disk-is-full
       - alert: CairnlogDiskLow
         expr: cairnlog_disk_free_bytes / cairnlog_disk_total_bytes < 0.1 or on(instance, log) cairnlog_problem{kind="disk_low"} == 1
         for: 5m
         annotations:
           summary: The disk is filling up. `cairnlog du` shows with what, and `cairnlog compact --server ADDR` frees deleted records.
-          page: storage.md#what-fills-the-disk
+          page: run/disk-space.md#what-fills-the-disk
       - alert: CairnlogDeadRecords
         expr: cairnlog_problem{kind="deletion_held_back"} == 1 and on(instance, log) cairnlog_disk_free_bytes / cairnlog_disk_total_bytes < 0.5
         for: 1h
         annotations:
           summary: Deleted records take most of the log. `cairnlog compact --server ADDR` frees them, unless `cairnlog du` names a consumer.
-          page: storage.md#what-fills-the-disk
+          page: run/disk-space.md#what-fills-the-disk
       - alert: CairnlogDamaged
         expr: cairnlog_lacks_records == 1 or cairnlog_segments_damaged > 0
         for: 1h
         annotations:
           summary: Corruption on this node has not been repaired from the other nodes.
-          page: troubleshooting.md#corruption-on-one-node-of-a-cluster
+          page: advanced/recovery.md#corruption-on-one-node-of-a-cluster
       - alert: CairnlogDegraded
         expr: cairnlog_degraded == 1
         for: 1m
         annotations:
           summary: New records are stored on too few replicas.
-          page: troubleshooting.md#a-node-is-down-or-has-lost-its-disk
+          page: run/emergencies.md#a-node-is-down-or-has-lost-its-disk
       # Leave this rule out for a cluster without automatic failover.
       - alert: CairnlogNoFailover
         expr: cairnlog_role{role="leader"} == 1 and on(instance, log) cairnlog_follower_connected unless on(instance, log) cairnlog_failover_seconds
         for: 1m
         annotations:
           summary: One more failure would stop appends. Check the other nodes.
-          page: troubleshooting.md#a-node-is-down-or-has-lost-its-disk
+          page: run/emergencies.md#a-node-is-down-or-has-lost-its-disk
       - alert: CairnlogFollowerLetGo
         expr: cairnlog_follower_retained == 0
         annotations:
           summary: Node {{ $labels.node }} is too far behind to catch up, and will replace its log with the leader's.
-          page: troubleshooting.md#a-node-is-down-or-has-lost-its-disk
+          page: run/emergencies.md#a-node-is-down-or-has-lost-its-disk
       - alert: CairnlogCertificateEnds
         expr: cairnlog_certificate_end_seconds - time() < 30 * 86400
         annotations:
           summary: A certificate expires within 30 days. Replace its files.
-          page: troubleshooting.md#a-certificate-has-expired
+          page: run/emergencies.md#a-certificate-has-expired
       - alert: CairnlogBackupOld
         expr: cairnlog_backup_age_seconds > 300
         annotations:
           summary: The backup is more than 5 minutes behind the log. /status has the reason.
-          page: backups.md#check-a-backup
+          page: run/backup.md#check-a-backup
       - alert: CairnlogExpiryPaused
         expr: cairnlog_stream_expiry_paused == 1
         annotations:
           summary: Expiry is paused, so streams keep records that should have expired.
-          page: streams.md#after-a-restore
+          page: reference/backups.md#after-a-restore
       - alert: CairnlogCleaningBehind
         expr: cairnlog_cleaning_wait_seconds > 2 * 86400
         annotations:
           summary: Streams have waited 2 days for the removal of superseded records. Raise scrub_bytes_per_second, or spread them over more leaders.
-          page: monitoring.md#background-jobs
+          page: reference/status.md#background-jobs
       # Adapt the number of records to your traffic. Without permission to read all streams, Prometheus gets only the total lag.
       - alert: CairnlogConsumerLag
         expr: max without(instance, pod) (cairnlog_slow_consumer_lag_records or on(instance, log) cairnlog_consumers_lag_records) > 1000
         for: 15m
         annotations:
           summary: The lag of {{ or $labels.consumer "all consumers" }} is {{ $value | humanize }} records. See `cairnlog group list`.
-          page: monitoring.md#consumer-lag
+          page: run/consumers.md#find-the-stuck-group
       # All kinds of problems that need an operator and have no rule of their own.
       - alert: CairnlogProblem
         expr: cairnlog_problem{kind!~"not_ready|refuses|degraded|damaged|backup_fails|expiry_paused|certificate|deletion_held_back|disk_low"} == 1
         for: 15m
         annotations:
           summary: A problem of the kind {{ $labels.kind }} persists. `cairnlog status` has the reason.
-          page: monitoring.md#problems
+          page: reference/status.md#problems
       - alert: CairnlogError
         expr: increase(cairnlog_error_events_total[5m]) > 0
         annotations:
           summary: The server logged the error event {{ $labels.event }}.
-          page: monitoring.md#events
+          page: reference/events.md#all-events

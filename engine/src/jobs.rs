@@ -23,7 +23,7 @@ const FAILING_AFTER_MS: u64 = 10_000;
 /// The shortest time between two warnings about the same job.
 const WARNING_INTERVAL_MS: u64 = 3600 * 1000;
 
-/// A periodic job of a log. cli/docs/monitoring.md lists them for operators.
+/// A periodic job of a log. cli/docs/reference/status.md lists them for operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Job {

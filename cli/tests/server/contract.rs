@@ -1,4 +1,4 @@
-//! `cli/docs/monitoring.md` lists exactly the events, status fields and metrics of a server.
+//! `cli/docs/reference` lists exactly the events, status fields and metrics of a server.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +11,15 @@ use cairnlog_replication::events::EventKind;
 use cairnlog_replication::{BackupStatus, CertificateStatus, MismatchStatus, Role, Status};
 use serde_json::Value;
 
-const PAGE: &str = include_str!("../../docs/monitoring.md");
+const EVENTS: &str = include_str!("../../docs/reference/events.md");
+const STATUS: &str = include_str!("../../docs/reference/status.md");
+const METRICS: &str = include_str!("../../docs/reference/metrics.md");
 const ALERTS: &str = include_str!("../../packaging/alerts.yaml");
 
 /// The table under a headline: its rows, each a list of cells. The first cell is without
 /// backquotes.
-fn rows(headline: &str) -> Vec<Vec<String>> {
-    let section = PAGE.split("\n## ").find(|section| section.starts_with(headline)).unwrap();
+fn rows(page: &str, headline: &str) -> Vec<Vec<String>> {
+    let section = page.split("\n## ").find(|section| section.starts_with(headline)).unwrap();
     let rows = section.lines().filter(|line| line.starts_with("| `"));
     let cells = |row: &str| {
         let mut cells: Vec<String> =
@@ -30,7 +32,7 @@ fn rows(headline: &str) -> Vec<Vec<String>> {
 
 #[test]
 fn every_event_is_on_the_page() {
-    let rows = rows("Events");
+    let rows = rows(EVENTS, "All events");
     let mut listed = Vec::new();
     for row in &rows {
         let [name, level, meaning, _fields] = &row[..] else { panic!("{row:?}") };
@@ -159,7 +161,7 @@ fn every_field_and_metric_is_on_the_page() {
     fields(&troubled, "", &mut found);
     fields(&with_mismatches(), "", &mut found);
     fields(&Status::default().to_json(), "", &mut found);
-    for row in rows("Status") {
+    for row in rows(STATUS, "Fields") {
         let types: BTreeSet<&str> = row[1].split(" or ").collect();
         assert_eq!(found.remove(&row[0]), Some(types), "{row:?}");
     }
@@ -167,7 +169,7 @@ fn every_field_and_metric_is_on_the_page() {
     let mut found = metrics(&text);
     let known: BTreeSet<&str> = found.keys().map(String::as_str).collect();
     assert_alerts_use_only(&known);
-    for row in rows("Metrics") {
+    for row in rows(METRICS, "All metrics") {
         let [name, kind, unit, meaning] = &row[..] else { panic!("{row:?}") };
         assert_eq!(found.remove(name).as_ref(), Some(kind), "the type of {name}");
         assert!(meaning.ends_with('.'), "no sentence explains {name}");

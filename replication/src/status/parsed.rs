@@ -1,6 +1,6 @@
 //! Parses the JSON status of a node of any version.
 //!
-//! The fields have the names of the JSON, which `cli/docs/monitoring.md` explains. Only those that
+//! The fields are named as in the JSON: see `cli/docs/reference/status.md`. Only those that
 //! some code reads are here.
 //!
 //! Invariants

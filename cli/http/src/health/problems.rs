@@ -448,7 +448,7 @@ mod tests {
     #[test]
     fn the_manual_explains_every_kind() {
         // The published crate lacks the page, and its other tests must still compile.
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/monitoring.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/status.md");
         let page = std::fs::read_to_string(path).expect("the manual");
         for kind in Kind::ALL {
             assert!(page.contains(&format!("\n| `{}` | ", kind.name())), "{kind:?}");

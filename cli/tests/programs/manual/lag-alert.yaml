@@ -18,8 +18,8 @@ tests:
           - exp_labels: {consumer: "orders:mailer"}
             exp_annotations:
               summary: The lag of orders:mailer is 2k records. See `cairnlog group list`.
-              page: monitoring.md#consumer-lag
+              page: run/consumers.md#find-the-stuck-group
           - exp_labels: {log: "2"}
             exp_annotations:
               summary: The lag of all consumers is 3k records. See `cairnlog group list`.
-              page: monitoring.md#consumer-lag
+              page: run/consumers.md#find-the-stuck-group
