@@ -273,7 +273,7 @@ fn a_lost_log_is_restored_alone() {
     node.stop();
 }
 
-/// The steps of cli/docs/sharding.md.
+/// The steps of cli/docs/advanced/shards.md.
 #[test]
 #[ignore = "slow"]
 fn a_cluster_gets_a_lost_log_back_from_the_backup() {

@@ -1,5 +1,5 @@
 //! Compaction: rewrites old segments with only their living records. It frees space in the middle
-//! of the log, and erases what was deleted. cli/docs/compaction.md describes it for users.
+//! of the log, and erases what was deleted. Users read cli/docs/reference/storage.md.
 //!
 //! Each directory judges by its own horizon, so replicas need not agree on what goes. The work is
 //! done in rounds (`round`), which `planning` starts. `check` verifies a checkpoint before it

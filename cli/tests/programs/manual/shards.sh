@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The examples of cli/docs/sharding.md, on a single server from the Debian package.
+# The examples of cli/docs/advanced/shards.md, on a single server from the Debian package.
 
 # shellcheck source=cli/tests/programs/manual/package.sh
 source "$CLONE/cli/tests/programs/manual/package.sh"
@@ -34,3 +34,10 @@ run restore-it-from-the-backup
 eventually cairnlog ready --all-logs
 equal "$(cairnlog read "${server[@]}" --stream debug/a)" right
 equal "$(cairnlog read "${server[@]}" --stream orders)" later
+
+run spread-writes-over-the-nodes
+equal "$(cairnlog log list | grep -c ' sessions/')" 2
+run another-disk.1
+run another-disk.2
+echo picture | cairnlog append "${server[@]}" --stream media/a --create
+equal "$(cairnlog read --dir /srv/disk2/media --stream media/a)" picture
