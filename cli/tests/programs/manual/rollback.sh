@@ -23,7 +23,6 @@ for node in 2 3; do
     run roll-back-the-cluster.4
     test -d "$dir".lineage-*
 done
-run roll-back-the-cluster.5
 eventually has_members '[1, 2, 3]'
 equal "$(cairnlog read)" "$(seq 6000)"
 echo new | cairnlog append
