@@ -1,4 +1,4 @@
-# The section "Kubernetes" of cli/docs/installing.md has the commands that make the image and the secrets.
+# cli/docs/advanced/kubernetes.md has the commands that make the image and the secrets.
 
 image:
   # Required: an image built from cli/packaging/Containerfile, in a registry of yours.

@@ -11,7 +11,7 @@ use cairnlog_replication::transport::{
 use cairnlog_replication::wire::request::{Ack, Request, Visibility};
 use cairnlog_replication::wire::request_codec::encode_request;
 
-/// The memory of a server with the default settings, according to cli/docs/installing.md.
+/// The memory of a server with the default settings, according to cli/docs/reference/limits.md.
 pub(crate) const SERVER_BYTES_MAX: u64 = 640 << 20;
 const BOUND_BYTES: u64 = 192 << 20;
 const STORM: usize = 160;

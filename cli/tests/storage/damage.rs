@@ -321,7 +321,7 @@ fn a_reader_follows_a_log_that_goes_back() {
     assert_eq!(read.end(), Some(0));
 }
 
-/// The steps of cli/docs/cluster.md, "Copy a log".
+/// The steps of cli/docs/reference/backups.md, "Copy the files yourself".
 #[test]
 fn a_copy_of_a_log_in_use_has_all_earlier_records() {
     let scratch = Scratch::new();

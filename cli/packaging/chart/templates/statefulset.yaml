@@ -4,7 +4,7 @@
 {{- $wildcard := ternary "[::]" "0.0.0.0" .Values.ipv6 -}}
 {{- $repository := required "image.repository is not set: build cli/packaging/Containerfile, and push the image to a registry of yours" .Values.image.repository -}}
 {{- $tag := required "image.tag is not set: specify the tag of your image" .Values.image.tag -}}
-{{- $tlsSecret := required "tlsSecret is not set: specify the secret with the certificates of the nodes (see cli/docs/installing.md)" .Values.tlsSecret -}}
+{{- $tlsSecret := required "tlsSecret is not set: specify the secret with the certificates of the nodes (see cli/docs/advanced/kubernetes.md)" .Values.tlsSecret -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -20,7 +20,7 @@ new_machine() (
     unshare --net="$machine/network" ip link set lo up
     ip link add "port-$1" master switch up type veth peer name eth0 netns "$machine/network"
     nsenter --net="$machine/network" sh -ec "ip address add 10.0.0.$1/24 dev eth0; ip link set eth0 up"
-    ssh "root@10.0.0.$1" systemctl start cairnlog
+    ssh "root@10.0.0.$1" 'systemctl start cairnlog'
 )
 
 # ssh root@10.0.0.N COMMAND...

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Runs the examples of cli/docs/installing.md that need no build, container or Kubernetes.
+# Runs the examples of cli/docs/run/install.md that need no build or container.
 
 # shellcheck source=cli/tests/programs/manual/package.sh
 source "$CLONE/cli/tests/programs/manual/package.sh"
@@ -12,12 +12,9 @@ test -s home/.cargo/share/man/man1/cairnlog-serve.1
 source home/.local/share/bash-completion/completions/cairnlog
 complete -p cairnlog
 
-# .ci/install runs the equivalent commands with apt-get and Podman. .ci/chart reads its commands from the page.
+# .ci/install runs the equivalent commands with apt-get and Podman.
 elsewhere debian-package .ci/install
 elsewhere containers .ci/install
-for section in install-the-chart change-settings-or-the-image replace-a-lost-volume renew-certificates; do
-    elsewhere $section .ci/chart
-done
 
 # The first steps after an installation of the package.
 as_new_installation
