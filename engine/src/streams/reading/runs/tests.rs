@@ -5,7 +5,9 @@ use std::sync::Arc;
 use super::{need_most_of_batch, read_runs};
 use crate::disk::sim::SimDisk;
 use crate::format::bytes::seal_block;
+use crate::format::file_name;
 use crate::format::living::LivingRecords;
+use crate::offline::repair_on;
 use crate::streams::index::{BatchEntry, Key, Query};
 use crate::streams::{StreamAppend, StreamLog, StreamSettings};
 use crate::{Config, Lsn};
@@ -13,7 +15,11 @@ use crate::{Config, Lsn};
 const RECORD_BYTES: usize = 195;
 
 pub(in crate::streams::reading) fn open(disk: &SimDisk) -> StreamLog {
-    let mut config = Config::with_segment_bytes(256 << 10);
+    open_with_segments(disk, 256 << 10)
+}
+
+fn open_with_segments(disk: &SimDisk, segment_bytes: u64) -> StreamLog {
+    let mut config = Config::with_segment_bytes(segment_bytes);
     config.block_bytes = 512;
     config.record_bytes_max = 20 << 10;
     config.batch_bytes_max = 16 << 10;
@@ -242,4 +248,36 @@ fn outdated_files_serve_until_they_are_replaced() {
     assert_eq!(index_files(&disk), names);
     assert!(contents() == current);
     assert!(log.replica_streams().take_warnings().is_empty());
+}
+
+/// A repair by version 0.1.0 has left the index as it was.
+#[test]
+fn an_outdated_file_that_covers_lost_records_is_rebuilt() {
+    let disk = SimDisk::new(1);
+    let log = open_with_segments(&disk, 64 << 10);
+    for name in ["a", "busy"] {
+        log.create(name, StreamSettings::default()).unwrap();
+    }
+    log.append("a", &["intact"]).unwrap();
+    log.append("a", &["damaged"]).unwrap();
+    for _ in 0..8 {
+        log.append("busy", &["x".repeat(16_000).as_str()]).unwrap();
+    }
+    log.replica_streams().save_index().unwrap();
+    log.close().unwrap();
+    let [name] = <[String; 1]>::try_from(index_files(&disk)).unwrap();
+    make_outdated(&disk, &name);
+    let outdated = disk.read_file(&name);
+    disk.remove_file(&name);
+
+    let segment = disk.read_file(&file_name(1));
+    let offset = segment.windows(7).position(|bytes| bytes == b"damaged").unwrap();
+    disk.flip_bit(&file_name(1), 8 * offset as u64);
+    repair_on(&disk, true).unwrap();
+    disk.write_file(&name, &outdated);
+
+    let log = open_with_segments(&disk, 64 << 10);
+    log.replica_streams().save_index().unwrap();
+    assert!(!index_files(&disk).contains(&name));
+    assert_eq!(log.read("a", 0).unwrap().next().unwrap().unwrap().to_vec(), b"intact");
 }

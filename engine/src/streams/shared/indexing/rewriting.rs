@@ -3,7 +3,7 @@
 //! Invariants
 //!  REWRITING-1. When an erasure is finished, no index file has a checksum of an erased record.
 //!     Test: `an_erasure_covers_the_checksums_of_runs`.
-//!  REWRITING-2. An outdated file serves until it is replaced.
+//!  REWRITING-2. An outdated file serves until it is replaced, unless it covers lost records.
 //!     Test: `outdated_files_serve_until_they_are_replaced`.
 
 use std::io;
@@ -14,7 +14,7 @@ use crate::directory::file_names::{Name, TEMPORARY_SUFFIX, classify};
 use crate::directory::files::remove_if_exists;
 use crate::format::living::LivingRecords;
 use crate::read::View;
-use crate::streams::index::{ErasedRecords, Index, IndexFile};
+use crate::streams::index::{BlankCause, ErasedRecords, Index, IndexFile};
 use crate::streams::shared::Streams;
 use crate::sync::plain::Mutex;
 
@@ -61,7 +61,15 @@ impl Streams {
         let index = index.into_inner();
         if !has_advanced {
             upgrade.done_lsn = Some(lsns.start);
-            self.index.lock().abandon(index);
+            let covers_loss =
+                index.blanks_in(&lsns).iter().any(|blank| matches!(blank.cause, BlankCause::Lost));
+            let mut current = self.index.lock();
+            current.abandon(index);
+            if covers_loss {
+                // A repair by version 0.1.0 has left the entries of discarded records, which hide
+                // the records that reuse their sequence numbers.
+                current.replace_with_blank(&outdated);
+            }
         } else if index.end_lsn() >= lsns.end {
             self.index.lock().replace_outdated(view.disk(), &outdated, index);
         } else {
@@ -69,8 +77,8 @@ impl Streams {
         }
     }
 
-    /// Returns false if the outdated file has to stay: the disk is full, or the file knows batches
-    /// that cannot be read now.
+    /// Returns false if the outdated file cannot be replaced: the disk is full, or the file knows
+    /// batches that cannot be read now.
     fn extend_replacement(&self, view: &View, index: &Mutex<Index>, outdated: &IndexFile) -> bool {
         let lsns = outdated.lsns();
         let from_lsn = index.lock().end_lsn();
