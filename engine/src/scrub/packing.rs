@@ -41,6 +41,12 @@ const RETRY_DELAY_MS: u64 = 60_000;
 /// Packing by default needs free space for this many segments: its new file, and two for appends.
 const FREE_SEGMENTS_MIN: u64 = 3;
 
+/// Packing by default waits for an undo window of at most this length. During a longer one, the
+/// saved space is worth a second rewrite.
+const AWAITED_UNDO_SECONDS_MAX: u64 = 600;
+/// The time after the undo window in which compaction can take up a segment.
+const COMPACTION_START_SECONDS: u64 = 10;
+
 /// The savings estimate samples one in this many frames (compression blocks of 64 KiB).
 const SAMPLE_INTERVAL_FRAMES: usize = 16;
 
@@ -210,8 +216,19 @@ impl LogShared {
         }
         self.segments
             .packable_before(end)
+            .take_while(|segment| !self.awaits_undo_window(segment))
             .filter(|segment| !self.is_left_to_compaction(segment))
             .find(|segment| !self.is_packing_postponed(segment, now_ms))
+    }
+
+    /// Whether compaction may soon rewrite a segment, so that packing by default would be wasted.
+    fn awaits_undo_window(&self, segment: &Segment) -> bool {
+        let Some(undo_seconds) = self.config.undo_seconds else { return false };
+        let age_ms = self.now_ms().abs_diff(segment.extent().last_time_ms);
+        self.compaction.is_on()
+            && self.is_packing_optional(segment)
+            && undo_seconds <= AWAITED_UNDO_SECONDS_MAX
+            && age_ms < (undo_seconds + COMPACTION_START_SECONDS) * 1000
     }
 
     /// Packing by default has no reserve, and must not take space that appends need.
@@ -374,6 +391,7 @@ mod tests {
     fn packable_log(disk: &SimDisk) -> Log {
         let mut config = Config::with_segment_bytes(256 << 10);
         config.packs_by_default = true;
+        config.undo_seconds = Some(60);
         config.scrub_bytes_per_second = 0;
         let (log, _) = Log::open_on(Arc::new(disk.clone()), config).expect("the disk is new");
         while log.stats().segments < 4 {
@@ -392,6 +410,17 @@ mod tests {
         assert!(disk.files().iter().any(|name| name == RESERVE_FILE_NAME));
         assert_eq!(log.archive().error, None);
         assert!(!log.shared.pack_next_segment(), "the next attempt waits");
+    }
+
+    #[test]
+    fn packing_by_default_gives_compaction_a_short_undo_window() {
+        let disk = SimDisk::new(1);
+        let log = packable_log(&disk);
+        assert!(log.shared.next_segment_to_pack().is_some());
+        log.shared.compaction.is_on.store(true, Ordering::Release);
+        assert!(log.shared.next_segment_to_pack().is_none());
+        disk.pass_ms(70_000);
+        assert!(log.shared.next_segment_to_pack().is_some());
     }
 
     #[test]
