@@ -1,5 +1,5 @@
 //! `aged`: measures what operations cost a server on an aged log and on a new one, and prints one
-//! Markdown table. README.md has the method.
+//! Markdown table. METHODS.md has the method.
 
 mod cost;
 mod generator;

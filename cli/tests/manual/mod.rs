@@ -21,8 +21,13 @@ use crate::common::{Scratch, needs};
 const SCRIPT_SECONDS_MAX: &str = "600";
 
 /// Pages whose commands run tests or measurements themselves, and take minutes to hours.
-const PAGES_OF_CHECKS: [&str; 4] =
-    [".github/CONTRIBUTING.md", "benches/README.md", "cli/tests/FAULTS.md", "fuzz/README.md"];
+const PAGES_OF_CHECKS: [&str; 5] = [
+    ".github/CONTRIBUTING.md",
+    "benches/METHODS.md",
+    "benches/README.md",
+    "cli/tests/FAULTS.md",
+    "fuzz/README.md",
+];
 
 /// Declares a test for each page. The test's name is also that of its script.
 macro_rules! pages {
