@@ -188,7 +188,7 @@ pub(crate) struct Limits {
     /// Highest format level to which an append may raise the log: 4 to 8. Level 5 adds keys,
     /// headers, timestamps, commands and stream options, level 6 compaction and erasure, level 7
     /// Kafka's idempotent producers and offset metadata, and level 8 restored streams that begin
-    /// above offset 0. Older versions can open none of these.
+    /// above offset 0, and compaction by key. Older versions can open none of these.
     /// Requests that need a higher level are refused, so that you can still downgrade. Set it on all
     /// nodes: a follower accepts the level of its leader. [default: no limit]
     #[arg(long, value_name = "LEVEL", value_parser = value_parser!(u8).range(4..=8),
