@@ -1,4 +1,4 @@
-//! The front end for Kafka's clients. cli/docs/kafka.md describes what they see.
+//! The front end for Kafka's clients. cli/docs/reference/kafka.md describes what they see.
 //!
 //! A part of the `cairnlog` program. **Its Rust API may change in any release.**
 //!
