@@ -2,6 +2,7 @@
 
 use std::process::Output;
 
+use crate::common::releases::released;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{SEGMENT, answer, assert_code, bare, complaint, feed};
@@ -136,6 +137,28 @@ fn an_erasure_waits_for_a_configured_standby() {
     start(&mut cluster, &[1, 2, 3], &[]);
     let lines = unfinished_erasure(&cluster);
     assert!(lines.contains("node 4   waiting: not connected, and not a member"), "{lines}");
+}
+
+#[test]
+#[ignore = "needs the last release"]
+fn compaction_by_key_waits_for_an_older_standby() {
+    let mut cluster = new_cluster();
+    cluster.programs.insert(4, released());
+    start_fourth(&mut cluster);
+    // Node 1 gets the standby in `peer`. The other nodes keep running, and know its version.
+    cluster.nodes.remove(&1).unwrap().stop();
+    start(&mut cluster, &[1], &[]);
+    let mut set = cluster.client("stream set invoices --keep-last-per-key", &[1]);
+    let refused = set.output().unwrap();
+    assert!(complaint(&refused).contains("Start or upgrade node 4"), "{refused:?}");
+
+    cluster.nodes.remove(&4).unwrap().stop();
+    cluster.programs.clear();
+    cluster.start(4);
+    eventually("the option", || {
+        let output = set.output().unwrap();
+        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+    });
 }
 
 #[test]

@@ -68,7 +68,7 @@ impl Log {
         feature: &str,
     ) -> Result<(), Failure> {
         let roster = self.site.peers.roster();
-        let mut nodes = self.nodes_needing_features();
+        let mut nodes = self.nodes_needing_features(version);
         nodes.retain(|node| Some(*node) != except && !roster.vouches_for(*node, version));
         self.require_version_of(nodes, version, feature)
     }
@@ -79,18 +79,18 @@ impl Log {
         version: u8,
         feature: &str,
     ) -> Result<(), Failure> {
-        self.require_version_of(self.nodes_needing_features(), version, feature)
+        self.require_version_of(self.nodes_needing_features(version), version, feature)
     }
 
     /// The other nodes that a new feature must not lock out. A configured standby counts only if it
     /// has run an older version, because it may be a node that a version without a roster removed.
-    fn nodes_needing_features(&self) -> BTreeSet<NodeId> {
+    fn nodes_needing_features(&self, version: u8) -> BTreeSet<NodeId> {
         let config = &self.site.config;
         let members = self.protocol_status().members;
         let roster = self.site.peers.roster();
         let mut nodes: BTreeSet<NodeId> = self.current_peers().into_keys().collect();
         if members.len() >= 2 {
-            nodes.retain(|node| Some(*node) == config.witness || roster.was_outdated(*node));
+            nodes.retain(|node| Some(*node) == config.witness || roster.was_older(*node, version));
         }
         nodes.extend(members);
         nodes.remove(&config.node);

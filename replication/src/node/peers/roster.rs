@@ -71,14 +71,16 @@ impl Roster {
         self.ever_members.contains(&node) && !members.contains(&node)
     }
 
-    pub(in crate::node) fn was_outdated(&self, node: NodeId) -> bool {
-        may_include(&self.outdated, node)
+    /// Whether a node has connected with a protocol version that may be older than `version`.
+    pub(in crate::node) fn was_older(&self, node: NodeId, version: u8) -> bool {
+        let older = if version <= BATCHES_VERSION { &self.outdated } else { &self.before_skips };
+        // A full set may have had to leave the node out.
+        older.contains(&node) || older.len() == NODES_MAX
     }
 
     /// Whether a node is known never to have run a protocol version before `version` (ROSTER-1).
     pub(in crate::node) fn vouches_for(&self, node: NodeId, version: u8) -> bool {
-        let older = if version <= BATCHES_VERSION { &self.outdated } else { &self.before_skips };
-        version <= SKIPS_VERSION && self.watched.contains(&node) && !may_include(older, node)
+        version <= SKIPS_VERSION && self.watched.contains(&node) && !self.was_older(node, version)
     }
 
     pub(super) fn merge(&mut self, other: Roster) {
@@ -118,11 +120,6 @@ impl Roster {
         }
         roster
     }
-}
-
-/// A full set may have had to leave the node out.
-fn may_include(set: &BTreeSet<NodeId>, node: NodeId) -> bool {
-    set.contains(&node) || set.len() == NODES_MAX
 }
 
 fn add(set: &mut BTreeSet<NodeId>, nodes: impl IntoIterator<Item = NodeId>) {
