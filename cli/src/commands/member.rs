@@ -33,9 +33,11 @@ pub(crate) fn run(args: &MemberArgs) -> Result<(), Failure> {
     let timeout = args.timeout.map_or(Duration::MAX, Duration::from_secs);
     let time_left = || timeout.saturating_sub(started.elapsed());
     let mut lag = Lag { node_id: args.node.get(), lowest_by_log: BTreeMap::new() };
+    let mut is_retry = false;
     loop {
         let nodes = status::query_with_leader(cluster);
-        let server = &status::leader_of(&nodes).map_err(Failure::no)?.server;
+        let leader = status::leader_of(&nodes).map_err(Failure::no);
+        let server = &leader.map_err(|failure| attempt_failure(failure, is_retry))?.server;
         lag.update(&nodes);
 
         let sent = Instant::now();
@@ -49,7 +51,7 @@ pub(crate) fn run(args: &MemberArgs) -> Result<(), Failure> {
             Err(error) => error,
         };
         if !change.counts || !is_unfinished(&error, sent.elapsed()) {
-            return Err(rejection_failure(error));
+            return Err(attempt_failure(rejection_failure(error), is_retry));
         }
 
         let mut has_advanced = false;
@@ -62,7 +64,18 @@ pub(crate) fn run(args: &MemberArgs) -> Result<(), Failure> {
         if !has_advanced || time_left().is_zero() {
             return Err(rejection_failure(error));
         }
+        is_retry = true;
     }
+}
+
+/// Exit code 1 means that the change was rejected. A failed retry does not show that, because a
+/// leader has accepted the earlier request.
+fn attempt_failure(failure: Failure, is_retry: bool) -> Failure {
+    if !is_retry {
+        return failure;
+    }
+    let reason = failure.message.unwrap_or_default();
+    format!("the change may still take effect, but a retry failed: {reason}").into()
 }
 
 /// Whether the request only ran out of time. If it fails sooner, a newer change may have
@@ -110,6 +123,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::exit::Exit;
 
     /// The leader of two logs, with the lag of one follower in each.
     fn leader(node_id: u64, connected: bool, lags: [u64; 2]) -> [Reached; 1] {
@@ -130,6 +144,13 @@ mod tests {
         assert_eq!(lag.bytes(), 110);
         assert!(!lag.update(&leader(4, true, [99, 20])));
         assert!(!lag.update(&leader(4, true, [95, 20])), "a fluctuating lag must end the wait");
+    }
+
+    #[test]
+    fn a_failed_retry_is_not_a_rejection() {
+        let exit = |is_retry| attempt_failure(Failure::no("no leader"), is_retry).exit;
+        assert_eq!(exit(false), Exit::No);
+        assert_eq!(exit(true), Exit::Failed);
     }
 
     #[test]
