@@ -102,7 +102,7 @@ fn stalled_producers_block_no_others() {
 #[ignore = "slow"]
 fn consumers_of_a_long_record_stay_within_the_memory() {
     // The allocator keeps free blocks of the first size, and not of the second.
-    check_memory_of_consumers(7 << 20);
+    check_memory_of_consumers(3900 << 10);
     check_memory_of_consumers(11 << 20);
 }
 

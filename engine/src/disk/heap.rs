@@ -18,7 +18,7 @@ const SMALL_APPEND_BYTES_MAX: usize = 512 << 10;
 /// The smallest large block.
 const LARGE_BLOCK_BYTES: i32 = 2 << 20;
 /// Larger blocks are always maps. Each arena can keep a few free blocks of this size.
-const ARENA_BLOCK_BYTES_MAX: i32 = 8 << 20;
+const ARENA_BLOCK_BYTES_MAX: i32 = 4 << 20;
 /// As many as glibc allows on two cores.
 const ARENAS_MAX: i32 = 16;
 
