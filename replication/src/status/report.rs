@@ -304,7 +304,7 @@ impl LogStatus {
 /// The value of `streams.expiry_paused_because`.
 const EXPIRY_PAUSED: &str = "the log was restored, rolled back, or recovered with `promote \
                              --force`. Run `cairnlog stream resume-expiry` to let streams and \
-                             their records expire again";
+                             their records expire again. This also resumes `retain_seconds`";
 
 fn certificate_to_json(status: &CertificateStatus) -> Value {
     json!({
