@@ -4,7 +4,8 @@
 //! `member add` follows the node's lag, and retries the request when the lag stops shrinking. It
 //! sends no requests meanwhile, because a leader with several logs would queue them.
 //!
-//! Bounds: the command continues only while the lag in some log reaches a new minimum.
+//! Bounds: the command continues only while the lag in some log reaches a new minimum. A leader
+//! before 0.1.3 does not report the lag, so the command ends with its first response.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -97,15 +98,16 @@ impl Lag {
     fn update(&mut self, nodes: &[Reached]) -> bool {
         let mut has_shrunk = false;
         for replica in nodes.iter().flat_map(|node| replicas_of(&node.status)) {
-            for follower in &replica.status.followers {
-                if follower.node_id == Some(self.node_id)
-                    && follower.connected == Some(true)
-                    && let Some(bytes) = follower.behind_bytes
-                {
-                    let lowest = self.lowest_by_log.entry(replica.log).or_insert(u64::MAX);
-                    has_shrunk |= bytes < *lowest;
-                    *lowest = bytes.min(*lowest);
-                }
+            if let Some(&bytes) = replica.status.learners_behind_bytes.get(&self.node_id) {
+                let lowest = self.lowest_by_log.entry(replica.log).or_insert(u64::MAX);
+                has_shrunk |= bytes < *lowest;
+                *lowest = bytes.min(*lowest);
+            } else if let Some(lowest) = self.lowest_by_log.get_mut(&replica.log)
+                && replica.status.members.as_ref().is_some_and(|ids| ids.contains(&self.node_id))
+            {
+                // The node has caught up in this log, and became a member.
+                has_shrunk |= *lowest > 0;
+                *lowest = 0;
             }
         }
         has_shrunk
@@ -125,25 +127,28 @@ mod tests {
     use super::*;
     use crate::exit::Exit;
 
-    /// The leader of two logs, with the lag of one follower in each.
-    fn leader(node_id: u64, connected: bool, lags: [u64; 2]) -> [Reached; 1] {
-        let [first, second] = lags
-            .map(|lag| json!([{"node_id": node_id, "connected": connected, "behind_bytes": lag}]));
-        let status = json!({"followers": first, "logs": [{"log": 2, "followers": second}]});
+    /// The leader of two logs, with the lag of one learner in each.
+    fn leader(node_id: u64, lags: [u64; 2]) -> [Reached; 1] {
+        let [first, second] = lags.map(|lag| BTreeMap::from([(node_id, lag)]));
+        let log_2 = json!({"log": 2, "learners_behind_bytes": second});
+        let status = json!({"learners_behind_bytes": first, "logs": [log_2]});
         [Reached { server: "a:1".to_owned(), status: status.into() }]
     }
 
     #[test]
     fn only_a_shrinking_lag_of_the_new_node_is_progress() {
         let mut lag = Lag { node_id: 4, lowest_by_log: BTreeMap::new() };
-        assert!(!lag.update(&leader(4, false, [90, 50])), "not connected");
-        assert!(lag.update(&leader(4, true, [90, 50])));
-        assert!(!lag.update(&leader(4, true, [90, 50])), "stalled");
-        assert!(!lag.update(&leader(3, true, [0, 0])), "another node");
-        assert!(lag.update(&leader(4, true, [90, 20])), "log 2 alone");
+        assert!(lag.update(&leader(4, [90, 50])));
+        assert!(!lag.update(&leader(4, [90, 50])), "stalled");
+        assert!(!lag.update(&leader(3, [0, 0])), "another node");
+        assert!(lag.update(&leader(4, [90, 20])), "log 2 alone");
         assert_eq!(lag.bytes(), 110);
-        assert!(!lag.update(&leader(4, true, [99, 20])));
-        assert!(!lag.update(&leader(4, true, [95, 20])), "a fluctuating lag must end the wait");
+        assert!(!lag.update(&leader(4, [99, 20])));
+        assert!(!lag.update(&leader(4, [95, 20])), "a fluctuating lag must end the wait");
+
+        let status = json!({"logs": [{"log": 2, "members": [1, 2, 3, 4]}]});
+        assert!(lag.update(&[Reached { server: "a:1".to_owned(), status: status.into() }]));
+        assert_eq!(lag.bytes(), 90);
     }
 
     #[test]

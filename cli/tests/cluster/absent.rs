@@ -106,6 +106,10 @@ fn a_removed_node_blocks_nothing() {
     let mut cluster = new_cluster();
     cluster.kill(2);
     start_fourth(&mut cluster);
+    eventually("the lag that `member add` follows", || {
+        let status = cluster.status(cluster.leader());
+        if status["learners_behind_bytes"]["4"].is_u64() { Ok(()) } else { Err(status.to_string()) }
+    });
     succeed(&cluster, "member add 4");
     succeed(&cluster, "member remove 2");
     stop_all(&mut cluster);

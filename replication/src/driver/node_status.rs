@@ -68,6 +68,8 @@ pub(crate) struct NodeStatus {
     pub(crate) heartbeat_pause_ms: u64,
     /// On the leader: its followers.
     pub(crate) followers: BTreeMap<NodeId, FollowerStatus>,
+    /// On a leader: the lag of each connected node that is not a member, by its ID.
+    pub(crate) learners_behind_bytes: BTreeMap<u64, u64>,
     /// Whether acknowledged records may be on fewer nodes than requested, because too few followers
     /// keep up or the node leads alone.
     pub(crate) degraded: bool,

@@ -258,6 +258,16 @@ impl StatusSource {
             followers.insert(peer, follower);
         }
 
+        let mut learners_behind_bytes = BTreeMap::new();
+        for peer in &peers {
+            if let Some(acked) = peer.acked
+                && self.led.is_some()
+                && !self.progress.contains_key(&peer.node)
+            {
+                learners_behind_bytes.insert(peer.node.get(), self.bytes_between(&acked, &end));
+            }
+        }
+
         NodeStatus {
             at: Some(Instant::now()),
             role: node.role(),
@@ -267,6 +277,7 @@ impl StatusSource {
             heard_ms: self.silent_from_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
             heartbeat_pause_ms: node.heartbeat_pause_ms(),
             followers,
+            learners_behind_bytes,
             degraded: self.is_degraded() || node.is_alone(),
             has_committed: node.has_committed(),
             is_alone: node.is_alone(),

@@ -12,6 +12,8 @@
 #[cfg(all(test, feature = "server"))]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -90,6 +92,7 @@ lenient! {
         pub compaction_refused_because: Option<String>,
         pub jobs: Vec<ParsedJob>,
         pub followers: Vec<ParsedFollower>,
+        pub learners_behind_bytes: BTreeMap<u64, u64>,
         pub certificates: Option<Vec<ParsedCertificate>>,
         pub advertised: ParsedListeners,
         pub token_file: Option<ParsedTokenFile>,

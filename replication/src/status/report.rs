@@ -178,6 +178,8 @@ pub struct Status {
     pub missing_lsn: Option<u64>,
     /// On a leader: its followers.
     pub followers: Vec<FollowerStatus>,
+    /// On a leader: the lag of each connected node that is not a member, by its ID.
+    pub learners_behind_bytes: BTreeMap<u64, u64>,
     /// The certificates of this node, and of the nodes that are connected to it. Empty without
     /// certificates.
     pub certificates: Vec<CertificateStatus>,
@@ -279,6 +281,9 @@ impl Status {
             let age_ms = u64::try_from(file.since.elapsed().as_millis()).unwrap_or(u64::MAX);
             status["token_file"] =
                 json!({"fingerprint": file.fingerprint, "tokens": file.tokens, "age_ms": age_ms});
+        }
+        if !self.learners_behind_bytes.is_empty() {
+            status["learners_behind_bytes"] = json!(self.learners_behind_bytes);
         }
         if !self.advertised.is_empty() {
             status["advertised"] = json!(self.advertised);

@@ -143,6 +143,7 @@ impl Log {
             mismatches: mismatch_statuses(&protocol),
             missing_lsn: protocol.missing_lsn.map(Lsn::get),
             followers: self.follower_statuses(&protocol),
+            learners_behind_bytes: protocol.learners_behind_bytes.clone(),
             certificates,
             archive: Some(self.engine().archive()),
             backup: self.backup_status(),

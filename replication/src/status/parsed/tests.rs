@@ -28,6 +28,7 @@ fn full_status() -> Status {
     let mut job = JobStatus::default();
     job.last_error = Some(text());
     Status {
+        learners_behind_bytes: [(4, 4096)].into(),
         build_commit: Some(text()),
         role: Role::Leader,
         leader: Some(1),
