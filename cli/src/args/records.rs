@@ -217,7 +217,7 @@ pub(crate) struct ReadArgs {
 ///
 /// Workers with the same --consumer form a consumer group, on any number of machines. Each batch
 /// goes to one worker, which runs COMMAND with the records on its standard input. A batch has
-/// records of one stream.
+/// records of one stream. The worker renews its claim on them while COMMAND runs.
 ///
 /// If COMMAND exits with code 0, the worker commits the consumer offset, atomically with the output
 /// for --results. Otherwise the records are retried one at a time, after a backoff. So results are
