@@ -1,7 +1,7 @@
 //! Results: the figures of each target, the goals, and the Markdown tables that all binaries print.
 //!
 //! The first row of a report is Cairnlog. Ratios are its figure divided by that of another row.
-//! The table of figures goes into `README.md` as it is, so goals have a table of their own.
+//! Goals have a table of their own, apart from the figures.
 //! `rounds` takes the measurements.
 
 /// The columns of the table. A column without content is left out.
