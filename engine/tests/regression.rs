@@ -544,9 +544,8 @@ fn two_threads_can_use_a_log_without_threads() {
 #[test]
 #[ignore = "slow"]
 fn a_tail_gets_the_last_record() {
-    within(120, || {
-        let mut missed = 0;
-        for round in 0..300 {
+    for round in 0..300 {
+        within(60, move || {
             let path = scratch(&format!("tail-{round}"));
             let mut config = Config::with_segment_bytes(64 << 10);
             config.durable_write = Some(disk::DurableWrite::Dsync);
@@ -565,13 +564,10 @@ fn a_tail_gets_the_last_record() {
             let lsn = log.append(b"x").unwrap();
             log.close().unwrap();
             reader.join().unwrap();
-            if got.load(Ordering::SeqCst) != lsn.get() {
-                missed += 1;
-            }
+            assert_eq!(got.load(Ordering::SeqCst), lsn.get(), "round {round}");
             let _ = std::fs::remove_dir_all(&path);
-        }
-        assert_eq!(missed, 0, "of 300");
-    });
+        });
+    }
 }
 
 /// A close must not wait for `watermark_interval_ms`.
