@@ -37,6 +37,8 @@ pub(crate) struct CompactionControl {
     pub(crate) is_on: AtomicBool,
     /// The greatest `end_lsn` of a committed erasure.
     pub(crate) erase_lsn: AtomicU64,
+    /// Compaction has had its turn at the segments before this LSN.
+    pub(crate) visited_lsn: AtomicU64,
     /// Mirrors the value in the superblock.
     erased_lsn: AtomicU64,
     /// `None` until the application has said what its replicas need.
@@ -48,6 +50,7 @@ impl CompactionControl {
         CompactionControl {
             is_on: AtomicBool::new(false),
             erase_lsn: AtomicU64::new(0),
+            visited_lsn: AtomicU64::new(0),
             erased_lsn: AtomicU64::new(store.compaction().erased_lsn.get()),
             holds: Mutex::new((!awaits_holds).then(CompactionHolds::default)),
         }

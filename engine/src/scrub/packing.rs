@@ -44,7 +44,7 @@ const FREE_SEGMENTS_MIN: u64 = 3;
 /// Packing by default waits for an undo window of at most this length. During a longer one, the
 /// saved space is worth a second rewrite.
 const AWAITED_UNDO_SECONDS_MAX: u64 = 600;
-/// The time after the undo window in which compaction can take up a segment.
+/// After the undo window, it waits at most this long for compaction to take up a segment.
 const COMPACTION_START_SECONDS: u64 = 10;
 
 /// The savings estimate samples one in this many frames (compression blocks of 64 KiB).
@@ -224,8 +224,11 @@ impl LogShared {
     /// Whether compaction may soon rewrite a segment, so that packing by default would be wasted.
     fn awaits_undo_window(&self, segment: &Segment) -> bool {
         let Some(undo_seconds) = self.config.undo_seconds else { return false };
-        let age_ms = self.now_ms().abs_diff(segment.extent().last_time_ms);
+        let extent = segment.extent();
+        let age_ms = self.now_ms().abs_diff(extent.last_time_ms);
         self.compaction.is_on()
+            && self.config.compact != Some(false)
+            && extent.end_lsn.get() > self.compaction.visited_lsn.load(Ordering::SeqCst)
             && self.is_packing_optional(segment)
             && undo_seconds <= AWAITED_UNDO_SECONDS_MAX
             && age_ms < (undo_seconds + COMPACTION_START_SECONDS) * 1000
@@ -419,6 +422,11 @@ mod tests {
         assert!(log.shared.next_segment_to_pack().is_some());
         log.shared.compaction.is_on.store(true, Ordering::Release);
         assert!(log.shared.next_segment_to_pack().is_none());
+
+        let visited_lsn = &log.shared.compaction.visited_lsn;
+        visited_lsn.store(log.durable_lsn().get(), Ordering::SeqCst);
+        assert!(log.shared.next_segment_to_pack().is_some());
+        visited_lsn.store(0, Ordering::SeqCst);
         disk.pass_ms(70_000);
         assert!(log.shared.next_segment_to_pack().is_some());
     }
