@@ -123,6 +123,19 @@ def catch_up_in(staging: str, cluster: Cluster, program: str, folder: Path) -> N
             subprocess.run(["mv", fast / name, folder], check=True)
 
 
+def is_disk_calm(folder: Path) -> bool:
+    """Whether no sync stalls for ten seconds. A disk can stay busy long after a large copy."""
+    seconds = []
+    with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
+        for _ in range(100):
+            start = time.monotonic()
+            file.write(bytes(1 << 20))
+            os.fsync(file.fileno())
+            seconds.append(time.monotonic() - start)
+            time.sleep(0.1)
+    return max(seconds) < statistics.median(seconds) + 0.1
+
+
 def join_group(brokers: str, start: int) -> Consumer:
     """The only member of a new group. A short queue keeps it from fetching far ahead."""
     consumer = Consumer(
@@ -279,7 +292,8 @@ def main() -> None:
         brokers = {cluster.name: cluster.brokers() for cluster in (aged, new)}
         loads = {name: Load(brokers[name]) for name in brokers}
         for load in loads.values():
-            load.run(options.seconds, options.rate)
+            load.throughput(options.seconds)
+        wait_until("a calm disk", lambda: is_disk_calm(folder))
         print("| | new log | aged log | ratio | goal |\n| --- | ---: | ---: | ---: | --- |")
         measure(loads, {}, options)
         replays = {name: stack.enter_context(replaying_group(brokers[name])) for name in brokers}

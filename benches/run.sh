@@ -10,7 +10,7 @@ dir=$(realpath -e "${1:?usage: benches/run.sh DIR}")
 cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 
-for program in nats-server redis-server postgres pgbench kcat wrk fio; do
+for program in nats-server redis-server postgres pgbench kcat wrk; do
     command -v "$program" >/dev/null || { echo "run.sh: $program is not in PATH" >&2; exit 2; }
 done
 clients=${TEST_CLIENTS:-$target/clients}
@@ -36,7 +36,7 @@ section "Cluster"
 
 section "Engine"
 "$programs/compare" --dir "$dir" --rounds 3 --seconds 1 \
-    --only append-1x1k --only append-8x1k --only append-64x1k --only tickets --only bandwidth --only scan-warm
+    --only append-1x1k --only append-8x1k --only append-64x1k --only tickets --only scan-warm
 
 section "Ways in"
 "$programs/limits" "${server_options[@]}" --rounds 3 --seconds 1 --only records-single-3 --only records-batches-3
@@ -49,5 +49,5 @@ done
 "$programs/limits" "${server_options[@]}" --rounds 3 --seconds 1 --only restart --only catch-up
 
 section "An aged log"
-"$programs/aged" "${server_options[@]}" --keep "$dir/aged-logs" --sizes new,full --rounds 5 --only 01 --only 04 --only 06
-"$python" benches/aged.py "$cairnlog" "$dir/aged-logs/full-1/log" "$dir" --staging /dev/shm
+"$programs/aged" "${server_options[@]}" --keep "$dir/aged-logs" --sizes new,full --rounds 11 --only 01 --only 04 --only 06
+"$python" benches/aged.py "$cairnlog" "$dir/aged-logs/full-1/log" "$dir" --rounds 11 --staging /dev/shm
