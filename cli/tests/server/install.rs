@@ -162,6 +162,8 @@ fn every_command_has_a_manual_page() {
     for command in commands.map(|name| name.replace('\\', "")) {
         let text = page(&command);
         assert!(text.contains(".SH DESCRIPTION") && text.contains(".SH OPTIONS"), "{command}");
+        let synopsis = text.lines().skip_while(|line| *line != ".SH SYNOPSIS").nth(1).unwrap();
+        assert!(!synopsis.replace(" | ", "").contains('|'), "cannot wrap: {synopsis}");
         count += 1;
     }
     assert!(count > 20, "{overview}");
