@@ -37,7 +37,7 @@ impl Opening {
     /// Creates an empty log: either a new log on which all nodes agree, or a replica of the log
     /// that the other nodes already have.
     pub(super) async fn bootstrap(&self) -> Result<Storage, ServerError> {
-        self.node.report_waiting_for("the other nodes, to form the cluster");
+        self.node.report_waiting_for("the other nodes, to form or join the cluster");
         let mut events = self.receive_peer_events(None);
         let new_log = self.agree_on_log(&mut events).await?;
         // If this node may not create a new log, it is about to copy an existing log in full.
