@@ -3,8 +3,8 @@
 //! Invariants
 //!  REWRITING-1. When an erasure is finished, no index file has a checksum of an erased record.
 //!     Test: `an_erasure_covers_the_checksums_of_runs`.
-//!  REWRITING-2. An outdated file serves until it is replaced, unless it covers lost records.
-//!     Test: `outdated_files_serve_until_they_are_replaced`.
+//!  REWRITING-2. An outdated file serves until it is replaced, or until its replacement reaches
+//!     lost records. Test: `outdated_files_serve_until_they_are_replaced`.
 
 use std::io;
 
