@@ -49,5 +49,5 @@ done
 "$programs/limits" "${server_options[@]}" --rounds 3 --seconds 1 --only restart --only catch-up
 
 section "An aged log"
-"$programs/aged" "${server_options[@]}" --keep "$dir/aged-logs" --sizes new,full --rounds 11 --only 01 --only 04 --only 06
-"$python" benches/aged.py "$cairnlog" "$dir/aged-logs/full-1/log" "$dir" --rounds 11 --staging /dev/shm
+"$programs/aged" "${server_options[@]}" --keep "$dir/aged-logs" --sizes new,full --rounds 5 --only 01 --only 04 --only 06
+"$python" benches/aged.py "$cairnlog" "$dir/aged-logs/full-1/log" "$dir" --staging /dev/shm
