@@ -124,7 +124,7 @@ def catch_up_in(staging: str, cluster: Cluster, program: str, folder: Path) -> N
 
 
 def is_disk_calm(folder: Path) -> bool:
-    """Whether no sync stalls for ten seconds. A disk can stay busy long after a large copy."""
+    """Whether ten seconds pass without a slow sync. A large copy keeps a disk busy for long."""
     seconds = []
     with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
         for _ in range(100):
