@@ -1,10 +1,12 @@
 //! Servers that verify their backup in a bucket.
 
+use std::path::Path;
+
 use serde_json::Value;
 
 use super::{back_up, backup, backup_status, object, serve_command};
 use crate::common::moto::{BUCKET, Moto};
-use crate::common::releases::released;
+use crate::common::releases::{release_of_format_7, released};
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{Scratch, cairnlog, feed, lines_of, of_program};
 
@@ -72,15 +74,21 @@ fn a_bucket_is_repaired_and_cold_storage_is_no_damage() {
 
 #[test]
 #[ignore = "needs moto and the last release"]
-fn a_bucket_of_the_last_release_is_read_only_on_request() {
+fn both_versions_verify_a_bucket_of_the_last_release() {
+    let released = released();
     let moto = Moto::start();
     let scratch = Scratch::new();
-    let url = format!("s3://{BUCKET}/older");
-    let node = Node::start_ready(&mut serve_command(&scratch.log()));
-    text(feed(&mut node.client("append"), lines_of(1..6).as_bytes()));
-    node.stop();
-    let mut copy = of_program(&released(), &cairnlog("backup", &scratch.log()));
-    back_up(moto.reached_by(&mut copy), &url);
+    let url = begin_backup_with(&released, &scratch, &moto);
+    verify_with_both(&released, &scratch, &moto, &url);
+}
+
+#[test]
+#[ignore = "deep: needs release 0.1.2 and moto"]
+fn a_bucket_of_an_old_release_is_read_only_on_request() {
+    let released = release_of_format_7();
+    let moto = Moto::start();
+    let scratch = Scratch::new();
+    let url = begin_backup_with(&released, &scratch, &moto);
 
     let node = serve(&scratch, &moto, &url, &[]);
     let listed = wait_for(&node, "a listing", |status| status["listed_ms"].is_u64());
@@ -89,9 +97,24 @@ fn a_bucket_of_the_last_release_is_read_only_on_request() {
     assert!(said.contains("backup_verify_interval_seconds"), "{said}");
     node.stop();
 
-    let node = serve(&scratch, &moto, &url, &OFTEN);
+    verify_with_both(&released, &scratch, &moto, &url);
+}
+
+/// Writes a log, and lets the release copy it. Returns the URL of the backup.
+fn begin_backup_with(released: &Path, scratch: &Scratch, moto: &Moto) -> String {
+    let url = format!("s3://{BUCKET}/older");
+    let node = Node::start_ready(&mut serve_command(&scratch.log()));
+    text(feed(&mut node.client("append"), lines_of(1..6).as_bytes()));
+    node.stop();
+    let mut copy = of_program(released, &cairnlog("backup", &scratch.log()));
+    back_up(moto.reached_by(&mut copy), &url);
+    url
+}
+
+fn verify_with_both(released: &Path, scratch: &Scratch, moto: &Moto, url: &str) {
+    let node = serve(scratch, moto, url, &OFTEN);
     wait_for(&node, "a verification", |status| status["verified_ms"].is_u64());
     node.stop();
-    let mut verify = of_program(&released(), &backup("verify", &url));
+    let mut verify = of_program(released, &backup("verify", url));
     assert_eq!(object(moto.reached_by(&mut verify), 0)["whole"], true);
 }

@@ -2,7 +2,7 @@
 
 use std::process::Output;
 
-use crate::common::releases::released;
+use crate::common::releases::release_of_format_7;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{SEGMENT, answer, assert_code, bare, complaint, feed};
@@ -144,10 +144,10 @@ fn an_erasure_waits_for_a_configured_standby() {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "deep: needs release 0.1.2"]
 fn compaction_by_key_waits_for_an_older_standby() {
     let mut cluster = new_cluster();
-    cluster.programs.insert(4, released());
+    cluster.programs.insert(4, release_of_format_7());
     start_fourth(&mut cluster);
     // Node 1 gets the standby in `peer`. The other nodes keep running, and know its version.
     cluster.nodes.remove(&1).unwrap().stop();

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use crate::common::mounted::{Mounted, free_bytes};
-use crate::common::releases::release_of_format_4;
+use crate::common::releases::{release_of_format_4, released};
 use crate::common::serving::{Node, eventually, serve};
 use crate::common::{
     Running, Scratch, answer, assert_code, bare, cairnlog, contents, feed, of_program,
@@ -320,15 +320,24 @@ fn a_disk_without_room_is_named() {
 }
 
 #[test]
-#[ignore = "needs release 0.1.0"]
-fn a_buffer_of_the_release_is_sent() {
-    let released = release_of_format_4();
+#[ignore = "needs the last release"]
+fn a_buffer_of_the_last_release_is_sent() {
+    share_buffer_with(&released());
+}
+
+#[test]
+#[ignore = "deep: needs release 0.1.0"]
+fn a_buffer_of_an_old_release_is_sent() {
+    share_buffer_with(&release_of_format_4());
+}
+
+fn share_buffer_with(released: &Path) {
     for place in PLACES {
         let target = Target::start(place);
         let buffer = target.path("buffer");
-        let mut send = of_program(&released, &target.append(&buffer));
+        let mut send = of_program(released, &target.append(&buffer));
         assert_code(&feed(&mut send, lines("line", 0..10).as_bytes()), 0);
-        let mut keep = of_program(&released, &target.append_in_outage(&buffer));
+        let mut keep = of_program(released, &target.append_in_outage(&buffer));
         keep_with(&mut keep, &buffer, &lines("line", 10..30));
         target.send(&buffer, &lines("line", 30..40));
         // And after a downgrade.

@@ -1,10 +1,18 @@
 //! The programs of earlier releases. Each function panics if its program is missing.
+//!
+//! The second tier has only the last release. A test that needs an earlier one is `deep: `.
+//! `.ci/deep upgrade` runs every test with the word "release" in the reason of its `#[ignore]`.
 
 use std::path::PathBuf;
 
 /// The program of the last release.
 pub(crate) fn released() -> PathBuf {
     program_in("RELEASED_CAIRNLOG", ".ci/released FILE")
+}
+
+/// The program of release 0.1.2, which has neither compaction by key nor paged backups.
+pub(crate) fn release_of_format_7() -> PathBuf {
+    program_in("FORMAT_7_CAIRNLOG", ".ci/released FILE 9229a952")
 }
 
 /// The program of release 0.1.0, which has neither keys and headers nor compaction.

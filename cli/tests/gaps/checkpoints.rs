@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{KEPT_RECORDS, compact, write_streams};
-use crate::common::releases::released;
+use crate::common::releases::{release_of_format_7, released};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{ANY_PORTS, Node, eventually, serve_short_segments, text};
 use crate::common::{
@@ -164,11 +164,20 @@ fn a_server_repairs_flipped_bits_in_all_checkpoints() {
     node.stop();
 }
 
-/// CHECKPOINT-PARITY-1.
 #[test]
 #[ignore = "needs the last release"]
 fn an_erasure_by_the_last_release_leaves_no_parity() {
-    let released = released();
+    assert_erases_parity(&released());
+}
+
+#[test]
+#[ignore = "deep: needs release 0.1.2"]
+fn an_erasure_by_a_release_without_parity_leaves_no_parity() {
+    assert_erases_parity(&release_of_format_7());
+}
+
+/// CHECKPOINT-PARITY-1.
+fn assert_erases_parity(released: &Path) {
     let scratch = Scratch::new();
     let log = scratch.log();
     write_streams(&log);
@@ -182,15 +191,15 @@ fn an_erasure_by_the_last_release_leaves_no_parity() {
     let parity_header = &file[file.len() - 4096..];
     assert!(cairnlog_engine::format::parity::ParityHeader::decode(parity_header).is_ok());
 
-    answer(&mut of_program(&released, &cairnlog("verify", &log)));
+    answer(&mut of_program(released, &cairnlog("verify", &log)));
     let mut erase = bare("stream erase customer-17 --confirm");
-    answer(&mut of_program(&released, erase.arg("--dir").arg(&log)));
+    answer(&mut of_program(released, erase.arg("--dir").arg(&log)));
     assert!(protected.iter().all(|path| !path.exists()));
     for (path, bytes) in contents(&log) {
         assert!(!has(&bytes, b"customer-17") && !has(&bytes, parity_header), "{path:?}");
     }
 
-    // After the upgrade, the checkpoints of the release get parity.
+    // After the upgrade, the checkpoints of the release have parity.
     let node = serve_short_segments(&log, &[]);
     eventually("parity", || {
         let is_long = |path: &PathBuf| fs::metadata(path).is_ok_and(|file| file.len() > 8192);

@@ -1,9 +1,9 @@
-//! The index of streams in a directory that this version and the last release use in turn.
+//! The index of streams in a directory that this version and an earlier release use in turn.
 
 use std::path::Path;
 
 use super::{KEPT_RECORDS, append_to, open, write_streams};
-use crate::common::releases::released;
+use crate::common::releases::{release_of_format_7, released};
 use crate::common::{Scratch, answer, assert_code, bare, cairnlog, contents, feed, of_program};
 
 /// Whether an index file has the format with checksums of records.
@@ -14,13 +14,23 @@ fn has_checksums(directory: &Path) -> bool {
 #[test]
 #[ignore = "needs the last release"]
 fn the_last_release_reads_erases_and_rolls_back_an_indexed_log() {
-    let released = released();
+    use_in_turn(&released(), |_| {});
+}
+
+#[test]
+#[ignore = "deep: needs release 0.1.2"]
+fn an_old_release_reads_erases_and_rolls_back_an_indexed_log() {
+    // This release does not know the checksums, so it must remove their files.
+    use_in_turn(&release_of_format_7(), |directory| assert!(!has_checksums(directory)));
+}
+
+fn use_in_turn(released: &Path, check_after_erasure: fn(&Path)) {
     let scratch = Scratch::new();
     let directory = scratch.log();
     let assert_both_read = |expected: &str| {
         let mut read = cairnlog("read", &directory);
         read.args(["--stream", "kept"]);
-        assert_eq!(answer(&mut of_program(&released, &read)), expected.as_bytes());
+        assert_eq!(answer(&mut of_program(released, &read)), expected.as_bytes());
         assert_eq!(answer(&mut read), expected.as_bytes());
     };
     let lines: Vec<String> = (0..KEPT_RECORDS).map(|number| format!("kept {number}\n")).collect();
@@ -34,8 +44,8 @@ fn the_last_release_reads_erases_and_rolls_back_an_indexed_log() {
     assert_both_read(&kept);
 
     let mut erase = bare("stream erase customer-17 --confirm");
-    answer(&mut of_program(&released, erase.arg("--dir").arg(&directory)));
-    assert!(!has_checksums(&directory));
+    answer(&mut of_program(released, erase.arg("--dir").arg(&directory)));
+    check_after_erasure(&directory);
     assert_both_read(&kept);
 
     let log = open(&directory);
@@ -45,11 +55,11 @@ fn the_last_release_reads_erases_and_rolls_back_an_indexed_log() {
     log.close().unwrap();
     assert!(has_checksums(&directory));
 
-    answer(&mut of_program(&released, cairnlog("rollback", &directory).args(["--to-lsn", &lsn])));
+    answer(&mut of_program(released, cairnlog("rollback", &directory).args(["--to-lsn", &lsn])));
     assert_both_read(&format!("{kept}stays\n"));
     let mut append = cairnlog("append", &directory);
     append.args(["--stream", "kept"]);
-    assert_code(&feed(&mut of_program(&released, &append), b"right\n"), 0);
+    assert_code(&feed(&mut of_program(released, &append), b"right\n"), 0);
     assert_both_read(&format!("{kept}stays\nright\n"));
     open(&directory).close().unwrap();
     assert_both_read(&format!("{kept}stays\nright\n"));

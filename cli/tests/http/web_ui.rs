@@ -317,7 +317,7 @@ fn a_witness_lists_the_tree_and_refers_to_other_nodes_for_consumers() {
 }
 
 #[test]
-#[ignore = "needs release 0.1.0"]
+#[ignore = "deep: needs release 0.1.0"]
 fn a_witness_lists_the_tree_of_older_nodes() {
     let released = release_of_format_4();
     let mut cluster = Cluster::prepared(Loopback, &["--witness", "3"]);

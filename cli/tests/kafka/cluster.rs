@@ -68,7 +68,7 @@ fn a_node_without_a_leader_sends_clients_to_the_others() {
 }
 
 #[test]
-#[ignore = "needs release 0.1.0"]
+#[ignore = "deep: needs release 0.1.0"]
 fn batches_wait_until_the_last_old_node_is_upgraded() {
     let released = release_of_format_4();
     let mut cluster = Cluster::prepared(Loopback, &["--coordination", "manual"]);

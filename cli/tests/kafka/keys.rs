@@ -16,7 +16,7 @@ use super::client::{
 use super::restoring::delete;
 use super::topics::{create_through, replace_settings};
 use super::{json_of, messages, run, start};
-use crate::common::releases::released;
+use crate::common::releases::release_of_format_7;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
 use crate::common::{Scratch, answer};
@@ -143,11 +143,11 @@ fn a_topic_that_cannot_have_the_option_keys_gets_a_warning() {
 
 /// KAFKAKEYS-3, whether the older node leads or follows.
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "deep: needs release 0.1.2"]
 fn beside_an_older_node_a_topic_gets_a_warning_instead_of_the_option_keys() {
     for leader in [1, 2] {
         let mut cluster = Cluster::prepared(Loopback, &["--coordination", "manual"]);
-        cluster.programs.insert(1, released());
+        cluster.programs.insert(1, release_of_format_7());
         cluster.start_with(1, &[]);
         cluster.start_with(2, &[FLAG]);
         cluster.start_with(3, &[FLAG]);

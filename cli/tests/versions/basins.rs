@@ -14,7 +14,7 @@ fn request(node: &Node, method: &str, path: &str, body: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs release 0.1.0"]
+#[ignore = "deep: needs release 0.1.0"]
 fn a_basin_works_without_creation_beside_an_old_node() {
     let released = release_of_format_4();
     let mut cluster = Cluster::prepared(Loopback, &[]);

@@ -8,7 +8,7 @@ use crate::common::{Scratch, assert_code, bare, cairnlog, complaint, contents, f
 use crate::gaps::{KEPT_RECORDS, compact, gaps_in, lsns_of, write_streams};
 
 #[test]
-#[ignore = "needs release 0.1.0"]
+#[ignore = "deep: needs release 0.1.0"]
 fn old_clients_use_the_streams_of_a_compacted_log_and_stop_at_gaps() {
     let released = release_of_format_4();
     let scratch = Scratch::new();
@@ -49,7 +49,7 @@ fn old_clients_use_the_streams_of_a_compacted_log_and_stop_at_gaps() {
 }
 
 #[test]
-#[ignore = "needs release 0.1.0"]
+#[ignore = "deep: needs release 0.1.0"]
 fn an_old_release_refuses_a_compacted_directory() {
     let released = release_of_format_4();
     let scratch = Scratch::new();
@@ -66,7 +66,7 @@ fn an_old_release_refuses_a_compacted_directory() {
 }
 
 #[test]
-#[ignore = "needs release 0.1.0"]
+#[ignore = "deep: needs release 0.1.0"]
 fn an_old_node_prevents_compaction_until_it_is_upgraded() {
     let released = release_of_format_4();
     let mut cluster = Cluster::prepared(Loopback, &[]);

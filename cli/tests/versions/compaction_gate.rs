@@ -7,7 +7,7 @@ use crate::common::serving::{Node, eventually};
 use crate::common::{Scratch, assert_code, complaint, feed, of_program};
 
 #[test]
-#[ignore = "needs release 0.1.0"]
+#[ignore = "deep: needs release 0.1.0"]
 fn compaction_waits_until_the_last_old_node_is_upgraded() {
     let released = release_of_format_4();
     let mut cluster = Cluster::prepared(Loopback, &[]);
@@ -56,7 +56,7 @@ fn compaction_waits_until_the_last_old_node_is_upgraded() {
 }
 
 #[test]
-#[ignore = "needs release 0.1.0"]
+#[ignore = "deep: needs release 0.1.0"]
 fn a_log_with_compaction_refuses_an_old_node() {
     let released = release_of_format_4();
     let mut cluster = Cluster::new(Loopback, &[]);

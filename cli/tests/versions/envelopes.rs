@@ -25,7 +25,7 @@ fn append_with_header(mut append: Command) -> Output {
 }
 
 #[test]
-#[ignore = "needs release 0.1.0"]
+#[ignore = "deep: needs release 0.1.0"]
 fn a_header_is_refused_until_the_last_old_node_is_upgraded() {
     let released = release_of_format_4();
     let mut cluster = Cluster::prepared(Loopback, &[]);
@@ -69,7 +69,7 @@ fn a_header_is_refused_until_the_last_old_node_is_upgraded() {
 
 /// Node 2 has not raised the level itself: it got the level with the batches of node 1.
 #[test]
-#[ignore = "needs release 0.1.0"]
+#[ignore = "deep: needs release 0.1.0"]
 fn a_promoted_follower_refuses_an_old_node() {
     let released = release_of_format_4();
     let mut cluster = Cluster::new(Loopback, &[]);
@@ -88,7 +88,7 @@ fn a_promoted_follower_refuses_an_old_node() {
 }
 
 #[test]
-#[ignore = "needs release 0.1.0"]
+#[ignore = "deep: needs release 0.1.0"]
 fn an_old_release_refuses_a_log_and_a_backup_with_envelopes() {
     let released = release_of_format_4();
     let scratch = Scratch::new();
@@ -119,7 +119,7 @@ fn an_old_release_refuses_a_log_and_a_backup_with_envelopes() {
 }
 
 #[test]
-#[ignore = "needs release 0.1.0"]
+#[ignore = "deep: needs release 0.1.0"]
 fn streams_are_listed_across_versions() {
     let released = release_of_format_4();
     let scratch = Scratch::new();

@@ -1,11 +1,11 @@
-//! Nodes, readers and workers of the last release meet compaction by key.
+//! Nodes, readers and workers of earlier releases meet compaction by key.
 
 use std::process::Output;
 
 use serde_json::{Value, json};
 
 use super::lead;
-use crate::common::releases::released;
+use crate::common::releases::{release_of_format_7, released};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
 use crate::common::{answer, assert_code, cairnlog, feed, of_program};
@@ -60,9 +60,32 @@ fn wait_for_records(cluster: &Cluster<Loopback>, count: usize) {
 
 #[test]
 #[ignore = "needs the last release"]
-fn an_old_node_prevents_holes_and_an_old_client_prints_no_wrong_offset() {
+fn the_last_release_makes_holes_and_reads_across_them() {
     let mut cluster = Cluster::prepared(Loopback, &[]);
     cluster.programs.insert(3, released());
+    cluster.start_all();
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    lead(&cluster, 3);
+    fill(&cluster);
+    eventually("the option", || set_option(&cluster));
+    wait_for_records(&cluster, KEPT.len());
+
+    lead(&cluster, 1);
+    eventually("the kept records", || {
+        let read = of_program(&released(), &cluster.client(READ, &[1])).output().unwrap();
+        if read.status.success() && offsets(&read) == KEPT {
+            Ok(())
+        } else {
+            Err(format!("{read:?}"))
+        }
+    });
+}
+
+#[test]
+#[ignore = "deep: needs release 0.1.2"]
+fn an_old_node_prevents_holes_and_an_old_client_prints_no_wrong_offset() {
+    let mut cluster = Cluster::prepared(Loopback, &[]);
+    cluster.programs.insert(3, release_of_format_7());
     cluster.start_all();
     cluster.nodes.values().for_each(Node::wait_until_ready);
     fill(&cluster);
@@ -100,7 +123,7 @@ fn an_old_node_prevents_holes_and_an_old_client_prints_no_wrong_offset() {
     let mut read = cairnlog("read --stream prices --to 7", &cluster.directory(3));
     assert_eq!(answer(&mut read), b"0\n1\n");
     std::fs::remove_dir_all(cluster.directory(3)).unwrap();
-    cluster.programs.insert(3, released());
+    cluster.programs.insert(3, release_of_format_7());
     cluster.start(3);
     cluster.nodes[&1].wait_for_log(&["peer_too_old"]);
 }
@@ -110,7 +133,7 @@ fn check_clients(cluster: &Cluster<Loopback>) {
     assert_eq!(offsets(&client(READ).output().unwrap()), KEPT);
     assert_eq!(answer(&mut client("read --stream prices --to 7")), b"0\n1\n");
 
-    let old = of_program(&released(), &client(READ)).output().unwrap();
+    let old = of_program(&release_of_format_7(), &client(READ)).output().unwrap();
     assert_eq!(offsets(&old), [0, 1]);
     let names_next_offset = String::from_utf8_lossy(&old.stderr).contains("from 1200");
     assert!(!old.status.success() && names_next_offset, "{old:?}");
@@ -119,7 +142,7 @@ fn check_clients(cluster: &Cluster<Loopback>) {
         let mut work = client("work --once --stream prices --format json");
         work.args(["--consumer", consumer, "--", "cat"]);
         if consumer == "old" {
-            work = of_program(&released(), &work);
+            work = of_program(&release_of_format_7(), &work);
         }
         let output = work.output().unwrap();
         assert_code(&output, 0);

@@ -1,8 +1,8 @@
-//! Nodes of the last release and of this version in one cluster, as during an upgrade (row K10).
+//! Nodes of an earlier release and of this version in one cluster, as during an upgrade (row K10).
 //!
-//! `.ci/released FILE` builds the released program, and the variable `RELEASED_CAIRNLOG` names it.
-//! `FORMAT_4_CAIRNLOG` and `FORMAT_3_CAIRNLOG` name earlier releases, which `.ci/deep upgrade`
-//! builds too.
+//! `.ci/released FILE` builds the last release, and the variable `RELEASED_CAIRNLOG` names it.
+//! `FORMAT_7_CAIRNLOG`, `FORMAT_4_CAIRNLOG` and `FORMAT_3_CAIRNLOG` name earlier releases, which
+//! `.ci/deep upgrade` builds too.
 
 mod basins;
 mod compaction;
@@ -23,7 +23,9 @@ use std::time::Duration;
 
 use crate::common::http::exchange;
 use crate::common::load::{Load, check};
-use crate::common::releases::{release_of_format_3, release_of_format_4, released};
+use crate::common::releases::{
+    release_of_format_3, release_of_format_4, release_of_format_7, released,
+};
 use crate::common::replicas::{Cluster, Loopback, NODES};
 use crate::common::serving::{ANY_PORTS, Node, eventually};
 use crate::common::{
@@ -157,7 +159,7 @@ fn lines_for_two_segments(letter: &str) -> String {
 
 /// The release gives 64 MiB to each segment, and this version less to the first ones.
 #[test]
-#[ignore = "needs release 0.1.0"]
+#[ignore = "deep: needs release 0.1.0"]
 fn an_old_release_continues_a_log_that_started_small() {
     let released = release_of_format_4();
     let scratch = Scratch::new();
@@ -176,7 +178,7 @@ fn an_old_release_continues_a_log_that_started_small() {
 }
 
 #[test]
-#[ignore = "needs release 0.1.0"]
+#[ignore = "deep: needs release 0.1.0"]
 fn an_old_release_follows_and_leads_a_log_that_started_small() {
     let released = release_of_format_4();
     let mut cluster = Cluster::prepared(Loopback, &[]);
@@ -310,8 +312,15 @@ fn k10_nodes_of_two_versions_lose_nothing() {
 }
 
 #[test]
-#[ignore = "needs release 0.1.0"]
+#[ignore = "deep: needs release 0.1.2"]
 fn an_upgrade_may_skip_a_release() {
+    let released = release_of_format_7();
+    upgrade_under_load(released);
+}
+
+#[test]
+#[ignore = "deep: needs release 0.1.0"]
+fn an_upgrade_may_skip_several_releases() {
     let released = release_of_format_4();
     upgrade_under_load(released);
 }

@@ -1,15 +1,15 @@
-//! The last release refuses a paged backup, so one of its nodes keeps a cluster from paging.
+//! Release 0.1.2 refuses a paged backup, so one of its nodes keeps a cluster from paging.
 
 use super::lead;
-use crate::common::releases::released;
+use crate::common::releases::release_of_format_7;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{eventually, text};
 use crate::common::{SEGMENT, Scratch, answer, append, assert_code, cairnlog, feed, of_program};
 
 #[test]
-#[ignore = "needs the last release"]
-fn the_last_release_refuses_a_paged_backup() {
-    let released = released();
+#[ignore = "deep: needs release 0.1.2"]
+fn an_old_release_refuses_a_paged_backup() {
+    let released = release_of_format_7();
     let scratch = Scratch::new();
     let url = scratch.path().join("backup");
     append(&scratch.log(), "one\n");
@@ -29,7 +29,7 @@ fn the_last_release_refuses_a_paged_backup() {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "deep: needs release 0.1.2"]
 fn paging_waits_until_the_last_old_node_is_upgraded() {
     let scratch = Scratch::new();
     let url = scratch.path().join("backup");
@@ -37,7 +37,7 @@ fn paging_waits_until_the_last_old_node_is_upgraded() {
     // This version creates the log, so only the old node prevents paging.
     let mut cluster = Cluster::new(Loopback, &[&SEGMENT[..], &flags[..]].concat());
     cluster.nodes.remove(&3).unwrap().stop();
-    cluster.programs.insert(3, released());
+    cluster.programs.insert(3, release_of_format_7());
     cluster.start(3);
     for number in [1, 2] {
         wait_for_backup(&cluster, number, |backup| backup["paging_supported"] == false);

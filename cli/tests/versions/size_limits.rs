@@ -1,6 +1,6 @@
 //! Size limits of streams, which release 0.1.2 applies only to later records.
 
-use crate::common::releases::released;
+use crate::common::releases::release_of_format_7;
 use crate::common::serving::{ANY_PORTS, Node, eventually, serve, text};
 use crate::common::{Scratch, answer, cairnlog, feed, of_program};
 
@@ -22,14 +22,14 @@ fn wait_for_records(node: &Node, stream: &str, records: usize) {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "deep: needs release 0.1.2"]
 fn a_size_limit_of_the_release_removes_nothing_more_until_it_is_lowered() {
     let scratch = Scratch::new();
     let serve_released = || {
         let mut command = cairnlog("serve", &scratch.log());
-        Node::start_ready(&mut of_program(&released(), command.args(ANY_PORTS)))
+        Node::start_ready(&mut of_program(&release_of_format_7(), command.args(ANY_PORTS)))
     };
-    let node = serve_released();
+    let node = serve_release_of_format_7();
     for stream in ["untouched", "repeated", "lowered"] {
         append(&node, stream, 100);
         set_limit(&node, stream, "2050");
@@ -43,7 +43,7 @@ fn a_size_limit_of_the_release_removes_nothing_more_until_it_is_lowered() {
     wait_for_records(&node, "lowered", 11);
     node.stop();
 
-    let node = serve_released();
+    let node = serve_release_of_format_7();
     append(&node, "lowered", 5);
     for (stream, records) in [("untouched", 100), ("repeated", 100), ("lowered", 16)] {
         wait_for_records(&node, stream, records);

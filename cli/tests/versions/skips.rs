@@ -1,13 +1,13 @@
-//! A node of the last release keeps a log from format level 8.
+//! A node of release 0.1.2 keeps a log from format level 8.
 
 use super::lead;
-use crate::common::releases::released;
+use crate::common::releases::release_of_format_7;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{Scratch, answer, cairnlog, complaint, feed, of_program};
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "deep: needs release 0.1.2"]
 fn kept_offsets_wait_until_the_last_old_node_is_upgraded() {
     let scratch = Scratch::new();
     let url = scratch.path().join("backup");
@@ -19,7 +19,7 @@ fn kept_offsets_wait_until_the_last_old_node_is_upgraded() {
     answer(cairnlog("backup", &scratch.log()).arg("--to").arg(&url));
 
     let mut cluster = Cluster::prepared(Loopback, &[]);
-    cluster.programs.insert(3, released());
+    cluster.programs.insert(3, release_of_format_7());
     cluster.start_all();
     cluster.nodes.values().for_each(Node::wait_until_ready);
     let restore = |cluster: &Cluster<Loopback>, stream: &str| {
@@ -53,7 +53,7 @@ fn kept_offsets_wait_until_the_last_old_node_is_upgraded() {
         let has_level = cluster.status(3)["format_level"] == 8;
         if has_level && read.stdout == b"two\n" { Ok(()) } else { Err(format!("{read:?}")) }
     });
-    let mut backup = of_program(&released(), &cluster.client("backup", &[3]));
+    let mut backup = of_program(&release_of_format_7(), &cluster.client("backup", &[3]));
     let refused = backup.arg("--to").arg(scratch.path().join("old")).output().unwrap();
     assert!(complaint(&refused).contains("(format level 8)"), "{refused:?}");
 }

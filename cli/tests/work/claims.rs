@@ -216,7 +216,7 @@ fn work_with(cluster: &Cluster<Loopback>, program: Option<&Path>, stream: &str) 
 }
 
 #[test]
-#[ignore = "needs release 0.1.0"]
+#[ignore = "deep: needs release 0.1.0"]
 fn workers_and_nodes_of_two_versions_work_together() {
     let released = release_of_format_4();
     let mut cluster = Cluster::prepared(Loopback, &[]);

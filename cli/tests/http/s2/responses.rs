@@ -331,7 +331,7 @@ fn a_witness_answers_for_several_logs() {
 }
 
 #[test]
-#[ignore = "needs release 0.1.0"]
+#[ignore = "deep: needs release 0.1.0"]
 fn a_witness_answers_with_released_leaders() {
     let released = release_of_format_4();
     let mut cluster = Cluster::prepared(Loopback, &["--witness", "3"]);

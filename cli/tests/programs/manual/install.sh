@@ -26,12 +26,13 @@ equal "$(cairnlog read --server 127.0.0.1:7400)" $'{"operation":"erase","end_lsn
 systemctl stop cairnlog
 
 # An archive with the name and layout of cli/packaging/archive. It links to the program, because compressing that takes long.
-name=cairnlog-0.1.3-$(uname -m)-unknown-linux-gnu
+version=$(cairnlog --version | cut -d ' ' -f 2)
+name=cairnlog-$version-$(uname -m)-unknown-linux-gnu
 mkdir -p "$name/bin" local/bin
 ln -s "$PROGRAM" "$name/bin/cairnlog"
 tar --create --gzip --file "$name.tar.gz" "$name"
 sha256sum "$name.tar.gz" >SHA256SUMS
-echo "$(printf '%064d' 0)  cairnlog-0.1.3-another-machine.tar.gz" >>SHA256SUMS
+echo "$(printf '%064d' 0)  cairnlog-$version-another-machine.tar.gz" >>SHA256SUMS
 chmod 775 local/bin
 mount --bind local /usr/local
 # The script already runs as root.

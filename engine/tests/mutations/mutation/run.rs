@@ -81,9 +81,12 @@ impl TestRun<'_> {
 }
 
 /// The name of the test in this line of a listing, if it belongs to one of the two tiers.
+/// A test that is `deep` only because it needs an earlier release counts too: it is short, and
+/// `.ci/deep mutations` builds the releases.
 pub(super) fn test_of_a_tier(line: &str) -> Option<&str> {
     let (name, reason) = line.strip_prefix("test ")?.split_once(" ... ignored")?;
-    if reason.starts_with(", deep: ") || reason.starts_with(", tool: ") {
+    let is_long = reason.starts_with(", deep: ") && !reason.starts_with(", deep: needs release ");
+    if is_long || reason.starts_with(", tool: ") {
         return None;
     }
     name.split_whitespace().next()
