@@ -112,7 +112,8 @@ pub fn supported_versions() -> Vec<ApiVersion> {
         .collect()
 }
 
-/// Decodes a frame without its four bytes of length. Bytes behind the request are ignored.
+/// Decodes a frame without its four bytes of length. Bytes after the request are ignored,
+/// except in AlterConfigs 2: there the end of the frame selects one of two layouts.
 pub fn decode_request(frame: Bytes) -> Result<(RequestHeader, Request), DecodeError> {
     decode_request_within(frame, ELEMENTS_MAX)
 }

@@ -1,4 +1,8 @@
 //! Reads AlterConfigs 2 as sarama 1.60 writes it: without the tagged fields after each setting.
+//!
+//! Nothing in a request marks its layout, and a request in one layout can be the start of another
+//! request in the other layout. Only the end of the frame distinguishes them. So this is the only
+//! request that trailing bytes can change.
 
 use super::decode::{Decode, DecodeError, Reader};
 use super::messages::{AlterConfigsRequest, AlterConfigsResource, AlterableConfig};

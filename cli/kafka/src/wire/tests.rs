@@ -177,6 +177,24 @@ fn alter_configs_of_sarama_is_understood() {
 }
 
 #[test]
+fn the_end_of_the_frame_selects_the_layout_of_alter_configs() {
+    let is_validate_only = |end: &[u8]| {
+        let start = [0, 2, 2, 2, b't', 2, 2, b'k', 2, b'v'];
+        let (_, request) = decode_request(frame(33, 2, &[&start[..], end].concat())).unwrap();
+        let Request::AlterConfigs(request) = request else { panic!("{request:?}") };
+        request.validate_only
+    };
+    // A request of sarama is the start of a regular one, whose resource has a tagged field.
+    assert!(is_validate_only(&[0, 1, 0]));
+    assert!(!is_validate_only(&[0, 1, 0, 0, 0, 0]));
+    // A regular request is the start of one in sarama's layout, which ends with a tagged field.
+    assert!(is_validate_only(&[0, 0, 1, 0]));
+    assert!(!is_validate_only(&[0, 0, 1, 0, 0]));
+    // Trailing bytes are ignored if neither layout fills the frame.
+    assert!(is_validate_only(&[0, 0, 1, 0, 0, 0]));
+}
+
+#[test]
 fn only_api_versions_is_answered_above_our_versions() {
     assert_eq!(supported_versions().len(), 31);
     let expected = (header(18, 0), Request::UnsupportedApiVersions);
