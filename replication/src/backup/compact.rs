@@ -13,11 +13,13 @@
 //!      its object can be deleted.
 //!      Test: `an_overtaken_prune_lists_no_deleted_object`.
 //!  COMPACT-3. Only segments that end at or before the checkpoint are compacted, as in a log. A
-//!      copier never changes the objects of such a segment.
+//!      copier never changes the objects of such a segment. Asserted in [`replace_object`].
 //!  COMPACT-4. A round first applies its [`Cut`], and then reads the objects that the manifest
 //!      lists. Before the cut, a prune with an earlier checkpoint can still replace objects, and
 //!      keep records that this round must remove.
 //!      Test: `an_erasure_follows_a_prune_that_overtakes_it`.
+//!  COMPACT-5. A new object has the range of the object that it replaces, so the manifest stays
+//!      contiguous. Asserted in [`replace_object`].
 //!
 //! Bounds: the living records of one checkpoint, a second table of streams while that is checked,
 //! the manifest, and a few copies of one object.
@@ -39,7 +41,7 @@ use cairnlog_engine::{Config, Lsn};
 
 use super::edit::{Edited, edit_manifest};
 use super::fetch::{read_checkpoint, read_intact, read_manifest};
-use super::manifest::{Checkpoint, FORMAT_COMPACTED, Manifest, Object, Span};
+use super::manifest::{Checkpoint, FORMAT_COMPACTED, Manifest, ManifestError, Object, Span};
 use super::plan::Cut;
 use super::store::Store;
 use super::{BackupError, Progress};
@@ -207,7 +209,7 @@ impl<'a> Round<'a> {
             span_of_oldest_checkpoint(manifest, &self.cut.checkpoint)?;
             for object in manifest.spans.iter_mut().flat_map(|span| &mut span.objects) {
                 if let Some(new) = rewritten.get(&object.name()) {
-                    object.clone_from(&new.object);
+                    replace_object(object, &new.object, self.last_segment)?;
                 }
             }
             Ok(())
@@ -218,6 +220,18 @@ impl<'a> Round<'a> {
         compacted.freed_bytes += rewritten.values().map(|new| new.freed_bytes).sum::<u64>();
         Ok(())
     }
+}
+
+/// Lists `new` in the place of `listed`, whose name is that of the object from which it was made.
+fn replace_object(listed: &mut Object, new: &Object, last_segment: u64) -> Result<(), BackupError> {
+    assert!(new.end.segment <= last_segment, "COMPACT-3: the round does not cover the segment");
+    assert_eq!(new.range_name(), listed.range_name(), "COMPACT-5: the range has changed");
+    // A name has no LSNs, so a wrong manifest can have one name for two ranges of records.
+    if new.start != listed.start || new.end != listed.end {
+        return Err(ManifestError::Damaged("two different objects have the same name").into());
+    }
+    listed.clone_from(new);
+    Ok(())
 }
 
 /// The block size of the log, from the first segment header in the backup.
@@ -248,5 +262,42 @@ impl Span {
     /// The objects of this segment and of all earlier ones.
     fn objects_through(&self, segment: u64) -> &[Object] {
         &self.objects[..self.objects.partition_point(|object| object.end.segment <= segment)]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::manifest::tests::manifest;
+
+    /// An object of segment 1.
+    fn object_until(offset: u64, lsn: u64) -> Object {
+        manifest(&[(1, offset, lsn)]).spans.remove(0).objects.remove(0)
+    }
+
+    fn compacted() -> Object {
+        object_until(8192, 3).with_content(b"living", Lsn::new(11))
+    }
+
+    #[test]
+    fn only_an_object_with_the_same_records_is_replaced() {
+        let mut listed = object_until(8192, 3);
+        replace_object(&mut listed, &compacted(), 1).unwrap();
+        assert_eq!(listed, compacted());
+
+        let result = replace_object(&mut object_until(8192, 4), &compacted(), 1);
+        assert!(matches!(result, Err(BackupError::Manifest(_))), "{result:?}");
+    }
+
+    #[test]
+    #[should_panic(expected = "COMPACT-3")]
+    fn the_compaction_of_a_later_segment_is_stopped() {
+        let _ = replace_object(&mut object_until(8192, 3), &compacted(), 0);
+    }
+
+    #[test]
+    #[should_panic(expected = "COMPACT-5")]
+    fn a_replacement_with_another_range_is_stopped() {
+        let _ = replace_object(&mut object_until(16384, 3), &compacted(), 1);
     }
 }

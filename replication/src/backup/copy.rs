@@ -12,7 +12,7 @@
 //!          it has not changed, and only by a log that contains its end.
 //!          Test: `another_log_is_refused`.
 //!  COPY-2. Objects that a stored manifest listed are deleted [`REMOVED_MS`] after a newer one
-//!          stopped listing them, if the store allows it.
+//!          stopped listing them, if the store allows it. Asserted in `delete_unlisted_objects`.
 //!          Test: `a_store_that_forbids_deletion_gets_no_endless_list`.
 //!  COPY-3. A backup keeps records that the log has lost since.
 //!          Test: `a_backup_keeps_what_the_log_has_lost`.
@@ -153,6 +153,8 @@ struct CachedManifest {
     head: Head,
     /// The version in the store. `None` if the store has no manifest yet.
     version: Option<Version>,
+    /// The number of entries that [`Manifest::removed`] has in that version.
+    stored_removed_count: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -326,7 +328,7 @@ impl Copier {
         self.cached = None;
         self.load(&source.state()?)?;
         match self.cached.take() {
-            Some(CachedManifest { head, version: Some(_) }) => Ok(Copied::of(&head.recent)),
+            Some(CachedManifest { head, version: Some(_), .. }) => Ok(Copied::of(&head.recent)),
             _ => Err(BackupError::Missing),
         }
     }
@@ -428,7 +430,7 @@ impl Copier {
             Some(cached) => cached,
             None => self.fetch_manifest(state)?,
         };
-        let CachedManifest { head, version } = self.cached.insert(cached);
+        let CachedManifest { head, version, .. } = self.cached.insert(cached);
         let manifest = &mut head.recent;
         if manifest.log_id != state.log_id {
             return Err(BackupError::AnotherLog(manifest.log_id));
@@ -451,7 +453,8 @@ impl Copier {
                 // A spare copy that has raced with a prune may list deleted pages.
                 self.manifest_copy_saved_at = None;
             }
-            return Ok(CachedManifest { head, version: Some(version) });
+            let stored_removed_count = head.recent.removed.len();
+            return Ok(CachedManifest { head, version: Some(version), stored_removed_count });
         }
         if self.has_backup || self.store.head(MANIFEST_COPY)?.is_some() {
             return Err(BackupError::Gone);
@@ -459,6 +462,7 @@ impl Copier {
         Ok(CachedManifest {
             head: Head::new(Manifest::new(state.log_id, state.lineage_id), self.format),
             version: None,
+            stored_removed_count: 0,
         })
     }
 
@@ -503,16 +507,21 @@ impl Copier {
     /// or after [`DELETION_TIME_MAX`], the remaining objects are left for the next copy.
     fn delete_unlisted_objects(&mut self, now_ms: u64, extras: ExtrasPolicy) {
         let store = Arc::clone(&self.store);
+        let CachedManifest { head, stored_removed_count, .. } =
+            self.cached.as_mut().expect("the manifest is loaded");
+        let mut removed = std::mem::take(&mut head.recent.removed);
+        assert!(removed.len() <= *stored_removed_count, "COPY-2: a removal is not stored yet");
+
         let start = Instant::now();
         let mut error = None;
-        self.manifest().removed.retain(|(name, removed_ms)| {
+        removed.retain(|(name, removed_ms)| {
             let is_in_a_hurry = extras == ExtrasPolicy::WhenDue && error.is_none();
             if is_in_a_hurry && start.elapsed() > DELETION_TIME_MAX {
                 return true;
             }
             let age_ms = now_ms.saturating_sub(*removed_ms);
             if age_ms > REMOVED_MS && error.is_none() {
-                match delete_removed(&*store, name) {
+                match delete_removed(&*store, head, name) {
                     Ok(()) => return false,
                     Err(delete_error) => error = Some(delete_error),
                 }
@@ -520,6 +529,7 @@ impl Copier {
             // Keep the entry for a later attempt, unless it is time to give up.
             age_ms <= ABANDON_DELETION_MS
         });
+        head.recent.removed = removed;
 
         if let Some(error) = &error
             && !self.last_deletion_failed
@@ -533,7 +543,7 @@ impl Copier {
     /// Stores the manifest. Fails with [`BackupError::Busy`] if another copier has replaced it
     /// meanwhile.
     fn save(&mut self) -> Result<(), BackupError> {
-        let CachedManifest { head, version } =
+        let CachedManifest { head, version, stored_removed_count } =
             self.cached.as_mut().expect("the manifest is loaded");
         head.format = head.format.max(self.format);
         if head.is_paged() {
@@ -557,6 +567,7 @@ impl Copier {
             );
         }
         *version = Some(new_version);
+        *stored_removed_count = head.recent.removed.len();
         self.head_info = head_info;
         self.page_cache = PageCache::default();
         Ok(())
@@ -566,4 +577,22 @@ impl Copier {
 /// Whether `time` is set, and is less than `interval` ago.
 fn is_within(time: Option<Instant>, interval: Duration) -> bool {
     time.is_some_and(|time| time.elapsed() < interval)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::manifest::tests::manifest;
+    use crate::backup::store::LocalStore;
+
+    #[test]
+    #[should_panic(expected = "COPY-2")]
+    fn a_deletion_before_the_manifest_is_stored_is_stopped() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut copier = Copier::new(Arc::new(LocalStore::new(folder.path())));
+        let removed = vec![("segments/1-0".to_owned(), 0)];
+        let head = Head::new(Manifest { removed, ..manifest(&[]) }, FORMAT_UNCOMPRESSED);
+        copier.cached = Some(CachedManifest { head, version: None, stored_removed_count: 0 });
+        copier.delete_unlisted_objects(now_ms(), ExtrasPolicy::Always);
+    }
 }

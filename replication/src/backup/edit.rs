@@ -4,15 +4,17 @@
 //! and stored by compare-and-swap. A copier then finds its own version outdated, and reloads it.
 //!
 //! Invariants
-//!  EDIT-1. An object is deleted only after both manifests have stopped listing it.
+//!  EDIT-1. An object is deleted only after both manifests have stopped listing it. An edit gets
+//!          its [`Deleter`] from [`store_manifests`].
 //!          Test: `an_interrupted_prune_leaves_all_living_records` in tests/backup_compaction.rs.
 
 use std::collections::BTreeSet;
 
 use super::copy::REMOVED_MS;
+use super::deletion::Deleter;
 use super::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest, PageId};
 use super::pages::{Loaded, PageCache, PageWriter, delete_unlisted_pages, fold_unlisted};
-use super::store::Store;
+use super::store::{Store, StoreError, Version};
 use super::{BackupError, Progress};
 use crate::events::now_ms;
 
@@ -69,28 +71,42 @@ pub(super) fn edit_manifest(
             head.generation = generation;
             PageWriter::new(store, &mut cache).reusing(&replaced).shrink(&mut head, now_ms())?;
         }
-        let encoded = head.encode();
-        if store.replace(MANIFEST, encoded.clone(), Some(&version))?.is_none() {
+        let Some(deleter) = store_manifests(store, &head, &edited.manifest, &version)? else {
             // Another process has replaced the manifest, so start over.
             continue;
-        }
-        store.put(MANIFEST_COPY, encoded)?;
+        };
 
         let total_bytes = edited.unlisted.iter().map(|(_, bytes)| bytes).sum();
         let mut done_bytes = 0;
         for (name, bytes) in &edited.unlisted {
-            store.delete(name)?;
+            deleter.delete(name)?;
             done_bytes += bytes;
             progress(Progress { done_bytes, total_bytes });
         }
         if head.is_paged() {
             // Without the lists, a copier does not repeat these deletions.
             for name in names.iter().filter(|name| PageId::of_removal_list(name).is_some()) {
-                store.delete(name)?;
+                deleter.delete(name)?;
             }
-            delete_unlisted_pages(store, &replaced, &head)?;
+            delete_unlisted_pages(store, deleter, &replaced, &head)?;
         }
         return Ok(edited);
     }
     Err(BackupError::Busy)
+}
+
+/// Stores `head`, which describes `manifest`, as both manifests. Only then may the caller delete
+/// what they no longer list (EDIT-1). `None` if the store no longer has `replaced_version`.
+fn store_manifests<'a>(
+    store: &'a dyn Store,
+    head: &'a Head,
+    manifest: &'a Manifest,
+    replaced_version: &Version,
+) -> Result<Option<Deleter<'a>>, StoreError> {
+    let encoded = head.encode();
+    if store.replace(MANIFEST, encoded.clone(), Some(replaced_version))?.is_none() {
+        return Ok(None);
+    }
+    store.put(MANIFEST_COPY, encoded)?;
+    Ok(Some(Deleter::new(store, manifest).with_head(head)))
 }

@@ -264,6 +264,21 @@ impl Span {
     pub(super) fn lacks_checkpoint(&self) -> bool {
         self.horizon_lsn().get() > self.checkpoints.last().map_or(0, |newest| newest.lsn)
     }
+
+    /// Whether an object of this segment has this name.
+    fn lists_object(&self, segment: u64, name: &str) -> bool {
+        let first = self.objects.partition_point(|object| object.end.segment < segment);
+        let later = self.objects[first..].iter();
+        later.take_while(|object| object.end.segment == segment).any(|object| object.name() == name)
+    }
+
+    /// Whether a part of the checkpoint at this LSN has this name.
+    fn lists_part(&self, lsn: u64, name: &str) -> bool {
+        let first = self.checkpoints.partition_point(|checkpoint| checkpoint.lsn < lsn);
+        let later = self.checkpoints[first..].iter();
+        let checkpoints = later.take_while(|checkpoint| checkpoint.lsn == lsn);
+        checkpoints.flat_map(Checkpoint::names).any(|part| part == name)
+    }
 }
 
 impl Manifest {
@@ -298,10 +313,22 @@ impl Manifest {
         })
     }
 
-    /// Whether the backup has an object with this name.
+    /// Whether the backup has an object with this name. Each deletion calls this, so it is a binary
+    /// search.
     pub(super) fn lists(&self, name: &str) -> bool {
-        self.object_refs().any(|object| object.name == name)
+        let Some((folder, rest)) = name.split_once('/') else { return false };
+        let Some(number) = number_in(rest) else { return false };
+        match folder {
+            SEGMENTS => self.spans.iter().any(|span| span.lists_object(number, name)),
+            CHECKPOINTS => self.spans.iter().any(|span| span.lists_part(number, name)),
+            _ => false,
+        }
     }
+}
+
+/// The segment or the LSN with which a name begins, after its folder.
+pub(super) fn number_in(name: &str) -> Option<u64> {
+    name.split_once('-')?.0.parse().ok()
 }
 
 /// The first half of the BLAKE3 hash, in hexadecimal digits.

@@ -15,6 +15,7 @@
 mod addresses;
 mod compact;
 mod copy;
+mod deletion;
 mod edit;
 mod elements;
 mod erase;

@@ -9,12 +9,16 @@
 //!  RESTOREPLAN-2. A plan has a checkpoint at or after the horizon of each of its objects, because
 //!      the state cannot be rebuilt from a compacted object.
 //!      Test: `a_point_before_the_horizon_is_refused` in tests/backup_compaction.rs.
+//!  BACKUPCUT-1. A cut keeps a contiguous suffix of its span, up to the same end.
+//!  BACKUPCUT-2. A cut keeps its checkpoint, and the newest one.
+//!  BACKUPCUT-3. A cut keeps the records from [`Cut::first_lsn`] on, and all records after its
+//!      checkpoint. All three are asserted in `Span::assert_cut`.
 
 use std::ops::Range;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::{Epoch, EpochEntry};
-use cairnlog_engine::replica::LogStart;
+use cairnlog_engine::replica::{LogPosition, LogStart};
 
 use super::BackupError;
 use super::manifest::{Checkpoint, Manifest, Object, Span};
@@ -49,6 +53,14 @@ pub(super) struct Cut {
     pub(super) checkpoint: Checkpoint,
     /// The oldest record that stays. `None` if nothing is cut off.
     pub(super) first_lsn: Option<Lsn>,
+}
+
+/// The ends of a span, with which the result of a cut is compared.
+#[derive(Clone, Copy)]
+struct Outline {
+    start_lsn: Lsn,
+    end: LogPosition,
+    newest_checkpoint_lsn: Option<u64>,
 }
 
 impl Span {
@@ -94,6 +106,37 @@ impl Span {
         for checkpoint in &mut self.checkpoints {
             checkpoint.first_lsn = checkpoint.first_lsn.max(start.at.lsn.get());
         }
+    }
+
+    fn outline(&self) -> Outline {
+        Outline {
+            start_lsn: self.start_place().lsn,
+            end: self.end_place(),
+            newest_checkpoint_lsn: self.checkpoints.last().map(|newest| newest.lsn),
+        }
+    }
+
+    /// Stops a cut that has removed too much from this span, before any object is deleted. Of the
+    /// stored entries, this assumes only what decoding checks (MANIFEST-1).
+    fn assert_cut(&self, before: Outline, checkpoint_lsn: Lsn, first_lsn: Lsn) {
+        let after = self.outline();
+        assert!(
+            self.objects.first().is_none_or(|first| first.start == self.start_place()),
+            "BACKUPCUT-1: the first object does not continue the start of the span"
+        );
+        assert_eq!(after.end, before.end, "BACKUPCUT-1: the end of the span has moved");
+        assert_eq!(
+            self.checkpoints.first().map(|oldest| Lsn::new(oldest.lsn)),
+            Some(checkpoint_lsn),
+            "BACKUPCUT-2: the checkpoint of the cut is not the oldest one"
+        );
+        assert_eq!(
+            after.newest_checkpoint_lsn, before.newest_checkpoint_lsn,
+            "BACKUPCUT-2: the newest checkpoint was removed"
+        );
+        // The span may have started after the needed records even before the cut.
+        let start_lsn_max = first_lsn.min(checkpoint_lsn).max(before.start_lsn);
+        assert!(after.start_lsn <= start_lsn_max, "BACKUPCUT-3: a restore needs removed records");
     }
 }
 
@@ -196,6 +239,8 @@ impl Manifest {
         // A point-in-time restore needs all records that the log retained at that time. Otherwise
         // the records after the checkpoint suffice.
         let first_lsn = if kept_ms.is_some() { checkpoint.first_lsn } else { checkpoint.lsn };
+        // Decoding does not check that the stored `first_lsn` precedes the checkpoint.
+        let first_lsn = first_lsn.min(checkpoint.lsn);
         // If the first checkpoint is kept, keep everything before it too: the backup may reach back
         // to the start of the log.
         Some(Cut { checkpoint, first_lsn: (oldest_kept > 0).then_some(Lsn::new(first_lsn)) })
@@ -210,7 +255,10 @@ impl Manifest {
         let (span_index, index) = found.ok_or(BackupError::Busy)?;
         if let Some(first_lsn) = cut.first_lsn {
             self.spans.drain(..span_index);
-            self.spans[0].trim_before(index, first_lsn);
+            let span = &mut self.spans[0];
+            let before = span.outline();
+            span.trim_before(index, first_lsn);
+            span.assert_cut(before, Lsn::new(cut.checkpoint.lsn), first_lsn);
         }
         Ok(())
     }
@@ -297,5 +345,57 @@ mod tests {
         sample.spans.insert(0, manifest(&[(1, 12288, 3)]).spans.remove(0));
         assert_eq!(prune(&mut sample, None, 2), 5);
         assert_eq!(sample.spans.len(), 1);
+    }
+
+    #[test]
+    fn a_wrong_first_lsn_costs_no_record_after_the_checkpoint() {
+        let mut sample = sample();
+        sample.spans[0].checkpoints = vec![checkpoint(7, 1), checkpoint(12, 24)];
+        prune(&mut sample, Some(12_000), 1);
+        assert_eq!(sample.spans[0].start_place().lsn, Lsn::new(10));
+    }
+
+    /// Cuts the sample at its second checkpoint, lets `fault` change the result, and checks it.
+    fn assert_cut_with(fault: impl FnOnce(&mut Span)) {
+        let mut span = sample().spans.remove(0);
+        let before = span.outline();
+        span.trim_before(1, Lsn::new(12));
+        fault(&mut span);
+        span.assert_cut(before, Lsn::new(17), Lsn::new(12));
+    }
+
+    #[test]
+    fn a_correct_cut_is_accepted() {
+        assert_cut_with(|_| ());
+    }
+
+    #[test]
+    #[should_panic(expected = "BACKUPCUT-1: the first object")]
+    fn a_cut_that_leaves_a_gap_is_stopped() {
+        assert_cut_with(|span| _ = span.objects.remove(0));
+    }
+
+    #[test]
+    #[should_panic(expected = "BACKUPCUT-1: the end")]
+    fn a_cut_of_the_newest_object_is_stopped() {
+        assert_cut_with(|span| _ = span.objects.pop());
+    }
+
+    #[test]
+    #[should_panic(expected = "BACKUPCUT-2: the checkpoint of the cut")]
+    fn a_cut_of_its_own_checkpoint_is_stopped() {
+        assert_cut_with(|span| _ = span.checkpoints.remove(0));
+    }
+
+    #[test]
+    #[should_panic(expected = "BACKUPCUT-2: the newest checkpoint")]
+    fn a_cut_of_the_newest_checkpoint_is_stopped() {
+        assert_cut_with(|span| _ = span.checkpoints.pop());
+    }
+
+    #[test]
+    #[should_panic(expected = "BACKUPCUT-3")]
+    fn a_cut_of_needed_records_is_stopped() {
+        assert_cut_with(|span| span.trim_before(0, Lsn::new(17)));
     }
 }

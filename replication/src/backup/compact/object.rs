@@ -5,6 +5,8 @@
 //!            same end as the old one. Otherwise a flipped bit would get a fresh checksum.
 //!            Test: `an_object_that_changes_on_its_way_is_not_listed` in
 //!            tests/backup_compaction.rs.
+//!  OBJECT-2. The new object never overwrites the old one, which the manifest still lists. The
+//!            names depend on stored bytes, so equal names are an error.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::format::compacted::{BatchCompactor, LivingDigest, OwnedBatch};
@@ -70,6 +72,11 @@ pub(super) fn rewrite(
         return Ok(None);
     }
 
+    // OBJECT-2.
+    if object.name() == old.name() {
+        let name = old.name();
+        return Err(BackupError::Compaction(format!("the new form of {name} has the same name")));
+    }
     store.put(&object.name(), stored)?;
     let new_content = read_intact(store, object.to_ref())?;
     let living = filter.living;

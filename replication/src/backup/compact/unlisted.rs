@@ -12,9 +12,10 @@ use cairnlog_engine::format::packed::{unpack_object, unpacked_bytes};
 
 use super::object::Filter;
 use crate::backup::BackupError;
+use crate::backup::deletion::Deleter;
 use crate::backup::fetch::read_manifest;
 use crate::backup::manifest::{
-    CHECKPOINTS, FORMAT_COMPACTED, MANIFEST, Manifest, Object, SEGMENTS,
+    CHECKPOINTS, FORMAT_COMPACTED, MANIFEST, Manifest, Object, SEGMENTS, number_in,
 };
 use crate::backup::pages::read_head;
 use crate::backup::store::{OBJECT_BYTES_MAX, Store};
@@ -100,6 +101,7 @@ impl Settled<'_> {
         let objects = self.manifest.spans.iter().flat_map(|span| &span.objects);
         let by_range: BTreeMap<_, _> =
             objects.map(|object| (object.range_name(), object)).collect();
+        let deleter = Deleter::new(store, self.manifest);
         for name in names.into_iter().filter(|name| self.contains(name) && !listed.contains(name)) {
             // Another prune lists only the compacted form of a listed object, by a checkpoint that
             // the backup still has.
@@ -110,7 +112,7 @@ impl Settled<'_> {
                 _ => false,
             };
             if !is_awaited {
-                store.delete(&name)?;
+                deleter.delete(&name)?;
             }
         }
         Ok(())
@@ -123,11 +125,6 @@ impl Settled<'_> {
             _ => false,
         }
     }
-}
-
-/// The segment or the LSN with which a name begins.
-fn number_in(name: &str) -> Option<u64> {
-    name.split_once('-')?.0.parse().ok()
 }
 
 /// Whether an object with the same range as `listed` is intact, and has no dead record. One that a

@@ -4,6 +4,10 @@
 //! absorbs the preceding objects that are no larger than itself (see [`count_objects_to_merge`]).
 //! So each byte is uploaded a few times, but a segment ends up with few objects.
 //!
+//! Invariants
+//!  ABSORB-1. A new object starts where the objects that it absorbs start, and ends after them. So
+//!      it has all their records, and none of their names. Asserted in [`assert_absorbs`].
+//!
 //! Bounds: memory holds the objects being uploaded, plus two more. An object exceeds
 //! [`OBJECT_BYTES`] by at most one batch.
 //! Threads: each object is hashed and written by a thread of its own.
@@ -21,7 +25,7 @@ use cairnlog_engine::replica::LogPosition;
 
 use super::{Compression, Copier, OBJECT_BYTES, Progress};
 use crate::backup::BackupError;
-use crate::backup::elements::committed_prefix;
+use crate::backup::elements::{committed_prefix, disk_order};
 use crate::backup::manifest::Object;
 use crate::backup::source::{Source, SourceError, SourceState};
 use crate::backup::store::StoreError;
@@ -144,10 +148,11 @@ impl Copier {
             let start = span.objects[span.objects.len() - replaced_count].start;
             // The log may have deleted, compacted or lost some of these records since. In that
             // case, do not merge: the backup must keep its existing objects (invariant COPY-3 in
-            // the parent module).
+            // the parent module). A source may also return fewer bytes than it has (ABSORB-1).
             if let Ok(Some(mut merged)) = read_object(source, start, commit_lsn)
                 && !merged.new.has_lost
                 && merged.new.horizon_lsn == Lsn::NONE
+                && disk_order(merged.new.object.end) > disk_order(end)
             {
                 merged.new.replaced_count = replaced_count;
                 return Ok(Some(merged));
@@ -162,7 +167,9 @@ impl Copier {
         let now_ms = now_ms();
         let manifest = self.manifest();
         let span = manifest.spans.last_mut().expect("`prepare_span` ensures a span");
-        for replaced in span.objects.split_off(span.objects.len() - new.replaced_count) {
+        let absorbed = span.objects.split_off(span.objects.len() - new.replaced_count);
+        assert_absorbs(&new.object, &absorbed);
+        for replaced in absorbed {
             manifest.removed.push((replaced.name(), now_ms));
         }
 
@@ -175,6 +182,13 @@ impl Copier {
         }
         span.objects.push(new.object);
     }
+}
+
+/// Stops the removal of objects whose records `new` lacks.
+fn assert_absorbs(new: &Object, absorbed: &[Object]) {
+    let (Some(first), Some(last)) = (absorbed.first(), absorbed.last()) else { return };
+    assert_eq!(new.start, first.start, "ABSORB-1: the new object has another start");
+    assert!(disk_order(new.end) > disk_order(last.end), "ABSORB-1: the new object ends too early");
 }
 
 /// Reads the committed batches of one segment after `start`; `None` if there are none.
@@ -266,5 +280,29 @@ mod tests {
             0,
             "an object is of one segment"
         );
+    }
+
+    fn three_objects() -> Vec<Object> {
+        manifest(&[(1, 8192, 3), (1, 16384, 6), (1, 24576, 9)]).spans.remove(0).objects
+    }
+
+    #[test]
+    fn a_longer_object_absorbs_earlier_ones() {
+        let objects = three_objects();
+        assert_absorbs(&Object { end: objects[2].end, ..objects[0].clone() }, &objects[..2]);
+    }
+
+    #[test]
+    #[should_panic(expected = "ABSORB-1: the new object has another start")]
+    fn an_object_that_starts_too_late_absorbs_nothing() {
+        let objects = three_objects();
+        assert_absorbs(&objects[2], &objects[..2]);
+    }
+
+    #[test]
+    #[should_panic(expected = "ABSORB-1: the new object ends too early")]
+    fn an_object_does_not_absorb_itself() {
+        let objects = three_objects();
+        assert_absorbs(&objects[0], &objects[..1]);
     }
 }

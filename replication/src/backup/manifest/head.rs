@@ -71,6 +71,14 @@ impl Head {
         lists.flatten().copied()
     }
 
+    /// Whether this is the name of one of the head's pages, or of the spare copy of one.
+    pub(in crate::backup) fn lists_page(&self, name: &str) -> bool {
+        let name = name.strip_suffix(COPY_SUFFIX).unwrap_or(name);
+        let Some(id) = PageId::of_page(name) else { return false };
+        // Parsing accepts other spellings of the numbers, which are the names of other files.
+        id.name() == name && self.page_ids().any(|listed| listed == id)
+    }
+
     pub(in crate::backup) fn pages_of_last_span(&mut self) -> Option<&mut SpanPages> {
         self.pages.get_mut(self.recent.spans.len().checked_sub(1)?)
     }

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 
 use super::{FetchedPage, PageCache, fetch_page};
 use crate::backup::copy::REMOVED_MS;
+use crate::backup::deletion::Deleter;
 use crate::backup::manifest::{CHECKPOINTS, Head, PAGES, PageId, is_object_name};
 use crate::backup::store::{Store, StoreError};
 
@@ -77,22 +78,27 @@ pub(in crate::backup) fn fold_unlisted(
 }
 
 /// Deletes all objects for which an entry of `removed` stands. Those of a damaged removal list
-/// stay, like the objects of an interrupted copy.
-pub(in crate::backup) fn delete_removed(store: &dyn Store, name: &str) -> Result<(), StoreError> {
+/// stay, like the objects of an interrupted copy. Fails at an object that `head` lists.
+pub(in crate::backup) fn delete_removed(
+    store: &dyn Store,
+    head: &Head,
+    name: &str,
+) -> Result<(), StoreError> {
+    let deleter = Deleter::new(store, &head.recent).with_head(head);
     if let Some(id) = PageId::of_removal_list(name)
         && let FetchedPage::Intact(text) = fetch_page(store, name, id)?
     {
         for listed in text.lines().filter(|listed| is_object_name(listed)) {
-            delete_with_copy(store, listed)?;
+            delete_with_copy(deleter, listed)?;
         }
     }
-    delete_with_copy(store, name)
+    delete_with_copy(deleter, name)
 }
 
-fn delete_with_copy(store: &dyn Store, name: &str) -> Result<(), StoreError> {
+fn delete_with_copy(deleter: Deleter<'_>, name: &str) -> Result<(), StoreError> {
     match PageId::of_page(name) {
-        Some(id) => id.names().iter().try_for_each(|name| store.delete(name)),
-        None => store.delete(name),
+        Some(id) => id.names().iter().try_for_each(|name| deleter.delete_if_unlisted(name)),
+        None => deleter.delete_if_unlisted(name),
     }
 }
 
@@ -100,6 +106,7 @@ fn delete_with_copy(store: &dyn Store, name: &str) -> Result<(), StoreError> {
 /// manifests. These pages may have the digests of erased objects.
 pub(in crate::backup) fn delete_unlisted_pages(
     store: &dyn Store,
+    deleter: Deleter<'_>,
     replaced: &Head,
     head: &Head,
 ) -> Result<(), StoreError> {
@@ -117,7 +124,7 @@ pub(in crate::backup) fn delete_unlisted_pages(
             names.remove(name);
         }
     }
-    names.iter().try_for_each(|name| store.delete(name))
+    names.iter().try_for_each(|name| deleter.delete(name))
 }
 
 /// Whether a file in the folder of pages is from before this generation. A temporary file stays for

@@ -98,9 +98,11 @@ fn manifest_of(objects: usize) -> Manifest {
 
 /// Deletes and writes as a copier does in a round in which the spare manifest is due.
 fn save(store: &dyn Store, head: &mut Head, now_ms: u64) {
-    head.recent.removed.retain(|(name, removed_ms)| {
-        now_ms - removed_ms <= REMOVED_MS || delete_removed(store, name).is_err()
+    let mut removed = std::mem::take(&mut head.recent.removed);
+    removed.retain(|(name, removed_ms)| {
+        now_ms - removed_ms <= REMOVED_MS || delete_removed(store, head, name).is_err()
     });
+    head.recent.removed = removed;
     PageWriter::new(store, &mut PageCache::default()).shrink(head, now_ms).unwrap();
     fold_removed(store, head, now_ms).unwrap();
     let bytes = head.encode();
@@ -314,7 +316,7 @@ fn a_large_prune_leaves_a_small_head_and_a_copier_can_finish_it() {
     let head = read_head(&store, MANIFEST).unwrap();
     assert!(head.encode().len() < 4 << 10);
     for (name, _) in &head.recent.removed {
-        delete_removed(&store, name).unwrap();
+        delete_removed(&store, &head, name).unwrap();
     }
     assert!(names.iter().all(|name| store.head(name).unwrap().is_none()));
 }

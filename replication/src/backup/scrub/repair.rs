@@ -17,7 +17,7 @@ use crate::backup::BackupError;
 use crate::backup::compact::delete_late_uploads;
 use crate::backup::copy::Compression;
 use crate::backup::fetch::{Fetched, fetch_object};
-use crate::backup::manifest::{FORMAT_COMPRESSED, MANIFEST, PAGES, PageId, hex};
+use crate::backup::manifest::{FORMAT_COMPRESSED, MANIFEST, ObjectRef, PAGES, PageId, digest, hex};
 use crate::backup::pages::{FetchedPage, fetch_page, read_head};
 use crate::backup::store::{StoreError, Version};
 use crate::lineage::random;
@@ -68,6 +68,7 @@ impl Round<'_> {
     /// Returns whether the object is intact afterwards.
     fn rewrite(&mut self, entry: &Entry<'_>, content: Vec<u8>) -> Result<bool, BackupError> {
         let name = &entry.stored.name;
+        assert_restores_object(&entry.stored, &content);
         let allows_packing = read_head(self.store, MANIFEST)?.format >= FORMAT_COMPRESSED;
         let packs = allows_packing && (self.settings.is_packed || entry.is_compacted());
         let compression = if packs { Compression::On } else { Compression::Off };
@@ -133,6 +134,7 @@ impl Round<'_> {
             return Ok(true);
         }
         let Some(text) = intact else { return Ok(false) };
+        assert_restores_page(id, &text);
         if let Some(version) = self.version_to_replace(&name)?
             && is_listed()?
             && self.store.replace(&name, text.into_bytes(), Some(&version))?.is_some()
@@ -140,5 +142,35 @@ impl Round<'_> {
             self.host.report_repair(&name, fault);
         }
         Ok(true)
+    }
+}
+
+/// Stops a repair that would overwrite an object with other content than the manifest describes.
+fn assert_restores_object(object: &ObjectRef<'_>, content: &[u8]) {
+    assert_eq!(digest(content), object.digest, "BACKUPSCRUB-1: other content for {}", object.name);
+}
+
+/// Stops a repair that would overwrite a page with other content than its id describes.
+fn assert_restores_page(id: PageId, text: &str) {
+    let found = PageId::of(id.generation, text.as_bytes());
+    assert_eq!(found, id, "BACKUPSCRUB-1: other content for a page");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::manifest::tests::manifest;
+
+    #[test]
+    #[should_panic(expected = "BACKUPSCRUB-1")]
+    fn a_repair_of_an_object_with_other_content_is_stopped() {
+        let manifest = manifest(&[(1, 8192, 3)]);
+        assert_restores_object(&manifest.spans[0].objects[0].to_ref(), b"other");
+    }
+
+    #[test]
+    #[should_panic(expected = "BACKUPSCRUB-1")]
+    fn a_repair_of_a_page_with_other_content_is_stopped() {
+        assert_restores_page(PageId::of(1, b"page\n"), "other\n");
     }
 }

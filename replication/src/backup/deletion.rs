@@ -1,0 +1,144 @@
+//! Deletes the objects of a backup. Every deletion passes through [`Deleter::delete`].
+//!
+//! Invariants
+//!  BACKUPDELETE-1. Nothing is deleted that the stored manifest lists, as this process has last
+//!      read or written it. A copier reads no page for this, so it checks the entries of the head.
+//!  BACKUPDELETE-2. Only the folders of batches, checkpoints and pages lose objects. So both
+//!      manifests stay, and so do the backups of other logs.
+//!
+//! Bounds: a check sends no request. It is a binary search in each span, or reads the ids of the
+//! pages in the head.
+
+use super::manifest::{CHECKPOINTS, Head, Manifest, PAGES, SEGMENTS};
+use super::store::{Store, StoreError};
+
+/// Deletes what one version of the manifest does not list. The store must have accepted or returned
+/// that version.
+#[derive(Clone, Copy)]
+pub(super) struct Deleter<'a> {
+    store: &'a dyn Store,
+    manifest: &'a Manifest,
+    /// The head of `manifest`. Without it, every page counts as listed.
+    head: Option<&'a Head>,
+}
+
+impl<'a> Deleter<'a> {
+    /// A deleter of batches and checkpoints.
+    pub(super) fn new(store: &'a dyn Store, manifest: &'a Manifest) -> Deleter<'a> {
+        Deleter { store, manifest, head: None }
+    }
+
+    /// Also allows the deletion of removal lists, and of the pages that `head` does not list.
+    pub(super) fn with_head(self, head: &'a Head) -> Deleter<'a> {
+        Deleter { head: Some(head), ..self }
+    }
+
+    /// Deletes an object that the caller has found to be unlisted.
+    pub(super) fn delete(self, name: &str) -> Result<(), StoreError> {
+        assert!(
+            matches!(name.split_once('/'), Some((SEGMENTS | CHECKPOINTS | PAGES, _))),
+            "BACKUPDELETE-2: {name} is outside the folders of objects"
+        );
+        assert!(!self.is_listed(name), "BACKUPDELETE-1: the manifest lists {name}");
+        self.store.delete(name)
+    }
+
+    /// Deletes an object that stored bytes declare as removed. Fails if the manifest lists the
+    /// object, because those bytes may be wrong.
+    pub(super) fn delete_if_unlisted(self, name: &str) -> Result<(), StoreError> {
+        if self.is_listed(name) {
+            let reason = "the manifest lists the object both as needed and as removed, so the \
+                          object stays. Run `cairnlog backup verify`";
+            return Err(StoreError::new("delete", name, reason));
+        }
+        self.delete(name)
+    }
+
+    fn is_listed(self, name: &str) -> bool {
+        match name.split_once('/') {
+            Some((PAGES, _)) => self.head.is_none_or(|head| head.lists_page(name)),
+            _ => self.manifest.lists(name),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::manifest::tests::manifest;
+    use crate::backup::manifest::{Checkpoint, FORMAT_PAGED, MANIFEST, PageId, SpanPages, digest};
+    use crate::backup::pages::delete_removed;
+    use crate::backup::store::LocalStore;
+
+    fn page() -> PageId {
+        PageId::of(1, b"\n")
+    }
+
+    /// A head with three objects, a checkpoint of two parts, and a page.
+    fn head() -> Head {
+        let mut manifest = manifest(&[(1, 8192, 3), (2, 8192, 9), (2, 16384, 12)]);
+        let parts = vec![(1, digest(b"a")), (1, digest(b"b"))];
+        manifest.spans[0].checkpoints.push(Checkpoint { lsn: 9, time_ms: 1, first_lsn: 1, parts });
+        let mut head = Head::new(manifest, FORMAT_PAGED);
+        head.pages.push(SpanPages { epochs: vec![page()], ..SpanPages::default() });
+        head
+    }
+
+    fn delete(name: &str) {
+        let folder = tempfile::tempdir().unwrap();
+        let store = LocalStore::new(folder.path());
+        store.put(name, Vec::new()).unwrap();
+        let head = head();
+        Deleter::new(&store, &head.recent).with_head(&head).delete(name).unwrap();
+        assert!(store.head(name).unwrap().is_none(), "{name}");
+    }
+
+    #[test]
+    fn unlisted_objects_are_deleted() {
+        delete(&format!("{}-11-0badc0de", head().recent.spans[0].objects[1].name()));
+        delete("checkpoints/00000000000000000009-0-0badc0de");
+        delete(&PageId::of(0, b"\n").name());
+        // Another spelling of the id of a listed page is another file.
+        delete(&page().name().replace("pages/", "pages/0"));
+    }
+
+    #[test]
+    #[should_panic(expected = "BACKUPDELETE-1")]
+    fn the_deletion_of_listed_batches_is_stopped() {
+        delete(&head().recent.spans[0].objects[2].name());
+    }
+
+    #[test]
+    #[should_panic(expected = "BACKUPDELETE-1")]
+    fn the_deletion_of_a_listed_checkpoint_is_stopped() {
+        delete(&head().recent.spans[0].checkpoints[0].names().last().unwrap());
+    }
+
+    #[test]
+    #[should_panic(expected = "BACKUPDELETE-1")]
+    fn the_deletion_of_the_copy_of_a_listed_page_is_stopped() {
+        delete(&page().names()[1]);
+    }
+
+    #[test]
+    #[should_panic(expected = "BACKUPDELETE-2")]
+    fn the_deletion_of_the_manifest_is_stopped() {
+        delete(MANIFEST);
+    }
+
+    #[test]
+    fn a_listed_object_that_is_declared_as_removed_stays() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = LocalStore::new(folder.path());
+        let head = head();
+        for name in head.recent.all().map(|(name, ..)| name).chain([page().name()]) {
+            store.put(&name, Vec::new()).unwrap();
+            let list_name = PageId::of(1, name.as_bytes()).removal_list_name();
+            store.put(&list_name, name.clone().into_bytes()).unwrap();
+            for removed in [&name, &list_name] {
+                assert_eq!(delete_removed(&store, &head, removed).unwrap_err().name, name);
+            }
+            assert!(store.head(&name).unwrap().is_some(), "{name}");
+        }
+    }
+}
