@@ -170,9 +170,7 @@ impl OptionsChange {
     }
 
     /// Whether the change mentions [`StreamOptions::keys`]. Older versions refuse such a change.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn touches_keys(&self) -> bool {
+    pub(crate) fn touches_keys(&self) -> bool {
         self.keys.is_some()
     }
 
