@@ -5,6 +5,9 @@
 //! a refusal after `State::refusal_count` returned `count`. This keeps a caller from appending
 //! later records after earlier ones were rolled back.
 //!
+//! Methods with a parameter `space_use` can append to the reserved end of a segment. All others
+//! append as [`SpaceUse::Takes`].
+//!
 //! Threads: any number of appenders.
 
 use super::commit_thread::{PIPELINE_BYTES, should_wake_commit_thread};
@@ -17,7 +20,7 @@ use crate::sync::atomic::Ordering;
 use crate::sync::{Arc, MutexGuard};
 use crate::wal::commit::Commit;
 use crate::wal::payload::Payload;
-use crate::wal::space_use::space_use;
+use crate::wal::space_use::SpaceUse;
 use crate::wal::steps::Push;
 use crate::wal::writer::payload_bytes;
 use crate::{AppendError, IoFailure, Lsn, RECORD_BYTES_MAX};
@@ -83,10 +86,12 @@ impl LogShared {
         &self,
         records: &[R],
         runs: &[ProducerRun],
+        space_use: SpaceUse,
         known_refusals: Option<u64>,
     ) -> Result<Option<(Lsn, Arc<Commit>)>, AppendError> {
         let _guard = self.begin_append(records, runs)?;
-        let Some((state, first_lsn)) = self.try_push(records, runs, known_refusals)? else {
+        let Some((state, first_lsn)) = self.try_push(records, runs, space_use, known_refusals)?
+        else {
             return Ok(None);
         };
         let defers_writes = self.defers_writes.load(Ordering::Acquire);
@@ -106,10 +111,13 @@ impl LogShared {
         &self,
         records: &[R],
         runs: &[ProducerRun],
+        space_use: SpaceUse,
         known_refusals: Option<u64>,
     ) -> Result<Option<(Lsn, Arc<Commit>)>, AppendError> {
         let _guard = self.begin_append(records, runs)?;
-        let Some((mut state, first_lsn)) = self.try_push(records, runs, known_refusals)? else {
+        let Some((mut state, first_lsn)) =
+            self.try_push(records, runs, space_use, known_refusals)?
+        else {
             return Ok(None);
         };
         state.writer.add_waiter();
@@ -148,7 +156,8 @@ impl LogShared {
         known_refusals: Option<u64>,
     ) -> Result<Option<Lsn>, AppendError> {
         let _guard = self.begin_append(&[record], &[])?;
-        let Some((state, lsn)) = self.try_push(&[record], &[], known_refusals)? else {
+        let Some((state, lsn)) = self.try_push(&[record], &[], SpaceUse::Takes, known_refusals)?
+        else {
             return Ok(None);
         };
         self.mark_buffered_and_unlock(state);
@@ -248,7 +257,7 @@ impl LogShared {
                 state.wait(&self.resumed);
                 continue;
             }
-            if self.must_wait_for_next_segment(&state, records, runs) {
+            if self.must_wait_for_next_segment(&state, records, SpaceUse::Takes) {
                 state = self.prepare_segment_without_lock(state)?;
                 continue;
             }
@@ -269,18 +278,19 @@ impl LogShared {
         &self,
         records: &[R],
         runs: &[ProducerRun],
+        space_use: SpaceUse,
         known_refusals: Option<u64>,
     ) -> Result<Option<(StateGuard<'_>, Lsn)>, AppendError> {
         let mut state = self.lock_state();
         loop {
             state.check_accepts_records(known_refusals)?;
             if state.is_paused_by_other_thread()
-                || self.must_wait_for_next_segment(&state, records, runs)
+                || self.must_wait_for_next_segment(&state, records, space_use)
             {
                 return Ok(None);
             }
             if !state.writer.quorum_can_roll()
-                && !state.writer.check_quorum_room(payload_bytes(records), space_use(records, runs))
+                && !state.writer.check_quorum_room(payload_bytes(records), space_use)
             {
                 return Ok(None);
             }
@@ -305,18 +315,18 @@ impl LogShared {
         &self,
         state: &State,
         records: &[R],
-        runs: &[ProducerRun],
+        space_use: SpaceUse,
     ) -> bool {
         // Only logs with streams reserve space. Records that a truncation appends again are exempt,
         // because they were in this segment before.
         if !self.has_streams() || self.clock.is_restoring() {
             return false;
         }
-        // Fast path: the next segment is ready, so the records need not be inspected.
+        // Fast path: the next segment is ready, so the records need not be measured.
         if state.writer.can_roll() {
             return false;
         }
-        state.writer.must_wait_for_next_segment(payload_bytes(records), space_use(records, runs))
+        state.writer.must_wait_for_next_segment(payload_bytes(records), space_use)
     }
 
     /// Closes the open batch, or prepares the segment that it needs. May release the lock

@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use super::shared::LogShared;
 use super::{Buffered, Log, Ticket, producer_run_for};
 use crate::format::ProducerRun;
+use crate::wal::space_use::SpaceUse;
 use crate::{AppendError, Lsn};
 
 /// Appends records that depend on earlier ones; see [`Log::in_order`].
@@ -216,8 +217,9 @@ impl OrderedAppender {
         records: &[R],
         runs: &[ProducerRun],
     ) -> Result<Option<Ticket>, AppendError> {
-        let submitted = self
-            .run_if_no_error(|| self.shared.try_submit(records, runs, Some(self.known_refusals)))?;
+        let submitted = self.run_if_no_error(|| {
+            self.shared.try_submit(records, runs, SpaceUse::Takes, Some(self.known_refusals))
+        })?;
         Ok(submitted.map(|submitted| Ticket::new(&self.shared, submitted, records.len())))
     }
 

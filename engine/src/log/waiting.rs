@@ -17,6 +17,7 @@ use super::state::State;
 use crate::format::ProducerRun;
 use crate::sync::{Arc, thread};
 use crate::wal::commit::{Commit, Wake};
+use crate::wal::space_use::SpaceUse;
 use crate::{AppendError, IoFailure, Lsn};
 
 /// What a sync waits for.
@@ -153,7 +154,9 @@ impl LogShared {
         known_refusals: Option<u64>,
     ) -> Result<(Lsn, Arc<Commit>), AppendError> {
         loop {
-            if let Some(submitted) = self.try_submit(records, runs, known_refusals)? {
+            if let Some(submitted) =
+                self.try_submit(records, runs, SpaceUse::Takes, known_refusals)?
+            {
                 return Ok(submitted);
             }
             self.wait_for_capacity_in_task().await?;

@@ -6,7 +6,7 @@
 //! - [`scan::Chain`] decides whether bytes continue the log, and [`scan::LogPosition`] names a
 //!   point between two batches.
 //! - [`raw::parse`] checks the bytes that a follower receives, and splits them into writes.
-//! - [`space_use::space_use`] decides which appends a full disk still takes.
+//! - [`space_use::SpaceUse`] decides which appends a full disk still takes.
 //! - [`tail_cache::TailCache`] holds the newest batches for readers.
 //! - [`replication_buffer::ReplicationBuffer`] holds the newest writes, for followers.
 

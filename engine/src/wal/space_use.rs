@@ -2,11 +2,8 @@
 //!
 //! Each kind of append leaves room for the kinds that do more to free the disk. So a client that
 //! repeats one of them never blocks a stronger remedy (FULL-3 in `writer::disk_full`).
-
-use super::payload::Payload;
-use crate::format::ProducerRun;
-use crate::format::envelope::{Command, Envelope};
-use crate::format::stream_runs::StreamRun;
+//!
+//! The caller of an append states its kind. The WAL does not look into records.
 
 /// 1/64 of a segment, but at most 256 KiB, is reserved for operations that free space.
 const FREEING_RESERVE_DIVISOR: u64 = 64;
@@ -23,7 +20,7 @@ const POSITION_RESERVE_DIVISOR: u64 = 8;
 /// freeing space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SpaceUse {
-    /// Consumes space: records, and all operations that are not listed below.
+    /// Consumes space: records, and operations that free nothing.
     Takes,
     /// Commits of consumer positions in streams. These positions show an operator what may be
     /// trimmed. Also removals by key, which free space, but would use up the smaller reserves.
@@ -50,57 +47,5 @@ impl SpaceUse {
             SpaceUse::Deletes => COMPACTING_RESERVE_BYTES_MAX.min(freeing_bytes / 4),
             SpaceUse::Compacts => 0,
         }
-    }
-}
-
-/// Classifies an append by its least helpful record.
-pub(crate) fn space_use<R: Payload>(records: &[R], runs: &[ProducerRun]) -> SpaceUse {
-    let operation_count: usize = runs
-        .iter()
-        .filter(|run| StreamRun::of(run) == Some(StreamRun::Operations))
-        .map(|run| run.record_count as usize)
-        .sum();
-    // A trim command counts as the operation that comes with it.
-    let others = || records.iter().filter(|record| !is_trim_command(record.envelope()));
-    if operation_count == 0 || others().nth(operation_count).is_some() {
-        return SpaceUse::Takes;
-    }
-    // An operation is never split into slices.
-    let operations = others().map(|record| record.slices().next().unwrap_or_default());
-    operations.map(space_use_of_operation).min().unwrap_or(SpaceUse::Takes)
-}
-
-fn is_trim_command(envelope: &[u8]) -> bool {
-    Envelope::decode(envelope).is_ok_and(|found| matches!(found.command(), Some(Command::Trim(_))))
-}
-
-fn space_use_of_operation(record: &[u8]) -> SpaceUse {
-    let operation = record.strip_prefix(br#"{"operation":""#).unwrap_or_default();
-    let kind = operation.split(|byte| *byte == b'"').next().unwrap_or_default();
-    // A key with its quotes cannot occur inside a JSON string, because quotes are escaped there.
-    let has = |key: &str| operation.windows(key.len()).any(|part| part == key.as_bytes());
-    match kind {
-        b"commit" if !has(r#","next":"#) => SpaceUse::Deletes,
-        b"commit" if has(r#","stream":"#) => SpaceUse::Positions,
-        b"remove" => SpaceUse::Positions,
-        // Without records, a mark or a producer only guards the other operations of its append.
-        b"set" | b"configure" | b"logs" | b"expire" | b"mark" | b"produce" => SpaceUse::Configures,
-        b"commit" | b"trim" => SpaceUse::Trims,
-        b"delete" if has(r#","is_expired":"#) => SpaceUse::Trims,
-        // No stream can be deleted before a loss is accepted.
-        b"delete" | b"accept_loss" => SpaceUse::Deletes,
-        b"erase" => SpaceUse::Compacts,
-        _ => SpaceUse::Takes,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_removal_by_key_has_room_on_a_full_disk_and_leaves_room_for_trims() {
-        let used = space_use_of_operation(br#"{"operation":"remove","stream":"a"}"#);
-        assert!(SpaceUse::Takes < used && used < SpaceUse::Trims);
     }
 }

@@ -103,6 +103,11 @@ pub(super) const STREAMING: &[Mutation] = &[
         test: "all::streams::dead_front::a_backlog_is_worked_off_on_a_full_disk",
     },
     Mutation {
+        what: "dead front: an append uses space as its most helpful record does",
+        edits: &[("streams/append/plan.rs", "earlier.min(space_use)", "earlier.max(space_use)")],
+        test: "all::streams::dead_front::a_backlog_is_worked_off_on_a_full_disk",
+    },
+    Mutation {
         what: "batches: a gap in the numbers is accepted",
         edits: &[(
             "streams/table/batch_producers.rs",

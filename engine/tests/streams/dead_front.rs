@@ -5,6 +5,7 @@ use cairnlog_engine::answers::DropReason;
 use cairnlog_engine::disk::Disk;
 use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
 use cairnlog_engine::internals::ReplicaStreams;
+use cairnlog_engine::offline::ForkReader;
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::sim::{Explorer, Scenario};
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamLog, StreamSettings};
@@ -261,6 +262,34 @@ fn a_backlog_is_worked_off_on_a_full_disk() {
     }
     assert!(first_lsn(&log) > Lsn::FIRST, "{:?}", log.log().stats());
     log.commit("jobs", "doer", next + 1).expect("there is room again");
+}
+
+/// FULL-3. Records from a fork were in their segment before, so no reserve keeps them out.
+#[test]
+fn records_return_from_a_fork_into_the_reserve() {
+    let disk = SimDisk::new(1);
+    let mut config = config_of(1 << 20);
+    config.undo_seconds = Some(24 * 3600);
+    let log = StreamLog::open_on(sim(&disk), config.clone()).unwrap();
+    create(&log, &["jobs"]);
+    fill(&log, "jobs", 3);
+    disk.set_free_bytes(Some(0));
+    for length in [9000, 1] {
+        while log.append("jobs", &["x".repeat(length)]).is_ok() {}
+    }
+    let cut_lsn = log.log().end_lsn();
+    for next in 1..=3 {
+        log.commit("jobs", "doer", next).expect("positions have a reserve");
+    }
+    let end_lsn = log.log().end_lsn();
+    drop(log);
+
+    let (plain, _) = Log::open_on(sim(&disk), config).unwrap();
+    plain.truncate(cut_lsn).unwrap();
+    disk.set_free_bytes(Some(0));
+    let (lsn, epoch) = ForkReader::list_on(&disk).unwrap()[0];
+    ForkReader::open_on(&disk, lsn, epoch).unwrap().append_to(&plain).unwrap();
+    assert_eq!(plain.end_lsn(), end_lsn);
 }
 
 #[test]

@@ -19,6 +19,7 @@ use crate::streams::operation::Operation;
 use crate::streams::shared::last_times::LastTimes;
 use crate::streams::table::StreamTable;
 use crate::wal::payload::{Payload, WholeRecord};
+use crate::wal::space_use::SpaceUse;
 
 /// A validated append, ready to be passed to the log.
 #[derive(Default)]
@@ -37,6 +38,8 @@ pub(in crate::streams) struct Plan<'a> {
     level: u8,
     /// The `end_lsn` of an erasure among the operations, or 0.
     erase_lsn: Lsn,
+    /// The least helpful use of space among the records so far. `None` while no record counts.
+    space_use: Option<SpaceUse>,
     /// The stream times that the next appends to the same streams need.
     last_times: Vec<LastTime>,
     /// A stream that begins to keep the last record of each key for ever.
@@ -126,6 +129,18 @@ impl<'a> Plan<'a> {
         self.erase_lsn
     }
 
+    /// How the append affects disk space: as its least helpful record does.
+    pub(super) fn space_use(&self) -> SpaceUse {
+        self.space_use.unwrap_or(SpaceUse::Takes)
+    }
+
+    fn note_space_use(&mut self, space_use: SpaceUse) {
+        self.space_use = match self.space_use {
+            Some(earlier) => Some(earlier.min(space_use)),
+            None => Some(space_use),
+        };
+    }
+
     /// Notes that the append uses a feature of the level for envelopes.
     pub(super) fn require_envelopes(&mut self) {
         self.level = self.level.max(LEVEL_ENVELOPES);
@@ -165,6 +180,7 @@ impl<'a> Plan<'a> {
             self.level = self.level.max(LEVEL_COMPACTION);
             self.erase_lsn = self.erase_lsn.max(Lsn::new(end_lsn));
         }
+        self.note_space_use(operation.space_use());
         self.records.push(WholeRecord::plain(operation.encode()));
         self.runs.push(StreamRun::Operations.over(first_record, 1));
         self.steps.push(Step { first_record, effect: Effect::Operation(operation) });
@@ -196,6 +212,10 @@ impl<'a> Plan<'a> {
         self.steps.push(Step { first_record, effect });
         if stamped.must_remember {
             self.last_times.push(LastTime { part, previous_lsn, time: stamped.last_time });
+        }
+        // A trim command counts as the operation that comes with it.
+        if records.len() > stamped.trim_command_count {
+            self.note_space_use(SpaceUse::Takes);
         }
         self.push_records(records, stamped);
         self.runs.push(match stream_ref {
@@ -256,6 +276,9 @@ impl<'a> Plan<'a> {
         self.steps.push(Step { first_record: self.record_count(), effect });
         // The numbers of these records are their LSNs, which `apply` fills in.
         self.positions.push(StreamPlace::default());
+        if !records.is_empty() {
+            self.note_space_use(SpaceUse::Takes);
+        }
         self.records.extend(records.iter().copied().map(WholeRecord::plain));
     }
 
@@ -305,3 +328,6 @@ impl<'a> Plan<'a> {
         to_u32(self.records.len())
     }
 }
+
+#[cfg(test)]
+mod tests;

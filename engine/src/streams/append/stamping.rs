@@ -42,6 +42,8 @@ pub(super) struct Stamped<'a> {
     pub(super) fencing_token: Option<&'a str>,
     /// The first sequence number that all `trim` commands keep.
     pub(super) trim_point: Option<u64>,
+    /// The number of `trim` commands among the records.
+    pub(super) trim_command_count: usize,
 }
 
 impl Stamping<'_> {
@@ -121,6 +123,7 @@ impl<'a> Stamped<'a> {
             Some(Command::Trim(wanted)) => {
                 // A trim reaches at most its own command, never a later record.
                 self.trim_point = self.trim_point.max(Some(wanted.min(sequence + 1)));
+                self.trim_command_count += 1;
             }
             None => {}
         }

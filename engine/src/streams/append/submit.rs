@@ -20,6 +20,7 @@ use crate::streams::retention::expiry::StreamUse;
 use crate::streams::shared::LiveTable;
 use crate::wal::commit::Commit;
 use crate::wal::payload::WholeRecord;
+use crate::wal::space_use::SpaceUse;
 use crate::{Lsn, Ticket};
 
 /// The result of [`ReplicaStreams::submit`].
@@ -44,6 +45,7 @@ pub(in crate::streams) type Enqueue<R> = fn(
     &LogShared,
     &[R],
     &[ProducerRun],
+    SpaceUse,
     Option<u64>,
 ) -> Result<Option<(Lsn, Arc<Commit>)>, AppendError>;
 
@@ -157,7 +159,7 @@ pub(in crate::streams) fn admit_append<'a>(
         shared.end_segment_before(plan.erase_lsn());
     }
     let Some((first_lsn, commit)) =
-        enqueue(shared, plan.records(), plan.runs(), Some(live.refusals()))?
+        enqueue(shared, plan.records(), plan.runs(), plan.space_use(), Some(live.refusals()))?
     else {
         return Ok(None);
     };
@@ -212,7 +214,7 @@ pub(super) fn admit_operation(
     let mut plan = Plan::of_operation(operation.clone());
     check_level(shared, &plan)?;
     let Some((first_lsn, _)) =
-        shared.try_submit(plan.records(), plan.runs(), Some(live.refusals()))?
+        shared.try_submit(plan.records(), plan.runs(), plan.space_use(), Some(live.refusals()))?
     else {
         return Ok(false);
     };

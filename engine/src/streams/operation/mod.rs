@@ -6,6 +6,7 @@
 pub(super) mod options;
 pub(super) mod remove;
 pub(super) mod settings;
+mod space_use;
 
 use serde::{Deserialize, Serialize};
 

@@ -15,6 +15,7 @@ use crate::streams::operation::settings::StreamSettings;
 use crate::streams::replica_streams::ReplicaStreams;
 use crate::streams::shared::LiveTable;
 use crate::wal::commit::Commit;
+use crate::wal::space_use::SpaceUse;
 
 /// When the table has this many unsettled changes, those that are durable are settled, which bounds
 /// the undo log.
@@ -64,7 +65,8 @@ impl StreamLog {
             ];
             // The `Append` run marks the records as atomic, which a single record does not need.
             let runs = if count > 1 { &runs[..] } else { &runs[..1] };
-            let Some((first_lsn, commit)) = enqueue(shared, records, runs, Some(live.refusals()))?
+            let Some((first_lsn, commit)) =
+                enqueue(shared, records, runs, SpaceUse::Takes, Some(live.refusals()))?
             else {
                 return Ok(None);
             };
