@@ -118,6 +118,8 @@ mod golden_tests;
 mod layout;
 mod setters;
 #[cfg(feature = "server")]
+mod tables;
+#[cfg(feature = "server")]
 mod text_file;
 #[cfg(feature = "server")]
 mod ticks;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use cairnlog_engine::Epoch;
 use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_PRODUCER_BATCHES, LEVEL_SKIPS};
-use cairnlog_engine::internals::Prerequisite;
+use cairnlog_engine::internals::{DueOperation, Prerequisite};
 use cairnlog_engine::streams::{LogList, ReplicaStreams, StreamAppend, StreamError, StreamInfo};
 
 use super::error::RequestError;
@@ -28,6 +28,15 @@ use crate::wire::streams::StreamRefusal;
 
 /// An upper bound for the memory that the append of an operation needs, even of a list of logs.
 const OPERATION_BYTES_MAX: usize = 16 << 10;
+
+/// The result of [`Log::append_due`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DueAppend {
+    /// The operation is appended, or is no longer needed.
+    Done,
+    NoCapacity,
+    NotLeading,
+}
 
 /// The table of streams.
 impl Log {
@@ -44,6 +53,26 @@ impl Log {
     /// See [`ReplicaStreams::has_same_start_and_mode`]. False until the table is loaded.
     pub(crate) fn has_same_start_and_mode(&self, info: &StreamInfo) -> bool {
         self.streams.get().is_some_and(|streams| streams.has_same_start_and_mode(info))
+    }
+
+    /// Appends an operation that retention, the cleaner or an erasure has found as the leader of
+    /// `epoch`.
+    pub(super) fn append_due(
+        &self,
+        streams: &ReplicaStreams,
+        epoch: Epoch,
+        due: &DueOperation,
+    ) -> Result<DueAppend, StreamError> {
+        // The record must not come between the check of a client's expected LSN and its append.
+        let _paused = self.appends.pause();
+        if self.led() != Some(epoch) {
+            return Ok(DueAppend::NotLeading);
+        }
+        if !streams.try_submit_due(epoch, due)? {
+            return Ok(DueAppend::NoCapacity);
+        }
+        self.handle.notify_appended();
+        Ok(DueAppend::Done)
     }
 
     /// Waits until the table is loaded. That happens soon after the log is open, or gets its first

@@ -11,6 +11,7 @@ mod backup_compaction;
 mod backup_pruning;
 mod basins;
 mod catching_up;
+mod checkpoints;
 mod digests;
 mod durability;
 mod election;
@@ -53,6 +54,7 @@ static REPLICATION: Subject = Subject {
         peer_repair::PEER_REPAIR,
         election::ELECTION,
         catching_up::CATCHING_UP,
+        checkpoints::CHECKPOINTS,
         envelopes::ENVELOPES,
         event_loop::EVENT_LOOP,
         failover::FAILOVER,

@@ -16,9 +16,15 @@ impl ReplicaStreams {
     /// As for [`ReplicaStreams::submit`].
     pub fn submit_due(&self, epoch: Epoch, due: &DueOperation) -> Result<(), StreamError> {
         if !self.try_submit_due(epoch, due)? {
-            self.retention.expiry.lock().defer(due);
+            self.defer_due(due);
         }
         Ok(())
+    }
+
+    /// Makes the next call of [`ReplicaStreams::due`] return an operation again.
+    #[doc(hidden)]
+    pub fn defer_due(&self, due: &DueOperation) {
+        self.retention.expiry.lock().defer(due);
     }
 
     /// Like [`ReplicaStreams::submit_due`], but returns false if the log has no capacity.

@@ -3,6 +3,8 @@
 //! `table::encoding` defines the format. The caller creates the checkpoint file.
 
 use std::io::{self, BufRead, Write};
+use std::marker::PhantomData;
+use std::sync::Arc;
 
 use crate::Lsn;
 use crate::epoch::Epoch;
@@ -28,13 +30,19 @@ impl ReplicaStreams {
     }
 
     /// Takes a snapshot of the table for a checkpoint. Write it once all records below its LSN are
-    /// committed, and only if [`ReplicaStreams::may_save`] returns true.
+    /// committed, and only if [`ReplicaStreams::may_save`] returns true. Drop it before you take
+    /// the next one.
     #[must_use]
-    pub fn begin_saving(&self) -> SavedStreams<'_> {
+    pub fn begin_saving(&self) -> SavedStreams<'static> {
         let mut live = self.streams.lock();
         self.confirm_leadership(&mut live);
         let lsn = live.table.begin_saving();
-        SavedStreams { streams: &self.streams, lsn, leader_epoch: live.leader_epoch() }
+        SavedStreams {
+            streams: Arc::clone(&self.streams),
+            lsn,
+            leader_epoch: live.leader_epoch(),
+            lifetime: PhantomData,
+        }
     }
 
     /// Whether the snapshot is safe to write. It is not if it included uncommitted records and this
@@ -53,11 +61,13 @@ impl ReplicaStreams {
 /// A snapshot of the table of streams that is about to be written to a checkpoint.
 #[derive(Debug)]
 pub struct SavedStreams<'a> {
-    streams: &'a Streams,
+    streams: Arc<Streams>,
     lsn: Lsn,
     /// The epoch in which this replica appended the last records of the snapshot, or
     /// [`Epoch::NONE`] if all of them were committed.
     leader_epoch: Epoch,
+    /// A snapshot borrows nothing, but programs name this type with a lifetime.
+    lifetime: PhantomData<&'a ()>,
 }
 
 impl SavedStreams<'_> {

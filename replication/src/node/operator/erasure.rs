@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 
 use crate::backup::{BackupPlace, StoreError};
 use crate::node::append::WAIT_MAX;
+use crate::node::streams::DueAppend;
 use crate::node::{LocalNode, Log, failure};
 use crate::protocol::node_id::NodeId;
 use crate::wire::erasure::ErasureState::{Blocked, Waiting};
@@ -157,12 +158,9 @@ impl Log {
         mut pending: VecDeque<DueOperation>,
     ) -> Result<VecDeque<DueOperation>, StreamError> {
         while let Some(due) = pending.front() {
-            // The record must not come between the check of an expected LSN and its append.
-            let _paused = self.appends.pause();
-            if self.led() != Some(epoch) || !streams.try_submit_due(epoch, due)? {
+            if self.append_due(streams, epoch, due)? != DueAppend::Done {
                 break;
             }
-            self.handle.notify_appended();
             pending.pop_front();
         }
         Ok(pending)

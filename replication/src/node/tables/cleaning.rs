@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::node::Log;
+use crate::node::streams::DueAppend;
 
 /// The longest time for which the task does not notice that it should end.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
@@ -97,20 +98,11 @@ impl Driver {
         let (Some(streams), Some(epoch)) = (log.streams.get(), log.led()) else { return SLEEP_MAX };
         let stalled_since = self.stalled_since.take().unwrap_or_else(Instant::now);
         match self.cleaner.step(streams) {
-            Ok(CleaningStep::Submit(due)) => {
-                // The record must not come between the check of an expected LSN and its append.
-                let _paused = log.appends.pause();
-                let leads = log.led() == Some(epoch);
-                let submitted = if leads { streams.try_submit_due(epoch, &due) } else { Ok(false) };
-                match submitted {
-                    Ok(true) => {
-                        log.handle.notify_appended();
-                        return Duration::ZERO;
-                    }
-                    Ok(false) => {}
-                    Err(error) => self.cleaner.abandon(streams, &error),
-                }
-            }
+            Ok(CleaningStep::Submit(due)) => match log.append_due(streams, epoch, &due) {
+                Ok(DueAppend::Done) => return Duration::ZERO,
+                Ok(DueAppend::NoCapacity | DueAppend::NotLeading) => {}
+                Err(error) => self.cleaner.abandon(streams, &error),
+            },
             Ok(CleaningStep::AwaitCommit) => {}
             Ok(CleaningStep::Pause { ms }) => return Duration::from_millis(ms),
             Ok(CleaningStep::Idle) => return Duration::from_millis(self.cleaner.idle_ms(streams)),

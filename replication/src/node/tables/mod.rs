@@ -1,22 +1,14 @@
-//! Keeps a node's two in-memory tables up to date: the table of producers and the table of streams.
+//! The task that keeps a node's tables of producers and of streams up to date. It drives
+//! [`crate::tables`] with the server's threads and clock.
 //!
-//! On every node, one task applies the committed records to both tables, so a truncation never
-//! affects the tables. When the node becomes leader, the task clones the table of producers,
-//! replays the uncommitted records into the clone, and hands the clone to the admitter. The engine
-//! does the same for the table of streams (`ReplicaStreams`).
-//!
-//! `checkpoints` saves the tables. `upkeep` does the work that may read much of the log, and runs
-//! in a separate thread so that the tables do not wait for it. `health` reports failures. `pace`
-//! decides how often the task runs. `cleaning` removes superseded records.
+//! `upkeep` does the work that may read much of the log, and runs in a separate thread so that the
+//! tables do not wait for it. `health` reports failures. `pace` decides how often the task runs.
+//! `cleaning` removes superseded records.
 //!
 //! Invariant TABLES-1. The table of producers of a leader contains every idempotent append. After
 //! `Appends::handle_epoch`, no append of an earlier epoch is admitted, and those in flight become
 //! durable or are refused before the log is read. Test: `a_new_table_contains_pending_appends`.
-//!
-//! Crash: the tables are rebuilt from the newest checkpoint and the records after it. A node that
-//! installs a snapshot gets the tables of the leader as such a checkpoint.
 
-mod checkpoints;
 mod cleaning;
 mod health;
 mod pace;
@@ -33,27 +25,26 @@ use cairnlog_engine::{Epoch, Lsn};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use self::checkpoints::Checkpoints;
 use self::health::{Health, report_damaged_checkpoints};
 use self::pace::Pace;
 use self::upkeep::Upkeep;
 use super::age_limit::AgeLimit;
 use super::{CommittedLogs, Log};
 use crate::driver::ack_progress::AckProgress;
+use crate::driver::clock::Clock;
 use crate::driver::event::Event as LoopEvent;
 use crate::driver::storage::StorageError;
 use crate::events::{Event, EventKind};
-use crate::producers::{
-    ProducerTable, follow, initial_table, require_checkpoint, table_for_leader,
-    wait_for_pending_writes,
-};
 use crate::protocol::segment_offset::SegmentOffset;
+use crate::tables::{CheckpointStep, NodeState, Pacing, Tables};
 use crate::ticks;
 
 /// The pause after an error. Also the interval of updates in a quiet log with streams or retention.
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 /// A node that has not loaded its streams after this time leaves the leadership to other nodes.
 const SLOW_LOAD: Duration = Duration::from_secs(10);
+/// How often a checkpoint looks whether its records are committed.
+const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Updates the tables until the node ends.
 pub(super) async fn run(log: Arc<Log>) {
@@ -61,14 +52,14 @@ pub(super) async fn run(log: Arc<Log>) {
     // Unlike the progress, this does not wake the task for each append.
     let mut leaders = log.leaders();
     let mut ending = log.site.ending.subscribe();
-    let mut tables = Tables::default();
-    let mut upkeep = Upkeep::default();
+    let mut task = Task::new(&log);
+    let mut upkeep = Upkeep::new();
     let mut pace = Pace::new(log.site.config.engine.hot_bytes_max, Instant::now());
     loop {
         let before_update = progress.borrow().clone();
         let update = log.run_blocking(move |log| {
-            let result = tables.update(log);
-            (tables, result)
+            let result = task.update(log);
+            (task, result)
         });
         let mut update = pin!(update);
         let mut is_loading_slowly = false;
@@ -83,14 +74,14 @@ pub(super) async fn run(log: Arc<Log>) {
                 update.await
             }
         };
-        let Ok((updated_tables, result)) = updated else { return };
-        tables = updated_tables;
-        if is_loading_slowly && tables.health != Health::Failed {
+        let Ok((updated_task, result)) = updated else { return };
+        task = updated_task;
+        if is_loading_slowly && task.health != Health::Failed {
             log.handle.send(LoopEvent::TablesFailed(false));
         }
         upkeep.start_unless_running(&log);
 
-        let led = tables.leader_epoch;
+        let led = task.tables.leader_epoch();
         let next_update_in = result.ok();
         let end = SegmentOffset::of(&log.replica().durable_place());
         let pause = pace.next_pause(end, Instant::now());
@@ -108,7 +99,7 @@ pub(super) async fn run(log: Arc<Log>) {
         };
         if !is_running {
             // The only possible error is a panic in the thread, which has already been printed.
-            let _ = log.run_blocking(move |log| tables.save_at_shutdown(log)).await;
+            let _ = log.run_blocking(move |log| task.save_at_shutdown(log)).await;
             return;
         }
     }
@@ -138,21 +129,23 @@ async fn wait_for_next_update(
 }
 
 /// The state of the task. The table of streams is in [`Log`], because requests use it.
-#[derive(Default)]
-struct Tables {
-    /// The table of the committed records; `None` before the first update.
-    producers: Option<ProducerTable>,
-    /// A copy of `producers` as of the start of the newest segment. Kept until it is saved in a
-    /// checkpoint.
-    producers_at_segment: Option<ProducerTable>,
-    /// The epoch that this node leads, set once the admitter has been notified of it.
-    leader_epoch: Option<Epoch>,
-    checkpoints: Checkpoints,
+struct Task {
+    tables: Tables,
+    clock: Clock,
     health: Health,
     age_limit: AgeLimit,
 }
 
-impl Tables {
+impl Task {
+    fn new(log: &Log) -> Task {
+        Task {
+            tables: Tables::new(log.site.config.engine.segment_bytes, Pacing::SERVER),
+            clock: Clock::start(),
+            health: Health::default(),
+            age_limit: AgeLimit::default(),
+        }
+    }
+
     /// Updates both tables, and takes a checkpoint if one is due. Returns the time until the next
     /// update is due, assuming that the log does not change.
     fn update(&mut self, log: &Log) -> Result<Duration, StorageError> {
@@ -169,7 +162,12 @@ impl Tables {
             (Ok(()), Err(error)) => self.health.handle_error(log, error),
             (Ok(()), Ok(())) => self.health.handle_success(log),
         }
-        let checkpoint_due_in = self.checkpoint_if_due(log);
+        // This removes old segments whose records were all deleted from their streams, and tells
+        // compaction what is dead. Both need checkpoints, at the interval that it returns.
+        let interval_ms = log.streams.get().and_then(ReplicaStreams::drop_dead);
+        self.tables.set_checkpoint_interval(interval_ms);
+        self.tables.begin_checkpoint_if_due(&node_state(log, self.clock));
+        let checkpoint_due_in = self.finish_checkpoint(log);
         producers?;
 
         let engine = &log.site.config.engine;
@@ -182,47 +180,50 @@ impl Tables {
         Ok(checkpoint_due_in)
     }
 
+    /// Finishes the checkpoint that is in progress, if any. Returns the time until the next one.
+    fn finish_checkpoint(&mut self, log: &Log) -> Duration {
+        loop {
+            match self.tables.step_checkpoint(&node_state(log, self.clock)) {
+                CheckpointStep::Worked => {}
+                CheckpointStep::AwaitCommit { .. } => std::thread::sleep(COMMIT_POLL_INTERVAL),
+                CheckpointStep::Idle { due_in_ms } => {
+                    return due_in_ms.map_or(Duration::MAX, Duration::from_millis);
+                }
+            }
+        }
+    }
+
+    /// Takes the final checkpoints, so that the next start reads little of the log.
+    fn save_at_shutdown(&mut self, log: &Log) {
+        if self.tables.apply_committed(&node_state(log, self.clock)).is_err() {
+            return;
+        }
+        // An error is harmless here: the next start only has to replay more of the log.
+        let _ = self.update_streams(log);
+        self.tables.begin_final_checkpoint(&node_state(log, self.clock));
+        self.finish_checkpoint(log);
+        if let Some(streams) = log.streams.get() {
+            // After an error, the next start indexes these batches again.
+            let _ = streams.save_index();
+        }
+    }
+
     fn update_producers(&mut self, log: &Log) -> Result<(), StorageError> {
-        self.apply_committed(log)?;
+        self.tables.apply_committed(&node_state(log, self.clock))?;
         let led = log.led();
-        if led != self.leader_epoch {
+        if led != self.tables.leader_epoch() {
             self.change_epoch(log, led)?;
         }
         Ok(())
-    }
-
-    /// Applies the committed records to the table of producers.
-    fn apply_committed(&mut self, log: &Log) -> Result<(), StorageError> {
-        let replica = log.replica();
-        let table = match &mut self.producers {
-            Some(table) => table,
-            None => self.producers.insert(load_producers(log)?),
-        };
-        let committed_lsn = log.committed_lsn();
-        let segment_lsn = replica.newest_segment_lsn();
-        // Stop at the start of the newest segment, and keep a copy of the table there for a
-        // checkpoint. The table may have arrived there before the segment existed.
-        let reaches_start = table.end_lsn() < segment_lsn && segment_lsn <= committed_lsn;
-        let leaves_start = table.end_lsn() == segment_lsn && segment_lsn < committed_lsn;
-        if segment_lsn > Lsn::FIRST && (reaches_start || leaves_start) {
-            follow(table, replica, segment_lsn)?;
-            self.producers_at_segment = Some(table.clone());
-        }
-        Ok(follow(table, replica, committed_lsn)?)
     }
 
     /// Notifies the admitter that this node leads a new epoch, or has stopped leading. On a new
     /// leader, also gives the admitter its table of producers.
     fn change_epoch(&mut self, log: &Log, led: Option<Epoch>) -> Result<(), StorageError> {
         log.appends.handle_epoch(led);
-        if led.is_some() {
-            let replica = log.replica();
-            let committed = self.producers.as_ref().expect("`apply_committed` ran first");
-            if let Some(table) = table_for_leader(committed, replica)? {
-                log.appends.handle_producer_table(table, replica.log());
-            }
+        if let Some(table) = self.tables.change_epoch(log.replica(), led)? {
+            log.appends.handle_producer_table(table, log.engine());
         }
-        self.leader_epoch = led;
         Ok(())
     }
 
@@ -236,11 +237,7 @@ impl Tables {
         publish_list_of_logs(log, streams);
         self.age_limit.update(log.replica(), &log.site.config.engine, streams);
 
-        if let Some(epoch) = self.leader_epoch
-            && streams.led() != epoch
-        {
-            wait_for_pending_writes(log.replica())?;
-            streams.lead(epoch)?;
+        if self.tables.lead_streams(log.replica(), streams)? {
             let (is_expiring, _) = streams.expires();
             if !is_expiring {
                 log.site.event_sink.emit(Event::new(EventKind::ExpiryPaused));
@@ -251,14 +248,15 @@ impl Tables {
     }
 }
 
-/// Reads the table of producers from the newest checkpoint.
-fn load_producers(log: &Log) -> Result<ProducerTable, StorageError> {
-    let table = initial_table(log.replica())?;
-    // Only a plain log that was trimmed outside of a cluster may never have had a checkpoint.
-    if log.has_streams() || log.protocol_status().members.len() > 1 {
-        require_checkpoint(log.replica())?;
+/// The node as it is now.
+fn node_state(log: &Log, clock: Clock) -> NodeState<'_> {
+    NodeState {
+        replica: log.replica(),
+        streams: log.streams.get(),
+        led: log.led(),
+        has_peers: log.protocol_status().members.len() > 1,
+        now_ms: clock.now_ms(),
     }
-    Ok(table)
 }
 
 /// The table of streams. The first call reads it from the log.

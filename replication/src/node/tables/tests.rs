@@ -18,9 +18,8 @@ async fn a_new_table_contains_pending_appends() {
         // Not durable yet, and never settled: its epoch might have ended meanwhile.
         writes.push(start_write(&server, producer).await.expect("the log has capacity"));
         let led = log(&server).run_blocking(move |log| {
-            let mut tables = Tables::default();
-            tables.apply_committed(log).expect("the log can be read");
-            tables.change_epoch(log, log.led()).expect("the log can be read");
+            // New tables know of no epoch, so they give the admitter a new table.
+            Task::new(log).update_producers(log).expect("the log can be read");
         });
         led.await.expect("no panic");
         let state = producer_state(log(&server), producer);
@@ -57,28 +56,6 @@ async fn a_quiet_log_needs_only_its_newest_segment() {
         assert!(Instant::now() < deadline, "{:?}", replica.log().checkpoints());
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    server.shutdown().await.expect("a clean shutdown");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_table_that_never_lags_is_kept_at_the_start_of_each_segment() {
-    let server = start_on(&SimDisk::new(1));
-    let log = log(&server);
-    let mut tables = Tables::default();
-    for producer in 0..60 {
-        let write = start_write(&server, producer).await.expect("the log has capacity");
-        assert!(write.end().await.is_durable);
-        while log.committed_lsn() < log.engine().end_lsn() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-        let segment_lsn = log.replica().newest_segment_lsn();
-        tables.apply_committed(log).expect("the log can be read");
-        if Lsn::FIRST < segment_lsn && segment_lsn < log.committed_lsn() {
-            let kept_lsn = tables.producers_at_segment.as_ref().map(ProducerTable::end_lsn);
-            assert!(kept_lsn >= Some(segment_lsn), "{kept_lsn:?} is before {segment_lsn}");
-        }
-    }
-    assert!(log.engine().stats().segments > 3);
     server.shutdown().await.expect("a clean shutdown");
 }
 

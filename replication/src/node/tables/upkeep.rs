@@ -7,25 +7,26 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use cairnlog_engine::Epoch;
 use cairnlog_engine::internals::Job;
 use cairnlog_engine::streams::{CompactionWait, StreamError};
-use cairnlog_engine::{CheckpointSchedule, Epoch, Lsn};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
-use super::checkpoints::{PAUSE_FACTOR, RETENTION_PAUSE_MS};
 use super::cleaning::Cleaning;
+use super::node_state;
 use crate::driver::clock::Clock;
 use crate::events::{Event, EventKind};
 use crate::node::Log;
-use crate::producers::{encode, replayed_table};
+use crate::node::streams::DueAppend;
+use crate::tables::{EarlierCheckpoints, Pacing};
 
 /// The shortest time between two warnings that compaction is stuck for the same reason.
 const COMPACTION_WARNING_INTERVAL_MS: u64 = 3600 * 1000;
 
 /// Runs the background maintenance of the tables, one round at a time.
-#[derive(Default)]
 pub(super) struct Upkeep {
+    clock: Clock,
     round: Option<JoinHandle<()>>,
     /// Retention has a thread of its own, because a round can take minutes.
     retention: Option<JoinHandle<()>>,
@@ -35,6 +36,17 @@ pub(super) struct Upkeep {
 }
 
 impl Upkeep {
+    pub(super) fn new() -> Upkeep {
+        Upkeep {
+            clock: Clock::start(),
+            round: None,
+            retention: None,
+            cleaning: Cleaning::default(),
+            earlier_checkpoints: Arc::new(Mutex::new(EarlierCheckpoints::new(Pacing::SERVER))),
+            compaction_warnings: CompactionWarnings::default(),
+        }
+    }
+
     pub(super) fn start_unless_running(&mut self, log: &Arc<Log>) {
         // This is not part of the round, so that it also happens while a round hangs.
         if log.leads() && log.streams.get().is_some() {
@@ -49,10 +61,11 @@ impl Upkeep {
         }
         self.compaction_warnings.warn_if_stuck(log);
         let log = Arc::clone(log);
+        let clock = self.clock;
         let earlier_checkpoints = Arc::clone(&self.earlier_checkpoints);
         self.round = Some(tokio::task::spawn_blocking(move || {
             log.jobs().set_pause(Job::RetentionCheckpoint, 0);
-            earlier_checkpoints.lock().take_if_needed(&log);
+            earlier_checkpoints.lock().take_if_needed(&node_state(&log, clock), || clock.now_ms());
             // An idle log without streams and retention has no further round.
             log.jobs().set_pause(Job::RetentionCheckpoint, u64::MAX);
             maintain_index(&log);
@@ -106,65 +119,6 @@ impl CompactionWarnings {
     }
 }
 
-/// Takes a checkpoint at the start of the newest segment retroactively. This is needed if retention
-/// is blocked on such a checkpoint, but the tables have already advanced past that LSN.
-struct EarlierCheckpoints {
-    clock: Clock,
-    schedule: CheckpointSchedule,
-}
-
-impl Default for EarlierCheckpoints {
-    fn default() -> EarlierCheckpoints {
-        // The schedule only paces these checkpoints: no number of bytes makes one due.
-        let schedule = CheckpointSchedule::by_bytes(u64::MAX, PAUSE_FACTOR);
-        EarlierCheckpoints { clock: Clock::start(), schedule }
-    }
-}
-
-impl EarlierCheckpoints {
-    fn take_if_needed(&mut self, log: &Log) {
-        let started_ms = self.clock.now_ms();
-        if self.schedule.pause_ms(RETENTION_PAUSE_MS, started_ms) > 0 {
-            return;
-        }
-        let needed_lsn = match log.streams.get() {
-            Some(streams) => streams.needs_earlier_checkpoint(),
-            None => log.engine().needs_earlier_checkpoint(),
-        };
-        let Some(lsn) = needed_lsn else {
-            log.jobs().finish_round(Job::RetentionCheckpoint);
-            return;
-        };
-        let result = take_earlier_checkpoint(log, lsn);
-        if !matches!(result, Ok(false)) {
-            log.jobs().record_round(Job::RetentionCheckpoint, &result);
-        }
-        let is_taken = result.unwrap_or(false);
-        // The log size is passed as 0, because this schedule is not driven by bytes.
-        self.schedule.note(0, started_ms, self.clock.now_ms(), is_taken);
-    }
-}
-
-/// Rebuilds both tables as they were at an LSN, and takes a checkpoint of them. Returns false if
-/// they cannot be rebuilt.
-fn take_earlier_checkpoint(log: &Log, lsn: Lsn) -> Result<bool, StreamError> {
-    let replica = log.replica();
-    let encoded_streams = match log.streams.get() {
-        Some(streams) => streams.table_at(lsn)?,
-        // The table of streams is not loaded, and a checkpoint without that table would lose the
-        // streams.
-        None if log.has_streams() => return Ok(false),
-        None => Vec::new(),
-    };
-    let Some(producers) = replayed_table(replica, lsn)? else { return Ok(false) };
-    let encoded_producers = encode(&producers);
-    replica.checkpoint_earlier(lsn, |out| {
-        out.write_all(&encoded_streams)?;
-        out.write_all(&encoded_producers)
-    })?;
-    Ok(true)
-}
-
 /// Updates the index of streams. After a restore, that reads the whole log.
 fn maintain_index(log: &Log) {
     let Some(streams) = log.streams.get() else { return };
@@ -184,14 +138,10 @@ fn enforce_stream_limits(log: &Log) -> Result<(), StreamError> {
         return Ok(());
     }
     for due in streams.due()? {
-        // Block client appends meanwhile, so that this record cannot come between the check of an
-        // expected LSN and its append.
-        let _paused = log.appends.pause();
-        if log.led() != Some(epoch) {
-            break;
-        }
-        match streams.submit_due(epoch, &due) {
-            Ok(()) => log.handle.notify_appended(),
+        match log.append_due(streams, epoch, &due) {
+            Ok(DueAppend::Done) => {}
+            Ok(DueAppend::NoCapacity) => streams.defer_due(&due),
+            Ok(DueAppend::NotLeading) => break,
             Err(error) => log.jobs().record_error(Job::StreamRetention, error),
         }
     }

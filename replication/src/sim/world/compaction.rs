@@ -89,13 +89,11 @@ impl World {
         let process = self.running_mut(id);
         let replica = process.storage.replica();
         process.tables.update_streams(replica);
-        if replica.log().needs_checkpoint() {
-            process.tables.request_checkpoint();
-        }
         // The checker also reads the new records here, before compaction can remove them.
-        self.checkpoint_tables(id)?;
+        self.check_producers(id)?;
         self.run_backup(id)?;
-        if self.process(id).is_none() {
+        // In a server, the rest is work of the task that waits.
+        if self.process(id).is_none_or(|process| process.tables.awaits_commit()) {
             return Ok(());
         }
         if self.compact_unless_power_fails(id) {
@@ -106,6 +104,7 @@ impl World {
             self.check_table_of_streams(streams)
                 .map_err(|text| Broken(format!("node {id} {text}")))?;
         }
+        self.schedule_table_update(id);
         self.follow_erasure(id)?;
         self.process_outputs(id)
     }
@@ -120,10 +119,11 @@ impl World {
         let Some(streams) = self.running(id).tables.streams() else { return false };
         let before = streams.compaction();
         disk.cut_at(cut_at);
-        let _ = streams.drop_dead();
+        let interval_ms = streams.drop_dead();
         disk.cut_at(u64::MAX);
 
         let after = streams.compaction();
+        self.running_mut(id).tables.set_checkpoint_interval(interval_ms);
         let has_failed = disk.operations() >= cut_at;
         if after != before {
             self.trace(id, || format!("has compacted: {after:?}, loses power: {has_failed}"));

@@ -138,7 +138,7 @@ impl World {
                 let is_candidate = self.running(id).node().role() == RoleKind::Candidate;
                 self.report.begun_anew += 1;
                 self.report.begun_anew_to_lead += u64::from(is_candidate);
-                self.checkpoint_tables(id)?;
+                self.check_producers(id)?;
             }
             Done::Began(promise, _) => {
                 self.checker.handle_epoch_start(promise.epoch, promise.leader.incarnation);

@@ -27,12 +27,9 @@ impl World {
         let storage = process.storage.clone();
         let replica = storage.replica();
         process.tables.update_streams(replica);
-        let is_checkpoint_due = process.tables.is_checkpoint_due(replica);
 
         self.checker.handle_commit(id, replica, self.disk_state(id), commit_lsn)?;
-        if is_checkpoint_due {
-            self.checkpoint_tables(id)?;
-        }
+        self.update_tables_after_commit(id, commit_lsn);
         // Mix the commit into the run's fingerprint, which detects nondeterminism.
         self.report.trace = self.report.trace.rotate_left(5) ^ commit_lsn.get() ^ (id.get() << 40);
         Ok(())

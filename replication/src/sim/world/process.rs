@@ -18,7 +18,7 @@ use super::connections::SentMessage;
 use super::damage::SCRUB_INTERVAL_MS_MAX;
 use super::disk_thread::DiskJob;
 use super::register::{RegisterRequest, SimRegisterClient};
-use super::tables::Tables;
+use super::tables::TableTask;
 use super::{Event, HEARTBEAT_MS, IDLE_HEARTBEAT_MS, LEASE_MS, NodeEvent, Work, World};
 use crate::driver::ack_progress::AckProgress;
 use crate::driver::anti_entropy::RepairWorker;
@@ -67,7 +67,7 @@ pub(super) struct Process {
     pub(super) repair_jobs: VecDeque<Job>,
 
     pub(super) appends: Appends,
-    pub(super) tables: Tables,
+    pub(super) tables: TableTask,
     /// The commit LSN up to which the checker has seen the records.
     pub(super) checked_lsn: Lsn,
     /// When the node last started to lead, and where its log ended then.
@@ -129,6 +129,7 @@ impl World {
 
         let scrub_ms = self.now_ms + self.random.below(SCRUB_INTERVAL_MS_MAX);
         self.schedule_work(id, scrub_ms, Work::Scrub);
+        self.schedule_table_update(id);
         self.schedule_upkeep(id);
         self.schedule_retention_scan(id);
         self.schedule_cleaning(id);
@@ -160,7 +161,7 @@ impl World {
             repairer: RepairWorker::default(),
             repair_jobs: VecDeque::new(),
             appends: Appends::new(id),
-            tables: Tables::default(),
+            tables: TableTask::new(self.log_settings.segment_bytes()),
             checked_lsn: storage.replica().commit_lsn(),
             leads_since_ms: 0,
             epoch_start_lsn: Lsn::NONE,

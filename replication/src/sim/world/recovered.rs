@@ -46,7 +46,7 @@ impl World {
             self.checker.handle_commit(id, storage.replica(), DiskState::Intact, commit_lsn)?;
         }
         for id in self.node_ids() {
-            self.checkpoint_tables(id)?;
+            self.check_producers(id)?;
         }
         self.check_streams()?;
 

@@ -55,6 +55,9 @@ impl World {
         }
         let known_lsn = self.checker.history().end_lsn();
         let process = self.running_mut(id);
+        if process.tables.awaits_commit() {
+            return None;
+        }
         let replica = process.storage.replica();
         process.tables.update_streams(replica);
         let end_lsn = process.tables.streams()?.committed_lsn();

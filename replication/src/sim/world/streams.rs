@@ -58,7 +58,7 @@ impl World {
         let replica = process.storage.replica();
         // A leader steps down, so that its table drops the records that are not committed.
         replica.follow();
-        process.tables.update_streams(replica);
+        process.tables.finish(replica);
 
         let failure = |error: StreamError| Broken(format!("in the end node {id}: {error}"));
         let reread = ReplicaStreams::open(replica).map_err(failure)?;

@@ -1,43 +1,60 @@
-//! The tables of a simulated node, and their checkpoints, as `node::tables` keeps them in a server.
+//! Drives the tables of a simulated node and their checkpoints, as `node::tables` does in a server.
+//! Both run the code of [`crate::tables`].
 //!
-//! Invariant SIM-TABLES-1. The table of producers of each node matches the committed records, also
-//! after a restart, a trim and the installation of a snapshot. Checked in
-//! `World::checkpoint_tables`.
+//! Invariants
+//!  SIM-TABLES-1. The table of producers of each node matches the committed records, also after a
+//!      restart, a trim and the installation of a snapshot. Checked in `World::check_producers`.
+//!  SIM-TABLES-2. A node that restarts from a new checkpoint has the tables of the committed
+//!      records, and no others. Checked in `World::check_newest_checkpoint`.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::internals::{Cleaner, CleaningLimits, ReplicaStreams, SavedStreams};
+use cairnlog_engine::internals::{Cleaner, CleaningLimits, ReplicaStreams};
 use cairnlog_engine::replica::Replica;
 
+use super::process::Process;
 use super::{Work, World};
-use crate::admission::Admitter;
-use crate::producers::{
-    ProducerTable, encode, follow, initial_table, table_for_leader, wait_for_pending_writes,
-};
+use crate::producers::{ProducerTable, replayed_table, stored_table};
 use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 use crate::sim::check::DiskState;
+use crate::tables::{CheckpointStep, EarlierCheckpoints, NodeState, Pacing, Tables};
 
-/// The longest delay before the tables notice that a leader needs them.
+/// The longest delay before the tables notice a change.
 const UPDATE_DELAY_MS_MAX: u64 = 40;
+/// The longest time between two updates.
+const SLOW_INTERVAL_MS: u64 = 1000;
+/// A checkpoint that awaits a commit takes its next step when the commit has arrived, or else after
+/// one of these times. During a long one, another leader can commit other records instead.
+const STALLS_MS: [u64; 3] = [20, 1500, 3000];
+/// Checkpoints are frequent, so that a short run has many.
+const PACING: Pacing = Pacing { every_bytes: 96 << 10, pause_factor: 0, retention_pause_ms: 200 };
 
-/// The tables of one process.
-#[derive(Default)]
-pub(super) struct Tables {
-    /// The table of the committed records; `None` before the first update.
-    producers: Option<ProducerTable>,
-    /// `None` while the log has no streams, and after an error.
+/// The task that keeps the tables of one process.
+pub(super) struct TableTask {
+    tables: Tables,
+    earlier_checkpoints: EarlierCheckpoints,
+    /// `None` while the log has no streams, and until their table is loaded.
     streams: Option<ReplicaStreams>,
-    /// It ends with `streams`, from which its pass reads.
     cleaner: Option<Cleaner>,
-    /// The epoch that this node leads, once the admitter has its table.
-    led: Option<Epoch>,
-    /// The segment that the log ended in at the last checkpoint.
-    checkpoint_segment: u64,
-    is_update_scheduled: bool,
+    /// A checkpoint waits for the commit of the records before this LSN. The task does nothing else
+    /// meanwhile.
+    awaited_lsn: Option<Lsn>,
+    /// When the task runs next.
+    due_ms: Option<u64>,
 }
 
-impl Tables {
+impl TableTask {
+    pub(super) fn new(segment_bytes: u64) -> TableTask {
+        TableTask {
+            tables: Tables::new(segment_bytes, PACING),
+            earlier_checkpoints: EarlierCheckpoints::new(PACING),
+            streams: None,
+            cleaner: None,
+            awaited_lsn: None,
+            due_ms: None,
+        }
+    }
+
     pub(super) fn streams(&self) -> Option<&ReplicaStreams> {
         self.streams.as_ref()
     }
@@ -51,158 +68,257 @@ impl Tables {
         Some((self.cleaner.get_or_insert_with(|| Cleaner::new(limits)), streams))
     }
 
-    /// Whether the log has started a segment since the last checkpoint.
-    pub(super) fn is_checkpoint_due(&self, replica: &Replica) -> bool {
-        replica.durable_place().segment != self.checkpoint_segment
+    pub(super) fn awaits_commit(&self) -> bool {
+        self.awaited_lsn.is_some()
     }
 
-    /// Makes a checkpoint due, although the log has not started a segment.
-    pub(super) fn request_checkpoint(&mut self) {
-        self.checkpoint_segment = 0;
+    pub(super) fn set_checkpoint_interval(&mut self, interval_ms: Option<u64>) {
+        self.tables.set_checkpoint_interval(interval_ms);
     }
 
-    /// Applies the committed records to the table of streams. On a damaged disk that may fail. The
-    /// table is then read again later.
-    pub(super) fn update_streams(&mut self, replica: &Replica) {
+    /// Applies the committed records to the table of streams, unless the task waits. Returns
+    /// whether it did. On a damaged disk that may fail, and a later update tries again.
+    pub(super) fn update_streams(&mut self, replica: &Replica) -> bool {
+        if self.awaits_commit() {
+            return false;
+        }
         if self.streams.is_none() && ReplicaStreams::are_on(replica) {
             self.streams = ReplicaStreams::open(replica).ok();
         }
-        if let Some(streams) = &self.streams
-            && (streams.follow().is_err() || streams.keep_index().is_err())
-        {
-            self.streams = None;
-            self.cleaner = None;
-        }
+        let Some(streams) = &self.streams else { return false };
+        let has_followed = streams.follow().is_ok();
+        // The disk may be full. Readers then search the log instead.
+        let _ = streams.keep_index();
+        has_followed
     }
 
-    /// Applies the committed records to the table of producers.
-    fn update_producers(&mut self, replica: &Replica) -> Result<&ProducerTable, String> {
-        let table = match self.producers.take() {
-            Some(table) => table,
-            None => initial_table(replica).map_err(|error| error.to_string())?,
-        };
-        let table = self.producers.insert(table);
-        let committed_lsn = replica.commit_lsn().min(replica.log().durable_lsn());
-        follow(table, replica, committed_lsn).map_err(|error| error.to_string())?;
-        Ok(table)
-    }
-
-    /// Brings both tables to the end of the log if this node leads a new epoch.
-    fn handle_epoch(
-        &mut self,
-        replica: &Replica,
-        led: Option<Epoch>,
-        admitter: &mut Admitter,
-    ) -> Result<(), String> {
-        if led != self.led {
-            admitter.handle_epoch(led);
-            self.led = None;
-            if led.is_some() {
-                let committed = self.update_producers(replica)?;
-                let table = table_for_leader(committed, replica);
-                let table = table.map_err(|error| error.to_string())?;
-                let table = table.ok_or("has a table of producers that is ahead of its log")?;
-                admitter.handle_producer_table(table, replica.log());
-            }
-            self.led = led;
-        }
-
+    /// Updates the table of streams at the end of a run, even if a checkpoint waits.
+    pub(super) fn finish(&mut self, replica: &Replica) {
+        self.awaited_lsn = None;
         self.update_streams(replica);
-        if let (Some(epoch), Some(streams)) = (self.led, &self.streams)
-            && streams.led() != epoch
-        {
-            wait_for_pending_writes(replica).map_err(|error| error.to_string())?;
-            streams.lead(epoch).map_err(|error| error.to_string())?;
+    }
+}
+
+impl Process {
+    /// Calls `work` with the tables, their earlier checkpoints, and the node as it is now.
+    fn with_tables<T>(
+        &mut self,
+        now_ms: u64,
+        work: impl FnOnce(&mut Tables, &mut EarlierCheckpoints, &NodeState<'_>) -> T,
+    ) -> T {
+        let led = self.progress().led;
+        let has_peers = self.node().settings.members.len() > 1;
+        let TableTask { tables, earlier_checkpoints, streams, .. } = &mut self.tables;
+        let replica = self.storage.replica();
+        let node = NodeState { replica, streams: streams.as_ref(), led, has_peers, now_ms };
+        work(tables, earlier_checkpoints, &node)
+    }
+
+    fn apply_committed(&mut self, now_ms: u64) -> Result<(), String> {
+        let applied = self.with_tables(now_ms, |tables, _, node| tables.apply_committed(node));
+        applied.map_err(|error| error.to_string())
+    }
+
+    /// Updates the table of producers, and that of the admitter if the leadership has changed.
+    fn update_producers(&mut self, now_ms: u64) -> Result<(), String> {
+        self.apply_committed(now_ms)?;
+        let led = self.progress().led;
+        if led == self.tables.tables.leader_epoch() {
+            return Ok(());
+        }
+        let replica = self.storage.replica();
+        self.appends.admitter.handle_epoch(led);
+        match self.tables.tables.change_epoch(replica, led).map_err(|error| error.to_string())? {
+            Some(table) => self.appends.admitter.handle_producer_table(table, replica.log()),
+            None if led.is_some() => {
+                return Err("has a table of producers that is ahead of its log".to_owned());
+            }
+            None => {}
         }
         Ok(())
     }
 
-    /// Takes a checkpoint of both tables, if one is due.
-    fn checkpoint_if_due(&mut self, replica: &Replica) -> Result<(), String> {
-        let Some(producers) = &self.producers else { return Ok(()) };
-        if !self.is_checkpoint_due(replica) {
-            return Ok(());
+    /// Updates the table of streams, and extends it to the end of the log on a new leader.
+    fn update_and_lead_streams(&mut self) -> Result<(), String> {
+        let replica = self.storage.replica();
+        let task = &mut self.tables;
+        if task.update_streams(replica)
+            && let Some(streams) = &task.streams
+        {
+            task.tables.lead_streams(replica, streams).map_err(|error| error.to_string())?;
         }
-        // The table of a leader has records that are not committed, so the streams are read again.
-        let streams = if ReplicaStreams::are_on(replica) {
-            Some(ReplicaStreams::open(replica).map_err(|error| error.to_string())?)
-        } else {
-            None
-        };
-        let snapshot = streams.as_ref().map(ReplicaStreams::begin_saving);
-        let lsn = snapshot.as_ref().map_or(Lsn::MAX, SavedStreams::lsn).min(producers.end_lsn());
-        // A table from another replica may be ahead of the log. A server waits then.
-        let is_ahead =
-            snapshot.as_ref().is_some_and(|saved| saved.lsn() > replica.log().durable_lsn());
-        if lsn <= Lsn::FIRST || is_ahead {
-            return Ok(());
-        }
-
-        self.checkpoint_segment = replica.durable_place().segment;
-        // The disk may be full. The newest checkpoint then remains valid.
-        let _ = replica.log().checkpoint_unless_taken(lsn, |out| {
-            if let Some(snapshot) = &snapshot {
-                snapshot.write(out)?;
-            }
-            out.write_all(&encode(producers))
-        });
         Ok(())
     }
 }
 
+/// When the task runs.
 impl World {
     /// Schedules an update of the tables if the led epoch has changed.
     pub(super) fn update_tables_after_election(&mut self, id: NodeId) {
-        if self.process(id).is_some_and(|process| process.tables.led != process.progress().led) {
+        let Some(process) = self.process(id) else { return };
+        if process.tables.tables.leader_epoch() != process.progress().led {
+            self.schedule_table_update(id);
+        }
+    }
+
+    pub(super) fn update_tables_after_commit(&mut self, id: NodeId, commit_lsn: Lsn) {
+        if self.running(id).tables.awaited_lsn.is_some_and(|lsn| lsn <= commit_lsn) {
+            self.wake_tables(id, self.now_ms);
+        } else {
             self.schedule_table_update(id);
         }
     }
 
     /// A server updates its tables in a separate task, so appends may arrive before the update.
     pub(super) fn schedule_table_update(&mut self, id: NodeId) {
-        let Some(process) = self.process_mut(id) else { return };
-        if !process.tables.is_update_scheduled {
-            process.tables.is_update_scheduled = true;
+        let Some(process) = self.process(id) else { return };
+        let latest_ms = self.now_ms + UPDATE_DELAY_MS_MAX;
+        let is_scheduled = process.tables.due_ms.is_some_and(|due_ms| due_ms <= latest_ms);
+        if !is_scheduled && !process.tables.awaits_commit() {
             let time_ms = self.now_ms + 1 + self.random.below(UPDATE_DELAY_MS_MAX);
+            self.wake_tables(id, time_ms);
+        }
+    }
+
+    /// Lets the task run at this time, unless it runs earlier.
+    fn wake_tables(&mut self, id: NodeId, time_ms: u64) {
+        let task = &mut self.running_mut(id).tables;
+        if task.due_ms.is_none_or(|due_ms| time_ms < due_ms) {
+            task.due_ms = Some(time_ms);
             self.schedule_work(id, time_ms, Work::UpdateTables);
         }
     }
+}
 
+/// What the task does.
+impl World {
     pub(super) fn update_tables(&mut self, id: NodeId) -> Result<(), Broken> {
-        let Some(process) = self.process_mut(id) else { return Ok(()) };
-        process.tables.is_update_scheduled = false;
-        let led = process.progress().led;
-        let replica = process.storage.replica();
-        let result = process.tables.handle_epoch(replica, led, &mut process.appends.admitter);
-        self.check_table_result(id, result)?;
+        let now_ms = self.now_ms;
+        let process = self.running_mut(id);
+        if process.tables.due_ms.take_if(|due_ms| *due_ms <= now_ms).is_none() {
+            // The task ran earlier than this.
+            return Ok(());
+        }
+        // A checkpoint lets retention drop records, so the checker reads them first.
+        self.read_committed(id)?;
+
+        let process = self.running_mut(id);
+        let checkpoints_before = process.storage.replica().log().checkpoints();
+        if !process.tables.awaits_commit() {
+            let producers = process.update_producers(now_ms);
+            let streams = process.update_and_lead_streams();
+            process.with_tables(now_ms, |tables, _, node| tables.begin_checkpoint_if_due(node));
+            self.check_table_result(id, producers.and(streams))?;
+        }
+        self.continue_checkpoint(id);
+        let checkpoints = self.running(id).storage.replica().log().checkpoints();
+        if checkpoints.first() != checkpoints_before.first() {
+            self.trace(id, || format!("has the checkpoints {checkpoints:?}"));
+            self.check_newest_checkpoint(id)?;
+        }
+        self.take_earlier_checkpoint(id)?;
         self.process_outputs(id)
     }
 
-    /// Updates the table of producers of a node, checks it, and takes a checkpoint if one is due.
-    pub(super) fn checkpoint_tables(&mut self, id: NodeId) -> Result<(), Broken> {
-        let disk = self.disk_state(id);
-        let process = self.machines.get_mut(&id).and_then(|machine| machine.process.as_mut());
-        let Some(process) = process else { return Ok(()) };
-        let replica = process.storage.replica();
-        // This node may be the first from which the committed records are read.
-        self.checker.handle_commit(id, replica, disk, replica.commit_lsn())?;
+    /// Takes steps until the checkpoint waits or is over, and schedules the next run of the task.
+    fn continue_checkpoint(&mut self, id: NodeId) {
+        let now_ms = self.now_ms;
+        let pause_ms = loop {
+            let process = self.running_mut(id);
+            match process.with_tables(now_ms, |tables, _, node| tables.step_checkpoint(node)) {
+                CheckpointStep::Worked => {}
+                CheckpointStep::AwaitCommit { lsn } => {
+                    process.tables.awaited_lsn = Some(lsn);
+                    break self.random.pick(&STALLS_MS);
+                }
+                CheckpointStep::Idle { due_in_ms } => {
+                    // The log has changed during a wait.
+                    let has_waited = process.tables.awaited_lsn.take().is_some();
+                    let due_in_ms = if has_waited { Some(0) } else { due_in_ms };
+                    break due_in_ms.unwrap_or(u64::MAX).clamp(1, SLOW_INTERVAL_MS);
+                }
+            }
+        };
+        self.wake_tables(id, now_ms + pause_ms);
+    }
 
-        // After an error, the table is still correct up to its LSN.
-        let update = process.tables.update_producers(replica).map(drop);
-        if let Some(table) = &process.tables.producers {
-            let checked = self.checker.history().check_table(table);
-            checked.map_err(|text| Broken(format!("node {id} {text}")))?;
+    fn take_earlier_checkpoint(&mut self, id: NodeId) -> Result<(), Broken> {
+        let now_ms = self.now_ms;
+        let process = self.running_mut(id);
+        let taken =
+            process.with_tables(now_ms, |_, earlier, node| earlier.take_if_needed(node, || now_ms));
+        let Some(lsn) = taken else { return Ok(()) };
+        self.trace(id, || format!("takes an earlier checkpoint at LSN {lsn}"));
+        match replayed_table(self.running(id).storage.replica(), lsn) {
+            Ok(table) => self.check_table_of_producers(id, table.as_ref()),
+            Err(error) => self.check_table_result(id, Err(error.to_string())),
         }
-        let checkpoint = process.tables.checkpoint_if_due(replica);
-        self.check_table_result(id, update.and(checkpoint))
+    }
+}
+
+/// The checks. After a split, the history no longer has the records of all nodes.
+impl World {
+    /// Lets the checker read what a node has committed. It may be the first node that has them.
+    fn read_committed(&mut self, id: NodeId) -> Result<(), Broken> {
+        if self.split.is_some() {
+            return Ok(());
+        }
+        let storage = self.running(id).storage.clone();
+        let replica = storage.replica();
+        self.checker.handle_commit(id, replica, self.disk_state(id), replica.commit_lsn())
+    }
+
+    /// Updates the table of producers of a node, and checks it (SIM-TABLES-1).
+    pub(super) fn check_producers(&mut self, id: NodeId) -> Result<(), Broken> {
+        let now_ms = self.now_ms;
+        self.read_committed(id)?;
+        let applied = self.running_mut(id).apply_committed(now_ms);
+        self.check_table_of_producers(id, self.running(id).tables.tables.producers())?;
+        self.check_table_result(id, applied)
+    }
+
+    fn check_table_of_producers(
+        &self,
+        id: NodeId,
+        table: Option<&ProducerTable>,
+    ) -> Result<(), Broken> {
+        let Some(table) = table.filter(|_| self.split.is_none()) else { return Ok(()) };
+        let checked = self.checker.history().check_table(table);
+        checked.map_err(|text| Broken(format!("node {id} {text}")))
+    }
+
+    /// Loads the tables as a restart would, and checks them (SIM-TABLES-2 and SAVED-TABLES-1).
+    fn check_newest_checkpoint(&self, id: NodeId) -> Result<(), Broken> {
+        let replica = self.running(id).storage.replica();
+        match stored_table(replica) {
+            Ok(table) => self.check_table_of_producers(id, table.as_ref())?,
+            Err(error) => return self.check_table_result(id, Err(error.to_string())),
+        }
+        if self.split.is_some() || !ReplicaStreams::are_on(replica) {
+            return Ok(());
+        }
+        let streams = match ReplicaStreams::open(replica) {
+            Ok(streams) => streams,
+            Err(error) => return self.check_table_result(id, Err(error.to_string())),
+        };
+        let saved_lsn = streams.begin_saving().lsn();
+        let commit_lsn = replica.commit_lsn();
+        if saved_lsn > commit_lsn {
+            return Err(Broken(format!(
+                "node {id} has saved the streams up to LSN {saved_lsn}, but has committed only up \
+                 to {commit_lsn}"
+            )));
+        }
+        self.check_table_of_streams(&streams)
+            .map_err(|text| Broken(format!("the new checkpoint of node {id} {text}")))
     }
 
     /// Checks that the table of a new leader is not ahead of its log.
     pub(super) fn check_table_of_leader(&mut self, id: NodeId) -> Result<(), Broken> {
-        self.checkpoint_tables(id)?;
-        let Some(process) = self.process(id) else { return Ok(()) };
+        self.check_producers(id)?;
+        let process = self.running(id);
         let end_lsn = process.storage.replica().log().durable_lsn();
-        match process.tables.producers.as_ref().map(ProducerTable::end_lsn) {
+        match process.tables.tables.producers().map(ProducerTable::end_lsn) {
             Some(table_lsn) if table_lsn > end_lsn => Err(Broken(format!(
                 "node {id} leads up to LSN {end_lsn}, with a table up to {table_lsn}"
             ))),
