@@ -29,7 +29,7 @@ fn a_size_limit_of_the_release_removes_nothing_more_until_it_is_lowered() {
         let mut command = cairnlog("serve", &scratch.log());
         Node::start_ready(&mut of_program(&release_of_format_7(), command.args(ANY_PORTS)))
     };
-    let node = serve_release_of_format_7();
+    let node = serve_released();
     for stream in ["untouched", "repeated", "lowered"] {
         append(&node, stream, 100);
         set_limit(&node, stream, "2050");
@@ -43,7 +43,7 @@ fn a_size_limit_of_the_release_removes_nothing_more_until_it_is_lowered() {
     wait_for_records(&node, "lowered", 11);
     node.stop();
 
-    let node = serve_release_of_format_7();
+    let node = serve_released();
     append(&node, "lowered", 5);
     for (stream, records) in [("untouched", 100), ("repeated", 100), ("lowered", 16)] {
         wait_for_records(&node, stream, records);
