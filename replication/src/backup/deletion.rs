@@ -6,8 +6,8 @@
 //!  BACKUPDELETE-2. Only the folders of batches, checkpoints and pages lose objects. So both
 //!      manifests stay, and so do the backups of other logs.
 //!
-//! Bounds: a check sends no request. It is a binary search in each span, or reads the ids of the
-//! pages in the head.
+//! Bounds: a check sends no request. It is a binary search in the batches of each span, or reads
+//! the LSNs of the checkpoints, or the ids of the pages in the head.
 
 use super::manifest::{CHECKPOINTS, Head, Manifest, PAGES, SEGMENTS};
 use super::store::{Store, StoreError};

@@ -274,9 +274,8 @@ impl Span {
 
     /// Whether a part of the checkpoint at this LSN has this name.
     fn lists_part(&self, lsn: u64, name: &str) -> bool {
-        let first = self.checkpoints.partition_point(|checkpoint| checkpoint.lsn < lsn);
-        let later = self.checkpoints[first..].iter();
-        let checkpoints = later.take_while(|checkpoint| checkpoint.lsn == lsn);
+        // Decoding does not check that the checkpoints are in order.
+        let checkpoints = self.checkpoints.iter().filter(|checkpoint| checkpoint.lsn == lsn);
         checkpoints.flat_map(Checkpoint::names).any(|part| part == name)
     }
 }
@@ -313,8 +312,8 @@ impl Manifest {
         })
     }
 
-    /// Whether the backup has an object with this name. Each deletion calls this, so it is a binary
-    /// search.
+    /// Whether the backup has an object with this name. Each deletion calls this, so it builds only
+    /// the names of one segment or checkpoint.
     pub(super) fn lists(&self, name: &str) -> bool {
         let Some((folder, rest)) = name.split_once('/') else { return false };
         let Some(number) = number_in(rest) else { return false };
