@@ -112,4 +112,9 @@ impl Handle {
     pub(crate) fn status(&self) -> NodeStatus {
         self.status.lock().clone()
     }
+
+    /// The number of members in [`Handle::status`].
+    pub(crate) fn member_count(&self) -> usize {
+        self.status.lock().members.len()
+    }
 }

@@ -13,8 +13,8 @@
 //! those are taken that the engine requests.
 //!
 //! Invariant SAVED-TABLES-1. A checkpoint contains only committed records: compaction destroys the
-//! records that a checkpoint calls dead. See `Tables::save_once_committed`. The simulated clusters
-//! check every checkpoint.
+//! records that a checkpoint calls dead. See `Tables::save_once_committed`. Test:
+//! `a_deposed_leader_does_not_save_its_uncommitted_deletion`, and SIM-TABLES-2.
 //!
 //! Bounds: the table of producers occupies at most about 20 MiB. Checkpoints take at most
 //! 1/[`Pacing::pause_factor`] of the time.

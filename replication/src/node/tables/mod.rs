@@ -254,7 +254,7 @@ fn node_state(log: &Log, clock: Clock) -> NodeState<'_> {
         replica: log.replica(),
         streams: log.streams.get(),
         led: log.led(),
-        has_peers: log.protocol_status().members.len() > 1,
+        has_peers: log.handle.member_count() > 1,
         now_ms: clock.now_ms(),
     }
 }

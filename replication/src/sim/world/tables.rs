@@ -249,7 +249,12 @@ impl World {
             process.with_tables(now_ms, |_, earlier, node| earlier.take_if_needed(node, || now_ms));
         let Some(lsn) = taken else { return Ok(()) };
         self.trace(id, || format!("takes an earlier checkpoint at LSN {lsn}"));
-        match replayed_table(self.running(id).storage.replica(), lsn) {
+        let process = self.running(id);
+        // This loads the new checkpoint, and fails if its table of streams ends elsewhere.
+        if let Some(Err(error)) = process.tables.streams().map(|streams| streams.table_at(lsn)) {
+            return self.check_table_result(id, Err(error.to_string()));
+        }
+        match replayed_table(process.storage.replica(), lsn) {
             Ok(table) => self.check_table_of_producers(id, table.as_ref()),
             Err(error) => self.check_table_result(id, Err(error.to_string())),
         }
