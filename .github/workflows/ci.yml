@@ -22,8 +22,18 @@ jobs:
           persist-credentials: false
       # Ubuntu has no package of the headless shell. The runner's Chrome takes its place.
       - run: sudo ln -s "$(command -v google-chrome)" /usr/local/bin/chromium-headless-shell
+      - id: rust
+        run: echo "version=$(rustc --version | cut -d ' ' -f 2)" >>"$GITHUB_OUTPUT"
+      # The tools, the last release and the built dependencies. `.ci/run` replaces what is outdated in an older cache.
+      - uses: actions/cache@v4
+        with:
+          path: ~/.cache/cairnlog-ci
+          key: ci-${{ steps.rust.outputs.version }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/*') }}
+          restore-keys: ci-${{ steps.rust.outputs.version }}-
       # Tests with mounts and network namespaces need root.
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" "CAIRNLOG_CI_CACHE=$HOME/.cache/cairnlog-ci" .ci/run
+      - name: Let the runner read the cache
+        run: sudo chown -R "$USER" ~/.cache/cairnlog-ci
 
   portable:
     strategy:

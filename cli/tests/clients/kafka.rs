@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::common::serving::Node;
 use crate::common::{Scratch, bare, cairnlog, needs};
-use crate::{PROCESSORS, node};
+use crate::{node, take_processors};
 
 fn python(programs: &Path, script: &str) -> Command {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/programs/kafka");
@@ -76,7 +76,7 @@ fn cluster_driver(programs: &Path, script: &str, scratch: &Scratch) -> Command {
 #[ignore = "needs outside clients"]
 fn groups_of_node_clients_outlast_retention_and_a_failover() {
     let programs = needs::clients();
-    let _turn = PROCESSORS.lock();
+    let _turn = take_processors();
     let scratch = Scratch::new();
     let script = include_str!("../programs/kafka/node-groups.mjs");
     fs::write(scratch.path().join("node-groups.mjs"), script).unwrap();
@@ -88,7 +88,7 @@ fn groups_of_node_clients_outlast_retention_and_a_failover() {
 #[ignore = "needs outside clients"]
 fn libraries_read_cleaned_keys_and_quix_rebuilds_its_state() {
     let programs = needs::clients();
-    let _turn = PROCESSORS.lock();
+    let _turn = take_processors();
     let scratch = Scratch::new();
     let script = include_str!("../programs/kafka/node-keys.mjs");
     fs::write(scratch.path().join("node-keys.mjs"), script).unwrap();
@@ -97,7 +97,7 @@ fn libraries_read_cleaned_keys_and_quix_rebuilds_its_state() {
 }
 
 fn check_history(programs: &Path, arguments: &[&str]) {
-    let _turn = PROCESSORS.lock();
+    let _turn = take_processors();
     let scratch = Scratch::new();
     assert!(passes(cluster_driver(programs, "history.py", &scratch).args(arguments)));
 }

@@ -15,16 +15,15 @@ mod s2_sdks;
 mod visits;
 mod web_ui;
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::Mutex;
 
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::Node;
-use crate::common::{Random, Scratch, answer, bare, cairnlog, needs};
+use crate::common::{Random, Scratch, answer, bare, cairnlog, needs, take_turn};
 use axum::http::StatusCode;
 use ring::digest::{SHA256, digest};
 use routes::Site;
@@ -109,14 +108,16 @@ fn curl_reaches_a_protected_server() {
 }
 
 /// The conformance suite has limits of time, so no test may keep all processors busy meanwhile.
-static PROCESSORS: Mutex<()> = Mutex::new(());
+fn take_processors() -> File {
+    take_turn("processors")
+}
 
 /// A follower is asked, which passes most requests on.
 #[test]
 #[ignore = "needs outside clients"]
 fn the_protocol_is_kept() {
     let programs = needs::clients();
-    let _turn = PROCESSORS.lock();
+    let _turn = take_processors();
     let cluster = Cluster::automatic(Loopback, &[]);
     let leader = cluster.leader();
     let (_, follower) = cluster.nodes.iter().find(|(number, _)| **number != leader).unwrap();
@@ -138,7 +139,7 @@ const TEXT: &str = "Content-Type: text/plain; charset=utf-8";
 #[ignore = "needs outside clients"]
 fn every_client_reads_20_mb() {
     let programs = needs::clients();
-    let _turn = PROCESSORS.lock();
+    let _turn = take_processors();
     let site = Site::new();
     let scratch = Scratch::new();
     site.ask("PUT", "text", &[TEXT], "");
@@ -186,7 +187,7 @@ fn every_client_reads_20_mb() {
 #[test]
 #[ignore = "needs curl, nginx and haproxy"]
 fn a_cut_answer_never_counts_as_whole() {
-    let _turn = PROCESSORS.lock();
+    let _turn = take_processors();
     let mut site = Site::new();
     let mut random = Random::new();
     site.ask("PUT", "text", &[TEXT], "");

@@ -3,7 +3,7 @@
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, serve};
 use crate::common::{Scratch, add_token, answer, needs};
-use crate::{PROCESSORS, node};
+use crate::{node, take_processors};
 
 #[test]
 #[ignore = "needs outside clients"]
@@ -40,7 +40,7 @@ fn a_browser_runs_topics_and_groups() {
 fn a_browser_shows_the_cluster() {
     let programs = needs::clients();
     needs::browser();
-    let _turn = PROCESSORS.lock();
+    let _turn = take_processors();
     let scratch = Scratch::new();
     let file = scratch.path().join("tokens.toml");
     let admin = add_token(&file, &["admin", "--read", "", "--append", "", "--manage", ""]);

@@ -12,6 +12,7 @@ pub(crate) mod releases;
 pub(crate) mod replicas;
 pub(crate) mod serving;
 
+use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
@@ -19,6 +20,15 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Segments so short that tests fill several of them.
 pub(crate) const SEGMENT: [&str; 2] = ["--segment-bytes", "64KiB"];
+
+/// Waits until no other test has the turn with this name, and has it until the result is dropped.
+/// It is the lock of a file, because each test may have a process of its own.
+#[must_use]
+pub(crate) fn take_turn(name: &str) -> File {
+    let file = File::create(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name)).unwrap();
+    file.lock().unwrap();
+    file
+}
 
 /// A temporary directory, deleted when it is dropped.
 pub(crate) struct Scratch(tempfile::TempDir);

@@ -1,11 +1,11 @@
 //! A real file system in an image file, mounted through a loop device.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
 
-use crate::common::needs;
 use crate::common::serving::text;
+use crate::common::{needs, take_turn};
 
 const IMAGE_BYTES: u64 = 320 << 20;
 
@@ -17,8 +17,7 @@ fn run(command: &mut Command) -> String {
 /// Runs a command that takes a free loop device, while no other test does. Both would open the same
 /// device, and one that is open while it is attached keeps its old block size.
 fn run_attaching(command: &mut Command) -> String {
-    static TURN: Mutex<()> = Mutex::new(());
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = take_turn("loop-devices");
     run(command)
 }
 
@@ -59,7 +58,7 @@ impl Drop for LoopDevice {
 }
 
 fn make_image(image: &Path) {
-    std::fs::File::create(image).unwrap().set_len(IMAGE_BYTES).unwrap();
+    File::create(image).unwrap().set_len(IMAGE_BYTES).unwrap();
 }
 
 /// A mounted file system, unmounted when it is dropped.
@@ -123,6 +122,8 @@ pub(crate) struct Mirrored {
     folder: PathBuf,
     images: [PathBuf; 2],
     devices: Vec<LoopDevice>,
+    /// `btrfs device scan --forget` affects the whole machine.
+    _turn: File,
 }
 
 impl Mirrored {
@@ -131,7 +132,8 @@ impl Mirrored {
         let folder = make_mount_point(scratch);
         let images = [scratch.join("first"), scratch.join("second")];
         images.iter().for_each(|image| make_image(image));
-        let mut mirrored = Mirrored { folder, images, devices: Vec::new() };
+        let turn = take_turn("btrfs-devices");
+        let mut mirrored = Mirrored { folder, images, devices: Vec::new(), _turn: turn };
         mirrored.attach(2);
         let devices = mirrored.devices.iter().map(|device| &device.0);
         run(mkfs("btrfs").args(["-q", "-d", "raid1", "-m", "raid1"]).args(devices));
