@@ -22,10 +22,13 @@ use crate::tables::{CheckpointStep, EarlierCheckpoints, NodeState, Pacing, Table
 /// The longest delay before the tables notice a change.
 const UPDATE_DELAY_MS_MAX: u64 = 40;
 /// The longest time between two updates.
-const SLOW_INTERVAL_MS: u64 = 1000;
-/// A checkpoint that awaits a commit takes its next step when the commit has arrived, or else after
-/// one of these times. During a long one, another leader can commit other records instead.
-const STALLS_MS: [u64; 3] = [20, 1500, 3000];
+const SLOW_INTERVAL_MS: u64 = 100;
+/// A checkpoint that awaits a commit takes its next step when the commit has arrived or the node
+/// leads a new epoch, or else after one of these times. During a long one, another leader can
+/// commit other records instead.
+const STALLS_MS: [u64; 3] = [1100, 10_000, 10_000];
+/// A leader whose records have waited this long for their commit is probably about to be deposed.
+const DOOMED_AFTER_MS: u64 = 80;
 /// Checkpoints are frequent, so that a short run has many.
 const PACING: Pacing = Pacing { every_bytes: 96 << 10, pause_factor: 0, retention_pause_ms: 200 };
 
@@ -39,6 +42,10 @@ pub(super) struct TableTask {
     /// A checkpoint waits for the commit of the records before this LSN. The task does nothing else
     /// meanwhile.
     awaited_lsn: Option<Lsn>,
+    /// The interval at which compaction needs checkpoints.
+    interval_ms: Option<u64>,
+    /// When the commit LSN has last advanced.
+    committed_ms: u64,
     /// When the task runs next.
     due_ms: Option<u64>,
 }
@@ -51,6 +58,8 @@ impl TableTask {
             streams: None,
             cleaner: None,
             awaited_lsn: None,
+            interval_ms: None,
+            committed_ms: 0,
             due_ms: None,
         }
     }
@@ -73,7 +82,7 @@ impl TableTask {
     }
 
     pub(super) fn set_checkpoint_interval(&mut self, interval_ms: Option<u64>) {
-        self.tables.set_checkpoint_interval(interval_ms);
+        self.interval_ms = interval_ms;
     }
 
     /// Applies the committed records to the table of streams, unless the task waits. Returns
@@ -138,6 +147,20 @@ impl Process {
         Ok(())
     }
 
+    /// Begins a checkpoint if one is due. On a doomed leader one always is, as on a full disk:
+    /// otherwise few checkpoints would begin with records that are never committed.
+    fn begin_checkpoint(&mut self, now_ms: u64) {
+        let replica = self.storage.replica();
+        let is_doomed = self.progress().led.is_some()
+            && replica.commit_lsn() < replica.log().durable_lsn()
+            && now_ms >= self.tables.committed_ms + DOOMED_AFTER_MS;
+        let interval_ms = if is_doomed { Some(0) } else { self.tables.interval_ms };
+        self.with_tables(now_ms, |tables, _, node| {
+            tables.set_checkpoint_interval(interval_ms);
+            tables.begin_checkpoint_if_due(node);
+        });
+    }
+
     /// Updates the table of streams, and extends it to the end of the log on a new leader.
     fn update_and_lead_streams(&mut self) -> Result<(), String> {
         let replica = self.storage.replica();
@@ -156,12 +179,19 @@ impl World {
     /// Schedules an update of the tables if the led epoch has changed.
     pub(super) fn update_tables_after_election(&mut self, id: NodeId) {
         let Some(process) = self.process(id) else { return };
-        if process.tables.tables.leader_epoch() != process.progress().led {
+        let led = process.progress().led;
+        if process.tables.tables.leader_epoch() == led {
+            return;
+        }
+        if led.is_some() && process.tables.awaits_commit() {
+            self.wake_tables(id, self.now_ms);
+        } else {
             self.schedule_table_update(id);
         }
     }
 
     pub(super) fn update_tables_after_commit(&mut self, id: NodeId, commit_lsn: Lsn) {
+        self.running_mut(id).tables.committed_ms = self.now_ms;
         if self.running(id).tables.awaited_lsn.is_some_and(|lsn| lsn <= commit_lsn) {
             self.wake_tables(id, self.now_ms);
         } else {
@@ -207,7 +237,7 @@ impl World {
         if !process.tables.awaits_commit() {
             let producers = process.update_producers(now_ms);
             let streams = process.update_and_lead_streams();
-            process.with_tables(now_ms, |tables, _, node| tables.begin_checkpoint_if_due(node));
+            process.begin_checkpoint(now_ms);
             self.check_table_result(id, producers.and(streams))?;
         }
         self.continue_checkpoint(id);
