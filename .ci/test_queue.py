@@ -98,7 +98,7 @@ def start(test: Test) -> Running:
     # A test that copies the mounts would otherwise keep those of the others alive.
     command = ["unshare", "--mount", "env", *test.setting.split()]
     command += [test.program, "--ignored", "--exact", test.name]
-    output = tempfile.TemporaryFile()
+    output = tempfile.TemporaryFile()  # noqa: SIM115 - `finish` closes it.
     process = subprocess.Popen(
         command, cwd=test.folder, stdin=subprocess.DEVNULL, stdout=output, stderr=output
     )
