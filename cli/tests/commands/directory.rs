@@ -508,8 +508,7 @@ fn usage_is_checked() {
 fn the_environment_counts() {
     let scratch = Scratch::new();
     append(&scratch.log(), "one\n");
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_cairnlog"));
-    let output = command.arg("read").env("CAIRNLOG_DIR", scratch.log()).output().unwrap();
+    let output = bare("read").env("CAIRNLOG_DIR", scratch.log()).output().unwrap();
     assert_code(&output, 0);
     assert_eq!(output.stdout, b"one\n");
     // A level for servers in the environment does not apply to a directory.

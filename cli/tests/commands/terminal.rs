@@ -13,6 +13,7 @@ use crate::common::processes::{send_signal, wait_until_idle};
 use crate::common::serving::{ANY_PORTS, Node, eventually};
 use crate::common::{
     SEGMENT, Scratch, answer, assert_code, bare, cairnlog, feed, in_front, lines_of,
+    without_variables,
 };
 use rustix::fs::{Mode, OFlags, open};
 use rustix::process::Signal;
@@ -123,7 +124,7 @@ fn a_script_hears_nothing() {
 #[test]
 fn an_ignored_ctrl_c_stays_ignored() {
     let scratch = Scratch::new();
-    let mut shell = Command::new("sh");
+    let mut shell = without_variables("sh");
     shell.args(["-c", "trap '' INT; exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_cairnlog")]);
     shell.args(["append", "--dir"]).arg(scratch.log());
     let mut typing = Typing::start(shell);

@@ -55,15 +55,21 @@ pub(crate) fn cairnlog(command: &str, directory: &Path) -> Command {
     cairnlog
 }
 
-/// `cairnlog COMMAND`, with pipes and without `CAIRNLOG_*` variables, except the one that
-/// selects the disk driver. The command may have several words.
-pub(crate) fn bare(command: &str) -> Command {
-    let mut cairnlog = Command::new(env!("CARGO_BIN_EXE_cairnlog"));
+/// A program that inherits no `CAIRNLOG_*` variable, except the one that selects the disk driver.
+pub(crate) fn without_variables(program: &str) -> Command {
+    let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("CAIRNLOG_") && name != "CAIRNLOG_BACKEND" {
-            cairnlog.env_remove(name);
+            command.env_remove(name);
         }
     }
+    command
+}
+
+/// `cairnlog COMMAND`, with pipes and [without variables](without_variables). The command may have
+/// several words.
+pub(crate) fn bare(command: &str) -> Command {
+    let mut cairnlog = without_variables(env!("CARGO_BIN_EXE_cairnlog"));
     cairnlog.args(command.split(' '));
     cairnlog.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     cairnlog

@@ -1,11 +1,10 @@
 //! Collects the examples of `--help` from the program, and checks what `-h` leaves out.
 
-use std::process::Command;
-
 use super::Example;
+use crate::common::without_variables;
 
 fn help_of(path: &[&str], flag: &str) -> String {
-    let mut program = Command::new(env!("CARGO_BIN_EXE_cairnlog"));
+    let mut program = without_variables(env!("CARGO_BIN_EXE_cairnlog"));
     let output = program.args(path).arg(flag).env("NO_COLOR", "1").output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()

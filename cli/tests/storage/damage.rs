@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::common::serving::{ANY_PORTS, Node, eventually};
 use crate::common::{
     Running, SEGMENT, Scratch, answer, append, assert_code, bare, cairnlog, complaint, contents,
-    feed, lines_of,
+    feed, lines_of, without_variables,
 };
 use serde_json::Value;
 
@@ -394,7 +394,7 @@ fn without_a_superblock_nothing_opens() {
 /// An append that fails when a file grows over 512 KiB or 1 MiB (`ulimit` units differ), like a
 /// failing disk.
 fn limited_append(log: &Path, args: &[&str]) -> Command {
-    let mut limited = Command::new("sh");
+    let mut limited = without_variables("sh");
     let script = "trap '' XFSZ; ulimit -f 1024; exec \"$@\"";
     limited.args(["-c", script, "sh", env!("CARGO_BIN_EXE_cairnlog"), "append", "--dir"]);
     limited.arg(log).args(args).stdout(Stdio::piped()).stderr(Stdio::piped());
