@@ -78,7 +78,8 @@ fn a_member_that_is_down_blocks_only_an_erasure() {
     assert!(lines.contains("node 2   waiting: not connected\n"), "{lines}");
 
     cluster.start(2);
-    succeed(&cluster, "stream erase --confirm");
+    // A leader that was stopped may have a fork.
+    succeed(&cluster, "stream erase --confirm --delete-copies");
 }
 
 #[test]
@@ -122,7 +123,7 @@ fn a_removed_node_blocks_nothing() {
     cluster.add_log(2, "archive/");
     text(feed(&mut cluster.client("append --stream archive/a --create", &[1]), b"one\n"));
     let all_erased = "node 1   erased\nnode 3   erased\nnode 4   erased\n";
-    let mut erase = cluster.client("stream erase --confirm", &[1, 3]);
+    let mut erase = cluster.client("stream erase --confirm --delete-copies", &[1, 3]);
     assert_eq!(text(erase.output().unwrap()), all_erased);
 
     // Log 2 now starts with the original `peer` too, and never had node 2 as a member.

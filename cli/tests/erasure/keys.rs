@@ -10,8 +10,8 @@ use super::directories::append;
 use super::repeating::next_command;
 use super::search::search;
 use super::{
-    ALL, CUSTOMER, MARKER, PATIENT, append_to, assert_erased, compacting_cluster, printed, read,
-    wait_for_compaction,
+    ALL, CUSTOMER, FORKS_TOO, MARKER, PATIENT, append_to, assert_erased, compacting_cluster,
+    printed, read, wait_for_compaction,
 };
 use crate::common::serving::{eventually, serve_short_segments};
 use crate::common::{Running, Scratch, answer, assert_code, cairnlog};
@@ -90,7 +90,7 @@ fn a_key_leaves_all_partitions_on_all_nodes_and_in_the_backup() {
     for number in ALL {
         assert_refused(cluster.client("topic erase", &[number]).args(key), "(2000 now)");
     }
-    printed(cluster.client("topic erase", &ALL).args(key).args(PATIENT), 0);
+    printed(cluster.client("topic erase", &ALL).args(key).args(PATIENT).arg(FORKS_TOO), 0);
     folders.iter().for_each(|folder| assert_erased(folder));
     for number in ALL {
         assert!(read(cluster.client("read", &[number]), "eu/shop~2") == kept);
@@ -123,7 +123,7 @@ fn the_next_leader_continues_a_removal() {
     let erase = || cluster.client("stream erase", &ALL);
     let next = "run `cairnlog stream erase --confirm --server ";
     assert_refused(erase().args(["shop", "--key", CUSTOMER]).args(PATIENT), next);
-    printed(erase().args(PATIENT), 0);
+    printed(erase().args(PATIENT).arg(FORKS_TOO), 0);
     for number in ALL {
         assert_erased(&cluster.directory(number));
         assert!(read(cluster.client("read", &[number]), "shop") == kept);

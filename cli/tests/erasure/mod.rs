@@ -31,6 +31,9 @@ const CUSTOMER: &str = "ann-smith-1984";
 const ALL: [usize; 3] = [1, 2, 3];
 /// For a run that must not give up on a slow machine.
 const PATIENT: [&str; 3] = ["--confirm", "--timeout", "120"];
+/// For a run that must finish on a cluster. Any node that has led may have a fork, and on a busy
+/// machine even the first leader can be deposed before it has replicated a record.
+const FORKS_TOO: &str = "--delete-copies";
 
 /// Lines of about 100 bytes that contain `text`.
 fn records(text: &str, count: usize) -> String {
@@ -291,7 +294,7 @@ fn a_witness_is_not_asked() {
     let cluster = compacting_cluster(&["--witness", "3"]);
     append_to(cluster.client("append", &ALL), CUSTOMER, MARKER);
     let mut erase = cluster.client("stream erase", &[3, 1, 2]);
-    let lines = printed(erase.arg(CUSTOMER).args(PATIENT), 0);
+    let lines = printed(erase.arg(CUSTOMER).args(PATIENT).arg(FORKS_TOO), 0);
     assert_eq!(lines, "node 1   erased\nnode 2   erased\n");
     ALL.into_iter().for_each(|number| assert_erased(&cluster.directory(number)));
 }
@@ -304,7 +307,7 @@ fn an_erasure_waits_for_a_consumer_across_a_failover() {
     answer(cluster.client("stream commit-log", &ALL).args(["--consumer", "audit", "--next", "1"]));
 
     let mut erase = cluster.client("stream erase", &ALL);
-    let mut erase = erase.arg(CUSTOMER).args(PATIENT).spawn().unwrap();
+    let mut erase = erase.arg(CUSTOMER).args(PATIENT).arg(FORKS_TOO).spawn().unwrap();
     let mut progress = BufReader::new(erase.stderr.take().unwrap()).lines().map(Result::unwrap);
     assert!(progress.any(|line| line.contains("node 1: waiting: consumer audit has not read")));
     assert_ne!(search(&cluster.directory(1), MARKER), []);

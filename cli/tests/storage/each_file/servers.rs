@@ -76,7 +76,7 @@ impl Servers {
         }
         run("stream delete scrap");
         run("stream delete far/scrap");
-        run("stream erase --log 2 --confirm");
+        run("stream erase --log 2 --confirm --delete-copies");
     }
 
     fn path(&self, name: &str) -> PathBuf {
