@@ -1,6 +1,6 @@
 //! Builds the table of streams from a checkpoint and the records after it.
 
-use std::io::BufReader;
+use std::io::{self, BufReader};
 
 use super::batch::malformed_records;
 use super::error::StreamError;
@@ -52,16 +52,34 @@ impl StoredTable {
         // A checkpoint without a table is an error for a `StreamLog`: another application wrote it,
         // and the next checkpoint would overwrite that state. On a replica it is normal until the
         // first stream is created.
-        let is_stream_log = matches!(view, View::Live(shared) if !shared.config.is_replica);
         match table {
             Some(mut table) if table.end_lsn() >= checkpoint_lsn => {
                 table.estimate_removal_lsn();
                 Ok(table)
             }
-            None if !is_stream_log => Ok(StreamTable::new(checkpoint_lsn)),
+            None if !is_stream_log(view) => Ok(StreamTable::new(checkpoint_lsn)),
             _ => Err(StreamError::AnotherState),
         }
     }
+}
+
+/// Refuses a table that is ahead of a log that takes appends itself: the next replay would skip
+/// them. A replica instead gets the missing records from its leader.
+pub(super) fn check_log_reaches_table(view: &View, table: &StreamTable) -> Result<(), StreamError> {
+    if !is_stream_log(view) || table.end_lsn() <= view.end_lsn() {
+        return Ok(());
+    }
+    let reason = format!(
+        "it covers the records below LSN {}, but the log ends at {}",
+        table.end_lsn(),
+        view.end_lsn()
+    );
+    let error = io::Error::new(io::ErrorKind::InvalidData, reason);
+    Err(IoFailure::new("read", "the checkpoint of the streams", error).into())
+}
+
+fn is_stream_log(view: &View) -> bool {
+    matches!(view, View::Live(shared) if !shared.config.is_replica)
 }
 
 /// Whether replayed records can still be rolled back.

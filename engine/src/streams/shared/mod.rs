@@ -20,7 +20,7 @@ use self::indexing::IndexTurns;
 use self::last_times::LastTimes;
 use super::error::StreamError;
 use super::index::{Index, Purge};
-use super::replay::{Finality, StoredTable, replay};
+use super::replay::{Finality, StoredTable, check_log_reaches_table, replay};
 use super::table::{
     ConsumerFilter, ConsumerInfo, Removed, Stream, StreamInfo, StreamPage, StreamTable,
 };
@@ -118,6 +118,7 @@ impl Streams {
         stored: StoredTable,
     ) -> Result<Streams, StreamError> {
         let mut table = stored.load(&view)?;
+        check_log_reaches_table(&view, &table)?;
         replay(&view, &mut table, committed_lsn(&view), Finality::Committed)?;
 
         // The sequence numbers of lost records may be assigned again. Entries for both the lost and
