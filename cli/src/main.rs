@@ -1,8 +1,9 @@
 //! The `cairnlog` binary: the log, its server and its clients, for scripts and operators.
 //!
 //! `args` defines the command line, and `commands` has one module per command. `exit` defines the
-//! exit codes. The servers for HTTP and for Kafka's clients are the libraries `cairnlog-http` and
-//! `cairnlog-kafka`. Data goes to standard output, messages go to standard error.
+//! exit codes, and `shortfall` denies the code 0 to a result that lacks records. The servers for
+//! HTTP and for Kafka's clients are the libraries `cairnlog-http` and `cairnlog-kafka`. Data goes
+//! to standard output, messages go to standard error.
 
 #![forbid(unsafe_code)]
 
@@ -11,6 +12,7 @@ mod commands;
 mod exit;
 mod output;
 mod progress;
+mod shortfall;
 mod signals;
 mod tcp;
 
@@ -23,9 +25,12 @@ use commands::{
     status, stream, token, topic, trim, unpack, verify, work,
 };
 use exit::{Exit, Failure};
+use shortfall::Shortfalls;
 
 fn main() -> ExitCode {
-    let Err(failure) = run() else { return Exit::Done.into() };
+    let shortfalls = Shortfalls::default();
+    let result = run(&shortfalls);
+    let Err(failure) = shortfalls.conclude(result) else { return Exit::Done.into() };
     if let Some(message) = &failure.message {
         if first_argument_is("serve") {
             // The standard error of a server is a log of events, each with its time and level.
@@ -41,7 +46,7 @@ fn first_argument_is(name: &str) -> bool {
     std::env::args_os().nth(1).is_some_and(|argument| argument == name)
 }
 
-fn run() -> Result<(), Failure> {
+fn run(shortfalls: &Shortfalls) -> Result<(), Failure> {
     // `cairnlog work` re-executes this binary as a helper process, with a hidden first argument.
     if first_argument_is(work::supervisor::ARGUMENT) {
         return work::supervisor::run();
@@ -62,10 +67,10 @@ fn run() -> Result<(), Failure> {
 
     match &command {
         Command::Append(args) => append::run(args),
-        Command::Read(args) => read::run(args),
+        Command::Read(args) => read::run(args, shortfalls),
         Command::Work(args) => work::run(args),
-        Command::Stream(command) => stream::run(command),
-        Command::Topic(command) => topic::run(command),
+        Command::Stream(command) => stream::run(command, shortfalls),
+        Command::Topic(command) => topic::run(command, shortfalls),
         Command::Group(command) => group::run(command),
         Command::Log(command) => log::run(command),
         Command::Verify(args) => verify::run(args),
@@ -77,9 +82,9 @@ fn run() -> Result<(), Failure> {
         Command::Trim(args) => trim::run(args),
         Command::Compact(args) => compact::run(args),
         Command::Unpack(directory) => unpack::run(directory),
-        Command::Backup(args) => backup::run(args),
-        Command::Restore(args) => restore::run(args),
-        Command::Rollback(args) => rollback::run(args),
+        Command::Backup(args) => backup::run(args, shortfalls),
+        Command::Restore(args) => restore::run(args, shortfalls),
+        Command::Rollback(args) => rollback::run(args, shortfalls),
         Command::Bench(args) => bench::run(args),
         Command::Doctor(directory) => doctor::run(directory),
         Command::Serve(args) => serve::run(args),

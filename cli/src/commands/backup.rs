@@ -26,13 +26,14 @@ use crate::args::{
 use crate::exit::{Exit, Failure};
 use crate::output::print_message;
 use crate::progress::Progress;
+use crate::shortfall::Shortfalls;
 
 /// The maximum number of concurrent object uploads.
 const UPLOADS_MAX: usize = 3;
 /// A request to a bucket is retried for this long.
 const RETRY_TIME: Duration = Duration::from_secs(10);
 
-pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &BackupArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     match &args.command {
         Some(BackupCommand::List(args)) => list(args),
         Some(BackupCommand::Verify(args)) => run_verify(args),

@@ -25,11 +25,12 @@ use super::streams::{Access, ReadRange, Streams, forward_records, read_failure};
 use crate::args::{Cluster, Location, ReadArgs, RecordFormat};
 use crate::exit::Failure;
 use crate::output::print_message;
+use crate::shortfall::Shortfalls;
 use printer::Printer;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) fn run(args: &ReadArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &ReadArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     check_and_print_period(args)?;
     let mut printer = Printer::new(args)?;
     let result = match (&args.location, &args.stream) {

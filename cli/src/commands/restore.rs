@@ -37,8 +37,9 @@ use crate::args::{Cluster, Format, RestoreArgs};
 use crate::exit::{Exit, Failure};
 use crate::output::print_message;
 use crate::progress::Progress;
+use crate::shortfall::Shortfalls;
 
-pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &RestoreArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     switch_to_owner_of(&args.directory.path);
     let completeness = match &args.cluster {
         Some(cluster) if args.stream.is_some() || args.topic.is_some() => {

@@ -22,8 +22,9 @@ use super::{facts, open};
 use crate::args::{Moment, RollbackArgs, RollbackTarget};
 use crate::exit::Failure;
 use crate::output::print_message;
+use crate::shortfall::Shortfalls;
 
-pub(crate) fn run(args: &RollbackArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &RollbackArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     let directory = &*args.directory.path;
     switch_to_owner_of(directory);
     report_uncovered_logs(directory, LeftOut::UseDirectory);

@@ -23,6 +23,7 @@ use super::{connecting, erase, group};
 use crate::args::{Format, Location, StreamCommand, StreamSettingArgs};
 use crate::exit::Failure;
 use crate::output::print_message;
+use crate::shortfall::Shortfalls;
 use printing::{Listing, print_consumers, print_info};
 
 /// The maximum number of names listed in the warning about an unknown consumer.
@@ -31,7 +32,7 @@ const LISTED_CONSUMERS_MAX: usize = 100;
 /// another client has succeeded instead.
 const SET_ATTEMPTS_MAX: usize = 100;
 
-pub(crate) fn run(command: &StreamCommand) -> Result<(), Failure> {
+pub(crate) fn run(command: &StreamCommand, shortfalls: &Shortfalls) -> Result<(), Failure> {
     if let StreamCommand::Erase(args) = command {
         return erase::run(args);
     }

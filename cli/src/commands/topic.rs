@@ -13,8 +13,9 @@ use crate::args::{Format, NamedTopic, Servers, TopicCommand};
 use crate::exit::Failure;
 use crate::output::human::{duration, or_dash, size};
 use crate::output::{print, print_as, print_json, print_message, table};
+use crate::shortfall::Shortfalls;
 
-pub(crate) fn run(command: &TopicCommand) -> Result<(), Failure> {
+pub(crate) fn run(command: &TopicCommand, shortfalls: &Shortfalls) -> Result<(), Failure> {
     let (topic, change) = match command {
         TopicCommand::List { prefix, servers } => return list(prefix, servers),
         TopicCommand::Describe { topic } => return describe(topic),

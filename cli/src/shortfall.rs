@@ -1,0 +1,76 @@
+//! What the result of a command lacks, and the one place that turns this into a message and an
+//! exit code.
+//!
+//! A read, a restore, a prune or an erasure that meets a gap reports it here, and goes on with the
+//! records that it can reach.
+//!
+//! Invariants
+//!  SHORTFALL-1. After a loss or a doubt, the command does not exit with 0.
+//!  SHORTFALL-2. A removal that somebody asked for changes no exit code.
+
+use std::fmt::Display;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::exit::{Exit, Failure};
+use crate::output::print_message;
+
+/// `main` has one for the command. Each report is printed at once, because a command can run for
+/// days. It names the records, by a range or a time, and the next step if there is one.
+#[derive(Default)]
+pub(crate) struct Shortfalls {
+    is_incomplete: AtomicBool,
+}
+
+impl Shortfalls {
+    /// The result lacks records that nobody asked to remove, or the command cannot tell whether it
+    /// does. For an erasure: records remain, or may remain.
+    pub(crate) fn incomplete(&self, what: impl Display) {
+        self.is_incomplete.store(true, Ordering::Relaxed);
+        print_message(what);
+    }
+
+    /// The result lacks records because of a removal that was asked for, now or earlier: by a
+    /// prune, a trim, a retention or compaction by key.
+    pub(crate) fn removed(&self, what: impl Display) {
+        print_message(format_args!("warning: {what}"));
+    }
+
+    /// The result of the command, given what it has reported. A failure keeps its exit code.
+    pub(crate) fn conclude(self, result: Result<(), Failure>) -> Result<(), Failure> {
+        match result {
+            Err(failure) if failure.exit != Exit::Done => Err(failure),
+            _ if self.is_incomplete.into_inner() => Err(Exit::No.into()),
+            result => result,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn exit_of(shortfalls: Shortfalls, result: Result<(), Failure>) -> Exit {
+        shortfalls.conclude(result).err().map_or(Exit::Done, |failure| failure.exit)
+    }
+
+    fn after_a_loss() -> Shortfalls {
+        let shortfalls = Shortfalls::default();
+        shortfalls.incomplete("the records 3..5 are lost");
+        shortfalls
+    }
+
+    #[test]
+    fn a_loss_is_no_success() {
+        assert_eq!(exit_of(after_a_loss(), Ok(())), Exit::No, "SHORTFALL-1");
+        let closed_pipe = Err(Exit::Done.into());
+        assert_eq!(exit_of(after_a_loss(), closed_pipe), Exit::No, "SHORTFALL-1");
+        assert_eq!(exit_of(after_a_loss(), Err("no space".into())), Exit::Failed);
+    }
+
+    #[test]
+    fn a_removal_only_warns() {
+        let shortfalls = Shortfalls::default();
+        shortfalls.removed("the prune drops 7 live records");
+        assert_eq!(exit_of(shortfalls, Ok(())), Exit::Done, "SHORTFALL-2");
+    }
+}
