@@ -18,7 +18,7 @@ use serde_json::json;
 use super::ownership::switch_to_owner_of;
 use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::status::{Reached, left_out};
-use super::{connecting, facts, status};
+use super::{connecting, facts, new_history, status};
 use crate::args::{Cluster, Format, HandoverArgs, Location, PromoteArgs};
 use crate::exit::{Context, Exit, Failure};
 use crate::output::print_message;
@@ -91,6 +91,9 @@ fn start_new_cluster(directory: &Path, args: &PromoteArgs) -> Result<(), Failure
         "warning": warning,
     });
     facts::print(&response, args.target.format)?;
+    if !args.dry_run {
+        new_history::advise_client_restart();
+    }
     if !args.target.log.is_given() {
         report_uncovered_logs(directory, LeftOut::UseLogFlag);
     }

@@ -37,6 +37,7 @@ mod connecting;
 mod erase;
 mod facts;
 mod location;
+mod new_history;
 mod open;
 mod operator;
 mod ownership;
