@@ -34,10 +34,18 @@ pub(crate) enum LogItem<'a> {
 
 /// The result of a search by time.
 struct TimeMatch {
-    /// All records before this LSN are older than the time.
+    /// All records before this LSN are older than the time, or lost.
     lsn: Lsn,
+    /// False if the record before `lsn` is known not to be lost.
+    may_follow_loss: bool,
     /// Set if the records at `lsn` cannot be read, so that they may be older too.
     damage: Option<ReadError>,
+}
+
+impl TimeMatch {
+    fn at(lsn: Lsn) -> TimeMatch {
+        TimeMatch { lsn, may_follow_loss: false, damage: None }
+    }
 }
 
 impl View {
@@ -95,7 +103,7 @@ impl View {
     }
 
     /// Number of truncations so far. Waits while one is in progress.
-    pub(super) fn truncations(&self) -> u64 {
+    pub(crate) fn truncations(&self) -> u64 {
         match self {
             View::Live(shared) => shared.progress.finished_truncations(),
             View::Snapshot(snapshot) => snapshot.superblock.truncations.count,
@@ -105,7 +113,7 @@ impl View {
     /// The lowest cut among the truncations that the caller has not seen. `known_count` is the
     /// number that it has seen. Returns [`Lsn::FIRST`], the worst case, if the cut is unknown: a
     /// superblock stores only the last cut.
-    pub(super) fn lowest_truncation_since(&self, known_count: u64) -> Lsn {
+    pub(crate) fn lowest_truncation_since(&self, known_count: u64) -> Lsn {
         match self {
             View::Live(shared) => {
                 shared.progress.lowest_truncation_since(known_count).unwrap_or(Lsn::FIRST)
@@ -255,11 +263,16 @@ impl View {
         found.damage.map_or(Ok(found.lsn), Err)
     }
 
-    /// Like [`View::lsn_at_time`], but returns the start of the damage instead of an error. All
-    /// records before the result are older than `time_ms`.
+    /// Like [`View::lsn_at_time`], but returns the start of the damage instead of an error, and the
+    /// start of lost records that may be younger. All records before the result are older than
+    /// `time_ms`.
     pub(crate) fn lsn_at_time_or_damage(&self, time_ms: u64) -> Result<Lsn, ReadError> {
         let (result, _) = self.retry_if_truncated(|| self.search_segments_by_time(time_ms));
-        Ok(result?.lsn)
+        let found = result?;
+        if !found.may_follow_loss {
+            return Ok(found.lsn);
+        }
+        self.segments().start_of_loss_before(self.disk(), self.read_mode(), found.lsn)
     }
 
     fn search_segments_by_time(&self, time_ms: u64) -> Result<TimeMatch, ReadError> {
@@ -269,11 +282,11 @@ impl View {
             let found =
                 self.segments().first_after(|segment| segment.extent().last_time_ms < time_ms);
             let Some(segment) = &found else {
-                return Ok(TimeMatch { lsn: end_lsn, damage: None });
+                return Ok(TimeMatch::at(end_lsn));
             };
             let result = match self.first_lsn_at_time_in(segment, time_ms) {
                 Err(error) if error.is_segment_damage() => self.search_damaged(segment, time_ms),
-                result => result.map(|lsn| TimeMatch { lsn, damage: None }),
+                result => result,
             };
             match result {
                 // The segment was dropped meanwhile, so the search is repeated without it.
@@ -283,7 +296,11 @@ impl View {
         }
     }
 
-    fn first_lsn_at_time_in(&self, segment: &Arc<Segment>, time_ms: u64) -> Result<Lsn, ReadError> {
+    fn first_lsn_at_time_in(
+        &self,
+        segment: &Arc<Segment>,
+        time_ms: u64,
+    ) -> Result<TimeMatch, ReadError> {
         let mut cursor = Cursor::at_start(self.disk(), segment, self.read_mode())?;
         let index = self.index(segment)?;
         if let Some(entry) = index.as_ref().and_then(|index| index.find_before_time(time_ms)) {
@@ -291,19 +308,26 @@ impl View {
                 Cursor::near(self.disk(), segment, self.read_mode(), index.as_deref(), entry.lsn)?;
         }
         let extent = segment.extent();
+        let mut lsn = extent.end_lsn;
+        let mut may_follow_loss = true;
         while cursor.chain.offset < extent.end_offset {
             let (header, _) = cursor.next(self.disk())?;
-            if let Some(lsn) = first_lsn_at_time_of(&header, time_ms) {
-                return Ok(lsn.min(self.end_lsn()));
+            if let Some(found) = first_lsn_at_time_of(&header, time_ms) {
+                lsn = found;
+                break;
+            }
+            if header.end_lsn() > header.base_lsn {
+                may_follow_loss = header.is_lost_range();
             }
         }
-        Ok(extent.end_lsn.min(self.end_lsn()))
+        Ok(TimeMatch { lsn: lsn.min(self.end_lsn()), may_follow_loss, damage: None })
     }
 
     /// Searches a damaged segment by time. Damage before an older batch does not matter.
     fn search_damaged(&self, segment: &Segment, time_ms: u64) -> Result<TimeMatch, ReadError> {
         let extent = segment.extent();
-        let mut found = TimeMatch { lsn: segment.header.base_lsn, damage: None };
+        let mut found =
+            TimeMatch { may_follow_loss: true, ..TimeMatch::at(segment.header.base_lsn) };
         if extent.first_time_ms >= time_ms {
             return Ok(found);
         }
@@ -320,8 +344,8 @@ impl View {
                 Ok(Some((header, _))) => {
                     match first_lsn_at_time_of(&header, time_ms) {
                         Some(lsn) if lsn == header.base_lsn => return Ok(found),
-                        Some(lsn) => return Ok(TimeMatch { lsn, damage: None }),
-                        None => found = TimeMatch { lsn: header.end_lsn(), damage: None },
+                        Some(lsn) => return Ok(TimeMatch::at(lsn)),
+                        None => found = TimeMatch::at(header.end_lsn()),
                     }
                     continue;
                 }

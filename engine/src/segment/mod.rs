@@ -23,6 +23,7 @@ mod footer;
 pub(crate) mod fork;
 mod handle;
 mod list;
+mod loss;
 mod lru;
 mod open;
 pub(crate) mod packed;

@@ -7,14 +7,18 @@
 //!      `d17_a_jump_forward_drops_nothing`, `a_replica_with_a_wrong_clock_drops_nothing_early`.
 //!  AGE-2. No record counts as older than it is, whatever any wall clock shows. Test:
 //!      `records_that_are_dated_ahead_are_dropped`.
+//!  AGE-3. A segment that ends with lost records expires no earlier than the next one. Test:
+//!      `a_segment_that_ends_with_a_loss_expires_with_the_next_one`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::Retention;
 use super::trusted_clock::CLOCK_JUMP_MAX_MS;
+use crate::Lsn;
 use crate::log::shared::LogShared;
 use crate::segment::Segment;
+use crate::segment::batches::ReadMode;
 use crate::sync::Mutex;
 
 /// Which segments are older than `retain_seconds`. By default, none are.
@@ -22,6 +26,8 @@ use crate::sync::Mutex;
 pub(super) struct Expiry {
     /// A segment has expired if its last record is from before this time.
     cutoff_ms: u64,
+    /// The records from this LSN on may be younger than the times of their segments say (AGE-3).
+    young_lsn: Lsn,
     /// The segments that have expired even though their timestamps are in the future; see
     /// [`FutureDatedSegments`].
     future_dated: BTreeSet<u64>,
@@ -29,7 +35,8 @@ pub(super) struct Expiry {
 
 impl Expiry {
     pub(super) fn covers(&self, segment: &Segment) -> bool {
-        segment.extent().last_time_ms < self.cutoff_ms
+        let extent = segment.extent();
+        (extent.last_time_ms < self.cutoff_ms && extent.end_lsn <= self.young_lsn)
             || self.future_dated.contains(&segment.number())
     }
 }
@@ -101,11 +108,21 @@ impl Retention {
         });
         let numbers = first_future_dated.map_or(sealed_end, |first| first.number())..sealed_end;
         let elapsed_ms = log.disk.elapsed_ms();
+        let cutoff_ms = now_ms.saturating_sub(retain_ms);
         Expiry {
-            cutoff_ms: now_ms.saturating_sub(retain_ms),
+            cutoff_ms,
+            young_lsn: first_young_lsn(log, cutoff_ms),
             future_dated: self.future_dated.update_and_find_expired(retain_ms, numbers, elapsed_ms),
         }
     }
+}
+
+/// The start of the first segment that has not expired, or of the lost records before it.
+fn first_young_lsn(log: &LogShared, cutoff_ms: u64) -> Lsn {
+    let young = log.segments.first_after(|segment| segment.extent().last_time_ms < cutoff_ms);
+    let Some(base_lsn) = young.map(|segment| segment.header.base_lsn) else { return Lsn::MAX };
+    // A segment that cannot be read must not stop retention.
+    log.segments.start_of_loss_before(&*log.disk, ReadMode::InProcess, base_lsn).unwrap_or(base_lsn)
 }
 
 #[cfg(all(test, not(shuttle)))]
