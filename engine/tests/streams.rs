@@ -24,6 +24,7 @@ mod deadlines;
 mod envelopes;
 mod key_storage;
 mod levels;
+mod limits;
 mod logs;
 mod model;
 mod options;

@@ -110,8 +110,8 @@ pub(super) const KEYS_READING: &[Mutation] = &[
         what: "keys: a trim by age takes a hole with it",
         edits: &[(
             "streams/retention/expiry/scan.rs",
-            "stream.before_hole(self.streams.sequence_at(stream, lsn)?)",
-            "self.streams.sequence_at(stream, lsn)?",
+            "self.streams.trim_point_before(stream, sequence)?",
+            "sequence",
         )],
         test: "unit::a_trim_by_age_puts_no_reader_in_a_hole_out_of_range",
     },

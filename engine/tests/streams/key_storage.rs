@@ -147,7 +147,7 @@ fn a_missing_record_is_found_between_holes_and_in_a_branch() {
 }
 
 #[test]
-fn a_trim_and_a_size_limit_may_land_in_a_hole() {
+fn a_trim_may_land_in_a_hole_but_no_size_limit_does() {
     let disk = SimDisk::new(1);
     let log = open(&disk);
     log.create("a", StreamSettings::default().retain_bytes(100_000)).unwrap();
@@ -162,7 +162,7 @@ fn a_trim_and_a_size_limit_may_land_in_a_hole() {
     (0..20).for_each(|key| put(&log, &key.to_string()));
     assert!(log.erase().unwrap().is_complete());
     let info = log.info("a").unwrap();
-    assert!((10..20).contains(&info.sequences.start), "removed records count: {info:?}");
+    assert_eq!(info.sequences, 3..51, "removed records do not count");
     assert_eq!((info.kept_records(), sequences_of(&log, "a")), (21, Vec::from_iter(30..51)));
 }
 

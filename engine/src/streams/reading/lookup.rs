@@ -4,6 +4,8 @@
 //! Invariants
 //!  LOOKUP-1. A search never leads past a record that may be in a blank of the index, so no reader
 //!     skips it, and retention does not trim it early. Test: `searches_stop_at_damaged_records`.
+//!  LOOKUP-2. A computed trim ends directly after a record, so never in a hole or after lost
+//!     records. Tests: tests/streams/limits.rs.
 //!
 //! Threads: any. These calls may read the disk, so the table must not be locked.
 
@@ -376,6 +378,41 @@ impl Streams {
     ) -> Result<Lsn, StreamError> {
         let found = self.search_record(stream, stream.holes().next_kept(sequence))?;
         Ok(found.entries.first().map_or(stream.first_lsn, |entry| Lsn::new(entry.lsn)))
+    }
+
+    /// Where a trim ends that retention or a search by time has computed to end at `sequence`
+    /// (LOOKUP-2). A reader in a hole before that record has lost nothing, and lost records before
+    /// it may be as young as it is.
+    pub(in crate::streams) fn trim_point_before(
+        &self,
+        stream: &Stream,
+        sequence: u64,
+    ) -> Result<u64, StreamError> {
+        let end = stream.before_hole(sequence.min(stream.next_sequence));
+        if end <= stream.first_sequence {
+            return Ok(stream.first_sequence);
+        }
+        let found = self.search_record(stream, end - 1)?;
+        // The searches stop before damaged records that may be young (LOOKUP-1).
+        if found.damage.is_some() || !found.is_complete {
+            return Ok(end);
+        }
+
+        let log_start = self.view().first_lsn();
+        let is_stored = |entry: &&BatchEntry| entry.sequence < end && entry.lsn >= log_start.get();
+        let Some(entry) = found.entries.first().filter(is_stored) else {
+            let may_be_dropped = stream.first_lsn < log_start;
+            return Ok(if may_be_dropped { end } else { stream.first_sequence });
+        };
+        let batch_end = match entry.end_sequence() {
+            Some(batch_end) => batch_end,
+            None => match self.read_records(Lsn::new(entry.stream_id), entry) {
+                Ok(batch) => batch.records.back().map_or(entry.sequence, |last| last.sequence + 1),
+                Err(error) if error.is_segment_damage() => end,
+                Err(error) => return Err(error.into()),
+            },
+        };
+        Ok(stream.before_hole(batch_end.clamp(stream.first_sequence, end)))
     }
 
     /// The records of a stream before `end_sequence`, from the newest batch that has any. Empty if

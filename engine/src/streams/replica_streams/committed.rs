@@ -79,6 +79,16 @@ impl ReplicaStreams {
         (live.table.log_consumers_before(first_lsn, committed_lsn), committed_lsn)
     }
 
+    /// Where a trim ends that a search has computed to end at `sequence`: before the committed hole
+    /// or the lost records that reach up to there.
+    ///
+    /// # Errors
+    /// As for [`ReplicaStreams::sequence_at_time`].
+    #[doc(hidden)]
+    pub fn trim_point_before(&self, stream: &str, sequence: u64) -> Result<u64, StreamError> {
+        self.streams.trim_point_before(&self.streams.readable_stream(stream)?, sequence)
+    }
+
     /// The list of logs and the state of expiry are final once the records below this LSN are.
     #[must_use]
     pub fn metadata_end_lsn(&self) -> Lsn {

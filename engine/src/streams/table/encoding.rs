@@ -240,7 +240,8 @@ impl StreamTable {
     }
 
     /// Whether `input` is this table, apart from what checkpoints do not store exactly: the names
-    /// of deleted streams. Does not keep the saved streams in memory.
+    /// of deleted streams, and the size samples of streams with holes. Does not keep the saved
+    /// streams in memory.
     ///
     /// # Errors
     /// As for [`StreamTable::read`].
@@ -250,6 +251,7 @@ impl StreamTable {
         let saved = StreamTable::read_with(input, |_, mut saved| {
             are_equal &= streams.next().is_some_and(|stream| {
                 saved.deadline_lsn = stream.deadline_lsn;
+                saved.take_thinned_samples_of(stream);
                 saved == *stream
             });
             Ok(())

@@ -140,6 +140,11 @@ impl Stream {
         let old_count = self.holes().count();
         self.add_holes(lsn, &remove.ranges.within(&(self.first_sequence.max(first_own)..newest)));
         self.subtract_removed_bytes(remove, self.holes().count() - old_count);
+        if let Some(extras) = &mut self.extras
+            && let Some(bytes_max) = extras.settings.retain_bytes
+        {
+            extras.size_samples.thin_out(bytes_max);
+        }
 
         let end = self.next_sequence;
         let point = remove.cleaned.map(|cleaned| PassPoint { sequence: cleaned.min(end), lsn });
@@ -149,6 +154,17 @@ impl Stream {
             Some(Dating::Set) => cleaning.dated = point,
             Some(Dating::Clear) => cleaning.dated = None,
             None => {}
+        }
+    }
+
+    /// Takes the size samples of a stream that may have had a `remove`. Older versions do not thin
+    /// them out, so the tables of two versions can differ in them.
+    pub(super) fn take_thinned_samples_of(&mut self, other: &Stream) {
+        if other.cleaning().is_some()
+            && let Some(extras) = &mut self.extras
+            && let Some(others) = &other.extras
+        {
+            extras.size_samples.clone_from(&others.size_samples);
         }
     }
 

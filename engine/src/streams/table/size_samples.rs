@@ -2,7 +2,11 @@
 //! *sample* is a sequence number, with the number of bytes appended before it. The stream
 //! is trimmed only at samples, so it may exceed its limit by the distance between two samples.
 //!
-//! Bounds: about [`SAMPLES_PER_LIMIT`] samples for each stream.
+//! Samples also count records that were removed by key, so before a hole they give only an upper
+//! bound, and the leader measures what is kept.
+//!
+//! Bounds: about [`SAMPLES_PER_LIMIT`] samples for each stream. A stream with holes may never be
+//! trimmed, and has up to [`SAMPLES_MAX`] after each `remove`.
 
 use std::collections::VecDeque;
 
@@ -10,6 +14,9 @@ use serde::{Deserialize, Serialize};
 
 /// The distance between two samples is the size limit divided by this number.
 const SAMPLES_PER_LIMIT: u64 = 16;
+/// An older leader trims a stream long before it has this many samples. So the tables of all
+/// versions stay equal while it leads.
+const SAMPLES_MAX: usize = 32 * 16;
 
 /// The distance between two samples of a stream with this size limit.
 pub(in crate::streams) fn sample_interval_bytes(bytes_max: u64) -> u64 {
@@ -73,12 +80,25 @@ impl SizeSamples {
         self.samples.drain(..trimmed);
     }
 
+    /// If there are too many samples, drops those between the oldest one and the trim point. That
+    /// does not change the trim point.
+    pub(super) fn thin_out(&mut self, bytes_max: u64) {
+        let over_limit = self.count_over(bytes_max);
+        if self.samples.len() > SAMPLES_MAX && over_limit > 2 {
+            self.samples.drain(1..over_limit - 1);
+        }
+    }
+
+    /// The number of samples from which on the stream has more than `bytes_max` bytes.
+    fn count_over(&self, bytes_max: u64) -> usize {
+        self.samples.partition_point(|sample| self.bytes_from(sample) > bytes_max)
+    }
+
     /// The first sequence number to keep: the newest sample at which a trim still leaves more than
     /// `bytes_max` bytes. `None` if there is no such sample, or if it is the oldest sample, where a
     /// trim is not due yet.
     pub(super) fn trim_point(&self, bytes_max: u64) -> Option<u64> {
-        let samples_over_limit =
-            self.samples.partition_point(|sample| self.bytes_from(sample) > bytes_max);
+        let samples_over_limit = self.count_over(bytes_max);
         if samples_over_limit <= 1 {
             return None;
         }
@@ -89,5 +109,24 @@ impl SizeSamples {
     fn bytes_from(&self, sample: &SizeSample) -> u64 {
         // A checkpoint may have any numbers.
         self.bytes.saturating_sub(sample.bytes_before)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn thinning_bounds_the_samples_and_keeps_the_trim_point() {
+        let mut all = SizeSamples::default();
+        let mut thinned = SizeSamples::default();
+        for sequence in 0..5000 {
+            all.add(sequence, 70, 1000);
+            thinned.add(sequence, 70, 1000);
+            thinned.thin_out(1000);
+            assert_eq!(thinned.trim_point(1000), all.trim_point(1000));
+            assert!(thinned.samples.len() <= SAMPLES_MAX);
+            assert_eq!(thinned == all, all.samples.len() <= SAMPLES_MAX);
+        }
     }
 }

@@ -352,7 +352,8 @@ impl Stream {
         prorate_from(first_lsn, &own_lsns, self.own_bytes())
     }
 
-    /// The first sequence number to keep, if the stream exceeds its `retain_bytes`.
+    /// The first sequence number to keep, if the stream exceeds its `retain_bytes`. Records that
+    /// were removed by key count too.
     pub(crate) fn size_trim_point(&self) -> Option<u64> {
         let extras = self.extras.as_ref()?;
         extras.size_samples.trim_point(extras.settings.retain_bytes?)

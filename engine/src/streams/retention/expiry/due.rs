@@ -1,8 +1,9 @@
 //! Turns the decisions of a scan into operations, unless their reason is gone.
 //!
 //! Invariant EXPIRY-4. An operation is appended only in the epoch and on the timeline of its scan,
-//! only for the stream that was scanned, and only if the present settings still demand it. All of
-//! that is checked under the lock that assigns its LSN. Tests: tests/streams/retention.rs.
+//! only for the stream that was scanned, and only if the present settings still demand it. A trim
+//! also needs the holes of its scan. All of that is checked under the lock that assigns its LSN.
+//! Tests: tests/streams/retention.rs, and `a_trim_is_void_after_a_pass`.
 
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use crate::epoch::Epoch;
 use crate::streams::operation::Operation;
 use crate::streams::shared::LiveTable;
 use crate::streams::table::{Expiry, Stream, StreamTable};
+use crate::wal::space_use::SpaceUse;
 
 /// An operation that the settings of a stream require.
 #[derive(Debug)]
@@ -59,8 +61,15 @@ pub(super) enum Decision {
     Delete {
         stream_id: Lsn,
     },
+    /// Operations that are appended together, and may use the reserve of a full disk.
+    Bundle {
+        parts: Arc<[DueOperation]>,
+        space_use: SpaceUse,
+    },
     Trim {
         stream_id: Lsn,
+        /// Further holes make the stream smaller, and may reach up to `first_sequence`.
+        revision: Lsn,
         limit: Limit,
         first_sequence: u64,
         first_lsn: Lsn,
@@ -106,6 +115,8 @@ impl DueOperation {
         let expiry = live.table.expiry_on(timeline);
         match self.decision {
             Decision::Proposed(ref proposal) => proposal.confirm(live, state),
+            // Its parts are confirmed one by one.
+            Decision::Bundle { .. } => None,
             Decision::EnableExpiry => (expiry == Expiry::Undecided)
                 .then(|| Operation::Expire { timeline: timeline.clone() }),
             Decision::Delete { stream_id } => {
@@ -114,13 +125,16 @@ impl DueOperation {
                 let stream = stream.name.to_string();
                 is_due.then_some(Operation::Delete { stream, is_expired: true })
             }
-            Decision::Trim { stream_id, limit, first_sequence, first_lsn } => {
+            Decision::Trim { stream_id, revision, limit, first_sequence, first_lsn } => {
                 let stream = scanned_stream(&live.table, stream_id)?;
                 assert!(
                     matches!(limit, Limit::Bytes(_)) || self.basis.ages.is_some(),
                     "EXPIRY-2: a trim by age was decided while expiry was paused"
                 );
                 if !limit.is_in_effect(stream, expiry) || first_sequence <= stream.first_sequence {
+                    return None;
+                }
+                if stream.revision() != revision {
                     return None;
                 }
                 let stream = stream.name.to_string();

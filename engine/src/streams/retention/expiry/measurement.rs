@@ -1,16 +1,49 @@
-//! Finds where to trim a stream with a [`LateLimit`], from the lengths of its stored records.
+//! Finds where to trim a stream from the lengths of its stored records, if the size samples of the
+//! table cannot tell: they miss the records before a [`LateLimit`], and count those in holes.
 //!
 //! The leader reads the stream backwards, until it has seen as many bytes as the limit. It keeps
-//! the result until all records from before the limit are gone. A new leader reads them again.
+//! the result until further records are removed by key, or the samples suffice. So each pass of the
+//! cleaner costs at most one more read of the kept records. A new leader reads them again.
 //!
 //! Invariant EXPIRY-7. A trim by size leaves more bytes than the limit: no estimate decides it.
-//! Test: `a_new_size_limit_applies_to_stored_records`.
+//! Tests: `a_new_size_limit_applies_to_stored_records`, and tests/streams/limits.rs.
 //!
 //! Bounds: as many samples for each such stream as the table has, and one batch.
 
+use crate::Lsn;
 use crate::streams::error::StreamError;
 use crate::streams::shared::Streams;
 use crate::streams::table::{LateLimit, Stream, sample_interval_bytes};
+
+/// A size limit that needs a measurement, with all that the result depends on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct MeasuredLimit {
+    pub(super) bytes_max: u64,
+    late: Option<LateLimit>,
+    revision: Lsn,
+}
+
+impl MeasuredLimit {
+    /// `None` if the stream has no size limit, or its samples count exactly its records.
+    fn of(stream: &Stream) -> Option<MeasuredLimit> {
+        let bytes_max = stream.settings()?.retain_bytes?;
+        let late = stream.late_limit();
+        let limit = MeasuredLimit { bytes_max, late, revision: stream.revision() };
+        (late.is_some() || !stream.holes().is_empty()).then_some(limit)
+    }
+
+    /// Like [`MeasuredLimit::of`], but also `None` if the table shows that no trim is due.
+    pub(super) fn if_in_doubt(stream: &Stream) -> Option<MeasuredLimit> {
+        let limit = MeasuredLimit::of(stream)?;
+        let may_be_due = limit.late.is_some() || stream.size_trim_point().is_some();
+        (may_be_due && stream.may_exceed(limit.bytes_max)).then_some(limit)
+    }
+}
+
+/// The trim point of the size samples, if no hole follows it. Then it needs no measurement.
+pub(super) fn sampled_trim_point(stream: &Stream) -> Option<u64> {
+    stream.size_trim_point().filter(|sequence| stream.holes().span().end <= *sequence)
+}
 
 /// The records from `sequence` up to where the stream ended when the measurement began.
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +55,7 @@ struct Suffix {
 /// What the leader has read of one stream.
 #[derive(Debug)]
 pub(super) struct Measurement {
-    limit: LateLimit,
+    limit: MeasuredLimit,
     /// [`Stream::sampled_bytes`] at the start. The table counts the later records.
     sampled_bytes: u64,
     read: Suffix,
@@ -33,7 +66,7 @@ pub(super) struct Measurement {
 
 impl Measurement {
     /// Begins at the end of a stream, all of whose records are committed.
-    pub(super) fn new(stream: &Stream, limit: LateLimit) -> Measurement {
+    pub(super) fn new(stream: &Stream, limit: MeasuredLimit) -> Measurement {
         Measurement {
             limit,
             sampled_bytes: stream.sampled_bytes(),
@@ -43,9 +76,9 @@ impl Measurement {
         }
     }
 
-    /// Whether the stream still has the limit for which it was measured.
+    /// Whether the stream still has the limit and the holes with which it was measured.
     pub(super) fn is_current(&self, stream: &Stream) -> bool {
-        stream.late_limit() == Some(self.limit)
+        MeasuredLimit::of(stream) == Some(self.limit)
     }
 
     /// Whether there is nothing to read, and nothing to trim.
@@ -94,7 +127,12 @@ impl Measurement {
             .samples
             .iter()
             .find(|sample| sample.bytes.saturating_add(later_bytes) > self.limit.bytes_max)?;
-        (sample.sequence > stream.first_sequence).then_some(sample.sequence)
+        // A limit of an older version spares the records that came before it.
+        let sequence = match self.limit.late {
+            Some(_) => sample.sequence,
+            None => sample.sequence.min(stream.size_trim_point()?),
+        };
+        (stream.before_hole(sequence) > stream.first_sequence).then_some(sequence)
     }
 }
 
@@ -125,7 +163,7 @@ mod tests {
             replica.streams.lock().table.find("a").unwrap().clone()
         };
 
-        let mut measurement = Measurement::new(&current(), current().late_limit().unwrap());
+        let mut measurement = Measurement::new(&current(), MeasuredLimit::of(&current()).unwrap());
         // Each step reads one old record, and finds a new one. Six exceed the limit.
         for expected in [None, None, Some(7), Some(8), Some(9)] {
             log.append("a", &[[7_u8; 100]]).unwrap();

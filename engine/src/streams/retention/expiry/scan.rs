@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use super::ages::Ages;
 use super::due::{Basis, Decision, DueOperation, Limit};
-use super::measurement::Measurement;
+use super::measurement::{MeasuredLimit, Measurement, sampled_trim_point};
 use crate::Lsn;
 use crate::jobs::Job;
 use crate::streams::error::StreamError;
@@ -210,15 +210,14 @@ impl StreamRetention {
         if stream.records_end() <= lsn {
             return self.trim_to(stream, stream.next_sequence, limit);
         }
-        // A consumer in a hole before the first young record has lost nothing.
-        self.trim_to(stream, stream.before_hole(self.streams.sequence_at(stream, lsn)?), limit)
+        self.trim_before(stream, self.streams.sequence_at(stream, lsn)?, limit)
     }
 
     fn may_be_too_large(&self, stream: &Stream) -> bool {
-        if stream.size_trim_point().is_some() {
+        if sampled_trim_point(stream).is_some() {
             return true;
         }
-        if stream.late_limit().is_none_or(|limit| !stream.may_exceed(limit.bytes_max)) {
+        if MeasuredLimit::if_in_doubt(stream).is_none() {
             return false;
         }
         let state = self.expiry.lock();
@@ -231,8 +230,10 @@ impl StreamRetention {
         stream: &Stream,
         deadline_ms: u64,
     ) -> Result<Option<Decision>, StreamError> {
-        let limit = stream.late_limit().filter(|limit| stream.may_exceed(limit.bytes_max));
-        let Some(limit) = limit else { return Ok(None) };
+        let Some(limit) = MeasuredLimit::if_in_doubt(stream) else { return Ok(None) };
+        if sampled_trim_point(stream).is_some() && stream.late_limit().is_none() {
+            return Ok(None);
+        }
         // Appends lock the state, so it must not stay locked while the disk is read.
         let begun = self.expiry.lock().measurements.remove(&stream.id);
         let mut measurement = begun
@@ -244,15 +245,25 @@ impl StreamRetention {
         self.expiry.lock().measurements.insert(stream.id, measurement);
         match trim_point {
             // The trim also removes the older records that could not be read.
-            Some(sequence) => self.trim_to(stream, sequence, Limit::Bytes(limit.bytes_max)),
+            Some(sequence) => self.trim_before(stream, sequence, Limit::Bytes(limit.bytes_max)),
             None => result.map(|()| None),
         }
     }
 
     fn trim_by_size(&self, stream: &Stream) -> Result<Option<Decision>, StreamError> {
         let Some(limit) = Limit::of_size(stream) else { return Ok(None) };
-        let Some(first_sequence) = stream.size_trim_point() else { return Ok(None) };
-        self.trim_to(stream, first_sequence, limit)
+        let Some(first_sequence) = sampled_trim_point(stream) else { return Ok(None) };
+        self.trim_before(stream, first_sequence, limit)
+    }
+
+    /// Trims the records before `sequence`, but no hole or lost records that reach up to it.
+    fn trim_before(
+        &self,
+        stream: &Stream,
+        sequence: u64,
+        limit: Limit,
+    ) -> Result<Option<Decision>, StreamError> {
+        self.trim_to(stream, self.streams.trim_point_before(stream, sequence)?, limit)
     }
 
     fn trim_to(
@@ -273,6 +284,13 @@ impl StreamRetention {
         } else {
             self.streams.batch_lsn_of(stream, first_sequence)?
         };
-        Ok(Some(Decision::Trim { stream_id: stream.id, limit, first_sequence, first_lsn }))
+        let revision = stream.revision();
+        Ok(Some(Decision::Trim {
+            stream_id: stream.id,
+            revision,
+            limit,
+            first_sequence,
+            first_lsn,
+        }))
     }
 }
