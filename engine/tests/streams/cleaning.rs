@@ -494,6 +494,39 @@ fn a_longer_lag_keeps_the_tombstones_that_are_dated() {
     }
 }
 
+/// EXPIRY-4.
+#[test]
+fn a_trim_is_void_after_a_pass() {
+    let mut leader = Leader::with("abbbbbbbbb");
+    leader.append(StreamAppend::to("s").setting(StreamSettings::default().retain_bytes(40)));
+    let trims = leader.streams.all_due().operations;
+    assert!(!trims.is_empty());
+    assert_eq!(leader.clean(), [0, 9]);
+    for trim in trims.iter().chain(&leader.streams.all_due().operations) {
+        leader.admit(trim);
+    }
+    leader.commit();
+    assert_eq!(leader.kept("s"), [0, 9]);
+}
+
+/// TURNS-4.
+#[test]
+fn a_new_leader_cleans_the_small_streams_first() {
+    let mut config = replica_config();
+    config.log_id = Some(LOG);
+    config.lineage_id = Some(LOG + 1);
+    config.scrub_bytes_per_second = 1000;
+    let mut leader = Leader::on(Node::open_with(1, SimDisk::new(1), config), &"ab".repeat(200));
+    leader.append(new_stream("small", "aaaaa"));
+    assert!(leader.run());
+    assert_eq!((leader.kept("small").len(), leader.kept("s").len()), (1, 400));
+    for _ in 0..10 {
+        leader.pass_seconds(2);
+        leader.run();
+    }
+    assert_eq!(leader.kept("s"), [398, 399]);
+}
+
 /// Appends 40 values of one key to the new stream `s`, over several segments.
 fn fill_segments(log: &StreamLog) {
     log.append_all(&[new_stream("s", "")]).expect("it is new");

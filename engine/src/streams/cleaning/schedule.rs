@@ -6,9 +6,12 @@
 //!
 //! Invariants, with tests in tests/streams/cleaning.rs
 //!  TURNS-1. A round gives each stream at most one pass, so no busy or failing one starves others.
-//!  TURNS-2. Daily passes take at most 1/20 of the time.
+//!  TURNS-2. Daily passes take at most 1/20 of the time, unless one takes over 3 minutes.
 //!  TURNS-3. A pass that is due by count may split a burst. So one further pass follows, from the
 //!     share of the daily ones, once the stream is quiet and all its records are beyond the lag.
+//!  TURNS-4. A new leader begins with the small streams, so that frequent restarts do not starve
+//!     them behind a pass that never ends. Its first round takes those that it can read in a second,
+//!     and each further round doubles that size.
 //!
 //! Bounds: an id and a time for each stream that has failed, and an id for each one that awaits a
 //! further pass. A new leader knows none of them. Times come from `Disk::elapsed_ms`.
@@ -37,8 +40,12 @@ const PAUSE_PER_STREAM_US: u64 = 60;
 const PAUSE_PER_SEARCH_US: u64 = 5000;
 /// The pause after a daily or failed pass is this many times as long as the pass took.
 const PAUSE_FACTOR: u64 = 19;
+/// The longest such pause, because a stall of the disk or the machine may have prolonged the pass.
+const PASS_PAUSE_MS_MAX: u64 = 3600 * 1000;
 const RETRY_MS_MIN: u64 = 5000;
 const STREAMS_PER_STEP: usize = 1024;
+/// Stands for the rate of a pass in TURNS-4, if that is unlimited.
+const UNLIMITED_BYTES_PER_SECOND: u64 = 64 << 20;
 
 /// Why a stream gets a pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -69,6 +76,8 @@ pub(super) enum Outcome {
 pub(super) struct Schedule {
     doubled: Round,
     daily: Round,
+    /// The number of rounds for doubled streams that this leader has begun (TURNS-4).
+    begun_rounds: u32,
     /// The round that has advanced last.
     last: Urgency,
     /// The streams that stay due, because their last pass has filled its map or its ranges.
@@ -112,6 +121,7 @@ struct Candidate {
     next_sequence: u64,
     /// The records that earlier passes have kept.
     kept_records: u64,
+    bytes: u64,
     last_lsn: Lsn,
     /// Of the last pass, or else of the creation.
     cleaned_lsn: Lsn,
@@ -127,6 +137,7 @@ impl Candidate {
             first_new: old.end,
             next_sequence: stream.next_sequence,
             kept_records: old.end - old.start - stream.holes().count_in(&old),
+            bytes: stream.bytes,
             last_lsn: stream.last_lsn,
             cleaned_lsn: stream.cleaned().map_or(stream.id, |cleaned| cleaned.lsn),
             dated_lsn: stream.dated().map(|dated| dated.lsn),
@@ -240,6 +251,10 @@ impl Schedule {
         let is_daily = self.daily.next_ms <= now_ms
             && (self.last == Urgency::Doubled || self.doubled.next_ms > now_ms);
         self.last = if is_daily { Urgency::Daily } else { Urgency::Doubled };
+        if !is_daily && self.doubled.end_id == Lsn::NONE {
+            self.begun_rounds = self.begun_rounds.saturating_add(1);
+        }
+        let bytes_max = self.stream_bytes_max(streams);
         let round = if is_daily { &mut self.daily } else { &mut self.doubled };
         if round.candidates.is_empty() {
             round.refill(streams);
@@ -253,6 +268,9 @@ impl Schedule {
         }
 
         while let Some(candidate) = round.candidates.pop_front() {
+            if candidate.bytes > bytes_max {
+                continue;
+            }
             let id = candidate.id;
             let has_burst = is_daily && self.bursts.contains(&id) && !self.unfinished.contains(&id);
             let mut urgency = self.last;
@@ -282,6 +300,15 @@ impl Schedule {
         None
     }
 
+    /// Larger streams wait for a later round (TURNS-4).
+    fn stream_bytes_max(&self, streams: &ReplicaStreams) -> u64 {
+        let rate = match streams.log.shared().config.scrub_bytes_per_second {
+            0 => UNLIMITED_BYTES_PER_SECOND,
+            rate => rate,
+        };
+        rate.saturating_mul(2_u64.saturating_pow(self.begun_rounds.saturating_sub(1)))
+    }
+
     pub(super) fn finish_turn(
         &mut self,
         streams: &ReplicaStreams,
@@ -291,7 +318,7 @@ impl Schedule {
     ) {
         let id = turn.id;
         let now_ms = elapsed_ms(streams);
-        let pause_ms = spent_ms.saturating_mul(PAUSE_FACTOR);
+        let pause_ms = spent_ms.saturating_mul(PAUSE_FACTOR).min(PASS_PAUSE_MS_MAX);
         if matches!(turn.urgency, Urgency::Daily | Urgency::AfterBurst) {
             self.daily.next_ms = now_ms.saturating_add(pause_ms);
         }
