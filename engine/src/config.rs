@@ -99,6 +99,12 @@ pub struct Config {
     /// checkpoint. A packed segment counts at its original size, and dead records count until
     /// compaction has removed them. Default: `None`, keep everything.
     pub retain_bytes: Option<u64>,
+    /// Drop the oldest segments while the files of the log are larger than this. Packed and
+    /// compacted segments count with the size of their files, and segments that wait for packing
+    /// are packed first. Parity, checkpoints, the index, the reserve and the next segment count
+    /// too, but forks do not. The value must be at least 1. The same segments stay as with
+    /// [`retain_bytes`](Config::retain_bytes). Default: `None`, keep everything.
+    pub retain_disk_bytes: Option<u64>,
     /// Drop segments whose last record is older than this, even while nothing is appended. The
     /// value must be at least 1. The newest segment is never dropped, nor are the segments needed
     /// by the oldest retained checkpoint. The age follows the wall clock, but grows at most twice
@@ -120,8 +126,9 @@ pub struct Config {
     /// readers and other replicas, but versions that do not support packing refuse to open the log
     /// until [`Log::unpack`](crate::Log::unpack). Default: false.
     pub pack: bool,
-    /// Pack old segments although [`pack`](Config::pack) is not set, but only with time and space
-    /// that nothing else needs. A server sets this in directories that it has created.
+    /// Pack old segments although [`pack`](Config::pack) is not set, but only with time that
+    /// nothing else needs, unless space is short. A server sets this in directories that it has
+    /// created.
     #[doc(hidden)]
     pub packs_by_default: bool,
     /// In a log with [`streams`](crate::streams), rewrite old segments without the records that
@@ -221,6 +228,7 @@ impl Default for Config {
             awaits_retain_from: false,
             guards_time: false,
             retain_bytes: None,
+            retain_disk_bytes: None,
             retain_seconds: None,
             undo_seconds: None,
             prewrites_segments: true,
@@ -374,12 +382,7 @@ impl Config {
                 format!("{} is below the minimum of {CHECKPOINTS_KEPT_MIN}", self.checkpoints_kept);
             return Err(ConfigError::new("checkpoints_kept", reason));
         }
-        if self.retain_bytes == Some(0) {
-            return Err(ConfigError::new("retain_bytes", ZERO_RETENTION_REASON));
-        }
-        if self.retain_seconds == Some(0) {
-            return Err(ConfigError::new("retain_seconds", ZERO_RETENTION_REASON));
-        }
+        self.check_retention()?;
         if let Some(level) =
             self.level_max.filter(|level| !(LEVEL_LOGS..=LEVEL_MAX).contains(level))
         {
@@ -388,6 +391,19 @@ impl Config {
         }
         if self.watermark_interval_ms == 0 {
             return Err(ConfigError::new("watermark_interval_ms", "0 is below the minimum of 1"));
+        }
+        Ok(())
+    }
+
+    fn check_retention(&self) -> Result<(), ConfigError> {
+        for (field, limit) in [
+            ("retain_bytes", self.retain_bytes),
+            ("retain_disk_bytes", self.retain_disk_bytes),
+            ("retain_seconds", self.retain_seconds),
+        ] {
+            if limit == Some(0) {
+                return Err(ConfigError::new(field, ZERO_RETENTION_REASON));
+            }
         }
         Ok(())
     }
@@ -423,6 +439,7 @@ mod tests {
         assert_eq!(check(|c| c.checkpoints_kept = 1), "checkpoints_kept");
         assert_eq!(check(|c| c.watermark_interval_ms = 0), "watermark_interval_ms");
         assert_eq!(check(|c| c.retain_bytes = Some(0)), "retain_bytes");
+        assert_eq!(check(|c| c.retain_disk_bytes = Some(0)), "retain_disk_bytes");
         assert_eq!(check(|c| c.retain_seconds = Some(0)), "retain_seconds");
     }
 }

@@ -1,6 +1,6 @@
 //! Scrubs sealed segments: computes a digest and parity for each, and later finds and repairs
 //! damage before a reader runs into it. The scrub thread also packs and compacts old segments
-//! (`packing`, `compacting`).
+//! (`packing`, `compacting`), and `pressure` gives packing priority when space runs short.
 //!
 //! Each round checks all sealed segments. This file runs one on request, and `round` the periodic
 //! ones. `thread` shares the scrub thread among its jobs, `segment` scrubs one segment,
@@ -29,6 +29,7 @@ mod checkpoints;
 mod compacting;
 mod pace;
 mod packing;
+mod pressure;
 mod replacing;
 mod round;
 mod segment;
@@ -67,8 +68,12 @@ impl LogShared {
         let awaits_packing = segment.extent().is_compacted() && segment.packed_bytes().is_none();
         !is_known_damaged
             && !awaits_packing
-            && (has_free_space
-                || (self.compaction.shrinks_segments(&self.config) && segment.digest().is_none()))
+            && (has_free_space || (self.needs_digests_to_shrink() && segment.digest().is_none()))
+    }
+
+    /// Whether packing or compaction can free space, for which they need digests.
+    fn needs_digests_to_shrink(&self) -> bool {
+        self.config.packs() || self.compaction.is_on()
     }
 
     /// Protects every sealed segment that is not protected yet, as far as that is possible.

@@ -547,7 +547,7 @@ fn packing_by_default_keeps_the_reserve_small() {
 }
 
 #[test]
-fn packing_by_default_waits_for_three_free_segments() {
+fn packing_by_default_needs_no_free_space() {
     let mut config = config_of(256 << 10);
     let disk = SimDisk::new(1);
     let log = open(&disk, config.clone());
@@ -556,9 +556,88 @@ fn packing_by_default_waits_for_three_free_segments() {
 
     config.packs_by_default = true;
     disk.report_space();
-    for (free_bytes, is_packed) in [(640 << 10, false), (2 << 20, true)] {
-        disk.set_free_bytes(Some(free_bytes));
-        open(&disk, config.clone()).close().unwrap();
-        assert_eq!(!packed(&disk).is_empty(), is_packed, "{free_bytes}");
+    disk.set_free_bytes(Some(0));
+    let log = open(&disk, config);
+    assert_eq!(packed(&disk).len(), 4);
+    append(&log, 8);
+    check(log.iter(..).unwrap(), log.end_lsn());
+}
+
+/// PRESSURE-1. At its own rate, packing would take hours.
+#[test]
+fn appends_wait_for_packing_on_a_small_disk() {
+    let mut config = config_of(256 << 10);
+    config.packs_by_default = true;
+    config.scrub_bytes_per_second = 1000;
+    let disk = SimDisk::new(1);
+    disk.report_space();
+    disk.set_free_bytes(Some(8 * config.segment_bytes));
+    let (log, _) = Log::open_with_threads_on(Arc::new(disk.clone()), config).unwrap();
+    let text = record(8).repeat(30);
+    while log.stats().segments < 20 {
+        log.append(&text).unwrap();
+    }
+    let mut next = Lsn::FIRST;
+    for found in log.iter(..).unwrap() {
+        assert!(found.unwrap().bytes() == text);
+        next = next.next();
+    }
+    assert_eq!(next, log.end_lsn());
+}
+
+fn directory_bytes(disk: &SimDisk) -> u64 {
+    disk.files().iter().map(|name| u64::try_from(disk.read_file(name).len()).unwrap()).sum()
+}
+
+#[test]
+fn a_limit_on_disk_counts_files_as_they_are() {
+    let kept_segments = |pack| {
+        let disk = SimDisk::new(1);
+        let mut config = config();
+        let segment_bytes = config.segment_bytes;
+        let limit_bytes = 10 * segment_bytes;
+        config.packs_by_default = pack;
+        config.retain_disk_bytes = Some(limit_bytes);
+        let log = open(&disk, config);
+        let mut dropped_count = 0;
+        while dropped_count < 5 {
+            log.append(&record(8).repeat(30)).unwrap();
+            log.sync().unwrap();
+            let bytes = directory_bytes(&disk);
+            assert!(bytes <= limit_bytes + 2 * segment_bytes, "{bytes}");
+            for dropped in log.take_dropped() {
+                assert_eq!(dropped.reason.name(), "retain_disk_bytes");
+                assert!(bytes >= limit_bytes - 3 * segment_bytes, "{bytes}");
+                dropped_count += 1;
+            }
+        }
+        log.stats().segments
+    };
+    let plain_count = kept_segments(false);
+    let packed_count = kept_segments(true);
+    // Parity takes much of the file of so short a segment.
+    assert!(
+        plain_count < 10 && 2 * packed_count > 3 * plain_count,
+        "{plain_count}, {packed_count}"
+    );
+}
+
+/// DISK-LIMIT-1.
+#[test]
+fn a_limit_on_disk_waits_for_packing() {
+    let plain = SimDisk::new(1);
+    let mut config = config_of(256 << 10);
+    let log = open(&plain, config.clone());
+    append(&log, 12);
+    let end = log.end_lsn();
+    log.close().unwrap();
+
+    config.retain_disk_bytes = Some(directory_bytes(&plain) / 2);
+    for packs in [false, true] {
+        let disk = copy(&plain);
+        config.packs_by_default = packs;
+        let log = open(&disk, config.clone());
+        log.append(&record(end.get())).unwrap();
+        assert_eq!(log.first_lsn() == Lsn::FIRST, packs);
     }
 }

@@ -16,6 +16,7 @@
 //! Threads: any. Only the holder of the lock `LogShared::maintenance` drops segments.
 
 mod age;
+mod disk_limit;
 mod dropped;
 mod followers;
 mod needed_checkpoints;
@@ -27,6 +28,7 @@ pub(super) use trusted_clock::TrustedClock;
 use std::io;
 
 use age::{Expiry, FutureDatedSegments};
+use disk_limit::{DiskLimit, Excess};
 use dropped::DroppedList;
 use followers::FollowerRetention;
 
@@ -40,7 +42,7 @@ use crate::disk::Access;
 use crate::events::event;
 use crate::format::superblock::StoredLogStart;
 use crate::format::version::LEVEL_COMPACTION;
-use crate::format::{file_name, parity};
+use crate::format::{file_name, parity, to_u64};
 use crate::segment::{Segment, open_segment, read_summary};
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::sync::{Arc, Mutex};
@@ -58,6 +60,7 @@ pub(super) struct RetentionLimits {
 #[derive(Debug)]
 pub(crate) struct Retention {
     limits: Mutex<RetentionLimits>,
+    disk_limit: Option<DiskLimit>,
     followers: FollowerRetention,
     future_dated: FutureDatedSegments,
     /// The end LSN of a segment that is due, but could not be dropped.
@@ -77,6 +80,7 @@ impl Retention {
         };
         Retention {
             limits: Mutex::new(RetentionLimits { retain_bytes, retain_seconds }),
+            disk_limit: config.retain_disk_bytes.map(DiskLimit::new),
             followers,
             future_dated: FutureDatedSegments::default(),
             due_lsn: AtomicU64::new(0),
@@ -92,7 +96,31 @@ impl Retention {
     /// Whether the log drops segments by their size or age.
     pub(crate) fn has_limits(&self) -> bool {
         let limits = self.limits();
-        limits.retain_bytes.is_some() || limits.retain_seconds.is_some()
+        limits.retain_bytes.is_some()
+            || limits.retain_seconds.is_some()
+            || self.disk_limit.is_some()
+    }
+
+    /// How much the files may grow within [`Config::retain_disk_bytes`]; `u64::MAX` without it.
+    pub(crate) fn disk_headroom_bytes(&self, log: &LogShared) -> u64 {
+        self.disk_limit.as_ref().map_or(u64::MAX, |limit| limit.headroom_bytes(log))
+    }
+
+    /// Frees what [`Config::retain_disk_bytes`] can get without dropping a record, and returns the
+    /// excess that remains.
+    fn disk_excess(&self, log: &LogShared, maintenance: &mut Maintenance) -> Excess {
+        let Some(limit) = &self.disk_limit else { return Excess::default() };
+        let spare_bytes = to_u64(maintenance.spares.len()) * log.config.segment_bytes;
+        if limit.headroom_bytes(log) < spare_bytes {
+            // The next open finds a spare that could not be removed.
+            let _ = log.remove_spares(maintenance);
+        }
+        let excess = limit.excess(log);
+        if excess.bytes == 0 || self.has_read_footers.swap(true, Ordering::Relaxed) {
+            return excess;
+        }
+        find_plain_compacted_segments(log, maintenance);
+        limit.excess(log)
     }
 
     pub(super) fn set_limits(&self, limits: RetentionLimits) {
@@ -124,7 +152,7 @@ impl Retention {
         let RetentionLimits { retain_bytes, retain_seconds } = limits;
         let clock = &mut maintenance.trusted_clock;
         clock.store_if_due(log, &mut maintenance.superblock)?;
-        if retain_bytes.is_none() && retain_seconds.is_none() {
+        if retain_bytes.is_none() && retain_seconds.is_none() && self.disk_limit.is_none() {
             return Ok(());
         }
 
@@ -140,6 +168,8 @@ impl Retention {
         {
             find_plain_compacted_segments(log, maintenance);
         }
+
+        let mut disk_excess = self.disk_excess(log, maintenance);
 
         // The level may rise meanwhile. What is due and what is dropped must be counted alike.
         let level = log.level.load(Ordering::Acquire);
@@ -163,8 +193,9 @@ impl Retention {
                 break;
             }
             let is_needed = segment.extent().end_lsn > trim_limit(log, maintenance);
-            let is_retained = self.followers.keeps(segment.number(), due_bytes);
-            if due_bytes == 0 || is_retained || !segment.is_sealed() {
+            let all_due_bytes = due_bytes.max(disk_excess.bytes);
+            let is_retained = self.followers.keeps(segment.number(), all_due_bytes);
+            if all_due_bytes == 0 || is_retained || !segment.is_sealed() {
                 break;
             }
             if is_needed {
@@ -173,12 +204,9 @@ impl Retention {
                 break;
             }
 
+            let reason = reason_for(&segment, &expiry, due_bytes);
             due_bytes = due_bytes.saturating_sub(counted_bytes(level, &segment));
-            let reason = if expiry.covers(&segment) {
-                DropReason::RetainSeconds
-            } else {
-                DropReason::RetainBytes
-            };
+            disk_excess.subtract(log, &segment);
             self.drop_oldest_segment(log, maintenance, &segment, reason)?;
             log.prepare_segment_if_missing(maintenance);
         }
@@ -297,6 +325,17 @@ impl Retention {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result.map_err(|error| IoFailure::new("drop", &name, error)),
         }
+    }
+}
+
+/// The limit that calls for dropping a segment. `due_bytes` is what [`RetentionLimits`] call for.
+fn reason_for(segment: &Segment, expiry: &Expiry, due_bytes: u64) -> DropReason {
+    if expiry.covers(segment) {
+        DropReason::RetainSeconds
+    } else if due_bytes > 0 {
+        DropReason::RetainBytes
+    } else {
+        DropReason::RetainDiskBytes
     }
 }
 

@@ -33,6 +33,18 @@ pub(crate) struct CompactionBacklog {
     pub(crate) is_behind: bool,
 }
 
+/// How much the lack of space presses for packing; see `scrub::pressure`.
+#[derive(Debug, Default)]
+pub(crate) struct Pressure {
+    pub(crate) is_space_short: AtomicBool,
+    pub(crate) is_packing_urgent: AtomicBool,
+    /// Since when a new segment waits for packing, on the clock of `Disk::running_ms`.
+    pub(crate) held_since_ms: Mutex<Option<u64>>,
+    pub(crate) packed_since_new_segment: AtomicU64,
+    /// Packing has found the disk full, and tries again when it has more room than this.
+    pub(crate) retry_room_bytes: Mutex<Option<u64>>,
+}
+
 /// State of the scrub of an open log.
 #[derive(Debug, Default)]
 pub(crate) struct Scrub {
@@ -61,6 +73,7 @@ pub(crate) struct Scrub {
     pub(crate) pack_errors: Mutex<BTreeMap<u64, (u64, io::Error)>>,
     /// Number of segments waiting to be packed, as of the last attempt to pack one.
     pub(crate) waiting: AtomicU64,
+    pub(crate) pressure: Pressure,
     /// Until this time, on the clock of `Disk::elapsed_ms`, the space of the reserve is in use for
     /// packing or for a checkpoint. That space must not be used for a new segment.
     pub(crate) reserve_in_use_until_ms: AtomicU64,

@@ -5,7 +5,8 @@
 //!
 //! Compaction has to keep up with appends of any rate. So each appended byte earns *credit*, and
 //! while compaction has work, the thread does not pause for the bytes that the credit covers.
-//! Urgent compaction does not pause at all. A rate that the operator has chosen limits both.
+//! Urgent compaction and urgent packing do not pause at all. A rate that the operator has chosen
+//! limits all of these, unless appends have to wait for packing.
 
 use std::cell::Cell;
 use std::io;
@@ -127,6 +128,9 @@ impl Pace<'_> {
         if !self.shared.has_threads || self.shared.config.scrub_bytes_per_second == 0 {
             return;
         }
+        if self.shared.is_segment_held() {
+            return;
+        }
         // The reduced rate can round down to 0, and is used as a divisor.
         let duration_at =
             |rate: u64| Duration::from_micros(read_bytes.saturating_mul(1_000_000) / rate.max(1));
@@ -151,9 +155,12 @@ impl Pace<'_> {
         (config.is_scrub_rate_chosen || rate != DEFAULT_SCRUB_BYTES_PER_SECOND).then_some(rate)
     }
 
-    /// Whether compaction cannot afford the usual pause for these bytes. That also holds for the
-    /// other jobs of its thread, which it waits for.
+    /// Whether packing or compaction cannot afford the usual pause for these bytes. That also holds
+    /// for the other jobs of their thread, which they wait for.
     fn hurries(&self, read_bytes: u64) -> bool {
+        if self.shared.is_packing_urgent() {
+            return true;
+        }
         self.shared.due_job().is_some_and(|job| job.is_urgent() || self.spend_credit(read_bytes))
     }
 
@@ -193,10 +200,12 @@ impl Pace<'_> {
         full_rate / BACKLOG_SEGMENTS * backlog
     }
 
-    /// Waits until the next read is due, the log stops, or a repair or truncation needs the turn.
+    /// Waits until the next read is due, the log stops, a repair or truncation needs the turn, or a
+    /// new segment waits for packing.
     fn wait_until_due(&self) {
         while !self.shared.threads.is_stopping()
             && self.shared.scrub.wanted.load(Ordering::SeqCst) == 0
+            && !self.shared.is_segment_held()
             && let Some(remaining) = self.next_read_at.get().checked_duration_since(Instant::now())
             && !remaining.is_zero()
         {

@@ -2,7 +2,8 @@
 //! downgrade. Packing changes no segment number, LSN or offset.
 //!
 //! A segment is ready for packing if it is sealed, has its digest, is followed by a committed
-//! record, and is not the newest sealed segment.
+//! record, and is not the newest sealed segment. While space is short, packing computes the digest
+//! itself, and does not wait for compaction.
 //!
 //! Invariants
 //!  PACKING-1. The superblock records that there may be packed segments before the first one is
@@ -17,11 +18,13 @@
 //! Threads: the holder of the scrub's turn.
 //! Crash: leaves the old or the new file, and possibly temporary files that the next open removes.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use zstd::bulk::Compressor;
 
 use super::Outcome;
+use super::replacing::interrupted;
 use crate::disk::{Aligned, DiskFile};
 use crate::error::{is_full, none_if_missing_or_damaged};
 use crate::format::packed::{FRAME_BYTES, LEVEL};
@@ -33,13 +36,10 @@ use crate::segment::parity::rebuilt;
 use crate::segment::rewriter::{Storage, rewrite};
 use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
-use crate::{Archive, ChangeError, IoFailure, Log, Lsn};
+use crate::{Archive, ChangeError, IoFailure, Log, Lsn, Replica};
 
 /// A segment that could not be packed is retried after this delay.
 const RETRY_DELAY_MS: u64 = 60_000;
-
-/// Packing by default needs free space for this many segments: its new file, and two for appends.
-const FREE_SEGMENTS_MIN: u64 = 3;
 
 /// Packing by default waits for an undo window of at most this length. During a longer one, the
 /// saved space is worth a second rewrite.
@@ -57,7 +57,7 @@ impl Log {
     pub fn archive(&self) -> Archive {
         let scrub = &self.shared.scrub;
         let segments = &self.shared.segments;
-        let waiting = to_u64(segments.count_packable_before(self.shared.packing_end()));
+        let waiting = to_u64(self.shared.count_waiting_before(self.shared.packing_end()));
         let estimate = *scrub.estimate.lock();
         let error = self.shared.packing_error();
         let could_save_bytes = match estimate {
@@ -97,7 +97,46 @@ impl Log {
     }
 }
 
+impl Replica {
+    /// Packs every sealed segment without pauses, even if packing is off or its records are not
+    /// committed. A segment stays plain if packing would save less than a tenth of it.
+    ///
+    /// # Errors
+    /// [`ChangeError::NotTaken`] if a segment cannot be rewritten.
+    #[doc(hidden)]
+    pub fn pack_sealed_segments(&self) -> Result<(), ChangeError> {
+        let shared = &self.log().shared;
+        let _turn = shared.take_turn();
+        shared.pack_sealed_segments()
+    }
+}
+
 impl LogShared {
+    /// How many segments with numbers below `end` are ready for packing.
+    fn count_waiting_before(&self, end: u64) -> usize {
+        if self.is_space_short() {
+            self.segments.count_plain_before(end)
+        } else {
+            self.segments.count_packable_before(end)
+        }
+    }
+
+    /// The numbers of the segments that will be packed although nothing more is appended.
+    pub(crate) fn segments_awaiting_packing(&self) -> BTreeSet<u64> {
+        if !self.is_scrubbing() {
+            return BTreeSet::new();
+        }
+        let mut segments = self.plain_compacted_segments();
+        if self.config.packs() {
+            let end = self.segments.last().map_or(0, |last| last.number().saturating_sub(1));
+            segments.extend(self.segments.unsealed().into_iter().filter(|one| one.number() < end));
+            segments.extend(self.segments.plain_before(end));
+        }
+        let now_ms = self.disk.elapsed_ms();
+        segments.retain(|segment| !self.is_packing_postponed(segment, now_ms));
+        segments.iter().map(|segment| segment.number()).collect()
+    }
+
     /// Why the oldest segment that could not be packed has failed.
     fn packing_error(&self) -> Option<String> {
         let errors = self.scrub.pack_errors.lock();
@@ -148,7 +187,7 @@ impl LogShared {
     /// Whether packing a segment has to wait, because of a recent failure or of known damage.
     fn is_packing_postponed(&self, segment: &Segment, now_ms: u64) -> bool {
         // A disk-full error postpones all segments, because another attempt would only use up the
-        // space that a checkpoint needs. But optional packing has not tried the reserve.
+        // space that a checkpoint needs. But a compacted segment may fit where others do not.
         let is_optional = self.is_packing_optional(segment);
         let failed_recently =
             self.scrub.pack_errors.lock().iter().any(|(number, (failed_ms, error))| {
@@ -171,13 +210,23 @@ impl LogShared {
     /// Seals the complete segments, and packs the compacted ones without pauses.
     pub(crate) fn pack_compacted_segments(&self) -> Result<(), ChangeError> {
         self.seal_now()?;
-        for segment in self.plain_compacted_segments() {
+        self.pack_all_at_once(self.plain_compacted_segments())
+    }
+
+    /// Seals the complete segments, and packs all sealed ones without pauses, ready or not.
+    fn pack_sealed_segments(&self) -> Result<(), ChangeError> {
+        self.seal_now()?;
+        self.pack_all_at_once(self.segments.plain_before(u64::MAX).collect())
+    }
+
+    fn pack_all_at_once(&self, segments: Vec<Arc<Segment>>) -> Result<(), ChangeError> {
+        for segment in segments {
             if self.scrub.fault_of(segment.number()).is_some() {
                 continue;
             }
             let pack = || {
                 let _turn = self.take_scrub_turn().map_err(io::Error::other)?;
-                self.pack_compacted(&segment)
+                self.pack_at_once(&segment)
             };
             let failed = |error| IoFailure::new("pack", &file_name(segment.number()), error);
             pack().map_err(|error| ChangeError::NotTaken(failed(error)))?;
@@ -185,9 +234,9 @@ impl LogShared {
         Ok(())
     }
 
-    /// Packs a compacted segment, unless another thread has. The caller holds the scrub's turn.
-    fn pack_compacted(&self, segment: &Arc<Segment>) -> io::Result<()> {
-        if segment.packed_bytes().is_some() {
+    /// Packs a segment without pauses, if that is worthwhile. The caller holds the scrub's turn.
+    fn pack_at_once(&self, segment: &Arc<Segment>) -> io::Result<()> {
+        if !self.is_worth_packing(segment)? {
             return Ok(());
         }
         let file = self.open_for_scrub(segment)?;
@@ -209,10 +258,10 @@ impl LogShared {
         }
 
         let end = self.packing_end();
-        let waiting = self.segments.count_packable_before(end);
-        self.scrub.waiting.store(to_u64(waiting), Ordering::Relaxed);
-        if waiting == 0 || !self.has_space_for_packing() {
-            return None;
+        self.scrub.waiting.store(to_u64(self.count_waiting_before(end)), Ordering::Relaxed);
+        if self.is_space_short() {
+            let mut segments = self.segments.plain_before(end);
+            return segments.find(|segment| !self.is_packing_postponed(segment, now_ms));
         }
         self.segments
             .packable_before(end)
@@ -234,12 +283,6 @@ impl LogShared {
             && age_ms < (undo_seconds + COMPACTION_START_SECONDS) * 1000
     }
 
-    /// Packing by default has no reserve, and must not take space that appends need.
-    fn has_space_for_packing(&self) -> bool {
-        let needed_bytes = FREE_SEGMENTS_MIN * self.config.segment_bytes;
-        self.config.pack || self.disk.space().is_none_or(|space| space.free_bytes >= needed_bytes)
-    }
-
     /// Packs the oldest segment that is ready. Returns false if there is none, or if it was
     /// interrupted.
     pub(crate) fn pack_next_segment(&self) -> bool {
@@ -248,9 +291,10 @@ impl LogShared {
         let packed = self.pack(&segment);
         match &packed {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return false,
+            Err(error) if is_full(error) => self.record_lack_of_room(),
             // The segment may have damage that parity can repair.
-            Err(error) if !is_full(error) => self.scrub_segment(&segment),
-            _ => {}
+            Err(_) => self.scrub_segment(&segment),
+            Ok(()) => self.record_packed_segment(),
         }
         let mut errors = self.scrub.pack_errors.lock();
         match packed {
@@ -298,33 +342,47 @@ impl LogShared {
         Ok(segment.header.segment_bytes.saturating_sub(estimated_bytes))
     }
 
-    /// Packs a segment, unless that saves less than a tenth of its length.
+    /// False if another thread has packed the segment, or if that would save less than a tenth of
+    /// its length. Such a segment is excluded from packing.
+    fn is_worth_packing(&self, segment: &Arc<Segment>) -> io::Result<bool> {
+        if segment.packed_bytes().is_some() {
+            return Ok(false);
+        }
+        // The exclusion is not persisted. Without the cheap estimate, every restart would compress
+        // the whole segment only to discard the result.
+        let saves_enough = segment.extent().is_compacted()
+            || self.estimate_saved_bytes(segment)? >= segment.header.segment_bytes / 10;
+        if !saves_enough {
+            self.segments.exclude_from_packing(segment);
+        }
+        Ok(saves_enough)
+    }
+
+    /// Packs a segment at the pace of the scrub, if that is worthwhile.
     fn pack(&self, segment: &Arc<Segment>) -> io::Result<()> {
+        let lacks_digest = || segment.digest().is_none() && !segment.extent().is_compacted();
+        if lacks_digest() {
+            self.try_scrub_segment(segment)?;
+        }
+        if lacks_digest() {
+            // The segment is damaged or dropped, or the scrub thread has to end.
+            return Err(interrupted());
+        }
+
         let _turn = self.take_turn_after_others().map_err(io::Error::other)?;
         if segment.extent().is_compacted() {
-            return self.pack_compacted(segment);
+            return self.pack_at_once(segment);
         }
-        if segment.packed_bytes().is_some() {
-            // Another thread has packed the segment.
-            return Ok(());
-        }
-        if self.estimate_saved_bytes(segment)? < segment.header.segment_bytes / 10 {
-            // The exclusion is not persisted. Without the cheap estimate, every restart would
-            // compress the whole segment only to discard the result.
-            self.segments.exclude_from_packing(segment);
+        if !self.is_worth_packing(segment)? {
             return Ok(());
         }
 
         let file = self.open_for_scrub(segment)?;
         let paced = self.paced(segment, &*file);
         let progress = |bytes| paced.report(bytes);
-        let replace = || self.replace_file(segment, Arc::clone(&file), Storage::Packed, &progress);
-        // The disk may fill up meanwhile. Then compaction needs the reserve.
-        if self.is_packing_optional(segment) {
-            replace()
-        } else {
-            self.with_reserve_if_full(replace)
-        }
+        self.with_reserve_if_full(|| {
+            self.replace_file(segment, Arc::clone(&file), Storage::Packed, &progress)
+        })
     }
 
     /// Makes a packed segment plain again.
@@ -405,14 +463,14 @@ mod tests {
     }
 
     #[test]
-    fn packing_by_default_leaves_the_reserve_of_a_disk_that_has_filled_up() {
+    fn packing_by_default_borrows_the_reserve_of_a_full_disk() {
         let disk = SimDisk::new(1);
         let log = packable_log(&disk);
         disk.set_free_bytes(Some(0));
         assert!(log.shared.pack_next_segment());
+        assert_eq!((log.archive().packed, log.archive().error), (1, None));
+        log.shared.run_maintenance();
         assert!(disk.files().iter().any(|name| name == RESERVE_FILE_NAME));
-        assert_eq!(log.archive().error, None);
-        assert!(!log.shared.pack_next_segment(), "the next attempt waits");
     }
 
     #[test]
@@ -422,6 +480,10 @@ mod tests {
         assert!(log.shared.next_segment_to_pack().is_some());
         log.shared.compaction.is_on.store(true, Ordering::Release);
         assert!(log.shared.next_segment_to_pack().is_none());
+        let is_space_short = &log.shared.scrub.pressure.is_space_short;
+        is_space_short.store(true, Ordering::Release);
+        assert!(log.shared.next_segment_to_pack().is_some());
+        is_space_short.store(false, Ordering::Release);
 
         let visited_lsn = &log.shared.compaction.visited_lsn;
         visited_lsn.store(log.durable_lsn().get(), Ordering::SeqCst);
@@ -429,6 +491,26 @@ mod tests {
         visited_lsn.store(0, Ordering::SeqCst);
         disk.pass_ms(70_000);
         assert!(log.shared.next_segment_to_pack().is_some());
+    }
+
+    #[test]
+    fn all_sealed_segments_are_packed_on_request() {
+        let disk = SimDisk::new(1);
+        let mut config = Config::with_segment_bytes(256 << 10);
+        config.scrub_bytes_per_second = 0;
+        let (log, _) = Log::open_on(Arc::new(disk.clone()), config.clone()).unwrap();
+        while log.stats().segments < 4 {
+            log.append(&[7; 4000]).unwrap();
+        }
+        let record_count = log.iter(..).unwrap().count();
+        log.shared.pack_sealed_segments().unwrap();
+        assert_eq!(log.archive().packed, 3);
+        log.close().unwrap();
+
+        let (log, _) = Log::open_on(Arc::new(disk), config).unwrap();
+        log.scrub().unwrap();
+        assert!(log.damage().is_empty());
+        assert_eq!(log.iter(..).unwrap().map(Result::unwrap).count(), record_count);
     }
 
     #[test]

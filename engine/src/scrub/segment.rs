@@ -136,8 +136,7 @@ impl LogShared {
         let is_packed = segment.packed_bytes().is_some();
 
         // Packing and compaction free space, and require the digest.
-        let will_shrink =
-            self.compaction.shrinks_segments(&self.config) || self.due_job().is_some();
+        let will_shrink = self.needs_digests_to_shrink() || self.due_job().is_some();
         let parity_file = if self.config.parity && !is_packed && has_free_space {
             let name = parity::file_name(segment.number());
             match NewFile::create(&*self.disk, &name, Layout::of(bytes).file_bytes()) {

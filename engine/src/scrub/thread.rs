@@ -22,8 +22,9 @@ use crate::segment::Segment;
 use crate::sync::atomic::Ordering;
 use crate::sync::{Arc, has_ended, thread};
 
-/// The lowest priority, so that the scrub does not delay other threads. A log with compaction keeps
-/// the normal one: on a busy machine, the thread would get too little time to free the disk.
+/// The lowest priority, so that the scrub does not delay other threads. A log with compaction, or
+/// one that packs a short disk, keeps the normal one: on a busy machine, the thread would get too
+/// little time to free the disk.
 const NICE: i32 = 19;
 /// The interval between checks for missing segment files, and between estimates of what packing
 /// saves. Listing the 32,768 files of a log of 1 TiB takes about 20 ms.
@@ -31,9 +32,11 @@ const LIST_INTERVAL_MS: u64 = 10_000;
 /// In a long log, the interval is this long for each segment, so listing takes a constant share of
 /// the time.
 const LIST_INTERVAL_MS_PER_SEGMENT: u64 = 4;
-/// One cycle protects this many segments, or one while compaction has work. The scrub and packing
-/// get one each: they are less urgent.
+/// One cycle protects this many segments, or one while compaction has work or packing is urgent.
+/// The scrub and packing get one each.
 const PROTECTED_PER_CYCLE: usize = 8;
+/// While packing is urgent, a cycle begins with this many segments of it.
+const URGENTLY_PACKED_PER_CYCLE: usize = 4;
 /// The steps of compaction in one cycle. A segment takes three: the check, the survey and the
 /// rewrite.
 const JOB_STEPS_PER_CYCLE: usize = 3;
@@ -67,6 +70,8 @@ impl LogShared {
             let is_estimate_due = self.segment_to_estimate().is_some();
             self.scrub.is_estimate_due.store(is_estimate_due, Ordering::Relaxed);
         }
+
+        self.update_pressure();
 
         let is_running = self.scrub.thread.lock().as_ref().is_some_and(|thread| !has_ended(thread));
         if is_running || !self.can_scrub_continue() {
@@ -103,11 +108,11 @@ impl LogShared {
 
     /// A full replica may compact before it has the record that turns compaction on.
     fn needs_normal_priority(&self) -> bool {
-        self.compaction.is_on() || self.due_job().is_some()
+        self.compaction.is_on() || self.is_space_short() || self.due_job().is_some()
     }
 
     /// Whether the calling thread has to abandon its segment. On a busy machine, finishing it at
-    /// the lowest priority would keep compaction waiting for minutes.
+    /// the lowest priority would keep compaction or packing waiting for minutes.
     pub(super) fn must_hand_over(&self) -> bool {
         HAS_LOWEST_PRIORITY.get() && self.needs_normal_priority()
     }
@@ -134,6 +139,9 @@ impl LogShared {
         let mut steps = 0;
         while steps < steps_max && self.can_scrub_continue() && job.run_step() {
             steps += 1;
+            if self.is_segment_held() {
+                break;
+            }
         }
         steps > 0
     }
@@ -167,7 +175,8 @@ impl LogShared {
             }
             self.scrub_segment_for(Job::Parity, &segment);
             protected_count += 1;
-            if protected_count == PROTECTED_PER_CYCLE || self.due_job().is_some() {
+            let must_yield = self.is_packing_urgent() || self.due_job().is_some();
+            if protected_count == PROTECTED_PER_CYCLE || must_yield {
                 break;
             }
         }
@@ -184,8 +193,22 @@ impl LogShared {
         }
     }
 
+    /// Packs the next segments while that is urgent. Returns whether it has done anything.
+    fn pack_urgently(&self) -> bool {
+        let mut count = 0;
+        while self.can_scrub_continue()
+            && self.update_pressure()
+            && count < URGENTLY_PACKED_PER_CYCLE
+            && self.pack_next_segment()
+        {
+            count += 1;
+        }
+        count > 0
+    }
+
     /// Gives parity, the scrub and packing one step each. Returns whether more work may be ready.
     fn do_segment_work(&self, unprotected: &mut VecDeque<Arc<Segment>>) -> bool {
+        let has_packed_urgently = self.pack_urgently();
         if self.is_checkpoint_scrub_due() {
             self.scrub_checkpoints();
         }
@@ -201,20 +224,20 @@ impl LogShared {
             && self.segments.plain_compacted().is_empty();
         let has_packed = !packing_yields && self.pack_next_segment();
         self.report_packing();
-        has_scrubbed || has_packed || !unprotected.is_empty()
+        has_scrubbed || has_packed || has_packed_urgently || !unprotected.is_empty()
     }
 
-    /// The scrub thread. Runs until no work is left, compaction is turned on, or the log stops.
+    /// The scrub thread. Runs until no work is left, its priority has to change, or the log stops.
     fn run_scrub_thread(&self) {
         let _guard = self.poison_on_panic();
-        let compacts = self.needs_normal_priority();
-        HAS_LOWEST_PRIORITY.set(!compacts);
-        if !compacts {
+        let has_normal_priority = self.needs_normal_priority();
+        HAS_LOWEST_PRIORITY.set(!has_normal_priority);
+        if !has_normal_priority {
             set_thread_nice(NICE);
         }
         let mut unprotected = VecDeque::new();
         // Only a privileged thread can raise its priority again, so a new one takes over.
-        while self.can_scrub_continue() && compacts == self.needs_normal_priority() {
+        while self.can_scrub_continue() && has_normal_priority == self.needs_normal_priority() {
             let has_more = self.is_scrubbing() && self.do_segment_work(&mut unprotected);
             if self.must_hand_over() || self.run_job_steps() || has_more {
                 continue;

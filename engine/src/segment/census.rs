@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Segment;
+use crate::format::parity::Layout;
 
 /// Sums over all segments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,12 +27,16 @@ pub(crate) struct Totals {
     pub(crate) packed_plain_bytes: u64,
     /// By how much the files of the compacted segments are shorter than their uncompressed length.
     pub(crate) compacted_saved_bytes: u64,
+    /// See [`Segment::parity_file_bytes`].
+    pub(crate) parity_bytes: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Census {
     pub(super) totals: Totals,
-    /// The plain segments that have their digest, and are not known to compress poorly.
+    /// The sealed plain segments that are not known to compress poorly.
+    pub(super) plain: BTreeSet<u64>,
+    /// Those of them that have their digest.
     pub(super) packable: BTreeSet<u64>,
     /// The sealed segments that are compacted but not packed.
     pub(super) plain_compacted: BTreeSet<u64>,
@@ -45,6 +50,7 @@ struct Share {
     unused_bytes: u64,
     packed_bytes: Option<u64>,
     compacted_saved_bytes: u64,
+    parity_bytes: u64,
 }
 
 impl Census {
@@ -57,7 +63,9 @@ impl Census {
             unused_bytes: segment.unused_bytes(),
             packed_bytes: segment.packed_bytes(),
             compacted_saved_bytes: segment.compacted_saved_bytes(),
+            parity_bytes: segment.parity_file_bytes(),
         };
+        self.totals.parity_bytes += share.parity_bytes;
         self.totals.compacted_saved_bytes += share.compacted_saved_bytes;
         self.totals.segments += 1;
         self.totals.bytes += share.bytes;
@@ -67,8 +75,11 @@ impl Census {
             self.totals.packed_file_bytes += packed_bytes;
             self.totals.packed_plain_bytes += share.bytes;
         } else if segment.is_sealed() {
-            if !segment.stays_plain() && segment.digest().is_some() {
-                self.packable.insert(number);
+            if !segment.stays_plain() {
+                self.plain.insert(number);
+                if segment.digest().is_some() {
+                    self.packable.insert(number);
+                }
             }
             if segment.extent().is_compacted() {
                 self.plain_compacted.insert(number);
@@ -80,6 +91,7 @@ impl Census {
     pub(super) fn forget(&mut self, number: u64) {
         let Some(share) = self.shares.remove(&number) else { return };
         self.totals.compacted_saved_bytes -= share.compacted_saved_bytes;
+        self.totals.parity_bytes -= share.parity_bytes;
         self.totals.segments -= 1;
         self.totals.bytes -= share.bytes;
         self.totals.unused_bytes -= share.unused_bytes;
@@ -88,12 +100,21 @@ impl Census {
             self.totals.packed_file_bytes -= packed_bytes;
             self.totals.packed_plain_bytes -= share.bytes;
         }
+        self.plain.remove(&number);
         self.packable.remove(&number);
         self.plain_compacted.remove(&number);
     }
 }
 
 impl Segment {
+    /// The length of the parity file that the segment has or gets, if the log writes parity.
+    pub(crate) fn parity_file_bytes(&self) -> u64 {
+        match self.packed_bytes() {
+            Some(_) => 0,
+            None => Layout::of(self.header.segment_bytes).file_bytes(),
+        }
+    }
+
     fn compacted_saved_bytes(&self) -> u64 {
         let file_bytes = self.packed_bytes().filter(|_| self.extent().is_compacted());
         file_bytes.map_or(0, |bytes| self.header.segment_bytes.saturating_sub(bytes))
@@ -159,6 +180,7 @@ mod tests {
         assert_eq!(segments.totals(), fresh.totals);
         assert_eq!(segments.count_packable_before(u64::MAX), fresh.packable.len());
         assert!(segments.packable_before(u64::MAX).map(|one| one.number()).eq(fresh.packable));
+        assert!(segments.plain_before(u64::MAX).map(|one| one.number()).eq(fresh.plain));
         assert_eq!(segments.plain_compacted().len(), fresh.plain_compacted.len());
     }
 

@@ -257,11 +257,30 @@ impl Segments {
         self.table.read().values().rfind(|segment| segment.is_sealed()).cloned()
     }
 
+    /// The plain segments with numbers below `end`, oldest first; see [`Census::plain`].
+    pub(crate) fn plain_before(&self, end: u64) -> impl Iterator<Item = Arc<Segment>> {
+        self.listed_before(|census| &census.plain, end)
+    }
+
+    pub(crate) fn count_plain_before(&self, end: u64) -> usize {
+        let census = self.census.lock();
+        census.plain.len() - census.plain.range(end..).count()
+    }
+
     /// The packable segments with numbers below `end`, oldest first; see [`Census::packable`].
     pub(crate) fn packable_before(&self, end: u64) -> impl Iterator<Item = Arc<Segment>> {
+        self.listed_before(|census| &census.packable, end)
+    }
+
+    /// Visits a set of the census without copying it. The set may change between two steps.
+    fn listed_before(
+        &self,
+        numbers_of: fn(&Census) -> &BTreeSet<u64>,
+        end: u64,
+    ) -> impl Iterator<Item = Arc<Segment>> {
         let first_from = move |from: u64| {
             let census = self.census.lock();
-            census.packable.range(from..end).next().copied()
+            numbers_of(&census).range(from..end).next().copied()
         };
         std::iter::successors(first_from(0), move |number| first_from(number + 1))
             .filter_map(move |number| self.get(number))

@@ -1,4 +1,5 @@
-//! Prepares the file of the next segment: reuses a spare file, or allocates a new one.
+//! Prepares the file of the next segment: reuses a spare file, or allocates a new one. On a short
+//! disk, a new file first waits for packing; see `scrub::pressure`.
 //!
 //! Invariants
 //!  PREPARE-1. A segment file is renamed to its final name only after its length and its content
@@ -16,6 +17,7 @@ use crate::error::is_full;
 use crate::events::event;
 use crate::format::file_name;
 use crate::log::shared::LogShared;
+use crate::sync::MutexGuard;
 use crate::sync::atomic::Ordering;
 use crate::wal::steps::PreparedSegment;
 use crate::wal::writer::Writer;
@@ -60,6 +62,27 @@ impl LogShared {
     }
 
     fn lock_and_prepare(&self, length: Length) -> Result<(), IoFailure> {
+        while let Some(mut maintenance) = self.lock_for_preparing(length)? {
+            let is_prepared = length.is_prepared(&self.lock_state().writer);
+            if is_prepared || !self.awaits_packing(&maintenance) {
+                return self.prepare(&mut maintenance, length);
+            }
+            drop(maintenance);
+            self.pause_for_packing();
+        }
+        Ok(())
+    }
+
+    /// Whether the next segment needs a new file, for which packing has to make room first.
+    fn awaits_packing(&self, maintenance: &Maintenance) -> bool {
+        maintenance.spares.is_empty() && maintenance.prepared.is_none() && self.holds_new_segment()
+    }
+
+    /// Locks `maintenance`. `None` if another thread has prepared the segment meanwhile.
+    fn lock_for_preparing(
+        &self,
+        length: Length,
+    ) -> Result<Option<MutexGuard<'_, Maintenance>>, IoFailure> {
         let is_prepared = || {
             // While the writing thread waits here, only maintenance uses the disk. Count the
             // progress of maintenance as progress of the append path, so that the wait is not
@@ -73,8 +96,7 @@ impl LogShared {
             &self.watch.maintenance_response_ms,
             is_prepared,
         )?;
-        // `None` means that another thread prepared the segment while this one waited for the lock.
-        let Some(mut maintenance) = guard else { return Ok(()) };
+        let Some(maintenance) = guard else { return Ok(None) };
 
         self.check_health()?;
         if self.threads.is_stopping() {
@@ -83,7 +105,7 @@ impl LogShared {
             return Err(IoFailure::new("prepare", "a segment", error));
         }
         self.reset_maintenance_stall_timer();
-        self.prepare(&mut maintenance, length)
+        Ok(Some(maintenance))
     }
 
     /// Prepares the next segment if the writer has none. Long maintenance work calls this between
@@ -104,7 +126,9 @@ impl LogShared {
             None => Length::Own,
         };
         drop(state);
-        let _ = self.prepare(maintenance, length);
+        if !self.awaits_packing(maintenance) {
+            let _ = self.prepare(maintenance, length);
+        }
     }
 
     /// Gives the writer a next segment of this length. Replaces a prepared segment of another
@@ -142,6 +166,7 @@ impl LogShared {
             _ => {}
         }
         let segment = made?;
+        self.end_hold();
 
         let mut state = self.lock_state();
         let is_next = state.writer.next_segment_number() == segment.number;

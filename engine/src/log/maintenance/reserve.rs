@@ -76,6 +76,8 @@ impl LogShared {
             let _ = self.shorten_reserve();
         }
 
+        let wants_reserve =
+            awaits_compaction || (self.config.packs() && self.config.fork_reserve_bytes > 0);
         let needs_reserve = self.compaction.shrinks_segments(&self.config)
             && self.config.fork_reserve_bytes > 0
             && self.segments.len() > NEW_LOG_SEGMENTS_MAX;
@@ -85,12 +87,12 @@ impl LogShared {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             fork::ensure_reserve(&*self.disk, self.reserve_bytes())?;
-        } else if awaits_compaction && self.is_reserve_in_use() {
+        } else if wants_reserve && self.is_reserve_in_use() {
             // RESERVE-2. The reserve has to fit again when its loan ends.
             if self.free_disk_bytes() < self.reserve_bytes() + self.config.segment_bytes {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-        } else if awaits_compaction {
+        } else if wants_reserve {
             // A shorter segment may still fit after a failure.
             let _ = fork::ensure_reserve(&*self.disk, self.reserve_bytes());
         }

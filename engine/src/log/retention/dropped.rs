@@ -24,6 +24,9 @@ pub enum DropReason {
     /// The records were deleted, expired or trimmed in their streams; see
     /// [`Config::undo_seconds`](crate::Config::undo_seconds).
     Dead,
+    /// The files of the log were larger than
+    /// [`Config::retain_disk_bytes`](crate::Config::retain_disk_bytes).
+    RetainDiskBytes,
 }
 
 impl DropReason {
@@ -35,6 +38,7 @@ impl DropReason {
             DropReason::RetainSeconds => "retain_seconds",
             DropReason::Trim => "trim",
             DropReason::Dead => "dead",
+            DropReason::RetainDiskBytes => "retain_disk_bytes",
         }
     }
 }

@@ -406,21 +406,58 @@ impl ReplicaStreams {
         let last = shared.segments.last()?;
         // `retain_bytes` can have removed records only if one more segment would exceed it.
         let lengths = SegmentLengths::of(&shared.config);
-        let bytes = shared.retained_bytes() + lengths.bytes(last.number() + 1);
+        let next_bytes = lengths.bytes(last.number() + 1);
+        let bytes = shared.retained_bytes() + next_bytes;
         let is_full = shared.config.retain_bytes.is_some_and(|retain_bytes| bytes > retain_bytes);
-        let size_cutoff = is_full.then(|| SizeCutoff {
-            lsn: first.header.base_lsn,
-            time_ms: first.extent().first_time_ms,
-        });
-        describe_overruling_setting(stream, &shared.config, size_cutoff, shared.now_ms())
+        let cutoff =
+            SizeCutoff { lsn: first.header.base_lsn, time_ms: first.extent().first_time_ms };
+        let now_ms = shared.now_ms();
+        describe_overruling_setting(stream, &shared.config, is_full.then_some(cutoff), now_ms)
+            .or_else(|| {
+                let limit_bytes = shared.config.retain_disk_bytes?;
+                // The files are smallest when a segment has just been packed.
+                let is_reached = shared.retention.disk_headroom_bytes(shared) < 2 * next_bytes;
+                describe_disk_limit(stream, limit_bytes, is_reached.then_some(cutoff)?, now_ms)
+            })
     }
 }
 
-/// The oldest remaining record of a log that has reached its `retain_bytes` limit.
+/// The oldest remaining record of a log that has reached a limit of its size.
 #[derive(Clone, Copy)]
 struct SizeCutoff {
     lsn: Lsn,
     time_ms: u64,
+}
+
+impl SizeCutoff {
+    /// Whether the log may have dropped records of the stream before they were this old.
+    fn is_early_for(self, stream: &Stream, seconds: u64, now_ms: u64) -> bool {
+        stream.id < self.lsn && now_ms < self.time_ms.saturating_add(seconds.saturating_mul(1000))
+    }
+}
+
+/// Describes a reached `retain_disk_bytes`, if it removes records that the stream would keep.
+fn describe_disk_limit(
+    stream: &Stream,
+    limit_bytes: u64,
+    cutoff: SizeCutoff,
+    now_ms: u64,
+) -> Option<String> {
+    let settings = stream.settings()?;
+    let own_limit = match (settings.retain_seconds, settings.retain_bytes) {
+        (Some(seconds), _) if cutoff.is_early_for(stream, seconds, now_ms) => {
+            format!("retention is {}", format_seconds(seconds))
+        }
+        (None, Some(bytes)) if stream.id < cutoff.lsn && limit_bytes < bytes => {
+            format!("limit is {bytes} bytes")
+        }
+        _ => return None,
+    };
+    Some(format!(
+        "the log's retain_disk_bytes ({limit_bytes}) deletes records of stream {}, although the \
+         stream's own {own_limit}",
+        stream.name
+    ))
 }
 
 /// Describes the setting of the log that removes records which the stream's settings would keep.
@@ -455,12 +492,8 @@ fn describe_overruling_setting(
         ));
     }
 
-    // The log may have dropped records of the stream before they reached its age limit.
     let stream_seconds = settings.retain_seconds?;
-    let cutoff = size_cutoff?;
-    if stream.id < cutoff.lsn
-        && now_ms < cutoff.time_ms.saturating_add(stream_seconds.saturating_mul(1000))
-    {
+    if size_cutoff?.is_early_for(stream, stream_seconds, now_ms) {
         return Some(format!(
             "the log's retain_bytes ({log_bytes}) deletes records of stream {name}, although the \
              stream's own retention is {}",

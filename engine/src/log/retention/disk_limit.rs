@@ -1,0 +1,131 @@
+//! Measures the files of a log against
+//! [`Config::retain_disk_bytes`](crate::Config::retain_disk_bytes).
+//!
+//! The list of segments knows the size of their files and of their parity. The other files are
+//! found by listing the directory now and then.
+//!
+//! Invariants
+//!  DISK-LIMIT-1. No segment is dropped for space that packing may still free. Test:
+//!      `a_limit_on_disk_waits_for_packing`.
+
+use std::collections::BTreeSet;
+
+use crate::directory::file_names::{Name, classify};
+use crate::disk::Access;
+use crate::format::to_u64;
+use crate::log::shared::LogShared;
+use crate::segment::Segment;
+use crate::segment_lengths::SegmentLengths;
+use crate::sync::atomic::{AtomicU64, Ordering};
+
+/// The shortest interval between two listings.
+const LIST_INTERVAL_MS: u64 = 1000;
+/// In a long log, the interval is this long for each segment, so listing takes a constant share of
+/// the time.
+const LIST_INTERVAL_MS_PER_SEGMENT: u64 = 4;
+
+/// The limit, and the last measurement of the files that are not segments.
+#[derive(Debug)]
+pub(super) struct DiskLimit {
+    limit_bytes: u64,
+    other_file_bytes: AtomicU64,
+    /// On the clock of `Disk::elapsed_ms`.
+    next_listing_ms: AtomicU64,
+}
+
+/// By how much a log would exceed its limit even if the segments that wait for packing took no
+/// space (DISK-LIMIT-1).
+#[derive(Debug, Default)]
+pub(super) struct Excess {
+    pub(super) bytes: u64,
+    /// The numbers of these segments.
+    waiting: BTreeSet<u64>,
+}
+
+impl Excess {
+    /// Takes a dropped segment into account.
+    pub(super) fn subtract(&mut self, log: &LogShared, segment: &Segment) {
+        if !self.waiting.contains(&segment.number()) {
+            self.bytes = self.bytes.saturating_sub(disk_bytes(log, segment));
+        }
+    }
+}
+
+impl DiskLimit {
+    pub(super) fn new(limit_bytes: u64) -> DiskLimit {
+        DiskLimit {
+            limit_bytes,
+            other_file_bytes: AtomicU64::new(0),
+            next_listing_ms: AtomicU64::new(0),
+        }
+    }
+
+    /// How much the files may still grow. Does not wait for the disk.
+    pub(super) fn headroom_bytes(&self, log: &LogShared) -> u64 {
+        self.limit_bytes.saturating_sub(self.used_bytes(log))
+    }
+
+    /// The caller holds the maintenance lock, so that no packed file is installed meanwhile.
+    pub(super) fn excess(&self, log: &LogShared) -> Excess {
+        self.list_if_due(log);
+        let excess_bytes = self.used_bytes(log).saturating_sub(self.limit_bytes);
+        if excess_bytes == 0 {
+            return Excess::default();
+        }
+        let waiting = log.segments_awaiting_packing();
+        let segments = waiting.iter().filter_map(|number| log.segments.get(*number));
+        let waiting_bytes = segments.map(|segment| disk_bytes(log, &segment)).sum();
+        Excess { bytes: excess_bytes.saturating_sub(waiting_bytes), waiting }
+    }
+
+    /// The size of the files, with that of the next segment.
+    fn used_bytes(&self, log: &LogShared) -> u64 {
+        let parity_bytes = if log.config.parity { log.segments.totals().parity_bytes } else { 0 };
+        let next_number = log.segments.last().map_or(1, |last| last.number() + 1);
+        let next_bytes = SegmentLengths::of(&log.config).bytes(next_number);
+        let other_bytes = self.other_file_bytes.load(Ordering::Relaxed);
+        log.segment_file_bytes() + parity_bytes + next_bytes + other_bytes
+    }
+
+    /// A file that cannot be measured counts as empty, so an error removes no record.
+    fn list_if_due(&self, log: &LogShared) {
+        let now_ms = log.disk.elapsed_ms();
+        if now_ms < self.next_listing_ms.load(Ordering::Relaxed) {
+            return;
+        }
+        let scaled_ms = LIST_INTERVAL_MS_PER_SEGMENT * to_u64(log.segments.len());
+        self.next_listing_ms.store(now_ms + LIST_INTERVAL_MS.max(scaled_ms), Ordering::Relaxed);
+
+        let mut total_bytes = 0;
+        for name in log.disk.names().unwrap_or_default() {
+            if is_other_file(classify(&name)) {
+                let file = log.disk.open(&name, Access::Read);
+                total_bytes += file.and_then(|file| file.len()).unwrap_or(0);
+                log.reset_maintenance_stall_timer();
+            }
+        }
+        self.other_file_bytes.store(total_bytes, Ordering::Relaxed);
+    }
+}
+
+/// Whether a file counts, besides the segments and their parity. No record is dropped for files
+/// that are about to go, or that only an operator removes.
+fn is_other_file(name: Name) -> bool {
+    !matches!(
+        name,
+        Name::Segment(_)
+            | Name::Parity(_)
+            | Name::Spare(_)
+            | Name::Transfer(_)
+            | Name::Temporary
+            | Name::Fork(..)
+            | Name::Replaced
+            | Name::Foreign
+    )
+}
+
+/// What a segment adds to [`DiskLimit::used_bytes`].
+fn disk_bytes(log: &LogShared, segment: &Segment) -> u64 {
+    let parity_bytes = if log.config.parity { segment.parity_file_bytes() } else { 0 };
+    segment.file_bytes() + parity_bytes
+}
