@@ -1,0 +1,388 @@
+"""The disasters, each with the cure that the manual gives. A cure uses only commands, and what they print."""
+
+import base64
+import contextlib
+import json
+import os
+import re
+import shutil
+import signal
+import time
+from datetime import UTC, datetime
+
+from cluster import LOGS, MIB, Node, attempt, run, wait_while
+from ledger import Report
+from setting import CLICKS, PAID, STREAMS, Setting
+
+# What the backup and a follower may lack in a busy cluster without any fault.
+BACKUP_LAG_SECONDS = 10
+FOLLOWER_LAG_SECONDS = 5
+
+
+class Disaster:
+    name = ""
+    # Whether readers may get an error that makes them start over.
+    invalidates_positions = False
+
+    def __init__(self, setting: Setting) -> None:
+        self.setting = setting
+        self.cluster = setting.cluster
+        self.node = setting.chance.choice([node for node in self.cluster.nodes if node.process] or self.cluster.nodes)
+        self.began_at = time.time()
+
+    def cause(self) -> None:
+        raise NotImplementedError
+
+    def cure(self) -> None:
+        raise NotImplementedError
+
+    def clean_up(self) -> None:
+        """Runs when the cluster has recovered, and does not count as a part of the cure."""
+
+    def refill(self, node: Node) -> None:
+        node.wait_for_exit()
+        node.disk.replace()
+        self.cluster.start(node)
+
+
+class LostNode(Disaster):
+    name = "a lost node"
+
+    def cause(self) -> None:
+        self.node.send(signal.SIGKILL)
+        self.node.wait_for_exit()
+        time.sleep(2)
+
+    def cure(self) -> None:
+        self.refill(self.node)
+
+
+class NewHistory(Disaster):
+    """The cluster continues from one node, which may lack records. Its readers are slower to return than its writers."""
+
+    invalidates_positions = True
+
+    def hold_clients(self) -> None:
+        for client in [*self.setting.readers, *self.setting.producers]:
+            client.hold()
+
+    def report(self, log: int, last_record_ms: int, explained_from: float) -> None:
+        self.setting.ledger.reports.append(Report(log, last_record_ms / 1000, explained_from, time.time()))
+
+    def start_anew(self, advice: str) -> None:
+        """`advice` is what the command has printed that made the new history."""
+        self.old_backup = self.cluster.backup
+        self.cluster.choose_new_backup()
+        self.cluster.start(self.node)
+        for node in self.cluster.nodes:
+            if node is not self.node:
+                self.refill(node)
+        if re.search("restart.*Kafka", advice, re.IGNORECASE):
+            self.setting.restart_kafka_clients()
+        for producer in self.setting.producers:
+            producer.release()
+        wait_while(self.cluster.why_not_ready)
+        run("cairnlog", "stream", "resume-expiry")
+
+    def clean_up(self) -> None:
+        def newest_offsets(stream: str) -> tuple[int, int]:
+            entries = self.setting.ledger.acknowledged(stream)
+            before = max(entry.record.offset for entry in entries if entry.sent_at < self.began_at + 2)
+            return before, entries[-1].record.offset
+
+        # Only a stream that has grown past a reader's position can make it skip records.
+        for reader in self.setting.readers:
+            wait_while(lambda: (offsets := newest_offsets(reader.stream))[1] <= offsets[0])  # noqa: B023
+            reader.release()
+        shutil.rmtree(self.old_backup)
+
+
+class LostQuorum(NewHistory):
+    name = "a lost quorum"
+
+    def cause(self) -> None:
+        for node in self.cluster.nodes:
+            if node is not self.node:
+                node.send(signal.SIGKILL)
+        self.hold_clients()
+        time.sleep(2)
+
+    def cure(self) -> None:
+        self.node.stop()
+        for log in LOGS:
+            promoted = attempt("cairnlog", "promote", "--force", "--dir", self.node.directory, "--log", log, "--format", "json")
+            assert promoted.returncode == 0, promoted.stderr
+            self.report(log, json.loads(promoted.stdout)["last_record_ms"], self.began_at - FOLLOWER_LAG_SECONDS)
+        for node in self.cluster.nodes:
+            if node is not self.node:
+                node.node_id = max(other.node_id for other in self.cluster.nodes) + 1
+        run("cairnlog", "cert", "dev", "--out", "tls", "--nodes", max(node.node_id for node in self.cluster.nodes))
+        self.start_anew(promoted.stderr)
+
+
+class LostCluster(NewHistory):
+    name = "a lost cluster"
+
+    def cause(self) -> None:
+        # The readers get ahead of the backup.
+        self.setting.wait_for_writers()
+        self.explained_from = (self.setting.backup_hindered_at or time.time()) - BACKUP_LAG_SECONDS
+        for node in self.cluster.nodes:
+            node.send(signal.SIGKILL)
+        self.began_at = time.time()
+        self.hold_clients()
+
+    def cure(self) -> None:
+        for node in self.cluster.nodes:
+            node.wait_for_exit()
+        self.node.disk.replace()
+        target = ["--dir", self.node.directory, "--node-id", self.node.node_id, "--format", "json"]
+        restored = attempt("cairnlog", "restore", "--from", self.cluster.backup, *target)
+        assert restored.returncode == 0, f"the restore exits with {restored.returncode}: {restored.stderr}"
+        report = json.loads(restored.stdout)
+        for log in [report, *report["logs"]]:
+            self.report(log.get("log", 1), log["last_record_ms"], self.explained_from)
+        self.start_anew(restored.stderr)
+
+
+class DiscardedCluster(LostCluster):
+    """The nodes stop in order, and their disks are gone afterwards, as those of containers. That explains no loss."""
+
+    name = "a cluster stopped, and its disks lost"
+
+    def cause(self) -> None:
+        for node in self.cluster.nodes:
+            node.send(signal.SIGTERM)
+        for node in self.cluster.nodes:
+            node.wait_for_exit()
+        self.began_at = time.time()
+        self.hold_clients()
+
+    def report(self, log: int, last_record_ms: int, explained_from: float) -> None:
+        """No report excuses a record."""
+
+    explained_from = 0.0
+
+
+class TopicDisaster(Disaster):
+    def restore_topic(self, *flags: str) -> tuple[int, str]:
+        """Uses the disk of a node, which has no room for a copy of its logs."""
+        scratch = self.node.disk.path / "scratch"
+        command = ["restore", "--from", self.cluster.backup, "--dir", scratch, "--topic", "orders.paid", "--confirm"]
+        restored = attempt("cairnlog", *command, *flags)
+        shutil.rmtree(scratch, ignore_errors=True)
+        return restored.returncode, restored.stderr
+
+    def restore_beside(self, *flags: str) -> tuple[int, str]:
+        topic = f"recovered-{len(self.setting.copies[PAID[0].name])}"
+        code, message = self.restore_topic("--as", topic, *flags)
+        if code == 0:
+            for stream in PAID:
+                self.setting.copies[stream.name].append(stream.name.replace(PAID[0].name, topic))
+        return code, message
+
+
+class DeletedTopic(TopicDisaster):
+    """Its clients are stopped before the cure, as the manual says, and the topic returns under its name."""
+
+    name = "a deleted topic"
+    invalidates_positions = True
+
+    def cause(self) -> None:
+        self.clients = [self.setting.payer, self.setting.group]
+        for client in self.clients:
+            client.hold()
+        time.sleep(2)
+        run("cairnlog", "topic", "delete", "orders.paid")
+        self.deleted_at = time.time()
+
+    def cure(self) -> None:
+        code, message = self.restore_topic()
+        if code != 0:
+            code, message = self.restore_topic("--to-time", self.choose_time(code, message))
+        assert code == 0, message
+        self.setting.restart_kafka_clients()
+        for client in self.clients:
+            client.release()
+
+    def choose_time(self, code: int, message: str) -> str:
+        """Of the times that the command offers for topics with this name, the one of our deletion."""
+        offered = re.findall(r"--to-time[ =]'?(\d{4}-[\dT:.+Z-]+\w)", message)
+        assert code == 1 and offered, f"the restore exits with {code}: {message}"
+        return str(min(offered, key=lambda text: abs(datetime.fromisoformat(text).timestamp() - self.deleted_at)))
+
+
+class RecreatedTopic(DeletedTopic):
+    """A deployment creates the deleted topic again, and its producer goes on."""
+
+    name = "a deleted topic, created again"
+
+    def cause(self) -> None:
+        super().cause()
+        run("cairnlog", "topic", "create", "orders.paid", "--partitions", len(PAID))
+        self.setting.restart_kafka_clients()
+        for client in self.clients:
+            client.release()
+        self.setting.wait_for_writers()
+
+    def cure(self) -> None:
+        code, message = self.restore_beside()
+        if code != 0:
+            code, message = self.restore_beside("--to-time", self.choose_time(code, message))
+        assert code == 0, message
+
+
+class WrongTrim(TopicDisaster):
+    name = "a wrong trim"
+    # The position of a reader that starts at offset 0 is trimmed.
+    invalidates_positions = True
+
+    def cause(self) -> None:
+        offset = min(self.setting.ledger.acknowledged(stream.name)[-1].record.offset for stream in PAID) // 2
+        self.moment = datetime.now(UTC).isoformat(timespec="milliseconds")
+        run("cairnlog", "topic", "trim", "orders.paid", "--before", offset)
+
+    def cure(self) -> None:
+        self.cluster.wait_for_backup()
+        code, message = self.restore_beside("--to-time", self.moment)
+        assert code == 0, message
+
+
+def junk(size: int) -> str:
+    """Lines that hardly pack."""
+    return "".join(base64.b85encode(os.urandom(16_000)).decode() + "\n" for _ in range(size // 20_000))
+
+
+class FullDisk(Disaster):
+    """A producer runs wild at night. The operator comes when the retention of another topic has run for a while."""
+
+    name = "full disks"
+    UNATTENDED_SECONDS = 40
+
+    def cause(self) -> None:
+        time.sleep(max(0, self.setting.started_at + (CLICKS.keep_for_seconds or 0) - time.time()))
+        run("cairnlog", "topic", "create", "dump")
+        refusals = 0
+        while refusals < 2:
+            appended = attempt("cairnlog", "append", "--stream", "dump", "--timeout", 3, lines=junk(MIB // 4))
+            is_full = appended.returncode != 0 and any(log["refuses_because"] for log in self.cluster.all_logs())
+            refusals = refusals + 1 if is_full else 0
+        time.sleep(self.UNATTENDED_SECONDS)
+
+    def cure(self) -> None:
+        run("cairnlog", "topic", "set", "dump", "--keep-for", "1s")
+        wait_while(lambda: run("cairnlog", "read", "--stream", "dump", "--count", 1)[:20])
+        hindered = ["--skip-backup"] if self.setting.backup_hindered_at else []
+        run("cairnlog", "compact", "--confirm", *hindered)
+
+    def clean_up(self) -> None:
+        run("cairnlog", "topic", "delete", "dump")
+
+
+class FullBackup(Disaster):
+    """The backup has expired records, and another file takes the rest of its disk."""
+
+    name = "a full backup"
+
+    def cause(self) -> None:
+        run("cairnlog", "topic", "create", "import")
+        run("cairnlog", "append", "--stream", "import", lines=junk(4 * MIB))
+        run("cairnlog", "topic", "delete", "import")
+        self.cluster.wait_for_backup()
+        run("cairnlog", "compact", "--confirm")
+        # This copies a checkpoint, as the servers do each hour.
+        run("cairnlog", "backup", "--to", self.cluster.backup)
+
+        self.setting.backup_hindered_at = time.time()
+        self.filler = self.cluster.backup_disk.path / "another-file"
+
+        def obstacle() -> str:
+            with self.filler.open("ab") as file, contextlib.suppress(OSError):
+                os.posix_fallocate(file.fileno(), file.tell(), shutil.disk_usage(self.filler).free + 1)
+            problems = [problem["kind"] for log in self.cluster.all_logs() for problem in log.get("problems", [])]
+            return "" if "backup_fails" in problems else "no node reports that the backup fails"
+
+        wait_while(obstacle)
+
+    def cure(self) -> None:
+        run("cairnlog", "backup", "prune", "--from", self.cluster.backup, "--keep-for", "1s", "--confirm")
+
+    def clean_up(self) -> None:
+        self.filler.unlink()
+
+
+class StalledBackup(Disaster):
+    """The store hangs while one log is busy and the other is quiet."""
+
+    name = "a stalled backup"
+    STALL_SECONDS = 15
+
+    def cause(self) -> None:
+        self.setting.auditor.hold()
+        time.sleep(4)
+        self.setting.backup_hindered_at = time.time()
+        run("fsfreeze", "--freeze", self.cluster.backup_disk.path)
+        time.sleep(self.STALL_SECONDS)
+        self.setting.auditor.release()
+
+    def cure(self) -> None:
+        run("fsfreeze", "--unfreeze", self.cluster.backup_disk.path)
+        if all(node.process and node.process.poll() is None for node in self.cluster.nodes) and not self.is_cluster_gone():
+            # The first copy ends the stalled write. A wrong pause would come before the second.
+            for _ in range(2):
+                self.setting.wait_for_writers()
+                self.cluster.wait_for_backup(2 * BACKUP_LAG_SECONDS)
+
+    def is_cluster_gone(self) -> bool:
+        return any(not producer.may_run.is_set() for producer in self.setting.producers)
+
+
+class DamagedFile(Disaster):
+    """A sealed segment of one node loses more bytes than its parity can replace."""
+
+    name = "a damaged file"
+
+    def cause(self) -> None:
+        self.directory = self.node.directory_of(self.setting.chance.choice(LOGS))
+        segments = sorted(self.directory.glob("*.seg"))[:-4]
+        path = self.setting.chance.choice([path for path in segments if path.stat().st_size > MIB // 6])
+        with path.open("r+b") as file:
+            file.seek(8192)
+            file.write(self.setting.chance.randbytes(path.stat().st_size // 2))
+
+    def cure(self) -> None:
+        def obstacle() -> str:
+            # A read finds the damage before the daily scrub does.
+            for stream in [*(archive.stream for archive in self.setting.archives), *(stream.name for stream in STREAMS)]:
+                attempt("cairnlog", "read", "--server", self.node.address, "--stream", stream)
+            verified = attempt("cairnlog", "verify", "--dir", self.directory)
+            return verified.stdout + verified.stderr if verified.returncode else ""
+
+        if self.node.process:
+            wait_while(obstacle)
+
+    def clean_up(self) -> None:
+        for original in self.directory.glob("*.replaced-*"):
+            original.unlink()
+
+
+# The disasters of a scenario begin in this order, and are then cured in the same order.
+SCENARIOS: dict[str, list[type[Disaster]]] = {
+    "node": [LostNode],
+    "quorum": [LostQuorum],
+    "cluster": [LostCluster],
+    "stop": [DiscardedCluster],
+    "topic": [DeletedTopic],
+    "successor": [RecreatedTopic],
+    "trim": [WrongTrim],
+    "disks": [FullDisk],
+    "backup": [FullBackup],
+    "stall": [StalledBackup],
+    "damage": [DamagedFile],
+    "stall+cluster": [StalledBackup, LostCluster],
+    "backup+node": [FullBackup, LostNode],
+    "disks+node": [FullDisk, LostNode],
+    "node+successor": [LostNode, RecreatedTopic],
+    "trim+node": [WrongTrim, LostNode],
+    "node+damage": [LostNode, DamagedFile],
+}
