@@ -80,12 +80,10 @@ impl LocalNode {
         let status = self.other_nodes().status_of(self, address).await?;
         // Invalid JSON is treated as a node without a replica.
         let status = ParsedStatus::from_text(&status);
-        // Packing by default yields to the copy, so only packing on request saves space in time.
-        let bytes = if self.site.config.engine.pack {
-            status.file_bytes()
-        } else {
-            status.unpacked_file_bytes()
-        };
+        // On a short disk, the copy waits for packing, which is a job of the scrub.
+        let engine = &self.site.config.engine;
+        let packs = (engine.pack || engine.packs_by_default) && engine.scrub_bytes_per_second > 0;
+        let bytes = if packs { status.file_bytes() } else { status.unpacked_file_bytes() };
         let Some(bytes) = bytes else { return Ok(None) };
 
         // A log that is not open reports no id, but does report the size of its files.
