@@ -289,8 +289,8 @@ async fn watch_retention(broker: &Broker) {
                 if has_retention(broker, log) {
                     broker.warn(format!(
                         "the stream {stream:?} is a Kafka topic without `delete` in its \
-                         cleanup.policy, which must keep its records, but `retain_bytes` or \
-                         `retain_seconds` of log {log} deletes them"
+                         cleanup.policy, which must keep its records, but `retain_bytes`, \
+                         `retain_disk_bytes` or `retain_seconds` of log {log} deletes them"
                     ));
                 }
             }

@@ -250,7 +250,7 @@ pub(super) fn check_policy(broker: &Broker, configs: &Configs, log: u32) -> Resu
     }
     let text = format!(
         "a topic without `delete` in its cleanup.policy must keep its records, but log {} has \
-         `retain_bytes` or `retain_seconds`, which would delete them",
+         `retain_bytes`, `retain_disk_bytes` or `retain_seconds`, which would delete them",
         log.max(1)
     );
     Err(Refusal::new(ErrorCode::POLICY_VIOLATION, text))

@@ -25,12 +25,13 @@ pub(super) const DEFAULT_ADDRESS: &str = "127.0.0.1:7400";
 pub(super) const CLIENT_TLS_VARIABLE: &str = "CAIRNLOG_CLIENT_TLS_DIR";
 
 /// Flags that need `--dir`.
-const DIRECTORY_FLAGS: [&str; 9] = [
+const DIRECTORY_FLAGS: [&str; 10] = [
     "backend",
     "force",
     "level_max",
     "parity",
     "retain_bytes",
+    "retain_disk_bytes",
     "retain_seconds",
     "salvage",
     "segment_bytes",

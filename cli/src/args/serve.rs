@@ -168,8 +168,8 @@ pub(crate) struct ServeArgs {
     #[command(flatten)]
     pub(crate) limits: Limits,
     /// How long deleted and expired records of streams stay on disk, so that `rollback` can bring
-    /// them back, for example 7d. --retain-bytes, --retain-seconds and a full disk can remove them
-    /// earlier.
+    /// them back, for example 7d. --retain-bytes, --retain-disk-bytes, --retain-seconds and a full
+    /// disk can remove them earlier.
     #[arg(long, value_name = "SECONDS", default_value = "1d", value_parser = seconds(0..=u64::MAX))]
     pub(crate) undo_seconds: u64,
     /// Rewrite old segments without the records that have been deleted or expired for

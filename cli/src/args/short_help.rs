@@ -18,7 +18,10 @@ const RARE_SERVER_FLAGS: &str = "--adopt --backup-interval-seconds \
 /// Commands, each with the subcommands and further flags that its `-h` omits.
 const RARE: [(&str, &str); 9] = [
     ("cairnlog", "digest fork inspect log promote trim unpack"),
-    ("cairnlog append", "--print-lsn --producer --retain-bytes --retain-seconds"),
+    (
+        "cairnlog append",
+        "--print-lsn --producer --retain-bytes --retain-disk-bytes --retain-seconds",
+    ),
     ("cairnlog read", "--log-id --min-lsn --salvage --visibility"),
     ("cairnlog stream", "accept-loss commit-log log-consumers"),
     ("cairnlog stream erase", "--check-partitions --keep-branches --resume"),

@@ -176,6 +176,12 @@ pub(crate) struct Limits {
     /// 8GB. The newest segment is never deleted. [default: keep everything]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes, env = "CAIRNLOG_RETAIN_BYTES")]
     retain_bytes: Option<u64>,
+    /// Retention by disk space: delete the oldest segments while the files of the log are larger
+    /// than this, for example 8GB. Unlike with --retain-bytes, compressed segments count with the
+    /// size of their files. The newest segment is never deleted. [default: keep everything]
+    #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
+    #[arg(env = "CAIRNLOG_RETAIN_DISK_BYTES")]
+    retain_disk_bytes: Option<u64>,
     /// Retention by age: delete a segment when its last record is older than this, for example 7d.
     /// The newest segment is never deleted. [default: keep everything]
     #[arg(long, value_name = "SECONDS", value_parser = seconds(0..=u64::MAX),
@@ -202,6 +208,7 @@ impl Limits {
     pub(crate) fn config(&self) -> Config {
         let mut config = config_for(self.segment_bytes);
         config.retain_bytes = self.retain_bytes;
+        config.retain_disk_bytes = self.retain_disk_bytes;
         config.retain_seconds = self.retain_seconds;
         config.parity = self.parity.is_on();
         config.level_max = self.level_max;

@@ -392,6 +392,7 @@ impl Process {
         config.engine.log_id = log_id;
         // The retention limits come from the list of logs, not from the configuration.
         config.engine.retain_bytes = None;
+        config.engine.retain_disk_bytes = None;
         config.engine.retain_seconds = None;
 
         let first = Arc::downgrade(&self.node);

@@ -45,6 +45,7 @@ impl Prepared {
         }
 
         let events = event_log.sender();
+        let size_limits = [config.engine.retain_bytes, config.engine.retain_disk_bytes];
         let config = BrokerConfig {
             access: Arc::clone(&site.access),
             resources: site.resources.clone(),
@@ -54,7 +55,7 @@ impl Prepared {
             keep_seconds: args.kafka_keep_for,
             compacts: args.kafka_compact.map(Switch::is_on),
             retention: Retention {
-                bytes: config.engine.retain_bytes,
+                bytes: size_limits.into_iter().flatten().min(),
                 seconds: config.engine.retain_seconds,
             },
             warn: Box::new(move |text| events.send(warning(text))),

@@ -171,7 +171,9 @@ impl Task {
         producers?;
 
         let engine = &log.site.config.engine;
-        let has_retention = engine.retain_seconds.is_some() || engine.retain_bytes.is_some();
+        let has_retention = engine.retain_seconds.is_some()
+            || engine.retain_bytes.is_some()
+            || engine.retain_disk_bytes.is_some();
         if log.has_streams() || has_retention || log.engine().first_lsn() > Lsn::FIRST {
             // Records expire, and retention or damage asks for checkpoints, even in an idle log.
             let until_tick = ticks::next(SLOW_INTERVAL).duration_since(Instant::now());
