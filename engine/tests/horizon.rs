@@ -7,5 +7,6 @@ mod erasure;
 mod fixture;
 mod full_disk;
 mod offline;
+mod reserve;
 mod rounds;
 mod segments;

@@ -317,9 +317,10 @@ impl LogShared {
         records: &[R],
         space_use: SpaceUse,
     ) -> bool {
-        // Only logs with streams reserve space. Records that a truncation appends again are exempt,
-        // because they were in this segment before.
-        if !self.has_streams() || self.clock.is_restoring() {
+        // A log without streams reserves only election segments. Records that a truncation appends
+        // again are exempt, because they were in this segment before.
+        let has_reserve = self.has_streams() || state.writer.is_in_election_segment();
+        if !has_reserve || self.clock.is_restoring() {
             return false;
         }
         // Fast path: the next segment is ready, so the records need not be measured.
@@ -327,6 +328,14 @@ impl LogShared {
             return false;
         }
         state.writer.must_wait_for_next_segment(payload_bytes(records), space_use)
+    }
+
+    /// Whether only appends that free space are accepted, because this replica or its quorum has no
+    /// room for another segment.
+    pub(crate) fn has_only_reserve(&self) -> bool {
+        let state = self.lock_state();
+        let is_full = self.lacks_space.load(Ordering::Acquire) && !state.writer.can_roll();
+        (is_full || !state.writer.quorum_can_roll()) && state.writer.has_reached_reserve()
     }
 
     /// Closes the open batch, or prepares the segment that it needs. May release the lock

@@ -12,6 +12,7 @@
 //!
 //! Threads: one at a time, under the lock `LogShared::maintenance`.
 
+mod election;
 mod prepare;
 mod reserve;
 mod room;

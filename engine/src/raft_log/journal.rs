@@ -37,6 +37,7 @@ use crate::format::batch::RECORD_PREFIX_BYTES;
 use crate::log::DropReason;
 use crate::log::shared::LogShared;
 use crate::read::View;
+use crate::sync::atomic::Ordering;
 use crate::sync::plain::Mutex;
 use crate::{Config, Log, Lsn, OrderedAppender, Records, Ticket};
 
@@ -253,6 +254,10 @@ impl Journal {
     fn take_due_trim(&self) -> Option<Lsn> {
         let mut memory = self.memory.lock();
         memory.take_due_trim(self.log.durable_lsn())
+    }
+
+    pub(super) fn lacks_space(&self) -> bool {
+        self.log.shared().lacks_space.load(Ordering::Acquire)
     }
 
     /// Runs blocking work in a worker thread of the log.

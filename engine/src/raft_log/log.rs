@@ -65,6 +65,13 @@ impl<C, K: Codec> Debug for RaftLog<C, K> {
 }
 
 impl<C, K: Codec> RaftLog<C, K> {
+    /// Whether the disk has no space for the next segment. The log tries again every second.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lacks_space(&self) -> bool {
+        self.shared.journal.lacks_space()
+    }
+
     /// Opens or creates the log in a directory. Leave retention and checkpoints in the [`Config`]
     /// at their defaults, because openraft decides which entries to remove.
     ///

@@ -95,6 +95,7 @@ impl Replica {
         let _guard = shared.poison_on_panic();
         let _turn = shared.take_turn();
         let commit = Arc::new(Commit::default());
+        shared.make_room_for_election();
         loop {
             let mut state = shared.lock_state();
             while state.is_paused_by_other_thread() {
@@ -308,9 +309,15 @@ impl Replica {
                     return Err(RawError::Refused(fault));
                 }
                 RawPush::NeedSegment(bytes) => {
+                    let is_for_election = state.writer.election_segment_bytes() == Some(bytes);
                     drop(state);
                     shared.commit_waker.wake_if_sleeping();
-                    shared.prepare_segment_with_length(bytes).map_err(no_segment_error)?;
+                    let prepared = if is_for_election {
+                        shared.prepare_election_segment(bytes)
+                    } else {
+                        shared.prepare_segment_with_length(bytes)
+                    };
+                    prepared.map_err(no_segment_error)?;
                 }
                 RawPush::Backlogged => shared.wait_for_oldest_write(state)?,
             }

@@ -6,6 +6,9 @@ use super::Replica;
 use crate::disk::DiskSpace;
 use crate::sync::atomic::Ordering;
 
+/// Another log on this disk tries to create its next segment at least twice in this time.
+const LOAN_MS: u64 = 3000;
+
 impl Replica {
     /// The space of the file system, about a second ago at most. Does not wait for the disk.
     #[doc(hidden)]
@@ -18,7 +21,7 @@ impl Replica {
     #[doc(hidden)]
     #[must_use]
     pub fn can_end_segment(&self) -> bool {
-        self.has_room() && self.shared().lock_state().writer.quorum_can_roll()
+        self.has_room() && self.quorum_can_roll()
     }
 
     /// Whether the disk has no space for the next segment.
@@ -26,6 +29,31 @@ impl Replica {
     #[must_use]
     pub fn is_in_last_segment(&self) -> bool {
         self.shared().lacks_space.load(Ordering::Acquire) && !self.has_room()
+    }
+
+    /// Whether only appends that free space are accepted, because this replica or its quorum has no
+    /// room for another segment.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_only_reserve(&self) -> bool {
+        self.shared().has_only_reserve()
+    }
+
+    /// Leaves the space of the reserve to other files on this disk for a few seconds.
+    #[doc(hidden)]
+    pub fn lend_reserve(&self) {
+        let shared = self.shared();
+        if let Ok(mut maintenance) = shared.lock_maintenance_for_change() {
+            // After a failure, the caller still lacks space, and asks again.
+            let _ = shared.lend_reserve(&mut maintenance, shared.disk.elapsed_ms() + LOAN_MS);
+        }
+    }
+
+    /// Whether a quorum has room for the next segment, or sets no limit.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn quorum_can_roll(&self) -> bool {
+        self.shared().lock_state().writer.quorum_can_roll()
     }
 
     /// From the last segment that this replica has allocated, to the last one that it expects to

@@ -1,51 +1,116 @@
 //! Decides how much of the last segment an append may use when there is no space for another one.
 //!
 //! Each kind of append leaves room for the kinds that do more to free the disk. So a client that
-//! repeats one of them never blocks a stronger remedy (FULL-3 in `writer::disk_full`).
+//! repeats one of them never blocks a stronger remedy (FULL-3 in `writer::disk_full`). All leave
+//! room for the start of an epoch; see `writer::election`.
 //!
 //! The caller of an append states its kind. The WAL does not look into records.
+
+use crate::format::segment_bytes_are_possible;
 
 /// 1/64 of a segment, but at most 256 KiB, is reserved for operations that free space.
 const FREEING_RESERVE_DIVISOR: u64 = 64;
 const FREEING_RESERVE_BYTES_MAX: u64 = 256 << 10;
-/// The most that deletions leave for turning compaction on.
-const COMPACTING_RESERVE_BYTES_MAX: u64 = 16 << 10;
+/// That reserve is divided into this many shares. Each has at least one block, if that leaves half
+/// of the whole reserve to positions.
+const SHARES: u64 = 16;
+/// The shares that an epoch start should leave.
+const SHARES_AFTER_ELECTION: u64 = 4;
 /// Ordinary records may not use the last 1/8 of a segment, which is reserved for consumer positions
 /// and for operations that free space. Space is freed only when consumers have processed a whole
 /// segment, and each position that they commit occupies one block. So 1/8 is enough if a consumer
 /// commits once per 9 blocks of records.
 const POSITION_RESERVE_DIVISOR: u64 = 8;
+/// Replicas recognize an election segment by this length, which no log plans by itself.
+const ELECTION_SEGMENT_BYTES: u64 = 132 << 10;
 
 /// How an append affects disk space. The variants are ordered from least to most helpful for
 /// freeing space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SpaceUse {
-    /// Consumes space: records, and operations that free nothing.
+    /// Consumes space: records, operations that free nothing, and routine retention.
     Takes,
-    /// Commits of consumer positions in streams. These positions show an operator what may be
-    /// trimmed. Also removals by key, which free space, but would use up the smaller reserves.
+    /// Commits of consumer positions. These positions show an operator what may be trimmed. Also
+    /// removals that nobody has asked for, and that may free little.
     Positions,
     /// May shorten retention: the settings and options of a stream, or the limits of logs.
     Configures,
-    /// Trims, expiry, and positions in the whole log. These come without an operator too.
+    /// Trims on request, and retention that frees a segment.
     Trims,
     /// Deletes a stream or a consumer on request.
     Deletes,
+    /// Trims or deletes much on request, or removes what keeps all segments.
+    Frees,
     /// Turns compaction on, or erases.
     Compacts,
 }
 
-impl SpaceUse {
-    /// The space at the end of the last segment that this kind of append may not use.
-    pub(crate) fn reserved_bytes(self, segment_bytes: u64) -> u64 {
-        let freeing_bytes = FREEING_RESERVE_BYTES_MAX.min(segment_bytes / FREEING_RESERVE_DIVISOR);
-        match self {
+/// The length of an election segment in a log with these settings. `None` if its ordinary segments
+/// are no longer.
+pub(crate) fn election_segment_bytes(segment_bytes: u64, block_bytes: u32) -> Option<u64> {
+    let bytes = ELECTION_SEGMENT_BYTES.next_multiple_of(block_bytes.into());
+    (bytes < segment_bytes && segment_bytes_are_possible(bytes, block_bytes)).then_some(bytes)
+}
+
+/// The reserved end of one segment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reserve {
+    pub(crate) segment_bytes: u64,
+    pub(crate) block_bytes: u64,
+    /// All of an election segment is reserved.
+    pub(crate) is_election_segment: bool,
+}
+
+impl Reserve {
+    /// The space at the end of the segment that this kind of append may not use.
+    pub(crate) fn denied_bytes(self, space_use: SpaceUse) -> u64 {
+        let Reserve { segment_bytes, is_election_segment, .. } = self;
+        if is_election_segment && space_use < SpaceUse::Frees {
+            return segment_bytes;
+        }
+        let share_bytes = self.share_bytes();
+        match space_use {
             SpaceUse::Takes => segment_bytes / POSITION_RESERVE_DIVISOR,
-            SpaceUse::Positions => freeing_bytes,
-            SpaceUse::Configures => freeing_bytes / 4 * 3,
-            SpaceUse::Trims => freeing_bytes / 2,
-            SpaceUse::Deletes => COMPACTING_RESERVE_BYTES_MAX.min(freeing_bytes / 4),
-            SpaceUse::Compacts => 0,
+            SpaceUse::Positions => SHARES * share_bytes,
+            SpaceUse::Configures => 12 * share_bytes,
+            SpaceUse::Trims => 9 * share_bytes,
+            SpaceUse::Deletes => 6 * share_bytes,
+            SpaceUse::Frees => 2 * share_bytes,
+            SpaceUse::Compacts => share_bytes,
+        }
+    }
+
+    /// The space that an epoch start should leave, so that its leader can still free the disk.
+    pub(crate) fn bytes_after_election(self) -> u64 {
+        SHARES_AFTER_ELECTION * self.share_bytes()
+    }
+
+    fn share_bytes(self) -> u64 {
+        let Reserve { segment_bytes, block_bytes, is_election_segment } = self;
+        let usual_bytes = FREEING_RESERVE_BYTES_MAX.min(segment_bytes / FREEING_RESERVE_DIVISOR);
+        let reserved_bytes = if is_election_segment {
+            segment_bytes
+        } else {
+            segment_bytes / POSITION_RESERVE_DIVISOR
+        };
+        usual_bytes.max(SHARES * block_bytes).min(reserved_bytes / 2) / SHARES
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::SpaceUse::{Compacts, Configures, Deletes, Frees, Positions, Takes, Trims};
+    use super::*;
+
+    #[test]
+    fn each_kind_has_a_block_of_its_own_and_leaves_one() {
+        for segment_bytes in [1 << 20, 4 << 20, 64 << 20, 1 << 30] {
+            let reserve = Reserve { segment_bytes, block_bytes: 4096, is_election_segment: false };
+            let kinds = [Takes, Positions, Configures, Trims, Deletes, Frees, Compacts];
+            let denied = kinds.map(|kind| reserve.denied_bytes(kind));
+            assert!(denied.windows(2).all(|pair| pair[0] >= pair[1] + 4096), "{denied:?}");
+            assert!(reserve.denied_bytes(Compacts) >= 4096);
+            assert!(reserve.bytes_after_election() >= reserve.denied_bytes(Frees) + 4096);
         }
     }
 }

@@ -9,7 +9,8 @@
 //! a segment (`assign`) and makes it a *ready* write. Open and ready batches are *pending*. A write
 //! is then *in flight* until it and all earlier writes have completed. A follower adds ready writes
 //! directly (`replicated`). `disk_full` handles writes that fail because the disk is full.
-//! `prewrite` plans the zeros that are written ahead of the batches.
+//! `election` keeps room for epoch starts on a full disk. `prewrite` plans the zeros that are
+//! written ahead of the batches.
 //!
 //! Invariants
 //!  WRITER-1. LSNs are dense: a batch starts where its predecessor ended. Asserted in
@@ -33,6 +34,7 @@
 
 mod assign;
 mod disk_full;
+mod election;
 mod open_batch;
 mod prewrite;
 mod quorum_room;
@@ -349,6 +351,7 @@ impl Writer {
         self.epoch = epoch;
         self.epoch_start = Some(start);
         self.disk_full.remember_epoch_start(start);
+        self.roll_for_election(now_ms);
         self.queue_epoch_start(now_ms)?;
         self.ready.back_mut().expect("the epoch start was just queued").commit =
             Some(Arc::clone(commit));

@@ -97,7 +97,7 @@ pub(super) const STREAMING: &[Mutation] = &[
         what: "dead front: positions take the room of a trim on a full disk",
         edits: &[(
             "wal/space_use.rs",
-            "SpaceUse::Positions => freeing_bytes,",
+            "SpaceUse::Positions => SHARES * share_bytes,",
             "SpaceUse::Positions => 0,",
         )],
         test: "all::streams::dead_front::a_backlog_is_worked_off_on_a_full_disk",

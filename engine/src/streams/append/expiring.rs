@@ -7,6 +7,7 @@ use crate::streams::error::StreamError;
 use crate::streams::replica_streams::ReplicaStreams;
 use crate::streams::retention::expiry::{DueOperation, StreamUse};
 use crate::streams::shared::LiveTable;
+use crate::wal::space_use::SpaceUse;
 
 impl ReplicaStreams {
     /// Appends an operation from [`ReplicaStreams::due`], unless it has become obsolete. If the log
@@ -34,12 +35,28 @@ impl ReplicaStreams {
     pub fn try_submit_due(&self, epoch: Epoch, due: &DueOperation) -> Result<bool, StreamError> {
         let mut live = self.lock_as_leader(epoch)?;
         live.roll_back_refused(self.log.shared());
-        let operation = due.confirm(&live, &self.retention.expiry.lock());
+        let (parts, space_use) = due.parts();
+        for part in parts {
+            // At the next attempt, the parts before this one are obsolete.
+            if !self.admit_due(&mut live, part, space_use)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn admit_due(
+        &self,
+        live: &mut LiveTable,
+        due: &DueOperation,
+        space_use: SpaceUse,
+    ) -> Result<bool, StreamError> {
+        let operation = due.confirm(live, &self.retention.expiry.lock());
         let Some(operation) = operation else { return Ok(true) };
-        let admitted = admit_operation(&mut live, self.log.shared(), &operation);
+        let admitted = admit_operation(live, self.log.shared(), &operation, space_use);
         if let Some(proposal) = due.proposal() {
             if matches!(admitted, Ok(true)) {
-                proposal.handle_appended(&live);
+                proposal.handle_appended(live);
             }
             return admitted;
         }
@@ -90,7 +107,9 @@ impl ReplicaStreams {
         let operation = self.retention.expiry.lock().handle_use(&live.table, stream, kind, reading);
         let Some(operation) = operation else { return Ok(false) };
         let first_lsn = live.table.end_lsn();
-        let is_appended = admit_operation(live, self.log.shared(), &operation)?;
+        // Any reader can cause this, so it leaves the room for an operator's changes.
+        let space_use = operation.space_use().min(SpaceUse::Positions);
+        let is_appended = admit_operation(live, self.log.shared(), &operation, space_use)?;
         if is_appended {
             self.retention.restart_idle_timer(live, name, first_lsn);
         }

@@ -26,6 +26,7 @@ mod planner;
 mod prepare;
 mod producer_ids;
 mod skipping;
+mod space_use;
 mod stamping;
 mod submit;
 mod whole;
@@ -240,6 +241,18 @@ enum Change<'a> {
 }
 
 impl Change<'_> {
+    fn frees_space(&self) -> bool {
+        matches!(
+            self,
+            Change::Set(_)
+                | Change::Configure(_)
+                | Change::Trim { .. }
+                | Change::Commit(_, None)
+                | Change::Delete
+                | Change::Erase(_)
+        )
+    }
+
     /// Whether the operation for this change is written before the records of its part.
     fn precedes_records(&self) -> bool {
         matches!(self, Change::Set(_) | Change::Trim { .. })
@@ -524,6 +537,13 @@ impl<'a> StreamAppend<'a> {
     #[must_use]
     pub fn may_begin_streams(&self) -> bool {
         self.creation().is_some() || (self.stream.is_none() && !self.changes.is_empty())
+    }
+
+    /// Whether this is a change by which an operator frees a full disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn frees_space(&self) -> bool {
+        self.records.is_empty() && self.changes.iter().any(Change::frees_space)
     }
 
     /// How this part creates its stream. `None` if the stream must exist.

@@ -134,6 +134,13 @@ impl<'a> Plan<'a> {
         self.space_use.unwrap_or(SpaceUse::Takes)
     }
 
+    pub(super) fn operations(&self) -> impl Iterator<Item = &Operation> {
+        self.steps.iter().filter_map(|step| match &step.effect {
+            Effect::Operation(operation) => Some(operation),
+            _ => None,
+        })
+    }
+
     fn note_space_use(&mut self, space_use: SpaceUse) {
         self.space_use = match self.space_use {
             Some(earlier) => Some(earlier.min(space_use)),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::plan::Plan;
+use super::space_use::space_use_of;
 use super::{StreamAppend, StreamPlace};
 use crate::epoch::Epoch;
 use crate::error::AppendError;
@@ -158,8 +159,9 @@ pub(in crate::streams) fn admit_append<'a>(
     if plan.erase_lsn() > Lsn::NONE {
         shared.end_segment_before(plan.erase_lsn());
     }
+    let space_use = space_use_of(&plan, &live.table, shared);
     let Some((first_lsn, commit)) =
-        enqueue(shared, plan.records(), plan.runs(), plan.space_use(), Some(live.refusals()))?
+        enqueue(shared, plan.records(), plan.runs(), space_use, Some(live.refusals()))?
     else {
         return Ok(None);
     };
@@ -181,8 +183,9 @@ fn check_no_retention(live: &LiveTable, shared: &LogShared, name: &str) -> Resul
         entry.is_some_and(|entry| entry.retain_bytes.is_some() || entry.retain_seconds.is_some());
     if is_listed || shared.retention.has_limits() {
         let reason = format!(
-            "the log's retention (retain_bytes or retain_seconds) would remove last values of \
-             stream {name}. Use a log without retention, or give the stream a retention of its own"
+            "the log's retention (retain_bytes, retain_disk_bytes or retain_seconds) would remove \
+             last values of stream {name}. Use a log without retention, or give the stream a \
+             retention of its own"
         );
         return Err(StreamError::setting("keys", reason));
     }
@@ -209,12 +212,13 @@ pub(super) fn admit_operation(
     live: &mut LiveTable,
     shared: &LogShared,
     operation: &Operation,
+    space_use: SpaceUse,
 ) -> Result<bool, StreamError> {
     live.table.check(operation)?;
     let mut plan = Plan::of_operation(operation.clone());
     check_level(shared, &plan)?;
     let Some((first_lsn, _)) =
-        shared.try_submit(plan.records(), plan.runs(), plan.space_use(), Some(live.refusals()))?
+        shared.try_submit(plan.records(), plan.runs(), space_use, Some(live.refusals()))?
     else {
         return Ok(false);
     };

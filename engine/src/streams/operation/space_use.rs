@@ -6,7 +6,7 @@ use crate::wal::space_use::SpaceUse;
 
 impl Operation {
     /// How this operation affects disk space. The match has no wildcard, so that each new operation
-    /// needs a decision.
+    /// needs a decision. `append::space_use` also considers how much the operation frees.
     pub(crate) fn space_use(&self) -> SpaceUse {
         match self {
             Operation::Create { .. }

@@ -5,23 +5,28 @@ use crate::Lsn;
 use crate::error::IoFailure;
 use crate::streams::compaction::{CompactionStatus, Erasure, TableInputs};
 use crate::streams::error::StreamError;
+use crate::streams::retention::expiry::rationing::bundle;
 use crate::streams::retention::expiry::{AllDue, DueOperation};
+use crate::wal::space_use::SpaceUse;
 
 impl ReplicaStreams {
     /// Finds the next operations that the settings of streams require. A leader appends them with
-    /// [`ReplicaStreams::submit_due`]. Call it often: it returns nothing unless a scan is due.
+    /// [`ReplicaStreams::submit_due`]. Call it often: it returns nothing unless a scan is due. On
+    /// a full disk, operations wait until they free enough.
     ///
     /// # Errors
     /// None. A stream that cannot be read is left out, and reported in
     /// [`Log::jobs`](crate::Log::jobs).
     pub fn due(&self) -> Result<Vec<DueOperation>, StreamError> {
-        Ok(self.retention.due())
+        Ok(self.retention.ration(self.retention.due()))
     }
 
-    /// Finds all operations that the settings of streams require now.
+    /// Finds all operations that the settings of streams require now. They may use the reserve of a
+    /// full disk, like an operator's trims.
     #[must_use]
     pub fn all_due(&self) -> AllDue {
-        self.retention.all_due()
+        let AllDue { operations, search_error } = self.retention.all_due();
+        AllDue { operations: bundle(operations, SpaceUse::Trims), search_error }
     }
 
     /// Drops the oldest segments if all their records were removed from their streams at least

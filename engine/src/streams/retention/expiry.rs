@@ -4,7 +4,8 @@
 //! Only the writer of the log decides, and it appends each decision as an operation. So all readers
 //! and replicas agree, whatever their clocks show. `scan` finds the operations, `ages` tells what
 //! is old enough, `measurement` what exceeds a new size limit, and `due` checks each operation
-//! again before it is appended. `proposal` lets the cleaner use that check.
+//! again before it is appended. `proposal` lets the cleaner use that check. On a full disk,
+//! `rationing` lets operations wait.
 //!
 //! Invariants
 //!  EXPIRY-1. If the clock jumps while the log is open, no record or stream expires more than an
@@ -20,6 +21,7 @@ pub(in crate::streams) mod ages;
 mod due;
 mod measurement;
 pub(in crate::streams) mod proposal;
+pub(in crate::streams) mod rationing;
 mod scan;
 
 use std::collections::HashMap;
@@ -30,6 +32,7 @@ use serde::{Deserialize, Serialize};
 use self::ages::{RENEWALS_PER_IDLE_LIMIT, idle_limit_ms, is_past_limit};
 pub use self::due::DueOperation;
 use self::measurement::Measurement;
+use self::rationing::Rationing;
 pub use self::scan::AllDue;
 use self::scan::Round;
 use super::StreamRetention;
@@ -67,6 +70,8 @@ pub(in crate::streams) struct ExpiryState {
     next_scan_ms: u64,
     /// The operations of the last scan for which the log had no capacity. They go first.
     deferred: Vec<DueOperation>,
+    /// The operations that wait on a full disk.
+    rationing: Rationing,
     /// The streams from which a key is being erased.
     erased_ids: Vec<Weak<Lsn>>,
     /// Since when streams wait for the cleaner.

@@ -33,9 +33,7 @@ impl Writer {
 
         self.time_ms = self.time_ms.max(now_ms);
         if let Some(next_segment) = next_segment {
-            let mut header = self.chain().segment_header(next_segment.bytes);
-            header.epoch = self.epoch;
-            self.roll(next_segment, header);
+            self.roll_own(next_segment);
         }
 
         let segment = self.segment.as_mut().expect("a segment is active after a roll");
@@ -97,6 +95,13 @@ impl Writer {
     /// Takes the prepared segment, if its file has this length.
     pub(super) fn take_next_segment(&mut self, segment_bytes: u64) -> Option<PreparedSegment> {
         self.next_segment.take_if(|next| next.bytes == segment_bytes)
+    }
+
+    /// Like [`Writer::roll`], with a header that this writer creates.
+    pub(super) fn roll_own(&mut self, next: PreparedSegment) {
+        let mut header = self.chain().segment_header(next.bytes);
+        header.epoch = self.epoch;
+        self.roll(next, header);
     }
 
     /// Makes `next` the active segment, and queues the write of its header.

@@ -30,6 +30,9 @@ use crate::wal::space_use::SpaceUse;
 use crate::wal::steps::{ActiveSegment, Content, Poll, PreparedSegment, Refused, Start};
 use crate::{AppendError, IoFailure};
 
+/// No single trim or deletion is longer.
+const SHORT_APPEND_BYTES: u64 = 4096;
+
 /// Whether the disk is full, and what the writer needs to roll back to the durable end of the log.
 #[derive(Debug)]
 pub(super) struct DiskFullState {
@@ -103,9 +106,18 @@ impl Writer {
         space_use: SpaceUse,
     ) -> bool {
         let Some(active) = &self.segment else { return false };
-        let reserved_bytes = space_use.reserved_bytes(active.bytes);
+        let reserved_bytes = self.reserve_of(active).denied_bytes(space_use);
         let needed_bytes = to_u64(self.buffer.open_bytes() + payload_bytes) + reserved_bytes;
         !self.can_roll() && !active.has_space_for(needed_bytes)
+    }
+
+    /// Whether the active segment is too full for an ordinary append of a few KiB, unless the next
+    /// segment is available.
+    pub(crate) fn has_reached_reserve(&self) -> bool {
+        self.segment.as_ref().is_some_and(|active| {
+            let reserved_bytes = self.reserve_of(active).denied_bytes(SpaceUse::Takes);
+            !active.has_space_for(reserved_bytes + SHORT_APPEND_BYTES)
+        })
     }
 
     /// Stops retrying writes, because the log is being closed.

@@ -78,7 +78,7 @@ impl Writer {
         let bytes = to_u64(self.buffer.open_bytes() + payload_bytes);
         // Beyond the last segment, even a deletion would wait for ever for its commit.
         let fits = active.number <= self.quorum_room.last_segment
-            && active.has_space_for(bytes + space_use.reserved_bytes(active.bytes));
+            && active.has_space_for(bytes + self.reserve_of(active).denied_bytes(space_use));
         self.quorum_room.is_used_up |= !fits;
         fits
     }

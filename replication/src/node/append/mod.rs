@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | `responder` | sends the responses when the appends have reached their ack levels |
 //! | `duplicates` | reads from the log what the first attempt of an append to streams did |
+//! | `full_disk` | names the way out when a full disk refuses a change that would free it |
 //! | `next_sequence` | finds the sequence number at which a producer continues |
 //! | `latencies` | measures how long appends take |
 //!
@@ -18,6 +19,7 @@
 //! [`WAIT_MAX`] for the tables or for an earlier attempt; then its client must retry.
 
 mod duplicates;
+mod full_disk;
 mod latencies;
 mod next_sequence;
 mod responder;
@@ -298,12 +300,14 @@ impl Log {
                 Admission::WaitForCapacity if self.replica().is_quorum_room_used_up() => {
                     let awaits_followers = matches!(append.ack, Ack::Quorum | Ack::All);
                     if awaits_followers || !self.replica().extend_quorum_room() {
-                        Box::pin(self.wait_for_quorum_room(deadline)).await?;
+                        let waited = Box::pin(self.wait_for_quorum_room(deadline)).await;
+                        waited.map_err(|failure| self.with_way_out(failure, &append))?;
                     }
                 }
                 Admission::WaitForCapacity => {
                     let waited = self.storage.wait_for_room().await;
-                    waited.map_err(|error| self.failure_of(&error.into()))?;
+                    let waited = waited.map_err(|error| self.failure_of(&error.into()));
+                    waited.map_err(|failure| self.with_way_out(failure, &append))?;
                     // Time spent waiting for capacity does not count toward the timeout.
                     deadline = Instant::now() + WAIT_MAX;
                 }

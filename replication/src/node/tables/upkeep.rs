@@ -64,6 +64,10 @@ impl Upkeep {
         let clock = self.clock;
         let earlier_checkpoints = Arc::clone(&self.earlier_checkpoints);
         self.round = Some(tokio::task::spawn_blocking(move || {
+            // Without room for votes, no leader could be elected to free the disk.
+            if log.site.quorum_store().is_some_and(|store| store.lacks_space()) {
+                log.replica().lend_reserve();
+            }
             log.jobs().set_pause(Job::RetentionCheckpoint, 0);
             earlier_checkpoints.lock().take_if_needed(&node_state(&log, clock), || clock.now_ms());
             // An idle log without streams and retention has no further round.

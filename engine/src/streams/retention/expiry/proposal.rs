@@ -17,6 +17,7 @@ use crate::streams::operation::Operation;
 use crate::streams::retention::StreamRetention;
 use crate::streams::shared::{LiveTable, timeline_of};
 use crate::streams::table::{Expiry, Stream};
+use crate::wal::space_use::SpaceUse;
 
 /// What must not change between reading a stream and removing some of its records.
 #[derive(Clone, Debug)]
@@ -95,6 +96,17 @@ impl DueOperation {
         match &self.decision {
             Decision::Proposed(proposal) => Some(proposal),
             _ => None,
+        }
+    }
+
+    /// The parts of a bundle, and how they may use the reserve of a full disk. Any other operation
+    /// is its own only part.
+    pub(in crate::streams) fn parts(&self) -> (&[DueOperation], SpaceUse) {
+        match &self.decision {
+            Decision::Bundle { parts, space_use } => (parts, *space_use),
+            // A full disk gets no new records, so the cleaner soon has nothing left to do.
+            Decision::Proposed(_) => (std::slice::from_ref(self), SpaceUse::Positions),
+            _ => (std::slice::from_ref(self), SpaceUse::Takes),
         }
     }
 }

@@ -1,0 +1,58 @@
+//! Decides how far a client's append may use the reserve of a full disk, by what it frees in the
+//! present table. So many small deletions never use up the room for a large one.
+
+use super::plan::Plan;
+use crate::Lsn;
+use crate::log::shared::LogShared;
+use crate::streams::operation::Operation;
+use crate::streams::retention::freed::Freed;
+use crate::streams::table::StreamTable;
+use crate::wal::space_use::SpaceUse;
+
+/// Short records free much if their batches may fill this many segments.
+const PADDED_SEGMENTS_MIN: u64 = 4;
+
+pub(super) fn space_use_of(plan: &Plan<'_>, table: &StreamTable, shared: &LogShared) -> SpaceUse {
+    let mut space_use = plan.space_use();
+    if space_use < SpaceUse::Configures {
+        return space_use;
+    }
+    let mut freed = Freed::default();
+    let mut removes_hold = false;
+    for operation in plan.operations() {
+        match operation {
+            Operation::Trim { stream, first_sequence, .. } => {
+                if let Ok(stream) = table.find(stream) {
+                    freed = freed.plus(Freed::by_trim(stream, *first_sequence));
+                }
+            }
+            Operation::Delete { stream, .. } => {
+                if let Ok(stream) = table.find(stream) {
+                    freed = freed.plus(Freed::by_deletion(stream));
+                }
+            }
+            Operation::Commit { consumer, stream: None, next, .. } => {
+                let position = table.log_positions().iter().find(|one| *one.name == **consumer);
+                let from = position.map(|consumer| consumer.position.next);
+                match next {
+                    None => removes_hold |= from.is_some(),
+                    Some(next) if from.is_some_and(|from| leaves_segment(shared, from, *next)) => {}
+                    Some(_) => space_use = SpaceUse::Positions,
+                }
+            }
+            Operation::AcceptLoss { .. } => removes_hold |= table.first_lost_lsn().is_some(),
+            _ => {}
+        }
+    }
+
+    let config = &shared.config;
+    let frees_much = freed.bytes >= config.segment_bytes / 2
+        || freed.padded_bytes(config.block_bytes) >= PADDED_SEGMENTS_MIN * config.segment_bytes;
+    if frees_much || removes_hold { space_use.max(SpaceUse::Frees) } else { space_use }
+}
+
+/// Whether a consumer of the log stops holding a segment when it moves between these LSNs.
+fn leaves_segment(shared: &LogShared, from: u64, to: u64) -> bool {
+    let segment = shared.segments.find(Lsn::new(from)).or_else(|| shared.segments.first());
+    segment.is_some_and(|one| one.is_sealed() && one.extent().end_lsn.get() <= to)
+}

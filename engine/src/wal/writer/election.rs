@@ -1,0 +1,50 @@
+//! Keeps room for elections when there is no space for another segment.
+//!
+//! Each election appends an epoch start, and a log that cannot store one has no leader. If the last
+//! segment is nearly used up, the new leader begins an *election segment*: a short one, for which
+//! every replica gives up a part of its reserve file (`log::maintenance::election`).
+//!
+//! Invariant ELECTION-ROOM-1. Until the next ordinary segment is available, an election segment
+//! takes only epoch starts and the appends that free most. Test: `elections_outlast_the_reserve`.
+
+use super::Writer;
+use crate::wal::space_use::{Reserve, election_segment_bytes};
+use crate::wal::steps::ActiveSegment;
+
+impl Writer {
+    /// The length of an election segment; `None` if this log has none.
+    pub(crate) fn election_segment_bytes(&self) -> Option<u64> {
+        election_segment_bytes(self.config.segment_bytes, self.config.block_bytes)
+    }
+
+    pub(crate) fn is_in_election_segment(&self) -> bool {
+        self.segment.as_ref().is_some_and(|active| self.reserve_of(active).is_election_segment)
+    }
+
+    pub(super) fn reserve_of(&self, active: &ActiveSegment) -> Reserve {
+        Reserve {
+            segment_bytes: active.bytes,
+            block_bytes: self.config.block_bytes.into(),
+            is_election_segment: self.election_segment_bytes() == Some(active.bytes),
+        }
+    }
+
+    /// Whether the active segment takes an epoch start, and still has room to free the disk.
+    pub(crate) fn has_room_for_election(&self) -> bool {
+        let Some(active) = &self.segment else {
+            // A new log has no reserve to take a segment from.
+            return self.end.segment == 0;
+        };
+        let reserve = self.reserve_of(active);
+        active.has_space_for(reserve.block_bytes + reserve.bytes_after_election())
+    }
+
+    /// Begins the prepared segment, if it is an election segment.
+    pub(super) fn roll_for_election(&mut self, now_ms: u64) {
+        let Some(bytes) = self.election_segment_bytes() else { return };
+        if let Some(next) = self.take_next_segment(bytes) {
+            self.time_ms = self.time_ms.max(now_ms);
+            self.roll_own(next);
+        }
+    }
+}
