@@ -1,5 +1,7 @@
 //! The settings that Kafka defines for a topic: their names, defaults and types.
 
+use cairnlog_replication::KeyOptions;
+
 pub(super) const CLEANUP_POLICY: &str = "cleanup.policy";
 pub(super) const RETENTION_BYTES: &str = "retention.bytes";
 pub(super) const RETENTION_MS: &str = "retention.ms";
@@ -43,7 +45,7 @@ pub(super) const DEFAULTS: [(&str, &str, ValueType); 21] = [
     ("max.compaction.lag.ms", "9223372036854775807", ValueType::Long),
     ("max.message.bytes", "16777216", ValueType::Int),
     ("min.cleanable.dirty.ratio", "0.5", ValueType::Double),
-    (KEY_LAG_MS, "0", ValueType::Long),
+    (KEY_LAG_MS, "3600000", ValueType::Long),
     ("min.insync.replicas", "1", ValueType::Int),
     ("preallocate", "false", ValueType::Boolean),
     ("segment.bytes", "1073741824", ValueType::Int),
@@ -75,7 +77,16 @@ pub(super) fn remark_on(name: &str, value: &str) -> Option<String> {
     }
     if name == KEY_LAG_MS || name == TOMBSTONE_MS {
         let remark = format!("{name}={value:.64} is ignored: use a number of milliseconds");
-        return seconds_in(value).is_none().then_some(remark);
+        return match seconds_in(value) {
+            None => Some(remark),
+            Some(seconds) if name == KEY_LAG_MS && seconds < KeyOptions::default().lag_seconds => {
+                Some(format!(
+                    "{name}={value:.64} is raised to 1 hour, for which every record stays: \
+                     `cairnlog stream set --key-lag` shortens that for a partition"
+                ))
+            }
+            Some(_) => None,
+        };
     }
     if EFFECTIVE.contains(&name) || default_of(name) == Some(value) {
         return None;

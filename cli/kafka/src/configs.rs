@@ -88,6 +88,11 @@ impl Configs {
         self.has_policy("compact")
     }
 
+    /// Whether the policy is `compact` alone, so that a trim would delete what should stay.
+    pub(super) fn keeps_last_values(&self) -> bool {
+        self.is_compacted() && self.keeps_everything()
+    }
+
     fn has_policy(&self, wanted: &str) -> bool {
         let policy = self.0.get(CLEANUP_POLICY).map_or("delete", String::as_str);
         policy.split(',').any(|part| part.trim() == wanted)

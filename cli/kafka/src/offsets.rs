@@ -8,6 +8,7 @@ use cairnlog_replication::{Ack, StreamAppend, StreamInfo};
 
 use super::broker::Client;
 use super::names::{signed, stream_of};
+use super::partitions::{Partitions, if_present};
 use super::refusal::Refusal;
 use super::restoring::unless_restoring;
 use super::topics::look_up;
@@ -125,14 +126,20 @@ pub(super) async fn delete_records(
 ) -> DeleteRecordsResponse {
     let mut topics = Vec::new();
     for topic in request.topics {
+        let policy_check = check_policy(client, &topic.name).await;
         let mut partitions = Vec::new();
         for partition in topic.partitions {
             let partition_index = partition.partition_index;
-            let (error_code, low_watermark) =
-                match trim(client, &topic.name, partition_index, partition.offset).await {
-                    Ok(first) => (ErrorCode::NONE, signed(first)),
-                    Err(refusal) => (refusal.code, -1),
-                };
+            let trimmed = async {
+                let stream = stream_of(&topic.name, partition_index)?;
+                client.check(Permission::Manage, &stream)?;
+                policy_check.clone()?;
+                trim(client, &stream, partition.offset).await
+            };
+            let (error_code, low_watermark) = match trimmed.await {
+                Ok(first) => (ErrorCode::NONE, signed(first)),
+                Err(refusal) => (refusal.code, -1),
+            };
             partitions.push(DeleteRecordsPartitionResult {
                 partition_index,
                 low_watermark,
@@ -144,18 +151,26 @@ pub(super) async fn delete_records(
     DeleteRecordsResponse { throttle_time_ms: 0, topics }
 }
 
+/// Refuses a topic that reports the policy `compact` alone, as Kafka does. So a tool that purges
+/// all topics spares those with schemas, offsets and other state.
+async fn check_policy(client: &Client, topic: &str) -> Result<(), Refusal> {
+    let found = if_present(Partitions::look(client, topic).await)?;
+    if found.is_some_and(|topic| topic.configs(&client.broker).keeps_last_values()) {
+        return Err(Refusal::new(ErrorCode::POLICY_VIOLATION, "cleanup.policy lacks `delete`"));
+    }
+    Ok(())
+}
+
 /// Removes the records before `offset`. Returns the first offset that remains.
-async fn trim(client: &Client, topic: &str, partition: i32, offset: i64) -> Result<u64, Refusal> {
-    let stream = stream_of(topic, partition)?;
-    client.check(Permission::Manage, &stream)?;
-    let info = unless_restoring(client.streams().look(&stream, StreamUse::Look).await?)?;
+async fn trim(client: &Client, stream: &str, offset: i64) -> Result<u64, Refusal> {
+    let info = unless_restoring(client.streams().look(stream, StreamUse::Look).await?)?;
     let first = match offset {
         LATEST => info.sequences.end,
         _ => u64::try_from(offset)
             .map_err(|_| Refusal::new(ErrorCode::OFFSET_OUT_OF_RANGE, "the offset is negative"))?,
     };
     if first > info.sequences.start {
-        let part = StreamAppend::to(&stream).identified(info.id).trimming(first);
+        let part = StreamAppend::to(stream).identified(info.id).trimming(first);
         client.streams().append(&[part], Ack::Quorum).await?;
     }
     Ok(first.max(info.sequences.start))

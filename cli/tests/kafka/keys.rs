@@ -237,14 +237,79 @@ fn a_restored_topic_has_its_holes_and_the_option_keys() {
     assert_eq!(offsets_from(&mut kafka, 11, 1 << 20), [500, 1099]);
 }
 
-/// Returns the new first offset of the topic `a`.
-fn delete_before(kafka: &mut Connection, offset: i64) -> i64 {
-    let partitions = vec![DeleteRecordsPartition::default().with_offset(offset)];
+/// Returns the error code, and the new first offset of this partition of the topic `a`.
+fn try_delete_before(kafka: &mut Connection, index: i32, offset: i64) -> (i16, i64) {
+    let partition = DeleteRecordsPartition::default().with_partition_index(index);
+    let partitions = vec![partition.with_offset(offset)];
     let trimmed = DeleteRecordsTopic::default().with_name(topic("a")).with_partitions(partitions);
     let response = kafka.call(2, DeleteRecordsRequest::default().with_topics(vec![trimmed]));
     let partition = &response.topics[0].partitions[0];
-    assert_eq!(partition.error_code, 0);
-    partition.low_watermark
+    (partition.error_code, partition.low_watermark)
+}
+
+/// Returns the new first offset of the topic `a`.
+fn delete_before(kafka: &mut Connection, offset: i64) -> i64 {
+    let (error_code, first) = try_delete_before(kafka, 0, offset);
+    assert_eq!(error_code, 0);
+    first
+}
+
+#[test]
+#[ignore = "slow"]
+fn only_an_operator_trims_a_topic_with_the_policy_compact_alone() {
+    for flags in [&[FLAG][..], &[][..]] {
+        let scratch = Scratch::new();
+        let node = start(&scratch, flags);
+        let mut kafka = Connection::to(&node);
+        assert_eq!(kafka.create("a", 2, &[COMPACT]), 0);
+        for index in [0, 1, 1] {
+            assert_eq!(kafka.produce("a", index, &record("value")).0, 0);
+            assert_eq!(try_delete_before(&mut kafka, index, -1), (44, -1), "POLICY_VIOLATION");
+        }
+        assert_eq!(json_of(node.client("topic describe a"))["records"], 3);
+        assert!(!messages(node.client("topic trim a --before 0"), 0).contains("last values"));
+        assert!(messages(node.client("topic trim a --before 1"), 0).contains("last values"));
+
+        run(&node, "topic set a --set cleanup.policy=delete,compact", &[]);
+        assert_eq!(try_delete_before(&mut kafka, 1, -1), (0, 2));
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_lag_that_is_raised_is_reported() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[FLAG]);
+    let create = "topic create a --set cleanup.policy=compact --set min.compaction.lag.ms=60000";
+    for command in [create, "topic describe a"] {
+        assert_eq!(messages(node.client(command), 0).matches("raised to 1 hour").count(), 1);
+    }
+    let unset = "topic set a --unset min.compaction.lag.ms";
+    assert!(!messages(node.client(unset), 0).contains("raised"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn trims_by_time_and_reads_to_a_fixed_end_mind_holes() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[FLAG]);
+    let mut kafka = Connection::to(&node);
+    fill_and_clean(&node, &mut kafka);
+    let warns = |range: &str| {
+        let read = node.client(&format!("read --stream a {range}"));
+        messages(read, 0).contains("compaction by key")
+    };
+    for range in ["--to 5", "--to 11", "--from 10 --to 12", "--from 10 --to 501"] {
+        assert!(warns(range), "{range}");
+    }
+    for range in ["--from 0", "--from 10 --to 11", "--from 1099 --to 5000"] {
+        assert!(!warns(range), "{range}");
+    }
+
+    for (time, first) in [("00.005", 0), ("00.300", 11), ("00.500", 11), ("01.000", 501)] {
+        run(&node, &format!("topic trim a --before 1970-01-01T00:00:{time}Z"), &[]);
+        assert_eq!(kafka.offset_at("a", -2), (first, -1), "{time}");
+    }
 }
 
 #[test]
@@ -253,6 +318,7 @@ fn delete_records_into_a_hole_keeps_the_later_keys() {
     let node = start(&scratch, &[FLAG]);
     let mut kafka = Connection::to(&node);
     fill_and_clean(&node, &mut kafka);
+    run(&node, "topic set a --set cleanup.policy=compact,delete", &[]);
     // Before the first kept record, at both ends of a hole, and inside the last one.
     for first in [5, 11, 499, 700] {
         assert_eq!(delete_before(&mut kafka, first), first);

@@ -37,7 +37,7 @@ impl NodeStreams {
         let node = self.log(info.log)?.node()?;
         let Some(replica) = local_log(&node, Need::Stream(info)) else {
             // Boxed, so that the futures of waiting readers stay small.
-            return Box::pin(self.count_backward(info, count)).await;
+            return Box::pin(self.count_backward(info, end, count)).await;
         };
         look_up(replica, info, move |streams, name| streams.sequence_before_last(name, end, count))
             .await
@@ -71,9 +71,33 @@ impl NodeStreams {
         Ok(lookup.await?.min(end))
     }
 
-    /// Reads ever longer ranges from the end on, until they have `count` records.
-    async fn count_backward(&self, info: &StreamInfo, count: u64) -> Result<u64, ClientError> {
-        let mut end = info.sequences.end;
+    /// Where a trim ends that a search has computed to end at `sequence`: directly after the last
+    /// record before it. So a reader in a hole stays within the stream.
+    ///
+    /// # Errors
+    /// As for [`read_records`](Self::read_records).
+    #[doc(hidden)]
+    pub async fn trim_point_before(
+        &self,
+        info: &StreamInfo,
+        sequence: u64,
+    ) -> Result<u64, ClientError> {
+        let node = self.log(info.log)?.node()?;
+        let Some(replica) = local_log(&node, Need::Stream(info)) else {
+            let start = self.count_backward(info, sequence, 1).await?;
+            let last = self.count_forward(info, start..sequence, 1).await?;
+            return Ok(if last.records == 0 { start } else { last.next_sequence });
+        };
+        look_up(replica, info, move |streams, name| streams.trim_point_before(name, sequence)).await
+    }
+
+    /// Reads ever longer ranges before `end`, until they have `count` records.
+    async fn count_backward(
+        &self,
+        info: &StreamInfo,
+        mut end: u64,
+        count: u64,
+    ) -> Result<u64, ClientError> {
         let mut missing = count;
         let mut length = count;
         while end > info.sequences.start {

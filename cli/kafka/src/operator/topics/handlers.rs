@@ -10,7 +10,9 @@ use super::{
     TopicSummary, TrimPoint,
 };
 use crate::broker::Client;
-use crate::config_names::{EFFECTIVE, RETENTION_BYTES, RETENTION_MS, default_of, remark_on};
+use crate::config_names::{
+    EFFECTIVE, KEY_LAG_MS, RETENTION_BYTES, RETENTION_MS, default_of, remark_on, seconds_in,
+};
 use crate::configs::{Configs, Edit, Retention};
 use crate::names::{partition_of_stream, signed, stream_of_topic, topic_of_stream};
 use crate::operator::OperatorError;
@@ -173,8 +175,16 @@ async fn description_of(client: &Client, topic: &Partitions) -> Result<TopicDesc
         ));
     }
     warnings.extend(topic.remark_on_keys(&client.broker));
+    warnings.extend(settings.get(KEY_LAG_MS).and_then(|value| remark_on_lag(topic, value)));
     warnings.extend(topic.existing().find_map(|info| info.overruled.clone()));
     Ok(TopicDescription { summary, streams, partitions_by_name, settings, warnings })
+}
+
+/// A sentence if every compacted partition has a longer lag than the topic reports.
+fn remark_on_lag(topic: &Partitions, reported: &str) -> Option<String> {
+    let lags = topic.existing().filter_map(|info| Some(info.options.keys?.lag_seconds));
+    let is_raised = seconds_in(reported)? < lags.min()?;
+    remark_on(KEY_LAG_MS, reported).filter(|_| is_raised)
 }
 
 pub(in crate::operator) async fn change(
@@ -201,7 +211,7 @@ pub(in crate::operator) async fn change(
             topic.grow(&client.broker, topic.count.saturating_add(added), false).await?;
         }
         TopicChange::Trim { before, partitions } => {
-            trim(client, &found?, before, &partitions).await?;
+            warnings = trim(client, &found?, before, &partitions).await?;
         }
         TopicChange::Delete => {
             let topic = found?;
@@ -216,6 +226,7 @@ pub(in crate::operator) async fn change(
         let text = format!("the topic was changed, but cannot be described: {}", refusal.text);
         Refusal::new(refusal.code, text)
     })?;
+    warnings.retain(|warning| !description.warnings.contains(warning));
     description.warnings.extend(warnings);
     Ok(description)
 }
@@ -282,12 +293,13 @@ async fn configure(
     Ok(warnings)
 }
 
+/// Returns the warnings.
 async fn trim(
     client: &Client,
     topic: &Partitions,
     before: TrimPoint,
     chosen: &[i32],
-) -> Result<(), Refusal> {
+) -> Result<Vec<String>, Refusal> {
     topic.check_not_restoring()?;
     let mut by_index: BTreeMap<i32, &StreamInfo> =
         topic.existing().map(|info| (partition_of_stream(&info.name).1, info)).collect();
@@ -311,7 +323,8 @@ async fn trim(
             }
             TrimPoint::TimeMs(time_ms) => {
                 let (offset, _) = offsets::find(client, info, signed(time_ms)).await?;
-                u64::try_from(offset).unwrap_or(end)
+                let first_young = u64::try_from(offset).unwrap_or(end);
+                client.streams().trim_point_before(info, first_young).await?
             }
         };
         if first > info.sequences.start {
@@ -319,7 +332,18 @@ async fn trim(
         }
     }
     if parts.is_empty() {
-        return Ok(());
+        return Ok(Vec::new());
     }
-    topics::store(&client.broker, &topic.stream, &parts).await
+    topics::store(&client.broker, &topic.stream, &parts).await?;
+
+    let mut warnings = Vec::new();
+    if topic.configs(&client.broker).keeps_last_values() {
+        warnings.push(
+            "the topic has cleanup.policy=compact, and the trim has also deleted the last values \
+             of keys before that position: `cairnlog restore --topic` with --to-time gets them \
+             from a backup"
+                .to_owned(),
+        );
+    }
+    Ok(warnings)
 }
