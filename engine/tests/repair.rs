@@ -5,6 +5,8 @@
 
 mod copies;
 mod edges;
+mod frugal;
+mod streams;
 
 use std::collections::BTreeMap;
 use std::ops::Range;

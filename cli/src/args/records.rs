@@ -161,10 +161,9 @@ pub(crate) struct ReadArgs {
     pub(crate) location: Location,
     #[command(flatten)]
     pub(crate) log: ChosenLog,
-    /// Stream to read. Not with --visibility, --min-lsn, --log-id or --salvage. [default: the whole
-    /// log]
+    /// Stream to read. Not with --visibility, --min-lsn or --log-id. [default: the whole log]
     #[arg(long, value_name = "NAME",
-          conflicts_with_all = ["visibility", "min_lsn", "log_id", "salvage"])]
+          conflicts_with_all = ["visibility", "min_lsn", "log_id"])]
     pub(crate) stream: Option<String>,
     /// Start at the committed offset of this consumer. Reading does not commit: see `stream
     /// commit`.
@@ -208,8 +207,8 @@ pub(crate) struct ReadArgs {
     #[arg(long, value_name = "ID", value_parser = parse_log_id)]
     pub(crate) log_id: Option<u128>,
     /// Skip and report corrupt records, and records that a repair has marked as lost. The exit code
-    /// is 1 if any were skipped. Only with --dir.
-    #[arg(long, conflicts_with = "follow")]
+    /// is 1 if any were skipped. Only with --dir. With --stream, no server may have the log open.
+    #[arg(long, conflicts_with_all = ["follow", "consumer"])]
     pub(crate) salvage: bool,
 }
 

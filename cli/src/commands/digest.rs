@@ -24,18 +24,20 @@ use cairnlog_replication::backup::BackupUrl;
 use chrono::{SecondsFormat, Utc};
 
 use super::backup::{self, backup_failure};
+use super::open;
 use super::server_logs::{LeftOut, location_of_stream, report_uncovered_logs};
 use super::streams::{Access, Streams};
 use crate::args::{DigestArgs, Location};
 use crate::exit::{Context, Failure};
 use crate::output::{self, print_message};
+use crate::shortfall::Shortfalls;
 use file::{DigestFile, LineHasher};
 use subject::{Covered, Subject};
 
 /// How many digits of the last digest go into the object name for `--copy-to`.
 const NAME_DIGITS: usize = 8;
 
-pub(crate) fn run(args: &DigestArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &DigestArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     let location = match &args.stream {
         Some(name) => location_of_stream(&args.location, args.log, name),
         None => {
@@ -47,6 +49,9 @@ pub(crate) fn run(args: &DigestArgs) -> Result<(), Failure> {
             args.location.clone()
         }
     };
+    if let Location::Directory(directory) = &location {
+        open::report_damaged_end(directory, shortfalls);
+    }
     Streams::with(&location, Access::Read, |streams| {
         if !args.file.exists() {
             // Fail before the file is created, so that a mistyped name leaves no empty file.

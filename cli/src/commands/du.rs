@@ -16,6 +16,7 @@ use crate::args::{Cluster, DuArgs, Location};
 use crate::exit::{Exit, Failure};
 use crate::output::human::size;
 use crate::output::{self, escape_controls, print_message, table};
+use crate::shortfall::Shortfalls;
 
 /// The time in which a node has to measure its logs.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -28,14 +29,16 @@ struct Report {
     commands: Vec<Option<String>>,
 }
 
-pub(crate) fn run(args: &DuArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &DuArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     let query = UsageQuery {
         prefix: args.prefix.clone().unwrap_or_default(),
         readable: vec![String::new()],
         max: args.top.into(),
     };
     let Report { usage, commands } = match &args.target.location {
-        Location::Directory(path) => measure_directory(path, args.target.log.number, &query)?,
+        Location::Directory(path) => {
+            measure_directory(path, args.target.log.number, &query, shortfalls)?
+        }
         Location::Servers(cluster) => measure_servers(cluster, &query)?,
     };
     for reason in &usage.missing {
@@ -57,13 +60,19 @@ pub(crate) fn run(args: &DuArgs) -> Result<(), Failure> {
     if usage.missing.is_empty() { Ok(()) } else { Err(Exit::Failed.into()) }
 }
 
-fn measure_directory(path: &Path, log: Option<u32>, query: &UsageQuery) -> Result<Report, Failure> {
+fn measure_directory(
+    path: &Path,
+    log: Option<u32>,
+    query: &UsageQuery,
+    shortfalls: &Shortfalls,
+) -> Result<Report, Failure> {
     let logs = match log {
         Some(number) => vec![ServerLog { number, ..ServerLog::alone(path) }],
         None => server_logs::all_in(path),
     };
     let mut report = Report { usage: DiskUsage::default(), commands: Vec::new() };
     for log in &logs {
+        open::report_damaged_end(&log.directory, shortfalls);
         match add_directory(&mut report, log, query) {
             Err(failure) if logs.len() > 1 => {
                 let reason = failure.message.unwrap_or_default();

@@ -12,6 +12,7 @@ use super::trim::segment_bytes;
 use crate::args::config_for;
 use crate::exit::Failure;
 use crate::output::print_message;
+use crate::shortfall::Shortfalls;
 
 /// Opens the log for writing. Prints a message if recovery changed something, or if io_uring is not
 /// available.
@@ -74,6 +75,21 @@ pub(super) fn config_to_compact(directory: &Path, undo_seconds: u64) -> Config {
 /// Opens the streams in a directory for reading, also while another process writes to them.
 pub(super) fn stream_reader(directory: &Path) -> Result<StreamReader, Failure> {
     StreamReader::open(directory).map_err(|error| to_failure(directory, error))
+}
+
+/// For a command that reads the streams in a directory: reports damage that hides the end of the
+/// log. The command itself reports a log that cannot be opened.
+pub(super) fn report_damaged_end(directory: &Path, shortfalls: &Shortfalls) {
+    let Ok(reader) = LogReader::open(directory) else { return };
+    let verdict = reader.verdict();
+    if matches!(verdict, Verdict::Damaged(_) | Verdict::LostDurable { .. }) {
+        let directory = directory.display();
+        shortfalls.incomplete(format_args!(
+            "{verdict}. The result lacks all later records and changes: `cairnlog read --dir \
+             {directory} --stream NAME --salvage` prints the intact records, and `cairnlog repair \
+             --dir {directory}` shows what can be repaired"
+        ));
+    }
 }
 
 fn to_failure(directory: &Path, error: StreamError) -> Failure {

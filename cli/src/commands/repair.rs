@@ -28,7 +28,7 @@ pub(crate) fn run(args: &RepairArgs) -> Result<(), Failure> {
     // If the plan would lose records, count the other replicas that may still have them.
     let other_replicas =
         if loses_records(&report) && !args.alone { others_of(directory) } else { 0 };
-    if args.confirm && other_replicas == 0 {
+    if args.confirm && other_replicas == 0 && report.missing_bytes == 0 {
         report = run_repair(args, directory, Stage::CarryOut)?;
     }
 
@@ -40,6 +40,14 @@ pub(crate) fn run(args: &RepairArgs) -> Result<(), Failure> {
              replicas are permanently lost",
             other_replicas + 1
         ));
+    }
+    if report.missing_bytes > 0 && other_replicas == 0 {
+        let error = RepairError::NoSpace { missing_bytes: report.missing_bytes };
+        return Err(format!(
+            "{error}, and has changed nothing. Free that space, for example by moving the files \
+             `*.fork` and `*.replaced-*`, or copy the directory to a larger disk"
+        )
+        .into());
     }
     let may_be_copy = report.verdict.as_ref().is_some_and(may_be_copy);
     if !report.is_done && !args.copy && may_be_copy && other_replicas == 0 {
@@ -111,7 +119,10 @@ fn as_text(report: &RepairReport) -> String {
     for name in &report.kept {
         line("kept", name);
     }
-    if !report.is_done && !report.steps.is_empty() {
+    if !report.keeps_originals {
+        line("space", &"the disk has no room for copies of the corrupt files, so none is kept");
+    }
+    if !report.is_done && !report.steps.is_empty() && report.missing_bytes == 0 {
         line("", &"nothing was changed; add --confirm to perform these steps");
     }
     text
@@ -127,6 +138,8 @@ fn as_json(report: &RepairReport) -> Value {
         "lost": lost.iter().map(range).collect::<Vec<_>>(),
         "streams_lost": report.are_streams_lost,
         "kept": report.kept,
+        "keeps_originals": report.keeps_originals,
+        "missing_bytes": report.missing_bytes,
         "done": report.is_done,
     })
 }

@@ -16,10 +16,10 @@ use cairnlog_replication::{
 use serde::de::IgnoredAny;
 
 use super::location::of_all_logs;
-use super::server_logs::{LeftOut, location_of_stream, report_uncovered_logs};
+use super::server_logs::{LeftOut, all_in, location_of_stream, report_uncovered_logs};
 use super::status::left_out;
 use super::streams::{Access, ReadEvent, ReadRange, Streams};
-use super::{connecting, erase, group};
+use super::{connecting, erase, group, open};
 use crate::args::{Format, Location, StreamCommand, StreamSettingArgs};
 use crate::exit::Failure;
 use crate::output::print_message;
@@ -34,10 +34,11 @@ const SET_ATTEMPTS_MAX: usize = 100;
 
 pub(crate) fn run(command: &StreamCommand, shortfalls: &Shortfalls) -> Result<(), Failure> {
     if let StreamCommand::Erase(args) = command {
-        return erase::run(args);
+        return erase::run(args, shortfalls);
     }
     let (target, stream) = command.target_and_stream();
     let location = &target.location;
+    report_damaged_ends(command, shortfalls);
     if let (StreamCommand::List { prefix, .. }, Location::Servers(cluster)) = (command, location) {
         let mut listing = Listing::new(target.format);
         let print = |page: &[StreamInfo]| listing.print_page(page);
@@ -47,7 +48,7 @@ pub(crate) fn run(command: &StreamCommand, shortfalls: &Shortfalls) -> Result<()
         && !target.log.is_given()
     {
         let mut listing = Listing::new(target.format);
-        return list::list_directory(path, prefix, |page| listing.print_page(page));
+        return list::list_directory(path, prefix, shortfalls, |page| listing.print_page(page));
     }
     // A restore pauses expiry in every log, so by default it is resumed in every log.
     if matches!(command, StreamCommand::ResumeExpiry(_)) && !target.log.is_given() {
@@ -73,6 +74,34 @@ pub(crate) fn run(command: &StreamCommand, shortfalls: &Shortfalls) -> Result<()
     Ok(())
 }
 
+/// Reports damage that hides records from a command that only reads a directory. A damaged log does
+/// not open for the other commands.
+fn report_damaged_ends(command: &StreamCommand, shortfalls: &Shortfalls) {
+    let (target, stream) = command.target_and_stream();
+    if access_of(command) != Access::Read {
+        return;
+    }
+    let location = match stream {
+        Some(name) => location_of_stream(&target.location, target.log, name),
+        None => target.location.clone(),
+    };
+    let Location::Directory(path) = &location else { return };
+    if matches!(command, StreamCommand::List { .. }) && !target.log.is_given() {
+        all_in(path).iter().for_each(|log| open::report_damaged_end(&log.directory, shortfalls));
+    } else {
+        open::report_damaged_end(path, shortfalls);
+    }
+}
+
+fn access_of(command: &StreamCommand) -> Access {
+    match command {
+        StreamCommand::Info(_) | StreamCommand::List { .. } | StreamCommand::LogConsumers(_) => {
+            Access::Read
+        }
+        _ => Access::Append,
+    }
+}
+
 /// Runs the command in each log of the server. A failure in one log does not stop the others.
 fn run_in_all_logs(command: &StreamCommand, location: &Location) -> Result<(), Failure> {
     let logs = of_all_logs(location)?;
@@ -96,13 +125,7 @@ fn run_in_all_logs(command: &StreamCommand, location: &Location) -> Result<(), F
 
 fn run_at(command: &StreamCommand, location: &Location) -> Result<(), Failure> {
     let (target, stream) = command.target_and_stream();
-    let access = match command {
-        StreamCommand::Info(_) | StreamCommand::List { .. } | StreamCommand::LogConsumers(_) => {
-            Access::Read
-        }
-        _ => Access::Append,
-    };
-    Streams::with(location, access, |streams| {
+    Streams::with(location, access_of(command), |streams| {
         let warning = stream.and_then(|name| partition::warning(streams, command, name));
         execute(streams, command, stream, target.format)?;
         warning.iter().for_each(print_message);

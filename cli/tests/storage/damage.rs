@@ -487,3 +487,33 @@ fn a_server_reports_damage_like_a_directory() {
     }
     node.stop();
 }
+
+#[test]
+fn reads_of_streams_report_a_damaged_end_and_salvage_the_rest() {
+    let scratch = Scratch::new();
+    let log = scratch.path().join("log");
+    let line = |number: u32| format!("{number}{}\n", "-".repeat(400));
+    for number in 0..4 {
+        let mut command = cairnlog("append", &log);
+        command.args(SEGMENT).args(["--stream", "s", "--create"]);
+        assert_code(&feed(&mut command, line(number).as_bytes()), 0);
+    }
+    let mut bytes = std::fs::read(segment(&log, 1)).unwrap();
+    let offset = bytes.windows(401).position(|part| part == line(2).trim().as_bytes()).unwrap();
+    bytes[offset] ^= 1;
+    std::fs::write(segment(&log, 1), bytes).unwrap();
+
+    let read = |flags: &[&str], code, numbers: &[u32]| {
+        let output = cairnlog("read", &log).args(["--stream", "s"]).args(flags).output().unwrap();
+        assert_code(&output, code);
+        let expected: String = numbers.iter().copied().map(line).collect();
+        assert_eq!(output.stdout, expected.as_bytes(), "{output:?}");
+    };
+    read(&[], 1, &[0, 1]);
+    read(&["--to", "2"], 0, &[0, 1]);
+    read(&["--salvage"], 1, &[0, 1, 3]);
+    read(&["--salvage", "--from", "3"], 0, &[3]);
+    for command in ["stream list", "stream info s", "du"] {
+        assert_code(&cairnlog(command, &log).output().unwrap(), 1);
+    }
+}

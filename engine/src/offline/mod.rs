@@ -11,4 +11,6 @@ pub use repair::{
     RepairError, RepairReport, RepairStep, Salvage, Salvaged, repair, repair_copy, repair_copy_on,
     repair_on,
 };
+#[doc(hidden)]
+pub use repair::{SalvagedFromStream, StreamSalvage};
 pub use verify::{DamagedFile, VerifyReport, verify, verify_on};

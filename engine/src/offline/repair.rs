@@ -1,29 +1,36 @@
 //! Repair: makes a damaged log usable again, at an operator's request.
 //!
 //! This file holds the entry points and the report types. `survey` finds the valid parts of a log,
-//! and `salvage` reads them. `checkpoints` finds the unusable checkpoints. `plan` decides what to
-//! do, and `rebuild` writes the new files. A torn tail needs no repair: the next open removes it.
+//! and `salvage` and `stream_salvage` read them. `checkpoints` finds the unusable checkpoints.
+//! `plan` decides what to do, and `rebuild` writes the new files. If `space` finds no room for
+//! those, `frugal` repairs the segments. A torn tail needs no repair: the next open removes it.
 //!
 //! Invariants
 //!  REPAIR-1. Planning changes nothing. A repair keeps a copy of every file that it replaces,
-//!      in the log's directory. Test: `what_is_replaced_is_kept`.
+//!      in the log's directory, unless its report says that there is no room for that.
+//!      Test: `what_is_replaced_is_kept`.
 //!  REPAIR-2. A repaired segment replaces the damaged one only after it was synced and read back. A
-//!      power cut leaves one of the two. Test: `a_power_cut_during_a_repair`.
+//!      power cut leaves one of the two. Test: `a_power_cut_during_a_repair`. `frugal` has its own
+//!      rule for the files that it changes in place.
 //!  REPAIR-3. LSNs of lost records are never reused. A lost range marks them, and readers get a
 //!      typed error. Test: `lost_records_are_an_error_and_the_rest_is_served`.
 //!
 //! Crash: running the repair again completes it.
 
 mod checkpoints;
+mod frugal;
 mod new_superblock;
 mod plan;
 mod rebuild;
 mod salvage;
+mod space;
+mod stream_salvage;
 mod survey;
 
 use std::path::Path;
 
 use plan::Plan;
+use space::Space;
 
 use crate::disk::Disk;
 use crate::format::parse_file_name;
@@ -32,6 +39,7 @@ use crate::recovery::open_existing;
 use crate::{IoFailure, Lsn, LsnRange, OpenError, Verdict};
 
 pub use salvage::{Salvage, Salvaged};
+pub use stream_salvage::{SalvagedFromStream, StreamSalvage};
 
 /// One step of a repair.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,8 +54,8 @@ pub enum RepairStep {
         /// The segment.
         segment: u64,
     },
-    /// Rewrite a segment whose header or footer is damaged, or whose file cannot be appended
-    /// to. No known record is lost.
+    /// Rewrite a segment whose header, footer or embedded parity is damaged, or whose file cannot
+    /// be appended to. No known record is lost.
     RewriteSegment {
         /// The segment.
         segment: u64,
@@ -62,8 +70,8 @@ pub enum RepairStep {
         lsns: LsnRange,
     },
     /// Rename a damaged file, so that the log ignores it. It is either a checkpoint, whose content
-    /// can be recovered from an older checkpoint or from the log, or a file that occupies the name
-    /// of the next segment.
+    /// can be recovered from an older checkpoint or from the log, parity, which an open log
+    /// computes again, or a file that occupies the name of the next segment.
     SetAside {
         /// The file.
         name: String,
@@ -177,6 +185,11 @@ pub struct RepairReport {
     /// Whether the streams cannot be opened even after the steps: old records were dropped or
     /// compacted, and no checkpoint after them is usable. Only a backup or another replica helps.
     pub are_streams_lost: bool,
+    /// Whether the disk has room for copies of the files that are replaced. If not, the repair
+    /// overwrites them.
+    pub keeps_originals: bool,
+    /// The free space that the steps lack even so; 0 if they can be carried out.
+    pub missing_bytes: u64,
 }
 
 impl RepairReport {
@@ -202,6 +215,12 @@ pub enum RepairError {
     /// Too much is lost. Restore the directory from a backup or another replica.
     #[error("the log cannot be repaired: {0}")]
     Impossible(String),
+    /// The disk has too little free space. Nothing was changed.
+    #[error("the disk is full: the repair needs {missing_bytes} more bytes of free space")]
+    NoSpace {
+        /// How much space to free.
+        missing_bytes: u64,
+    },
 }
 
 impl From<IoFailure> for RepairError {
@@ -298,12 +317,18 @@ fn run(disk: &dyn Disk, kind: DirectoryKind, mode: Mode) -> Result<RepairReport,
         plan.end_before_loss(disk)?;
     }
     plan.discard_mismatching_checkpoints(disk)?;
+    plan.add_damaged_parity(disk);
     // A copy of a replica fetches the lost records from the other replicas.
     plan.accepts_loss = kind != DirectoryKind::CopyOfReplica;
 
-    let mut report = plan.report();
+    let space = Space::measure(disk, &plan)
+        .map_err(|error| IoFailure::new("read", &disk.describe(), error))?;
+    let mut report = plan.report(&space);
     if mode == Mode::CarryOut {
-        report.kept = rebuild::carry_out(disk, &plan)?;
+        if space.missing_bytes > 0 {
+            return Err(RepairError::NoSpace { missing_bytes: space.missing_bytes });
+        }
+        report.kept = rebuild::carry_out(disk, &plan, &space)?;
         report.is_done = true;
     }
     Ok(report)

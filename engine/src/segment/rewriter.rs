@@ -84,7 +84,7 @@ pub(crate) fn rewrite<'a>(
 
 /// Creates the new file of a sealed segment. A packed one is finished only if its records have
 /// `expected_digest`.
-pub(super) fn begin_rewrite<'a>(
+pub(crate) fn begin_rewrite<'a>(
     disk: &'a dyn Disk,
     header: &SegmentHeader,
     storage: Storage,
@@ -187,6 +187,12 @@ impl Rewriter {
 
         // After a gap, the next batch is not contiguous with the buffer.
         if header.end_offset() > header.bytes_end() { self.flush() } else { Ok(()) }
+    }
+
+    /// Makes the batches so far durable in a plain file.
+    pub(crate) fn sync(&mut self) -> io::Result<()> {
+        self.flush()?;
+        self.file.sync()
     }
 
     /// Writes the buffered batches to the file.

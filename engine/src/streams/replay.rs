@@ -70,7 +70,9 @@ pub(super) fn check_log_reaches_table(view: &View, table: &StreamTable) -> Resul
         return Ok(());
     }
     let reason = format!(
-        "it covers the records below LSN {}, but the log ends at {}",
+        "it covers the records below LSN {}, but the log ends at {}. Move the newest file \
+         `*.checkpoint`, and a file `*.horizon` with the same number, out of the directory: the \
+         log then rebuilds its streams from the records. If it lacks those, restore a backup",
         table.end_lsn(),
         view.end_lsn()
     );

@@ -13,13 +13,13 @@ use super::replica_streams::largest::{Largest, UsageQuery};
 use super::replica_streams::usage::LogUsage;
 use super::shared::Streams;
 use super::table::{ConsumerFilter, ConsumerInfo, StreamInfo};
-use crate::Lsn;
 use crate::checkpoint::newest;
 use crate::directory::superblock::SuperblockStore;
 use crate::disk::Disk;
 use crate::format::checkpoint::Kind;
 use crate::format::version::{LEVEL_LOGS, LEVEL_STREAMS};
 use crate::read::{LogReader, View};
+use crate::{Lsn, ReadError, Verdict};
 
 /// How often a table is built while the writer compacts the log.
 const TABLE_ATTEMPTS_MAX: usize = 3;
@@ -28,6 +28,9 @@ const TABLE_ATTEMPTS_MAX: usize = 3;
 ///
 /// It keeps the table of all streams in memory. To read a log repeatedly, keep the reader and
 /// refresh it instead of reopening it.
+///
+/// If the end of the log is damaged, the reader shows the streams as they were before the damage.
+/// [`StreamReader::verdict`] tells that, and a read of an open stream then ends with an error.
 #[derive(Clone, Debug)]
 pub struct StreamReader {
     reader: LogReader,
@@ -101,9 +104,11 @@ impl StreamReader {
     /// Reads the state of the directory again. Existing [`StreamRecords`] see the new records too.
     ///
     /// # Errors
-    /// As for [`StreamReader::open`].
+    /// As for [`StreamReader::open`]. [`ReadError::Truncated`] if a rollback has removed records
+    /// that this reader knows: open another reader.
     pub fn refresh(&mut self) -> Result<(), StreamError> {
         self.reader.refresh()?;
+        self.check_not_truncated()?;
         retry_if_compacted(&mut self.reader, |reader| {
             let view = View::Snapshot(Arc::clone(reader.snapshot()));
             let start_lsn = view.first_lsn().max(view.horizon_lsn()?);
@@ -116,6 +121,25 @@ impl StreamReader {
             }
             self.streams.set_view(view)
         })
+    }
+
+    /// The table of streams cannot go back, so it must not outlive its records.
+    fn check_not_truncated(&self) -> Result<(), ReadError> {
+        let known_count = self.streams.view().truncations();
+        let view = View::Snapshot(Arc::clone(self.reader.snapshot()));
+        if view.truncations() == known_count {
+            return Ok(());
+        }
+        let lsn = view.lowest_truncation_since(known_count);
+        let next = self.streams.lock().table.end_lsn();
+        if lsn < next { Err(ReadError::Truncated { lsn, next }) } else { Ok(()) }
+    }
+
+    /// What recovery would have found at the last `open` or `refresh`. After [`Verdict::Damaged`]
+    /// or [`Verdict::LostDurable`], streams, records and changes may be missing.
+    #[must_use]
+    pub fn verdict(&self) -> &Verdict {
+        self.reader.verdict()
     }
 
     /// Describes a stream.

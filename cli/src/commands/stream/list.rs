@@ -20,6 +20,7 @@ use crate::commands::open;
 use crate::commands::streams::{PAGE_STREAMS, for_each_page};
 use crate::exit::Failure;
 use crate::output::print_message;
+use crate::shortfall::Shortfalls;
 
 /// Passes all streams whose names begin with `prefix` to `print`, in pages, ordered by name.
 pub(super) async fn list(
@@ -79,6 +80,7 @@ pub(super) async fn list(
 pub(super) fn list_directory(
     directory: &Path,
     prefix: &str,
+    shortfalls: &Shortfalls,
     print: impl FnMut(&[StreamInfo]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut readers = vec![(1, open::stream_reader(directory)?)];
@@ -88,7 +90,7 @@ pub(super) fn list_directory(
             Ok(reader) => readers.push((log, reader)),
             Err(failure) => {
                 let reason = failure.message.unwrap_or_default();
-                print_message(format_args!("log {log} is skipped: {reason}"));
+                shortfalls.incomplete(format_args!("log {log} is skipped: {reason}"));
             }
         }
     }

@@ -6,15 +6,19 @@
 //! cut before the first missing record.
 
 use super::checkpoints::RepairableFile;
+use super::space::Space;
 use super::survey::{Survey, Surveyed, Tail};
 use super::{RepairError, RepairReport, RepairStep, checkpoints, new_superblock};
 
 use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
 use crate::disk::Disk;
+use crate::error::fault_of;
 use crate::format::version::LEVEL_COMPACTION;
-use crate::format::{Cut, CutKind, Superblock, parse_file_name};
+use crate::format::{Cut, CutKind, Superblock, parity, parse_file_name};
 use crate::recovery::{evidence, observe_idle, segment_files};
+use crate::segment::parity::Parity;
+use crate::segment::rewriter::Sealing;
 use crate::{Corruption, IoFailure, Lsn, OpenError, Verdict, checkpoint};
 
 /// The plan of a repair.
@@ -33,7 +37,7 @@ pub(super) struct Plan {
     pub(super) repairable_checkpoints: Vec<RepairableFile>,
     /// Whether the streams need a checkpoint, and none is usable.
     pub(super) are_streams_lost: bool,
-    /// Unusable checkpoints, and unusable segment files after the end of the log.
+    /// Unusable checkpoints and parity, and unusable segment files after the end of the log.
     pub(super) damaged_files: Vec<String>,
     /// Where to truncate the log, if the directory is a copy with missing records.
     pub(super) early_end: Option<EarlyEnd>,
@@ -146,6 +150,25 @@ impl Plan {
         Ok(())
     }
 
+    /// Adds the damaged parity of intact segments, which `verify` reports too. In a packed file,
+    /// that includes the spare copies of its header.
+    pub(super) fn add_damaged_parity(&mut self, disk: &dyn Disk) {
+        for segment in &mut self.segments {
+            if segment.sealing != Sealing::Sealed || segment.needs_rebuild() {
+                continue;
+            }
+            let is_damaged = match Parity::open_sealed(disk, &segment.header, segment.end.lsn) {
+                Ok(parity) => !parity.is_intact(),
+                Err(error) => fault_of(&error).is_some(),
+            };
+            if is_damaged && segment.is_packed() {
+                segment.has_damaged_ends = true;
+            } else if is_damaged {
+                self.damaged_files.push(parity::file_name(segment.header.segment));
+            }
+        }
+    }
+
     /// Ends the log before the first lost record, instead of marking records as lost.
     pub(super) fn end_before_loss(&mut self, disk: &dyn Disk) -> Result<(), RepairError> {
         let mut segments = self.segments.iter().enumerate();
@@ -199,7 +222,7 @@ impl Plan {
     }
 
     /// A report that lists the planned steps, with `is_done` set to false.
-    pub(super) fn report(&self) -> RepairReport {
+    pub(super) fn report(&self, space: &Space) -> RepairReport {
         let mut steps = Vec::new();
         if self.has_new_superblock() {
             steps.push(RepairStep::RebuildSuperblock);
@@ -242,6 +265,8 @@ impl Plan {
             is_done: false,
             kept: Vec::new(),
             are_streams_lost: self.are_streams_lost,
+            keeps_originals: !space.is_frugal,
+            missing_bytes: space.missing_bytes,
         }
     }
 }

@@ -10,10 +10,11 @@
 use std::io;
 use std::sync::Arc;
 
-use super::RepairError;
 use super::checkpoints::RepairableFile;
 use super::plan::{EarlyEnd, Plan};
+use super::space::Space;
 use super::survey::{Region, Surveyed};
+use super::{RepairError, frugal};
 use crate::checkpoint::{CheckpointReader, Protection};
 use crate::directory::files::{NewFile, copy, keep, remove_if_exists, rename_aside};
 use crate::directory::superblock::{FILE_NAME, SuperblockStore};
@@ -29,7 +30,12 @@ use crate::wal::scan::Chain;
 use crate::{IoFailure, checkpoint};
 
 /// Carries out a plan. Returns the names under which the replaced files are kept.
-pub(super) fn carry_out(disk: &dyn Disk, plan: &Plan) -> Result<Vec<String>, RepairError> {
+pub(super) fn carry_out(
+    disk: &dyn Disk,
+    plan: &Plan,
+    space: &Space,
+) -> Result<Vec<String>, RepairError> {
+    space.remove_borrowed(disk).map_err(|error| IoFailure::new("remove", "the reserve", error))?;
     let mut kept = Vec::new();
     // Set the unusable files aside first. A damaged segment table may be among them, and
     // `remove_derived_files` would delete it without keeping it (REPAIR-1).
@@ -40,16 +46,18 @@ pub(super) fn carry_out(disk: &dyn Disk, plan: &Plan) -> Result<Vec<String>, Rep
     }
 
     for file in &plan.repairable_checkpoints {
-        rebuild_checkpoint(disk, plan, file, &mut kept)
+        rebuild_checkpoint(disk, plan, space, file, &mut kept)
             .map_err(|error| IoFailure::new("repair", &file.name, error))?;
     }
 
-    for segment in &plan.segments {
-        if segment.has_losses() || segment.uses_parity || segment.has_damaged_ends {
-            let name = file_name(segment.header.segment);
+    for segment in plan.segments.iter().filter(|segment| segment.needs_rebuild()) {
+        let rebuilt = if space.is_frugal {
+            frugal::rebuild_segment(disk, plan, segment, space.method_for(plan, segment))
+        } else {
             rebuild_segment(disk, plan, segment, &mut kept)
-                .map_err(|error| IoFailure::new("repair", &name, error))?;
-        }
+        };
+        let name = file_name(segment.header.segment);
+        rebuilt.map_err(|error| IoFailure::new("repair", &name, error))?;
     }
 
     if plan.has_new_superblock() {
@@ -105,12 +113,15 @@ fn apply_to_superblock(plan: &Plan, superblock: &mut Superblock) {
 fn rebuild_checkpoint(
     disk: &dyn Disk,
     plan: &Plan,
+    space: &Space,
     damaged: &RepairableFile,
     kept: &mut Vec<String>,
 ) -> io::Result<()> {
     let content = CheckpointReader::open(disk, Kind::State, damaged.lsn, plan.superblock.log_id)?;
     let file = checkpoint::copy_unnamed(disk, &damaged.name, content, Protection::Parity)?;
-    keep(disk, &damaged.name, kept)?;
+    if !space.is_frugal {
+        keep(disk, &damaged.name, kept)?;
+    }
     rename_durably(disk, file)
 }
 
@@ -166,7 +177,7 @@ fn install_changed_segment(
 
 /// The parity of a segment, if it restores the complete file from `source`. The parity inside a
 /// packed segment does not count, because a repair writes a plain file.
-fn sufficient_parity(
+pub(super) fn sufficient_parity(
     disk: &dyn Disk,
     segment: &Surveyed,
     source: &dyn DiskFile,
@@ -186,8 +197,12 @@ fn sufficient_parity(
 
 /// Removes the files that were derived from the old segment: its parity, and the tables of
 /// segments. Both are regenerated once the log is open.
-fn remove_derived_files(disk: &dyn Disk, number: u64) -> io::Result<()> {
+pub(super) fn remove_derived_files(disk: &dyn Disk, number: u64) -> io::Result<()> {
     remove_if_exists(disk, &parity::file_name(number))?;
+    remove_segment_tables(disk)
+}
+
+pub(super) fn remove_segment_tables(disk: &dyn Disk) -> io::Result<()> {
     for lsn in checkpoint::list(disk, Kind::Segments)? {
         remove_if_exists(disk, &checkpoint_name(Kind::Segments, lsn))?;
     }
@@ -195,15 +210,25 @@ fn remove_derived_files(disk: &dyn Disk, number: u64) -> io::Result<()> {
 }
 
 /// Gives a file that is already synced its final name, durably.
-fn rename_durably(disk: &dyn Disk, file: NewFile<'_>) -> io::Result<()> {
+pub(super) fn rename_durably(disk: &dyn Disk, file: NewFile<'_>) -> io::Result<()> {
     file.rename()?;
     disk.sync_directory()
 }
 
 /// Writes what is left of a segment, with a lost range in place of each damaged region.
 fn write_regions(plan: &Plan, segment: &Surveyed, file: &Arc<dyn DiskFile>) -> io::Result<()> {
+    let mut rewriter = Rewriter::new(Arc::clone(file), &segment.header, plan.superblock.cut);
+    put_regions(plan, segment, &mut rewriter)?;
+    rewriter.finish(&segment.header, segment.sealing, &|_| ())
+}
+
+/// Passes the batches of the repaired segment to `rewriter`.
+pub(super) fn put_regions(
+    plan: &Plan,
+    segment: &Surveyed,
+    rewriter: &mut Rewriter,
+) -> io::Result<()> {
     let header = &segment.header;
-    let mut rewriter = Rewriter::new(Arc::clone(file), header, plan.superblock.cut);
     for region in &segment.regions {
         match region {
             Region::Intact(offsets) => {
@@ -229,5 +254,5 @@ fn write_regions(plan: &Plan, segment: &Surveyed, file: &Arc<dyn DiskFile>) -> i
     if end.lsn != segment.end.lsn || end.offset != segment.end.offset {
         return Err(io::Error::other("the segment changed during the repair"));
     }
-    rewriter.finish(header, segment.sealing, &|_| ())
+    Ok(())
 }

@@ -42,6 +42,12 @@ pub struct Salvage {
     batch: Option<BatchRecords>,
 }
 
+/// An intact batch, or records that cannot be read.
+pub(super) enum Piece {
+    Batch(BatchHeader, BatchBytes),
+    Lost(LsnRange),
+}
+
 /// A region of a segment, with the file to read it from.
 #[derive(Debug)]
 struct Part {
@@ -74,15 +80,19 @@ impl Salvage {
     /// As for [`repair`](super::repair).
     pub fn open_on(disk: &dyn Disk, from: Lsn) -> Result<Salvage, RepairError> {
         check_not_locked(disk)?;
+        Ok(Salvage::of(&Plan::make(disk)?, from))
+    }
+
+    pub(super) fn of(plan: &Plan, from: Lsn) -> Salvage {
         let mut parts = Vec::new();
-        for Surveyed { header, source, regions, end, .. } in Plan::make(disk)?.segments {
+        for Surveyed { header, source, regions, end, .. } in &plan.segments {
             if end.lsn > from {
-                for region in regions {
+                for region in regions.iter().cloned() {
                     parts.push(Part { segment: header.segment, source: source.clone(), region });
                 }
             }
         }
-        Ok(Salvage { parts: parts.into_iter(), from, current_range: None, batch: None })
+        Salvage { parts: parts.into_iter(), from, current_range: None, batch: None }
     }
 
     /// The next item; `None` at the end.
@@ -95,8 +105,25 @@ impl Salvage {
             if let Some(record) = self.next_in_batch()? {
                 return Ok(Some(Salvaged::Record(record)));
             }
+            match self.next_piece()? {
+                Some(Piece::Batch(header, bytes)) if header.record_count > 0 => {
+                    self.batch = Some(BatchRecords::new(header, bytes));
+                }
+                Some(Piece::Batch(..)) => {}
+                Some(Piece::Lost(lsns)) => return Ok(Some(Salvaged::Lost(lsns))),
+                None => return Ok(None),
+            }
+        }
+    }
+
+    /// The next batch or loss; `None` at the end. The first batches may precede `from`.
+    pub(super) fn next_piece(&mut self) -> Result<Option<Piece>, ReadError> {
+        loop {
             let lost_lsns = if let Some((header, bytes)) = self.next_batch()? {
-                self.start_batch(header, bytes)
+                if !header.is_lost_range() {
+                    return Ok(Some(Piece::Batch(header, bytes)));
+                }
+                Some(header.base_lsn..header.end_lsn())
             } else if let Some(part) = self.parts.next() {
                 self.start_part(part)
             } else {
@@ -105,7 +132,7 @@ impl Salvage {
             if let Some(lsns) = lost_lsns {
                 let lsns = lsns.start.max(self.from)..lsns.end;
                 if !lsns.is_empty() {
-                    return Ok(Some(Salvaged::Lost(lsns)));
+                    return Ok(Some(Piece::Lost(lsns)));
                 }
             }
         }
@@ -123,17 +150,6 @@ impl Salvage {
             self.current_range = None;
         }
         batch.map(Some)
-    }
-
-    /// Starts reading a batch. If the batch is a lost range, returns the lost LSNs.
-    fn start_batch(&mut self, header: BatchHeader, bytes: BatchBytes) -> Option<LsnRange> {
-        if header.is_lost_range() {
-            return Some(header.base_lsn..header.end_lsn());
-        }
-        if header.record_count > 0 {
-            self.batch = Some(BatchRecords::new(header, bytes));
-        }
-        None
     }
 
     /// Starts reading a part. If the part is lost, returns the lost LSNs.

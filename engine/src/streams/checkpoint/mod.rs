@@ -2,12 +2,14 @@
 //!
 //! `saving` writes the current table, and `earlier` the table of a past LSN. `copied` installs the
 //! checkpoint of another replica or of a backup. `audit` finds a wrong checkpoint for a repair.
-//! `later` takes the checkpoint by which a full replica frees space.
+//! `later` takes the checkpoint by which a full replica frees space. `salvaged` builds a table from
+//! what is left of a damaged log.
 
 pub(super) mod audit;
 mod copied;
 mod earlier;
 mod later;
+pub(super) mod salvaged;
 pub(super) mod saving;
 
 #[cfg(test)]

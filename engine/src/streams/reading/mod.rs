@@ -27,9 +27,9 @@ use super::error::StreamError;
 use super::index::{BatchEntry, Key, Query};
 use super::shared::Streams;
 use super::table::Extent;
-use crate::Lsn;
 use crate::log::shared::LogShared;
 use crate::read::View;
+use crate::{Corruption, Fault, Lsn, ReadError, Verdict};
 
 pub use merged::{MergeStep, read_merged};
 pub use tail::StreamTail;
@@ -139,8 +139,8 @@ impl StreamRecords {
     ///
     /// # Errors
     /// [`StreamError::Deleted`] or [`StreamError::OutOfRange`] if the record was removed meanwhile,
-    /// [`StreamError::Superseded`] if another process writes the log, or [`StreamError::Read`]. No
-    /// record follows after an error.
+    /// [`StreamError::Superseded`] if another process writes the log, or [`StreamError::Read`],
+    /// also at the end of a damaged directory. No record follows after an error.
     pub fn next_record(&mut self) -> Result<Option<StreamRecord>, StreamError> {
         if self.has_failed {
             return Ok(None);
@@ -153,12 +153,29 @@ impl StreamRecords {
     fn read_next_record(&mut self) -> Result<Option<StreamRecord>, StreamError> {
         self.check_not_removed()?;
         if !self.load_next()? {
-            return Ok(None);
+            return self.check_end_is_known().map(|()| None);
         }
         let record = self.buffer.pop_front().expect("the next record was loaded");
         self.next_lsn_min = record.record.lsn.next();
         self.advance_to(self.next_sequence + 1);
         Ok(Some(record))
+    }
+
+    /// Fails if the directory ends at damage, behind which the stream may continue.
+    fn check_end_is_known(&self) -> Result<(), StreamError> {
+        if self.live_log.is_some() || self.next_sequence >= self.end_sequence {
+            return Ok(());
+        }
+        let View::Snapshot(snapshot) = self.streams.view() else { return Ok(()) };
+        let damage = match &snapshot.verdict {
+            Verdict::Clean | Verdict::TornTail { .. } => return Ok(()),
+            Verdict::Damaged(damage) => damage.clone(),
+            Verdict::LostDurable { range, segment, offset } => {
+                let (segment, offset) = (*segment, *offset);
+                Corruption { segment, offset, lsn: range.start, fault: Fault::Missing }
+            }
+        };
+        if self.ended_at().is_some() { Ok(()) } else { Err(ReadError::Corrupt(damage).into()) }
     }
 
     /// Fails if a deletion, a trim or retention has removed the next record since it was located.

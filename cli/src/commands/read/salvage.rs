@@ -1,0 +1,83 @@
+//! Reads a stream in a directory whose log may be damaged: reports the records that damage hides,
+//! and prints the intact ones for `--salvage`.
+
+use std::path::Path;
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::offline::{RepairError, SalvagedFromStream, StreamSalvage};
+
+use super::printer::Printer;
+use crate::args::{Location, ReadArgs};
+use crate::commands::open;
+use crate::commands::streams::ReadEvent;
+use crate::exit::Failure;
+use crate::shortfall::Shortfalls;
+
+/// After an ordinary read: reports damage that may hide records that were asked for.
+pub(super) fn report_hidden_records(
+    args: &ReadArgs,
+    location: &Location,
+    name: &str,
+    printer: &mut Printer<'_>,
+    shortfalls: &Shortfalls,
+) -> Result<(), Failure> {
+    let Location::Directory(directory) = location else { return Ok(()) };
+    let has_offset = |to: Lsn| {
+        let info = open::stream_reader(directory).and_then(|reader| Ok(reader.info(name)?));
+        info.is_ok_and(|info| to.get() <= info.sequences.end)
+    };
+    if !printer.is_done() && !args.to.is_some_and(has_offset) {
+        printer.flush()?;
+        open::report_damaged_end(directory, shortfalls);
+    }
+    Ok(())
+}
+
+pub(super) fn print_stream(
+    args: &ReadArgs,
+    directory: &Path,
+    name: &str,
+    printer: &mut Printer<'_>,
+    shortfalls: &Shortfalls,
+) -> Result<(), Failure> {
+    let salvage = StreamSalvage::open(directory, name).map_err(|error| match error {
+        RepairError::Open(error) => Failure::open(directory, &error),
+        error => Failure::no(format!("cannot salvage the records: {error}")),
+    })?;
+    let mut salvage = salvage.inspect_err(|_| open::report_damaged_end(directory, shortfalls))?;
+
+    let from = args.from.map_or(0, Lsn::get);
+    let to = args.to.map_or(u64::MAX, Lsn::get);
+    let mut next = 0;
+    while next < to && !printer.is_done() {
+        let Some(found) = salvage.next_found()? else { break };
+        match found {
+            SalvagedFromStream::Record(record) => {
+                next = record.sequence + 1;
+                if (from..to).contains(&record.sequence) {
+                    // `is_done` tells whether to go on.
+                    let _ = printer.handle(ReadEvent::Record(&(&record).into()))?;
+                }
+            }
+            SalvagedFromStream::Lost(lost) => {
+                next = lost.end;
+                let (start, end) = (lost.start.max(from), lost.end.min(to));
+                if start < end {
+                    printer.flush()?;
+                    shortfalls.incomplete(format_args!(
+                        "offsets {start}..{end} were skipped, because they are corrupt or lost"
+                    ));
+                }
+            }
+            SalvagedFromStream::Unknown(lsns) => {
+                printer.flush()?;
+                shortfalls.incomplete(format_args!(
+                    "the stream may have had records from offset {next} on: the log has corrupt or \
+                     lost records among the LSNs {}..{}",
+                    lsns.start, lsns.end
+                ));
+            }
+        }
+    }
+    Ok(())
+}

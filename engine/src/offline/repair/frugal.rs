@@ -1,0 +1,97 @@
+//! Repairs a segment on a disk that has no room for a plain copy of it; see `space`.
+//!
+//! Invariant FRUGAL-1. In place, a byte of an intact batch is only ever overwritten with itself,
+//! and what proves a loss is overwritten only after the lost range is durable. So a repair that was
+//! interrupted can run again. Test: `a_power_cut_during_a_frugal_repair`.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::plan::Plan;
+use super::rebuild::{
+    put_regions, remove_derived_files, remove_segment_tables, rename_durably, sufficient_parity,
+};
+use super::space::Method;
+use super::survey::Surveyed;
+use crate::directory::files::{copy, remove_if_exists};
+use crate::directory::superblock::SuperblockStore;
+use crate::disk::{Access, Aligned, Disk, DiskFile};
+use crate::format::{chunks, file_name, parity};
+use crate::segment::rewriter::{Rewriter, Sealing, Storage, begin_rewrite};
+use crate::wal::scan::Chain;
+
+/// The size of each write of zeros.
+const ZEROS_BYTES: usize = 1 << 20;
+
+pub(super) fn rebuild_segment(
+    disk: &dyn Disk,
+    plan: &Plan,
+    segment: &Surveyed,
+    method: Method,
+) -> io::Result<()> {
+    match method {
+        Method::InPlace => change_in_place(disk, plan, segment),
+        Method::Packed => replace(disk, plan, segment, Storage::Packed),
+        Method::Plain => replace(disk, plan, segment, Storage::Plain),
+    }
+}
+
+fn change_in_place(disk: &dyn Disk, plan: &Plan, segment: &Surveyed) -> io::Result<()> {
+    let header = &segment.header;
+    let file = disk.open(&file_name(header.segment), Access::Write)?;
+    if let Some(source) = segment.source.as_deref().filter(|_| segment.uses_parity) {
+        // The blocks that parity rebuilds must be durable before the parity is removed.
+        copy(source, &*file)?;
+        file.sync()?;
+        if sufficient_parity(disk, segment, &*file)?.is_some() {
+            return Ok(());
+        }
+    }
+
+    remove_derived_files(disk, header.segment)?;
+    if segment.sealing == Sealing::Sealed {
+        // The old footer would describe other batches. An open writes a missing one.
+        write_zeros(&*file, header.data_end()..header.segment_bytes)?;
+        file.sync()?;
+    }
+    let mut rewriter = Rewriter::new(Arc::clone(&file), header, plan.superblock.cut);
+    put_regions(plan, segment, &mut rewriter)?;
+    rewriter.sync()?;
+    // An erasure would not find the remains of lost records.
+    for loss in segment.lost() {
+        write_zeros(&*file, loss.offset + u64::from(header.block_bytes)..loss.lost.end_offset)?;
+    }
+    rewriter.finish(header, segment.sealing, &|_| ())
+}
+
+/// Writes a new file, and renames it over the old one.
+fn replace(disk: &dyn Disk, plan: &Plan, segment: &Surveyed, storage: Storage) -> io::Result<()> {
+    let header = &segment.header;
+    let (file, mut rewriter) = begin_rewrite(disk, header, storage, None)?;
+    rewriter.chain = Chain::at_segment(header, plan.superblock.cut);
+    put_regions(plan, segment, &mut rewriter)?;
+    rewriter.finish(header, segment.sealing, &|_| ())?;
+    if storage == Storage::Plain {
+        remove_derived_files(disk, header.segment)?;
+        return rename_durably(disk, file);
+    }
+
+    if !segment.is_packed() {
+        let mut superblock = SuperblockStore::open(disk).map_err(io::Error::other)?;
+        superblock.repair_copies(disk).map_err(io::Error::other)?;
+        superblock.set_packing(true).map_err(io::Error::other)?;
+    }
+    remove_segment_tables(disk)?;
+    rename_durably(disk, file)?;
+    // Until the rename, this file may have had the only copy of some blocks.
+    remove_if_exists(disk, &parity::file_name(header.segment))
+}
+
+fn write_zeros(file: &dyn DiskFile, offsets: Range<u64>) -> io::Result<()> {
+    let zeros = Aligned::zeroed(ZEROS_BYTES);
+    for (offset, length) in chunks(offsets, ZEROS_BYTES) {
+        file.write_at(&zeros[..length], offset)?;
+    }
+    Ok(())
+}
