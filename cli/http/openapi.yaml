@@ -335,7 +335,7 @@ paths:
               example: |
                 event: batch
                 data: {"records":[{"seq_num":0,"timestamp":1798031618037,"body":"a plum"}]}
-                id: 0,1,14,1
+                id: 0,1,14,1,49337913,3
 
                 data: [DONE]
         "204":
@@ -1004,7 +1004,8 @@ components:
     Gone:
       description: |
         The requested records were deleted, or the stream was deleted and its branches still hold its name (`invalid`). Or the stream was
-        recreated after the event of `Last-Event-ID` (`stream_not_found`).
+        recreated after the event of `Last-Event-ID` (`stream_not_found`). Or a restore, a rollback or a forced promotion has removed
+        records before the cursor or the event ID (`history_changed`).
       content:
         application/json:
           schema: {$ref: "#/components/schemas/Error"}
@@ -1310,7 +1311,7 @@ components:
       description: |
         Pairs of a name and a value, as text or base64. A first header `cairnlog-key` is the record's key. A single header with an empty name
         marks a command: `fence` sets the fencing token to the body, and `trim` deletes the records before the offset in the body, which has
-        8 big-endian bytes. No other name may be empty.
+        8 big-endian bytes. No other name may be empty. The header `cairnlog-tombstone` with the value `true` marks a tombstone, and is not stored.
       type: array
       items: {type: array, minItems: 2, maxItems: 2, items: {type: string}}
     NewRecord:
@@ -1661,6 +1662,7 @@ components:
             - bad_proto
             - bad_query
             - basin_not_found
+            - history_changed
             - invalid
             - not_implemented
             - permission_denied
@@ -1673,5 +1675,7 @@ components:
             - upstream_timeout
         message: {type: string, description: An explanation for people. Its wording may change between versions.}
         next_seq_num: {$ref: "#/components/schemas/Offset", description: "If a record is too long to read here, the offset that skips it."}
+        resume_seq_num: {$ref: "#/components/schemas/Offset", description: "With `history_changed`, the offset at which the reader of a stream misses no new record."}
+        resume_after: {type: string, description: "With `history_changed`, the cursor at which the reader of a prefix misses no new record."}
       examples:
         - {code: bad_query, message: 'seq_num: "x" is not an unsigned 64-bit integer'}

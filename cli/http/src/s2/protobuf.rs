@@ -126,7 +126,8 @@ impl Encoder for RecordEncoder {
         let header_bytes = |(name, value): HeaderPair<'_>| {
             delimited_bytes(name.len()) + delimited_bytes(value.len())
         };
-        let headers = record.headers().map(|header| delimited_bytes(header_bytes(header)));
+        let headers =
+            record.headers_with_tombstone().map(|header| delimited_bytes(header_bytes(header)));
         let record_bytes = encoding::uint64::encoded_len(1, &record.seq_num)
             + encoding::uint64::encoded_len(2, &record.timestamp)
             + headers.sum::<usize>()
@@ -135,7 +136,7 @@ impl Encoder for RecordEncoder {
         put_head(1, record_bytes, batch);
         encoding::uint64::encode(1, &record.seq_num, batch);
         encoding::uint64::encode(2, &record.timestamp, batch);
-        for (name, value) in record.headers() {
+        for (name, value) in record.headers_with_tombstone() {
             put_head(3, header_bytes((name, value)), batch);
             put_bytes(1, name, batch);
             put_bytes(2, value, batch);

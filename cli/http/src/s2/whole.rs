@@ -3,6 +3,8 @@
 //! A record of S2 has headers, a body and a timestamp. It has no key and no null values, so:
 //! - A key is a first header with the name `cairnlog-key`, in both directions.
 //! - A null header value and the body of a tombstone are shown as empty. JSON marks both.
+//! - Protobuf has no field for a tombstone, so the header `cairnlog-tombstone` marks it there. An
+//!   append may have that header in either encoding. It is not stored, and not metered in a read.
 //! - A command has a single header with an empty name and the value `fence` or `trim`. Its argument
 //!   is the body.
 //!
@@ -28,6 +30,7 @@ pub(super) const RECORD_OVERHEAD_BYTES: usize = 8;
 const HEADER_OVERHEAD_BYTES: usize = 2;
 const FENCING_TOKEN_BYTES_MAX: usize = 36;
 const KEY_HEADER: &[u8] = b"cairnlog-key";
+const TOMBSTONE_HEADER: HeaderPair<'static> = (b"cairnlog-tombstone", b"true");
 const FENCE: &[u8] = b"fence";
 const TRIM: &[u8] = b"trim";
 
@@ -62,11 +65,21 @@ impl<'a, H: Iterator<Item = HeaderPair<'a>> + Clone> InputRecord<'a, H> {
             return Ok(());
         }
 
+        let has_marker = || self.headers.clone().any(|header| header == TOMBSTONE_HEADER);
+        let is_tombstone = self.is_tombstone || (self.body.is_empty() && has_marker());
         let mut record =
-            if self.is_tombstone { NewRecord::tombstone() } else { NewRecord::new(self.body) };
+            if is_tombstone { NewRecord::tombstone() } else { NewRecord::new(self.body) };
         for (position, (name, value)) in self.headers.enumerate() {
-            let is_key = position == 0 && name == KEY_HEADER;
-            record = if is_key { record.key(value) } else { record.header(name, value) };
+            if position == 0 && name == KEY_HEADER {
+                record = record.key(value);
+            } else if name != TOMBSTONE_HEADER.0 {
+                record = record.header(name, value);
+            } else if !is_tombstone || value != TOMBSTONE_HEADER.1 {
+                return Err(HttpError::invalid(format!(
+                    "record {index}: the header `cairnlog-tombstone` needs the value `true`, and \
+                     a record without a body"
+                )));
+            }
         }
         if let Some(timestamp) = self.timestamp {
             record = record.timestamp(timestamp);
@@ -215,6 +228,12 @@ impl<'a> OutputRecord<'a> {
         let stored = self.envelope.headers();
         let pairs = stored.map(|header| (header.name, header.value.unwrap_or_default()));
         self.first_header.into_iter().chain(pairs)
+    }
+
+    /// Like [`OutputRecord::headers`], but ends with the header that marks a tombstone.
+    pub(super) fn headers_with_tombstone(&self) -> impl Iterator<Item = HeaderPair<'a>> + use<'a> {
+        let is_marked = self.is_tombstone() && self.envelope.command().is_none();
+        self.headers().chain(is_marked.then_some(TOMBSTONE_HEADER))
     }
 
     /// The positions in [`OutputRecord::headers`] whose values are null.

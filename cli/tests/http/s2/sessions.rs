@@ -271,6 +271,33 @@ fn protobuf_carries_whole_records() {
 }
 
 #[test]
+fn a_header_carries_a_tombstone() {
+    let scratch = Scratch::new();
+    let node = serve_tea(&scratch);
+    let key = header("cairnlog-key", "k");
+    let marker = header("cairnlog-tombstone", "true");
+    let with = |headers: &[&Header], body: &str| AppendRecord {
+        headers: headers.iter().copied().cloned().collect(),
+        ..record(body)
+    };
+    let sent = [with(&[&key], ""), with(&[&key, &marker], ""), with(&[&marker], "")];
+    assert_eq!(post(&node, PROTOBUF, &input(sent.clone()).encode_to_vec()).0, 200);
+    for invalid in [with(&[&marker], "body"), with(&[&header("cairnlog-tombstone", "no")], "")] {
+        assert_eq!(post(&node, PROTOBUF, &input([invalid]).encode_to_vec()).0, 422);
+    }
+
+    let (_, batch) = Exchange::open(&node, "GET", "?seq_num=0", PROTOBUF).response();
+    let records = ReadBatch::decode(&*batch).unwrap().records;
+    let headers: Vec<_> = records.into_iter().map(|record| record.headers).collect();
+    assert_eq!(headers, sent.map(|record| record.headers));
+
+    let (_, page) = Exchange::open(&node, "GET", "?seq_num=1", "").response();
+    let stored = &serde_json::from_slice::<Value>(&page).unwrap()["records"][0];
+    assert_eq!(stored["tombstone"], true);
+    assert_eq!(stored["headers"], json!([["cairnlog-key", "k"]]));
+}
+
+#[test]
 fn bad_messages_are_refused() {
     let scratch = Scratch::new();
     let node = serve_tea(&scratch);
