@@ -1,13 +1,16 @@
 //! `read`: print records, also while another process writes to the log.
 //!
 //! This file reads streams, and logs on servers. `directory` reads a log in a directory, `printer`
-//! selects the records to print, and `format` formats them.
+//! selects the records to print, and `format` formats them. `holes` warns of missing keys, and
+//! `salvage` of the damage that hides records of a stream.
 //!
 //! Bounds: memory holds one batch, the client's buffer and the output buffer.
 
 mod directory;
 pub(super) mod format;
+mod holes;
 mod printer;
+mod salvage;
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -21,25 +24,32 @@ use super::connecting;
 use super::server_logs::{LeftOut, location_of_stream, report_uncovered_logs};
 use super::status::left_out;
 use super::stream::{warn_if_unknown_consumer, warn_of_skipped_records};
-use super::streams::{Access, ReadRange, Streams, forward_records, read_failure};
+use super::streams::{Access, ReadEvent, ReadRange, Streams, forward_records, read_failure};
 use crate::args::{Cluster, Location, ReadArgs, RecordFormat};
 use crate::exit::Failure;
 use crate::output::print_message;
 use crate::shortfall::Shortfalls;
+use holes::ReceivedOffsets;
 use printer::Printer;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(args: &ReadArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     check_and_print_period(args)?;
-    let mut printer = Printer::new(args)?;
+    let mut printer = Printer::new(args, shortfalls)?;
     let result = match (&args.location, &args.stream) {
-        (location, Some(name)) => {
-            let location = location_of_stream(location, args.log, name);
-            Streams::with(&location, Access::Read, |streams| {
-                print_stream(args, streams, name, &mut printer)
-            })
-        }
+        (location, Some(name)) => match &location_of_stream(location, args.log, name) {
+            Location::Directory(path) if args.salvage => {
+                salvage::print_stream(args, path, name, &mut printer, shortfalls)
+            }
+            location => {
+                let result = Streams::with(location, Access::Read, |streams| {
+                    print_stream(args, streams, name, &mut printer)
+                });
+                salvage::report_hidden_records(args, location, name, &mut printer, shortfalls)?;
+                result
+            }
+        },
         (Location::Directory(path), None) => {
             if !args.log.is_given() {
                 report_uncovered_logs(path, LeftOut::UseLogFlag);
@@ -86,7 +96,7 @@ fn print_stream(
     args: &ReadArgs,
     streams: &Streams<'_>,
     name: &str,
-    printer: &mut Printer,
+    printer: &mut Printer<'_>,
 ) -> Result<(), Failure> {
     // For a stream, `--from` and `--to` are sequence numbers, although they are parsed as LSNs.
     let mut from = args.from.map(Lsn::get);
@@ -109,13 +119,28 @@ fn print_stream(
         follows: printer.follows(),
     };
 
-    streams.read(name, range, |event| printer.handle(event))
+    let mut received = ReceivedOffsets::starting_at(from.unwrap_or(0));
+    streams.read(name, range, |event| {
+        if let ReadEvent::Record(record) = event
+            && let Some(offset) = record.sequence
+        {
+            received.add(offset);
+        }
+        printer.handle(event)
+    })?;
+
+    if args.to.is_some() || args.until.is_some() {
+        printer.flush()?;
+        let end = if printer.is_done() { received.end() } else { end };
+        received.report_holes(end, || streams.info(name), printer.shortfalls);
+    }
+    Ok(())
 }
 
 async fn print_log_from_servers(
     args: &ReadArgs,
     cluster: &Cluster,
-    printer: &mut Printer,
+    printer: &mut Printer<'_>,
 ) -> Result<(), Failure> {
     let client = connecting::connect(cluster).await?;
     left_out::report_using_client(cluster, &client).await;
@@ -143,12 +168,12 @@ async fn print_log_from_servers(
     print_records(client.read(options).await?, printer).await?;
     if printer.printed_records() == 0 && args.count != Some(0) && reads_committed && !args.follow {
         // The server responded a moment ago, so a short time limit is enough.
-        let _ = timeout(STATUS_TIMEOUT, warn_without_leader(&client)).await;
+        let _ = timeout(STATUS_TIMEOUT, report_missing_leader(&client, printer.shortfalls)).await;
     }
     Ok(())
 }
 
-async fn print_records(mut reader: Reader, printer: &mut Printer) -> Result<(), Failure> {
+async fn print_records(mut reader: Reader, printer: &mut Printer<'_>) -> Result<(), Failure> {
     // The skipped records that the printer has not counted yet.
     let removed = Cell::new(0);
     let next = async || {
@@ -168,12 +193,12 @@ async fn print_records(mut reader: Reader, printer: &mut Printer) -> Result<(), 
 
 /// Explains an empty result if there is no leader: a restarted node does not know which records are
 /// committed until a leader is elected.
-async fn warn_without_leader(client: &Client) {
+async fn report_missing_leader(client: &Client, shortfalls: &Shortfalls) {
     let status = client.status().await.unwrap_or_default();
     let status = ParsedStatus::from_text(&status);
     if status.leader == Nullable::Null {
         let reason = status.not_ready_because.as_deref().unwrap_or("there is no leader");
-        print_message(format_args!(
+        shortfalls.incomplete(format_args!(
             "{reason}. The result may be incomplete: without a leader, this server may not know \
              which records are committed"
         ));

@@ -22,6 +22,7 @@ use crate::commands::streams::ReadEvent;
 use crate::exit::{Exit, Failure};
 use crate::output::print_message;
 use crate::progress::Progress;
+use crate::shortfall::Shortfalls;
 
 /// The progress bar is updated once per this many records.
 const PROGRESS_RECORDS: u64 = 4096;
@@ -30,7 +31,7 @@ const SALVAGE_HINT: &str = "later records may be intact: use --salvage to print 
 pub(super) fn print(
     args: &ReadArgs,
     directory: &Path,
-    printer: &mut Printer,
+    printer: &mut Printer<'_>,
 ) -> Result<(), Failure> {
     let reader = open::log_reader(directory)?;
     let range = reader.range();
@@ -70,28 +71,27 @@ pub(super) fn print(
     };
     let result = read.run();
     if let Some(skipped) = &read.skipped {
-        read.printer.flush()?;
-        report_skipped(skipped);
-        // Skipped records give exit code 1, even if the rest of the read succeeded.
-        return result.and(Err(Exit::No.into()));
+        let flushed = read.printer.flush();
+        report_skipped(skipped, read.printer.shortfalls);
+        flushed?;
     }
     result
 }
 
-fn report_skipped(lsns: &LsnRange) {
-    print_message(format_args!(
+fn report_skipped(lsns: &LsnRange, shortfalls: &Shortfalls) {
+    shortfalls.incomplete(format_args!(
         "records {}..{} were skipped, because they are corrupt or lost",
         lsns.start, lsns.end
     ));
 }
 
-struct DirectoryRead<'a> {
+struct DirectoryRead<'a, 's> {
     args: &'a ReadArgs,
     directory: &'a Path,
     reader: LogReader,
     records: Records,
     names: StreamNames,
-    printer: &'a mut Printer,
+    printer: &'a mut Printer<'s>,
     from: Lsn,
     to: Lsn,
     /// The latest range of skipped records. It is reported once it can no longer grow.
@@ -100,7 +100,7 @@ struct DirectoryRead<'a> {
     counted_removed: u64,
 }
 
-impl DirectoryRead<'_> {
+impl DirectoryRead<'_, '_> {
     fn run(&mut self) -> Result<(), Failure> {
         let follows = self.printer.follows();
         let shows_progress = !follows && !io::stdout().is_terminal();
@@ -202,7 +202,7 @@ impl DirectoryRead<'_> {
             return;
         }
         if let Some(previous) = self.skipped.replace(lsns) {
-            report_skipped(&previous);
+            report_skipped(&previous, self.printer.shortfalls);
         }
         print_message(reason);
     }
@@ -239,8 +239,10 @@ impl DirectoryRead<'_> {
                 return Err(text.into());
             }
         }
+        let is_truncated = matches!(error, ReadError::Truncated { .. });
         let failure = Failure::from(error);
-        Err(if failure.exit == Exit::No { failure.with_note(SALVAGE_HINT) } else { failure })
+        let is_damaged = failure.exit == Exit::No && !is_truncated;
+        Err(if is_damaged { failure.with_note(SALVAGE_HINT) } else { failure })
     }
 
     /// Reports the damage at which recovery would end the log. With `--salvage`, prints the intact

@@ -8,9 +8,11 @@ use super::format::{OutputRecord, RecordWriter};
 use crate::args::ReadArgs;
 use crate::commands::streams::{HandlerResult, ReadEvent};
 use crate::exit::Failure;
-use crate::output::{self, print_message};
+use crate::output;
+use crate::shortfall::Shortfalls;
 
-pub(super) struct Printer {
+pub(super) struct Printer<'a> {
+    pub(super) shortfalls: &'a Shortfalls,
     writer: RecordWriter,
     /// The start of the period to print, in milliseconds since 1970. 0 without `--since`.
     since_ms: u64,
@@ -23,9 +25,10 @@ pub(super) struct Printer {
     unreported_removed: u64,
 }
 
-impl Printer {
-    pub(super) fn new(args: &ReadArgs) -> Result<Printer, Failure> {
+impl<'a> Printer<'a> {
+    pub(super) fn new(args: &ReadArgs, shortfalls: &'a Shortfalls) -> Result<Printer<'a>, Failure> {
         Ok(Printer {
+            shortfalls,
             writer: RecordWriter::new(output::stdout()?, args.format),
             since_ms: args.since.map_or(0, |since| since.ms()),
             until_ms: args.until.map_or(u64::MAX, |until| until.ms()),
@@ -82,10 +85,10 @@ impl Printer {
     pub(super) fn report_removed(&mut self) {
         match std::mem::take(&mut self.unreported_removed) {
             0 => {}
-            1 => print_message("skipped 1 record that compaction has removed"),
-            count => {
-                print_message(format_args!("skipped {count} records that compaction has removed"))
-            }
+            1 => self.shortfalls.removed("skipped 1 record that compaction has removed"),
+            count => self
+                .shortfalls
+                .removed(format_args!("skipped {count} records that compaction has removed")),
         }
     }
 

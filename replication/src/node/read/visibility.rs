@@ -8,13 +8,18 @@
 //!      `a_tail_leaves_a_partitioned_node` in tests/reading.rs.
 //!  VISIBLE-3. A reader of records that the log has lost gets an error, and so does a reader that
 //!      starts after the end. Test: `a_reader_of_lost_records_gets_an_error` in tests/reading.rs.
+//!  VISIBLE-4. A read of a stream does not end on a node that has its holes, but lacks the records
+//!      that replace the removed ones.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cairnlog_engine::internals::ConsumerFilter;
 use cairnlog_engine::{Lsn, LsnRange};
 use tokio::time::timeout;
 
 use crate::driver::event::Event;
+use crate::node::error::RequestError;
 use crate::node::{Log, failure};
 use crate::wire::request::{Failure, Outcome, Reason, Visibility};
 
@@ -98,6 +103,30 @@ impl Log {
             return Err(self.not_leading());
         }
         Ok(())
+    }
+
+    /// Checks that a read of a stream may end with the records before `visible_lsn` (VISIBLE-4). A
+    /// node that catches up across compacted segments has the table of a later checkpoint.
+    pub(crate) async fn check_has_last_values(
+        self: &Arc<Self>,
+        stream: &str,
+        visible_lsn: Lsn,
+    ) -> Result<(), RequestError> {
+        if self.replica().horizon_lsn() <= visible_lsn {
+            return Ok(());
+        }
+        let name = stream.to_owned();
+        let info =
+            self.with_streams(move |streams| streams.info_with(&name, &ConsumerFilter::None).0);
+        let info = info.await?;
+        if info.removed_records == 0 || info.revision < visible_lsn {
+            return Ok(());
+        }
+        let text = format!(
+            "keys of the stream {stream:?} are missing on this node: it is catching up, and does \
+             not have the records that replace those which compaction by key has removed"
+        );
+        Err(failure(Outcome::Retryable, Reason::NotLeading(None), text).into())
     }
 
     /// Waits at most [`CHECK_INTERVAL`] until the records before `lsn` are visible. Returns whether

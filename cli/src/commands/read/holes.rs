@@ -1,0 +1,70 @@
+//! Warns if a read of a stream to a fixed end has met holes. Such a read does not give the state of
+//! that moment, because the records that replace the removed ones may be beyond its end.
+
+use std::ops::Range;
+
+use cairnlog_replication::StreamInfo;
+
+use crate::exit::Failure;
+use crate::shortfall::Shortfalls;
+
+const CONSEQUENCE: &str = "so keys can be missing from the result. Read to the end for the present \
+                           state, or restore a backup with --to-time for an earlier one";
+
+/// The offsets that a read has received. The record that ends a period is among them.
+pub(super) struct ReceivedOffsets {
+    /// The first offset that was asked for.
+    from: u64,
+    /// From the first received record to the end of the last one. `None` before the first.
+    span: Option<Range<u64>>,
+    records: u64,
+}
+
+impl ReceivedOffsets {
+    pub(super) fn starting_at(from: u64) -> ReceivedOffsets {
+        ReceivedOffsets { from, span: None, records: 0 }
+    }
+
+    pub(super) fn add(&mut self, offset: u64) {
+        self.span.get_or_insert(offset..offset).end = offset.saturating_add(1);
+        self.records += 1;
+    }
+
+    /// The offset after the last received record.
+    pub(super) fn end(&self) -> u64 {
+        self.span.as_ref().map_or(self.from, |span| span.end)
+    }
+
+    /// Reports whether records before the offset `end` were removed by key. Calls `describe` only
+    /// if the offsets do not tell.
+    pub(super) fn report_holes(
+        &self,
+        end: u64,
+        describe: impl FnOnce() -> Result<StreamInfo, Failure>,
+        shortfalls: &Shortfalls,
+    ) {
+        if !self.lacks_some_of(self.from..end) {
+            return;
+        }
+        if self.span.clone().is_some_and(|span| self.lacks_some_of(span)) {
+            shortfalls.removed(format_args!(
+                "compaction by key has removed records in this range, {CONSEQUENCE}"
+            ));
+            return;
+        }
+        // The other offsets may be trimmed, before the period, or beyond the end of the stream.
+        let may_have_holes = describe().map_or(true, |info| {
+            let Range { start: first, end: next } = info.sequences;
+            info.removed_records > 0 && self.lacks_some_of(self.from.max(first)..end.min(next))
+        });
+        if may_have_holes {
+            shortfalls.removed(format_args!(
+                "compaction by key may have removed records in this range, {CONSEQUENCE}"
+            ));
+        }
+    }
+
+    fn lacks_some_of(&self, offsets: Range<u64>) -> bool {
+        self.records < offsets.end.saturating_sub(offsets.start)
+    }
+}
