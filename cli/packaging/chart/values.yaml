@@ -25,14 +25,15 @@ storage:
   className: ""
 
 # Settings of `cairnlog serve`, with the keys of its configuration file. The chart itself sets dir, node_id, listen,
-# http, peer, tls_dir and token_file. Without retention, the log grows until the volume is full.
+# http, peer, tls_dir and token_file. The log grows until the volume is full, unless each topic and stream has a
+# retention. retain_disk_bytes, retain_bytes and retain_seconds limit the whole log instead. They also delete the last
+# values of compacted topics, such as the offsets of Kafka Connect, and new compacted topics are refused.
 settings:
   # `--compact on` and `--kafka-compact` for a new cluster. One that is already in the volumes stays as it is.
   compact_new: true
   # Whether Kafka topics with `cleanup.policy=compact` keep only the last record of each key, once they are created or altered.
   # With null, they do if the cluster was created with `compact_new`. true or false overrides that.
   kafka_compact: null
-#  retain_bytes: 8GB
 #  log_format: json
 #  backup_to: s3://bucket/prefix
 #  backup_keep_for: 30d
