@@ -61,10 +61,17 @@ groups:
         annotations:
           summary: A certificate expires within 30 days. Replace its files.
           page: run/emergencies.md#a-certificate-has-expired
+      # Only the leader knows the present age, so another node raises this only if no node knows a recent copy.
       - alert: CairnlogBackupOld
-        expr: cairnlog_backup_age_seconds > 300
+        expr: cairnlog_backup_age_seconds > 300 unless (cairnlog_backup_age_seconds and on(job, cluster, namespace, log) cairnlog_backup_age_seconds <= 300 unless on(instance, log) cairnlog_role{role="leader"} == 1)
         annotations:
           summary: The backup is more than 5 minutes behind the log. /status has the reason.
+          page: run/backup.md#check-a-backup
+      - alert: CairnlogBackupFails
+        expr: cairnlog_backup_fails == 1
+        for: 15m
+        annotations:
+          summary: The backup cannot be written, read or pruned. `cairnlog status` has the reason.
           page: run/backup.md#check-a-backup
       - alert: CairnlogExpiryPaused
         expr: cairnlog_stream_expiry_paused == 1
@@ -90,8 +97,9 @@ groups:
         annotations:
           summary: A problem of the kind {{ $labels.kind }} persists. `cairnlog status` has the reason.
           page: reference/status.md#problems
+      # `increase` needs an earlier sample, which an error at the start of a server lacks.
       - alert: CairnlogError
-        expr: increase(cairnlog_error_events_total[5m]) > 0
+        expr: increase(cairnlog_error_events_total[5m]) > 0 or (cairnlog_error_events_total > 0 unless cairnlog_error_events_total offset 5m)
         annotations:
           summary: The server logged the error event {{ $labels.event }}.
           page: reference/events.md#all-events

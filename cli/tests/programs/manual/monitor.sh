@@ -9,6 +9,7 @@ cp "$CLONE/cli/packaging/alerts.yaml" .
 needs promtool prometheus
 promtool check config prometheus.yml
 promtool test rules "$CLONE/cli/tests/programs/manual/lag-alert.yaml"
+promtool test rules "$CLONE/cli/tests/programs/manual/backup-alerts.yaml"
 
 start_production
 run check-the-nodes
