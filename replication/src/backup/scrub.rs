@@ -13,6 +13,8 @@
 //!      of older versions, see `repair`.
 //!  BACKUPSCRUB-3. The read-back reads no old object, and of the pages only the newest.
 //!      Test: `each_object_is_read_back_once`.
+//!  BACKUPSCRUB-4. An error that may pass is not recorded as damage, and causes no repair.
+//!      Test: `a_passing_error_is_no_damage`.
 //!
 //! Bounds: the manifest, the names in the store, and a few copies of one object.
 //! Crash: the next leader repeats the round.
@@ -172,13 +174,14 @@ impl<'a> Round<'a> {
         let names = entries_of(&tail).map(|entry| entry.stored.name);
         let known: BTreeSet<_> =
             names.filter(|name| self.state.damaged.contains_key(name)).collect();
-        self.state.damaged.retain(|name, _| name.starts_with(PAGES) || known.contains(name));
+        // A page in cold storage may list any of the others.
+        if self.state.cold_pages == 0 {
+            self.state.damaged.retain(|name, _| name.starts_with(PAGES) || known.contains(name));
+        }
 
         for entry in entries_of(&tail) {
-            if !present.contains(&entry.stored.name) {
-                self.proceed()?;
-                self.repair(&entry, Damage::new("missing"))?;
-            } else if known.contains(&entry.stored.name) {
+            // Only a read shows that an object is missing: a mount that was away lists nothing.
+            if !present.contains(&entry.stored.name) || known.contains(&entry.stored.name) {
                 self.check(&entry)?;
             }
         }
@@ -218,10 +221,18 @@ impl<'a> Round<'a> {
             }
         }
         let mut fetched = fetch_object(self.store, &entry.stored);
-        if fetched.as_ref().is_err_and(|error| !error.is_cold_storage()) {
-            // An outage ends the round. One unreadable object must not hide all later ones.
+        let is_in_doubt = match &fetched {
+            Ok(Fetched::Intact(_)) => false,
+            Ok(Fetched::Damaged { fault }) => *fault == "missing",
+            Err(error) => !error.is_cold_storage(),
+        };
+        if is_in_doubt {
+            // An outage of the whole store ends the round here.
             read_head(self.store, MANIFEST)?;
             fetched = fetch_object(self.store, &entry.stored);
+        }
+        if fetched.is_ok() {
+            self.state.unreadable.take_if(|unreadable| unreadable.name == *name);
         }
         let damage = match fetched {
             Ok(Fetched::Intact(_)) => {
@@ -230,7 +241,7 @@ impl<'a> Round<'a> {
             }
             Ok(Fetched::Damaged { fault }) => Damage { version, ..Damage::new(fault) },
             Err(error) if error.is_cold_storage() => return Ok(Checked::InColdStorage),
-            Err(error) => Damage::new(&format!("unreadable ({})", error.reason)),
+            Err(error) => return self.handle_unreadable(entry, error).map(|()| Checked::Done),
         };
         self.repair(entry, damage).map(|()| Checked::Done)
     }

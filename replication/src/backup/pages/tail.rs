@@ -1,7 +1,7 @@
 //! Reads the entries of a manifest after a [`Cursor`], without the pages before it.
 //!
 //! Pages that are lost or in cold storage are left out. So is the first object of the next page,
-//! because an entry does not have the start of its object.
+//! because an entry does not have the start of its object. The scrub's listing reports such pages.
 
 use cairnlog_engine::replica::LogPosition;
 use serde::{Deserialize, Serialize};

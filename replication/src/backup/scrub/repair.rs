@@ -65,6 +65,26 @@ impl Round<'_> {
         Ok(())
     }
 
+    /// Handles an object that cannot be read although the manifest can. Such an object is not
+    /// repaired, because it may be intact. An error that may pass ends the round (BACKUPSCRUB-4).
+    pub(super) fn handle_unreadable(
+        &mut self,
+        entry: &Entry<'_>,
+        error: StoreError,
+    ) -> Result<(), BackupError> {
+        let name = &entry.stored.name;
+        if self.state.damaged.contains_key(name) {
+            return Ok(());
+        }
+        if !error.is_refusal() && !self.state.stays_unreadable(name, self.host.now_ms()) {
+            return Err(error.into());
+        }
+        if self.is_listed(entry)? {
+            self.add_damage(name, Damage::new(&format!("unreadable ({})", error.reason)));
+        }
+        Ok(())
+    }
+
     /// Returns whether the object is intact afterwards.
     fn rewrite(&mut self, entry: &Entry<'_>, content: Vec<u8>) -> Result<bool, BackupError> {
         let name = &entry.stored.name;
@@ -99,6 +119,7 @@ impl Round<'_> {
     pub(super) fn check_pages(&mut self) -> Result<(), BackupError> {
         let head = read_head(self.store, MANIFEST)?;
         let mut lost = BTreeSet::new();
+        let mut cold_pages = 0;
         for id in head.page_ids() {
             self.proceed()?;
             match self.check_page(id) {
@@ -107,11 +128,12 @@ impl Round<'_> {
                     self.add_damage(&id.name(), Damage::new(LOST_PAGE));
                     lost.insert(id.name());
                 }
-                Err(BackupError::Store(error)) if error.is_cold_storage() => {}
+                Err(BackupError::Store(error)) if error.is_cold_storage() => cold_pages += 1,
                 Err(error) => return Err(error),
             }
         }
         self.state.damaged.retain(|name, _| !name.starts_with(PAGES) || lost.contains(name));
+        self.state.cold_pages = cold_pages;
         Ok(())
     }
 

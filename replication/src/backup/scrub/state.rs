@@ -37,6 +37,10 @@ pub(crate) struct ScrubState {
     pub(crate) listed_ms: Option<u64>,
     /// The number of objects that the last pass could not read, as they are in cold storage.
     pub(crate) cold_objects: u64,
+    /// The number of pages that the last listing found in cold storage.
+    pub(super) cold_pages: u64,
+    /// The object at which the last round has failed.
+    pub(super) unreadable: Option<Unreadable>,
     /// What could not be repaired, by name.
     pub(super) damaged: BTreeMap<String, Damage>,
     /// Whether `damaged` had no room for an object.
@@ -56,6 +60,13 @@ pub(super) struct Damage {
     pub(super) fault: String,
     /// The version that has wrong bytes. It is not downloaded again.
     pub(super) version: Option<String>,
+}
+
+/// An object whose reads fail with an error that may pass.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Unreadable {
+    pub(super) name: String,
+    pub(super) since_ms: u64,
 }
 
 impl Damage {
@@ -96,8 +107,29 @@ impl ScrubState {
     }
 
     pub(crate) fn is_listing_due(&self, now_ms: u64) -> bool {
-        let interval_ms = if self.damaged.is_empty() { DAY_MS } else { HOUR_MS };
+        let is_whole = self.damaged.is_empty() && self.cold_pages == 0;
+        let interval_ms = if is_whole { DAY_MS } else { HOUR_MS };
         has_passed(interval_ms, self.listed_ms, now_ms)
+    }
+
+    /// Records a failed read. Returns whether the reads of this object have failed for a day.
+    pub(super) fn stays_unreadable(&mut self, name: &str, now_ms: u64) -> bool {
+        let known = self.unreadable.take().filter(|known| known.name == name);
+        let since_ms = known.map_or(now_ms, |known| known.since_ms);
+        self.unreadable = Some(Unreadable { name: name.to_owned(), since_ms });
+        has_passed(DAY_MS, Some(since_ms), now_ms)
+    }
+
+    /// Tells the operator why a part of the backup is not verified, if that is so.
+    pub(crate) fn omission(&self) -> Option<String> {
+        (self.cold_pages > 0).then(|| {
+            format!(
+                "pages of the manifest are in cold storage ({}), so the objects that they list are \
+                 not verified. Move `pages/` back to a storage class that can be read, and \
+                 restrict the lifecycle rule to `segments/` and `checkpoints/`",
+                self.cold_pages
+            )
+        })
     }
 
     /// Describes the damage for the operator, if there is any.

@@ -16,7 +16,7 @@ use crate::backup::manifest::{
     Checkpoint, FORMAT_PAGED, Head, MANIFEST, Manifest, Object, PAGES, SEGMENTS, digest,
 };
 use crate::backup::pages::{PageCache, PageWriter, read_head};
-use crate::backup::store::{LocalStore, Replaced, Store, StoreError, Version};
+use crate::backup::store::{COLD_STORAGE, LocalStore, Replaced, Store, StoreError, Version};
 use crate::backup::{BackupError, read_manifest, verify};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
@@ -66,6 +66,8 @@ struct Backup {
     is_erased: AtomicBool,
     /// An older version erases the first object between the two steps of its compare-and-swap.
     erases_without_lock: bool,
+    /// Reads of the names that begin with the first text fail, with the second as the reason.
+    read_fault: Mutex<Option<(String, &'static str)>>,
 }
 
 impl Backup {
@@ -91,6 +93,7 @@ impl Backup {
             erasure_after: Mutex::default(),
             is_erased: AtomicBool::new(false),
             erases_without_lock: false,
+            read_fault: Mutex::default(),
         };
         (0..pages).for_each(|_| backup.extend(20));
         backup
@@ -153,6 +156,11 @@ impl Backup {
 impl Store for Backup {
     fn get(&self, name: &str) -> Result<Option<(Vec<u8>, Version)>, StoreError> {
         self.reads.lock().push(name.to_owned());
+        if let Some((prefix, reason)) = &*self.read_fault.lock()
+            && name.starts_with(prefix)
+        {
+            return Err(StoreError::new("read", name, reason));
+        }
         self.request().get(name)
     }
 
@@ -267,6 +275,54 @@ fn a_lost_page_or_an_unreadable_object_hides_no_other_damage() {
     assert!(state.damage().unwrap().starts_with(&format!("{page} is lost in both copies")));
     assert!(state.damaged[&names[30]].fault.starts_with("unreadable"), "{state:?}");
     assert_eq!(backup.inner.get(&names[50]).unwrap().unwrap().0, BATCHES);
+}
+
+#[test]
+fn a_passing_error_is_no_damage() {
+    for reason in ["TooManyRequests", "operation timed out", "Input/output error (os error 5)"] {
+        let backup = Backup::new(1);
+        let host = Host::default();
+        let name = backup.names().remove(7);
+        let version = backup.inner.head(&name).unwrap();
+        *backup.read_fault.lock() = Some((name.clone(), reason));
+        for _ in 0..2 {
+            let result = Round::load(&backup, &host, ScrubSettings::default()).unwrap().run();
+            assert!(matches!(result, Err(BackupError::Store(_))), "{result:?}");
+            assert_eq!(ScrubState::load(&backup.inner).unwrap().0.damage(), None);
+        }
+        *backup.read_fault.lock() = None;
+        let state = backup.scrub(&host);
+        assert_eq!((state.verified_ms, state.unreadable), (Some(0), None));
+        assert!(host.reported.borrow().is_empty());
+        assert_eq!(backup.inner.head(&name).unwrap(), version, "it is not written again");
+    }
+}
+
+#[test]
+fn an_object_that_stays_unreadable_for_a_day_is_damaged() {
+    let backup = Backup::new(1);
+    let host = Host::default();
+    let name = backup.names().remove(7);
+    *backup.read_fault.lock() = Some((name.clone(), "bad sector"));
+    Round::load(&backup, &host, ScrubSettings::default()).unwrap().run().unwrap_err();
+    host.days.set(1);
+    let state = backup.scrub(&host);
+    assert_eq!(state.damage(), Some(format!("{name} is unreadable (bad sector)")));
+    assert_eq!(state.verified_ms, Some(DAY_MS));
+}
+
+#[test]
+fn a_cold_page_is_reported_until_it_is_retrieved() {
+    let backup = Backup::new(3);
+    let host = Host::default();
+    let [page, _] = backup.first_page();
+    *backup.read_fault.lock() = Some((page, COLD_STORAGE));
+    let state = backup.scrub(&host);
+    assert!(state.omission().unwrap().contains("in cold storage (1)"));
+    assert_eq!(state.damage(), None);
+    *backup.read_fault.lock() = None;
+    host.days.set(1);
+    assert_eq!(backup.scrub(&host).omission(), None);
 }
 
 #[test]

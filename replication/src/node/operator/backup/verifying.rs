@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::internals::{Job, set_thread_nice};
 use cairnlog_engine::{LogPosition, Lsn};
 
-use super::{NICE, ServerSource, record_progress};
+use super::source::ServerSource;
+use super::{NICE, record_progress};
 use crate::backup::{
     BackupError, BackupUrl, Reading, ScrubHost, ScrubRound, ScrubSettings, ScrubState, Source,
     Store,
@@ -71,7 +72,9 @@ impl Verifier {
         if let Some(thread) = self.thread.take_if(|thread| thread.is_finished()) {
             match thread.join() {
                 Ok(Ok(reading)) => {
-                    log.jobs().finish_round(Job::BackupVerification);
+                    if log.backup_omission().is_none() {
+                        log.jobs().finish_round(Job::BackupVerification);
+                    }
                     self.has_listed = true;
                     self.segment = self.segment.filter(|_| reading == Reading::Finished);
                 }
@@ -86,6 +89,10 @@ impl Verifier {
         } else if self.thread.is_none() {
             // If no round can start, the job that prevents it is reported.
             log.jobs().set_pause(Job::BackupVerification, u64::MAX);
+            // Reported in each step, because rounds are too rare to keep the job failing.
+            if let Some(omission) = log.backup_omission() {
+                log.jobs().record_round(Job::BackupVerification, &Err::<(), _>(omission));
+            }
             if let Some(store) = store
                 && may_verify(log)
                 && self.is_due(log)
@@ -142,6 +149,10 @@ impl Verifier {
 }
 
 impl Log {
+    fn backup_omission(&self) -> Option<String> {
+        self.backup.lock().scrub.as_ref().and_then(ScrubState::omission)
+    }
+
     pub(super) fn backup_scrub_settings(&self) -> ScrubSettings {
         let config = &self.site.config;
         ScrubSettings {
