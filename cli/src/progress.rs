@@ -11,6 +11,8 @@ use crate::output::print_message;
 const BAR_DELAY: Duration = Duration::from_secs(1);
 /// Time between two lines of progress, if standard error is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
+/// A restore prints its first line after this time, because an operator plans by it.
+const RESTORE_LINE_DELAY: Duration = Duration::from_secs(3);
 
 /// The progress of a command. Clones share the bar.
 #[derive(Clone)]
@@ -22,13 +24,15 @@ pub(crate) struct Progress {
     /// "copied". `None` disables those lines.
     verb: Option<&'static str>,
     started_at: Instant,
-    last_line_at: Instant,
+    next_line_at: Instant,
 }
 
 impl Progress {
     /// Shows nothing.
     pub(crate) fn hidden() -> Progress {
-        Progress { bar: None, verb: None, started_at: Instant::now(), last_line_at: Instant::now() }
+        let started_at = Instant::now();
+        let next_line_at = started_at + LINE_INTERVAL;
+        Progress { bar: None, verb: None, started_at, next_line_at }
     }
 
     /// Shows a bar that counts bytes, if standard error is a terminal.
@@ -52,6 +56,11 @@ impl Progress {
         Progress { verb: Some(verb), ..Progress::of_bytes() }
     }
 
+    /// Like [`Progress::of_job`], with the first line after [`RESTORE_LINE_DELAY`].
+    pub(crate) fn of_restore(verb: &'static str) -> Progress {
+        Progress { next_line_at: Instant::now() + RESTORE_LINE_DELAY, ..Progress::of_job(verb) }
+    }
+
     fn with_bar(template: &str) -> Progress {
         if !io::stderr().is_terminal() {
             return Progress::hidden();
@@ -71,24 +80,11 @@ impl Progress {
                 bar.set_draw_target(ProgressDrawTarget::stderr());
             }
         } else if let Some(verb) = self.verb
-            && self.last_line_at.elapsed() >= LINE_INTERVAL
+            && Instant::now() >= self.next_line_at
         {
-            self.last_line_at = Instant::now();
-            self.print_line(verb, done, total);
+            self.next_line_at = Instant::now() + LINE_INTERVAL;
+            print_message(line(verb, done, total, self.started_at.elapsed()));
         }
-    }
-
-    fn print_line(&self, verb: &str, done_bytes: u64, total_bytes: u64) {
-        // Both divisors are at least 1, to avoid a division by zero.
-        let seconds = self.started_at.elapsed().as_secs().max(1);
-        let remaining_bytes = u128::from(total_bytes.saturating_sub(done_bytes));
-        let seconds_left = remaining_bytes * u128::from(seconds) / u128::from(done_bytes.max(1));
-        print_message(format_args!(
-            "{verb} {} of {}, {}/s, {seconds_left} s left",
-            BinaryBytes(done_bytes),
-            BinaryBytes(total_bytes),
-            BinaryBytes(done_bytes / seconds),
-        ));
     }
 
     /// Removes the bar.
@@ -96,5 +92,29 @@ impl Progress {
         if let Some(bar) = &self.bar {
             bar.finish_and_clear();
         }
+    }
+}
+
+/// A line of progress. It has the rate and the time left as soon as they are known.
+fn line(verb: &str, done_bytes: u64, total_bytes: u64, elapsed: Duration) -> String {
+    let share = format!("{verb} {} of {}", BinaryBytes(done_bytes), BinaryBytes(total_bytes));
+    if done_bytes == 0 {
+        return share;
+    }
+    let seconds = elapsed.as_secs().max(1);
+    let remaining_bytes = u128::from(total_bytes.saturating_sub(done_bytes));
+    let seconds_left = remaining_bytes * u128::from(seconds) / u128::from(done_bytes);
+    format!("{share}, {}/s, {seconds_left} s left", BinaryBytes(done_bytes / seconds))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_has_the_time_left_once_it_is_known() {
+        let after_4_s = |done_bytes| line("restored", done_bytes, 40 << 20, Duration::from_secs(4));
+        assert_eq!(after_4_s(0), "restored 0 B of 40.00 MiB");
+        assert_eq!(after_4_s(8 << 20), "restored 8.00 MiB of 40.00 MiB, 2.00 MiB/s, 16 s left");
     }
 }

@@ -3,19 +3,24 @@
 //! All logs of a server are restored, unless `--log` selects one. `--salvage` restores what is
 //! intact in a damaged backup.
 //!
-//! `--stream` and `--topic` restore into a `scratch` directory, and copy a `selection` of its
-//! streams to servers: `exact` with their offsets, and `streams` without.
+//! `--stream` and `--topic` build no log: `copying` copies streams from the backup to servers.
 
 mod backlog;
 mod confirming;
+mod copying;
 mod exact;
+mod generations;
+mod losses;
 mod records;
+mod restored_log;
 mod scratch;
+mod search;
 mod selection;
-mod strays;
+mod spool;
 mod streams;
 
 use std::iter::once;
+use std::ops::Range;
 use std::path::Path;
 
 use cairnlog_engine::LogReader;
@@ -24,92 +29,51 @@ use cairnlog_replication::backup::{
     BackupError, BackupPlace, BackupUrl, LogStore, RestoreError, RestoreOptions, Restored, Store,
     Target, directory_of, first_record_ms, logs_in, read_manifest, restore,
 };
+use indicatif::BinaryBytes;
 use serde_json::{Value, json};
 
-use self::scratch::Scratch;
-use self::selection::Wanted;
 use super::backup::{LogReport, backup_failure, combine_reports, local_time, open};
 use super::facts;
+use super::lacking::{self, warn_of_lacking_records};
+use super::new_history::advise_client_restart;
 use super::ownership::switch_to_owner_of;
 use super::server_logs::{self, ServerLog};
 use super::stream::print_paused_expiry;
-use crate::args::{Cluster, Format, RestoreArgs};
-use crate::exit::{Exit, Failure};
+use crate::args::{Format, RestoreArgs};
+use crate::exit::Failure;
 use crate::output::print_message;
 use crate::progress::Progress;
 use crate::shortfall::Shortfalls;
 
 pub(crate) fn run(args: &RestoreArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     switch_to_owner_of(&args.directory.path);
-    let completeness = match &args.cluster {
+    match &args.cluster {
         Some(cluster) if args.stream.is_some() || args.topic.is_some() => {
-            restore_streams(args, cluster)?
+            copying::run(args, cluster, shortfalls)
         }
-        _ => restore_log(args)?,
-    };
-    match completeness {
-        Completeness::Complete => Ok(()),
-        Completeness::RecordsMayBeLost => Err(Exit::No.into()),
+        _ => restore_logs(args, shortfalls),
     }
 }
 
-#[derive(Clone, Copy)]
-enum Completeness {
-    Complete,
-    /// `--salvage` has restored the log from a damaged backup.
-    RecordsMayBeLost,
-}
-
-/// `--stream` and `--topic`: restores the log, unless an earlier run has done so, and copies
-/// streams from it.
-fn restore_streams(args: &RestoreArgs, cluster: &Cluster) -> Result<Completeness, Failure> {
-    let mut wanted = Wanted::of(args)?;
-    if args.keeps_offsets() && !args.has_target() {
-        backlog::wait(args, cluster)?;
-    }
-    let mut scratch = Scratch::open(args, &[])?;
-    if args.keeps_offsets() {
-        wanted.go_before_deletion(args, &mut scratch)?;
-        exact::copy(&scratch, &wanted, args, cluster)?;
-    } else {
-        streams::copy(&scratch, &wanted, args, cluster)?;
-    }
-    if let Some(time) = &scratch.outdated_end {
-        print_message(format_args!(
-            "--dir already contained a restored log, so the streams were copied from that log, \
-             which ends at {time}. For newer records, use an empty --dir"
-        ));
-    }
-    Ok(scratch.completeness)
-}
-
-fn restore_log(args: &RestoreArgs) -> Result<Completeness, Failure> {
-    let backup = open(&args.backup.url)?;
+fn restore_logs(args: &RestoreArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
+    let url = &args.backup.url;
+    let backup = open(url)?;
     let log = args.log.unwrap_or(1);
     let store = LogStore::new(&*backup, log);
+    let directory = &directory_of(&args.directory.path, log);
     if log > 1 {
         check_single_log_restore(args, log, &store)?;
     }
     let options = RestoreOptions::default().with_target(choose_target(args, &store)?);
-    restore_into(args, &store, &directory_of(&args.directory.path, log), options)
-}
-
-fn restore_into(
-    args: &RestoreArgs,
-    store: &dyn Store,
-    directory: &Path,
-    options: RestoreOptions,
-) -> Result<Completeness, Failure> {
-    let url = &args.backup.url;
     // With `--salvage`, the restore replaces a damaged manifest with an older copy.
-    let logs = logs_in(store).map_err(|error| backup_failure(url, &error.into()))?;
+    let logs = logs_in(&store).map_err(|error| backup_failure(url, &error.into()))?;
     let uses_old_manifest =
         args.salvage && logs.iter().any(|(_, store)| read_manifest(store).is_err());
 
     let options = options.with_node(args.node_id).with_salvage(args.salvage);
-    let mut progress = Progress::of_job("restored");
+    let mut progress = Progress::of_restore("restored");
     let result =
-        restore(store, directory, options, &mut |p| progress.show(p.done_bytes, p.total_bytes));
+        restore(&store, directory, options, &mut |p| progress.show(p.done_bytes, p.total_bytes));
     progress.clear();
     let restored = result.map_err(|error| restore_failure(url, error))?;
     // Record where the log came from, so that a later `--stream` run can reuse it.
@@ -117,27 +81,37 @@ fn restore_into(
         .note_in(directory)
         .map_err(|error| backup_failure(url, &error.into()))?;
 
-    if !args.keeps_offsets() {
-        print_report(&restored, directory, args.directory.format)?;
-    }
     if uses_old_manifest {
-        print_message(
+        shortfalls.incomplete(
             "the manifest (the index of the backup) is corrupt: it was rebuilt, or an older copy \
              of it was used, so the newest records may be missing",
         );
     }
-    print_incomplete_logs(&restored);
-    if args.stream.is_none() && args.topic.is_none() {
-        print_paused_expiry(directory);
-        if restored.is_server && args.directory.format == Format::Text {
-            print_next_step(args, restored.log);
+    let mut reports = Vec::new();
+    for (index, one) in all_logs(&restored).enumerate() {
+        report_shortfalls(one, shortfalls);
+        print_notes(one);
+        let mut fields = describe(one);
+        if !uses_old_manifest && !one.has_outdated_manifest && !one.lacks_checkpoint {
+            // The first log is at the top of `store`, whatever its number is.
+            let place = if index == 0 { log } else { one.log };
+            let end_lsn = Some(one.unlisted.as_ref().map_or(one.end_lsn, |lsns| lsns.start));
+            let streams = warn_of_lacking_records(&*backup, place, end_lsn, &|_| true, shortfalls);
+            if !streams.is_empty() {
+                fields["lacking_streams"] = lacking::to_json(&streams);
+            }
         }
+        reports.push(LogReport { log: one.log, fields });
     }
-
-    if uses_old_manifest || all_logs(&restored).any(|log| !log.lost.is_empty()) {
-        return Ok(Completeness::RecordsMayBeLost);
+    print_report(reports, directory, args.directory.format)?;
+    print_paused_expiry(directory);
+    if restored.is_server && args.directory.format == Format::Text {
+        print_next_step(args, restored.log);
     }
-    Ok(Completeness::Complete)
+    if restored.is_server {
+        advise_client_restart();
+    }
+    Ok(())
 }
 
 /// The first restored log, followed by the additional logs that were restored with it.
@@ -145,29 +119,72 @@ fn all_logs(restored: &Restored) -> impl Iterator<Item = &Restored> {
     once(restored).chain(restored.logs.iter().map(|(_, other)| other))
 }
 
-fn print_report(restored: &Restored, directory: &Path, format: Format) -> Result<(), Failure> {
-    let reports = all_logs(restored).map(|log| LogReport { log: log.log, fields: describe(log) });
-    let mut report = combine_reports(reports.collect());
+fn print_report(reports: Vec<LogReport>, directory: &Path, format: Format) -> Result<(), Failure> {
+    let first_log = reports[0].log;
+    let mut report = combine_reports(reports);
     report["directory"] = directory.display().to_string().into();
-    if restored.log > 1 {
-        report["log"] = restored.log.into();
+    if first_log > 1 {
+        report["log"] = first_log.into();
     }
     facts::print(&report, format)
 }
 
-/// Reports the logs whose backup ends before the moment that was restored.
-fn print_incomplete_logs(restored: &Restored) {
-    for Restored { log, complete_ms, .. } in all_logs(restored) {
-        let Some(complete_ms) = *complete_ms else { continue };
-        print_message(match local_time(complete_ms) {
-            Some(time) => format!(
-                "log {log}: the backup is complete only up to {time}, so later records may be \
-                 missing"
-            ),
-            None => format!(
-                "log {log} was restored as an empty log, because the backup has no records for it"
-            ),
-        });
+/// Reports what a salvaged log lacks.
+fn report_shortfalls(restored: &Restored, shortfalls: &Shortfalls) {
+    let log = restored.log;
+    for Range { start, end } in &restored.lost {
+        shortfalls.incomplete(format_args!(
+            "log {log}: the records from LSN {start} to {end} are lost, because the backup has no \
+             intact copy of them"
+        ));
+    }
+    if restored.lacks_checkpoint {
+        shortfalls.incomplete(format_args!(
+            "log {log}: the backup has no intact checkpoint for this point, so the streams and \
+             other state are lost. `cairnlog read --dir` prints the records"
+        ));
+    }
+    if restored.has_outdated_manifest {
+        shortfalls.incomplete(format_args!(
+            "log {log}: the manifest (the index of the backup) is outdated. All intact objects \
+             that continue it were restored, but records from LSN {} on may be missing",
+            restored.end_lsn
+        ));
+    }
+}
+
+/// Tells how a log was restored, if that differs from the usual way.
+fn print_notes(restored: &Restored) {
+    let note = |text: &str| print_message(format_args!("log {}: {text}", restored.log));
+    if let Some(Range { start, end }) = &restored.unlisted {
+        note(&format!(
+            "the records from LSN {start} to {end} were restored from intact objects that the \
+             manifest omits"
+        ));
+    }
+    if let Some(name) = restored.damaged_checkpoints.first()
+        && !restored.lacks_checkpoint
+    {
+        note(&format!("{name} is corrupt or missing, so its state is rebuilt from the records"));
+    }
+    if restored.is_packed {
+        note("the segments were compressed to save disk space");
+    }
+    if let Some(lsn) = restored.thinned_lsn {
+        note(&format!(
+            "deleted, expired and trimmed records were left out to save disk space, so a rollback \
+             cannot go before LSN {lsn}. The backup still has them"
+        ));
+    }
+    match restored.complete_ms.map(local_time) {
+        Some(Some(time)) => note(&format!(
+            "the backup is complete only up to {time}, so later records may be missing"
+        )),
+        Some(None) => print_message(format_args!(
+            "log {} was restored as an empty log, because the backup has no records for it",
+            restored.log
+        )),
+        None => {}
     }
 }
 
@@ -243,6 +260,23 @@ fn restore_failure(url: &BackupUrl, error: RestoreError) -> Failure {
         RestoreError::Damaged { .. } => {
             Failure::no(error.to_string()).with_note("use --salvage to restore the intact records")
         }
+        RestoreError::Outdated { .. } => Failure::no(error.to_string()).with_note(
+            "put the newest manifest back, or use --salvage to restore all intact records",
+        ),
+        RestoreError::NoSpace { directory, needed_bytes, free_bytes } => format!(
+            "not enough disk space in {}: the restore needs about {} ({needed_bytes} bytes), and \
+             {} ({free_bytes} bytes) are free. Nothing was written: free some space, or use \
+             another --dir",
+            directory.display(),
+            BinaryBytes(needed_bytes),
+            BinaryBytes(free_bytes),
+        )
+        .into(),
+        RestoreError::Full(_) => format!(
+            "{error}. Free some space or enlarge the disk, and run the command again: it \
+             continues where it stopped. To use another disk, delete the content of --dir"
+        )
+        .into(),
         RestoreError::Unavailable(_) => {
             let advice = format!("see `cairnlog backup list --from {url}`");
             Failure::no(error.to_string()).with_note(&advice)

@@ -1,13 +1,18 @@
 //! Reads the objects and the manifest of a backup, and verifies their checksums.
 
 use std::io::{self, Cursor, Read};
+use std::sync::mpsc::sync_channel;
+use std::thread;
 
-use cairnlog_engine::format::packed::unpack_object;
+use cairnlog_engine::format::packed::{unpack_object, unpacked_bytes};
 
 use super::BackupError;
 use super::manifest::{Checkpoint, MANIFEST, MANIFEST_COPY, Manifest, ObjectRef, digest};
 use super::pages::{PageCache, salvage_pages};
 use super::store::{OBJECT_BYTES_MAX, Store, StoreError};
+
+/// The number of threads of [`read_ahead`].
+const READERS: usize = 3;
 
 /// Reads the manifest of a backup.
 ///
@@ -51,18 +56,19 @@ pub(super) fn fetch_object(
     store: &dyn Store,
     object: &ObjectRef<'_>,
 ) -> Result<Fetched, StoreError> {
-    let Some((bytes, _)) = store.get(&object.name)? else {
+    let Some(bytes) = store.get_content(&object.name)? else {
         return Ok(Fetched::Damaged { fault: "missing" });
     };
-    if digest(&bytes) == object.digest {
-        return Ok(Fetched::Intact(bytes));
-    }
-    // The digest is that of the uncompressed content, so the object may just be compressed.
-    if object.bytes <= OBJECT_BYTES_MAX
+    // The digest is that of the uncompressed content.
+    if unpacked_bytes(&bytes) == Some(object.bytes)
+        && object.bytes <= OBJECT_BYTES_MAX
         && let Ok(content) = unpack_object(&bytes, object.bytes)
         && digest(&content) == object.digest
     {
         return Ok(Fetched::Intact(content));
+    }
+    if digest(&bytes) == object.digest {
+        return Ok(Fetched::Intact(bytes));
     }
     Ok(Fetched::Damaged { fault: "not what was written" })
 }
@@ -76,6 +82,32 @@ pub(super) fn read_intact(
         Fetched::Intact(content) => Ok(content),
         Fetched::Damaged { fault } => Err(BackupError::Damaged { name: object.name, fault }),
     }
+}
+
+/// Runs `work` for each item in other threads, and gives `consume` the results in order. At most
+/// [`READERS`] results wait in memory. `consume` may stop early.
+pub(super) fn read_ahead<T: Sync, R: Send, X>(
+    items: &[T],
+    work: &(dyn Fn(&T) -> R + Sync),
+    consume: impl FnOnce(&mut dyn Iterator<Item = R>) -> X,
+) -> X {
+    thread::scope(|scope| {
+        let mut receivers = Vec::new();
+        for first in 0..READERS.min(items.len()) {
+            let (sender, receiver) = sync_channel(0);
+            receivers.push(receiver);
+            scope.spawn(move || {
+                for item in items.iter().skip(first).step_by(READERS) {
+                    if sender.send(work(item)).is_err() {
+                        break;
+                    }
+                }
+            });
+        }
+        // A thread that has panicked ends the results, and the scope passes its panic on.
+        let mut results = (0..items.len()).map_while(|nth| receivers[nth % READERS].recv().ok());
+        consume(&mut results)
+    })
 }
 
 /// Passes the content of a checkpoint to `read`, with one part in memory at a time.

@@ -2,10 +2,13 @@
 //! self-contained backup in the folder `logs/2` inside the backup of log 1.
 
 use std::fmt;
+use std::fs::File;
+use std::io;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 
 use cairnlog_engine::disk::LOGS_DIRECTORY;
+use cairnlog_engine::internals::sync_directory;
 
 use super::manifest::{MANIFEST, MANIFEST_COPY};
 use super::store::{Replaced, Store, StoreError, Version};
@@ -13,6 +16,8 @@ use crate::transport::LOG_MAX;
 
 /// A name that no object has, for probing how the store responds to a missing object.
 const NONEXISTENT_OBJECT: &str = "none";
+/// A server packs a log by default if the log's directory has a file of this name.
+pub(crate) const PACKING_FILE_NAME: &str = "packing";
 
 /// A view of a store that is restricted to the objects of one log.
 #[derive(Clone, Debug)]
@@ -38,6 +43,18 @@ impl<S> LogStore<S> {
 impl<S: Deref<Target: Store> + Send + Sync + fmt::Debug> Store for LogStore<S> {
     fn get(&self, name: &str) -> Result<Option<(Vec<u8>, Version)>, StoreError> {
         self.store.get(&self.path(name))
+    }
+
+    fn get_content(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
+        self.store.get_content(&self.path(name))
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        self.store.free_bytes()
+    }
+
+    fn written_ms(&self, name: &str) -> Result<Option<u64>, StoreError> {
+        self.store.written_ms(&self.path(name))
     }
 
     fn head(&self, name: &str) -> Result<Option<(u64, Version)>, StoreError> {
@@ -112,4 +129,10 @@ pub fn directories(directory: &Path) -> Vec<(u32, PathBuf)> {
 /// Whether a directory contains a log, which may be damaged.
 pub(crate) fn has_log(directory: &Path) -> bool {
     directory.join("superblock").exists()
+}
+
+/// Lets servers pack the log in this directory by default.
+pub(crate) fn allow_default_packing(directory: &Path) -> io::Result<()> {
+    File::create(directory.join(PACKING_FILE_NAME))?.sync_all()?;
+    sync_directory(directory)
 }

@@ -20,13 +20,17 @@ mod edit;
 mod elements;
 mod erase;
 mod fetch;
+mod history;
+mod lacking;
 mod logs;
 mod manifest;
+mod omitted;
 mod pages;
 mod plan;
 mod prune;
 mod remote;
 mod restore;
+mod room;
 mod scrub;
 mod source;
 mod store;
@@ -39,16 +43,24 @@ pub use addresses::BackupPlace;
 pub(crate) use addresses::repair_known_backups;
 pub(crate) use copy::HeadInfo;
 pub use copy::{Copied, Copier, Progress};
+#[doc(hidden)]
+pub use erase::count_key;
 pub(crate) use erase::erase_copied;
 pub use erase::{BackupErasure, erase};
 pub use fetch::read_manifest;
-pub(crate) use logs::has_log;
+#[doc(hidden)]
+pub use history::{LogBackup, Replayed};
+#[doc(hidden)]
+pub use lacking::lacking_records;
 pub use logs::{LogStore, directories, directory_of, logs_in};
+pub(crate) use logs::{PACKING_FILE_NAME, allow_default_packing, has_log};
 pub(crate) use manifest::fuzzing;
 pub use manifest::{Checkpoint, Manifest, ManifestError, Object, Span};
 pub use plan::Restorable;
 pub(crate) use prune::prune_before;
 pub use prune::{Kept, Pruned, prune};
+#[doc(hidden)]
+pub use prune::{LogPrune, Unfinished, prune_logs};
 pub(crate) use remote::{RemoteSource, serve_copy_request};
 #[cfg(feature = "sim")]
 pub(crate) use restore::restore_on;
@@ -103,7 +115,9 @@ pub enum BackupError {
     /// The log and the backup have diverged before this LSN.
     #[error(
         "the log and the backup have diverged: the backup ends at LSN {0} with a record that is \
-         not in the log. Back up to another location"
+         not in the log. Either a clone of this server (a copy of its disk) has written to the \
+         backup, or this server runs on an older copy of its disk. Stop any clone, and back up to \
+         another location"
     )]
     Diverged(Lsn),
     /// Version 0.1.0 deleted the first records of the log, and did not store where it starts now.
@@ -149,6 +163,13 @@ pub enum BackupError {
     /// Compaction has stopped before it replaced an object.
     #[error("cannot compact the backup: {0}")]
     Compaction(String),
+    /// A server that is not a node of this cluster copies the same log to the backup.
+    #[error(
+        "another server writes this log to the backup, so one of the two is a clone (a copy of \
+         the other's disk). Give the clone another `backup_to`. If this server is the original, \
+         stop the clone, and then restart this server"
+    )]
+    AnotherWriter,
 }
 
 impl From<Fault> for BackupError {

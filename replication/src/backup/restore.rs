@@ -1,8 +1,9 @@
 //! Builds the logs of a server or an embedder from a backup.
 //!
-//! `select` decides where each log ends. `build` creates the log in the subdirectory
-//! [`UNFINISHED`]. Its files are then moved into the target directory, the superblock last, so that
-//! nothing can open a partly restored log.
+//! `select` decides where each log ends, and `job` what it is built from. `space` decides whether
+//! it is packed, and whether `thin` leaves out its dead records. `build` creates the log in the
+//! subdirectory [`UNFINISHED`]. Its files are then moved into the target `directory`, the
+//! superblock last, so that nothing can open a partly restored log.
 //!
 //! A server may have several logs. Each of them stores the list of logs, which omits log 1.
 //!
@@ -22,36 +23,47 @@
 //!  RESTORE-6. A log with compacted records has a checkpoint at or after their horizon, also when
 //!             salvaging. Test: `salvage_needs_a_checkpoint_after_the_horizon` in
 //!             tests/backup_compaction.rs.
+//!  RESTORE-7. A restore fails for lack of space only with its smallest layout.
+//!             Test: `a_restore_fits_the_disk_of_its_source` in cli/tests/backup/space.rs.
 
 mod build;
+mod directory;
+mod error;
+mod job;
+mod pieces;
 mod select;
+mod space;
+mod thin;
 
-use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use cairnlog_engine::internals::{leaves_directory_empty, sync_directory};
+use cairnlog_engine::internals::sync_directory;
 use cairnlog_engine::streams::{LogList, StreamReader};
 use cairnlog_engine::{LogReader, Lsn, LsnRange};
 
 use super::fetch::{read_intact, read_manifest, salvage_manifest};
-use super::logs::{LogStore, directories, directory_of};
-use super::manifest::{Checkpoint, Manifest, ObjectRef, Span};
+use super::logs::{LogStore, allow_default_packing, directories, directory_of};
+use super::manifest::{FORMAT_COMPRESSED, MANIFEST, Manifest, ObjectRef, Span};
+use super::omitted::load_listing;
+use super::pages::read_head;
 use super::store::Store;
 use super::{BackupError, Progress};
-use crate::events::utc;
 use crate::lineage::go_on_alone;
 use crate::protocol::node_id::NodeId;
 use crate::setters::setters;
-use build::Builder;
+use build::{Builder, Built};
+use directory::{
+    FINISHED, UNFINISHED, check_empty, discard_unfinished, move_into_place, remove_discarded,
+    usable_bytes,
+};
+pub use error::RestoreError;
+use error::{compacted_error, to_log_error, unavailable_error};
+use job::Job;
 pub use select::first_record_ms;
 use select::{SelectedLog, select_logs};
+use space::{Layout, choose_layout};
 
-/// The folder in which a log is built.
-const UNFINISHED: &str = "restoring";
-/// [`UNFINISHED`] is renamed to this name once all logs in it are built.
-const FINISHED: &str = "restored";
-const SUPERBLOCK: &str = "superblock";
 /// The maximum number of attempts to build a log while a running backup replaces objects.
 const ATTEMPTS_MAX: usize = 5;
 
@@ -76,9 +88,9 @@ pub struct RestoreOptions {
     pub node: NodeId,
     /// Restore what is intact if objects are damaged. Default: false.
     pub salvages: bool,
-    /// Restore only the log at the top of the backup, and leave the others empty. Default: false.
+    /// Plan as if at most this much space were free. Default: `None`.
     #[doc(hidden)]
-    pub skips_other_logs: bool,
+    pub free_bytes_max: Option<u64>,
 }
 
 impl Default for RestoreOptions {
@@ -87,7 +99,7 @@ impl Default for RestoreOptions {
             target: Target::End,
             node: NodeId::FIRST,
             salvages: false,
-            skips_other_logs: false,
+            free_bytes_max: None,
         }
     }
 }
@@ -120,52 +132,72 @@ pub struct Restored {
     /// Set if this log's backup ends before the requested time. The backup then contains every
     /// record before this time, in milliseconds since 1970. 0 if the backup contains no records.
     pub complete_ms: Option<u64>,
+    /// Whether segments were compressed to save space on the target disk.
+    pub is_packed: bool,
+    /// Set if deleted, expired and trimmed records were left out to save space. The log cannot be
+    /// rolled back to before this LSN.
+    pub thinned_lsn: Option<Lsn>,
+    /// The records that were restored from objects which the manifest does not list.
+    pub unlisted: Option<LsnRange>,
+    /// Whether the manifest is not the newest one that was stored, so that later records may exist.
+    pub has_outdated_manifest: bool,
+    /// The damaged objects of checkpoints that were passed over.
+    pub damaged_checkpoints: Vec<String>,
+    /// Whether the log lacks the state of its earlier records, because no checkpoint is intact.
+    pub lacks_checkpoint: bool,
     /// The other logs of a server, by their numbers.
     pub logs: Vec<(u32, Restored)>,
 }
 
-/// Why a log was not restored.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum RestoreError {
-    /// The backup cannot be used.
-    #[error(transparent)]
-    Backup(#[from] BackupError),
-    /// An object is missing, or is not the one that was written.
-    #[error("the backup is corrupt: the object {name} is {fault}")]
-    Damaged {
-        /// The name of the object.
-        name: String,
-        /// What is wrong with it.
-        fault: &'static str,
-    },
-    /// The backup cannot be restored to the requested point.
-    #[error("{0}")]
-    Unavailable(String),
-    /// The backup does not have all records up to the requested time yet.
-    #[error("the backup does not reach the requested time: it is complete only up to \
-             {}", utc(*.complete_ms))]
-    TooEarly {
-        /// The backup contains every record before this time, in milliseconds since 1970.
-        complete_ms: u64,
-    },
-    /// The directory is not empty.
-    #[error("{0} is not empty: restore to a new directory")]
-    NotEmpty(PathBuf),
-    /// The log cannot be written.
-    #[error("cannot write the log: {0}")]
-    Log(String),
-    /// The directory cannot be used.
-    #[error(transparent)]
-    System(#[from] io::Error),
+impl Restored {
+    /// A log that is meant to end before `end_lsn`, and of which nothing else is known yet.
+    fn of(log: u32, end_lsn: Lsn) -> Restored {
+        Restored {
+            log,
+            first_lsn: Lsn::NONE,
+            end_lsn,
+            last_ms: 0,
+            is_server: false,
+            lost: Vec::new(),
+            complete_ms: None,
+            is_packed: false,
+            thinned_lsn: None,
+            unlisted: None,
+            has_outdated_manifest: false,
+            damaged_checkpoints: Vec::new(),
+            lacks_checkpoint: false,
+            logs: Vec::new(),
+        }
+    }
 }
 
-fn to_log_error(error: impl std::fmt::Display) -> RestoreError {
-    RestoreError::Log(error.to_string())
+/// Reports the progress of all logs as one.
+struct Meter<'a> {
+    progress: Progress,
+    report: &'a mut dyn FnMut(Progress),
+}
+
+impl Meter<'_> {
+    fn begin(&mut self, jobs: &[Job<'_>]) {
+        self.progress = Progress { done_bytes: 0, total_bytes: jobs.iter().map(Job::bytes).sum() };
+    }
+
+    /// Leaves out what an earlier attempt has done, because it would distort the rate.
+    fn skip(&mut self, bytes: u64) {
+        self.progress.total_bytes = self.progress.total_bytes.saturating_sub(bytes);
+    }
+
+    fn add(&mut self, bytes: u64) {
+        self.progress.done_bytes += bytes;
+        (self.report)(self.progress);
+    }
 }
 
 /// Restores a log to an empty directory, and the other logs of its server below it. A server's log
 /// becomes the first node of a new cluster; others join it with empty directories.
+///
+/// Logs that would take more than half of the free space are packed. If they still would, their
+/// dead records are left out too.
 ///
 /// # Errors
 /// [`RestoreError`]. After fixing the cause, repeat the call to resume the restore.
@@ -175,21 +207,22 @@ pub fn restore(
     options: RestoreOptions,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Restored, RestoreError> {
-    let Manifest { log_id, cell, .. } = load_manifest(store, options)?;
+    let load = if options.salvages { salvage_manifest } else { read_manifest };
+    let Manifest { log_id, cell, .. } = load(store)?;
     let is_server = cell.is_none();
     let finished = directory.join(FINISHED);
     // If `finished` exists, an earlier run built all logs and was interrupted while moving them.
-    let mut selected = Vec::new();
+    let mut built = Vec::new();
     if !finished.exists() {
         check_empty(directory)?;
+        remove_discarded(directory)?;
         let unfinished = directory.join(UNFINISHED);
-        selected = build_all(store, log_id, &unfinished, options, progress)?;
+        let mut meter = Meter { progress: Progress::default(), report: progress };
+        built = build_all(store, directory, options, &mut meter)?;
+        let empty_logs = build_empty_logs(store, log_id, &unfinished, &built, &mut meter)?;
+        built.extend(empty_logs);
         if is_server {
-            // In each log, make this node the only member of a new cluster.
-            for SelectedLog { log, .. } in &selected {
-                let folder = directory_of(&unfinished, *log);
-                go_on_alone(&folder, Some(options.node), false).map_err(to_log_error)?;
-            }
+            prepare_for_serving(store, &unfinished, &built, options.node)?;
         }
         std::fs::rename(&unfinished, &finished)?;
         sync_directory(directory)?;
@@ -198,12 +231,12 @@ pub fn restore(
 
     let mut logs = Vec::new();
     for (log, directory) in directories(directory) {
-        let mut restored = Restored { is_server, ..describe(&directory, log)? };
-        let selection = selected.iter().find(|selection| selection.log == log);
-        restored.complete_ms = selection.and_then(|selection| selection.complete_ms);
+        let known = built.iter().find(|known| known.log == log).cloned();
+        let known = known.unwrap_or_else(|| Restored::of(log, Lsn::NONE));
+        let planned_end_lsn = known.end_lsn;
+        let mut restored = Restored { is_server, ..describe(&directory, known)? };
         if options.salvages {
-            let end_lsn = selection.map_or(Lsn::NONE, |selection| selection.end_lsn);
-            restored.lost = find_lost_ranges(&directory, end_lsn)?;
+            restored.lost = find_lost_ranges(&directory, planned_end_lsn)?;
         }
         logs.push((log, restored));
     }
@@ -231,28 +264,128 @@ pub(crate) fn restore_on(
 
     let manifest = read_manifest(store)?;
     let open = |config| Ok(Replica::open_on(std::sync::Arc::new(disk.clone()), config)?.0);
-    let builder = Builder::new(store, &manifest, end_lsn, RestoreOptions::default())?;
-    builder.build_with(&open, &mut |_| ())
+    let job = Job::new(store, 1, manifest, end_lsn, false)?;
+    let mut meter = Meter { progress: Progress::default(), report: &mut |_| () };
+    Builder::new(&job, Layout::Plain).build_with(&open, &mut meter).map(drop)
 }
 
-/// Builds all logs in and below `folder`. `log_id` is the id of the log at the top of the backup.
+/// Builds all logs of the backup in the folder [`UNFINISHED`] of `directory`.
 fn build_all(
     store: &dyn Store,
-    log_id: u128,
-    folder: &Path,
+    directory: &Path,
     options: RestoreOptions,
-    progress: &mut dyn FnMut(Progress),
-) -> Result<Vec<SelectedLog>, RestoreError> {
+    meter: &mut Meter<'_>,
+) -> Result<Vec<Restored>, RestoreError> {
     // All ends are chosen before the first log is built, because a server may continue the backup
     // meanwhile.
     let mut selected = select_logs(store, options)?;
-    for SelectedLog { log, end_lsn, .. } in &selected {
-        let store = LogStore::new(store, *log);
-        build_log(&store, &directory_of(folder, *log), *end_lsn, options, progress)?;
+    let mut attempts_left = ATTEMPTS_MAX * selected.len();
+    let mut layout = Layout::Plain;
+    let mut continues = directory.join(UNFINISHED).exists();
+    loop {
+        attempts_left = attempts_left.saturating_sub(1);
+        let least = layout;
+        match attempt(store, &selected, directory, options, &mut layout, meter) {
+            Ok(Some(built)) => return Ok(built),
+            Ok(None) if attempts_left > 0 => {}
+            Ok(None) => return Err(BackupError::Busy.into()),
+            // RESTORE-7. The estimate was too low, or an earlier run had a larger layout.
+            Err(RestoreError::Full(_)) if layout < Layout::Thinned || continues => {
+                layout = if layout == Layout::Plain { Layout::Packed } else { Layout::Thinned };
+            }
+            // A running backup may have merged the object into a larger one.
+            Err(RestoreError::Damaged { name, fault }) if attempts_left > 0 => {
+                if !reload_manifests(store, &mut selected, options, &name) {
+                    return Err(RestoreError::Damaged { name, fault });
+                }
+                layout = least;
+                continue;
+            }
+            Err(error) => return Err(error),
+        }
+        discard_unfinished(directory)?;
+        continues = false;
     }
-    let empty_logs = build_empty_logs(store, log_id, folder, &selected)?;
-    selected.extend(empty_logs);
-    Ok(selected)
+}
+
+/// Builds the selected logs with `layout`, or sets it to a smaller one that they need. `None` if
+/// the unfinished logs of an earlier attempt cannot be continued.
+fn attempt(
+    store: &dyn Store,
+    selected: &[SelectedLog],
+    directory: &Path,
+    options: RestoreOptions,
+    layout: &mut Layout,
+    meter: &mut Meter<'_>,
+) -> Result<Option<Vec<Restored>>, RestoreError> {
+    let mut jobs = Vec::new();
+    for SelectedLog { log, manifest, end_lsn, .. } in selected {
+        jobs.push(Job::new(store, *log, manifest.clone(), *end_lsn, options.salvages)?);
+    }
+    meter.begin(&jobs);
+    let free_bytes = usable_bytes(directory).into_iter().chain(options.free_bytes_max).min();
+    *layout = choose_layout(&mut jobs, *layout, directory, free_bytes, meter)?;
+    meter.begin(&jobs);
+
+    let mut built = Vec::new();
+    for (job, selection) in jobs.into_iter().zip(selected) {
+        let folder = directory_of(&directory.join(UNFINISHED), job.log);
+        let Built::Done { is_packed } = Builder::new(&job, *layout).build(&folder, meter)? else {
+            return Ok(None);
+        };
+        let omitted = selection.omitted.as_ref();
+        let unlisted = omitted.map(|omitted| omitted.lsns.start..job.end_lsn);
+        built.push(Restored {
+            complete_ms: selection.complete_ms,
+            is_packed,
+            thinned_lsn: job.thinning.map(|thinning| thinning.checkpoint_lsn),
+            unlisted: unlisted.filter(|lsns| !lsns.is_empty()),
+            has_outdated_manifest: omitted.is_some_and(|omitted| omitted.is_outdated),
+            damaged_checkpoints: job.damaged_checkpoints,
+            lacks_checkpoint: job.lacks_checkpoint,
+            ..Restored::of(job.log, job.end_lsn)
+        });
+    }
+    Ok(Some(built))
+}
+
+/// Reads the manifests again. Returns whether one of them has stopped listing this object.
+fn reload_manifests(
+    store: &dyn Store,
+    selected: &mut [SelectedLog],
+    options: RestoreOptions,
+    name: &str,
+) -> bool {
+    let mut was_replaced = false;
+    for SelectedLog { log, manifest, .. } in selected {
+        if let Ok(current) = load_listing(&LogStore::new(store, *log), options.salvages) {
+            was_replaced |= manifest.lists(name) && !current.manifest.lists(name);
+            *manifest = current.manifest;
+        }
+    }
+    was_replaced
+}
+
+/// Makes `node` the only member of a new cluster in each log.
+fn prepare_for_serving(
+    store: &dyn Store,
+    folder: &Path,
+    built: &[Restored],
+    node: NodeId,
+) -> Result<(), RestoreError> {
+    // Every program that reads a backup of this format also opens packed segments.
+    let allows_packing = built.iter().any(|restored| {
+        let head = read_head(&LogStore::new(store, restored.log), MANIFEST);
+        restored.is_packed || head.is_ok_and(|head| head.format >= FORMAT_COMPRESSED)
+    });
+    for Restored { log, .. } in built {
+        let folder = directory_of(folder, *log);
+        if allows_packing {
+            allow_default_packing(&folder).map_err(to_log_error)?;
+        }
+        go_on_alone(&folder, Some(node), false).map_err(to_log_error)?;
+    }
+    Ok(())
 }
 
 /// Looks up the number of the log with this id. Log 1 is the only log that is not listed.
@@ -265,8 +398,9 @@ fn build_empty_logs(
     store: &dyn Store,
     log_id: u128,
     folder: &Path,
-    restored: &[SelectedLog],
-) -> Result<Vec<SelectedLog>, RestoreError> {
+    restored: &[Restored],
+    meter: &mut Meter<'_>,
+) -> Result<Vec<Restored>, RestoreError> {
     // Skip a log whose list cannot be read. That error is reported later, when the log's streams
     // are used.
     let newest_list = restored
@@ -285,77 +419,12 @@ fn build_empty_logs(
             continue;
         }
         let manifest = Manifest { spans: vec![Span::new(None)], ..Manifest::new(entry.log_id, 0) };
-        let builder = Builder::new(store, &manifest, Lsn::FIRST, RestoreOptions::default())?;
-        builder.build(&directory_of(folder, entry.number), &mut |_| ())?;
-        empty_logs.push(SelectedLog {
-            log: entry.number,
-            end_lsn: Lsn::FIRST,
-            complete_ms: Some(0),
-        });
+        let job = Job::new(store, entry.number, manifest, Lsn::FIRST, false)?;
+        Builder::new(&job, Layout::Plain).build(&directory_of(folder, entry.number), meter)?;
+        empty_logs
+            .push(Restored { complete_ms: Some(0), ..Restored::of(entry.number, Lsn::FIRST) });
     }
     Ok(empty_logs)
-}
-
-fn load_manifest(store: &dyn Store, options: RestoreOptions) -> Result<Manifest, BackupError> {
-    if options.salvages { salvage_manifest(store) } else { read_manifest(store) }
-}
-
-/// Builds a log that ends before `end_lsn` in a folder.
-fn build_log(
-    store: &dyn Store,
-    folder: &Path,
-    end_lsn: Lsn,
-    options: RestoreOptions,
-    progress: &mut dyn FnMut(Progress),
-) -> Result<(), RestoreError> {
-    let mut attempts = 1;
-    loop {
-        let manifest = load_manifest(store, options)?;
-        match Builder::new(store, &manifest, end_lsn, options)?.build(folder, progress) {
-            // The object is no longer listed: a running backup may have merged it into a larger
-            // one. Retry with the new manifest.
-            Err(RestoreError::Damaged { name, .. })
-                if attempts < ATTEMPTS_MAX
-                    && read_manifest(store).is_ok_and(|current| !current.lists(&name)) =>
-            {
-                attempts += 1;
-            }
-            result => return result,
-        }
-    }
-}
-
-/// Fails if the directory contains anything other than an unfinished restore.
-fn check_empty(directory: &Path) -> Result<(), RestoreError> {
-    let entries = match std::fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries?,
-    };
-    for entry in entries {
-        let name = entry?.file_name();
-        if name != UNFINISHED && !leaves_directory_empty(&name.to_string_lossy()) {
-            return Err(RestoreError::NotEmpty(directory.to_owned()));
-        }
-    }
-    Ok(())
-}
-
-/// Moves the files of a finished log into its directory. The superblock moves last, after an fsync
-/// of the directory, because its presence makes the directory a log.
-fn move_into_place(finished: &Path, directory: &Path) -> io::Result<()> {
-    let mut names: Vec<_> = std::fs::read_dir(finished)?
-        .map(|entry| Ok(entry?.file_name()))
-        .collect::<io::Result<_>>()?;
-    // `true` sorts last.
-    names.sort_by_key(|name| name == SUPERBLOCK);
-    for name in names {
-        if name == SUPERBLOCK {
-            sync_directory(directory)?;
-        }
-        std::fs::rename(finished.join(&name), directory.join(&name))?;
-    }
-    std::fs::remove_dir(finished)?;
-    sync_directory(directory)
 }
 
 /// The records that are marked as lost, and those that are missing before `end_lsn`.
@@ -367,24 +436,14 @@ fn find_lost_ranges(directory: &Path, end_lsn: Lsn) -> Result<Vec<LsnRange>, Res
     Ok(report.lost)
 }
 
-/// Reads the LSN range and last timestamp of a restored log. The caller fills in the remaining
-/// fields.
-fn describe(directory: &Path, log: u32) -> Result<Restored, RestoreError> {
+/// Adds the LSN range and the last timestamp of a restored log to what is `known` of it.
+fn describe(directory: &Path, known: Restored) -> Result<Restored, RestoreError> {
     let reader = LogReader::open(directory).map_err(to_log_error)?;
     let Range { start: first_lsn, end: end_lsn } = reader.range();
     let last_lsn = Lsn::new(end_lsn.get().saturating_sub(1)).max(first_lsn);
     let last = reader.iter(last_lsn..end_lsn).map_err(to_log_error)?.next();
     let last_ms = last.and_then(Result::ok).map_or(0, |record| record.time_ms);
-    Ok(Restored {
-        log,
-        first_lsn,
-        end_lsn,
-        last_ms,
-        is_server: false,
-        lost: Vec::new(),
-        complete_ms: None,
-        logs: Vec::new(),
-    })
+    Ok(Restored { first_lsn, end_lsn, last_ms, ..known })
 }
 
 /// Reads an object, and fails if it is damaged.
@@ -393,25 +452,4 @@ fn read_object(store: &dyn Store, object: ObjectRef<'_>) -> Result<Vec<u8>, Rest
         BackupError::Damaged { name, fault } => RestoreError::Damaged { name, fault },
         error => error.into(),
     })
-}
-
-/// The error for a point before the horizon of a compacted object that the restore would read.
-fn compacted_error(manifest: &Manifest, horizon_lsn: Lsn) -> RestoreError {
-    let mut checkpoints = manifest.spans.iter().flat_map(|span| &span.checkpoints);
-    let earliest = checkpoints.find(|checkpoint| {
-        checkpoint.lsn >= horizon_lsn.get() && manifest.plan(Lsn::new(checkpoint.lsn)).is_some()
-    });
-    let advice = match earliest {
-        Some(Checkpoint { lsn, time_ms, .. }) => {
-            format!(
-                "The earliest point from there on is LSN {lsn}, or a time after {}",
-                utc(*time_ms)
-            )
-        }
-        None => "The backup has no checkpoint from there on yet: continue the backup".to_owned(),
-    };
-    RestoreError::Unavailable(format!(
-        "cannot restore to the requested point: records before LSN {horizon_lsn} were compacted. \
-         {advice}"
-    ))
 }

@@ -17,6 +17,7 @@ mod memory;
 mod s3;
 
 use std::fmt;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
@@ -30,7 +31,7 @@ pub(crate) use memory::MemoryStore;
 /// store uses it to test conditional writes.
 const LOCK: &str = "lock";
 /// The [`StoreError::reason`] for an object that has to be retrieved before it can be read.
-const COLD_STORAGE: &str =
+pub(super) const COLD_STORAGE: &str =
     "the object is in cold storage: restore it (`aws s3api restore-object`), and try again";
 /// The size limit for reading an object. Valid objects are much smaller.
 pub(super) const OBJECT_BYTES_MAX: u64 = 1 << 30;
@@ -118,6 +119,31 @@ impl StoreError {
     pub(super) fn is_cold_storage(&self) -> bool {
         self.reason == COLD_STORAGE
     }
+
+    /// Whether the store has no room for a write.
+    pub(crate) fn is_full(&self) -> bool {
+        let is_full_disk = matches!(
+            self.os_error_kind(),
+            Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        );
+        is_full_disk || self.reason.starts_with("No space left on device")
+    }
+
+    /// Whether the store has refused this object for a reason that waiting does not change. Any
+    /// other error may pass: throttling, a timeout, or the I/O error of a mount that is away.
+    pub(super) fn is_refusal(&self) -> bool {
+        let is_refused_file = matches!(
+            self.os_error_kind(),
+            Some(io::ErrorKind::PermissionDenied | io::ErrorKind::IsADirectory)
+        );
+        is_refused_file || self.reason.starts_with("AccessDenied")
+    }
+
+    /// The kind of the operating system's error, whose number ends the reason.
+    fn os_error_kind(&self) -> Option<io::ErrorKind> {
+        let (_, number) = self.reason.strip_suffix(')')?.rsplit_once("(os error ")?;
+        Some(io::Error::from_raw_os_error(number.parse().ok()?).kind())
+    }
 }
 
 /// A version of an object. It changes with every replacement.
@@ -142,6 +168,19 @@ pub trait Store: Send + Sync + fmt::Debug {
     /// # Errors
     /// [`StoreError`]
     fn get(&self, name: &str) -> Result<Option<(Vec<u8>, Version)>, StoreError>;
+
+    /// Like [`Store::get`], without the version, which may cost a hash of the content.
+    #[doc(hidden)]
+    fn get_content(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
+        Ok(self.get(name)?.map(|(bytes, _)| bytes))
+    }
+
+    /// When an object got its name or content, in milliseconds since 1970 on the store's clock.
+    /// `None` if there is no such object, or the store does not tell.
+    #[doc(hidden)]
+    fn written_ms(&self, _name: &str) -> Result<Option<u64>, StoreError> {
+        Ok(None)
+    }
 
     /// The length and version of an object; `None` if there is none.
     ///
@@ -189,6 +228,12 @@ pub trait Store: Send + Sync + fmt::Debug {
     /// [`StoreError`], also if the store does not implement this method.
     fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
         Err(StoreError::new("list", folder, "this store cannot list its objects"))
+    }
+
+    /// The free space of the store's disk. `None` if that is unknown, as for a bucket.
+    #[doc(hidden)]
+    fn free_bytes(&self) -> Option<u64> {
+        None
     }
 }
 

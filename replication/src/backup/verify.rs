@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::fetch::{Fetched, fetch_object, read_manifest};
 use super::logs::logs_in;
 use super::manifest::{MANIFEST, Manifest, ManifestError, ObjectRef, Span};
+use super::omitted::{Omitted, complete};
 use super::pages::find_damaged_pages;
 use super::store::Store;
 use super::{BackupError, Progress};
@@ -48,6 +49,9 @@ pub struct Verified {
     pub damaged: Vec<DamagedObject>,
     /// The numbers of the logs that the backup has.
     pub logs: Vec<u32>,
+    /// Intact objects that a running or interrupted copy has not added to the manifest yet. A
+    /// restore includes them.
+    pub unlisted_objects: u64,
 }
 
 /// The version of an object that was found intact, and the time of that check in milliseconds since
@@ -98,6 +102,7 @@ pub fn verify(
         total.objects += verified.objects;
         total.bytes += verified.bytes;
         total.read_bytes += verified.read_bytes;
+        total.unlisted_objects += verified.unlisted_objects;
         for DamagedObject { name, fault } in verified.damaged {
             total.damaged.push(DamagedObject { name: store.path(&name), fault });
         }
@@ -122,6 +127,7 @@ fn verify_log(
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Verified, BackupError> {
     let manifest = read_manifest(store)?;
+    let omitted = complete(store, &manifest)?.omitted;
     let previous = match store.get(VERIFIED_LIST)? {
         Some((bytes, _)) if scope != Scope::All => {
             // An unreadable list only means that all objects are read again.
@@ -167,7 +173,26 @@ fn verify_log(
                      copied yet";
         verified.damaged.push(DamagedObject { name: MANIFEST.to_owned(), fault: fault.to_owned() });
     }
+    match omitted {
+        Some(omitted) if omitted.is_outdated => verified.damaged.push(outdated_manifest(&omitted)),
+        Some(omitted) => verified.unlisted_objects = omitted.objects,
+        None => {}
+    }
     Ok(verified)
+}
+
+fn outdated_manifest(Omitted { objects, lsns, .. }: &Omitted) -> DamagedObject {
+    let what = if lsns.is_empty() {
+        "`manifest-copy.json` is newer".to_owned()
+    } else {
+        let (start, end) = (lsns.start, lsns.end);
+        format!("it omits {objects} intact objects, with the records from LSN {start} to {end}")
+    };
+    let fault = format!(
+        "outdated: {what}. Put the newest manifest back, or let the log continue the backup. \
+         `restore --salvage` restores these objects too"
+    );
+    DamagedObject { name: MANIFEST.to_owned(), fault }
 }
 
 /// The state of one verification run over one log.

@@ -175,7 +175,8 @@ fn apply_records(
     })
 }
 
-fn apply_batch(table: &mut ProducerTable, header: &BatchHeader, bytes: &[u8]) {
+/// Applies the runs of a batch that the table does not have yet.
+pub(crate) fn apply_batch(table: &mut ProducerTable, header: &BatchHeader, bytes: &[u8]) {
     for run in producer_runs(header, bytes) {
         let first_lsn = header.base_lsn.plus(run.first_record.into());
         // Skip empty and overlapping runs. No writer creates them, so they can only be corruption.
@@ -209,7 +210,8 @@ fn decode_checkpoint_table(
     Ok((belongs_to_log && is_complete).then_some(table))
 }
 
-fn read_table_bytes(checkpoint: CheckpointReader) -> std::io::Result<Vec<u8>> {
+/// The encoded table in the content of a checkpoint.
+pub(crate) fn read_table_bytes(checkpoint: impl Read) -> std::io::Result<Vec<u8>> {
     let mut checkpoint = BufReader::new(checkpoint);
     // The table of streams comes first, if there is one.
     skip_streams(&mut checkpoint)?;

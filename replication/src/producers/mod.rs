@@ -21,8 +21,8 @@ mod table;
 pub use crate::layout::Malformed;
 pub use codec::{decode, encode};
 pub(crate) use follow::{
-    follow, initial_table, replayed_table, require_checkpoint, stored_table, table_at,
-    table_for_leader, wait_for_pending_writes,
+    apply_batch, follow, initial_table, read_table_bytes, replayed_table, require_checkpoint,
+    stored_table, table_at, table_for_leader, wait_for_pending_writes,
 };
 pub use history::Verdict;
 pub(crate) use numbering::{Admitted, Deduplicator};

@@ -107,16 +107,12 @@ pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
     },
     Mutation {
         what: "backups: a restored log has no horizon",
-        edits: &[("backup/restore/build.rs", "self.install_horizon(&log.replica)?;", "")],
+        edits: &[("backup/restore/build.rs", "self.install_horizon(&replica)?;", "")],
         test: "all::a_restored_log_has_the_horizon_and_goes_on",
     },
     Mutation {
         what: "backups: a salvage ends before the horizon",
-        edits: &[(
-            "backup/restore/build.rs",
-            "&& object.start.lsn >= log.replica.horizon_lsn()",
-            "",
-        )],
+        edits: &[("backup/restore/build.rs", "&& log_end.lsn >= self.least_end_lsn(replica)", "")],
         test: "all::salvage_reaches_the_horizon_without_the_last_object",
     },
 ];

@@ -34,13 +34,12 @@ use std::sync::atomic::Ordering;
 use super::StreamRetention;
 use crate::checkpoint::CheckpointReader;
 use crate::error::{IoFailure, ReadError};
-use crate::format::batch::{BatchHeader, RecordPlace, record_places};
 use crate::format::checkpoint::Kind;
-use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::jobs::Job;
 use crate::log::shared::LogShared;
 use crate::log::{DropReason, Retention};
 use crate::read::Records;
+use crate::streams::compaction::living::LivingStreams;
 use crate::streams::error::StreamError;
 use crate::streams::table::StreamTable;
 use crate::{Lsn, LsnRange};
@@ -409,7 +408,7 @@ impl StreamRetention {
             match records.next_batch() {
                 Ok(None) => break,
                 Ok(Some((header, bytes))) => {
-                    if has_plain_record(&header, &bytes) {
+                    if LivingStreams::has_plain_record(&header, &bytes) {
                         state.plain_record_lsn = Some(header.base_lsn);
                         break;
                     }
@@ -446,22 +445,6 @@ impl StreamRetention {
         let first_lsn_of_others = self.log.shared().retention.followers().first_lsn_of_others();
         (damaged.end <= first_lsn_of_others && !had_plain_record).then_some(damaged.end)
     }
-}
-
-/// Whether a batch has a record that is neither in a stream nor an operation on streams.
-fn has_plain_record(header: &BatchHeader, batch: &[u8]) -> bool {
-    let mut runs = stream_runs(header, batch);
-    runs.retain(|run| StreamRun::of(run) != Some(StreamRun::Append));
-    if !header.is_compacted() {
-        return runs.iter().map(|run| run.record_count).sum::<u32>() < header.record_count;
-    }
-    // A removed record may have lost its run.
-    let Ok(places) = record_places(header, batch) else { return true };
-    let count_stored = |places: &[RecordPlace]| places.iter().filter(|p| !p.is_removed()).count();
-    let covered = runs
-        .iter()
-        .map(|run| count_stored(&places[run.first_record as usize..][..run.record_count as usize]));
-    covered.sum::<usize>() < count_stored(&places)
 }
 
 /// Reads [`StreamTable::needed_lsn`] from a checkpoint.

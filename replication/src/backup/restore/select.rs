@@ -6,12 +6,13 @@
 use cairnlog_engine::Lsn;
 use cairnlog_engine::format::batch::BatchHeader;
 
-use super::{RestoreError, RestoreOptions, Target, compacted_error, load_manifest, read_object};
+use super::{RestoreError, RestoreOptions, Target, compacted_error, read_object};
 use crate::backup::BackupError;
 use crate::backup::elements::ElementCursor;
 use crate::backup::fetch::read_manifest;
 use crate::backup::logs::logs_in;
 use crate::backup::manifest::{Manifest, Object};
+use crate::backup::omitted::{Listing, Omitted, load_listing};
 use crate::backup::store::Store;
 
 /// A log to restore.
@@ -20,6 +21,10 @@ pub(super) struct SelectedLog {
     pub(super) end_lsn: Lsn,
     /// The value for [`Restored::complete_ms`](super::Restored::complete_ms).
     pub(super) complete_ms: Option<u64>,
+    /// The manifest, with the objects that the stored one omits.
+    pub(super) manifest: Manifest,
+    /// What the stored manifest omits, if the restore reaches beyond it.
+    pub(super) omitted: Option<Omitted>,
 }
 
 /// Selects the logs to restore, and resolves the target to an end LSN for each.
@@ -27,21 +32,18 @@ pub(super) fn select_logs(
     store: &dyn Store,
     options: RestoreOptions,
 ) -> Result<Vec<SelectedLog>, RestoreError> {
-    let mut logs = logs_in(store).map_err(BackupError::from)?;
-    if options.skips_other_logs {
-        logs.truncate(1);
-    }
+    let logs = logs_in(store).map_err(BackupError::from)?;
     if logs.len() > 1 && matches!(options.target, Target::Lsn(_)) {
         let text = "cannot restore to an LSN, because the backup has several logs, each with its \
                     own LSNs: restore to a time instead";
         return Err(RestoreError::Unavailable(text.to_owned()));
     }
-    let manifests = logs.iter().map(|(_, store)| load_manifest(store, options));
-    let manifests = manifests.collect::<Result<Vec<_>, _>>()?;
-    let newest_ms = manifests.iter().map(|manifest| manifest.complete_ms).max().unwrap_or(0);
+    let listings = logs.iter().map(|(_, store)| load_listing(store, options.salvages));
+    let listings = listings.collect::<Result<Vec<_>, _>>()?;
+    let newest_ms = listings.iter().map(|listing| listing.manifest.complete_ms).max().unwrap_or(0);
 
     let mut selected = Vec::new();
-    for ((log, store), manifest) in logs.into_iter().zip(&manifests) {
+    for ((log, store), Listing { manifest, omitted }) in logs.into_iter().zip(listings) {
         // A log whose backup lags is restored to its end, so that it does not hold back the others.
         let (target, complete_ms) = match options.target {
             Target::Time(time_ms) if time_ms > newest_ms => {
@@ -50,16 +52,23 @@ pub(super) fn select_logs(
             Target::Time(time_ms) if time_ms > manifest.complete_ms => {
                 (Target::End, Some(manifest.complete_ms))
             }
-            Target::End if restorable_end(manifest).is_some() => {
+            Target::End if restorable_end(&manifest).is_some() => {
                 (Target::End, Some(manifest.complete_ms))
             }
             target => (target, None),
         };
-        let end_lsn = resolve_end_lsn(&store, manifest, target)?;
+        let end_lsn = resolve_end_lsn(&store, &manifest, target)?;
+        let omitted =
+            omitted.filter(|omitted| target == Target::End || end_lsn > omitted.lsns.start);
+        if let Some(Omitted { lsns, is_outdated: true, .. }) = &omitted
+            && !options.salvages
+        {
+            return Err(RestoreError::Outdated { log, lsns: lsns.clone() });
+        }
         // Skip an empty log other than log 1. The caller creates such a log later, if the server's
         // list of logs includes it.
         if log == 1 || end_lsn > Lsn::FIRST {
-            selected.push(SelectedLog { log, end_lsn, complete_ms });
+            selected.push(SelectedLog { log, end_lsn, complete_ms, manifest, omitted });
         }
     }
     Ok(selected)

@@ -10,7 +10,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::internals::sync_directory;
+use cairnlog_engine::internals::{disk_space, sync_directory};
 
 use super::{LOCK, OBJECT_BYTES_MAX, Replaced, Store, StoreError, Version};
 use crate::backup::manifest::digest;
@@ -181,6 +181,24 @@ impl Store for LocalStore {
         }))
     }
 
+    fn get_content(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
+        self.read(name).map_err(self.error("read", name))
+    }
+
+    /// Unlike the time of modification, that of the inode is not kept by `cp -p` and `mv`.
+    #[cfg(unix)]
+    fn written_ms(&self, name: &str) -> Result<Option<u64>, StoreError> {
+        use std::os::unix::fs::MetadataExt;
+        match std::fs::metadata(self.root.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(self.error("read", name)(error)),
+            Ok(file) => {
+                let whole_ms = file.ctime().saturating_mul(1000);
+                Ok(u64::try_from(whole_ms.saturating_add(file.ctime_nsec() / 1_000_000)).ok())
+            }
+        }
+    }
+
     /// To avoid reading the file, the version is built from its metadata. It is not comparable with
     /// the content digest that `get` returns.
     fn head(&self, name: &str) -> Result<Option<(u64, Version)>, StoreError> {
@@ -214,6 +232,12 @@ impl Store for LocalStore {
 
     fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
         self.file_names(folder).map_err(self.error("list", folder))
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        let space = disk_space(&self.root).ok()?;
+        // Some FUSE file systems report zeros.
+        (space.total_bytes > 0).then_some(space.free_bytes)
     }
 }
 

@@ -190,6 +190,14 @@ impl Store for S3Store {
         }
     }
 
+    fn written_ms(&self, name: &str) -> Result<Option<u64>, StoreError> {
+        match self.runtime.block_on(self.store.head(&self.path(name))) {
+            Ok(found) => Ok(u64::try_from(found.last_modified.timestamp_millis()).ok()),
+            Err(Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.error("read", name)(error)),
+        }
+    }
+
     fn check_readable(&self, name: &str) -> Result<(), StoreError> {
         match self.runtime.block_on(self.store.get_range(&self.path(name), 0..1)) {
             Ok(_) | Err(Error::NotFound { .. }) => Ok(()),

@@ -4,22 +4,16 @@
 //!
 //! Crash: the file is created after the log. Without it, the segments stay plain.
 
-use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use cairnlog_engine::internals::sync_directory;
-
-use crate::backup::has_log;
-
-const FILE_NAME: &str = "packing";
+use crate::backup::{PACKING_FILE_NAME, allow_default_packing, has_log};
 
 /// Whether the log in this directory is yet to be created, or was created with packing.
 pub(crate) fn may_pack_by_default(directory: &Path) -> bool {
-    !has_log(directory) || directory.join(FILE_NAME).exists()
+    !has_log(directory) || directory.join(PACKING_FILE_NAME).exists()
 }
 
 pub(super) fn remember(directory: &Path) -> io::Result<()> {
-    File::create(directory.join(FILE_NAME))?.sync_all()?;
-    sync_directory(directory)
+    allow_default_packing(directory)
 }

@@ -1,0 +1,233 @@
+//! Finds the intact objects that continue a backup, and that its manifest does not list.
+//!
+//! Only committed batches are ever uploaded, so such objects have records of the log, whoever wrote
+//! them. A copy that runs or was interrupted leaves them too. The manifest is *outdated* only if it
+//! cannot be the newest one that was stored:
+//!
+//! - Its spare copy is newer. Every writer stores the spare copy second.
+//! - It was written after the objects that it omits, and not by a prune or in the middle of a copy.
+//!   Any other writer lists all that it has uploaded.
+//!
+//! Invariants, with their tests in tests/backup_compaction/outdated.rs
+//!  OMITTED-1. An object is added only if its batches are intact, and form a chain of checksums
+//!      through the end of the manifest. Test: `only_objects_that_continue_the_backup_count`.
+//!  OMITTED-2. The leftovers of a copy make no manifest outdated.
+//!      Test: `an_interrupted_copy_is_no_fault_and_its_records_are_restored`.
+//!
+//! Bounds: one listing of the objects, and one object in memory. Only unlisted objects that end
+//! after the manifest are read.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cairnlog_engine::format::packed::{unpack_object, unpacked_bytes};
+use cairnlog_engine::replica::LogPosition;
+use cairnlog_engine::{Lsn, LsnRange};
+
+use super::BackupError;
+use super::copy::REMOVED_MS;
+use super::elements::{ElementCursor, disk_order};
+use super::fetch::{read_manifest, salvage_manifest};
+use super::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest, Object, SEGMENTS, Span};
+use super::pages::{describe_object, read_head, salvage_pages};
+use super::store::{OBJECT_BYTES_MAX, Store};
+use crate::events::now_ms;
+
+/// A prune stores the manifest within this time after it has dated its removals.
+const EDIT_MS_MAX: u64 = 60_000;
+/// A leader that stops can store the manifest this long before its successor lists an upload.
+const HANDOVER_MS: u64 = 1000;
+
+/// A manifest that includes the objects which the stored one omits.
+pub(super) struct Listing {
+    pub(super) manifest: Manifest,
+    pub(super) omitted: Option<Omitted>,
+}
+
+/// What the stored manifest omits.
+#[derive(Clone, Debug)]
+pub(super) struct Omitted {
+    pub(super) objects: u64,
+    /// The records after the end of the stored manifest. Empty if it only predates a prune.
+    pub(super) lsns: LsnRange,
+    /// Whether a newer manifest has existed. Otherwise a copy runs, or was interrupted.
+    pub(super) is_outdated: bool,
+}
+
+/// Reads the manifest, and adds what it omits. With `salvages`, a damaged manifest is replaced.
+pub(super) fn load_listing(store: &dyn Store, salvages: bool) -> Result<Listing, BackupError> {
+    let stored = if salvages { salvage_manifest(store)? } else { read_manifest(store)? };
+    complete(store, &stored)
+}
+
+/// Adds the objects that `stored` omits.
+pub(super) fn complete(store: &dyn Store, stored: &Manifest) -> Result<Listing, BackupError> {
+    let newer_copy = newer_spare_copy(store);
+    let mut is_outdated = newer_copy.is_some();
+    let mut manifest = newer_copy.unwrap_or_else(|| stored.clone());
+    if let Some(last) = add_unlisted_objects(store, &mut manifest)? {
+        is_outdated = is_outdated || was_put_back(store, stored, &last)?;
+    }
+
+    let stored_end = stored.end_place().unwrap_or(LogPosition::START);
+    let objects = manifest.spans.iter().flat_map(|span| &span.objects);
+    let objects = objects.filter(|object| disk_order(object.end) > disk_order(stored_end)).count();
+    let end_lsn = manifest.end_place().map_or(stored_end.lsn, |end| end.lsn);
+    let omitted = Omitted { objects: objects as u64, lsns: stored_end.lsn..end_lsn, is_outdated };
+    Ok(Listing { manifest, omitted: (is_outdated || objects > 0).then_some(omitted) })
+}
+
+/// The spare copy, if it is newer than the manifest. An unreadable one proves nothing.
+fn newer_spare_copy(store: &dyn Store) -> Option<Manifest> {
+    // In this order, a running copier cannot make the spare copy seem newer.
+    let spare = read_head(store, MANIFEST_COPY).ok()?;
+    let head = read_head(store, MANIFEST).ok()?;
+    let history_of = |head: &Head| (head.recent.log_id, head.recent.lineage_id);
+    if history_of(&spare) != history_of(&head) || progress_of(&spare) <= progress_of(&head) {
+        return None;
+    }
+    salvage_pages(store, MANIFEST_COPY).ok()
+}
+
+/// Grows with each copy that adds objects, and with each prune that removes or compacts some.
+fn progress_of(head: &Head) -> impl Ord + use<> {
+    let end = head.recent.end_place().map(disk_order);
+    let start_lsn = head.recent.spans.first().map(|span| span.start_place().lsn);
+    (end, start_lsn, head.last_horizon_lsn())
+}
+
+/// Whether `stored` was written after `last`, the newest object that it omits, by something else
+/// than a copier or a prune.
+fn was_put_back(store: &dyn Store, stored: &Manifest, last: &Object) -> Result<bool, BackupError> {
+    let newest = stored.spans.last().and_then(|span| span.objects.last());
+    // A copy sets `complete_ms` only at its end. Until then, it has further uploads in flight.
+    if newest.is_some_and(|newest| stored.complete_ms < newest.last_ms) {
+        return Ok(false);
+    }
+    let Some(manifest_ms) = store.written_ms(MANIFEST)? else { return Ok(false) };
+    let Some(object_ms) = store.written_ms(&last.name())? else { return Ok(false) };
+    // A prune backdates its removals.
+    let was_pruned = stored.removed.iter().any(|(_, removed_ms)| {
+        manifest_ms.abs_diff(removed_ms.saturating_add(REMOVED_MS)) < EDIT_MS_MAX
+    });
+    if manifest_ms <= object_ms || was_pruned {
+        return Ok(false);
+    }
+    // The time may be that of a manifest which a copier has just stored, or is about to replace.
+    if now_ms().abs_diff(manifest_ms) < HANDOVER_MS {
+        std::thread::sleep(Duration::from_millis(HANDOVER_MS));
+    }
+    let Ok(current) = read_head(store, MANIFEST) else { return Ok(false) };
+    Ok(current.recent.end_place() == stored.end_place() && current.recent.removed == stored.removed)
+}
+
+/// What the name of an object tells of its place in the log.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    segment: u64,
+    start_offset: u64,
+    end_offset: u64,
+    name: String,
+}
+
+impl Candidate {
+    fn parse(file_name: &str) -> Option<Candidate> {
+        let mut numbers = file_name.split('-').map(|number| number.parse().ok());
+        Some(Candidate {
+            segment: numbers.next()??,
+            start_offset: numbers.next()??,
+            end_offset: numbers.next()??,
+            name: format!("{SEGMENTS}/{file_name}"),
+        })
+    }
+
+    /// Whether the object can begin at a position. The first one of a segment has its header.
+    fn can_follow(&self, position: LogPosition) -> bool {
+        if self.start_offset == 0 {
+            return position.segment + 1 == self.segment;
+        }
+        disk_order(position) == (self.segment, self.start_offset)
+    }
+}
+
+/// Extends the last span as far as stored objects continue it. Returns the last one of these.
+fn add_unlisted_objects(
+    store: &dyn Store,
+    manifest: &mut Manifest,
+) -> Result<Option<Object>, BackupError> {
+    let Some(span) = manifest.spans.last_mut().filter(|span| !span.lacks_checkpoint()) else {
+        return Ok(None);
+    };
+    let listed_end = disk_order(span.end_place());
+    // A store need not allow listing, and a restore must work without.
+    let names = store.list(SEGMENTS).unwrap_or_default();
+    let mut candidates: Vec<_> = names.iter().filter_map(|name| Candidate::parse(name)).collect();
+    candidates.retain(|candidate| (candidate.segment, candidate.end_offset) > listed_end);
+    candidates.sort();
+
+    // The objects to which a chain leads, by their ends.
+    let mut reached = BTreeMap::new();
+    for candidate in &candidates {
+        if let Some(object) = read_candidate(store, candidate, span, &reached)? {
+            reached.entry(disk_order(object.end)).or_insert(object);
+        }
+    }
+    let Some((_, last)) = reached.pop_last() else { return Ok(None) };
+    let mut chain = vec![last.clone()];
+    let mut start = last.start;
+    while let Some(previous) = reached.remove(&disk_order(start)) {
+        start = previous.start;
+        chain.push(previous);
+    }
+
+    // The first object of the chain may have absorbed listed ones.
+    span.objects.retain(|object| disk_order(object.end) <= disk_order(start));
+    span.objects.extend(chain.into_iter().rev());
+    manifest.complete_ms = manifest.complete_ms.max(last.last_ms);
+    Ok(Some(last))
+}
+
+/// The entry of an object, if it continues `span` or one of the `reached` objects (OMITTED-1).
+fn read_candidate(
+    store: &dyn Store,
+    candidate: &Candidate,
+    span: &Span,
+    reached: &BTreeMap<(u64, u64), Object>,
+) -> Result<Option<Object>, BackupError> {
+    let listed_end = span.end_place();
+    let absorbable = span.objects.iter().rev();
+    let absorbable = absorbable.take_while(|object| object.end.segment == candidate.segment);
+    let mut starts: Vec<_> = absorbable.map(|object| object.start).collect();
+    starts.push(listed_end);
+    let nearby = reached.range((candidate.segment.saturating_sub(1), 0)..);
+    starts.extend(nearby.map(|(_, object)| object.end));
+    starts.retain(|start| candidate.can_follow(*start));
+    if starts.is_empty() {
+        return Ok(None);
+    }
+
+    let Some(stored) = store.get_content(&candidate.name)? else { return Ok(None) };
+    let unpacked = unpacked_bytes(&stored)
+        .filter(|bytes| *bytes <= OBJECT_BYTES_MAX)
+        .and_then(|bytes| unpack_object(&stored, bytes).ok());
+    let content = unpacked.unwrap_or(stored);
+    let found = starts.iter().find_map(|start| describe_object(&candidate.name, &content, *start));
+    // A compacted object is of no use without its checkpoint.
+    let checkpoint_lsn = span.checkpoints.last().map_or(Lsn::NONE, |newest| Lsn::new(newest.lsn));
+    Ok(found.filter(|object| {
+        object.horizon_lsn() <= checkpoint_lsn && is_intact_from(&content, object.start, listed_end)
+    }))
+}
+
+/// Whether all batches of an object are intact, and it does not bypass `listed_end`.
+fn is_intact_from(content: &[u8], start: LogPosition, listed_end: LogPosition) -> bool {
+    let mut has_passed_end = disk_order(start) >= disk_order(listed_end);
+    let mut cursor = ElementCursor::new(content, start);
+    while let Ok(Some(element)) = cursor.next() {
+        if element.batch.is_some_and(|batch| !batch.body_is_whole(&content[element.range])) {
+            return false;
+        }
+        has_passed_end |= element.end == listed_end;
+    }
+    has_passed_end
+}

@@ -1,0 +1,161 @@
+//! Everything that is known about the restore of one log before a byte is written: which objects
+//! and checkpoint it uses, and the geometry of its segments.
+
+use cairnlog_engine::format::living::LivingRecords;
+use cairnlog_engine::format::segment::SegmentHeader;
+use cairnlog_engine::internals::SegmentLengths;
+use cairnlog_engine::{Config, Lsn};
+
+use super::{RestoreError, read_object, unavailable_error};
+use crate::backup::BackupError;
+use crate::backup::logs::LogStore;
+use crate::backup::manifest::{Checkpoint, Manifest};
+use crate::backup::omitted::load_listing;
+use crate::backup::plan::Plan;
+use crate::backup::store::Store;
+
+/// The restore of one log.
+pub(super) struct Job<'a> {
+    pub(super) log: u32,
+    pub(super) store: LogStore<&'a dyn Store>,
+    /// Has a plan for `end_lsn`. It lacks the checkpoints that the restore passes over.
+    pub(super) manifest: Manifest,
+    /// The log ends before this record.
+    pub(super) end_lsn: Lsn,
+    /// Whether to continue after a damaged object.
+    pub(super) salvages: bool,
+    /// Has the block size and the lengths of the segments of the source.
+    pub(super) config: Config,
+    /// The damaged parts of the checkpoints that the restore passes over.
+    pub(super) damaged_checkpoints: Vec<String>,
+    /// Whether the log needs a checkpoint, and the backup has no intact one.
+    pub(super) lacks_checkpoint: bool,
+    /// Set if dead records are left out.
+    pub(super) thinning: Option<Thinning>,
+}
+
+/// The checkpoint by which dead records are left out. It is the only one of [`Job::manifest`].
+pub(super) struct Thinning {
+    pub(super) checkpoint_lsn: Lsn,
+    pub(super) checkpoint: Vec<u8>,
+    /// `None` if only whole segments at the start of the log are left out.
+    pub(super) compaction: Option<Compaction>,
+}
+
+/// Which segments are compacted, and what they keep.
+pub(super) struct Compaction {
+    pub(super) living: LivingRecords,
+    pub(super) last_segment: u64,
+}
+
+impl<'a> Job<'a> {
+    /// Fails if the backup cannot restore a log that ends before `end_lsn`. `backup` has all logs.
+    pub(super) fn new(
+        backup: &'a dyn Store,
+        log: u32,
+        manifest: Manifest,
+        end_lsn: Lsn,
+        salvages: bool,
+    ) -> Result<Job<'a>, RestoreError> {
+        if manifest.plan(end_lsn).is_none() {
+            return Err(unavailable_error(&manifest, end_lsn));
+        }
+        let mut job = Job {
+            log,
+            store: LogStore::new(backup, log),
+            manifest,
+            end_lsn,
+            salvages,
+            config: Config::default(),
+            damaged_checkpoints: Vec::new(),
+            lacks_checkpoint: false,
+            thinning: None,
+        };
+        job.pass_over_damaged_checkpoints()?;
+        job.adopt_geometry()?;
+        Ok(job)
+    }
+
+    pub(super) fn plan(&self) -> Plan<'_> {
+        self.manifest.plan(self.end_lsn).expect("the manifest of a job has a plan")
+    }
+
+    /// The uncompressed size of the objects to restore.
+    pub(super) fn bytes(&self) -> u64 {
+        self.plan().objects.iter().map(|object| object.bytes).sum()
+    }
+
+    /// Whether a running copier or prune has replaced an object since the job began.
+    pub(super) fn was_replaced(&self, name: &str) -> bool {
+        load_listing(&self.store, self.salvages).is_ok_and(|now| !now.manifest.lists(name))
+    }
+
+    /// Plans with the newest intact checkpoint. The records after an older one lead to the same
+    /// state, if the backup has them all.
+    fn pass_over_damaged_checkpoints(&mut self) -> Result<(), RestoreError> {
+        let mut manifest = self.manifest.clone();
+        let mut first_error = None;
+        while let Some(plan) = manifest.plan(self.end_lsn) {
+            let newest = plan.checkpoints.last().cloned();
+            let checked = match &newest {
+                Some(newest) => self.check_checkpoint(newest),
+                None if plan.start.is_some() && first_error.is_some() => break,
+                None => Ok(()),
+            };
+            match checked {
+                Ok(()) => {
+                    self.manifest = manifest;
+                    return Ok(());
+                }
+                Err(RestoreError::Damaged { name, fault }) if !self.was_replaced(&name) => {
+                    self.damaged_checkpoints.push(name.clone());
+                    first_error.get_or_insert(RestoreError::Damaged { name, fault });
+                }
+                Err(error) => return Err(error),
+            }
+            for span in &mut manifest.spans {
+                span.checkpoints.retain(|checkpoint| Some(checkpoint) != newest.as_ref());
+            }
+        }
+        self.lacks_checkpoint = true;
+        match first_error {
+            Some(error) if !self.salvages => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_checkpoint(&self, checkpoint: &Checkpoint) -> Result<(), RestoreError> {
+        checkpoint.part_refs().try_for_each(|part| read_object(&self.store, part).map(drop))
+    }
+
+    /// Takes the block size and the length of segments from the newest intact segment header. The
+    /// log adopts the length of each segment, but prepares the next file by this setting.
+    fn adopt_geometry(&mut self) -> Result<(), RestoreError> {
+        let Some(header) = self.newest_segment_header()? else { return Ok(()) };
+        self.config.block_bytes = header.block_bytes;
+        // A log with the default length begins with short segments.
+        if header.segment_bytes != SegmentLengths::of(&self.config).bytes(header.segment) {
+            self.config.segment_bytes = header.segment_bytes;
+            self.config.starts_small = Some(false);
+        }
+        Ok(())
+    }
+
+    fn newest_segment_header(&self) -> Result<Option<SegmentHeader>, RestoreError> {
+        let mut damage = None;
+        let objects = self.plan().objects.iter().rev();
+        for object in objects.filter(|object| object.end.segment > object.start.segment) {
+            match read_object(&self.store, object.to_ref()) {
+                Ok(content) => {
+                    return Ok(Some(SegmentHeader::decode(&content).map_err(BackupError::from)?));
+                }
+                Err(error @ RestoreError::Damaged { .. }) => damage = Some(error),
+                Err(error) => return Err(error),
+            }
+        }
+        match damage {
+            Some(error) if !self.salvages => Err(error),
+            _ => Ok(None),
+        }
+    }
+}
