@@ -21,7 +21,7 @@ impl Replica {
     #[doc(hidden)]
     #[must_use]
     pub fn can_end_segment(&self) -> bool {
-        self.has_room() && self.quorum_can_roll()
+        self.has_room() && self.shared().lock_state().writer.quorum_can_roll()
     }
 
     /// Whether the disk has no space for the next segment.
@@ -47,13 +47,6 @@ impl Replica {
             // After a failure, the caller still lacks space, and asks again.
             let _ = shared.lend_reserve(&mut maintenance, shared.disk.elapsed_ms() + LOAN_MS);
         }
-    }
-
-    /// Whether a quorum has room for the next segment, or sets no limit.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn quorum_can_roll(&self) -> bool {
-        self.shared().lock_state().writer.quorum_can_roll()
     }
 
     /// From the last segment that this replica has allocated, to the last one that it expects to

@@ -108,6 +108,12 @@ impl Handle {
         is_ahead && self.ack_progress.borrow().has_committed
     }
 
+    /// Whether a handover could give this leader's log a disk with free space.
+    pub(crate) fn has_successor_with_room(&self) -> bool {
+        let status = self.status.lock();
+        status.members.len() > 1 && !status.are_followers_full
+    }
+
     /// The status that the loop published last.
     pub(crate) fn status(&self) -> NodeStatus {
         self.status.lock().clone()

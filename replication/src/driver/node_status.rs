@@ -109,6 +109,8 @@ pub(crate) struct NodeStatus {
     pub(crate) full_nodes: Vec<NodeId>,
     /// Whether this leader holds records that it cannot commit until `full_nodes` have room.
     pub(crate) is_ahead_of_room: bool,
+    /// Whether too many followers are full for a successor to commit records without this node.
+    pub(crate) are_followers_full: bool,
     /// Whether the disk has stopped responding to writes.
     pub(crate) is_disk_stalled: bool,
     /// The state of the register of epochs, which may explain why no node leads.

@@ -53,6 +53,7 @@ impl NodeLoop {
         let replica = self.storage.replica();
         replica.set_quorum_room(limit.allocated_segment, limit.last_segment);
         self.failover.handover.are_followers_full = limit.needs_leader;
+        status.are_followers_full = limit.needs_leader;
         if self.node.leads() && !limit.full_nodes.is_empty() {
             status.is_ahead_of_room = end_segment > limit.last_segment;
             if status.is_ahead_of_room || replica.is_quorum_room_used_up() {

@@ -16,7 +16,7 @@ impl Log {
         let Content::Streams(parts) = append.content else { return refusal };
         let frees_space = parts.iter().any(|part| part.frees_space())
             && parts.iter().all(|part| part.record_bytes().is_empty());
-        let has_no_successor = self.handle.member_count() == 1 || !self.replica().quorum_can_roll();
+        let has_no_successor = !self.handle.has_successor_with_room();
         let is_used_up = refusal.reason == Reason::Storage && self.replica().has_only_reserve();
         if frees_space && has_no_successor && is_used_up && !self.handle.is_ahead_of_room() {
             return failure(Outcome::Final, Reason::Storage, WAY_OUT);
