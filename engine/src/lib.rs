@@ -169,6 +169,7 @@ pub mod answers {
 /// | [`Jobs`](internals::Jobs) | the reports of periodic jobs |
 /// | [`SegmentLengths`](internals::SegmentLengths) | the distance between two positions |
 /// | [`has_deletion`](internals::has_deletion) | finding a deleted stream in a log |
+/// | [`StreamHistory`](internals::StreamHistory) and its types | single streams in a backup |
 /// | [`leaves_directory_empty`] | files that a log ignores |
 /// | [`sync_directory`](internals::sync_directory) and others | calls that differ by system |
 ///
@@ -184,12 +185,13 @@ pub mod internals {
     pub use crate::jobs::{Job, Jobs};
     pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
     pub use crate::streams::server::{
-        AllDue, Cleaner, CleaningLimits, CleaningStep, ConsumerFilter, DueOperation, FolderRecord,
-        Hold, KAFKA_LABEL, KeyRemoval, KeySearch, KeyStep, Largest, LivingCheck, LivingStreams,
+        AbsentRecords, AllDue, Cleaner, CleaningLimits, CleaningStep, ConsumerFilter, DueOperation,
+        Extraction, Fate, FolderRecord, Generation, Hold, KAFKA_LABEL, KeyFinder, KeyRemoval,
+        KeySearch, KeyStep, LackingSearch, LackingStream, Largest, LivingCheck, LivingStreams,
         LogUsage, MergeStep, MissingRecords, Prerequisite, ReplayedTable, ReplicaStreams,
-        SavedStreams, StreamChange, StreamPage, StreamSubmission, StreamTime, StreamUse,
-        TOPIC_NOTE, UsageEntry, UsageKind, UsageQuery, has_deletion, is_server_stream,
-        list_deletions, read_merged, skip_streams,
+        SavedStreams, StreamChange, StreamHistory, StreamPage, StreamSubmission, StreamTime,
+        StreamUse, TOPIC_NOTE, Unseen, UnseenCause, UsageEntry, UsageKind, UsageQuery,
+        has_deletion, is_server_stream, list_deletions, read_merged, skip_streams,
     };
 }
 

@@ -47,6 +47,8 @@ fn a_stream_is_restored_from_the_backup_of_a_compacted_server() {
     assert_eq!(text(copy), kept_records());
     node.stop();
 
+    std::fs::remove_dir_all(restored).unwrap();
+    text(restore(restored, url).output().unwrap());
     let node = serve_short_segments(restored, &[]);
     let kept = node.client("read").args(["--stream", "kept"]).output().unwrap();
     assert_eq!(text(kept), kept_records());

@@ -5,6 +5,9 @@ mod compacting;
 mod paging;
 mod restoring;
 mod several_logs;
+mod single_streams;
+#[cfg(target_os = "linux")]
+mod space;
 mod stores;
 mod verifying;
 

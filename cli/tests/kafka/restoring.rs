@@ -99,8 +99,10 @@ fn a_deleted_topic_comes_back_as_it_was() {
     back_up(&node, &scratch);
     let manifest = std::fs::read_to_string(scratch.path().join("backup/manifest.json")).unwrap();
     assert!(manifest.starts_with(r#"{"format":6,"#), "{manifest}");
-    let said = messages(restore(&node, &scratch, "--topic shop.orders --as copy"), 0);
-    assert!(said.contains("still exists at the end of the backup"), "{said}");
+    let said = messages(restore(&node, &scratch, "--topic shop.orders --as copy"), 1);
+    let existing = said.lines().find(|line| line.contains("not deleted at the end")).unwrap();
+    let (flag, _) = existing.trim_start_matches("cairnlog: ").split_once(" restores ").unwrap();
+    messages(restore(&node, &scratch, &format!("--topic shop.orders --as copy {flag}")), 0);
     assert_eq!(run(&node, "read --stream copy~2 --from 1", &[]), "new\n");
 }
 
@@ -228,6 +230,7 @@ fn a_restore_warns_of_a_partition_that_was_created_again() {
     let said = messages(restore(&node, &scratch, "--topic a --as copy"), 0);
     assert!(said.contains(r#"the partition "a~1" was deleted"#), "{said}");
     assert!(!said.contains("a~2"), "{said}");
+    assert!(said.contains("still exists at the end of the backup"), "{said}");
 }
 
 #[test]

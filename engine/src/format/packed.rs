@@ -234,6 +234,33 @@ pub fn unpack_object(bytes: &[u8], plain_bytes: u64) -> Result<Vec<u8>, Fault> {
     Ok(plain)
 }
 
+/// Decompresses the intact frames of a corrupt backup object, and leaves zeros for the others.
+/// `None` if no frame is intact, as in an object that is not compressed.
+#[must_use]
+pub fn unpack_intact_frames(bytes: &[u8], plain_bytes: u64) -> Option<Vec<u8>> {
+    let entries_bytes = to_usize(plain_bytes.div_ceil(to_u64(FRAME_BYTES))) * ENTRY_BYTES;
+    let table_at = bytes.len().checked_sub(entries_bytes + CHECKSUM_BYTES)?;
+    let stored_range = OBJECT_FRAMES_AT..to_u64(table_at);
+    let mut plain: Option<Vec<u8>> = None;
+    // The table may be corrupt too. Each entry is confirmed by the checksum of its frame instead.
+    let entries = bytes[table_at..].chunks_exact(ENTRY_BYTES);
+    for (entry, offset) in entries.zip((0..).step_by(FRAME_BYTES)) {
+        let Ok(frame) = Decoder::new(entry).take::<Frame>() else { continue };
+        if frame.offset != offset
+            || frame.is_sparse()
+            || !frame.is_valid(plain_bytes, &stored_range)
+        {
+            continue;
+        }
+        let stored = &bytes[to_usize(frame.place)..][..to_usize(frame.bytes.into())];
+        if let Ok(part) = frame.unpack(stored) {
+            let plain = plain.get_or_insert_with(|| vec![0; to_usize(plain_bytes)]);
+            plain[to_usize(offset)..][..part.len()].copy_from_slice(&part);
+        }
+    }
+    plain
+}
+
 /// Decompresses a zstd frame into at most `plain_bytes`.
 ///
 /// Each thread keeps its context, of about 100 KiB. A new one executes `cpuid`, which traps in a

@@ -1,14 +1,24 @@
-//! Waits for a continuous backup, which lacks the last changes of a topic that was just deleted.
+//! Deals with what the servers have beyond the end of the backup, such as the last records of a
+//! topic that was just deleted: waits for a continuous backup, and reports what it still lacks.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use cairnlog_engine::internals::{Fate, Generation};
 use cairnlog_http::health::replicas_of;
+use cairnlog_kafka::RESTORING_TYPE;
 use cairnlog_replication::backup::{LogStore, Store, read_manifest};
+use cairnlog_replication::{Client, ClientError, StreamError};
+use tokio::runtime::{Builder, Runtime};
 
+use super::generations::{flag_for, is_copy, time_of};
+use super::losses::Losses;
+use super::search::{Found, Search, SearchedLog};
 use crate::args::{Cluster, RestoreArgs};
 use crate::commands::{backup, connecting};
 use crate::exit::Failure;
+use crate::progress::Progress;
 
 /// The servers may copy rarely, or to another backup.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -43,4 +53,124 @@ fn ends_before(store: &dyn Store, lsn: u64) -> bool {
     let Ok(manifest) = read_manifest(store) else { return false };
     let newest = manifest.spans.last().and_then(|span| span.objects.last());
     newest.map_or(1, |object| object.end.lsn.get()) < lsn
+}
+
+/// Reports the records that the servers have deleted under the chosen names, and that the backup
+/// lacks. `search` has reached the end of the backup.
+pub(super) fn add_later_records(
+    search: Search<'_>,
+    chosen: &[Found],
+    cluster: &Cluster,
+    losses: &mut Losses,
+) -> Result<(), Failure> {
+    connecting::run_with(Builder::new_multi_thread().worker_threads(1), |runtime| {
+        let client = runtime.block_on(connecting::connect(cluster))?;
+        let deleted = runtime.block_on(deleted_among(&client, chosen))?;
+        if deleted.is_empty() {
+            runtime.block_on(client.close());
+            return Ok(());
+        }
+        let list = runtime.block_on(client.fetch_log_list())?;
+        runtime.block_on(client.close());
+
+        for log in search.logs {
+            let of_log = deleted.iter().filter(|found| found.log == log.backup.log);
+            let known: BTreeMap<_, _> =
+                of_log.map(|one| (one.generation.info.name.clone(), &one.generation)).collect();
+            if !known.is_empty() {
+                let entry = list.logs.iter().find(|one| one.log_id == log.backup.manifest.log_id);
+                let cluster = Cluster { log: entry.map(|entry| entry.number), ..cluster.clone() };
+                follow_log(runtime, &cluster, log, &known, losses)?;
+            }
+        }
+        Ok(())
+    })
+}
+
+/// The chosen streams that the servers do not have.
+async fn deleted_among<'a>(
+    client: &Client,
+    chosen: &'a [Found],
+) -> Result<Vec<&'a Found>, Failure> {
+    use StreamError::{Deleted, Expired, LeftToBranches, Unknown};
+
+    let mut deleted = Vec::new();
+    for found in chosen {
+        let known = &found.generation.info;
+        match client.stream_info(&known.name).await {
+            Ok(info) if (info.id, info.created_ms) == (known.id, known.created_ms) => {}
+            Ok(_)
+            | Err(ClientError::Stream(Unknown(_) | Deleted(_) | Expired(_) | LeftToBranches(_))) => {
+                deleted.push(found);
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(deleted)
+}
+
+/// Continues the search in the servers' own log, unless the backup is that of another cluster.
+fn follow_log(
+    runtime: &Runtime,
+    cluster: &Cluster,
+    log: SearchedLog<'_>,
+    known: &BTreeMap<String, &Generation>,
+    losses: &mut Losses,
+) -> Result<(), Failure> {
+    let SearchedLog { backup, replayed } = log;
+    let client = runtime.block_on(connecting::connect(cluster))?;
+    let mut source = runtime.block_on(async { client.log_source() });
+    if source.state().is_ok_and(|state| state.log_id != backup.manifest.log_id) {
+        runtime.block_on(client.close());
+        return Ok(());
+    }
+
+    let mut history = replayed.history;
+    let existing = known.iter().filter(|(_, generation)| generation.fate == Fate::Exists);
+    let mut unexplained: BTreeSet<&String> = existing.map(|(name, _)| name).collect();
+    let names: BTreeSet<String> = known.keys().cloned().collect();
+    history.watch(move |name| names.contains(name));
+    let start_lsn = history.end_lsn();
+    let mut progress = Progress::of_records();
+    // What a failed or partial read leaves open is reported below.
+    let _ = backup.replay_beyond(&mut history, &mut *source, &mut |lsn, end_lsn| {
+        progress.show(lsn.since(start_lsn), end_lsn.since(start_lsn));
+    });
+    progress.clear();
+    runtime.block_on(client.close());
+
+    for later in history.ended() {
+        let name = &later.info.name;
+        unexplained.remove(name);
+        let together = history.ended().iter().filter(|other| other.end_lsn == later.end_lsn);
+        if let Some(lacking) = describe_lacking(known[name], later) {
+            losses.missing(format!(
+                "the backup is late: {name:?} was deleted at {}, and the copy lacks {lacking}. \
+                 When the backup has caught up, restore again with {}",
+                time_of(later.end_ms),
+                flag_for(later, together)
+            ));
+        }
+    }
+    if let Some(name) = unexplained.first() {
+        losses.missing(format!(
+            "the backup is late: it lacks the deletion of {name:?}, so records after {} may be \
+             missing",
+            time_of(backup.manifest.complete_ms)
+        ));
+    }
+    Ok(())
+}
+
+/// The records of a generation that was deleted after the end of the backup, if `known` lacks some.
+fn describe_lacking(known: &Generation, later: &Generation) -> Option<String> {
+    let known_end = known.info.sequences.end;
+    let end = later.info.sequences.end;
+    if later.info.id == known.info.id {
+        return (end > known_end).then(|| format!("the offsets {known_end}..{end}"));
+    }
+    let is_unused_copy =
+        later.info.settings.has_type(RESTORING_TYPE) || (is_copy(later) && end <= known_end);
+    (end > 0 && !is_unused_copy)
+        .then(|| format!("the {} records of that later generation", later.info.kept_records()))
 }

@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use cairnlog_engine::internals::TOPIC_NOTE;
-use cairnlog_engine::streams::StreamRecord;
+use cairnlog_engine::streams::Command;
 use cairnlog_kafka::{RESTORING_TYPE, Topic};
 use cairnlog_replication::{
     Client, ClientError, ConsumerInfo, NewRecord, Outcome, StreamAppend, StreamError, StreamInfo,
@@ -22,10 +22,10 @@ use cairnlog_replication::{
 };
 use serde_json::json;
 
-use super::confirming::{refuse_unconfirmed, rise_of_level};
+use super::confirming::{check_space, refuse_unconfirmed, rise_of_level};
 use super::records::{change_to, copy_in_batches, send, settings_for_copy, without_keys};
-use super::scratch::Scratch;
-use super::selection::{Selected, Wanted};
+use super::selection::Selected;
+use super::spool::{Spool, SpooledRecord};
 use crate::args::{Cluster, RestoreArgs};
 use crate::commands::{connecting, facts};
 use crate::exit::Failure;
@@ -39,17 +39,12 @@ const REPLACEMENTS_MAX: usize = 20;
 /// are appended to the content type of the last stream.
 const FILLED: &str = "; filled=";
 
-pub(super) fn copy(
-    scratch: &Scratch,
-    wanted: &Wanted,
+/// Refuses early what [`copy`] would refuse, before the records are read from the backup.
+pub(super) fn check(
+    streams: &[Selected],
     args: &RestoreArgs,
     cluster: &Cluster,
 ) -> Result<(), Failure> {
-    let readers = scratch.readers()?;
-    let streams = wanted.select(scratch, &readers)?;
-    if streams.is_empty() {
-        return Err(wanted.not_found(&readers));
-    }
     if let Some(stream) = streams.iter().find(|one| one.info.settings.has_type(RESTORING_TYPE)) {
         let name = &stream.info.name;
         let text =
@@ -58,10 +53,27 @@ pub(super) fn copy(
     }
     connecting::run(async {
         let destination = Destination { client: connecting::connect(cluster).await?, args };
-        destination.copy(&streams).await?;
+        if destination.left_to_complete(streams).await?.is_none() {
+            destination.check(streams, destination.bundle_length(streams)).await?;
+        }
+        destination.client.close().await;
+        Ok(())
+    })
+}
+
+pub(super) fn copy(
+    streams: &[Selected],
+    spool: &mut Spool,
+    args: &RestoreArgs,
+    cluster: &Cluster,
+) -> Result<(), Failure> {
+    connecting::run(async {
+        let destination = Destination { client: connecting::connect(cluster).await?, args };
+        destination.copy(streams, spool).await?;
         destination.client.close().await;
         Ok(())
     })?;
+    spool.clear_progress();
 
     let infos = streams.iter().map(|stream| &stream.info);
     let records: u64 = infos.clone().map(StreamInfo::kept_records).sum();
@@ -76,9 +88,7 @@ pub(super) fn copy(
         }),
         None => json!({"streams": streams.len(), "records": records, "consumers": consumers.len()}),
     };
-    facts::print(&report, args.directory.format)?;
-    wanted.print_other_partitions(&readers);
-    Ok(())
+    facts::print(&report, args.directory.format)
 }
 
 /// The servers that get the copies.
@@ -88,13 +98,18 @@ struct Destination<'a> {
 }
 
 impl Destination<'_> {
-    async fn copy(&self, streams: &[Selected<'_>]) -> Result<(), Failure> {
-        let bundle_length = if self.args.topic.is_some() { streams.len() } else { 1 };
+    fn bundle_length(&self, streams: &[Selected]) -> usize {
+        if self.args.topic.is_some() { streams.len() } else { 1 }
+    }
+
+    async fn copy(&self, streams: &[Selected], spool: &mut Spool) -> Result<(), Failure> {
+        let bundle_length = self.bundle_length(streams);
         if let Some(remaining) = self.left_to_complete(streams).await? {
             print_message("an interrupted run has copied all records: completing its streams");
             return self.complete(remaining, bundle_length).await;
         }
         self.check(streams, bundle_length).await?;
+        check_space(&self.client, streams, spool).await?;
 
         // The servers refuse an option before any record is copied.
         for (index, bundle) in streams.chunks(bundle_length).enumerate() {
@@ -104,7 +119,10 @@ impl Destination<'_> {
         for bundle in streams.chunks(bundle_length) {
             let is_topic = bundle[0].info.options.notes.contains_key(TOPIC_NOTE);
             for stream in bundle {
-                Filling::new(&self.client, stream, is_topic).run().await.map_err(unfinished)?;
+                Filling::new(&self.client, stream, is_topic)
+                    .run(spool)
+                    .await
+                    .map_err(unfinished)?;
             }
         }
         // Until now, a repeated run can replace every bundle. From now on, it completes the rest.
@@ -121,10 +139,10 @@ impl Destination<'_> {
     }
 
     /// The unfinished streams, if an earlier run has filled all streams, and completed some.
-    async fn left_to_complete<'s, 'r>(
+    async fn left_to_complete<'s>(
         &self,
-        streams: &'s [Selected<'r>],
-    ) -> Result<Option<&'s [Selected<'r>]>, Failure> {
+        streams: &'s [Selected],
+    ) -> Result<Option<&'s [Selected]>, Failure> {
         let filled = format!("{FILLED}{}", streams.len());
         let mut completed = streams.len();
         for (index, stream) in streams.iter().enumerate().rev() {
@@ -153,11 +171,7 @@ impl Destination<'_> {
         }
     }
 
-    async fn complete(
-        &self,
-        streams: &[Selected<'_>],
-        bundle_length: usize,
-    ) -> Result<(), Failure> {
+    async fn complete(&self, streams: &[Selected], bundle_length: usize) -> Result<(), Failure> {
         for bundle in streams.chunks(bundle_length) {
             let parts: Vec<_> = bundle.iter().map(completion_of).collect();
             send(&self.client, &parts).await.map_err(|error| unfinished(error.into()))?;
@@ -166,7 +180,7 @@ impl Destination<'_> {
     }
 
     /// Refuses before anything is changed, and names all that needs `--confirm`.
-    async fn check(&self, streams: &[Selected<'_>], bundle_length: usize) -> Result<(), Failure> {
+    async fn check(&self, streams: &[Selected], bundle_length: usize) -> Result<(), Failure> {
         let mut empty = None;
         for bundle in streams.chunks(bundle_length) {
             let existing = self.replaceable(bundle).await?;
@@ -186,7 +200,7 @@ impl Destination<'_> {
     }
 
     /// The streams that are in the place of a bundle. Fails if one of them must stay (EXACT-1).
-    async fn replaceable(&self, bundle: &[Selected<'_>]) -> Result<Vec<StreamInfo>, Failure> {
+    async fn replaceable(&self, bundle: &[Selected]) -> Result<Vec<StreamInfo>, Failure> {
         let mut names: BTreeSet<String> = bundle.iter().map(|one| one.new_name.clone()).collect();
         let mut existing = Vec::new();
         while let Some(name) = names.pop_first() {
@@ -220,7 +234,7 @@ impl Destination<'_> {
     }
 
     /// Creates the unfinished streams of a bundle.
-    async fn create(&self, bundle: &[Selected<'_>]) -> Result<(), Failure> {
+    async fn create(&self, bundle: &[Selected]) -> Result<(), Failure> {
         let parts: Vec<_> = bundle.iter().map(creation_of).collect();
         for _ in 0..REPLACEMENTS_MAX {
             match send(&self.client, &parts).await {
@@ -231,7 +245,7 @@ impl Destination<'_> {
         Err(Failure::no(format!("clients keep creating {:?}: stop them", bundle[0].new_name)))
     }
 
-    async fn clear(&self, bundle: &[Selected<'_>]) -> Result<(), Failure> {
+    async fn clear(&self, bundle: &[Selected]) -> Result<(), Failure> {
         let existing = self.replaceable(bundle).await?;
         let mut parts = Vec::new();
         for info in &existing {
@@ -270,7 +284,7 @@ fn unfinished_settings(original: &StreamInfo, next_sequence: u64) -> StreamSetti
         .retain_bytes(original.settings.retain_bytes)
 }
 
-fn creation_of<'a>(stream: &'a Selected<'_>) -> StreamAppend<'a> {
+fn creation_of(stream: &Selected) -> StreamAppend<'_> {
     let info = &stream.info;
     let mut settings = unfinished_settings(info, info.sequences.start);
     if info.options.keys.is_some() {
@@ -286,12 +300,12 @@ fn creation_of<'a>(stream: &'a Selected<'_>) -> StreamAppend<'a> {
 }
 
 /// An append that only an unfinished stream accepts.
-fn part_for<'a>(stream: &'a Selected<'_>) -> StreamAppend<'a> {
+fn part_for(stream: &Selected) -> StreamAppend<'_> {
     StreamAppend::to(&stream.new_name).of_type(RESTORING_TYPE)
 }
 
 /// Records that a client appends after the last restored one do no harm, so they are accepted.
-fn completion_of<'a>(stream: &'a Selected<'_>) -> StreamAppend<'a> {
+fn completion_of(stream: &Selected) -> StreamAppend<'_> {
     let part = part_for(stream)
         .setting(settings_for_copy(&stream.info))
         .configuring(change_to(&stream.info.options));
@@ -301,7 +315,7 @@ fn completion_of<'a>(stream: &'a Selected<'_>) -> StreamAppend<'a> {
 /// Gives an unfinished stream its records and consumers.
 struct Filling<'a> {
     client: &'a Client,
-    stream: &'a Selected<'a>,
+    stream: &'a Selected,
     /// The most recently active ones come first. The first [`COMMITS_MAX`] move along with the
     /// records, so that their workers get none that they have processed.
     consumers: Vec<&'a ConsumerInfo>,
@@ -312,20 +326,23 @@ struct Filling<'a> {
 }
 
 impl<'a> Filling<'a> {
-    fn new(client: &'a Client, stream: &'a Selected<'a>, dates_records: bool) -> Filling<'a> {
+    fn new(client: &'a Client, stream: &'a Selected, dates_records: bool) -> Filling<'a> {
         let mut consumers = Vec::from_iter(&stream.info.consumers);
         consumers.sort_by_key(|consumer| Reverse(consumer.time_ms));
         let next_sequence = stream.info.sequences.start;
         Filling { client, stream, consumers, next_sequence, dates_records }
     }
 
-    async fn run(mut self) -> Result<(), Failure> {
-        let Selected { reader, info, .. } = self.stream;
+    async fn run(mut self, spool: &mut Spool) -> Result<(), Failure> {
+        let Selected { index, info, lacks_newest, .. } = self.stream;
         if info.options.keys.is_some() {
             let part = part_for(self.stream).setting(unfinished_settings(info, self.next_sequence));
             send(self.client, &[without_keys(part)]).await?;
         }
-        copy_in_batches(reader, info, async |batch| self.append(batch).await).await?;
+        copy_in_batches(spool.read(*index), async |batch| self.append(batch).await).await?;
+        if *lacks_newest {
+            self.append_marker().await?;
+        }
         if self.next_sequence != info.sequences.end {
             let name = &info.name;
             let offset = self.next_sequence;
@@ -353,29 +370,42 @@ impl<'a> Filling<'a> {
         Ok(())
     }
 
-    async fn append(&mut self, batch: &[StreamRecord]) -> Result<(), ClientError> {
-        let info = &self.stream.info;
-        let start = self.next_sequence;
-        let end = batch.last().map_or(start, |last| last.sequence + 1);
-        let mut part =
-            part_for(self.stream).expecting(start).setting(unfinished_settings(info, end));
-        let mut next = start;
-        for StreamRecord { sequence, record, .. } in batch {
+    async fn append(&mut self, batch: &[SpooledRecord]) -> Result<(), ClientError> {
+        let mut part = part_for(self.stream);
+        let mut next = self.next_sequence;
+        for record in batch {
+            let sequence = record.sequence;
             part = part.leaving_hole(sequence - next);
             next = sequence + 1;
             let envelope = record.envelope();
-            let old_time = self.dates_records.then(|| record.stream_time_ms());
+            let old_time = self.dates_records.then_some(record.stream_time_ms);
             let timestamp = envelope.timestamp().or(old_time);
             if let Some(command) = envelope.command() {
                 // A trim removes nothing, because the original begins at or after its point.
                 part = part.command(command, timestamp);
-            } else if let Some(copy) = NewRecord::copy_of(envelope, record.bytes()) {
+            } else if let Some(copy) = NewRecord::copy_of(envelope, &record.body) {
                 part = part.whole(match timestamp {
                     Some(timestamp) => copy.timestamp(timestamp),
                     None => copy,
                 });
             }
         }
+        self.advance_to(next, part).await
+    }
+
+    /// A stream cannot end with a hole. So a command without an effect takes the last offset, and
+    /// new records do not get the offsets of lost ones.
+    async fn append_marker(&mut self) -> Result<(), ClientError> {
+        let end = self.stream.info.sequences.end;
+        let part = part_for(self.stream).leaving_hole(end - 1 - self.next_sequence);
+        self.advance_to(end, part.command(Command::Trim(0), Some(0))).await
+    }
+
+    /// Sends a part whose records end before the offset `end`.
+    async fn advance_to(&mut self, end: u64, part: StreamAppend<'_>) -> Result<(), ClientError> {
+        let info = &self.stream.info;
+        let start = self.next_sequence;
+        let mut part = part.expecting(start).setting(unfinished_settings(info, end));
         for consumer in self.consumers.iter().take(COMMITS_MAX) {
             if consumer.next > start || start == info.sequences.start {
                 part = part.committing(&consumer.name, consumer.next.min(end));

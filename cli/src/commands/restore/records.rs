@@ -2,13 +2,13 @@
 //!
 //! Bounds: memory for [`BYTES_MAX`] of records, and one more record.
 
-use cairnlog_engine::streams::{StreamReader, StreamRecord};
 use cairnlog_replication::events::now_ms;
 use cairnlog_replication::{
     AppendOptions, Client, ClientError, ErrorKind, OptionsChange, StreamAppend, StreamInfo,
     StreamOptions, StreamSettings,
 };
 
+use super::spool::{SpoolReader, SpooledRecord};
 use crate::exit::Failure;
 
 /// The maximum number of records in one append.
@@ -24,11 +24,9 @@ pub(super) async fn send(client: &Client, parts: &[StreamAppend<'_>]) -> Result<
 
 /// Passes all records of a stream to `append`, in batches that are not empty.
 pub(super) async fn copy_in_batches(
-    reader: &StreamReader,
-    info: &StreamInfo,
-    mut append: impl AsyncFnMut(&[StreamRecord]) -> Result<(), ClientError>,
+    mut records: SpoolReader<'_>,
+    mut append: impl AsyncFnMut(&[SpooledRecord]) -> Result<(), ClientError>,
 ) -> Result<(), Failure> {
-    let mut records = reader.read(&info.name, info.sequences.start)?;
     let mut pending = Vec::new();
     let mut pending_bytes = 0;
     let mut batch_bytes_max = BYTES_MAX;
@@ -51,6 +49,7 @@ pub(super) async fn copy_in_batches(
             Ok(()) => {
                 pending.drain(..count);
                 pending_bytes -= bytes;
+                records.show_progress();
             }
             // A batch must fit into a segment of the servers. Retry with half the size.
             Err(error) if error.kind() == ErrorKind::Invalid && count > 1 => {
@@ -62,7 +61,7 @@ pub(super) async fn copy_in_batches(
 }
 
 /// How many of the leading records fit into one batch. At least 1, to guarantee progress.
-fn count_fitting_records(records: &[StreamRecord], bytes_max: usize) -> usize {
+fn count_fitting_records(records: &[SpooledRecord], bytes_max: usize) -> usize {
     let mut bytes = 0;
     for (index, record) in records.iter().enumerate() {
         bytes += bytes_in_batch(record);
@@ -73,8 +72,8 @@ fn count_fitting_records(records: &[StreamRecord], bytes_max: usize) -> usize {
     records.len()
 }
 
-fn bytes_in_batch(record: &StreamRecord) -> usize {
-    record.record.stored_bytes() + LENGTH_BYTES
+fn bytes_in_batch(record: &SpooledRecord) -> usize {
+    record.stored_bytes() + LENGTH_BYTES
 }
 
 /// The settings without an expiry time that has passed, which would delete the copy immediately.

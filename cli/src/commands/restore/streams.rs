@@ -1,41 +1,40 @@
-//! `restore --stream`: copies streams of a restored log to servers, under new names.
+//! `restore --stream`: copies streams of a backup to servers, under new names.
 //!
 //! The records keep their keys, headers and clients' timestamps, and get new LSNs, arrival times
 //! and stream times. A copy is numbered from 0, without gaps. Settings and options are copied, but
 //! not consumer positions, commands, the fencing token, or the streams below `__cairnlog/`.
 
-use cairnlog_engine::streams::{StreamReader, StreamRecord};
 use cairnlog_replication::{
     AppendOptions, Client, ClientError, NewRecord, OptionsChange, StreamAppend, StreamError,
     StreamInfo,
 };
 use serde_json::json;
 
-use super::confirming::{refuse_unconfirmed, rise_of_level};
+use super::confirming::{check_space, refuse_unconfirmed, rise_of_level};
 use super::records::{change_to, copy_in_batches, send, settings_for_copy, without_keys};
-use super::scratch::Scratch;
-use super::selection::{Selected, Wanted};
+use super::selection::Selected;
+use super::spool::{Spool, SpoolReader, SpooledRecord};
 use crate::args::{Cluster, RestoreArgs};
 use crate::commands::{connecting, facts};
 use crate::exit::Failure;
 use crate::output::print_message;
 
 pub(super) fn copy(
-    scratch: &Scratch,
-    wanted: &Wanted,
+    streams: &[Selected],
+    spool: &mut Spool,
     args: &RestoreArgs,
     cluster: &Cluster,
 ) -> Result<(), Failure> {
-    let readers = scratch.readers()?;
-    let streams = wanted.select(scratch, &readers)?;
     let records = connecting::run(async {
         let client = connecting::connect(cluster).await?;
         if !args.confirm {
-            refuse_unconfirmed(rise_of_level(&client, &streams, args).await?.as_slice())?;
+            refuse_unconfirmed(rise_of_level(&client, streams, args).await?.as_slice())?;
         }
+        check_space(&client, streams, spool).await?;
         let mut records = 0;
         for (copied, stream) in streams.iter().enumerate() {
-            match copy_one(&client, stream.reader, &stream.info, &stream.new_name).await {
+            let reader = spool.read(stream.index);
+            match copy_one(&client, reader, &stream.info, &stream.new_name).await {
                 Ok(count) => records += count,
                 Err(failure) if copied == 0 => return Err(failure),
                 Err(failure) => {
@@ -47,17 +46,22 @@ pub(super) fn copy(
         client.close().await;
         Ok(records)
     })?;
+    spool.clear_progress();
 
     facts::print(&json!({ "streams": streams.len(), "records": records }), args.directory.format)?;
-    if streams.is_empty() {
-        return Err(wanted.not_found(&readers));
-    }
-    print_left_out(&streams);
-    wanted.print_other_partitions(&readers);
+    print_left_out(streams);
     Ok(())
 }
 
-fn print_left_out(streams: &[Selected<'_>]) {
+/// A copy without offsets has a report even if no stream was found.
+pub(super) fn print_empty_report(args: &RestoreArgs) -> Result<(), Failure> {
+    if args.keeps_offsets() {
+        return Ok(());
+    }
+    facts::print(&json!({ "streams": 0, "records": 0 }), args.directory.format)
+}
+
+fn print_left_out(streams: &[Selected]) {
     let mut infos = streams.iter().map(|stream| &stream.info);
     let consumers: usize = infos.clone().map(|info| info.consumers.len()).sum();
     let example = match infos.find(|info| info.sequences.start > 0) {
@@ -74,7 +78,7 @@ fn print_left_out(streams: &[Selected<'_>]) {
 /// Copies one stream to a new stream `name`, and returns the number of its records.
 async fn copy_one(
     client: &Client,
-    reader: &StreamReader,
+    reader: SpoolReader<'_>,
     info: &StreamInfo,
     name: &str,
 ) -> Result<u64, Failure> {
@@ -113,7 +117,7 @@ struct NewStream<'a> {
 }
 
 impl NewStream<'_> {
-    async fn fill(&mut self, reader: &StreamReader, info: &StreamInfo) -> Result<(), Failure> {
+    async fn fill(&mut self, reader: SpoolReader<'_>, info: &StreamInfo) -> Result<(), Failure> {
         // The servers refuse this option before any record is copied.
         if let Some(keys) = info.options.keys {
             let change = OptionsChange::default().keys(keys);
@@ -125,7 +129,7 @@ impl NewStream<'_> {
             let change = OptionsChange::default().uncapped(true);
             self.send(StreamAppend::to(self.name).configuring(change)).await?;
         }
-        copy_in_batches(reader, info, async |batch| self.append(batch).await).await?;
+        copy_in_batches(reader, async |batch| self.append(batch).await).await?;
         // The other options are set last. The records may be older than the timestamp mode, which
         // would then refuse them, or drop their timestamps.
         if !info.options.is_default() {
@@ -142,10 +146,9 @@ impl NewStream<'_> {
     }
 
     /// Appends the records that are not commands.
-    async fn append(&mut self, batch: &[StreamRecord]) -> Result<(), ClientError> {
-        let copies = batch.iter().filter_map(|StreamRecord { record, .. }| {
-            NewRecord::copy_of(record.envelope(), record.bytes())
-        });
+    async fn append(&mut self, batch: &[SpooledRecord]) -> Result<(), ClientError> {
+        let copies =
+            batch.iter().filter_map(|record| NewRecord::copy_of(record.envelope(), &record.body));
         let append = copies.fold(StreamAppend::to(self.name), StreamAppend::whole);
         let count = append.record_bytes().len() as u64;
         if count > 0 {

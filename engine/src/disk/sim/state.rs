@@ -4,7 +4,7 @@
 //! Every operation starts with [`State::begin`], which counts it, adds it to the trace, and applies
 //! any power cut or fault that is due. `directory` and `file` then perform the operation.
 //!
-//! The *generation* counts restarts and killed processes. A handle is valid for one generation. The
+//! The `generation` counts restarts and killed processes. A handle is valid for one generation. The
 //! *trace* is a running hash of all operations, with which tests check that a run is deterministic.
 //!
 //! Invariants

@@ -197,3 +197,22 @@ fn a_packed_file_has_a_length_of_its_own() {
     }
     assert!([0, 4096, 65536, 64 << 20, 4 << 30, 5000].iter().all(|bytes| !may_be_packed(*bytes)));
 }
+
+#[test]
+fn damage_in_an_object_costs_at_most_one_frame() {
+    let plain: Vec<u8> = noise(3, 3 * FRAME_BYTES).iter().map(|byte| byte % 16 + 1).collect();
+    let plain_bytes = to_u64(plain.len());
+    assert_eq!(unpack_intact_frames(&plain, plain_bytes), None);
+
+    let object = pack_object(&plain).unwrap();
+    let table_at = object.len() - 3 * ENTRY_BYTES - CHECKSUM_BYTES;
+    for at in [0, 5, 20, object.len() / 2].into_iter().chain(table_at..object.len()) {
+        let mut damaged = object.clone();
+        damaged[at] ^= 1;
+        let found = unpack_intact_frames(&damaged, plain_bytes).unwrap();
+        let frames = found.chunks(FRAME_BYTES).zip(plain.chunks(FRAME_BYTES));
+        let lost: Vec<_> = frames.filter(|(found, original)| found != original).collect();
+        assert!(lost.len() <= 1, "{at}");
+        assert!(lost.iter().all(|(found, _)| found.iter().all(|byte| *byte == 0)), "{at}");
+    }
+}

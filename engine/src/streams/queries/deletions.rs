@@ -68,7 +68,7 @@ fn deletions_in(
 }
 
 /// The index of the first record of the atomic append that has the record with this index.
-fn start_of_append(header: &BatchHeader, batch: &[u8], record: u32) -> u32 {
+pub(super) fn start_of_append(header: &BatchHeader, batch: &[u8], record: u32) -> u32 {
     let append = stream_runs(header, batch).into_iter().find(|run| {
         StreamRun::of(run) == Some(StreamRun::Append)
             && (run.first_record..run.first_record + run.record_count).contains(&record)

@@ -1,6 +1,8 @@
-//! A server's queries over many streams. They append nothing.
+//! Queries over many streams, for servers and restores. They append nothing.
 
 pub(super) mod changes;
 pub(super) mod deletions;
+pub(super) mod extraction;
+pub(super) mod history;
 pub(super) mod prefix;
 pub(super) mod ranking;

@@ -1,0 +1,145 @@
+//! `restore --topic` and `--stream`: the steps from the backup to the servers.
+//!
+//! A `search` replays the table of streams, and `generations` chooses among the streams that have
+//! had the name. Their records are read into a `spool`, and copied from there: by `exact` with
+//! their offsets, and by `streams` without. So the servers change only when all `losses` are known.
+//!
+//! Tests: cli/tests/backup/single_streams.rs and cli/tests/kafka/restoring.rs.
+
+use std::io;
+
+use cairnlog_engine::streams::StreamRecord;
+use cairnlog_replication::backup::{LogBackup, RestoreError, Target};
+
+use super::generations::{self, Choice};
+use super::losses::Losses;
+use super::scratch::Scratch;
+use super::search::{Scope, Search};
+use super::selection::{Selected, Wanted};
+use super::spool::Spool;
+use super::{backlog, choose_target, exact, restore_failure, restored_log, streams};
+use crate::args::{Cluster, RestoreArgs};
+use crate::commands::backup::{self, backup_failure};
+use crate::exit::Failure;
+use crate::output::print_message;
+use crate::progress::Progress;
+use crate::shortfall::Shortfalls;
+
+pub(super) fn run(
+    args: &RestoreArgs,
+    cluster: &Cluster,
+    shortfalls: &Shortfalls,
+) -> Result<(), Failure> {
+    let wanted = Wanted::of(args)?;
+    let scratch = Scratch::open(args)?;
+    let mut losses = Losses::default();
+    if scratch.has_log && !args.has_target() && !args.keeps_offsets() {
+        restored_log::copy(&wanted, &scratch, args, cluster, &mut losses)?;
+    } else {
+        copy_from_backup(&wanted, &scratch, args, cluster, &mut losses)?;
+    }
+    losses.report(shortfalls);
+    Ok(())
+}
+
+fn copy_from_backup(
+    wanted: &Wanted,
+    scratch: &Scratch,
+    args: &RestoreArgs,
+    cluster: &Cluster,
+    losses: &mut Losses,
+) -> Result<(), Failure> {
+    if args.keeps_offsets() && !args.has_target() {
+        backlog::wait(args, cluster)?;
+    }
+    let url = &args.backup.url;
+    let store = backup::open(url)?;
+    let backups =
+        LogBackup::all(&*store, args.salvage).map_err(|error| backup_failure(url, &error))?;
+    let target = match scratch.earlier_target(args) {
+        Some(target) => target,
+        None => choose_target(args, &*store)?,
+    };
+
+    let scope = if target == Target::End { Scope::WholeBackup } else { Scope::NearTarget };
+    let mut search = Search::run(&backups, wanted, target, scope, url)?;
+    if scope == Scope::NearTarget && generations::needs_deletions(&search, wanted) {
+        drop(search);
+        search = Search::run(&backups, wanted, target, Scope::WholeBackup, url)?;
+    }
+    scratch.note_source(args, target)?;
+    let choice = generations::choose(&search, wanted, losses)?;
+    let mut selected = Vec::new();
+    for found in &choice.streams {
+        selected.push(wanted.select(selected.len(), found.generation.info.clone()));
+    }
+    if selected.is_empty() {
+        streams::print_empty_report(args)?;
+        return Err(search.explain(wanted.not_found(&|name| search.find(name).is_some())));
+    }
+    let other_partitions = wanted.other_partitions(search.newest_info(wanted.first_partition()));
+
+    losses.add_doubts(&search, wanted, &choice);
+    losses.check(args)?;
+    if args.keeps_offsets() {
+        exact::check(&selected, args, cluster)?;
+    }
+    if target == Target::End {
+        backlog::add_later_records(search, &choice.streams, cluster, losses)?;
+    } else {
+        drop(search);
+    }
+
+    let mut spool = Spool::new(scratch, &selected)?;
+    extract(&backups, &choice, &mut selected, &mut spool, args, losses)?;
+    losses.check(args)?;
+    if args.keeps_offsets() {
+        exact::copy(&selected, &mut spool, args, cluster)?;
+    } else {
+        streams::copy(&selected, &mut spool, args, cluster)?;
+    }
+    if let Some(warning) = other_partitions {
+        print_message(warning);
+    }
+    Ok(())
+}
+
+/// Reads the records of the chosen streams into the spool, and notes those that the backup lacks.
+fn extract(
+    backups: &[LogBackup<'_>],
+    choice: &Choice,
+    selected: &mut [Selected],
+    spool: &mut Spool,
+    args: &RestoreArgs,
+    losses: &mut Losses,
+) -> Result<(), Failure> {
+    for backup in backups {
+        let all = 0..choice.streams.len();
+        let indices: Vec<usize> =
+            all.filter(|index| choice.streams[*index].log == backup.log).collect();
+        let generations: Vec<_> =
+            indices.iter().map(|index| &choice.streams[*index].generation).collect();
+
+        let mut progress = Progress::of_restore("read");
+        let mut spool_failure = None;
+        let take = &mut |index: usize, record: &StreamRecord| {
+            spool.push(indices[index], record).map_err(|failure| {
+                spool_failure = Some(failure);
+                RestoreError::System(io::ErrorKind::Other.into())
+            })
+        };
+        let result = backup.extract(&generations, take, &mut |read| {
+            progress.show(read.done_bytes, read.total_bytes);
+        });
+        progress.clear();
+        let absent = result.map_err(|error| {
+            spool_failure.unwrap_or_else(|| restore_failure(&args.backup.url, error))
+        })?;
+
+        for (index, absent) in indices.into_iter().zip(absent) {
+            losses.add_absent(&selected[index].info, &absent);
+            selected[index].leave_out(&absent);
+        }
+    }
+    Ok(())
+}

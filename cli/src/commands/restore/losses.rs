@@ -1,0 +1,200 @@
+//! Collects what a copy lacks or may lack, before the servers are changed.
+//!
+//! Invariant LOSSES-1. Damage that may hide records of the wanted streams, or a later generation,
+//! needs `--salvage`, and is no success even then. Other damage only causes a warning.
+//! Test: `damage_counts_only_if_it_may_hide_records` in cli/tests/backup/single_streams.rs.
+
+use cairnlog_engine::LsnRange;
+use cairnlog_engine::internals::{AbsentRecords, Fate, Unseen, UnseenCause};
+use cairnlog_replication::StreamInfo;
+use cairnlog_replication::backup::Target;
+
+use super::generations::{Choice, time_of};
+use super::search::{Found, Search, SearchedLog};
+use super::selection::Wanted;
+use crate::args::RestoreArgs;
+use crate::exit::Failure;
+use crate::output::print_message;
+use crate::shortfall::Shortfalls;
+
+/// A stream with records takes this many LSNs: for its creation, a record and its deletion.
+const GENERATION_LSNS_MIN: u64 = 3;
+
+#[derive(Default)]
+pub(super) struct Losses {
+    /// What prevents the copy, unless the user gives `--salvage`.
+    damaged: Vec<String>,
+    missing: Vec<String>,
+    /// What somebody has asked to remove.
+    removed: Vec<String>,
+}
+
+impl Losses {
+    pub(super) fn missing(&mut self, text: String) {
+        self.missing.push(text);
+    }
+
+    pub(super) fn removed(&mut self, text: String) {
+        self.removed.push(text);
+    }
+
+    /// Refuses a copy with damage, unless the user has asked for one.
+    pub(super) fn check(&self, args: &RestoreArgs) -> Result<(), Failure> {
+        if self.damaged.is_empty() || args.salvage {
+            return Ok(());
+        }
+        self.damaged.iter().for_each(print_message);
+        Err(Failure::no("nothing was copied: use --salvage to restore the intact records"))
+    }
+
+    /// Call this when the copy is complete.
+    pub(super) fn report(self, shortfalls: &Shortfalls) {
+        self.removed.iter().for_each(|text| shortfalls.removed(text));
+        self.missing.iter().chain(&self.damaged).for_each(|text| shortfalls.incomplete(text));
+    }
+
+    /// Adds the records that a stream is known to lack.
+    pub(super) fn add_absent(&mut self, info: &StreamInfo, absent: &[AbsentRecords]) {
+        for AbsentRecords { sequences, count, cause, .. } in absent {
+            let keys = if info.options.keys.is_some() { ", so keys can be missing" } else { "" };
+            let text = format!(
+                "the backup lacks {count} records of {:?}, at the offsets {}..{}{keys}: {}",
+                info.name,
+                sequences.start,
+                sequences.end,
+                reason_for(*cause)
+            );
+            match cause {
+                UnseenCause::Dropped => self.removed.push(text),
+                UnseenCause::Compacted | UnseenCause::Gap => self.missing.push(text),
+                UnseenCause::Lost | UnseenCause::Damaged => self.damaged.push(text),
+            }
+        }
+    }
+
+    /// Adds the reasons why the choice, or the state of its streams, may be wrong.
+    pub(super) fn add_doubts(&mut self, search: &Search<'_>, wanted: &Wanted, choice: &Choice) {
+        if let Some((_, damage)) = search.logs.iter().flat_map(|log| &log.replayed.damaged).next() {
+            print_message(format_args!(
+                "warning: the backup is corrupt: {damage}. `cairnlog backup verify` lists all damage"
+            ));
+        }
+        let (Some(flag), Some(first)) = (&choice.flag, choice.streams.first()) else {
+            for log in &search.logs {
+                self.add_doubts_of_log(log, search.target);
+                if let Some(unseen) = log.replayed.history.unseen() {
+                    let subject = format!("streams with the prefix {:?}", wanted.name);
+                    self.add_unseen(&subject, &unseen, search.target);
+                }
+            }
+            return;
+        };
+
+        let mut unseen_ranges = choice.streams.iter().map(|found| &found.generation.unseen);
+        if let Some(unseen) = unseen_ranges.find_map(Option::as_ref) {
+            self.add_unseen(&wanted.subject(), unseen, search.target);
+        }
+        let logs = search.logs_with(&wanted.name);
+        for log in &logs {
+            // The backup of a log that the name has left may end early.
+            if log.backup.log >= first.log {
+                self.add_doubts_of_log(log, search.target);
+            }
+        }
+        if search.target != Target::End {
+            return;
+        }
+        let generations = search.generations(&wanted.name);
+        let hiding = logs.iter().find_map(|log| {
+            let mut damaged = log.replayed.damaged.iter();
+            damaged.find(|(lsns, _)| may_hide_generation(log.backup.log, lsns, first, generations))
+        });
+        let subject = wanted.subject();
+        if let Some((_, damage)) = hiding {
+            self.damaged.push(format!(
+                "the backup may have had another generation of {subject}, but {damage}. To choose \
+                 the one that was found, use {flag}"
+            ));
+        }
+        let is_empty = choice.streams.iter().all(|found| found.generation.info.sequences.end == 0);
+        if is_empty && !logs.iter().all(|log| log.replayed.is_whole) {
+            self.missing.push(format!(
+                "{subject} never had a record. An earlier one of that name may have been deleted \
+                 in a part of the log that this backup lacks"
+            ));
+        }
+    }
+
+    fn add_doubts_of_log(&mut self, log: &SearchedLog<'_>, target: Target) {
+        let backup = log.backup;
+        let number = backup.log;
+        if backup.is_manifest_salvaged {
+            self.damaged.push(format!(
+                "log {number}: the manifest (the index of the backup) is corrupt: it was rebuilt, \
+                 or an older copy of it was used, so the newest records may be missing"
+            ));
+        }
+        if let Some(lsns) = &backup.omitted_lsns {
+            self.missing.push(format!(
+                "log {number}: the manifest is outdated. The intact objects that it omits were \
+                 read too (LSNs {}..{}), but later records may be missing",
+                lsns.start, lsns.end
+            ));
+        }
+        if matches!(target, Target::Time(time_ms) if time_ms > backup.end_ms()) {
+            self.missing.push(format!(
+                "log {number}: the backup is complete only up to {}, so later records may be \
+                 missing",
+                time_of(backup.manifest.complete_ms)
+            ));
+        }
+    }
+
+    fn add_unseen(&mut self, subject: &str, unseen: &Unseen, target: Target) {
+        let Unseen { lsns, cause, since_ms } = unseen;
+        let text = format!(
+            "records, settings and consumers' offsets of {subject} may be missing from the LSNs \
+             {}..{}, after {}: {}",
+            lsns.start,
+            lsns.end,
+            time_of(*since_ms),
+            reason_for(*cause)
+        );
+        if *cause >= UnseenCause::Lost {
+            self.damaged.push(text);
+        } else if target == Target::End {
+            self.missing.push(text);
+        } else {
+            let advice = "`cairnlog backup list` shows the points that can be restored";
+            self.damaged.push(format!("{text}. {advice}"));
+        }
+    }
+}
+
+/// Whether damaged records of a log may include a generation that would rule out `chosen`.
+fn may_hide_generation(log: u32, lsns: &LsnRange, chosen: &Found, generations: &[Found]) -> bool {
+    let mut of_log = generations.iter().filter(|found| found.log == log);
+    let owner = of_log.find(|found| {
+        let generation = &found.generation;
+        generation.info.id < lsns.start
+            && (lsns.end <= generation.end_lsn || generation.fate == Fate::Exists)
+    });
+    match owner {
+        // The name was in use. But a stream that looks empty may have had records.
+        Some(owner) => !owner.is(chosen) && owner.generation.unseen.is_some(),
+        None => {
+            let is_earlier = (log, lsns.end) <= (chosen.log, chosen.generation.info.id);
+            lsns.end.since(lsns.start) >= GENERATION_LSNS_MIN && (chosen.exists() || !is_earlier)
+        }
+    }
+}
+
+fn reason_for(cause: UnseenCause) -> &'static str {
+    match cause {
+        UnseenCause::Dropped => "`backup prune` or the retention of the log has dropped them",
+        UnseenCause::Compacted => "records there were compacted",
+        UnseenCause::Gap => "the backup has a gap there",
+        UnseenCause::Lost => "a repair has marked records there as lost",
+        UnseenCause::Damaged => "the backup is corrupt there",
+    }
+}

@@ -1,0 +1,163 @@
+//! `restore --stream` without offsets or a target, if `--dir` has a restored log: copies from that
+//! log, and does not read the backup.
+
+use cairnlog_engine::internals::{AbsentRecords, UnseenCause, list_deletions};
+use cairnlog_engine::streams::{RESERVED_PREFIX, StreamReader};
+use cairnlog_engine::{LogReader, Lsn};
+use cairnlog_replication::backup::directories;
+use cairnlog_replication::{StreamError, StreamInfo};
+
+use super::losses::Losses;
+use super::scratch::Scratch;
+use super::selection::{DELETED_ADVICE, Selected, Wanted};
+use super::spool::Spool;
+use super::streams;
+use crate::args::{Cluster, RestoreArgs};
+use crate::commands::backup::local_time;
+use crate::commands::open;
+use crate::commands::streams::PAGE_STREAMS;
+use crate::exit::Failure;
+use crate::output::print_message;
+
+/// A stream, with the reader of its log.
+type Found<'a> = (&'a StreamReader, StreamInfo);
+
+pub(super) fn copy(
+    wanted: &Wanted,
+    scratch: &Scratch,
+    args: &RestoreArgs,
+    cluster: &Cluster,
+    losses: &mut Losses,
+) -> Result<(), Failure> {
+    let logs = directories(&scratch.directory);
+    let readers = logs.iter().map(|(_, path)| open::stream_reader(path));
+    let readers = readers.collect::<Result<Vec<_>, _>>()?;
+    let mut found = match find(&readers, &wanted.name) {
+        Some(stream) => vec![stream],
+        None => {
+            check_not_deleted(wanted, scratch, &readers)?;
+            list(&readers, &wanted.name)?
+        }
+    };
+    // These streams hold the state of the servers that wrote the backup.
+    found.retain(|(_, info)| !info.name.starts_with(RESERVED_PREFIX));
+    if found.is_empty() {
+        streams::print_empty_report(args)?;
+        return Err(wanted.not_found(&|name| find(&readers, name).is_some()));
+    }
+
+    let infos = found.iter().map(|(_, info)| info.clone()).enumerate();
+    let selected: Vec<_> = infos.map(|(index, info)| wanted.select(index, info)).collect();
+    let mut spool = Spool::new(scratch, &selected)?;
+    for ((reader, _), stream) in found.iter().zip(&selected) {
+        losses.add_absent(&stream.info, &read(reader, stream, &mut spool)?);
+    }
+    for reader in &readers {
+        for name in reader.streams_lacking_keys()? {
+            if selected.iter().any(|stream| stream.info.name == name) {
+                losses.removed(format!(
+                    "the log in --dir lacks the oldest records of {name:?}, so keys can be missing"
+                ));
+            }
+        }
+    }
+    losses.check(args)?;
+    streams::copy(&selected, &mut spool, args, cluster)?;
+
+    let first = find(&readers, wanted.first_partition()).map(|(_, info)| info);
+    if let Some(warning) = wanted.other_partitions(first.as_ref()) {
+        print_message(warning);
+    }
+    let log = open::log_reader(&scratch.directory)?;
+    let last_lsn = Lsn::new(log.range().end.get() - 1);
+    if let Some(time) = time_of(&log, last_lsn) {
+        print_message(format_args!(
+            "--dir already contained a restored log, so the streams were copied from that log, \
+             which ends at {time}. For newer records, use an empty --dir"
+        ));
+    }
+    Ok(())
+}
+
+/// Reads a stream into the spool. Returns the records that are marked as lost.
+fn read(
+    reader: &StreamReader,
+    stream: &Selected,
+    spool: &mut Spool,
+) -> Result<Vec<AbsentRecords>, Failure> {
+    let name = &stream.info.name;
+    let mut absent = Vec::new();
+    let mut records = reader.read(name, stream.info.sequences.start)?;
+    loop {
+        match records.next_record() {
+            Ok(Some(record)) => spool.push(stream.index, &record)?,
+            Ok(None) => return Ok(absent),
+            Err(StreamError::OutOfRange { sequence, range, .. }) if sequence < range.start => {
+                absent.push(AbsentRecords {
+                    sequences: sequence..range.start,
+                    count: range.start - sequence,
+                    cause: UnseenCause::Lost,
+                    is_at_start: sequence == stream.info.sequences.start,
+                });
+                records = reader.read(name, range.start)?;
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// If the stream exists in several logs, the one with the highest number counts.
+fn find<'a>(readers: &'a [StreamReader], name: &str) -> Option<Found<'a>> {
+    readers.iter().rev().find_map(|reader| Some((reader, reader.info(name).ok()?)))
+}
+
+fn list<'a>(readers: &'a [StreamReader], prefix: &str) -> Result<Vec<Found<'a>>, Failure> {
+    let mut found = Vec::new();
+    for reader in readers {
+        let mut page = reader.list(prefix, None, PAGE_STREAMS)?;
+        while let Some(last) = page.last() {
+            let next_page = reader.list(prefix, Some(&last.name), PAGE_STREAMS)?;
+            found.extend(page.into_iter().map(|info| (reader, info)));
+            page = next_page;
+        }
+    }
+    Ok(found)
+}
+
+/// Fails if the name is that of a deleted stream, and not the folder of existing ones.
+fn check_not_deleted(
+    wanted: &Wanted,
+    scratch: &Scratch,
+    readers: &[StreamReader],
+) -> Result<(), Failure> {
+    use StreamError::{Deleted, Expired, LeftToBranches};
+
+    let mut is_deleted = false;
+    for reader in readers {
+        if !reader.list(&wanted.folder(), None, 1)?.is_empty() {
+            return Ok(());
+        }
+        // `LeftToBranches` means that the stream was deleted, but branches still share its records.
+        let info = reader.info(&wanted.name);
+        is_deleted |= matches!(info, Err(Deleted(_) | Expired(_) | LeftToBranches(_)));
+    }
+    // The table of streams remembers only the recent deletions.
+    let mut when = String::new();
+    for (_, path) in directories(&scratch.directory) {
+        let log = open::log_reader(&path)?;
+        if let Some((_, lsn)) = list_deletions(&log, &|name| name == wanted.name)?.pop() {
+            is_deleted = true;
+            when = time_of(&log, lsn).map(|time| format!("at {time}, ")).unwrap_or_default();
+        }
+    }
+    if !is_deleted {
+        return Ok(());
+    }
+    Err(Failure::no(format!("{} was deleted {when}{DELETED_ADVICE}", wanted.subject())))
+}
+
+/// `None` if the record cannot be read.
+fn time_of(log: &LogReader, lsn: Lsn) -> Option<String> {
+    let mut records = log.iter(lsn..).ok()?;
+    local_time(records.next_record().ok()??.time_ms)
+}

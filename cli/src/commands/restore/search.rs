@@ -1,0 +1,194 @@
+//! Replays the logs of a backup up to the target, and indexes the generations of the wanted stream
+//! and of its partitions.
+//!
+//! Bounds: memory for the table of streams of each log.
+
+use std::collections::BTreeMap;
+
+use cairnlog_engine::internals::{Fate, Generation, StreamHistory};
+use cairnlog_kafka::partition_of_stream;
+use cairnlog_replication::StreamInfo;
+use cairnlog_replication::backup::{BackupUrl, LogBackup, Replayed, RestoreError, Target};
+
+use super::restore_failure;
+use super::selection::Wanted;
+use crate::exit::Failure;
+use crate::progress::Progress;
+
+/// Where a replay begins.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// At the last checkpoint before the target. Earlier deletions stay unknown.
+    NearTarget,
+    WholeBackup,
+}
+
+pub(super) struct Search<'a> {
+    pub(super) target: Target,
+    /// In the order of their numbers.
+    pub(super) logs: Vec<SearchedLog<'a>>,
+    /// For each name, the oldest first. A name only ever moves to a log with a higher number.
+    generations: BTreeMap<String, Vec<Found>>,
+}
+
+pub(super) struct SearchedLog<'a> {
+    pub(super) backup: &'a LogBackup<'a>,
+    pub(super) replayed: Replayed,
+}
+
+/// A generation, with the number of its log.
+#[derive(Clone)]
+pub(super) struct Found {
+    pub(super) log: u32,
+    pub(super) generation: Generation,
+}
+
+impl Found {
+    pub(super) fn exists(&self) -> bool {
+        self.generation.fate == Fate::Exists
+    }
+
+    pub(super) fn is(&self, other: &Found) -> bool {
+        (self.log, self.generation.info.id) == (other.log, other.generation.info.id)
+    }
+
+    /// Whether this stream was created before `other` was deleted.
+    pub(super) fn begins_before_end_of(&self, other: &Found) -> bool {
+        if self.log == other.log {
+            other.exists() || self.generation.info.id < other.generation.end_lsn
+        } else {
+            other.exists() || self.generation.info.created_ms < other.generation.end_ms
+        }
+    }
+}
+
+impl<'a> Search<'a> {
+    pub(super) fn run(
+        backups: &'a [LogBackup<'a>],
+        wanted: &Wanted,
+        target: Target,
+        scope: Scope,
+        url: &BackupUrl,
+    ) -> Result<Search<'a>, Failure> {
+        let mut progress = Progress::of_restore("searched");
+        let logs = check_target(backups, target)
+            .and_then(|()| replay_all(backups, wanted, target, scope, &mut progress));
+        progress.clear();
+        let logs = logs.map_err(|error| restore_failure(url, error))?;
+
+        let first = wanted.first_partition();
+        let later_prefix = format!("{first}~");
+        let mut generations = BTreeMap::<String, Vec<Found>>::new();
+        for SearchedLog { backup, replayed: Replayed { history, .. } } in &logs {
+            let existing = history.find(first).into_iter().chain(history.list(&later_prefix));
+            for generation in history.ended().iter().cloned().chain(existing) {
+                let of_name = generations.entry(generation.info.name.clone()).or_default();
+                if generation.fate == Fate::Exists {
+                    // If a stream exists in several logs, the one with the highest number counts.
+                    of_name.retain(|earlier| !earlier.exists());
+                }
+                of_name.push(Found { log: backup.log, generation });
+            }
+        }
+        Ok(Search { target, logs, generations })
+    }
+
+    /// The generations of the wanted stream or of one of its partitions, the oldest first.
+    pub(super) fn generations(&self, name: &str) -> &[Found] {
+        self.generations.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    pub(super) fn newest_info(&self, name: &str) -> Option<&StreamInfo> {
+        self.generations(name).last().map(|found| &found.generation.info)
+    }
+
+    /// The stream that has any name at the target.
+    pub(super) fn find(&self, name: &str) -> Option<Found> {
+        self.logs.iter().rev().find_map(|SearchedLog { backup, replayed }| {
+            Some(Found { log: backup.log, generation: replayed.history.find(name)? })
+        })
+    }
+
+    /// The streams that have this prefix at the target.
+    pub(super) fn list(&self, prefix: &str) -> impl Iterator<Item = Found> {
+        self.logs.iter().flat_map(move |SearchedLog { backup, replayed }| {
+            replayed.history.list(prefix).map(|generation| Found { log: backup.log, generation })
+        })
+    }
+
+    /// The times at which streams of this name were deleted whose creation the backup lacks.
+    pub(super) fn unknown_deletions(&self, name: &str) -> Vec<u64> {
+        self.logs.iter().flat_map(|log| log.replayed.history.unknown_deletions(name)).collect()
+    }
+
+    /// The logs in which a stream of this name can have been.
+    pub(super) fn logs_with(&self, name: &str) -> Vec<&SearchedLog<'a>> {
+        let lists = self.logs.iter().filter_map(|log| log.replayed.history.log_list());
+        let numbers = lists.max_by_key(|list| list.version).map(|list| list.logs_with(name));
+        let is_possible = |log: &&SearchedLog<'_>| {
+            numbers.as_ref().is_none_or(|numbers| numbers.contains(&log.backup.log))
+                || self.generations(name).iter().any(|found| found.log == log.backup.log)
+        };
+        self.logs.iter().filter(is_possible).collect()
+    }
+
+    /// Adds to the failure of a search what may have hidden the stream.
+    pub(super) fn explain(&self, failure: Failure) -> Failure {
+        let mut damaged = self.logs.iter().flat_map(|log| &log.replayed.damaged);
+        if let Some((_, damage)) = damaged.next() {
+            return failure.with_note(&format!("or its creation is lost, because {damage}"));
+        }
+        if self.logs.iter().all(|log| log.replayed.history.is_exact()) {
+            return failure;
+        }
+        failure.with_note(
+            "records before that point were compacted, or are not in the backup: \
+             `cairnlog backup list` shows the points that can be restored",
+        )
+    }
+}
+
+/// Fails if no log of the backup reaches the target.
+fn check_target(backups: &[LogBackup<'_>], target: Target) -> Result<(), RestoreError> {
+    match target {
+        Target::Time(time_ms) if backups.iter().all(|backup| backup.end_ms() < time_ms) => {
+            let times = backups.iter().map(|backup| backup.manifest.complete_ms);
+            Err(RestoreError::TooEarly { complete_ms: times.max().unwrap_or(0) })
+        }
+        Target::Lsn(lsn) if backups.iter().all(|backup| backup.end_lsn() < lsn) => {
+            Err(RestoreError::Unavailable(format!("the backup ends before LSN {lsn}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn replay_all<'a>(
+    backups: &'a [LogBackup<'a>],
+    wanted: &Wanted,
+    target: Target,
+    scope: Scope,
+    progress: &mut Progress,
+) -> Result<Vec<SearchedLog<'a>>, RestoreError> {
+    let first = wanted.first_partition().to_owned();
+    let is_watched = move |name: &str| partition_of_stream(name).0 == first;
+    let mut logs = Vec::new();
+    let mut earlier_bytes = 0;
+    for (index, backup) in backups.iter().enumerate() {
+        let (history, later_bytes) = match scope {
+            Scope::NearTarget => (backup.history_near(target, is_watched.clone())?, 0),
+            Scope::WholeBackup => {
+                let later_bytes: u64 = backups[index + 1..].iter().map(LogBackup::bytes).sum();
+                (StreamHistory::new(is_watched.clone()), later_bytes)
+            }
+        };
+        let mut done_bytes = 0;
+        let replayed = backup.replay(history, target, &mut |read| {
+            done_bytes = read.done_bytes;
+            let total_bytes = earlier_bytes + read.total_bytes + later_bytes;
+            progress.show(earlier_bytes + done_bytes, total_bytes);
+        })?;
+        earlier_bytes += done_bytes;
+        logs.push(SearchedLog { backup, replayed });
+    }
+    Ok(logs)
+}
