@@ -1,6 +1,8 @@
 //! Backups that servers write all the time.
 
+mod clones;
 mod pruning;
+mod stopping;
 mod verifying;
 
 use std::path::Path;
@@ -15,6 +17,7 @@ use cairnlog_engine::{LogReader, Lsn};
 use cairnlog_replication::backup::{
     BackupUrl, Copier, RestoreOptions, Target, open_store, read_manifest, restore,
 };
+use cairnlog_replication::events::{EventKind, EventReceiver, Level, queue};
 use cairnlog_replication::{
     Ack, AppendOptions, Client, ClientConfig, NewLogs, ReadOptions, Server, ServerConfig, Status,
     StreamAppend, StreamSettings, StreamUse,
@@ -56,6 +59,19 @@ async fn append(client: &Client, records: usize, bytes: usize) {
 
 fn backup_end(server: &Server) -> u64 {
     server.status().backup.expect("it has one").end_lsn
+}
+
+/// Subscribes to the warnings and errors of a server.
+fn listen_to(config: &mut ServerConfig) -> EventReceiver {
+    let (sender, receiver) = queue::queue(1000, Level::Warn);
+    config.events = Some(sender);
+    receiver
+}
+
+/// Takes the events so far, and returns the values of those of one kind.
+fn take_reasons(events: &EventReceiver, kind: EventKind) -> Vec<String> {
+    let entries = std::iter::from_fn(|| events.try_recv()).filter(|entry| entry.event.kind == kind);
+    entries.flat_map(|entry| entry.event.fields).map(|(_, value)| value.to_string()).collect()
 }
 
 /// Until then, the first verification may still write to the backup, even after a shutdown.

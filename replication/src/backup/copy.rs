@@ -4,8 +4,8 @@
 //! written before the manifest lists them. So a copy that stops at any point leaves an intact
 //! backup, which the next copy continues, from any node.
 //!
-//! This file loads and saves the head of the manifest. `batches` copies the batches of the log, and
-//! `checkpoints` its checkpoints.
+//! This file has the steps of a copy. `head` loads and saves the head of the manifest, `batches`
+//! copies the batches of the log, and `checkpoints` its checkpoints. `lease` keeps clones out.
 //!
 //! Invariants, with their tests in tests/backup.rs
 //!  COPY-1. A backup never holds batches of two logs or lineages: the manifest is replaced only if
@@ -28,6 +28,8 @@
 
 mod batches;
 mod checkpoints;
+mod head;
+mod lease;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -35,26 +37,21 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::format::packed::pack_object;
 
+use self::head::SaveTimes;
+use self::lease::Leaseholder;
 use super::BackupError;
 use super::compact::delete_late_uploads;
 use super::elements::disk_order;
 use super::manifest::{
-    FORMAT_COMPACTED, FORMAT_COMPRESSED, FORMAT_PAGED, FORMAT_UNCOMPRESSED, Head, MANIFEST,
-    MANIFEST_COPY, Manifest, Span,
+    FORMAT_COMPRESSED, FORMAT_PAGED, FORMAT_UNCOMPRESSED, Head, MANIFEST_COPY, Manifest, Span,
 };
-use super::pages::{PageCache, PageWriter, delete_removed, fold_removed};
-use super::scrub::ScrubState;
+use super::pages::{PageCache, delete_removed};
 use super::source::{Source, SourceError, SourceStart, SourceState};
 use super::store::{Store, StoreError, Version};
 use crate::events::now_ms;
 
 /// The target size of an object.
 pub(super) const OBJECT_BYTES: usize = 8 << 20;
-/// The pause between two copies is at least this many times as long as saving the manifest takes.
-const PAUSE_TO_SAVE_TIME_RATIO: u32 = 10;
-/// An unchanged manifest is saved this often, so that its timestamp shows that the backup is still
-/// running.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the spare copy of the manifest is refreshed.
 const MANIFEST_COPY_INTERVAL: Duration = Duration::from_secs(60);
 /// Objects are kept for this long after the manifest stopped listing them.
@@ -124,9 +121,13 @@ pub struct Copier {
     /// The pages that were read or written for a head that is not stored yet.
     page_cache: PageCache,
     head_info: HeadInfo,
-    /// When this copier last saved the manifest, and how long that took.
+    /// `None` unless this is the copier of a server.
+    leaseholder: Option<Leaseholder>,
+    /// See [`Copier::may_edit`].
+    may_edit: bool,
+    /// When this copier last saved the manifest.
     saved_at: Option<Instant>,
-    save_time: Duration,
+    save_times: SaveTimes,
     manifest_copy_saved_at: Option<Instant>,
     /// A checkpoint is copied when the backup's newest checkpoint is this old.
     checkpoint_interval: Duration,
@@ -137,6 +138,8 @@ pub struct Copier {
     has_backup: bool,
     /// Whether the last deletion has failed, so that the failure is reported only once.
     last_deletion_failed: bool,
+    /// The same for the last write of pages.
+    last_paging_failed: bool,
     notes: Vec<String>,
 }
 
@@ -198,13 +201,16 @@ impl Copier {
             begins_paging: false,
             page_cache: PageCache::default(),
             head_info: HeadInfo::default(),
+            leaseholder: None,
+            may_edit: false,
             saved_at: None,
-            save_time: Duration::ZERO,
+            save_times: SaveTimes::default(),
             manifest_copy_saved_at: None,
             checkpoint_interval: checkpoints::CHECKPOINT_INTERVAL_MAX,
             uploaded: Vec::new(),
             has_backup: false,
             last_deletion_failed: false,
+            last_paging_failed: false,
             notes: Vec::new(),
         }
     }
@@ -234,6 +240,12 @@ impl Copier {
     /// The store that this copier writes to.
     pub(crate) fn store(&self) -> Arc<dyn Store> {
         Arc::clone(&self.store)
+    }
+
+    /// Whether the last copy, even if it has failed later, has found that the backup is this log's
+    /// own, and that no other server writes it.
+    pub(crate) fn may_edit(&self) -> bool {
+        self.may_edit
     }
 
     /// Returns and clears the informational messages for the operator.
@@ -312,13 +324,6 @@ impl Copier {
         }
     }
 
-    /// Returns the pause before the next copy: `interval`, or longer if the manifest is so large
-    /// that the copier would spend much of its time saving it.
-    #[must_use]
-    pub fn pause(&self, interval: Duration) -> Duration {
-        interval.max(PAUSE_TO_SAVE_TIME_RATIO * self.save_time)
-    }
-
     /// Reports how far the backup of this log extends, without copying anything.
     ///
     /// # Errors
@@ -341,8 +346,10 @@ impl Copier {
         extras: ExtrasPolicy,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<Copied, BackupError> {
+        self.may_edit = false;
         let mut state = source.state()?;
         let previous = self.load(&state)?.clone();
+        self.check_lease()?;
         // Objects are deleted before the manifest changes. At this point every entry of `removed`
         // is in a stored manifest, so no copier needs these objects any more.
         self.delete_unlisted_objects(now_ms(), extras);
@@ -356,11 +363,20 @@ impl Copier {
 
         let mut copied_bytes = 0;
         let can_copy = self.prepare_span(source, &state)?;
+        self.may_edit = can_copy && self.has_backup;
         if self.begins_paging {
             self.lock_out_programs_before(FORMAT_PAGED)?;
         }
         if can_copy {
-            copied_bytes = self.copy_batches(source, &state, progress)?;
+            let copied = self.copy_batches(source, &state, progress);
+            if matches!(&copied, Err(BackupError::Store(error)) if error.is_full())
+                && *self.manifest() != previous
+                && self.uncovered_horizon().is_none()
+            {
+                // Unlisted, the finished uploads would only take space. The first error counts.
+                let _ = self.save();
+            }
+            copied_bytes = copied?;
             self.copy_horizon_checkpoint(source)?;
             if let Some(checkpoint) = checkpoint {
                 self.copy_checkpoint(checkpoint, state.first_lsn)?;
@@ -384,15 +400,6 @@ impl Copier {
             }
         }
         Ok(Copied { bytes: copied_bytes, ..Copied::of(self.manifest()) })
-    }
-
-    /// Whether the manifest must be saved. If only `complete_ms` has changed, the manifest is saved
-    /// only once per [`HEARTBEAT_INTERVAL`].
-    fn is_save_due(&mut self, previous: &Manifest) -> bool {
-        let was_saved_recently = is_within(self.saved_at, HEARTBEAT_INTERVAL);
-        let with_previous_time =
-            Manifest { complete_ms: previous.complete_ms, ..self.manifest().clone() };
-        with_previous_time != *previous || !was_saved_recently
     }
 
     fn save_manifest_copy(&mut self) -> Result<(), StoreError> {
@@ -421,49 +428,6 @@ impl Copier {
     /// The manifest without the entries that are in pages.
     fn manifest(&mut self) -> &mut Manifest {
         &mut self.head().recent
-    }
-
-    /// Loads the manifest, or starts an empty one for a new backup. Fails if the manifest belongs
-    /// to a different log or lineage.
-    fn load(&mut self, state: &SourceState) -> Result<&Manifest, BackupError> {
-        let cached = match self.cached.take() {
-            Some(cached) => cached,
-            None => self.fetch_manifest(state)?,
-        };
-        let CachedManifest { head, version, .. } = self.cached.insert(cached);
-        let manifest = &mut head.recent;
-        if manifest.log_id != state.log_id {
-            return Err(BackupError::AnotherLog(manifest.log_id));
-        }
-        if manifest.lineage_id != state.lineage_id {
-            return Err(BackupError::AnotherLineage);
-        }
-        manifest.cell.clone_from(&state.cell);
-        self.has_backup |= version.is_some();
-        Ok(manifest)
-    }
-
-    fn fetch_manifest(&mut self, state: &SourceState) -> Result<CachedManifest, BackupError> {
-        if let Some((bytes, version)) = self.store.get(MANIFEST)? {
-            let head = Head::decode(&bytes)?;
-            // This may be the manifest of another log, which must not turn paging on.
-            self.format = self.format.max(head.format.min(FORMAT_COMPACTED));
-            self.head_info = HeadInfo { bytes: bytes.len() as u64, is_paged: head.is_paged() };
-            if head.is_paged() {
-                // A spare copy that has raced with a prune may list deleted pages.
-                self.manifest_copy_saved_at = None;
-            }
-            let stored_removed_count = head.recent.removed.len();
-            return Ok(CachedManifest { head, version: Some(version), stored_removed_count });
-        }
-        if self.has_backup || self.store.head(MANIFEST_COPY)?.is_some() {
-            return Err(BackupError::Gone);
-        }
-        Ok(CachedManifest {
-            head: Head::new(Manifest::new(state.log_id, state.lineage_id), self.format),
-            version: None,
-            stored_removed_count: 0,
-        })
     }
 
     /// Checks that the log continues where the backup ends, or starts a new span after a gap.
@@ -538,39 +502,6 @@ impl Copier {
             self.notes.push(note);
         }
         self.last_deletion_failed = error.is_some();
-    }
-
-    /// Stores the manifest. Fails with [`BackupError::Busy`] if another copier has replaced it
-    /// meanwhile.
-    fn save(&mut self) -> Result<(), BackupError> {
-        let CachedManifest { head, version, stored_removed_count } =
-            self.cached.as_mut().expect("the manifest is loaded");
-        head.format = head.format.max(self.format);
-        if head.is_paged() {
-            PageWriter::new(&*self.store, &mut self.page_cache).shrink(head, now_ms())?;
-            fold_removed(&*self.store, head, now_ms())?;
-        }
-        let start = Instant::now();
-        let bytes = head.encode();
-        let head_info = HeadInfo { bytes: bytes.len() as u64, is_paged: head.is_paged() };
-        let new_version = self.store.replace(MANIFEST, bytes, version.as_ref())?;
-        self.save_time = start.elapsed();
-        self.saved_at = Some(Instant::now());
-        self.has_backup = true;
-
-        let Some(new_version) = new_version else { return Err(BackupError::Busy) };
-        if version.is_none() {
-            // After an error, a bucket counts as that of an older version, which the status shows.
-            let _ = ScrubState::create(&*self.store);
-            self.notes.push(
-                "there was no backup at this location, so a new backup was started".to_owned(),
-            );
-        }
-        *version = Some(new_version);
-        *stored_removed_count = head.recent.removed.len();
-        self.head_info = head_info;
-        self.page_cache = PageCache::default();
-        Ok(())
     }
 }
 

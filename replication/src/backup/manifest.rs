@@ -31,7 +31,7 @@ pub(super) use encoding::{
     PageTexts, StoredStart, checkpoint_in, checkpoint_lines, epoch_lines, is_object_name,
     object_end_in, object_lines, objects_in,
 };
-pub(super) use head::{Head, PageId, SpanPages};
+pub(super) use head::{Head, Lease, PageId, SpanPages};
 
 /// The name of the manifest.
 pub(super) const MANIFEST: &str = "manifest.json";

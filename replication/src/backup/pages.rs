@@ -24,7 +24,7 @@ use super::BackupError;
 use super::manifest::{Head, Manifest, PageId, PageTexts};
 use super::store::{Store, StoreError, Version};
 pub(super) use removal::{delete_removed, delete_unlisted_pages, fold_removed, fold_unlisted};
-pub(super) use salvage::salvage_pages;
+pub(super) use salvage::{describe_object, salvage_pages};
 pub(super) use tail::{Cursor, Tail};
 pub(super) use writing::PageWriter;
 

@@ -38,4 +38,5 @@ pub(crate) use error::failure;
 pub use error::{ServerError, rejoin_advice};
 pub(crate) use local_node::{Host, LocalNode, UNKNOWN_BYTES};
 pub(crate) use log::Log;
+pub(crate) use operator::backup::LastCopies;
 pub(crate) use site::{CommittedLogs, Site};

@@ -1,7 +1,7 @@
 //! Shuts a server down gracefully: hands leadership over, finishes the requests in flight, closes
-//! the connections, and syncs and closes the logs.
+//! the connections, completes the backup, and syncs and closes the logs.
 //!
-//! Bounds: every wait for clients or for a disk has a time limit, because either may hang.
+//! Bounds: every wait for clients, a disk or the backup has a time limit, because each may hang.
 
 use std::io;
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use super::handle::{LANES_MAX, Server};
 use super::logs::NodeSlot;
 use crate::driver::storage::{Storage, StorageError};
 use crate::events::{Event, EventKind};
+use crate::node::LastCopies;
 
 /// Longest wait for log 1 to close.
 const FIRST_LOG_CLOSE_TIMEOUT: Duration = Duration::from_secs(40);
@@ -35,8 +36,9 @@ struct StoppingNode {
 impl Server {
     /// Hands leadership over if this node leads and the other nodes can continue without it, and
     /// passes the claims of workers to the next leader. Then finishes the requests in flight, which
-    /// takes 3 s at most, syncs the log and closes it. Drop all other clones of this `Server`
-    /// first: the directory stays locked until the last clone is gone.
+    /// takes 3 s at most. A leader copies its last records to the backup, for 8 s at most. Finally
+    /// syncs the log and closes it. Drop all other clones of this `Server` first: the directory
+    /// stays locked until the last clone is gone.
     ///
     /// # Errors
     /// [`ServerError::Storage`] if the last records could not be made durable.
@@ -45,6 +47,8 @@ impl Server {
         let event_sink = Arc::clone(&site.event_sink);
         event_sink.emit(Event::new(EventKind::Stopping));
 
+        let logs = self.node_slots().into_iter().filter_map(|slot| slot.node.log().cloned());
+        let last_copies = LastCopies::plan(logs);
         self.hand_over_leadership().await;
         self.wait_for_claim_transfers().await;
 
@@ -66,6 +70,8 @@ impl Server {
         }
         site.endpoint.close().await;
         close_registers(&slots).await;
+        // No client gets an acknowledgement any more.
+        last_copies.make().await;
 
         // A log closes only when nothing refers to it any more.
         self.process.logs.drop_nodes();

@@ -27,6 +27,7 @@ use super::{Compression, Copier, OBJECT_BYTES, Progress};
 use crate::backup::BackupError;
 use crate::backup::elements::{committed_prefix, disk_order};
 use crate::backup::manifest::Object;
+use crate::backup::room;
 use crate::backup::source::{Source, SourceError, SourceState};
 use crate::backup::store::StoreError;
 use crate::events::now_ms;
@@ -93,11 +94,12 @@ impl Copier {
                 // Compacted batches are mostly padding.
                 let compression =
                     if horizon_lsn > Lsn::NONE { Compression::On } else { compression };
+                let format = self.format;
                 let (store, name_sender) = (&store, &name_sender);
                 let thread = scope.spawn(move || {
                     let object = object.with_content(&content, horizon_lsn);
                     name_sender.send(object.name()).expect("the receiver outlives the threads");
-                    store.put(&object.name(), compression.apply(content))?;
+                    room::upload(&**store, &object.name(), compression.apply(content), format)?;
                     Ok(object)
                 });
                 uploads.push_back(Upload { new, thread });

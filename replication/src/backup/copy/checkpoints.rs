@@ -7,7 +7,8 @@ use cairnlog_engine::Lsn;
 
 use super::{Copier, OBJECT_BYTES};
 use crate::backup::BackupError;
-use crate::backup::manifest::{Checkpoint, digest};
+use crate::backup::manifest::{Checkpoint, MANIFEST, digest};
+use crate::backup::room;
 use crate::backup::source::{Source, SourceCheckpoint};
 use crate::events::now_ms;
 
@@ -88,6 +89,11 @@ impl Copier {
             return Ok(());
         }
 
+        // Even an idle log gets here. Nothing is created under a mount point without its disk.
+        if self.has_stored_manifest() && self.store.head(MANIFEST)?.is_none() {
+            return Err(BackupError::Gone);
+        }
+
         let mut checkpoint = Checkpoint {
             lsn: source.lsn.get(),
             time_ms: source.time_ms,
@@ -107,7 +113,7 @@ impl Copier {
             checkpoint.parts.push((content.len() as u64, digest(&content)));
             let name = checkpoint.names().last().expect("a part was added");
             self.uploaded.push(name.clone());
-            self.store.put(&name, self.compression.apply(content))?;
+            room::upload(&*self.store, &name, self.compression.apply(content), self.format)?;
         }
         self.add_checkpoint(checkpoint);
         Ok(())

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Checkpoint, DIGEST_DIGITS, FORMAT, FORMAT_COMPACTED, FORMAT_PAGED, FORMAT_UNCOMPRESSED, Head,
-    Manifest, ManifestError, Object, PageId, Span, SpanPages, digest, digest_with_horizon, hex,
-    parse_hex,
+    Lease, Manifest, ManifestError, Object, PageId, Span, SpanPages, digest, digest_with_horizon,
+    hex, parse_hex,
 };
 
 /// The limit for the size of all pages of a manifest, which a reader holds in memory.
@@ -62,6 +62,7 @@ impl Head {
             complete_ms: manifest.complete_ms,
             spans: spans.map(|(index, span)| StoredSpan::of(span, self.pages.get(index))).collect(),
             removed: manifest.removed.clone(),
+            lease: self.lease.clone(),
         };
         let mut bytes = serde_json::to_vec(&stored).expect("numbers and strings always serialize");
         let digest = digest(&bytes);
@@ -224,6 +225,8 @@ struct StoredManifest {
     complete_ms: u64,
     spans: Vec<StoredSpan>,
     removed: Vec<(String, u64)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    lease: Option<Lease>,
 }
 
 impl StoredManifest {
@@ -242,7 +245,8 @@ impl StoredManifest {
             spans: self.spans.into_iter().map(StoredSpan::decode).collect::<Option<_>>()?,
             removed: self.removed,
         };
-        Some(Head { format: self.format, generation: self.generation.unwrap_or(0), recent, pages })
+        let generation = self.generation.unwrap_or(0);
+        Some(Head { format: self.format, generation, recent, pages, lease: self.lease })
     }
 }
 

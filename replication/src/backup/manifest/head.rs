@@ -31,6 +31,19 @@ pub(in crate::backup) struct Head {
     pub(in crate::backup) recent: Manifest,
     /// The pages of each span. A span that was added since the last save has no entry.
     pub(in crate::backup) pages: Vec<SpanPages>,
+    /// `None` if no server has written the backup, or an older version has replaced the manifest.
+    pub(in crate::backup) lease: Option<Lease>,
+}
+
+/// Names the server that writes a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::backup) struct Lease {
+    /// An id that a clone of the server does not share.
+    pub(in crate::backup) writer: String,
+    /// When the writer last saved the manifest, in milliseconds since 1970.
+    pub(in crate::backup) renewed_ms: u64,
+    /// The writer saves the manifest again within this time. 0 if it has stopped.
+    pub(in crate::backup) duration_ms: u64,
 }
 
 /// The pages of one span, oldest first, and what a copier has to know of their content.
@@ -58,7 +71,7 @@ pub(in crate::backup) struct PageId {
 impl Head {
     /// A head that has all entries of the manifest.
     pub(in crate::backup) fn new(manifest: Manifest, format: u32) -> Head {
-        Head { format, generation: 0, recent: manifest, pages: Vec::new() }
+        Head { format, generation: 0, recent: manifest, pages: Vec::new(), lease: None }
     }
 
     pub(in crate::backup) fn is_paged(&self) -> bool {

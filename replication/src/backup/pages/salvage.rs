@@ -136,7 +136,11 @@ fn find_chain(
 }
 
 /// The entry of an object. `None` unless its content continues `start`, and matches its name.
-fn describe_object(name: &str, content: &[u8], start: LogPosition) -> Option<Object> {
+pub(in crate::backup) fn describe_object(
+    name: &str,
+    content: &[u8],
+    start: LogPosition,
+) -> Option<Object> {
     let mut object = Object { start, end: start, last_ms: 0, bytes: 0, digest: String::new() };
     let mut cursor = ElementCursor::new(content, start);
     while let Some(element) = cursor.next().ok()? {

@@ -1,6 +1,7 @@
 //! Paged manifests in a store in memory: what a round costs, crashes, races and damage.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairnlog_engine::{Config, Log, Lsn};
 use parking_lot::Mutex;
@@ -31,6 +32,8 @@ struct MeteredStore {
     traffic: Mutex<Traffic>,
     /// Another process compacts the object with this index before the next page is read.
     overtaking_edit: Mutex<Option<usize>>,
+    fails_page_reads: AtomicBool,
+    fails_page_writes: AtomicBool,
 }
 
 impl MeteredStore {
@@ -44,6 +47,9 @@ impl Store for MeteredStore {
         if let Some(index) = self.overtaking_edit.lock().take_if(|_| name.starts_with(PAGES)) {
             compact(&self.inner, index).unwrap();
         }
+        if name.starts_with(PAGES) && self.fails_page_reads.load(Ordering::Relaxed) {
+            return Err(StoreError::new("read", name, "it is archived"));
+        }
         let found = self.inner.get(name)?;
         self.traffic.lock().read_bytes += found.as_ref().map_or(0, |(bytes, _)| bytes.len());
         Ok(found)
@@ -54,6 +60,9 @@ impl Store for MeteredStore {
     }
 
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), StoreError> {
+        if name.starts_with(PAGES) && self.fails_page_writes.load(Ordering::Relaxed) {
+            return Err(StoreError::new("write", name, "it is denied"));
+        }
         if name.starts_with(PAGES) || name.starts_with("manifest") {
             self.traffic.lock().written_bytes += bytes.len();
         }
@@ -212,6 +221,47 @@ fn a_round_writes_and_reads_little() {
     let traffic = store.take_traffic();
     assert!(traffic.written_bytes.max(traffic.read_bytes) < 8 << 10, "{traffic:?}");
     assert_eq!(read_manifest(&*store).unwrap().spans[0], old.spans[0]);
+}
+
+/// COPY-8.
+#[test]
+fn the_copy_goes_on_without_pages() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut config = Config::with_segment_bytes(1 << 20);
+    config.fork_reserve_bytes = 0;
+    let (log, _) = Log::open(folder.path(), config).unwrap();
+    log.append(b"new").unwrap();
+    log.close().unwrap();
+    let mut source = DirectorySource::open(folder.path()).unwrap();
+    let state = source.state().unwrap();
+    let mut old =
+        Manifest { log_id: state.log_id, lineage_id: state.lineage_id, ..manifest_of(100) };
+    old.spans.push(Span::new(None));
+    let store = Arc::new(MeteredStore::default());
+    store.put(MANIFEST, old.encode()).unwrap();
+
+    store.fails_page_writes.store(true, Ordering::Relaxed);
+    let mut copier = Copier::new(store.clone());
+    copier.begin_paging();
+    assert_eq!(copier.copy(&mut source, true, &mut |_| ()).unwrap().end_lsn, state.end_lsn);
+    let notes = copier.take_notes();
+    assert!(matches!(&notes[..], [note] if note.contains("it is denied")), "{notes:?}");
+    let manifest = read_manifest(&*store).unwrap();
+    assert_eq!((&manifest.spans[0], manifest.spans[1].objects.len()), (&old.spans[0], 1));
+}
+
+#[test]
+fn pages_that_cannot_be_read_stay_unmerged() {
+    let store = grown_store(1);
+    let mut head = read_head(&store, MANIFEST).unwrap();
+    store.fails_page_reads.store(true, Ordering::Relaxed);
+    for _ in 1..40 {
+        (0..20).for_each(|_| extend(&mut head.recent.spans[0]));
+        save(&store, &mut head, START_MS);
+    }
+    store.fails_page_reads.store(false, Ordering::Relaxed);
+    assert_eq!(head.pages[0].objects.len(), 40);
+    assert_eq!(read_manifest(&store).unwrap().spans, manifest_of(800).spans);
 }
 
 #[test]

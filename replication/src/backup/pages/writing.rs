@@ -93,14 +93,7 @@ impl<'a> PageWriter<'a> {
         if lines.len() < SMALL_PAGE_BYTES {
             return Ok(false);
         }
-        let merged_count = count_pages_to_reach(FULL_PAGE_BYTES, pages, lines.len())
-            .or_else(|| count_pages_to_reach(MEDIUM_PAGE_BYTES, pages, lines.len()))
-            .unwrap_or(0);
-        let mut text = String::new();
-        for id in pages.split_off(pages.len() - merged_count) {
-            text.push_str(self.cache.read(self.store, MANIFEST, id)?);
-            self.merged.push(id);
-        }
+        let mut text = self.take_pages_to_merge(pages, lines.len());
         text.push_str(&lines);
 
         let mut rest = text.as_str();
@@ -113,6 +106,31 @@ impl<'a> PageWriter<'a> {
             rest = &rest[id.bytes..];
         }
         Ok(true)
+    }
+
+    /// Removes the trailing pages that make a larger page together with `new_bytes`, and returns
+    /// their text. Pages that cannot be read, for example in cold storage, stay as they are. The
+    /// scrub reports them.
+    fn take_pages_to_merge(&mut self, pages: &mut Vec<PageId>, new_bytes: usize) -> String {
+        for target_bytes in [FULL_PAGE_BYTES, MEDIUM_PAGE_BYTES] {
+            let Some(count) = count_pages_to_reach(target_bytes, pages, new_bytes) else {
+                continue;
+            };
+            let first = pages.len() - count;
+            if let Ok(text) = self.read_pages(&pages[first..]) {
+                self.merged.extend(pages.drain(first..));
+                return text;
+            }
+        }
+        String::new()
+    }
+
+    fn read_pages(&mut self, ids: &[PageId]) -> Result<String, BackupError> {
+        let mut text = String::new();
+        for id in ids {
+            text.push_str(self.cache.read(self.store, MANIFEST, *id)?);
+        }
+        Ok(text)
     }
 
     /// The stored page with which `text` begins.

@@ -5,7 +5,8 @@
 //! the last one stopped. `pruning` and `erasing` remove old objects meanwhile, and
 //! `verifying` repairs damaged ones, one at a time.
 //!
-//! In each step, a node either copies the new records or reads the manifest.
+//! In each step, a node either copies the new records or reads the manifest. `stalls` notices a
+//! step that hangs, and `stopping` adds a last step to a shutdown.
 //!
 //! Invariants
 //!  AUTOBACKUP-1. Retention waits for the backup, also after a restart, as long as that retains at
@@ -22,31 +23,41 @@
 mod erasing;
 mod paging;
 mod pruning;
+mod source;
+mod stalls;
+mod stopping;
 mod verifying;
+mod writer_id;
 
 use std::sync::{Arc, Weak};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::LogPosition;
 use cairnlog_engine::internals::{Job, set_thread_nice};
 
 use self::erasing::Erasure;
 use self::pruning::Pruner;
+use self::source::ServerSource;
+use self::stalls::{Stalls, WatchedStore};
+pub(crate) use self::stopping::LastCopies;
+use self::stopping::LastCopyRequest;
 use self::verifying::Verifier;
+use self::writer_id::writer_id;
 use crate::backup::{
-    BackupError, BackupPlace, BackupUrl, CachedRawReader, Copied, Copier, HeadInfo, LogStore,
-    ScrubState, Source, SourceCheckpoint, SourceError, SourceState, Store, has_log, open_store,
-    repair_known_backups, server_source_state,
+    BackupError, BackupPlace, BackupUrl, Copied, Copier, HeadInfo, LogStore, ScrubState, Store,
+    has_log, open_store, repair_known_backups,
 };
-use crate::driver::storage::Storage;
 use crate::events::{Event, EventKind, now_ms};
 use crate::node::Log;
 use crate::node::config::in_ms;
 use crate::status::report::BackupStatus;
 
-/// A node that does not lead pauses this many times as long as the leader.
+/// A node that does not lead pauses for this many intervals.
 const FOLLOWER_PAUSE_FACTOR: u32 = 5;
+/// The most by which that pause exceeds the interval.
+const FOLLOWER_PAUSE_EXTENSION_MAX: Duration = Duration::from_secs(60);
+/// The longest pause of a leader that waits for a lease to expire, or for the backup of log 1.
+const WAITING_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The longest time between two checks of whether a step is due, or the server is shutting down.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(100);
 /// A request to the store is retried for this long. Then the error is reported, and the next step
@@ -58,7 +69,7 @@ const REQUESTED_PAUSE: Duration = Duration::from_millis(500);
 const NICE: i32 = 10;
 
 /// What this node knows of the backup.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(in crate::node) struct BackupState {
     copied: Copied,
     head: HeadInfo,
@@ -72,6 +83,10 @@ pub(in crate::node) struct BackupState {
     erasure: Option<Erasure>,
     /// The results of verification. `None` until this node has read them.
     scrub: Option<ScrubState>,
+    stalls: Stalls,
+    /// Whether a shutdown keeps the log readable for a last copy.
+    is_stop_planned: bool,
+    last_copy_request: Option<LastCopyRequest>,
 }
 
 /// Starts the backup thread, if a backup is configured.
@@ -79,6 +94,9 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
     let config = &log.site.config;
     let Some(url) = config.backup.clone() else { return Ok(()) };
     log.backup.lock().started_ms = now_ms();
+    let stalls = log.backup.lock().stalls.clone();
+    let writer = writer_id(&config.directory)?;
+    log.site.peers.announce_backup_writer(&writer);
 
     let weak_log = Arc::downgrade(log);
     let interval = config.backup_interval;
@@ -94,8 +112,12 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
             interval,
             log_number,
             is_packed,
+            writer,
+            is_stopping: false,
             source,
+            stalls,
             copier: None,
+            store: None,
             pruner,
             verifier,
         }
@@ -110,9 +132,16 @@ struct BackupThread {
     log_number: u32,
     /// Whether segments are compressed (packed) in the backup.
     is_packed: bool,
+    /// Names this node in the lease of the backup.
+    writer: String,
+    /// Whether the last copy has begun.
+    is_stopping: bool,
     source: ServerSource,
+    stalls: Stalls,
     /// `None` until the store has been opened.
     copier: Option<Copier>,
+    /// The copier's store for prunes, erasures and verification, whose requests are not watched.
+    store: Option<Arc<dyn Store>>,
     /// `None` if the backup keeps everything.
     pruner: Option<Pruner>,
     verifier: Verifier,
@@ -124,9 +153,6 @@ struct StepInput {
     leads: bool,
     /// Whether to copy the newest checkpoint, even if none is due.
     with_checkpoint: bool,
-    /// Whether the backup exists or once existed, in which case a missing backup is an error, and
-    /// no new one is created.
-    expects_backup: bool,
 }
 
 impl BackupThread {
@@ -137,7 +163,15 @@ impl BackupThread {
         let mut led_at_last_step = false;
         loop {
             sleep(self.interval.min(CHECK_INTERVAL_MAX));
-            let Some(log) = self.source.running_log() else { return };
+            let Some(log) = self.source.open_log() else { return };
+            if log.site.is_shutting_down() {
+                let request = log.backup.lock().last_copy_request.take();
+                drop(log);
+                match request {
+                    Some(request) => return self.make_last_copy(request),
+                    None => continue,
+                }
+            }
             let leads = log.leads();
             let is_new_leader = leads && !led_at_last_step;
             // A prune or a verification stops when it sees the request.
@@ -151,50 +185,40 @@ impl BackupThread {
             }
             led_at_last_step = leads;
 
-            let address = BackupPlace::new(log.storage.identity().lineage_id, &self.url);
-            let directory = log.site.config.directory.clone();
-            let is_announced = log.site.peers.knows_backup(&address.fingerprint());
             log.jobs().set_pause(Job::Backup, 0);
-            if let Some(copier) = &mut self.copier
-                && leads
-                && log.should_begin_paging(copier.head_info())
-            {
-                copier.begin_paging();
-            }
             drop(log);
-            // A local file lists the addresses that have had a backup. If that file cannot be read,
-            // assume that it lists this address.
-            let expects_backup = is_announced || address.is_known_in(&directory).unwrap_or(true);
-            let result = self.step(StepInput {
-                leads,
-                with_checkpoint: erase_lsn.is_some(),
-                expects_backup,
-            });
-            let pause = self.pause();
-            let pause = if leads { pause } else { pause * FOLLOWER_PAUSE_FACTOR };
+            let result = self.step(StepInput { leads, with_checkpoint: erase_lsn.is_some() });
+            let pause = self.pause(leads, &result);
             due = Instant::now() + pause;
 
-            let Some(log) = self.source.running_log() else { return };
-            if is_announced || self.copier.as_ref().is_some_and(Copier::has_backup) {
-                log.remember_backup(&address);
-            }
-            for note in self.copier.iter_mut().flat_map(Copier::take_notes) {
-                log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", note));
-            }
+            let Some(log) = self.source.open_log() else { return };
             if let Some(end_lsn) = erase_lsn {
-                let store = match (&result, &self.copier) {
+                let store = match (&result, &self.store) {
                     (Err(error), _) => Err(error.to_string()),
-                    (Ok(_), Some(copier)) if leads => Ok(copier.store()),
+                    (Ok(_), Some(store)) if leads => Ok(Arc::clone(store)),
                     (Ok(_), _) => Err("this node is no longer the leader".to_owned()),
                 };
                 log.start_backup_erasure(store, end_lsn);
             }
-            let store = self.copier.as_ref().filter(|_| leads && result.is_ok()).map(Copier::store);
-            let prune_error = self.maintain(&log, store);
+            let prune_error = self.maintain(&log, leads, &result);
             log.jobs().set_pause(Job::Backup, in_ms(pause));
-            log.backup.lock().head =
-                self.copier.as_ref().map(Copier::head_info).unwrap_or_default();
-            log.record_backup_result(result, prune_error);
+            if self.is_waiting(&result) {
+                log.record_backup_wait();
+            } else {
+                log.record_backup_result(result, prune_error);
+            }
+        }
+    }
+
+    /// Whether a step has ended without a copy for a reason that is no fault.
+    fn is_waiting(&self, result: &Result<Copied, BackupError>) -> bool {
+        match result {
+            // A follower may start before the first copy.
+            Err(BackupError::Missing) => true,
+            Err(BackupError::AnotherWriter) => {
+                self.copier.as_ref().is_some_and(Copier::awaits_expiry)
+            }
+            _ => false,
         }
     }
 
@@ -202,65 +226,129 @@ impl BackupThread {
         self.pruner.as_ref().is_some_and(Pruner::is_running)
     }
 
-    /// Lets prune and verification take turns. `store` is given if this node has just copied to it.
-    /// Returns the failure of the last prune.
-    fn maintain(&mut self, log: &Arc<Log>, store: Option<Arc<dyn Store>>) -> Option<String> {
-        let store = store.filter(|_| !self.verifier.is_running());
-        let error = self.pruner.as_mut().and_then(|pruner| pruner.advance(log, store.clone()));
-        let store = store.filter(|_| !self.is_pruning());
+    /// Lets prune and verification take turns, after a step with this result. Returns the failure
+    /// of the last prune.
+    fn maintain(
+        &mut self,
+        log: &Arc<Log>,
+        leads: bool,
+        result: &Result<Copied, BackupError>,
+    ) -> Option<String> {
+        // A prune is the cure for a full backup, so it cannot wait for a copy to succeed.
+        let is_full = matches!(result, Err(BackupError::Store(error)) if error.is_full())
+            && self.copier.as_ref().is_some_and(Copier::may_edit);
+        let may_start = leads && (result.is_ok() || is_full) && !self.verifier.is_running();
+        let store = self.store.clone().filter(|_| may_start);
+        let mut error = None;
+        if let Some(pruner) = &mut self.pruner {
+            if is_full {
+                pruner.handle_full_backup();
+            }
+            error = pruner.advance(log, store.clone());
+        }
+        let store = store.filter(|_| result.is_ok() && !self.is_pruning());
         self.verifier.advance(log, store);
         error
     }
 
-    /// How long a leader waits between two steps.
-    fn pause(&self) -> Duration {
-        match &self.copier {
-            Some(copier) => copier.pause(self.interval),
-            None => self.interval,
+    /// The time until the next step, after a step with this result.
+    fn pause(&self, leads: bool, result: &Result<Copied, BackupError>) -> Duration {
+        let interval = self.interval;
+        if !leads {
+            let pause_max = interval.saturating_add(FOLLOWER_PAUSE_EXTENSION_MAX);
+            return interval.saturating_mul(FOLLOWER_PAUSE_FACTOR).min(pause_max);
         }
+        if self.is_waiting(result) {
+            return interval.min(WAITING_PAUSE_MAX);
+        }
+        self.copier.as_ref().map_or(interval, |copier| copier.pause(interval))
     }
 
-    /// On the leader, copies the new records. On other nodes, reads the manifest.
+    /// Copies the new records or reads the manifest, and passes on what the copier has learned.
     fn step(&mut self, input: StepInput) -> Result<Copied, BackupError> {
+        let log = self.source.required_log()?;
+        let address = BackupPlace::new(log.storage.identity().lineage_id, &self.url);
+        let directory = log.site.config.directory.clone();
+        let is_announced = log.site.peers.knows_backup(&address.fingerprint());
+        if let Some(copier) = &mut self.copier
+            && input.leads
+            && log.should_begin_paging(copier.head_info())
+        {
+            copier.begin_paging();
+        }
+        drop(log);
+        // A local file lists the addresses that have had a backup. If that file cannot be read,
+        // assume that it lists this address.
+        let expects_backup = is_announced || address.is_known_in(&directory).unwrap_or(true);
+        let result = self.copy_or_look(input, expects_backup);
+
+        let log = self.source.required_log()?;
+        if is_announced || self.copier.as_ref().is_some_and(Copier::has_backup) {
+            log.remember_backup(&address);
+        }
+        if let Some(copier) = &mut self.copier {
+            for note in copier.take_notes() {
+                log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", note));
+            }
+            log.backup.lock().head = copier.head_info();
+        }
+        result
+    }
+
+    /// With `expects_backup`, the backup exists or once existed. A missing one is then an error,
+    /// and no new one is created.
+    fn copy_or_look(
+        &mut self,
+        input: StepInput,
+        expects_backup: bool,
+    ) -> Result<Copied, BackupError> {
         let is_first_step = self.copier.is_none();
         if is_first_step {
-            self.copier = Some(self.open_copier(input)?);
+            self.open_copier(expects_backup)?;
         }
         let copier = self.copier.as_mut().expect("the copier is opened in the first step");
 
         // After its first step, a follower does not treat a missing backup as an error: it may
         // hear of a new backup before the files become visible on its network disk.
-        if input.expects_backup && (input.leads || is_first_step) {
+        if expects_backup && (input.leads || is_first_step) {
             copier.expect_backup();
         }
-        if input.leads {
-            let log = Weak::clone(&self.source.log);
-            copier.copy(&mut self.source, input.with_checkpoint, &mut |_| {
-                record_progress(&log, Job::Backup)
-            })
-        } else {
+        if !input.leads {
             let copied = copier.look(&mut self.source)?;
             self.verifier.follow(&self.source.log, &*copier.store());
-            Ok(copied)
+            return Ok(copied);
         }
+        copier.set_peers(self.source.required_log()?.site.peers.backup_writers());
+        if self.is_stopping {
+            copier.prepare_stop();
+        }
+        let log = Weak::clone(&self.source.log);
+        copier.copy(&mut self.source, input.with_checkpoint, &mut |_| {
+            record_progress(&log, Job::Backup)
+        })
     }
 
-    fn open_copier(&self, input: StepInput) -> Result<Copier, BackupError> {
+    fn open_copier(&mut self, expects_backup: bool) -> Result<(), BackupError> {
         let store = open_store(&self.url, STORE_RETRY_MAX)?;
+        let watched = Arc::new(WatchedStore::new(Arc::clone(&store), self.stalls.clone()));
         if self.log_number > 1 {
             // The backup of an additional log is created only next to the backup of log 1. If the
             // backup of log 1 is missing, the disk of the store may not be mounted.
-            let mut first_log = Copier::new(Arc::clone(&store));
-            if input.expects_backup {
+            let mut first_log = Copier::new(Arc::<WatchedStore>::clone(&watched));
+            if expects_backup {
                 first_log.expect_backup();
             }
             first_log.look(&mut self.source.of_first_log())?;
         }
-        let store = Arc::new(LogStore::new(store, self.log_number));
         // A prune can cut the backup only at a checkpoint.
         let checkpoint_interval = self.pruner.as_ref().map_or(Duration::MAX, Pruner::interval);
-        let copier = Copier::new(store).with_checkpoint_interval(checkpoint_interval);
-        Ok(copier.with_packing(self.is_packed))
+        let copier = Copier::new(Arc::new(LogStore::new(watched, self.log_number)))
+            .with_checkpoint_interval(checkpoint_interval)
+            .with_packing(self.is_packed)
+            .with_lease(self.writer.clone(), self.interval);
+        self.copier = Some(copier);
+        self.store = Some(Arc::new(LogStore::new(store, self.log_number)));
+        Ok(())
     }
 }
 
@@ -293,7 +381,7 @@ impl Log {
             end_lsn: end_lsn.get(),
             last_record_ms: (last_ms > 0).then_some(last_ms),
             age_ms: now_ms().saturating_sub(current_at_ms),
-            error: state.error.clone(),
+            error: state.stalls.describe(Instant::now()).or_else(|| state.error.clone()),
             manifest_bytes: state.head.bytes,
             paged: state.head.is_paged,
             paging_supported,
@@ -320,6 +408,11 @@ impl Log {
         }
     }
 
+    fn record_backup_wait(&self) {
+        self.jobs().record_wait(Job::Backup);
+        self.backup.lock().error = None;
+    }
+
     /// Updates the status and the retention. Emits an event if the backup has begun to fail, or
     /// works again.
     fn record_backup_result(
@@ -327,11 +420,7 @@ impl Log {
         result: Result<Copied, BackupError>,
         prune_error: Option<String>,
     ) {
-        if matches!(result, Err(BackupError::Missing)) {
-            self.jobs().record_wait(Job::Backup);
-        } else {
-            self.jobs().record_round(Job::Backup, &result);
-        }
+        self.jobs().record_round(Job::Backup, &result);
         let mut state = self.backup.lock();
         let was_failing = state.error.take().is_some();
         state.error = match result {
@@ -340,8 +429,6 @@ impl Log {
                 self.storage.set_backup_segment(copied.next_segment);
                 prune_error
             }
-            // A follower may start before the first copy.
-            Err(BackupError::Missing) => return,
             Err(error) => Some(error.to_string()),
         };
         let event = match &state.error {
@@ -352,65 +439,5 @@ impl Log {
             _ => return,
         };
         self.site.event_sink.emit(event);
-    }
-}
-
-/// The log of this server, as the source of a backup. It does not keep the log open.
-struct ServerSource {
-    log: Weak<Log>,
-    reading: CachedRawReader,
-}
-
-impl ServerSource {
-    fn new(log: Weak<Log>) -> ServerSource {
-        ServerSource { log, reading: CachedRawReader::default() }
-    }
-
-    /// The source of log 1 of the same server. Its reads fail if that log is not open.
-    fn of_first_log(&self) -> ServerSource {
-        if let Some(log) = self.log.upgrade()
-            && let Some(first_node) = log.site.sibling(1)
-            && let Some(first_log) = first_node.log()
-        {
-            return ServerSource::new(Arc::downgrade(first_log));
-        }
-        ServerSource::new(Weak::new())
-    }
-
-    /// `None` if the server is shutting down.
-    fn running_log(&self) -> Option<Arc<Log>> {
-        self.log.upgrade().filter(|log| !log.site.is_shutting_down())
-    }
-
-    fn storage(&self) -> Result<Arc<Storage>, SourceError> {
-        match self.running_log() {
-            Some(log) => Ok(Arc::clone(&log.storage)),
-            None => Err(SourceError::Server("the log is closed".to_owned())),
-        }
-    }
-}
-
-impl Source for ServerSource {
-    fn state(&mut self) -> Result<SourceState, SourceError> {
-        let now_ms = self.log.upgrade().map_or(0, |log| log.site.peers.clocks.now_ms());
-        Ok(server_source_state(&*self.storage()?, now_ms))
-    }
-
-    fn read(
-        &mut self,
-        from: LogPosition,
-        bytes_max: usize,
-    ) -> Result<Option<Vec<u8>>, SourceError> {
-        let storage = self.storage()?;
-        self.reading.read(from, bytes_max, || storage.replica().read_raw(from))
-    }
-
-    fn checkpoint(&mut self) -> Result<Option<SourceCheckpoint>, SourceError> {
-        let newest = self.storage()?.replica().log().newest_checkpoint()?;
-        Ok(newest.map(SourceCheckpoint::from))
-    }
-
-    fn horizon_checkpoint(&mut self) -> Result<Option<SourceCheckpoint>, SourceError> {
-        Ok(self.storage()?.replica().horizon_checkpoint().map(SourceCheckpoint::from))
     }
 }

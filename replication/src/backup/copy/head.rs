@@ -1,0 +1,193 @@
+//! Loads and saves the head of the manifest, and decides how often.
+//!
+//! Invariants
+//!  COPY-8. Pages only make a save cheaper, so a save goes on without them.
+//!          Test: `the_copy_goes_on_without_pages` in pages/tests.rs.
+//!  COPY-9. A pause exceeds the interval by at most [`PAUSE_EXTENSION_MAX`].
+//!          Test: `a_stall_does_not_count_as_cost`.
+
+use std::time::{Duration, Instant};
+
+use super::{CachedManifest, Copier, HeadInfo, is_within};
+use crate::backup::BackupError;
+use crate::backup::manifest::{
+    FORMAT_COMPACTED, Head, MANIFEST, MANIFEST_COPY, Manifest, SpanPages,
+};
+use crate::backup::pages::{PageCache, PageWriter, fold_removed};
+use crate::backup::scrub::ScrubState;
+use crate::backup::source::SourceState;
+use crate::backup::store::Store;
+use crate::events::now_ms;
+
+/// The pause between two copies is this many times as long as saving the manifest takes.
+const PAUSE_TO_SAVE_TIME_RATIO: u32 = 10;
+/// The most by which slow saves prolong the pause.
+pub(super) const PAUSE_EXTENSION_MAX: Duration = Duration::from_secs(10);
+/// An unchanged manifest is saved this often, so that its timestamp shows that the backup is still
+/// running.
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How long the last two saves took.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct SaveTimes {
+    last: Duration,
+    previous: Duration,
+}
+
+impl SaveTimes {
+    fn record(&mut self, time: Duration) {
+        self.previous = self.last;
+        self.last = time;
+    }
+
+    fn pause(self, interval: Duration) -> Duration {
+        // A large manifest makes every save slow. A single slow one is a stall of the store.
+        let cost = self.last.min(self.previous);
+        let pause_max = interval.saturating_add(PAUSE_EXTENSION_MAX);
+        cost.saturating_mul(PAUSE_TO_SAVE_TIME_RATIO).clamp(interval, pause_max)
+    }
+}
+
+impl Copier {
+    /// Returns the pause before the next copy: `interval`, or up to 10 s more if the manifest is so
+    /// large that the copier would spend much of its time saving it.
+    #[must_use]
+    pub fn pause(&self, interval: Duration) -> Duration {
+        self.save_times.pause(interval)
+    }
+
+    /// Loads the manifest, or starts an empty one for a new backup. Fails if the manifest belongs
+    /// to a different log or lineage.
+    pub(super) fn load(&mut self, state: &SourceState) -> Result<&Manifest, BackupError> {
+        let cached = match self.cached.take() {
+            Some(cached) => cached,
+            None => self.fetch_manifest(state)?,
+        };
+        let CachedManifest { head, version, .. } = self.cached.insert(cached);
+        let manifest = &mut head.recent;
+        if manifest.log_id != state.log_id {
+            return Err(BackupError::AnotherLog(manifest.log_id));
+        }
+        if manifest.lineage_id != state.lineage_id {
+            return Err(BackupError::AnotherLineage);
+        }
+        manifest.cell.clone_from(&state.cell);
+        self.has_backup |= version.is_some();
+        Ok(manifest)
+    }
+
+    fn fetch_manifest(&mut self, state: &SourceState) -> Result<CachedManifest, BackupError> {
+        if let Some((bytes, version)) = self.store.get(MANIFEST)? {
+            let head = Head::decode(&bytes)?;
+            // This may be the manifest of another log, which must not turn paging on.
+            self.format = self.format.max(head.format.min(FORMAT_COMPACTED));
+            self.head_info = HeadInfo { bytes: bytes.len() as u64, is_paged: head.is_paged() };
+            if head.is_paged() {
+                // A spare copy that has raced with a prune may list deleted pages.
+                self.manifest_copy_saved_at = None;
+            }
+            let stored_removed_count = head.recent.removed.len();
+            return Ok(CachedManifest { head, version: Some(version), stored_removed_count });
+        }
+        if self.has_backup || self.store.head(MANIFEST_COPY)?.is_some() {
+            return Err(BackupError::Gone);
+        }
+        Ok(CachedManifest {
+            head: Head::new(Manifest::new(state.log_id, state.lineage_id), self.format),
+            version: None,
+            stored_removed_count: 0,
+        })
+    }
+
+    /// Whether the loaded manifest was in the store, and is not that of a new backup.
+    pub(super) fn has_stored_manifest(&self) -> bool {
+        self.cached.as_ref().is_some_and(|cached| cached.version.is_some())
+    }
+
+    /// Whether the manifest must be saved. If only `complete_ms` has changed, the manifest is saved
+    /// only once per [`HEARTBEAT_INTERVAL`].
+    pub(super) fn is_save_due(&mut self, previous: &Manifest) -> bool {
+        let was_saved_recently = is_within(self.saved_at, HEARTBEAT_INTERVAL);
+        let with_previous_time =
+            Manifest { complete_ms: previous.complete_ms, ..self.manifest().clone() };
+        with_previous_time != *previous || !was_saved_recently || self.is_lease_outdated()
+    }
+
+    /// Stores the manifest. Fails with [`BackupError::Busy`] if another copier has replaced it
+    /// meanwhile.
+    pub(super) fn save(&mut self) -> Result<(), BackupError> {
+        let CachedManifest { head, version, stored_removed_count } =
+            self.cached.as_mut().expect("the manifest is loaded");
+        head.format = head.format.max(self.format);
+        let mut paging_error = None;
+        if head.is_paged() {
+            head.pages.resize_with(head.recent.spans.len(), SpanPages::default);
+            match shrunk(&*self.store, &mut self.page_cache, head) {
+                Ok(smaller) => *head = smaller,
+                Err(error) => paging_error = Some(error),
+            }
+        }
+        if let Some(leaseholder) = &self.leaseholder {
+            leaseholder.renew(&mut head.lease, now_ms());
+        }
+
+        let start = Instant::now();
+        let bytes = head.encode();
+        let head_info = HeadInfo { bytes: bytes.len() as u64, is_paged: head.is_paged() };
+        let new_version = self.store.replace(MANIFEST, bytes, version.as_ref())?;
+        self.save_times.record(start.elapsed());
+        self.saved_at = Some(Instant::now());
+        self.has_backup = true;
+
+        let Some(new_version) = new_version else { return Err(BackupError::Busy) };
+        if version.is_none() {
+            // After an error, a bucket counts as that of an older version, which the status shows.
+            let _ = ScrubState::create(&*self.store);
+            self.notes.push(
+                "there was no backup at this location, so a new backup was started".to_owned(),
+            );
+        }
+        *version = Some(new_version);
+        *stored_removed_count = head.recent.removed.len();
+        self.head_info = head_info;
+        self.page_cache = PageCache::default();
+        self.note_paging(paging_error);
+        Ok(())
+    }
+
+    /// Tells the operator when the writes of pages begin to fail.
+    fn note_paging(&mut self, error: Option<BackupError>) {
+        if let Some(error) = &error
+            && !self.last_paging_failed
+        {
+            self.notes.push(format!(
+                "new records are copied, but the backup's manifest grows, because its old entries \
+                 cannot be moved into pages: {error}"
+            ));
+        }
+        self.last_paging_failed = error.is_some();
+    }
+}
+
+/// Returns `head` with its finished entries in stored pages.
+fn shrunk(store: &dyn Store, cache: &mut PageCache, head: &Head) -> Result<Head, BackupError> {
+    let mut smaller = head.clone();
+    PageWriter::new(store, cache).shrink(&mut smaller, now_ms())?;
+    fold_removed(store, &mut smaller, now_ms())?;
+    Ok(smaller)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stall_does_not_count_as_cost() {
+        let mut times = SaveTimes::default();
+        let pauses_seconds = [5, 600_000, 5, 700, 700, 90_000, 90_000, 5].map(|save_ms| {
+            times.record(Duration::from_millis(save_ms));
+            times.pause(Duration::from_secs(3)).as_secs()
+        });
+        assert_eq!(pauses_seconds, [3, 3, 3, 3, 7, 7, 13, 3]);
+    }
+}

@@ -1,0 +1,245 @@
+//! Keeps a clone of a server from taking over its backup.
+//!
+//! A clone has the same log as its original, so whichever of them copied a new record first would
+//! own the backup. A server therefore puts a [`Lease`] into each manifest that it saves. It
+//! continues a backup at once if the lease is its own, that of a node of its cluster, or given up.
+//! The writer of any other lease has crashed or still runs, and only time tells which.
+//!
+//! Invariants, with their tests below
+//!  LEASE-1. A server changes nothing in a backup until a foreign lease has expired.
+//!  LEASE-2. A server that has seen a foreign lease change stays out until it restarts. Otherwise a
+//!           clone would take over at the next restart of its original.
+
+use std::time::{Duration, Instant};
+
+use super::Copier;
+use super::head::{HEARTBEAT_INTERVAL, PAUSE_EXTENSION_MAX};
+use crate::backup::BackupError;
+use crate::backup::manifest::Lease;
+use crate::events::now_ms;
+
+/// What a lease allows for the requests of one copy, besides the pauses between two saves.
+const COPY_TIME: Duration = Duration::from_secs(10);
+/// A lease that has expired this long ago by the wall clock needs no watching.
+const CLOCK_SKEW_MS_MAX: u64 = 300_000;
+
+/// A server that holds the lease of a backup, or wants it.
+#[derive(Debug)]
+pub(super) struct Leaseholder {
+    writer: String,
+    /// The writer ids of the nodes that have connected to this one.
+    peers: Vec<String>,
+    duration: Duration,
+    is_stopping: bool,
+    /// The foreign lease in the manifest.
+    watched: Option<Watched>,
+}
+
+#[derive(Debug)]
+struct Watched {
+    lease: Lease,
+    since: Instant,
+    /// Whether it has replaced another foreign lease, so that its writer ran beside this server.
+    has_changed: bool,
+}
+
+impl Leaseholder {
+    fn new(writer: String, interval: Duration) -> Leaseholder {
+        let margin = HEARTBEAT_INTERVAL + PAUSE_EXTENSION_MAX + COPY_TIME;
+        let duration = interval.saturating_add(margin);
+        Leaseholder { writer, peers: Vec::new(), duration, is_stopping: false, watched: None }
+    }
+
+    fn is_foreign(&self, lease: &Lease) -> bool {
+        lease.writer != self.writer && !self.peers.contains(&lease.writer)
+    }
+
+    /// Whether this server may replace a manifest that has the lease `stored`.
+    fn may_write(&mut self, stored: Option<&Lease>, now: Instant, now_ms: u64) -> bool {
+        let previous = self.watched.take().filter(|watched| self.is_foreign(&watched.lease));
+        let watched = match (stored, previous) {
+            (Some(lease), _) if !self.is_foreign(lease) => return true,
+            (Some(lease), Some(previous)) if previous.lease == *lease => previous,
+            (Some(lease), previous) => {
+                Watched { lease: lease.clone(), since: now, has_changed: previous.is_some() }
+            }
+            // The prune of an older version drops the lease, whether or not its writer runs.
+            (None, Some(previous)) => previous,
+            (None, None) => return true,
+        };
+
+        let Lease { renewed_ms, duration_ms, .. } = watched.lease;
+        let has_run_out = now.duration_since(watched.since) >= Duration::from_millis(duration_ms);
+        let expiry_ms = renewed_ms.saturating_add(duration_ms);
+        let is_long_expired = now_ms.saturating_sub(expiry_ms) > CLOCK_SKEW_MS_MAX;
+        let may_write = !watched.has_changed && (has_run_out || is_long_expired);
+        self.watched = Some(watched);
+        may_write
+    }
+
+    /// Updates the lease of a manifest that is about to be saved.
+    pub(super) fn renew(&self, lease: &mut Option<Lease>, now_ms: u64) {
+        if self.is_stopping && self.is_of_peer(lease.as_ref()) {
+            // The next leader has taken over.
+            return;
+        }
+        let duration_ms = self.duration_ms();
+        *lease = Some(Lease { writer: self.writer.clone(), renewed_ms: now_ms, duration_ms });
+    }
+
+    fn is_of_peer(&self, lease: Option<&Lease>) -> bool {
+        lease.is_some_and(|lease| self.peers.contains(&lease.writer))
+    }
+
+    fn duration_ms(&self) -> u64 {
+        if self.is_stopping {
+            return 0;
+        }
+        u64::try_from(self.duration.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Whether a renewal would change more than the time.
+    fn is_outdated(&self, stored: Option<&Lease>) -> bool {
+        let is_current = stored.is_some_and(|lease| {
+            lease.writer == self.writer && lease.duration_ms == self.duration_ms()
+        });
+        let is_passed_on = self.is_stopping && self.is_of_peer(stored);
+        !is_current && !is_passed_on
+    }
+}
+
+impl Copier {
+    /// Makes this the copier of a server, which copies at this interval under the id `writer`.
+    pub(crate) fn with_lease(self, writer: String, interval: Duration) -> Copier {
+        Copier { leaseholder: Some(Leaseholder::new(writer, interval)), ..self }
+    }
+
+    /// Sets the writer ids of the other nodes, whose backup this copier continues at once.
+    pub(crate) fn set_peers(&mut self, writers: Vec<String>) {
+        if let Some(leaseholder) = &mut self.leaseholder {
+            leaseholder.peers = writers;
+        }
+    }
+
+    /// Makes the next copies give the lease up, and refresh the spare copy of the manifest.
+    pub(crate) fn prepare_stop(&mut self) {
+        self.manifest_copy_saved_at = None;
+        // The next leader may have replaced the manifest.
+        self.cached = None;
+        if let Some(leaseholder) = &mut self.leaseholder {
+            leaseholder.is_stopping = true;
+        }
+    }
+
+    /// After [`BackupError::AnotherWriter`]: whether that writer has shown no sign of life yet.
+    pub(crate) fn awaits_expiry(&self) -> bool {
+        let watched = self.leaseholder.as_ref().and_then(|holder| holder.watched.as_ref());
+        watched.is_some_and(|watched| !watched.has_changed)
+    }
+
+    /// Fails if another server may be writing the backup (LEASE-1).
+    pub(super) fn check_lease(&mut self) -> Result<(), BackupError> {
+        let stored = self.head().lease.clone();
+        let Some(leaseholder) = &mut self.leaseholder else { return Ok(()) };
+        let was_watching = leaseholder.watched.is_some();
+        if leaseholder.may_write(stored.as_ref(), Instant::now(), now_ms()) {
+            return Ok(());
+        }
+        if let Some(lease) = stored
+            && !was_watching
+        {
+            self.notes.push(format!(
+                "the backup waits for up to {} s: its last writer has not stopped in order, and \
+                 may still run on another machine or another copy of this disk",
+                lease.duration_ms / 1000
+            ));
+        }
+        Err(BackupError::AnotherWriter)
+    }
+
+    pub(super) fn is_lease_outdated(&mut self) -> bool {
+        let stored = self.head().lease.clone();
+        self.leaseholder.as_ref().is_some_and(|holder| holder.is_outdated(stored.as_ref()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const START_MS: u64 = 1_800_000_000_000;
+
+    /// A server with an interval of 5 s, and a made-up clock.
+    struct Server {
+        holder: Leaseholder,
+        start: Instant,
+    }
+
+    impl Server {
+        fn new(writer: &str) -> Server {
+            let holder = Leaseholder::new(writer.to_owned(), Duration::from_secs(5));
+            Server { holder, start: Instant::now() }
+        }
+
+        fn lease_at(&self, seconds: u64) -> Option<Lease> {
+            let mut lease = None;
+            self.holder.renew(&mut lease, START_MS + 1000 * seconds);
+            lease
+        }
+
+        fn may_write_at(&mut self, seconds: u64, stored: Option<&Lease>) -> bool {
+            let now = self.start + Duration::from_secs(seconds);
+            self.holder.may_write(stored, now, START_MS + 1000 * seconds)
+        }
+    }
+
+    #[test]
+    fn a_restart_a_failover_and_a_move_wait_for_nothing() {
+        let mut first = Server::new("a");
+        let running = first.lease_at(0);
+        assert!(Server::new("a").may_write_at(0, running.as_ref()));
+        assert!(Server::new("b").may_write_at(0, None));
+
+        let mut peer = Server::new("b");
+        peer.holder.peers.push("a".to_owned());
+        assert!(peer.may_write_at(0, running.as_ref()));
+
+        first.holder.is_stopping = true;
+        assert!(first.holder.is_outdated(running.as_ref()));
+        assert!(Server::new("c").may_write_at(0, first.lease_at(0).as_ref()));
+    }
+
+    #[test]
+    fn a_foreign_lease_must_expire() {
+        let lease = Server::new("a").lease_at(0);
+        let mut rebooted = Server::new("b");
+        let answers = [100, 134, 135].map(|seconds| rebooted.may_write_at(seconds, lease.as_ref()));
+        assert_eq!(answers, [false, false, true]);
+        assert!(Server::new("b").may_write_at(336, lease.as_ref()));
+    }
+
+    #[test]
+    fn a_clone_stays_out_when_its_original_stops() {
+        let mut original = Server::new("a");
+        let mut clone = Server::new("b");
+        assert!(!clone.may_write_at(1, original.lease_at(0).as_ref()));
+        assert!(!clone.may_write_at(2, None));
+        original.holder.is_stopping = true;
+        let given_up = original.lease_at(3);
+        for seconds in [4, 100_000] {
+            assert!(!clone.may_write_at(seconds, given_up.as_ref()));
+            assert!(!clone.may_write_at(seconds, None));
+        }
+    }
+
+    #[test]
+    fn a_stopping_leader_leaves_the_lease_of_its_successor() {
+        let mut first = Server::new("a");
+        first.holder.peers.push("b".to_owned());
+        first.holder.is_stopping = true;
+        let taken = Server::new("b").lease_at(0);
+        let mut saved = taken.clone();
+        first.holder.renew(&mut saved, START_MS + 1);
+        assert_eq!(saved, taken);
+    }
+}

@@ -1,0 +1,160 @@
+//! The last copy of a server that shuts down.
+//!
+//! It begins when the server has stopped acknowledging records. A leader that has handed over makes
+//! one too, because its successor may stop before it leads. So does a leader that has stepped down
+//! because its followers have stopped first.
+//!
+//! Invariants, with their tests in tests/backup_server/stopping.rs
+//!  LASTCOPY-1. After an orderly stop of all nodes, the backup has every acknowledged record, or an
+//!      event says how many it lacks.
+//!  LASTCOPY-2. A shutdown waits for the store for at most [`TIME_LIMIT`], for all logs together.
+
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use super::{BackupThread, StepInput};
+use crate::backup::{BackupError, Copied};
+use crate::events::{Event, EventKind};
+use crate::node::Log;
+
+/// Less than the 10 s after which Docker kills a container by default.
+const TIME_LIMIT: Duration = Duration::from_secs(8);
+/// The number of attempts after errors that may pass, and the pause between them.
+const ATTEMPTS_MAX: u32 = 4;
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// Asks the backup thread for the last copy, and takes its result.
+pub(super) type LastCopyRequest = oneshot::Sender<Result<Copied, BackupError>>;
+
+/// The logs with a backup of a server that is shutting down. They stay readable for their backup
+/// threads until this is dropped.
+pub(crate) struct LastCopies {
+    logs: Vec<StoppingLog>,
+}
+
+struct StoppingLog {
+    log: Arc<Log>,
+    /// Whether this node was the leader when the shutdown began.
+    has_led: bool,
+}
+
+impl LastCopies {
+    /// Must be called before the logs hand over.
+    pub(crate) fn plan(logs: impl Iterator<Item = Arc<Log>>) -> LastCopies {
+        let mut planned = Vec::new();
+        for log in logs.filter(|log| log.site.config.backup.is_some()) {
+            log.backup.lock().is_stop_planned = true;
+            planned.push(StoppingLog { has_led: log.leads(), log });
+        }
+        LastCopies { logs: planned }
+    }
+
+    /// Makes the last copies, all at the same time, and reports what the backups still lack.
+    pub(crate) async fn make(self) {
+        let deadline = Instant::now() + TIME_LIMIT;
+        let mut pending = Vec::new();
+        for StoppingLog { log, has_led } in &self.logs {
+            if *has_led || log.has_begun_newest_epoch() {
+                let (request, response) = oneshot::channel();
+                log.backup.lock().last_copy_request = Some(request);
+                pending.push((log, response));
+            }
+        }
+        for (log, response) in pending {
+            match timeout_at(deadline, response).await {
+                Ok(Ok(Ok(copied))) => log.report_uncommitted_records(copied),
+                Ok(Ok(Err(error))) => log.report_failed_last_copy(&error.to_string()),
+                Ok(Err(_)) => log.report_failed_last_copy("an internal error has stopped it"),
+                Err(_) => {
+                    let reason = format!("it has not ended within {} s", TIME_LIMIT.as_secs());
+                    log.report_failed_last_copy(&reason);
+                }
+            }
+        }
+    }
+}
+
+impl Drop for LastCopies {
+    fn drop(&mut self) {
+        for StoppingLog { log, .. } in &self.logs {
+            log.backup.lock().is_stop_planned = false;
+        }
+    }
+}
+
+impl BackupThread {
+    pub(super) fn make_last_copy(mut self, request: LastCopyRequest) {
+        self.is_stopping = true;
+        if let Some(log) = self.source.open_log() {
+            log.commit_what_needs_no_other_node();
+        }
+        let input = StepInput { leads: true, with_checkpoint: false };
+        let mut result = self.step(input);
+        for _ in 1..ATTEMPTS_MAX {
+            // The backup of log 1, next to which the others begin, may just be created.
+            let may_pass = matches!(
+                result,
+                Err(BackupError::Store(_) | BackupError::Busy | BackupError::Missing)
+            );
+            if !may_pass {
+                break;
+            }
+            sleep(RETRY_PAUSE);
+            result = self.step(input);
+        }
+        // The shutdown may have stopped waiting.
+        let _ = request.send(result);
+    }
+}
+
+impl Log {
+    /// Whether this process was the last leader, as far as its log shows.
+    fn has_begun_newest_epoch(&self) -> bool {
+        let nonce = self.storage.identity().nonce;
+        self.engine().epochs().last().is_some_and(|newest| newest.start.nonce == nonce)
+    }
+
+    /// Syncs the records that were acknowledged before they were durable. On the only voter, that
+    /// commits them, which the event loop can no longer record.
+    fn commit_what_needs_no_other_node(&self) {
+        let is_synced = self.engine().sync().is_ok();
+        let members = self.protocol_status().members;
+        let is_only_voter = members.len() == 1 && members.contains(&self.site.config.node);
+        if is_synced && is_only_voter && self.replica().leads() {
+            self.replica().set_commit_lsn(self.engine().durable_lsn());
+        }
+    }
+
+    /// Only committed records are copied, but weaker ack levels acknowledge others too.
+    fn report_uncommitted_records(&self, copied: Copied) {
+        let end_lsn = self.engine().end_lsn();
+        if end_lsn > copied.end_lsn && self.has_begun_newest_epoch() {
+            let reason = format!(
+                "the server stops, and the backup lacks {} records from LSN {} on, which are not \
+                 on a majority of the nodes",
+                end_lsn.since(copied.end_lsn),
+                copied.end_lsn
+            );
+            self.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", reason));
+        }
+    }
+
+    fn report_failed_last_copy(&self, failure: &str) {
+        let copied_lsn = self.backup.lock().copied.end_lsn;
+        let first_lsn = copied_lsn.max(self.engine().first_lsn());
+        let end_lsn = self.engine().end_lsn();
+        if end_lsn > first_lsn {
+            // The failed copy, or the next leader, may have stored some of them.
+            let reason = format!(
+                "the server stops, and the backup lacks up to {} records from LSN {first_lsn} on, \
+                 because the last copy has failed: {failure}",
+                end_lsn.since(first_lsn)
+            );
+            self.site.event_sink.emit(Event::new(EventKind::BackupFails).text("reason", reason));
+        }
+    }
+}

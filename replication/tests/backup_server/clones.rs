@@ -1,0 +1,74 @@
+//! Copies of a server's directory that start with the same backup.
+
+use std::path::Path;
+
+use cairnlog_replication::Server;
+use cairnlog_replication::backup::{open_store, read_manifest};
+use cairnlog_replication::events::EventKind;
+
+use super::{alone, append, backup_end, client_of, listen_to, take_reasons, url_of};
+use crate::common::clocked::clocked_tests;
+use crate::common::{start_again, until};
+
+clocked_tests!(a_clone_stays_out_and_a_moved_server_continues);
+
+fn copy_files(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
+        // A running server renames temporary files.
+        match std::fs::copy(entry.path(), to.join(entry.file_name())) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            Err(_) if entry.path().is_dir() => {}
+            copied => _ = copied.unwrap(),
+        }
+    }
+}
+
+async fn append_to(server: &Server, folder: &Path, records: usize) {
+    let client = client_of(std::slice::from_ref(server), folder).await;
+    append(&client, records, 50).await;
+    client.close().await;
+}
+
+async fn a_clone_stays_out_and_a_moved_server_continues() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut config = alone(folder.path());
+    let original = start_again(&config).await;
+    append_to(&original, folder.path(), 40).await;
+    until("the records are copied", || backup_end(&original) == 41).await;
+
+    let clone_folder = folder.path().join("clone");
+    let mut clone_config = alone(&clone_folder).with_backup(url_of(folder.path()));
+    copy_files(&config.directory, &clone_config.directory);
+    let clone_events = listen_to(&mut clone_config);
+    let clone = start_again(&clone_config).await;
+    append_to(&clone, &clone_folder, 100).await;
+    until("the clone waits for the lease", || {
+        let warnings = take_reasons(&clone_events, EventKind::Warning);
+        warnings.iter().any(|warning| warning.contains("the backup waits"))
+    })
+    .await;
+
+    append_to(&original, folder.path(), 20).await;
+    until("the original continues", || backup_end(&original) == 61).await;
+    until("the clone names the cause", || {
+        clone.status().backup.unwrap().error.is_some_and(|error| error.contains("is a clone"))
+    })
+    .await;
+    original.shutdown().await.unwrap();
+    clone.shutdown().await.unwrap();
+    let store = open_store(&url_of(folder.path()), std::time::Duration::ZERO).unwrap();
+    assert_eq!(read_manifest(&*store).unwrap().end_place().unwrap().lsn.get(), 61);
+
+    // The original has given up its lease.
+    let moved_directory = folder.path().join("moved");
+    copy_files(&config.directory, &moved_directory);
+    config.directory = moved_directory;
+    let events = listen_to(&mut config);
+    let moved = start_again(&config).await;
+    append_to(&moved, folder.path(), 20).await;
+    until("the moved server continues", || backup_end(&moved) == 81).await;
+    let warnings = take_reasons(&events, EventKind::Warning);
+    assert!(!warnings.iter().any(|warning| warning.contains("backup")), "{warnings:?}");
+    moved.shutdown().await.unwrap();
+}
