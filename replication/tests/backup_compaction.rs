@@ -5,9 +5,13 @@
 
 mod copying;
 mod erasing;
+mod full;
 mod keys;
+mod lacking;
+mod outdated;
 mod pruning;
 mod restoring;
+mod tight;
 
 use std::collections::BTreeMap;
 use std::fmt;

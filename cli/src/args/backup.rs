@@ -125,7 +125,13 @@ pub(crate) struct BackupVerifyArgs {
 /// --keep-for, it keeps everything that either of them needs.
 ///
 /// If compaction is on in the log, --confirm also removes the records that were already deleted at
-/// the oldest checkpoint that is kept. Use --keep-for to keep old records that are still alive.
+/// the oldest checkpoint that is kept. This also works if the disk of the backup is full.
+///
+/// --keep alone also drops old records that are still alive, and warns with their number. Use
+/// --keep-for to keep them.
+///
+/// The exit code is 1 if an object cannot be compacted because it is corrupt, is in cold storage,
+/// or finds no space. The command still does the rest.
 #[derive(Debug, ClapArgs)]
 #[command(
     verbatim_doc_comment, after_help = examples::BACKUP_PRUNE,
@@ -158,9 +164,9 @@ pub(crate) struct BackupPruneArgs {
 /// connects to the new cluster, the old cluster stops, so test a restore with other addresses and
 /// other certificates.
 ///
-/// With --topic or --stream, the command restores the whole log into --dir, and copies from there
-/// to running servers. Run it again with the same directory to copy more, and delete the directory
-/// when you are done.
+/// With --topic or --stream, the command reads through the backup, and copies only those records to
+/// running servers. --dir holds them meanwhile, compressed: delete the directory when you are done.
+/// If several topics of that name had records, the command prints the --to-time for each.
 #[derive(Debug, ClapArgs)]
 #[command(
     verbatim_doc_comment, after_help = examples::RESTORE,
@@ -185,7 +191,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_moment, conflicts_with = "to_lsn")]
     pub(crate) to_time: Option<Moment>,
     /// Restore what is intact from a corrupt backup. Readers get an error for the lost records. The
-    /// exit code is 1 if records are lost, or if an older copy had to replace a corrupt manifest.
+    /// exit code is 1 if records are lost, or if the manifest is corrupt or outdated.
     #[arg(long)]
     pub(crate) salvage: bool,
     /// ID of the node that will serve the restored log.

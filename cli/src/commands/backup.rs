@@ -7,13 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
+use cairnlog_engine::internals::LackingStream;
 use cairnlog_replication::backup::{
-    BackupError, BackupPlace, BackupUrl, Copied, Copier, DirectorySource, Kept, LogStore, Manifest,
-    Source, SourceError, Store, logs_in, open_store, prune, read_manifest, verify,
+    BackupError, BackupPlace, BackupUrl, Copied, Copier, DirectorySource, Kept, LogPrune, LogStore,
+    Manifest, Source, SourceError, Store, logs_in, open_store, prune_logs, read_manifest, verify,
 };
 use cairnlog_replication::lineage::others_of;
 use serde_json::{Value, json};
 
+use super::lacking::{self, warn_of_lacking_records};
 use super::location::{LogLocation, of_all_logs};
 use super::ownership::switch_to_owner_of;
 use super::status::paging::blocks_paging;
@@ -35,9 +37,9 @@ const RETRY_TIME: Duration = Duration::from_secs(10);
 
 pub(crate) fn run(args: &BackupArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     match &args.command {
-        Some(BackupCommand::List(args)) => list(args),
-        Some(BackupCommand::Verify(args)) => run_verify(args),
-        Some(BackupCommand::Prune(args)) => run_prune(args),
+        Some(BackupCommand::List(args)) => list(args, shortfalls),
+        Some(BackupCommand::Verify(args)) => run_verify(args, shortfalls),
+        Some(BackupCommand::Prune(args)) => run_prune(args, shortfalls),
         None => match (&args.source.location, &args.to) {
             (Some(location), Some(url)) => copy_all_logs(args, location, url),
             _ => Err("no backup destination is specified: use --to URL".into()),
@@ -178,15 +180,29 @@ fn run_copier(
     result.map_err(|error| backup_failure(url, &error))
 }
 
-fn list(args: &BackupListArgs) -> Result<(), Failure> {
+fn list(args: &BackupListArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     let Backup { url } = &args.backup;
     let store = open(url)?;
     let mut reports = Vec::new();
     for (log, store) in logs_in(&*store).map_err(|error| backup_failure(url, &error.into()))? {
         let manifest = read_manifest(&store).map_err(|error| backup_failure(url, &error))?;
-        reports.push(LogReport { log, fields: describe(&manifest) });
+        let mut fields = describe(&manifest);
+        let lacking = lacking::warn_of_lacking_in(&store, &manifest, log, shortfalls);
+        add_lacking(&mut fields, &lacking, args.format);
+        reports.push(LogReport { log, fields });
     }
     facts::print(&combine_reports(reports), args.format)
+}
+
+/// Adds the living records that a backup lacks to its report, if there are any.
+fn add_lacking(report: &mut Value, lacking: &[LackingStream], format: Format) {
+    if lacking.is_empty() {
+        return;
+    }
+    report["lacking_records"] = lacking::count_records(lacking).into();
+    if format == Format::Json {
+        report["lacking_streams"] = lacking::to_json(lacking);
+    }
 }
 
 fn describe(manifest: &Manifest) -> Value {
@@ -223,7 +239,7 @@ fn describe(manifest: &Manifest) -> Value {
     })
 }
 
-fn run_verify(args: &BackupVerifyArgs) -> Result<(), Failure> {
+fn run_verify(args: &BackupVerifyArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     let Backup { url } = &args.backup;
     let store = open(url)?;
     let mut progress = Progress::of_job("verified");
@@ -243,6 +259,14 @@ fn run_verify(args: &BackupVerifyArgs) -> Result<(), Failure> {
         "read_bytes": verified.read_bytes,
         "damaged": damaged,
     });
+    if verified.unlisted_objects > 0 {
+        report["unlisted_objects"] = verified.unlisted_objects.into();
+    }
+    let mut lacking = Vec::new();
+    for log in &verified.logs {
+        lacking.extend(warn_of_lacking_records(&*store, *log, None, &|_| true, shortfalls));
+    }
+    add_lacking(&mut report, &lacking, args.format);
     if verified.logs.len() > 1 {
         report["verified_logs"] = verified.logs.into();
     }
@@ -250,37 +274,76 @@ fn run_verify(args: &BackupVerifyArgs) -> Result<(), Failure> {
     if verified.damaged.is_empty() { Ok(()) } else { Err(Exit::No.into()) }
 }
 
-fn run_prune(args: &BackupPruneArgs) -> Result<(), Failure> {
+fn run_prune(args: &BackupPruneArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     let Backup { url } = &args.backup;
     let store = open(url)?;
     // Without `--keep`, the newest checkpoint is still kept.
     let checkpoints = args.keep.map_or(1, |keep| usize::try_from(keep).unwrap_or(usize::MAX));
     let kept = Kept { checkpoints, time: args.keep_for.map(Duration::from_secs) };
     let mut progress = Progress::of_job("pruned");
-    let pruned =
-        prune(&*store, kept, args.confirm, &mut |p| progress.show(p.done_bytes, p.total_bytes));
-    progress.clear();
-    let pruned = pruned.map_err(|error| backup_failure(url, &error))?;
-
-    let from_lsn = pruned.manifest.as_ref().and_then(first_restorable_lsn);
-    let mut report = json!({
-        "deleted": args.confirm,
-        "objects": pruned.objects.len(),
-        "bytes": pruned.objects.iter().map(|(_, bytes)| bytes).sum::<u64>(),
-        "restorable_from_lsn": from_lsn,
-        "compacted_objects": pruned.compacted_objects,
-        "compaction_freed_bytes": pruned.compaction_freed_bytes,
+    let logs = prune_logs(&*store, kept, args.confirm, &mut |p| {
+        progress.show(p.done_bytes, p.total_bytes);
     });
-    if args.format == Format::Json {
-        report["names"] = pruned.objects.iter().map(|(name, _)| name.as_str()).collect();
+    progress.clear();
+    let logs = logs.map_err(|error| backup_failure(url, &error))?;
+
+    // The messages come first, because a closed pipe ends the command.
+    for log in &logs {
+        report_dropped(log, args, shortfalls);
+        if let Some(unfinished) = &log.unfinished {
+            let name = lacking::backup_name(log.log);
+            shortfalls.incomplete(format_args!("in {name}, {unfinished}"));
+        }
     }
-    facts::print(&report, args.format)?;
-    if !args.confirm && !pruned.objects.is_empty() {
+    facts::print(&prune_report(&logs, args), args.format)?;
+    if !args.confirm && logs.iter().any(|log| !log.pruned.objects.is_empty()) {
         print_message(
             "nothing was deleted: to delete these objects, run the command again with --confirm",
         );
     }
     Ok(())
+}
+
+/// Warns of the records that a prune takes from a restore of the whole backup.
+fn report_dropped(log: &LogPrune, args: &BackupPruneArgs, shortfalls: &Shortfalls) {
+    if log.dropped_lsns.is_empty() {
+        return;
+    }
+    let verb = if args.confirm { "has dropped" } else { "would drop" };
+    let what = match &log.dropped_streams {
+        Ok(streams) if streams.is_empty() => "No stream needs them".to_owned(),
+        Ok(streams) => format!("Among them are {}", lacking::describe(streams)),
+        Err(error) => format!("Living records may be among them, and cannot be counted: {error}"),
+    };
+    shortfalls.removed(format_args!(
+        "the prune {verb} the records from LSN {} to before LSN {}, which the log still had, also \
+         those without a stream. {what}. A prune with --keep-for keeps such records",
+        log.dropped_lsns.start, log.dropped_lsns.end
+    ));
+}
+
+fn prune_report(logs: &[LogPrune], args: &BackupPruneArgs) -> Value {
+    let results = || logs.iter().map(|log| &log.pruned);
+    let objects = || results().flat_map(|pruned| &pruned.objects);
+    let first_manifest = results().find_map(|pruned| pruned.manifest.as_ref());
+    let dropped: Vec<LackingStream> =
+        logs.iter().flat_map(|log| log.dropped_streams.iter().flatten()).cloned().collect();
+    let freed_bytes: u64 = results().map(|pruned| pruned.compaction_freed_bytes).sum();
+    let is_counted = logs.iter().all(|log| log.dropped_streams.is_ok());
+    let mut report = json!({
+        "deleted": args.confirm,
+        "objects": objects().count(),
+        "bytes": objects().map(|(_, bytes)| bytes).sum::<u64>(),
+        "restorable_from_lsn": first_manifest.and_then(first_restorable_lsn),
+        "compacted_objects": results().map(|pruned| pruned.compacted_objects).sum::<u64>(),
+        "compaction_freed_bytes": freed_bytes,
+        "dropped_records": is_counted.then(|| lacking::count_records(&dropped)),
+    });
+    if args.format == Format::Json {
+        report["names"] = objects().map(|(name, _)| name.as_str()).collect();
+        report["dropped_streams"] = lacking::to_json(&dropped);
+    }
+    report
 }
 
 fn first_restorable_lsn(manifest: &Manifest) -> Option<u64> {

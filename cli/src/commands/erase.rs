@@ -38,11 +38,17 @@ use super::operator::ask;
 use crate::args::{EraseArgs, Location, NamedTopic, TopicEraseArgs};
 use crate::exit::Failure;
 use crate::output::{escape_controls, print_as};
+use crate::shortfall::Shortfalls;
 
 /// The shortest time between two lines of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-pub(super) fn run(args: &EraseArgs) -> Result<(), Failure> {
+pub(super) fn run(args: &EraseArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
+    erase(args, shortfalls, "not everything is erased")
+}
+
+/// `unfinished` is the message if records remain, or may remain.
+fn erase(args: &EraseArgs, shortfalls: &Shortfalls, unfinished: &str) -> Result<(), Failure> {
     if args.key.bytes().is_some() && args.stream.is_none() {
         return Err("cannot erase a key without the name of a stream: specify one".into());
     }
@@ -65,16 +71,21 @@ pub(super) fn run(args: &EraseArgs) -> Result<(), Failure> {
     // The next command has no key, so it would succeed in spite of such problems.
     let next = (!report.has_key_problems()).then(|| next_command(args, &report));
     let _ = print(args, &report.to_text(next.as_deref()), &report.to_json(next.as_deref()));
-    Err(Failure::no("not everything is erased"))
+    shortfalls.incomplete(unfinished);
+    Ok(())
 }
 
-pub(super) fn run_for_topic(topic: &NamedTopic, flags: &TopicEraseArgs) -> Result<(), Failure> {
+pub(super) fn run_for_topic(
+    topic: &NamedTopic,
+    flags: &TopicEraseArgs,
+    shortfalls: &Shortfalls,
+) -> Result<(), Failure> {
     let name = &topic.name;
     let cluster = &topic.servers.cluster;
     let mut args = flags.erasure(&topic.servers);
     if args.key.bytes().is_some() {
         args.stream = Some(topic_stream(name)?);
-        return run(&args);
+        return run(&args, shortfalls);
     }
     let not_erased = |failure: Failure| {
         failure.with_note(
@@ -96,9 +107,9 @@ pub(super) fn run_for_topic(topic: &NamedTopic, flags: &TopicEraseArgs) -> Resul
     let first = topic_stream(name)?;
     args.deleted_partitions = (0..count).map(|index| stream_of_partition(&first, index)).collect();
     args.check_partitions = u16::try_from(count).ok().map(|count| (first, count));
-    run(&args).map_err(|failure| {
-        failure.with_note("the topic is deleted: continue with `cairnlog stream erase`")
-    })
+    let note = "the topic is deleted: continue with `cairnlog stream erase`";
+    erase(&args, shortfalls, &format!("not everything is erased; {note}"))
+        .map_err(|failure| failure.with_note(note))
 }
 
 /// What the command deletes before it erases. A directory is only read.

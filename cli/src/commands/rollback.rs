@@ -4,21 +4,24 @@
 //! This file finds the first record to remove, and reports the result with the steps that follow.
 //! The truncation itself is done by `cairnlog_replication::lineage`.
 
+use std::collections::BTreeSet;
+use std::fs::metadata;
 use std::io::ErrorKind;
 use std::path::Path;
 
 use cairnlog_engine::errors::ChangeError;
-use cairnlog_engine::internals::free_bytes;
+use cairnlog_engine::internals::{LackingSearch, LackingStream, free_bytes};
 use cairnlog_engine::offline::ForkReader;
+use cairnlog_engine::streams::StreamError;
 use cairnlog_engine::{LogReader, Lsn, Verdict};
 use cairnlog_replication::lineage::{self, LineageError, RolledBack};
 use indicatif::BinaryBytes;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::ownership::switch_to_owner_of;
 use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::stream::print_paused_expiry;
-use super::{facts, open};
+use super::{facts, lacking, new_history, open};
 use crate::args::{Moment, RollbackArgs, RollbackTarget};
 use crate::exit::Failure;
 use crate::output::print_message;
@@ -36,8 +39,10 @@ pub(crate) fn run(args: &RollbackArgs, shortfalls: &Shortfalls) -> Result<(), Fa
         "end_lsn": lsn.get(),
         "removed_since": record_time(&reader, lsn).map(|time| time.to_string()),
     });
+    // The rollback deletes the checkpoints that this needs.
+    let lacking = lacking_at(&reader, lsn);
     let removed = if args.dry_run {
-        check_rollback_is_possible(directory, &reader, lsn)?;
+        check_rollback_is_possible(directory, &reader, lsn, fork_bytes)?;
         report["fork_bytes"] = fork_bytes.into();
         report["free_bytes"] = free_bytes(directory).ok().into();
         lsn..reader.range().end
@@ -52,8 +57,12 @@ pub(crate) fn run(args: &RollbackArgs, shortfalls: &Shortfalls) -> Result<(), Fa
     report["removed_records"] = removed.end.since(removed.start).into();
     if removed.is_empty() {
         print_message("nothing to roll back: the log has no records after that point");
-    } else if !args.dry_run {
-        print_paused_expiry(directory);
+    } else {
+        report_lacking(lacking, &mut report, shortfalls);
+        if !args.dry_run {
+            print_paused_expiry(directory);
+            new_history::advise_client_restart();
+        }
     }
     facts::print(&report, args.directory.format)
 }
@@ -109,29 +118,75 @@ fn record_time(reader: &LogReader, lsn: Lsn) -> Option<Moment> {
     Moment::of_record(record.time_ms)
 }
 
-/// For `--dry-run`: fails on a damaged log or an LSN past the end, as a real rollback would.
+/// The streams that had records at `lsn` which the log has dropped since.
+fn lacking_at(reader: &LogReader, lsn: Lsn) -> Result<Vec<LackingStream>, StreamError> {
+    let end_lsn = reader.range().end;
+    if lsn >= end_lsn {
+        return Ok(Vec::new());
+    }
+    let mut lacking = LackingSearch::in_log(reader, lsn)?;
+    if lacking.iter().any(|stream| !stream.has_keys) {
+        // The log's retention has taken these records, with or without a rollback.
+        let present = LackingSearch::in_log(reader, end_lsn)?;
+        let ids: BTreeSet<Lsn> = present.iter().map(|stream| stream.id).collect();
+        lacking.retain(|stream| stream.has_keys || !ids.contains(&stream.id));
+    }
+    Ok(lacking)
+}
+
+fn report_lacking(
+    lacking: Result<Vec<LackingStream>, StreamError>,
+    report: &mut Value,
+    shortfalls: &Shortfalls,
+) {
+    match lacking {
+        Ok(streams) if streams.is_empty() => {}
+        Ok(streams) => {
+            report["lacking_records"] = lacking::count_records(&streams).into();
+            shortfalls.removed(format_args!(
+                "the log has deleted segments with records of that moment, so a rollback lacks \
+                 {}. A later moment may have them all, or a backup",
+                lacking::describe(&streams)
+            ));
+        }
+        Err(error) => shortfalls.incomplete(format_args!(
+            "cannot tell whether the log still has all records and keys of that moment: {error}"
+        )),
+    }
+}
+
+/// For `--dry-run`: fails as the rollback would, once the server is stopped.
 fn check_rollback_is_possible(
     directory: &Path,
     reader: &LogReader,
     lsn: Lsn,
+    fork_bytes: u64,
 ) -> Result<(), Failure> {
-    match reader.verdict() {
-        verdict @ (Verdict::Damaged(_) | Verdict::LostDurable { .. }) => {
-            Err(Failure::from(verdict.to_string()).with_repair_hint(directory))
-        }
-        _ if lsn > reader.range().end => Err(past_end_failure(lsn, reader.range().end)),
-        _ => check_horizon(reader, lsn),
+    if let verdict @ (Verdict::Damaged(_) | Verdict::LostDurable { .. }) = reader.verdict() {
+        return Err(Failure::from(verdict.to_string()).with_repair_hint(directory));
     }
-}
-
-/// Fails if compaction may have removed records that were alive at `lsn`.
-fn check_horizon(reader: &LogReader, lsn: Lsn) -> Result<(), Failure> {
-    let horizon_lsn = reader.horizon_lsn()?;
-    // A replica that has not reached its horizon may still go back.
-    if lsn < horizon_lsn && horizon_lsn <= reader.range().end {
-        return Err(ChangeError::Compacted { lsn, horizon_lsn }.into());
+    lineage::check_roll_back(directory, reader, lsn)
+        .map_err(|error| rollback_failure(directory, error, fork_bytes))?;
+    // On a full disk, the reserve becomes the fork.
+    let reserve_bytes = metadata(directory.join("fork.reserve")).map_or(0, |file| file.len());
+    if free_bytes(directory).is_ok_and(|free| free.max(reserve_bytes) < fork_bytes) {
+        return Err(no_space_failure(directory, fork_bytes));
     }
     Ok(())
+}
+
+fn no_space_failure(directory: &Path, fork_bytes: u64) -> Failure {
+    let free = match free_bytes(directory) {
+        Ok(bytes) => BinaryBytes(bytes).to_string(),
+        Err(_) => "unknown".to_owned(),
+    };
+    Failure::from(format!(
+        "{}: not enough disk space to save a copy of the records that the rollback would remove: \
+         {} are needed, and {free} are free. Nothing was removed: free some space, and run the \
+         command again",
+        directory.display(),
+        BinaryBytes(fork_bytes)
+    ))
 }
 
 fn past_end_failure(lsn: Lsn, end_lsn: Lsn) -> Failure {
@@ -179,16 +234,7 @@ fn rollback_failure(directory: &Path, error: LineageError, fork_bytes: u64) -> F
         LineageError::Change(
             ChangeError::NotTruncated(failure) | ChangeError::NotTaken(failure),
         ) if matches!(failure.source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
-            let free = match free_bytes(directory) {
-                Ok(bytes) => BinaryBytes(bytes).to_string(),
-                Err(_) => "unknown".to_owned(),
-            };
-            in_directory(format!(
-                "not enough disk space to save a copy of the records that the rollback would \
-                 remove: {} are needed, and {free} are free. Nothing was removed: free some \
-                 space, and run the command again",
-                BinaryBytes(fork_bytes)
-            ))
+            no_space_failure(directory, fork_bytes)
         }
         LineageError::Change(ChangeError::OutOfRange { lsn, durable_lsn }) => {
             past_end_failure(lsn, durable_lsn)

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use cairnlog_engine::format::checkpoint::parse_file_name;
 use cairnlog_engine::internals::KeySearch;
 use cairnlog_replication::{Client, ClientConfig};
 use serde_json::json;
@@ -11,9 +12,9 @@ use super::repeating::next_command;
 use super::search::search;
 use super::{
     ALL, CUSTOMER, FORKS_TOO, MARKER, PATIENT, append_to, assert_erased, compacting_cluster,
-    printed, read, wait_for_compaction,
+    printed, read, records, wait_for_compaction,
 };
-use crate::common::serving::{eventually, serve_short_segments};
+use crate::common::serving::{Node, eventually, serve_short_segments};
 use crate::common::{Running, Scratch, answer, assert_code, cairnlog};
 
 /// Appends pairs of another key's record and the customer's, and returns the bodies of the former.
@@ -60,6 +61,36 @@ fn a_key_leaves_a_directory_and_its_backup() {
     printed(erase().args(["shop", "--key-base64", "AP8="]).args(PATIENT), 0);
     assert_erased(log);
     assert!(read(cairnlog("read", log), "shop") == kept);
+}
+
+#[test]
+fn a_key_that_only_the_backup_has_fails_the_erasure() {
+    let scratch = Scratch::new();
+    let log = &*scratch.log();
+    let backup = &*scratch.path().join("backup");
+    fill(append(log), "shop", 2);
+    append_to(append(log), "filler", &records("before", 900));
+    let mut keyed = append(log);
+    keyed.args(["--input-format", "json"]);
+    append_to(keyed, "shop", &json!({"key": CUSTOMER, "data": "newest-of-shop"}).to_string());
+    for _ in 0..3 {
+        append_to(append(log), "filler", &records("after", 400));
+    }
+    answer(cairnlog("backup", log).arg("--to").arg(backup));
+
+    // Without checkpoints, nothing tells that the stream had this record.
+    for entry in std::fs::read_dir(log).unwrap().map(Result::unwrap) {
+        let bytes = std::fs::read(entry.path()).unwrap_or_default();
+        let has_record = String::from_utf8_lossy(&bytes).contains("newest-of-shop");
+        if has_record || parse_file_name(&entry.file_name().to_string_lossy()).is_some() {
+            std::fs::remove_file(entry.path()).unwrap();
+        }
+    }
+    answer(cairnlog("repair", log).arg("--confirm"));
+    answer(&mut cairnlog("stream accept-loss", log));
+    let mut erase = cairnlog("stream erase", log);
+    erase.args(["shop", "--key", CUSTOMER, FORKS_TOO]).args(PATIENT).arg("--backup").arg(backup);
+    assert_refused(&mut erase, "still has 1 records with the key");
 }
 
 #[test]
@@ -181,17 +212,30 @@ fn an_unset_variable_erases_nothing() {
 #[test]
 #[ignore = "slow"]
 fn a_new_record_with_the_key_fails_the_erasure() {
-    assert_fails_after_an_append_to("shop");
+    assert_fails_after("new records have the key", |node| {
+        fill(node.client("append"), "shop", 1);
+    });
 }
 
 #[test]
 #[ignore = "slow"]
 fn the_key_in_a_new_partition_fails_the_erasure() {
-    assert_fails_after_an_append_to("shop~1");
+    assert_fails_after("new records have the key", |node| {
+        fill(node.client("append"), "shop~1", 1);
+    });
 }
 
-/// While an erasure waits, the topic grows, and `stream` gets a record with the key.
-fn assert_fails_after_an_append_to(stream: &str) {
+#[test]
+#[ignore = "slow"]
+fn a_new_record_that_is_trimmed_unchecked_fails_the_erasure() {
+    assert_fails_after("trimmed before their keys were checked", |node| {
+        fill(node.client("append"), "shop~1", 1);
+        answer(node.client("stream trim shop~1").args(["--before", "2"]));
+    });
+}
+
+/// While an erasure waits, the topic grows, and `change` appends a record with the key.
+fn assert_fails_after(expected: &str, change: impl FnOnce(&Node)) {
     let scratch = Scratch::new();
     let node = serve_short_segments(&scratch.log(), &["--compact", "on"]);
     let kept = fill(node.client("append"), "shop", 10);
@@ -204,9 +248,9 @@ fn assert_fails_after_an_append_to(stream: &str) {
         if found == kept { Ok(()) } else { Err(found) }
     });
     answer(node.client("topic grow shop").args(["--add", "1"]));
-    fill(node.client("append"), stream, 1);
+    change(&node);
     answer(node.client("stream remove-consumer").args(["--consumer", "audit"]));
     let report = erase.read_all();
-    assert!(report.contains("new records have the key") && !report.contains("\nnext"), "{report}");
+    assert!(report.contains(expected) && !report.contains("\nnext"), "{report}");
     assert_eq!(erase.end(), Some(1));
 }

@@ -22,6 +22,7 @@ use std::io;
 use super::horizon::{Horizon, remove_state_before};
 use super::maintenance::Maintenance;
 use super::shared::LogShared;
+use super::truncate::way_back_before_horizon;
 use crate::checkpoint;
 use crate::directory::file_names::transfer_name;
 use crate::directory::files::NewFile;
@@ -160,13 +161,6 @@ impl Horizon {
             return Ok(None);
         }
         let state = log.lock_maintenance().superblock.compaction();
-        if state.way_back_lsn > Lsn::NONE {
-            return Ok(Some(state.way_back_lsn).filter(|lsn| *lsn < end_lsn));
-        }
-        let has_gaps = log.segments.all().iter().any(|segment| segment.extent().is_compacted());
-        if has_gaps || state.horizon_lsn > end_lsn {
-            return Err(ChangeError::NoWayBack { end_lsn, horizon_lsn });
-        }
-        Ok(None)
+        way_back_before_horizon(state, &log.segments, end_lsn, horizon_lsn)
     }
 }

@@ -39,11 +39,14 @@ use super::maintenance::Maintenance;
 use super::open::{Opening, RecoveryCause};
 use super::shared::LogShared;
 use crate::directory::superblock::SuperblockStore;
+use crate::disk::Disk;
 use crate::events::event;
 use crate::format::batch::{level_of, record_places, runs_within};
 use crate::format::checkpoint::Kind;
-use crate::format::{BatchHeader, Cut, Restore, Superblock, Truncations, to_usize};
-use crate::segment::{Release, fork};
+use crate::format::{
+    BatchHeader, CompactionState, Cut, Restore, Superblock, Truncations, to_usize,
+};
+use crate::segment::{Release, Segments, fork};
 use crate::sync::{Arc, MutexGuard};
 use crate::wal::payload::WholeRecord;
 use crate::wal::scan::LogPosition;
@@ -73,6 +76,86 @@ pub(crate) enum SplitBatch {
     Allow,
     /// The truncation fails with [`ChangeError::NoSuchPlace`].
     Refuse,
+}
+
+/// What limits how far a log can go back. A truncation and its dry run check the same.
+pub(crate) struct Reach<'a> {
+    pub(crate) disk: &'a dyn Disk,
+    pub(crate) log_id: u128,
+    pub(crate) first_lsn: Lsn,
+    pub(crate) durable_lsn: Lsn,
+    /// The horizon, which may be that of a received checkpoint.
+    pub(crate) horizon_lsn: Lsn,
+    /// The horizon without such a checkpoint.
+    pub(crate) own_horizon_lsn: Lsn,
+    /// Newest first.
+    pub(crate) checkpoints: &'a [Lsn],
+}
+
+impl Reach<'_> {
+    /// Checks that a truncation at `lsn` removes no record before the horizon (TRUNCATE-7), and
+    /// returns the horizon. That of a received checkpoint counts once the log has reached it.
+    fn check_horizon(&self, lsn: Lsn) -> Result<Lsn, ChangeError> {
+        let durable_lsn = self.durable_lsn;
+        let horizon_lsn =
+            if durable_lsn < self.horizon_lsn { self.own_horizon_lsn } else { self.horizon_lsn };
+        if lsn < horizon_lsn.min(durable_lsn) {
+            return Err(ChangeError::Compacted { lsn, horizon_lsn });
+        }
+        Ok(horizon_lsn)
+    }
+
+    /// Checks that `lsn` is within the log, and that the application's state can be rebuilt after a
+    /// truncation there. Calls `progress` while it reads a checkpoint.
+    pub(crate) fn check(&self, lsn: Lsn, progress: &dyn Fn()) -> Result<(), ChangeError> {
+        let Reach { first_lsn, durable_lsn, checkpoints, .. } = *self;
+        if lsn > durable_lsn {
+            return Err(ChangeError::OutOfRange { lsn, durable_lsn });
+        }
+        if lsn < first_lsn {
+            return Err(ChangeError::Trimmed { lsn, first_lsn });
+        }
+        // No state can be rebuilt from the records before the horizon.
+        let first_lsn = first_lsn.max(self.check_horizon(lsn)?);
+
+        let removed_count = checkpoints.iter().take_while(|checkpoint| **checkpoint > lsn).count();
+        let (removed, kept) = checkpoints.split_at(removed_count);
+        // A truncation that removes no checkpoint leaves the application's state restorable.
+        let Some(&oldest_lsn) = removed.last() else { return Ok(()) };
+        // If no record is removed, no checkpoint is removed either. If the log has all its
+        // records, the state can be rebuilt without checkpoints.
+        if lsn == durable_lsn || first_lsn == Lsn::FIRST {
+            return Ok(());
+        }
+
+        // A power cut may have brought back a checkpoint from before the first record. Such a
+        // checkpoint is useless, because the records that follow it were dropped.
+        let usable = &kept[..kept.partition_point(|checkpoint| *checkpoint >= first_lsn)];
+        // A checkpoint may have been damaged since it was taken, so read it to be sure.
+        let (intact, _) = checkpoint::newest(self.disk, Kind::State, usable, self.log_id, progress);
+        match intact {
+            Some(_) => Ok(()),
+            None => Err(ChangeError::BeforeCheckpoints { lsn, oldest_lsn }),
+        }
+    }
+}
+
+/// The last LSN at which a replica can continue without the others, if its log ends before its
+/// horizon. `None` if that is the end of the log.
+pub(crate) fn way_back_before_horizon(
+    state: CompactionState,
+    segments: &Segments,
+    end_lsn: Lsn,
+    horizon_lsn: Lsn,
+) -> Result<Option<Lsn>, ChangeError> {
+    if state.way_back_lsn > Lsn::NONE {
+        return Ok(Some(state.way_back_lsn).filter(|lsn| *lsn < end_lsn));
+    }
+    let has_gaps = segments.all().iter().any(|segment| segment.extent().is_compacted());
+    if has_gaps || state.horizon_lsn > end_lsn {
+        return Err(ChangeError::NoWayBack { end_lsn, horizon_lsn });
+    }
+    Ok(None)
 }
 
 impl LogShared {
@@ -267,68 +350,30 @@ impl LogShared {
     /// unpacking a compacted segment would give it its full length again.
     fn prepare_cut_segment(&self, lsn: Lsn) -> Result<(), ChangeError> {
         let maintenance = self.lock_maintenance_with_timeout().map_err(ChangeError::Poisoned)?;
-        self.check_horizon(&maintenance, lsn, self.progress.durable_lsn())?;
+        self.reach(&maintenance, self.progress.durable_lsn()).check_horizon(lsn)?;
         drop(maintenance);
         self.repair_and_unpack_cut_segment(lsn)
     }
 
-    /// Checks that a truncation at `lsn` removes no record before the horizon (TRUNCATE-7), and
-    /// returns the horizon. That of a received checkpoint counts once the log has reached it.
-    fn check_horizon(
-        &self,
-        maintenance: &Maintenance,
-        lsn: Lsn,
-        durable_lsn: Lsn,
-    ) -> Result<Lsn, ChangeError> {
-        let mut horizon_lsn = self.horizon_lsn();
-        if durable_lsn < horizon_lsn {
-            horizon_lsn = maintenance.superblock.compaction().horizon_lsn;
-        }
-        if lsn < horizon_lsn.min(durable_lsn) {
-            return Err(ChangeError::Compacted { lsn, horizon_lsn });
-        }
-        Ok(horizon_lsn)
-    }
-
-    /// Checks that `lsn` is within the log, and that the application's state can be rebuilt after a
-    /// truncation there.
+    /// Checks that the log can go back to `lsn`.
     fn check_truncation(
         &self,
         maintenance: &Maintenance,
         lsn: Lsn,
         durable_lsn: Lsn,
     ) -> Result<(), ChangeError> {
-        if lsn > durable_lsn {
-            return Err(ChangeError::OutOfRange { lsn, durable_lsn });
-        }
-        let first_lsn = maintenance.superblock.current().first_lsn;
-        if lsn < first_lsn {
-            return Err(ChangeError::Trimmed { lsn, first_lsn });
-        }
-        // No state can be rebuilt from the records before the horizon.
-        let first_lsn = first_lsn.max(self.check_horizon(maintenance, lsn, durable_lsn)?);
+        self.reach(maintenance, durable_lsn).check(lsn, &|| self.reset_maintenance_stall_timer())
+    }
 
-        let checkpoints = &maintenance.checkpoints;
-        let removed_count = checkpoints.iter().take_while(|checkpoint| **checkpoint > lsn).count();
-        let (removed, kept) = checkpoints.split_at(removed_count);
-        // A truncation that removes no checkpoint leaves the application's state restorable.
-        let Some(&oldest_lsn) = removed.last() else { return Ok(()) };
-        // If no record is removed, no checkpoint is removed either. If the log has all its
-        // records, the state can be rebuilt without checkpoints.
-        if lsn == durable_lsn || first_lsn == Lsn::FIRST {
-            return Ok(());
-        }
-
-        // A power cut may have brought back a checkpoint from before the first record. Such a
-        // checkpoint is useless, because the records that follow it were dropped.
-        let usable = &kept[..kept.partition_point(|checkpoint| *checkpoint >= first_lsn)];
-        // A checkpoint may have been damaged since it was taken, so read it to be sure.
-        let progress = || self.reset_maintenance_stall_timer();
-        let (intact, _) =
-            checkpoint::newest(&*self.disk, Kind::State, usable, self.log_id, &progress);
-        match intact {
-            Some(_) => Ok(()),
-            None => Err(ChangeError::BeforeCheckpoints { lsn, oldest_lsn }),
+    fn reach<'a>(&'a self, maintenance: &'a Maintenance, durable_lsn: Lsn) -> Reach<'a> {
+        Reach {
+            disk: &*self.disk,
+            log_id: self.log_id,
+            first_lsn: maintenance.superblock.current().first_lsn,
+            durable_lsn,
+            horizon_lsn: self.horizon_lsn(),
+            own_horizon_lsn: maintenance.superblock.compaction().horizon_lsn,
+            checkpoints: &maintenance.checkpoints,
         }
     }
 

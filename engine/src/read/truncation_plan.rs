@@ -1,14 +1,18 @@
-//! A dry run of a truncation: reports where the log would end, and how much disk space the fork
-//! would need. Also lists the checkpoints, which limit how far a log can be truncated.
+//! A dry run of a truncation: reports where the log would end, how much disk space the fork would
+//! need, and whether the log would refuse. Also lists the checkpoints, which limit how far a log
+//! can be truncated.
 
 use super::log_reader::LogReader;
 use crate::segment::Segment;
 
+use crate::directory::superblock::SuperblockStore;
 use crate::error::{IoFailure, ReadError};
 use crate::format::checkpoint::Kind;
 use crate::format::stream_runs::align_to_append_start;
+use crate::format::version::LEVEL_STREAMS;
+use crate::log::truncate::{Reach, way_back_before_horizon};
 use crate::segment::batches::{Cursor, ReadMode};
-use crate::{Lsn, checkpoint};
+use crate::{ChangeError, Lsn, checkpoint};
 
 /// Where a truncation would cut a segment.
 struct PlannedCut {
@@ -63,6 +67,60 @@ impl LogReader {
             bytes += extent.end_offset.saturating_sub(first_removed_offset);
         }
         Ok((end_lsn, bytes))
+    }
+
+    /// Whether the directory belongs to a replica.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_replica(&self) -> bool {
+        self.snapshot.superblock.is_replicated()
+    }
+
+    /// Whether the log has or had streams.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_streams(&self) -> bool {
+        SuperblockStore::read_requirements(&*self.snapshot.disk).level >= LEVEL_STREAMS
+    }
+
+    /// Fails as a rollback to `lsn` would, and changes nothing.
+    ///
+    /// # Errors
+    /// The log cannot go back to that LSN.
+    #[doc(hidden)]
+    pub fn check_truncation(&self, lsn: Lsn) -> Result<(), ChangeError> {
+        let disk = &*self.snapshot.disk;
+        let range = self.range();
+        let state = SuperblockStore::read_compaction(disk);
+        let horizon_lsn = self.horizon_lsn().map_err(ChangeError::Unreadable)?;
+        if range.end < horizon_lsn && lsn != range.end {
+            let segments = &self.snapshot.segments;
+            let way_back = way_back_before_horizon(state, segments, range.end, horizon_lsn)?;
+            if let Some(way_back_lsn) = way_back.filter(|way_back_lsn| lsn > *way_back_lsn) {
+                return Err(ChangeError::CatchingUp { lsn, way_back_lsn });
+            }
+        }
+        let checkpoints = self.checkpoints().map_err(ChangeError::Unreadable)?;
+        let reach = Reach {
+            disk,
+            log_id: self.snapshot.superblock.log_id,
+            first_lsn: range.start,
+            durable_lsn: range.end,
+            horizon_lsn,
+            own_horizon_lsn: state.horizon_lsn,
+            checkpoints: &checkpoints,
+        };
+        reach.check(lsn, &|| ())?;
+
+        // A range of lost records cannot be split.
+        let last_kept_lsn = Lsn::new(lsn.get().saturating_sub(1)).max(range.start);
+        let read = self.iter(last_kept_lsn..lsn).and_then(|mut kept| kept.next_record().map(drop));
+        match read {
+            Err(ReadError::Lost { range }) if range.end > lsn => {
+                Err(ChangeError::Unreadable(ReadError::Lost { range }))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Finds the batch with the record at `lsn`, in a segment whose batches end at `end_offset`.

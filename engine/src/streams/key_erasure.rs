@@ -13,6 +13,8 @@
 //!
 //! Bounds: a step ends after [`STEP_RECORDS_MAX`] records or [`STEP_MS_MAX`].
 
+use std::collections::BTreeSet;
+use std::io::{self, Read};
 use std::ops::{ControlFlow, Range};
 use std::sync::atomic::Ordering;
 
@@ -28,8 +30,10 @@ use super::replica_streams::ReplicaStreams;
 use super::shared::timeline_of;
 use super::table::{Stream, StreamTable};
 use crate::Lsn;
-use crate::format::envelope::Command;
-use crate::format::version::LEVEL_SKIPS;
+use crate::format::batch::{BatchHeader, record_places};
+use crate::format::envelope::{Command, Envelope};
+use crate::format::stream_runs::{StreamRun, stream_runs};
+use crate::format::version::{Fault, LEVEL_SKIPS};
 
 const STEP_RECORDS_MAX: usize = 10_000;
 /// A step has to end long before the deadline of a client.
@@ -383,6 +387,71 @@ impl KeySearch {
 
     pub(super) fn refusal(&self, reason: impl Into<String>) -> StreamError {
         StreamError::KeyNotErased { name: self.stream.clone(), reason: reason.into() }
+    }
+}
+
+/// Looks for a key in raw batches. A backup can have records that a repair has discarded from the
+/// log, and that no [`KeySearch`] finds.
+pub struct KeyFinder<'a> {
+    stream_ids: BTreeSet<Lsn>,
+    key: &'a [u8],
+}
+
+impl<'a> KeyFinder<'a> {
+    /// Searches the streams that have these names in the content of a checkpoint. `None` if it has
+    /// none of them.
+    ///
+    /// # Errors
+    /// `checkpoint` fails, or its table of streams is damaged.
+    pub fn new(
+        checkpoint: &mut dyn Read,
+        names: &BTreeSet<&str>,
+        key: &'a [u8],
+    ) -> io::Result<Option<KeyFinder<'a>>> {
+        let mut stream_ids = BTreeSet::new();
+        StreamTable::read_with(checkpoint, |_, stream| {
+            if names.contains(&*stream.name) {
+                stream_ids.insert(stream.id);
+            }
+            Ok(())
+        })?;
+        Ok((!stream_ids.is_empty()).then_some(KeyFinder { stream_ids, key }))
+    }
+
+    /// The number of records with the key in an intact batch.
+    ///
+    /// # Errors
+    /// The records of the batch are malformed.
+    pub fn count_in(&self, header: &BatchHeader, batch: &[u8]) -> Result<u64, Fault> {
+        if header.is_lost_range() {
+            return Ok(0);
+        }
+        let mut runs = stream_runs(header, batch);
+        runs.retain(|run| match StreamRun::of(run) {
+            Some(StreamRun::Records { stream_id, .. }) => self.stream_ids.contains(&stream_id),
+            _ => false,
+        });
+        if runs.is_empty() {
+            return Ok(0);
+        }
+        let places = record_places(header, batch)?;
+        let mut count = 0;
+        for run in runs {
+            for place in
+                places.iter().skip(run.first_record as usize).take(run.record_count as usize)
+            {
+                let key = Envelope::of_valid(&batch[place.envelope()]).key();
+                count += u64::from(key == Some(self.key));
+            }
+        }
+        Ok(count)
+    }
+}
+
+/// The output has no key (KEY-ERASURE-2).
+impl std::fmt::Debug for KeyFinder<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("KeyFinder").field("stream_ids", &self.stream_ids).finish_non_exhaustive()
     }
 }
 

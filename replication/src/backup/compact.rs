@@ -6,8 +6,8 @@
 //! manifest lists.
 //!
 //! Invariants, with their tests in tests/backup_compaction.rs
-//!  COMPACT-1. A round verifies its checkpoint before it removes any record or earlier checkpoint.
-//!      Test: `a_wrong_checkpoint_removes_nothing`.
+//!  COMPACT-1. A round verifies its checkpoint before it removes any record or earlier checkpoint:
+//!      only a [`CheckedRound`] can run. Test: `a_wrong_checkpoint_removes_nothing`.
 //!  COMPACT-2. A round adds an object to the manifest only while the object's horizon is the LSN of
 //!      the oldest checkpoint. So a name with an earlier horizon is never listed again, and
 //!      its object can be deleted.
@@ -20,6 +20,9 @@
 //!      Test: `an_erasure_follows_a_prune_that_overtakes_it`.
 //!  COMPACT-5. A new object has the range of the object that it replaces, so the manifest stays
 //!      contiguous. Asserted in [`replace_object`].
+//!  COMPACT-6. An object that is cold or damaged, or whose new form finds no space, holds up no
+//!      other one. The round reports it, and so does each later one until it is compacted.
+//!      Test: `an_unreadable_object_holds_up_no_other`.
 //!
 //! Bounds: the living records of one checkpoint, a second table of streams while that is checked,
 //! the manifest, and a few copies of one object.
@@ -43,22 +46,26 @@ use super::edit::{Edited, edit_manifest};
 use super::fetch::{read_checkpoint, read_intact, read_manifest};
 use super::manifest::{Checkpoint, FORMAT_COMPACTED, Manifest, ManifestError, Object, Span};
 use super::plan::Cut;
+use super::room::Room;
 use super::store::Store;
 use super::{BackupError, Progress};
 use history::LastRound;
-use object::{Filter, Gain, Rewritten};
+pub(super) use object::{Filter, summarize};
+use object::{Gain, Rewritten};
 pub(super) use unlisted::delete_late_uploads;
 
 /// New objects are listed this often. Each change of the manifest makes a running copier repeat its
-/// last step.
+/// last step. If space is short, each is listed at once.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(30);
+/// The search for a readable segment header tries the oldest one, and this many of the newest.
+const NEWEST_HEADERS_MAX: usize = 8;
 
 /// Receives the progress of a round, and ends the round by returning an error.
 pub(crate) type Observer<'a> = dyn FnMut(Progress) -> Result<(), BackupError> + 'a;
 
 /// A planned round of compaction.
 pub(super) struct Round<'a> {
-    store: &'a dyn Store,
+    store: &'a Room<'a>,
     cut: &'a Cut,
     living: LivingRecords,
     gain: Gain,
@@ -69,6 +76,9 @@ pub(super) struct Round<'a> {
     last_round: LastRound,
 }
 
+/// A round whose checkpoint has passed the check.
+pub(super) struct CheckedRound<'a>(Round<'a>);
+
 /// What a round has done.
 pub(super) struct Compacted {
     /// The manifest after the round, and the objects that the cut has removed.
@@ -76,13 +86,70 @@ pub(super) struct Compacted {
     pub(super) objects: u64,
     /// By how much the stored size of these objects has shrunk.
     pub(super) freed_bytes: u64,
+    /// The number of objects that the round has left as they are (COMPACT-6), and the reason for
+    /// the first one.
+    pub(super) skipped_objects: u64,
+    pub(super) obstacle: Option<BackupError>,
+}
+
+/// The state of a running round.
+struct Work {
+    compacted: Compacted,
+    /// The new objects that are not listed yet, by the names of the old ones.
+    pending: BTreeMap<String, Rewritten>,
+    committed_at: Instant,
+    skipped_segments: BTreeSet<u64>,
+    progress: Progress,
+}
+
+/// An object whose new form has found no space.
+struct Postponed {
+    object: Object,
+    error: BackupError,
+}
+
+impl Work {
+    fn new(edited: Edited, total_bytes: u64) -> Work {
+        let compacted =
+            Compacted { edited, objects: 0, freed_bytes: 0, skipped_objects: 0, obstacle: None };
+        Work {
+            compacted,
+            pending: BTreeMap::new(),
+            committed_at: Instant::now(),
+            skipped_segments: BTreeSet::new(),
+            progress: Progress { done_bytes: 0, total_bytes },
+        }
+    }
+
+    fn skip(&mut self, object: &Object, error: BackupError) {
+        self.skipped_segments.insert(object.end.segment);
+        self.compacted.skipped_objects += 1;
+        self.compacted.obstacle.get_or_insert(error);
+    }
+}
+
+impl CheckedRound<'_> {
+    /// Applies the cut, and compacts. `manifest` is the one before the cut.
+    pub(super) fn run(
+        self,
+        manifest: &Manifest,
+        observer: &mut Observer<'_>,
+    ) -> Result<Compacted, BackupError> {
+        let CheckedRound(round) = self;
+        let mut uploaded = Vec::new();
+        round.compact(manifest, &mut uploaded, observer).inspect_err(|_| {
+            // The uploaded objects may hold records that a concurrent erasure has removed. If their
+            // deletion fails, the next round deletes them.
+            let _ = delete_late_uploads(round.store, uploaded);
+        })
+    }
 }
 
 impl<'a> Round<'a> {
     /// The round of a prune. `after_cut` is the manifest without what the prune deletes. `None` if
     /// the checkpoint does not allow compaction.
     pub(super) fn routine(
-        store: &'a dyn Store,
+        store: &'a Room<'a>,
         after_cut: &Manifest,
         cut: &'a Cut,
     ) -> Result<Option<Round<'a>>, BackupError> {
@@ -103,7 +170,7 @@ impl<'a> Round<'a> {
 
     /// The round of an erasure: it removes every dead record up to the end of `last_segment`.
     pub(super) fn erasure(
-        store: &'a dyn Store,
+        store: &'a Room<'a>,
         after_cut: &Manifest,
         cut: &'a Cut,
         living: LivingRecords,
@@ -123,33 +190,23 @@ impl<'a> Round<'a> {
         !self.ranges.is_empty()
     }
 
-    /// Checks the checkpoint, applies the cut, and compacts. `manifest` is the one before the cut.
-    pub(super) fn run(
+    /// Checks the checkpoint, and changes nothing. `manifest` is the one before the cut.
+    pub(super) fn check(
         self,
         manifest: &Manifest,
         observer: &mut Observer<'_>,
-    ) -> Result<Compacted, BackupError> {
-        let mut uploaded = Vec::new();
-        let error = match self.compact(manifest, &mut uploaded, observer) {
-            Ok(compacted) => return Ok(compacted),
-            Err(error) => error,
-        };
-        // The uploaded objects may hold records that a concurrent erasure has removed. If their
-        // deletion fails, the next round deletes them.
-        let _ = delete_late_uploads(self.store, uploaded);
-        match error {
-            // Nothing is corrupt: another process has replaced or removed the object.
-            BackupError::Damaged { name, .. }
-                if read_manifest(self.store).is_ok_and(|current| !current.lists(&name))
-                    && manifest.lists(&name) =>
-            {
-                Err(BackupError::Busy)
-            }
-            error => Err(error),
+    ) -> Result<CheckedRound<'a>, BackupError> {
+        let checkpoint = &self.cut.checkpoint;
+        let lsn = Lsn::new(checkpoint.lsn);
+        if self.living.horizon_lsn() != lsn {
+            return Err(BackupError::TableDiffers(lsn));
         }
+        check::check_checkpoint(self.store, manifest, checkpoint, &self.last_round, observer)
+            .map_err(|error| busy_if_replaced(self.store, manifest, error))?;
+        Ok(CheckedRound(self))
     }
 
-    /// The steps of [`Round::run`]. Adds the name of each new object to `uploaded`.
+    /// The steps of [`CheckedRound::run`]. Adds the name of each new object to `uploaded`.
     fn compact(
         &self,
         manifest: &Manifest,
@@ -157,51 +214,81 @@ impl<'a> Round<'a> {
         observer: &mut Observer<'_>,
     ) -> Result<Compacted, BackupError> {
         let Round { store, cut, .. } = *self;
-        let lsn = Lsn::new(cut.checkpoint.lsn);
-        if self.living.horizon_lsn() != lsn {
-            return Err(BackupError::TableDiffers(lsn));
-        }
-        check::check_checkpoint(store, manifest, &cut.checkpoint, &self.last_round, observer)?;
         // The new format makes older programs refuse the backup before it has a compacted object.
         let edited =
             edit_manifest(store, FORMAT_COMPACTED, &|current| current.cut(cut), &mut |_| ())?;
-        let block_bytes = read_block_bytes(store, &edited.manifest)?;
+        let block_bytes = read_block_bytes(store, &edited.manifest)
+            .map_err(|error| busy_if_replaced(store, manifest, error))?;
         let filter = Filter { living: &self.living, block_bytes };
         let listed = edited.manifest.spans.iter().flat_map(|span| &span.objects);
-        let objects: Vec<_> =
+        let mut objects: Vec<_> =
             listed.filter(|object| self.ranges.contains(&object.range_name())).cloned().collect();
 
-        let mut compacted = Compacted { edited, objects: 0, freed_bytes: 0 };
-        let mut pending = BTreeMap::new();
-        let mut committed_at = Instant::now();
-        let total_bytes = objects.iter().map(|object| object.bytes).sum();
-        let mut done_bytes = 0;
-        for old in &objects {
-            if let Some(new) = object::rewrite(store, old, filter, self.gain)? {
-                uploaded.push(new.object.name());
-                pending.insert(old.name(), new);
+        let mut work = Work::new(edited, objects.iter().map(|object| object.bytes).sum());
+        while !objects.is_empty() {
+            let count_before = work.compacted.objects;
+            let postponed = self.rewrite_each(&objects, filter, &mut work, uploaded, observer)?;
+            self.commit(&mut work)?;
+            objects.clear();
+            for Postponed { object, error } in postponed {
+                if work.compacted.objects > count_before {
+                    // The other objects have made room.
+                    objects.push(object);
+                } else {
+                    work.skip(&object, error);
+                }
             }
-            if committed_at.elapsed() > COMMIT_INTERVAL {
-                self.commit(&std::mem::take(&mut pending), &mut compacted)?;
-                committed_at = Instant::now();
-            }
-            done_bytes += old.bytes;
-            observer(Progress { done_bytes, total_bytes })?;
         }
-        self.commit(&pending, &mut compacted)?;
 
         unlisted::delete_unlisted(store, filter, self.last_segment)?;
-        LastRound::new(&cut.checkpoint, self.last_segment).save(store)?;
-        Ok(compacted)
+        LastRound::new(&cut.checkpoint, self.last_segment, work.skipped_segments).save(store)?;
+        Ok(work.compacted)
     }
 
-    /// Replaces old objects by new ones in the manifest, and deletes the old objects. The keys of
-    /// `rewritten` are the old names.
-    fn commit(
+    /// Rewrites the objects, and returns those that have found no space.
+    fn rewrite_each(
         &self,
-        rewritten: &BTreeMap<String, Rewritten>,
-        compacted: &mut Compacted,
-    ) -> Result<(), BackupError> {
+        objects: &[Object],
+        filter: Filter<'_>,
+        work: &mut Work,
+        uploaded: &mut Vec<String>,
+        observer: &mut Observer<'_>,
+    ) -> Result<Vec<Postponed>, BackupError> {
+        let mut postponed = Vec::new();
+        for old in objects {
+            let mut done_bytes = old.bytes;
+            match object::rewrite(self.store, old, filter, self.gain) {
+                Ok(Some(new)) => {
+                    uploaded.push(new.object.name());
+                    work.pending.insert(old.name(), new);
+                }
+                Ok(None) => {}
+                Err(BackupError::Store(error)) if error.is_full() => {
+                    postponed.push(Postponed { object: old.clone(), error: error.into() });
+                    done_bytes = 0;
+                }
+                Err(error)
+                    if unreadable_name(&error).is_some_and(|at| at.ends_with(&old.name())) =>
+                {
+                    if is_replaced(self.store, &error) {
+                        return Err(BackupError::Busy);
+                    }
+                    work.skip(old, error);
+                }
+                Err(error) => return Err(error),
+            }
+            if self.store.is_short() || work.committed_at.elapsed() > COMMIT_INTERVAL {
+                self.commit(work)?;
+            }
+            work.progress.done_bytes += done_bytes;
+            observer(work.progress)?;
+        }
+        Ok(postponed)
+    }
+
+    /// Replaces old objects by the pending ones in the manifest, and deletes the old objects.
+    fn commit(&self, work: &mut Work) -> Result<(), BackupError> {
+        let rewritten = std::mem::take(&mut work.pending);
         if rewritten.is_empty() {
             return Ok(());
         }
@@ -215,6 +302,8 @@ impl<'a> Round<'a> {
             Ok(())
         };
         let edited = edit_manifest(self.store, FORMAT_COMPACTED, &replace, &mut |_| ())?;
+        work.committed_at = Instant::now();
+        let compacted = &mut work.compacted;
         compacted.edited.manifest = edited.manifest;
         compacted.objects += rewritten.len() as u64;
         compacted.freed_bytes += rewritten.values().map(|new| new.freed_bytes).sum::<u64>();
@@ -234,12 +323,41 @@ fn replace_object(listed: &mut Object, new: &Object, last_segment: u64) -> Resul
     Ok(())
 }
 
-/// The block size of the log, from the first segment header in the backup.
-fn read_block_bytes(store: &dyn Store, manifest: &Manifest) -> Result<u32, BackupError> {
-    match manifest.spans.iter().find_map(|span| span.objects.first()) {
-        Some(first) => Ok(SegmentHeader::decode(&read_intact(store, first.to_ref())?)?.block_bytes),
-        None => Ok(Config::default().block_bytes),
+/// The name or the path of the object, if the error says that one is damaged or in cold storage.
+pub(super) fn unreadable_name(error: &BackupError) -> Option<&str> {
+    match error {
+        BackupError::Damaged { name, .. } => Some(name),
+        BackupError::Store(error) if error.is_cold_storage() => Some(&error.name),
+        _ => None,
     }
+}
+
+/// Whether an object only seems damaged, because another process has replaced or removed it.
+fn is_replaced(store: &dyn Store, error: &BackupError) -> bool {
+    let BackupError::Damaged { name, .. } = error else { return false };
+    read_manifest(store).is_ok_and(|current| !current.lists(name))
+}
+
+/// The error to report for a failed read of an object that `manifest` lists.
+fn busy_if_replaced(store: &dyn Store, manifest: &Manifest, error: BackupError) -> BackupError {
+    let was_listed = unreadable_name(&error).is_some_and(|name| manifest.lists(name));
+    if was_listed && is_replaced(store, &error) { BackupError::Busy } else { error }
+}
+
+/// The block size of the log, from a segment header in the backup.
+fn read_block_bytes(store: &dyn Store, manifest: &Manifest) -> Result<u32, BackupError> {
+    let objects = manifest.spans.iter().flat_map(|span| &span.objects);
+    let mut with_header = objects.filter(|object| object.end.segment > object.start.segment);
+    let oldest = with_header.next();
+    let mut first_error = None;
+    for object in oldest.into_iter().chain(with_header.rev().take(NEWEST_HEADERS_MAX)) {
+        match read_intact(store, object.to_ref()) {
+            Ok(content) => return Ok(SegmentHeader::decode(&content)?.block_bytes),
+            Err(error) if unreadable_name(&error).is_some() => _ = first_error.get_or_insert(error),
+            Err(error) => return Err(error),
+        }
+    }
+    first_error.map_or(Ok(Config::default().block_bytes), Err)
 }
 
 /// The first span with a checkpoint. Fails if another prune has deleted `checkpoint` (COMPACT-2).

@@ -1,16 +1,42 @@
-//! Deletes the objects of a backup. Every deletion passes through [`Deleter::delete`].
+//! Deletes the objects of a backup. Every deletion passes through [`Deleter::delete`], but for the
+//! two files that a full disk costs: the reserve and the spare copy of the manifest.
 //!
 //! Invariants
 //!  BACKUPDELETE-1. Nothing is deleted that the stored manifest lists, as this process has last
 //!      read or written it. A copier reads no page for this, so it checks the entries of the head.
-//!  BACKUPDELETE-2. Only the folders of batches, checkpoints and pages lose objects. So both
-//!      manifests stay, and so do the backups of other logs.
+//!      On a full disk, a prune checks the manifest that it is about to write (BACKUPROOM-1).
+//!  BACKUPDELETE-2. A [`Deleter`] takes only from the folders of batches, checkpoints and pages. So
+//!      both manifests stay, and so do the backups of other logs.
 //!
 //! Bounds: a check sends no request. It is a binary search in the batches of each span, or reads
 //! the LSNs of the checkpoints, or the ids of the pages in the head.
 
-use super::manifest::{CHECKPOINTS, Head, Manifest, PAGES, SEGMENTS};
+use super::manifest::{CHECKPOINTS, Head, MANIFEST_COPY, Manifest, PAGES, SEGMENTS};
 use super::store::{Store, StoreError};
+
+/// A file that only takes space, until a prune needs it.
+pub(super) const RESERVE: &str = "reserve/space";
+const RESERVE_FOLDER: &str = "reserve";
+
+/// Deletes the reserve, and what its interrupted writes have left. Returns whether there was any.
+pub(super) fn delete_reserve(store: &dyn Store) -> Result<bool, StoreError> {
+    // A prune also works with a store that cannot list its objects. Such a store has no reserve.
+    let names = store.list(RESERVE_FOLDER).unwrap_or_default();
+    for name in &names {
+        store.delete(&format!("{RESERVE_FOLDER}/{name}"))?;
+    }
+    Ok(!names.is_empty())
+}
+
+/// Deletes the spare copy of the manifest, which each edit writes again. Returns whether it was
+/// there.
+pub(super) fn delete_spare_manifest(store: &dyn Store) -> Result<bool, StoreError> {
+    if store.head(MANIFEST_COPY)?.is_none() {
+        return Ok(false);
+    }
+    store.delete(MANIFEST_COPY)?;
+    Ok(true)
+}
 
 /// Deletes what one version of the manifest does not list. The store must have accepted or returned
 /// that version.

@@ -22,6 +22,7 @@ use crate::events::now_ms;
 const ATTEMPTS_MAX: usize = 20;
 
 /// A manifest after a change.
+#[derive(Clone, Debug)]
 pub(super) struct Edited {
     pub(super) manifest: Manifest,
     /// The name and size of each object that it no longer lists.
@@ -67,6 +68,7 @@ pub(super) fn edit_manifest(
         let removed = names.iter().map(|name| (name.clone(), due_ms));
         edited.manifest.removed.extend(removed);
         let mut head = Head::new(edited.manifest.clone(), replaced.format.max(format_min));
+        head.lease.clone_from(&replaced.lease);
         if head.is_paged() {
             head.generation = generation;
             PageWriter::new(store, &mut cache).reusing(&replaced).shrink(&mut head, now_ms())?;

@@ -10,16 +10,19 @@
 //!  ERASE-2. "Erased" means that no object has such a record, whether a manifest lists it or not.
 //!           Test: `an_erasure_deletes_unlisted_objects`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::LivingStreams;
+use cairnlog_engine::internals::{KeyFinder, LivingStreams};
 
 use super::compact::{Observer, Round};
 use super::edit::Edited;
 use super::fetch::{read_checkpoint, read_manifest};
+use super::lacking::each_batch;
 use super::manifest::Manifest;
 use super::plan::Cut;
+use super::room::Room;
 use super::source::Source;
 use super::store::Store;
 use super::{BackupError, Copier, Progress};
@@ -89,6 +92,38 @@ pub fn erase(
     })
 }
 
+/// Counts the records with a key that the backup of one log has in these streams, in the batches
+/// before `end_lsn`. An erasure keeps a record that the log has lost, because the log cannot
+/// remove it.
+///
+/// # Errors
+/// [`BackupError`]
+pub fn count_key(
+    store: &dyn Store,
+    streams: &BTreeSet<&str>,
+    key: &[u8],
+    end_lsn: Lsn,
+) -> Result<u64, BackupError> {
+    let manifest = read_manifest(store)?;
+    let mut checkpoints = manifest.spans.iter().flat_map(|span| &span.checkpoints);
+    let Some(checkpoint) = checkpoints.find(|checkpoint| checkpoint.lsn >= end_lsn.get()) else {
+        return Err(BackupError::NoCheckpoint(end_lsn));
+    };
+    let finder = read_checkpoint(store, checkpoint, |table| KeyFinder::new(table, streams, key))?;
+    let Some(finder) = finder else { return Ok(0) };
+    let objects = manifest.spans.iter().flat_map(|span| &span.objects);
+    let mut count = 0;
+    for object in objects.take_while(|object| object.start.lsn < end_lsn) {
+        each_batch(store, object, &mut |header, batch| {
+            if header.base_lsn < end_lsn {
+                count += finder.count_in(header, batch)?;
+            }
+            Ok(())
+        })?;
+    }
+    Ok(count)
+}
+
 /// Like [`erase`], with the checkpoints that the backup already has.
 pub(crate) fn erase_copied(
     store: &dyn Store,
@@ -125,9 +160,16 @@ fn erase_once(
         };
         let first_lsn = Lsn::new(checkpoint.first_lsn).min(lsn);
         let cut = Cut { checkpoint: checkpoint.clone(), first_lsn: Some(first_lsn) };
-        let after_cut = Edited::of(manifest.clone(), &|manifest| manifest.cut(&cut))?.manifest;
-        let round = Round::erasure(store, &after_cut, &cut, living.records, last_segment)?;
-        return Ok(erased(&round.run(&manifest, observer)?.edited.manifest, lsn));
+        let mut planned = Edited::of(manifest.clone(), &|manifest| manifest.cut(&cut))?;
+        // No object goes before the cut is stored: a repeated erasure has to replay them all.
+        planned.unlisted.clear();
+        let room = Room::new(store, &planned);
+        let round = Round::erasure(&room, &planned.manifest, &cut, living.records, last_segment)?;
+        let compacted = round.check(&manifest, observer)?.run(&manifest, observer)?;
+        return match compacted.obstacle {
+            Some(error) => Err(error),
+            None => Ok(erased(&compacted.edited.manifest, lsn)),
+        };
     }
     Ok(BackupErasure::NeedsCheckpoint)
 }

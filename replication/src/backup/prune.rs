@@ -11,16 +11,25 @@
 //!  PRUNE-3. A checkpoint counts as recent if a record before it is recent, even if a wrong clock
 //!      has given the checkpoint an old timestamp. Test:
 //!      `a_backdated_checkpoint_costs_no_restore_point`.
+//!  PRUNE-4. If the check of the checkpoint meets a cold or damaged object, the prune still deletes
+//!      what the log itself has dropped, as without compaction, and reports the rest.
+//!      Test: `a_prune_that_cannot_replay_still_cuts`.
+//!  PRUNE-5. A dry run makes the same checks. Test: `a_dry_run_refuses_a_wrong_checkpoint`.
 
+use std::fmt;
 use std::time::Duration;
 
-use cairnlog_engine::Lsn;
+use cairnlog_engine::internals::LackingStream;
+use cairnlog_engine::{Lsn, LsnRange};
 
-use super::compact::{Compacted, Observer, Round};
+use super::compact::{CheckedRound, Compacted, Observer, Round, unreadable_name};
 use super::edit::{Edited, edit_manifest};
+use super::lacking::dropped_by_cut;
 use super::logs::logs_in;
-use super::manifest::{FORMAT_COMPACTED, Head, MANIFEST, Manifest};
+use super::manifest::{FORMAT_COMPACTED, Head, MANIFEST, Manifest, SEGMENTS};
 use super::pages::{Loaded, PageCache};
+use super::plan::Cut;
+use super::room::{Room, sweep_if_full};
 use super::store::Store;
 use super::{BackupError, Progress};
 use crate::events::now_ms;
@@ -55,46 +64,115 @@ impl From<Edited> for Pruned {
     }
 }
 
+/// What a prune has done in the backup of one log, or would do.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct LogPrune {
+    /// The number of the log.
+    pub log: u32,
+    /// The objects have their names in the whole backup.
+    pub pruned: Pruned,
+    /// The records that a restore of the whole backup has before the prune, and lacks after it.
+    pub dropped_lsns: LsnRange,
+    /// The streams with living records among them, or why that is unknown.
+    pub dropped_streams: Result<Vec<LackingStream>, BackupError>,
+    /// Set if dead records stay.
+    pub unfinished: Option<Unfinished>,
+}
+
+/// Why a prune leaves dead records. Its text names the cure.
+#[derive(Debug)]
+pub struct Unfinished {
+    cause: BackupError,
+    /// The number of objects that were skipped. `None` if the compaction has not begun.
+    objects: Option<u64>,
+}
+
+impl fmt::Display for Unfinished {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.objects {
+            Some(count) => write!(f, "{count} of the old objects cannot be compacted")?,
+            None => write!(f, "the old objects cannot be compacted")?,
+        }
+        let cure = match &self.cause {
+            BackupError::Store(error) if error.is_full() => {
+                "Free that much space, or keep a shorter period, and prune again"
+            }
+            BackupError::Store(_) => {
+                "Let the lifecycle rule move only objects that are older than the kept period"
+            }
+            _ => {
+                "If the next prune reports this again, restore the object from a version that the \
+                 store keeps, or keep this backup and back up to another location"
+            }
+        };
+        write!(f, ", so their deleted records stay: {}. {cure}", self.cause)
+    }
+}
+
 /// Finds the objects that `kept` does not require, and deletes them if `is_confirmed`. If
 /// compaction is on in the oldest checkpoint that stays, a confirmed prune also removes records
 /// that are dead in that checkpoint. Covers every log of a server. The returned manifest is that of
-/// log 1.
+/// log 1. A prune also works if the disk of the backup is full.
 ///
 /// # Errors
-/// [`BackupError`]. The next prune or copy deletes what is left.
+/// [`BackupError`]. The next prune or copy deletes what is left. If an object is damaged or in cold
+/// storage, the prune first does what it can without that object.
 pub fn prune(
     store: &dyn Store,
     kept: Kept,
     is_confirmed: bool,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Pruned, BackupError> {
+    let mut total = Pruned::default();
+    for LogPrune { pruned, unfinished, .. } in prune_logs(store, kept, is_confirmed, progress)? {
+        if let Some(unfinished) = unfinished {
+            return Err(unfinished.cause);
+        }
+        total.objects.extend(pruned.objects);
+        total.compacted_objects += pruned.compacted_objects;
+        total.compaction_freed_bytes += pruned.compaction_freed_bytes;
+        // Log 1 comes first, so this keeps its manifest.
+        total.manifest = total.manifest.or(pruned.manifest);
+    }
+    Ok(total)
+}
+
+/// Like [`prune`], with a report for each log, log 1 first.
+///
+/// # Errors
+/// As for [`prune`], but for what [`LogPrune::unfinished`] reports.
+pub fn prune_logs(
+    store: &dyn Store,
+    kept: Kept,
+    is_confirmed: bool,
+    progress: &mut dyn FnMut(Progress),
+) -> Result<Vec<LogPrune>, BackupError> {
     let mode = if is_confirmed { Mode::Delete } else { Mode::DryRun };
     let since_ms = kept
         .time
         .map(|time| now_ms().saturating_sub(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)));
     let mut policy = Policy { checkpoints: kept.checkpoints.max(1), since_ms };
-    let mut total = Pruned::default();
-    for (_, store) in logs_in(store)? {
-        let pruned = prune_log(&store, policy, mode, &mut |current| {
+    let mut reports: Vec<LogPrune> = Vec::new();
+    for (log, store) in logs_in(store)? {
+        let mut report = prune_log(&store, policy, mode, &mut |current| {
             progress(current);
             Ok(())
         })?;
-        let objects = pruned.objects.into_iter();
-        total.objects.extend(objects.map(|(name, bytes)| (store.path(&name), bytes)));
-        total.compacted_objects += pruned.compacted_objects;
-        total.compaction_freed_bytes += pruned.compaction_freed_bytes;
-        // Log 1 comes first, so this keeps its manifest.
-        total.manifest = total.manifest.or(pruned.manifest);
+        for (name, _) in &mut report.pruned.objects {
+            *name = store.path(name);
+        }
+        reports.push(LogPrune { log, ..report });
 
         // The other logs retain everything since log 1's oldest checkpoint, so that all logs can be
         // restored to the same points in time.
-        let spans = total.manifest.iter().flat_map(|manifest| &manifest.spans);
+        let spans = reports[0].pruned.manifest.iter().flat_map(|manifest| &manifest.spans);
         if let Some(oldest) = spans.flat_map(|span| &span.checkpoints).next() {
             let since_ms = oldest.time_ms.min(since_ms.unwrap_or(u64::MAX));
             policy = Policy { checkpoints: 1, since_ms: Some(since_ms) };
         }
     }
-    Ok(total)
+    Ok(reports)
 }
 
 /// Prunes the backup of one log, so that it can still be restored to any time from `since_ms` on.
@@ -102,9 +180,9 @@ pub(crate) fn prune_before(
     store: &dyn Store,
     since_ms: u64,
     observer: &mut Observer<'_>,
-) -> Result<(), BackupError> {
+) -> Result<Option<Unfinished>, BackupError> {
     let policy = Policy { checkpoints: 1, since_ms: Some(since_ms) };
-    prune_log(store, policy, Mode::Delete, observer).map(drop)
+    Ok(prune_log(store, policy, Mode::Delete, observer)?.unfinished)
 }
 
 /// [`Kept`] with a point in time, in milliseconds since 1970, instead of a period.
@@ -120,47 +198,115 @@ enum Mode {
     Delete,
 }
 
+impl LogPrune {
+    /// The report of a prune that changes nothing.
+    fn unchanged(manifest: Manifest) -> LogPrune {
+        LogPrune {
+            log: 1,
+            pruned: Pruned { manifest: Some(manifest), ..Pruned::default() },
+            dropped_lsns: Lsn::NONE..Lsn::NONE,
+            dropped_streams: Ok(Vec::new()),
+            unfinished: None,
+        }
+    }
+}
+
 fn prune_log(
     store: &dyn Store,
     policy: Policy,
     mode: Mode,
     observer: &mut Observer<'_>,
-) -> Result<Pruned, BackupError> {
+) -> Result<LogPrune, BackupError> {
     let Loaded { manifest, head: Head { format, .. }, .. } =
         PageCache::default().load(store, MANIFEST)?;
+    if mode == Mode::Delete {
+        sweep_if_full(store)?;
+    }
     let recent_lsn = policy.since_ms.map_or(Lsn::MAX, |ms| first_recent_end(&manifest, ms)).get();
     let checkpoints = manifest.spans.iter().flat_map(|span| &span.checkpoints);
     let recent_count = checkpoints.filter(|checkpoint| checkpoint.lsn >= recent_lsn).count();
     let count = policy.checkpoints.max(recent_count + 1);
     let Some(cut) = manifest.cut_for(policy.since_ms, count) else {
-        return Ok(Pruned { manifest: Some(manifest), ..Pruned::default() });
+        return Ok(LogPrune::unchanged(manifest));
     };
     let apply_cut = |manifest: &mut Manifest| manifest.cut(&cut);
     let planned = Edited::of(manifest.clone(), &apply_cut)?;
-    if mode == Mode::DryRun {
-        return Ok(planned.into());
-    }
+    let room = Room::new(store, &planned);
 
     // Compaction makes a restore to a time before the checkpoint impossible. In a young backup,
     // even the oldest checkpoint is too recent for that (PRUNE-2).
     let is_old_enough = policy.since_ms.is_none_or(|since_ms| cut.checkpoint.time_ms <= since_ms)
         && cut.checkpoint.lsn < recent_lsn;
+    let mut round = None;
+    let mut unfinished = None;
     // Turning compaction on raises the format, so a lower format means that compaction is off.
-    let round = if is_old_enough && format >= FORMAT_COMPACTED {
-        Round::routine(store, &planned.manifest, &cut)?
-    } else {
-        None
-    };
-    if planned.unlisted.is_empty() && !round.as_ref().is_some_and(Round::has_objects) {
-        return Ok(planned.into());
+    if is_old_enough && format >= FORMAT_COMPACTED {
+        match checked_round(&room, &manifest, &planned, &cut, observer) {
+            Ok(checked) => round = checked,
+            Err(cause) if unreadable_name(&cause).is_some() => {
+                let cuts = cuts_without_check(&planned, &cut, &cause);
+                unfinished = Some(Unfinished { cause, objects: None });
+                if !cuts {
+                    return Ok(LogPrune { unfinished, ..LogPrune::unchanged(manifest) });
+                }
+            }
+            Err(error) => return Err(error),
+        }
     }
-    let Some(round) = round else {
+
+    // With a period, the backup keeps all records that the log had.
+    let mut dropped_lsns = Lsn::NONE..Lsn::NONE;
+    let mut dropped_streams = Ok(Vec::new());
+    if policy.since_ms.is_none() {
+        dropped_lsns = first_restored_lsn(&manifest)..first_restored_lsn(&planned.manifest);
+        dropped_streams = dropped_by_cut(store, &manifest, &planned.manifest);
+    }
+
+    let pruned = if mode == Mode::DryRun || (round.is_none() && planned.unlisted.is_empty()) {
+        planned.clone().into()
+    } else if let Some(round) = round {
+        let Compacted { edited, objects, freed_bytes, skipped_objects, obstacle } =
+            round.run(&manifest, observer)?;
+        unfinished = obstacle.map(|cause| Unfinished { cause, objects: Some(skipped_objects) });
+        Pruned { compacted_objects: objects, compaction_freed_bytes: freed_bytes, ..edited.into() }
+    } else {
         // The deletions are not interrupted, because the manifest has already changed.
-        let progress = &mut |current| _ = observer(current);
-        return Ok(edit_manifest(store, format, &apply_cut, progress)?.into());
+        edit_manifest(&room, format, &apply_cut, &mut |current| _ = observer(current))?.into()
     };
-    let Compacted { edited, objects, freed_bytes } = round.run(&manifest, observer)?;
-    Ok(Pruned { compacted_objects: objects, compaction_freed_bytes: freed_bytes, ..edited.into() })
+    Ok(LogPrune { log: 1, pruned, dropped_lsns, dropped_streams, unfinished })
+}
+
+/// The compaction that goes with a cut. `None` if compaction is off, or nothing would change.
+fn checked_round<'a>(
+    room: &'a Room<'a>,
+    manifest: &Manifest,
+    planned: &Edited,
+    cut: &'a Cut,
+    observer: &mut Observer<'_>,
+) -> Result<Option<CheckedRound<'a>>, BackupError> {
+    let round = Round::routine(room, &planned.manifest, cut)?;
+    let round = round.filter(|round| round.has_objects() || !planned.unlisted.is_empty());
+    round.map(|round| round.check(manifest, observer)).transpose()
+}
+
+/// Whether to apply a cut whose checkpoint could not be checked (PRUNE-4). No later prune can make
+/// up for that check, so the cut has to free batches, or the object that is in the way.
+fn cuts_without_check(planned: &Edited, cut: &Cut, cause: &BackupError) -> bool {
+    // The earlier checkpoints are then the only way to the start of the kept period.
+    if let BackupError::Damaged { name, .. } = cause
+        && cut.checkpoint.names().any(|part| part == *name)
+    {
+        return false;
+    }
+    let unreadable = unreadable_name(cause).unwrap_or_default();
+    let mut names = planned.unlisted.iter().map(|(name, _)| name);
+    names.any(|name| name.starts_with(SEGMENTS) || unreadable.ends_with(name.as_str()))
+}
+
+/// The first record of a log that is restored from the whole backup.
+fn first_restored_lsn(manifest: &Manifest) -> Lsn {
+    let plan = manifest.plan(manifest.end_place().unwrap_or_default().lsn);
+    plan.and_then(|plan| plan.start).map_or(Lsn::FIRST, |start| start.at.lsn)
 }
 
 /// The end of the first object whose last record is dated after `since_ms` (PRUNE-3). Timestamps in

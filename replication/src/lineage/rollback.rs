@@ -25,7 +25,7 @@ use cairnlog_engine::offline::ForkReader;
 use cairnlog_engine::replica::{Identity, LeaderId, NewLineage, Promise, Replica};
 use cairnlog_engine::{Config, Log, LogReader, Lsn, LsnRange};
 
-use super::{LineageError, go_on_alone, others_of, start_lineage};
+use super::{LineageError, go_on_alone, others_of, start_lineage, stored_members};
 use crate::driver::{cluster_state, lineage_file};
 use crate::producers::{encode, table_at};
 use crate::protocol::node_id::NodeId;
@@ -61,6 +61,23 @@ pub fn roll_back(directory: &Path, lsn: Lsn) -> Result<RolledBack, LineageError>
     let Truncated { given_up, fork, .. } = log.truncate(lsn)?;
     log.close()?;
     Ok(RolledBack { node: None, others: Some(Vec::new()), removed: given_up, fork })
+}
+
+/// Fails as [`roll_back`] would, by the same checks. It changes nothing, so the log may be in use.
+///
+/// # Errors
+/// [`LineageError`].
+pub fn check_roll_back(directory: &Path, reader: &LogReader, lsn: Lsn) -> Result<(), LineageError> {
+    if !reader.is_replica() {
+        return Ok(reader.check_truncation(lsn)?);
+    }
+    let node = stored_members(directory).and_then(|(members, own)| members.node_of(own));
+    node.ok_or(LineageError::Nameless)?;
+    match reader.check_truncation(lsn) {
+        // `truncate` derives the missing checkpoint.
+        Err(ChangeError::BeforeCheckpoints { .. }) if !reader.has_streams() => Ok(()),
+        result => Ok(result?),
+    }
 }
 
 /// The settings for changing a log offline. `restored_bytes` is the size of the batches that are

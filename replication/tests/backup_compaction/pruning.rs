@@ -182,6 +182,15 @@ fn a_wrong_checkpoint_removes_nothing() {
 }
 
 #[test]
+fn a_dry_run_refuses_a_wrong_checkpoint() {
+    let fixture = Fixture::with_deleted_stream();
+    back_up_wrong_checkpoint(&fixture);
+    let kept = Kept { checkpoints: 1, time: Some(Duration::ZERO) };
+    let error = prune(&*fixture.store, kept, false, &mut |_| ()).unwrap_err();
+    assert!(matches!(error, BackupError::TableDiffers(_)), "{error}");
+}
+
+#[test]
 fn a_checkpoint_behind_gaps_is_checked() {
     let fixture = erased_ahead_of_its_backup();
     back_up_wrong_checkpoint(&fixture);

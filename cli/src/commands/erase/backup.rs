@@ -49,6 +49,7 @@ fn is_same(url: &str, other: &str) -> bool {
 
 /// Erases what was dead at `end_lsn` in the backup of one log, and reports the result.
 pub(super) fn erase(
+    args: &EraseArgs,
     url: &BackupUrl,
     log: u32,
     source: &mut dyn Source,
@@ -68,6 +69,28 @@ pub(super) fn erase(
         }
     };
     report.set_backup(url.to_string(), log, progress, restorable_from_lsn);
+    if let (Some(key), Some(_)) = (args.key.bytes(), restorable_from_lsn) {
+        check_key(url, log, key, end_lsn, report);
+    }
+}
+
+/// Reports records with the key that an erased backup still has.
+fn check_key(url: &BackupUrl, log: u32, key: &[u8], end_lsn: Lsn, report: &mut Report) {
+    let count = open(url).and_then(|store| {
+        backup::count_key(&LogStore::new(store, log), &report.key_streams(), key, end_lsn)
+            .map_err(|error| backup_failure(url, &error))
+    });
+    let problem = match count {
+        Ok(0) => return,
+        Ok(count) => format!(
+            "the backup {url} still has {count} records with the key. Unless they are new, a \
+             repair has discarded them from the log: replace each backup from before that repair"
+        ),
+        Err(failure) => {
+            format!("cannot search the backup {url}: {}", failure.message.unwrap_or_default())
+        }
+    };
+    report.add_key_problem(problem);
 }
 
 /// `None` if the backup has ended before the log was added.

@@ -106,7 +106,7 @@ fn erase_stream_log(args: &EraseArgs, directory: &Path, log: StreamLog) -> Resul
     let Some(end_lsn) = end_lsn? else { return Ok(report) };
     for url in backup::chosen(args) {
         let mut source = DirectorySource::open(directory).context(directory.display())?;
-        backup::erase(url, 1, &mut source, end_lsn, &mut report);
+        backup::erase(args, url, 1, &mut source, end_lsn, &mut report);
     }
     Ok(report)
 }

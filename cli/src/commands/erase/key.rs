@@ -1,6 +1,7 @@
 //! `--key`: removes the records of a key from a stream and the other partitions of its topic,
 //! before the erasure. No output has the key.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use cairnlog_engine::internals::KeySearch;
@@ -14,6 +15,9 @@ use crate::output::print_message;
 
 /// Takes one step of a search, in a directory or on a leader.
 type Step<'a> = &'a dyn Fn(&KeySearch) -> Result<KeySearch, Failure>;
+
+/// Returns the offset of the first record of a stream.
+type FirstSequence<'a> = &'a dyn Fn(&str) -> Result<u64, Failure>;
 
 /// The finished searches for a key, one for each stream.
 pub(super) struct FoundKey(Vec<KeySearch>);
@@ -50,39 +54,68 @@ impl FoundKey {
         finish("removing the key from", self.0.iter().map(KeySearch::removing), step).map_err(
             |failure| failure.with_note("the key is not erased: run the same command again"),
         )?;
-        report.set_removed_records(self.records());
+        report.set_removed_key(self.records(), self.streams());
         for loss in self.losses() {
             report.add_key_problem(loss);
         }
         Ok(())
     }
 
+    fn streams(&self) -> BTreeSet<String> {
+        self.0.iter().map(|search| search.stream().to_owned()).collect()
+    }
+
     fn losses(&self) -> impl Iterator<Item = String> {
         self.0.iter().filter_map(KeySearch::describe_loss)
     }
 
-    /// Reports records with the key that were appended since the search. `partitions` are the
-    /// present ones, because the topic may have grown.
+    /// Reports records with the key that were appended since the search, and new records that a
+    /// trim has hidden from this check. `partitions` are the present ones, because the topic may
+    /// have grown.
     pub(super) fn check_later_records(
         &self,
         partitions: Result<Option<Partitions>, Failure>,
         step: Step<'_>,
+        first_sequence: FirstSequence<'_>,
         report: &mut Report,
     ) {
-        let later = partitions.and_then(|partitions| {
-            let mut added = partitions.map(|topic| topic.remaining).unwrap_or_default();
-            added.retain(|stream| self.0.iter().all(|search| search.stream() != stream.as_str()));
-            let known = self.0.iter().map(KeySearch::of_later_records);
-            finish("checking", known.chain(added.iter().map(|stream| KeySearch::new(stream))), step)
-        });
-        let problem = match later {
-            Ok(later) if later.records() == 0 => return,
-            Ok(_) => "new records have the key: stop their writer, and erase the key again".into(),
-            Err(failure) => {
-                format!("cannot check the new records: {}", failure.message.unwrap_or_default())
+        let problem = partitions
+            .and_then(|partitions| self.find_later_problem(partitions, step, first_sequence))
+            .unwrap_or_else(|failure| {
+                let reason = failure.message.unwrap_or_default();
+                Some(format!("cannot check the new records: {reason}"))
+            });
+        if let Some(problem) = problem {
+            report.add_key_problem(problem);
+        }
+    }
+
+    fn find_later_problem(
+        &self,
+        partitions: Option<Partitions>,
+        step: Step<'_>,
+        first_sequence: FirstSequence<'_>,
+    ) -> Result<Option<String>, Failure> {
+        let mut added = partitions.map(|topic| topic.remaining).unwrap_or_default();
+        added.retain(|stream| self.0.iter().all(|search| search.stream() != stream.as_str()));
+        let known = self.0.iter().map(KeySearch::of_later_records);
+        let searches: Vec<_> = known.chain(added.iter().map(|name| KeySearch::new(name))).collect();
+        let later = finish("checking", searches.iter().cloned(), step)?;
+        if later.records() > 0 {
+            let problem = "new records have the key: stop their writer, and erase the key again";
+            return Ok(Some(problem.to_owned()));
+        }
+        for search in &searches {
+            if first_sequence(search.stream())? > search.unread().start {
+                return Ok(Some(format!(
+                    "new records of {:?} were trimmed before their keys were checked, and the \
+                     files still have them: stop any writer of the key, and run `cairnlog stream \
+                     erase` without a name",
+                    search.stream()
+                )));
             }
-        };
-        report.add_key_problem(problem);
+        }
+        Ok(later.losses().next())
     }
 }
 

@@ -53,6 +53,8 @@ pub(super) struct Report {
     resumed_logs: BTreeSet<u32>,
     /// With `--key`: the number of records that had the key.
     removed_records: Option<u64>,
+    /// With `--key`: the streams that were searched.
+    key_streams: BTreeSet<String>,
     /// Why files may have the key even after the erasure.
     key_problems: Vec<String>,
 }
@@ -69,12 +71,18 @@ impl Report {
             end_lsns: BTreeMap::new(),
             resumed_logs: BTreeSet::new(),
             removed_records: None,
+            key_streams: BTreeSet::new(),
             key_problems: Vec::new(),
         }
     }
 
-    pub(super) fn set_removed_records(&mut self, count: u64) {
+    pub(super) fn set_removed_key(&mut self, count: u64, streams: BTreeSet<String>) {
         self.removed_records = Some(count);
+        self.key_streams = streams;
+    }
+
+    pub(super) fn key_streams(&self) -> BTreeSet<&str> {
+        self.key_streams.iter().map(String::as_str).collect()
     }
 
     pub(super) fn add_key_problem(&mut self, problem: String) {

@@ -78,14 +78,19 @@ pub(super) async fn erase(args: &EraseArgs, cluster: &Cluster) -> Result<Report,
             }
             let mut source = log.client.log_source();
             block_in_place(|| {
-                backup::erase(url, log.number, &mut *source, log.end_lsn, &mut report);
+                backup::erase(args, url, log.number, &mut *source, log.end_lsn, &mut report);
             });
         }
     }
     backup::report_remembered(args, &mut report);
     if let (Some(removed), Some(key)) = (removed, args.key.bytes()) {
         let partitions = find_partitions(args, &client).map_err(Failure::from);
-        removed.check_later_records(partitions, &|search| step(&client, search, key), &mut report);
+        removed.check_later_records(
+            partitions,
+            &|search| step(&client, search, key),
+            &|stream| first_sequence(&client, stream),
+            &mut report,
+        );
     }
     for log in logs {
         log.client.close().await;
@@ -125,6 +130,11 @@ async fn find_key(args: &EraseArgs, client: &Client, key: &[u8]) -> Result<Found
 
 fn step(client: &Client, search: &KeySearch, key: &[u8]) -> Result<KeySearch, Failure> {
     Ok(block_in_place(|| Handle::current().block_on(client.search_key(search, key)))?)
+}
+
+fn first_sequence(client: &Client, stream: &str) -> Result<u64, Failure> {
+    let info = block_in_place(|| Handle::current().block_on(client.stream_info(stream)))?;
+    Ok(info.sequences.start)
 }
 
 /// Fails if an erasure of all logs would be refused because of its flags.

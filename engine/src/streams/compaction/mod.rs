@@ -21,6 +21,7 @@
 mod backlog;
 mod check;
 mod consumer_listing;
+pub(super) mod lacking;
 mod later;
 pub(super) mod living;
 pub(super) mod living_check;

@@ -11,7 +11,7 @@ use std::io::{self, Read};
 use crate::format::batch::BatchHeader;
 use crate::streams::error::StreamError;
 use crate::streams::replay::apply_batch_up_to;
-use crate::streams::table::StreamTable;
+use crate::streams::table::{Stream, StreamTable};
 use crate::{Lsn, LsnRange};
 
 /// A table of streams that is replayed up to the checkpoint that it checks.
@@ -54,6 +54,11 @@ impl ReplayedTable {
         self.table.end_lsn()
     }
 
+    /// The streams that exist, in name order.
+    pub(super) fn streams(&self) -> impl Iterator<Item = &Stream> {
+        self.table.named_from("")
+    }
+
     /// Applies an intact batch or a lost range. Ignores the records that the table already has, and
     /// those after the checkpoint.
     ///
@@ -77,6 +82,13 @@ impl ReplayedTable {
         self.has_met_loss = true;
         self.table.apply_loss(lost);
         self.table.settle(self.table.end_lsn());
+    }
+
+    /// The table as the start of a checkpoint at [`ReplayedTable::end_lsn`]. It has the names of
+    /// the streams that were deleted from `segment_lsn` on.
+    #[must_use]
+    pub fn into_saved(self, segment_lsn: Lsn) -> Vec<u8> {
+        self.table.into_saved(segment_lsn)
     }
 
     /// Whether the content of the checkpoint passes the check. Call it after the last batch.

@@ -6,8 +6,8 @@ use cairnlog_engine::internals::ReplayedTable;
 
 use super::Observer;
 use super::history::LastRound;
-use crate::backup::elements::ElementCursor;
-use crate::backup::fetch::{read_checkpoint, read_intact};
+use crate::backup::fetch::read_checkpoint;
+use crate::backup::lacking::each_batch;
 use crate::backup::manifest::{Checkpoint, Manifest, Object, Span};
 use crate::backup::store::Store;
 use crate::backup::{BackupError, Progress};
@@ -36,13 +36,9 @@ pub(super) fn check_checkpoint(
     let total_bytes = objects.iter().map(|object| object.bytes).sum();
     let mut done_bytes = 0;
     for object in objects {
-        let content = read_intact(store, object.to_ref())?;
-        let mut cursor = ElementCursor::new(&content, object.start);
-        while let Some(element) = cursor.next()? {
-            let Some(header) = &element.batch else { continue };
-            let added = table.add(header, &content[element.range]);
-            added.map_err(|error| BackupError::Compaction(error.to_string()))?;
-        }
+        each_batch(store, object, &mut |header, batch| {
+            table.add(header, batch).map_err(|error| BackupError::Compaction(error.to_string()))
+        })?;
         done_bytes += object.bytes;
         observer(Progress { done_bytes, total_bytes })?;
     }

@@ -5,6 +5,8 @@
 //! from the object's end to the checkpoint of the round. So each object is read a few dozen times
 //! at most, and a dead record stays at most as long again as it has lived.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::backup::manifest::{Checkpoint, Object};
@@ -14,18 +16,21 @@ use crate::backup::store::{Store, StoreError};
 const LAST_ROUND: &str = "compacted.json";
 
 /// The last round that has finished. All zeros if there was none.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct LastRound {
     /// The LSN and the time of its checkpoint.
     lsn: u64,
     time_ms: u64,
     /// The newest segment that it has covered.
     segment: u64,
+    /// The segments with an object that it could not read or rewrite.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    skipped: BTreeSet<u64>,
 }
 
 impl LastRound {
-    pub(super) fn new(checkpoint: &Checkpoint, segment: u64) -> LastRound {
-        LastRound { lsn: checkpoint.lsn, time_ms: checkpoint.time_ms, segment }
+    pub(super) fn new(checkpoint: &Checkpoint, segment: u64, skipped: BTreeSet<u64>) -> LastRound {
+        LastRound { lsn: checkpoint.lsn, time_ms: checkpoint.time_ms, segment, skipped }
     }
 
     pub(super) fn load(store: &dyn Store) -> Result<LastRound, StoreError> {
@@ -46,6 +51,7 @@ impl LastRound {
     /// Whether a round with this checkpoint reads the object.
     pub(super) fn is_due(&self, object: &Object, checkpoint: &Checkpoint) -> bool {
         object.end.segment > self.segment
+            || self.skipped.contains(&object.end.segment)
             || has_doubled(object.end.lsn.get(), self.lsn, checkpoint.lsn)
             || has_doubled(object.last_ms, self.time_ms, checkpoint.time_ms)
     }

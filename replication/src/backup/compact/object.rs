@@ -38,16 +38,16 @@ pub(super) struct Rewritten {
 
 /// Removes dead records from the objects of one log.
 #[derive(Clone, Copy)]
-pub(super) struct Filter<'a> {
-    pub(super) living: &'a LivingRecords,
-    pub(super) block_bytes: u32,
+pub(in crate::backup) struct Filter<'a> {
+    pub(in crate::backup) living: &'a LivingRecords,
+    pub(in crate::backup) block_bytes: u32,
 }
 
 /// The content of an object without its dead records.
-pub(super) struct Filtered {
-    content: Vec<u8>,
+pub(in crate::backup) struct Filtered {
+    pub(in crate::backup) content: Vec<u8>,
     horizon_lsn: Lsn,
-    pub(super) removed_records: u64,
+    pub(in crate::backup) removed_records: u64,
 }
 
 /// Stores the compacted form of an object. `None` if that gains too little.
@@ -89,7 +89,11 @@ pub(super) fn rewrite(
 
 impl Filter<'_> {
     /// Removes the dead records from the content of an object that begins at `start`.
-    pub(super) fn apply(self, content: &[u8], start: LogPosition) -> Result<Filtered, Fault> {
+    pub(in crate::backup) fn apply(
+        self,
+        content: &[u8],
+        start: LogPosition,
+    ) -> Result<Filtered, Fault> {
         let mut compactor = BatchCompactor::new(self.living, self.block_bytes);
         let mut filtered =
             Filtered { content: Vec::new(), horizon_lsn: Lsn::NONE, removed_records: 0 };
@@ -118,7 +122,7 @@ impl Filtered {
 }
 
 /// The hash of the living records in the content of an object, and the position of its end.
-fn summarize(
+pub(in crate::backup) fn summarize(
     content: &[u8],
     start: LogPosition,
     living: &LivingRecords,

@@ -6,7 +6,8 @@
 //! Invariants, with their tests in tests/backup_server/pruning.rs
 //!  AUTOPRUNE-1. The log can be restored to any time within the period, by a clock that does not
 //!      follow a jump. Test: `a_backup_levels_off_without_an_operator`.
-//!  AUTOPRUNE-2. A prune starts only after a successful copy, so the backup is that of this log.
+//!  AUTOPRUNE-2. A prune starts only after a copy that has succeeded or found the disk full, so the
+//!      backup is that of this log.
 //!  AUTOPRUNE-3. A failure is reported until a prune succeeds, and does not stop the copying.
 //!      Test: `a_failed_prune_is_reported`.
 //!
@@ -21,7 +22,7 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::internals::{Job, set_thread_nice};
 
 use super::{NICE, record_progress};
-use crate::backup::{BackupError, Store, prune_before};
+use crate::backup::{BackupError, Store, Unfinished, prune_before};
 use crate::node::Log;
 
 /// The number of prunes in each period, if [`INTERVAL_MIN`] and [`INTERVAL_MAX`] allow it.
@@ -32,11 +33,15 @@ const INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The longest pause after a failure that may pass by itself. Other failures are found only after
 /// much reading, and wait for the whole interval.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The longest pause after a prune that has left objects for an operator to retrieve or restore.
+const UNFINISHED_PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 /// Decides when the backup of one log is pruned.
 pub(super) struct Pruner {
     period: Duration,
     due: Instant,
+    /// When the result of the last prune was taken.
+    ended_at: Option<Instant>,
     thread: Option<JoinHandle<Outcome>>,
     /// Why the last prune has failed.
     error: Option<String>,
@@ -44,13 +49,14 @@ pub(super) struct Pruner {
 
 enum Outcome {
     Pruned,
+    Unfinished(Unfinished),
     Stopped,
     Failed(BackupError),
 }
 
 impl Pruner {
     pub(super) fn new(period: Duration) -> Pruner {
-        Pruner { period, due: Instant::now(), thread: None, error: None }
+        Pruner { period, due: Instant::now(), ended_at: None, thread: None, error: None }
     }
 
     /// The pause between two prunes.
@@ -62,14 +68,22 @@ impl Pruner {
         self.thread.as_ref().is_some_and(|thread| !thread.is_finished())
     }
 
+    /// Shortens the pause, because only a prune lets the copy go on.
+    pub(super) fn handle_full_backup(&mut self) {
+        if let Some(ended_at) = self.ended_at {
+            self.due = self.due.min(ended_at + RETRY_PAUSE_MAX);
+        }
+    }
+
     /// Takes the result of a prune that has ended, and starts the next one if it is due. `store` is
-    /// given if this node has just copied to it. Returns the failure to report.
+    /// given if this node may change the backup (AUTOPRUNE-2). Returns the failure to report.
     pub(super) fn advance(
         &mut self,
         log: &Arc<Log>,
         store: Option<Arc<dyn Store>>,
     ) -> Option<String> {
         if let Some(thread) = self.thread.take_if(|thread| thread.is_finished()) {
+            self.ended_at = Some(Instant::now());
             match thread.join() {
                 Ok(outcome) => self.handle(log, outcome),
                 Err(_) => self.fail(log, "an internal error has stopped it", self.interval()),
@@ -114,6 +128,7 @@ impl Pruner {
                 self.error = None;
                 self.due = Instant::now() + self.interval();
             }
+            Outcome::Unfinished(rest) => self.fail(log, &rest.to_string(), UNFINISHED_PAUSE_MAX),
             // The prune is still due.
             Outcome::Stopped => {}
             Outcome::Failed(error @ (BackupError::Store(_) | BackupError::Busy)) => {
@@ -145,7 +160,8 @@ fn prune(log: &Weak<Log>, store: &dyn Store, since_ms: u64) -> Outcome {
         if is_stopped { Err(BackupError::Busy) } else { Ok(()) }
     });
     match result {
-        Ok(()) => Outcome::Pruned,
+        Ok(None) => Outcome::Pruned,
+        Ok(Some(rest)) => Outcome::Unfinished(rest),
         Err(_) if is_stopped => Outcome::Stopped,
         Err(error) => Outcome::Failed(error),
     }

@@ -1,0 +1,106 @@
+//! Reports the living records that a backup lacks, or that a prune or a rollback does without.
+
+use std::cmp::Reverse;
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::internals::LackingStream;
+use cairnlog_replication::backup::{
+    BackupError, LogStore, Manifest, Store, lacking_records, read_manifest,
+};
+use serde_json::{Value, json};
+
+use crate::shortfall::Shortfalls;
+
+/// A message names at most this many streams.
+const NAMED_STREAMS_MAX: usize = 10;
+
+/// Warns of the living records that a restore of one log to `end_lsn`, or else to the end of the
+/// backup, lacks in the wanted streams. `store` has the whole backup.
+pub(super) fn warn_of_lacking_records(
+    store: &dyn Store,
+    log: u32,
+    end_lsn: Option<Lsn>,
+    is_wanted: &dyn Fn(&str) -> bool,
+    shortfalls: &Shortfalls,
+) -> Vec<LackingStream> {
+    let store = LogStore::new(store, log);
+    let found = read_manifest(&store).and_then(|manifest| {
+        let mut streams = lacking_records(&store, &manifest, end_lsn.unwrap_or(end_of(&manifest)))?;
+        streams.retain(|stream| is_wanted(&stream.name));
+        Ok(streams)
+    });
+    warn(found, log, shortfalls)
+}
+
+/// Like [`warn_of_lacking_records`], for all streams at the end of the backup of one log.
+pub(super) fn warn_of_lacking_in(
+    store: &dyn Store,
+    manifest: &Manifest,
+    log: u32,
+    shortfalls: &Shortfalls,
+) -> Vec<LackingStream> {
+    warn(lacking_records(store, manifest, end_of(manifest)), log, shortfalls)
+}
+
+fn end_of(manifest: &Manifest) -> Lsn {
+    manifest.end_place().unwrap_or_default().lsn
+}
+
+fn warn(
+    found: Result<Vec<LackingStream>, BackupError>,
+    log: u32,
+    shortfalls: &Shortfalls,
+) -> Vec<LackingStream> {
+    let backup = backup_name(log);
+    match &found {
+        Ok(streams) if streams.is_empty() => {}
+        Ok(streams) => shortfalls.removed(format_args!(
+            "{backup} lacks {}. They are missing because `backup prune --keep` or the log's \
+             retention has removed them",
+            describe(streams)
+        )),
+        Err(error) => shortfalls.removed(format_args!(
+            "cannot tell whether a prune has removed living records from {backup}: {error}"
+        )),
+    }
+    found.unwrap_or_default()
+}
+
+pub(super) fn backup_name(log: u32) -> String {
+    if log > 1 { format!("the backup of log {log}") } else { "the backup".to_owned() }
+}
+
+pub(super) fn count_records(streams: &[LackingStream]) -> u64 {
+    streams.iter().map(|stream| stream.records).fold(0, u64::saturating_add)
+}
+
+/// The number of records, and the streams that lack most: those with keys first.
+pub(super) fn describe(streams: &[LackingStream]) -> String {
+    let mut worst: Vec<&LackingStream> = streams.iter().collect();
+    worst.sort_by_key(|stream| Reverse((stream.has_keys, stream.records)));
+    let mut parts = Vec::new();
+    for LackingStream { name, records, end_sequence, has_keys, .. } in
+        worst.into_iter().take(NAMED_STREAMS_MAX)
+    {
+        let keys = if *has_keys { ", so keys lose their last values" } else { "" };
+        parts.push(format!("{records} of {name:?} before offset {end_sequence}{keys}"));
+    }
+    if streams.len() > NAMED_STREAMS_MAX {
+        parts.push(format!("the rest in {} more streams", streams.len() - NAMED_STREAMS_MAX));
+    }
+    let bound = if streams.iter().all(|stream| stream.is_exact) { "" } else { "up to " };
+    format!("{bound}{} living records: {}", count_records(streams), parts.join("; "))
+}
+
+pub(super) fn to_json(streams: &[LackingStream]) -> Value {
+    let describe = |stream: &LackingStream| {
+        json!({
+            "name": stream.name,
+            "records": stream.records,
+            "before_sequence": stream.end_sequence,
+            "keep_last_per_key": stream.has_keys,
+            "exact": stream.is_exact,
+        })
+    };
+    streams.iter().map(describe).collect()
+}

@@ -1,0 +1,127 @@
+//! Finds the living records that a backup lacks, because a prune has cut them off.
+//!
+//! Bounds: a backup that has the first record of its log costs no request. Any other one costs a
+//! checkpoint. Only if a stream may begin before the backup does the search read batches: those
+//! after the newest checkpoint, and those before the oldest one.
+
+use std::collections::BTreeMap;
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::format::batch::BatchHeader;
+use cairnlog_engine::internals::{LackingSearch, LackingStream, ReplayedTable};
+
+use super::BackupError;
+use super::elements::ElementCursor;
+use super::fetch::{read_checkpoint, read_intact};
+use super::manifest::{Manifest, Object};
+use super::plan::Plan;
+use super::store::Store;
+
+/// The records that live at `end_lsn`, and that a restore to this LSN would lack because the backup
+/// of this log begins after them. Empty if the backup cannot be restored to that LSN.
+///
+/// # Errors
+/// An object that the search needs cannot be read.
+pub fn lacking_records(
+    store: &dyn Store,
+    manifest: &Manifest,
+    end_lsn: Lsn,
+) -> Result<Vec<LackingStream>, BackupError> {
+    match manifest.plan(end_lsn) {
+        Some(plan) if manifest.spans.iter().any(|span| span.start == plan.start) => {
+            lacking_in_plan(store, &plan, end_lsn)
+        }
+        // A plan starts later than its span only where the log itself did.
+        _ => Ok(Vec::new()),
+    }
+}
+
+/// The living records that a restore of the whole backup has before a cut, and lacks after it.
+pub(super) fn dropped_by_cut(
+    store: &dyn Store,
+    before: &Manifest,
+    after: &Manifest,
+) -> Result<Vec<LackingStream>, BackupError> {
+    let end_lsn = before.end_place().unwrap_or_default().lsn;
+    let (Some(before), Some(after)) = (before.plan(end_lsn), after.plan(end_lsn)) else {
+        return Ok(Vec::new());
+    };
+    if before.start == after.start {
+        return Ok(Vec::new());
+    }
+    let mut dropped = lacking_in_plan(store, &after, end_lsn)?;
+    if !dropped.is_empty() {
+        let earlier = lacking_in_plan(store, &before, end_lsn)?;
+        let earlier: BTreeMap<_, _> = earlier.iter().map(|stream| (stream.id, stream)).collect();
+        for stream in &mut dropped {
+            match earlier.get(&stream.id) {
+                Some(earlier) if earlier.is_exact => {
+                    stream.records = stream.records.saturating_sub(earlier.records);
+                }
+                Some(_) => stream.is_exact = false,
+                None => {}
+            }
+        }
+        dropped.retain(|stream| stream.records > 0);
+    }
+    Ok(dropped)
+}
+
+fn lacking_in_plan(
+    store: &dyn Store,
+    plan: &Plan<'_>,
+    end_lsn: Lsn,
+) -> Result<Vec<LackingStream>, BackupError> {
+    let (Some(start), Some(oldest), Some(newest)) =
+        (plan.start, plan.checkpoints.first(), plan.checkpoints.last())
+    else {
+        return Ok(Vec::new());
+    };
+    let first_lsn = start.at.lsn;
+    if !read_checkpoint(store, newest, |content| LackingSearch::is_needed(content, first_lsn))? {
+        return Ok(Vec::new());
+    }
+
+    // Later records may have trimmed or deleted those streams.
+    let newest_lsn = Lsn::new(newest.lsn);
+    let mut table = read_checkpoint(store, newest, |content| {
+        ReplayedTable::from_checkpoint(content, newest_lsn, end_lsn)
+    })?;
+    for object in plan.objects.iter().filter(|object| object.end.lsn > newest_lsn) {
+        each_batch(store, object, &mut |header, batch| {
+            table.add(header, batch).map_err(|error| BackupError::Checkpoint(error.to_string()))
+        })?;
+    }
+
+    let mut search = LackingSearch::new(&table, first_lsn);
+    for object in plan.objects.iter().take_while(|object| object.start.lsn.get() < oldest.lsn) {
+        if !search.wants_batches() {
+            break;
+        }
+        each_batch(store, object, &mut |header, batch| {
+            search.add(header, batch);
+            Ok(())
+        })?;
+    }
+    read_checkpoint(store, oldest, |content| search.end_with(content))?;
+    Ok(search.finish())
+}
+
+/// Receives the header and the bytes of a batch.
+type Visitor<'a> = dyn FnMut(&BatchHeader, &[u8]) -> Result<(), BackupError> + 'a;
+
+/// Reads an object, and visits its batches.
+pub(super) fn each_batch(
+    store: &dyn Store,
+    object: &Object,
+    visit: &mut Visitor<'_>,
+) -> Result<(), BackupError> {
+    let content = read_intact(store, object.to_ref())?;
+    let mut cursor = ElementCursor::new(&content, object.start);
+    while let Some(element) = cursor.next()? {
+        if let Some(header) = &element.batch {
+            visit(header, &content[element.range])?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,291 @@
+//! Lets a prune or an erasure work in a backup whose disk is full.
+//!
+//! Both have to write before they free anything: a manifest, and the compacted form of an object.
+//! So a copier keeps a reserve beside its objects ([`upload`]). If a write finds no space, a
+//! [`Room`] deletes what can go without a write, in this order:
+//!
+//! 1. the reserve;
+//! 2. what failed uploads have left, and replaced objects that wait for their deletion;
+//! 3. the objects that the cut removes, although the manifest still lists them;
+//! 4. for the write of a manifest, its spare copy.
+//!
+//! Invariants, with their tests in tests/backup_compaction/full.rs
+//!  BACKUPROOM-1. No object is deleted that a manifest lists and that the cut keeps.
+//!      Test: `a_prune_without_space_can_stop_at_any_step`.
+//!  BACKUPROOM-2. A copier writes an object only if it fits beside the reserve, so it takes no
+//!      space from a prune. Test: `a_copier_leaves_the_reserve_to_a_prune`.
+//!
+//! Crash: after step 3, the manifest lists missing objects before the cut. The next prune removes
+//! their entries.
+
+use parking_lot::Mutex;
+
+use super::BackupError;
+use super::copy::OBJECT_BYTES;
+use super::deletion::{Deleter, RESERVE, delete_reserve, delete_spare_manifest};
+use super::edit::Edited;
+use super::fetch::read_manifest;
+use super::manifest::{
+    CHECKPOINTS, FORMAT_COMPACTED, MANIFEST, MANIFEST_COPY, Manifest, Object, SEGMENTS, number_in,
+};
+use super::pages::PageCache;
+use super::store::{Replaced, Store, StoreError, Version};
+
+/// The reserve grows in such steps, and exceeds the largest object by one of them.
+const RESERVE_STEP_BYTES: usize = 64 << 10;
+/// A smaller object needs no reserve: the files that a prune deletes first make room for it.
+const RESERVED_OBJECT_BYTES_MIN: usize = 32 << 10;
+/// An object leaves space for two manifests, and this much for their growth and for whole blocks.
+const SLACK_BYTES: u64 = 16 << 10;
+/// With less free space, a round of compaction frees each old object at once.
+const AMPLE_BYTES: u64 = 8 * OBJECT_BYTES as u64;
+
+/// Writes an object of a copier, whose manifest has this format (BACKUPROOM-2).
+pub(super) fn upload(
+    store: &dyn Store,
+    name: &str,
+    bytes: Vec<u8>,
+    format: u32,
+) -> Result<(), StoreError> {
+    // The space is measured first. Otherwise it could be that of a reserve which a prune has just
+    // deleted.
+    let Some(free_bytes) = store.free_bytes() else { return store.put(name, bytes) };
+    let mut reserve_bytes = 0;
+    if format >= FORMAT_COMPACTED && bytes.len() >= RESERVED_OBJECT_BYTES_MIN {
+        let wanted_bytes = bytes.len().next_multiple_of(RESERVE_STEP_BYTES) + RESERVE_STEP_BYTES;
+        if store.head(RESERVE)?.is_none_or(|(present, _)| present < wanted_bytes as u64) {
+            reserve_bytes = wanted_bytes;
+        }
+    }
+    check_fits(store, name, bytes.len() + reserve_bytes, free_bytes)?;
+    if reserve_bytes > 0 {
+        // A file system may compress zeros.
+        let mut filler = vec![0; reserve_bytes];
+        blake3::Hasher::new().update(name.as_bytes()).finalize_xof().fill(&mut filler);
+        store.put(RESERVE, filler)?;
+    }
+    store.put(name, bytes)
+}
+
+/// Fails unless `bytes` leave space for the manifests that are going to list them.
+fn check_fits(
+    store: &dyn Store,
+    name: &str,
+    bytes: usize,
+    free_bytes: u64,
+) -> Result<(), StoreError> {
+    let manifest_bytes = store.head(MANIFEST)?.map_or(0, |(bytes, _)| bytes);
+    let needed_bytes = bytes as u64 + 2 * manifest_bytes + SLACK_BYTES;
+    if needed_bytes <= free_bytes {
+        return Ok(());
+    }
+    let reason = format!(
+        "No space left on device: the backup needs {needed_bytes} bytes, and its disk has \
+         {free_bytes}"
+    );
+    Err(StoreError::new("write", name, reason))
+}
+
+/// If a copier may find no space, deletes the unlisted objects that no process is writing.
+pub(super) fn sweep_if_full(store: &dyn Store) -> Result<(), BackupError> {
+    if store.free_bytes().is_some_and(|bytes| bytes < OBJECT_BYTES as u64) {
+        delete_leftovers(store, RunningUploads::Keep)?;
+    }
+    Ok(())
+}
+
+/// A store whose writes make room for themselves. Write to it only when the cut is certain.
+#[derive(Debug)]
+pub(super) struct Room<'a> {
+    store: &'a dyn Store,
+    /// The result of the cut, which may not be stored yet.
+    planned: &'a Edited,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    was_full: bool,
+    /// Whether the leftovers were deleted since the manifests last changed.
+    is_swept: bool,
+    /// This many of the objects that the cut removes are deleted.
+    expired_count: usize,
+}
+
+impl<'a> Room<'a> {
+    pub(super) fn new(store: &'a dyn Store, planned: &'a Edited) -> Room<'a> {
+        Room { store, planned, state: Mutex::default() }
+    }
+
+    /// Whether the old and the new form of many objects may not fit beside each other.
+    pub(super) fn is_short(&self) -> bool {
+        self.state.lock().was_full || self.store.free_bytes().is_some_and(|free| free < AMPLE_BYTES)
+    }
+
+    /// Repeats a write that finds no space, as long as something can be deleted.
+    fn write<T>(
+        &self,
+        name: &str,
+        write: impl Fn() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        loop {
+            match write() {
+                // If a deletion fails too, the lack of space is the error to report.
+                Err(error) if error.is_full() && self.make_room(name).unwrap_or(false) => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Takes the next step that deletes something. Returns false if none is left.
+    fn make_room(&self, name: &str) -> Result<bool, BackupError> {
+        let mut state = self.state.lock();
+        state.was_full = true;
+        if delete_reserve(self.store)? {
+            return Ok(true);
+        }
+        if !std::mem::replace(&mut state.is_swept, true)
+            && delete_leftovers(self.store, RunningUploads::Fail)?
+        {
+            return Ok(true);
+        }
+        if self.delete_expired(&mut state.expired_count)? {
+            return Ok(true);
+        }
+        Ok([MANIFEST, MANIFEST_COPY].contains(&name) && delete_spare_manifest(self.store)?)
+    }
+
+    /// Deletes the next object that the cut removes, batches before checkpoints.
+    fn delete_expired(&self, deleted_count: &mut usize) -> Result<bool, StoreError> {
+        let deleter = Deleter::new(self.store, &self.planned.manifest);
+        for (name, _) in self.planned.unlisted.iter().skip(*deleted_count) {
+            *deleted_count += 1;
+            if self.store.head(name)?.is_some() {
+                deleter.delete(name)?;
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn put_once(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
+        if !name.starts_with(SEGMENTS) {
+            return self.store.put(name, bytes.to_vec());
+        }
+        let fits = match self.store.free_bytes() {
+            Some(free_bytes) => check_fits(self.store, name, bytes.len(), free_bytes),
+            None => Ok(()),
+        };
+        match fits.and_then(|()| self.store.put(name, bytes.to_vec())) {
+            // An interrupted round may have left this very object.
+            Err(error) if error.is_full() => match self.store.get(name)? {
+                Some((stored, _)) if stored == bytes => Ok(()),
+                _ => Err(error),
+            },
+            result => result,
+        }
+    }
+}
+
+impl Store for Room<'_> {
+    fn get(&self, name: &str) -> Result<Option<(Vec<u8>, Version)>, StoreError> {
+        self.store.get(name)
+    }
+
+    fn get_content(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
+        self.store.get_content(name)
+    }
+
+    fn head(&self, name: &str) -> Result<Option<(u64, Version)>, StoreError> {
+        self.store.head(name)
+    }
+
+    fn check_readable(&self, name: &str) -> Result<(), StoreError> {
+        self.store.check_readable(name)
+    }
+
+    fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), StoreError> {
+        self.write(name, || self.put_once(name, &bytes))?;
+        if name == MANIFEST_COPY {
+            self.state.lock().is_swept = false;
+        }
+        Ok(())
+    }
+
+    fn replace(&self, name: &str, bytes: Vec<u8>, version: Option<&Version>) -> Replaced {
+        self.write(name, || self.store.replace(name, bytes.clone(), version))
+    }
+
+    fn delete(&self, name: &str) -> Result<(), StoreError> {
+        self.store.delete(name)
+    }
+
+    fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
+        self.store.list(folder)
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        self.store.free_bytes()
+    }
+}
+
+/// What happens to temporary files that a copier may still be writing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RunningUploads {
+    Keep,
+    /// The copier gets an error, and tries again.
+    Fail,
+}
+
+/// Deletes the objects that no manifest lists or can list later. Returns whether there were any.
+fn delete_leftovers(store: &dyn Store, uploads: RunningUploads) -> Result<bool, BackupError> {
+    let mut names = Vec::new();
+    for folder in [CHECKPOINTS, SEGMENTS] {
+        names.extend(store.list(folder)?.iter().map(|name| format!("{folder}/{name}")));
+    }
+    // Read the manifest after the names, so that an object added in between counts as listed.
+    let manifest = read_manifest(store)?;
+    names.retain(|name| {
+        let is_unfinished = uploads == RunningUploads::Fail && name.ends_with(".tmp");
+        !manifest.lists(name) && (is_unfinished || is_overtaken(&manifest, name))
+    });
+    // An unreadable spare copy is of no use with or without its objects.
+    if let Ok(spare) = PageCache::default().load(store, MANIFEST_COPY) {
+        // An interrupted prune may have cut only the first manifest.
+        names.retain(|name| !spare.manifest.lists(name) || is_cut_off(&manifest, name));
+    }
+    let deleter = Deleter::new(store, &manifest);
+    names.iter().try_for_each(|name| deleter.delete(name))?;
+    Ok(!names.is_empty())
+}
+
+/// Whether no process can add this object to the manifest. A copier adds only what is newer than
+/// the backup, and a prune only what it has compacted by a checkpoint that the backup still has.
+fn is_overtaken(manifest: &Manifest, name: &str) -> bool {
+    let mut lsns = manifest.spans.iter().flat_map(|span| &span.checkpoints).map(|known| known.lsn);
+    match name.split_once('/') {
+        Some((CHECKPOINTS, rest)) => number_in(rest).is_some_and(|own| lsns.any(|lsn| own < lsn)),
+        Some((SEGMENTS, rest)) => {
+            let end = manifest.end_place().unwrap_or_default();
+            let is_awaited = Object::range_and_horizon_in(name)
+                .is_some_and(|(_, horizon_lsn)| lsns.any(|lsn| lsn <= horizon_lsn));
+            !is_awaited && end_in(rest).is_some_and(|own| own <= (end.segment, end.offset))
+        }
+        _ => false,
+    }
+}
+
+/// Whether an object of batches ends before the backup begins.
+fn is_cut_off(manifest: &Manifest, name: &str) -> bool {
+    let (Some(span), Some((SEGMENTS, rest))) = (manifest.spans.first(), name.split_once('/'))
+    else {
+        return false;
+    };
+    let start = span.start_place();
+    end_in(rest).is_some_and(|own| own <= (start.segment, start.offset))
+}
+
+/// The segment and the end offset in the name of an object, after its folder.
+fn end_in(name: &str) -> Option<(u64, u64)> {
+    Some((number_in(name)?, name.split('-').nth(2)?.parse().ok()?))
+}
