@@ -151,6 +151,7 @@ impl From<ClientError> for Failure {
             | ErrorKind::UnexpectedLsn(_)
             | ErrorKind::UnknownProducer
             | ErrorKind::SequenceGap(_)
+            | ErrorKind::HistoryChanged { .. }
             | ErrorKind::Stream => Exit::No,
             _ => Exit::Failed,
         };
@@ -218,7 +219,9 @@ impl From<ReadError> for Failure {
                 let missing_records = Some(range.start.get()..range.end.get());
                 Failure { missing_records, ..Failure::no(error.to_string()) }
             }
-            ReadError::Corrupt(_) | ReadError::Missing { .. } => Failure::no(error.to_string()),
+            ReadError::Corrupt(_) | ReadError::Missing { .. } | ReadError::Truncated { .. } => {
+                Failure::no(error.to_string())
+            }
             _ => error.to_string().into(),
         }
     }

@@ -12,8 +12,9 @@ const TEST_LINES_MAX: usize = 900;
 /// The `max_width` of rustfmt.
 const COLUMNS_MAX: usize = 100;
 /// Names of the libraries that are hidden or in `internals`, and must keep working. Only a name
-/// that a page offers, or that a release has promised, raises this number.
-const PROMISED_HIDDEN_NAMES: usize = 112;
+/// that a page offers, or that a release has promised, raises this number. A name that is spelled
+/// like an exception of another type is not counted.
+const PROMISED_HIDDEN_NAMES: usize = 110;
 
 /// Modules of a folder, lowest first: a module imports only from those before it. A reader who
 /// follows a record from `Log::append` to the disk goes down the engine's list once.
@@ -28,7 +29,8 @@ const STREAMS: &str =
     retention replica_streams append checkpoint queries cleaning
     key_erasure stream_log stream_reader test_random";
 const FRONTEND: &str = "memory incoming network scope tokens permissions access monitor route
-    known_ends log_limits log_handle node_streams notes leader_notes issued append receipt ordered describe
+    known_ends log_limits log_handle node_streams history
+    notes leader_notes issued append receipt ordered describe
     consumers tree basins read counting read_index consumed prefix many claims chunks live session
     clients released";
 

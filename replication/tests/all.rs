@@ -16,6 +16,7 @@ mod envelopes;
 mod etcd;
 mod failover;
 mod gaps;
+mod history;
 mod holes;
 mod listing;
 mod logs;

@@ -100,6 +100,7 @@ pub(crate) enum TopicCommand {
     /// Delete all partitions of a topic, with their records and the offsets of groups.
     ///
     /// It also deletes the rest of a topic that has lost some partitions.
+    /// Stop the topic's consumers before you create it again: they would keep their old offsets.
     #[command(verbatim_doc_comment, after_help = examples::TOPIC_DELETE)]
     #[command(mut_args(require_servers))]
     Delete {

@@ -9,6 +9,8 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::Config;
+use cairnlog_engine::errors::ReadError;
+use cairnlog_engine::streams::{StreamReader, StreamRecords};
 use cairnlog_kafka::topic_stream;
 use cairnlog_replication::{
     AppendOptions, Client, ClientError, ConsumerInfo, ErrorKind, Outcome, StreamAppend,
@@ -241,7 +243,7 @@ fn read_directory(
     let mut refreshed_at = Instant::now();
     while records.next_sequence() < end_in(&info) {
         if refreshed_at.elapsed() >= REFRESH_INTERVAL {
-            reader.refresh()?;
+            refresh(directory, &info, &mut reader, &mut records)?;
             refreshed_at = Instant::now();
             // The records that supersede those of a new hole may be beyond the earlier end. The
             // reader can also learn of a hole between two refreshes, from a checkpoint.
@@ -254,7 +256,7 @@ fn read_directory(
         records.end_before(end_in(&info));
         let next = records.next_record();
         if matches!(next, Err(StreamError::Superseded { .. })) {
-            reader.refresh()?;
+            refresh(directory, &info, &mut reader, &mut records)?;
             let current = reader.info(stream)?;
             if current.id == info.id && current.revision != info.revision {
                 info = current;
@@ -273,8 +275,37 @@ fn read_directory(
             break;
         }
         std::thread::sleep(IDLE_INTERVAL);
-        reader.refresh()?;
+        refresh(directory, &info, &mut reader, &mut records)?;
     }
+    Ok(())
+}
+
+/// Makes `records` see the new records of the stream of `info`. After a rollback, they continue
+/// only if the stream has kept all records before their position.
+fn refresh(
+    directory: &Path,
+    info: &StreamInfo,
+    reader: &mut StreamReader,
+    records: &mut StreamRecords,
+) -> Result<(), Failure> {
+    let cut_lsn = match reader.refresh() {
+        Err(StreamError::Read(ReadError::Truncated { lsn, .. })) => lsn,
+        result => return Ok(result?),
+    };
+    *reader = open::stream_reader(directory)?;
+    let name = &info.name;
+    let current = reader.info(name)?;
+    let is_same_stream = current.id == info.id && info.id < cut_lsn;
+    let kept_end =
+        if is_same_stream { reader.sequence_at(name, cut_lsn)? } else { current.sequences.start };
+    if !is_same_stream || kept_end < records.next_sequence() {
+        return Err(Failure::no(format!(
+            "a rollback has changed the history of the log: the records of {name:?} that were read \
+             from offset {kept_end} on may be gone, and new records may have their offsets. Resume \
+             at offset {kept_end}"
+        )));
+    }
+    *records = reader.read(name, records.next_sequence())?;
     Ok(())
 }
 

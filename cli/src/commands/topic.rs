@@ -19,7 +19,9 @@ pub(crate) fn run(command: &TopicCommand, shortfalls: &Shortfalls) -> Result<(),
     let (topic, change) = match command {
         TopicCommand::List { prefix, servers } => return list(prefix, servers),
         TopicCommand::Describe { topic } => return describe(topic),
-        TopicCommand::Erase { topic, flags } => return erase::run_for_topic(topic, flags),
+        TopicCommand::Erase { topic, flags } => {
+            return erase::run_for_topic(topic, flags, shortfalls);
+        }
         TopicCommand::Create { topic, partitions, settings } => {
             let settings = settings.by_name(&[])?;
             (topic, TopicChange::Create { partitions: *partitions, settings })
@@ -43,6 +45,10 @@ pub(crate) fn run(command: &TopicCommand, shortfalls: &Shortfalls) -> Result<(),
     let changed = ask(&topic.servers.cluster, &request)?;
     let text = match request.change {
         TopicChange::Delete => {
+            print_message(
+                "stop the consumers of this topic before you create it again: a running consumer \
+                 keeps its offsets, and would skip the first records of the new topic",
+            );
             let TopicSummary { name, records, bytes, .. } = &changed.summary;
             format!("deleted the topic {name}, with {records} records ({})\n", size(*bytes))
         }

@@ -1,6 +1,8 @@
 //! `rollback`: a log goes back to an earlier record, alone, behind a server, and in a cluster.
 
 mod digests;
+mod dry_run;
+mod readers;
 
 use std::path::Path;
 use std::time::Duration;

@@ -8,6 +8,7 @@
 use cairnlog_engine::streams::StreamError;
 
 use crate::protocol::node_id::NodeId;
+use crate::wire::history::resume_point;
 use crate::wire::request::{Failure, Outcome, Reason, UPGRADE_ADVICE};
 use crate::wire::streams::StreamRefusal;
 use crate::{Lsn, LsnRange};
@@ -47,6 +48,13 @@ pub enum ErrorKind {
     /// The servers have a different log from the one that was read before. Contains the id of the
     /// servers' log. See [`ReadOptions::log_id`](crate::ReadOptions::log_id).
     AnotherLog(u128),
+    /// A restore, a rollback or a forced promotion has removed records that the reader has
+    /// returned, and new records may have their places. The error is a [`ClientError::Final`].
+    HistoryChanged {
+        /// The records that the reader has returned from here on may be gone. A reader that starts
+        /// here misses no new record. It is an offset for a stream, and an LSN for the whole log.
+        resume_at: u64,
+    },
     /// The request is invalid, for example longer than a limit.
     Invalid,
     /// The storage of the server failed or is full.
@@ -127,6 +135,11 @@ impl ClientError {
     /// Why the call failed.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
+        if let ClientError::Final(why) = self
+            && let Some(resume_at) = resume_point(&why.text)
+        {
+            return ErrorKind::HistoryChanged { resume_at };
+        }
         match self {
             ClientError::Unreachable { .. } => ErrorKind::Unreachable,
             ClientError::Stream(_) => ErrorKind::Stream,

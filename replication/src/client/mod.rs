@@ -10,6 +10,7 @@
 //! | `append`, `appender` | single appends, and pipelines of appends |
 //! | `reader`, `read_lane`, `time_search` | reads of a log, by LSN or by time |
 //! | `streams`, `stream_reader`, `claims` | calls about streams |
+//! | `history` | finds out whether a restore has removed what a reader has seen |
 //! | `compaction`, `erasure` | remove dead records on all nodes |
 //! | `usage` | asks a node what fills its disks |
 //! | `logs` | finds the log that has a stream |
@@ -36,6 +37,7 @@ mod cursor;
 mod erasure;
 pub(crate) mod error;
 pub(crate) mod handle;
+pub(crate) mod history;
 pub(crate) mod leader_watch;
 mod lineages;
 pub(crate) mod logs;

@@ -9,6 +9,7 @@ use super::cluster::{Cluster, decode_and_check};
 use super::error::ClientError;
 use super::net::Lane;
 use super::retry::Route;
+use crate::protocol::history::History;
 use crate::transport::{COMPACTION_VERSION, SKIPS_VERSION};
 use crate::wire::envelopes::RecordForm;
 use crate::wire::gaps::{AtGap, ReadWithHoles};
@@ -48,7 +49,7 @@ impl ReadLane {
         Ok(ReadLane { cluster, route, open: None })
     }
 
-    pub(super) fn cluster(&self) -> &Cluster {
+    pub(super) fn cluster(&self) -> &Arc<Cluster> {
         &self.cluster
     }
 
@@ -89,6 +90,22 @@ impl ReadLane {
         let lane = self.cluster.open_lane(self.route.target(), deadline).await?;
         self.open = Some(OpenLane { lane, opened_at: Instant::now() });
         Ok(())
+    }
+
+    /// Like [`ReadLane::open`], and returns the history of the log on the server.
+    pub(super) async fn open_with_history(
+        &mut self,
+        deadline: Instant,
+    ) -> Result<History, ClientError> {
+        // The lane is opened first, so it breaks if the server is replaced before the response.
+        let lane = self.cluster.open_lane(self.route.target(), deadline).await?;
+        let history = if lane.version() >= SKIPS_VERSION {
+            self.cluster.history_of(self.route.target(), deadline).await?
+        } else {
+            History::default()
+        };
+        self.open = Some(OpenLane { lane, opened_at: Instant::now() });
+        Ok(history)
     }
 
     /// Requests records of the log, with the newest kind of read that the server supports.

@@ -5,7 +5,8 @@
 //!  CLIENT-READER-1. After a change of server, no record is missing or returned twice.
 //!      Tests: `a_reader_survives_broken_lanes`, `a_follower_goes_on_elsewhere`.
 //!  CLIENT-READER-2. A reader never continues in a log that is missing records that the reader has
-//!      returned. Tests: `a_reader_does_not_go_on_in_another_log`, `a_reader_knows_its_log`.
+//!      returned. Tests: `a_reader_does_not_go_on_in_another_log`, `a_reader_knows_its_log`, and
+//!      those of `tests/history.rs`.
 //!
 //! [`Reader`] is the public type. It delegates to `Fetcher`, both in `next_record` and as an async
 //! `Stream`.
@@ -26,10 +27,13 @@ use tokio::time::Instant;
 use super::cluster::Cluster;
 use super::cursor::{Cursor, RecordMismatch};
 use super::error::{ClientError, Why};
+use super::history::server_lacks_history;
 use super::net::BoxFuture;
 use super::options::ReadOptions;
 use super::read_lane::{AtEnd, ReadLane};
 pub use super::record::Record;
+use crate::protocol::history::History;
+use crate::wire::history::log_changed_message;
 use crate::wire::messages::Response;
 use crate::wire::request::{Outcome, Reason, WireRecord};
 use crate::{Lsn, LsnRange};
@@ -81,6 +85,7 @@ impl Reader {
             log_id: options.log_id,
             is_log_specified: options.log_id.is_some(),
             nodes_with_other_log: 0,
+            history: History::default(),
             cursor: Cursor::new(options),
         };
         Ok(Reader { fetcher: Some(Box::new(fetcher)), pending: None, has_stream_ended: false })
@@ -93,7 +98,8 @@ impl Reader {
     /// # Errors
     /// After an error the next call continues at the same record. [`ClientError::Final`]: the
     /// record was trimmed, or the request is invalid, or the servers have another log, or an
-    /// operator continued the log without records that this reader returned; then start another
+    /// operator continued the log without records that this reader returned
+    /// ([`ErrorKind::HistoryChanged`](crate::ErrorKind::HistoryChanged)); then start another
     /// reader. [`ClientError::Removed`]: compaction has removed the record. Other errors: no server
     /// sent the record before the deadline.
     pub async fn next_record(&mut self) -> Result<Option<Record>, ClientError> {
@@ -214,6 +220,8 @@ struct Fetcher {
     is_log_specified: bool,
     /// Number of consecutive nodes that reported a different log id.
     nodes_with_other_log: usize,
+    /// The history to which the position of the cursor belongs.
+    history: History,
 }
 
 impl Fetcher {
@@ -274,6 +282,29 @@ impl Fetcher {
         }
     }
 
+    /// Opens a lane and requests the next records, if the server has the reader's log and history.
+    async fn start_read(&mut self, deadline: Instant) -> Result<(), ClientError> {
+        let history = self.lane.open_with_history(deadline).await?;
+        self.check_log()?;
+        if let Some(next_lsn) = self.cursor.next_lsn()
+            && let Some(lsn) = history.divergence_from(&self.history, next_lsn)
+        {
+            // If this future is dropped, the next call must not wait for a response on the lane.
+            self.lane.close();
+            let cluster = self.lane.cluster();
+            return Err(
+                match cluster.divergence_at_leader(&self.history, next_lsn, Some(lsn)).await? {
+                    Some(lsn) => ClientError::permanent(log_changed_message(lsn)),
+                    None => server_lacks_history(),
+                },
+            );
+        }
+        if !history.is_unknown() {
+            self.history = history;
+        }
+        self.lane.send_log_read(self.cursor.request())
+    }
+
     /// Returns the next buffered record. If there is none, receives one response and returns
     /// `None`; the caller then calls again, unless the cursor is done.
     async fn step(&mut self, deadline: Instant) -> FetchResult {
@@ -293,9 +324,8 @@ impl Fetcher {
         }
 
         if !self.lane.is_open() {
-            self.lane.open(deadline).await?;
-            self.check_log()?;
-            self.lane.send_log_read(self.cursor.request())?;
+            // Boxed, because this large future would otherwise be part of every call.
+            Box::pin(self.start_read(deadline)).await?;
         }
 
         let deadline = if self.cursor.follows() { None } else { Some(deadline) };

@@ -3,6 +3,8 @@
 //! Invariants
 //!  STREAM-READER-1. A reader gets every record of its stream once, in order, also after a change
 //!      of server. Test: `a_reader_survives_failover` in `tests/streams.rs`.
+//!  STREAM-READER-2. A reader never continues in a history that lacks a record before its position.
+//!      Tests: those of `tests/history.rs`.
 //!
 //! Bounds: the records of one frame.
 
@@ -13,18 +15,21 @@ use std::sync::Arc;
 use cairnlog_engine::streams::{StreamError, StreamInfo};
 use tokio::time::Instant;
 
-use super::error::ClientError;
+use super::error::{ClientError, ErrorKind};
 use super::handle::Client;
+use super::history::server_lacks_history;
 use super::read_lane::{AtEnd, ReadLane};
 use super::reader::Record;
 use super::retry::Idempotence;
 use super::streams::decode_json;
 use crate::Lsn;
+use crate::protocol::history::History;
 use crate::setters::setters;
+use crate::wire::history::{ReadOpening, ResumeOffset, stream_changed_message};
 use crate::wire::json::JsonRequest;
 use crate::wire::messages::{Request, Response};
 use crate::wire::request::WireRecord;
-use crate::wire::streams::{StreamRead, StreamReadBegins, StreamStart};
+use crate::wire::streams::{StreamRead, StreamStart};
 
 /// How many times a reader follows a redirect to another log. Redirects are rare: a stream moves
 /// from log to log only if it is deleted and created again.
@@ -71,6 +76,9 @@ impl Client {
             received: VecDeque::new(),
             next_on_lane: None,
             has_ended: false,
+            history: History::default(),
+            next_lsn: Lsn::NONE,
+            divergence_at_server: None,
         })
     }
 
@@ -210,6 +218,12 @@ pub struct StreamReader {
     /// The sequence number of the next record on the lane; `None` before the lane's first response.
     next_on_lane: Option<u64>,
     has_ended: bool,
+    /// The history to which the reader's position belongs.
+    history: History,
+    /// An LSN after the creation of the stream, and after its records before the reader's position.
+    next_lsn: Lsn,
+    /// Where the history of the last server diverges from the reader's, until the leader is asked.
+    divergence_at_server: Option<Lsn>,
 }
 
 impl StreamReader {
@@ -237,8 +251,10 @@ impl StreamReader {
     /// record.
     ///
     /// # Errors
-    /// [`ClientError::Stream`] if there is no such stream or record. Other errors mean that no
-    /// server sent the record before the deadline; the next call tries the same record again.
+    /// [`ClientError::Stream`] if there is no such stream or record, also if the stream was deleted
+    /// and created again. [`ErrorKind::HistoryChanged`] if a restore, a rollback or a forced
+    /// promotion has removed records before the reader's position. Other errors mean that no server
+    /// sent the record before the deadline; the next call tries the same record again.
     pub async fn next_record(&mut self) -> Result<Option<StreamRecord>, ClientError> {
         let mut deadline = self.lane.cluster().deadline();
         loop {
@@ -250,6 +266,8 @@ impl StreamReader {
                 self.remaining.from = StreamStart::Sequence(next.sequence.saturating_add(1));
                 self.remaining.count = self.remaining.count.map(|count| count.saturating_sub(1));
                 self.remaining.min_lsn = Some(next.record.lsn.next());
+                // A branch inherits records that are older than its creation.
+                self.next_lsn = next.record.lsn.max(self.remaining.id.unwrap_or_default()).next();
                 self.lane.reset_backoff();
                 return Ok(Some(next));
             }
@@ -259,6 +277,8 @@ impl StreamReader {
             }
 
             let Err(error) = self.receive_response(deadline).await else { continue };
+            // Boxed, because this large future would otherwise be part of every call.
+            let error = Box::pin(self.blame_history(error)).await;
             match self.client.redirect_target(&error) {
                 Some(cluster) if self.redirects_left > 0 => {
                     self.lane = ReadLane::start(cluster).await?;
@@ -269,6 +289,33 @@ impl StreamReader {
                     self.lane.handle_failure(error, at_end, &mut deadline).await?;
                 }
             }
+        }
+    }
+
+    /// Replaces `error` if its cause is a change of the log's history (STREAM-READER-2).
+    async fn blame_history(&mut self, error: ClientError) -> ClientError {
+        let at_server = self.divergence_at_server.take();
+        let is_refusal =
+            matches!(error.kind(), ErrorKind::Stream | ErrorKind::HistoryChanged { .. });
+        let (Some(id), Some(next_offset)) = (self.remaining.id, self.next_sequence()) else {
+            return error;
+        };
+        if self.history.is_unknown() || !(is_refusal || at_server.is_some()) {
+            return error;
+        }
+
+        // If this future is dropped, the next call must not use the rest of the lane.
+        self.lane.close();
+        let cluster = self.lane.cluster();
+        let divergence = cluster.divergence_at_leader(&self.history, self.next_lsn, at_server);
+        let Ok(Some(divergence_lsn)) = divergence.await else { return error };
+        let stream = &self.remaining.stream;
+        let wanted = ResumeOffset { stream: stream.clone(), id, divergence_lsn };
+        match cluster.resume_offset(wanted).await {
+            Ok(offset) => {
+                ClientError::permanent(stream_changed_message(stream, offset.min(next_offset)))
+            }
+            Err(error) => error,
         }
     }
 
@@ -301,11 +348,16 @@ impl StreamReader {
         Ok(())
     }
 
-    /// Checks that the server begins with the expected record of the expected stream.
+    /// Checks that the server begins with the expected record of the expected stream and history.
     fn handle_first_response(&mut self, text: &str) -> Result<(), ClientError> {
         let wrong_start =
             || ClientError::retryable("the server started the read at an unexpected record");
-        let read_start: StreamReadBegins = serde_json::from_str(text).map_err(|_| wrong_start())?;
+        let ReadOpening { start: read_start, history, next_lsn } =
+            serde_json::from_str(text).map_err(|_| wrong_start())?;
+        self.divergence_at_server = history.divergence_from(&self.history, self.next_lsn);
+        if self.divergence_at_server.is_some() {
+            return Err(server_lacks_history());
+        }
         if self.next_sequence().is_some_and(|next| next != read_start.first_sequence) {
             return Err(wrong_start());
         }
@@ -313,6 +365,12 @@ impl StreamReader {
             return Err(ClientError::Stream(StreamError::Deleted(self.remaining.stream.clone())));
         }
 
+        if !history.is_unknown() {
+            self.history = history;
+        }
+        if self.next_lsn == Lsn::NONE {
+            self.next_lsn = next_lsn;
+        }
         // Ids and LSNs are valid in one log only, so from now on the reader stays in this log.
         self.redirects_left = 0;
         self.remaining.id = Some(read_start.id);

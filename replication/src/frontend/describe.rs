@@ -43,6 +43,8 @@ impl NodeStreams {
             if let Some(result) = search.follow(attempt).await {
                 let mut info = result?;
                 info.log = number;
+                // Positions in the stream name the history of its log.
+                self.learn_history(number).await?;
                 return Ok(info);
             }
         }

@@ -18,7 +18,7 @@ use cairnlog_engine::streams::{StreamInfo, StreamUse};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::known_ends::KnownEnds;
 use super::log_limits::{AppendState, WaitingWorkers};
@@ -27,6 +27,7 @@ use crate::client::error::ClientError;
 use crate::client::handle::Client;
 use crate::node::read::watch::{PrefixWatch, StreamWatch, StreamWatches};
 use crate::node::{LocalNode, Log};
+use crate::protocol::history::History;
 use crate::protocol::node_id::NodeId;
 use crate::wire::json::JsonRequest;
 use crate::wire::request::Visibility;
@@ -56,6 +57,7 @@ pub(super) struct LogHandle {
     pub(super) scan_permit: Arc<Semaphore>,
     pub(super) workers: WaitingWorkers,
     pub(super) known_ends: Mutex<KnownEnds>,
+    pub(super) leader_history: Mutex<Option<LeaderHistory>>,
     pending_reads: Mutex<PendingReads>,
     /// Locked while a request for the commit LSN is in flight.
     last_response: tokio::sync::Mutex<Option<CommitResponse>>,
@@ -81,6 +83,15 @@ struct CommitResponse {
     /// The number of the newest read that had begun when the request was sent.
     newest_read: u64,
     result: Result<Committed, ClientError>,
+}
+
+/// The history that a leader has reported last.
+#[derive(Clone, Debug)]
+pub(super) struct LeaderHistory {
+    pub(super) history: Arc<History>,
+    /// [`Client::lineage_changes`] at that time.
+    pub(super) lineage_changes: u64,
+    pub(super) received_at: Instant,
 }
 
 /// How far a follower has caught up with its leader.
@@ -110,6 +121,7 @@ impl LogHandle {
             scan_permit: Arc::new(Semaphore::new(1)),
             workers: WaitingWorkers::new(),
             known_ends: Mutex::default(),
+            leader_history: Mutex::default(),
             pending_reads: Mutex::default(),
             last_response: tokio::sync::Mutex::default(),
             watches,

@@ -124,6 +124,7 @@ mod consumed;
 mod consumers;
 mod counting;
 mod describe;
+mod history;
 mod incoming;
 mod issued;
 mod known_ends;
@@ -161,6 +162,8 @@ pub use cairnlog_engine::streams::{
 pub use crate::events::now_ms;
 pub use crate::node::read::watch::StreamWatch;
 pub use crate::node::work::OwnedRecord;
+#[doc(hidden)]
+pub use crate::protocol::history::HistoryPosition;
 #[doc(hidden)]
 pub use crate::traffic::{
     ClientAccount, ClientList, ClientReport, ConnectionMeter, Frontend, FrontendCounts,

@@ -117,16 +117,6 @@ impl NodeStreams {
         self.log(log).map_or(0, |log| log.lineage_digest())
     }
 
-    /// Whether the record that was at `lsn` in `lineage` is still at that LSN, that is, whether it
-    /// survived all restores and rollbacks since. Returns true if this node cannot tell.
-    #[must_use]
-    pub fn has_kept(&self, log: u32, lineage: u32, lsn: Lsn) -> bool {
-        let Ok(handle) = self.log(log) else { return true };
-        let own_lineage = handle.lineage_digest();
-        let Ok(node) = handle.node_even_if_stopping() else { return true };
-        node.log().is_none_or(|log| log.has_kept(own_lineage, lineage, lsn))
-    }
-
     /// Whether the log that has or would get this stream already has the format level for
     /// envelopes and options.
     ///

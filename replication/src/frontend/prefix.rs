@@ -32,6 +32,7 @@ use crate::client::logs::log_numbers_for_prefix;
 use crate::client::options::ReadOptions;
 use crate::node::Log;
 use crate::node::read::watch::PrefixWatch;
+use crate::protocol::history::{HistoryPosition, UNKNOWN_LINEAGE};
 use crate::wire::prefix::{Located, Scan, Scanned};
 
 /// The shortest time from a round without records to the next round.
@@ -53,34 +54,10 @@ const READ_PERMITS_PER_SCAN: u32 = 4;
 ///
 /// A front end can serialize it and give it to its client. It is valid on every node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PrefixPosition(BTreeMap<u32, PositionInLog>);
+pub struct PrefixPosition(BTreeMap<u32, HistoryPosition>);
 
-/// The position of a reader in one log. It must stay serialized as a pair, because clients have
-/// stored positions in that format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "(u32, Lsn)", into = "(u32, Lsn)")]
-struct PositionInLog {
-    /// A digest of the lineage to which `next_lsn` refers. 0 if it is unknown.
-    lineage: u32,
-    next_lsn: Lsn,
-}
-
-impl PositionInLog {
-    const OLDEST: PositionInLog = PositionInLog { lineage: 0, next_lsn: Lsn::NONE };
-}
-
-impl From<(u32, Lsn)> for PositionInLog {
-    fn from(pair: (u32, Lsn)) -> PositionInLog {
-        let (lineage, next_lsn) = pair;
-        PositionInLog { lineage, next_lsn }
-    }
-}
-
-impl From<PositionInLog> for (u32, Lsn) {
-    fn from(position: PositionInLog) -> (u32, Lsn) {
-        (position.lineage, position.next_lsn)
-    }
-}
+/// The position in a log that a [`PrefixPosition`] does not have.
+const OLDEST: HistoryPosition = HistoryPosition { lineage: UNKNOWN_LINEAGE, next_lsn: Lsn::NONE };
 
 /// A record of one of the streams of a prefix.
 #[derive(Clone, Debug)]
@@ -135,7 +112,7 @@ struct Round {
 impl NodeStreams {
     /// Begins to read the streams whose names begin with `prefix`. Returns `None` if the logs no
     /// longer have all records after `position`: retention has removed some, or a restore has
-    /// replaced them.
+    /// replaced them. See [`resume_position`](Self::resume_position).
     ///
     /// # Errors
     /// No leader was found before the deadline.
@@ -157,6 +134,36 @@ impl NodeStreams {
             }
         }
         Ok(Some(reader))
+    }
+
+    /// Where a reader of a prefix resumes, if a restore, a rollback or a forced promotion has
+    /// removed records before its `position`: in each such log, at the first record that may differ
+    /// from what the reader has seen. `None` if the position belongs to the history of all logs.
+    ///
+    /// # Errors
+    /// No leader was found before the deadline.
+    pub async fn resume_position(
+        &self,
+        position: &PrefixPosition,
+    ) -> Result<Option<PrefixPosition>, ClientError> {
+        let existing_logs = self.logs_of_prefix("").await?;
+        let mut resumed = PrefixPosition::default();
+        for (number, in_log) in &position.0 {
+            if !existing_logs.contains(number) {
+                continue;
+            }
+            let log = self.log(*number)?;
+            let Some(lsn) = log.divergence(*in_log).await? else {
+                resumed.0.insert(*number, *in_log);
+                continue;
+            };
+            // Without a record in common, the reader begins at the oldest one.
+            let history = log.history().await?;
+            if lsn > history.first_lsn() {
+                resumed.0.insert(*number, history.position(lsn));
+            }
+        }
+        Ok((resumed != *position).then_some(resumed))
     }
 }
 
@@ -254,21 +261,30 @@ impl PrefixReader {
             }
             let scanned = self.scan(number, records_max, bytes_max).await?;
             if !scanned.is_kept {
-                let text =
-                    format!("records of log {number} were deleted before this read reached them");
+                let text = format!(
+                    "records of log {number} were deleted before this read reached them, or the \
+                     history of that log has changed"
+                );
                 return Err(ClientError::retryable(text));
             }
 
             let lineage = scanned.lineage;
+            let history = self.streams.known_history(number);
+            let position_before = |next_lsn| {
+                if history.newest_lineage() == lineage {
+                    history.position(next_lsn)
+                } else {
+                    HistoryPosition { lineage, next_lsn }
+                }
+            };
             for (stream, record) in scanned.records {
-                let next_lsn = record.record.lsn.next();
-                position.0.insert(number, PositionInLog { lineage, next_lsn });
+                position.0.insert(number, position_before(record.record.lsn.next()));
                 if record.record.envelope().command().is_none() {
                     round.records.push(PrefixRecord { stream, record, position: position.clone() });
                 }
             }
             if scanned.next > Lsn::NONE {
-                position.0.insert(number, PositionInLog { lineage, next_lsn: scanned.next });
+                position.0.insert(number, position_before(scanned.next));
             }
             round.is_at_end &= scanned.is_at_end;
         }
@@ -283,7 +299,7 @@ impl PrefixReader {
         records_max: usize,
         bytes_max: usize,
     ) -> Result<Scanned<NamedRecord>, ClientError> {
-        let start = self.position.0.get(&number).unwrap_or(&PositionInLog::OLDEST);
+        let start = self.position.0.get(&number).unwrap_or(&OLDEST);
         let scan = Scan {
             prefix: self.prefix.clone(),
             from: start.next_lsn,
@@ -338,7 +354,7 @@ impl PrefixReader {
     fn is_at_end_of_replica(&self, number: u32) -> bool {
         let Some(watched) = self.watches.get(&number) else { return false };
         let Some(replica) = self.current_replica(number) else { return false };
-        let end = PositionInLog { lineage: watched.lineage, next_lsn: replica.committed_lsn() };
+        let end = HistoryPosition { lineage: watched.lineage, next_lsn: replica.committed_lsn() };
         self.position.0.get(&number) == Some(&end)
     }
 

@@ -41,6 +41,7 @@ use crate::driver::event::Event;
 use crate::driver::handle::Handle;
 use crate::driver::node_status::NodeStatus;
 use crate::driver::storage::Storage;
+use crate::protocol::history::History;
 use crate::protocol::lineages::Lineages;
 use crate::protocol::node_id::NodeId;
 use crate::wire::request::{Failure, Outcome, Reason};
@@ -57,6 +58,8 @@ pub(crate) struct Log {
     pub(super) streams: OnceLock<ReplicaStreams>,
     /// Notified when the log gets its first stream.
     pub(super) streams_enabled: Notify,
+    /// See [`Log::whole_history`].
+    pub(super) history: OnceLock<Arc<History>>,
     /// Whether this replica keeps up with its leader.
     pub(super) following: Mutex<Following>,
     /// The claims of workers. A thread may block on the disk while it holds this lock.
@@ -89,6 +92,7 @@ impl Log {
             appends,
             streams: OnceLock::new(),
             streams_enabled: Notify::new(),
+            history: OnceLock::new(),
             following: Mutex::default(),
             claims: Mutex::default(),
             worker_turns: Turns::default(),

@@ -27,8 +27,6 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use cairnlog_engine::Lsn;
-use cairnlog_engine::answers::EpochEntry;
 use cairnlog_engine::replica::EpochBoundary;
 
 use super::action::{Action, Lookup, Notice, Reason};
@@ -50,23 +48,6 @@ layout! {
         /// The known lineages, and whether an operator has given them up.
         pub known: BTreeMap<u128, bool> as UpTo<LINEAGES_MAX>,
     }
-}
-
-/// A digest of a lineage in at most eight digits, for use in the read positions that clients store.
-/// It is never 0, which stands for an unknown lineage.
-pub(crate) fn lineage_digest(lineage_id: u128) -> u32 {
-    1 + u32::try_from(lineage_id % 99_999_999).expect("an eight-digit number fits in u32")
-}
-
-/// The LSN at which a log with these epochs diverged from the earlier lineage with this digest.
-/// Below that LSN, both lineages have the same records. If no epoch belongs to that lineage, the
-/// two share at most the records that precede `epochs[0]`. [`Lsn::MAX`] if the log has not
-/// diverged.
-pub(crate) fn divergence_lsn(epochs: &[EpochEntry], digest: u32) -> Lsn {
-    let last_of_lineage =
-        epochs.iter().rposition(|entry| lineage_digest(entry.start.lineage_id) == digest);
-    let next_epoch_index = last_of_lineage.map_or(0, |index| index + 1);
-    epochs.get(next_epoch_index).map_or(Lsn::MAX, |entry| entry.lsn)
 }
 
 /// Why a lineage must not continue.

@@ -25,7 +25,7 @@ use crate::layout::{CheckedRest, Rest, Text, UpTo, layout};
 /// Longest address of a node in a message, in bytes.
 pub const ADDRESS_BYTES_MAX: usize = 256;
 /// Maximum number of facts in [`Message::About`].
-const FACTS_MAX: usize = 64;
+pub(crate) const FACTS_MAX: usize = 64;
 /// The encoding of a name and its value.
 type Fact = (Text<256>, Text<256>);
 

@@ -24,6 +24,7 @@ pub mod gaps;
 pub mod grant;
 mod growth;
 mod handover;
+pub(crate) mod history;
 mod idle;
 mod inbound;
 mod invariants;

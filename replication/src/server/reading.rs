@@ -7,6 +7,9 @@
 //!  SERVER-READ-1. A response contains consecutive records from one stream, or from the log, in
 //!      order. Only a marker (`wire::gaps`) may take the place of records. Test:
 //!      `a_reader_survives_failover` in `tests/streams.rs`.
+//!  SERVER-READ-2. A reader of a stream does not continue if the log lacks the last record that it
+//!      has read, or has another LSN at that offset. This protects clients that know no histories.
+//!      Test: `a_released_client_is_refused_by_its_last_lsn` in `tests/history.rs`.
 //!
 //! Bounds: `memory` limits the size of responses. At most one response is read ahead, which keeps
 //! its segment open.
@@ -28,6 +31,7 @@ use crate::node::{Log, failure};
 use crate::transport::{LaneSender, TransportError};
 use crate::wire::envelopes::RecordForm;
 use crate::wire::gaps::{AtGap, ReadWithHoles, push_marker};
+use crate::wire::history::{ReadOpening, stream_changed_message};
 use crate::wire::messages::{LogRead, Response};
 use crate::wire::request::{Failure, Outcome, Reason, Visibility};
 use crate::wire::request_codec::RecordsFrame;
@@ -200,9 +204,7 @@ async fn read_stream(
     if !follows || matches!(wanted.from, StreamStart::End | StreamStart::TimeMs(_)) {
         log.catch_up(None).await?;
     }
-    // A leader that lacks the records before `min_lsn` will never get them, so it does not wait.
-    let is_reachable_lsn = |lsn: &Lsn| !log.leads() || *lsn <= log.engine().end_lsn();
-    let min_lsn = wanted.min_lsn.filter(is_reachable_lsn);
+    let min_lsn = wanted.min_lsn;
 
     let mut stall = StallDetector::new();
     let mut records_left = wanted.count.unwrap_or(u64::MAX);
@@ -215,13 +217,15 @@ async fn read_stream(
         if let Some(min_lsn) = min_lsn
             && min_lsn > visible_lsn
         {
+            check_reachable(log, &wanted, min_lsn).await?;
             wait_until_visible(log, min_lsn, Visibility::Committed, sender).await?;
             continue;
         }
         let Some(cursor) = open_cursor.take() else {
-            let read_start = find_first_record(log, wanted.clone()).await?;
-            send_response(sender, &Response::Json(json(&read_start))).await?;
-            let StreamReadBegins { id, first_sequence } = read_start;
+            let opening = find_first_record(log, wanted.clone()).await?;
+            check_last_record(log, &wanted).await?;
+            send_response(sender, &Response::Json(json(&opening))).await?;
+            let StreamReadBegins { id, first_sequence } = opening.start;
             let mut cursor = RecordCursor::of_stream(&wanted.stream, id, first_sequence, at_hole);
             cursor.end_before(to.unwrap_or(u64::MAX));
             open_cursor = Some(cursor);
@@ -246,6 +250,9 @@ async fn read_stream(
         }
 
         let ReadEnd::Exhausted { closed_at } = read_end else { continue };
+        if !follows && records_left > 0 {
+            log.check_has_last_values(&wanted.stream, visible_lsn).await?;
+        }
         // While the stream stays closed, keep the LSN at which that was first seen.
         if closed_at.is_none() || closed_lsn.is_none() {
             closed_lsn = closed_at;
@@ -259,11 +266,59 @@ async fn read_stream(
     }
 }
 
+/// Refuses a read at a leader whose log ends before `min_lsn` (SERVER-READ-2).
+async fn check_reachable(
+    log: &Arc<Log>,
+    wanted: &StreamRead,
+    min_lsn: Lsn,
+) -> Result<(), RequestError> {
+    if !log.leads() || min_lsn <= log.engine().end_lsn() {
+        return Ok(());
+    }
+    // A stream that is gone or too short has a more exact refusal.
+    find_first_record(log, wanted.clone()).await?;
+    Err(history_changed(log, &wanted.stream).await)
+}
+
+/// Refuses a reader that continues after a record which has another LSN here (SERVER-READ-2).
+async fn check_last_record(log: &Arc<Log>, wanted: &StreamRead) -> Result<(), RequestError> {
+    let (Some(_), StreamStart::Sequence(from), Some(min_lsn)) =
+        (wanted.id, wanted.from, wanted.min_lsn)
+    else {
+        return Ok(());
+    };
+    // A search by time reads one record, and its `min_lsn` may precede its start.
+    if !wanted.follows && wanted.count == Some(1) {
+        return Ok(());
+    }
+    let stream = wanted.stream.clone();
+    // The reader does not need that record, so a failed lookup does not end the read.
+    let lookup = log.with_streams(move |streams| streams.lsn_before(&stream, from));
+    let Ok(Some(lsn)) = lookup.await else { return Ok(()) };
+    // A node that reads for its front end sends the end of the stream as `min_lsn`. It never
+    // follows.
+    let is_same_record = if wanted.follows { lsn.next() == min_lsn } else { lsn < min_lsn };
+    if is_same_record { Ok(()) } else { Err(history_changed(log, &wanted.stream).await) }
+}
+
+/// The error for a reader from another history, which it has not named. So only the start of the
+/// stream is a safe place to resume. A node that does not lead directs the reader to the leader.
+async fn history_changed(log: &Arc<Log>, stream: &str) -> RequestError {
+    match log.describe_stream(stream, StreamUse::Look, ConsumerFilter::None).await {
+        Ok(info) => {
+            let reason = Reason::OutOfRange(log.engine().first_lsn()..log.committed_lsn());
+            let text = stream_changed_message(stream, info.sequences.start);
+            failure(Outcome::Final, reason, text).into()
+        }
+        Err(error) => error,
+    }
+}
+
 /// Finds the record at which a read of a stream begins.
 async fn find_first_record(
     log: &Arc<Log>,
     wanted: StreamRead,
-) -> Result<StreamReadBegins, RequestError> {
+) -> Result<ReadOpening, RequestError> {
     let StreamRead { stream, id, mut from, .. } = wanted;
     if !log.has_streams() {
         return Err(log.committed_refusal(StreamError::Unknown(stream)).await);
@@ -274,6 +329,7 @@ async fn find_first_record(
         let info = log.describe_stream(&stream, StreamUse::Look, ConsumerFilter::None).await?;
         from = StreamStart::Sequence(info.sequences.end);
     }
+    let history = log.history_for_client(false).await?;
     let found = log.with_streams(move |streams| {
         streams.follow()?;
         let info = streams.info_with(&stream, &ConsumerFilter::None).0?;
@@ -289,7 +345,8 @@ async fn find_first_record(
         };
         // Fails if the stream does not have the record.
         streams.read(&stream, first_sequence)?;
-        Ok(StreamReadBegins { id: info.id, first_sequence })
+        let start = StreamReadBegins { id: info.id, first_sequence };
+        Ok(ReadOpening { start, history, next_lsn: info.last_lsn.max(info.id).next() })
     });
     match found.await {
         Err(RequestError::Refused(error)) => Err(log.committed_refusal(error).await),

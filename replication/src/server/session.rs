@@ -273,9 +273,12 @@ fn response_without_log(process: &Process, request: Request) -> Option<Response>
         Request::Status => return Some(status(process)),
         Request::Lineages(_) => return Some(Response::Lineages(Lineages::default())),
         Request::WatchLeader => return None,
-        Request::Streams(body) | Request::WholeStreamRead(body) => {
-            !matches!(body.into_request(), Ok(JsonRequest::Read(_) | JsonRequest::ReadWithHoles(_)))
-        }
+        Request::Streams(body) | Request::WholeStreamRead(body) => !matches!(
+            body.into_request(),
+            Ok(JsonRequest::Read(_)
+                | JsonRequest::ReadWithHoles(_)
+                | JsonRequest::History { needs_leader: false })
+        ),
         Request::Append { .. }
         | Request::AppendToStreams(_)
         | Request::TimedAppend(_)
@@ -307,18 +310,18 @@ async fn serve_json(
         JsonRequest::SequenceAtTimestamp { stream, id, timestamp } => {
             run(sender, log.search_stream_time(stream, id, timestamp)).await
         }
+        JsonRequest::History { needs_leader } => {
+            run(sender, log.history_for_client(needs_leader)).await
+        }
+        JsonRequest::ResumeOffset(wanted) => run(sender, log.resume_offset(wanted)).await,
         JsonRequest::CommitLsn { uses } => run(sender, log.commit_for_follower(&uses)).await,
         JsonRequest::WatchCommits => {
             report_commits(log, sender).await?;
             Ok(Response::Failed(log.not_leading()))
         }
 
-        JsonRequest::Info { stream } => {
-            run(sender, log.describe_stream(&stream, StreamUse::Look, ConsumerFilter::All)).await
-        }
-        JsonRequest::Look { stream, kind } => {
-            run(sender, log.describe_stream(&stream, kind, ConsumerFilter::All)).await
-        }
+        JsonRequest::Info { stream } => describe(log, &stream, StreamUse::Look, sender).await,
+        JsonRequest::Look { stream, kind } => describe(log, &stream, kind, sender).await,
         JsonRequest::List { prefix, after, max } => list(log, prefix, after, max, sender).await,
         JsonRequest::ListPage { prefix, after, max } => {
             run(sender, log.list_page(prefix, after, max)).await
@@ -380,6 +383,15 @@ async fn run<T: Serialize, E: Into<RequestError>>(
 ) -> Result<Response, TransportError> {
     // Passing the future itself would add its size to the task of every lane once more.
     until_disconnect(sender, pin!(handler)).await.map(json_response)
+}
+
+async fn describe(
+    log: &Arc<Log>,
+    stream: &str,
+    kind: StreamUse,
+    sender: &LaneSender,
+) -> Result<Response, TransportError> {
+    run(sender, log.describe_stream(stream, kind, ConsumerFilter::All)).await
 }
 
 async fn list(

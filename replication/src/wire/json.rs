@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::claims::{PassClaims, RenewClaim, TakeClaim};
 use super::erasure::Copies;
 use super::gaps::ReadWithHoles;
+use super::history::ResumeOffset;
 use super::prefix::Scan;
 use super::request::{Failure, JSON_BYTES_MAX, Outcome, Reason};
 use super::streams::{Claim, ClaimOptions, LogLimits, NewLogs, StreamRead, StreamRequest};
@@ -137,6 +138,11 @@ pub(crate) enum JsonRequest {
 
     /// Like `Read`, from a client that supports holes. Since protocol version 15.
     ReadWithHoles(ReadWithHoles),
+
+    /// The `History` of the log on this node. With `needs_leader`, a follower redirects the client.
+    History { needs_leader: bool },
+    /// To the leader: the offset at which the reader of a stream resumes in this history.
+    ResumeOffset(ResumeOffset),
 }
 
 /// The JSON text of a frame, and the request that it contains. Any text is a valid body.

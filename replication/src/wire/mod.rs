@@ -14,6 +14,7 @@ pub(crate) mod erasure;
 pub mod frame;
 pub(crate) mod fuzzing;
 pub(crate) mod gaps;
+pub(crate) mod history;
 pub(crate) mod json;
 pub(crate) mod listing;
 pub(crate) mod messages;

@@ -203,7 +203,9 @@ pub(super) async fn offset_after(
     let sequence = part.sequences.end;
     // An offset needs the LSN of the preceding record, unless it is the start of the stream.
     if part.last_lsn > Lsn::NONE || sequence == 0 {
-        return Ok(Offset::new(streams.lineage(appended.log), sequence, part.last_lsn));
+        // The records are stored, so an offset without a lineage is better than an error.
+        let _ = streams.learn_history(appended.log).await;
+        return Ok(Offset::in_log(streams, appended.log, sequence, part.last_lsn));
     }
 
     // If the request is a retry and other appends have followed the original, the leader reports

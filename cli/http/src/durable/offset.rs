@@ -5,12 +5,12 @@
 //! offset from a deleted stream of the same name, or from before a restore. Offsets of one stream
 //! sort in order, also when compared as strings.
 //!
-//! The fingerprint includes the lineage of the log, because a rollback or a restore may put
+//! The fingerprint includes the lineage of that record, because a rollback or a restore may put
 //! different records at the same LSNs.
 
 use std::fmt;
 
-use cairnlog_replication::frontend::{Chunk, NodeStreams};
+use cairnlog_replication::frontend::{Chunk, HistoryPosition, NodeStreams};
 use cairnlog_replication::{ClientError, Lsn, StreamInfo};
 
 /// The number of digits in each half of an offset.
@@ -29,12 +29,23 @@ pub(super) struct Offset {
 impl Offset {
     /// The position before the record `sequence`. `previous_lsn` is the LSN of the previous record
     /// in this `lineage` of the log, or [`Lsn::NONE`] if there is no previous record.
-    pub(super) fn new(lineage: u32, sequence: u64, previous_lsn: Lsn) -> Offset {
+    fn new(lineage: u32, sequence: u64, previous_lsn: Lsn) -> Offset {
         if previous_lsn == Lsn::NONE {
             return Offset::first(sequence);
         }
         let fingerprint = u64::from(lineage) * LSN_MODULUS + previous_lsn.get() % LSN_MODULUS;
         Offset { sequence, fingerprint }
+    }
+
+    /// Like [`Offset::new`], in the current history of a log.
+    pub(super) fn in_log(
+        streams: &NodeStreams,
+        log: u32,
+        sequence: u64,
+        previous_lsn: Lsn,
+    ) -> Offset {
+        let lineage = streams.position_before(log, previous_lsn.next()).lineage;
+        Offset::new(lineage, sequence, previous_lsn)
     }
 
     /// The position before record `sequence`, without a fingerprint. Used if there is no previous
@@ -45,7 +56,7 @@ impl Offset {
 
     /// The end of a stream.
     pub(super) fn end_of(streams: &NodeStreams, info: &StreamInfo) -> Offset {
-        Offset::new(streams.lineage(info.log), info.sequences.end, info.last_lsn)
+        Offset::in_log(streams, info.log, info.sequences.end, info.last_lsn)
     }
 
     /// The position after the records of a chunk. `None` if the chunk has none.
@@ -62,7 +73,7 @@ impl Offset {
         sequence: u64,
     ) -> Result<Offset, ClientError> {
         match streams.lsn_before(info, sequence).await? {
-            Some(lsn) => Ok(Offset::new(streams.lineage(info.log), sequence, lsn)),
+            Some(lsn) => Ok(Offset::in_log(streams, info.log, sequence, lsn)),
             None => Ok(Offset::end_of(streams, info)),
         }
     }
@@ -84,20 +95,12 @@ impl Offset {
             return Ok(None);
         }
         let Some(previous_lsn) = streams.lsn_before(info, self.sequence).await? else {
-            if info.removed_records > 0 && self.sequence > info.sequences.start {
-                return Ok(self.may_follow_hole(streams, info).then_some(self));
-            }
-            // The previous record was removed, so the fingerprint can only be checked for
-            // plausibility. Even that check is impossible for a fork (a stream that inherits
-            // records from another stream), because inherited records are older than the fork
-            // itself.
-            let is_plausible = self.is_within_lifetime_of(info) || info.branch.is_some();
             // A restored stream can begin above 0, without a previous record.
             let is_start = self == Offset::first(info.sequences.start);
-            return Ok((is_plausible || is_start).then_some(self));
+            return Ok((is_start || self.is_plausible(streams, info)).then_some(self));
         };
 
-        let actual = Offset::new(streams.lineage(info.log), self.sequence, previous_lsn);
+        let actual = Offset::in_log(streams, info.log, self.sequence, previous_lsn);
         // A difference of 1 is tolerated, because some programs add 1 to an offset to get past it,
         // for example the server of `y-durable-streams`.
         let is_same_lsn = matches!(self.lsn_digits().checked_sub(actual.lsn_digits()), Some(0 | 1));
@@ -107,8 +110,35 @@ impl Offset {
         Ok(is_valid.then_some(actual))
     }
 
-    /// Whether this offset may have followed a record that is in a hole now.
-    fn may_follow_hole(self, streams: &NodeStreams, info: &StreamInfo) -> bool {
+    /// Where a client with this offset resumes, if a restore, a rollback or a forced promotion has
+    /// removed the record before it. `None` if the offset belongs to the history of the log.
+    pub(super) async fn resume_at(
+        self,
+        streams: &NodeStreams,
+        info: &StreamInfo,
+    ) -> Result<Option<Offset>, ClientError> {
+        // Of all LSNs with these digits, take the nearest to the stream's last record.
+        let lsns_before = self.lsns_before_last(info);
+        let previous_lsn = match info.last_lsn.get().checked_sub(lsns_before) {
+            Some(lsn) if lsns_before < LSN_MODULUS / 2 => Lsn::new(lsn),
+            _ => info.last_lsn.plus(LSN_MODULUS - lsns_before),
+        };
+        let position = HistoryPosition { lineage: self.lineage(), next_lsn: previous_lsn.next() };
+        let Some(sequence) = streams.resume_offset(info, position).await? else { return Ok(None) };
+
+        let sequence = sequence.min(self.sequence).min(info.sequences.end);
+        Ok(Some(match streams.lsn_before(info, sequence).await? {
+            Some(lsn) if sequence >= info.sequences.start => {
+                Offset::in_log(streams, info.log, sequence, lsn)
+            }
+            _ => Offset::first(info.sequences.start),
+        }))
+    }
+
+    /// Whether this offset may have followed a record whose LSN this node cannot look up. The
+    /// lifetime proves nothing for a fork (a stream that inherits records from another stream),
+    /// because inherited records are older than the fork itself.
+    fn is_plausible(self, streams: &NodeStreams, info: &StreamInfo) -> bool {
         let latest_lsn = Lsn::new(info.last_lsn.get().saturating_sub(self.lsns_before_last(info)));
         (self.is_within_lifetime_of(info) || info.branch.is_some())
             && streams.has_kept(info.log, self.lineage(), latest_lsn)

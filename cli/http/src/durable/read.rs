@@ -128,12 +128,27 @@ async fn resolve_start(
             );
             Err(HttpError::new(StatusCode::GONE, message))
         }
-        Start::At(offset) => offset.verify(streams, info).await?.ok_or_else(|| {
-            let message = "the offset does not match the stream, which may have been recreated, \
-                rolled back or restored: read from offset=-1";
-            HttpError::new(StatusCode::GONE, message)
-        }),
+        Start::At(offset) => match offset.verify(streams, info).await? {
+            Some(offset) => Ok(offset),
+            None => Err(mismatch_error(offset.resume_at(streams, info).await?)),
+        },
     }
+}
+
+/// The error for an offset that does not match its stream. `resume_at` is set if the offset belongs
+/// to another history of the log.
+fn mismatch_error(resume_at: Option<Offset>) -> HttpError {
+    let Some(offset) = resume_at else {
+        let message = "the offset does not match the stream, which may have been recreated, \
+            rolled back or restored: read from offset=-1";
+        return HttpError::new(StatusCode::GONE, message);
+    };
+    let message = format!(
+        "a restore, a rollback or a forced promotion has changed the history of the log: the \
+         records that were read from offset={offset} on may be gone, and new records may have \
+         their places. Resume there, or read from offset=-1"
+    );
+    HttpError::new(StatusCode::GONE, message).with_header("stream-next-offset", offset)
 }
 
 /// Returns the `Cache-Control` value for a read from `start`. `response` contains the other headers

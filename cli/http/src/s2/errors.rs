@@ -11,6 +11,10 @@ use crate::common::HttpError;
 /// An upper bound for the JSON body of a 503 response.
 const ERROR_BYTES_MAX: usize = 8 << 10;
 
+/// The code of the error for a position that a restore, a rollback or a forced promotion has made
+/// invalid.
+pub(super) const HISTORY_CHANGED: &str = "history_changed";
+
 pub(super) fn unknown_path(message: &str) -> HttpError {
     HttpError::new(StatusCode::NOT_FOUND, message).with_code("bad_path")
 }

@@ -21,7 +21,7 @@ use futures_util::stream;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::errors::{error_event, error_json};
+use super::errors::{HISTORY_CHANGED, error_event, error_json};
 use super::log_records::{LogRecord, begin_response};
 use super::records::Format;
 use super::request::{QueryFields, check_log_route, wants_events};
@@ -71,11 +71,22 @@ async fn open(
     prefix: &str,
     position: PrefixPosition,
 ) -> Result<PrefixReader, HttpError> {
-    streams.open_prefix(prefix, position).await?.ok_or_else(|| {
-        let message = "records after this cursor were deleted by retention, a rollback or a \
-            restore: omit `after` to read from the oldest record";
-        HttpError::new(StatusCode::GONE, message)
-    })
+    if let Some(reader) = streams.open_prefix(prefix, position.clone()).await? {
+        return Ok(reader);
+    }
+    let Some(resumed) = streams.resume_position(&position).await? else {
+        let message = "records after this cursor were deleted by retention: omit `after` to read \
+            from the oldest record";
+        return Err(HttpError::new(StatusCode::GONE, message));
+    };
+    let after = encode_position(&resumed);
+    let message = format!(
+        "cannot resume: a restore, a rollback or a forced promotion has changed the history of a \
+         log. The records that were read after the cursor {after} may be gone, and new records \
+         may have their places. Omit Last-Event-ID, and read with after={after}"
+    );
+    let json = json!({"code": HISTORY_CHANGED, "message": message, "resume_after": after});
+    Err(HttpError::new(StatusCode::GONE, message).with_json(json))
 }
 
 /// The state of one client's read.

@@ -395,6 +395,16 @@ impl ReplicaStreams {
         self.streams.lock().table.len()
     }
 
+    /// The sequence number of the first record at or after an LSN. If there is none, the number
+    /// that the next record gets.
+    ///
+    /// # Errors
+    /// As for [`ReplicaStreams::info`], or the index cannot be read.
+    #[doc(hidden)]
+    pub fn sequence_at(&self, stream: &str, lsn: Lsn) -> Result<u64, StreamError> {
+        self.streams.sequence_at(&self.streams.readable_stream(stream)?, lsn)
+    }
+
     /// The LSN of the record that precedes `sequence`. It is [`Lsn::NONE`] for sequence number 0,
     /// and `None` if the log does not have that record, or if it is damaged.
     ///

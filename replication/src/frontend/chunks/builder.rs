@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use super::{Chunk, ChunkRequest, Cutoff, Encoder, LastRecord, ReadLimits};
 use crate::frontend::RecordView;
 use crate::frontend::memory::{MemoryBudget, Reservation};
+use crate::protocol::history::UNKNOWN_LINEAGE;
 
 /// A chunk ends after this many bytes of skipped records, so that other reads can run in between.
 const SKIPPED_BYTES_MAX: usize = 1 << 20;
@@ -14,7 +15,6 @@ const SKIPPED_BYTES_MAX: usize = 1 << 20;
 pub(super) struct ChunkPlan {
     pub(super) request: ChunkRequest,
     pub(super) limits: ReadLimits,
-    pub(super) lineage: u32,
     pub(super) first_sequence: u64,
     /// The bytes of the first record that earlier chunks have delivered.
     pub(super) delivered_bytes: usize,
@@ -147,8 +147,9 @@ impl<E: Encoder> ChunkBuilder<E> {
         let RecordView { sequence, lsn, time_ms, .. } = record;
         let stream_time_ms = record.stream_time_ms();
         self.chunk.next_sequence = sequence + 1;
+        // The reader fills in the lineage, once for the whole chunk.
         self.chunk.last_record =
-            Some(LastRecord { lineage: self.plan.lineage, lsn, time_ms, stream_time_ms });
+            Some(LastRecord { lineage: UNKNOWN_LINEAGE, lsn, time_ms, stream_time_ms });
 
         if self.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
@@ -216,7 +217,6 @@ mod tests {
         ChunkPlan {
             request: ChunkRequest::new(CAPACITY),
             limits: ReadLimits::default(),
-            lineage: 0,
             first_sequence: 0,
             delivered_bytes: 0,
             capacity_bytes: CAPACITY,

@@ -178,7 +178,7 @@ impl Chunk {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LastRecord {
-    /// The [lineage](super::NodeStreams::lineage) of the log when the record was read.
+    /// The oldest known [lineage](super::NodeStreams::lineage) of the log that has the record.
     pub lineage: u32,
     /// The LSN of the record in that lineage.
     pub lsn: Lsn,

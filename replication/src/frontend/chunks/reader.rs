@@ -18,6 +18,7 @@ use super::{Chunk, ChunkError, ChunkRequest, Cutoff, Encoder, ReadLimits};
 use crate::client::error::ClientError;
 use crate::frontend::memory::{MemoryBudget, MemoryExhausted, Reservation};
 use crate::frontend::{NodeStreams, ReadCursor, Resources, StreamWatch};
+use crate::protocol::history::UNKNOWN_LINEAGE;
 
 /// The length of one part of a split record. Each part costs another read of the whole record, but
 /// a slow client holds only this much.
@@ -57,6 +58,8 @@ pub struct ChunkReader<E> {
     is_caught_up: bool,
     /// Kept between shared reads, so that the stream is watched without a gap.
     watch: Option<Arc<StreamWatch>>,
+    /// The newest lineage of the log when the reader began.
+    lineage: u32,
 }
 
 impl<E: Encoder> ChunkReader<E> {
@@ -104,6 +107,7 @@ impl<E: Encoder> ChunkReader<E> {
             has_backlog: from < info.sequences.end && !is_small_stream,
             is_caught_up: false,
             watch: None,
+            lineage: streams.known_history(info.log).newest_lineage(),
         }
     }
 
@@ -193,7 +197,36 @@ impl<E: Encoder> ChunkReader<E> {
     ///
     /// # Errors
     /// The stream or the next record is gone, the log cannot be read, or no memory became free.
+    /// Retryable if the history of the log has changed: the client's position must then be checked.
     pub async fn follow(
+        &mut self,
+        request: ChunkRequest,
+        deadline: Instant,
+    ) -> Result<Option<Arc<Chunk>>, ChunkError> {
+        let from = self.next_sequence();
+        let Some(chunk) = self.wait_for_chunk(request, deadline).await? else { return Ok(None) };
+        // The reader moves only after the check, which may fail or be cancelled.
+        let cursor = mem::replace(&mut self.cursor, ReadCursor::at(from));
+        self.check_lineage().await?;
+        self.cursor = cursor;
+        Ok(Some(chunk))
+    }
+
+    /// A node that reads through other nodes, such as a witness, can outlive a lineage.
+    async fn check_lineage(&mut self) -> Result<(), ClientError> {
+        let lineage = self.streams.log(self.info.log)?.history().await?.newest_lineage();
+        if self.lineage == UNKNOWN_LINEAGE {
+            self.lineage = lineage;
+        }
+        if lineage == self.lineage || lineage == UNKNOWN_LINEAGE {
+            return Ok(());
+        }
+        Err(ClientError::retryable(
+            "a restore, a rollback or a forced promotion happened during this read: reconnect",
+        ))
+    }
+
+    async fn wait_for_chunk(
         &mut self,
         mut request: ChunkRequest,
         deadline: Instant,
@@ -297,7 +330,6 @@ impl<E: Encoder> ChunkReader<E> {
         let plan = ChunkPlan {
             request,
             limits: self.limits,
-            lineage: self.streams.lineage(self.info.log),
             first_sequence: self.next_sequence(),
             delivered_bytes: self.delivered_bytes,
             capacity_bytes,
@@ -314,6 +346,9 @@ impl<E: Encoder> ChunkReader<E> {
             .await?;
         let (mut chunk, stop_reason) = builder.build();
         chunk.set_progress(progress);
+        if let Some(last) = &mut chunk.last_record {
+            last.lineage = self.streams.position_before(self.info.log, last.lsn.next()).lineage;
+        }
         if stop_reason == StopReason::Complete {
             // A hole may reach from the last record to the end of the request.
             chunk.next_sequence = progress.next_sequence;

@@ -19,6 +19,10 @@ const PROCESS: &str = "process";
 pub(super) const BACKUP: &str = "backup";
 /// The key with which a node reports that it can use a backup with a paged manifest.
 pub(super) const BACKUP_PAGES: &str = "backup_pages";
+/// The key with which a node reports that it accepts event IDs that name a history.
+pub(super) const CHECKS_HISTORY: &str = "checks_history";
+/// The key for the id under which a node holds the lease of the backup when it leads.
+pub(super) const BACKUP_WRITER: &str = "backup_writer";
 /// The maximum number of backup locations that a node accepts from others, or reports.
 pub(super) const BACKUPS_MAX: usize = 32;
 
@@ -74,6 +78,7 @@ pub(super) fn settings_of(config: &ServerConfig) -> Facts {
             ("segment_bytes", engine.segment_bytes.to_string()),
             ("record_bytes_max", engine.record_bytes_max.to_string()),
             ("retain_bytes", value_or_none(engine.retain_bytes)),
+            ("retain_disk_bytes", value_or_none(engine.retain_disk_bytes)),
             ("retain_seconds", value_or_none(engine.retain_seconds)),
         ]);
     }
@@ -97,7 +102,7 @@ pub(super) fn differences(own_settings: &Facts, peer_facts: &Facts) -> Vec<Diffe
     differences
 }
 
-fn value_of<'a>(facts: &'a Facts, wanted: &str) -> Option<&'a str> {
+pub(super) fn value_of<'a>(facts: &'a Facts, wanted: &str) -> Option<&'a str> {
     let (_, value) = facts.iter().find(|(name, _)| name == wanted)?;
     Some(value)
 }

@@ -36,6 +36,7 @@ use tokio::sync::watch;
 
 use super::config::ServerConfig;
 use crate::events::queue::EventSink;
+use crate::protocol::message::FACTS_MAX;
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 use crate::transport::{
@@ -44,7 +45,10 @@ use crate::transport::{
 };
 use crate::wire::envelopes::ENVELOPES_VERSION;
 use clocks::Clocks;
-use facts::{BACKUP, BACKUP_PAGES, BACKUPS_MAX, Difference, Facts, ServerIdentity};
+use facts::{
+    BACKUP, BACKUP_PAGES, BACKUP_WRITER, BACKUPS_MAX, CHECKS_HISTORY, Difference, Facts,
+    ServerIdentity, value_of,
+};
 use handler::PeerHandler;
 use roster::Roster;
 
@@ -94,10 +98,16 @@ struct PeersState {
     with_roster: BTreeSet<NodeId>,
     /// The peers whose last facts included [`BACKUP_PAGES`].
     with_backup_pages: BTreeSet<NodeId>,
+    /// The peers whose last facts lacked [`CHECKS_HISTORY`].
+    without_history: BTreeSet<NodeId>,
     /// The lowest protocol version that can open the log. Peers with an older version are refused.
     version_min: u8,
     /// The digests of the backups that any node knows. See [`BACKUP`].
     backups: BTreeSet<String>,
+    /// This node's [`BACKUP_WRITER`]. `None` without a backup.
+    own_backup_writer: Option<String>,
+    /// The last [`BACKUP_WRITER`] that each peer has reported to this process.
+    backup_writers: BTreeMap<NodeId, String>,
     /// The address of another server with this node's id, if a peer has refused this node
     /// because of that server.
     number_taken_by: Option<String>,
@@ -214,6 +224,17 @@ impl Peers {
         }
     }
 
+    /// Tells all nodes under which id this one writes the backup.
+    pub(super) fn announce_backup_writer(&self, writer: &str) {
+        self.state.lock().own_backup_writer = Some(writer.to_owned());
+        self.broadcast_facts();
+    }
+
+    /// The ids under which the other nodes write the backup, including nodes that are down.
+    pub(super) fn backup_writers(&self) -> Vec<String> {
+        self.state.lock().backup_writers.values().cloned().collect()
+    }
+
     fn broadcast_facts(&self) {
         let facts = self.own_facts(&self.state.lock());
         self.broadcast(&Message::About(facts));
@@ -233,7 +254,21 @@ impl Peers {
         } else {
             state.with_backup_pages.remove(&peer);
         }
+        if facts.iter().any(|(name, _)| name == CHECKS_HISTORY) {
+            state.without_history.remove(&peer);
+        } else {
+            state.without_history.insert(peer);
+        }
+        if let Some(writer) = value_of(&facts, BACKUP_WRITER) {
+            state.backup_writers.insert(peer, writer.to_owned());
+        }
         state.remember_backups(facts);
+    }
+
+    /// Whether all connected nodes accept event IDs that name a history.
+    pub(crate) fn all_check_history(&self) -> bool {
+        let state = self.state.lock();
+        state.open_connections().all(|open| !state.without_history.contains(&open.peer()))
     }
 
     fn reads_backup_pages(&self, peer: NodeId) -> bool {
@@ -315,9 +350,15 @@ impl Peers {
         facts.extend(state.identity.facts());
         facts.extend(self.roster.borrow().facts());
         facts.push((BACKUP_PAGES.to_owned(), "yes".to_owned()));
+        facts.push((CHECKS_HISTORY.to_owned(), "yes".to_owned()));
+        if let Some(writer) = &state.own_backup_writer {
+            facts.push((BACKUP_WRITER.to_owned(), writer.clone()));
+        }
         for digest in state.backups.iter().take(BACKUPS_MAX) {
             facts.push((BACKUP.to_owned(), digest.clone()));
         }
+        // With the largest roster, the last backups do not fit.
+        facts.truncate(FACTS_MAX);
         facts
     }
 }

@@ -5,6 +5,7 @@
 //! | `cursor` | reads the records of the log or of one stream |
 //! | `visibility` | decides which records a reader may see, and how long it may wait here |
 //! | `following` | detects that this replica no longer follows its leader |
+//! | `history` | finds out whether a reader comes from another history of the log |
 //! | `view` | describes streams, from committed records only |
 //! | `listing` | lists streams in responses of limited size |
 //! | `prefix` | searches the log for the records of all streams of a prefix |
@@ -13,6 +14,7 @@
 
 pub(crate) mod cursor;
 pub(super) mod following;
+mod history;
 mod listing;
 mod prefix;
 mod view;

@@ -11,32 +11,15 @@ use cairnlog_engine::streams::FolderRecord;
 
 use crate::node::Log;
 use crate::node::error::RequestError;
-use crate::protocol::lineages::{divergence_lsn, lineage_digest};
+use crate::protocol::history::HistoryPosition;
 use crate::wire::prefix::{Located, Scan, Scanned};
 
 /// The maximum number of records whose LSNs a leader looks up for another node in one request.
 const LOCATED_RECORDS_MAX: usize = 1000;
 /// The maximum total size of these records, unless one record is longer.
 const LOCATED_BYTES_MAX: usize = 1 << 20;
-/// The digest that stands for an unknown lineage.
-const UNKNOWN_LINEAGE: u32 = 0;
 
 impl Log {
-    /// A digest of the lineage of this log. May wait for the disk.
-    pub(crate) fn lineage(&self) -> u32 {
-        lineage_digest(self.storage.identity().lineage_id)
-    }
-
-    /// Whether the record that was at `lsn` in `lineage` is still at that LSN in this log, whose
-    /// lineage is `own_lineage`. Returns true if this node cannot tell.
-    pub(crate) fn has_kept(&self, own_lineage: u32, lineage: u32, lsn: Lsn) -> bool {
-        let is_unknown = lineage == UNKNOWN_LINEAGE || own_lineage == UNKNOWN_LINEAGE;
-        if lineage == own_lineage || is_unknown || lsn == Lsn::NONE {
-            return true;
-        }
-        lsn < divergence_lsn(&self.engine().epochs(), lineage)
-    }
-
     /// Scans the replica of this node, which is in `own_lineage`. `None` if only the leader can
     /// serve the scan. `permit` is held while the log is read, but not while a leader waits for a
     /// commit.
@@ -53,9 +36,9 @@ impl Log {
         // The position is still valid (kept) if retention has not removed the next record, and the
         // last record that was read has survived any change of lineage. `Lsn::NONE` starts at the
         // oldest record, and is always valid.
-        let last_read_lsn = Lsn::new(from.get().saturating_sub(1));
+        let position = HistoryPosition { lineage, next_lsn: from };
         let is_kept = from == Lsn::NONE
-            || (first_lsn <= from && self.has_kept(own_lineage, lineage, last_read_lsn));
+            || (first_lsn <= from && self.history_in(own_lineage).divergence(position).is_none());
         let empty = Scanned {
             is_kept,
             lineage: own_lineage,

@@ -117,15 +117,3 @@ fn knowledge_merges_in_any_order() {
         assert!(all.iter().all(|theirs| !known.merge(1, theirs)));
     }
 }
-
-#[test]
-fn a_log_keeps_what_it_had_before_another_lineage() {
-    let epoch = |number, lsn, lineage: u128| {
-        let start = EpochStart { lineage_id: lineage, ..start(7) };
-        EpochEntry::new(Epoch::new(number), Lsn::new(lsn), (1, 0), start)
-    };
-    let epochs = [epoch(1, 10, 5), epoch(2, 20, 5), epoch(4, 30, 6), epoch(6, 40, 7)];
-    let ends = [5, 6, 7, 8].map(|lineage| divergence_lsn(&epochs, lineage_digest(lineage)));
-    assert_eq!(ends, [Lsn::new(30), Lsn::new(40), Lsn::MAX, Lsn::new(10)]);
-    assert_eq!(divergence_lsn(&[], 5), Lsn::MAX);
-}

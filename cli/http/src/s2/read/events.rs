@@ -10,13 +10,17 @@
 //!      and `events_belong_to_one_stream` in tests/http/s2/mod.rs.
 //!  S2EVENTS-3. An `EventSource` that reconnects before its first batch misses no record. Test:
 //!      `a_reader_at_the_tail_resumes_where_it_waited` in tests/http/s2/responses.rs.
+//!  S2EVENTS-4. An `EventSource` never continues in a history that lacks a record before its
+//!      position. Test: `http_readers_are_told_where_to_resume` in tests/rollback/readers.rs.
 
 use std::fmt;
 
 use axum::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
-use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::{Chunk, Delivered, Encoder, RecordView, now_ms};
+use cairnlog_replication::frontend::{
+    Chunk, Delivered, Encoder, HistoryPosition, NodeStreams, RecordView, now_ms,
+};
+use cairnlog_replication::{Lsn, StreamInfo};
 use futures_util::stream;
 use serde_json::json;
 
@@ -24,7 +28,7 @@ use super::live::{self, LiveRead, Step};
 use super::query::{Query, Start};
 use crate::common::request::header;
 use crate::common::{Context, HttpError, Reply, response};
-use crate::s2::errors::{error_event, error_json};
+use crate::s2::errors::{HISTORY_CHANGED, error_event, error_json};
 use crate::s2::records::Format;
 
 const BATCH_OPENING: &[u8] = b"event: batch\ndata: {\"records\":[";
@@ -39,7 +43,7 @@ pub(super) async fn respond(
     format: Format,
     headers: &HeaderMap,
 ) -> Reply {
-    let last_event = EventId::from_request(headers, info)?;
+    let last_event = EventId::from_request(headers, context.streams, info).await?;
     if let Some(last_event) = last_event {
         query.start = Start::Sequence(last_event.next_sequence);
     }
@@ -54,7 +58,8 @@ pub(super) async fn respond(
         return Ok(response::empty(StatusCode::NO_CONTENT));
     }
 
-    let events = EventStream { read, pings_have_id: query.start_follows_tail(), has_ended: false };
+    let pings_have_id = query.start_follows_tail();
+    let events = EventStream { read, pings_have_id, last_id: last_event, has_ended: false };
     Ok(response::events(stream::unfold(events, |mut events| async {
         let event = events.next_event().await?;
         Some((event, events))
@@ -69,12 +74,18 @@ struct EventId {
     delivered: Delivered,
     /// An extension of S2's id, which has only the other three numbers. The server always sends it.
     stream_id: Option<u64>,
+    /// Two further numbers, which released versions neither send nor accept.
+    position: Option<HistoryPosition>,
 }
 
 impl EventId {
     /// Parses `Last-Event-ID`, which a reconnecting client sends. Fails if the id belongs to an
-    /// earlier stream with the same name as the one that `info` describes.
-    fn from_request(headers: &HeaderMap, info: &StreamInfo) -> Result<Option<EventId>, HttpError> {
+    /// earlier stream with the same name as the one that `info` describes, or to another history.
+    async fn from_request(
+        headers: &HeaderMap,
+        streams: &NodeStreams,
+        info: &StreamInfo,
+    ) -> Result<Option<EventId>, HttpError> {
         let text = match header(headers, "last-event-id")? {
             None | Some("") => return Ok(None),
             Some(text) => text,
@@ -94,6 +105,11 @@ impl EventId {
             );
             return Err(HttpError::new(StatusCode::GONE, message).with_code("stream_not_found"));
         }
+        if let Some(position) = id.position
+            && let Some(offset) = streams.resume_offset(info, position).await?
+        {
+            return Err(history_changed(&info.name, offset.min(id.next_sequence)));
+        }
         Ok(Some(id))
     }
 
@@ -106,13 +122,30 @@ impl EventId {
         let numbers: Vec<u64> =
             rest.split(',').map(|number| number.parse().ok()).collect::<Option<_>>()?;
         let (&[records, metered_bytes], rest) = numbers.split_first_chunk()?;
-        let stream_id = match *rest {
-            [] => None,
-            [stream_id] => Some(stream_id),
+        let position = match *rest {
+            [] | [_] => None,
+            [_, lineage, next_lsn] => {
+                let lineage = u32::try_from(lineage).ok()?;
+                Some(HistoryPosition { lineage, next_lsn: Lsn::new(next_lsn) })
+            }
             _ => return None,
         };
-        Some(EventId { next_sequence, delivered: Delivered { records, metered_bytes }, stream_id })
+        let delivered = Delivered { records, metered_bytes };
+        Some(EventId { next_sequence, delivered, stream_id: rest.first().copied(), position })
     }
+}
+
+/// The error for an event id from another history (S2EVENTS-4).
+fn history_changed(stream: &str, resume_offset: u64) -> HttpError {
+    let message = format!(
+        "cannot resume: a restore, a rollback or a forced promotion has changed the history of the \
+         log. The records of {stream:?} that were read from offset {resume_offset} on may be gone, \
+         and new records may have their offsets. Omit Last-Event-ID, and read from \
+         seq_num={resume_offset}"
+    );
+    let json =
+        json!({"code": HISTORY_CHANGED, "message": message, "resume_seq_num": resume_offset});
+    HttpError::new(StatusCode::GONE, message).with_json(json)
 }
 
 impl fmt::Display for EventId {
@@ -122,10 +155,13 @@ impl fmt::Display for EventId {
             Some(last_sequence) => write!(f, "{last_sequence},{records},{metered_bytes}")?,
             None => write!(f, "{NO_LAST_SEQUENCE},{records},{metered_bytes}")?,
         }
-        match self.stream_id {
-            Some(stream_id) => write!(f, ",{stream_id}"),
-            None => Ok(()),
+        if let Some(stream_id) = self.stream_id {
+            write!(f, ",{stream_id}")?;
         }
+        if let Some(HistoryPosition { lineage, next_lsn }) = self.position {
+            write!(f, ",{lineage},{next_lsn}")?;
+        }
+        Ok(())
     }
 }
 
@@ -171,6 +207,8 @@ struct EventStream {
     /// Whether the URL alone would resume at another record (S2EVENTS-3). Other readers get no such
     /// id, because nodes of older versions refuse [`NO_LAST_SEQUENCE`].
     pings_have_id: bool,
+    /// The newest id that the client has.
+    last_id: Option<EventId>,
     has_ended: bool,
 }
 
@@ -182,21 +220,25 @@ impl EventStream {
         }
         match self.try_next_event().await {
             Ok(event) => Some(event),
-            Err(http_error) => Some(self.end_with_error(&http_error)),
+            Err(http_error) => Some(Box::pin(self.end_with_error(&http_error)).await),
         }
     }
 
     async fn try_next_event(&mut self) -> Result<Bytes, HttpError> {
         match self.read.next_step(BATCH_OPENING).await? {
             Step::Batch(chunk) => {
-                let trailer = self.id_line(chunk.next_sequence) + "\n";
+                let position = self.position_after(&chunk);
+                let trailer = self.id_line(chunk.next_sequence, position) + "\n";
                 Ok(self.read.session.reader().with_trailer(chunk, trailer.as_bytes()).await?)
             }
             Step::Tail(tail) => {
                 let ping = json!({"timestamp": now_ms(), "tail": tail});
                 let next_sequence = self.read.session.reader().next_sequence();
-                let id_line =
-                    if self.pings_have_id { self.id_line(next_sequence) } else { String::new() };
+                let id_line = if self.pings_have_id {
+                    Box::pin(self.id_line_before(next_sequence)).await
+                } else {
+                    String::new()
+                };
                 Ok(format!("event: ping\ndata: {ping}\n{id_line}\n").into())
             }
             Step::Complete => Ok(self.end_with_done()),
@@ -208,24 +250,62 @@ impl EventStream {
         Bytes::from_static(DONE)
     }
 
-    fn end_with_error(&mut self, http_error: &HttpError) -> Bytes {
+    async fn end_with_error(&mut self, http_error: &HttpError) -> Bytes {
         self.has_ended = true;
         let error = error_json(http_error);
         // After a record that is too long, the id lets the client skip it (S2EVENTS-2).
         let id_line = match error["next_seq_num"].as_u64() {
-            Some(next_sequence) => self.id_line(next_sequence),
+            Some(next_sequence) => self.id_line_before(next_sequence).await,
             None => String::new(),
         };
         error_event(error, &id_line).into()
     }
 
+    /// The position after the last record of a batch.
+    fn position_after(&self, chunk: &Chunk) -> Option<HistoryPosition> {
+        let last = chunk.last_record?;
+        let reader = self.read.session.reader();
+        let info = reader.info();
+        if last.lsn < info.id {
+            // A branch inherits records that are older than its creation.
+            return Some(reader.streams().position_before(info.log, info.id.next()));
+        }
+        Some(HistoryPosition { lineage: last.lineage, next_lsn: last.lsn.next() })
+    }
+
+    /// Like [`EventStream::id_line`], for an event without the record before `next_sequence`.
+    async fn id_line_before(&mut self, next_sequence: u64) -> String {
+        let unmoved = self.last_id.filter(|id| id.next_sequence == next_sequence);
+        if let Some(position) = unmoved.and_then(|id| id.position) {
+            return self.id_line(next_sequence, Some(position));
+        }
+
+        let reader = self.read.session.reader();
+        let (streams, info) = (reader.streams(), reader.info());
+        // If the LSN of that record is unknown, a later one is on the safe side.
+        let next_lsn = match streams.lsn_before(info, next_sequence).await {
+            Ok(Some(lsn)) => lsn.max(info.id).next(),
+            _ if next_sequence <= info.sequences.end => info.last_lsn.max(info.id).next(),
+            _ => Lsn::MAX,
+        };
+        let position = streams.position_before(info.log, next_lsn);
+        self.id_line(next_sequence, Some(position))
+    }
+
     /// The line of an event that makes a reconnecting client resume at record `next_sequence`.
-    fn id_line(&self, next_sequence: u64) -> String {
-        let id = EventId {
+    fn id_line(&mut self, next_sequence: u64, position: Option<HistoryPosition>) -> String {
+        let reader = self.read.session.reader();
+        let mut id = EventId {
             next_sequence,
             delivered: self.read.session.delivered(),
-            stream_id: Some(self.read.session.reader().info().id.get()),
+            stream_id: Some(reader.info().id.get()),
+            position,
         };
+        self.last_id = Some(id);
+        // The client may reconnect to any node.
+        if !reader.streams().all_nodes_check_history() {
+            id.position = None;
+        }
         format!("id: {id}\n")
     }
 }

@@ -1,0 +1,159 @@
+//! Readers over HTTP and on the command line, whose log goes back and gets new records.
+
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::Stdio;
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+
+use crate::common::http::{Response, exchange};
+use crate::common::serving::{Node, serve, serve_directory};
+use crate::common::{Scratch, answer, assert_code, cairnlog, feed};
+
+fn get(node: &Node, path: &str, headers: &str) -> Response {
+    exchange(&node.http, &format!("GET /v1/{path}"), headers, "").unwrap()
+}
+
+fn json_of(response: &Response) -> Value {
+    serde_json::from_str(&response.body).expect(&response.body)
+}
+
+/// The value after the last occurrence of a header's or a field's name.
+fn last_field(text: &str, name: &str) -> String {
+    text.lines().rev().find_map(|line| line.strip_prefix(name)).expect(text).trim().to_owned()
+}
+
+fn append(node: &Node, bodies: &[&str]) {
+    let records: Vec<Value> = bodies.iter().map(|body| json!({"body": body})).collect();
+    let request = json!([{"stream": "a", "create": true, "records": records}]).to_string();
+    assert_eq!(exchange(&node.http, "POST /v1/log/append", "", &request).unwrap().status, 200);
+}
+
+/// What each kind of HTTP reader keeps when it has read the whole stream.
+struct Positions {
+    event_id: String,
+    cursor: String,
+    offset: String,
+}
+
+impl Positions {
+    fn at_end(node: &Node) -> Positions {
+        let prefix = json_of(&get(node, "log/records?prefix=a", ""));
+        Positions {
+            event_id: last_field(&events(node, "").body, "id:"),
+            cursor: prefix["after"].as_str().unwrap().to_owned(),
+            offset: last_field(&get(node, "stream/a", "").head, "stream-next-offset:"),
+        }
+    }
+
+    fn resume(&self, node: &Node) -> [Response; 3] {
+        [
+            events(node, &self.event_id),
+            get(node, &format!("log/records?prefix=a&after={}", self.cursor), ""),
+            get(node, &format!("stream/a?offset={}", self.offset), ""),
+        ]
+    }
+}
+
+fn events(node: &Node, last_id: &str) -> Response {
+    let headers = format!("Accept: text/event-stream\r\nLast-Event-ID: {last_id}\r\n");
+    get(node, "streams/a/records?seq_num=0&count=99", &headers)
+}
+
+/// Which of the records of the test a response has.
+fn words(response: &Response) -> Vec<&'static str> {
+    assert_eq!(response.status, 200, "{response:?}");
+    let all = ["kept!", "lost!", "new!", "newer!"];
+    all.into_iter().filter(|word| response.body.contains(word)).collect()
+}
+
+fn restore(backup: &Path, directory: &Path) -> Node {
+    answer(cairnlog("restore", directory).arg("--from").arg(backup));
+    serve_directory(directory, &[])
+}
+
+/// S2EVENTS-4. The readers come from the first restore of a backup, and resume in the second.
+#[test]
+#[ignore = "slow"]
+fn http_readers_are_told_where_to_resume() {
+    let scratch = Scratch::new();
+    let backup = scratch.path().join("backup");
+    let node = serve(&scratch, &[]);
+    append(&node, &["kept!"]);
+    answer(node.client("backup").arg("--to").arg(&backup));
+    append(&node, &["lost!"]);
+    let original = Positions::at_end(&node);
+    node.stop();
+    let node = restore(&backup, &scratch.path().join("first"));
+    let shared = Positions::at_end(&node);
+    append(&node, &["lost!"]);
+    let abandoned = Positions::at_end(&node);
+    node.stop();
+    let node = restore(&backup, &scratch.path().join("second"));
+    append(&node, &["new!", "newer!"]);
+
+    for response in shared.resume(&node) {
+        assert_eq!(words(&response), ["new!", "newer!"]);
+    }
+    let expected: [&[&str]; 2] = [&["new!", "newer!"], &["kept!", "new!", "newer!"]];
+    for (positions, expected) in [&original, &abandoned].into_iter().zip(expected) {
+        let refusals = positions.resume(&node);
+        assert!(refusals.iter().all(|refusal| refusal.status == 410), "{refusals:?}");
+        let [stream, prefix, durable] = refusals;
+        let (stream, prefix) = (json_of(&stream), json_of(&prefix));
+        assert!(stream["code"] == "history_changed" && prefix["code"] == "history_changed");
+        for path in [
+            format!("streams/a/records?seq_num={}", stream["resume_seq_num"]),
+            format!("log/records?prefix=a&after={}", prefix["resume_after"].as_str().unwrap()),
+            format!("stream/a?offset={}", last_field(&durable.head, "stream-next-offset:")),
+        ] {
+            assert_eq!(words(&get(&node, &path, "")), expected, "{path}");
+        }
+    }
+
+    let released_id = shared.event_id.split(',').take(4).collect::<Vec<_>>().join(",");
+    assert_eq!(words(&events(&node, &released_id)), ["new!", "newer!"]);
+    node.stop();
+}
+
+#[test]
+fn a_reader_of_a_directory_stops_only_beyond_a_rollback() {
+    let scratch = Scratch::new();
+    let log = &*scratch.log();
+    let append = |stream: &str, lines: &str| {
+        let mut command = cairnlog("append", log);
+        command.args(["--stream", stream, "--segment-bytes", "1MiB"]);
+        assert_code(&feed(&mut command, lines.as_bytes()), 0);
+    };
+    for stream in ["quiet", "a"] {
+        answer(cairnlog("stream create", log).arg(stream));
+        append(stream, "0\n");
+    }
+    let cut_lsn = cairnlog_engine::LogReader::open(log).unwrap().range().end;
+    append("a", "1\n2\n");
+
+    // Each reader is paused when it has printed its stream, and ends after one more record.
+    let [quiet, beyond] = [("quiet", 1), ("a", 3)].map(|(stream, count): (&str, usize)| {
+        let mut command = cairnlog("read", log);
+        command.args(["--stream", stream, "--follow", "--count", &(count + 1).to_string()]);
+        let mut reader = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let printed = BufReader::new(reader.stdout.as_mut().unwrap()).lines().take(count).count();
+        assert_eq!(printed, count);
+        kill_process(Pid::from_child(&reader), Signal::STOP).unwrap();
+        reader
+    });
+    answer(cairnlog("rollback", log).args(["--to-lsn", &cut_lsn.to_string()]));
+    append("a", "x\ny\nz\n");
+    append("quiet", "new\n");
+
+    let [quiet, beyond] = [quiet, beyond].map(|reader| {
+        kill_process(Pid::from_child(&reader), Signal::CONT).unwrap();
+        reader.wait_with_output().unwrap()
+    });
+    assert_code(&quiet, 0);
+    assert_eq!(quiet.stdout, b"new\n");
+    assert_code(&beyond, 1);
+    let said = String::from_utf8(beyond.stderr).unwrap();
+    assert!(beyond.stdout.is_empty() && said.contains("Resume at offset 1"), "{said}");
+}

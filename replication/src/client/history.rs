@@ -1,0 +1,98 @@
+//! Asks servers for the history of their log, so that a reader never continues in another one.
+//!
+//! A reader remembers the history in which it has read, and compares it with that of each server to
+//! which it moves. A server that lags, or that a forced promotion has left behind, may differ too.
+//! So only the leader's history ends a read.
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::cluster::Cluster;
+use super::error::ClientError;
+use super::handle::Client;
+use super::retry::Idempotence;
+use super::streams::decode_json;
+use crate::Lsn;
+use crate::protocol::history::History;
+use crate::wire::history::ResumeOffset;
+use crate::wire::json::JsonRequest;
+use crate::wire::messages::Request;
+
+impl Cluster {
+    /// The history of the log on one server. It is unknown if the server's version is too old.
+    pub(super) async fn history_of(
+        &self,
+        server: &str,
+        deadline: Instant,
+    ) -> Result<History, ClientError> {
+        let request = Request::json(JsonRequest::History { needs_leader: false });
+        let response = self.request(server, &request, deadline).await;
+        unknown_if_refused(response.and_then(decode_json))
+    }
+
+    /// The history of the log on the leader. It is unknown if the leader's version is too old.
+    async fn history_of_leader(self: &Arc<Self>) -> Result<History, ClientError> {
+        let request = Request::json(JsonRequest::History { needs_leader: true });
+        let response = self.request_from_leader(&request, Idempotence::Idempotent, decode_json);
+        unknown_if_refused(response.await)
+    }
+
+    /// Where the log diverges from the history `seen`, in which a reader has read up to `next_lsn`.
+    /// `None` if the reader can continue. `at_server` is the result for the reader's server, which
+    /// stands if the leader's version is too old to tell.
+    pub(super) async fn divergence_at_leader(
+        self: &Arc<Self>,
+        seen: &History,
+        next_lsn: Lsn,
+        at_server: Option<Lsn>,
+    ) -> Result<Option<Lsn>, ClientError> {
+        let history = self.history_of_leader().await?;
+        Ok(if history.is_unknown() { at_server } else { history.divergence_from(seen, next_lsn) })
+    }
+
+    /// Where the reader of a stream resumes. 0 if the leader's version is too old to tell.
+    pub(super) async fn resume_offset(
+        self: &Arc<Self>,
+        wanted: ResumeOffset,
+    ) -> Result<u64, ClientError> {
+        let request = Request::json(JsonRequest::ResumeOffset(wanted));
+        match self.request_from_leader(&request, Idempotence::Idempotent, decode_json).await {
+            Err(error) if error.needs_upgrade() => Ok(0),
+            result => result,
+        }
+    }
+}
+
+impl Client {
+    /// The history of the log on the leader. It is unknown if the leader's version is too old.
+    pub(crate) async fn history(&self) -> Result<History, ClientError> {
+        self.cluster.history_of_leader().await
+    }
+
+    /// Where the reader of a stream in this client's log resumes.
+    pub(crate) async fn resume_offset(&self, wanted: ResumeOffset) -> Result<u64, ClientError> {
+        self.cluster.resume_offset(wanted).await
+    }
+
+    /// Rises whenever the client learns of a new lineage, which it does before it sends a request
+    /// to a server of that lineage.
+    pub(crate) fn lineage_changes(&self) -> u64 {
+        *self.cluster.subscribe_to_lineages().borrow()
+    }
+}
+
+/// The error for a server whose history differs from the reader's, unless the leader's does too.
+pub(crate) fn server_lacks_history() -> ClientError {
+    ClientError::retryable(
+        "the server does not have the records that were read before: it lags, or a restore, a \
+         rollback or a forced promotion has left it behind",
+    )
+}
+
+fn unknown_if_refused(result: Result<History, ClientError>) -> Result<History, ClientError> {
+    match result {
+        Err(ClientError::Final(_)) => Ok(History::default()),
+        result => result.map_err(ClientError::into_not_done),
+    }
+}

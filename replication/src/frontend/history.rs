@@ -1,0 +1,156 @@
+//! Gives the positions of a front end's clients their history, and checks such positions.
+//!
+//! A node takes the history of a log from the replica that serves its reads. A witness, and a node
+//! that does not keep up, asks the leader, and keeps the response until it learns of a new lineage.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::streams::StreamInfo;
+use tokio::time::Instant;
+
+use super::NodeStreams;
+use super::log_handle::{LeaderHistory, LogHandle};
+use super::route::{Need, Route, local_log, route, with_time_limit};
+use crate::client::error::ClientError;
+use crate::client::history::server_lacks_history;
+use crate::protocol::history::{History, HistoryPosition};
+use crate::wire::history::ResumeOffset;
+
+/// A leader whose version reports no history is asked again after this time.
+const ASK_AGAIN_AFTER: Duration = Duration::from_secs(10);
+
+impl NodeStreams {
+    /// The position before `next_lsn` in the history of a log. On a node without a replica, its
+    /// lineage is unknown before the first [`look`](Self::look) at a stream of that log, or
+    /// [`learn_history`](Self::learn_history).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn position_before(&self, log: u32, next_lsn: Lsn) -> HistoryPosition {
+        self.known_history(log).position(next_lsn)
+    }
+
+    /// Asks the leader for the history of a log, unless this node knows it.
+    ///
+    /// # Errors
+    /// No leader was found before the deadline.
+    #[doc(hidden)]
+    pub async fn learn_history(&self, log: u32) -> Result<(), ClientError> {
+        self.log(log)?.history().await.map(drop)
+    }
+
+    /// Checks the position of a reader of the stream of `info`. `None` if it is valid. Otherwise a
+    /// restore, a rollback or a forced promotion has removed records that the reader may have seen,
+    /// and this is the offset at which it misses no new record.
+    ///
+    /// # Errors
+    /// No leader was found before the deadline, or this node cannot serve the reader.
+    #[doc(hidden)]
+    pub async fn resume_offset(
+        &self,
+        info: &StreamInfo,
+        position: HistoryPosition,
+    ) -> Result<Option<u64>, ClientError> {
+        let log = self.log(info.log)?;
+        let Some(divergence_lsn) = log.divergence(position).await? else { return Ok(None) };
+        let wanted = ResumeOffset { stream: info.name.clone(), id: info.id, divergence_lsn };
+        let node = log.node()?;
+        let offset = with_time_limit(async {
+            match route(&node, Need::Leadership) {
+                Route::Local(replica) => Ok(replica.resume_offset(wanted).await?),
+                Route::Remote(client) => client.resume_offset(wanted).await,
+            }
+        });
+        Box::pin(offset).await.map(Some)
+    }
+
+    /// Whether no connected node has a version that refuses event IDs with a history.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn all_nodes_check_history(&self) -> bool {
+        self.first_log()
+            .node_even_if_stopping()
+            .is_ok_and(|node| node.site.peers.all_check_history())
+    }
+
+    /// Whether the record that was at `lsn` in `lineage` is still at that LSN, that is, whether it
+    /// survived all restores and rollbacks since. Returns true if this node cannot tell.
+    #[must_use]
+    pub fn has_kept(&self, log: u32, lineage: u32, lsn: Lsn) -> bool {
+        let next_lsn = lsn.next();
+        self.known_history(log).divergence(HistoryPosition { lineage, next_lsn }).is_none()
+    }
+
+    pub(super) fn known_history(&self, log: u32) -> Arc<History> {
+        self.log(log).map(|log| log.known_history()).unwrap_or_default()
+    }
+}
+
+impl LogHandle {
+    /// The history of the log whose records this node serves.
+    pub(super) async fn history(&self) -> Result<Arc<History>, ClientError> {
+        if let Some(history) = self.history_of_replica(Need::Streams) {
+            return Ok(history);
+        }
+        if self.remembered_history().is_none() {
+            Box::pin(self.history_of_leader()).await?;
+        }
+        Ok(self.known_history())
+    }
+
+    /// Where the log diverges from the history of `position`. `None` if the position is valid.
+    pub(super) async fn divergence(
+        &self,
+        position: HistoryPosition,
+    ) -> Result<Option<Lsn>, ClientError> {
+        let Some(own_lsn) = self.history().await?.divergence(position) else { return Ok(None) };
+        // A forced promotion may have left this node behind.
+        let at_leader = Box::pin(self.history_of_leader()).await?;
+        if at_leader.is_unknown() {
+            return Ok(Some(own_lsn));
+        }
+        at_leader.divergence(position).map(Some).ok_or_else(server_lacks_history)
+    }
+
+    /// Like [`LogHandle::history`], but without a request. The result may be unknown.
+    fn known_history(&self) -> Arc<History> {
+        self.history_of_replica(Need::Streams)
+            .or_else(|| self.remembered_history().filter(|history| !history.is_unknown()))
+            .or_else(|| self.history_of_replica(Need::Replica))
+            .unwrap_or_default()
+    }
+
+    fn history_of_replica(&self, need: Need<'_>) -> Option<Arc<History>> {
+        let node = self.node_even_if_stopping().ok()?;
+        local_log(&node, need)?.whole_history(self.lineage_digest())
+    }
+
+    /// The last response of a leader, if it still holds.
+    fn remembered_history(&self) -> Option<Arc<History>> {
+        let remembered = self.leader_history.lock().clone()?;
+        let has_expired =
+            remembered.history.is_unknown() && remembered.received_at.elapsed() > ASK_AGAIN_AFTER;
+        let is_current = remembered.lineage_changes == self.client.lineage_changes();
+        (is_current && !has_expired).then_some(remembered.history)
+    }
+
+    /// Asks the leader, and remembers its response.
+    async fn history_of_leader(&self) -> Result<Arc<History>, ClientError> {
+        let node = self.node()?;
+        let history = with_time_limit(async {
+            match route(&node, Need::Leadership) {
+                Route::Local(replica) => Ok(replica.history().await?),
+                Route::Remote(client) => client.history().await.map(Arc::new),
+            }
+        });
+        let history = history.await?;
+        *self.leader_history.lock() = Some(LeaderHistory {
+            history: Arc::clone(&history),
+            // The request itself may have revealed the leader's lineage.
+            lineage_changes: self.client.lineage_changes(),
+            received_at: Instant::now(),
+        });
+        Ok(history)
+    }
+}

@@ -1,0 +1,106 @@
+//! What clients and nodes exchange about the history of a log, and the message for a reader whose
+//! position belongs to another history.
+//!
+//! The beginning of the message identifies that error, and its last word is where to resume.
+//! Released clients could not decode a [`Reason`](super::request::Reason) of its own.
+
+use cairnlog_engine::Lsn;
+use serde::{Deserialize, Serialize};
+
+use super::streams::StreamReadBegins;
+use crate::protocol::history::History;
+
+const HISTORY_CHANGED: &str =
+    "a restore, a rollback or a forced promotion has changed the history of the log";
+
+/// The first response to a read of a stream. Released clients ignore all but `start`, and released
+/// nodes send only that.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReadOpening {
+    #[serde(flatten)]
+    pub(crate) start: StreamReadBegins,
+    /// The history of the log on the node that serves the read.
+    #[serde(default)]
+    pub(crate) history: History,
+    /// An LSN after the creation of the stream, and after its records before the start of the read.
+    #[serde(default)]
+    pub(crate) next_lsn: Lsn,
+}
+
+/// Asks where the reader of a stream resumes, if its history ends at an LSN.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ResumeOffset {
+    pub(crate) stream: String,
+    /// The id of the stream in the reader's history.
+    pub(crate) id: Lsn,
+    pub(crate) divergence_lsn: Lsn,
+}
+
+/// The message for a reader of the whole log.
+pub(crate) fn log_changed_message(resume_lsn: Lsn) -> String {
+    format!(
+        "{HISTORY_CHANGED}: the records that were read from LSN {resume_lsn} on may be gone, and \
+         new records may have their LSNs. Resume at LSN {resume_lsn}"
+    )
+}
+
+/// The message for a reader of a stream.
+pub(crate) fn stream_changed_message(stream: &str, resume_offset: u64) -> String {
+    format!(
+        "{HISTORY_CHANGED}: the records of {stream:?} that were read from offset {resume_offset} \
+         on may be gone, and new records may have their offsets. Resume at offset {resume_offset}"
+    )
+}
+
+/// The LSN or offset at which to resume, if `message` is one of the two above.
+pub(crate) fn resume_point(message: &str) -> Option<u64> {
+    let (_, last_word) = message.strip_prefix(HISTORY_CHANGED)?.rsplit_once(' ')?;
+    last_word.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::golden_tests::assert_kept;
+    use crate::wire::json::JsonRequest;
+
+    fn opening() -> ReadOpening {
+        let mut history = History::default();
+        history.continue_in(3, Lsn::new(4));
+        let start = StreamReadBegins { id: Lsn::new(1), first_sequence: 2 };
+        ReadOpening { start, history, next_lsn: Lsn::new(5) }
+    }
+
+    fn json(value: impl Serialize + std::fmt::Debug) -> (String, Vec<u8>) {
+        (format!("{value:?}"), serde_json::to_vec(&value).unwrap())
+    }
+
+    #[test]
+    fn history_bytes_stay() {
+        let stream = "a".to_owned();
+        let resume = ResumeOffset { stream, id: Lsn::new(1), divergence_lsn: Lsn::new(2) };
+        let examples = [
+            json(JsonRequest::History { needs_leader: true }),
+            json(JsonRequest::ResumeOffset(resume)),
+            json(opening()),
+        ];
+        assert_kept("history", examples);
+    }
+
+    #[test]
+    fn released_versions_share_the_start_of_a_read() {
+        let start = opening().start;
+        let sent = serde_json::to_string(&opening()).unwrap();
+        assert_eq!(serde_json::from_str::<StreamReadBegins>(&sent).unwrap(), start);
+        let released = serde_json::to_string(&start).unwrap();
+        let received: ReadOpening = serde_json::from_str(&released).unwrap();
+        assert!(received.start == start && received.history.is_unknown());
+    }
+
+    #[test]
+    fn a_message_tells_where_to_resume() {
+        assert_eq!(resume_point(&log_changed_message(Lsn::new(7))), Some(7));
+        assert_eq!(resume_point(&stream_changed_message("a 9", 0)), Some(0));
+        assert_eq!(resume_point("continue at LSN 7"), None);
+    }
+}
