@@ -8,6 +8,7 @@ mod full_follower;
 mod lineage;
 mod reading_elsewhere;
 mod room;
+mod same_disk;
 
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;

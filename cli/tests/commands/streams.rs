@@ -339,6 +339,21 @@ fn exactly_one_stream_comes_back() {
 
 #[test]
 #[ignore = "slow"]
+fn a_limit_on_disk_is_named_when_it_removes_records() {
+    let scratch = Scratch::new();
+    let mut serve = cairnlog("serve", &scratch.log());
+    serve.env("CAIRNLOG_RETAIN_DISK_BYTES", "512KiB").args(["--pack", "off"]);
+    let node = Node::start_ready(serve.args(ANY_PORTS).args(SEGMENT));
+    let place = ["--server", &*node.quic];
+    answer(&mut stream("create", "books", &[&place[..], &["--keep-for", "2d"]].concat()));
+    let lines = lines_of(0..99_999);
+    text(feed(on("append", &place).args(["--stream", "books"]), lines.as_bytes()));
+    node.wait_for_log(&["records_dropped", "retain_disk_bytes"]);
+    node.wait_for_log(&["the log's retain_disk_bytes (524288) deletes records of stream books"]);
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_server_warns_of_records_that_are_removed_early() {
     let scratch = Scratch::new();
     let mut serve = cairnlog("serve", &scratch.log());

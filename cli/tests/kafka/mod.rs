@@ -318,13 +318,16 @@ fn topics_are_administered() {
     assert_eq!(listed(&mut kafka), [("plain".to_owned(), 1)]);
     assert!(!run(&node, "stream list", &[]).contains("a~"));
     node.stop();
-    let node = start(&scratch, &["--retain-seconds", "1d"]);
-    let mut kafka = Connection::to(&node);
-    assert_eq!(listed(&mut kafka), [("plain".to_owned(), 1)]);
-    assert_eq!(
-        kafka.create("b", 1, &[("cleanup.policy", "compact")]),
-        Error::PolicyViolation.code()
-    );
+    for limit in [["--retain-seconds", "1d"], ["--retain-disk-bytes", "10GB"]] {
+        let node = start(&scratch, &limit);
+        let mut kafka = Connection::to(&node);
+        assert_eq!(listed(&mut kafka), [("plain".to_owned(), 1)]);
+        assert_eq!(
+            kafka.create("b", 1, &[("cleanup.policy", "compact")]),
+            Error::PolicyViolation.code()
+        );
+        node.stop();
+    }
 }
 
 #[test]

@@ -335,9 +335,15 @@ impl Checker<'_> {
         } else {
             "retain_bytes limits the log"
         };
-        let text = format!(
+        let mut text = format!(
             "only {percent} % of the disk is free: `cairnlog du` shows what fills it, and {advice}"
         );
+        let archives = replicas.iter().filter_map(|replica| replica.status.archive.as_ref());
+        let savings = archives.filter_map(|archive| archive.could_save_bytes);
+        let saved_mib = savings.fold(0, u64::saturating_add) >> 20;
+        if saved_mib > 0 {
+            text = format!("{text}. Compression (`pack`) can free about {saved_mib} MiB");
+        }
         self.add(Kind::DiskLow, &text);
     }
 
@@ -443,6 +449,14 @@ mod tests {
         assert!(!is_low(24, 1, false));
         assert!(!is_low(5, 70, true));
         assert!(is_low(4, 70, true));
+    }
+
+    #[test]
+    fn a_low_disk_names_what_waits_for_compression() {
+        let node = json!({"disk_free_bytes": 1, "disk_total_bytes": 100, "log_bytes": 70,
+            "archive": {"could_save_bytes": 9 << 20}});
+        let health = format!("{:?}", NodeHealth::of(&ParsedStatus::from(node)));
+        assert!(health.contains("can free about 9 MiB"), "{health}");
     }
 
     #[test]
