@@ -34,6 +34,8 @@ use crate::protocol::rollback_detection::ClusterState;
 
 pub(crate) use adoption::{Adoption, Choice};
 pub(crate) use directories::{move_logs_back, set_aside};
+#[doc(hidden)]
+pub use rollback::check_roll_back;
 pub use rollback::{RolledBack, roll_back, undo};
 
 /// Why a lineage operation failed. The directory may have been partly changed.

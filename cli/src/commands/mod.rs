@@ -36,6 +36,7 @@ pub(crate) mod work;
 mod connecting;
 mod erase;
 mod facts;
+mod lacking;
 mod location;
 mod new_history;
 mod open;

@@ -8,6 +8,8 @@
 #[path = "../common/mod.rs"]
 mod common;
 #[cfg(feature = "kafka")]
+mod drill;
+#[cfg(feature = "kafka")]
 mod kafka;
 mod openapi;
 mod routes;

@@ -1,7 +1,7 @@
 //! Finds the intact objects that continue a backup, and that its manifest does not list.
 //!
 //! Only committed batches are ever uploaded, so such objects have records of the log, whoever wrote
-//! them. A copy that runs or was interrupted leaves them too. The manifest is *outdated* only if it
+//! them. A copy that runs or was interrupted leaves them too. The manifest is outdated only if it
 //! cannot be the newest one that was stored:
 //!
 //! - Its spare copy is newer. Every writer stores the spare copy second.

@@ -35,6 +35,17 @@ def run(*command: object, lines: str | None = None) -> str:
     return result.stdout
 
 
+def change(*arguments: object) -> None:
+    """Runs a command that changes a topic or a stream. The nodes trade the leadership of logs now and then."""
+    first = attempt("cairnlog", *arguments)
+    if first.returncode == 0:
+        return
+    assert "the leader changed" in first.stderr, f"{first.args} exited with {first.returncode}: {first.stderr}"
+    second = attempt("cairnlog", *arguments)
+    # The code 1 says that the first command has created or deleted the topic.
+    assert second.returncode in (0, 1), f"{second.args} exited with {second.returncode}: {second.stderr}"
+
+
 def wait_while(obstacle: Callable[[], object], seconds: float = PATIENCE_SECONDS) -> None:
     """Waits until `obstacle` returns nothing."""
     deadline = time.monotonic() + seconds

@@ -10,7 +10,7 @@ import signal
 import time
 from datetime import UTC, datetime
 
-from cluster import LOGS, MIB, Node, attempt, run, wait_while
+from cluster import LOGS, MIB, Node, attempt, change, run, wait_while
 from ledger import Report
 from setting import CLICKS, PAID, STREAMS, Setting
 
@@ -82,7 +82,7 @@ class NewHistory(Disaster):
         for producer in self.setting.producers:
             producer.release()
         wait_while(self.cluster.why_not_ready)
-        run("cairnlog", "stream", "resume-expiry")
+        change("stream", "resume-expiry")
 
     def clean_up(self) -> None:
         def newest_offsets(stream: str) -> tuple[int, int]:
@@ -193,7 +193,7 @@ class DeletedTopic(TopicDisaster):
         for client in self.clients:
             client.hold()
         time.sleep(2)
-        run("cairnlog", "topic", "delete", "orders.paid")
+        change("topic", "delete", "orders.paid")
         self.deleted_at = time.time()
 
     def cure(self) -> None:
@@ -219,7 +219,7 @@ class RecreatedTopic(DeletedTopic):
 
     def cause(self) -> None:
         super().cause()
-        run("cairnlog", "topic", "create", "orders.paid", "--partitions", len(PAID))
+        change("topic", "create", "orders.paid", "--partitions", len(PAID))
         self.setting.restart_kafka_clients()
         for client in self.clients:
             client.release()
@@ -240,7 +240,7 @@ class WrongTrim(TopicDisaster):
     def cause(self) -> None:
         offset = min(self.setting.ledger.acknowledged(stream.name)[-1].record.offset for stream in PAID) // 2
         self.moment = datetime.now(UTC).isoformat(timespec="milliseconds")
-        run("cairnlog", "topic", "trim", "orders.paid", "--before", offset)
+        change("topic", "trim", "orders.paid", "--before", offset)
 
     def cure(self) -> None:
         self.cluster.wait_for_backup()
@@ -261,7 +261,7 @@ class FullDisk(Disaster):
 
     def cause(self) -> None:
         time.sleep(max(0, self.setting.started_at + (CLICKS.keep_for_seconds or 0) - time.time()))
-        run("cairnlog", "topic", "create", "dump")
+        change("topic", "create", "dump")
         refusals = 0
         while refusals < 2:
             appended = attempt("cairnlog", "append", "--stream", "dump", "--timeout", 3, lines=junk(MIB // 4))
@@ -270,13 +270,13 @@ class FullDisk(Disaster):
         time.sleep(self.UNATTENDED_SECONDS)
 
     def cure(self) -> None:
-        run("cairnlog", "topic", "set", "dump", "--keep-for", "1s")
+        change("topic", "set", "dump", "--keep-for", "1s")
         wait_while(lambda: run("cairnlog", "read", "--stream", "dump", "--count", 1)[:20])
         hindered = ["--skip-backup"] if self.setting.backup_hindered_at else []
         run("cairnlog", "compact", "--confirm", *hindered)
 
     def clean_up(self) -> None:
-        run("cairnlog", "topic", "delete", "dump")
+        change("topic", "delete", "dump")
 
 
 class FullBackup(Disaster):
@@ -285,9 +285,9 @@ class FullBackup(Disaster):
     name = "a full backup"
 
     def cause(self) -> None:
-        run("cairnlog", "topic", "create", "import")
+        change("topic", "create", "import")
         run("cairnlog", "append", "--stream", "import", lines=junk(4 * MIB))
-        run("cairnlog", "topic", "delete", "import")
+        change("topic", "delete", "import")
         self.cluster.wait_for_backup()
         run("cairnlog", "compact", "--confirm")
         # This copies a checkpoint, as the servers do each hour.

@@ -6,7 +6,7 @@ import random
 import time
 from collections import Counter
 
-from cluster import MIB, Cluster, Node, run, wait_while
+from cluster import MIB, Cluster, Node, change, run, wait_while
 from ledger import Ledger, Record, Stream
 from readers import CommandReader, DurableReader, EventReader, GroupReader, Worker
 from writers import Client, HttpWriter, KafkaWriter
@@ -84,11 +84,11 @@ class Setting:
         wait_while(lambda: self.cluster.why_not_ready(log_count=1))
         run("cairnlog", "log", "add", "--prefix", "audit/", "--confirm", 2)
         wait_while(self.cluster.why_not_ready)
-        run("cairnlog", "topic", "create", "orders.paid", "--partitions", len(PAID))
-        run("cairnlog", "topic", "create", "orders.clicks", "--keep-for", f"{CLICKS.keep_for_seconds}s")
-        run("cairnlog", "topic", "create", "orders.state", "--set", "cleanup.policy=compact")
-        run("cairnlog", "stream", "set", STATE.name, "--key-lag", 0)
-        run("cairnlog", "stream", "create", EVENTS.name)
+        change("topic", "create", "orders.paid", "--partitions", len(PAID))
+        change("topic", "create", "orders.clicks", "--keep-for", f"{CLICKS.keep_for_seconds}s")
+        change("topic", "create", "orders.state", "--set", "cleanup.policy=compact")
+        change("stream", "set", STATE.name, "--key-lag", 0)
+        change("stream", "create", EVENTS.name)
 
     def fill_disks(self, used_share: float) -> None:
         disks = [node.disk for node in self.cluster.nodes]

@@ -10,8 +10,8 @@
 //!  TURNS-3. A pass that is due by count may split a burst. So one further pass follows, from the
 //!     share of the daily ones, once the stream is quiet and all its records are beyond the lag.
 //!  TURNS-4. A new leader begins with the small streams, so that frequent restarts do not starve
-//!     them behind a pass that never ends. Its first round takes those that it can read in a second,
-//!     and each further round doubles that size.
+//!     them behind a pass that never ends. Its first round takes those that it can read in a
+//!     second, and each further round doubles that size.
 //!
 //! Bounds: an id and a time for each stream that has failed, and an id for each one that awaits a
 //! further pass. A new leader knows none of them. Times come from `Disk::elapsed_ms`.
