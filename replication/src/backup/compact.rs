@@ -241,7 +241,13 @@ impl<'a> Round<'a> {
         }
 
         unlisted::delete_unlisted(store, filter, self.last_segment)?;
-        LastRound::new(&cut.checkpoint, self.last_segment, work.skipped_segments).save(store)?;
+        let last_round = LastRound::new(&cut.checkpoint, self.last_segment, work.skipped_segments);
+        match last_round.save(store) {
+            // Without it, the next round only reads more. An error would keep a prune from the
+            // other logs, which may have the space to free.
+            Err(error) if error.is_full() => {}
+            saved => saved?,
+        }
         Ok(work.compacted)
     }
 
@@ -277,7 +283,10 @@ impl<'a> Round<'a> {
                 }
                 Err(error) => return Err(error),
             }
-            if self.store.is_short() || work.committed_at.elapsed() > COMMIT_INTERVAL {
+            let pending_bytes = work.pending.values().map(|new| new.object.bytes).sum();
+            if self.store.is_short(pending_bytes, work.compacted.freed_bytes)
+                || work.committed_at.elapsed() > COMMIT_INTERVAL
+            {
                 self.commit(work)?;
             }
             work.progress.done_bytes += done_bytes;

@@ -99,7 +99,7 @@ impl fmt::Display for Unfinished {
                 "Free that much space, or keep a shorter period, and prune again"
             }
             BackupError::Store(_) => {
-                "Let the lifecycle rule move only objects that are older than the kept period"
+                "Compaction reads objects of any age, so exclude the backup from the lifecycle rule"
             }
             _ => {
                 "If the next prune reports this again, restore the object from a version that the \

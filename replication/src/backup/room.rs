@@ -6,8 +6,8 @@
 //!
 //! 1. the reserve;
 //! 2. what failed uploads have left, and replaced objects that wait for their deletion;
-//! 3. the objects that the cut removes, although the manifest still lists them;
-//! 4. for the write of a manifest, its spare copy.
+//! 3. for the write of a manifest, its spare copy;
+//! 4. the objects that the cut removes, although the manifest still lists them.
 //!
 //! Invariants, with their tests in tests/backup_compaction/full.rs
 //!  BACKUPROOM-1. No object is deleted that a manifest lists and that the cut keeps.
@@ -15,8 +15,8 @@
 //!  BACKUPROOM-2. A copier writes an object only if it fits beside the reserve, so it takes no
 //!      space from a prune. Test: `a_copier_leaves_the_reserve_to_a_prune`.
 //!
-//! Crash: after step 3, the manifest lists missing objects before the cut. The next prune removes
-//! their entries.
+//! Crash: up to step 3, the backup stays whole. After step 4, the manifest lists missing objects
+//! before the cut. The next prune removes their entries.
 
 use parking_lot::Mutex;
 
@@ -117,9 +117,13 @@ impl<'a> Room<'a> {
         Room { store, planned, state: Mutex::default() }
     }
 
-    /// Whether the old and the new form of many objects may not fit beside each other.
-    pub(super) fn is_short(&self) -> bool {
-        self.state.lock().was_full || self.store.free_bytes().is_some_and(|free| free < AMPLE_BYTES)
+    /// Whether a round should free the old forms of its pending objects now. Each time costs a
+    /// whole manifest, and makes a running copier repeat its step.
+    pub(super) fn is_short(&self, pending_bytes: u64, freed_bytes: u64) -> bool {
+        // The free space does not show a quota. There, only what the round has freed is certain.
+        let may_reach_quota =
+            self.state.lock().was_full && freed_bytes.saturating_sub(pending_bytes) < AMPLE_BYTES;
+        may_reach_quota || self.store.free_bytes().is_some_and(|free| free < AMPLE_BYTES)
     }
 
     /// Repeats a write that finds no space, as long as something can be deleted.
@@ -149,10 +153,10 @@ impl<'a> Room<'a> {
         {
             return Ok(true);
         }
-        if self.delete_expired(&mut state.expired_count)? {
+        if [MANIFEST, MANIFEST_COPY].contains(&name) && delete_spare_manifest(self.store)? {
             return Ok(true);
         }
-        Ok([MANIFEST, MANIFEST_COPY].contains(&name) && delete_spare_manifest(self.store)?)
+        Ok(self.delete_expired(&mut state.expired_count)?)
     }
 
     /// Deletes the next object that the cut removes, batches before checkpoints.
@@ -288,4 +292,26 @@ fn is_cut_off(manifest: &Manifest, name: &str) -> bool {
 /// The segment and the end offset in the name of an object, after its folder.
 fn end_in(name: &str) -> Option<(u64, u64)> {
     Some((number_in(name)?, name.split('-').nth(2)?.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::manifest::tests::manifest;
+    use crate::backup::store::LocalStore;
+
+    #[test]
+    fn space_is_short_only_until_a_round_has_freed_enough() {
+        let folder = tempfile::tempdir().unwrap();
+        // The free space of a missing directory is unknown, as is that under a quota.
+        let store = LocalStore::new(&folder.path().join("missing"));
+        let planned = Edited { manifest: manifest(&[]), unlisted: Vec::new() };
+        let room = Room::new(&store, &planned);
+        assert!(!room.is_short(AMPLE_BYTES, 0));
+
+        room.state.lock().was_full = true;
+        assert!(room.is_short(1, 0));
+        assert!(!room.is_short(AMPLE_BYTES, 3 * AMPLE_BYTES));
+        assert!(room.is_short(3 * AMPLE_BYTES, 3 * AMPLE_BYTES));
+    }
 }

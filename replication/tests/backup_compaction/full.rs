@@ -149,8 +149,9 @@ fn a_prune_without_space_can_stop_at_any_step() {
     for is_compaction_on in [false, true] {
         let fixture = with_dropped_front(is_compaction_on);
         for count in 0.. {
-            // The clone has no reserve.
+            // The clone has no reserve, so only listed objects can make room for the manifest.
             let backup = fixture.clone_backup();
+            std::fs::remove_file(backup.join("manifest-copy.json")).unwrap();
             let full: Arc<dyn Store> = Arc::new(Limited::with_free_bytes(&backup, 0));
             let is_done = prune_all(&*failing_after(&full, count)).is_ok();
             // A prune that misses an object of its replay leaves the compaction to the next one.
@@ -164,6 +165,38 @@ fn a_prune_without_space_can_stop_at_any_step() {
             }
         }
     }
+}
+
+#[test]
+fn a_spare_manifest_keeps_a_full_backup_whole_at_every_step() {
+    for is_compaction_on in [false, true] {
+        let fixture = with_dropped_front(is_compaction_on);
+        for count in 0.. {
+            let backup = fixture.clone_backup();
+            let full: Arc<dyn Store> = Arc::new(Limited::with_free_bytes(&backup, 0));
+            let is_done = prune_all(&*failing_after(&full, count)).is_ok();
+            let damaged = verify(&*store_at(&backup), true, &mut |_| ()).unwrap().damaged;
+            assert!(damaged.is_empty(), "{count}: {damaged:?}");
+            if is_done {
+                assert!(backup.join("manifest-copy.json").exists());
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_prune_that_can_free_nothing_names_the_space_that_it_needs() {
+    let fixture = Fixture::with_deleted_stream();
+    let backup = fixture.clone_backup();
+    for _ in 0..2 {
+        // Another program takes what the first prune has freed.
+        let full = Limited::with_free_bytes(&backup, 0);
+        let report = prune_logs(&full, ALL, true, &mut |_| ()).unwrap().remove(0);
+        let text = report.unfinished.unwrap().to_string();
+        assert!(text.contains("the backup needs"), "{text}");
+    }
+    fixture.assert_restores(&*store_at(&backup));
 }
 
 #[test]
