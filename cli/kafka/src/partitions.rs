@@ -174,7 +174,7 @@ impl Partitions {
         }
         check_count(count)?;
         if is_dry_run {
-            return Ok(());
+            return self.check_not_restoring();
         }
         self.add(broker, (self.count..count).collect(), count).await
     }

@@ -350,6 +350,21 @@ fn a_deletion_includes_partitions_that_are_being_added() {
 }
 
 #[test]
+fn a_topic_does_not_grow_during_its_restore_even_in_a_dry_run() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    run(&node, "stream create a --content-type", &[cairnlog_kafka::RESTORING_TYPE]);
+    let [dry_run, real] = [true, false].map(|validate_only| {
+        let grow = CreatePartitionsTopic::default().with_name(topic("a")).with_count(3);
+        let request = CreatePartitionsRequest::default().with_topics(vec![grow]);
+        let response = Connection::to(&node).call(3, request.with_validate_only(validate_only));
+        response.results[0].error_code
+    });
+    assert_ne!(real, 0);
+    assert_eq!(dry_run, real);
+}
+
+#[test]
 fn a_topic_without_its_first_partition_is_not_replaced() {
     let scratch = Scratch::new();
     let node = start(&scratch, &[]);
