@@ -9,6 +9,7 @@ mod compaction;
 mod compaction_gate;
 mod du;
 mod envelopes;
+mod event_ids;
 mod holes;
 mod paging;
 mod size_limits;

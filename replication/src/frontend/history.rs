@@ -65,13 +65,20 @@ impl NodeStreams {
         Box::pin(offset).await.map(Some)
     }
 
-    /// Whether no connected node has a version that refuses event IDs with a history.
+    /// Whether no node is known to have a version that refuses event IDs with a history. A node
+    /// that is down counts, because it may return before a client reconnects.
     #[doc(hidden)]
     #[must_use]
     pub fn all_nodes_check_history(&self) -> bool {
-        self.first_log()
-            .node_even_if_stopping()
-            .is_ok_and(|node| node.site.peers.all_check_history())
+        let Ok(node) = self.first_log().node_even_if_stopping() else { return false };
+        let older_nodes = node.site.peers.without_history();
+        if older_nodes.is_empty() {
+            return true;
+        }
+        // A witness does not know which nodes were removed.
+        let Some(log) = node.log() else { return false };
+        let peers = log.current_peers();
+        !older_nodes.iter().any(|older| peers.contains_key(older))
     }
 
     /// Whether the record that was at `lsn` in `lineage` is still at that LSN, that is, whether it

@@ -265,10 +265,10 @@ impl Peers {
         state.remember_backups(facts);
     }
 
-    /// Whether all connected nodes accept event IDs that name a history.
-    pub(crate) fn all_check_history(&self) -> bool {
-        let state = self.state.lock();
-        state.open_connections().all(|open| !state.without_history.contains(&open.peer()))
+    /// The nodes whose last known version refuses event IDs that name a history, including nodes
+    /// that are down or were removed.
+    pub(crate) fn without_history(&self) -> Vec<NodeId> {
+        self.state.lock().without_history.iter().copied().collect()
     }
 
     fn reads_backup_pages(&self, peer: NodeId) -> bool {

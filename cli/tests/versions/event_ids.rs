@@ -1,0 +1,50 @@
+//! An `EventSource` may reconnect to any node, so every node must accept the IDs of the others.
+
+use crate::common::http::exchange;
+use crate::common::releases::released;
+use crate::common::replicas::{Cluster, Loopback};
+use crate::common::serving::{eventually, text};
+use crate::common::{SEGMENT, feed};
+
+/// Reads the events after `last_id` from a node, and returns the last new ID, if there is one.
+fn read_events(cluster: &Cluster<Loopback>, number: usize, last_id: &str) -> Option<String> {
+    let headers = format!("Accept: text/event-stream\r\nLast-Event-ID: {last_id}\r\n");
+    let request = "GET /v1/streams/a/records?seq_num=0&count=99";
+    let response = eventually("a node that serves the read", || {
+        let response = exchange(&cluster.nodes[&number].http, request, &headers, "").unwrap();
+        if response.status == 503 { Err(response.body) } else { Ok(response) }
+    });
+    assert_eq!(response.status, 200, "{response:?}");
+    response.body.lines().rev().find_map(|line| line.strip_prefix("id: ")).map(str::to_owned)
+}
+
+#[test]
+#[ignore = "needs the last release"]
+fn an_old_node_accepts_the_event_ids_of_its_downtime() {
+    let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
+    cluster.programs.insert(3, released());
+    cluster.start_all();
+    cluster.leader();
+    text(feed(&mut cluster.client("append --stream a --create", &[1, 2, 3]), b"one\n"));
+    let of_old_node = read_events(&cluster, 3, "").unwrap();
+    // A node reports its version before it confirms records.
+    cluster.lead(1, 1);
+    cluster.nodes.remove(&2).unwrap().stop();
+    text(feed(&mut cluster.client("append --stream a", &[1]), b"two\n"));
+    cluster.start(2);
+
+    cluster.nodes.remove(&3).unwrap().stop();
+    text(feed(&mut cluster.client("append --stream a", &[1, 2]), b"three\n"));
+    let of_downtime = read_events(&cluster, 1, &of_old_node).unwrap();
+    cluster.start(3);
+    cluster.nodes[&3].wait_until_ready();
+    read_events(&cluster, 3, &of_downtime);
+
+    cluster.nodes.remove(&3).unwrap().stop();
+    cluster.programs.clear();
+    cluster.start(3);
+    eventually("an ID that names its history", || {
+        let id = read_events(&cluster, 1, "").unwrap();
+        if id.split(',').count() == 6 { Ok(()) } else { Err(id) }
+    });
+}
