@@ -52,9 +52,9 @@ pub(super) fn is_conditional(headers: &HeaderMap) -> Result<bool, HttpError> {
 
 /// Whether the conditions of a write hold for the stream state in `info`.
 pub(super) fn is_satisfied(streams: &NodeStreams, headers: &HeaderMap, info: &StreamInfo) -> bool {
-    let end = Continuation { offset: Offset::end_of(streams, info), is_closed: info.is_closed };
-    let current = etag(info, end.offset, end);
-    let is_current = |etag: &str| etag == "*" || StreamState::of(etag) == StreamState::of(&current);
+    let is_current = |etag: &str| {
+        etag == "*" || StreamState::of(etag).is_some_and(|state| state.is_current(streams, info))
+    };
 
     if headers.contains_key(IF_MATCH) && !etags_in(headers, IF_MATCH).any(is_current) {
         return false;
@@ -101,17 +101,24 @@ fn etags_in(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str>
 
 /// The parts of an ETag that identify a state of the stream. The start offset is left out, because
 /// it describes only the response.
-#[derive(PartialEq, Eq)]
 struct StreamState<'a> {
     stream_id: &'a str,
-    /// The end offset, and whether the stream is closed there.
-    end: &'a str,
+    end: Offset,
+    is_closed: bool,
 }
 
 impl StreamState<'_> {
     fn of(etag: &str) -> Option<StreamState<'_>> {
-        let (stream_id, rest) = etag.split_once(':')?;
+        let (stream_id, rest) = etag.strip_prefix('"')?.strip_suffix('"')?.split_once(':')?;
         let (_start, end) = rest.split_once(':')?;
-        Some(StreamState { stream_id, end })
+        let closed_end = end.strip_suffix(":c");
+        let end = Offset::parse(closed_end.unwrap_or(end))?;
+        Some(StreamState { stream_id, end, is_closed: closed_end.is_some() })
+    }
+
+    fn is_current(&self, streams: &NodeStreams, info: &StreamInfo) -> bool {
+        self.stream_id == info.id.to_string()
+            && self.is_closed == info.is_closed
+            && self.end.is_end_of(streams, info)
     }
 }

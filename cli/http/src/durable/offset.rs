@@ -59,6 +59,14 @@ impl Offset {
         Offset::in_log(streams, info.log, info.sequences.end, info.last_lsn)
     }
 
+    /// Whether this is the end of a stream. It may name any lineage that has the last record:
+    /// versions up to 0.1.3 name the newest one.
+    pub(super) fn is_end_of(self, streams: &NodeStreams, info: &StreamInfo) -> bool {
+        self.sequence == info.sequences.end
+            && self.lsns_before_last(info) == 0
+            && streams.has_kept(info.log, self.lineage(), info.last_lsn)
+    }
+
     /// The position after the records of a chunk. `None` if the chunk has none.
     pub(super) fn after(chunk: &Chunk) -> Option<Offset> {
         let last = chunk.last_record?;
@@ -168,7 +176,7 @@ impl Offset {
         u32::try_from(self.fingerprint / LSN_MODULUS).unwrap_or_default()
     }
 
-    fn parse(text: &str) -> Option<Offset> {
+    pub(super) fn parse(text: &str) -> Option<Offset> {
         let (sequence, fingerprint) = text.split_once('_')?;
         Some(Offset { sequence: parse_digits(sequence)?, fingerprint: parse_digits(fingerprint)? })
     }
