@@ -19,6 +19,7 @@ use cairnlog_replication::{
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::sleep;
 
+use super::new_history::FollowedDirectory;
 use super::read::format::OutputRecord;
 use super::{connecting, open};
 use crate::args::Location;
@@ -223,6 +224,7 @@ fn read_directory(
     range: ReadRange,
     mut handle: impl FnMut(ReadEvent<'_>) -> HandlerResult,
 ) -> Result<(), Failure> {
+    let followed = FollowedDirectory::at(directory);
     let mut reader = open::stream_reader(directory)?;
     let first = if range.since_ms > 0 {
         let first_since = reader.sequence_at_time(stream, range.since_ms)?;
@@ -275,6 +277,7 @@ fn read_directory(
             break;
         }
         std::thread::sleep(IDLE_INTERVAL);
+        followed.check_not_replaced()?;
         refresh(directory, &info, &mut reader, &mut records)?;
     }
     Ok(())

@@ -84,7 +84,8 @@ fn a_deleted_topic_comes_back_as_it_was() {
     assert!(said.contains("format level 8") && said.contains("would be replaced"), "{said}");
     assert_eq!(level(&node), 7);
 
-    messages(restore(&node, &scratch, "--topic shop.orders --confirm"), 0);
+    let said = messages(restore(&node, &scratch, "--topic shop.orders --confirm"), 0);
+    assert!(said.contains("restart the Kafka consumers"), "{said}");
     assert_eq!(level(&node), 8);
     assert_eq!(kafka.committed("shop.orders"), Ok((3, "note".to_owned())));
     node.kill();

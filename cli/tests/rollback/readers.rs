@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::common::http::{Response, exchange};
 use crate::common::serving::{Node, serve, serve_directory};
-use crate::common::{Scratch, answer, assert_code, cairnlog, feed};
+use crate::common::{Running, Scratch, answer, assert_code, cairnlog, feed};
 
 fn get(node: &Node, path: &str, headers: &str) -> Response {
     exchange(&node.http, &format!("GET /v1/{path}"), headers, "").unwrap()
@@ -156,4 +156,55 @@ fn a_reader_of_a_directory_stops_only_beyond_a_rollback() {
     assert_code(&beyond, 1);
     let said = String::from_utf8(beyond.stderr).unwrap();
     assert!(beyond.stdout.is_empty() && said.contains("Resume at offset 1"), "{said}");
+}
+
+#[test]
+fn a_reader_of_a_directory_notices_a_restore_in_its_place() {
+    let scratch = Scratch::new();
+    let log = &*scratch.log();
+    let backup = scratch.path().join("backup");
+    answer(cairnlog("stream create", log).arg("a"));
+    assert_code(&feed(cairnlog("append", log).args(["--stream", "a"]), b"kept\n"), 0);
+    answer(cairnlog("backup", log).arg("--to").arg(&backup));
+
+    let readers = ["read --follow", "read --follow --stream a"].map(|command| {
+        let mut reader = Running::start(&mut cairnlog(command, log));
+        assert_ne!(reader.read_line(), "");
+        reader
+    });
+    std::fs::rename(log, scratch.path().join("old")).unwrap();
+    answer(cairnlog("restore", log).arg("--from").arg(&backup));
+    assert_eq!(readers.map(Running::end), [Some(1), Some(1)]);
+}
+
+/// In an ETag, versions up to 0.1.3 name the newest lineage instead of that of the last record.
+#[test]
+#[ignore = "slow"]
+fn an_etag_holds_in_each_history_that_has_the_last_record() {
+    let scratch = Scratch::new();
+    let backup = scratch.path().join("backup");
+    let node = serve(&scratch, &[]);
+    let write = |node: &Node, request: &str, headers: &str| {
+        let headers = format!("Content-Type: text/plain\r\n{headers}");
+        exchange(&node.http, request, &headers, "text").unwrap()
+    };
+    write(&node, "PUT /v1/stream/a", "");
+    answer(node.client("backup").arg("--to").arg(&backup));
+    node.stop();
+
+    let node = restore(&backup, &scratch.path().join("restored"));
+    let etag = last_field(&get(&node, "stream/a", "").head, "etag:");
+    let new_offset = last_field(&write(&node, "PUT /v1/stream/b", "").head, "stream-next-offset:");
+    // An offset ends with 8 digits of a lineage, and 8 of an LSN.
+    let (front, back) = etag.rsplit_once('_').unwrap();
+    let newest_lineage = &new_offset.split_once('_').unwrap().1[..8];
+    assert_ne!(newest_lineage, &back[..8]);
+    let append_in = |lineage: &str| {
+        let condition = format!("If-Match: {front}_{lineage}{}\r\n", &back[8..]);
+        write(&node, "POST /v1/stream/a", &condition).status
+    };
+    assert_eq!(append_in("00000001"), 412, "the log has no such lineage");
+    assert_eq!(append_in(newest_lineage), 204);
+    assert_eq!(append_in(newest_lineage), 412, "the stream has grown");
+    node.stop();
 }

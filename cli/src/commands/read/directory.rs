@@ -17,6 +17,7 @@ use super::check_order;
 use super::format::OutputRecord;
 use super::printer::Printer;
 use crate::args::{ReadArgs, RecordFormat};
+use crate::commands::new_history::FollowedDirectory;
 use crate::commands::open;
 use crate::commands::streams::ReadEvent;
 use crate::exit::{Exit, Failure};
@@ -33,6 +34,7 @@ pub(super) fn print(
     directory: &Path,
     printer: &mut Printer<'_>,
 ) -> Result<(), Failure> {
+    let followed = FollowedDirectory::at(directory);
     let reader = open::log_reader(directory)?;
     let range = reader.range();
     let mut from = args.from.unwrap_or(range.start);
@@ -60,6 +62,7 @@ pub(super) fn print(
     let mut read = DirectoryRead {
         args,
         directory,
+        followed,
         reader,
         records,
         names,
@@ -88,6 +91,7 @@ fn report_skipped(lsns: &LsnRange, shortfalls: &Shortfalls) {
 struct DirectoryRead<'a, 's> {
     args: &'a ReadArgs,
     directory: &'a Path,
+    followed: FollowedDirectory<'a>,
     reader: LogReader,
     records: Records,
     names: StreamNames,
@@ -129,6 +133,7 @@ impl DirectoryRead<'_, '_> {
                 if !follows || self.printer.handle(ReadEvent::Idle)?.is_break() {
                     return Ok(());
                 }
+                self.followed.check_not_replaced()?;
                 let result = self.reader.follow(&mut self.records);
                 has_more = result.map_err(|error| Failure::open(self.directory, &error))?;
             }

@@ -20,6 +20,7 @@ use super::spool::Spool;
 use super::{backlog, choose_target, exact, restore_failure, restored_log, streams};
 use crate::args::{Cluster, RestoreArgs};
 use crate::commands::backup::{self, backup_failure};
+use crate::commands::new_history::advise_consumer_restart;
 use crate::exit::Failure;
 use crate::output::print_message;
 use crate::progress::Progress;
@@ -37,6 +38,9 @@ pub(super) fn run(
         restored_log::copy(&wanted, &scratch, args, cluster, &mut losses)?;
     } else {
         copy_from_backup(&wanted, &scratch, args, cluster, &mut losses)?;
+    }
+    if args.new_prefix.is_none() {
+        advise_consumer_restart();
     }
     losses.report(shortfalls);
     Ok(())
