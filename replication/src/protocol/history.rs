@@ -8,8 +8,8 @@
 //!
 //! - DIVERGENCE-1. A position is valid exactly if the log has kept the record before it, as far as
 //!   the log remembers its epochs. Test: `a_position_is_valid_up_to_the_end_of_its_lineage`.
-//! - DIVERGENCE-2. Logs that were restored from one backup accept each other's positions in what they
-//!   share. Test: `two_restores_share_their_beginning`.
+//! - DIVERGENCE-2. Logs that were restored from one backup accept each other's positions in what
+//!   they share. Test: `two_restores_share_their_beginning`.
 //!
 //! Bounds: a history has the newest [`LINEAGES_MAX`] lineages.
 
