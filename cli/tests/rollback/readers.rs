@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::common::http::{Response, exchange};
-use crate::common::serving::{Node, serve, serve_directory};
+use crate::common::serving::{Node, eventually, serve, serve_directory, serve_short_segments};
 use crate::common::{Running, Scratch, answer, assert_code, cairnlog, feed};
 
 fn get(node: &Node, path: &str, headers: &str) -> Response {
@@ -114,6 +114,44 @@ fn http_readers_are_told_where_to_resume() {
 
     let released_id = shared.event_id.split(',').take(4).collect::<Vec<_>>().join(",");
     assert_eq!(words(&events(&node, &released_id)), ["new!", "newer!"]);
+    node.stop();
+}
+
+/// S2EVENTS-4. Retention has removed the epochs that show the restore.
+#[test]
+#[ignore = "slow"]
+fn an_event_id_is_refused_after_the_log_has_forgotten_its_lineage() {
+    let scratch = Scratch::new();
+    let backup = scratch.path().join("backup");
+    let restored = scratch.path().join("restored");
+    let start = |directory: &Path| {
+        serve_short_segments(directory, &["--retain-bytes", "4MiB", "--undo-seconds", "1"])
+    };
+    let node = start(&scratch.log());
+    append(&node, &["kept!"]);
+    let kept_id = Positions::at_end(&node).event_id;
+    answer(node.client("backup").arg("--to").arg(&backup));
+    append(&node, &["lost!"]);
+    let lost_id = Positions::at_end(&node).event_id;
+    node.stop();
+    answer(cairnlog("restore", &restored).arg("--from").arg(&backup));
+    start(&restored).stop();
+
+    let node = start(&restored);
+    answer(&mut node.client("stream trim a --before 1"));
+    eventually("a trim of the log", || {
+        let lines = format!("{}\n", "x".repeat(9999)).repeat(100);
+        assert_code(&feed(&mut node.client("append"), lines.as_bytes()), 0);
+        let status: Value = serde_json::from_str(&node.status()).unwrap();
+        if status["first_lsn"].as_u64() > Some(100) { Ok(()) } else { Err(status.to_string()) }
+    });
+    node.stop();
+    let node = start(&restored);
+    append(&node, &["new!", "newer!"]);
+
+    assert_eq!(words(&events(&node, &kept_id)), ["new!", "newer!"]);
+    let refusal = events(&node, &lost_id);
+    assert_eq!((refusal.status, &json_of(&refusal)["resume_seq_num"]), (410, &json!(1)));
     node.stop();
 }
 

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use cairnlog_replication::frontend::{
     Chunk, Delivered, Encoder, HistoryPosition, NodeStreams, RecordView, now_ms,
 };
-use cairnlog_replication::{Lsn, StreamInfo};
+use cairnlog_replication::{ClientError, Lsn, StreamInfo};
 use futures_util::stream;
 use serde_json::json;
 
@@ -105,12 +105,30 @@ impl EventId {
             );
             return Err(HttpError::new(StatusCode::GONE, message).with_code("stream_not_found"));
         }
-        if let Some(position) = id.position
-            && let Some(offset) = streams.resume_offset(info, position).await?
-        {
+        if let Some(offset) = id.resume_offset(streams, info).await? {
             return Err(history_changed(&info.name, offset.min(id.next_sequence)));
         }
         Ok(Some(id))
+    }
+
+    /// Where the client resumes, if this id belongs to another history of the log.
+    async fn resume_offset(
+        self,
+        streams: &NodeStreams,
+        info: &StreamInfo,
+    ) -> Result<Option<u64>, ClientError> {
+        let Some(position) = self.position else { return Ok(None) };
+        if let Some(offset) = streams.resume_offset(info, position).await? {
+            return Ok(Some(offset));
+        }
+        if streams.position_before(info.log, position.next_lsn) == position {
+            return Ok(None);
+        }
+        // The log may have forgotten the client's lineage together with its trimmed records. A
+        // record that has taken the place of a lost one then has a later LSN than the position.
+        let previous_lsn = streams.lsn_before(info, self.next_sequence).await?;
+        let is_replaced = previous_lsn.is_some_and(|lsn| lsn >= position.next_lsn);
+        Ok(is_replaced.then_some(info.sequences.start))
     }
 
     fn parse(text: &str) -> Option<EventId> {
