@@ -39,6 +39,7 @@ use cairnlog_engine::format::packed::pack_object;
 
 use self::head::SaveTimes;
 use self::lease::Leaseholder;
+pub(crate) use self::lease::PeerWriters;
 use super::BackupError;
 use super::compact::delete_late_uploads;
 use super::elements::disk_order;
@@ -331,6 +332,9 @@ impl Copier {
     /// different log.
     pub fn look(&mut self, source: &mut dyn Source) -> Result<Copied, BackupError> {
         self.cached = None;
+        if let Some(leaseholder) = &mut self.leaseholder {
+            leaseholder.stop_waiting();
+        }
         self.load(&source.state()?)?;
         match self.cached.take() {
             Some(CachedManifest { head, version: Some(_), .. }) => Ok(Copied::of(&head.recent)),

@@ -41,8 +41,8 @@ use cairnlog_engine::format::version::Fault;
 
 pub use addresses::BackupPlace;
 pub(crate) use addresses::repair_known_backups;
-pub(crate) use copy::HeadInfo;
 pub use copy::{Copied, Copier, Progress};
+pub(crate) use copy::{HeadInfo, PeerWriters};
 #[doc(hidden)]
 pub use erase::count_key;
 pub(crate) use erase::erase_copied;

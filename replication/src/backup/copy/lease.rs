@@ -9,6 +9,8 @@
 //!  LEASE-1. A server changes nothing in a backup until a foreign lease has expired.
 //!  LEASE-2. A server that has seen a foreign lease change stays out until it restarts. Otherwise a
 //!           clone would take over at the next restart of its original.
+//!  LEASE-3. That holds only if all nodes were connected. Otherwise the writer may be a deposed
+//!           leader that this process has never met, and its lease can expire.
 
 use std::time::{Duration, Instant};
 
@@ -22,13 +24,24 @@ use crate::events::now_ms;
 const COPY_TIME: Duration = Duration::from_secs(10);
 /// A lease that has expired this long ago by the wall clock needs no watching.
 const CLOCK_SKEW_MS_MAX: u64 = 300_000;
+/// A deposed leader usually changes its lease at most this often: with the copy that it has begun,
+/// and when it stops.
+const LATE_CHANGES_MAX: u32 = 2;
+
+/// What a server knows of the other nodes of its cluster.
+#[derive(Debug)]
+pub(crate) struct PeerWriters {
+    /// The writer ids of the nodes that have connected to this process.
+    pub(crate) ids: Vec<String>,
+    /// Whether all nodes are connected, so that no node has another id.
+    pub(crate) is_complete: bool,
+}
 
 /// A server that holds the lease of a backup, or wants it.
 #[derive(Debug)]
 pub(super) struct Leaseholder {
     writer: String,
-    /// The writer ids of the nodes that have connected to this one.
-    peers: Vec<String>,
+    peers: PeerWriters,
     duration: Duration,
     is_stopping: bool,
     /// The foreign lease in the manifest.
@@ -39,19 +52,22 @@ pub(super) struct Leaseholder {
 struct Watched {
     lease: Lease,
     since: Instant,
-    /// Whether it has replaced another foreign lease, so that its writer ran beside this server.
-    has_changed: bool,
+    /// How often one foreign lease has replaced another, so that its writer ran beside this server.
+    changes: u32,
+    /// Whether that writer cannot be a node of this cluster (LEASE-2).
+    is_clone: bool,
 }
 
 impl Leaseholder {
     fn new(writer: String, interval: Duration) -> Leaseholder {
         let margin = HEARTBEAT_INTERVAL + PAUSE_EXTENSION_MAX + COPY_TIME;
         let duration = interval.saturating_add(margin);
-        Leaseholder { writer, peers: Vec::new(), duration, is_stopping: false, watched: None }
+        let peers = PeerWriters { ids: Vec::new(), is_complete: true };
+        Leaseholder { writer, peers, duration, is_stopping: false, watched: None }
     }
 
     fn is_foreign(&self, lease: &Lease) -> bool {
-        lease.writer != self.writer && !self.peers.contains(&lease.writer)
+        lease.writer != self.writer && !self.peers.ids.contains(&lease.writer)
     }
 
     /// Whether this server may replace a manifest that has the lease `stored`.
@@ -60,8 +76,14 @@ impl Leaseholder {
         let watched = match (stored, previous) {
             (Some(lease), _) if !self.is_foreign(lease) => return true,
             (Some(lease), Some(previous)) if previous.lease == *lease => previous,
-            (Some(lease), previous) => {
-                Watched { lease: lease.clone(), since: now, has_changed: previous.is_some() }
+            (Some(lease), Some(previous)) => Watched {
+                lease: lease.clone(),
+                since: now,
+                changes: previous.changes.saturating_add(1),
+                is_clone: previous.is_clone || self.peers.is_complete,
+            },
+            (Some(lease), None) => {
+                Watched { lease: lease.clone(), since: now, changes: 0, is_clone: false }
             }
             // The prune of an older version drops the lease, whether or not its writer runs.
             (None, Some(previous)) => previous,
@@ -72,9 +94,20 @@ impl Leaseholder {
         let has_run_out = now.duration_since(watched.since) >= Duration::from_millis(duration_ms);
         let expiry_ms = renewed_ms.saturating_add(duration_ms);
         let is_long_expired = now_ms.saturating_sub(expiry_ms) > CLOCK_SKEW_MS_MAX;
-        let may_write = !watched.has_changed && (has_run_out || is_long_expired);
+        let may_write = !watched.is_clone && (has_run_out || is_long_expired);
         self.watched = Some(watched);
         may_write
+    }
+
+    fn awaits_expiry(&self) -> bool {
+        let watched = self.watched.as_ref();
+        watched.is_some_and(|watched| !watched.is_clone && watched.changes <= LATE_CHANGES_MAX)
+    }
+
+    /// Ends the wait of a node that no longer leads. Other nodes replace the lease meanwhile, so
+    /// the next one that it sees would be no sign of life.
+    pub(super) fn stop_waiting(&mut self) {
+        self.watched.take_if(|watched| !watched.is_clone);
     }
 
     /// Updates the lease of a manifest that is about to be saved.
@@ -88,7 +121,7 @@ impl Leaseholder {
     }
 
     fn is_of_peer(&self, lease: Option<&Lease>) -> bool {
-        lease.is_some_and(|lease| self.peers.contains(&lease.writer))
+        lease.is_some_and(|lease| self.peers.ids.contains(&lease.writer))
     }
 
     fn duration_ms(&self) -> u64 {
@@ -114,8 +147,8 @@ impl Copier {
         Copier { leaseholder: Some(Leaseholder::new(writer, interval)), ..self }
     }
 
-    /// Sets the writer ids of the other nodes, whose backup this copier continues at once.
-    pub(crate) fn set_peers(&mut self, writers: Vec<String>) {
+    /// Sets the other nodes, whose backup this copier continues at once.
+    pub(crate) fn set_peers(&mut self, writers: PeerWriters) {
         if let Some(leaseholder) = &mut self.leaseholder {
             leaseholder.peers = writers;
         }
@@ -131,10 +164,9 @@ impl Copier {
         }
     }
 
-    /// After [`BackupError::AnotherWriter`]: whether that writer has shown no sign of life yet.
+    /// After [`BackupError::AnotherWriter`]: whether that writer may have ended.
     pub(crate) fn awaits_expiry(&self) -> bool {
-        let watched = self.leaseholder.as_ref().and_then(|holder| holder.watched.as_ref());
-        watched.is_some_and(|watched| !watched.has_changed)
+        self.leaseholder.as_ref().is_some_and(Leaseholder::awaits_expiry)
     }
 
     /// Fails if another server may be writing the backup (LEASE-1).
@@ -201,7 +233,7 @@ mod tests {
         assert!(Server::new("b").may_write_at(0, None));
 
         let mut peer = Server::new("b");
-        peer.holder.peers.push("a".to_owned());
+        peer.holder.peers.ids.push("a".to_owned());
         assert!(peer.may_write_at(0, running.as_ref()));
 
         first.holder.is_stopping = true;
@@ -228,14 +260,50 @@ mod tests {
         let given_up = original.lease_at(3);
         for seconds in [4, 100_000] {
             assert!(!clone.may_write_at(seconds, given_up.as_ref()));
+            clone.holder.stop_waiting();
+            assert!(!clone.may_write_at(seconds, given_up.as_ref()));
             assert!(!clone.may_write_at(seconds, None));
         }
     }
 
     #[test]
+    fn a_deposed_leader_that_was_never_connected_is_no_clone() {
+        let mut deposed = Server::new("a");
+        let mut successor = Server::new("b");
+        successor.holder.peers.is_complete = false;
+        for seconds in [1, 2] {
+            assert!(!successor.may_write_at(seconds, deposed.lease_at(seconds).as_ref()));
+            assert!(successor.holder.awaits_expiry());
+        }
+        deposed.holder.is_stopping = true;
+        assert!(successor.may_write_at(3, deposed.lease_at(3).as_ref()));
+    }
+
+    #[test]
+    fn a_writer_that_goes_on_is_reported_although_a_node_is_down() {
+        let original = Server::new("a");
+        let mut clone = Server::new("b");
+        clone.holder.peers.is_complete = false;
+        for seconds in [0, 20, 40, 60] {
+            assert!(!clone.may_write_at(seconds, original.lease_at(seconds).as_ref()));
+        }
+        assert!(!clone.holder.awaits_expiry());
+    }
+
+    #[test]
+    fn the_leases_of_two_terms_are_no_sign_of_life() {
+        let mut node = Server::new("a");
+        assert!(!node.may_write_at(1, Server::new("crashed").lease_at(0).as_ref()));
+        node.holder.stop_waiting();
+        let lease = Server::new("rebooted").lease_at(1000);
+        assert!(!node.may_write_at(1001, lease.as_ref()));
+        assert!(node.may_write_at(1036, lease.as_ref()));
+    }
+
+    #[test]
     fn a_stopping_leader_leaves_the_lease_of_its_successor() {
         let mut first = Server::new("a");
-        first.holder.peers.push("b".to_owned());
+        first.holder.peers.ids.push("b".to_owned());
         first.holder.is_stopping = true;
         let taken = Server::new("b").lease_at(0);
         let mut saved = taken.clone();

@@ -44,8 +44,8 @@ use self::stopping::LastCopyRequest;
 use self::verifying::Verifier;
 use self::writer_id::writer_id;
 use crate::backup::{
-    BackupError, BackupPlace, BackupUrl, Copied, Copier, HeadInfo, LogStore, ScrubState, Store,
-    has_log, open_store, repair_known_backups,
+    BackupError, BackupPlace, BackupUrl, Copied, Copier, HeadInfo, LogStore, PeerWriters,
+    ScrubState, Store, has_log, open_store, repair_known_backups,
 };
 use crate::events::{Event, EventKind, now_ms};
 use crate::node::Log;
@@ -318,7 +318,7 @@ impl BackupThread {
             self.verifier.follow(&self.source.log, &*copier.store());
             return Ok(copied);
         }
-        copier.set_peers(self.source.required_log()?.site.peers.backup_writers());
+        copier.set_peers(self.source.required_log()?.peer_writers());
         if self.is_stopping {
             copier.prepare_stop();
         }
@@ -406,6 +406,11 @@ impl Log {
             }
             let _ = address.note_in(directory);
         }
+    }
+
+    fn peer_writers(&self) -> PeerWriters {
+        let is_complete = self.all_nodes_are_connected();
+        PeerWriters { ids: self.site.peers.backup_writers(), is_complete }
     }
 
     fn record_backup_wait(&self) {

@@ -59,6 +59,11 @@ impl Log {
         nodes.all(|node| node == self.site.config.node || self.site.peers.reads_backup_pages(node))
     }
 
+    pub(in crate::node) fn all_nodes_are_connected(&self) -> bool {
+        let mut nodes = self.current_peers().into_keys();
+        nodes.all(|node| node == self.site.config.node || self.site.peers.is_connected(node))
+    }
+
     /// Checks that all other nodes besides `except` have at least this protocol version, which is
     /// the first that supports `feature`. A node may be down if the roster vouches for it.
     pub(crate) fn require_version(

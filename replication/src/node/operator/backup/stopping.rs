@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::{BackupThread, StepInput};
-use crate::backup::{BackupError, Copied};
+use crate::backup::{BackupError, Copied, Copier};
 use crate::events::{Event, EventKind};
 use crate::node::Log;
 
@@ -27,8 +27,8 @@ const TIME_LIMIT: Duration = Duration::from_secs(8);
 const ATTEMPTS_MAX: u32 = 4;
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Asks the backup thread for the last copy, and takes its result.
-pub(super) type LastCopyRequest = oneshot::Sender<Result<Copied, BackupError>>;
+/// Asks the backup thread for the last copy, and takes its result or the reason of its failure.
+pub(super) type LastCopyRequest = oneshot::Sender<Result<Copied, String>>;
 
 /// The logs with a backup of a server that is shutting down. They stay readable for their backup
 /// threads until this is dropped.
@@ -67,7 +67,7 @@ impl LastCopies {
         for (log, response) in pending {
             match timeout_at(deadline, response).await {
                 Ok(Ok(Ok(copied))) => log.report_uncommitted_records(copied),
-                Ok(Ok(Err(error))) => log.report_failed_last_copy(&error.to_string()),
+                Ok(Ok(Err(reason))) => log.report_failed_last_copy(&reason),
                 Ok(Err(_)) => log.report_failed_last_copy("an internal error has stopped it"),
                 Err(_) => {
                     let reason = format!("it has not ended within {} s", TIME_LIMIT.as_secs());
@@ -107,7 +107,23 @@ impl BackupThread {
             result = self.step(input);
         }
         // The shutdown may have stopped waiting.
-        let _ = request.send(result);
+        let _ = request.send(result.map_err(|error| self.describe_failure(&error)));
+    }
+
+    /// The text of the error, unless that would blame a clone without evidence.
+    fn describe_failure(&self, error: &BackupError) -> String {
+        let awaits_expiry = self.copier.as_ref().is_some_and(Copier::awaits_expiry);
+        let is_deposed = self.source.open_log().is_some_and(|log| !log.replica().leads());
+        match error {
+            BackupError::AnotherWriter if awaits_expiry => {
+                "the lease of the backup's last writer has not expired yet".to_owned()
+            }
+            BackupError::Diverged(_) if is_deposed => {
+                "this node no longer leads, and the backup has other records than its log"
+                    .to_owned()
+            }
+            error => error.to_string(),
+        }
     }
 }
 
