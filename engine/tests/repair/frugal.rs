@@ -55,27 +55,71 @@ fn plain_segments_are_repaired_without_free_space() {
     assert_lost_only(&disk, &usual.lost(), end);
 }
 
-/// FRUGAL-1.
-#[test]
-fn a_power_cut_during_a_frugal_repair() {
-    let (damaged, end) = damaged_thrice();
-    let lost = repair_on(&damaged, false).unwrap().lost();
-    let disk = with_free_bytes(&damaged, 0);
+/// Cuts the power at every `stride`-th operation of a repair on a full disk, and repairs again.
+/// Calls `check` with each disk, which then has free space.
+fn cut_and_repair_again(damaged: &SimDisk, stride: usize, check: impl Fn(&SimDisk)) {
+    let disk = with_free_bytes(damaged, 0);
     let before = disk.operations();
     repair_on(&disk, false).unwrap();
     // Until then, the repair only reads.
-    for cut in disk.operations() - before.. {
-        let disk = with_free_bytes(&damaged, 0);
+    for cut in (disk.operations() - before..).step_by(stride) {
+        let disk = with_free_bytes(damaged, 0);
         disk.cut_at(disk.operations() + cut);
         let is_done = repair_on(&disk, true).is_ok();
         disk.restart(cut);
         repair_on(&disk, true).expect("a second repair finishes the first");
         disk.set_free_bytes(None);
-        assert_lost_only(&disk, &lost, end);
+        check(&disk);
         if is_done {
             break;
         }
     }
+}
+
+/// FRUGAL-1.
+#[test]
+fn a_power_cut_during_a_frugal_repair() {
+    let (damaged, end) = damaged_thrice();
+    let usual = copy(&damaged);
+    let lost = repaired(&usual).lost();
+    let batches = |disk: &SimDisk| disk.read_file(&file_name(1))[..60_000].to_vec();
+    cut_and_repair_again(&damaged, 1, |disk| {
+        assert!(batches(disk) == batches(&usual), "no remains of lost records stay");
+        assert_lost_only(disk, &lost, end);
+    });
+}
+
+/// FRUGAL-1, where the loss includes what tells the ends of a segment.
+#[test]
+#[ignore = "slow"]
+fn a_power_cut_during_a_frugal_repair_of_headers_and_footers() {
+    let damages = [
+        vec![(2, 0..20_000)],
+        vec![(2, 30_000..SEGMENT_BYTES)],
+        vec![(2, 30_000..45_000), (3, 0..512)],
+        vec![(4, 0..512), (4, 6000..6100)],
+    ];
+    for damage in damages {
+        let ClosedLog { disk: damaged, end, .. } = closed_log(Parity::Off);
+        for (segment, offsets) in damage {
+            zero(&damaged, segment, offsets);
+        }
+        let lost = repair_on(&damaged, false).unwrap().lost();
+        cut_and_repair_again(&damaged, 1, |disk| assert_lost_only(disk, &lost, end));
+    }
+}
+
+/// The unfinished file of the first repair has the space that the second one needs.
+#[test]
+#[ignore = "slow"]
+fn a_power_cut_during_the_repair_of_a_packed_segment() {
+    let (damaged, _) = packed_log();
+    flip(&damaged, 1, 5000);
+    damaged.remove_file("fork.reserve");
+    let missing = repair_on(&with_free_bytes(&damaged, 0), false).unwrap().missing_bytes;
+    assert!(missing > 0);
+    damaged.write_file("fork.reserve", &vec![0; usize::try_from(missing).unwrap()]);
+    cut_and_repair_again(&damaged, 3, |disk| assert!(is_whole(disk)));
 }
 
 #[test]

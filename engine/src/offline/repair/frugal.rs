@@ -53,15 +53,17 @@ fn change_in_place(disk: &dyn Disk, plan: &Plan, segment: &Surveyed) -> io::Resu
     if segment.sealing == Sealing::Sealed {
         // The old footer would describe other batches. An open writes a missing one.
         write_zeros(&*file, header.data_end()..header.segment_bytes)?;
-        file.sync()?;
     }
-    let mut rewriter = Rewriter::new(Arc::clone(&file), header, plan.superblock.cut);
-    put_regions(plan, segment, &mut rewriter)?;
-    rewriter.sync()?;
-    // An erasure would not find the remains of lost records.
+    // Neither an erasure nor a second repair would find the remains of lost records behind a lost
+    // range, so they go first. They prove nothing that the batch after them does not prove.
     for loss in segment.lost() {
         write_zeros(&*file, loss.offset + u64::from(header.block_bytes)..loss.lost.end_offset)?;
     }
+    file.sync()?;
+
+    let mut rewriter = Rewriter::new(Arc::clone(&file), header, plan.superblock.cut);
+    put_regions(plan, segment, &mut rewriter)?;
+    rewriter.sync()?;
     rewriter.finish(header, segment.sealing, &|_| ())
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A repair usually writes a new, plain file for each damaged segment, and keeps a copy of the old
 //! one. Without room for that, it is *frugal*: it keeps no copies, changes plain files in place,
-//! writes other sealed segments compressed, and uses the space of the reserve and of spare files.
+//! writes other sealed segments compressed, and uses the space of the files that hold no records.
 
 use std::io;
 
@@ -33,8 +33,8 @@ pub(super) struct Space {
     pub(super) is_frugal: bool,
     /// What even a frugal repair lacks.
     pub(super) missing_bytes: u64,
-    /// The files without content whose space a frugal repair needs. The next open creates a new
-    /// reserve.
+    /// The files whose space a frugal repair needs: the reserve, which the next open creates again,
+    /// spare files, and the unfinished files that the next open would remove.
     borrowed: Vec<String>,
     entries: Vec<Entry>,
 }
@@ -51,8 +51,10 @@ impl Space {
         space.is_frugal = true;
         space.missing_bytes = space.frugal_bytes(plan).saturating_sub(free_bytes);
         for entry in &space.entries {
-            let is_empty = matches!(classify(&entry.name), Name::Reserve | Name::Spare(_));
-            if is_empty && space.missing_bytes > 0 {
+            // After an interrupted repair, its unfinished file has the space of the reserve.
+            let is_dispensable =
+                matches!(classify(&entry.name), Name::Reserve | Name::Spare(_) | Name::Temporary);
+            if is_dispensable && space.missing_bytes > 0 {
                 space.missing_bytes = space.missing_bytes.saturating_sub(bytes_of(entry));
                 space.borrowed.push(entry.name.clone());
             }
