@@ -6,7 +6,7 @@
 
 use std::io;
 
-use super::Maintenance;
+use super::{Maintenance, UnusedSegment};
 use crate::IoFailure;
 use crate::directory::files::NewFile;
 use crate::error::is_full;
@@ -35,15 +35,20 @@ impl LogShared {
     /// as full afterwards.
     pub(crate) fn prepare_election_segment(&self, bytes: u64) -> Result<(), IoFailure> {
         let mut maintenance = self.lock_maintenance_with_timeout()?;
-        let number = self.lock_state().writer.next_segment_number();
+        let mut state = self.lock_state();
+        let number = state.writer.next_segment_number();
+        // The rename below replaces the file of a prepared segment, so the writer must not begin
+        // it meanwhile. After a failure, maintenance hands it back.
+        if let Some(other) = state.writer.take_prepared() {
+            maintenance.prepared = Some(UnusedSegment { number: other.number, bytes: other.bytes });
+        }
+        drop(state);
         let failed = |error| IoFailure::new("prepare", &file_name(number), error);
         self.check_changes_allowed().map_err(|error| failed(io::Error::other(error)))?;
         self.reset_stall_timers();
 
         let file = self.allocate_with_reserve(&mut maintenance, number, bytes).map_err(failed)?;
         file.sync().map_err(failed)?;
-        // The rename replaces the file of a prepared segment.
-        drop(self.lock_state().writer.take_prepared());
         maintenance.prepared = None;
         let file = file.rename().map_err(failed)?;
         self.sync_directory().map_err(failed)?;
