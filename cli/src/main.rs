@@ -75,7 +75,7 @@ fn run(shortfalls: &Shortfalls) -> Result<(), Failure> {
         Command::Log(command) => log::run(command),
         Command::Verify(args) => verify::run(args),
         Command::Digest(args) => digest::run(args, shortfalls),
-        Command::Fork(args) => fork::run(args),
+        Command::Fork(args) => fork::run(args, shortfalls),
         Command::Du(args) => du::run(args, shortfalls),
         Command::Inspect(directory) => inspect::run(directory),
         Command::Repair(args) => repair::run(args),

@@ -11,6 +11,7 @@ mod lacking;
 mod outdated;
 mod pruning;
 mod restoring;
+mod surveying;
 mod tight;
 
 use std::collections::BTreeMap;

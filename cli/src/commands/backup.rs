@@ -270,8 +270,10 @@ fn run_verify(args: &BackupVerifyArgs, shortfalls: &Shortfalls) -> Result<(), Fa
     if verified.logs.len() > 1 {
         report["verified_logs"] = verified.logs.into();
     }
-    facts::print(&report, args.format)?;
-    if verified.damaged.is_empty() { Ok(()) } else { Err(Exit::No.into()) }
+    if !verified.damaged.is_empty() {
+        shortfalls.incomplete("the backup is not whole: `damaged` names the objects");
+    }
+    facts::print(&report, args.format)
 }
 
 fn run_prune(args: &BackupPruneArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {

@@ -19,8 +19,9 @@ use super::stream::print_paused_expiry;
 use crate::args::{ForkArgs, RecordFormat};
 use crate::exit::{Exit, Failure};
 use crate::output::{self, human, print_message};
+use crate::shortfall::Shortfalls;
 
-pub(crate) fn run(args: &ForkArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &ForkArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     let directory = &args.directory;
     report_uncovered_logs(directory, LeftOut::UseDirectory);
     let forks = ForkReader::list(directory);
@@ -46,7 +47,7 @@ pub(crate) fn run(args: &ForkArgs) -> Result<(), Failure> {
         ))),
         // Printing defaults to the newest fork, but a restore requires an unambiguous choice.
         [.., newest] if !args.restore => print(directory, lsn, *newest, args.format),
-        [epoch] => restore(directory, lsn, *epoch),
+        [epoch] => restore(directory, lsn, *epoch, shortfalls),
         _ => {
             let epochs: Vec<String> = epochs.iter().map(Epoch::to_string).collect();
             let choices = epochs.join(" or ");
@@ -115,7 +116,12 @@ fn print(directory: &Path, lsn: Lsn, epoch: Epoch, format: RecordFormat) -> Resu
 }
 
 /// Undoes a rollback by appending the fork's records to the log again.
-fn restore(directory: &Path, lsn: Lsn, epoch: Epoch) -> Result<(), Failure> {
+fn restore(
+    directory: &Path,
+    lsn: Lsn,
+    epoch: Epoch,
+    shortfalls: &Shortfalls,
+) -> Result<(), Failure> {
     switch_to_owner_of(directory);
     let other_members = others_of(directory);
     let undone = lineage::undo(directory, lsn, epoch).map_err(|error| match error {
@@ -132,7 +138,7 @@ fn restore(directory: &Path, lsn: Lsn, epoch: Epoch) -> Result<(), Failure> {
             "next, start this node, and then start every other node once with `serve --adopt`",
         );
     }
-    print_paused_expiry(directory);
+    print_paused_expiry(directory, shortfalls);
     Ok(())
 }
 

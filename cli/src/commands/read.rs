@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use super::connecting;
 use super::server_logs::{LeftOut, location_of_stream, report_uncovered_logs};
 use super::status::left_out;
-use super::stream::{warn_if_unknown_consumer, warn_of_skipped_records};
+use super::stream::{describe_skipped_records, warn_if_unknown_consumer};
 use super::streams::{Access, ReadEvent, ReadRange, Streams, forward_records, read_failure};
 use crate::args::{Cluster, Location, ReadArgs, RecordFormat};
 use crate::exit::Failure;
@@ -102,7 +102,9 @@ fn print_stream(
     let mut from = args.from.map(Lsn::get);
     if let Some(consumer) = &args.consumer {
         let info = streams.info(name)?;
-        warn_of_skipped_records(&info, consumer);
+        if let Some(skipped) = describe_skipped_records(&info, consumer) {
+            printer.shortfalls.removed(skipped);
+        }
         warn_if_unknown_consumer(
             &info.consumers,
             consumer,

@@ -38,7 +38,7 @@ use super::lacking::{self, warn_of_lacking_records};
 use super::new_history::advise_client_restart;
 use super::ownership::switch_to_owner_of;
 use super::server_logs::{self, ServerLog};
-use super::stream::print_paused_expiry;
+use super::stream::{EXPIRY_IS_PAUSED, warn_of_lacking_keys};
 use crate::args::{Format, RestoreArgs};
 use crate::exit::Failure;
 use crate::output::print_message;
@@ -89,10 +89,12 @@ fn restore_logs(args: &RestoreArgs, shortfalls: &Shortfalls) -> Result<(), Failu
     }
     let mut reports = Vec::new();
     for (index, one) in all_logs(&restored).enumerate() {
+        let has_backup = index == 0 || logs.iter().any(|(number, _)| *number == one.log);
         report_shortfalls(one, shortfalls);
+        report_early_end(one, has_backup, options.target, shortfalls);
         print_notes(one);
         let mut fields = describe(one);
-        if !uses_old_manifest && !one.has_outdated_manifest && !one.lacks_checkpoint {
+        if has_backup && !uses_old_manifest && !one.has_outdated_manifest && !one.lacks_checkpoint {
             // The first log is at the top of `store`, whatever its number is.
             let place = if index == 0 { log } else { one.log };
             let end_lsn = Some(one.unlisted.as_ref().map_or(one.end_lsn, |lsns| lsns.start));
@@ -101,10 +103,16 @@ fn restore_logs(args: &RestoreArgs, shortfalls: &Shortfalls) -> Result<(), Failu
                 fields["lacking_streams"] = lacking::to_json(&streams);
             }
         }
+        if one.may_lack_keys && fields.get("lacking_streams").is_none() {
+            let place = if index == 0 { 1 } else { one.log };
+            warn_of_lacking_keys(&directory_of(directory, place), shortfalls);
+        }
         reports.push(LogReport { log: one.log, fields });
     }
     print_report(reports, directory, args.directory.format)?;
-    print_paused_expiry(directory);
+    if all_logs(&restored).any(|one| one.some_expire) {
+        print_message(EXPIRY_IS_PAUSED);
+    }
     if restored.is_server && args.directory.format == Format::Text {
         print_next_step(args, restored.log);
     }
@@ -129,13 +137,13 @@ fn print_report(reports: Vec<LogReport>, directory: &Path, format: Format) -> Re
     facts::print(&report, format)
 }
 
-/// Reports what a salvaged log lacks.
+/// Reports what a log lacks because of damage.
 fn report_shortfalls(restored: &Restored, shortfalls: &Shortfalls) {
     let log = restored.log;
     for Range { start, end } in &restored.lost {
         shortfalls.incomplete(format_args!(
             "log {log}: the records from LSN {start} to {end} are lost, because the backup has no \
-             intact copy of them"
+             intact copy of them. The other records were restored"
         ));
     }
     if restored.lacks_checkpoint {
@@ -150,6 +158,39 @@ fn report_shortfalls(restored: &Restored, shortfalls: &Shortfalls) {
              that continue it were restored, but records from LSN {} on may be missing",
             restored.end_lsn
         ));
+    }
+}
+
+/// Reports a log whose backup ends before the restored point, or is missing.
+fn report_early_end(
+    restored: &Restored,
+    has_backup: bool,
+    target: Target,
+    shortfalls: &Shortfalls,
+) {
+    let Some(complete_ms) = restored.complete_ms else { return };
+    let log = restored.log;
+    let Some(time) = local_time(complete_ms) else {
+        let text = format!(
+            "log {log} was restored as an empty log, because the backup has no records for it"
+        );
+        if has_backup {
+            print_message(text);
+        } else {
+            shortfalls.incomplete(format_args!(
+                "{text}: it lacks `{LOGS_DIRECTORY}/{log}`. Any records of that log are lost"
+            ));
+        }
+        return;
+    };
+    let text = format!(
+        "log {log}: the backup is complete only up to {time}, so later records may be missing"
+    );
+    // The end of the backup is wherever its last complete copy ends.
+    if target == Target::End {
+        print_message(text);
+    } else {
+        shortfalls.incomplete(text);
     }
 }
 
@@ -175,16 +216,6 @@ fn print_notes(restored: &Restored) {
             "deleted, expired and trimmed records were left out to save disk space, so a rollback \
              cannot go before LSN {lsn}. The backup still has them"
         ));
-    }
-    match restored.complete_ms.map(local_time) {
-        Some(Some(time)) => note(&format!(
-            "the backup is complete only up to {time}, so later records may be missing"
-        )),
-        Some(None) => print_message(format_args!(
-            "log {} was restored as an empty log, because the backup has no records for it",
-            restored.log
-        )),
-        None => {}
     }
 }
 

@@ -60,7 +60,7 @@ pub(crate) fn run(args: &RollbackArgs, shortfalls: &Shortfalls) -> Result<(), Fa
     } else {
         report_lacking(lacking, &mut report, shortfalls);
         if !args.dry_run {
-            print_paused_expiry(directory);
+            print_paused_expiry(directory, shortfalls);
             new_history::advise_client_restart();
         }
     }

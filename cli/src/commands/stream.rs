@@ -31,6 +31,10 @@ const LISTED_CONSUMERS_MAX: usize = 100;
 /// The maximum number of attempts of `stream set`. An attempt is repeated only if the change of
 /// another client has succeeded instead.
 const SET_ATTEMPTS_MAX: usize = 100;
+/// What a restore or a rollback says if streams or records of the log expire.
+pub(super) const EXPIRY_IS_PAUSED: &str = "stream expiry is paused, so that the recovered streams \
+                                           and records are not deleted because of their age. To \
+                                           resume expiry, run `cairnlog stream resume-expiry`";
 
 pub(crate) fn run(command: &StreamCommand, shortfalls: &Shortfalls) -> Result<(), Failure> {
     if let StreamCommand::Erase(args) = command {
@@ -160,7 +164,7 @@ fn print_outcome(
     if matches!(command, StreamCommand::Trim { .. }) {
         let info = streams.info(name)?;
         for consumer in &info.consumers {
-            warn_of_skipped_records(&info, &consumer.name);
+            describe_skipped_records(&info, &consumer.name).iter().for_each(print_message);
         }
     }
     Ok(())
@@ -306,38 +310,34 @@ pub(super) fn warn_if_unknown_consumer(known: &[ConsumerInfo], consumer: &str, r
     print_message(format_args!("consumer {consumer:?} {remark}; other consumers: {names}"));
 }
 
-/// Warns if records were removed before the consumer had processed them.
-pub(super) fn warn_of_skipped_records(info: &StreamInfo, consumer: &str) {
-    if let Some(missing) = info.missing_of(consumer) {
-        let first = missing.start;
-        let last = missing.end - 1;
-        print_message(format_args!(
-            "{} records were deleted before consumer {consumer:?} had processed them: offsets \
-             {first} to {last}",
-            missing.end - first
-        ));
-    }
+/// Names the records that were removed before the consumer had processed them, if there are any.
+pub(super) fn describe_skipped_records(info: &StreamInfo, consumer: &str) -> Option<String> {
+    let missing = info.missing_of(consumer)?;
+    let first = missing.start;
+    let last = missing.end - 1;
+    Some(format!(
+        "{} records were deleted before consumer {consumer:?} had processed them: offsets {first} \
+         to {last}",
+        missing.end - first
+    ))
 }
 
 /// Tells the user that expiry is paused after a restore or a rollback, if any stream has an expiry.
 /// Also warns of keys that did not come back.
-pub(super) fn print_paused_expiry(directory: &Path) {
+pub(super) fn print_paused_expiry(directory: &Path, shortfalls: &Shortfalls) {
     // Streams that cannot be read are reported when they are used.
     let some_expire = directories(directory)
         .iter()
         .any(|(_, path)| StreamReader::some_expire(path).unwrap_or(false));
     if some_expire {
-        print_message(
-            "stream expiry is paused, so that the recovered streams and records are not deleted \
-             because of their age. To resume expiry, run `cairnlog stream resume-expiry`",
-        );
+        print_message(EXPIRY_IS_PAUSED);
         for (_, path) in directories(directory) {
-            warn_of_lacking_keys(&path);
+            warn_of_lacking_keys(&path, shortfalls);
         }
     }
 }
 
-fn warn_of_lacking_keys(directory: &Path) {
+pub(super) fn warn_of_lacking_keys(directory: &Path, shortfalls: &Shortfalls) {
     let names = StreamReader::open(directory).and_then(|reader| reader.streams_lacking_keys());
     let names = names.unwrap_or_default();
     if let Some((first, others)) = names.split_first() {
@@ -345,7 +345,7 @@ fn warn_of_lacking_keys(directory: &Path) {
             0 => String::new(),
             count => format!(" and {count} more"),
         };
-        print_message(format_args!(
+        shortfalls.removed(format_args!(
             "stream {first:?}{others} may lack keys, because the segments with their values of \
              that moment were deleted. Choose a later moment, or restore a backup that has them"
         ));

@@ -54,6 +54,37 @@ fn stream_list_covers_all_logs() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_restore_that_lacks_the_end_of_a_log_is_no_success() {
+    let scratch = Scratch::new();
+    let log = &*scratch.log();
+    let url = &*scratch.path().join("backup");
+    three_logs(log);
+    answer(cairnlog("backup", log).arg("--to").arg(url));
+    let said_by = |name: &str, flags: &[&str], code| {
+        let output = restore(&scratch.path().join(name), url).args(flags).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        text_of(&output.stderr)
+    };
+    said_by("whole", &[], 0);
+
+    // Only the backup of log 1 goes on.
+    std::thread::sleep(std::time::Duration::from_millis(5));
+    let time = chrono::Utc::now().format("%Y-%m-%dT%H:%M:%S%.3fZ").to_string();
+    let node = start(log);
+    fill(&node, "orders", 1);
+    node.stop();
+    answer(cairnlog("backup", log).args(["--log", "1", "--to"]).arg(url));
+    let said = said_by("late", &["--to-time", &time], 1);
+    assert!(said.contains("log 2: the backup is complete only up to"), "{said}");
+
+    fs::remove_dir_all(url.join("logs/3")).unwrap();
+    let said = said_by("missing", &[], 1);
+    assert!(said.contains("log 3 was restored as an empty log"), "{said}");
+    assert!(!said.contains("cannot tell"), "{said}");
+}
+
+#[test]
 fn verify_covers_all_logs() {
     let scratch = Scratch::new();
     let log = &*scratch.log();

@@ -2,8 +2,8 @@
 //!
 //! `select` decides where each log ends, and `job` what it is built from. `space` decides whether
 //! it is packed, and whether `thin` leaves out its dead records. `build` creates the log in the
-//! subdirectory [`UNFINISHED`]. Its files are then moved into the target `directory`, the
-//! superblock last, so that nothing can open a partly restored log.
+//! subdirectory [`UNFINISHED`], and `survey` describes it meanwhile. Its files are then moved into
+//! the target `directory`, the superblock last, so that nothing can open a partly restored log.
 //!
 //! A server may have several logs. Each of them stores the list of logs, which omits log 1.
 //!
@@ -33,13 +33,15 @@ mod job;
 mod pieces;
 mod select;
 mod space;
+mod survey;
 mod thin;
 
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
 
 use cairnlog_engine::internals::sync_directory;
-use cairnlog_engine::streams::{LogList, StreamReader};
+use cairnlog_engine::streams::LogList;
 use cairnlog_engine::{LogReader, Lsn, LsnRange};
 
 use super::fetch::{read_intact, read_manifest, salvage_manifest};
@@ -63,6 +65,7 @@ use job::Job;
 pub use select::first_record_ms;
 use select::{SelectedLog, select_logs};
 use space::{Layout, choose_layout};
+use survey::Survey;
 
 /// The maximum number of attempts to build a log while a running backup replaces objects.
 const ATTEMPTS_MAX: usize = 5;
@@ -127,7 +130,8 @@ pub struct Restored {
     pub last_ms: u64,
     /// Whether it is the log of a server, and not that of an embedder.
     pub is_server: bool,
-    /// Records that are lost, because their objects are damaged.
+    /// Records that are lost, because their objects are damaged, or because the source had lost
+    /// them before they were copied.
     pub lost: Vec<LsnRange>,
     /// Set if this log's backup ends before the requested time. The backup then contains every
     /// record before this time, in milliseconds since 1970. 0 if the backup contains no records.
@@ -147,6 +151,14 @@ pub struct Restored {
     pub lacks_checkpoint: bool,
     /// The other logs of a server, by their numbers.
     pub logs: Vec<(u32, Restored)>,
+    /// Whether streams or records of the log expire.
+    #[doc(hidden)]
+    pub some_expire: bool,
+    /// False if every stream that keeps the last record of each key begins inside the log.
+    #[doc(hidden)]
+    pub may_lack_keys: bool,
+    /// The list of logs that the log stores.
+    list: Arc<LogList>,
 }
 
 impl Restored {
@@ -167,6 +179,9 @@ impl Restored {
             damaged_checkpoints: Vec::new(),
             lacks_checkpoint: false,
             logs: Vec::new(),
+            some_expire: false,
+            may_lack_keys: false,
+            list: Arc::default(),
         }
     }
 }
@@ -231,24 +246,19 @@ pub fn restore(
 
     let mut logs = Vec::new();
     for (log, directory) in directories(directory) {
-        let known = built.iter().find(|known| known.log == log).cloned();
-        let known = known.unwrap_or_else(|| Restored::of(log, Lsn::NONE));
-        let planned_end_lsn = known.end_lsn;
-        let mut restored = Restored { is_server, ..describe(&directory, known)? };
-        if options.salvages {
-            restored.lost = find_lost_ranges(&directory, planned_end_lsn)?;
-        }
-        logs.push((log, restored));
+        let known = match built.iter().find(|known| known.log == log) {
+            Some(known) => known.clone(),
+            None => Survey::default().complete(&directory, Restored::of(log, Lsn::NONE))?,
+        };
+        logs.push((log, Restored { is_server, ..describe(&directory, known)? }));
     }
 
     // `directories` always returns the top-level log first.
     let (_, mut main_log) = logs.remove(0);
     // If only one log was restored, it may be an additional log of a server, so look up its real
     // number.
-    if logs.is_empty()
-        && let Ok(list) = StreamReader::logs_in(directory)
-    {
-        main_log.log = log_number_in(&list, log_id);
+    if logs.is_empty() {
+        main_log.log = log_number_in(&main_log.list, log_id);
     }
     Ok(Restored { logs, ..main_log })
 }
@@ -263,7 +273,7 @@ pub(crate) fn restore_on(
     use cairnlog_engine::replica::Replica;
 
     let manifest = read_manifest(store)?;
-    let open = |config| Ok(Replica::open_on(std::sync::Arc::new(disk.clone()), config)?.0);
+    let open = |config| Ok(Replica::open_on(Arc::new(disk.clone()), config)?.0);
     let job = Job::new(store, 1, manifest, end_lsn, false)?;
     let mut meter = Meter { progress: Progress::default(), report: &mut |_| () };
     Builder::new(&job, Layout::Plain).build_with(&open, &mut meter).map(drop)
@@ -330,12 +340,11 @@ fn attempt(
     let mut built = Vec::new();
     for (job, selection) in jobs.into_iter().zip(selected) {
         let folder = directory_of(&directory.join(UNFINISHED), job.log);
-        let Built::Done { is_packed } = Builder::new(&job, *layout).build(&folder, meter)? else {
-            return Ok(None);
-        };
+        let result = Builder::new(&job, *layout).build(&folder, meter)?;
+        let Built::Done { is_packed, survey } = result else { return Ok(None) };
         let omitted = selection.omitted.as_ref();
         let unlisted = omitted.map(|omitted| omitted.lsns.start..job.end_lsn);
-        built.push(Restored {
+        let known = Restored {
             complete_ms: selection.complete_ms,
             is_packed,
             thinned_lsn: job.thinning.map(|thinning| thinning.checkpoint_lsn),
@@ -344,7 +353,8 @@ fn attempt(
             damaged_checkpoints: job.damaged_checkpoints,
             lacks_checkpoint: job.lacks_checkpoint,
             ..Restored::of(job.log, job.end_lsn)
-        });
+        };
+        built.push(survey.complete(&folder, known)?);
     }
     Ok(Some(built))
 }
@@ -401,13 +411,8 @@ fn build_empty_logs(
     restored: &[Restored],
     meter: &mut Meter<'_>,
 ) -> Result<Vec<Restored>, RestoreError> {
-    // Skip a log whose list cannot be read. That error is reported later, when the log's streams
-    // are used.
-    let newest_list = restored
-        .iter()
-        .filter_map(|selection| StreamReader::logs_in(directory_of(folder, selection.log)).ok())
-        .max_by_key(|list| list.version)
-        .unwrap_or_default();
+    let lists = restored.iter().map(|selection| Arc::clone(&selection.list));
+    let newest_list = lists.max_by_key(|list| list.version).unwrap_or_default();
     if log_number_in(&newest_list, log_id) > 1 {
         // An additional log is being restored on its own. Only log 1 has other logs below it.
         return Ok(Vec::new());
@@ -425,15 +430,6 @@ fn build_empty_logs(
             .push(Restored { complete_ms: Some(0), ..Restored::of(entry.number, Lsn::FIRST) });
     }
     Ok(empty_logs)
-}
-
-/// The records that are marked as lost, and those that are missing before `end_lsn`.
-fn find_lost_ranges(directory: &Path, end_lsn: Lsn) -> Result<Vec<LsnRange>, RestoreError> {
-    let mut report =
-        cairnlog_engine::offline::verify(directory, &mut |_, _| ()).map_err(to_log_error)?;
-    report.lost.push(report.end_lsn..end_lsn);
-    report.lost.retain(|range| !range.is_empty());
-    Ok(report.lost)
 }
 
 /// Adds the LSN range and the last timestamp of a restored log to what is `known` of it.

@@ -7,9 +7,11 @@
 //! Bounds: one table of streams.
 
 use std::io::{self, Read};
+use std::sync::Arc;
 
 use crate::format::batch::BatchHeader;
 use crate::streams::error::StreamError;
+use crate::streams::logs::{KnownLogs, LogList};
 use crate::streams::replay::apply_batch_up_to;
 use crate::streams::table::{Stream, StreamTable};
 use crate::{Lsn, LsnRange};
@@ -57,6 +59,25 @@ impl ReplayedTable {
     /// The streams that exist, in name order.
     pub(super) fn streams(&self) -> impl Iterator<Item = &Stream> {
         self.table.named_from("")
+    }
+
+    /// The list of logs; empty if the log has none.
+    #[must_use]
+    pub fn logs(&self) -> Arc<LogList> {
+        self.table.logs().map(|logs| Arc::clone(&logs.list)).unwrap_or_default()
+    }
+
+    /// Whether streams or records expire, by their settings or by an age limit in the list of logs.
+    #[must_use]
+    pub fn some_expire(&self) -> bool {
+        self.table.logs().is_some_and(KnownLogs::limits_age)
+            || self.streams().any(Stream::has_time_limits)
+    }
+
+    /// Whether a stream that keeps the last record of each key may have records before `first_lsn`.
+    #[must_use]
+    pub fn may_have_keys_before(&self, first_lsn: Lsn) -> bool {
+        self.table.keyed_from(Lsn::NONE).any(|stream| stream.first_lsn < first_lsn)
     }
 
     /// Applies an intact batch or a lost range. Ignores the records that the table already has, and

@@ -25,6 +25,7 @@ use cairnlog_engine::{Config, Lsn, Ticket};
 use super::job::Job;
 use super::pieces::{Piece, read_pieces};
 use super::space::Layout;
+use super::survey::Survey;
 use super::{Meter, RestoreError, UNFINISHED, compacted_error, read_object, to_log_error};
 use crate::backup::BackupError;
 use crate::backup::elements::{ElementCursor, committed_prefix, disk_order};
@@ -53,7 +54,7 @@ pub(super) struct Builder<'a> {
 /// The result of a build.
 pub(super) enum Built {
     /// The log is complete. `is_packed` tells whether the layout has made it pack segments.
-    Done { is_packed: bool },
+    Done { is_packed: bool, survey: Box<Survey> },
     /// An earlier build has left a log with another start or other gaps, which cannot be continued.
     Misfit,
 }
@@ -93,7 +94,7 @@ impl<'a> Builder<'a> {
             return Ok(Built::Misfit);
         }
         self.install_horizon(&replica)?;
-        self.append_objects(&replica, meter)?;
+        let survey = Box::new(self.append_objects(&replica, meter)?);
 
         let horizon_lsn = replica.horizon_lsn();
         if replica.log().durable_lsn() < horizon_lsn {
@@ -112,7 +113,7 @@ impl<'a> Builder<'a> {
         }
         let is_packed = self.packs && replica.log().archive().packed > 0;
         replica.close().map_err(to_log_error)?;
-        Ok(Built::Done { is_packed })
+        Ok(Built::Done { is_packed, survey })
     }
 
     /// Whether the log is new, or one that an interrupted restore has built in the same way.
@@ -257,7 +258,11 @@ impl<'a> Builder<'a> {
     }
 
     /// Appends the objects that the log does not have yet.
-    fn append_objects(&self, replica: &Replica, meter: &mut Meter<'_>) -> Result<(), RestoreError> {
+    fn append_objects(
+        &self,
+        replica: &Replica,
+        meter: &mut Meter<'_>,
+    ) -> Result<Survey, RestoreError> {
         // Resume where an interrupted restore stopped, which may be after records marked as lost.
         let log_end = replica.end_place();
         let done_count = if log_end.lsn == self.end_lsn {
@@ -267,6 +272,9 @@ impl<'a> Builder<'a> {
         };
         let (done, objects) = self.plan.objects.split_at(done_count);
         meter.skip(done.iter().map(|object| object.bytes).sum());
+        let first = self.plan.objects.first();
+        let is_new = first.is_none_or(|first| disk_order(first.start) == disk_order(log_end));
+        let mut survey = if is_new { Survey::begin(self.job) } else { Survey::default() };
 
         let mut tickets = VecDeque::new();
         read_ahead(objects, &|object| read_pieces(self.job, object), |contents| {
@@ -279,6 +287,7 @@ impl<'a> Builder<'a> {
                     }
                     for piece in pieces? {
                         self.append_piece(replica, &piece, &mut tickets)?;
+                        survey.add(&piece, self.end_lsn).map_err(BackupError::from)?;
                     }
                     if packs_now {
                         // A segment is sealed only after the header of the next one is durable.
@@ -290,7 +299,8 @@ impl<'a> Builder<'a> {
                 join(packer)
             })
         })?;
-        wait_for_writes(&mut tickets, 0)
+        wait_for_writes(&mut tickets, 0)?;
+        Ok(survey)
     }
 
     /// Appends what the log lacks of a piece.

@@ -10,6 +10,7 @@ use super::{RestoreError, RestoreOptions, Target, compacted_error, read_object};
 use crate::backup::BackupError;
 use crate::backup::elements::ElementCursor;
 use crate::backup::fetch::read_manifest;
+use crate::backup::history::salvage::{intact_batches, read_damaged};
 use crate::backup::logs::logs_in;
 use crate::backup::manifest::{Manifest, Object};
 use crate::backup::omitted::{Listing, Omitted, load_listing};
@@ -57,7 +58,7 @@ pub(super) fn select_logs(
             }
             target => (target, None),
         };
-        let end_lsn = resolve_end_lsn(&store, &manifest, target)?;
+        let end_lsn = resolve_end_lsn(&store, &manifest, target, options.salvages)?;
         let omitted =
             omitted.filter(|omitted| target == Target::End || end_lsn > omitted.lsns.start);
         if let Some(Omitted { lsns, is_outdated: true, .. }) = &omitted
@@ -79,6 +80,7 @@ fn resolve_end_lsn(
     store: &dyn Store,
     manifest: &Manifest,
     target: Target,
+    salvages: bool,
 ) -> Result<Lsn, RestoreError> {
     let end_lsn = manifest.end_place().map_or(Lsn::FIRST, |end| end.lsn);
     let time_ms = match target {
@@ -88,7 +90,18 @@ fn resolve_end_lsn(
     };
     // If no batch is as recent as the requested time, all records are restored.
     let Some(object) = manifest.object_at(time_ms) else { return Ok(end_lsn) };
-    let Some(batch) = first_batch_since(store, object, time_ms)? else { return Ok(object.end.lsn) };
+    let is_listed =
+        |name: &str| load_listing(store, true).is_ok_and(|now| now.manifest.lists(name));
+    let batch = match first_batch_since(store, object, time_ms) {
+        // Damaged batches before the first later one count as lost, whatever their time was.
+        Err(RestoreError::Damaged { name, .. }) if salvages && is_listed(&name) => {
+            let content = read_damaged(store, object).map_err(BackupError::from)?;
+            let intact = intact_batches(&content, object, manifest.log_id);
+            intact.into_iter().map(|(batch, _)| batch).find(|batch| reaches(batch, time_ms))
+        }
+        batch => batch?,
+    };
+    let Some(batch) = batch else { return Ok(object.end.lsn) };
 
     if batch.is_compacted() {
         // The time may lie between two of the batches that this one covers.
@@ -141,11 +154,15 @@ fn first_batch_since(
     let mut cursor = ElementCursor::new(&content, object.start);
     while let Some(element) = cursor.next().map_err(BackupError::from)? {
         if let Some(batch) = element.batch
-            && (batch.record_count > 0 || batch.is_compacted())
-            && batch.last_time_ms() >= time_ms
+            && reaches(&batch, time_ms)
         {
             return Ok(Some(batch));
         }
     }
     Ok(None)
+}
+
+/// Whether a batch has or covers records that were appended at or after `time_ms`.
+fn reaches(batch: &BatchHeader, time_ms: u64) -> bool {
+    (batch.record_count > 0 || batch.is_compacted()) && batch.last_time_ms() >= time_ms
 }

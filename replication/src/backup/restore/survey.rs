@@ -1,0 +1,119 @@
+//! Learns what a restore must know about a log from the batches that it writes: the lost records,
+//! and the state of the streams. Otherwise it would read the log again, from its newest checkpoint
+//! on for each question about streams.
+//!
+//! Invariants, with their tests in tests/backup_compaction/surveying.rs
+//!  SURVEY-1. A restore reports every lost range of its log, also one that the source already had,
+//!      or that an interrupted restore has written. Tests: `a_loss_of_the_source_is_reported`,
+//!      `a_loss_of_an_interrupted_salvage_is_reported`.
+//!
+//! Bounds: one table of streams.
+
+use std::path::Path;
+
+use cairnlog_engine::format::version::Fault;
+use cairnlog_engine::internals::ReplayedTable;
+use cairnlog_engine::streams::StreamReader;
+use cairnlog_engine::{Lsn, LsnRange};
+
+use super::job::Job;
+use super::pieces::Piece;
+use super::{RestoreError, Restored, to_log_error};
+use crate::backup::elements::ElementCursor;
+use crate::backup::fetch::read_checkpoint;
+
+/// What is `None` has to be read from the finished log. The default knows nothing.
+#[derive(Default)]
+pub(super) struct Survey {
+    first_lsn: Lsn,
+    lost: Option<Vec<LsnRange>>,
+    table: Option<ReplayedTable>,
+}
+
+impl Survey {
+    /// For a build that writes all objects of the job.
+    pub(super) fn begin(job: &Job<'_>) -> Survey {
+        let first_lsn = job.plan().start.map_or(Lsn::FIRST, |start| start.at.lsn);
+        Survey { first_lsn, lost: Some(Vec::new()), table: stored_table(job) }
+    }
+
+    /// Takes the next piece of a log that ends before `end_lsn`.
+    pub(super) fn add(&mut self, piece: &Piece, end_lsn: Lsn) -> Result<(), Fault> {
+        let Some(content) = &piece.content else {
+            // The log may end early, and get another checkpoint.
+            *self = Survey::default();
+            return Ok(());
+        };
+        let mut cursor = ElementCursor::new(content, piece.start);
+        while let Some(element) = cursor.next()? {
+            let Some(batch) = element.batch else { continue };
+            let lsns = batch.base_lsn..batch.end_lsn().min(end_lsn);
+            if let Some(lost) = &mut self.lost
+                && batch.is_lost_range()
+                && !lsns.is_empty()
+            {
+                lost.push(lsns);
+            }
+            if let Some(table) = &mut self.table
+                && table.add(&batch, &content[element.range]).is_err()
+            {
+                self.table = None;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the findings to what is `known` of the finished log in `directory`.
+    pub(super) fn complete(
+        self,
+        directory: &Path,
+        known: Restored,
+    ) -> Result<Restored, RestoreError> {
+        let lost = match self.lost {
+            Some(lost) => lost,
+            None => find_lost_ranges(directory, known.end_lsn)?,
+        };
+        let mut restored = Restored { lost, ..known };
+        if let Some(table) = self.table {
+            restored.list = table.logs();
+            restored.some_expire = table.some_expire();
+            restored.may_lack_keys = table.may_have_keys_before(self.first_lsn);
+        } else {
+            // Streams that cannot be read are reported when they are used.
+            restored.list = StreamReader::logs_in(directory).unwrap_or_default();
+            restored.some_expire = StreamReader::some_expire(directory).unwrap_or(false);
+            // Keys count as a kind of expiry.
+            restored.may_lack_keys = restored.some_expire;
+        }
+        Ok(restored)
+    }
+}
+
+/// The table in the newest checkpoint that the log gets, or else that before its first record.
+fn stored_table(job: &Job<'_>) -> Option<ReplayedTable> {
+    if job.lacks_checkpoint {
+        return None;
+    }
+    if let Some(thinning) = &job.thinning {
+        let mut content = &thinning.checkpoint[..];
+        let lsn = thinning.checkpoint_lsn;
+        return ReplayedTable::from_checkpoint(&mut content, lsn, job.end_lsn).ok();
+    }
+    let plan = job.plan();
+    let Some(newest) = plan.checkpoints.last() else {
+        return plan.start.is_none().then(|| ReplayedTable::from_first_record(job.end_lsn));
+    };
+    let table = read_checkpoint(&job.store, newest, |content| {
+        ReplayedTable::from_checkpoint(content, Lsn::new(newest.lsn), job.end_lsn)
+    });
+    table.ok()
+}
+
+/// The records that are marked as lost, and those that are missing before `end_lsn`.
+fn find_lost_ranges(directory: &Path, end_lsn: Lsn) -> Result<Vec<LsnRange>, RestoreError> {
+    let mut report =
+        cairnlog_engine::offline::verify(directory, &mut |_, _| ()).map_err(to_log_error)?;
+    report.lost.push(report.end_lsn..end_lsn);
+    report.lost.retain(|range| !range.is_empty());
+    Ok(report.lost)
+}
