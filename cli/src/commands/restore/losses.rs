@@ -4,12 +4,14 @@
 //! needs `--salvage`, and is no success even then. Other damage only causes a warning.
 //! Test: `damage_counts_only_if_it_may_hide_records` in cli/tests/backup/single_streams.rs.
 
+use std::collections::BTreeSet;
+
 use cairnlog_engine::LsnRange;
 use cairnlog_engine::internals::{AbsentRecords, Fate, Unseen, UnseenCause};
 use cairnlog_replication::StreamInfo;
 use cairnlog_replication::backup::Target;
 
-use super::generations::{Choice, time_of};
+use super::generations::{Choice, flag_for, time_of};
 use super::search::{Found, Search, SearchedLog};
 use super::selection::Wanted;
 use crate::args::RestoreArgs;
@@ -87,6 +89,9 @@ impl Losses {
                     self.add_unseen(&subject, &unseen, search.target);
                 }
             }
+            if search.target == Target::End {
+                self.add_prefix_deletions(search, choice);
+            }
             return;
         };
 
@@ -123,6 +128,31 @@ impl Losses {
                  in a part of the log that this backup lacks"
             ));
         }
+    }
+
+    /// A prefix selects only the streams that exist. One of them may be the successor of the stream
+    /// that the user wants back.
+    fn add_prefix_deletions(&mut self, search: &Search<'_>, choice: &Choice) {
+        let names = choice.streams.iter().map(|found| found.generation.info.name.as_str());
+        let copied: BTreeSet<&str> = names.collect();
+        let mut newest_left_out = None;
+        for deleted in search.prefix_deletions() {
+            let name = deleted.info.name.as_str();
+            let event = format!("{name:?} was deleted at {}", time_of(deleted.end_ms));
+            let flags = format!("--stream {name} {}", flag_for(deleted, [deleted].into_iter()));
+            if copied.contains(name) {
+                self.missing.push(format!(
+                    "{event}, and created again: the copy has only its later records. For the \
+                     earlier ones, use {flags}"
+                ));
+            } else {
+                newest_left_out = Some(format!(
+                    "deleted streams with this prefix were not copied. Most recently, {event}: to \
+                     recover it, use {flags}"
+                ));
+            }
+        }
+        self.removed.extend(newest_left_out);
     }
 
     fn add_doubts_of_log(&mut self, log: &SearchedLog<'_>, target: Target) {

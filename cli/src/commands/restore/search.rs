@@ -6,12 +6,14 @@
 use std::collections::BTreeMap;
 
 use cairnlog_engine::internals::{Fate, Generation, StreamHistory};
-use cairnlog_kafka::partition_of_stream;
+use cairnlog_engine::streams::RESERVED_PREFIX;
+use cairnlog_kafka::{RESTORING_TYPE, partition_of_stream};
 use cairnlog_replication::StreamInfo;
 use cairnlog_replication::backup::{BackupUrl, LogBackup, Replayed, RestoreError, Target};
 
 use super::restore_failure;
 use super::selection::Wanted;
+use crate::commands::backup::local_time;
 use crate::exit::Failure;
 use crate::progress::Progress;
 
@@ -121,6 +123,17 @@ impl<'a> Search<'a> {
         self.logs.iter().flat_map(|log| log.replayed.history.unknown_deletions(name)).collect()
     }
 
+    /// The newest deleted streams that had records and the prefix of `--stream`, the oldest first.
+    pub(super) fn prefix_deletions(&self) -> Vec<&Generation> {
+        let all = self.logs.iter().flat_map(|log| log.replayed.history.prefix_deletions());
+        let mut deletions: Vec<&Generation> = all.collect();
+        deletions.retain(|Generation { info, .. }| {
+            !info.name.starts_with(RESERVED_PREFIX) && !info.settings.has_type(RESTORING_TYPE)
+        });
+        deletions.sort_by_key(|generation| generation.end_ms);
+        deletions
+    }
+
     /// The logs in which a stream of this name can have been.
     pub(super) fn logs_with(&self, name: &str) -> Vec<&SearchedLog<'a>> {
         let lists = self.logs.iter().filter_map(|log| log.replayed.history.log_list());
@@ -134,6 +147,11 @@ impl<'a> Search<'a> {
 
     /// Adds to the failure of a search what may have hidden the stream.
     pub(super) fn explain(&self, failure: Failure) -> Failure {
+        if let Some(newest) = self.prefix_deletions().last()
+            && let Some(time) = local_time(newest.end_ms)
+        {
+            return failure.with_note(&format!("{:?} was deleted at {time}", newest.info.name));
+        }
         let mut damaged = self.logs.iter().flat_map(|log| &log.replayed.damaged);
         if let Some((_, damage)) = damaged.next() {
             return failure.with_note(&format!("or its creation is lost, because {damage}"));
@@ -174,13 +192,16 @@ fn replay_all<'a>(
     let mut logs = Vec::new();
     let mut earlier_bytes = 0;
     for (index, backup) in backups.iter().enumerate() {
-        let (history, later_bytes) = match scope {
+        let (mut history, later_bytes) = match scope {
             Scope::NearTarget => (backup.history_near(target, is_watched.clone())?, 0),
             Scope::WholeBackup => {
                 let later_bytes: u64 = backups[index + 1..].iter().map(LogBackup::bytes).sum();
                 (StreamHistory::new(is_watched.clone()), later_bytes)
             }
         };
+        if wanted.topic.is_none() {
+            history.watch_prefix(&wanted.name);
+        }
         let mut done_bytes = 0;
         let replayed = backup.replay(history, target, &mut |read| {
             done_bytes = read.done_bytes;

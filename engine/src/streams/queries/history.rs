@@ -8,9 +8,10 @@
 //! Invariant UNSEEN-1. A generation that an unseen range may have changed names that range.
 //! Tests: cli/tests/backup/single_streams.rs.
 //!
-//! Bounds: two tables of streams while a checkpoint is loaded, and the watched generations.
+//! Bounds: two tables of streams while a checkpoint is loaded, the watched generations, and
+//! [`PREFIX_DELETIONS_MAX`] others.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::io::{self, Read};
 
 use super::deletions::start_of_append;
@@ -26,6 +27,8 @@ use crate::{Lsn, LsnRange};
 
 /// Further unseen ranges are merged into the last one.
 const UNSEEN_RANGES_MAX: usize = 1024;
+/// A prefix may have any number of deleted streams. Only the newest ones are kept.
+const PREFIX_DELETIONS_MAX: usize = 1024;
 
 /// Why a backup does not show some records. Later variants are worse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -105,6 +108,8 @@ pub struct StreamHistory {
     ended: Vec<Generation>,
     unknown_deletions: Vec<(String, u64)>,
     first_content_types: HashMap<Lsn, String>,
+    prefix: Option<String>,
+    prefix_deletions: VecDeque<Generation>,
     /// The time of the newest batch, and the first LSN with that time.
     time_ms: u64,
     time_lsn: Lsn,
@@ -121,6 +126,8 @@ impl StreamHistory {
             ended: Vec::new(),
             unknown_deletions: Vec::new(),
             first_content_types: HashMap::new(),
+            prefix: None,
+            prefix_deletions: VecDeque::new(),
             time_ms: 0,
             time_lsn: Lsn::FIRST,
         }
@@ -131,6 +138,11 @@ impl StreamHistory {
         self.is_watched = Box::new(is_watched);
         self.ended.clear();
         self.unknown_deletions.clear();
+    }
+
+    /// Collects the [`StreamHistory::prefix_deletions`] for this prefix.
+    pub fn watch_prefix(&mut self, prefix: &str) {
+        self.prefix = Some(prefix.to_owned());
     }
 
     /// The LSN of the next record that the replay needs.
@@ -192,10 +204,20 @@ impl StreamHistory {
             else {
                 continue;
             };
-            if lsns.contains(&lsn) && (self.is_watched)(stream) {
-                // The partitions of a topic are deleted in one append, and so end at one LSN.
-                let append_lsn = header.base_lsn.plus(start_of_append(header, batch, index).into());
-                apply_batch_up_to(&mut self.table, header, batch, append_lsn)?;
+            let is_watched = (self.is_watched)(stream);
+            let is_prefix_deletion =
+                matches!(operation, Operation::Delete { is_expired: false, .. })
+                    && self.prefix.as_deref().is_some_and(|prefix| stream.starts_with(prefix));
+            if !lsns.contains(&lsn) || !(is_watched || is_prefix_deletion) {
+                continue;
+            }
+            // The partitions of a topic are deleted in one append, and so end at one LSN.
+            let append_lsn = header.base_lsn.plus(start_of_append(header, batch, index).into());
+            apply_batch_up_to(&mut self.table, header, batch, append_lsn)?;
+            if is_prefix_deletion {
+                self.note_prefix_deletion(stream);
+            }
+            if is_watched {
                 self.note_operation(lsn, operation);
             }
         }
@@ -225,6 +247,19 @@ impl StreamHistory {
         if !of_append.any(|ended| ended.info.id == stream.id) {
             self.ended.push(self.describe(stream, fate));
         }
+    }
+
+    /// The table ends before the append that deletes this stream.
+    fn note_prefix_deletion(&mut self, name: &str) {
+        let Ok(stream) = self.table.find(name) else { return };
+        if stream.next_sequence == 0 {
+            return;
+        }
+        let generation = self.describe(stream, Fate::Deleted);
+        if self.prefix_deletions.len() == PREFIX_DELETIONS_MAX {
+            self.prefix_deletions.pop_front();
+        }
+        self.prefix_deletions.push_back(generation);
     }
 
     /// Moves past records that cannot be applied.
@@ -283,6 +318,12 @@ impl StreamHistory {
     #[must_use]
     pub fn ended(&self) -> &[Generation] {
         &self.ended
+    }
+
+    /// The streams with the watched prefix that had records, and that were deleted last. Expired
+    /// streams are left out.
+    pub fn prefix_deletions(&self) -> impl Iterator<Item = &Generation> {
+        self.prefix_deletions.iter()
     }
 
     /// The times at which streams of this name were deleted whose creation is unseen. The time is 0
