@@ -25,6 +25,9 @@ pub(crate) struct Progress {
     verb: Option<&'static str>,
     started_at: Instant,
     next_line_at: Instant,
+    /// The last count, and since when it has grown. A command may prepare first, or begin again.
+    done: u64,
+    counted_since: Instant,
 }
 
 impl Progress {
@@ -32,7 +35,14 @@ impl Progress {
     pub(crate) fn hidden() -> Progress {
         let started_at = Instant::now();
         let next_line_at = started_at + LINE_INTERVAL;
-        Progress { bar: None, verb: None, started_at, next_line_at }
+        Progress {
+            bar: None,
+            verb: None,
+            started_at,
+            next_line_at,
+            done: 0,
+            counted_since: started_at,
+        }
     }
 
     /// Shows a bar that counts bytes, if standard error is a terminal.
@@ -73,6 +83,11 @@ impl Progress {
 
     /// Updates the bar, or prints a line if one is due.
     pub(crate) fn show(&mut self, done: u64, total: u64) {
+        if done == 0 || done < self.done {
+            self.counted_since = Instant::now();
+            self.bar.iter().for_each(ProgressBar::reset_eta);
+        }
+        self.done = done;
         if let Some(bar) = &self.bar {
             bar.set_length(total);
             bar.set_position(done);
@@ -83,7 +98,7 @@ impl Progress {
             && Instant::now() >= self.next_line_at
         {
             self.next_line_at = Instant::now() + LINE_INTERVAL;
-            print_message(line(verb, done, total, self.started_at.elapsed()));
+            print_message(line(verb, done, total, self.counted_since.elapsed()));
         }
     }
 
@@ -110,6 +125,17 @@ fn line(verb: &str, done_bytes: u64, total_bytes: u64, elapsed: Duration) -> Str
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_rate_leaves_out_a_preparation_and_an_earlier_attempt() {
+        let mut progress = Progress::hidden();
+        for (done, begins_anew) in [(0, true), (5, false), (9, false), (2, true)] {
+            std::thread::sleep(Duration::from_millis(2));
+            let before = progress.counted_since;
+            progress.show(done, 10);
+            assert_eq!(progress.counted_since > before, begins_anew, "{done}");
+        }
+    }
 
     #[test]
     fn a_line_has_the_time_left_once_it_is_known() {
