@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use cairnlog_engine::Config;
 use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamSettings};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{back_up, backup, object, restore};
 use crate::common::serving::{Node, serve_directory, text};
@@ -219,6 +219,71 @@ fn a_backup_is_late_only_if_it_lacks_records() {
     assert!(said.contains(flag), "{said}");
     place.restore(&format!("--topic busy {flag}"), 0);
     assert_eq!(place.run("read --stream busy~1"), lines_of(0..8));
+}
+
+#[test]
+fn a_late_backup_lacks_the_records_of_added_partitions() {
+    let place = Place::new();
+    place.run("topic create grown --partitions 1");
+    place.append("grown", 0..2);
+    back_up(&mut place.node.client("backup"), place.path("backup"));
+    place.run("topic grow grown --partitions 3");
+    place.append("grown~2", 0..4);
+    place.run("topic delete grown");
+
+    let said = place.restore("--topic grown", 1);
+    assert!(said.contains(r#""grown~2" was deleted"#) && said.contains("its 4 records"), "{said}");
+    assert!(!said.contains("grown~1"), "{said}");
+}
+
+#[test]
+fn a_prefix_does_not_hide_its_deleted_streams() {
+    let place = Place::new();
+    place.change(&[], |log| {
+        for stream in ["a/kept", "a/gone", "b/reused", "c/gone"] {
+            fill(log, stream, 0..3);
+        }
+        fill(log, "a/empty", 0..0);
+        for stream in ["a/gone", "a/empty", "b/reused", "c/gone"] {
+            log.delete(stream).unwrap();
+        }
+        fill(log, "a/empty", 0..1);
+        fill(log, "b/reused", 0..1);
+    });
+    let said = place.restore("--stream a/ --keep-offsets", 0);
+    assert!(said.contains("warning: deleted streams") && said.contains("a/gone"), "{said}");
+    let said = place.restore("--stream c/ --keep-offsets", 1);
+    assert!(said.contains(r#""c/gone" was deleted at"#), "{said}");
+
+    let said = place.restore("--stream b/ --as later/ --keep-offsets", 1);
+    assert_eq!(place.offsets("later/reused"), [0]);
+    let (_, flags) = said.lines().find_map(|line| line.split_once("earlier ones, use ")).unwrap();
+    place.restore(&format!("{flags} --as earlier"), 0);
+    assert_eq!(place.offsets("earlier"), [0, 1, 2]);
+}
+
+#[test]
+fn a_copy_without_offsets_describes_its_source_in_json() {
+    let place = Place::new();
+    let end_lsn = place.change(&[], |log| fill(log, "s", 0..3));
+    damage_record(&place.path("backup"), 1);
+    let reports = |name: &str| -> Vec<Value> {
+        let mut command = restore(&place.path("scratch"), place.path("backup"));
+        command.args(["--stream", "s", "--as", name, "--salvage", "--format", "json"]);
+        let output = command.args(["--server", &place.node.quic]).output().unwrap();
+        assert_code(&output, 1);
+        let printed = String::from_utf8(output.stdout).unwrap();
+        printed.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    };
+
+    let first = reports("first");
+    let [source, copy] = &first[..] else { panic!("{first:?}") };
+    assert_eq!(source["first_lsn"], 1);
+    assert_eq!(source["end_lsn"], end_lsn);
+    assert_eq!(source["lost"], json!([{"from_lsn": end_lsn - 2, "to_lsn": end_lsn - 1}]));
+    assert!(source["last_record_ms"].is_u64() && source["directory"].is_string(), "{source}");
+    assert_eq!(*copy, json!({"streams": 1, "records": 2}));
+    assert_eq!(reports("second"), first[1..]);
 }
 
 /// EXTRACTION-1.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::internals::{Fate, Generation};
 use cairnlog_http::health::replicas_of;
-use cairnlog_kafka::RESTORING_TYPE;
+use cairnlog_kafka::{RESTORING_TYPE, partition_of_stream};
 use cairnlog_replication::backup::{LogStore, Store, read_manifest};
 use cairnlog_replication::{Client, ClientError, StreamError};
 use tokio::runtime::{Builder, Runtime};
@@ -15,6 +15,7 @@ use tokio::runtime::{Builder, Runtime};
 use super::generations::{flag_for, is_copy, time_of};
 use super::losses::Losses;
 use super::search::{Found, Search, SearchedLog};
+use super::selection::Wanted;
 use crate::args::{Cluster, RestoreArgs};
 use crate::commands::{backup, connecting};
 use crate::exit::Failure;
@@ -59,6 +60,7 @@ fn ends_before(store: &dyn Store, lsn: u64) -> bool {
 /// lacks. `search` has reached the end of the backup.
 pub(super) fn add_later_records(
     search: Search<'_>,
+    wanted: &Wanted,
     chosen: &[Found],
     cluster: &Cluster,
     losses: &mut Losses,
@@ -80,7 +82,7 @@ pub(super) fn add_later_records(
             if !known.is_empty() {
                 let entry = list.logs.iter().find(|one| one.log_id == log.backup.manifest.log_id);
                 let cluster = Cluster { log: entry.map(|entry| entry.number), ..cluster.clone() };
-                follow_log(runtime, &cluster, log, &known, losses)?;
+                follow_log(runtime, &cluster, log, wanted, &known, losses)?;
             }
         }
         Ok(())
@@ -114,6 +116,7 @@ fn follow_log(
     runtime: &Runtime,
     cluster: &Cluster,
     log: SearchedLog<'_>,
+    wanted: &Wanted,
     known: &BTreeMap<String, &Generation>,
     losses: &mut Losses,
 ) -> Result<(), Failure> {
@@ -129,7 +132,11 @@ fn follow_log(
     let existing = known.iter().filter(|(_, generation)| generation.fate == Fate::Exists);
     let mut unexplained: BTreeSet<&String> = existing.map(|(name, _)| name).collect();
     let names: BTreeSet<String> = known.keys().cloned().collect();
-    history.watch(move |name| names.contains(name));
+    // The topic may have got more partitions.
+    let first = wanted.topic.is_some().then(|| wanted.name.clone());
+    history.watch(move |name| {
+        names.contains(name) || first.as_deref() == Some(partition_of_stream(name).0)
+    });
     let start_lsn = history.end_lsn();
     let mut progress = Progress::of_records();
     // What a failed or partial read leaves open is reported below.
@@ -143,7 +150,7 @@ fn follow_log(
         let name = &later.info.name;
         unexplained.remove(name);
         let together = history.ended().iter().filter(|other| other.end_lsn == later.end_lsn);
-        if let Some(lacking) = describe_lacking(known[name], later) {
+        if let Some(lacking) = describe_lacking(known.get(name).copied(), later) {
             losses.missing(format!(
                 "the backup is late: {name:?} was deleted at {}, and the copy lacks {lacking}. \
                  When the backup has caught up, restore again with {}",
@@ -163,14 +170,14 @@ fn follow_log(
 }
 
 /// The records of a generation that was deleted after the end of the backup, if `known` lacks some.
-fn describe_lacking(known: &Generation, later: &Generation) -> Option<String> {
-    let known_end = known.info.sequences.end;
+/// That is `None` for a partition that the backup does not have.
+fn describe_lacking(known: Option<&Generation>, later: &Generation) -> Option<String> {
+    let known_end = known.map_or(0, |known| known.info.sequences.end);
     let end = later.info.sequences.end;
-    if later.info.id == known.info.id {
+    if known.is_some_and(|known| known.info.id == later.info.id) {
         return (end > known_end).then(|| format!("the offsets {known_end}..{end}"));
     }
     let is_unused_copy =
         later.info.settings.has_type(RESTORING_TYPE) || (is_copy(later) && end <= known_end);
-    (end > 0 && !is_unused_copy)
-        .then(|| format!("the {} records of that later generation", later.info.kept_records()))
+    (end > 0 && !is_unused_copy).then(|| format!("its {} records", later.info.kept_records()))
 }

@@ -65,13 +65,18 @@ fn copy_from_backup(
         None => choose_target(args, &*store)?,
     };
 
-    let scope = if target == Target::End { Scope::WholeBackup } else { Scope::NearTarget };
+    // A salvage reports all damage before the target.
+    let is_whole = target == Target::End || args.salvage;
+    let scope = if is_whole { Scope::WholeBackup } else { Scope::NearTarget };
     let mut search = Search::run(&backups, wanted, target, scope, url)?;
     if scope == Scope::NearTarget && generations::needs_deletions(&search, wanted) {
         drop(search);
         search = Search::run(&backups, wanted, target, Scope::WholeBackup, url)?;
     }
     scratch.note_source(args, target)?;
+    if !scratch.has_point(target) {
+        streams::print_source_report(&search, args)?;
+    }
     let choice = generations::choose(&search, wanted, losses)?;
     let mut selected = Vec::new();
     for found in &choice.streams {
@@ -89,7 +94,7 @@ fn copy_from_backup(
         exact::check(&selected, args, cluster)?;
     }
     if target == Target::End {
-        backlog::add_later_records(search, &choice.streams, cluster, losses)?;
+        backlog::add_later_records(search, wanted, &choice.streams, cluster, losses)?;
     } else {
         drop(search);
     }

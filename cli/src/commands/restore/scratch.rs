@@ -80,13 +80,21 @@ impl Scratch {
         BackupPlace::restored_from(url)
             .note_in(&self.directory)
             .map_err(|error| backup_failure(url, &error.into()))?;
-        let point = match target {
-            Target::Time(time_ms) => format!("time-{time_ms}"),
-            Target::Lsn(lsn) => format!("lsn-{lsn}"),
-            Target::End => "end".to_owned(),
-        };
-        let path = self.directory.join(format!("{POINT_PREFIX}{point}"));
+        let path = self.directory.join(format!("{POINT_PREFIX}{}", point_of(target)));
         fs::write(&path, "").context(path.display())
+    }
+
+    /// Whether an earlier run has noted this target.
+    pub(super) fn has_point(&self, target: Target) -> bool {
+        self.point == Some(point_of(target))
+    }
+}
+
+fn point_of(target: Target) -> String {
+    match target {
+        Target::Time(time_ms) => format!("time-{time_ms}"),
+        Target::Lsn(lsn) => format!("lsn-{lsn}"),
+        Target::End => "end".to_owned(),
     }
 }
 

@@ -4,6 +4,8 @@
 //! and stream times. A copy is numbered from 0, without gaps. Settings and options are copied, but
 //! not consumer positions, commands, the fencing token, or the streams below `__cairnlog/`.
 
+use cairnlog_engine::Lsn;
+use cairnlog_replication::backup::Replayed;
 use cairnlog_replication::{
     AppendOptions, Client, ClientError, NewRecord, OptionsChange, StreamAppend, StreamError,
     StreamInfo,
@@ -12,9 +14,11 @@ use serde_json::json;
 
 use super::confirming::{check_space, refuse_unconfirmed, rise_of_level};
 use super::records::{change_to, copy_in_batches, send, settings_for_copy, without_keys};
+use super::search::{Search, SearchedLog};
 use super::selection::Selected;
 use super::spool::{Spool, SpoolReader, SpooledRecord};
-use crate::args::{Cluster, RestoreArgs};
+use crate::args::{Cluster, Format, RestoreArgs};
+use crate::commands::backup::{LogReport, combine_reports, local_time};
 use crate::commands::{connecting, facts};
 use crate::exit::Failure;
 use crate::output::print_message;
@@ -51,6 +55,34 @@ pub(super) fn copy(
     facts::print(&json!({ "streams": streams.len(), "records": records }), args.directory.format)?;
     print_left_out(streams);
     Ok(())
+}
+
+/// In JSON, a copy without offsets first describes the logs that it reads, with the fields of a
+/// restore of these logs.
+pub(super) fn print_source_report(search: &Search<'_>, args: &RestoreArgs) -> Result<(), Failure> {
+    if args.keeps_offsets() || args.directory.format == Format::Text {
+        return Ok(());
+    }
+    let mut reports = Vec::new();
+    for SearchedLog { backup, replayed: Replayed { history, damaged, .. } } in &search.logs {
+        let first_lsn = backup.manifest.spans.first().map(|span| span.start_place().lsn);
+        let last_ms = history.time_ms();
+        let mut lost = Vec::new();
+        for (lsns, _) in damaged {
+            lost.push(json!({"from_lsn": lsns.start.get(), "to_lsn": lsns.end.get()}));
+        }
+        let fields = json!({
+            "first_lsn": first_lsn.unwrap_or(Lsn::FIRST).get(),
+            "end_lsn": history.end_lsn().get(),
+            "last_record": local_time(last_ms),
+            "last_record_ms": (last_ms > 0).then_some(last_ms),
+            "lost": lost,
+        });
+        reports.push(LogReport { log: backup.log, fields });
+    }
+    let mut report = combine_reports(reports);
+    report["directory"] = args.directory.path.display().to_string().into();
+    facts::print(&report, args.directory.format)
 }
 
 /// A copy without offsets has a report even if no stream was found.
