@@ -27,7 +27,7 @@ pub(super) use trusted_clock::TrustedClock;
 
 use std::io;
 
-use age::{Expiry, FutureDatedSegments};
+use age::{Expiry, FutureDatedSegments, YoungRecords};
 use disk_limit::{DiskLimit, Excess};
 use dropped::DroppedList;
 use followers::FollowerRetention;
@@ -63,6 +63,7 @@ pub(crate) struct Retention {
     disk_limit: Option<DiskLimit>,
     followers: FollowerRetention,
     future_dated: FutureDatedSegments,
+    young_records: YoungRecords,
     /// The end LSN of a segment that is due, but could not be dropped.
     due_lsn: AtomicU64,
     dropped: DroppedList,
@@ -83,6 +84,7 @@ impl Retention {
             disk_limit: config.retain_disk_bytes.map(DiskLimit::new),
             followers,
             future_dated: FutureDatedSegments::default(),
+            young_records: YoungRecords::default(),
             due_lsn: AtomicU64::new(0),
             dropped: DroppedList::default(),
             has_read_footers: AtomicBool::new(false),

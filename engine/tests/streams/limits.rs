@@ -6,7 +6,7 @@ use cairnlog_engine::offline::repair_on;
 use cairnlog_engine::streams::{
     KeyOptions, NewRecord, OptionsChange, StreamAppend, StreamLog, StreamSettings,
 };
-use cairnlog_engine::{Config, Log};
+use cairnlog_engine::{Config, Log, Lsn};
 
 use super::{configure, create, open, remove_checkpoints_and_index};
 use crate::common::{config, sim};
@@ -196,4 +196,30 @@ fn a_segment_that_ends_with_a_loss_expires_with_the_next_one() {
         }
         assert_eq!(log.first_lsn() > first_lsn, is_expired);
     }
+}
+
+#[test]
+fn an_expired_segment_that_has_to_stay_is_read_once() {
+    let disk = SimDisk::new(1);
+    let mut config = without_parity();
+    config.retain_seconds = Some(HOUR_SECONDS);
+    config.trim_needs_checkpoint = true;
+    config.scrub_bytes_per_second = 0;
+    let (log, _) = Log::open_on(sim(&disk), config).unwrap();
+    // Three such records fill a segment.
+    let append = |count: usize| {
+        for _ in 0..count {
+            log.append(&[7; 18_000]).unwrap();
+        }
+    };
+    for _ in 0..3 {
+        append(6);
+        disk.pass_ms(HOUR_SECONDS * 600);
+    }
+    append(6);
+
+    let read_bytes = disk.bytes_read();
+    append(12);
+    assert_eq!(disk.bytes_read(), read_bytes);
+    assert_eq!(log.first_lsn(), Lsn::FIRST);
 }

@@ -16,6 +16,7 @@ use std::ops::Range;
 use super::Retention;
 use super::trusted_clock::CLOCK_JUMP_MAX_MS;
 use crate::Lsn;
+use crate::format::SegmentHeader;
 use crate::log::shared::LogShared;
 use crate::segment::Segment;
 use crate::segment::batches::ReadMode;
@@ -82,6 +83,43 @@ impl FutureDatedSegments {
     }
 }
 
+/// Finds where the records begin that may not have expired (AGE-3). That reads the end of the last
+/// expired segment, which may have to stay for a long time, so the result is kept.
+#[derive(Debug, Default)]
+pub(super) struct YoungRecords {
+    last_search: Mutex<Option<Search>>,
+}
+
+#[derive(Debug)]
+struct Search {
+    /// Of the first segment that had not expired. It has the checksum of the batch before it, so it
+    /// differs after a truncation.
+    header: SegmentHeader,
+    first_lsn: Lsn,
+}
+
+impl YoungRecords {
+    /// The start of the first segment that has not expired, or of the lost records before it.
+    fn first_lsn(&self, log: &LogShared, cutoff_ms: u64) -> Lsn {
+        let young = log.segments.first_after(|segment| segment.extent().last_time_ms < cutoff_ms);
+        let Some(header) = young.map(|segment| segment.header.clone()) else { return Lsn::MAX };
+        if let Some(search) = &*self.last_search.lock()
+            && search.header == header
+        {
+            return search.first_lsn;
+        }
+
+        match log.segments.start_of_loss_before(&*log.disk, ReadMode::InProcess, header.base_lsn) {
+            Ok(first_lsn) => {
+                *self.last_search.lock() = Some(Search { header, first_lsn });
+                first_lsn
+            }
+            // A segment that cannot be read must not stop retention.
+            Err(_) => header.base_lsn,
+        }
+    }
+}
+
 impl Retention {
     /// The time from which the age of records is measured: the trusted time, capped by the leader's
     /// estimated time. Locks `maintenance`.
@@ -111,18 +149,10 @@ impl Retention {
         let cutoff_ms = now_ms.saturating_sub(retain_ms);
         Expiry {
             cutoff_ms,
-            young_lsn: first_young_lsn(log, cutoff_ms),
+            young_lsn: self.young_records.first_lsn(log, cutoff_ms),
             future_dated: self.future_dated.update_and_find_expired(retain_ms, numbers, elapsed_ms),
         }
     }
-}
-
-/// The start of the first segment that has not expired, or of the lost records before it.
-fn first_young_lsn(log: &LogShared, cutoff_ms: u64) -> Lsn {
-    let young = log.segments.first_after(|segment| segment.extent().last_time_ms < cutoff_ms);
-    let Some(base_lsn) = young.map(|segment| segment.header.base_lsn) else { return Lsn::MAX };
-    // A segment that cannot be read must not stop retention.
-    log.segments.start_of_loss_before(&*log.disk, ReadMode::InProcess, base_lsn).unwrap_or(base_lsn)
 }
 
 #[cfg(all(test, not(shuttle)))]
