@@ -150,8 +150,9 @@ impl Holder {
             ),
             Holder::PlainRecord(lsn) => format!(
                 "the log {effect}. That segment has a record that belongs to no stream (in the \
-                 batch at LSN {lsn}). To free the space, set retain_seconds or retain_bytes, or \
-                 run `cairnlog compact --server ADDR`"
+                 batch at LSN {lsn}). To free the space, run `cairnlog compact --server ADDR`. Or \
+                 set retain_seconds or retain_bytes, which delete old records of all streams, \
+                 also the last values of keys"
             ),
         }
     }
