@@ -1,5 +1,6 @@
 //! What readers of the whole log, digest files and operators see of a compacted log.
 
+mod catching_up;
 mod checkpoints;
 mod clusters;
 mod digests;

@@ -1,5 +1,5 @@
-//! Reads a stream in a directory whose log may be damaged: reports the records that damage hides,
-//! and prints the intact ones for `--salvage`.
+//! Reads a stream in a directory whose log may be damaged or incomplete: reports the records that
+//! are hidden or missing, and prints the intact ones for `--salvage`.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use crate::commands::streams::ReadEvent;
 use crate::exit::Failure;
 use crate::shortfall::Shortfalls;
 
-/// After an ordinary read: reports damage that may hide records that were asked for.
+/// After an ordinary read: reports whether records that were asked for may be hidden or missing.
 pub(super) fn report_hidden_records(
     args: &ReadArgs,
     location: &Location,
@@ -29,8 +29,30 @@ pub(super) fn report_hidden_records(
     if !printer.is_done() && !args.to.is_some_and(has_offset) {
         printer.flush()?;
         open::report_damaged_end(directory, shortfalls);
+        // The read has already reported a log or a stream that cannot be opened.
+        if lacks_last_values(directory, name).unwrap_or(false) {
+            shortfalls.incomplete(format_args!(
+                "keys of the stream {name:?} are missing in this directory: its node has not \
+                 caught up, and lacks the records that replace those which compaction by key has \
+                 removed. Read at another node"
+            ));
+        }
     }
     Ok(())
+}
+
+/// Whether the stream has holes from beyond the end of the log. A node that catches up across
+/// compacted segments has the table of a later checkpoint.
+fn lacks_last_values(directory: &Path, name: &str) -> Result<bool, Failure> {
+    let reader = open::log_reader(directory)?;
+    let horizon_lsn = reader.horizon_lsn()?;
+    if horizon_lsn <= reader.range().end {
+        return Ok(false);
+    }
+    let info = open::stream_reader(directory)?.info(name)?;
+    // A running server may have appended and compacted since the first look.
+    let end_lsn = open::log_reader(directory)?.range().end;
+    Ok(horizon_lsn > end_lsn && info.removed_records > 0 && info.revision >= end_lsn)
 }
 
 pub(super) fn print_stream(

@@ -9,7 +9,8 @@
 //!  VISIBLE-3. A reader of records that the log has lost gets an error, and so does a reader that
 //!      starts after the end. Test: `a_reader_of_lost_records_gets_an_error` in tests/reading.rs.
 //!  VISIBLE-4. A read of a stream does not end on a node that has its holes, but lacks the records
-//!      that replace the removed ones.
+//!      that replace the removed ones. Test: `a_node_that_lacks_last_values_returns_no_state` in
+//!      cli/tests/gaps/catching_up.rs.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
