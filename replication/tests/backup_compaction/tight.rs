@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use cairnlog_engine::streams::StreamLog;
-use cairnlog_engine::{LogReader, Lsn, offline};
+use cairnlog_engine::{Config, LogReader, Lsn, offline};
 use cairnlog_replication::backup::{RestoreError, RestoreOptions, Restored, Target, restore};
 
 use super::{Fixture, config, hooked, streams_in};
@@ -30,8 +30,9 @@ fn restored(fixture: &Fixture, options: RestoreOptions) -> (PathBuf, Restored) {
 
 /// A log whose segments are much larger than an empty packed file.
 fn fixture() -> Fixture {
-    let mut config = config();
-    config.segment_bytes = 256 << 10;
+    let mut config = Config::with_segment_bytes(256 << 10);
+    config.fork_reserve_bytes = 0;
+    config.parity = false;
     config.compact = Some(false);
     Fixture::with(config)
 }
