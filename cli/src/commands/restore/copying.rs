@@ -22,7 +22,6 @@ use crate::args::{Cluster, RestoreArgs};
 use crate::commands::backup::{self, backup_failure};
 use crate::commands::new_history::advise_consumer_restart;
 use crate::exit::Failure;
-use crate::output::print_message;
 use crate::progress::Progress;
 use crate::shortfall::Shortfalls;
 
@@ -86,7 +85,9 @@ fn copy_from_backup(
         streams::print_empty_report(args)?;
         return Err(search.explain(wanted.not_found(&|name| search.find(name).is_some())));
     }
-    let other_partitions = wanted.other_partitions(search.newest_info(wanted.first_partition()));
+    if let Some(warning) = wanted.other_partitions(search.newest_info(wanted.first_partition())) {
+        losses.removed(warning);
+    }
 
     losses.add_doubts(&search, wanted, &choice);
     losses.check(args)?;
@@ -103,14 +104,10 @@ fn copy_from_backup(
     extract(&backups, &choice, &mut selected, &mut spool, args, losses)?;
     losses.check(args)?;
     if args.keeps_offsets() {
-        exact::copy(&selected, &mut spool, args, cluster)?;
+        exact::copy(&selected, &mut spool, args, cluster)
     } else {
-        streams::copy(&selected, &mut spool, args, cluster)?;
+        streams::copy(&selected, &mut spool, args, cluster)
     }
-    if let Some(warning) = other_partitions {
-        print_message(warning);
-    }
-    Ok(())
 }
 
 /// Reads the records of the chosen streams into the spool, and notes those that the backup lacks.

@@ -153,7 +153,7 @@ pub(super) fn choose(
     let generations = search.generations(&wanted.name).iter();
     let candidates: Vec<_> = generations.map(|one| Candidate::of(one, search, wanted)).collect();
     let chosen = if search.target == Target::End {
-        choose_without_target(&candidates, search, wanted)?
+        choose_without_target(&candidates, search, wanted, losses)?
     } else {
         choose_at_target(&candidates, search, wanted)?
     };
@@ -193,6 +193,7 @@ fn choose_without_target<'c, 'a>(
     candidates: &'c [Candidate<'a>],
     search: &Search<'_>,
     wanted: &Wanted,
+    losses: &mut Losses,
 ) -> Result<Option<&'c Candidate<'a>>, Failure> {
     let existing = candidates.iter().find(|candidate| candidate.first.exists());
     let is_folder = existing.is_none() && is_folder(search, wanted);
@@ -221,9 +222,9 @@ fn choose_without_target<'c, 'a>(
         let fate = describe_fate(&chosen.first.generation);
         print_message(format_args!("{subject} was {fate}: restoring the records before that"));
     } else if wanted.keeps_offsets {
-        print_message(format_args!(
-            "warning: {subject} still exists at the end of the backup, so the copy lacks any later \
-             records and changes. `cairnlog backup list` shows the age of the backup"
+        losses.removed(format!(
+            "{subject} still exists at the end of the backup, so the copy lacks any later records \
+             and changes. `cairnlog backup list` shows the age of the backup"
         ));
     }
     Ok(Some(chosen))
@@ -292,8 +293,8 @@ fn check_partitions(
         if search.target != Target::End {
             if !chosen.exists() {
                 let fate = describe_fate(&chosen.generation);
-                print_message(format_args!(
-                    "warning: the partition {name:?} was {fate}: restoring its records before that"
+                losses.removed(format!(
+                    "the partition {name:?} was {fate}: the copy has its records before that"
                 ));
             }
             continue;
@@ -308,7 +309,7 @@ fn check_partitions(
                     "{event}: the copy has only its later records. For the earlier ones, use {}",
                     flag_for(generation, [generation].into_iter())
                 )),
-                None => print_message(format_args!("warning: {event}")),
+                None => losses.removed(event),
             }
         }
     }

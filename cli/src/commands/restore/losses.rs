@@ -27,7 +27,7 @@ pub(super) struct Losses {
     /// What prevents the copy, unless the user gives `--salvage`.
     damaged: Vec<String>,
     missing: Vec<String>,
-    /// What somebody has asked to remove.
+    /// What somebody has asked to remove, or to leave out.
     removed: Vec<String>,
 }
 

@@ -66,7 +66,7 @@ pub(super) fn copy(
 
     let first = find(&readers, wanted.first_partition()).map(|(_, info)| info);
     if let Some(warning) = wanted.other_partitions(first.as_ref()) {
-        print_message(warning);
+        losses.removed(warning);
     }
     let log = open::log_reader(&scratch.directory)?;
     let last_lsn = Lsn::new(log.range().end.get() - 1);

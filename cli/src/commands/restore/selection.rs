@@ -94,8 +94,8 @@ impl Wanted {
         let count = Topic::of(first?).partitions;
         let topic = topic_of_stream(first_name).filter(|_| self.topic.is_none() && count > 1)?;
         Some(format!(
-            "warning: only partition {partition} of the topic {topic:?} was copied. For all \
-             {count} partitions, use `cairnlog restore --topic {topic}`"
+            "only partition {partition} of the topic {topic:?} was copied. For all {count} \
+             partitions, use `cairnlog restore --topic {topic}`"
         ))
     }
 }
