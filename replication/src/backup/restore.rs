@@ -46,9 +46,8 @@ use cairnlog_engine::{LogReader, Lsn, LsnRange};
 
 use super::fetch::{read_intact, read_manifest, salvage_manifest};
 use super::logs::{LogStore, allow_default_packing, directories, directory_of};
-use super::manifest::{FORMAT_COMPRESSED, MANIFEST, Manifest, ObjectRef, Span};
+use super::manifest::{Manifest, ObjectRef, Span};
 use super::omitted::load_listing;
-use super::pages::read_head;
 use super::store::Store;
 use super::{BackupError, Progress};
 use crate::lineage::go_on_alone;
@@ -237,7 +236,7 @@ pub fn restore(
         let empty_logs = build_empty_logs(store, log_id, &unfinished, &built, &mut meter)?;
         built.extend(empty_logs);
         if is_server {
-            prepare_for_serving(store, &unfinished, &built, options.node)?;
+            prepare_for_serving(&unfinished, &built, options.node)?;
         }
         std::fs::rename(&unfinished, &finished)?;
         sync_directory(directory)?;
@@ -376,23 +375,16 @@ fn reload_manifests(
     was_replaced
 }
 
-/// Makes `node` the only member of a new cluster in each log.
+/// Makes `node` the only member of a new cluster in each log. Like any new directory of a server,
+/// the logs are packed by default. Otherwise they would outgrow the disk of a source that was.
 fn prepare_for_serving(
-    store: &dyn Store,
     folder: &Path,
     built: &[Restored],
     node: NodeId,
 ) -> Result<(), RestoreError> {
-    // Every program that reads a backup of this format also opens packed segments.
-    let allows_packing = built.iter().any(|restored| {
-        let head = read_head(&LogStore::new(store, restored.log), MANIFEST);
-        restored.is_packed || head.is_ok_and(|head| head.format >= FORMAT_COMPRESSED)
-    });
     for Restored { log, .. } in built {
         let folder = directory_of(folder, *log);
-        if allows_packing {
-            allow_default_packing(&folder).map_err(to_log_error)?;
-        }
+        allow_default_packing(&folder).map_err(to_log_error)?;
         go_on_alone(&folder, Some(node), false).map_err(to_log_error)?;
     }
     Ok(())
