@@ -1,0 +1,141 @@
+#!/usr/bin/env python3
+"""Tests the drill: it must fail, and for the right reason, with each fault planted in a copy of the program.
+
+One build contains all faults, and the variable PLANTED_FAULT selects one. Without it, the copy behaves as the original.
+"""
+
+import argparse
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from dataclasses import dataclass
+from pathlib import Path
+
+FOLDER = Path(__file__).resolve().parent
+ROOT = FOLDER.parents[3]
+
+
+@dataclass(frozen=True)
+class Fault:
+    description: str
+    scenario: str
+    # A pattern for the assertion that must end the drill.
+    symptom: str
+    file: str
+    # `statement` runs before this line.
+    line: str
+    statement: str
+
+
+FAULTS = {
+    "unpacked": Fault(
+        "a restore does not pack",
+        "cluster",
+        "the restore exits with",
+        "replication/src/backup/restore/space.rs",
+        "    let free_bytes = free_bytes.unwrap_or(u64::MAX);",
+        "return Ok(Layout::Plain);",
+    ),
+    "successor": Fault(
+        "a restore takes the successor for the deleted topic",
+        "successor",
+        "gone without a report",
+        "cli/src/commands/restore/generations.rs",
+        "    let is_folder = existing.is_none() && is_folder(search, wanted);",
+        "return Ok(existing);",
+    ),
+    "stop": Fault(
+        "an orderly stop makes no last copy",
+        "stop",
+        "gone without a report",
+        "replication/src/node/operator/backup/stopping.rs",
+        "        let deadline = Instant::now() + TIME_LIMIT;",
+        "return;",
+    ),
+    "pause": Fault(
+        "one slow write stops the backup for ten times as long",
+        "stall",
+        "the backup of log . lacks records",
+        "replication/src/backup/copy/head.rs",
+        "        let cost = self.last.min(self.previous);",
+        "return interval.max(self.last * 10);",
+    ),
+    "history": Fault(
+        "a position does not name its history",
+        "stall+cluster",
+        "has skipped",
+        "replication/src/protocol/history.rs",
+        "        let index = self.0.iter().rposition(|start| start.lineage == position.lineage);",
+        "return None;",
+    ),
+    "reserve": Fault(
+        "automatic trims use up the reserve",
+        "disks",
+        "'set', 'dump'.* exited with",
+        "engine/src/streams/retention/expiry/rationing.rs",
+        "        let segment = shared.lock_state().writer.durable_end().segment;",
+        "return bundle(operations, SpaceUse::Compacts);",
+    ),
+}
+
+
+def plant(name: str, source: str) -> str:
+    fault = FAULTS[name]
+    assert source.count(f"\n{fault.line}\n") == 1, f"{fault.file} does not have the line of the fault {name} exactly once"
+    condition = f'std::env::var("PLANTED_FAULT").is_ok_and(|name| name == "{name}")'
+    return source.replace(f"\n{fault.line}\n", f"\nif {condition} {{ {fault.statement} }}\n{fault.line}\n")
+
+
+def build() -> Path:
+    work = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).absolute() / "faults"
+    sources = work / "sources"
+    shutil.rmtree(sources, ignore_errors=True)
+    sources.mkdir(parents=True)
+    for name in ("Cargo.toml", "Cargo.lock", "README.md"):
+        shutil.copy2(ROOT / name, sources)
+    for name in ("engine", "replication", "cli", "fuzz", "benches"):
+        shutil.copytree(ROOT / name, sources / name, symlinks=True, ignore=shutil.ignore_patterns("target"))
+    for name, fault in FAULTS.items():
+        (sources / fault.file).write_text(plant(name, (sources / fault.file).read_text()))
+
+    # Optimizing the whole program would take twice as long.
+    variables = {"CARGO_TARGET_DIR": str(work), "CARGO_PROFILE_RELEASE_LTO": "false", "CARGO_PROFILE_RELEASE_CODEGEN_UNITS": "16"}
+    subprocess.run(["cargo", "build", "--release", "--locked", "-p", "cairnlog"], cwd=sources, env=os.environ | variables, check=True)
+    return work / "release/cairnlog"
+
+
+def is_noticed(name: str, program: Path) -> bool:
+    fault = FAULTS[name]
+    # A drill that fails leaves its disks behind.
+    with tempfile.TemporaryDirectory() as disks:
+        command = [sys.executable, "-B", str(FOLDER / "drill.py"), str(program), "--scenarios", fault.scenario]
+        variables = os.environ | {"PLANTED_FAULT": name, "TMPDIR": disks}
+        drill = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+    symptom = re.search(f"^AssertionError: .*{fault.symptom}.*", drill.stderr, re.MULTILINE)
+    if drill.returncode == 0 or symptom is None:
+        print(f"{drill.stdout}{drill.stderr}NOT NOTICED: {fault.description}", flush=True)
+        return False
+    print(f"noticed: {fault.description}\n    {symptom[0][:200]}", flush=True)
+    return True
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--faults", nargs="*", choices=FAULTS, default=list(FAULTS), help="only these")
+    parser.add_argument("--program", type=Path, help="a copy that an earlier run has built")
+    parser.add_argument("--lines", action="store_true", help="only check that the sources have the quoted lines")
+    options = parser.parse_args()
+    for name, fault in FAULTS.items():
+        plant(name, (ROOT / fault.file).read_text())
+    if options.lines:
+        return 0
+    program = options.program or build()
+    noticed = [is_noticed(name, program) for name in options.faults]
+    return 0 if all(noticed) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
