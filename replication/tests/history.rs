@@ -123,6 +123,8 @@ async fn readers_stop_only_beyond_a_rollback() {
     let mut prefix = node.prefix_reader(&PrefixPosition::default()).await.unwrap();
     assert_eq!(bodies(&mut prefix).await.len(), 5);
     let position = prefix.position().clone();
+    // The reader holds the client of its node, and with it the server's port.
+    drop(prefix);
     let wanted = ClaimOptions::of_stream("worker", "a");
     let (claim, _) = node.client.claim(&wanted).await.unwrap().unwrap();
 
