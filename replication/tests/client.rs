@@ -59,6 +59,10 @@ async fn serve(lane: Lane, log: Log) {
             }
             Request::Copy(_) => vec![Response::Copied(None)],
             Request::Lineages(known) => vec![Response::Lineages(known)],
+            // A reader asks for the history of the log first. An empty one is unknown.
+            Request::Streams(json) if json.contains("history") => {
+                vec![Response::Json("[]".to_owned())]
+            }
             // The leader never changes.
             Request::WatchLeader | Request::AppendToStreams { .. } | Request::Streams(_) => {
                 continue;
