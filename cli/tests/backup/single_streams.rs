@@ -192,6 +192,19 @@ fn a_deletion_that_was_compacted_before_its_copy_is_no_success() {
 }
 
 #[test]
+fn no_earlier_time_is_advised_for_a_stream_that_was_compacted_away() {
+    let place = Place::new();
+    place.change(&[], |log| {
+        fill(log, "kept", 100..101);
+        fill(log, "s", 0..40);
+        log.delete("s").unwrap();
+        assert!(log.erase().unwrap().is_complete());
+    });
+    let said = place.restore("--stream s --keep-offsets", 1);
+    assert!(said.contains("an older backup") && !said.contains("--to-time"), "{said}");
+}
+
+#[test]
 fn a_backup_is_late_only_if_it_lacks_records() {
     let place = Place::new();
     let back_up_server = || back_up(&mut place.node.client("backup"), place.path("backup"));
@@ -392,6 +405,8 @@ fn records_in_a_gap_are_no_success() {
     let listed = object(&mut backup("list", place.path("backup")), 0);
     assert_eq!(listed["ranges"].as_array().unwrap().len(), 2, "{listed}");
 
+    let said = place.restore("--stream s --keep-offsets", 1);
+    assert!(said.contains("has a gap") && said.contains("add --confirm"), "{said}");
     let said = place.restore("--stream s --keep-offsets --confirm", 1);
     assert!(said.contains("has a gap"), "{said}");
     assert_eq!(place.offsets("s").last(), Some(&54));

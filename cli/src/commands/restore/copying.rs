@@ -33,10 +33,15 @@ pub(super) fn run(
     let wanted = Wanted::of(args)?;
     let scratch = Scratch::open(args)?;
     let mut losses = Losses::default();
-    if scratch.has_log && !args.has_target() && !args.keeps_offsets() {
-        restored_log::copy(&wanted, &scratch, args, cluster, &mut losses)?;
+    let result = if scratch.has_log && !args.has_target() && !args.keeps_offsets() {
+        restored_log::copy(&wanted, &scratch, args, cluster, &mut losses)
     } else {
-        copy_from_backup(&wanted, &scratch, args, cluster, &mut losses)?;
+        copy_from_backup(&wanted, &scratch, args, cluster, &mut losses)
+    };
+    if result.is_err() {
+        // The user must know what a copy would lack before they add `--confirm`.
+        losses.report_missing(shortfalls);
+        return result;
     }
     if args.new_prefix.is_none() {
         advise_consumer_restart();
@@ -83,7 +88,7 @@ fn copy_from_backup(
     }
     if selected.is_empty() {
         streams::print_empty_report(args)?;
-        return Err(search.explain(wanted.not_found(&|name| search.find(name).is_some())));
+        return Err(wanted.not_found(search.explain_absence(), &|name| search.find(name).is_some()));
     }
     if let Some(warning) = wanted.other_partitions(search.newest_info(wanted.first_partition())) {
         losses.removed(warning);

@@ -52,7 +52,12 @@ impl Losses {
     /// Call this when the copy is complete.
     pub(super) fn report(self, shortfalls: &Shortfalls) {
         self.removed.iter().for_each(|text| shortfalls.removed(text));
-        self.missing.iter().chain(&self.damaged).for_each(|text| shortfalls.incomplete(text));
+        self.report_missing(shortfalls);
+        self.damaged.iter().for_each(|text| shortfalls.incomplete(text));
+    }
+
+    pub(super) fn report_missing(&self, shortfalls: &Shortfalls) {
+        self.missing.iter().for_each(|text| shortfalls.incomplete(text));
     }
 
     /// Adds the records that a stream is known to lack.

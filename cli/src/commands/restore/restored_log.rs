@@ -9,7 +9,7 @@ use cairnlog_replication::{StreamError, StreamInfo};
 
 use super::losses::Losses;
 use super::scratch::Scratch;
-use super::selection::{DELETED_ADVICE, Selected, Wanted};
+use super::selection::{DELETED_ADVICE, Selected, Wanted, perhaps_deleted};
 use super::spool::Spool;
 use super::streams;
 use crate::args::{Cluster, RestoreArgs};
@@ -43,7 +43,7 @@ pub(super) fn copy(
     found.retain(|(_, info)| !info.name.starts_with(RESERVED_PREFIX));
     if found.is_empty() {
         streams::print_empty_report(args)?;
-        return Err(wanted.not_found(&|name| find(&readers, name).is_some()));
+        return Err(wanted.not_found(perhaps_deleted(), &|name| find(&readers, name).is_some()));
     }
 
     let infos = found.iter().map(|(_, info)| info.clone()).enumerate();

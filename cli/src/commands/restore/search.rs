@@ -12,7 +12,7 @@ use cairnlog_replication::StreamInfo;
 use cairnlog_replication::backup::{BackupUrl, LogBackup, Replayed, RestoreError, Target};
 
 use super::restore_failure;
-use super::selection::Wanted;
+use super::selection::{Wanted, perhaps_deleted};
 use crate::commands::backup::local_time;
 use crate::exit::Failure;
 use crate::progress::Progress;
@@ -145,24 +145,25 @@ impl<'a> Search<'a> {
         self.logs.iter().filter(is_possible).collect()
     }
 
-    /// Adds to the failure of a search what may have hidden the stream.
-    pub(super) fn explain(&self, failure: Failure) -> Failure {
+    /// Says what may have hidden a stream that the search has not found.
+    pub(super) fn explain_absence(&self) -> String {
+        let perhaps = perhaps_deleted();
         if let Some(newest) = self.prefix_deletions().last()
             && let Some(time) = local_time(newest.end_ms)
         {
-            return failure.with_note(&format!("{:?} was deleted at {time}", newest.info.name));
+            return format!("{perhaps}; {:?} was deleted at {time}", newest.info.name);
         }
         let mut damaged = self.logs.iter().flat_map(|log| &log.replayed.damaged);
         if let Some((_, damage)) = damaged.next() {
-            return failure.with_note(&format!("or its creation is lost, because {damage}"));
+            return format!("{perhaps}; or its creation is lost, because {damage}");
         }
-        if self.logs.iter().all(|log| log.replayed.history.is_exact()) {
-            return failure;
+        if self.logs.iter().all(|log| log.replayed.is_whole) {
+            return perhaps;
         }
-        failure.with_note(
-            "records before that point were compacted, or are not in the backup: \
-             `cairnlog backup list` shows the points that can be restored",
-        )
+        "Perhaps it was in a part of the log that was pruned, compacted or never copied: \
+         `cairnlog backup list` shows the points that can be restored, and earlier ones need an \
+         older backup"
+            .to_owned()
     }
 }
 

@@ -11,6 +11,11 @@ use crate::exit::Failure;
 pub(super) const DELETED_ADVICE: &str =
     "before the restore point: to recover it, restore again with an earlier --to-time";
 
+/// The usual explanation for a name that the restore point does not have.
+pub(super) fn perhaps_deleted() -> String {
+    format!("Perhaps it was deleted {DELETED_ADVICE}")
+}
+
 /// What the flags ask for.
 pub(super) struct Wanted {
     /// A stream, a prefix, or the stream of a topic's partition 0.
@@ -71,10 +76,9 @@ impl Wanted {
         Selected { index, info, new_name, lacks_newest: false }
     }
 
-    /// The failure for an empty selection.
-    pub(super) fn not_found(&self, has_stream: &dyn Fn(&str) -> bool) -> Failure {
+    /// The failure for an empty selection. `perhaps` is a sentence with the likely cause.
+    pub(super) fn not_found(&self, perhaps: String, has_stream: &dyn Fn(&str) -> bool) -> Failure {
         let name = &self.name;
-        let perhaps = format!("Perhaps it was deleted {DELETED_ADVICE}");
         if let Some(topic) = &self.topic {
             return Failure::no(format!("the backup has no topic {topic:?}. {perhaps}"));
         }
