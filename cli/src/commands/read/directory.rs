@@ -274,7 +274,11 @@ impl DirectoryRead<'_, '_> {
                 _ => break,
             }
         }
-        Err(Exit::No.into())
+        // Skipped records are reported by the caller.
+        if self.skipped.is_none() {
+            self.printer.shortfalls.incomplete(verdict);
+        }
+        Ok(())
     }
 }
 
