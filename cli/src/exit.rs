@@ -12,6 +12,7 @@ use std::process::ExitCode;
 use cairnlog_engine::Verdict;
 use cairnlog_engine::errors::{AppendError, ChangeError, OpenError, ReadError};
 use cairnlog_engine::format::version::Fault;
+use cairnlog_replication::backup::has_unfinished_restore;
 use cairnlog_replication::{ClientError, ErrorKind, Outcome, ServerError, StreamError};
 
 /// The result of a command, as its exit code.
@@ -69,6 +70,16 @@ impl Failure {
     pub(crate) fn open(directory: &Path, error: &OpenError) -> Failure {
         let failure = Failure::from(error.to_string());
         match error {
+            // An empty directory would start a new log in the place of the restored one.
+            OpenError::NotFound(_) | OpenError::NotALog { .. }
+                if has_unfinished_restore(directory) =>
+            {
+                Failure::from(format!(
+                    "{}: no log found, because a restore into this directory is unfinished: if it \
+                     has stopped, run it again",
+                    directory.display()
+                ))
+            }
             // These errors do not mention the directory, so add it to the message.
             OpenError::Io(_) | OpenError::Full(_) | OpenError::NotAFile(_) => {
                 format!("{}: {error}", directory.display()).into()

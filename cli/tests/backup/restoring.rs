@@ -23,6 +23,28 @@ fn a_time_before_the_first_record_is_refused() {
 }
 
 #[test]
+fn an_unfinished_restore_is_named() {
+    let scratch = Scratch::new();
+    let url = &*scratch.path().join("backup");
+    append(&scratch.log(), lines_of(1..30_001));
+    back_up(&mut cairnlog("backup", &scratch.log()), url);
+    let objects = std::fs::read_dir(url.join("segments")).unwrap();
+    let first = objects.map(|object| object.unwrap().path()).min().unwrap();
+    let aside = scratch.path().join("aside");
+    std::fs::rename(&first, &aside).unwrap();
+    let restored = scratch.path().join("restored");
+    refusal(&mut restore(&restored, url), 1);
+    for mut command in [cairnlog("read", &restored), serve_command(&restored)] {
+        let said = text_of(&command.output().unwrap().stderr);
+        assert!(said.contains("a restore into this directory is unfinished"), "{said}");
+    }
+
+    std::fs::rename(&aside, &first).unwrap();
+    answer(&mut restore(&restored, url));
+    assert_eq!(read(&restored), lines_of(1..30_001));
+}
+
+#[test]
 fn a_stream_is_copied_into_small_segments_or_not_at_all() {
     let scratch = Scratch::new();
     let url = &*scratch.path().join("backup");

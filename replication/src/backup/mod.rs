@@ -62,6 +62,8 @@ pub use prune::{Kept, Pruned, prune};
 #[doc(hidden)]
 pub use prune::{LogPrune, Unfinished, prune_logs};
 pub(crate) use remote::{RemoteSource, serve_copy_request};
+#[doc(hidden)]
+pub use restore::has_unfinished_restore;
 #[cfg(feature = "sim")]
 pub(crate) use restore::restore_on;
 pub use restore::{RestoreError, RestoreOptions, Restored, Target, first_record_ms, restore};

@@ -54,6 +54,7 @@ use crate::lineage::go_on_alone;
 use crate::protocol::node_id::NodeId;
 use crate::setters::setters;
 use build::{Builder, Built};
+pub use directory::has_unfinished_restore;
 use directory::{
     FINISHED, UNFINISHED, check_empty, discard_unfinished, move_into_place, remove_discarded,
     usable_bytes,

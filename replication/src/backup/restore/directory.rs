@@ -16,6 +16,12 @@ pub(super) const FINISHED: &str = "restored";
 const DISCARDED: &str = "discarded";
 const SUPERBLOCK: &str = "superblock";
 
+/// Whether a restore into this directory is running, or was interrupted while it built the logs.
+#[must_use]
+pub fn has_unfinished_restore(directory: &Path) -> bool {
+    directory.join(UNFINISHED).is_dir()
+}
+
 /// Fails if the directory contains anything other than an unfinished restore.
 pub(super) fn check_empty(directory: &Path) -> Result<(), RestoreError> {
     let entries = match std::fs::read_dir(directory) {
