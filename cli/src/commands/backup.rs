@@ -292,6 +292,13 @@ fn run_prune(args: &BackupPruneArgs, shortfalls: &Shortfalls) -> Result<(), Fail
     // The messages come first, because a closed pipe ends the command.
     for log in &logs {
         report_dropped(log, args, shortfalls);
+        if let Some(lsn) = log.horizon_lsn.filter(|_| !args.confirm) {
+            print_message(format_args!(
+                "--confirm also compacts {}, which frees the space of deleted records, and can \
+                 cost the restore points before LSN {lsn}",
+                lacking::backup_name(log.log)
+            ));
+        }
         if let Some(unfinished) = &log.unfinished {
             let name = lacking::backup_name(log.log);
             shortfalls.incomplete(format_args!("in {name}, {unfinished}"));
@@ -332,11 +339,17 @@ fn prune_report(logs: &[LogPrune], args: &BackupPruneArgs) -> Value {
         logs.iter().flat_map(|log| log.dropped_streams.iter().flatten()).cloned().collect();
     let freed_bytes: u64 = results().map(|pruned| pruned.compaction_freed_bytes).sum();
     let is_counted = logs.iter().all(|log| log.dropped_streams.is_ok());
+    let mut restorable_from_lsn = first_manifest.and_then(first_restorable_lsn);
+    if !args.confirm {
+        // The manifest of a dry run has no compacted form of an object.
+        let horizon_lsn = logs.first().and_then(|log| log.horizon_lsn);
+        restorable_from_lsn = restorable_from_lsn.max(horizon_lsn.map(Lsn::get));
+    }
     let mut report = json!({
         "deleted": args.confirm,
         "objects": objects().count(),
         "bytes": objects().map(|(_, bytes)| bytes).sum::<u64>(),
-        "restorable_from_lsn": first_manifest.and_then(first_restorable_lsn),
+        "restorable_from_lsn": restorable_from_lsn,
         "compacted_objects": results().map(|pruned| pruned.compacted_objects).sum::<u64>(),
         "compaction_freed_bytes": freed_bytes,
         "dropped_records": is_counted.then(|| lacking::count_records(&dropped)),

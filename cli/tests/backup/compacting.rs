@@ -92,6 +92,24 @@ fn a_server_prunes_its_backup() {
 }
 
 #[test]
+fn a_dry_run_shows_the_restore_points_that_compaction_leaves() {
+    let scratch = Scratch::new();
+    let url = &*scratch.path().join("backup");
+    write_streams(&scratch.log());
+    back_up(&mut cairnlog("backup", &scratch.log()), url);
+    compact(&scratch.log());
+    back_up(&mut cairnlog("backup", &scratch.log()), url);
+
+    let prune = |flags: &[&str]| object(backup("prune", url).args(flags), 0);
+    // The newest checkpoint has to be older than the kept period.
+    std::thread::sleep(std::time::Duration::from_millis(1100));
+    let preview = prune(&["--keep-for", "1"]);
+    let result = prune(&["--keep-for", "1", "--confirm"]);
+    assert!(result["compacted_objects"].as_u64() > Some(0), "{result}");
+    assert_eq!(preview["restorable_from_lsn"], result["restorable_from_lsn"]);
+}
+
+#[test]
 #[ignore = "needs moto"]
 fn a_prune_compacts_a_bucket() {
     let moto = Moto::start();

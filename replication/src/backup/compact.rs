@@ -129,6 +129,11 @@ impl Work {
 }
 
 impl CheckedRound<'_> {
+    /// The horizon that the new objects get. `None` if the round reads no object.
+    pub(super) fn horizon_lsn(&self) -> Option<Lsn> {
+        self.0.has_objects().then(|| self.0.living.horizon_lsn())
+    }
+
     /// Applies the cut, and compacts. `manifest` is the one before the cut.
     pub(super) fn run(
         self,

@@ -76,6 +76,8 @@ pub struct LogPrune {
     pub dropped_lsns: LsnRange,
     /// The streams with living records among them, or why that is unknown.
     pub dropped_streams: Result<Vec<LackingStream>, BackupError>,
+    /// Set if objects are due for compaction. It can cost the restore points before this LSN.
+    pub horizon_lsn: Option<Lsn>,
     /// Set if dead records stay.
     pub unfinished: Option<Unfinished>,
 }
@@ -206,6 +208,7 @@ impl LogPrune {
             pruned: Pruned { manifest: Some(manifest), ..Pruned::default() },
             dropped_lsns: Lsn::NONE..Lsn::NONE,
             dropped_streams: Ok(Vec::new()),
+            horizon_lsn: None,
             unfinished: None,
         }
     }
@@ -262,6 +265,7 @@ fn prune_log(
         dropped_streams = dropped_by_cut(store, &manifest, &planned.manifest);
     }
 
+    let horizon_lsn = round.as_ref().and_then(CheckedRound::horizon_lsn);
     let pruned = if mode == Mode::DryRun || (round.is_none() && planned.unlisted.is_empty()) {
         planned.clone().into()
     } else if let Some(round) = round {
@@ -273,7 +277,7 @@ fn prune_log(
         // The deletions are not interrupted, because the manifest has already changed.
         edit_manifest(&room, format, &apply_cut, &mut |current| _ = observer(current))?.into()
     };
-    Ok(LogPrune { log: 1, pruned, dropped_lsns, dropped_streams, unfinished })
+    Ok(LogPrune { log: 1, pruned, dropped_lsns, dropped_streams, horizon_lsn, unfinished })
 }
 
 /// The compaction that goes with a cut. `None` if compaction is off, or nothing would change.
