@@ -13,7 +13,8 @@ const DISK_BYTES: u64 = 8 << 20;
 const STREAMS: [&str; 2] = ["orders", "audit/logins"];
 /// About 1 MiB.
 const LINES_PER_ROUND: u64 = 1000;
-const ROUNDS: u64 = 8;
+/// Packed, the two logs then take about four fifths of a disk.
+const ROUNDS: u64 = 6;
 
 /// Lines that compress about five times.
 fn lines(round: u64) -> String {
@@ -51,6 +52,7 @@ fn a_node_that_was_down_or_replaced_catches_up() {
     // At this rate, only packing that appends wait for can keep up.
     let flags = ["--segment-bytes", "256KiB", "--scrub-bytes-per-second", "64KiB"];
     let mut cluster = Cluster::prepared(Loopback, &flags);
+    cluster.packs_by_default = true;
     for (number, disk) in (1..).zip(&disks) {
         fs::create_dir(disk.folder().join("log")).unwrap();
         symlink(disk.folder().join("log"), cluster.directory(number)).unwrap();

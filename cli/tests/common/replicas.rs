@@ -55,6 +55,8 @@ pub(crate) struct Cluster<G> {
     pub(crate) nodes: BTreeMap<usize, Node>,
     /// Nodes that run another program than the `cairnlog` of this build.
     pub(crate) programs: BTreeMap<usize, PathBuf>,
+    /// Whether `pack` stays unset, as in production. Other servers of the tests turn it off.
+    pub(crate) packs_by_default: bool,
     scratch: Scratch,
     /// Flags for every `serve`.
     flags: Vec<String>,
@@ -89,7 +91,7 @@ impl<G: Placement> Cluster<G> {
         let flags = flags.iter().map(|&flag| flag.to_owned()).collect();
         let nodes = BTreeMap::new();
         let programs = BTreeMap::new();
-        Cluster { placement, addresses, nodes, programs, scratch, flags }
+        Cluster { placement, addresses, nodes, programs, packs_by_default: false, scratch, flags }
     }
 
     /// Waits for a leader, and returns its number.
@@ -122,6 +124,9 @@ impl<G: Placement> Cluster<G> {
             Some(program) => of_program(program, &own),
             None => own,
         };
+        if self.packs_by_default {
+            command.env_remove("CAIRNLOG_PACK");
+        }
         command.args(&self.flags).args(flags);
         command.args(["--http", "127.0.0.1:0", "--node-id", &number.to_string()]);
         command.arg("--tls-dir").arg(self.certificates(&format!("node-{number}")));
