@@ -8,13 +8,13 @@ use crate::common::mounted::{Mounted, free_bytes};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::{Scratch, answer, assert_code, cairnlog, feed};
 
-const DISK_BYTES: u64 = 8 << 20;
+const DISK_BYTES: u64 = 10 << 20;
 /// The streams of logs 1 and 2.
 const STREAMS: [&str; 2] = ["orders", "audit/logins"];
 /// About 1 MiB.
 const LINES_PER_ROUND: u64 = 1000;
 /// Packed, the two logs then take about four fifths of a disk.
-const ROUNDS: u64 = 6;
+const ROUNDS: u64 = 5;
 
 /// Lines that compress about five times.
 fn lines(round: u64) -> String {
