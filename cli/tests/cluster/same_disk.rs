@@ -38,8 +38,8 @@ fn append_round(cluster: &Cluster<Loopback>, round: u64) {
     }
 }
 
-fn start_and_catch_up(cluster: &mut Cluster<Loopback>) {
-    cluster.start(3);
+fn start_and_catch_up(cluster: &mut Cluster<Loopback>, flags: &[&str]) {
+    cluster.start_with(3, flags);
     cluster.wait_until_logs_are_equal(STREAMS.len());
     cluster.nodes[&3].wait_until_ready();
 }
@@ -49,9 +49,7 @@ fn start_and_catch_up(cluster: &mut Cluster<Loopback>) {
 fn a_node_that_was_down_or_replaced_catches_up() {
     let scratches = [Scratch::new(), Scratch::new(), Scratch::new()];
     let disks = scratches.each_ref().map(|scratch| Mounted::in_memory(scratch.path(), DISK_BYTES));
-    // At this rate, only packing that appends wait for can keep up.
-    let flags = ["--segment-bytes", "256KiB", "--scrub-bytes-per-second", "64KiB"];
-    let mut cluster = Cluster::prepared(Loopback, &flags);
+    let mut cluster = Cluster::prepared(Loopback, &["--segment-bytes", "256KiB"]);
     cluster.packs_by_default = true;
     for (number, disk) in (1..).zip(&disks) {
         fs::create_dir(disk.folder().join("log")).unwrap();
@@ -63,12 +61,13 @@ fn a_node_that_was_down_or_replaced_catches_up() {
     cluster.kill(3);
     (0..ROUNDS).for_each(|round| append_round(&cluster, round));
     assert!(free_bytes(disks[0].folder()) < DISK_BYTES / 3);
-    start_and_catch_up(&mut cluster);
+    // At this rate, only packing that appends wait for can keep up.
+    start_and_catch_up(&mut cluster, &["--scrub-bytes-per-second", "64KiB"]);
 
     cluster.kill(3);
     fs::remove_dir_all(disks[2].folder().join("log")).unwrap();
     fs::create_dir(disks[2].folder().join("log")).unwrap();
-    start_and_catch_up(&mut cluster);
+    start_and_catch_up(&mut cluster, &[]);
     cluster.kill(3);
 
     let expected: String = (0..ROUNDS).map(lines).collect();
