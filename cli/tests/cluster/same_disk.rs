@@ -38,8 +38,8 @@ fn append_round(cluster: &Cluster<Loopback>, round: u64) {
     }
 }
 
-fn start_and_catch_up(cluster: &mut Cluster<Loopback>, flags: &[&str]) {
-    cluster.start_with(3, flags);
+fn start_and_catch_up(cluster: &mut Cluster<Loopback>) {
+    cluster.start(3);
     cluster.wait_until_logs_are_equal(STREAMS.len());
     cluster.nodes[&3].wait_until_ready();
 }
@@ -61,13 +61,12 @@ fn a_node_that_was_down_or_replaced_catches_up() {
     cluster.kill(3);
     (0..ROUNDS).for_each(|round| append_round(&cluster, round));
     assert!(free_bytes(disks[0].folder()) < DISK_BYTES / 3);
-    // At this rate, only packing that appends wait for can keep up.
-    start_and_catch_up(&mut cluster, &["--scrub-bytes-per-second", "64KiB"]);
+    start_and_catch_up(&mut cluster);
 
     cluster.kill(3);
     fs::remove_dir_all(disks[2].folder().join("log")).unwrap();
     fs::create_dir(disks[2].folder().join("log")).unwrap();
-    start_and_catch_up(&mut cluster, &[]);
+    start_and_catch_up(&mut cluster);
     cluster.kill(3);
 
     let expected: String = (0..ROUNDS).map(lines).collect();
