@@ -2,9 +2,11 @@
 
 use std::path::Path;
 
+use serde_json::Value;
+
 use super::{back_up, refusal, restore};
 use crate::common::mounted::{Mounted, free_bytes};
-use crate::common::serving::{Node, serve_directory, text};
+use crate::common::serving::{Node, eventually, serve_directory, text};
 use crate::common::{Random, Scratch, answer, assert_code, cairnlog, feed};
 
 const SEGMENTS: [&str; 2] = ["--segment-bytes", "256KiB"];
@@ -42,6 +44,12 @@ fn a_restore_fits_the_disk_of_its_source() {
     append_to(&node, "debug", &noise(10_000));
     answer(&mut node.client("stream delete debug"));
     append_to(&node, "oldest", "and grows\n");
+    // The last copy of a stopping server has a time limit.
+    eventually("a current backup", || {
+        let status: Value = serde_json::from_str(&node.status()).unwrap();
+        let is_current = status["backup"]["end_lsn"] == status["end_lsn"];
+        if is_current { Ok(()) } else { Err(status["backup"].to_string()) }
+    });
     node.stop();
 
     let disk = Mounted::in_memory(scratch.path(), 6 << 20);
