@@ -77,7 +77,11 @@ fn a_restore_that_lacks_the_end_of_a_log_is_no_success() {
     let node = start(log);
     fill(&node, "orders", 1);
     node.stop();
-    answer(cairnlog("backup", log).args(["--log", "1", "--to"]).arg(url));
+    let earlier = scratch.path().join("earlier");
+    fs::rename(url, &earlier).unwrap();
+    answer(cairnlog("backup", log).arg("--to").arg(url));
+    fs::remove_dir_all(url.join("logs")).unwrap();
+    fs::rename(earlier.join("logs"), url.join("logs")).unwrap();
     let said = said_by("late", &["--to-time", &time], 1);
     assert!(said.contains("log 2: the backup is complete only up to"), "{said}");
 

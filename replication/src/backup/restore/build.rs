@@ -15,6 +15,7 @@ use std::panic::resume_unwind;
 use std::path::Path;
 use std::thread::{self, ScopedJoinHandle};
 
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::{ChangeError, OpenError};
 use cairnlog_engine::format::batch_prefix::prefix;
 use cairnlog_engine::format::version::Fault;
@@ -66,6 +67,9 @@ struct Writes<'a> {
     /// The leading records of the batch in which the restored log ends. Empty if the log ends at a
     /// batch boundary.
     shortened_batch: Vec<u8>,
+    /// The newest epoch of the chunks. A lost range has that of its repair, which can be newer than
+    /// any other in the restored log.
+    epoch: Epoch,
 }
 
 impl<'a> Builder<'a> {
@@ -241,12 +245,8 @@ impl<'a> Builder<'a> {
         config.hot_bytes_max = 0;
 
         let replica = open(config).map_err(to_log_error)?;
-        // A replica accepts batches only up to the epoch that it has promised.
         if self.plan.epoch > replica.epoch() {
-            let incarnation = replica.identity().incarnation;
-            let leader = LeaderId { node: 1, incarnation, nonce: random()? };
-            let promise = Promise { epoch: self.plan.epoch, leader };
-            replica.promise(promise).map_err(to_log_error)?;
+            promise(&replica, self.plan.epoch)?;
         }
         // If the backup begins after trimmed records, make the empty log start there too.
         if let Some(start) = &self.plan.start
@@ -316,6 +316,9 @@ impl<'a> Builder<'a> {
         }
         if let Some(content) = &piece.content {
             let writes = self.split_into_writes(content, piece.start, log_end)?;
+            if writes.epoch > replica.epoch() {
+                promise(replica, writes.epoch)?;
+            }
             return submit_writes(replica, &writes, tickets);
         }
         // If the last records are lost, the log ends early, and the caller reports them. But it
@@ -368,8 +371,10 @@ impl<'a> Builder<'a> {
         }
 
         let mut chunks = Vec::new();
+        let mut epoch = Epoch::NONE;
         let mut cursor = ElementCursor::new(kept, start);
         while let Some(element) = cursor.next().map_err(invalid)? {
+            epoch = epoch.max(element.batch.as_ref().map_or(Epoch::NONE, |batch| batch.epoch));
             let is_full = element.range.end >= chunk_start + WRITE_BYTES;
             let is_last = element.range.end == kept.len() && kept.len() > chunk_start;
             if is_full || is_last {
@@ -377,8 +382,16 @@ impl<'a> Builder<'a> {
                 chunk_start = element.range.end;
             }
         }
-        Ok(Writes { chunks, shortened_batch })
+        Ok(Writes { chunks, shortened_batch, epoch })
     }
+}
+
+/// A replica accepts batches only up to the epoch that it has promised.
+fn promise(replica: &Replica, epoch: Epoch) -> Result<(), RestoreError> {
+    let incarnation = replica.identity().incarnation;
+    let leader = LeaderId { node: 1, incarnation, nonce: random()? };
+    replica.promise(Promise { epoch, leader }).map_err(to_log_error)?;
+    Ok(())
 }
 
 /// Submits the writes, and waits for the oldest ones while more than [`WRITES_MAX`] are in flight.
