@@ -242,7 +242,11 @@ impl Cluster {
                 Ok(Ok(mut lane)) => {
                     self.request_on_lane(&mut lane, address, frame, step_deadline).await
                 }
-                _ => Err(ClientError::retryable(format!("{address} does not respond"))),
+                _ => {
+                    // The connection is broken or full, so the next attempt needs another one.
+                    self.forget_link(address, link);
+                    Err(ClientError::retryable(format!("{address} does not respond")))
+                }
             };
 
             match response {

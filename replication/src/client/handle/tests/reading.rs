@@ -134,6 +134,27 @@ async fn a_server_is_told_of_a_later_lineage() {
     assert_eq!(fake.with(|world| world.lineages["b"].known.len()), 1);
 }
 
+/// The client learns of the later lineage while its connection to `b` is broken.
+#[tokio::test(start_paused = true)]
+async fn a_server_that_has_missed_a_lineage_gets_a_new_connection() {
+    let fake = Fake::new();
+    let old = &[(1, false)][..];
+    have_log(&fake, 7, &[("a", old), ("b", old), ("c", &[(1, true), (2, false)])]);
+    fake.with(|world| world.up.remove("c"));
+    let client = client(&fake).await;
+    client.status_of("b").await.expect("it is up");
+
+    fake.with(|world| world.up.remove("b"));
+    fake.with(|world| world.up.insert("c".to_owned()));
+    client.status_of("c").await.expect("it is up");
+    client.status_of("b").await.expect_err("it is down");
+
+    fake.with(|world| world.connected.clear());
+    fake.with(|world| world.up.insert("b".to_owned()));
+    client.status_of("b").await.expect("it is up again");
+    assert!(fake.with(|world| world.connected.iter().any(|address| address == "b")));
+}
+
 /// Each node trims by itself.
 #[tokio::test(start_paused = true)]
 async fn what_one_node_has_trimmed_comes_from_another() {
