@@ -119,7 +119,8 @@ class Setting:
         lost = 0
         for stream in STREAMS:
             entries = self.ledger.acknowledged(stream.name)
-            readable = self.cluster.read(stream.name)
+            read = self.cluster.read_expiring if stream.keep_for_seconds else self.cluster.read
+            readable = read(stream.name)
             self.check_readers(stream, readable)
             for copy in self.copies[stream.name]:
                 readable |= self.cluster.read(copy)
