@@ -221,10 +221,10 @@ class Cluster:
     def read(self, stream: str) -> set[Record]:
         return set(map(parse_record, run("cairnlog", "read", "--stream", stream, "--format", "json").splitlines()))
 
-    def read_expiring(self, stream: str) -> set[Record]:
+    def read_expiring(self, stream: str, *flags: object) -> set[Record]:
         """Retention can overtake a read, which then reports that, and has to begin again."""
         for _ in range(5):
-            result = attempt("cairnlog", "read", "--stream", stream, "--format", "json")
+            result = attempt("cairnlog", "read", "--stream", stream, "--format", "json", *flags)
             if "is out of range" not in result.stderr:
                 break
         assert result.returncode == 0, f"the read of {stream} exited with {result.returncode}: {result.stderr}"

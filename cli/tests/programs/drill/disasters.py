@@ -195,6 +195,12 @@ class DeletedTopic(TopicDisaster):
         time.sleep(2)
         change("topic", "delete", "orders.paid")
         self.deleted_at = time.time()
+        self.create_successor()
+
+    def create_successor(self) -> None:
+        """A client may create an empty topic by using the name."""
+        if self.setting.chance.random() < 0.5:
+            change("topic", "create", "orders.paid")
 
     def cure(self) -> None:
         code, message = self.restore_topic()
@@ -217,8 +223,7 @@ class RecreatedTopic(DeletedTopic):
 
     name = "a deleted topic, created again"
 
-    def cause(self) -> None:
-        super().cause()
+    def create_successor(self) -> None:
         change("topic", "create", "orders.paid", "--partitions", len(PAID))
         self.setting.restart_kafka_clients()
         for client in self.clients:
@@ -271,9 +276,14 @@ class FullDisk(Disaster):
 
     def cure(self) -> None:
         change("topic", "set", "dump", "--keep-for", "1s")
-        wait_while(lambda: run("cairnlog", "read", "--stream", "dump", "--count", 1)[:20])
+        wait_while(lambda: "the dump has records" if self.cluster.read_expiring("dump", "--count", 1) else "")
         hindered = ["--skip-backup"] if self.setting.backup_hindered_at else []
-        run("cairnlog", "compact", "--confirm", *hindered)
+        compacted = attempt("cairnlog", "compact", "--confirm", *hindered)
+        # The command names a lost node, and fails because of it.
+        lost = tuple(f"node {node.node_id}," for node in self.cluster.nodes if not node.process)
+        others = [line for line in compacted.stdout.splitlines() if not line.startswith(lost)]
+        is_done = bool(others) and all(line.endswith("done") for line in others)
+        assert compacted.returncode == (1 if lost else 0) and is_done, compacted.stdout + compacted.stderr
 
     def clean_up(self) -> None:
         change("topic", "delete", "dump")

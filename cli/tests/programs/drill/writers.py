@@ -57,6 +57,8 @@ class KafkaWriter(Client):
         producer = self.producer
         if producer is None:
             settings = {"enable.idempotence": True, "message.timeout.ms": 5000, "topic.metadata.refresh.interval.ms": 2000}
+            # The seed decides whether a deleted topic gets a successor, and not the moment of a refresh.
+            settings["allow.auto.create.topics"] = False
             producer = self.producer = Producer(self.cluster.kafka_settings() | settings)
         number = next(self.numbers)
         name = f"{self.name}-{number}"
