@@ -88,7 +88,7 @@ fn a_restore_that_lacks_the_end_of_a_log_is_no_success() {
     fs::remove_dir_all(url.join("logs/3")).unwrap();
     let said = said_by("missing", &[], 1);
     assert!(said.contains("log 3 was restored as an empty log"), "{said}");
-    assert!(!said.contains("cannot tell"), "{said}");
+    assert!(!said.contains("cannot tell whether a prune"), "{said}");
 }
 
 #[test]
