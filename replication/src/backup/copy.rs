@@ -122,6 +122,8 @@ pub struct Copier {
     /// The pages that were read or written for a head that is not stored yet.
     page_cache: PageCache,
     head_info: HeadInfo,
+    /// See [`Copier::found_complete_ms`].
+    found_complete_ms: Option<u64>,
     /// `None` unless this is the copier of a server.
     leaseholder: Option<Leaseholder>,
     /// See [`Copier::may_edit`].
@@ -202,6 +204,7 @@ impl Copier {
             begins_paging: false,
             page_cache: PageCache::default(),
             head_info: HeadInfo::default(),
+            found_complete_ms: None,
             leaseholder: None,
             may_edit: false,
             saved_at: None,
@@ -236,6 +239,12 @@ impl Copier {
 
     pub(crate) fn head_info(&self) -> HeadInfo {
         self.head_info
+    }
+
+    /// Until when the backup of this log was complete when this copier first read it. Later values
+    /// may come from a clone.
+    pub(crate) fn found_complete_ms(&self) -> Option<u64> {
+        self.found_complete_ms
     }
 
     /// The store that this copier writes to.

@@ -73,6 +73,9 @@ impl Copier {
         }
         manifest.cell.clone_from(&state.cell);
         self.has_backup |= version.is_some();
+        if manifest.complete_ms > 0 {
+            self.found_complete_ms.get_or_insert(manifest.complete_ms);
+        }
         Ok(manifest)
     }
 

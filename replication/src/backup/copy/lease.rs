@@ -18,6 +18,7 @@ use super::Copier;
 use super::head::{HEARTBEAT_INTERVAL, PAUSE_EXTENSION_MAX};
 use crate::backup::BackupError;
 use crate::backup::manifest::Lease;
+use crate::backup::source::Source;
 use crate::events::now_ms;
 
 /// What a lease allows for the requests of one copy, besides the pauses between two saves.
@@ -167,6 +168,15 @@ impl Copier {
     /// After [`BackupError::AnotherWriter`]: whether that writer may have ended.
     pub(crate) fn awaits_expiry(&self) -> bool {
         self.leaseholder.as_ref().is_some_and(Leaseholder::awaits_expiry)
+    }
+
+    /// The writer of the lease in the store, if there is a lease.
+    pub(crate) fn stored_writer(
+        &mut self,
+        source: &mut dyn Source,
+    ) -> Result<Option<String>, BackupError> {
+        self.load(&source.state()?)?;
+        Ok(self.head().lease.as_ref().map(|lease| lease.writer.clone()))
     }
 
     /// Fails if another server may be writing the backup (LEASE-1).

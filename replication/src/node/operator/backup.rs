@@ -16,6 +16,8 @@
 //!  AUTOBACKUP-3. A backup that is gone is reported, and is not started again from scratch,
 //!      whichever node leads: each node remembers the addresses that had a backup, and reports them
 //!      to the others. Test: `a_backup_that_is_gone_is_not_begun_again` in tests/backup_server.rs.
+//!  AUTOBACKUP-4. The backup of an additional log begins only while no foreign server has the lease
+//!      of log 1. Test: `a_clone_begins_no_backup_of_a_new_log` in tests/backup_server/clones.rs.
 //!
 //! Threads: one dedicated thread with a low priority, which may wait for the disk and the store. It
 //! ends with the server, and does not keep the log open while it waits for the store.
@@ -75,6 +77,10 @@ pub(in crate::node) struct BackupState {
     head: HeadInfo,
     /// When this server began to back up.
     started_ms: u64,
+    /// Until when the backup was complete when this server first read it.
+    found_complete_ms: Option<u64>,
+    /// Names this node in the lease of the backup.
+    writer: String,
     /// The error of the last step, or else of the last prune.
     error: Option<String>,
     /// When a step is due because an operator waits for it.
@@ -97,6 +103,7 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
     let stalls = log.backup.lock().stalls.clone();
     let writer = writer_id(&config.directory)?;
     log.site.peers.announce_backup_writer(&writer);
+    log.backup.lock().writer.clone_from(&writer);
 
     let weak_log = Arc::downgrade(log);
     let interval = config.backup_interval;
@@ -287,6 +294,7 @@ impl BackupThread {
             log.remember_backup(&address);
         }
         if let Some(copier) = &mut self.copier {
+            log.backup.lock().found_complete_ms = copier.found_complete_ms();
             for note in copier.take_notes() {
                 log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", note));
             }
@@ -338,7 +346,16 @@ impl BackupThread {
             if expects_backup {
                 first_log.expect_backup();
             }
-            first_log.look(&mut self.source.of_first_log())?;
+            let mut source = self.source.of_first_log();
+            first_log.look(&mut source)?;
+            // A new backup has no lease yet that could keep a clone out (AUTOBACKUP-4). Log 1
+            // reports the other writer, or replaces its lease.
+            if !expects_backup
+                && let Some(writer) = first_log.stored_writer(&mut source)?
+                && !source.required_log()?.is_writer_of_cluster(&writer)
+            {
+                return Err(BackupError::Missing);
+            }
         }
         // A prune can cut the backup only at a checkpoint.
         let checkpoint_interval = self.pruner.as_ref().map_or(Duration::MAX, Pruner::interval);
@@ -373,9 +390,10 @@ impl Log {
         let state = self.backup.lock();
         let scrub = state.scrub.as_ref();
         let Copied { end_lsn, last_ms, complete_ms, .. } = state.copied;
-        // If the backup has never been complete, measure its age from when this server began to
-        // back up.
-        let current_at_ms = if complete_ms > 0 { complete_ms } else { state.started_ms };
+        // Until a step succeeds, the manifest tells the age. If the backup has never been complete,
+        // or cannot be read, measure from when this server began to back up.
+        let initial_ms = state.found_complete_ms.unwrap_or(u64::MAX).min(state.started_ms);
+        let current_at_ms = if complete_ms > 0 { complete_ms } else { initial_ms };
         Some(BackupStatus {
             url,
             end_lsn: end_lsn.get(),
@@ -411,6 +429,11 @@ impl Log {
     fn peer_writers(&self) -> PeerWriters {
         let is_complete = self.all_nodes_are_connected();
         PeerWriters { ids: self.site.peers.backup_writers(), is_complete }
+    }
+
+    fn is_writer_of_cluster(&self, writer: &str) -> bool {
+        let is_own = self.backup.lock().writer == writer;
+        is_own || self.site.peers.backup_writers().iter().any(|id| id == writer)
     }
 
     fn record_backup_wait(&self) {
