@@ -5,8 +5,8 @@
 //! cannot be the newest one that was stored:
 //!
 //! - Its spare copy is newer. Every writer stores the spare copy second.
-//! - It was written after the objects that it omits, and not by a prune or in the middle of a copy.
-//!   Any other writer lists all that it has uploaded.
+//! - It was written after the objects that it omits, and not by a prune, by a server or in the
+//!   middle of a copy. Any other writer lists all that it has uploaded.
 //!
 //! Invariants, with their tests in tests/backup_compaction/outdated.rs
 //!  OMITTED-1. An object is added only if its batches are intact, and form a chain of checksums
@@ -33,7 +33,8 @@ use super::pages::{describe_object, read_head, salvage_pages};
 use super::store::{OBJECT_BYTES_MAX, Store};
 use crate::events::now_ms;
 
-/// A prune stores the manifest within this time after it has dated its removals.
+/// A prune stores the manifest within this time after it has dated its removals, and a server after
+/// it has dated its lease.
 const EDIT_MS_MAX: u64 = 60_000;
 /// A leader that stops can store the manifest this long before its successor lists an upload.
 const HANDOVER_MS: u64 = 1000;
@@ -118,6 +119,14 @@ fn was_put_back(store: &dyn Store, stored: &Manifest, last: &Object) -> Result<b
         std::thread::sleep(Duration::from_millis(HANDOVER_MS));
     }
     let Ok(current) = read_head(store, MANIFEST) else { return Ok(false) };
+    // A server may save without listing the leftovers of an earlier copy: when it raises the
+    // format, or does not know yet that their records are committed.
+    let was_saved_by_server = current.lease.as_ref().is_some_and(|lease| {
+        lease.renewed_ms >= object_ms && manifest_ms.abs_diff(lease.renewed_ms) < EDIT_MS_MAX
+    });
+    if was_saved_by_server {
+        return Ok(false);
+    }
     Ok(current.recent.end_place() == stored.end_place() && current.recent.removed == stored.removed)
 }
 
@@ -230,4 +239,47 @@ fn is_intact_from(content: &[u8], start: LogPosition, listed_end: LogPosition) -
         has_passed_end |= element.end == listed_end;
     }
     has_passed_end
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use std::sync::Arc;
+
+    use cairnlog_engine::Config;
+    use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamSettings};
+
+    use super::*;
+    use crate::backup::store::LocalStore;
+    use crate::backup::{Copier, DirectorySource};
+
+    /// OMITTED-2.
+    #[test]
+    fn a_manifest_that_a_server_saves_after_an_interrupted_copy_is_not_outdated() {
+        let folder = tempfile::tempdir().unwrap();
+        let directory = folder.path().join("log");
+        let log = StreamLog::open(&directory, Config::with_segment_bytes(256 << 10)).unwrap();
+        let store = Arc::new(LocalStore::new(&folder.path().join("backup")));
+        let append_and_copy = |stream: &str| {
+            let append = StreamAppend::to(stream).creating_new(StreamSettings::default());
+            log.append_all(&[append.record("a")]).unwrap();
+            log.checkpoint().unwrap();
+            let mut source = DirectorySource::open(&directory).unwrap();
+            let mut copier = Copier::new(store.clone()).with_lease("a".to_owned(), Duration::ZERO);
+            copier.copy(&mut source, false, &mut |_| ()).unwrap();
+            std::thread::sleep(Duration::from_millis(20));
+        };
+        let is_outdated_with = |head: &Head| {
+            for name in [MANIFEST, MANIFEST_COPY] {
+                store.put(name, head.encode()).unwrap();
+            }
+            load_listing(&*store, false).unwrap().omitted.unwrap().is_outdated
+        };
+        append_and_copy("early");
+        let mut head = read_head(&*store, MANIFEST).unwrap();
+        append_and_copy("late");
+
+        assert!(is_outdated_with(&head), "this one was saved before the upload");
+        head.lease.as_mut().unwrap().renewed_ms = now_ms();
+        assert!(!is_outdated_with(&head));
+    }
 }
