@@ -21,6 +21,7 @@ mod holes;
 mod listing;
 mod logs;
 mod node_streams;
+mod overtaken;
 mod pair;
 mod producers;
 mod quorum;

@@ -5,6 +5,8 @@
 //!      of server. Test: `a_reader_survives_failover` in `tests/streams.rs`.
 //!  STREAM-READER-2. A reader never continues in a history that lacks a record before its position.
 //!      Tests: those of `tests/history.rs`.
+//!  STREAM-READER-3. A read from the oldest record or from a time begins at a record that is kept.
+//!      After its first record, a trim that overtakes it is an error. Test: `tests/overtaken.rs`.
 //!
 //! Bounds: the records of one frame.
 
@@ -66,7 +68,10 @@ impl Client {
             missing = info.missing_of(&consumer);
         }
 
+        let is_relative = matches!(remaining.from, StreamStart::Oldest | StreamStart::TimeMs(_));
         Ok(StreamReader {
+            relative_start: is_relative.then_some(remaining.from),
+            trimmed_start: None,
             client: self.clone(),
             redirects_left: REDIRECTS_MAX,
             lane,
@@ -210,6 +215,10 @@ pub struct StreamReader {
     lane: ReadLane,
     /// The request for the records that the caller does not have yet.
     remaining: StreamRead,
+    /// The requested start, if it depends on which records are kept. `None` after the first record.
+    relative_start: Option<StreamStart>,
+    /// The last offset that `relative_start` resolved to, and that was trimmed before it was read.
+    trimmed_start: Option<u64>,
     /// The offset to stop before.
     to: Option<u64>,
     missing: Option<Range<u64>>,
@@ -250,6 +259,9 @@ impl StreamReader {
     /// stream is closed. Cancel-safe: if the future is dropped, the next call returns the same
     /// record.
     ///
+    /// A read from the oldest record or from a time skips the records that are trimmed before it
+    /// has returned its first one.
+    ///
     /// # Errors
     /// [`ClientError::Stream`] if there is no such stream or record, also if the stream was deleted
     /// and created again. [`ErrorKind::HistoryChanged`] if a restore, a rollback or a forced
@@ -263,6 +275,7 @@ impl StreamReader {
                 return Ok(None);
             }
             if let Some(next) = self.received.pop_front() {
+                self.relative_start = None;
                 self.remaining.from = StreamStart::Sequence(next.sequence.saturating_add(1));
                 self.remaining.count = self.remaining.count.map(|count| count.saturating_sub(1));
                 self.remaining.min_lsn = Some(next.record.lsn.next());
@@ -279,6 +292,9 @@ impl StreamReader {
             let Err(error) = self.receive_response(deadline).await else { continue };
             // Boxed, because this large future would otherwise be part of every call.
             let error = Box::pin(self.blame_history(error)).await;
+            if self.restart_if_trimmed(&error) {
+                continue;
+            }
             match self.client.redirect_target(&error) {
                 Some(cluster) if self.redirects_left > 0 => {
                     self.lane = ReadLane::start(cluster).await?;
@@ -290,6 +306,27 @@ impl StreamReader {
                 }
             }
         }
+    }
+
+    /// Requests the relative start again, if `error` says that a trim has removed the record that
+    /// it resolved to (STREAM-READER-3). Returns whether it did.
+    fn restart_if_trimmed(&mut self, error: &ClientError) -> bool {
+        let (Some(start), ClientError::Stream(StreamError::OutOfRange { sequence, range, .. })) =
+            (self.relative_start, error)
+        else {
+            return false;
+        };
+        // A trim moves the start forward. If the same offset fails twice, the cause is another one.
+        if *sequence >= range.start || Some(*sequence) <= self.trimmed_start {
+            return false;
+        }
+        self.trimmed_start = Some(*sequence);
+        self.lane.close();
+        self.remaining.from = start;
+        // The reader has no position until the next lane gives it one.
+        self.history = History::default();
+        self.next_lsn = Lsn::NONE;
+        true
     }
 
     /// Replaces `error` if its cause is a change of the log's history (STREAM-READER-2).
