@@ -22,7 +22,7 @@ use super::{condition, long_poll};
 use crate::access::needs_content_length;
 use crate::common::request::header;
 use crate::common::response::header_value;
-use crate::common::{Context, HttpError, Reply};
+use crate::common::{ATTEMPTS_MAX, Context, HttpError, Reply};
 
 /// The longest time for which a cache may keep a response without revalidating it.
 const MAX_AGE_SECONDS: u64 = 60;
@@ -67,8 +67,36 @@ pub(super) async fn get(context: &Context<'_>, name: &str, head: &Parts) -> Repl
     context.permissions.check(Permission::Read, name)?;
     let query = Query::parse(&head.uri)?;
     let resumed_at = resume_position(&head.headers, &query)?;
-    let requested_start = resumed_at.or(query.start).unwrap_or(Start::Beginning);
+    let begins_at_oldest = requested_start(&query, resumed_at) == Start::Beginning;
 
+    let mut attempts = 1;
+    loop {
+        match look_up_and_read(context, name, head, &query, resumed_at).await {
+            // The oldest record was trimmed after the lookup, and nothing has been sent yet.
+            Err(error)
+                if begins_at_oldest
+                    && error.status() == StatusCode::GONE
+                    && attempts < ATTEMPTS_MAX =>
+            {
+                attempts += 1;
+            }
+            reply => return reply,
+        }
+    }
+}
+
+fn requested_start(query: &Query, resumed_at: Option<Start>) -> Start {
+    resumed_at.or(query.start).unwrap_or(Start::Beginning)
+}
+
+async fn look_up_and_read(
+    context: &Context<'_>,
+    name: &str,
+    head: &Parts,
+    query: &Query,
+    resumed_at: Option<Start>,
+) -> Reply {
+    let requested_start = requested_start(query, resumed_at);
     let info = context.streams.look(name, StreamUse::Read).await?;
     let start = resolve_start(context.streams, &info, requested_start).await?;
     let needs_length = needs_content_length(head.version, &head.headers);
