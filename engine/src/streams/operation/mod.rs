@@ -162,6 +162,14 @@ impl Operation {
         serde_json::from_slice(record).map_err(|error| error.to_string())
     }
 
+    /// `None` for any other record. Most operations are commits, and the tag, which
+    /// [`Operation::encode`] writes first, rules them out without parsing them.
+    pub(crate) fn decode_creation_or_deletion(record: &[u8]) -> Option<Operation> {
+        let has_tag = record.starts_with(br#"{"operation":"create""#)
+            || record.starts_with(br#"{"operation":"delete""#);
+        if has_tag { Operation::decode(record).ok() } else { None }
+    }
+
     /// A deletion that a user requested, as opposed to an expiry.
     pub(crate) fn delete(stream: &str) -> Operation {
         Operation::Delete { stream: stream.to_owned(), is_expired: false }
@@ -238,6 +246,10 @@ mod tests {
             ),
         ] {
             assert_eq!(String::from_utf8(operation.encode()).unwrap(), text);
+            let is_wanted =
+                matches!(operation, Operation::Create { .. } | Operation::Delete { .. });
+            let found = Operation::decode_creation_or_deletion(text.as_bytes());
+            assert_eq!(found.as_ref(), is_wanted.then_some(&operation));
             assert_eq!(Operation::decode(text.as_bytes()), Ok(operation));
         }
     }

@@ -46,6 +46,23 @@ fn deletions_in(
     batch: &[u8],
     is_wanted: &dyn Fn(&str) -> bool,
 ) -> Result<Vec<(String, Lsn)>, ReadError> {
+    let mut found = Vec::new();
+    for (record, operation) in creations_and_deletions(header, batch)? {
+        if let Operation::Delete { stream, .. } = operation
+            && is_wanted(&stream)
+        {
+            let first_record = start_of_append(header, batch, record);
+            found.push((stream, header.base_lsn.plus(first_record.into())));
+        }
+    }
+    Ok(found)
+}
+
+/// The creations and deletions in a batch, each with the index of its record.
+pub(super) fn creations_and_deletions(
+    header: &BatchHeader,
+    batch: &[u8],
+) -> Result<Vec<(u32, Operation)>, ReadError> {
     let mut runs = stream_runs(header, batch);
     runs.retain(|run| StreamRun::of(run) == Some(StreamRun::Operations));
     if runs.is_empty() {
@@ -57,11 +74,9 @@ fn deletions_in(
     for record in runs.iter().flat_map(|run| run.first_record..run.first_record + run.record_count)
     {
         if let Some(place) = places.get(record as usize)
-            && let Ok(Operation::Delete { stream, .. }) = Operation::decode(&batch[place.body()])
-            && is_wanted(&stream)
+            && let Some(operation) = Operation::decode_creation_or_deletion(&batch[place.body()])
         {
-            let first_record = start_of_append(header, batch, record);
-            found.push((stream, header.base_lsn.plus(first_record.into())));
+            found.push((record, operation));
         }
     }
     Ok(found)

@@ -14,10 +14,8 @@
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, Read};
 
-use super::deletions::start_of_append;
+use super::deletions::{creations_and_deletions, start_of_append};
 use crate::format::batch::BatchHeader;
-use crate::format::stream_runs::{StreamRun, stream_runs};
-use crate::streams::batch::places_in;
 use crate::streams::error::StreamError;
 use crate::streams::logs::LogList;
 use crate::streams::operation::Operation;
@@ -378,31 +376,6 @@ impl StreamHistory {
         }
         generation
     }
-}
-
-/// The creations and deletions in a batch, each with the index of its record.
-fn creations_and_deletions(
-    header: &BatchHeader,
-    batch: &[u8],
-) -> Result<Vec<(u32, Operation)>, StreamError> {
-    let mut runs = stream_runs(header, batch);
-    runs.retain(|run| StreamRun::of(run) == Some(StreamRun::Operations));
-    if runs.is_empty() {
-        return Ok(Vec::new());
-    }
-    let places = places_in(header, batch)?;
-    let mut found = Vec::new();
-    for index in runs.iter().flat_map(|run| run.first_record..run.first_record + run.record_count) {
-        let Some(place) = places.get(index as usize) else { continue };
-        let record = &batch[place.body()];
-        // Most operations are commits, which need not be decoded twice.
-        let is_wanted = record.starts_with(br#"{"operation":"create""#)
-            || record.starts_with(br#"{"operation":"delete""#);
-        if is_wanted && let Ok(operation) = Operation::decode(record) {
-            found.push((index, operation));
-        }
-    }
-    Ok(found)
 }
 
 #[cfg(test)]
