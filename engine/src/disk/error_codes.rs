@@ -65,6 +65,16 @@ pub(crate) fn is_process_error(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| codes::PROCESS.contains(&code))
 }
 
+/// Why a file cannot be created although bytes may be free. The system reports a full disk then.
+#[derive(Debug, thiserror::Error)]
+#[error("the file system has no free inodes (see `df -i`): delete files of other programs")]
+pub(super) struct NoInodes;
+
+/// Whether the disk is full because it has no free inodes, so that free bytes do not help.
+pub(crate) fn is_lack_of_inodes(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|cause| cause.downcast_ref::<NoInodes>().is_some())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -27,7 +27,7 @@ pub(crate) use backend::BlockingQueue;
 pub use backend::{Backend, BackendChoice};
 pub(crate) use buffer::release_maps_unused_for;
 pub use buffer::{ALIGNMENT, Aligned, Appendable, Pool, Shared};
-pub(crate) use error_codes::{device_error, is_medium_error, is_process_error};
+pub(crate) use error_codes::{device_error, is_lack_of_inodes, is_medium_error, is_process_error};
 pub use filesystem::{check_locks, direct_block_bytes, has_copies};
 pub use os::{CONTROL_DIRECTORY, DurableWrite, LOGS_DIRECTORY, OsDisk, Probe};
 pub(crate) use process::Process;

@@ -17,6 +17,7 @@ use rustix::io::{Errno, retry_on_intr};
 
 use super::locked_file::LockedFile;
 use super::{FileKind, LOCK_NAME, LockMode, OpenMode, require_regular_file};
+use crate::disk::error_codes::NoInodes;
 use crate::disk::filesystem::check_locks;
 use crate::disk::{DiskSpace, Process};
 
@@ -69,7 +70,17 @@ impl Directory {
         // `NONBLOCK` keeps the call from hanging if the name is a FIFO.
         let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
         let mode = Mode::from_raw_mode(0o640);
-        Ok(retry_on_intr(|| rustix::fs::openat(&self.file, name, flags, mode))?.into())
+        match retry_on_intr(|| rustix::fs::openat(&self.file, name, flags, mode)) {
+            Err(Errno::NOSPC) if self.lacks_inodes() => {
+                Err(io::Error::new(io::ErrorKind::StorageFull, NoInodes))
+            }
+            opened => Ok(opened?.into()),
+        }
+    }
+
+    /// A file system without a limit on inodes, such as btrfs, reports a total of 0.
+    fn lacks_inodes(&self) -> bool {
+        rustix::fs::fstatvfs(&self.file).is_ok_and(|found| found.f_files > 0 && found.f_favail == 0)
     }
 
     fn open_lock_file(&self, flags: OFlags) -> io::Result<File> {

@@ -20,6 +20,7 @@ use super::surveyed::SurveyedSegments;
 use super::{Compactor, failure};
 use crate::Lsn;
 use crate::checkpoint::CheckpointReader;
+use crate::disk::is_lack_of_inodes;
 use crate::error::is_full;
 use crate::events::event;
 use crate::format::checkpoint::Kind;
@@ -273,7 +274,12 @@ impl Round {
                 let reserve_bytes = shared.reserve_bytes();
                 let missing_bytes = estimate.new_file_bytes.saturating_sub(reserve_bytes);
                 let bytes = if missing_bytes > 0 { missing_bytes } else { estimate.new_file_bytes };
-                self.note_obstacle(segment, CompactionWait::Space(bytes));
+                let wait = if is_lack_of_inodes(&error) {
+                    failure(format_args!("{error}"))
+                } else {
+                    CompactionWait::Space(bytes)
+                };
+                self.note_obstacle(segment, wait);
                 if self.purpose == Purpose::FullDisk {
                     // The other new files would be longer.
                     self.chosen.clear();
