@@ -198,6 +198,46 @@ fn backup_verify_names_the_log_whose_manifest_is_damaged() {
 
 #[test]
 #[ignore = "slow"]
+fn a_backup_without_the_folder_of_a_log_is_not_whole() {
+    let scratch = Scratch::new();
+    let url = &*scratch.path().join("backup");
+    let node = start(&scratch.log());
+    fill(&node, "eu/early", 5);
+    add_log(&node, "2", "eu/", &[]);
+    add_log(&node, "3", "us/", &[]);
+    fill(&node, "eu/a", 20);
+    fill(&node, "us/a", 30);
+    answer(node.client("backup").arg("--to").arg(url));
+    node.stop();
+    for command in ["verify", "list", "prune"] {
+        let flags: &[&str] = if command == "prune" { &["--keep", "1"] } else { &[] };
+        object(backup(command, url).args(flags), 0);
+        object(backup(command, url.join("logs/3")).args(flags), 0);
+    }
+
+    fs::remove_dir_all(url.join("logs/2")).unwrap();
+    let found = object(&mut backup("verify", url), 1);
+    assert_eq!(found["damaged"][0]["name"], "logs/2/manifest.json", "{found}");
+    let messages = |command: &mut std::process::Command, code| {
+        let output = command.output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        text_of(&output.stderr)
+    };
+    assert!(messages(&mut backup("list", url), 1).contains("lacks `logs/2`"));
+    assert!(messages(backup("prune", url).args(["--keep", "1"]), 1).contains("lacks `logs/2`"));
+
+    let target = start(&scratch.path().join("target"));
+    for (prefix, code) in [("eu/", 1), ("us/", 0)] {
+        let mut copy = restore(&scratch.path().join(format!("scratch-{code}")), url);
+        copy.args(["--as", &format!("copy-{prefix}")]);
+        let said = messages(copy.args(["--stream", prefix, "--server", &target.quic]), code);
+        assert_eq!(said.contains("lacks `logs/2`"), code == 1, "{said}");
+    }
+    target.stop();
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_restored_log_keeps_its_old_records() {
     const RECORDS: u64 = 30_000;
     let scratch = Scratch::new();

@@ -8,6 +8,7 @@
 //!
 //! Bounds: those of `walk` and of [`StreamHistory`]. Nothing is written.
 
+mod absent;
 pub(super) mod salvage;
 mod walk;
 

@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::fetch::{Fetched, fetch_object, read_manifest};
-use super::logs::logs_in;
+use super::history::LogBackup;
+use super::logs::{LogStore, logs_in};
 use super::manifest::{MANIFEST, Manifest, ManifestError, ObjectRef, Span};
 use super::omitted::{Omitted, complete};
 use super::pages::find_damaged_pages;
@@ -106,6 +107,11 @@ pub fn verify(
         for DamagedObject { name, fault } in verified.damaged {
             total.damaged.push(DamagedObject { name: store.path(&name), fault });
         }
+    }
+    for log in LogBackup::absent_logs(store)? {
+        let name = LogStore::new(store, log).path(MANIFEST);
+        let fault = format!("missing: the server has a log {log}, and the backup lacks it");
+        total.damaged.push(DamagedObject { name, fault });
     }
     Ok(total)
 }

@@ -20,6 +20,7 @@ use super::spool::Spool;
 use super::{backlog, choose_target, exact, restore_failure, restored_log, streams};
 use crate::args::{Cluster, RestoreArgs};
 use crate::commands::backup::{self, backup_failure};
+use crate::commands::lacking::describe_absent_log;
 use crate::commands::new_history::advise_consumer_restart;
 use crate::exit::Failure;
 use crate::progress::Progress;
@@ -82,6 +83,9 @@ fn copy_from_backup(
         streams::print_source_report(&search, args)?;
     }
     let choice = generations::choose(&search, wanted, losses)?;
+    for log in search.absent_logs(&wanted.name, choice.flag.is_none()) {
+        losses.missing(describe_absent_log(log));
+    }
     let mut selected = Vec::new();
     for found in &choice.streams {
         selected.push(wanted.select(selected.len(), found.generation.info.clone()));

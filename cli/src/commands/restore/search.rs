@@ -145,6 +145,22 @@ impl<'a> Search<'a> {
         self.logs.iter().filter(is_possible).collect()
     }
 
+    /// The logs that the backup lacks, and that may have a stream of this name, or else with this
+    /// prefix.
+    pub(super) fn absent_logs(&self, name: &str, may_be_prefix: bool) -> Vec<u32> {
+        let lists = self.logs.iter().filter_map(|log| log.replayed.history.log_list());
+        let newest = lists.max_by_key(|list| list.version);
+        let (Some(list), Some(first)) = (newest, self.logs.first()) else { return Vec::new() };
+        let present: Vec<u32> = self.logs.iter().map(|log| log.backup.log).collect();
+        let mut absent = first.backup.absent_in(list, &present);
+        absent.retain(|entry| {
+            let folder = entry.folder.as_deref().unwrap_or_default();
+            let overlaps = folder.starts_with(name) || name.starts_with(folder);
+            (may_be_prefix && overlaps) || list.logs_with(name).contains(&entry.number)
+        });
+        absent.iter().map(|entry| entry.number).collect()
+    }
+
     /// Says what may have hidden a stream that the search has not found.
     pub(super) fn explain_absence(&self) -> String {
         let perhaps = perhaps_deleted();

@@ -1,0 +1,62 @@
+//! Finds the logs that a server had, and of which its backup has no manifest.
+//!
+//! Only the list of logs in the table of streams tells of them.
+//!
+//! Bounds: the newest checkpoint of log 1, the objects after it, and one table of streams.
+
+use cairnlog_engine::streams::{LogEntry, LogList};
+
+use super::LogBackup;
+use crate::backup::fetch::read_manifest;
+use crate::backup::logs::{LogStore, logs_in};
+use crate::backup::store::{Store, StoreError};
+use crate::backup::{BackupError, RestoreError, Target};
+
+impl LogBackup<'_> {
+    /// The numbers of the logs that the backup of log 1 names, and that `store` lacks. Empty if
+    /// that backup is too damaged to name any.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn absent_logs(store: &dyn Store) -> Result<Vec<u32>, StoreError> {
+        match find_absent_logs(store) {
+            Ok(numbers) => Ok(numbers),
+            Err(RestoreError::Backup(BackupError::Store(error))) => Err(error),
+            Err(_) => Ok(Vec::new()),
+        }
+    }
+
+    /// The logs of `list` that may have records, and are not `present`. `self` is the log at the
+    /// top of the backup.
+    #[must_use]
+    pub fn absent_in<'l>(&self, list: &'l LogList, present: &[u32]) -> Vec<&'l LogEntry> {
+        // Every log has a copy of the list, but only log 1 has the others below it.
+        if list.logs.iter().any(|entry| entry.log_id == self.manifest.log_id) {
+            return Vec::new();
+        }
+        // A log gets no stream before it has its folder.
+        let used = list.logs.iter().filter(|entry| entry.folder.is_some());
+        used.filter(|entry| !present.contains(&entry.number)).collect()
+    }
+}
+
+fn find_absent_logs(store: &dyn Store) -> Result<Vec<u32>, RestoreError> {
+    let manifest = read_manifest(store)?;
+    // An embedder has a single log.
+    if manifest.cell.is_some() {
+        return Ok(Vec::new());
+    }
+    let first = LogBackup {
+        log: 1,
+        manifest,
+        is_manifest_salvaged: false,
+        omitted_lsns: None,
+        store: LogStore::new(store, 1),
+    };
+    let history = first.history_near(Target::End, |_: &str| false)?;
+    let history = first.replay(history, Target::End, &mut |_| ())?.history;
+    let Some(list) = history.log_list() else { return Ok(Vec::new()) };
+    let logs = logs_in(store).map_err(BackupError::from)?;
+    let present: Vec<u32> = logs.iter().map(|(log, _)| *log).collect();
+    Ok(first.absent_in(list, &present).iter().map(|entry| entry.number).collect())
+}
