@@ -22,8 +22,9 @@
 //! - FAILOVER-4. A node that was promised an epoch gets time to become leader. If it fails, the
 //!   next candidate gets more time. Test: `a_candidate_gets_time_to_lead`.
 //! - FAILOVER-5. The members change only while the leader's epoch is active in the register.
-//!   Exception: one of two replicas continues alone (`alone`). Test:
-//!   `a_replaced_directory_becomes_a_member`.
+//!   Exceptions: one of two replicas continues alone (`alone`), and full disks prevent the first
+//!   commit until a replaced directory is a voter. Tests: `a_replaced_directory_becomes_a_member`,
+//!   `a_replaced_directory_takes_the_place_of_a_full_one`.
 //! - FAILOVER-6. A node that cannot serve clients votes, and supplies its records, but campaigns
 //!   only if no other node has done so in time. Test: `an_impaired_node_campaigns_last`.
 //!
@@ -133,6 +134,8 @@ pub(crate) struct Failover {
     /// node probably wins. Set on the node that hosts the register: if that node also led the log,
     /// both would fail together.
     pub(crate) yields: bool,
+    /// Whether the full disks of followers leave no quorum that can store the end of the log.
+    pub(crate) is_ahead_of_room: bool,
     /// The time between two heartbeats.
     interval_ms: u64,
     timeouts: Timeouts,

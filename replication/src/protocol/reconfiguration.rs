@@ -36,6 +36,19 @@ impl Node {
             .or_else(|| self.without_removed_member(leader))
     }
 
+    /// For a leader that has committed nothing: its set with a member's new directory that has the
+    /// first batch of this epoch, and with it every record that any epoch has committed.
+    pub(crate) fn directories_for_first_commit(&self) -> Option<BTreeMap<NodeId, u128>> {
+        let Role::Leader(leader) = &self.role else { return None };
+        if leader.has_committed() {
+            return None;
+        }
+        let (node, name) = self.new_directory_with_epoch_start(leader)?;
+        let mut directories = leader.members.directories.clone();
+        directories.insert(node, name);
+        Some(directories)
+    }
+
     /// The leader's set, extended by one directory that has caught up and should become a voter.
     /// `None` if there is no such directory.
     fn with_admitted_directory(&self, leader: &Leader) -> Option<BTreeMap<NodeId, u128>> {
@@ -107,7 +120,11 @@ impl Node {
         {
             return None;
         }
+        self.new_directory_with_epoch_start(leader)
+    }
 
+    /// The first condition of [`Node::directory_to_admit`].
+    fn new_directory_with_epoch_start(&self, leader: &Leader) -> Option<(NodeId, u128)> {
         for &node in leader.members.directories.keys() {
             if let Some(peer) = self.peers.get(&node)
                 && let Some(summary) = peer.intact_summary()

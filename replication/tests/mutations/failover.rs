@@ -109,8 +109,8 @@ pub(super) const FAILOVER: &[Mutation] = &[
         what: "members: the set changes before the last change is active",
         edits: &[(
             "protocol/failover/leading.rs",
-            "if node.led_epoch() != Some(self.active_epoch) {",
-            "if node.led_epoch().is_none() {",
+            "if node.led_epoch() == Some(self.active_epoch) {",
+            "if node.led_epoch().is_some() {",
         )],
         test: "unit::failover::tests::a_replaced_directory_becomes_a_member",
     },

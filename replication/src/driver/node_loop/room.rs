@@ -47,7 +47,7 @@ impl NodeLoop {
         }
     }
 
-    /// Passes the room of the quorum to the log, the handover logic and the status.
+    /// Passes the room of the quorum to the log, the failover logic and the status.
     pub(super) fn apply_room_limit(&mut self, end_segment: u64, status: &mut NodeStatus) {
         let limit = self.room_limit();
         let replica = self.storage.replica();
@@ -60,6 +60,7 @@ impl NodeLoop {
                 status.full_nodes = limit.full_nodes;
             }
         }
+        self.failover.is_ahead_of_room = status.is_ahead_of_room;
     }
 
     fn room_limit(&self) -> RoomLimit {

@@ -151,7 +151,8 @@ impl Log {
     fn why_leader_is_not_ready(&self, status: &NodeStatus) -> Option<String> {
         if let Some(reason) = status.quorum_refusal() {
             let cure = if status.is_ahead_of_room {
-                "Free space there, for the records that any deletion has to wait for"
+                "Free space there, or bring back any node that is down, for the records that any \
+                 deletion has to wait for"
             } else {
                 "Free space there, or delete or trim streams"
             };

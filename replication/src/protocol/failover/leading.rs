@@ -51,9 +51,8 @@ impl Failover {
         } else if now_ms >= self.next_change_ms
             && let Some(wanted) = self.wanted_directories(node)
         {
-            assert_eq!(
-                node.led_epoch(),
-                Some(self.active_epoch),
+            assert!(
+                node.led_epoch() == Some(self.active_epoch) || self.is_ahead_of_room,
                 "FAILOVER-5: the members change only in an active epoch"
             );
             self.next_change_ms = now_ms + MEMBER_CHANGE_PAUSE_MS;
@@ -79,10 +78,13 @@ impl Failover {
     /// The data directory of each member of the next set. `None` if no change is wanted, or the
     /// epoch is not active yet (FAILOVER-5).
     fn wanted_directories(&self, node: &Node) -> Option<BTreeMap<NodeId, u128>> {
-        if node.led_epoch() != Some(self.active_epoch) {
-            return None;
+        if node.led_epoch() == Some(self.active_epoch) {
+            node.wanted_directories()
+        } else if self.is_ahead_of_room {
+            node.directories_for_first_commit()
+        } else {
+            None
         }
-        node.wanted_directories()
     }
 
     /// The epoch of this leader, if that epoch has a committed batch and its activation has not

@@ -432,6 +432,29 @@ fn a_replaced_directory_becomes_a_member() {
     assert_eq!((node.role(), &node.settings.members), (RoleKind::Candidate, &members));
 }
 
+#[test]
+fn a_replaced_directory_takes_the_place_of_a_full_one() {
+    let (mut node, mut failover) = first_leads();
+    let begun = LogPosition { segment: 1, offset: 1024, ..end(1, 1) };
+    let mine = Summary { promised: promise(1), end: begun, ..Summary::empty(LEADERS) };
+    node.handle_durable(begun, &mine);
+    failover.is_ahead_of_room = true;
+    node.handle_disconnected(node_id(3), &mine);
+    node.handle_connected(node_id(3), &mine);
+    let summary = Summary { promised: promise(1), ..Summary::empty(23) };
+    node.handle_message(1000, node_id(3), Message::Hello { summary, wants_summary: false }, &mine);
+    failover.check_node(1000, || 0, &node);
+    assert_eq!(tasks(&mut failover), [], "the directory lacks the log");
+
+    takes_all(&mut node, 3, begun, &mine);
+    assert!(!node.has_committed());
+    failover.check_node(1010, || 0, &node);
+    let asked = tasks(&mut failover);
+    let [ElectionTask::AcquireEpoch { request, .. }] = &asked[..] else { panic!("{asked:?}") };
+    let wanted = [(node_id(1), LEADERS), (node_id(2), 12), (node_id(3), 23)].into();
+    assert_eq!(request.wanted, Some(wanted));
+}
+
 /// Passes a message to both state machines, as the event loop does.
 fn receive(failover: &mut Failover, node: &mut Node, now_ms: u64, from: u64, message: Message) {
     failover.measure_lateness(now_ms, &message);
