@@ -151,6 +151,42 @@ fn compact_does_not_wait_for_trims_that_no_quorum_can_store() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_lost_leader_is_replaced_beside_a_full_follower() {
+    let scratch = Scratch::new();
+    let disk = Mounted::in_memory(scratch.path(), 8 << 20);
+    let flags = ["--segment-bytes", "1MiB", "--pack", "off", "--parity", "off"];
+    let mut cluster = Cluster::prepared(Loopback, &flags);
+    fs::create_dir(disk.folder().join("log")).unwrap();
+    symlink(disk.folder().join("log"), cluster.directory(3)).unwrap();
+    cluster.start_all();
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    cluster.promote(1);
+    append(&cluster, &["--stream", "small", "--create"], "a quince\n");
+    append(&cluster, &["--stream", "big", "--create"], &megabytes(12));
+
+    let lost = cluster.leader();
+    let survivor = 3 - lost;
+    cluster.kill(lost);
+    let refusal = "no quorum can store records without space on node 3";
+    eventually("a refusal", || match cluster.status(survivor).to_string() {
+        status if status.contains(refusal) => Ok(()),
+        status => Err(status),
+    });
+    let described = cluster.client("stream info", &[survivor]).arg("small").output().unwrap();
+    let message = String::from_utf8_lossy(&described.stderr);
+    assert!(message.contains(refusal), "{message}");
+
+    fs::remove_dir_all(cluster.directory(lost)).unwrap();
+    cluster.start(lost);
+    cluster.nodes[&survivor].wait_until_ready();
+    answer(cluster.client("stream delete", &[survivor]).arg("big"));
+    answer(cluster.client("compact", &[1, 2, 3]).arg("--confirm").args(PATIENT));
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    wait_until_all_nodes_serve(&cluster, "/v1/streams/small/records?seq_num=0", "a quince");
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_deletion_that_frees_nothing_leaves_a_full_leader_unready() {
     let scratch = Scratch::new();
     let disk = Mounted::in_memory(scratch.path(), 8 << 20);

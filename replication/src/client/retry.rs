@@ -132,6 +132,7 @@ impl Route {
     pub(super) fn advance(&mut self, error: &ClientError, random: u64) -> Duration {
         if let ClientError::Retryable(why) = error
             && why.reason.is_some()
+            && !self.is_timeout_after_full_disk(why)
         {
             self.last_refusal = Some(why.clone());
         }
@@ -165,9 +166,14 @@ impl Route {
     }
 
     /// The error to return when the call gives up. If the last server was unreachable but an
-    /// earlier one reported a reason, that reason is more useful, and comes first.
+    /// earlier one reported a reason, that reason is more useful, and comes first. So does a
+    /// refusal of the storage, if the deadline has cut the last attempt short.
     pub(super) fn last_error(&self, error: ClientError) -> ClientError {
         match (error, &self.last_refusal) {
+            (ClientError::Retryable(last), Some(why)) if self.is_timeout_after_full_disk(&last) => {
+                let text = format!("{}; then {}", why.text, last.text);
+                ClientError::Retryable(Why { reason: last.reason, text })
+            }
             (ClientError::Unreachable { servers, text, is_refused: false }, Some(why)) => {
                 let text =
                     format!("{}; also cannot reach {}: {text}", why.text, servers.join(", "));
@@ -175,6 +181,11 @@ impl Route {
             }
             (error, _) => error,
         }
+    }
+
+    fn is_timeout_after_full_disk(&self, why: &Why) -> bool {
+        let last_reason = self.last_refusal.as_ref().and_then(|last| last.reason.as_ref());
+        why.reason == Some(Reason::TimedOut) && last_reason == Some(&Reason::Storage)
     }
 
     /// Resets the retry state after a success.
@@ -268,6 +279,18 @@ mod tests {
         assert_eq!(error.reason(), Some(&Reason::NotLeading(None)));
         assert!(error.to_string().contains("no node leads; also cannot reach b: it is silent"));
         assert_eq!(route.last_error(gone(true)), gone(true));
+    }
+
+    #[test]
+    fn the_deadline_does_not_hide_a_full_disk() {
+        let mut route = route();
+        let why = Why { reason: Some(Reason::Storage), text: "the disk is full".to_owned() };
+        let late = || ClientError::timed_out("a did not answer in time");
+        let _ = route.advance(&ClientError::Retryable(why), 1);
+        let _ = route.advance(&late(), 1);
+        let error = route.last_error(late());
+        assert_eq!(error.reason(), Some(&Reason::TimedOut));
+        assert!(error.to_string().contains("the disk is full; then a did not answer in time"));
     }
 
     /// A busy leader is asked again only for requests that need a leader. Any other server can

@@ -92,19 +92,27 @@ impl Log {
             self.wait_for_committed_changes().await?;
         }
 
-        let mut progress = self.ack_progress();
-        let first_commit =
-            progress.wait_for(|progress| progress.led.is_none() || progress.has_committed);
-        if timeout(FIRST_COMMIT_TIMEOUT, first_commit).await.is_err() {
-            // The commit LSN may not include all records of the previous leader yet.
-            let text = "cannot serve the read yet: the new leader is still waiting for a quorum \
-                        to confirm its log. Try again";
-            return Err(failure(Outcome::Retryable, Reason::Busy, text));
-        }
-
+        self.wait_for_first_commit().await?;
         let lsn = self.committed_lsn();
         self.confirm_leadership().await?;
         Ok(Committed { node: self.site.config.node.get(), epoch: epoch.get(), lsn })
+    }
+
+    /// Until a new leader has committed a record of its own, its commit LSN may not include all
+    /// records of the previous leader.
+    async fn wait_for_first_commit(&self) -> Result<(), Failure> {
+        let mut progress = self.ack_progress();
+        let first_commit =
+            progress.wait_for(|progress| progress.led.is_none() || progress.has_committed);
+        if timeout(FIRST_COMMIT_TIMEOUT, first_commit).await.is_ok() {
+            return Ok(());
+        }
+        if let Some(reason) = self.handle.quorum_refusal() {
+            return Err(failure(Outcome::Retryable, Reason::Storage, reason));
+        }
+        let text = "cannot serve the read yet: the new leader is still waiting for a quorum to \
+                    confirm its log. Try again";
+        Err(failure(Outcome::Retryable, Reason::Busy, text))
     }
 
     /// On the leader: a linearizable read of the table of streams. `view` returns a result, and the
@@ -117,6 +125,10 @@ impl Log {
         if !self.has_streams() {
             self.confirm_leadership().await?;
             return Ok(None);
+        }
+        if self.handle.quorum_refusal().is_some() {
+            // The wait for the commit would end with a timeout, which does not name the cause.
+            self.wait_for_first_commit().await?;
         }
         let (epoch, _) = self.wait_for_leader_streams().await?;
         let viewed = self.with_streams(move |streams| {
