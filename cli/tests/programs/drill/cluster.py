@@ -222,7 +222,7 @@ class Cluster:
         return set(map(parse_record, run("cairnlog", "read", "--stream", stream, "--format", "json").splitlines()))
 
     def read_expiring(self, stream: str, *flags: object) -> set[Record]:
-        """Retention can overtake a read, which then reports that, and has to begin again."""
+        """Retention can overtake a read that has begun, which then reports that, and has to begin again."""
         for _ in range(5):
             result = attempt("cairnlog", "read", "--stream", stream, "--format", "json", *flags)
             if "is out of range" not in result.stderr:

@@ -23,6 +23,8 @@ class Disaster:
     name = ""
     # Whether readers may get an error that makes them start over.
     invalidates_positions = False
+    # Whether the manual says to cure another disaster first.
+    is_cured_last = False
 
     def __init__(self, setting: Setting) -> None:
         self.setting = setting
@@ -262,6 +264,7 @@ class FullDisk(Disaster):
     """A producer runs wild at night. The operator comes when the retention of another topic has run for a while."""
 
     name = "full disks"
+    is_cured_last = True
     UNATTENDED_SECONDS = 40
 
     def cause(self) -> None:
@@ -275,15 +278,12 @@ class FullDisk(Disaster):
         time.sleep(self.UNATTENDED_SECONDS)
 
     def cure(self) -> None:
+        # A replaced node has to catch up.
+        wait_while(lambda: [log for log in self.cluster.all_logs() if "any deletion has to wait" in str(log["not_ready_because"])])
         change("topic", "set", "dump", "--keep-for", "1s")
         wait_while(lambda: "the dump has records" if self.cluster.read_expiring("dump", "--count", 1) else "")
         hindered = ["--skip-backup"] if self.setting.backup_hindered_at else []
-        compacted = attempt("cairnlog", "compact", "--confirm", *hindered)
-        # The command names a lost node, and fails because of it.
-        lost = tuple(f"node {node.node_id}," for node in self.cluster.nodes if not node.process)
-        others = [line for line in compacted.stdout.splitlines() if not line.startswith(lost)]
-        is_done = bool(others) and all(line.endswith("done") for line in others)
-        assert compacted.returncode == (1 if lost else 0) and is_done, compacted.stdout + compacted.stderr
+        run("cairnlog", "compact", "--confirm", *hindered)
 
     def clean_up(self) -> None:
         change("topic", "delete", "dump")
@@ -376,7 +376,7 @@ class DamagedFile(Disaster):
             original.unlink()
 
 
-# The disasters of a scenario begin in this order, and are then cured in the same order.
+# The disasters of a scenario begin in this order.
 SCENARIOS: dict[str, list[type[Disaster]]] = {
     "node": [LostNode],
     "quorum": [LostQuorum],

@@ -43,7 +43,7 @@ def survive(setting: Setting, scenario: str) -> Outcome:
         disasters[-1].cause()
 
     began = time.monotonic()
-    for disaster in disasters:
+    for disaster in sorted(disasters, key=lambda disaster: disaster.is_cured_last):
         disaster.cure()
     wait_while(cluster.why_not_ready)
     setting.wait_for_writers()

@@ -35,9 +35,9 @@ FAULTS = {
         "a restore does not pack",
         "cluster",
         "the restore exits with",
-        "replication/src/backup/restore/space.rs",
-        "    let free_bytes = free_bytes.unwrap_or(u64::MAX);",
-        "return Ok(Layout::Plain);",
+        "replication/src/backup/restore/build.rs",
+        "        Builder { job, plan: job.plan(), end_lsn: job.end_lsn, packs: layout > Layout::Plain }",
+        "return Builder { job, plan: job.plan(), end_lsn: job.end_lsn, packs: false };",
     ),
     "successor": Fault(
         "a restore takes the successor for the deleted topic",
