@@ -191,7 +191,6 @@ fn list(args: &BackupListArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
         add_lacking(&mut fields, &lacking, args.format);
         reports.push(LogReport { log, fields });
     }
-    lacking::report_absent_logs(&*store, shortfalls);
     facts::print(&combine_reports(reports), args.format)
 }
 
@@ -305,7 +304,6 @@ fn run_prune(args: &BackupPruneArgs, shortfalls: &Shortfalls) -> Result<(), Fail
             shortfalls.incomplete(format_args!("in {name}, {unfinished}"));
         }
     }
-    lacking::report_absent_logs(&*store, shortfalls);
     facts::print(&prune_report(&logs, args), args.format)?;
     if !args.confirm && logs.iter().any(|log| !log.pruned.objects.is_empty()) {
         print_message(

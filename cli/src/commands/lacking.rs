@@ -6,11 +6,10 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::LOGS_DIRECTORY;
 use cairnlog_engine::internals::LackingStream;
 use cairnlog_replication::backup::{
-    BackupError, LogBackup, LogStore, Manifest, Store, lacking_records, read_manifest,
+    BackupError, LogStore, Manifest, Store, lacking_records, read_manifest,
 };
 use serde_json::{Value, json};
 
-use crate::output::print_message;
 use crate::shortfall::Shortfalls;
 
 /// A message names at most this many streams.
@@ -42,17 +41,6 @@ pub(super) fn warn_of_lacking_in(
     shortfalls: &Shortfalls,
 ) -> Vec<LackingStream> {
     warn(lacking_records(store, manifest, end_of(manifest)), log, shortfalls)
-}
-
-/// Reports the logs of the server that have no backup in `store`.
-pub(super) fn report_absent_logs(store: &dyn Store, shortfalls: &Shortfalls) {
-    match LogBackup::absent_logs(store) {
-        Ok(logs) => logs.iter().for_each(|log| shortfalls.incomplete(describe_absent_log(*log))),
-        // Listing and pruning also work while the records are in cold storage.
-        Err(error) => print_message(format_args!(
-            "warning: cannot tell whether the backup has all logs of the server: {error}"
-        )),
-    }
 }
 
 pub(super) fn describe_absent_log(log: u32) -> String {

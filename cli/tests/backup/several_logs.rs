@@ -209,11 +209,8 @@ fn a_backup_without_the_folder_of_a_log_is_not_whole() {
     fill(&node, "us/a", 30);
     answer(node.client("backup").arg("--to").arg(url));
     node.stop();
-    for command in ["verify", "list", "prune"] {
-        let flags: &[&str] = if command == "prune" { &["--keep", "1"] } else { &[] };
-        object(backup(command, url).args(flags), 0);
-        object(backup(command, url.join("logs/3")).args(flags), 0);
-    }
+    object(&mut backup("verify", url), 0);
+    object(&mut backup("verify", url.join("logs/3")), 0);
 
     fs::remove_dir_all(url.join("logs/2")).unwrap();
     let found = object(&mut backup("verify", url), 1);
@@ -223,8 +220,6 @@ fn a_backup_without_the_folder_of_a_log_is_not_whole() {
         assert_eq!(output.status.code(), Some(code), "{output:?}");
         text_of(&output.stderr)
     };
-    assert!(messages(&mut backup("list", url), 1).contains("lacks `logs/2`"));
-    assert!(messages(backup("prune", url).args(["--keep", "1"]), 1).contains("lacks `logs/2`"));
 
     let target = start(&scratch.path().join("target"));
     for (prefix, code) in [("eu/", 1), ("us/", 0)] {
