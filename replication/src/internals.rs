@@ -31,6 +31,8 @@ pub use crate::status::parsed::{
     Nullable, ParsedArchive, ParsedBackup, ParsedCertificate, ParsedCompaction, ParsedConsumer,
     ParsedFollower, ParsedJob, ParsedListeners, ParsedStatus, ParsedStreams, ParsedTokenFile,
 };
+#[doc(inline)]
+pub use crate::status::settings::{OtherValue, SettingDifference, SharedSettings};
 #[cfg(feature = "server")]
 #[doc(inline)]
 pub use crate::text_file::{decode_text, describe_lookalike, is_utf16};

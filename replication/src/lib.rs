@@ -188,7 +188,7 @@ pub use server::handle::Server;
 pub use status::report::{
     AtRisk, BackupStatus, FollowerStatus, LogStatus, MismatchStatus, Role, Status,
 };
-pub use transport::{CertificateStatus, TransportError, certificates_in};
+pub use transport::{CertificateStatus, CongestionControl, TransportError, certificates_in};
 #[cfg(feature = "server")]
 pub use transport::{
     development_hosts, make_development_certificates, make_development_certificates_for,

@@ -69,6 +69,7 @@ impl Process {
         if self.node.site.log_number() == 1 {
             status.advertised.clone_from(&self.node.site.config.advertised);
             status.token_file.clone_from(&self.token_file.lock());
+            status.setting_differences = self.node.site.peers.setting_differences(&status.members);
             status.logs = match status.role {
                 Role::Witness => self.witnessed_logs(),
                 _ => self.log_statuses(),

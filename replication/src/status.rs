@@ -1,4 +1,5 @@
-//! The status of a node: `report` writes its JSON, and `parsed` reads it.
+//! The status of a node: `report` writes its JSON, and `parsed` reads it. `settings` compares the
+//! settings of nodes.
 //!
 //! The crate root re-exports what programs use; this module's own public names are deprecated,
 //! except for `Role`.
@@ -6,6 +7,7 @@
 pub(crate) mod parsed;
 #[cfg(feature = "server")]
 pub(crate) mod report;
+pub(crate) mod settings;
 
 #[cfg(feature = "server")]
 pub use self::report::Role;

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use cairnlog_engine::disk::CONTROL_DIRECTORY;
-use cairnlog_replication::NodeId;
 use cairnlog_replication::backup::BackupUrl;
 use cairnlog_replication::events::Level;
 use cairnlog_replication::frontend::TrustedNetwork;
 use cairnlog_replication::internals::MEMBERS_MAX;
 use cairnlog_replication::lineage::others_of;
+use cairnlog_replication::{CongestionControl, NodeId};
 use clap::{Arg, Args as ClapArgs, ValueEnum, value_parser};
 
 use super::backup::UrlParser;
@@ -20,7 +20,7 @@ use super::kafka::{KafkaListener, parse_listener};
 use super::location::{DEFAULT_ADDRESS, parse_address};
 use super::peers::{Peer, PeerList, parse_node, parse_peers};
 use super::units::{milliseconds, parse_bytes, seconds};
-use super::values::{Format, LEVELS, Limits, Switch, one_of};
+use super::values::{CONGESTION_CONTROLS, Format, LEVELS, Limits, Switch, one_of};
 
 /// Run a server, alone or as a node of a cluster.
 ///
@@ -110,6 +110,13 @@ pub(crate) struct ServeArgs {
     /// in --peer. If one of the two replicas fails, the other continues alone. Set it on all nodes.
     #[arg(long, value_name = "ID", value_parser = parse_node)]
     pub(crate) witness: Option<NodeId>,
+    /// Name of this node's rack or availability zone. Kafka consumers with the same `client.rack`
+    /// read from this node. [default: none]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) zone: Option<String>,
+    /// Prefer this node as the leader: the healthy voter with the highest number leads, 0 to 255.
+    #[arg(long, value_name = "N", default_value = "0")]
+    pub(crate) leader_priority: u8,
     /// Rejoin a cluster that continued without this node (after `promote --force`, `rollback` or
     /// `restore`).
     ///
@@ -221,9 +228,14 @@ pub(crate) struct ServeArgs {
     /// from disk. [default: 16 MiB]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) window_bytes: Option<u64>,
+    /// Rate at which this node sends old records to nodes that catch up, over all logs, 64 KiB or
+    /// more. It does not apply to a follower that commits wait for. [default: what appends leave
+    /// free]
+    #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
+    pub(crate) catch_up_bytes_per_second: Option<u64>,
     /// Memory for all clients together, 156 MiB or more (less with small segments). When it is used
-    /// up, the server applies backpressure. It accepts one connection per 299 KiB, and at most
-    /// 1,024. [default: 320MiB]
+    /// up, the server applies backpressure. It accepts one connection per 299 KiB, of which 16 are
+    /// reserved for operators' commands. [default: 320MiB]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) client_memory_bytes: Option<u64>,
     /// Bandwidth of the network. It determines the size of network buffers. [default: 125000000, 1 Gbit/s]
@@ -237,6 +249,9 @@ pub(crate) struct ServeArgs {
     /// packets get lost: some network cards implement it incorrectly. [default: on]
     #[arg(long, value_enum, ignore_case = true)]
     pub(crate) gso: Option<Switch>,
+    /// Congestion control for what this node sends over QUIC. [default: cubic]
+    #[arg(long, value_parser = one_of(CONGESTION_CONTROLS), ignore_case = true)]
+    pub(crate) congestion_control: Option<CongestionControl>,
 }
 
 /// The name of the environment variable for a flag of `serve`.
@@ -446,6 +461,9 @@ mod tests {
             ["--node-id", "0"],
             ["--heartbeat-ms", "0"],
             ["--gso", "maybe"],
+            ["--congestion-control", "fast"],
+            ["--leader-priority", "256"],
+            ["--catch-up-bytes-per-second", "all"],
             ["--scrub-interval-seconds", "0"],
             ["--scrub-bytes-per-second", "fast"],
         ] {

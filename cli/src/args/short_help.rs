@@ -9,8 +9,9 @@ use clap::{Arg, Command};
 const RARE_FLAGS: &str = "--backend --level-max --log --parity --round-trip-ms --segment-bytes";
 
 const RARE_SERVER_FLAGS: &str = "--adopt --backup-interval-seconds \
-    --backup-verify-interval-seconds --bandwidth-bytes-per-second --client-memory-bytes \
-    --compact-new --coordination --degrade-after-ms --etcd --etcd-key --etcd-password-file \
+    --backup-verify-interval-seconds --bandwidth-bytes-per-second --catch-up-bytes-per-second \
+    --client-memory-bytes --compact-new --congestion-control \
+    --coordination --degrade-after-ms --etcd --etcd-key --etcd-password-file \
     --etcd-tls-dir --etcd-user --gso --heartbeat-ms --kafka-no-auto-create --pack \
     --retain-for-followers-bytes --reuse-files --scrub-bytes-per-second --scrub-interval-seconds \
     --window-bytes --witness";

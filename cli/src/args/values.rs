@@ -7,6 +7,7 @@
 use cairnlog_engine::disk::BackendChoice;
 use cairnlog_engine::{Config, Lsn};
 use cairnlog_replication::Ack::{self, All, Buffered, Local, Quorum};
+use cairnlog_replication::CongestionControl;
 use cairnlog_replication::events::Level;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args as ClapArgs, ValueEnum, value_parser};
@@ -143,6 +144,20 @@ pub(super) const LEVELS: &[Choice<Level>] = &[
         name: "debug",
         help: "Also each client that connects or disconnects",
         value: Level::Debug,
+    },
+];
+
+pub(super) const CONGESTION_CONTROLS: &[Choice<CongestionControl>] = &[
+    Choice {
+        name: "cubic",
+        help: "CUBIC, as in TCP: slows down at every lost packet, and shares a link fairly",
+        value: CongestionControl::Cubic,
+    },
+    Choice {
+        name: "loss-tolerant",
+        help: "Keeps its rate while up to 5 % of the packets are lost. On a full link, it takes \
+               bandwidth from TCP",
+        value: CongestionControl::LossTolerant,
     },
 ];
 

@@ -21,6 +21,7 @@ mod address;
 pub(super) mod configuration;
 mod kafka;
 pub(crate) mod log;
+mod shared_settings;
 mod systemd;
 
 use std::io;
@@ -203,6 +204,7 @@ async fn serve(
         return Ok(());
     };
     server_slot.get_or_init(|| Arc::downgrade(&server));
+    shared_settings::share(args, server.monitor());
     let server_handle = Arc::clone(&server);
     let streams = node_thread.spawn(async move { server_handle.streams() }).await;
     let streams = streams.map_err(|error| error.to_string())?;

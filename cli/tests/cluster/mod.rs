@@ -9,6 +9,7 @@ mod lineage;
 mod reading_elsewhere;
 mod room;
 mod same_disk;
+mod settings;
 
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;

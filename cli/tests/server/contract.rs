@@ -81,6 +81,7 @@ fn with_mismatches() -> Value {
     status.refuses_because = Some("full".to_owned());
     status.not_ready_because = Some("it waits".to_owned());
     status.build_commit = Some("0badc0de".to_owned());
+    status.zone = Some("eu-west-1a".to_owned());
     status.damaged_segments = vec![3];
     status.mismatches = vec![mismatch(None), mismatch(Some(2))];
     status.missing_lsn = Some(9);

@@ -16,6 +16,7 @@ use crate::protocol::node_id::NodeId;
 use crate::server::Process;
 use crate::server::handle::Server;
 use crate::status::report::{LoadedTokens, Status};
+use crate::status::settings::SharedSettings;
 use crate::traffic::Traffic;
 use crate::wire::usage::DiskUsage;
 
@@ -96,13 +97,24 @@ impl NodeMonitor {
         }
     }
 
-    /// Puts the present tokens of `policy` into the status, and logs an event if they have changed.
+    /// Adds or replaces settings of the front ends that must be the same on all nodes.
+    #[doc(hidden)]
+    pub fn share_settings(&self, settings: Vec<(&'static str, String)>) {
+        if let Some(process) = self.process.upgrade() {
+            process.node.site.peers.share_settings(settings);
+        }
+    }
+
+    /// Puts the present tokens of `policy` into the status, compares them with those of the other
+    /// nodes, and logs an event if they have changed.
     #[doc(hidden)]
     pub fn report_tokens(&self, policy: &AccessPolicy) {
         let Some(process) = self.process.upgrade() else { return };
         let Some(file) = policy.token_file() else { return };
         let fingerprint = file.fingerprint();
         let tokens = file.count() as u64;
+        let shared = SharedSettings::tokens(tokens, &fingerprint);
+        self.share_settings(vec![(SharedSettings::TOKENS, shared)]);
 
         let mut reported = process.token_file.lock();
         if let Some(previous) = &*reported {
@@ -179,10 +191,26 @@ impl Permissions {
         // The empty prefix stands for all streams.
         if !self.allows(Permission::Read, "") {
             hide_stream_names(status);
+            hide_values_of_settings(status);
             // Its fingerprint derives from prefixes of names, and from secrets.
             if let Some(fields) = status.as_object_mut() {
                 fields.remove("token_file");
             }
+        }
+    }
+}
+
+fn hide_values_of_settings(status: &mut Value) {
+    let Some(Value::Array(differences)) = status.get_mut("setting_differences") else { return };
+    let hide = |entry: &mut Value| {
+        if let Some(value) = entry.get_mut("value") {
+            *value = Value::Null;
+        }
+    };
+    for difference in differences {
+        hide(difference);
+        if let Some(Value::Array(others)) = difference.get_mut("others") {
+            others.iter_mut().for_each(hide);
         }
     }
 }

@@ -14,10 +14,14 @@ use crate::coordination::ConfigStore;
 use crate::events::queue::EventSender;
 use crate::protocol::node_id::NodeId;
 use crate::setters::setters;
-use crate::transport::{Limits, Security, TransportError};
+use crate::transport::{CongestionControl, Limits, Security, TransportError};
 
 /// The smallest `window_bytes`.
 const WINDOW_BYTES_MIN: u64 = 64 << 10;
+/// The smallest `catch_up_bytes_per_second`.
+const CATCH_UP_BYTES_PER_SECOND_MIN: u64 = 64 << 10;
+/// The longest `zone`.
+const ZONE_BYTES_MAX: usize = 255;
 
 /// How a [`Server`](crate::Server) runs.
 ///
@@ -68,8 +72,9 @@ pub struct ServerConfig {
     /// The maximum number of bytes in flight to one follower. At least 64 KiB. Default: 16 MiB.
     pub window_bytes: u64,
     /// The maximum memory for requests and responses of all clients together; at least 10 times the
-    /// longest record. When it is used up, clients wait. The server accepts at most
-    /// `client_memory_bytes` / 298 KiB clients. Default: 320 MiB.
+    /// longest record. When it is used up, clients wait. The server accepts
+    /// `client_memory_bytes` / 299 KiB connections, of which 16 are reserved for operators'
+    /// commands. Other nodes do not count. Default: 320 MiB.
     pub client_memory_bytes: u64,
     /// The bandwidth of the network, which sizes the windows of connections. Default: 125 MB/s.
     pub bandwidth_bytes_per_second: u64,
@@ -79,6 +84,17 @@ pub struct ServerConfig {
     /// Whether to pass many packets to the kernel in one call (generic segmentation offload).
     /// Default: true.
     pub gso: bool,
+    /// How this node adapts its sending rate to the network. Default:
+    /// [`CongestionControl::default`].
+    pub congestion_control: CongestionControl,
+    /// The rate at which this node sends old records to nodes that catch up, over all logs. It does
+    /// not apply to a follower that commits wait for. At least 64 KiB. Default: `None`, they get
+    /// what appends leave free.
+    pub catch_up_bytes_per_second: Option<u64>,
+    /// Among the healthy voters, the one with the highest priority leads. Default: 0.
+    pub leader_priority: u8,
+    /// The name of this node's rack or availability zone, 1 to 255 bytes. Default: `None`.
+    pub zone: Option<String>,
     /// Where the leader copies the log continuously. Must be the same on all nodes. Retention waits
     /// for the copy, as for a follower. Default: `None`.
     pub backup: Option<BackupUrl>,
@@ -135,6 +151,10 @@ impl ServerConfig {
             bandwidth_bytes_per_second: 125_000_000,
             round_trip: Duration::from_millis(20),
             gso: true,
+            congestion_control: CongestionControl::default(),
+            catch_up_bytes_per_second: None,
+            leader_priority: 0,
+            zone: None,
             backup: None,
             backup_interval: Duration::from_secs(2),
             backup_keep_for: None,
@@ -172,6 +192,12 @@ impl ServerConfig {
         with_bandwidth_bytes_per_second(bandwidth_bytes_per_second: u64),
         with_round_trip(round_trip: Duration),
         with_gso(gso: bool),
+        with_congestion_control(congestion_control: CongestionControl),
+        with_catch_up_bytes_per_second(
+            catch_up_bytes_per_second: u64 => Some(catch_up_bytes_per_second)
+        ),
+        with_leader_priority(leader_priority: u8),
+        with_zone(zone: impl Into<String> => Some(zone.into())),
         with_backup(backup: BackupUrl => Some(backup)),
         with_backup_interval(backup_interval: Duration),
         with_backup_keep_for(backup_keep_for: Duration => Some(backup_keep_for)),
@@ -221,6 +247,22 @@ impl ServerConfig {
             return invalid(format!(
                 "`window_bytes` is {}, which is below the minimum of {WINDOW_BYTES_MIN} bytes",
                 self.window_bytes
+            ));
+        }
+        if let Some(rate) = self.catch_up_bytes_per_second
+            && rate < CATCH_UP_BYTES_PER_SECOND_MIN
+        {
+            return invalid(format!(
+                "`catch_up_bytes_per_second` is {rate}, which is below the minimum of \
+                 {CATCH_UP_BYTES_PER_SECOND_MIN}: raise it, or remove it for an automatic rate"
+            ));
+        }
+        if let Some(zone) = &self.zone
+            && (!(1..=ZONE_BYTES_MAX).contains(&zone.len()) || zone.contains(char::is_control))
+        {
+            return invalid(format!(
+                "`zone` is {zone:?}, which is not valid: use a name of 1 to {ZONE_BYTES_MAX} bytes \
+                 without control characters, for example eu-west-1a"
             ));
         }
         if matches!(self.backup, Some(BackupUrl::Bucket(..))) && !cfg!(feature = "s3") {

@@ -64,7 +64,7 @@ impl Site {
         siblings: Siblings,
     ) -> Site {
         Site {
-            peers: Peers::new(&config, &event_sink),
+            peers: Peers::new(&config, endpoint.log(), &event_sink),
             config,
             endpoint,
             event_sink,

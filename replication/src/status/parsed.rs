@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
+use super::settings::SettingDifference;
 use crate::protocol::view::RoleKind;
 
 /// Gives structs and each of their fields the attributes for PARSED-2.
@@ -48,6 +49,8 @@ lenient! {
         pub node_id: Option<u64>,
         pub version: Option<String>,
         pub build_commit: Option<String>,
+        pub zone: Option<String>,
+        pub leader_priority: Option<u8>,
         pub role: Option<String>,
         pub leader: Nullable<u64>,
         pub leader_address: Option<String>,
@@ -96,6 +99,7 @@ lenient! {
         pub certificates: Option<Vec<ParsedCertificate>>,
         pub advertised: ParsedListeners,
         pub token_file: Option<ParsedTokenFile>,
+        pub setting_differences: Vec<SettingDifference>,
         /// The other logs of the node.
         #[serde(skip)]
         pub logs: Vec<ParsedStatus>,

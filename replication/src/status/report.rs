@@ -10,6 +10,7 @@ use cairnlog_engine::streams::{CompactionStatus, CompactionWait, LogEntry, Strea
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::settings::SettingDifference;
 pub use crate::driver::node_status::FollowerStatus;
 use crate::protocol::members::commit_quorum;
 pub use crate::protocol::view::RoleKind as Role;
@@ -105,6 +106,10 @@ pub struct Status {
     pub version: &'static str,
     /// The Git commit that the node's binary was built from, if known.
     pub build_commit: Option<String>,
+    /// See [`ServerConfig::zone`](crate::ServerConfig#structfield.zone).
+    pub zone: Option<String>,
+    /// See [`ServerConfig::leader_priority`](crate::ServerConfig#structfield.leader_priority).
+    pub leader_priority: u8,
     /// The node's role.
     pub role: Role,
     /// The current leader, if this node knows it.
@@ -198,6 +203,7 @@ pub struct Status {
     /// See [`ServerConfig::advertised`](crate::ServerConfig#structfield.advertised).
     pub advertised: BTreeMap<String, Vec<String>>,
     pub(crate) token_file: Option<LoadedTokens>,
+    pub(crate) setting_differences: Vec<SettingDifference>,
     /// The logs of this node besides log 1.
     pub logs: Vec<LogStatus>,
     /// Metrics: name, help, value.
@@ -271,12 +277,23 @@ impl Status {
             "certificates": self.certificates.iter().map(certificate_to_json).collect::<Vec<_>>(),
         });
         status["build_commit"] = json!(self.build_commit);
+        status["zone"] = json!(self.zone);
+        status["leader_priority"] = json!(self.leader_priority);
         status["disk_free_bytes"] = json!(self.disk_free_bytes);
         status["disk_total_bytes"] = json!(self.disk_total_bytes);
         status["format_level"] = json!(self.format_level);
         status["compaction"] = json!(self.compaction.as_ref().map(compaction_to_json));
         status["compaction_refused_because"] = json!(self.compaction_refused_because);
         status["jobs"] = json!(self.jobs);
+        self.add_optional_fields(&mut status);
+        status
+    }
+
+    /// Adds the fields that are left out if they are empty.
+    fn add_optional_fields(&self, status: &mut Value) {
+        if !self.setting_differences.is_empty() {
+            status["setting_differences"] = json!(self.setting_differences);
+        }
         if let Some(file) = &self.token_file {
             let age_ms = u64::try_from(file.since.elapsed().as_millis()).unwrap_or(u64::MAX);
             status["token_file"] =
@@ -291,7 +308,6 @@ impl Status {
         if !self.logs.is_empty() {
             status["logs"] = self.logs.iter().map(LogStatus::to_json).collect();
         }
-        status
     }
 }
 

@@ -17,6 +17,7 @@
 #[cfg(feature = "server")]
 mod certificates;
 mod client;
+mod congestion;
 mod endpoint;
 mod error;
 mod frames;
@@ -34,6 +35,7 @@ pub use certificates::{
     Authority, development_hosts, make_development_certificates, make_development_certificates_for,
 };
 pub use client::{ClientConnection, Lane, LaneReceiver, LaneSender};
+pub use congestion::CongestionControl;
 #[cfg(feature = "server")]
 pub use endpoint::bare_endpoint;
 pub use endpoint::{Accepted, Endpoint};

@@ -3,10 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Kind, NodeHealth, ParsedStatus, Problem, Replica, replicas_of};
-
-/// Token files may differ for this long after a change, while the nodes reload them.
-const TOKEN_ROLLOUT_MS: u64 = 10_000;
+use super::{Kind, NodeHealth, ParsedStatus, Problem, Replica, replicas_of, settings};
 
 /// A node's replication progress in one log, according to the leader of that log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,8 +152,8 @@ impl<'a> ClusterHealth<'a> {
             }
         }
         problems.extend(self.detect_foreign_cluster(node));
-        problems.extend(self.detect_missing_kafka(node));
-        problems.extend(self.detect_other_tokens(node));
+        problems.retain(|problem| !settings::KINDS.contains(&problem.kind));
+        problems.extend(settings::problems_among(node, &self.nodes));
         problems.sort_by_key(|problem| problem.log);
         problems
     }
@@ -175,37 +172,6 @@ impl<'a> ClusterHealth<'a> {
              {other}. Check its --dir and --peer"
         );
         Some(Problem::new(1, Kind::NotReady, &text))
-    }
-
-    /// Returns a problem if another token file is at least as common as this node's file.
-    fn detect_other_tokens(&self, node: &ParsedStatus) -> Option<Problem> {
-        let own = node.token_file.as_ref()?;
-        let files = || self.nodes.iter().filter_map(|other| other.token_file.as_ref());
-        if files().any(|file| file.age_ms < TOKEN_ROLLOUT_MS) {
-            return None;
-        }
-        let count = |wanted: &str| files().filter(|file| file.fingerprint == wanted).count();
-        let other = files().find(|file| {
-            file.fingerprint != own.fingerprint
-                && count(&file.fingerprint) >= count(&own.fingerprint)
-        })?;
-        let text = format!(
-            "the token file differs from that of other nodes (tokens: {} here, {} there), so a \
-             revoked token may still work: copy the right file to all nodes",
-            own.tokens, other.tokens
-        );
-        Some(Problem::new(1, Kind::TokensDiffer, &text))
-    }
-
-    /// Returns a problem if the node may lead log 1, and lacks the listener that others have.
-    fn detect_missing_kafka(&self, node: &ParsedStatus) -> Option<Problem> {
-        let serves_kafka = |node: &ParsedStatus| !node.advertised.kafka.is_empty();
-        let is_missing = !node.is_witness()
-            && !serves_kafka(node)
-            && self.nodes.iter().any(|other| serves_kafka(other));
-        let text = "the node runs without --kafka, so Kafka's consumer groups stop while it leads \
-                    log 1: set --kafka on all nodes";
-        is_missing.then(|| Problem::new(1, Kind::WithoutKafka, text))
     }
 }
 
@@ -249,7 +215,7 @@ mod tests {
             let file = json!({"fingerprint": fingerprint, "age_ms": age_ms});
             ParsedStatus::from(json!({"ready": true, "token_file": file}))
         };
-        let [missed, updated] = ["0a", "7f"].map(|text| node(text, TOKEN_ROLLOUT_MS));
+        let [missed, updated] = ["0a", "7f"].map(|text| node(text, 10_000));
         let older_release = ParsedStatus::from(json!({"ready": true}));
         let health = ClusterHealth::of([&missed, &updated, &updated, &older_release]);
         let [problem] = &health.problems(&missed)[..] else { panic!("one problem") };

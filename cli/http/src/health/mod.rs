@@ -5,11 +5,12 @@
 //! JSON status, which nodes of every version send. So it also covers a cluster during an upgrade.
 //!
 //! `problems` checks one node, `cluster` compares the nodes, and `figures` aggregates numbers
-//! across logs. Nothing here does I/O.
+//! across logs. `settings` words the differences between settings. Nothing here does I/O.
 
 mod cluster;
 mod figures;
 mod problems;
+mod settings;
 
 use serde_json::Value;
 

@@ -3,7 +3,7 @@
 use cairnlog_engine::internals::Job;
 use serde_json::{Value, json};
 
-use super::{ParsedStatus, Replica, or_null, replicas_of};
+use super::{ParsedStatus, Replica, or_null, replicas_of, settings};
 
 /// The failures of these jobs have their own kinds of problem.
 const JOBS_WITH_OWN_KIND: [Job; 4] =
@@ -61,6 +61,8 @@ pub enum Kind {
     WithoutKafka,
     /// Other nodes have another token file.
     TokensDiffer,
+    /// Other nodes have another value of a setting that must be the same on all.
+    SettingsDiffer,
 }
 
 impl Kind {
@@ -86,6 +88,9 @@ impl Kind {
         Kind::MembersDiffer,
         Kind::Unfinished,
         Kind::Certificate,
+        Kind::WithoutKafka,
+        Kind::TokensDiffer,
+        Kind::SettingsDiffer,
     ];
 
     /// The name in JSON and in metrics.
@@ -113,6 +118,7 @@ impl Kind {
             Kind::Certificate => "certificate",
             Kind::WithoutKafka => "without_kafka",
             Kind::TokensDiffer => "tokens_differ",
+            Kind::SettingsDiffer => "settings_differ",
         }
     }
 }
@@ -167,6 +173,7 @@ impl NodeHealth {
             if replica.log == 1 {
                 // All logs of a node use the same certificates.
                 checker.check_certificates();
+                problems.extend(node.setting_differences.iter().map(settings::problem_of));
             } else {
                 checker.check_interrupted_changes(node);
             }
@@ -423,18 +430,21 @@ mod tests {
         third["log"] = json!(3);
         let second = json!({"log": 2, "folder": "a/", "role": "follower", "ready": true});
         let node = json!({"ready": true, "members": [1, 2, 3], "logs": [second, third],
+            "setting_differences": [{"setting": "kafka", "minority": true}, {"setting": "tokens"},
+                {"setting": "backup_to"}],
             "certificates": [{"certificate": "own", "warning": "it ends"}]});
         let node = ParsedStatus::from(node);
         let health = NodeHealth::of(&node);
         for kind in Kind::ALL {
-            assert_eq!(health.has(1, *kind), *kind == Kind::Certificate, "{kind:?}");
+            let concerns_node = *kind == Kind::Certificate || settings::KINDS.contains(kind);
+            assert_eq!(health.has(1, *kind), concerns_node, "{kind:?}");
             assert!(!health.has(2, *kind), "{kind:?}");
-            assert_eq!(health.has(3, *kind), *kind != Kind::Certificate, "{kind:?}");
+            assert_eq!(health.has(3, *kind), !concerns_node, "{kind:?}");
         }
         let reported = NodeHealth::added_to(&node);
         assert_eq!(reported["ready"], true);
         assert_eq!(reported["all_logs_ready"], false);
-        assert_eq!(reported["problems"][1], json!({"log": 3, "kind": "not_ready", "text": "late"}));
+        assert_eq!(reported["problems"][4], json!({"log": 3, "kind": "not_ready", "text": "late"}));
     }
 
     #[test]

@@ -22,7 +22,7 @@ pub(in crate::commands) fn from_args(args: &ServeArgs) -> Result<ServerConfig, F
     Ok(config)
 }
 
-fn build(args: &ServeArgs) -> Result<ServerConfig, Failure> {
+pub(super) fn build(args: &ServeArgs) -> Result<ServerConfig, Failure> {
     check_kafka(args)?;
     let mut config = ServerConfig::new(args.directory()?);
     config.node = args.node_id;
@@ -34,6 +34,10 @@ fn build(args: &ServeArgs) -> Result<ServerConfig, Failure> {
         config.listen = resolve_loopback(args.listen())?;
     }
     config.witness = args.witness;
+    // A template leaves the variable empty for a node without a zone.
+    config.zone = args.zone.clone().filter(|zone| !zone.is_empty());
+    config.leader_priority = args.leader_priority;
+    config.catch_up_bytes_per_second = args.catch_up_bytes_per_second;
     // `--adopt`: set the local log aside, and join a cluster that continued without this node.
     config.adopts = args.adopt;
     config.coordination = match args.coordination() {
@@ -60,6 +64,7 @@ fn build(args: &ServeArgs) -> Result<ServerConfig, Failure> {
     set_if_given(&mut config.bandwidth_bytes_per_second, args.bandwidth_bytes_per_second);
     set_if_given(&mut config.round_trip, args.round_trip_ms.map(Duration::from_millis));
     set_if_given(&mut config.gso, args.gso.map(Switch::is_on));
+    set_if_given(&mut config.congestion_control, args.congestion_control);
     Ok(config)
 }
 
@@ -147,5 +152,28 @@ mod tests {
         let flags = ["--scrub-bytes-per-second", "1MiB", "--scrub-interval-seconds", "60"];
         assert_eq!(config(&flags), (1 << 20, 60));
         assert_eq!(config(&["--scrub-bytes-per-second", "0"]).0, 0);
+    }
+
+    fn checked(flags: &[&str]) -> Result<ServerConfig, String> {
+        let arguments = [&["cairnlog", "serve", "--dir", "x"], flags].concat();
+        let Command::Serve(args) = Args::try_parse_from(arguments).unwrap().command else {
+            panic!("it is `serve`")
+        };
+        let config = build(&args).unwrap();
+        config.check().map(|()| config).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn the_place_of_a_node_and_its_rate_are_checked() {
+        let config = checked(&["--zone", "eu-west-1a", "--leader-priority", "255"]).unwrap();
+        assert_eq!((config.zone.as_deref(), config.leader_priority), (Some("eu-west-1a"), 255));
+        assert_eq!(checked(&["--zone", ""]).unwrap().zone, None);
+        for zone in ["a\nb", &"z".repeat(256)] {
+            assert!(checked(&["--zone", zone]).unwrap_err().contains("`zone`"), "{zone}");
+        }
+
+        let with_rate = |rate| checked(&["--catch-up-bytes-per-second", rate]);
+        assert_eq!(with_rate("2GB").unwrap().catch_up_bytes_per_second, Some(2_000_000_000));
+        assert!(with_rate("0").unwrap_err().contains("below the minimum"));
     }
 }

@@ -7,6 +7,8 @@ start_production
 
 seq 1000 | cairnlog append --stream numbers --create
 run restart-replace-add-and-remove-nodes
+# The nodes that are set up later must get a setting that was changed on the running ones.
+for node in 1 2 3; do ssh root@10.0.0.$node 'echo "kafka_partitions = 3" >>/etc/cairnlog/serve.toml'; done
 run rolling-restart
 
 # Machine 3 is replaced by one that has only the package.
@@ -19,6 +21,7 @@ ssh root@10.0.0.3 'systemctl kill cairnlog'
 echo 1001 | cairnlog append --stream numbers
 new_machine 4
 run add-a-node
+ssh root@10.0.0.4 'grep -x "kafka_partitions = 3" /etc/cairnlog/serve.toml'
 eventually has_status 4 .members '[1,2,3,4]'
 run remove-a-node
 for node in 1 2 4; do eventually has_status $node '[.members, .problems]' '[[1,2,4],[]]'; done

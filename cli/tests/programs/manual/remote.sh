@@ -57,6 +57,7 @@ start_production() {
     eval "$(production_step 'Create certificates and a token')"
     production_step 'Write the settings' >serve.toml
     eval "$(production_step 'Start the nodes')"
+    rm serve.toml
     eval "$(production_step 'Connect the command line')"
 }
 

@@ -11,7 +11,6 @@ use crate::backup::store::{Store, StoreError, Version};
 pub(super) const STATE: &str = "verification.json";
 const HOUR_MS: u64 = 3600 * 1000;
 const DAY_MS: u64 = 24 * HOUR_MS;
-const DEFAULT_INTERVAL_MS: u64 = 30 * DAY_MS;
 
 /// The settings of the server that matter to the scrub.
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,6 +19,10 @@ pub(crate) struct ScrubSettings {
     pub(crate) interval_ms: Option<u64>,
     pub(crate) is_bucket: bool,
     pub(crate) is_packed: bool,
+}
+
+impl ScrubSettings {
+    pub(crate) const DEFAULT_INTERVAL_MS: u64 = 30 * DAY_MS;
 }
 
 /// The content of [`STATE`]. Times are in milliseconds since 1970.
@@ -97,7 +100,8 @@ impl ScrubState {
 
     /// The pause between two passes. `None` if only the listing is checked.
     pub(crate) fn interval_ms(&self, settings: ScrubSettings) -> Option<u64> {
-        let default = (self.reads_by_default || !settings.is_bucket).then_some(DEFAULT_INTERVAL_MS);
+        let default = (self.reads_by_default || !settings.is_bucket)
+            .then_some(ScrubSettings::DEFAULT_INTERVAL_MS);
         settings.interval_ms.or(default).filter(|ms| *ms > 0)
     }
 

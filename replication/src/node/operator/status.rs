@@ -1,7 +1,6 @@
 //! Collects the status of a node. `crate::status` defines its fields, and `readiness` decides
 //! whether the node is ready.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairnlog_engine::streams::ReplicaStreams;
@@ -56,6 +55,8 @@ impl LocalNode {
             node_id: self.site.config.node.get(),
             version: VERSION,
             build_commit: self.site.config.build_commit.clone(),
+            zone: self.site.config.zone.clone(),
+            leader_priority: self.site.config.leader_priority,
             role: Role::Learner,
             is_forming: true,
             is_live: true,
@@ -112,6 +113,8 @@ impl Log {
             node_id: self.site.config.node.get(),
             version: VERSION,
             build_commit: self.site.config.build_commit.clone(),
+            zone: self.site.config.zone.clone(),
+            leader_priority: self.site.config.leader_priority,
             role: protocol.role,
             leader: protocol.leader.map(NodeId::get),
             leader_address: protocol.leader.and_then(|leader| self.site.address_of(leader)),
@@ -151,11 +154,10 @@ impl Log {
             compaction: self.streams.get().map(ReplicaStreams::compaction),
             compaction_refused_because: self.compaction_refusal.lock().clone(),
             jobs: self.engine().jobs(),
-            advertised: BTreeMap::new(),
-            token_file: None,
-            logs: Vec::new(),
             counters: counters(&stats, &protocol),
             events: self.site.event_sink.counts(),
+            // The server adds what concerns the whole process.
+            ..Status::default()
         }
     }
 

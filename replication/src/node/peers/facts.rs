@@ -2,10 +2,10 @@
 //! describe the settings and the identity of a server.
 //!
 //! This file defines the names and values in
-//! [`Message::About`](crate::protocol::message::Message::About), and finds the settings that differ
-//! although they must be the same on all nodes.
+//! [`Message::About`](crate::protocol::message::Message::About). Those of the shared settings are
+//! in `settings`.
 
-use crate::node::config::{Coordination, ServerConfig, in_ms};
+use crate::node::config::ServerConfig;
 
 /// Pairs of a name and a value.
 pub(super) type Facts = Vec<(String, String)>;
@@ -23,6 +23,10 @@ pub(super) const BACKUP_PAGES: &str = "backup_pages";
 pub(super) const CHECKS_HISTORY: &str = "checks_history";
 /// The key for the id under which a node holds the lease of the backup when it leads.
 pub(super) const BACKUP_WRITER: &str = "backup_writer";
+/// The key for `ServerConfig::leader_priority`. The value is decimal.
+pub(super) const LEADER_PRIORITY: &str = "leader_priority";
+/// The key for `ServerConfig::zone`. A node without a zone leaves it out.
+const ZONE: &str = "zone";
 /// The maximum number of backup locations that a node accepts from others, or reports.
 pub(super) const BACKUPS_MAX: usize = 32;
 
@@ -33,14 +37,6 @@ pub(super) struct ServerIdentity {
     pub(super) directory: u128,
     /// A random number that changes with each start.
     pub(super) process: u128,
-}
-
-/// A setting that has a different value on a peer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Difference {
-    pub(super) setting: String,
-    pub(super) own_value: String,
-    pub(super) peer_value: String,
 }
 
 impl ServerIdentity {
@@ -59,47 +55,11 @@ impl ServerIdentity {
     }
 }
 
-/// The settings that must be the same on all nodes. With different limits, one leader would refuse
-/// records that the next leader accepts.
-pub(super) fn settings_of(config: &ServerConfig) -> Facts {
-    let coordination = match config.coordination {
-        Coordination::Manual => "manual",
-        Coordination::Quorum => "quorum",
-        Coordination::Register(_) => "etcd",
-    };
-    let mut settings = vec![
-        ("coordination", coordination.to_owned()),
-        ("witness", value_or_none(config.witness)),
-        ("heartbeat_ms", in_ms(config.heartbeat_interval).to_string()),
-    ];
-    if !config.is_witness() {
-        let engine = &config.engine;
-        settings.extend([
-            ("segment_bytes", engine.segment_bytes.to_string()),
-            ("record_bytes_max", engine.record_bytes_max.to_string()),
-            ("retain_bytes", value_or_none(engine.retain_bytes)),
-            ("retain_disk_bytes", value_or_none(engine.retain_disk_bytes)),
-            ("retain_seconds", value_or_none(engine.retain_seconds)),
-        ]);
-    }
-    settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
-}
-
-/// The settings that both nodes report, with different values.
-pub(super) fn differences(own_settings: &Facts, peer_facts: &Facts) -> Vec<Difference> {
-    let mut differences = Vec::new();
-    for (setting, own_value) in own_settings {
-        if let Some(peer_value) = value_of(peer_facts, setting)
-            && peer_value != own_value
-        {
-            differences.push(Difference {
-                setting: setting.clone(),
-                own_value: own_value.clone(),
-                peer_value: peer_value.to_owned(),
-            });
-        }
-    }
-    differences
+/// The priority and the zone of a node.
+pub(super) fn placement_of(config: &ServerConfig) -> Facts {
+    let mut facts = vec![(LEADER_PRIORITY.to_owned(), config.leader_priority.to_string())];
+    facts.extend(config.zone.clone().map(|zone| (ZONE.to_owned(), zone)));
+    facts
 }
 
 pub(super) fn value_of<'a>(facts: &'a Facts, wanted: &str) -> Option<&'a str> {
@@ -107,36 +67,21 @@ pub(super) fn value_of<'a>(facts: &'a Facts, wanted: &str) -> Option<&'a str> {
     Some(value)
 }
 
-fn value_or_none(value: Option<impl ToString>) -> String {
-    match value {
-        Some(value) => value.to_string(),
-        None => "none".to_owned(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use cairnlog_engine::Config;
-
     use super::*;
 
     #[test]
-    fn differing_limits_are_found() {
-        let small = ServerConfig::new("").with_engine(Config::with_segment_bytes(1 << 20));
-        let own = settings_of(&ServerConfig::new(""));
-        let mut theirs = settings_of(&small);
+    fn facts_are_read_back() {
+        let config = ServerConfig::new("").with_leader_priority(200).with_zone("north");
         let identity = ServerIdentity { directory: 7, process: u128::MAX };
-        theirs.extend(identity.facts());
-        let found = differences(&own, &theirs);
-        let names: Vec<&str> = found.iter().map(|found| found.setting.as_str()).collect();
-        assert_eq!(names, ["segment_bytes", "record_bytes_max"]);
-        assert_eq!(
-            (found[0].own_value.as_str(), found[0].peer_value.as_str()),
-            ("67108864", "1048576")
-        );
-        assert!(differences(&own, &own).is_empty());
-        // An older node reports nothing.
-        assert!(differences(&own, &Facts::new()).is_empty());
-        assert_eq!((ServerIdentity::of(&theirs), ServerIdentity::of(&own)), (Some(identity), None));
+        let mut facts = placement_of(&config);
+        facts.extend(identity.facts());
+        assert_eq!(ServerIdentity::of(&facts), Some(identity));
+        assert_eq!(value_of(&facts, LEADER_PRIORITY), Some("200"));
+        assert_eq!(value_of(&facts, ZONE), Some("north"));
+
+        let of_older_node = Facts::new();
+        assert_eq!(ServerIdentity::of(&of_older_node), None);
     }
 }

@@ -6,6 +6,7 @@
 //! | `session` | admits or refuses a connection, and passes its messages on |
 //! | `handler` | the receiver of these messages |
 //! | `facts` | what nodes report about themselves when they connect |
+//! | `settings` | exchanges the settings that must be the same on all nodes |
 //! | `roster` | what the cluster remembers about its nodes across restarts |
 //! | `required` | which nodes a new feature, a new log or an erasure waits for |
 //! | `clocks` | compares the clocks of the nodes |
@@ -19,6 +20,7 @@ pub(super) mod handler;
 mod required;
 pub(super) mod roster;
 mod session;
+mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
@@ -46,14 +48,17 @@ use crate::transport::{
 use crate::wire::envelopes::ENVELOPES_VERSION;
 use clocks::Clocks;
 use facts::{
-    BACKUP, BACKUP_PAGES, BACKUP_WRITER, BACKUPS_MAX, CHECKS_HISTORY, Difference, Facts,
-    ServerIdentity, value_of,
+    BACKUP, BACKUP_PAGES, BACKUP_WRITER, BACKUPS_MAX, CHECKS_HISTORY, Facts, ServerIdentity,
+    value_of,
 };
 use handler::PeerHandler;
 use roster::Roster;
+use settings::KnownSettings;
 
 /// The other nodes of one log.
 pub(crate) struct Peers {
+    /// The ID of this node.
+    node: NodeId,
     /// All configured nodes, including this one. Empty for a single node.
     configured: BTreeSet<NodeId>,
     witness: Option<NodeId>,
@@ -61,8 +66,8 @@ pub(crate) struct Peers {
     address: Option<String>,
     /// The maximum age of a connection.
     connection_lifetime: Duration,
-    /// The settings that the other nodes should have too.
-    settings: Facts,
+    /// The priority and the zone of this node.
+    placement: Facts,
     /// The configured round-trip time between nodes, which scales the timeouts.
     round_trip: Duration,
     pub(crate) clocks: Arc<Clocks>,
@@ -118,8 +123,7 @@ struct PeersState {
     too_old: BTreeSet<NodeId>,
     /// For each node id, the last server that was refused because another server was using that id.
     refused: BTreeMap<NodeId, RefusedServer>,
-    /// The settings that differed when each peer connected last.
-    differences: BTreeMap<NodeId, Vec<Difference>>,
+    settings: KnownSettings,
 }
 
 struct AdmittedPeer {
@@ -135,20 +139,22 @@ struct RefusedServer {
 }
 
 impl Peers {
-    pub(super) fn new(config: &ServerConfig, event_sink: &Arc<EventSink>) -> Arc<Peers> {
+    pub(super) fn new(config: &ServerConfig, log: u32, event_sink: &Arc<EventSink>) -> Arc<Peers> {
         // Each `RandomState` has random keys, so hashing a constant yields a random number.
         let random_process = RandomState::new().hash_one(0).into();
         let identity = ServerIdentity { directory: 0, process: random_process };
+        let settings = KnownSettings::of(config, log);
         Arc::new(Peers {
+            node: config.node,
             configured: config.peers.keys().copied().collect(),
             witness: config.witness,
             address: config.peers.get(&config.node).and_then(|own| own.first().cloned()),
             connection_lifetime: config.connection_lifetime,
-            settings: facts::settings_of(config),
+            placement: facts::placement_of(config),
             round_trip: config.round_trip,
             clocks: Clocks::new(),
             event_sink: Arc::clone(event_sink),
-            state: Mutex::new(PeersState { identity, ..PeersState::default() }),
+            state: Mutex::new(PeersState { identity, settings, ..PeersState::default() }),
             roster: watch::Sender::new(Roster::default()),
         })
     }
@@ -236,12 +242,17 @@ impl Peers {
     }
 
     fn broadcast_facts(&self) {
-        let facts = self.own_facts(&self.state.lock());
-        self.broadcast(&Message::About(facts));
+        // Under one lock, so that older facts never overtake newer ones.
+        let state = self.state.lock();
+        let message = Message::About(self.own_facts(&state));
+        for peer in state.connections.values() {
+            peer.connection.send(message.clone());
+        }
     }
 
-    /// Remembers the roster and the backups among the facts of a peer.
+    /// Remembers the settings, the roster and the backups among the facts of a peer.
     fn remember_facts(&self, state: &mut PeersState, peer: NodeId, facts: Facts) {
+        state.settings.remember(peer, &facts);
         let reported = Roster::of(&facts);
         if reported == Roster::default() {
             state.with_roster.remove(&peer);
@@ -346,7 +357,8 @@ impl Peers {
 
     /// What this node reports about itself.
     fn own_facts(&self, state: &PeersState) -> Facts {
-        let mut facts = self.settings.clone();
+        let mut facts = state.settings.own_facts();
+        facts.extend(self.placement.iter().cloned());
         facts.extend(state.identity.facts());
         facts.extend(self.roster.borrow().facts());
         facts.push((BACKUP_PAGES.to_owned(), "yes".to_owned()));

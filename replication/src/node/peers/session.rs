@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 
 use super::clocks::Clocks;
 use super::dial::{RETRY_MIN, lifetime};
-use super::facts::{self, Facts, ServerIdentity};
+use super::facts::{Facts, ServerIdentity};
 use super::handler::PeerHandler;
 use super::{AdmittedPeer, Peers, PeersState, RefusedServer};
 use crate::events::{Event, EventKind};
@@ -104,7 +104,11 @@ impl Peers {
             }
             match message {
                 Message::Clock { time_ms } => self.clocks.set_peer_clock(peer, time_ms),
-                Message::About(facts) => self.remember_facts(&mut self.state.lock(), peer, facts),
+                Message::About(facts) => {
+                    let mut state = self.state.lock();
+                    self.remember_facts(&mut state, peer, facts);
+                    self.log_setting_differences(&mut state);
+                }
                 message => session.handler.handle_message(peer, session.number, message),
             }
         }
@@ -128,8 +132,7 @@ impl Peers {
     /// is refused.
     async fn admit(&self, connection: &PeerConnection) -> Option<Session> {
         let peer = connection.peer();
-        let roster_changes = self.roster.subscribe();
-        self.introduce(connection);
+        let introduced_facts = self.introduce(connection);
         let time_limit = INTRODUCTION_TIMEOUT.max(3 * self.round_trip);
         // Refuse the peer if it times out, or disconnects before it has introduced itself.
         let introduction = timeout(time_limit, receive_introduction(connection)).await.ok()??;
@@ -155,7 +158,6 @@ impl Peers {
             return None;
         }
 
-        self.report_setting_differences(&mut state, peer, &introduction.facts);
         self.remember_facts(&mut state, peer, introduction.facts);
         if introduction.log_id == NO_LOG_ID {
             self.change_roster(|roster| roster.note_empty_node(peer));
@@ -164,9 +166,10 @@ impl Peers {
             state.addresses.insert(peer, introduction.address);
         }
 
-        if roster_changes.has_changed().unwrap_or(false) {
+        let own_facts = self.own_facts(&state);
+        if own_facts != introduced_facts {
             // No broadcast has reached this connection since the introduction.
-            connection.send(Message::About(self.own_facts(&state)));
+            connection.send(Message::About(own_facts));
         }
 
         // Both nodes may have dialed at once. The handler is called under the lock, so that it sees
@@ -179,18 +182,21 @@ impl Peers {
             // The old connection closes only now, so that the peer never seems to be disconnected.
             replaced.connection.close();
         }
+        self.log_setting_differences(&mut state);
         Some(Session { handler, number })
     }
 
-    fn introduce(&self, connection: &PeerConnection) {
+    /// Returns the facts that it has sent.
+    fn introduce(&self, connection: &PeerConnection) -> Facts {
         let (log_id, facts) = {
             let state = self.state.lock();
             (state.log_id.unwrap_or(NO_LOG_ID), self.own_facts(&state))
         };
-        connection.send(Message::About(facts));
+        connection.send(Message::About(facts.clone()));
         let address = self.address.clone().unwrap_or_default();
         connection.send(Message::Here { log_id, address });
         connection.send(Clocks::message());
+        facts
     }
 
     /// Returns false if the log of the peer has a different id. Emits an event the first time.
@@ -312,23 +318,6 @@ impl Peers {
                 .text("address", refused.address.to_string())
                 .text("connected", holder_address.to_string());
             self.event_sink.emit(event);
-        }
-    }
-
-    /// Emits an event for each setting that must match but differs on the peer, unless the same
-    /// difference was reported at its previous connection.
-    fn report_setting_differences(&self, state: &mut PeersState, peer: NodeId, peer_facts: &Facts) {
-        let differences = facts::differences(&self.settings, peer_facts);
-        let reported = state.differences.insert(peer, differences.clone()).unwrap_or_default();
-        for difference in differences {
-            if !reported.contains(&difference) {
-                let event = Event::new(EventKind::SettingsDiffer)
-                    .node(peer)
-                    .text("setting", difference.setting)
-                    .text("own", difference.own_value)
-                    .text("theirs", difference.peer_value);
-                self.event_sink.emit(event);
-            }
         }
     }
 }

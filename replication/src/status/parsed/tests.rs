@@ -10,6 +10,7 @@ use super::{Nullable, ParsedStatus};
 use crate::status::report::{
     BackupStatus, FollowerStatus, LoadedTokens, LogStatus, MismatchStatus, Role, Status,
 };
+use crate::status::settings::{OtherValue, SettingDifference};
 use crate::transport::CertificateStatus;
 
 /// A status in which each optional field has a value, and each list an entry.
@@ -30,6 +31,12 @@ fn full_status() -> Status {
     Status {
         learners_behind_bytes: [(4, 4096)].into(),
         build_commit: Some(text()),
+        zone: Some(text()),
+        setting_differences: vec![SettingDifference {
+            value: Some(text()),
+            others: vec![OtherValue { node_id: 2, value: Some(text()) }],
+            ..SettingDifference::default()
+        }],
         role: Role::Leader,
         leader: Some(1),
         leader_address: Some(text()),
