@@ -36,11 +36,11 @@ pub use crate::status::settings::{OtherValue, SettingDifference, SharedSettings}
 #[cfg(feature = "server")]
 #[doc(inline)]
 pub use crate::text_file::{decode_text, describe_lookalike, is_utf16};
-#[doc(inline)]
-pub use crate::transport::Limits;
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub use crate::transport::bare_endpoint;
+#[doc(inline)]
+pub use crate::transport::{Limits, PeerLink};
 #[doc(inline)]
 pub use crate::wire::compaction::{CompactionStart, CompactionState, NodeCompaction};
 #[doc(inline)]

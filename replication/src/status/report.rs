@@ -14,7 +14,7 @@ use super::settings::SettingDifference;
 pub use crate::driver::node_status::FollowerStatus;
 use crate::protocol::members::commit_quorum;
 pub use crate::protocol::view::RoleKind as Role;
-use crate::transport::CertificateStatus;
+use crate::transport::{CertificateStatus, PeerLink};
 
 /// The version of this program.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -208,6 +208,9 @@ pub struct Status {
     pub logs: Vec<LogStatus>,
     /// Metrics: name, help, value.
     pub counters: Vec<(&'static str, &'static str, f64)>,
+    /// For the metrics: the connections to the other nodes.
+    #[doc(hidden)]
+    pub links: Vec<PeerLink>,
     /// How often each kind of event happened: see [`EventKind`](crate::EventKind).
     pub events: Vec<(&'static str, u64)>,
 }

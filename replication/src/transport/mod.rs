@@ -49,10 +49,10 @@ pub(crate) use names::Names;
 pub(crate) use peer::BATCHES_VERSION;
 #[cfg(feature = "server")]
 pub(crate) use peer::COMPACT_NOW_VERSION;
-pub use peer::PeerConnection;
 pub(crate) use peer::{
     COMPACTION_VERSION, LINEAGES_VERSION, LOGS_VERSION, SKIPS_VERSION, STREAMS_VERSION,
 };
+pub use peer::{PeerConnection, PeerLink};
 pub(crate) use security::LOG_MAX;
 pub use security::Security;
 #[cfg(feature = "server")]

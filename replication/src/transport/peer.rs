@@ -73,6 +73,23 @@ const FAULT: VarInt = VarInt::from_u32(2);
 /// close reason contains the address of that connected server.
 const NUMBER_TAKEN: VarInt = VarInt::from_u32(3);
 
+/// What a node has measured on its connection to another node. The counts begin with the
+/// connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PeerLink {
+    /// The number of the other node.
+    pub node_id: u64,
+    /// The smoothed round trip.
+    pub round_trip: Duration,
+    /// The packets that this node has sent.
+    pub sent_packets: u64,
+    /// Those of them that were lost. Probes for a larger MTU do not count.
+    pub lost_packets: u64,
+    /// The bytes that congestion control allows in flight.
+    pub congestion_window_bytes: u64,
+}
+
 /// A connection between two nodes. Clones share it. Dropping the last one closes it, and data in
 /// flight is lost.
 #[derive(Clone, Debug)]
@@ -259,6 +276,17 @@ impl PeerConnection {
     #[must_use]
     pub fn round_trip(&self) -> Duration {
         self.inner.connection.rtt()
+    }
+
+    pub(crate) fn link(&self) -> PeerLink {
+        let path = self.inner.connection.stats().path;
+        PeerLink {
+            node_id: self.inner.peer.get(),
+            round_trip: path.rtt,
+            sent_packets: path.sent_packets,
+            lost_packets: path.lost_packets,
+            congestion_window_bytes: path.cwnd,
+        }
     }
 }
 

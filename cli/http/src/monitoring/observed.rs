@@ -1,6 +1,7 @@
 //! A snapshot of a node's state, from which probes, status and metrics are rendered.
 
 use cairnlog_replication::frontend::NodeMonitor;
+use cairnlog_replication::internals::PeerLink;
 use cairnlog_replication::{LogStatus, Status};
 use serde_json::{Value, json};
 
@@ -24,6 +25,7 @@ pub(super) struct LogCounts {
     pub(super) log: u32,
     pub(super) counters: Vec<Counter>,
     pub(super) events: Vec<EventCount>,
+    pub(super) links: Vec<PeerLink>,
 }
 
 pub(super) struct Counter {
@@ -46,6 +48,7 @@ impl LogCounts {
             log,
             counters: counters.map(|(name, help, value)| Counter { name, help, value }).collect(),
             events: events.map(|(kind, count)| EventCount { kind, count }).collect(),
+            links: status.links.clone(),
         }
     }
 }

@@ -64,6 +64,7 @@ impl LocalNode {
             record_bytes_max: self.site.record_bytes_max(),
             log_bytes: self.closed_bytes(),
             certificates,
+            links: self.site.peers.links(),
             events: self.site.event_sink.counts(),
             ..Status::default()
         }
@@ -155,6 +156,7 @@ impl Log {
             compaction_refused_because: self.compaction_refusal.lock().clone(),
             jobs: self.engine().jobs(),
             counters: counters(&stats, &protocol),
+            links: self.site.peers.links(),
             events: self.site.event_sink.counts(),
             // The server adds what concerns the whole process.
             ..Status::default()

@@ -42,7 +42,7 @@ use crate::protocol::message::FACTS_MAX;
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 use crate::transport::{
-    BATCHES_VERSION, COMPACTION_VERSION, CertificateStatus, LOGS_VERSION, PeerConnection,
+    BATCHES_VERSION, COMPACTION_VERSION, CertificateStatus, LOGS_VERSION, PeerConnection, PeerLink,
     SKIPS_VERSION, STREAMS_VERSION,
 };
 use crate::wire::envelopes::ENVELOPES_VERSION;
@@ -199,6 +199,11 @@ impl Peers {
     pub(super) fn certificates(&self) -> Vec<CertificateStatus> {
         let state = self.state.lock();
         state.open_connections().filter_map(PeerConnection::certificate).collect()
+    }
+
+    /// The round trip, loss and window of each open connection.
+    pub(super) fn links(&self) -> Vec<PeerLink> {
+        self.state.lock().open_connections().map(PeerConnection::link).collect()
     }
 
     /// Whether a connected peer sends from this canonical address.

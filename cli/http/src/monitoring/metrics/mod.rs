@@ -1,7 +1,7 @@
 //! Renders `/metrics` for Prometheus. Most metrics are read from the JSON status of the node, and
 //! are listed in `fields`. A node can host several logs, which the label `log` distinguishes.
 //!
-//! Bounds: the number of samples grows only with the logs, followers and certificates. Each log
+//! Bounds: the number of samples grows only with the logs, nodes and certificates. Each log
 //! reports at most ten consumers.
 
 mod fields;
@@ -14,6 +14,7 @@ use std::fmt::Display;
 use cairnlog_replication::Role;
 use cairnlog_replication::events::{EventKind, Level};
 use cairnlog_replication::frontend::NodeMonitor;
+use cairnlog_replication::internals::PeerLink;
 
 use self::fields::{
     CERTIFICATE_METRICS, CONSUMER_METRICS, FOLLOWER_METRICS, JOB_METRICS, LOG_METRICS, Metric,
@@ -141,7 +142,23 @@ impl<'a> SampleWriter<'a> {
         }
     }
 
+    fn add_link(&mut self, link: &PeerLink) {
+        let node_id = link.node_id.to_string();
+        let labels = [Label::new("node", &node_id)];
+        let help = "Smoothed round-trip time to the other node.";
+        self.add("peer_round_trip_seconds", help, &labels, link.round_trip.as_secs_f64());
+        let help = "Packets sent to the other node on the current connection.";
+        self.add("peer_sent_packets_total", help, &labels, link.sent_packets);
+        let help = "Packets to the other node that were lost on the current connection.";
+        self.add("peer_lost_packets_total", help, &labels, link.lost_packets);
+        let help = "Bytes that congestion control allows in flight to the other node.";
+        self.add("peer_congestion_window_bytes", help, &labels, link.congestion_window_bytes);
+    }
+
     fn add_counts(&mut self, counts: &LogCounts) {
+        for link in &counts.links {
+            self.add_link(link);
+        }
         for Counter { name, help, value } in &counts.counters {
             self.add(name, help, &[], value);
         }
