@@ -179,7 +179,8 @@ impl ServerConfig {
 
 fn bind(config: &ServerConfig) -> Result<Endpoint, ServerError> {
     let security = config.security()?;
-    let endpoint = Endpoint::bind(config.listen, &security, &config.limits())?;
+    let control = config.congestion_control;
+    let endpoint = Endpoint::bind_with(config.listen, &security, &config.limits(), control)?;
     endpoint.answer_as(config.node);
     Ok(endpoint)
 }

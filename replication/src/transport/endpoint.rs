@@ -35,6 +35,7 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use super::client::ClientConnection;
+use super::congestion::CongestionControl;
 use super::error::{TransportError, connect_error, crypto_error, file_error};
 use super::greeting::{self, Acceptor};
 use super::limits::{Limits, PACKET_BYTES_MAX};
@@ -85,6 +86,7 @@ struct Inner {
     local_addr: SocketAddr,
     warnings: Vec<String>,
     limits: Limits,
+    congestion_control: CongestionControl,
     outgoing: SyncMutex<OutgoingSettings>,
     names: Names,
     /// The number of this node.
@@ -127,10 +129,21 @@ impl Endpoint {
         security: &Security,
         limits: &Limits,
     ) -> Result<Endpoint, TransportError> {
+        Endpoint::bind_with(listen, security, limits, CongestionControl::default())
+    }
+
+    /// Like [`Endpoint::bind`], with this congestion control for all its connections.
+    pub(crate) fn bind_with(
+        listen: SocketAddr,
+        security: &Security,
+        limits: &Limits,
+        control: CongestionControl,
+    ) -> Result<Endpoint, TransportError> {
         if security.is_throw_away() && !is_loopback(listen) {
             return Err(TransportError::NotLoopback(listen));
         }
-        Endpoint::open(listen, security, limits, Some(incoming_settings(security, limits)?))
+        let server = incoming_settings(security, limits, control)?;
+        Endpoint::open(listen, security, limits, control, Some(server))
     }
 
     /// An endpoint for outgoing connections only, on a free port. Requires a tokio runtime.
@@ -138,11 +151,12 @@ impl Endpoint {
     /// # Errors
     /// [`TransportError::Bind`] if no socket is available.
     pub fn client(security: &Security, limits: &Limits) -> Result<Endpoint, TransportError> {
+        let control = CongestionControl::default();
         let wildcard = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
-        Endpoint::open(wildcard, security, limits, None).or_else(|_| {
+        Endpoint::open(wildcard, security, limits, control, None).or_else(|_| {
             // For machines without IPv6.
             let wildcard = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-            Endpoint::open(wildcard, security, limits, None)
+            Endpoint::open(wildcard, security, limits, control, None)
         })
     }
 
@@ -150,6 +164,7 @@ impl Endpoint {
         address: SocketAddr,
         security: &Security,
         limits: &Limits,
+        control: CongestionControl,
         server: Option<ServerConfig>,
     ) -> Result<Endpoint, TransportError> {
         let bind_error = |source| TransportError::Bind { address, source };
@@ -177,7 +192,8 @@ impl Endpoint {
             local_addr: quinn.local_addr().map_err(bind_error)?,
             warnings,
             limits: limits.clone(),
-            outgoing: SyncMutex::new(outgoing_settings(security, limits, 1)?),
+            congestion_control: control,
+            outgoing: SyncMutex::new(outgoing_settings(security, limits, control, 1)?),
             names: Names::default(),
             own: security.node().map_or_else(OnceLock::new, OnceLock::from),
             accepted: Mutex::new(receiver),
@@ -234,9 +250,12 @@ impl Endpoint {
         }
 
         let limits = &self.inner.limits;
-        *outgoing = outgoing_settings(&security, limits, 1)?;
+        let control = self.inner.congestion_control;
+        *outgoing = outgoing_settings(&security, limits, control, 1)?;
         if self.inner.acceptor.get().is_some() {
-            self.inner.quinn.set_server_config(Some(incoming_settings(&security, limits)?));
+            self.inner
+                .quinn
+                .set_server_config(Some(incoming_settings(&security, limits, control)?));
         }
         Ok(true)
     }
@@ -248,7 +267,8 @@ impl Endpoint {
         if self.log == 1 {
             return Ok(first_log_settings);
         }
-        outgoing_settings(&first_log_settings.security, &self.inner.limits, self.log)
+        let control = self.inner.congestion_control;
+        outgoing_settings(&first_log_settings.security, &self.inner.limits, control, self.log)
     }
 
     /// The validity periods of the certificates in use. Empty for a throw-away certificate.
@@ -429,9 +449,10 @@ impl Endpoint {
 pub fn bare_endpoint(port: u16, limits: &Limits) -> Result<quinn::Endpoint, TransportError> {
     let security = Security::throw_away()?;
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let mut bare = Endpoint::open(address, &security, limits, None)?.inner.quinn.clone();
-    bare.set_server_config(Some(incoming_settings(&security, limits)?));
-    bare.set_default_client_config(outgoing_settings(&security, limits, 1)?.peers);
+    let control = CongestionControl::default();
+    let mut bare = Endpoint::open(address, &security, limits, control, None)?.inner.quinn.clone();
+    bare.set_server_config(Some(incoming_settings(&security, limits, control)?));
+    bare.set_default_client_config(outgoing_settings(&security, limits, control, 1)?.peers);
     Ok(bare)
 }
 
@@ -439,10 +460,14 @@ fn is_loopback(address: SocketAddr) -> bool {
     address.ip().to_canonical().is_loopback()
 }
 
-fn incoming_settings(security: &Security, limits: &Limits) -> Result<ServerConfig, TransportError> {
+fn incoming_settings(
+    security: &Security,
+    limits: &Limits,
+    control: CongestionControl,
+) -> Result<ServerConfig, TransportError> {
     let crypto = QuicServerConfig::try_from(security.server_config()?).map_err(crypto_error)?;
     let mut config = ServerConfig::with_crypto(Arc::new(crypto));
-    config.transport_config(limits.server_config());
+    config.transport_config(limits.server_config(control));
     // Limits the backlog of connection attempts. The backlog is normally short, because `accept`
     // handles each attempt at once.
     config.max_incoming(limits.connections_max.max(1));
@@ -452,6 +477,7 @@ fn incoming_settings(security: &Security, limits: &Limits) -> Result<ServerConfi
 fn outgoing_settings(
     security: &Security,
     limits: &Limits,
+    control: CongestionControl,
     log: u32,
 ) -> Result<OutgoingSettings, TransportError> {
     let client_config = |protocol, transport| {
@@ -461,8 +487,8 @@ fn outgoing_settings(
         config.transport_config(transport);
         Ok::<_, TransportError>(config)
     };
-    let peers = client_config(PEER_PROTOCOL, limits.peer_config(log))?;
-    let servers = client_config(CLIENT_PROTOCOL, limits.client_config())?;
+    let peers = client_config(PEER_PROTOCOL, limits.peer_config(log, control))?;
+    let servers = client_config(CLIENT_PROTOCOL, limits.client_config(control))?;
     Ok(OutgoingSettings { security: security.clone(), peers, servers })
 }
 

@@ -17,8 +17,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::congestion::CubicConfig;
 use quinn::{AckFrequencyConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
+
+use super::congestion::{CongestionControl, WindowSizes};
 
 /// The number of QUIC streams for log data that a node may have open to a peer: one in use, and
 /// older ones that are being reset.
@@ -127,10 +128,11 @@ impl Limits {
     }
 
     /// quinn's settings for connecting to a node as a node, for the log with this number.
-    pub(super) fn peer_config(&self, log: u32) -> Arc<TransportConfig> {
+    pub(super) fn peer_config(&self, log: u32, control: CongestionControl) -> Arc<TransportConfig> {
         let silence_ms = if log == 1 { 0 } else { self.further_log_silence_ms() };
         let keep_alive_ms = self.keep_alive_ms.max(silence_ms);
-        let mut config = self.outgoing_config(keep_alive_ms, self.connection_window_bytes());
+        let mut config =
+            self.outgoing_config(keep_alive_ms, self.connection_window_bytes(), control);
         config.max_idle_timeout(Some(self.idle_timeout(silence_ms)));
         Arc::new(config)
     }
@@ -148,15 +150,20 @@ impl Limits {
     }
 
     /// quinn's settings for connecting to a node as a client.
-    pub(super) fn client_config(&self) -> Arc<TransportConfig> {
+    pub(super) fn client_config(&self, control: CongestionControl) -> Arc<TransportConfig> {
         // A slow reader must not block responses on other lanes.
         let window_bytes = self.window_bytes() * u64::from(self.lanes_max.clamp(1, LANES_MAX));
-        Arc::new(self.outgoing_config(self.client_keep_alive_ms, window_bytes))
+        Arc::new(self.outgoing_config(self.client_keep_alive_ms, window_bytes, control))
     }
 
-    fn outgoing_config(&self, keep_alive_ms: u64, window_bytes: u64) -> TransportConfig {
+    fn outgoing_config(
+        &self,
+        keep_alive_ms: u64,
+        window_bytes: u64,
+        control: CongestionControl,
+    ) -> TransportConfig {
         // The node opens no bidirectional streams.
-        let mut config = self.base_config(0, window_bytes);
+        let mut config = self.base_config(0, window_bytes, control);
 
         // Only the connecting side requests fewer acknowledgements. A node may have a small send
         // window for a client. If that client delayed its acknowledgements, the node would stall
@@ -173,8 +180,8 @@ impl Limits {
 
     /// quinn's settings for accepting connections. The receive window is small until the caller has
     /// identified itself. Only the caller sends keep-alives.
-    pub(super) fn server_config(&self) -> Arc<TransportConfig> {
-        let mut config = self.base_config(self.lanes_max.max(1), CLIENT_WINDOW_BYTES_MIN);
+    pub(super) fn server_config(&self, control: CongestionControl) -> Arc<TransportConfig> {
+        let mut config = self.base_config(self.lanes_max.max(1), CLIENT_WINDOW_BYTES_MIN, control);
         // QUIC uses the shorter timeout of the two sides, so this lets the caller choose.
         config.max_idle_timeout(Some(self.idle_timeout(self.further_log_silence_ms())));
         Arc::new(config)
@@ -182,18 +189,25 @@ impl Limits {
 
     /// The settings that both sides use. The other side may open `streams_max` bidirectional
     /// streams, and send `receive_window` bytes on all of them.
-    fn base_config(&self, streams_max: u32, receive_window: u64) -> TransportConfig {
+    fn base_config(
+        &self,
+        streams_max: u32,
+        receive_window: u64,
+        control: CongestionControl,
+    ) -> TransportConfig {
         let initial_round_trip_ms =
             self.round_trip_ms.clamp(INITIAL_ROUND_TRIP_MS_MIN, INITIAL_ROUND_TRIP_MS_MAX);
 
         let mut discovery = MtuDiscoveryConfig::default();
         discovery.upper_bound(PACKET_BYTES_MAX);
-        let mut congestion = CubicConfig::default();
-        congestion.initial_window(self.initial_window_bytes());
+        let sizes = WindowSizes {
+            initial_bytes: self.initial_window_bytes(),
+            floor_bytes_max: self.window_bytes(),
+        };
 
         let mut config = TransportConfig::default();
         config
-            .congestion_controller_factory(Arc::new(congestion))
+            .congestion_controller_factory(control.factory(sizes))
             .mtu_discovery_config(Some(discovery))
             .max_concurrent_bidi_streams(VarInt::from_u32(streams_max))
             .max_concurrent_uni_streams(VarInt::from_u32(DATA_STREAMS_MAX))
@@ -234,12 +248,13 @@ mod tests {
     #[test]
     fn an_idle_log_survives_the_same_stall_as_log_1() {
         let limits = Limits { idle_ms: 2400, ..Limits::default() };
+        let control = CongestionControl::default();
         for (config, setting) in [
-            (limits.peer_config(1), "max_idle_timeout: Some(2400)"),
-            (limits.client_config(), "max_idle_timeout: Some(2400)"),
-            (limits.peer_config(5), "keep_alive_interval: Some(800ms)"),
-            (limits.peer_config(5), "max_idle_timeout: Some(3200)"),
-            (limits.server_config(), "max_idle_timeout: Some(3200)"),
+            (limits.peer_config(1, control), "max_idle_timeout: Some(2400)"),
+            (limits.client_config(control), "max_idle_timeout: Some(2400)"),
+            (limits.peer_config(5, control), "keep_alive_interval: Some(800ms)"),
+            (limits.peer_config(5, control), "max_idle_timeout: Some(3200)"),
+            (limits.server_config(control), "max_idle_timeout: Some(3200)"),
         ] {
             // quinn has no getters for its settings.
             assert!(format!("{config:?}").contains(setting), "{setting} is not in {config:?}");
@@ -261,6 +276,7 @@ mod tests {
             idle_ms: u64::MAX,
             ..Limits::default()
         };
-        let _config = (limits.client_config(), limits.server_config());
+        let control = CongestionControl::LossTolerant;
+        let _config = (limits.client_config(control), limits.server_config(control));
     }
 }
