@@ -64,6 +64,7 @@ pages! {
     nodes: "cli/docs/run/nodes.md",
     kubernetes: "cli/docs/advanced/kubernetes.md",
     two_nodes: "cli/docs/advanced/two-nodes.md",
+    zones: "cli/docs/advanced/zones.md",
     digests: "cli/docs/advanced/digests.md",
     shards: "cli/docs/advanced/shards.md",
     erasure: "cli/docs/advanced/erasure.md",
