@@ -87,7 +87,8 @@ pub(crate) struct HandoverArgs {
     pub(crate) servers: Servers,
     #[command(flatten)]
     pub(crate) log: WhichLog,
-    /// ID of the node that should become the leader. [default: the follower with the least lag]
+    /// ID of the node that should become the leader. [default: the follower with the highest
+    /// priority and the least lag]
     #[arg(long, value_name = "NODE")]
     pub(crate) to: Option<u64>,
 }

@@ -7,6 +7,7 @@
 //! Bounds: the command waits [`connecting::REQUEST_TIMEOUT`] for a connection, and
 //! [`PROMOTION_TIMEOUT`] for the result of an election.
 
+use std::cmp::Reverse;
 use std::path::Path;
 use std::time::Duration;
 
@@ -26,6 +27,8 @@ use crate::output::print_message;
 /// A server reports the result of an election within 15 s. This timeout is longer, so that the
 /// command does not give up before the result arrives.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(20);
+/// The priority of a follower counts only if it had all records less than this long ago.
+const LAG_MS_MAX: u64 = 1000;
 
 pub(crate) fn promote(args: &PromoteArgs) -> Result<(), Failure> {
     match &args.target.location {
@@ -166,16 +169,25 @@ struct Successor {
     address: String,
 }
 
-/// Chooses the node `to`, or else the follower with the most records.
+/// Chooses the node `to`. Without it, chooses the caught-up follower with the highest priority, and
+/// among equals the one with the most records.
 fn choose_successor(nodes: &[Reached], to: Option<u64>) -> Result<Successor, String> {
     let leader = status::leader_of(nodes)?;
+    let priority_of = |node_id: Option<u64>| {
+        let reached = nodes.iter().find(|node| node.status.node_id == node_id);
+        reached.and_then(|node| node.status.leader_priority).unwrap_or(0)
+    };
     let follower = leader
         .status
         .followers
         .iter()
         .filter(|follower| to.is_none_or(|to| follower.node_id == Some(to)))
         .filter(|follower| follower.connected == Some(true) && follower.in_service == Some(true))
-        .min_by_key(|follower| follower.behind_bytes)
+        .min_by_key(|follower| {
+            let is_caught_up = follower.behind_ms.is_some_and(|lag_ms| lag_ms < LAG_MS_MAX);
+            let priority = if is_caught_up { priority_of(follower.node_id) } else { 0 };
+            (Reverse(priority), follower.behind_bytes)
+        })
         .ok_or(
             "cannot transfer leadership: no eligible follower is connected and in sync with the \
              leader; check --to and `cairnlog status`",
@@ -198,6 +210,28 @@ fn choose_successor(nodes: &[Reached], to: Option<u64>) -> Result<Successor, Str
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_preferred_follower_is_chosen_unless_it_lags() {
+        let chosen = |behind_ms: u64| {
+            let follower = |node: u64, behind_bytes: u64, behind_ms: u64| {
+                json!({
+                    "node_id": node, "behind_bytes": behind_bytes, "behind_ms": behind_ms,
+                    "connected": true, "in_service": true,
+                })
+            };
+            let followers = [follower(2, 0, 0), follower(3, 900, behind_ms)];
+            let statuses = [
+                json!({"node_id": 1, "role": "leader", "followers": followers}),
+                json!({"node_id": 2, "role": "follower"}),
+                json!({"node_id": 3, "role": "follower", "leader_priority": 1}),
+            ];
+            let nodes =
+                statuses.map(|status| Reached { server: "a:1".to_owned(), status: status.into() });
+            choose_successor(&nodes, None).unwrap().node_id
+        };
+        assert_eq!([40, 5000].map(chosen), [3, 2]);
+    }
 
     #[test]
     fn the_follower_with_the_most_records_is_chosen() {
