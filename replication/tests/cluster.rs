@@ -215,6 +215,7 @@ fn compaction_loses_no_living_record() {
         ("horizons that moved during a catch-up", report.horizons_moved_in_catch_up),
         ("repairs of compacted segments", report.repaired_with_gaps),
         ("disasters during a catch-up", report.disasters_in_catch_up),
+        ("epochs of a new cluster with a late node", report.epochs_with_late_nodes),
     ];
     for (case, count) in rare_cases {
         assert!(count >= seeds.div_ceil(50), "{seeds} clusters had only {count} {case}");

@@ -119,6 +119,11 @@ impl Handle {
         self.status.lock().clone()
     }
 
+    /// The number of voters that the cluster should have.
+    pub(crate) fn intended_voter_count(&self) -> usize {
+        self.status.lock().intended_voters.len()
+    }
+
     /// The number of members in [`Handle::status`].
     pub(crate) fn member_count(&self) -> usize {
         self.status.lock().members.len()

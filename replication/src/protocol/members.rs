@@ -36,6 +36,10 @@ pub(crate) const MEMBERS_MIN: usize = 3;
 /// Added to the name of a directory each time it is readmitted.
 const READMISSION_INCREMENT: u128 = 1 << 120;
 
+/// Stands in a set for the directory of a node that has not joined yet (see `growth`). Incarnations
+/// are random, so no directory has this name. It is stored and sent, and must not change.
+pub(super) const PLACEHOLDER: u128 = u128::from_be_bytes(*b"\0awaited replica");
+
 /// Whether `name`, an entry of a set, refers to the directory with this incarnation.
 #[must_use]
 pub fn is_same_directory(name: u128, incarnation: u128) -> bool {
@@ -94,6 +98,16 @@ impl Members {
     #[must_use]
     pub fn has(&self, node: NodeId, incarnation: u128) -> bool {
         self.directories.get(&node).is_some_and(|name| is_same_directory(*name, incarnation))
+    }
+
+    /// Whether the node is in the set with a directory of its own, and not with a placeholder.
+    pub(crate) fn has_joined(&self, node: NodeId) -> bool {
+        self.directories.get(&node).is_some_and(|name| *name != PLACEHOLDER)
+    }
+
+    /// Whether the node counts for the size of quorums, but has not joined yet.
+    pub(crate) fn has_placeholder(&self, node: NodeId) -> bool {
+        self.directories.get(&node) == Some(&PLACEHOLDER)
     }
 
     /// The name under which a later set would admit this directory as a voter. `None` if it counts

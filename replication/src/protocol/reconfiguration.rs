@@ -23,7 +23,7 @@ impl Node {
     /// change, for one of these reasons:
     ///
     /// - A member returned with a new directory, or with a directory that was restored from an
-    ///   older copy.
+    ///   older copy, or takes the place of its placeholder.
     /// - In a cluster of two, this leader continued alone, and its partner is back.
     /// - An operator adds or removes a node.
     /// - This leader ran alone until its operator configured other nodes.
@@ -31,8 +31,9 @@ impl Node {
     /// A directory is added only when it has all records that were committed two heartbeats ago.
     pub(crate) fn wanted_directories(&self) -> Option<BTreeMap<NodeId, u128>> {
         let Role::Leader(leader) = &self.role else { return None };
-        self.with_admitted_directory(leader)
-            .or_else(|| self.directories_after_growth())
+        // Growth is first: if an operator added one node before it, the others would not follow.
+        self.directories_after_growth()
+            .or_else(|| self.with_admitted_directory(leader))
             .or_else(|| self.without_removed_member(leader))
     }
 

@@ -155,6 +155,8 @@ pub struct CompactionReport {
     pub continued_after_rollback: u64,
     /// Clusters that have continued with a restored log.
     pub continued_after_restore: u64,
+    /// Epochs in which such a cluster required a majority, although a node had not joined yet.
+    pub epochs_with_late_nodes: u64,
 }
 
 impl CompactionReport {
@@ -181,6 +183,7 @@ impl CompactionReport {
         self.continued_after_promotion += other.continued_after_promotion;
         self.continued_after_rollback += other.continued_after_rollback;
         self.continued_after_restore += other.continued_after_restore;
+        self.epochs_with_late_nodes += other.epochs_with_late_nodes;
     }
 }
 

@@ -32,6 +32,8 @@ mod event_loop;
 #[cfg(test)]
 mod failover_tests;
 mod faults;
+#[cfg(test)]
+mod growth_tests;
 mod keys;
 mod lineages;
 mod machine;
@@ -45,6 +47,8 @@ mod request;
 mod responses;
 mod retention;
 mod streams;
+#[cfg(test)]
+mod survival_tests;
 mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -31,6 +31,11 @@ const STEP_PAUSE: Duration = Duration::from_millis(50);
 const HANDOVER_TURN_SECONDS: u64 = 4;
 
 impl Log {
+    /// The number of voters that the cluster should have.
+    pub(crate) fn intended_voter_count(&self) -> usize {
+        self.handle.intended_voter_count()
+    }
+
     /// Checks that this node is the leader, and that `change` is allowed or already in effect.
     pub(crate) fn check_membership_change(&self, change: MembershipChange) -> Result<(), Failure> {
         let status = self.protocol_status();
@@ -100,7 +105,7 @@ impl Log {
             // The change is already in effect. Send it anyway, to cancel any earlier change that is
             // still pending.
             self.handle.send(Event::ChangeMembers(change));
-            let members: Vec<u64> = status.members.iter().map(|member| member.get()).collect();
+            let members: Vec<u64> = status.joined_members().map(NodeId::get).collect();
             return Ok(Some(Response::Json(json!({ "members": members }).to_string())));
         }
 
@@ -132,7 +137,11 @@ impl Log {
 
 /// Whether the node is already a member (`change.counts` is true) or already removed (false).
 fn is_in_effect(status: &NodeStatus, change: MembershipChange) -> bool {
-    status.members.contains(&change.node) == change.counts
+    if change.counts {
+        status.joined_members().any(|member| member == change.node)
+    } else {
+        !status.members.contains(&change.node)
+    }
 }
 
 /// Why a leader refuses a change. `None` if it accepts the change.
@@ -169,7 +178,7 @@ fn reason_not_to_add(config: &ServerConfig, status: &NodeStatus, node: NodeId) -
              when it has caught up"
         ));
     }
-    if status.members.len() >= MEMBERS_MAX {
+    if status.members.len() >= MEMBERS_MAX && !status.members.contains(&node) {
         return Some(format!(
             "cannot add node {node}: the cluster has reached the limit of {MEMBERS_MAX} members. \
              Remove a member first"

@@ -158,7 +158,7 @@ impl Log {
             };
             return Some(format!("{reason}. {cure}: appends then continue without a restart"));
         }
-        if !status.awaited.is_empty() {
+        if self.ack_progress().borrow().awaits_members {
             return Some(self.explain_awaited_members(&status.awaited));
         }
 
@@ -205,7 +205,7 @@ impl Log {
             }
         }
         // Until this learner is a member, the cluster cannot lose another node.
-        if status.role == Role::Learner && self.will_join(status) {
+        if status.role == Role::Learner && self.has_yet_to_join(status) {
             return Some(
                 "the node is a learner, and must catch up before it becomes a voter".to_owned(),
             );
@@ -218,10 +218,28 @@ impl Log {
         ))
     }
 
-    /// Whether this learner will become a member without an operator, once it has all records.
-    fn will_join(&self, status: &NodeStatus) -> bool {
+    /// Whether this learner will become a voter without an operator, and waits only for itself.
+    fn has_yet_to_join(&self, status: &NodeStatus) -> bool {
         let config = &self.site.config;
-        status.members.contains(&config.node) || config.other_replica().is_some()
+        if status.members.contains(&config.node) || config.other_replica().is_some() {
+            return true;
+        }
+
+        // Only a sole member adds other nodes, and only with an epoch store.
+        let [sole_member] = status.members[..] else { return false };
+        if matches!(config.coordination, Coordination::Manual) {
+            return false;
+        }
+        let lacks_log = status.lacks_lsn.is_some();
+        // Its own `peer` does not tell a node whether it is a standby.
+        let Some(future_voters) = self.site.peers.replicas_configured_on(sole_member) else {
+            return lacks_log;
+        };
+        // Without a majority, this node waits for others, which must not make it unready.
+        let is_running = |node: &&NodeId| **node == config.node || status.connected.contains(node);
+        let running = future_voters.iter().filter(is_running).count();
+        let has_majority = running >= commit_quorum(future_voters.len());
+        future_voters.contains(&config.node) && (lacks_log || has_majority)
     }
 
     /// The text for a leader that ran alone until its operator configured the `awaited` nodes.
@@ -234,7 +252,10 @@ impl Log {
             }
             _ => "Start the new nodes, or remove them from `peer` and restart this node",
         };
-        format!("this node is the only voter until all records are replicated to {nodes}. {advice}")
+        format!(
+            "this node is the only voter until a majority has all records, and waits for {nodes}. \
+             {advice}"
+        )
     }
 
     /// The text for a node that knows no leader.

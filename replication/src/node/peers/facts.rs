@@ -27,6 +27,8 @@ pub(super) const BACKUP_WRITER: &str = "backup_writer";
 pub(super) const LEADER_PRIORITY: &str = "leader_priority";
 /// The key for `ServerConfig::zone`. A node without a zone leaves it out.
 const ZONE: &str = "zone";
+/// The key for the IDs of the replicas in a node's setting `peer`, separated by commas.
+pub(super) const REPLICAS: &str = "replicas";
 /// The maximum number of backup locations that a node accepts from others, or reports.
 pub(super) const BACKUPS_MAX: usize = 32;
 

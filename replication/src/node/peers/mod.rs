@@ -7,6 +7,7 @@
 //! | `handler` | the receiver of these messages |
 //! | `facts` | what nodes report about themselves when they connect |
 //! | `settings` | exchanges the settings that must be the same on all nodes |
+//! | `priorities` | which nodes the operator prefers as leaders |
 //! | `roster` | what the cluster remembers about its nodes across restarts |
 //! | `required` | which nodes a new feature, a new log or an erasure waits for |
 //! | `clocks` | compares the clocks of the nodes |
@@ -17,6 +18,7 @@ pub(super) mod clocks;
 pub(crate) mod dial;
 mod facts;
 pub(super) mod handler;
+mod priorities;
 mod required;
 pub(super) mod roster;
 mod session;
@@ -38,9 +40,11 @@ use tokio::sync::watch;
 
 use super::config::ServerConfig;
 use crate::events::queue::EventSink;
+use crate::protocol::members::MEMBERS_MAX;
 use crate::protocol::message::FACTS_MAX;
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
+use crate::protocol::priorities::Priorities;
 use crate::transport::{
     BATCHES_VERSION, COMPACTION_VERSION, CertificateStatus, LOGS_VERSION, PeerConnection, PeerLink,
     SKIPS_VERSION, STREAMS_VERSION,
@@ -75,6 +79,8 @@ pub(crate) struct Peers {
     state: Mutex<PeersState>,
     /// May be locked while `state` is locked, but not the other way round.
     roster: watch::Sender<Roster>,
+    /// Locked in the same order as `roster`.
+    priorities: watch::Sender<Priorities>,
 }
 
 /// Identifies the log of this node.
@@ -99,6 +105,8 @@ struct PeersState {
     addresses: BTreeMap<NodeId, String>,
     /// The protocol version that each node had when it connected last.
     versions: BTreeMap<NodeId, u8>,
+    /// The [`facts::REPLICAS`] in the last facts of each peer.
+    configured_replicas: BTreeMap<NodeId, BTreeSet<NodeId>>,
     /// The peers whose last facts included a roster.
     with_roster: BTreeSet<NodeId>,
     /// The peers whose last facts included [`BACKUP_PAGES`].
@@ -156,6 +164,10 @@ impl Peers {
             event_sink: Arc::clone(event_sink),
             state: Mutex::new(PeersState { identity, settings, ..PeersState::default() }),
             roster: watch::Sender::new(Roster::default()),
+            priorities: watch::Sender::new(Priorities::from_iter([(
+                config.node,
+                config.leader_priority,
+            )])),
         })
     }
 
@@ -275,6 +287,12 @@ impl Peers {
         } else {
             state.without_history.insert(peer);
         }
+        if let Some(ids) = value_of(&facts, facts::REPLICAS) {
+            let replicas = ids.split(',').filter_map(|id| NodeId::new(id.parse().ok()?));
+            state.configured_replicas.insert(peer, replicas.collect());
+        } else {
+            state.configured_replicas.remove(&peer);
+        }
         if let Some(writer) = value_of(&facts, BACKUP_WRITER) {
             state.backup_writers.insert(peer, writer.to_owned());
         }
@@ -285,6 +303,11 @@ impl Peers {
     /// that are down or were removed.
     pub(crate) fn without_history(&self) -> Vec<NodeId> {
         self.state.lock().without_history.iter().copied().collect()
+    }
+
+    /// The replicas in a peer's setting `peer`. `None` if its version does not report them.
+    pub(super) fn replicas_configured_on(&self, peer: NodeId) -> Option<BTreeSet<NodeId>> {
+        self.state.lock().configured_replicas.get(&peer).cloned()
     }
 
     fn reads_backup_pages(&self, peer: NodeId) -> bool {
@@ -365,6 +388,10 @@ impl Peers {
         let mut facts = state.settings.own_facts();
         facts.extend(self.placement.iter().cloned());
         facts.extend(state.identity.facts());
+        let replicas = self.configured.iter().filter(|node| Some(**node) != self.witness);
+        // More IDs might not fit in a fact.
+        let ids: Vec<String> = replicas.take(MEMBERS_MAX).map(NodeId::to_string).collect();
+        facts.push((facts::REPLICAS.to_owned(), ids.join(",")));
         facts.extend(self.roster.borrow().facts());
         facts.push((BACKUP_PAGES.to_owned(), "yes".to_owned()));
         facts.push((CHECKS_HISTORY.to_owned(), "yes".to_owned()));

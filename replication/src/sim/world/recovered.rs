@@ -17,6 +17,11 @@ impl World {
             return Err(Broken(format!("in the end the leaders are {leaders:?}")));
         };
 
+        let members = &self.running(leader).node().settings.members;
+        if let Some(id) = self.node_ids().into_iter().find(|id| members.has_placeholder(*id)) {
+            return Err(Broken(format!("in the end node {id} has not joined")));
+        }
+
         let leader_lsn = self.running(leader).node().commit_lsn();
         for id in self.node_ids() {
             let Some(process) = self.process(id) else {

@@ -190,6 +190,8 @@ impl World {
 
         self.report.given += 1;
         self.report.changed += u64::from(sets.members.since == epoch);
+        let has_late_node = self.machines.keys().any(|id| sets.members.has_placeholder(*id));
+        self.compaction_report.epochs_with_late_nodes += u64::from(has_late_node);
         self.later_members.extend(sets.iter().flat_map(|members| members.directories.values()));
         EpochGrant::Granted(epoch, sets)
     }

@@ -169,7 +169,8 @@ impl World {
         if self.now_ms - leader.leads_since_ms >= self.out_of_service_ms {
             return Ok(());
         }
-        for member in leader.node().members() {
+        let members = &leader.node().settings.members;
+        for member in leader.node().members().filter(|member| members.has_joined(*member)) {
             // A node that has lost data may have had the records, and one that is down cannot show
             // its log.
             let process = self.process(member).filter(|_| !self.ever_lost_data.contains(&member));
