@@ -233,6 +233,8 @@ paths:
       responses:
         "200":
           description: The records are committed.
+          headers:
+            Cairnlog-Ack: {$ref: "#/components/headers/Ack"}
           content:
             application/json:
               schema: {$ref: "#/components/schemas/Appended"}
@@ -573,6 +575,8 @@ paths:
       responses:
         "200":
           description: All parts are committed. The array has one result for each part, in the order of the request.
+          headers:
+            Cairnlog-Ack: {$ref: "#/components/headers/Ack"}
           content:
             application/json:
               schema:
@@ -1052,6 +1056,9 @@ components:
           schema: {type: string}
 
   headers:
+    Ack:
+      description: Present, with the value `local`, if the records are on fewer nodes than a majority of the whole cluster.
+      schema: {type: string}
     RetryAfter:
       description: The seconds to wait before a retry.
       required: true

@@ -22,6 +22,7 @@
 //! limit the command stops reading, so the pipe fills up and applies backpressure to its writer.
 
 mod buffer;
+mod copies;
 mod input;
 mod json;
 mod lines;

@@ -5,6 +5,7 @@
 mod absent;
 mod failover;
 mod full_follower;
+mod late_node;
 mod lineage;
 mod reading_elsewhere;
 mod room;

@@ -27,6 +27,7 @@ use super::net::Lane;
 use super::options::{Ack, Numbering};
 use super::producers::Producers;
 use super::retry::Idempotence;
+use crate::protocol::members::commit_quorum;
 use crate::protocol::node_id::NodeId;
 use crate::wire::frame::{FRAME_BYTES_MAX, LENGTH_BYTES};
 use crate::wire::messages::{Request, Response, StreamsAppend};
@@ -50,7 +51,32 @@ pub struct Appended {
     /// the servers run degraded, which they only do if they are configured to.
     pub ack: Ack,
     /// The replicas that have the records, as far as the leader knows. Empty for [`Ack::Buffered`].
+    /// [`Ack::in_cluster`] tells whether they are fewer than the whole cluster would give.
     pub replicas: Vec<NodeId>,
+}
+
+impl Ack {
+    /// The level that an acknowledgement at this level, with these `replicas`, amounts to in a
+    /// whole cluster of `voters` nodes. In a status, these nodes are `members` and `awaited`.
+    ///
+    /// The result is lower than this level if a leader commits alone, as after a restore, or if
+    /// [`Ack::All`] has left out a node.
+    ///
+    /// ```
+    /// # use cairnlog_replication::{Ack, NodeId};
+    /// assert_eq!(Ack::Quorum.in_cluster(&[NodeId::FIRST], 3), Ack::Local);
+    /// assert_eq!(Ack::Quorum.in_cluster(&[NodeId::FIRST], 1), Ack::Quorum);
+    /// ```
+    #[must_use]
+    pub fn in_cluster(self, replicas: &[NodeId], voters: usize) -> Ack {
+        if replicas.len() >= voters {
+            self
+        } else if replicas.len() >= commit_quorum(voters) {
+            self.min(Ack::Quorum)
+        } else {
+            self.min(Ack::Local)
+        }
+    }
 }
 
 /// The result of an append, and the epoch of the leader that acknowledged it.

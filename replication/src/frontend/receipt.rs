@@ -58,8 +58,8 @@ pub struct Receipt {
     pub lsns: LsnRange,
     /// The epoch of the leader that has stored the append.
     pub epoch: Epoch,
-    /// The level that the append has reached. It is lower than the requested level if the leader
-    /// runs in degraded mode, without a quorum.
+    /// The level that the append has reached. It is lower than the requested level if the records
+    /// have fewer copies than the whole cluster would give: see [`Ack::in_cluster`].
     pub ack: Ack,
 }
 
@@ -166,8 +166,23 @@ impl NodeStreams {
             _ => None,
         };
 
-        let AppendedToStreams { log, lsns, epoch, ack, .. } = appended;
+        let ack = self.reached_ack(&appended);
+        let AppendedToStreams { log, lsns, epoch, .. } = appended;
         Ok(Receipt { parts, time_ms, created_ms, log, lsns, epoch, ack })
+    }
+
+    /// [`Receipt::ack`], for an append without a receipt.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reached_ack(&self, appended: &AppendedToStreams) -> Ack {
+        let node = self.log(appended.log).and_then(|log| log.node_even_if_stopping());
+        // RECEIPT-1.
+        let Ok(node) = node else { return appended.ack };
+        let voters = match node.log() {
+            Some(log) => log.intended_voter_count(),
+            None => node.site.config.replicas().count(),
+        };
+        appended.ack.in_cluster(&appended.replicas, voters)
     }
 
     /// When the committed record with this LSN was appended to a log, in milliseconds since 1970.

@@ -6,6 +6,7 @@ use axum::body::Body;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{HeaderValue, Response, StatusCode};
 use bytes::Bytes;
+use cairnlog_replication::Ack;
 use futures_util::{Stream, StreamExt};
 
 /// The content type of server-sent events.
@@ -20,6 +21,13 @@ pub(crate) struct Resumable;
 /// pass only numbers or validated text.
 pub(crate) fn header_value(value: impl ToString) -> HeaderValue {
     HeaderValue::from_str(&value.to_string()).unwrap_or(HeaderValue::from_static(""))
+}
+
+/// Reports the ack level that an append has reached, if it differs from the requested level.
+pub(crate) fn report_ack(response: &mut Response<Body>, requested: Ack, reached: Ack) {
+    if reached != requested {
+        response.headers_mut().insert("cairnlog-ack", header_value(reached));
+    }
 }
 
 /// A response without a body.

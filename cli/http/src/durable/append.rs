@@ -17,7 +17,7 @@ use super::headers::{self, Continuation, PRODUCER_EPOCH, PRODUCER_SEQ, Producer}
 use super::offset::Offset;
 use super::{condition, messages};
 use crate::common::request::header;
-use crate::common::response::header_value;
+use crate::common::response::{header_value, report_ack};
 use crate::common::{Context, HttpError, Reply, body};
 
 /// What the headers of a POST specify.
@@ -159,10 +159,7 @@ impl Post<'_> {
                 header_value(highest_accepted_number.unwrap_or(producer.number)),
             );
         }
-        // Report the ack level that was reached if it differs from the requested level.
-        if appended.ack != self.options.ack {
-            headers.insert("cairnlog-ack", header_value(appended.ack));
-        }
+        report_ack(&mut response, self.options.ack, streams.reached_ack(appended));
         Ok(response)
     }
 

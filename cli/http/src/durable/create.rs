@@ -17,7 +17,7 @@ use super::fork::Fork;
 use super::headers::{self, Continuation, DEFAULT_CONTENT_TYPE, content_type_of};
 use super::offset::Offset;
 use super::{condition, messages};
-use crate::common::response::header_value;
+use crate::common::response::{header_value, report_ack};
 use crate::common::{ATTEMPTS_MAX, Context, HttpError, Reply, body};
 
 /// The configuration that a PUT requests for its stream.
@@ -62,6 +62,7 @@ pub(super) async fn put(context: &Context<'_>, name: &str, request: Request<Body
             let offset = offset_after(streams, name, &appended).await?;
             let mut response = configuration.to_response(StatusCode::CREATED, offset);
             response.headers_mut().insert(LOCATION, header_value(location(context.caller, &head)));
+            report_ack(&mut response, ack, streams.reached_ack(&appended));
             Ok(response)
         }
         Outcome::Exists(info) => {

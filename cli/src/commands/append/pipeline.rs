@@ -25,6 +25,7 @@ use cairnlog_replication::{
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot};
 
+use super::copies::CopyCheck;
 use super::input::{Submitted, reject_invalid_json};
 use super::json::{self, ParsedRecord, Requirements};
 use super::lines::Lines;
@@ -48,6 +49,7 @@ pub(super) fn append(
     client: Client,
     name: &str,
     mut lines: Lines,
+    copies: CopyCheck,
     close: impl FnOnce() -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let options = AppendOptions::default().with_ack(transfer.args.ack.unwrap_or_default());
@@ -63,6 +65,7 @@ pub(super) fn append(
         client,
         name,
         options,
+        copies,
         source: transfer.input.source.clone(),
         outage: transfer.outage.clone(),
         messages,
@@ -156,6 +159,7 @@ struct Pipeline<'a> {
     client: Client,
     name: &'a str,
     options: AppendOptions,
+    copies: CopyCheck,
     appender: Appender,
     source: Source,
     outage: Outage,
@@ -264,7 +268,8 @@ impl Pipeline<'_> {
     /// submitted again.
     async fn handle_result(&mut self, result: Result<Appended, ClientError>) -> Option<Response> {
         match result {
-            Ok(Appended { lsns, ack, .. }) => {
+            Ok(Appended { lsns, ack, replicas, .. }) => {
+                self.copies.warn_if_too_few(ack, &replicas);
                 if let Some(batch) = self.in_flight.pop_front() {
                     self.reject_invalid_lines(&batch);
                 }

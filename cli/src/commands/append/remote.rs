@@ -9,6 +9,7 @@ use cairnlog_replication::{
 use tokio::runtime::{Builder, Runtime};
 
 use super::buffer::Buffer;
+use super::copies::CopyCheck;
 use super::input::Submitted;
 use super::lines::Lines;
 use super::producer::{Producer, StoredLines};
@@ -50,9 +51,10 @@ pub(super) fn append(transfer: Transfer<'_>, cluster: &Cluster) -> Result<(), Fa
         if transfer.args.stream.is_none() && status.streams.is_some() {
             warn_of_missing_stream();
         }
+        let copies = CopyCheck::new(&status);
         match &transfer.args.stream {
-            Some(name) => append_to_stream(transfer, runtime, client, name, line_bytes_max),
-            None => append_to_log(transfer, runtime, client, line_bytes_max),
+            Some(name) => append_to_stream(transfer, runtime, client, name, line_bytes_max, copies),
+            None => append_to_log(transfer, runtime, client, line_bytes_max, copies),
         }
     })
 }
@@ -65,7 +67,7 @@ fn uses_pipeline(transfer: &Transfer<'_>) -> bool {
 fn client_config(transfer: &Transfer<'_>, cluster: &Cluster) -> ClientConfig {
     let outage = transfer.outage.clone();
     let source = transfer.input.source.clone();
-    let mut config = connecting::config(cluster)
+    let mut config = connecting::client_config(cluster)
         .on_failed_attempt(move |error| outage.retry_after_error(error))
         .on_slow_connect(move |slow| {
             // While the input is open, `Outage` reports that the command waits.
@@ -82,6 +84,7 @@ fn append_to_log(
     runtime: &Runtime,
     client: Client,
     line_bytes_max: usize,
+    copies: CopyCheck,
 ) -> Result<(), Failure> {
     let ack = transfer.args.ack.unwrap_or_default();
     let mut options = AppendOptions::default().with_ack(ack);
@@ -116,6 +119,7 @@ fn append_to_log(
             Err(error) => return Some(Err(classify_failure(error, policy))),
         };
         outage.end();
+        copies.warn_if_too_few(appended.ack, &appended.replicas);
         let stored = Stored::in_log(appended.lsns, appended.ack);
         next_line += stored.records;
         if let Some(buffer) = &buffer {
@@ -187,6 +191,7 @@ fn append_to_stream(
     client: Client,
     name: &str,
     record_bytes_max: usize,
+    copies: CopyCheck,
 ) -> Result<(), Failure> {
     let line_bytes_max = if record_bytes_max == RECORD_BYTES_MAX {
         STREAM_LINE_BYTES_MAX
@@ -203,13 +208,16 @@ fn append_to_stream(
             Ok(runtime.block_on(client.append_to_streams(&[append], options))?.ack)
         };
         stream::create_or_check(transfer.args, name, create, info)?;
-        return pipeline::append(transfer, runtime, client.clone(), name, lines, close);
+        return pipeline::append(transfer, runtime, client.clone(), name, lines, copies, close);
     }
 
     let handle = runtime.handle().clone();
     let input_thread_client = client.clone();
     let append = move |append: StreamAppend<'_>| {
-        Ok(handle.block_on(input_thread_client.append_to_streams(&[append], options))?.ack)
+        let appended =
+            handle.block_on(input_thread_client.append_to_streams(&[append], options))?;
+        copies.warn_if_too_few(appended.ack, &appended.replicas);
+        Ok(appended.ack)
     };
     stream::append(transfer, name, lines, append, info, close)
 }

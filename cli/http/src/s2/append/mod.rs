@@ -46,11 +46,13 @@ pub(super) async fn to_one_stream(
     } else {
         append_json(context, name, request).await?
     };
-    if wants_protobuf {
-        Ok(protobuf::respond(acknowledgement::as_protobuf(&receipt)))
+    let mut reply = if wants_protobuf {
+        protobuf::respond(acknowledgement::as_protobuf(&receipt))
     } else {
-        Ok(response::json(StatusCode::OK, acknowledgement::for_one_stream(&receipt)))
-    }
+        response::json(StatusCode::OK, acknowledgement::for_one_stream(&receipt))
+    };
+    response::report_ack(&mut reply, Ack::default(), receipt.ack);
+    Ok(reply)
 }
 
 async fn append_protobuf(
@@ -117,7 +119,9 @@ pub(super) async fn to_several_streams(context: &Context<'_>, request: Request<B
 
     let appended = context.streams.append_with_receipt(&appends, Ack::default()).await;
     let receipt = appended.map_err(error_with_stream_name)?;
-    Ok(response::json(StatusCode::OK, acknowledgement::for_several_streams(&receipt)))
+    let mut reply = response::json(StatusCode::OK, acknowledgement::for_several_streams(&receipt));
+    response::report_ack(&mut reply, Ack::default(), receipt.ack);
+    Ok(reply)
 }
 
 /// Builds the append for one part with decoded records, and checks the client's permissions.
