@@ -2,7 +2,7 @@
 //!
 //! The hub forwards packets between hosts. Faults happen there (nftables), so a sender sees what it
 //! would see on a real wire. A slow link is a token bucket at both of its ends (tbf). `netem` is
-//! not used, because many kernels do not have it.
+//! not used, because many kernels do not have it: `router` delays packets.
 //!
 //! The namespaces have no names. They live as long as this process holds them or a process runs in
 //! them, so no test leaves one behind.
@@ -12,6 +12,7 @@
 use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write as _};
+use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, AsRawFd};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
@@ -40,7 +41,7 @@ impl Host {
     pub(crate) const ALL: [Host; 5] =
         [Host::Node(1), Host::Node(2), Host::Node(3), Host::Client, Host::Other];
 
-    fn number(self) -> usize {
+    pub(crate) fn number(self) -> usize {
         match self {
             Host::Node(number) => number,
             Host::Client => NODES + 1,
@@ -48,8 +49,14 @@ impl Host {
         }
     }
 
-    fn address(self) -> String {
+    pub(crate) fn address(self) -> String {
         format!("10.77.{}.2", self.number())
+    }
+
+    /// The number of the host that has this address.
+    pub(crate) fn number_at(address: Ipv4Addr) -> Option<usize> {
+        let [10, 77, number, 2] = address.octets() else { return None };
+        Some(usize::from(number)).filter(|number| (1..=Host::ALL.len()).contains(number))
     }
 }
 
@@ -245,6 +252,12 @@ impl Network {
     /// Runs `work` in the namespace of this host.
     pub(crate) fn at<T: Send>(&self, host: Host, work: impl FnOnce() -> T + Send) -> T {
         self.namespace(host).run(work)
+    }
+
+    /// Stops the kernel's forwarding, and runs `work` in the namespace of the hub.
+    pub(crate) fn take_over_hub<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+        self.hub.tell(&["sh"], "echo 0 > /proc/sys/net/ipv4/ip_forward").unwrap();
+        self.hub.run(work)
     }
 
     /// Replaces all faults.
