@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -15,6 +15,8 @@ use crate::common::serving::{eventually, text};
 /// Appends lines with `--ack quorum` until it is stopped, or an append fails.
 pub(crate) struct Load {
     stop: Arc<AtomicBool>,
+    /// The number of lines that the command was given, or is being given.
+    offered: Arc<AtomicUsize>,
     /// Time of each acknowledgement.
     times: Arc<Mutex<Vec<Instant>>>,
     appending: JoinHandle<Vec<u64>>,
@@ -30,22 +32,30 @@ impl Load {
     }
 
     /// Appends so many lines in a millisecond, at most.
-    pub(crate) fn with_lines(mut command: Command, at_once: usize) -> Load {
+    pub(crate) fn with_lines(command: Command, at_once: usize) -> Load {
+        Load::paced(command, at_once, Duration::from_millis(1))
+    }
+
+    /// Appends so many lines in each interval, at most.
+    pub(crate) fn paced(mut command: Command, at_once: usize, interval: Duration) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
+        let offered = Arc::new(AtomicUsize::new(0));
         let times = Arc::new(Mutex::new(Vec::new()));
         command.args(["--ack", "quorum", "--print-lsn"]).stdin(Stdio::piped());
         let mut child = command.stderr(Stdio::inherit()).spawn().unwrap();
         let mut stdin = child.stdin.take().unwrap();
         let stdout = BufReader::new(child.stdout.take().unwrap());
         let is_stopped = Arc::clone(&stop);
+        let counted = Arc::clone(&offered);
         let feeding = std::thread::spawn(move || {
             for first in (0..).step_by(at_once) {
                 let lines: String =
                     (first..first + at_once).map(|number| Load::line(number) + "\n").collect();
+                counted.store(first + at_once, Ordering::SeqCst);
                 if is_stopped.load(Ordering::SeqCst) || stdin.write_all(lines.as_bytes()).is_err() {
                     break;
                 }
-                std::thread::sleep(Duration::from_millis(1));
+                std::thread::sleep(interval);
             }
         });
         let noted = Arc::clone(&times);
@@ -59,7 +69,7 @@ impl Load {
             feeding.join().unwrap();
             lsns
         });
-        Load { stop, times, appending }
+        Load { stop, offered, times, appending }
     }
 
     /// The longest time between two acknowledgements after `since`.
@@ -67,6 +77,28 @@ impl Load {
         let times = self.times.lock().unwrap();
         let behind = times.partition_point(|time| *time < since).saturating_sub(1);
         times[behind..].windows(2).map(|two| two[1] - two[0]).max().unwrap_or_default()
+    }
+
+    /// Returns the longest time without an acknowledgement, from now until a line that the command
+    /// gets after now is acknowledged. Returns earlier if that time exceeds `limit`.
+    pub(crate) fn measure_pause(&self, limit: Duration) -> Duration {
+        let mut latest = Instant::now();
+        let offered = self.offered.load(Ordering::SeqCst);
+        let mut seen = self.times.lock().unwrap().len();
+        let mut longest = Duration::ZERO;
+        while seen <= offered && longest <= limit {
+            std::thread::sleep(Duration::from_millis(10));
+            let times = self.times.lock().unwrap();
+            for time in &times[seen..] {
+                longest = longest.max(time.saturating_duration_since(latest));
+                latest = *time;
+            }
+            seen = times.len();
+            if seen <= offered {
+                longest = longest.max(latest.elapsed());
+            }
+        }
+        longest
     }
 
     /// Waits for this many more acknowledgements.
