@@ -14,6 +14,7 @@ use crate::protocol::lineages::Lineages;
 use crate::protocol::members::MembershipChange;
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
+use crate::protocol::priorities::Priorities;
 use crate::protocol::snapshot_install::Offer;
 
 /// The sending half of a connection to a peer.
@@ -151,6 +152,8 @@ pub(crate) enum Event {
     HandOver(oneshot::Sender<()>),
     /// Whether the tables of streams and producers cannot be loaded or updated.
     TablesFailed(bool),
+    /// The leader priorities, when a peer has reported its own.
+    Priorities(Priorities),
     /// Ends the loop.
     Stop,
 }

@@ -332,6 +332,7 @@ impl NodeLoop {
                 self.node.handle_committed(leader, epoch, commit_lsn);
             }
             Event::TablesFailed(has_failed) => self.failover.handover.lacks_tables = has_failed,
+            Event::Priorities(priorities) => self.failover.handover.priorities = priorities,
             Event::ChangeMembers(change) => self.node.request_change(change),
             Event::HandOver(response) => {
                 self.shutdown_waiter = Some(response);

@@ -27,6 +27,8 @@
 //!   `a_replaced_directory_takes_the_place_of_a_full_one`.
 //! - FAILOVER-6. A node that cannot serve clients votes, and supplies its records, but campaigns
 //!   only if no other node has done so in time. Test: `an_impaired_node_campaigns_last`.
+//! - FAILOVER-7. A node lets a connected voter with a higher priority go first, unless that voter
+//!   is the lost leader or lacks many records. Test: `a_preferred_voter_goes_first`.
 //!
 //! Times are milliseconds of the node's clock.
 
@@ -52,6 +54,9 @@ pub use super::grant::{ActivationResult, EpochGrant, EpochRequest};
 /// For how many heartbeat intervals a replica defers to a peer that has more records. That peer may
 /// time out one interval later, and then needs time for its own PreVote round.
 const LAGGING_WAIT_HEARTBEATS: u64 = 3;
+/// For how many heartbeat intervals a replica defers to a voter with a higher priority. That voter
+/// may time out one interval later.
+const PREFERRED_WAIT_HEARTBEATS: u64 = 2;
 /// An impaired node defers to the others for this many times as long as a node needs to become
 /// leader. That exceeds their longest pause between two attempts.
 const IMPAIRED_WAIT_LEAD_TIMES: u64 = 4;
@@ -114,8 +119,11 @@ enum Step {
         consents: BTreeSet<NodeId>,
         /// Whether one of these replicas has many more records than this one.
         is_lagging: bool,
+        /// The voters that should lead rather than this one (FAILOVER-7).
+        preferred: BTreeSet<NodeId>,
     },
-    /// Enough replicas agree, but may go first: one has more records, or this node is impaired.
+    /// Enough replicas agree, but may go first: one has more records or a higher priority, or this
+    /// node is impaired.
     Waiting { until_ms: u64 },
     /// Waits for the register's response to the request with this number.
     AcquiringEpoch { number: u64, until_ms: u64, mode: CampaignMode },
@@ -132,7 +140,7 @@ pub(crate) struct Failover {
     pub(crate) handover: Handover,
     /// Whether this node waits one heartbeat interval longer before it campaigns, so that another
     /// node probably wins. Set on the node that hosts the register: if that node also led the log,
-    /// both would fail together.
+    /// both would fail together. A preferred node does not wait, and gives the register away later.
     pub(crate) yields: bool,
     /// Whether the full disks of followers leave no quorum that can store the end of the log.
     pub(crate) is_ahead_of_room: bool,
@@ -233,7 +241,8 @@ impl Failover {
     /// When this node starts a PreVote round. It may agree to the attempts of others earlier than
     /// that.
     fn prevote_at_ms(&self, node: &Node) -> u64 {
-        let extra_wait_ms = if self.yields { self.interval_ms } else { 0 };
+        let yields = self.yields && !self.handover.priorities.prefers_to_any(node.own());
+        let extra_wait_ms = if yields { self.interval_ms } else { 0 };
         (self.election_timeout_at_ms(node) + extra_wait_ms).max(self.next_attempt_ms)
     }
 
@@ -378,17 +387,23 @@ impl Failover {
         let consents = BTreeSet::from([node.own()]);
         let until_ms = now_ms + self.timeouts.prevote_ms();
         self.timeouts.record_prevote_sent(number, now_ms);
-        self.step = Step::PreVoting { number, until_ms, consents, is_lagging: false };
+        let mut preferred = BTreeSet::new();
         for peer in node.peers().into_iter().filter(PeerView::is_voter) {
             self.tasks.push_back(ElectionTask::Send(peer.node, Message::PreVote { number }));
+            // The connection to a dead leader outlasts the election timeout.
+            let is_lost_leader = peer.node.get() == node.promised().leader.node;
+            if !is_lost_leader && self.handover.priorities.prefers(peer.node, node.own()) {
+                preferred.insert(peer.node);
+            }
         }
+        self.step = Step::PreVoting { number, until_ms, consents, is_lagging: false, preferred };
         self.count_prevotes(now_ms, node);
     }
 
     /// Requests an epoch if enough replicas have timed out. If one of them has many more records,
-    /// or this node is impaired (FAILOVER-6), this node waits first.
+    /// this node is impaired (FAILOVER-6), or another is preferred (FAILOVER-7), it waits first.
     fn count_prevotes(&mut self, now_ms: u64, node: &Node) {
-        let Step::PreVoting { consents, is_lagging, .. } = &self.step else { return };
+        let Step::PreVoting { consents, is_lagging, preferred, .. } = &self.step else { return };
         if !node.can_elect_and_commit(consents.len()) {
             return;
         }
@@ -398,6 +413,9 @@ impl Failover {
         } else if *is_lagging {
             self.step =
                 Step::Waiting { until_ms: now_ms + LAGGING_WAIT_HEARTBEATS * self.interval_ms };
+        } else if !preferred.is_empty() {
+            self.step =
+                Step::Waiting { until_ms: now_ms + PREFERRED_WAIT_HEARTBEATS * self.interval_ms };
         } else {
             self.acquire_epoch(now_ms, node, CampaignMode::IfLeaderless, None);
         }
@@ -481,12 +499,18 @@ impl Failover {
                 self.tasks.push_back(ElectionTask::Send(from, response));
             }
             Message::PreVoteAnswer { number: response_number, misses: true, end } => {
-                if let Step::PreVoting { number, consents, is_lagging, .. } = &mut self.step
+                if let Step::PreVoting { number, consents, is_lagging, preferred, .. } =
+                    &mut self.step
                     && *number == response_number
                     && node.counts(from)
                 {
                     consents.insert(from);
                     *is_lagging |= is_far_behind(&node.durable, &end);
+                    if is_far_behind(&end, &node.durable) {
+                        preferred.remove(&from);
+                    } else if self.handover.priorities.prefers(from, node.own()) {
+                        preferred.insert(from);
+                    }
                     self.count_prevotes(now_ms, node);
                 }
             }

@@ -21,6 +21,8 @@
 //!   without it. Test: `a_stopping_leader_waits_only_for_a_successor`.
 //! - HANDOVER-6. A node is *impaired* if it cannot load its tables, or its disk hangs. It then
 //!   hands over, and declines handovers. Test: `an_impaired_node_hands_over_and_declines`.
+//! - HANDOVER-7. Of the suitable replicas, the one with the highest priority is asked first. Test:
+//!   `a_stopping_leader_asks_the_preferred_replica_first`.
 //!
 //! Times are milliseconds of the node's clock.
 
@@ -33,6 +35,7 @@ use cairnlog_engine::replica::LogPosition;
 use super::divergence::is_far_behind;
 use super::node::Node;
 use super::node_id::NodeId;
+use super::priorities::Priorities;
 use super::quorum::commit_quorum;
 use super::view::PeerView;
 
@@ -175,6 +178,7 @@ pub(crate) struct Handover {
     pub(crate) is_disk_stalled: bool,
     /// Whether too many followers are full for a successor to commit records without this node.
     pub(crate) are_followers_full: bool,
+    pub(crate) priorities: Priorities,
     refusing: Option<RefusalPeriod>,
     /// This node accepts no handover before this time.
     declines_until_ms: u64,
@@ -231,6 +235,7 @@ impl Handover {
             request_interval_ms: lead_time_ms,
         });
         self.next_request_ms = now_ms;
+        self.requests = 0;
     }
 
     /// Whether this node should wait for a successor before it stops.
@@ -273,8 +278,10 @@ impl Handover {
             return None;
         }
 
-        // The replica with the most records probably has the fastest disk.
-        successors.sort_by_key(|peer| Reverse(peer.acked.map(|acked| acked.lsn)));
+        // Among equals, the replica with the most records probably has the fastest disk.
+        successors.sort_by_key(|peer| {
+            Reverse((self.priorities.of(peer.node), peer.acked.map(|acked| acked.lsn)))
+        });
         let successor = successors[self.requests % successors.len()];
         assert!(
             successor.acked.is_some_and(|acked| acked.lsn >= node.commit_lsn),

@@ -39,6 +39,7 @@ pub mod node_id;
 mod outbound;
 pub(crate) mod pacing;
 mod peer;
+pub(crate) mod priorities;
 pub(crate) mod quorum;
 mod reconfiguration;
 pub mod register;

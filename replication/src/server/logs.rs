@@ -32,12 +32,14 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::node_client::NodeClient;
+use super::spreading::{Goal, Spreading};
 use super::{Process, ServerError};
 use crate::backup::has_log;
 use crate::events::queue::EventSink;
 use crate::node::config::Coordination;
 use crate::node::opening::{FailureReporter, NodeTask, Opening, open_or_create_if_alone};
 use crate::node::{CommittedLogs, Host, LocalNode, Log, UNKNOWN_BYTES};
+use crate::protocol::priorities::Priorities;
 use crate::status::report::{LogStatus, Role};
 use crate::ticks;
 
@@ -138,6 +140,7 @@ impl Process {
         Arc::new(Process {
             node: self.node_of(log),
             memory: Arc::clone(&self.memory),
+            refusals: Arc::clone(&self.refusals),
             traffic: Arc::clone(&self.traffic),
             logs: Arc::clone(&self.logs),
             administration: Arc::clone(&self.administration),
@@ -207,12 +210,17 @@ pub(super) async fn manage_logs(
     // Most servers have only log 1, and wait here forever.
     let may_have_other_logs =
         |known: &CommittedLogs| !known.list.logs.is_empty() || !known.is_newest;
-    if known.wait_for(may_have_other_logs).await.is_err() {
+    let other_logs = async { known.wait_for(may_have_other_logs).await.is_ok() };
+    let mut spreading = BTreeMap::<u32, Spreading>::new();
+    let is_running = tokio::select! {
+        is_running = other_logs => is_running,
+        () = place_only_leader(&weak_process, spreading.entry(1).or_default()) => false,
+    };
+    if !is_running {
         return;
     }
 
     let mut opened = BTreeSet::new();
-    let mut spreading = BTreeMap::new();
     while let Some(process) = upgrade_if_running(&weak_process) {
         let logs = &process.logs;
         let list = logs.list();
@@ -225,13 +233,27 @@ pub(super) async fn manage_logs(
         }
         process.open_listed_logs(&mut opened).await;
 
-        if !opened.is_empty() {
-            for node in logs.nodes().iter().chain([&process.node]) {
-                let log = node.site.log_number();
-                node.rebalance_leader(spreading.entry(log).or_default());
-            }
+        let goal = if opened.is_empty() { Goal::Priority } else { Goal::PriorityAndBalance };
+        for node in logs.nodes().iter().chain([&process.node]) {
+            let log = node.site.log_number();
+            node.rebalance_leader(spreading.entry(log).or_default(), goal);
         }
 
+        drop(process);
+        sleep_until(ticks::next(CHECK_INTERVAL)).await;
+    }
+}
+
+/// Moves the leader of a cluster's only log to a preferred node, until the process ends. Without
+/// such a node, it needs no timer.
+async fn place_only_leader(weak_process: &Weak<Process>, spreading: &mut Spreading) {
+    let subscribe = |process: Arc<Process>| process.node.site.peers.priorities();
+    let Some(mut priorities) = upgrade_if_running(weak_process).map(subscribe) else { return };
+    if priorities.wait_for(Priorities::differ).await.is_err() {
+        return;
+    }
+    while let Some(process) = upgrade_if_running(weak_process) {
+        process.node.rebalance_leader(spreading, Goal::Priority);
         drop(process);
         sleep_until(ticks::next(CHECK_INTERVAL)).await;
     }

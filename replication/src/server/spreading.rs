@@ -1,12 +1,20 @@
-//! Balances the leaders of several logs across the nodes.
+//! Moves the leader of each log to the node that the log prefers.
 //!
-//! Each log has an order of preferred leaders: log `k` starts with the `k`-th member and wraps
-//! around. A leader hands over to the most preferred node that ranks above it and has been caught
-//! up for `spreads_after` (60 s). If that node gives the leadership back while it is still running,
-//! its disk was full or slow, so the next wait is twice as long, up to [`WAIT_MAX`]. A leader that
-//! an operator has promoted also waits for [`WAIT_MAX`].
+//! A log prefers nodes with a higher priority. Among equals, several logs balance their leaders:
+//! log `k` starts with the `k`-th of them and wraps around. A leader hands over to the most
+//! preferred node that ranks above it and has been caught up for `spreads_after` (60 s).
+//!
+//! The wait doubles, up to [`WAIT_MAX`], in two cases. The successor gives the leadership back
+//! while it is still running, so its disk was full or slow. Or successors with a higher priority
+//! keep failing soon after the handover. A leader that an operator has promoted waits for
+//! [`WAIT_MAX`].
+//!
+//! Invariants
+//!  SPREADING-1. No two nodes prefer each other, even if one of them is an older version, or does
+//!      not know the priority of a node that is down. Test: `no_two_nodes_prefer_each_other`.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::answers::Epoch;
@@ -15,10 +23,29 @@ use crate::driver::node_status::{FollowerStatus, NodeStatus};
 use crate::node::LocalNode;
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
+use crate::protocol::priorities::Priorities;
 
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 /// A follower counts as caught up if it had all records less than this long ago.
 const LAG_MS_MAX: u64 = 1000;
+/// A successor fails *early* if it does so within this many of the shortest waits.
+const EARLY_FAILURE_WAITS: u32 = 10;
+
+/// What a leader moves for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Goal {
+    /// Only for a higher priority, because there is one log.
+    Priority,
+    /// Also to balance several logs among nodes with the same priority.
+    PriorityAndBalance,
+}
+
+/// A node that was asked to lead.
+#[derive(Clone, Copy, Debug)]
+struct Successor {
+    node: NodeId,
+    asked_at: Instant,
+}
 
 /// Decides when the leader of one log hands over to a node that the log prefers.
 #[derive(Debug, Default)]
@@ -28,7 +55,11 @@ pub(super) struct Spreading {
     /// Since when each follower has been caught up without interruption.
     caught_up_since: BTreeMap<NodeId, Instant>,
     /// The node that this node last handed the leadership to. Reset when that node disconnects.
-    handed_to: Option<NodeId>,
+    handed_to: Option<Successor>,
+    /// The nodes that were asked in this epoch, and so have declined.
+    asked: BTreeSet<NodeId>,
+    /// When successors with a higher priority have failed early, within the last [`WAIT_MAX`].
+    early_failures: Vec<Instant>,
     /// How long a follower must have been caught up before it gets the leadership.
     wait: Duration,
 }
@@ -37,6 +68,8 @@ pub(super) struct Spreading {
 struct Observation<'a> {
     log: u32,
     own_node: NodeId,
+    goal: Goal,
+    priorities: &'a Priorities,
     /// `None` if this node does not lead.
     led_epoch: Option<Epoch>,
     /// Whether an operator has made this node the leader.
@@ -48,16 +81,18 @@ struct Observation<'a> {
 
 impl LocalNode {
     /// Hands the leadership of the log over if another node should have it.
-    pub(super) fn rebalance_leader(&self, spreading: &mut Spreading) {
+    pub(super) fn rebalance_leader(&self, spreading: &mut Spreading, goal: Goal) {
         let Some(log) = self.log() else { return };
         let site = &self.site;
         let led_epoch = log.led();
         let is_promoted = log.is_promoted();
-        log.storage().share();
+        let priorities = site.peers.priorities().borrow().clone();
 
         let next_leader = spreading.next_leader(&Observation {
             log: site.log_number(),
             own_node: site.config.node,
+            goal,
+            priorities: &priorities,
             led_epoch,
             is_promoted,
             now: Instant::now(),
@@ -77,14 +112,26 @@ impl Spreading {
         self.update_wait(observation);
         // Only a leader can hand over.
         observation.led_epoch?;
+        if observation.status.is_manual {
+            return None;
+        }
 
-        let next = preferred_nodes(observation).find(|node| {
+        let mut candidates = preferred_nodes(observation);
+        candidates.retain(|node| {
             let since = self.caught_up_since.get(node);
             since.is_some_and(|since| observation.now.duration_since(*since) >= self.wait)
-        })?;
+        });
+        // A node that declines, as with a full disk, must not keep the next one from its turn.
+        let first = *candidates.first()?;
+        let next = candidates.into_iter().find(|node| !self.asked.contains(node));
+        if next.is_none() {
+            self.asked.clear();
+        }
+        let next = next.unwrap_or(first);
+        self.asked.insert(next);
         // Restart the timers, so that a failed handover is retried only after another full wait.
         self.caught_up_since.clear();
-        self.handed_to = Some(next);
+        self.handed_to = Some(Successor { node: next, asked_at: observation.now });
         Some(next)
     }
 
@@ -99,23 +146,38 @@ impl Spreading {
     }
 
     fn update_wait(&mut self, observation: &Observation<'_>) {
-        let Observation { led_epoch, is_promoted, status, wait_min, .. } = *observation;
+        let Observation { led_epoch, is_promoted, wait_min, .. } = *observation;
 
         let has_become_leader = led_epoch.is_some() && led_epoch != self.led_epoch;
         self.led_epoch = led_epoch;
         if has_become_leader {
             self.caught_up_since.clear();
-            self.wait =
-                if is_promoted { WAIT_MAX } else { (2 * self.wait).clamp(wait_min, WAIT_MAX) };
+            self.asked.clear();
+            self.wait = (2 * self.wait).clamp(wait_min, WAIT_MAX);
         }
 
         // Keep the longer wait only if the successor is still running and gave the leadership back.
-        // If the successor died, reset the wait.
-        let is_successor_running =
-            self.handed_to.is_some_and(|node| status.connected.contains(&node));
-        if !is_successor_running && !is_promoted {
-            self.handed_to = None;
-            self.wait = wait_min;
+        self.track_successor(observation);
+        if is_promoted {
+            self.wait = WAIT_MAX;
+        } else if self.handed_to.is_none() {
+            // One early failure may be chance, or a restart by an operator.
+            let repeats = self.early_failures.iter().skip(1);
+            self.wait = repeats.fold(wait_min, |wait, _| (2 * wait).min(WAIT_MAX));
+        }
+    }
+
+    /// Forgets a successor that has died, and counts its failure if that was early.
+    fn track_successor(&mut self, observation: &Observation<'_>) {
+        let Observation { own_node, priorities, status, now, wait_min, .. } = *observation;
+
+        self.early_failures.retain(|failed_at| now.duration_since(*failed_at) < WAIT_MAX);
+        let dead = self.handed_to.take_if(|successor| !status.connected.contains(&successor.node));
+        if let Some(Successor { node, asked_at }) = dead
+            && priorities.prefers(node, own_node)
+            && now.duration_since(asked_at) < EARLY_FAILURE_WAITS * wait_min
+        {
+            self.early_failures.push(now);
         }
     }
 }
@@ -125,13 +187,33 @@ fn is_caught_up(follower: &FollowerStatus) -> bool {
 }
 
 /// The members that the log prefers to this node, the most preferred one first.
-fn preferred_nodes(observation: &Observation<'_>) -> impl Iterator<Item = NodeId> {
-    let members = &observation.status.members;
-    // Logs are numbered from 1. `max(1)` avoids a division by zero while no members are known.
-    let first = usize::try_from(observation.log - 1).unwrap_or(0) % members.len().max(1);
-    let preference_order = members[first..].iter().chain(&members[..first]);
-    preference_order.copied().take_while(|node| *node != observation.own_node)
+fn preferred_nodes(observation: &Observation<'_>) -> Vec<NodeId> {
+    let Observation { own_node, goal, priorities, status, .. } = *observation;
+
+    let mut nodes = status.members.clone();
+    nodes.sort_by_key(|node| (Reverse(priorities.of(*node)), place_in_circle(observation, *node)));
+    // SPREADING-1: a member with an unknown priority may be part of this node's circle.
+    let knows_circle =
+        priorities.of(own_node) == 0 || status.members.iter().all(|node| priorities.knows(*node));
+    let balances = goal == Goal::PriorityAndBalance && knows_circle;
+    let above = nodes.into_iter().take_while(|node| *node != own_node);
+    above.filter(|node| balances || priorities.prefers(*node, own_node)).collect()
 }
+
+/// The rank of a member among those with its priority, from 0. The circle of priority 0 has all
+/// members, because older versions, which know no priorities, use that one (SPREADING-1).
+fn place_in_circle(observation: &Observation<'_>, node: NodeId) -> Option<usize> {
+    let priority = observation.priorities.of(node);
+    let mut circle = observation.status.members.clone();
+    circle.retain(|member| priority == 0 || observation.priorities.of(*member) == priority);
+    // Logs are numbered from 1.
+    let first = usize::try_from(observation.log - 1).ok()?.checked_rem(circle.len())?;
+    circle.rotate_left(first);
+    circle.iter().position(|member| *member == node)
+}
+
+#[cfg(test)]
+mod priority_tests;
 
 #[cfg(test)]
 mod tests {
@@ -165,6 +247,8 @@ mod tests {
             spreading.next_leader(&Observation {
                 log: 2,
                 own_node: node(3),
+                goal: Goal::PriorityAndBalance,
+                priorities: &Priorities::default(),
                 led_epoch: (epoch > 0).then(|| Epoch::new(epoch)),
                 is_promoted,
                 status: &seen(is_there),
@@ -190,12 +274,12 @@ mod tests {
     }
 
     /// Three nodes whose leaders move after one second.
-    fn configs(folder: &Path) -> Vec<ServerConfig> {
+    pub(super) fn configs(folder: &Path, port: u16) -> Vec<ServerConfig> {
         make_development_certificates(&folder.join("tls"), 3).unwrap();
         let process = std::process::id();
         let high = (process >> 8) % 250 + 1;
         let low = process % 256;
-        let address = |number: u64| format!("127.{high}.{low}.{number}:7399");
+        let address = |number: u64| format!("127.{high}.{low}.{number}:{port}");
         let config = |number: u64| {
             let mut config = ServerConfig::new(folder.join(number.to_string()));
             config.node = NodeId::new(number).unwrap();
@@ -210,6 +294,16 @@ mod tests {
             config
         };
         (1..=3).map(config).collect()
+    }
+
+    pub(super) async fn restart(config: &ServerConfig) -> Server {
+        loop {
+            // Its port may still be in use for a moment.
+            match Server::start(config.clone()).await {
+                Ok(server) => return server,
+                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        }
     }
 
     async fn until_each_leads_one(servers: &[Server]) {
@@ -230,7 +324,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn each_node_leads_a_log() {
         let folder = tempfile::tempdir().unwrap();
-        let configs = configs(folder.path());
+        let configs = configs(folder.path(), 7399);
         let mut servers = Vec::new();
         for config in &configs {
             servers.push(Server::start(config.clone()).await.unwrap());
@@ -250,14 +344,7 @@ mod tests {
         while servers[0].status().logs[0].status.leader == Some(2) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        let back = loop {
-            // Its port may still be in use for a moment.
-            match Server::start(configs[1].clone()).await {
-                Ok(server) => break server,
-                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
-        };
-        servers.push(back);
+        servers.push(restart(&configs[1]).await);
         until_each_leads_one(&servers).await;
         for server in servers {
             server.shutdown().await.unwrap();

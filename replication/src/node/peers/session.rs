@@ -158,6 +158,7 @@ impl Peers {
             return None;
         }
 
+        self.remember_priority(&handler, peer, &introduction.facts);
         self.remember_facts(&mut state, peer, introduction.facts);
         if introduction.log_id == NO_LOG_ID {
             self.change_roster(|roster| roster.note_empty_node(peer));

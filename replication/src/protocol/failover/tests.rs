@@ -11,6 +11,7 @@ use crate::protocol::common_tests::{
 use crate::protocol::divergence::Summary;
 use crate::protocol::grant::ActivationResult;
 use crate::protocol::members::Members;
+use crate::protocol::priorities::Priorities;
 
 const INTERVAL_MS: u64 = 50;
 const LEASE_MS: u64 = 250;
@@ -105,6 +106,43 @@ fn an_impaired_node_campaigns_last() {
     assert!(due_ms > 2 * PATIENCE_MS + (INTERVAL_MS << PAUSE_DOUBLINGS_MAX));
     failover.check_node(due_ms, || 0, &node);
     assert!(matches!(tasks(&mut failover)[..], [ElectionTask::AcquireEpoch { .. }]));
+}
+
+/// How long node 2 waits with its request for an epoch after node 3 has agreed. Node 1 has led,
+/// and the log of node 3 is empty.
+fn wait_after_consent(priorities: [u8; 3], own_end: LogPosition) -> u64 {
+    let (mut node, mut failover, _) = second(promise(4));
+    node.durable = own_end;
+    failover.handover.priorities = (1..).map(node_id).zip(priorities).collect();
+    failover.check_node(0, || 0, &node);
+    failover.check_node(PATIENCE_MS, || 0, &node);
+    let number = prevote_number(&tasks(&mut failover));
+    failover.handle_message(PATIENCE_MS, node_id(3), &consent(number, true), &node);
+    let due_ms =
+        if failover.is_acquiring_epoch() { PATIENCE_MS } else { failover.poll_timeout(&node) };
+    failover.check_node(due_ms, || 0, &node);
+    assert!(matches!(tasks(&mut failover)[..], [ElectionTask::AcquireEpoch { .. }]));
+    due_ms - PATIENCE_MS
+}
+
+/// FAILOVER-7.
+#[test]
+fn a_preferred_voter_goes_first() {
+    let empty = LogPosition::START;
+    assert_eq!(wait_after_consent([0, 1, 2], empty), 2 * INTERVAL_MS);
+    assert_eq!(wait_after_consent([0, 2, 2], empty), 0);
+    assert_eq!(wait_after_consent([9, 1, 0], empty), 0, "the preferred node has failed");
+    assert_eq!(wait_after_consent([0, 1, 2], end(4, 900)), 0, "the preferred node lags");
+}
+
+#[test]
+fn a_preferred_host_of_the_register_does_not_yield() {
+    let (node, mut failover, _) = second(promise(4));
+    failover.yields = true;
+    failover.check_node(0, || 0, &node);
+    assert_eq!(failover.poll_timeout(&node), PATIENCE_MS + INTERVAL_MS);
+    failover.handover.priorities = Priorities::from_iter([(node_id(2), 1), (node_id(3), 0)]);
+    assert_eq!(failover.poll_timeout(&node), PATIENCE_MS);
 }
 
 #[test]

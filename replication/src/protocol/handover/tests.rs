@@ -118,6 +118,17 @@ fn a_stopping_leader_waits_only_for_a_successor() {
     assert!(!handover.awaits_successor(2000, &single));
 }
 
+/// HANDOVER-7.
+#[test]
+fn a_stopping_leader_asks_the_preferred_replica_first() {
+    let node = leader_with_all(7);
+    let priorities = Priorities::from_iter([(node_id(2), 1), (node_id(3), 4)]);
+    let mut handover = Handover { priorities, requests: 1, ..Handover::default() };
+    handover.prepare_stop(2000, 400, &node);
+    assert_eq!(handover.successor(2000, &node), Some(node_id(3)));
+    assert_eq!(handover.successor(2400, &node), Some(node_id(2)), "node 3 does not lead");
+}
+
 /// Followers do not miss a leader whose disk hangs, but nothing is committed without that disk.
 #[test]
 fn a_stuck_disk_of_two_replicas_is_detected() {
