@@ -1,7 +1,8 @@
 //! The nodes of the cluster as Kafka's clients see them: brokers with addresses, and the leader of
 //! each log.
 //!
-//! Each node publishes the addresses of its listeners in its status, where the others fetch them.
+//! Each node publishes its zone and the addresses of its listeners in its status, where the others
+//! fetch them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,6 +23,8 @@ const QUICK_STATUS_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long a request waits for an election. Some clients give up after a few quick errors.
 const ELECTION_WAIT: Duration = Duration::from_secs(3);
 const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// A follower is in sync if it had all records less than this long ago.
+const LAG_MS_MAX: u64 = 1000;
 
 /// Where clients reach a broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +46,8 @@ impl Address {
 #[derive(Debug)]
 pub(super) struct Cluster {
     pub(super) monitor: NodeMonitor,
+    /// The zone of this node, which clients know as its rack.
+    pub(super) zone: Option<String>,
     peers: Mutex<BTreeMap<u64, Peer>>,
     /// The epoch of each log with a leader, at the last [`Cluster::check_peers`].
     checked_epochs: AsyncMutex<BTreeMap<u32, u64>>,
@@ -59,6 +64,9 @@ struct Peer {
     is_up: bool,
     /// Whether it led log 1 in its last status.
     leads: bool,
+    zone: Option<String>,
+    /// The logs in which it was a ready follower in its last status.
+    followed_logs: BTreeSet<u32>,
 }
 
 /// The cluster at one moment, for the clients of one listener.
@@ -66,6 +74,8 @@ pub(super) struct View {
     pub(super) own_id: i32,
     /// The nodes that can serve clients, including this one.
     pub(super) brokers: BTreeMap<i32, Address>,
+    /// The zones of the brokers that have one.
+    zones: BTreeMap<i32, String>,
     pub(super) status: Status,
     /// The other broker to which clients are sent for a log without a leader. This node may be cut
     /// off from a healthy majority, so clients must not stay with it.
@@ -75,6 +85,7 @@ pub(super) struct View {
 impl Cluster {
     pub(super) fn new(monitor: NodeMonitor) -> Cluster {
         Cluster {
+            zone: monitor.status().and_then(|status| status.zone),
             monitor,
             peers: Mutex::default(),
             checked_epochs: AsyncMutex::default(),
@@ -127,7 +138,9 @@ impl Cluster {
             if addresses.is_empty() && !status.is_witness() {
                 without_listener.push(node.get());
             }
-            peers.insert(node.get(), Peer { addresses, is_up: true, leads });
+            let followed_logs = followed_logs(&status);
+            let zone = status.zone;
+            peers.insert(node.get(), Peer { addresses, is_up: true, leads, zone, followed_logs });
         }
         without_listener
     }
@@ -140,16 +153,44 @@ impl Cluster {
         let leaders: BTreeSet<u64> = logs_of(&status).filter_map(|(_, log)| log.leader).collect();
         let lacks_leader = logs_of(&status).any(|(_, log)| trusted_leader(log).is_none());
         let mut brokers = BTreeMap::from([(own_id, own_address.clone())]);
+        let mut zones = BTreeMap::new();
+        zones.extend(self.zone.clone().map(|zone| (own_id, zone)));
         for (id, peer) in self.peers.lock().iter() {
             if let Some(address) = peer.addresses.get(listener)
                 && (peer.is_up || leaders.contains(id) || lacks_leader)
             {
                 brokers.insert(broker_id(*id), address.clone());
+                zones.extend(peer.zone.clone().map(|zone| (broker_id(*id), zone)));
             }
         }
         let others: Vec<i32> = brokers.keys().copied().filter(|id| *id != own_id).collect();
         let turn = self.views.fetch_add(1, Ordering::Relaxed).checked_rem(others.len());
-        View { own_id, brokers, status, guessed_leader: turn.map(|turn| others[turn]) }
+        View { own_id, brokers, zones, status, guessed_leader: turn.map(|turn| others[turn]) }
+    }
+
+    /// For each log that this node leads: the brokers in `zone` that are up, and are members in
+    /// sync. They have a listener with this index.
+    pub(super) fn followers_in(&self, zone: &str, listener: usize) -> BTreeMap<u32, Vec<i32>> {
+        let mut candidates = BTreeSet::new();
+        for (id, peer) in self.peers.lock().iter() {
+            if peer.is_up && peer.zone.as_deref() == Some(zone) && listener < peer.addresses.len() {
+                candidates.extend(peer.followed_logs.iter().map(|log| (*log, *id)));
+            }
+        }
+        let mut followers = BTreeMap::<u32, Vec<i32>>::new();
+        // The status is too dear for each Fetch of a consumer that stays here.
+        if candidates.is_empty() {
+            return followers;
+        }
+        for (number, log) in logs_of(&self.status()) {
+            for follower in &log.followers {
+                let is_in_sync = follower.connected && follower.behind_ms < LAG_MS_MAX;
+                if is_in_sync && candidates.contains(&(number, follower.node_id)) {
+                    followers.entry(number).or_default().push(broker_id(follower.node_id));
+                }
+            }
+        }
+        followers
     }
 
     /// Like [`Cluster::view`], but waits for a while if log 1 has no leader, or if the address of
@@ -214,6 +255,10 @@ impl View {
         self.brokers.contains_key(&id).then_some(id)
     }
 
+    pub(super) fn rack_of(&self, broker: i32) -> Option<String> {
+        self.zones.get(&broker).cloned()
+    }
+
     /// Whether another broker is known to coordinate the groups.
     pub(super) fn has_other_coordinator(&self) -> bool {
         let leader = trusted_leader(&self.status).map(broker_id);
@@ -244,6 +289,14 @@ impl View {
 pub(super) fn logs_of(status: &Status) -> impl Iterator<Item = (u32, &Status)> {
     let others = status.logs.iter().map(|log| (log.entry.number, &log.status));
     std::iter::once((1, status)).chain(others)
+}
+
+/// The logs in which another node reports itself as a ready follower.
+fn followed_logs(status: &ParsedStatus) -> BTreeSet<u32> {
+    let others = status.logs.iter().filter_map(|log| Some((log.log?, log)));
+    let logs = std::iter::once((1, status)).chain(others);
+    let followed = logs.filter(|(_, log)| log.has_role(Role::Follower) && log.is_ready());
+    followed.map(|(number, _)| number).collect()
 }
 
 fn epochs_with_leader(status: &Status) -> BTreeMap<u32, u64> {

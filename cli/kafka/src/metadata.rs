@@ -75,7 +75,7 @@ pub(super) async fn metadata(
         node_id: *id,
         host: address.host.clone(),
         port: address.port,
-        rack: None,
+        rack: view.rack_of(*id),
     });
     Some(MetadataResponse {
         brokers: brokers.collect(),
@@ -97,7 +97,7 @@ pub(super) async fn describe_cluster(client: &Client) -> DescribeClusterResponse
         broker_id: *id,
         host: address.host.clone(),
         port: address.port,
-        rack: None,
+        rack: view.rack_of(*id),
     });
     DescribeClusterResponse {
         cluster_id: view.cluster_id().unwrap_or_default(),

@@ -96,6 +96,15 @@ fn libraries_read_cleaned_keys_and_quix_rebuilds_its_state() {
     assert!(passes(cluster_driver(&programs, "keys.py", &scratch).args(["libraries", "quix"])));
 }
 
+#[test]
+#[ignore = "needs outside clients"]
+fn a_consumer_with_a_rack_reads_in_its_zone() {
+    let programs = needs::clients();
+    let _turn = take_processors();
+    let scratch = Scratch::new();
+    assert!(passes(&mut cluster_driver(&programs, "zones.py", &scratch)));
+}
+
 fn check_history(programs: &Path, arguments: &[&str]) {
     let _turn = take_processors();
     let scratch = Scratch::new();

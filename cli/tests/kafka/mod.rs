@@ -16,6 +16,7 @@ mod producers;
 mod restoring;
 mod stable;
 mod topics;
+mod zones;
 
 use std::io::{Read, Write};
 use std::os::unix::fs::FileExt;

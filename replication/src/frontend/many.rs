@@ -4,7 +4,7 @@
 //!  MANY-1. The results equal those of `look` and `read_records` for each stream. Test:
 //!      `many_streams_read_like_single_ones` in tests/node_streams.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -119,6 +119,17 @@ impl NodeStreams {
         let mut info = with_time_limit(async { Ok(described.await?) }).await.ok()??;
         info.log = number;
         Some(info)
+    }
+
+    /// The logs of these streams in which this node has no replica, or one that has lagged behind
+    /// the leader for seconds. The lag counts from the first call that sees it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lagging_logs<'a>(&self, names: impl Iterator<Item = &'a String>) -> BTreeSet<u32> {
+        let Ok(process) = self.process() else { return BTreeSet::new() };
+        let mut logs: BTreeSet<u32> = names.map(|name| search_log_of(name, &process).log).collect();
+        logs.retain(|number| process.node_of(*number).log().is_none_or(|log| log.lags()));
+        logs
     }
 
     /// Describes streams from this node's replica of a log. A result is missing or `None` if the

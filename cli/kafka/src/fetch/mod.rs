@@ -12,6 +12,7 @@
 
 mod answer;
 mod turns;
+mod zones;
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
@@ -22,6 +23,7 @@ use futures_util::future::select_all;
 use tokio::time::{Instant, sleep_until};
 
 use self::answer::{Batches, Misses, Source, average_bytes, fill, records_from};
+use self::zones::Location;
 use super::broker::Client;
 use super::config_names::COMPRESSION_TYPE;
 use super::configs::Configs;
@@ -72,6 +74,8 @@ struct Wanted {
     bytes_max: usize,
     info: Result<StreamInfo, Refusal>,
     codec: Option<Codec>,
+    /// The broker that the response names instead of sending records.
+    preferred_replica: Option<i32>,
 }
 
 impl Wanted {
@@ -154,18 +158,21 @@ fn partition_data(partition_index: i32, wanted: &Wanted, records: Batches) -> Pa
         Ok(records) => (ErrorCode::NONE, records),
         Err(code) => (code, Vec::new()),
     };
+    let preferred_replica = wanted.preferred_replica.filter(|_| error_code == ErrorCode::NONE);
     PartitionData {
         partition_index,
         error_code,
         high_watermark: end,
         last_stable_offset: end,
         log_start_offset: sequences.map_or(-1, |sequences| signed(sequences.start)),
+        preferred_read_replica: preferred_replica.unwrap_or(-1),
         records: Some(records.into()),
         ..Default::default()
     }
 }
 
-/// Describes the partitions when they have enough records, one has an error, or the time is over.
+/// Describes the partitions when they have enough records, one has an error or belongs to another
+/// broker, or the time is over.
 async fn wait_for_records(
     client: &Client,
     request: &FetchRequest,
@@ -173,11 +180,12 @@ async fn wait_for_records(
 ) -> Vec<Wanted> {
     let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
     let deadline = Instant::now() + wait.min(WAIT_MAX);
+    let location = Location::of(client, &request.rack_id);
     let mut bytes_at_start = None;
     loop {
         // Subscribe before the lookup, so that no record arrives unnoticed in between.
         let changes: Vec<_> = watches.0.values().map(|watch| Box::pin(watch.changed())).collect();
-        let wanted = describe(client, request).await;
+        let wanted = describe(client, request, &location).await;
         let bytes = stored_bytes(&wanted);
         let new_bytes = bytes.saturating_sub(*bytes_at_start.get_or_insert(bytes));
         if is_ready(&wanted, new_bytes, request.min_bytes) || Instant::now() >= deadline {
@@ -195,7 +203,7 @@ async fn wait_for_records(
     }
 }
 
-async fn describe(client: &Client, request: &FetchRequest) -> Vec<Wanted> {
+async fn describe(client: &Client, request: &FetchRequest, location: &Location) -> Vec<Wanted> {
     let mut streams = Vec::new();
     let mut seen = HashSet::new();
     for topic in &request.topics {
@@ -218,7 +226,13 @@ async fn describe(client: &Client, request: &FetchRequest) -> Vec<Wanted> {
             streams.push(Ok(first));
         }
     }
-    let found = summarize_each(client, &streams, StreamUse::Read, with_codec).await;
+    let found: Vec<_> = tokio::select! {
+        biased;
+        refusal = location.sent_back(client, &streams) => {
+            streams.iter().map(|stream| stream.clone().and(Err(refusal.clone()))).collect()
+        }
+        found = summarize_each(client, &streams, StreamUse::Read, with_codec) => found,
+    };
     let mut codecs = BTreeMap::new();
     for (info, codec) in found.iter().flatten() {
         if let Some(codec) = codec {
@@ -230,12 +244,18 @@ async fn describe(client: &Client, request: &FetchRequest) -> Vec<Wanted> {
     let mut wanted = Vec::new();
     for topic in &request.topics {
         let codec = stream_of(&topic.topic, 0).ok().and_then(|first| codecs.get(&first).copied());
-        wanted.extend(topic.partitions.iter().zip(&mut found).map(|(partition, found)| Wanted {
-            offset: partition.fetch_offset,
-            bytes_max: usize::try_from(partition.partition_max_bytes).unwrap_or(0),
-            info: found.and_then(|(info, _)| unless_restoring(info)),
-            codec,
-        }));
+        for (partition, found) in topic.partitions.iter().zip(&mut found) {
+            let info = found.and_then(|(info, _)| unless_restoring(info));
+            let preferred_replica =
+                info.as_ref().ok().and_then(|info| location.replica_for(info, partition.partition));
+            wanted.push(Wanted {
+                offset: partition.fetch_offset,
+                bytes_max: usize::try_from(partition.partition_max_bytes).unwrap_or(0),
+                info,
+                codec,
+                preferred_replica,
+            });
+        }
     }
     wanted
 }
@@ -258,6 +278,9 @@ fn is_ready(wanted: &[Wanted], new_bytes: u64, bytes_min: i32) -> bool {
     let mut bytes = 0_u64;
     for partition in wanted {
         let Ok((info, from)) = partition.position() else { return true };
+        if partition.preferred_replica.is_some() {
+            return true;
+        }
         let average = average_bytes(info);
         bytes = bytes.saturating_add(records_from(info, from).saturating_mul(average + 1));
     }
@@ -278,6 +301,7 @@ async fn read(
     for (index, partition) in wanted.iter().enumerate() {
         if let Ok((info, from)) = partition.position()
             && from < info.sequences.end
+            && partition.preferred_replica.is_none()
         {
             let codec = partition
                 .codec

@@ -106,8 +106,9 @@ def nft(rules):
 
 
 class Cluster:
-    def __init__(self, program, folder):
+    def __init__(self, program, folder, zones=None):
         self.program, self.folder, self.nodes = program, folder, {}
+        self.zones = zones or {}
         # The first log has the coordinator of the group, and the last one has the topic.
         self.logs = [1]
         command = [program, "cert", "dev", "--nodes", "3", "--out", folder / "tls"]
@@ -118,6 +119,8 @@ class Cluster:
         command += ["--node-id", str(node), "--tls-dir", self.folder / f"tls/node-{node}"]
         command += ["--http", f"{host(node)}:{HTTP_PORT}", "--kafka", f"{host(node)}:{KAFKA_PORT}"]
         command += [f"--peer={peer}={host(peer)}:{PEER_PORT}" for peer in NODES]
+        if node in self.zones:
+            command += ["--zone", self.zones[node]]
         with open(self.folder / f"node-{node}.err", "ab") as errors:
             self.nodes[node] = spawn(command, stderr=errors)
 
@@ -404,10 +407,10 @@ def run(cluster, clients, options):
 
 
 @contextlib.contextmanager
-def running(options):
+def running(options, zones=None):
     """Provides a cluster with the topic, and ends all processes afterwards."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
-    cluster = Cluster(options.program, options.folder)
+    cluster = Cluster(options.program, options.folder, zones)
     clients = Clients(options.folder, options.jars)
     try:
         cluster.set_up(options.logs)

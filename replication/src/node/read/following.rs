@@ -1,5 +1,5 @@
 //! Detects that the replica of this node no longer follows its leader, although the node runs: its
-//! disk is full or hangs, or its tables cannot be loaded.
+//! disk is full or hangs, or its tables cannot be loaded. Also detects that it follows too slowly.
 //!
 //! Invariants
 //!  FOLLOWING-1. Such a replica serves no reads of streams, because it learns neither of new
@@ -14,6 +14,9 @@ use crate::node::Log;
 
 /// A replica that lacks committed records is stuck if it gets none of them for this long.
 pub(super) const STUCK_AFTER: Duration = Duration::from_secs(1);
+/// A replica lags if it still lacks records that were committed this long ago. A leader takes it
+/// for out of sync earlier, and so does not send back the readers that have left it.
+const LAGS_AFTER: Duration = Duration::from_secs(2);
 
 /// How the replica keeps up with the commits of its leader.
 #[derive(Debug, Default)]
@@ -22,6 +25,14 @@ pub(in crate::node) struct Following {
     /// ignores a new leader if the disk cannot store the promise to follow it.
     pub(in crate::node) reported_lsn: Lsn,
     lag: Option<Lag>,
+    awaited: Option<AwaitedCommit>,
+}
+
+/// A commit LSN of the leader that the replica has not reached yet.
+#[derive(Clone, Copy, Debug)]
+struct AwaitedCommit {
+    lsn: Lsn,
+    since: Instant,
 }
 
 /// A commit LSN of the replica that is behind the leader's.
@@ -41,6 +52,16 @@ impl Following {
         let lag = self.lag.get_or_insert(Lag { committed_lsn, since: now });
         now.duration_since(lag.since) >= STUCK_AFTER
     }
+
+    fn lags(&mut self, committed_lsn: Lsn, leader_lsn: Lsn, now: Instant) -> bool {
+        let lsn = leader_lsn.max(self.reported_lsn);
+        self.awaited.take_if(|awaited| committed_lsn >= awaited.lsn.min(lsn));
+        if committed_lsn >= lsn {
+            return false;
+        }
+        let awaited = self.awaited.get_or_insert(AwaitedCommit { lsn, since: now });
+        now.duration_since(awaited.since) >= LAGS_AFTER
+    }
 }
 
 impl Log {
@@ -49,10 +70,26 @@ impl Log {
         if self.leads() {
             return false;
         }
-        let leader_lsn = self.ack_progress().borrow().leader_commit_lsn.unwrap_or(Lsn::NONE);
+        let leader_lsn = self.leader_commit_lsn();
         let committed_lsn = self.committed_lsn();
         let is_stuck = self.following.lock().is_stuck(committed_lsn, leader_lsn, Instant::now());
         is_stuck || (self.appends.table_error().is_some() && !self.is_only_replica())
+    }
+
+    /// Whether readers get new records much sooner from the leader than from this follower. The lag
+    /// counts from the first call that sees it.
+    pub(crate) fn lags(&self) -> bool {
+        if self.leads() {
+            return false;
+        }
+        let leader_lsn = self.leader_commit_lsn();
+        let committed_lsn = self.committed_lsn();
+        let lags = self.following.lock().lags(committed_lsn, leader_lsn, Instant::now());
+        lags || self.cannot_follow()
+    }
+
+    fn leader_commit_lsn(&self) -> Lsn {
+        self.ack_progress().borrow().leader_commit_lsn.unwrap_or(Lsn::NONE)
     }
 }
 
@@ -73,5 +110,20 @@ mod tests {
         assert!(!is_stuck(6, 9, 62), "the replica is slow");
         assert!(is_stuck(6, 9, 64));
         assert!(!is_stuck(7, 9, 65));
+    }
+
+    #[test]
+    fn a_replica_lags_by_the_age_of_what_it_lacks() {
+        let start = Instant::now();
+        let mut following = Following::default();
+        let mut lags = |committed, leader, seconds| {
+            let now = start + Duration::from_secs(seconds);
+            following.lags(Lsn::new(committed), Lsn::new(leader), now)
+        };
+        assert!(!lags(5, 10, 0));
+        assert!(!lags(10, 20, 5), "it is always a little behind");
+        assert!(!lags(12, 30, 6));
+        assert!(lags(14, 40, 7), "progress is not enough");
+        assert!(!lags(40, 40, 8));
     }
 }

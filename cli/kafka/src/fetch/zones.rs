@@ -1,0 +1,79 @@
+//! Keeps a consumer with `client.rack` in its zone.
+//!
+//! A consumer begins at the leader, which names a follower in its zone instead of sending records.
+//! The consumer stays there until it gets an error, and then returns to the leader. Any node gives
+//! correct answers (KAFKAFETCH-2), so a wrong choice only costs time.
+//!
+//! Invariants
+//!  KAFKAZONES-1. A leader names only a follower that is up and in sync. Test:
+//!      `a_consumer_is_sent_to_the_follower_in_its_zone` in tests/kafka.
+//!  KAFKAZONES-2. A follower that lags sends the consumers of its zone back, with an error that
+//!      resets no offset. Test: `a_follower_that_lags_sends_consumers_back` in tests/kafka.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::time::Duration;
+
+use cairnlog_replication::StreamInfo;
+use tokio::time::sleep;
+
+use crate::broker::Client;
+use crate::refusal::Refusal;
+use crate::wire::ErrorCode;
+
+/// How often a follower checks its lag while a lookup waits for its replica.
+const LAG_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Where a consumer is, as seen from this node.
+pub(super) enum Location {
+    /// In the zone of this node.
+    Here,
+    /// In another zone, or in none. For each log that this node leads, that zone has these
+    /// followers to read from.
+    Elsewhere(BTreeMap<u32, Vec<i32>>),
+}
+
+impl Location {
+    /// `rack` is empty if the consumer has none. No zone has that name.
+    pub(super) fn of(client: &Client, rack: &str) -> Location {
+        let cluster = &client.broker.cluster;
+        if cluster.zone.as_deref() == Some(rack) {
+            return Location::Here;
+        }
+        Location::Elsewhere(cluster.followers_in(rack, client.listener))
+    }
+
+    /// The broker from which the consumer should read a partition, unless that is this node.
+    /// Several followers in one zone share the partitions.
+    pub(super) fn replica_for(&self, info: &StreamInfo, partition: i32) -> Option<i32> {
+        let Location::Elsewhere(followers) = self else { return None };
+        let followers = followers.get(&info.log.max(1))?;
+        let turn = usize::try_from(partition).ok()?.checked_rem(followers.len())?;
+        Some(followers[turn])
+    }
+
+    /// Completes if the consumer should return to the leader, because this node lags in the log of
+    /// one of the streams. The leaders of the other logs then name this node again.
+    pub(super) async fn sent_back(
+        &self,
+        client: &Client,
+        streams: &[Result<String, Refusal>],
+    ) -> Refusal {
+        if !matches!(self, Location::Here) {
+            return pending().await;
+        }
+        // If the leader has no listener, the consumer has nowhere else to go.
+        let has_other_broker = |log: u32| {
+            let view = client.view();
+            view.broker_for(log) != view.own_id
+        };
+        loop {
+            let lagging = client.streams().lagging_logs(streams.iter().flatten());
+            if lagging.into_iter().any(has_other_broker) {
+                let text = "this node lags behind the leader";
+                return Refusal::new(ErrorCode::NOT_LEADER_OR_FOLLOWER, text);
+            }
+            sleep(LAG_CHECK_INTERVAL).await;
+        }
+    }
+}
