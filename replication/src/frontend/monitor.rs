@@ -185,8 +185,8 @@ impl NodeMonitor {
 }
 
 impl Permissions {
-    /// Removes the names of streams from a node's status, unless the client may read all streams.
-    /// `status` has the format of [`Status::to_json`].
+    /// Removes the names of streams and the values of differing settings from a node's status,
+    /// unless the client may read all streams. `status` has the format of [`Status::to_json`].
     pub fn redact_status(&self, status: &mut Value) {
         // The empty prefix stands for all streams.
         if !self.allows(Permission::Read, "") {
