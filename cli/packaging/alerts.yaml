@@ -51,6 +51,12 @@ groups:
         annotations:
           summary: One more failure would stop appends. Check the other nodes.
           page: run/emergencies.md#a-node-is-down-or-has-lost-its-disk
+      - alert: CairnlogFragile
+        expr: cairnlog_problem{kind="fragile"} == 1
+        for: 5m
+        annotations:
+          summary: A failure could stop appends, because a voter is missing or far behind. `cairnlog status` has the reason.
+          page: reference/status.md#surviving-a-failure
       - alert: CairnlogFollowerLetGo
         expr: cairnlog_follower_retained == 0
         annotations:
@@ -92,7 +98,7 @@ groups:
           page: run/consumers.md#find-the-stuck-group
       # All kinds of problems that need an operator and have no rule of their own.
       - alert: CairnlogProblem
-        expr: cairnlog_problem{kind!~"not_ready|refuses|degraded|damaged|backup_fails|expiry_paused|certificate|deletion_held_back|disk_low"} == 1
+        expr: cairnlog_problem{kind!~"not_ready|refuses|degraded|damaged|backup_fails|expiry_paused|certificate|deletion_held_back|disk_low|fragile"} == 1
         for: 15m
         annotations:
           summary: A problem of the kind {{ $labels.kind }} persists. `cairnlog status` has the reason.

@@ -29,7 +29,8 @@ pub use crate::server::predecessor::retry_while_in_use;
 #[doc(inline)]
 pub use crate::status::parsed::{
     Nullable, ParsedArchive, ParsedBackup, ParsedCertificate, ParsedCompaction, ParsedConsumer,
-    ParsedFollower, ParsedJob, ParsedListeners, ParsedStatus, ParsedStreams, ParsedTokenFile,
+    ParsedFollower, ParsedJob, ParsedListeners, ParsedStatus, ParsedStreams, ParsedSurvival,
+    ParsedTokenFile,
 };
 #[doc(inline)]
 pub use crate::status::settings::{OtherValue, SettingDifference, SharedSettings};

@@ -1,4 +1,5 @@
-//! The status of a node: `report` writes its JSON, and `parsed` reads it. `settings` compares the
+//! The status of a node: `report` writes its JSON, and `parsed` reads it.
+//! `survival` calculates which failures a log survives. `settings` compares the
 //! settings of nodes.
 //!
 //! The crate root re-exports what programs use; this module's own public names are deprecated,
@@ -8,6 +9,8 @@ pub(crate) mod parsed;
 #[cfg(feature = "server")]
 pub(crate) mod report;
 pub(crate) mod settings;
+#[cfg(feature = "server")]
+pub(crate) mod survival;
 
 #[cfg(feature = "server")]
 pub use self::report::Role;

@@ -57,7 +57,8 @@ fn fields(value: &Value, front: &str, found: &mut BTreeMap<String, BTreeSet<&'st
             Value::Number(_) => "float",
         };
         found.entry(format!("{front}{name}")).or_default().insert(kind);
-        if value.is_object() {
+        // The keys of `without` are node IDs.
+        if value.is_object() && name != "without" {
             fields(value, &format!("{front}{name}."), found);
         }
         for object in value.as_array().into_iter().flatten().filter(|value| value.is_object()) {
@@ -79,6 +80,7 @@ fn with_mismatches() -> Value {
     status.members = vec![1];
     status.degraded_because = Some("few".to_owned());
     status.refuses_because = Some("full".to_owned());
+    status.clients_refused_because = Some("too many".to_owned());
     status.not_ready_because = Some("it waits".to_owned());
     status.build_commit = Some("0badc0de".to_owned());
     status.zone = Some("eu-west-1a".to_owned());
@@ -112,6 +114,15 @@ fn with_mismatches() -> Value {
     status.to_json()
 }
 
+/// Whether the leader reports what it estimates only while the log survives a failure.
+fn has_all_estimates(status: &Value, metrics: &str) -> bool {
+    let names = ["failover_seconds ", "pause_seconds ", "follower_catch_up_seconds{"];
+    status["survival"]["spare_nodes"] == 1
+        && status["survival"]["warning"].is_null()
+        && status["followers"][0]["catch_up_ms"] == 0
+        && names.iter().all(|name| metrics.contains(&format!("cairnlog_{name}")))
+}
+
 #[test]
 fn every_field_and_metric_is_on_the_page() {
     let scratch = Scratch::new();
@@ -135,8 +146,7 @@ fn every_field_and_metric_is_on_the_page() {
         let has_streams =
             status["streams"]["consumers"] == 1 && metrics.contains("slow_consumer_lag_records{");
         let is_told = metrics.contains("cairnlog_role{role=\"leader\"} 1");
-        let is_known =
-            status["failover_ms"].is_u64() && metrics.contains("cairnlog_failover_seconds ");
+        let is_known = has_all_estimates(&status, &metrics);
         if leads && is_verified && is_told && is_known && has_streams {
             Ok((status, metrics))
         } else {
@@ -156,7 +166,7 @@ fn every_field_and_metric_is_on_the_page() {
     let follower = *cluster.nodes.keys().find(|number| status["node_id"] != **number).unwrap();
     cluster.kill(follower);
     let troubled = eventually("a problem", || match cluster.status(cluster.leader()) {
-        status if status["problems"][0].is_object() => Ok(status),
+        status if status["survival"]["warning"].is_string() => Ok(status),
         status => Err(status.to_string()),
     });
     fields(&troubled, "", &mut found);

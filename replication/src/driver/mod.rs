@@ -12,6 +12,7 @@
 //! - `cluster_state` and `lineage_file` encode what a node stores beside its log.
 //! - The loop publishes `ack_progress` for appends and `node_status` for operators.
 //!   `status_source` computes both, and `watcher` derives the operator's events from the status.
+//!   A leader's status includes its `voters`, with the time that `lag` estimates for each.
 
 pub(crate) mod ack_progress;
 pub(crate) mod anti_entropy;
@@ -24,6 +25,7 @@ pub(crate) mod disk_thread;
 pub(crate) mod event;
 pub(crate) mod event_loop;
 pub(crate) mod handle;
+mod lag;
 mod leaderless;
 pub(crate) mod lineage_file;
 pub(crate) mod log_wakeup;
@@ -32,8 +34,10 @@ pub(crate) mod node_loop;
 pub(crate) mod node_status;
 pub(crate) mod register_client;
 pub(crate) mod setup;
+pub(crate) mod shared_throttle;
 pub(crate) mod snapshot_sender;
 mod status_source;
 pub(crate) mod storage;
 mod throttle;
+pub(crate) mod voters;
 mod watcher;

@@ -8,6 +8,7 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use serde::Serialize;
 
+use super::voters::{SecondCopy, Voters};
 use crate::protocol::anti_entropy::Mismatch;
 use crate::protocol::lineages::Conflict;
 use crate::protocol::node_id::NodeId;
@@ -28,8 +29,11 @@ pub struct FollowerStatus {
     pub durable_lsn: u64,
     /// Bytes of the log that it does not have on disk yet.
     pub behind_bytes: u64,
-    /// Milliseconds since the follower was last fully caught up.
+    /// The follower has all records that the leader had this many milliseconds ago.
     pub behind_ms: u64,
+    /// The estimated milliseconds until it has caught up, while appends continue. 0 if it is less
+    /// than a second behind. `None` if it does not gain on the leader.
+    pub catch_up_ms: Option<u64>,
     /// Whether [`Ack::All`](crate::Ack::All) waits for it.
     pub in_service: bool,
     /// Whether the leader is connected to it.
@@ -64,20 +68,26 @@ pub(crate) struct NodeStatus {
     /// Time since the last heartbeat of the leader, without the pause of an idle log. `None`:
     /// never.
     pub(crate) heard_ms: Option<u64>,
-    /// How much longer than usual followers wait for a heartbeat, because the log is idle.
-    pub(crate) heartbeat_pause_ms: u64,
     /// On the leader: its followers.
     pub(crate) followers: BTreeMap<NodeId, FollowerStatus>,
     /// On a leader: the lag of each connected node that is not a member, by its ID.
     pub(crate) learners_behind_bytes: BTreeMap<u64, u64>,
+    /// For the same nodes: as [`FollowerStatus::catch_up_ms`].
+    pub(crate) learners_catch_up_ms: BTreeMap<u64, Option<u64>>,
+    /// On a leader: the voters that the log should have.
+    pub(crate) voters: Option<Voters>,
+    /// On a leader that is the only member, although it should not be: the best other replica.
+    pub(crate) second_copy: Option<SecondCopy>,
     /// Whether acknowledged records may be on fewer nodes than requested, because too few followers
-    /// keep up or the node leads alone.
+    /// keep up or this leader awaits voters.
     pub(crate) degraded: bool,
     /// Whether the node leads, and has committed a record of its epoch.
     pub(crate) has_committed: bool,
     /// Whether the node leads alone, without its partner in a cluster of two.
     pub(crate) is_alone: bool,
-    /// The configured nodes that are not voters yet, while this leader is the only member.
+    /// The voters that the cluster should have.
+    pub(crate) intended_voters: Vec<NodeId>,
+    /// Those of `intended_voters` that have not joined yet.
     pub(crate) awaited: Vec<NodeId>,
     /// The connected nodes.
     pub(crate) connected: Vec<NodeId>,
@@ -85,7 +95,7 @@ pub(crate) struct NodeStatus {
     pub(crate) foreign: Vec<NodeId>,
     /// Whether the cluster has members.
     pub(crate) is_formed: bool,
-    /// The members of the cluster.
+    /// The members, whose number sets the size of quorums. Some may be in `awaited`.
     pub(crate) members: Vec<NodeId>,
     /// The members that cannot vote because their directory is new or has lost records. Only this
     /// node and connected peers are listed.
@@ -136,22 +146,32 @@ impl NodeStatus {
 
     /// Why acknowledged records are on fewer nodes than requested, if they are.
     pub(crate) fn degraded_because(&self) -> Option<&'static str> {
-        if !self.awaited.is_empty() {
-            return Some(
-                "this node is the only voter so far: appends that request ack level `quorum` or \
-                 `all` are acknowledged after only the leader's fsync",
-            );
+        if !self.degraded {
+            return None;
         }
-        if self.is_alone {
-            return Some("the other node is unavailable: records are stored on this node only");
-        }
-        if self.degraded {
-            return Some(
-                "too few followers are in sync: appends that request ack level `quorum` or `all` \
-                 are acknowledged after only the leader's fsync",
-            );
-        }
-        None
+        let reason = if self.is_alone {
+            "the other node is unavailable: records are stored on this node only"
+        } else if self.awaited.is_empty() {
+            "too few followers are in sync: appends that request ack level `quorum` or `all` are \
+             acknowledged after only the leader's fsync"
+        } else if self.members.len() > 1 {
+            "not all nodes are voters yet: records have fewer copies until the others are started, \
+             and have replicated the log"
+        } else if self.is_manual {
+            "this node is the only voter, and manual coordination adds no others: appends are \
+             acknowledged after only the leader's fsync. Restart all nodes with `coordination = \
+             \"quorum\"`, and keep that setting until they are voters"
+        } else {
+            "this node is the only voter until a majority of the nodes in `peer` has the log: \
+             appends that request ack level `quorum` or `all` are acknowledged after only the \
+             leader's fsync"
+        };
+        Some(reason)
+    }
+
+    /// The members that have joined, which operators see as the members.
+    pub(crate) fn joined_members(&self) -> impl Iterator<Item = NodeId> {
+        self.members.iter().copied().filter(|node| !self.awaited.contains(node))
     }
 }
 

@@ -3,7 +3,9 @@
 //!
 //! Times are milliseconds of the event loop's clock.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod voting;
+
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use cairnlog_engine::Lsn;
@@ -11,8 +13,10 @@ use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::internals::SegmentLengths;
 use cairnlog_engine::replica::LogPosition;
 
+use self::voting::Shared;
 use super::ack_progress::AckProgress;
 use super::degradation::Degradation;
+use super::lag::Lag;
 use super::node_status::{FollowerStatus, NodeStatus};
 use crate::protocol::node::Node;
 use crate::protocol::node_id::NodeId;
@@ -38,8 +42,12 @@ pub(super) struct StatusSource {
     /// The other members' progress in that epoch.
     progress: BTreeMap<NodeId, Progress>,
     degradation: Degradation,
-    /// The configured nodes that do not count, if this leader is the only member.
-    pub(super) awaited: BTreeSet<NodeId>,
+    degrade_after_ms: Option<u64>,
+    /// The lag of each replica to which this leader has a flow.
+    lags: BTreeMap<NodeId, Lag>,
+    shared: Option<Shared>,
+    /// See [`AckProgress::awaits_members`].
+    pub(super) awaits_members: bool,
     /// The first `commit_lsn` that a leader reported to this process.
     first_commit_lsn: Option<Lsn>,
     /// Equal to `first_commit_lsn` while this node is still catching up to that LSN, then `None`.
@@ -55,7 +63,7 @@ struct Progress {
     held_lsn: Option<Lsn>,
     /// Time of the last progress, or when there was nothing left to acknowledge.
     last_progress_ms: u64,
-    /// When the member was last fully caught up.
+    /// The member has everything that the leader had at this time.
     last_caught_up_ms: u64,
     /// Whether the leader still has the records that the member needs next.
     retained: bool,
@@ -100,6 +108,7 @@ impl StatusSource {
             segment_lengths,
             out_of_service_ms,
             degradation: Degradation::new(degrade_after_ms),
+            degrade_after_ms,
             ..StatusSource::default()
         }
     }
@@ -115,6 +124,7 @@ impl StatusSource {
     ) {
         if node.led_epoch() != self.led {
             self.progress.clear();
+            self.lags.clear();
             self.led = node.led_epoch();
         }
         if self.led.is_none() {
@@ -123,9 +133,11 @@ impl StatusSource {
         self.skip_suspension(now_ms);
 
         // Track members that have never connected too, so that they go out of service after the
-        // same time as members that stop.
+        // same time as members that stop. No append waits for a node that has yet to join.
         for member in node.members().filter(|member| *member != node.own()) {
-            self.progress.entry(member).or_insert_with(|| Progress::new(now_ms));
+            if node.settings.members.has_joined(member) {
+                self.progress.entry(member).or_insert_with(|| Progress::new(now_ms));
+            }
         }
 
         for peer in node.peers() {
@@ -157,7 +169,7 @@ impl StatusSource {
     /// Whether the leader is in degraded mode, in which appends at the levels `quorum` and `all`
     /// are acknowledged as soon as they reach level `local`.
     fn is_degraded(&self) -> bool {
-        self.degradation.is_degraded() || !self.awaited.is_empty()
+        self.degradation.is_degraded() || self.awaits_members
     }
 
     /// Updates the followers' progress and the degraded mode. Returns how far the log is durable
@@ -205,7 +217,7 @@ impl StatusSource {
         AckProgress {
             led: self.led,
             degraded: self.is_degraded(),
-            awaits_members: !self.awaited.is_empty(),
+            awaits_members: self.awaits_members,
             confirmed_ms: node.confirmed_ms(now_ms),
             durable_lsn,
             commit_lsn,
@@ -251,6 +263,7 @@ impl StatusSource {
                 durable_lsn: progress.acked.lsn.get(),
                 behind_bytes: self.bytes_between(&progress.acked, &end),
                 behind_ms: now_ms.saturating_sub(progress.last_caught_up_ms),
+                catch_up_ms: self.catch_up_ms(peer),
                 in_service: progress.is_in_service(now_ms, self.out_of_service_ms),
                 connected: connected.contains(&peer),
                 retained: progress.retained,
@@ -259,12 +272,14 @@ impl StatusSource {
         }
 
         let mut learners_behind_bytes = BTreeMap::new();
+        let mut learners_catch_up_ms = BTreeMap::new();
         for peer in &peers {
             if let Some(acked) = peer.acked
                 && self.led.is_some()
                 && !self.progress.contains_key(&peer.node)
             {
                 learners_behind_bytes.insert(peer.node.get(), self.bytes_between(&acked, &end));
+                learners_catch_up_ms.insert(peer.node.get(), self.catch_up_ms(peer.node));
             }
         }
 
@@ -275,13 +290,14 @@ impl StatusSource {
             epoch: node.promised().epoch,
             promised_to: node.promised().leader.node,
             heard_ms: self.silent_from_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
-            heartbeat_pause_ms: node.heartbeat_pause_ms(),
             followers,
             learners_behind_bytes,
-            degraded: self.is_degraded() || node.is_alone(),
+            learners_catch_up_ms,
+            degraded: self.is_degraded() || lacks_voters(node),
             has_committed: node.has_committed(),
             is_alone: node.is_alone(),
-            awaited: self.awaited.iter().copied().collect(),
+            intended_voters: node.intended_voters().into_iter().collect(),
+            awaited: node.awaited_members().into_iter().collect(),
             connected,
             foreign,
             is_formed: node.is_formed(),
@@ -308,6 +324,11 @@ impl StatusSource {
             lengths.bytes_before(to.segment).saturating_sub(lengths.bytes_before(from.segment));
         segment_bytes.saturating_add(to.offset).saturating_sub(from_offset)
     }
+}
+
+/// Whether the node leads fewer voters than its cluster should have.
+fn lacks_voters(node: &Node) -> bool {
+    node.is_alone() || (node.leads() && !node.awaited_members().is_empty())
 }
 
 /// Whether a member is this node or is connected, and its directory is new or has lost records.

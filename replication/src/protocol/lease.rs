@@ -55,6 +55,10 @@ struct SentHeartbeat {
 pub(super) struct HeartbeatRounds {
     /// For each member, the number of the last heartbeat to which it responded.
     responses: BTreeMap<NodeId, u64>,
+    /// The number of the last heartbeat that was sent.
+    sent: u64,
+    /// For each member, the value of `sent` when its last response arrived.
+    sent_at_response: BTreeMap<NodeId, u64>,
     /// Heartbeats without a quorum of responses, oldest first.
     unconfirmed: VecDeque<SentHeartbeat>,
     /// The send time of the last heartbeat that a quorum acknowledged.
@@ -68,6 +72,7 @@ impl HeartbeatRounds {
     }
 
     pub(super) fn record_sent(&mut self, sequence: u64, now_ms: u64) {
+        self.sent = sequence;
         // With long round trips the queue is full before the first response arrives. So a full
         // queue keeps its oldest heartbeats, to which the next responses belong.
         if self.unconfirmed.len() < UNCONFIRMED_HEARTBEATS_MAX {
@@ -77,6 +82,7 @@ impl HeartbeatRounds {
 
     /// Handles a response. `responses_needed` is the size of a commit quorum without the leader.
     fn record_response(&mut self, node: NodeId, sequence: u64, responses_needed: usize) {
+        self.sent_at_response.insert(node, self.sent);
         let last_sequence = self.responses.entry(node).or_default();
         *last_sequence = sequence.max(*last_sequence);
         if responses_needed == 0 || self.responses.len() < responses_needed {
@@ -143,8 +149,24 @@ impl Node {
         }
     }
 
+    /// For how long a member has not responded to this leader's heartbeats. The pauses of an idle
+    /// log, and those of this process, do not count.
+    pub(crate) fn silent_ms(&self, member: NodeId) -> u64 {
+        let Role::Leader(leader) = &self.role else { return 0 };
+        let sent_then = leader.rounds.sent_at_response.get(&member).copied().unwrap_or(0);
+        leader.rounds.sent.saturating_sub(sent_then) * self.settings.heartbeat_interval_ms
+    }
+
+    /// The round trip of a member's last response, rounded down to whole heartbeat intervals.
+    pub(crate) fn round_trip_ms(&self, member: NodeId) -> u64 {
+        let Role::Leader(leader) = &self.role else { return 0 };
+        let sent_then = leader.rounds.sent_at_response.get(&member).copied().unwrap_or(0);
+        let responded = leader.rounds.responses.get(&member).copied().unwrap_or(0);
+        sent_then.saturating_sub(responded) * self.settings.heartbeat_interval_ms
+    }
+
     /// How long the other nodes respect a lease.
-    fn lease_with_drift_ms(&self) -> u64 {
+    pub(crate) fn lease_with_drift_ms(&self) -> u64 {
         self.settings.lease_ms + self.settings.lease_ms.div_ceil(DRIFT)
     }
 

@@ -79,6 +79,11 @@ impl Rooms {
         }
     }
 
+    /// Whether a connected peer has reported that its disk is full.
+    pub(crate) fn is_full(&self, peer: NodeId) -> bool {
+        self.current.get(&peer).is_some_and(|room| room.is_full)
+    }
+
     /// The limit for a leader whose other members are `followers`. Those that are not among the
     /// `connected` voters count only if there is no quorum without them.
     pub(crate) fn limit(&self, followers: &[NodeId], connected: &BTreeSet<NodeId>) -> RoomLimit {

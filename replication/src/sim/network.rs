@@ -84,6 +84,8 @@ pub(super) struct Network {
     cut: BTreeSet<Direction>,
     /// The directions that deliver no datagrams.
     muted: BTreeSet<Direction>,
+    /// The nodes with slow links, and the bytes of batches that they receive in a millisecond.
+    narrow: BTreeMap<NodeId, u64>,
     last_connection: u64,
 }
 
@@ -94,6 +96,7 @@ impl Network {
             sides: BTreeMap::new(),
             cut: BTreeSet::new(),
             muted: BTreeSet::new(),
+            narrow: BTreeMap::new(),
             last_connection: 0,
         }
     }
@@ -144,6 +147,12 @@ impl Network {
         self.muted.insert(direction);
     }
 
+    /// Limits the rate at which a node receives batches on each of its connections.
+    #[cfg(test)]
+    pub(super) fn narrow(&mut self, node: NodeId, bytes_per_ms: u64) {
+        self.narrow.insert(node, bytes_per_ms);
+    }
+
     pub(super) fn heal(&mut self) {
         self.cut.clear();
         self.muted.clear();
@@ -180,6 +189,11 @@ impl Network {
         }
         let arrival_ms = now_ms + self.weather.pick_delay_ms(random);
         side.last_arrival_ms = side.last_arrival_ms.max(arrival_ms);
+        if let Message::Batches { bytes, .. } = message
+            && let Some(bytes_per_ms) = self.narrow.get(&direction.to)
+        {
+            side.last_arrival_ms += bytes.len() as u64 / bytes_per_ms;
+        }
         vec![side.last_arrival_ms]
     }
 

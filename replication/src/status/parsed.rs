@@ -56,7 +56,9 @@ lenient! {
         pub leader_address: Option<String>,
         pub epoch: Option<u64>,
         pub members: Option<Vec<u64>>,
+        pub awaited: Vec<u64>,
         pub failover_ms: Option<u64>,
+        pub survival: Option<ParsedSurvival>,
         pub log: Option<u32>,
         pub log_id: Nullable<String>,
         pub folder: Option<String>,
@@ -72,6 +74,7 @@ lenient! {
         pub degraded: Option<bool>,
         pub degraded_because: Option<String>,
         pub refuses_because: Nullable<String>,
+        pub clients_refused_because: Option<String>,
         pub forming: Option<bool>,
         pub live: Option<bool>,
         pub ready: Option<bool>,
@@ -96,6 +99,7 @@ lenient! {
         pub jobs: Vec<ParsedJob>,
         pub followers: Vec<ParsedFollower>,
         pub learners_behind_bytes: BTreeMap<u64, u64>,
+        pub learners_catch_up_ms: BTreeMap<u64, Option<u64>>,
         pub certificates: Option<Vec<ParsedCertificate>>,
         pub advertised: ParsedListeners,
         pub token_file: Option<ParsedTokenFile>,
@@ -106,6 +110,17 @@ lenient! {
         /// The status as it was sent, for output that must keep unknown fields.
         #[serde(skip)]
         pub json: Value,
+    }
+
+    /// The field `survival`.
+    pub struct ParsedSurvival {
+        pub voters: Option<u64>,
+        pub spare_nodes: Option<u64>,
+        pub pause_ms: Option<u64>,
+        pub lost_with_leader: Option<u64>,
+        pub lost_with_cluster: Option<u64>,
+        pub without: BTreeMap<u64, Option<u64>>,
+        pub warning: Option<String>,
     }
 
     /// The field `archive`.
@@ -188,6 +203,7 @@ lenient! {
         pub durable_lsn: Option<u64>,
         pub behind_bytes: Option<u64>,
         pub behind_ms: Option<u64>,
+        pub catch_up_ms: Nullable<u64>,
         pub in_service: Option<bool>,
         pub connected: Option<bool>,
         pub retained: Option<bool>,
@@ -211,6 +227,11 @@ lenient! {
     pub struct ParsedListeners {
         pub kafka: Vec<String>,
     }
+}
+
+impl ParsedSurvival {
+    /// A follower for which appends would wait longer than this is too far behind.
+    pub const CATCH_UP_MS_MAX: u64 = 5000;
 }
 
 impl ParsedStatus {

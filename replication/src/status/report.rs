@@ -11,7 +11,9 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::settings::SettingDifference;
+use super::survival::Survival;
 pub use crate::driver::node_status::FollowerStatus;
+use crate::driver::voters::SecondCopy;
 use crate::protocol::members::commit_quorum;
 pub use crate::protocol::view::RoleKind as Role;
 use crate::transport::{CertificateStatus, PeerLink};
@@ -32,7 +34,8 @@ pub struct MismatchStatus {
 }
 
 /// What would be lost if the leader failed now. Only records that were acknowledged at
-/// [`Ack::Local`](crate::Ack::Local) or [`Ack::Buffered`](crate::Ack::Buffered) can be lost.
+/// [`Ack::Local`](crate::Ack::Local) or [`Ack::Buffered`](crate::Ack::Buffered) can be lost,
+/// unless the leader is the only voter of a cluster that should have more.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AtRisk {
@@ -120,10 +123,14 @@ pub struct Status {
     pub epoch: u64,
     /// The voting members, as far as this node knows.
     pub members: Vec<u64>,
+    /// The nodes that should be voters, but have not joined yet, as far as this node knows.
+    pub awaited: Vec<u64>,
     /// On a leader with automatic failover: how long appends would wait if it failed now, in
-    /// milliseconds. `None` on other nodes, and if too few nodes would remain to elect a new
-    /// leader.
+    /// milliseconds, for the election and for the followers that have to catch up. `None` on other
+    /// nodes, and if too few nodes would remain to continue.
     pub failover_ms: Option<u64>,
+    pub(crate) survival: Option<Survival>,
+    pub(crate) second_copy: Option<SecondCopy>,
     /// The id of the log. It changes if the log is wiped and created again.
     pub log_id: Option<u128>,
     /// The LSN of the oldest record kept.
@@ -141,6 +148,8 @@ pub struct Status {
     /// Why the log last refused records, for example because the disk is full. `None` if it has
     /// accepted records since.
     pub refuses_because: Option<String>,
+    /// Why this node has refused clients within the last minute. Only the status of log 1 has it.
+    pub clients_refused_because: Option<String>,
     /// Whether the cluster is still being created.
     pub is_forming: bool,
     /// Liveness: whether this process is healthy, regardless of the other nodes.
@@ -185,6 +194,7 @@ pub struct Status {
     pub followers: Vec<FollowerStatus>,
     /// On a leader: the lag of each connected node that is not a member, by its ID.
     pub learners_behind_bytes: BTreeMap<u64, u64>,
+    pub(crate) learners_catch_up_ms: BTreeMap<u64, Option<u64>>,
     /// The certificates of this node, and of the nodes that are connected to it. Empty without
     /// certificates.
     pub certificates: Vec<CertificateStatus>,
@@ -222,6 +232,13 @@ impl Status {
         if self.role != Role::Leader {
             return None;
         }
+        // This leader commits by itself, so a commit does not show that another node has a record.
+        if let Some(copy) = self.second_copy {
+            let records = self.end_lsn.saturating_sub(copy.end_lsn.get().max(self.first_lsn));
+            let at_risk = AtRisk { records, bytes: copy.behind_bytes, ms: copy.behind_ms };
+            return Some(if records == 0 { AtRisk::default() } else { at_risk });
+        }
+
         let records = self.end_lsn.saturating_sub(self.commit_lsn);
         // The commit quorum is the leader and its fastest followers. The slowest of those followers
         // determines the risk. `+ 1` and `- 1` account for the leader.
@@ -248,6 +265,7 @@ impl Status {
             "leader_address": self.leader_address,
             "epoch": self.epoch,
             "members": self.members,
+            "awaited": self.awaited,
             "failover_ms": self.failover_ms,
             "log_id": self.log_id.map(|log_id| format!("{log_id:032x}")),
             "first_lsn": self.first_lsn,
@@ -288,6 +306,8 @@ impl Status {
         status["compaction"] = json!(self.compaction.as_ref().map(compaction_to_json));
         status["compaction_refused_because"] = json!(self.compaction_refused_because);
         status["jobs"] = json!(self.jobs);
+        status["clients_refused_because"] = json!(self.clients_refused_because);
+        status["survival"] = json!(self.survival);
         self.add_optional_fields(&mut status);
         status
     }
@@ -304,6 +324,7 @@ impl Status {
         }
         if !self.learners_behind_bytes.is_empty() {
             status["learners_behind_bytes"] = json!(self.learners_behind_bytes);
+            status["learners_catch_up_ms"] = json!(self.learners_catch_up_ms);
         }
         if !self.advertised.is_empty() {
             status["advertised"] = json!(self.advertised);

@@ -34,6 +34,7 @@ mod producers;
 mod quorums;
 mod retention;
 mod sessions;
+mod survival;
 mod tokens;
 
 use mutation::{Kind, Mutation, Subject};
@@ -63,6 +64,7 @@ static REPLICATION: Subject = Subject {
         keys_wire::KEYS_WIRE,
         producers::PRODUCERS,
         retention::RETENTION,
+        survival::SURVIVAL,
         keys_clusters::KEYS_CLUSTERS,
         keys_backup::KEYS_BACKUP,
     ],

@@ -21,6 +21,8 @@ pub enum Kind {
     NotReady,
     /// The log rejects appends.
     Refuses,
+    /// The node has reached its limit of client connections.
+    ClientsRefused,
     /// Appends are acknowledged at a lower level than requested.
     Degraded,
     /// Stored data is damaged.
@@ -51,6 +53,8 @@ pub enum Kind {
     DiskLow,
     /// A follower is disconnected, lags, or needs a snapshot.
     Follower,
+    /// A failure that the log was set up to survive would stop appends, or pause them for long.
+    Fragile,
     /// The log's members differ from those of log 1.
     MembersDiffer,
     /// `log add` was interrupted before the log got its folder.
@@ -70,6 +74,7 @@ impl Kind {
     pub const ALL: &[Kind] = &[
         Kind::NotReady,
         Kind::Refuses,
+        Kind::ClientsRefused,
         Kind::Degraded,
         Kind::Damaged,
         Kind::Mismatch,
@@ -85,6 +90,7 @@ impl Kind {
         Kind::DeletionHeldBack,
         Kind::DiskLow,
         Kind::Follower,
+        Kind::Fragile,
         Kind::MembersDiffer,
         Kind::Unfinished,
         Kind::Certificate,
@@ -98,6 +104,7 @@ impl Kind {
         match self {
             Kind::NotReady => "not_ready",
             Kind::Refuses => "refuses",
+            Kind::ClientsRefused => "clients_refused",
             Kind::Degraded => "degraded",
             Kind::Damaged => "damaged",
             Kind::Mismatch => "mismatch",
@@ -113,6 +120,7 @@ impl Kind {
             Kind::DeletionHeldBack => "deletion_held_back",
             Kind::DiskLow => "disk_low",
             Kind::Follower => "follower",
+            Kind::Fragile => "fragile",
             Kind::MembersDiffer => "members_differ",
             Kind::Unfinished => "unfinished",
             Kind::Certificate => "certificate",
@@ -170,6 +178,7 @@ impl NodeHealth {
             checker.check_streams();
             checker.check_free_space(node);
             checker.check_followers();
+            checker.check_survival();
             if replica.log == 1 {
                 // All logs of a node use the same certificates.
                 checker.check_certificates();
@@ -226,6 +235,9 @@ impl Checker<'_> {
             let text = format!("appends are rejected: {reason}");
             let problem = Problem::new(self.replica.log, Kind::Refuses, &text);
             self.problems.push(Problem { is_duplicate: not_ready.contains(reason), ..problem });
+        }
+        if let Some(reason) = status.clients_refused_because.as_deref() {
+            self.add(Kind::ClientsRefused, reason);
         }
         if let Some(reason) = status.degraded_because.as_deref() {
             self.add(Kind::Degraded, reason);
@@ -371,6 +383,16 @@ impl Checker<'_> {
         }
     }
 
+    fn check_survival(&mut self) {
+        let Some(survival) = &self.replica.status.survival else { return };
+        let Some(warning) = survival.warning.as_deref() else { return };
+        let log = self.replica.log;
+        let is_duplicate = self.problems.iter().any(|problem| {
+            problem.log == log && problem.kind == Kind::Follower && warning.ends_with(&problem.text)
+        });
+        self.problems.push(Problem { is_duplicate, ..Problem::new(log, Kind::Fragile, warning) });
+    }
+
     /// Detects an interrupted `log add` or `member` command. `log_1` is the status of log 1.
     fn check_interrupted_changes(&mut self, log_1: &ParsedStatus) {
         let status = self.replica.status;
@@ -417,6 +439,8 @@ mod tests {
             "refuses_because": "full", "degraded_because": "alone", "damaged_segments": [4],
             "mismatches": [{"segment": 3}], "backup": {"error": "no bucket", "damage": "x is missing"},
             "archive": {"error": "no space"}, "followers": [{"node_id": 2, "connected": false}],
+            "survival": {"warning": "node 3 has a full disk"},
+            "clients_refused_because": "too many",
             "jobs": [{"name": "scrub", "overdue": true}, {"name": "index", "failing": true}],
             "compaction": {"waits_for": "space", "waits_because": "the disk is full",
                 "falls_behind": true},

@@ -67,6 +67,15 @@ pub struct QuorumStore {
     voter_task: AbortHandle,
 }
 
+/// The voters of the register, as one of them knows them.
+#[derive(Debug)]
+pub(crate) struct VoterGroup {
+    pub(crate) nodes: Vec<NodeId>,
+    pub(crate) leader: Option<NodeId>,
+    /// The voters wait at most this long for a silent leader.
+    pub(crate) election_ms: u64,
+}
+
 /// The state that the store shares with its tasks.
 #[derive(Debug)]
 struct Shared {
@@ -127,11 +136,22 @@ impl QuorumStore {
         let voters = voter.voters();
         let mut nodes: Vec<u64> = voters.values().copied().collect();
         nodes.sort_unstable();
-        let electors = self.shared.voter_config.electors(&self.shared.members.borrow());
+        let members = self.shared.members.borrow().clone();
+        let mut electors = self.shared.voter_config.electors(&members);
+        // A node that has not joined cannot have a voter, and the others must not wait for it.
+        electors.retain(|node| !members.has_placeholder(*node));
         let electors = electors.iter().map(|node| node.get());
         voter.is_membership_committed()
             && voters.contains_key(&voter.voter_id)
             && electors.eq(nodes)
+    }
+
+    /// `None` while this node's voter is not open.
+    pub(crate) fn group(&self) -> Option<VoterGroup> {
+        let voter = self.shared.voter.borrow().clone()?;
+        let nodes = voter.voters().into_values().filter_map(NodeId::new).collect();
+        let leader = leader(&voter.raft.server_metrics().borrow());
+        Some(VoterGroup { nodes, leader, election_ms: voter.raft.config().election_timeout_max })
     }
 
     /// The content of the register, as far as this node knows. It may be outdated. `None` if the

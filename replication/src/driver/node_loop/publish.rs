@@ -1,8 +1,6 @@
 //! Publishes the progress and the status of the node, emits its events, and tells the log which
 //! records to retain.
 
-use std::collections::BTreeSet;
-
 use cairnlog_engine::replica::{CompactionHolds, LogPosition};
 use tokio::sync::{oneshot, watch};
 
@@ -65,6 +63,7 @@ impl NodeLoop {
             self.is_status_stale = false;
             self.status_due_ms = now_ms + STATUS_INTERVAL_MS;
             self.update_retention_and_followers();
+            self.storage.set_awaited_peers(self.node.awaited_peers(now_ms));
         }
         let commit_lsn = self.node.commit_lsn();
         let progress =
@@ -99,7 +98,7 @@ impl NodeLoop {
     }
 
     /// Updates what the log retains for the followers and the backup, notifies the followers if the
-    /// start of the log has moved, and records which configured nodes are not voters yet.
+    /// start of the log has moved, and records whether this leader awaits more voters.
     fn update_retention_and_followers(&mut self) {
         self.retain(self.retain_for_followers_bytes);
         self.hold_compaction();
@@ -114,17 +113,17 @@ impl NodeLoop {
         }
         let log_start = SegmentOffset::of(&replica.front_place());
         self.status_source.update_retained(&self.node, replica.first_segment(), log_start);
-        let awaited = self.node.awaited_members();
-        // If an operator forced this node to continue as the only survivor of a cluster, its own
-        // disk is the intended quorum, so it does not wait for the other configured nodes.
-        let is_survivor = !awaited.is_empty() && self.node.lineages.has_given_up();
-        self.status_source.awaited = if is_survivor { BTreeSet::new() } else { awaited };
+        // If an operator made this node continue as the only survivor of a cluster, its own disk is
+        // the quorum until others have the log. It stays ready, and is only reported as degraded.
+        self.status_source.awaits_members =
+            self.node.is_growing() && !self.node.lineages.has_given_up();
     }
 
     fn publish_status(&mut self, now_ms: u64) {
         self.check_free_space(now_ms);
         self.check_refused(now_ms);
         let end = self.storage.replica().end_place();
+        self.status_source.measure_lags(&self.node, end, now_ms);
         let mut status = self.status_source.status(&self.node, now_ms, end);
         status.mismatches = self.anti_entropy.mismatches();
         self.report_room();
@@ -136,6 +135,11 @@ impl NodeLoop {
         } else {
             status.is_manual = true;
         }
+        let backoff_ms = self.failover.backoff_ms();
+        status.voters =
+            self.status_source.voters(&self.node, &status, &self.room.peers, backoff_ms);
+        let start = self.storage.replica().front_place();
+        status.second_copy = self.status_source.second_copy(&self.node, start, end, now_ms);
         status.election_failure = self.watcher.election_failure().map(str::to_owned);
         status.refused = self.watcher.refused().map(str::to_owned);
         self.update_watcher(&status, end, now_ms);

@@ -27,6 +27,7 @@ mod responder;
 pub(super) mod tests;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::internals::keep_heap_for_append;
@@ -42,8 +43,8 @@ use self::responder::ResponseSender;
 pub(crate) use self::responder::{Responder, ResponderTask, TimedResponse, no_response};
 use super::{Log, failure};
 use crate::admission::{
-    AckTarget, Admission, Admitter, Append, Confirmation, Content, FinishedWrite, LeaderLog,
-    PendingAppend, ReachedLevel, Rejection,
+    AckTarget, Acknowledgement, Admission, Admitter, Append, Confirmation, Content, FinishedWrite,
+    LeaderLog, PendingAppend, ReachedLevel, Rejection,
 };
 use crate::producers::ProducerTable;
 use crate::wire::request::{Ack, Failure, Outcome, Reason};
@@ -71,6 +72,8 @@ pub(super) struct Appends {
     /// Allows one search of the whole log for a producer at a time.
     producer_search: Arc<Semaphore>,
     latencies: Latencies,
+    /// The end of the records that were acknowledged below the level `quorum`.
+    unreplicated_ack_lsn: AtomicU64,
 }
 
 /// An append that waits for its ack level.
@@ -101,6 +104,7 @@ impl Appends {
             responder,
             producer_search: Arc::new(Semaphore::new(1)),
             latencies: Latencies::default(),
+            unreplicated_ack_lsn: AtomicU64::new(0),
         };
         (appends, task)
     }
@@ -139,6 +143,17 @@ impl Appends {
     /// The latency of recent appends; `None` if there were none.
     pub(super) fn latency(&self) -> Option<Quantiles> {
         self.latencies.quantiles()
+    }
+
+    /// The end of the records that were acknowledged below the level `quorum`.
+    pub(super) fn unreplicated_ack_lsn(&self) -> u64 {
+        self.unreplicated_ack_lsn.load(Ordering::Relaxed)
+    }
+
+    fn record_acknowledgement(&self, acknowledgement: &Acknowledgement) {
+        if matches!(acknowledgement.level.ack, Ack::Buffered | Ack::Local) {
+            self.unreplicated_ack_lsn.fetch_max(acknowledgement.lsns.end.get(), Ordering::Relaxed);
+        }
     }
 
     /// The permits for an append of this size. An append that exceeds the whole budget needs all

@@ -193,6 +193,9 @@ fn send(log: &Log, reply: Reply<ResponseSender>) {
     if matches!(result, Ok(_) | Err(Rejection::Stream(_))) {
         log.appends.latencies.record(caller.arrived);
     }
+    if let Ok(acknowledgement) = &result {
+        log.appends.record_acknowledgement(acknowledgement);
+    }
     let response = match result {
         Ok(acknowledgement) => response_of(acknowledgement),
         Err(Rejection::Stream(error)) => {

@@ -28,7 +28,6 @@ use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
 
 pub(crate) use default_packing::may_pack_by_default;
-pub(super) use starting::{ALONE_HEARTBEATS, LEASE_HEARTBEATS};
 pub(crate) use storage::{free_bytes, open_or_create_if_alone};
 
 /// The task that runs the event loop of a node. The first caller that wants to await the task takes

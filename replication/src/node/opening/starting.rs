@@ -37,10 +37,10 @@ const OUT_OF_SERVICE_MS: u64 = 10_000;
 /// longer.
 const CANDIDATE_MS_MAX: u64 = 5000;
 /// The length of a lease, in heartbeats.
-pub(in crate::node) const LEASE_HEARTBEATS: u64 = 5;
+const LEASE_HEARTBEATS: u64 = 5;
 /// In a cluster of two replicas, a replica continues alone after this many heartbeat intervals
 /// without contact with its peer.
-pub(in crate::node) const ALONE_HEARTBEATS: u64 = 15;
+const ALONE_HEARTBEATS: u64 = 15;
 
 impl Opening {
     /// Starts a node that stores the log.
@@ -59,7 +59,7 @@ impl Opening {
         let setup = self.event_loop_setup(settings, &storage, quorum_store.as_ref());
         self.prepare_storage(&storage);
 
-        let (handle, task) = event_loop::start(setup)?;
+        let (handle, task) = event_loop::start(setup, site.catch_up_throttle())?;
         *self.task.lock() = Some(task);
         self.monitor_event_loop(&handle);
         let handler = PeerHandler::Replica { handle: handle.clone(), quorum_store };

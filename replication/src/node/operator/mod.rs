@@ -12,4 +12,5 @@ mod membership;
 mod promote;
 mod readiness;
 mod status;
+mod survival;
 mod usage;

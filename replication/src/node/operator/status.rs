@@ -6,13 +6,9 @@ use std::time::Duration;
 use cairnlog_engine::streams::ReplicaStreams;
 use cairnlog_engine::{Lsn, Stats};
 
-use super::readiness::{RegisteredLeader, followers_in_service};
+use super::readiness::RegisteredLeader;
 use crate::driver::node_status::NodeStatus;
-use crate::node::config::{Coordination, in_ms};
-use crate::node::opening::{ALONE_HEARTBEATS, LEASE_HEARTBEATS};
 use crate::node::{LocalNode, Log, Site};
-use crate::protocol::lease::DRIFT;
-use crate::protocol::members::commit_quorum;
 use crate::protocol::node_id::NodeId;
 use crate::status::report::{FollowerStatus, MismatchStatus, Role, Status, VERSION};
 use crate::transport::CertificateStatus;
@@ -92,6 +88,15 @@ impl Site {
 impl Log {
     pub(in crate::node) fn status(&self) -> Status {
         let protocol = self.protocol_status();
+        let mut status = self.status_without_survival(&protocol);
+        status.survival = self.survival(&protocol, &status);
+        if let Some(survival) = &status.survival {
+            status.failover_ms = survival.without.get(&status.node_id).copied().flatten();
+        }
+        status
+    }
+
+    fn status_without_survival(&self, protocol: &NodeStatus) -> Status {
         let stats = self.engine().stats();
         let space = self.replica().disk_space();
         let latency = self.appends.latency();
@@ -101,7 +106,7 @@ impl Log {
         let is_live = self.storage.check().is_ok()
             && protocol.at.is_some_and(|last_run| last_run.elapsed() < LOOP_STUCK_AFTER);
         let not_ready_because = if is_live {
-            self.why_not_ready(&protocol, &certificates)
+            self.why_not_ready(protocol, &certificates)
         } else {
             Some("the storage has failed or is not responding".to_owned())
         };
@@ -120,8 +125,9 @@ impl Log {
             leader: protocol.leader.map(NodeId::get),
             leader_address: protocol.leader.and_then(|leader| self.site.address_of(leader)),
             epoch: protocol.epoch.get(),
-            members: protocol.members.iter().map(|node| node.get()).collect(),
-            failover_ms: self.failover_ms(&protocol),
+            members: protocol.joined_members().map(NodeId::get).collect(),
+            awaited: protocol.awaited.iter().map(|node| node.get()).collect(),
+            second_copy: protocol.second_copy,
             log_id: Some(self.storage.identity().log_id),
             first_lsn: stats.first_lsn.get(),
             durable_lsn: stats.durable_lsn.get(),
@@ -144,10 +150,11 @@ impl Log {
             append_p50_ms: latency.map(|latency| latency.p50_ms),
             append_p99_ms: latency.map(|latency| latency.p99_ms),
             damaged_segments: self.replica().damaged_segments(),
-            mismatches: mismatch_statuses(&protocol),
+            mismatches: mismatch_statuses(protocol),
             missing_lsn: protocol.missing_lsn.map(Lsn::get),
-            followers: self.follower_statuses(&protocol),
+            followers: self.follower_statuses(protocol),
             learners_behind_bytes: protocol.learners_behind_bytes.clone(),
+            learners_catch_up_ms: protocol.learners_catch_up_ms.clone(),
             certificates,
             archive: Some(self.engine().archive()),
             backup: self.backup_status(),
@@ -155,7 +162,7 @@ impl Log {
             compaction: self.streams.get().map(ReplicaStreams::compaction),
             compaction_refused_because: self.compaction_refusal.lock().clone(),
             jobs: self.engine().jobs(),
-            counters: counters(&stats, &protocol),
+            counters: counters(&stats, protocol),
             links: self.site.peers.links(),
             events: self.site.event_sink.counts(),
             // The server adds what concerns the whole process.
@@ -179,51 +186,6 @@ impl Log {
         !self.site.config.has_other_replicas()
             && protocol.members.len() <= 1
             && protocol.connected.is_empty()
-    }
-
-    /// How long appends would stall if this leader failed now: the election timeout, and one change
-    /// of the register. `None` if this node does not lead, if failover is not automatic, or if too
-    /// few nodes would be left.
-    fn failover_ms(&self, protocol: &NodeStatus) -> Option<u64> {
-        if protocol.role != Role::Leader {
-            return None;
-        }
-        let register_ms = protocol.register_ms?;
-        // A new member gets its vote in the register some seconds after it is a member of the log.
-        if self.site.are_voters_changing() {
-            return None;
-        }
-
-        let config = &self.site.config;
-        let is_one_of_two = config.other_replica().is_some();
-        let followers_needed = if is_one_of_two && self.register_survives_leader_loss() {
-            // The other replica can continue alone.
-            1
-        } else {
-            commit_quorum(protocol.members.len())
-        };
-        if protocol.is_alone || followers_in_service(protocol) < followers_needed {
-            return None;
-        }
-
-        let heartbeat_ms = in_ms(config.heartbeat_interval);
-        let lease_ms = LEASE_HEARTBEATS * heartbeat_ms;
-        // The safety margin for clocks that run at different rates.
-        let drift_ms = lease_ms.div_ceil(DRIFT);
-        // In a cluster of two replicas, the survivor also waits this long before it runs alone.
-        let alone_ms = if is_one_of_two { ALONE_HEARTBEATS * heartbeat_ms } else { 0 };
-        Some(protocol.heartbeat_pause_ms + lease_ms + drift_ms + alone_ms + register_ms)
-    }
-
-    /// In a cluster of two replicas: whether the register would still be available if this node
-    /// failed.
-    fn register_survives_leader_loss(&self) -> bool {
-        let config = &self.site.config;
-        match config.coordination {
-            Coordination::Manual => false,
-            Coordination::Quorum => config.witness.is_some_and(|node| self.site.is_connected(node)),
-            Coordination::Register(_) => true,
-        }
     }
 }
 

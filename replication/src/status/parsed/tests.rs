@@ -11,6 +11,7 @@ use crate::status::report::{
     BackupStatus, FollowerStatus, LoadedTokens, LogStatus, MismatchStatus, Role, Status,
 };
 use crate::status::settings::{OtherValue, SettingDifference};
+use crate::status::survival::Survival;
 use crate::transport::CertificateStatus;
 
 /// A status in which each optional field has a value, and each list an entry.
@@ -30,6 +31,7 @@ fn full_status() -> Status {
     job.last_error = Some(text());
     Status {
         learners_behind_bytes: [(4, 4096)].into(),
+        learners_catch_up_ms: [(4, Some(9000))].into(),
         build_commit: Some(text()),
         zone: Some(text()),
         setting_differences: vec![SettingDifference {
@@ -41,10 +43,18 @@ fn full_status() -> Status {
         leader: Some(1),
         leader_address: Some(text()),
         members: vec![1, 2],
+        awaited: vec![3],
         failover_ms: Some(250),
+        survival: Some(Survival {
+            pause_ms: Some(250),
+            without: [(1, Some(250))].into(),
+            warning: Some(text()),
+            ..Survival::default()
+        }),
         log_id: Some(7),
         degraded_because: Some(text()),
         refuses_because: Some(text()),
+        clients_refused_because: Some(text()),
         not_ready_because: Some(text()),
         clock_ahead_ms: -3,
         log_bytes: u64::MAX,
@@ -57,7 +67,7 @@ fn full_status() -> Status {
         damaged_segments: vec![4],
         mismatches: vec![MismatchStatus { segment: 5, node_id: Some(2) }],
         missing_lsn: Some(9),
-        followers: vec![FollowerStatus::default()],
+        followers: vec![FollowerStatus { catch_up_ms: Some(0), ..FollowerStatus::default() }],
         // It has expired, and so has a warning.
         certificates: vec![CertificateStatus::default()],
         archive: Some(archive),

@@ -162,6 +162,31 @@ pub(super) const LOG_METRICS: &[Metric<ParsedStatus>] = &[
         help: "Estimated time for which appends would be unavailable if this leader failed now.",
     },
     Metric {
+        name: "voters",
+        source: Number(|log| log.survival.as_ref()?.voters),
+        help: "Number of voters that the log should have.",
+    },
+    Metric {
+        name: "spare_nodes",
+        source: Number(|log| log.survival.as_ref()?.spare_nodes),
+        help: "Number of nodes that may fail now, whichever they are.",
+    },
+    Metric {
+        name: "pause_seconds",
+        source: Millis(|log| log.survival.as_ref()?.pause_ms),
+        help: "Estimated longest pause of appends if that many nodes failed now.",
+    },
+    Metric {
+        name: "lost_with_leader_records",
+        source: Number(|log| log.survival.as_ref()?.lost_with_leader),
+        help: "Acknowledged records that would be lost with the leader's disk.",
+    },
+    Metric {
+        name: "lost_with_cluster_records",
+        source: Number(|log| log.survival.as_ref()?.lost_with_cluster),
+        help: "Acknowledged records that are in no backup, and would be lost with all disks.",
+    },
+    Metric {
         name: "backup_age_seconds",
         source: Millis(|log| log.backup.as_ref()?.age_ms),
         help: "Backup lag: time since the backup last had every committed record.",
@@ -299,7 +324,12 @@ pub(super) const FOLLOWER_METRICS: &[Metric<ParsedFollower>] = &[
     Metric {
         name: "follower_behind_seconds",
         source: Millis(|follower| follower.behind_ms),
-        help: "Replication lag: time since the follower last had all records.",
+        help: "Replication lag: the follower has all records that the leader had this long ago.",
+    },
+    Metric {
+        name: "follower_catch_up_seconds",
+        source: Millis(|follower| follower.catch_up_ms.value().copied()),
+        help: "Estimated time until the follower has caught up. Absent if it does not gain.",
     },
     Metric {
         name: "follower_in_service",

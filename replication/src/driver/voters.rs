@@ -1,0 +1,62 @@
+//! What a leader knows about the voters that its log should have. `status_source` collects it, and
+//! `crate::status::survival` derives from it which failures the log survives.
+
+use std::collections::BTreeMap;
+
+use cairnlog_engine::Lsn;
+
+use crate::protocol::node_id::NodeId;
+
+/// The voters of a log, and the timeouts after which the others continue without one.
+#[derive(Clone, Debug)]
+pub(crate) struct Voters {
+    pub(crate) leader: NodeId,
+    /// All other nodes that vote, or should. Standbys and removed nodes are not listed.
+    pub(crate) others: BTreeMap<NodeId, Voter>,
+    /// The number of present members, from which the quorum follows.
+    pub(crate) member_count: usize,
+    /// How long the followers wait for a silent leader.
+    pub(crate) election_timeout_ms: u64,
+    /// If one of two replicas may continue alone: how long it waits for the other.
+    pub(crate) alone_after_ms: Option<u64>,
+    /// If the leader may acknowledge records without a quorum: how long it waits for one.
+    pub(crate) degrade_after_ms: Option<u64>,
+}
+
+/// A node that votes, or should.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Voter {
+    pub(crate) state: VoterState,
+    /// The round trip of heartbeats, rounded down to whole heartbeat intervals.
+    pub(crate) round_trip_ms: u64,
+    /// For how long it has lacked a record or ignored heartbeats, on its present connection.
+    pub(crate) late_ms: u64,
+}
+
+/// Whether a quorum could count on a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum VoterState {
+    /// It would have the present end of the log after this time.
+    Counts {
+        drain_ms: u64,
+    },
+    /// It has fallen behind, or its flow has just started, and it has stored nothing since.
+    Unmeasured,
+    /// It has stored nothing for so long that the level `all` does not wait for it.
+    OutOfService,
+    /// Its disk has no room for another segment.
+    Full,
+    /// It is no member yet, or its directory is new or has lost records.
+    Learner,
+    /// It is connected, but does not respond to heartbeats.
+    Silent,
+    Disconnected,
+}
+
+/// How much of the log another replica has.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SecondCopy {
+    pub(crate) end_lsn: Lsn,
+    pub(crate) behind_bytes: u64,
+    pub(crate) behind_ms: u64,
+}

@@ -1,0 +1,48 @@
+//! Collects what `crate::status::survival` needs besides the state of the event loop: the epoch
+//! store, the witness, the acknowledgements and the backup.
+
+use crate::driver::node_status::NodeStatus;
+use crate::node::Log;
+use crate::status::report::Status;
+use crate::status::survival::{Cluster, EpochStore, Records, Survival, Witness};
+
+impl Log {
+    /// `None` unless this node leads. `status` has all fields that do not derive from the result.
+    pub(super) fn survival(&self, protocol: &NodeStatus, status: &Status) -> Option<Survival> {
+        let voters = protocol.voters.as_ref()?;
+        let witness = self.site.config.witness;
+        let witness =
+            witness.map(|node| Witness { node, is_connected: self.site.is_connected(node) });
+        let acknowledged_lsn = status.commit_lsn.max(self.appends.unreplicated_ack_lsn());
+        let records = Records {
+            first_lsn: status.first_lsn,
+            acknowledged_lsn: acknowledged_lsn.min(status.end_lsn),
+            safe_lsn: status.end_lsn.saturating_sub(status.at_risk()?.records),
+            backup_lsn: status.backup.as_ref().map_or(0, |backup| backup.end_lsn),
+        };
+        Some(Cluster { voters, store: self.epoch_store(protocol), witness }.survival(records))
+    }
+
+    fn epoch_store(&self, protocol: &NodeStatus) -> EpochStore {
+        let latency_ms = match protocol.register_ms {
+            Some(latency_ms) => latency_ms,
+            None if protocol.register.failure.is_some() => return EpochStore::Failing,
+            None => return EpochStore::Unavailable,
+        };
+        // Until the first commit, an election may also need the votes of earlier members. A new
+        // member gets its vote in the store some seconds after it is a member of the log.
+        if !protocol.has_committed || self.site.are_voters_changing() {
+            return EpochStore::Unavailable;
+        }
+        let Some(store) = self.site.quorum_store() else {
+            return EpochStore::External { latency_ms };
+        };
+        let Some(group) = store.group() else { return EpochStore::Unavailable };
+
+        let voter_count = group.nodes.len();
+        let mut connected = group.nodes;
+        connected.retain(|node| *node == self.site.config.node || self.site.is_connected(*node));
+        let (leader, election_ms) = (group.leader, group.election_ms);
+        EpochStore::OnNodes { latency_ms, voter_count, connected, leader, election_ms }
+    }
+}

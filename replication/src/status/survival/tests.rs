@@ -1,0 +1,149 @@
+//! Tests the calculation for each kind of cluster. Node 1 leads.
+
+use super::VoterState::{Counts, Disconnected, Full, Learner, OutOfService, Silent, Unmeasured};
+use super::*;
+
+const ELECTION_MS: u64 = 300;
+const STORE_MS: u64 = 7;
+const STORE_ELECTION_MS: u64 = 500;
+const ALONE_MS: u64 = 600;
+const FAILOVER_MS: u64 = ELECTION_MS + STORE_MS;
+const EXTERNAL: EpochStore = EpochStore::External { latency_ms: STORE_MS };
+const IN_STEP: VoterState = Counts { drain_ms: 0 };
+
+fn node(number: u64) -> NodeId {
+    NodeId::new(number).expect("not 0")
+}
+
+/// The followers are the nodes from 2 on, and have been in these states for long.
+fn voters(states: &[VoterState]) -> Voters {
+    let voter = |state: &VoterState| Voter { state: *state, round_trip_ms: 0, late_ms: LASTING_MS };
+    Voters {
+        leader: node(1),
+        others: (2..).map(node).zip(states.iter().map(voter)).collect(),
+        member_count: states.len() + 1,
+        election_timeout_ms: ELECTION_MS,
+        alone_after_ms: None,
+        degrade_after_ms: None,
+    }
+}
+
+fn survival(voters: &Voters, store: EpochStore) -> Survival {
+    Cluster { voters, store, witness: None }.survival(Records::default())
+}
+
+fn pauses(survival: &Survival) -> Vec<Option<u64>> {
+    survival.without.values().copied().collect()
+}
+
+#[test]
+fn a_minority_of_healthy_nodes_may_fail() {
+    for (count, spare_nodes) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2), (12, 5)] {
+        let found = survival(&voters(&vec![IN_STEP; count - 1]), EXTERNAL);
+        assert_eq!((found.voters, found.spare_nodes), (count, spare_nodes));
+        assert_eq!(found.pause_ms, (spare_nodes > 0).then_some(FAILOVER_MS), "{count}");
+        assert_eq!(found.warning, None);
+    }
+}
+
+#[test]
+fn the_pause_includes_the_follower_that_the_quorum_would_need() {
+    let slow = Counts { drain_ms: 20_000 };
+    let three = survival(&voters(&[IN_STEP, slow]), EXTERNAL);
+    assert_eq!(pauses(&three), [Some(FAILOVER_MS + 20_000), Some(20_000), Some(0)]);
+    assert_eq!((three.spare_nodes, three.pause_ms), (1, Some(FAILOVER_MS + 20_000)));
+    assert!(three.warning.unwrap().contains("node 3 would first need 20 s"));
+
+    let five = survival(&voters(&[IN_STEP, slow, IN_STEP, IN_STEP]), EXTERNAL);
+    assert_eq!(pauses(&five)[..2], [Some(FAILOVER_MS), Some(0)]);
+    assert_eq!((five.spare_nodes, five.pause_ms), (2, Some(FAILOVER_MS + 20_000)));
+}
+
+#[test]
+fn an_election_among_distant_nodes_takes_round_trips() {
+    let mut distant = voters(&[IN_STEP, IN_STEP]);
+    distant.others.get_mut(&node(3)).unwrap().round_trip_ms = 80;
+    assert_eq!(pauses(&survival(&distant, EXTERNAL)), [Some(FAILOVER_MS + 320), Some(0), Some(0)]);
+}
+
+#[test]
+fn a_follower_that_cannot_store_records_is_no_spare() {
+    for state in [Unmeasured, OutOfService, Full, Learner, Silent, Disconnected] {
+        let three = survival(&voters(&[state, IN_STEP]), EXTERNAL);
+        assert_eq!((three.spare_nodes, three.pause_ms), (0, None), "{state:?}");
+        assert_eq!(pauses(&three), [None, Some(0), None], "{state:?}");
+        assert!(three.warning.unwrap().contains("node 2 "), "{state:?}");
+        let five = survival(&voters(&[state, IN_STEP, IN_STEP, IN_STEP]), EXTERNAL);
+        assert_eq!(five.spare_nodes, 1, "{state:?}");
+    }
+}
+
+/// SURVIVAL-2.
+#[test]
+fn only_a_lasting_lag_is_a_warning() {
+    for state in [Unmeasured, Silent, Counts { drain_ms: 60_000 }] {
+        let mut late = voters(&[IN_STEP, state]);
+        late.others.get_mut(&node(3)).unwrap().late_ms = LASTING_MS - 1;
+        assert_eq!(survival(&late, EXTERNAL).warning, None, "{state:?}");
+    }
+    assert_eq!(survival(&voters(&[IN_STEP, Counts { drain_ms: 3000 }]), EXTERNAL).warning, None);
+}
+
+#[test]
+fn one_of_two_continues_only_with_the_witness() {
+    let of_pair = |partner, connected: &[u64]| {
+        let voters = Voters { alone_after_ms: Some(ALONE_MS), ..voters(&[partner]) };
+        let store = EpochStore::OnNodes {
+            latency_ms: STORE_MS,
+            voter_count: 3,
+            connected: connected.iter().copied().map(node).collect(),
+            leader: Some(node(2)),
+            election_ms: STORE_ELECTION_MS,
+        };
+        let witness = Some(Witness { node: node(3), is_connected: connected.contains(&3) });
+        Cluster { voters: &voters, store, witness }.survival(Records::default())
+    };
+    let healthy = of_pair(IN_STEP, &[1, 2, 3]);
+    let without_partner_ms = ALONE_MS + STORE_MS + STORE_ELECTION_MS;
+    assert_eq!(pauses(&healthy), [Some(FAILOVER_MS + ALONE_MS), Some(without_partner_ms), Some(0)]);
+    assert_eq!((healthy.voters, healthy.spare_nodes, healthy.warning), (2, 1, None));
+
+    let without_witness = of_pair(IN_STEP, &[1, 2]);
+    assert_eq!(pauses(&without_witness), [None, None, Some(0)]);
+    assert!(without_witness.warning.unwrap().contains("the witness, node 3"));
+    assert_eq!(pauses(&of_pair(Silent, &[1, 2, 3])), [None, Some(without_partner_ms), None]);
+}
+
+#[test]
+fn no_leader_is_replaced_without_an_epoch_store() {
+    let three = voters(&[IN_STEP, IN_STEP]);
+    let manual = survival(&three, EpochStore::Unavailable);
+    assert_eq!(pauses(&manual), [None, Some(0), Some(0)]);
+    assert_eq!((manual.spare_nodes, manual.warning), (0, None));
+    assert!(survival(&three, EpochStore::Failing).warning.unwrap().contains("epoch store"));
+
+    let degrading = Voters { degrade_after_ms: Some(900), ..voters(&[IN_STEP]) };
+    assert_eq!(pauses(&survival(&degrading, EpochStore::Unavailable)), [None, Some(900)]);
+}
+
+#[test]
+fn a_sole_member_is_judged_against_the_voters_that_it_should_have() {
+    let restored = Voters { member_count: 1, ..voters(&[Disconnected, Learner]) };
+    let found = survival(&restored, EXTERNAL);
+    assert_eq!((found.voters, found.spare_nodes), (3, 0));
+    assert_eq!(pauses(&found), [None, Some(0), Some(0)]);
+    assert!(found.warning.unwrap().contains("node 3 is not a voter"));
+}
+
+#[test]
+fn only_acknowledged_records_are_lost() {
+    let lost = |states: &[VoterState], records| {
+        let cluster = Cluster { voters: &voters(states), store: EXTERNAL, witness: None };
+        let found = cluster.survival(records);
+        (found.lost_with_leader, found.lost_with_cluster)
+    };
+    let records = Records { first_lsn: 20, acknowledged_lsn: 90, safe_lsn: 85, backup_lsn: 60 };
+    assert_eq!(lost(&[IN_STEP, IN_STEP], records), (5, 30));
+    assert_eq!(lost(&[IN_STEP, IN_STEP], Records { safe_lsn: 95, ..records }), (0, 30));
+    assert_eq!(lost(&[], Records { backup_lsn: 0, ..records }), (70, 70));
+}
