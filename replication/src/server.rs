@@ -22,6 +22,7 @@ pub(crate) mod node_client;
 mod peers;
 pub(crate) mod predecessor;
 mod reading;
+mod refusals;
 mod renewal;
 mod session;
 mod shutdown;
@@ -29,6 +30,7 @@ mod spreading;
 mod usage;
 
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use cairnlog_engine::streams::LogEntry;
 use parking_lot::Mutex;
@@ -38,6 +40,7 @@ use crate::status::report::{LoadedTokens, LogStatus, Role, Status};
 use crate::traffic::Traffic;
 use logs::Logs;
 use memory::ClientMemory;
+use refusals::Refusals;
 
 #[allow(deprecated, reason = "they are released")]
 pub use crate::compat::server::{Server, ServerConfig};
@@ -50,6 +53,7 @@ pub(crate) struct Process {
     pub(crate) node: Arc<LocalNode>,
     /// The memory budget that all clients share.
     memory: Arc<ClientMemory>,
+    refusals: Arc<Refusals>,
     /// Counts the clients of all front ends.
     pub(crate) traffic: Arc<Traffic>,
     /// The logs besides log 1.
@@ -67,6 +71,8 @@ impl Process {
             status.counters.extend(self.memory.counters());
         }
         if self.node.site.log_number() == 1 {
+            status.counters.extend(self.refusals.counters());
+            status.clients_refused_because = self.refusals.recent_reason(Instant::now());
             status.advertised.clone_from(&self.node.site.config.advertised);
             status.token_file.clone_from(&self.token_file.lock());
             status.setting_differences = self.node.site.peers.setting_differences(&status.members);

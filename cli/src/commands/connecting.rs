@@ -54,8 +54,13 @@ pub(super) fn run_with<T>(
     result
 }
 
-/// The client configuration for these servers.
+/// The configuration for an operator's command, which gets in even if a server refuses clients.
 pub(super) fn config(cluster: &Cluster) -> ClientConfig {
+    client_config(cluster).for_operator()
+}
+
+/// The configuration for a command that appends or reads. Many of these may run for a long time.
+pub(super) fn client_config(cluster: &Cluster) -> ClientConfig {
     if let Some(folder) = &cluster.tls_dir {
         // Warn only once, because some commands connect several times.
         static ONCE: Once = Once::new();
@@ -91,11 +96,20 @@ pub(super) fn print_slow_connect(slow: &SlowConnect) {
 }
 
 pub(super) async fn connect(cluster: &Cluster) -> Result<Client, Failure> {
+    connect_to_cluster(cluster, config(cluster)).await
+}
+
+/// Connects with [`client_config`].
+pub(super) async fn connect_as_client(cluster: &Cluster) -> Result<Client, Failure> {
+    connect_to_cluster(cluster, client_config(cluster)).await
+}
+
+async fn connect_to_cluster(cluster: &Cluster, config: ClientConfig) -> Result<Client, Failure> {
     if !cluster.is_guess {
-        return connect_with(config(cluster)).await;
+        return connect_with(config).await;
     }
     // The user may have forgotten a flag, and should not wait for the whole deadline.
-    let connecting = connect_with(config(cluster).on_slow_connect(|_| ()));
+    let connecting = connect_with(config.on_slow_connect(|_| ()));
     timeout(LOCAL_SERVER_TIMEOUT, connecting).await.unwrap_or_else(|_elapsed| {
         let address = cluster.servers.join(",");
         Err(format!("no server answers at {address}: use --dir DIR or --server ADDR").into())

@@ -43,7 +43,7 @@ pub(crate) fn run(args: &ReadArgs, shortfalls: &Shortfalls) -> Result<(), Failur
                 salvage::print_stream(args, path, name, &mut printer, shortfalls)
             }
             location => {
-                let result = Streams::with(location, Access::Read, |streams| {
+                let result = Streams::with(location, Access::Consume, |streams| {
                     print_stream(args, streams, name, &mut printer)
                 });
                 salvage::report_hidden_records(args, location, name, &mut printer, shortfalls)?;
@@ -144,7 +144,7 @@ async fn print_log_from_servers(
     cluster: &Cluster,
     printer: &mut Printer<'_>,
 ) -> Result<(), Failure> {
-    let client = connecting::connect(cluster).await?;
+    let client = connecting::connect_as_client(cluster).await?;
     left_out::report_using_client(cluster, &client).await;
 
     let mut options = ReadOptions::default().with_follow(printer.follows()).with_skip_removed(true);

@@ -42,6 +42,8 @@ pub(super) enum Streams<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
     Read,
+    /// The command reads for a user, possibly without end, and so is not an operator's command.
+    Consume,
     /// The command appends, and closes its connection gracefully at the end.
     Append,
 }
@@ -83,7 +85,10 @@ impl Streams<'_> {
             Location::Servers(cluster) => cluster,
         };
         connecting::run_with(Builder::new_multi_thread().worker_threads(1), |runtime| {
-            let client = runtime.block_on(connecting::connect(cluster))?;
+            let client = match access {
+                Access::Consume => runtime.block_on(connecting::connect_as_client(cluster))?,
+                Access::Read | Access::Append => runtime.block_on(connecting::connect(cluster))?,
+            };
             let result = work(&Streams::Servers { runtime, client: client.clone() })?;
             if access == Access::Append {
                 runtime.block_on(client.close());

@@ -69,9 +69,9 @@ pub(crate) fn run(args: &WorkArgs) -> Result<(), Failure> {
 async fn work(args: &WorkArgs) -> Result<(), Failure> {
     let stop = StopListener::listen()?;
     let mut cluster = args.cluster.clone();
-    // `work` has its own `--log` argument, but `connecting::config` reads the log from `cluster`.
+    // `work` has its own `--log` argument, but the configuration takes the log from `cluster`.
     cluster.log = args.log.number;
-    let mut config = connecting::config(&cluster);
+    let mut config = connecting::client_config(&cluster);
     let outage = OutageReporter::new(OUTAGE_MESSAGES, config.deadline);
     // With `--once`, the client's deadline applies. Otherwise the worker retries indefinitely.
     if !args.once {

@@ -2,6 +2,7 @@
 //! and `kill -9`.
 
 mod contract;
+mod crowd;
 mod health;
 mod install;
 pub(crate) mod memory;

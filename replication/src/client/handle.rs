@@ -19,7 +19,7 @@ use crate::Lsn;
 #[cfg(feature = "server")]
 use crate::backup;
 use crate::protocol::members::MembershipChange;
-use crate::transport::{Endpoint, Limits, Security};
+use crate::transport::{Caller, Endpoint, Limits, Security};
 use crate::wire::messages::{Request, Response};
 
 /// A backup searches for the leader for this long, and then begins at any node.
@@ -60,6 +60,7 @@ impl Client {
         let limits = Limits { round_trip_ms, ..Limits::default() };
         let endpoint = security.and_then(|security| Endpoint::client(&security, &limits));
         let endpoint = endpoint.map_err(|error| ClientError::permanent(error.to_string()))?;
+        let endpoint = endpoint.calling_as(config.caller);
 
         let dial =
             Quic { endpoint: endpoint.for_log(config.log), tls_folder: config.tls_folder.clone() };
@@ -76,6 +77,7 @@ impl Client {
         leader_source: LeaderSource,
     ) -> Client {
         let tls_folder = config.tls_folder.clone();
+        let endpoint = endpoint.calling_as(Caller::Node);
         let cluster = Cluster::new(config, Box::new(Quic { endpoint, tls_folder }));
         if leader_source == LeaderSource::OwnNode {
             cluster.disable_leader_watch();

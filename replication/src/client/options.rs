@@ -12,6 +12,7 @@ use super::error::ClientError;
 use super::slow_connect::SlowConnect;
 use crate::Lsn;
 use crate::setters::setters;
+use crate::transport::Caller;
 use crate::wire::request::{self, Sequence};
 
 /// How a [`Client`](crate::Client) reaches a cluster.
@@ -42,6 +43,7 @@ pub struct ClientConfig {
     pub backoff_min: Duration,
     /// The longest pause before any retry. Default: 2 s.
     pub backoff_max: Duration,
+    pub(crate) caller: Caller,
     pub(crate) slow_connect_handler: Option<Handler<SlowConnect, ()>>,
     pub(crate) failed_attempt_handler: Option<Handler<ClientError, bool>>,
 }
@@ -78,6 +80,7 @@ impl ClientConfig {
             in_flight_bytes_max: 17 << 20,
             backoff_min: Duration::from_millis(20),
             backoff_max: Duration::from_secs(2),
+            caller: Caller::Client,
             slow_connect_handler: None,
             failed_attempt_handler: None,
         }
@@ -112,6 +115,14 @@ impl ClientConfig {
         handler: impl Fn(&ClientError) -> bool + Send + Sync + 'static,
     ) -> ClientConfig {
         self.failed_attempt_handler = Some(Handler(Arc::new(handler)));
+        self
+    }
+
+    /// Lets the client use the few connections that servers reserve for operators' commands.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_operator(mut self) -> ClientConfig {
+        self.caller = Caller::Operator;
         self
     }
 

@@ -7,6 +7,7 @@ use std::future::ready;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Instant;
 
 use cairnlog_engine::OpenError;
 use parking_lot::Mutex;
@@ -16,6 +17,7 @@ use super::logs::{Logs, NodeSlot};
 use super::memory::ClientMemory;
 use super::node_client::NodeClient;
 use super::predecessor::retry_while_in_use;
+use super::refusals::Refusals;
 use super::{Process, ServerError, logs, renewal, session};
 use crate::driver::storage::Storage;
 use crate::events::queue::EventSink;
@@ -31,8 +33,8 @@ use crate::traffic::Traffic;
 use crate::transport::{Endpoint, TransportError};
 
 /// Maximum number of lanes (QUIC streams with requests) that are served at once, for all clients
-/// together.
-pub(super) const LANES_MAX: u32 = 1 << 16;
+/// together. The memory for clients runs out long before, so they leave lanes for nodes.
+pub(super) const LANES_MAX: u32 = 1 << 24;
 
 /// A running server. Clones are cheap and refer to the same server.
 #[derive(Clone)]
@@ -89,6 +91,15 @@ impl Server {
         }
         event_sink.count(EventKind::Serving);
 
+        let clients_max = ClientMemory::clients_max(config.client_memory_bytes);
+        let refusals = Arc::new(Refusals::new(clients_max, Arc::clone(&event_sink)));
+        let reported = Arc::downgrade(&refusals);
+        endpoint.on_refusal(Box::new(move |address| {
+            if let Some(refusals) = reported.upgrade() {
+                refusals.record(address, Instant::now());
+            }
+        }));
+
         let lanes = Arc::new(Semaphore::new(usize::try_from(LANES_MAX).unwrap_or(usize::MAX)));
         let host = Host {
             request_permits: lanes,
@@ -103,6 +114,7 @@ impl Server {
         let process = Arc::new(Process {
             node: Arc::new(node),
             memory,
+            refusals,
             traffic,
             logs,
             administration,
@@ -179,8 +191,10 @@ impl ServerConfig {
 
 fn bind(config: &ServerConfig) -> Result<Endpoint, ServerError> {
     let security = config.security()?;
+    let mut limits = config.limits();
+    limits.connections_max = ClientMemory::clients_max(config.client_memory_bytes);
     let control = config.congestion_control;
-    let endpoint = Endpoint::bind_with(config.listen, &security, &config.limits(), control)?;
+    let endpoint = Endpoint::bind_with(config.listen, &security, &limits, control)?;
     endpoint.answer_as(config.node);
     Ok(endpoint)
 }

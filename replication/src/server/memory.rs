@@ -3,17 +3,18 @@
 //! The limit is divided into *shares*, each a semaphore for one purpose. Every connection also has
 //! a small reserve of its own, so that it can always make progress. The shares are granted first
 //! come, first served. While a client waits for memory, the server neither reads from it nor
-//! responds, so QUIC flow control slows the client down. Connections between nodes do not use this
-//! memory.
+//! responds, so QUIC flow control slows the client down. Peer connections do not use this memory.
+//! A node's client connection uses it only beyond its own reserve.
 //!
 //! The table gives the size of each share, in units of 1/[`PARTS`] of the limit. A slow client can
-//! hold memory of the first four shares for a long time. The last share is held only during a disk
+//! hold memory of the first five shares for a long time. The last share is held only during a disk
 //! read, which never waits for a client.
 //!
 //! | parts | for |
 //! | --- | --- |
 //! | 12 | connections: [`CONNECTION_BYTES`] each |
-//! | 5 | larger windows and further lanes |
+//! | 4 | larger windows and further lanes |
+//! | 1 | the same for nodes, and further lanes of operators' commands |
 //! | 4 | requests: frames and pending appends; an eighth is for the records of complete frames |
 //! | 4 | responses that were not sent |
 //! | 7 | reading from the disk |
@@ -30,6 +31,8 @@
 //!      reads less than 128 KiB in [`IDLE_CHECKS_MAX`] s. Test: `a_storm_stays_below_the_bound`.
 //!  CLIENT-MEMORY-4. If there are several logs, the requests to one of them hold at most half of
 //!      their share, or one longer frame. Test: `one_log_leaves_memory_for_the_others`.
+//!  CLIENT-MEMORY-5. What clients can hold without end, connections and lanes, leaves some for
+//!      nodes and operators. Test: `clients_leave_memory_for_nodes_and_operators`.
 //!
 //! Bounds: a frame longer than its share uses all of it.
 //! Units: bytes.
@@ -50,14 +53,16 @@ use crate::node::CommittedLogs;
 use crate::node::config::ServerConfig;
 use crate::traffic::ConnectionMeter;
 use crate::transport::{
-    CLIENT_WINDOW_BYTES_MIN, ClientConnection, LOG_MAX, TransportError, poll_once,
+    CLIENT_WINDOW_BYTES_MIN, Caller, ClientConnection, LOG_MAX, OPERATOR_PLACES, TransportError,
+    poll_once,
 };
 use crate::wire::request::RECORDS_MAX;
 
 // The division of the limit, as in the table above.
 const PARTS: usize = 32;
 const CONNECTION_PARTS: usize = 12;
-const EXTRA_PARTS: usize = 5;
+const EXTRA_PARTS: usize = 4;
+const PRIVILEGED_PARTS: usize = 1;
 const REQUEST_PARTS: usize = 4;
 const RESPONSE_PARTS: usize = 4;
 const READ_PARTS: usize = 7;
@@ -132,8 +137,12 @@ impl Share {
         permit.expect("the semaphore is never closed")
     }
 
+    fn free_bytes(&self) -> usize {
+        self.free.available_permits()
+    }
+
     fn used_bytes(&self) -> usize {
-        self.bytes - self.free.available_permits()
+        self.bytes - self.free_bytes()
     }
 
     fn has_waiters(&self) -> bool {
@@ -145,6 +154,10 @@ impl Share {
 /// each of which may hold a record of the maximum size.
 fn read_bytes(record_bytes_max: usize) -> usize {
     2 * (record_bytes_max + USUAL_BATCH_BYTES)
+}
+
+fn part_bytes(bytes_max: u64) -> usize {
+    usize::try_from(bytes_max / PARTS as u64).unwrap_or(usize::MAX).min(usize::MAX / PARTS)
 }
 
 /// The share for requests.
@@ -174,6 +187,8 @@ pub(super) struct ClientMemory {
     connections: Share,
     /// Larger windows, and the third and later lanes of connections.
     extra: Share,
+    /// Like `extra`, but not for clients.
+    privileged: Share,
     requests: Requests,
     /// If there are several logs, limits each of them to half of `requests`.
     requests_by_log: BTreeMap<u32, Requests>,
@@ -188,12 +203,13 @@ pub(super) struct ClientMemory {
 impl ClientMemory {
     pub(super) fn new(config: &ServerConfig, logs: Receiver<CommittedLogs>) -> ClientMemory {
         let bytes_max = config.client_memory_bytes;
-        let part = usize::try_from(bytes_max / PARTS as u64).unwrap_or(usize::MAX / PARTS);
+        let part = part_bytes(bytes_max);
         let request_bytes = REQUEST_PARTS * part;
         ClientMemory {
             bytes_max,
             connections: Share::new(CONNECTION_PARTS * part),
             extra: Share::new(EXTRA_PARTS * part),
+            privileged: Share::new(PRIVILEGED_PARTS * part),
             requests: Requests::new(request_bytes),
             requests_by_log: (1..=LOG_MAX)
                 .map(|log| (log, Requests::new(request_bytes / 2)))
@@ -213,12 +229,18 @@ impl ClientMemory {
         (parts * read_bytes(record_bytes_max) as u64 / READ_PARTS as u64).next_multiple_of(parts)
     }
 
+    /// How many clients may connect. The rest of the share for connections is for operators.
+    pub(super) fn clients_max(bytes_max: u64) -> usize {
+        let connections = CONNECTION_PARTS * part_bytes(bytes_max) / CONNECTION_BYTES;
+        connections.saturating_sub(OPERATOR_PLACES)
+    }
+
     /// The metrics for the status, as (name, help text, value). They report reserved memory, which
     /// is an upper bound for the memory in use.
     pub(super) fn counters(&self) -> [(&'static str, &'static str, f64); 2] {
-        let ClientMemory { connections, extra, responses, reads, .. } = self;
+        let ClientMemory { connections, extra, privileged, responses, reads, .. } = self;
         let Requests { frames, records } = &self.requests;
-        let shares = [connections, extra, frames, records, responses, reads];
+        let shares = [connections, extra, privileged, frames, records, responses, reads];
         let used: usize = shares.into_iter().map(Share::used_bytes).sum();
         #[expect(clippy::cast_precision_loss, reason = "it does not matter for metrics")]
         let as_metric = |bytes| bytes as f64;
@@ -246,16 +268,17 @@ impl ClientMemory {
         of_log.into_iter().chain([&self.requests])
     }
 
-    /// Admits a client. Returns `None` if there is no memory for another connection.
-    pub(super) fn admit(
+    /// Admits a client. The endpoint limits the connections to those that fit, so this waits only
+    /// while one that has ended releases its memory.
+    pub(super) async fn admit(
         self: &Arc<ClientMemory>,
         connection: ClientConnection,
         meter: ConnectionMeter,
         event_sink: &Arc<EventSink>,
-    ) -> Option<Arc<Client>> {
-        let reservation = self.reserve_connection()?;
+    ) -> Arc<Client> {
+        let reservation = self.reserve_connection(connection.caller()).await;
         connection.set_windows(reservation.window_bytes as u64);
-        Some(Arc::new(Client {
+        Arc::new(Client {
             memory: Arc::clone(self),
             log: connection.log(),
             connection,
@@ -266,20 +289,39 @@ impl ClientMemory {
             lanes: Share::new(RESERVED_LANES * LANE_BYTES),
             receiving: Arc::default(),
             _reservation: reservation,
-        }))
+        })
     }
 
-    fn reserve_connection(&self) -> Option<ConnectionReservation> {
-        let base = self.connections.try_take(CONNECTION_BYTES)?;
+    async fn reserve_connection(&self, caller: Caller) -> ConnectionReservation {
+        let base = match caller {
+            Caller::Node => None,
+            Caller::Client | Caller::Operator => {
+                Some(self.connections.take(CONNECTION_BYTES).await)
+            }
+        };
 
-        // Windows and lanes both use `extra`. Keep a fifth of it free for lanes.
-        let bytes_for_lanes = self.extra.bytes / EXTRA_PARTS;
-        let free = self.extra.free.available_permits().saturating_sub(bytes_for_lanes);
+        // Windows and lanes use the same shares. Keep some of each free for lanes.
+        let mut share = &self.extra;
+        let mut free = share.free_bytes().saturating_sub(share.bytes / EXTRA_PARTS);
+        let privileged_free =
+            self.privileged.free_bytes().saturating_sub(self.privileged.bytes / 2);
+        if caller == Caller::Node && privileged_free > free {
+            share = &self.privileged;
+            free = privileged_free;
+        }
         let wanted = self.window_bytes.min(free / WINDOWS_DIVISOR).max(WINDOW_BYTES_MIN);
-        let larger_window =
-            self.extra.try_take(WINDOWS_PER_CONNECTION * (wanted - WINDOW_BYTES_MIN));
+        let larger_window = share.try_take(WINDOWS_PER_CONNECTION * (wanted - WINDOW_BYTES_MIN));
         let window_bytes = if larger_window.is_some() { wanted } else { WINDOW_BYTES_MIN };
-        Some(ConnectionReservation { window_bytes, _base: base, _larger_window: larger_window })
+        ConnectionReservation { window_bytes, _base: base, _larger_window: larger_window }
+    }
+
+    /// Reserves memory for a lane beyond those of a connection's own reserve. Waits if necessary.
+    async fn reserve_further_lane(&self, caller: Caller) -> Permit {
+        tokio::select! {
+            biased;
+            extra = self.extra.take(LANE_BYTES) => extra,
+            privileged = self.privileged.take(LANE_BYTES), if caller != Caller::Client => privileged,
+        }
     }
 }
 
@@ -293,7 +335,8 @@ enum LogCount {
 /// The memory that a connection holds for as long as it lives.
 struct ConnectionReservation {
     window_bytes: usize,
-    _base: Permit,
+    /// `None` for a node.
+    _base: Option<Permit>,
     _larger_window: Option<Permit>,
 }
 
@@ -377,7 +420,7 @@ impl Client {
         tokio::select! {
             biased;
             own = self.lanes.take(LANE_BYTES) => own,
-            extra = self.memory.extra.take(LANE_BYTES) => extra,
+            further = self.memory.reserve_further_lane(self.connection.caller()) => further,
         }
     }
 

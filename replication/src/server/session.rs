@@ -68,11 +68,7 @@ async fn serve(process: Arc<Process>, connection: ClientConnection) {
     let emit = |kind| site.event_sink.emit(Event::new(kind).text("address", address.clone()));
 
     let meter = process.meter_for(connection.remote_addr());
-    let Some(client) = process.memory.admit(connection.clone(), meter, &site.event_sink) else {
-        emit(EventKind::ClientRefused);
-        connection.close("too many clients: try again later");
-        return;
-    };
+    let client = process.memory.admit(connection.clone(), meter, &site.event_sink).await;
     emit(EventKind::ClientConnected);
 
     let lifetime = lifetime(site.config.connection_lifetime);

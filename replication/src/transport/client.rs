@@ -14,6 +14,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::error::TransportError;
 use super::frames::{FrameReader, Step, poll_once};
 use super::greeting;
+use super::places::{Caller, Place};
 use super::writer::ABANDONED;
 
 /// Frames that are sent together are concatenated into chunks of up to this many bytes.
@@ -23,7 +24,7 @@ const CHUNK_BYTES_MAX: usize = 8 << 10;
 #[derive(Debug)]
 pub(super) struct ClientPermits {
     pub(super) _connection: OwnedSemaphorePermit,
-    pub(super) _client: OwnedSemaphorePermit,
+    pub(super) place: Place,
 }
 
 /// Shared by a connection and all its lanes, so that the permits are released when the last of them
@@ -58,6 +59,11 @@ impl ClientConnection {
     /// The number of the log that the connection is for. A server can host several logs.
     pub(crate) fn log(&self) -> u32 {
         greeting::log_of(&self.connection)
+    }
+
+    /// As whom a node has admitted the other side.
+    pub(crate) fn caller(&self) -> Caller {
+        Option::as_ref(&self.permit).map_or(Caller::Client, |permits| permits.place.caller)
     }
 
     /// The address of the other side.

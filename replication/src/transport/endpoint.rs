@@ -6,8 +6,8 @@
 //! Invariants
 //!  ENDPOINT-1. A slow or failed handshake does not delay other handshakes: each runs in its own
 //!      task.
-//!  ENDPOINT-2. At most `Limits::connections_max` clients are connected, and other nodes can still
-//!      connect at that limit. Test: `too_many_connections_are_refused` in `tests/quic.rs`.
+//!  ENDPOINT-2. At most `Limits::connections_max` clients are connected, and others still get their
+//!      `places`. Test: `too_many_connections_are_refused` in `tests/quic.rs`.
 //!  ENDPOINT-3. A throw-away certificate works on loopback addresses only. Test:
 //!      `throw_away_certificates_work_only_on_loopback` in `tests/quic.rs`.
 //!  ENDPOINT-4. Certificates can be renewed while the endpoint runs. Test:
@@ -41,16 +41,17 @@ use super::greeting::{self, Acceptor};
 use super::limits::{Limits, PACKET_BYTES_MAX};
 use super::names::{NameError, Names};
 use super::peer::PeerConnection;
-use super::security::{
-    CERTIFICATE_FILE, CLIENT_PROTOCOL, PEER_PROTOCOL, Security, Verification, protocol_of,
-};
+use super::places::{Caller, NODE_PLACES, OPERATOR_PLACES, Places, RefusalHandler, semaphore};
+use super::security::{CERTIFICATE_FILE, PEER_PROTOCOL, Security, Verification};
 use super::udp;
 use super::validity::CertificateStatus;
 use crate::protocol::node_id::NodeId;
 
-/// Connections allowed in addition to the limit for clients. Each peer needs two while a new
-/// connection replaces an old one, and a caller needs one until it is refused.
+/// Peer connections of one log. Each peer needs two while a new connection replaces an old one.
 const NODE_CONNECTIONS_MAX: usize = 64;
+/// Connections beyond the limit for clients. 256 of them are for handshakes, so that refused
+/// clients that keep trying leave room for others.
+const FURTHER_CONNECTIONS_MAX: usize = NODE_CONNECTIONS_MAX + NODE_PLACES + OPERATOR_PLACES + 256;
 /// How long [`Endpoint::close`] waits for the other sides to notice the close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Capacity of the queue of connections that wait for [`Endpoint::accept`].
@@ -77,6 +78,8 @@ pub struct Endpoint {
     inner: Arc<Inner>,
     /// The log that outgoing connections are for.
     log: u32,
+    /// As whom this handle connects with the client protocol.
+    caller: Caller,
 }
 
 #[derive(Debug)]
@@ -94,8 +97,7 @@ struct Inner {
     accepted: Mutex<mpsc::Receiver<Accepted>>,
     /// Limits the total number of handshakes and connections.
     permits: Arc<Semaphore>,
-    /// Limits the connections of clients, so that some of `permits` remain for nodes.
-    clients: Arc<Semaphore>,
+    places: Arc<Places>,
     is_accepting: AtomicBool,
     /// The task that accepts connections.
     acceptor: OnceLock<AbortHandle>,
@@ -186,6 +188,7 @@ impl Endpoint {
         let quinn = quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)
             .map_err(bind_error)?;
 
+        let outgoing = outgoing_settings(security, limits, control, 1, Caller::Client)?;
         let (sender, receiver) = mpsc::channel(ACCEPT_QUEUE_CAPACITY);
         let inner = Arc::new(Inner {
             verification: security.verification(),
@@ -193,12 +196,12 @@ impl Endpoint {
             warnings,
             limits: limits.clone(),
             congestion_control: control,
-            outgoing: SyncMutex::new(outgoing_settings(security, limits, control, 1)?),
+            outgoing: SyncMutex::new(outgoing),
             names: Names::default(),
             own: security.node().map_or_else(OnceLock::new, OnceLock::from),
             accepted: Mutex::new(receiver),
-            permits: semaphore(limits.connections_max.saturating_add(NODE_CONNECTIONS_MAX)),
-            clients: semaphore(limits.connections_max),
+            permits: semaphore(limits.connections_max.saturating_add(FURTHER_CONNECTIONS_MAX)),
+            places: Arc::new(Places::new(limits.connections_max)),
             is_accepting: AtomicBool::new(true),
             acceptor: OnceLock::new(),
             quinn,
@@ -207,14 +210,24 @@ impl Endpoint {
             let accepting = accept(inner.quinn.clone(), Arc::downgrade(&inner), sender);
             inner.acceptor.get_or_init(|| tokio::spawn(accepting).abort_handle());
         }
-        Ok(Endpoint { inner, log: 1 })
+        Ok(Endpoint { inner, log: 1, caller: Caller::Client })
     }
 
     /// A handle to this socket whose outgoing connections are for `log`. Also raises the connection
     /// limit, because each log has its own connections between nodes.
     pub(crate) fn for_log(&self, log: u32) -> Endpoint {
         self.inner.permits.add_permits(NODE_CONNECTIONS_MAX);
-        Endpoint { inner: Arc::clone(&self.inner), log }
+        Endpoint { log, ..self.clone() }
+    }
+
+    /// A handle to this socket that connects to servers as `caller`.
+    pub(crate) fn calling_as(&self, caller: Caller) -> Endpoint {
+        Endpoint { caller, ..self.clone() }
+    }
+
+    /// Sets the handler for callers that get no place, unless there is one.
+    pub(crate) fn on_refusal(&self, handler: RefusalHandler) {
+        let _ = self.inner.places.refusal_handler.set(handler);
     }
 
     /// The log that outgoing connections are for.
@@ -251,7 +264,7 @@ impl Endpoint {
 
         let limits = &self.inner.limits;
         let control = self.inner.congestion_control;
-        *outgoing = outgoing_settings(&security, limits, control, 1)?;
+        *outgoing = outgoing_settings(&security, limits, control, 1, Caller::Client)?;
         if self.inner.acceptor.get().is_some() {
             self.inner
                 .quinn
@@ -260,15 +273,16 @@ impl Endpoint {
         Ok(true)
     }
 
-    /// The settings for connections of this handle's log. The settings of log 1 are cached; those
-    /// of other logs are derived on each call.
+    /// The settings for connections of this handle's log. Those of a client of log 1 are cached;
+    /// the others are derived on each call.
     fn outgoing(&self) -> Result<OutgoingSettings, TransportError> {
         let first_log_settings = self.inner.outgoing.lock().clone();
-        if self.log == 1 {
+        if self.log == 1 && self.caller == Caller::Client {
             return Ok(first_log_settings);
         }
         let control = self.inner.congestion_control;
-        outgoing_settings(&first_log_settings.security, &self.inner.limits, control, self.log)
+        let security = &first_log_settings.security;
+        outgoing_settings(security, &self.inner.limits, control, self.log, self.caller)
     }
 
     /// The validity periods of the certificates in use. Empty for a throw-away certificate.
@@ -452,7 +466,8 @@ pub fn bare_endpoint(port: u16, limits: &Limits) -> Result<quinn::Endpoint, Tran
     let control = CongestionControl::default();
     let mut bare = Endpoint::open(address, &security, limits, control, None)?.inner.quinn.clone();
     bare.set_server_config(Some(incoming_settings(&security, limits, control)?));
-    bare.set_default_client_config(outgoing_settings(&security, limits, control, 1)?.peers);
+    let outgoing = outgoing_settings(&security, limits, control, 1, Caller::Client)?;
+    bare.set_default_client_config(outgoing.peers);
     Ok(bare)
 }
 
@@ -470,7 +485,7 @@ fn incoming_settings(
     config.transport_config(limits.server_config(control));
     // Limits the backlog of connection attempts. The backlog is normally short, because `accept`
     // handles each attempt at once.
-    config.max_incoming(limits.connections_max.max(1));
+    config.max_incoming(limits.connections_max.saturating_add(FURTHER_CONNECTIONS_MAX));
     Ok(config)
 }
 
@@ -479,16 +494,17 @@ fn outgoing_settings(
     limits: &Limits,
     control: CongestionControl,
     log: u32,
+    caller: Caller,
 ) -> Result<OutgoingSettings, TransportError> {
-    let client_config = |protocol, transport| {
-        let crypto = security.for_calling(&protocol_of(protocol, log))?;
+    let client_config = |protocols: &[&[u8]], transport| {
+        let crypto = security.for_calling(protocols, log)?;
         let crypto = QuicClientConfig::try_from(crypto).map_err(crypto_error)?;
         let mut config = ClientConfig::new(Arc::new(crypto));
         config.transport_config(transport);
         Ok::<_, TransportError>(config)
     };
-    let peers = client_config(PEER_PROTOCOL, limits.peer_config(log, control))?;
-    let servers = client_config(CLIENT_PROTOCOL, limits.client_config(control))?;
+    let peers = client_config(&[PEER_PROTOCOL], limits.peer_config(log, control))?;
+    let servers = client_config(caller.protocols(), limits.client_config(control))?;
     Ok(OutgoingSettings { security: security.clone(), peers, servers })
 }
 
@@ -504,10 +520,6 @@ async fn with_handshake_timeout<T>(
         Ok(result) => result,
         Err(_) => Err(connect_error(target, "it did not answer in time")),
     }
-}
-
-fn semaphore(permits: usize) -> Arc<Semaphore> {
-    Arc::new(Semaphore::new(permits.min(Semaphore::MAX_PERMITS)))
 }
 
 /// Random connection ids. With its default generator, quinn ignores packets whose id was issued by
@@ -543,7 +555,8 @@ async fn accept(quinn: quinn::Endpoint, endpoint: Weak<Inner>, accepted: mpsc::S
 
         // Under load, make callers prove their source address with a QUIC Retry packet.
         let limits = &endpoint.limits;
-        let is_under_load = endpoint.permits.available_permits() < limits.connections_max / 2;
+        let half = limits.connections_max.saturating_add(FURTHER_CONNECTIONS_MAX) / 2;
+        let is_under_load = endpoint.permits.available_permits() < half;
         if is_under_load && incoming.may_retry() && !incoming.remote_address_validated() {
             // Fails only if a retry is not allowed.
             let _ = incoming.retry();
@@ -555,7 +568,7 @@ async fn accept(quinn: quinn::Endpoint, endpoint: Weak<Inner>, accepted: mpsc::S
             own: endpoint.own.get().copied(),
             peer_window_bytes: limits.connection_window_bytes(),
             permit,
-            clients: endpoint.clients.clone(),
+            places: Arc::clone(&endpoint.places),
         };
         let handshake_max = limits.handshake_max();
         let accepted = accepted.clone();

@@ -20,13 +20,14 @@ use std::sync::Arc;
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{Connection, ReadExactError, RecvStream, VarInt};
 use rustls::pki_types::CertificateDer;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::client::{ClientConnection, ClientPermits};
 use super::endpoint::Accepted;
 use super::error::TransportError;
 use super::peer::PeerConnection;
-use super::security::{CLIENT_PROTOCOL, PEER_PROTOCOL, Verification, node_of, split_protocol};
+use super::places::{Caller, Certified, Places};
+use super::security::{PEER_PROTOCOL, Verification, node_of, split_protocol};
 use crate::layout::{Decoder, encode};
 use crate::protocol::node_id::NodeId;
 use crate::wire::frame::Fault;
@@ -58,8 +59,8 @@ pub(super) struct Acceptor {
     pub(super) peer_window_bytes: u64,
     /// Counts the new connection against the endpoint's limit.
     pub(super) permit: OwnedSemaphorePermit,
-    /// Limits the connections of clients.
-    pub(super) clients: Arc<Semaphore>,
+    /// Limits the connections that speak the client protocol.
+    pub(super) places: Arc<Places>,
 }
 
 /// Encodes the greeting of this build: number (8 bytes, 0 for none), magic, version.
@@ -158,28 +159,30 @@ pub(super) async fn accept(
     connection: Connection,
     acceptor: Acceptor,
 ) -> Result<Accepted, TransportError> {
-    let Acceptor { verification, own, peer_window_bytes, permit, clients } = acceptor;
-    let protocol = protocol_of(&connection).map(|(protocol, _)| protocol);
-    match protocol.as_deref() {
-        Some(PEER_PROTOCOL) => {
-            let window = VarInt::from_u64(peer_window_bytes).unwrap_or(VarInt::MAX);
-            connection.set_receive_window(window);
-            accept_peer(connection, verification, own, permit).await
-        }
-        Some(CLIENT_PROTOCOL) => match clients.try_acquire_owned() {
-            Ok(client) => {
-                let permits = ClientPermits { _connection: permit, _client: client };
-                accept_client(connection, own, permits).await
-            }
-            Err(_) => {
-                Err(refuse(&connection, "the server has reached its limit of client connections"))
-            }
-        },
-        _ => Err(refuse(
+    let Acceptor { verification, own, peer_window_bytes, permit, places } = acceptor;
+    let protocol = protocol_of(&connection).map(|(protocol, _)| protocol).unwrap_or_default();
+    if protocol == PEER_PROTOCOL {
+        let window = VarInt::from_u64(peer_window_bytes).unwrap_or(VarInt::MAX);
+        connection.set_receive_window(window);
+        return accept_peer(connection, verification, own, permit).await;
+    }
+    let Some(claimed) = Caller::of_protocol(&protocol) else {
+        return Err(refuse(
             &connection,
             "the connection uses neither Cairnlog's node protocol nor its client protocol",
-        )),
-    }
+        ));
+    };
+
+    let certified = match verification {
+        Verification::None => Certified::Nothing,
+        Verification::Certificates if certified_node(&connection).is_some() => Certified::Node,
+        Verification::Certificates => Certified::Client,
+    };
+    let Some(place) = places.take(claimed, certified) else {
+        places.report_refusal(connection.remote_address());
+        return Err(refuse(&connection, "the server has reached its limit of client connections"));
+    };
+    accept_client(connection, own, ClientPermits { _connection: permit, place }).await
 }
 
 async fn accept_peer(

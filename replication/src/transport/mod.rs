@@ -25,6 +25,7 @@ mod greeting;
 mod limits;
 mod names;
 mod peer;
+mod places;
 mod security;
 mod udp;
 mod validity;
@@ -53,6 +54,7 @@ pub(crate) use peer::{
     COMPACTION_VERSION, LINEAGES_VERSION, LOGS_VERSION, SKIPS_VERSION, STREAMS_VERSION,
 };
 pub use peer::{PeerConnection, PeerLink};
+pub(crate) use places::{Caller, OPERATOR_PLACES};
 pub(crate) use security::LOG_MAX;
 pub use security::Security;
 #[cfg(feature = "server")]

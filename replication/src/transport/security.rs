@@ -48,6 +48,13 @@ pub(super) const CLIENT_NAME: &str = "client.cairnlog";
 pub(super) const PEER_PROTOCOL: &[u8] = b"cairnlog-peer/1";
 /// Protocol between a client and a node.
 pub(super) const CLIENT_PROTOCOL: &[u8] = b"cairnlog-client/1";
+/// The client protocol, from an operator's command.
+pub(super) const OPERATOR_PROTOCOL: &[u8] = b"cairnlog-client/1/operator";
+/// The client protocol, from another node.
+pub(super) const NODE_CLIENT_PROTOCOL: &[u8] = b"cairnlog-client/1/node";
+/// Of the protocols that a caller offers, a node chooses the first in this list.
+const PROTOCOLS: [&[u8]; 4] =
+    [PEER_PROTOCOL, NODE_CLIENT_PROTOCOL, OPERATOR_PROTOCOL, CLIENT_PROTOCOL];
 /// Separates the ALPN protocol name from the log number. The names for log 1 have
 /// neither the separator nor a number.
 const LOG_SEPARATOR: &str = "/log-";
@@ -56,7 +63,7 @@ pub(crate) const LOG_MAX: u32 = 24;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The ALPN name that selects `protocol` and `log`.
-pub(super) fn protocol_of(protocol: &[u8], log: u32) -> Vec<u8> {
+fn protocol_of(protocol: &[u8], log: u32) -> Vec<u8> {
     let suffix = if log > 1 { format!("{LOG_SEPARATOR}{log}") } else { String::new() };
     [protocol, suffix.as_bytes()].concat()
 }
@@ -158,7 +165,7 @@ impl Security {
         };
 
         // Detects a key that does not belong to the certificate now, not at the first connection.
-        security.for_calling(PEER_PROTOCOL).map_err(|error| match error {
+        security.for_calling(&[PEER_PROTOCOL], 1).map_err(|error| match error {
             TransportError::Making(reason) => {
                 TransportError::Certificate { file: key_file, reason }
             }
@@ -254,8 +261,7 @@ impl Security {
         let mut config = builder
             .with_single_cert(self.chain.clone(), self.key.clone_key())
             .map_err(crypto_error)?;
-        let protocols_for_log =
-            |log| [PEER_PROTOCOL, CLIENT_PROTOCOL].map(|name| protocol_of(name, log));
+        let protocols_for_log = |log| PROTOCOLS.map(|name| protocol_of(name, log));
         config.alpn_protocols = (1..=LOG_MAX).flat_map(protocols_for_log).collect();
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -277,8 +283,12 @@ impl Security {
         Ok(config)
     }
 
-    /// TLS settings for connecting to a node.
-    pub(super) fn for_calling(&self, protocol: &[u8]) -> Result<ClientConfig, TransportError> {
+    /// TLS settings for connecting to a node, for one of its logs.
+    pub(super) fn for_calling(
+        &self,
+        protocols: &[&[u8]],
+        log: u32,
+    ) -> Result<ClientConfig, TransportError> {
         let verifier = NodeVerifier { provider: self.provider.clone(), roots: self.roots.clone() };
         let builder = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
@@ -292,7 +302,7 @@ impl Security {
             let key = self.key.clone_key();
             builder.with_client_auth_cert(chain, key).map_err(crypto_error)?
         };
-        config.alpn_protocols = vec![protocol.to_vec()];
+        config.alpn_protocols = protocols.iter().map(|name| protocol_of(name, log)).collect();
         config.resumption = Resumption::disabled();
         config.enable_early_data = false;
         config.enable_sni = false;

@@ -46,7 +46,7 @@ pub(super) fn run(args: &BenchArgs, cluster: &Cluster) -> Result<(), Failure> {
                    servers afterwards",
     );
 
-    let mut config = connecting::config(cluster);
+    let mut config = connecting::client_config(cluster);
     // Raise the client's byte limit, so that it does not throttle the requested concurrency.
     let name_bytes = args.stream.as_ref().map_or(0, String::len);
     let in_flight_bytes = in_flight.saturating_mul(record_bytes + name_bytes + OVERHEAD_BYTES);

@@ -18,9 +18,9 @@ fn used(share: &Share) -> usize {
 fn the_shares_add_up_to_the_limit() {
     for bytes_max in [ClientMemory::bytes_min(RECORD), 320 << 20, 1 << 30] {
         let memory = memory(bytes_max);
-        let ClientMemory { connections, extra, responses, reads, .. } = &memory;
+        let ClientMemory { connections, extra, privileged, responses, reads, .. } = &memory;
         let Requests { frames, records } = &memory.requests;
-        let shares = [connections, extra, frames, records, responses, reads];
+        let shares = [connections, extra, privileged, frames, records, responses, reads];
         let all: usize = shares.iter().map(|share| share.bytes).sum();
         assert!(all as u64 <= bytes_max, "{all} of {bytes_max}");
         assert!(reads.bytes >= memory.read_bytes);
@@ -29,15 +29,50 @@ fn the_shares_add_up_to_the_limit() {
         let shown = memory.counters().map(|(.., value)| value.to_string());
         assert_eq!(shown, ["0".to_owned(), bytes_max.to_string()]);
     }
-    let clients = memory(320 << 20).connections.bytes / CONNECTION_BYTES;
-    assert!(clients >= 1024, "as many as the transport takes");
+    assert_eq!(ClientMemory::clients_max(320 << 20), 1081, "as the reference says");
     assert!(ClientMemory::bytes_min(RECORD) < 156 << 20, "as the reference says");
 }
 
-#[test]
-fn many_clients_get_further_lanes() {
+async fn connect(
+    memory: &ClientMemory,
+    caller: Caller,
+    count: usize,
+) -> Vec<ConnectionReservation> {
+    let mut connections = Vec::new();
+    for _ in 0..count {
+        assert!(caller == Caller::Node || memory.connections.free_bytes() >= CONNECTION_BYTES);
+        connections.push(memory.reserve_connection(caller).await);
+    }
+    connections
+}
+
+/// CLIENT-MEMORY-5.
+#[tokio::test]
+async fn clients_leave_memory_for_nodes_and_operators() {
+    for bytes_max in [ClientMemory::bytes_min(RECORD), 320 << 20, 2 << 30] {
+        let memory = memory(bytes_max);
+        let lanes_of = |caller| -> Vec<Permit> {
+            std::iter::from_fn(|| {
+                // Outside of tokio's budget, which would end the series early.
+                poll_once(tokio::task::unconstrained(memory.reserve_further_lane(caller)))
+            })
+            .collect()
+        };
+        let _clients = connect(&memory, Caller::Client, ClientMemory::clients_max(bytes_max)).await;
+        let _client_lanes = lanes_of(Caller::Client);
+
+        let _operators = connect(&memory, Caller::Operator, OPERATOR_PLACES).await;
+        let nodes = connect(&memory, Caller::Node, 24).await;
+        assert!(nodes[0].window_bytes > 256 << 10, "{}", nodes[0].window_bytes);
+        assert!(lanes_of(Caller::Node).len() > 128);
+        assert!(lanes_of(Caller::Operator).len() > 128);
+    }
+}
+
+#[tokio::test]
+async fn many_clients_get_further_lanes() {
     let memory = memory(320 << 20);
-    let clients: Vec<_> = (0..200).map_while(|_| memory.reserve_connection()).collect();
+    let clients = connect(&memory, Caller::Client, 200).await;
     let lane = |_| memory.extra.try_take(LANE_BYTES);
     let lanes: Vec<_> = clients.iter().map_while(lane).collect();
     assert_eq!((clients.len(), lanes.len()), (200, 200));

@@ -1,0 +1,166 @@
+//! Limits the connections that speak the client protocol. Each needs a *place*, and some places are
+//! reserved for other nodes and for operators' commands.
+//!
+//! A caller says in the TLS handshake who it is. It also offers the plain name of the client
+//! protocol, which older nodes choose. An older caller is known only by its certificate.
+//!
+//! Invariants
+//!  PLACES-1. Clients take no reserved place, and operators take no place of a node. Test:
+//!      `reserved_places_stay_free`.
+//!
+//! Bounds: `Limits::connections_max` + [`OPERATOR_PLACES`] + [`NODE_PLACES`] connections.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::security::{CLIENT_PROTOCOL, NODE_CLIENT_PROTOCOL, OPERATOR_PROTOCOL};
+
+/// Enough for a command that connects to every log, and some others beside it.
+pub(crate) const OPERATOR_PLACES: usize = 16;
+/// Each of 12 nodes has a connection for each of 12 logs. The others replace ended connections.
+pub(super) const NODE_PLACES: usize = 256;
+
+/// Who speaks the client protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Caller {
+    /// A program that appends or reads.
+    Client,
+    /// An operator's command.
+    Operator,
+    /// Another node, with its own requests and those that it forwards.
+    Node,
+}
+
+impl Caller {
+    /// The protocols that this caller offers.
+    pub(super) fn protocols(self) -> &'static [&'static [u8]] {
+        match self {
+            Caller::Client => &[CLIENT_PROTOCOL],
+            Caller::Operator => &[OPERATOR_PROTOCOL, CLIENT_PROTOCOL],
+            Caller::Node => &[NODE_CLIENT_PROTOCOL, CLIENT_PROTOCOL],
+        }
+    }
+
+    /// Who a caller with this protocol says it is. `None` if it is not the client protocol.
+    pub(super) fn of_protocol(protocol: &[u8]) -> Option<Caller> {
+        match protocol {
+            CLIENT_PROTOCOL => Some(Caller::Client),
+            OPERATOR_PROTOCOL => Some(Caller::Operator),
+            NODE_CLIENT_PROTOCOL => Some(Caller::Node),
+            _ => None,
+        }
+    }
+}
+
+/// What the certificate of a caller says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Certified {
+    Node,
+    Client,
+    /// This node has a throw-away certificate, and verifies nobody.
+    Nothing,
+}
+
+/// Counts a connection until it is dropped.
+#[derive(Debug)]
+pub(super) struct Place {
+    /// As whom the caller was admitted.
+    pub(super) caller: Caller,
+    _permit: OwnedSemaphorePermit,
+}
+
+/// Gets the address of a caller for which there was no place.
+pub(crate) type RefusalHandler = Box<dyn Fn(SocketAddr) + Send + Sync>;
+
+/// The free places of an endpoint.
+pub(super) struct Places {
+    clients: Arc<Semaphore>,
+    operators: Arc<Semaphore>,
+    nodes: Arc<Semaphore>,
+    pub(super) refusal_handler: OnceLock<RefusalHandler>,
+}
+
+impl fmt::Debug for Places {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Places").field("clients", &self.clients).finish_non_exhaustive()
+    }
+}
+
+impl Places {
+    pub(super) fn new(clients_max: usize) -> Places {
+        Places {
+            clients: semaphore(clients_max),
+            operators: semaphore(OPERATOR_PLACES),
+            nodes: semaphore(NODE_PLACES),
+            refusal_handler: OnceLock::new(),
+        }
+    }
+
+    /// A place for a caller that says it is `claimed`, if one is free.
+    pub(super) fn take(&self, claimed: Caller, certified: Certified) -> Option<Place> {
+        let take_from = |places: &Arc<Semaphore>, caller| {
+            let permit = Arc::clone(places).try_acquire_owned().ok()?;
+            Some(Place { caller, _permit: permit })
+        };
+        let is_node = match claimed {
+            Caller::Node => certified != Certified::Client,
+            // This is an older node, or any program that has a node's certificate. So half of the
+            // places stay free for callers that are certain to be nodes.
+            Caller::Client => {
+                certified == Certified::Node && self.nodes.available_permits() > NODE_PLACES / 2
+            }
+            Caller::Operator => false,
+        };
+        if is_node && let Some(place) = take_from(&self.nodes, Caller::Node) {
+            return Some(place);
+        }
+        if claimed != Caller::Operator {
+            return take_from(&self.clients, Caller::Client);
+        }
+        // The reserve comes last, so that it is free when clients have taken everything else.
+        take_from(&self.clients, claimed).or_else(|| take_from(&self.operators, claimed))
+    }
+
+    pub(super) fn report_refusal(&self, address: SocketAddr) {
+        if let Some(handler) = self.refusal_handler.get() {
+            handler(SocketAddr::new(address.ip().to_canonical(), address.port()));
+        }
+    }
+}
+
+pub(super) fn semaphore(permits: usize) -> Arc<Semaphore> {
+    Arc::new(Semaphore::new(permits.min(Semaphore::MAX_PERMITS)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn take_all(places: &Places, claimed: Caller, certified: Certified) -> Vec<Place> {
+        std::iter::from_fn(|| places.take(claimed, certified)).collect()
+    }
+
+    /// PLACES-1.
+    #[test]
+    fn reserved_places_stay_free() {
+        let places = Places::new(5);
+        let early_command = places.take(Caller::Operator, Certified::Client);
+        let clients = take_all(&places, Caller::Client, Certified::Nothing);
+        assert_eq!(clients.len(), 4);
+        assert!(places.take(Caller::Node, Certified::Client).is_none(), "it is no node");
+
+        let commands = take_all(&places, Caller::Operator, Certified::Node);
+        assert_eq!(commands.len(), OPERATOR_PLACES);
+        let older_nodes = take_all(&places, Caller::Client, Certified::Node);
+        assert_eq!(older_nodes.len(), NODE_PLACES / 2);
+        let nodes = take_all(&places, Caller::Node, Certified::Nothing);
+        assert_eq!(nodes.len(), NODE_PLACES / 2);
+        assert!(older_nodes.iter().chain(&nodes).all(|place| place.caller == Caller::Node));
+
+        drop(early_command);
+        assert!(places.take(Caller::Client, Certified::Client).is_some());
+    }
+}
