@@ -5,20 +5,23 @@
 //! JSON status, which nodes of every version send. So it also covers a cluster during an upgrade.
 //!
 //! `problems` checks one node, `cluster` compares the nodes, and `figures` aggregates numbers
-//! across logs. `settings` words the differences between settings. Nothing here does I/O.
+//! across logs. `settings` words the differences between settings. `outlook` says what the next
+//! failure would do. Nothing here does I/O.
 
 mod cluster;
 mod figures;
+mod outlook;
 mod problems;
 mod settings;
 
 use serde_json::Value;
 
 pub(crate) use cairnlog_replication::internals::{
-    Nullable, ParsedCertificate, ParsedConsumer, ParsedFollower, ParsedJob, ParsedStatus,
+    Nullable, ParsedCertificate, ParsedConsumer, ParsedFollower, ParsedJob, ParsedStatus, PeerLink,
 };
 pub use cluster::{ClusterHealth, KnownAddress, Progress};
 pub use figures::{Growth, highest, sum};
+pub use outlook::{Outlook, Prediction, format_estimate};
 pub use problems::{Kind, NodeHealth, Problem};
 
 /// One log on one node.

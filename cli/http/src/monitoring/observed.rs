@@ -1,11 +1,10 @@
 //! A snapshot of a node's state, from which probes, status and metrics are rendered.
 
 use cairnlog_replication::frontend::NodeMonitor;
-use cairnlog_replication::internals::PeerLink;
 use cairnlog_replication::{LogStatus, Status};
 use serde_json::{Value, json};
 
-use crate::health::ParsedStatus;
+use crate::health::{ParsedStatus, PeerLink};
 
 /// A snapshot of a node's state.
 pub struct NodeSnapshot {

@@ -1,6 +1,6 @@
-// The cluster: its problems and figures, charts of the last minutes, each log on each node, and recent events.
+// The cluster: its outlook, problems and figures, charts of the last minutes, each log on each node, and recent events.
 
-/** @import { Archive, Cluster, Compaction, Log, NodeEvent, NodeStatus, Replica, Samples } from "./responses.d.ts" */
+/** @import { Archive, Cluster, Compaction, Log, NodeEvent, NodeStatus, Prediction, Replica, Samples } from "./responses.d.ts" */
 
 import { Chart, roundBytesMax, roundMax, SAMPLES } from "./chart.js";
 import { byId, element, fact, numberCell, render, setText, timeElement } from "./dom.js";
@@ -37,17 +37,18 @@ function latencies(samples, field) {
 }
 
 /** @param {Cluster} cluster */
-export function showCluster({ status, problems, logs, replicas, samples, events }) {
+export function showCluster({ status, outlook, problems, logs, replicas, samples, events }) {
     const version = status.build_commit ? `${status.version}+${status.build_commit}` : status.version;
     setText(byId("node"), [`Node ${status.node_id}`, logs.length === 1 && status.role, version].filter(Boolean).join(" · "));
-    showHealth(problems.length);
+    showHealth(problems.length, outlook.prediction);
+    setText(byId("outlook"), outlook.text);
     render(byId("problems"), problems.map((problem) => element("li", {}, plainText(problem))));
 
     // A node has no role while it opens its log.
     const isOpen = Boolean(status.role);
     for (const id of ["facts", "replica-panel", "log-panel"]) byId(id).hidden = !isOpen;
     if (isOpen) {
-        render(byId("facts"), factsOf(status, logs));
+        render(byId("facts"), factsOf(status, logs, outlook.prediction));
         showReplicas(logs, replicas, status.node_id);
         logTable.show(logs.map((log) => ({ ...log, streams: 0, bytes: 0, dead_bytes: 0, ...log.streams })));
     }
@@ -61,14 +62,32 @@ export function showCluster({ status, problems, logs, replicas, samples, events 
 }
 
 /**
- * Shows the number of problems in the header, where every view has it.
- * @param {number | null} problems `null` if it is unknown.
+ * A cluster is healthy only if it has no problem, and is known to survive the loss of a node.
+ * @param {number} problems
+ * @param {Prediction | null} prediction
  */
-export function showHealth(problems) {
+function judgeHealth(problems, prediction) {
+    if (problems) return { tone: "bad", text: plural(problems, "problem") };
+    if (!prediction) return { tone: "warn", text: "Health unknown" };
+    if (!prediction.spare_nodes) return { tone: "warn", text: "No node may fail" };
+    return { tone: "good", text: "Healthy" };
+}
+
+/**
+ * Shows the health in the header, where every view has it.
+ * @param {number} problems
+ * @param {Prediction | null} prediction
+ */
+function showHealth(problems, prediction) {
+    const { tone, text } = judgeHealth(problems, prediction);
     const health = byId("health");
-    health.hidden = problems === null;
-    health.className = problems ? "badge bad" : "badge good";
-    setText(health, problems ? plural(problems, "problem") : "Healthy");
+    health.hidden = false;
+    health.className = `badge ${tone}`;
+    setText(health, text);
+}
+
+export function hideHealth() {
+    byId("health").hidden = true;
 }
 
 /** @param {(number | null | undefined)[]} values */
@@ -88,8 +107,9 @@ const tile = (name, value, detail) => fact(name, element("strong", {}, value), e
  * The figures of all logs together.
  * @param {NodeStatus} status The status of this node.
  * @param {Log[]} logs The logs as their leaders report them.
+ * @param {Prediction | null} prediction
  */
-function factsOf(status, logs) {
+function factsOf(status, logs, prediction) {
     const own = [status, ...(status.logs ?? [])];
     const free = status.disk_free_bytes;
     const archives = own.flatMap((log) => log.archive ?? []);
@@ -100,7 +120,7 @@ function factsOf(status, logs) {
     return [
         tile("Streams", element("a", { href: "#streams" }, number(total("streams"))), `${bytes(total("bytes"))} of records`),
         tile("Consumer lag", element("a", { href: "#groups" }, number(total("lag"))), plural(total("consumers"), "consumer offset")),
-        riskTile(logs),
+        riskTile(prediction),
         tile("Disk, this node", bytes(sum(own.map((log) => log.log_bytes))), `${bytes(total("dead_bytes"))} of deleted records`),
         typeof free === "number" &&
             tile("Free, this node", element("a", { href: "#disk" }, bytes(free)), `of ${bytes(status.disk_total_bytes ?? 0)}`),
@@ -123,16 +143,14 @@ function compressionTile(archives) {
 }
 
 /**
- * The records that would be lost if the leaders failed now.
- * @param {Log[]} logs
+ * The acknowledged records that would be lost with the leaders, and with all nodes.
+ * @param {Prediction | null} prediction
  */
-function riskTile(logs) {
+function riskTile(prediction) {
     const name = "Records at risk";
-    if (logs.some((log) => !log.leader)) return tile(name, "unknown", "a log has no leader");
-    const atRisk = sum(logs.map((log) => log.at_risk_records));
-    if (!atRisk) return tile(name, "0", "if a leader fails now");
-    const size = bytes(sum(logs.map((log) => log.at_risk_bytes)));
-    return tile(name, number(atRisk), `${size}, for ${duration(highest(logs.map((log) => log.at_risk_ms)))}`);
+    if (!prediction) return tile(name, "unknown", "a leader is missing, or is too old to tell");
+    const { lost_with_leader, lost_with_cluster } = prediction;
+    return tile(name, number(lost_with_leader), `with the leader, ${number(lost_with_cluster)} with all nodes`);
 }
 
 /**

@@ -9,7 +9,7 @@ use cairnlog_replication::EventKind;
 use cairnlog_replication::frontend::{Permission, Permissions, now_ms};
 use serde_json::{Value, json};
 
-use crate::health::{ClusterHealth, ParsedStatus, or_null, replicas_of};
+use crate::health::{ClusterHealth, Outlook, ParsedStatus, or_null, replicas_of};
 use crate::monitoring::Monitor;
 
 /// The timeout for fetching another node's status.
@@ -47,6 +47,7 @@ pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions) -> Va
     json!({
         "now_ms": now_ms(),
         "status": statuses[0].json,
+        "outlook": Outlook::of(&health).to_json(),
         "problems": describe_problems(&health, &unreachable),
         "logs": logs,
         "replicas": describe_replicas(&health, &unreachable),

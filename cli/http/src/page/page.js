@@ -4,7 +4,7 @@
 
 import { get, isForbidden, messageOf, repeat } from "./api.js";
 import { clientsView } from "./clients.js";
-import { showCluster, showHealth } from "./cluster.js";
+import { hideHealth, showCluster } from "./cluster.js";
 import { closeConsumers, openConsumers } from "./consumers.js";
 import { closeDisk, openDisk } from "./disk.js";
 import { byId, setText } from "./dom.js";
@@ -80,7 +80,7 @@ async function refreshCluster(signal) {
 
 /** @param {unknown} error */
 function showFailure(error) {
-    showHealth(null);
+    hideHealth();
     if (isForbidden(error)) {
         setText(byId("cluster-note"), messageOf(error));
         setText(byId("connection"), "");

@@ -4,11 +4,20 @@
 export interface Cluster {
     now_ms: number;
     status: NodeStatus;
+    outlook: { text: string; prediction: Prediction | null };
     problems: string[];
     logs: Log[];
     replicas: Replica[];
     samples: Samples;
     events: NodeEvent[];
+}
+
+/** What the next failure would do to all logs: see `health/outlook.rs`. */
+export interface Prediction {
+    spare_nodes: number;
+    pause_ms: number | null;
+    lost_with_leader: number;
+    lost_with_cluster: number;
 }
 
 export interface LogStatus {
@@ -44,9 +53,6 @@ export interface Log {
     log_bytes: number | null;
     streams: { streams: number; bytes: number; dead_bytes: number; consumers: number; lag: number } | null;
     backup: { age_ms: number | null } | null;
-    at_risk_records: number | null;
-    at_risk_bytes: number | null;
-    at_risk_ms: number | null;
     append_p50_ms: number | null;
     append_p99_ms: number | null;
 }

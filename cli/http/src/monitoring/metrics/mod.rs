@@ -14,14 +14,13 @@ use std::fmt::Display;
 use cairnlog_replication::Role;
 use cairnlog_replication::events::{EventKind, Level};
 use cairnlog_replication::frontend::NodeMonitor;
-use cairnlog_replication::internals::PeerLink;
 
 use self::fields::{
     CERTIFICATE_METRICS, CONSUMER_METRICS, FOLLOWER_METRICS, JOB_METRICS, LOG_METRICS, Metric,
 };
 use super::exposition::{Exposition, Label};
 use super::observed::{Counter, EventCount, LogCounts, NodeSnapshot};
-use crate::health::{Kind, NodeHealth, Nullable, ParsedStatus, or_null, replicas_of};
+use crate::health::{Kind, NodeHealth, Nullable, ParsedStatus, PeerLink, or_null, replicas_of};
 
 const ROLES: [Role; 5] =
     [Role::Leader, Role::Follower, Role::Learner, Role::Candidate, Role::Witness];
