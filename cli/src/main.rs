@@ -91,6 +91,7 @@ fn run(shortfalls: &Shortfalls) -> Result<(), Failure> {
         Command::Status(args) => status::run(args),
         Command::Clients(args) => clients::run(args),
         Command::Ready(args) => status::ready::run(args),
+        Command::CanStop(args) => status::can_stop::run(args),
         Command::Promote(args) => leading::promote(args),
         Command::Handover(args) => leading::hand_over(args),
         Command::Member(args) => member::run(args),

@@ -17,11 +17,15 @@ use super::values::Format;
 
 const NEW_TOKEN_FLAGS: [&str; 6] = ["read", "append", "manage", "group", "issue", "expires"];
 
-/// Show the role, version, replication lag and problems of each node.
+/// Show whether a node may fail, and the role, lag and problems of each node.
 ///
-/// Prints one row for each log on each node, including the members that are not in --server.
-/// `durable` is the LSN below which the node has all records on disk, and `behind` is its lag
+/// On a terminal, the first sentence says how many nodes may fail now, how long appends would then
+/// pause, and how many acknowledged records would be lost with the leader or the whole cluster. One
+/// row for each node follows, including the members that are not in --server. `behind` is the lag
 /// behind the leader in bytes. An unknown value is printed as `-`.
+///
+/// A pipe gets detailed tables instead, with one row for each log on each node. There, `durable` is
+/// the LSN below which the node has all records on disk.
 ///
 /// The exit code is 2 if a server in --server does not respond.
 #[derive(Debug, ClapArgs)]
@@ -33,7 +37,8 @@ pub(crate) struct StatusArgs {
     /// risk.
     #[arg(long, conflicts_with_all = ["verbose", "format"])]
     pub(crate) watch: bool,
-    /// Print every status field of the servers in --server, one per line.
+    /// Print every status field of the servers in --server, one per line. On a terminal, the detailed
+    /// tables come first.
     #[arg(long, alias = "long")]
     pub(crate) verbose: bool,
     /// Output format. `json` prints one object for each server in --server.

@@ -139,7 +139,7 @@ pub(super) const CLIENTS: &str = "Example:
   cairnlog clients --top 10";
 
 pub(super) const READY: &str = "Example:
-  # In a rolling restart, wait until the node is back
+  # After a restart, wait until the node is back
   until cairnlog ready --all-logs; do sleep 1; done";
 
 pub(super) const TOKEN: &str = "Examples:
@@ -155,6 +155,10 @@ pub(super) const TOKEN: &str = "Examples:
 pub(super) const CERT_DEV: &str = "Example:
   # Create certificates for four nodes, which HTTPS clients reach as log.example.com
   cairnlog cert dev --out tls --nodes 4 --host log.example.com";
+
+pub(super) const CAN_STOP: &str = "Example:
+  # Before a restart of node 2, wait until the other nodes can continue without it
+  cairnlog can-stop 2 --wait 10m --server 127.0.0.1:7401 --tls-dir tls/client";
 
 pub(super) const MEMBER: &str = "Examples:
   # Make node 4, which is already running, a voter

@@ -9,6 +9,7 @@
 //! Precedence: flag, environment variable, configuration file, default.
 
 mod backup;
+mod can_stop;
 mod clients;
 mod cluster;
 mod compaction;
@@ -44,6 +45,7 @@ pub(crate) use backup::{
     Backup, BackupArgs, BackupCommand, BackupListArgs, BackupPruneArgs, BackupVerifyArgs,
     RestoreArgs,
 };
+pub(crate) use can_stop::CanStopArgs;
 pub(crate) use clients::ClientsArgs;
 pub(crate) use cluster::{
     CertCommand, HandoverArgs, MemberArgs, MemberChange, PromoteArgs, StatusArgs, TokenArgs,
@@ -128,6 +130,7 @@ pub(crate) enum Command {
     #[command(subcommand, verbatim_doc_comment)]
     Cert(CertCommand),
 
+    CanStop(CanStopArgs),
     Member(MemberArgs),
     Handover(HandoverArgs),
     Promote(PromoteArgs),

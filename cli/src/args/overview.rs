@@ -20,7 +20,10 @@ const GROUPS: [Group; 6] = [
         title: "Run a server",
         commands: &["serve", "config", "status", "clients", "ready", "token", "cert"],
     },
-    Group { title: "Manage a cluster", commands: &["member", "handover", "promote", "log"] },
+    Group {
+        title: "Manage a cluster",
+        commands: &["can-stop", "member", "handover", "promote", "log"],
+    },
     Group { title: "Backup and recovery", commands: &["backup", "restore", "rollback", "fork"] },
     Group {
         title: "Inspect and repair",

@@ -1,12 +1,16 @@
 //! `status`: requests the state of servers. A server that does not respond does not hide the
 //! others.
 //!
-//! The default table has one row per log and cluster member, even if the user specified only one
-//! server. The exit code, JSON and `--verbose` cover only the given servers.
+//! A terminal gets an overview, and a pipe the detailed tables. Both have every cluster member,
+//! even if the user specified only one server. The exit code, JSON and the fields of `--verbose`
+//! cover only the given servers.
 
+pub(crate) mod can_stop;
+mod catch_up;
 mod compaction;
 pub(super) mod left_out;
 mod nodes;
+mod overview;
 pub(super) mod paging;
 pub(crate) mod ready;
 #[cfg(test)]
@@ -18,7 +22,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_SKIPS};
-use cairnlog_http::health::{ClusterHealth, KnownAddress, NodeHealth, or_null, replicas_of};
+use cairnlog_http::health::{
+    ClusterHealth, KnownAddress, NodeHealth, Outlook, or_null, replicas_of,
+};
 use cairnlog_replication::internals::ParsedStatus;
 use futures_util::future::join_all;
 use serde_json::Value;
@@ -64,25 +70,39 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
         }
         Format::Text if args.verbose => {
             let texts: Vec<String> = statuses(&responses).map(to_verbose_text).collect();
+            if output::is_terminal() {
+                query_other_members(&args.cluster, &mut responses)?;
+                let outlook = Outlook::of(&ClusterHealth::of(statuses(&responses)));
+                output::print(&format!("{outlook}\n\n{}\n", to_detailed_text(&responses)))?;
+            }
             output::print(&output::escape_controls(&texts.join("\n")))?;
         }
         Format::Text => {
             query_other_members(&args.cluster, &mut responses)?;
-            output::print(&nodes::to_text(&responses))?;
-            let health = ClusterHealth::of(statuses(&responses));
-            if health.logs().len() > 1 {
-                output::print(&format!("\n{}", log::to_text(&health)))?;
+            if output::is_terminal() {
+                output::print(&overview::to_text(&responses))?;
+                output::print(&paging::advice(statuses(&responses)))?;
+            } else {
+                output::print(&to_detailed_text(&responses))?;
             }
-            output::print(&compaction::to_text(&health))?;
-            // The paragraph asks for no action, so a person finds the level in `--verbose`.
-            if !output::is_terminal() {
-                output::print(&describe_format_levels(&responses))?;
-            }
-            output::print(&verification::to_text(statuses(&responses)))?;
-            output::print(&paging::advice(statuses(&responses)))?;
         }
     }
     if have_all_responded { Ok(()) } else { Err(Exit::Failed.into()) }
+}
+
+/// The tables of replicas, logs and compaction, and the notes on formats and the backup.
+fn to_detailed_text(responses: &[Response]) -> String {
+    let health = ClusterHealth::of(statuses(responses));
+    let mut parts = vec![nodes::to_text(responses)];
+    if health.logs().len() > 1 {
+        parts.push(format!("\n{}", log::to_text(&health)));
+    }
+    parts.push(catch_up::to_text(&health));
+    parts.push(compaction::to_text(&health));
+    parts.push(describe_format_levels(responses));
+    parts.push(verification::to_text(statuses(responses)));
+    parts.push(paging::advice(statuses(responses)));
+    parts.concat()
 }
 
 /// A paragraph about the logs whose format level locks out older versions. Empty without any.

@@ -3,6 +3,7 @@
 mod bench;
 mod buffer;
 mod by_time;
+mod can_stop;
 mod connecting;
 mod demo;
 mod directory;

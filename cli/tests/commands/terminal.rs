@@ -619,7 +619,12 @@ fn only_a_terminal_gets_heads_units_and_times() {
         let piped = String::from_utf8(answer(&mut run(words))).unwrap();
         assert!(piped.contains(for_script) && !piped.contains("consumer  "), "{words}: {piped}");
     }
-    assert!(!shown(run("status")).contains("locked out"));
+    let (_, overview) = Typing::start(run("status")).end();
+    assert!(overview.starts_with("No node may fail now: appends could stop, "), "{overview}");
+    assert_eq!(overview.lines().count(), 4, "a sentence, a heading and one row: {overview}");
+    let verbose = shown(run("status --verbose"));
+    assert!(verbose.starts_with("No node") && verbose.contains(" epoch durable "), "{verbose}");
+    assert!(answer(&mut run("status")).starts_with(b"node  role"));
     node.stop();
 }
 

@@ -12,10 +12,14 @@
 
 mod cases_chaos;
 mod cases_clients;
+mod cases_distance;
 mod cases_links;
 mod cases_partitions;
+mod cases_restarts;
 mod cases_storms;
+mod cases_survival;
 mod network;
 mod producer;
+mod router;
 mod streams;
 mod trusted;

@@ -1,4 +1,4 @@
-//! Formats the table that `status` prints: one row for each log on each node, with its problems.
+//! Formats the detailed table of `status`: one row for each log on each node, with its problems.
 
 use cairnlog_http::health::{ClusterHealth, replicas_of};
 use cairnlog_replication::internals::ParsedStatus;
@@ -14,18 +14,18 @@ const LOG_COLUMN: usize = 1;
 
 /// One line of the table. `None` means unknown, and is printed as `-`.
 #[derive(Default)]
-struct Row {
-    node_id: Option<u64>,
+pub(super) struct Row {
+    pub(super) node_id: Option<u64>,
     /// `None` if the node did not respond, in which case one row stands for all of its logs.
-    log: Option<u32>,
-    role: Option<String>,
-    server: Option<String>,
-    version: Option<String>,
+    pub(super) log: Option<u32>,
+    pub(super) role: Option<String>,
+    pub(super) server: Option<String>,
+    pub(super) version: Option<String>,
     epoch: Option<u64>,
     durable_lsn: Option<u64>,
-    behind_bytes: Option<u64>,
-    is_ready: Option<bool>,
-    problem: String,
+    pub(super) behind_bytes: Option<u64>,
+    pub(super) is_ready: Option<bool>,
+    pub(super) problem: String,
 }
 
 impl Row {
@@ -45,8 +45,8 @@ impl Row {
     }
 }
 
-/// The table for the servers that were queried, and for the members that they report.
-pub(super) fn to_text(responses: &[Response]) -> String {
+/// The rows for the servers that were queried, and for the members that they report, by node.
+pub(super) fn rows_of_cluster(responses: &[Response]) -> Vec<Row> {
     let health = ClusterHealth::of(statuses(responses));
     let mut rows = Vec::new();
     for response in responses {
@@ -67,7 +67,11 @@ pub(super) fn to_text(responses: &[Response]) -> String {
     }
     // Servers with an unknown id come last.
     rows.sort_by_key(|row| row.node_id.unwrap_or(u64::MAX));
+    rows
+}
 
+pub(super) fn to_text(responses: &[Response]) -> String {
+    let rows = rows_of_cluster(responses);
     let mut header = HEADER.map(str::to_owned).to_vec();
     // Omit the heading of the last column, "problem", if there are no problems.
     if rows.iter().all(|row| row.problem.is_empty()) {
@@ -76,7 +80,7 @@ pub(super) fn to_text(responses: &[Response]) -> String {
     let mut lines = vec![header];
     lines.extend(rows.into_iter().map(Row::into_cells));
     // With a single log, the "log" column carries no information.
-    if health.logs().len() <= 1 {
+    if ClusterHealth::of(statuses(responses)).logs().len() <= 1 {
         for line in &mut lines {
             line.remove(LOG_COLUMN);
         }

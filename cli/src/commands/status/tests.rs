@@ -39,6 +39,53 @@ fn a_node_has_one_line() {
 }
 
 #[test]
+fn a_terminal_gets_the_outlook_and_one_row_for_each_node() {
+    let survival =
+        json!({"spare_nodes": 1, "pause_ms": 390, "lost_with_leader": 0, "lost_with_cluster": 4});
+    let leading = |node_id: u64, log: u32, follower: Value| {
+        json!({"node_id": node_id, "log": log, "role": "leader", "ready": true, "durable_lsn": 90,
+            "folder": "f/", "survival": survival, "followers": [follower]})
+    };
+    let following = |log: u32| json!({"node_id": 2, "log": log, "role": "follower", "ready": true});
+    let mut first = leading(1, 1, follower(2, 1024));
+    first["logs"] = json!([leading(1, 2, follower(2, 2048))]);
+    first["compaction"] = json!({"on": true, "waits_because": "no checkpoint is old enough"});
+    let mut second = following(1);
+    second["logs"] = json!([following(2)]);
+    let responses = answers([("a:1", Some(first.clone())), ("b:1", Some(second.clone()))]);
+    let expected = "\
+1 node may fail now: appends would pause for about 390 ms, 0 acknowledged records would be lost \
+with the leader, and 8 with the whole cluster.
+
+node  role                 server  version  behind    ready
+1     leader of logs 1, 2  a:1     -        0 B       yes
+2     follower             b:1     -        3.00 KiB  yes
+";
+    assert_eq!(overview::to_text(&responses), expected);
+
+    first["logs"][0]["followers"][0]["catch_up_ms"] = json!(47_500);
+    first["learners_behind_bytes"] = json!({"4": 1 << 20});
+    first["learners_catch_up_ms"] = json!({"4": null});
+    second["zone"] = json!("west");
+    second["logs"][0]["ready"] = json!(false);
+    second["logs"][0]["not_ready_because"] = json!("the disk is full");
+    let responses = answers([("a:1", Some(first)), ("b:1", Some(second)), ("c:1", None)]);
+    let expected = "
+2     follower             b:1     west  -        3.00 KiB  no
+-     -                    c:1     -     -        -         no
+
+node 2, log 2: the disk is full
+c:1: does not answer
+
+log 1: node 4 is 1.00 MiB behind, and is not gaining on the leader
+log 2: node 2 is 2.00 KiB behind, and has about 48 s left to catch up
+";
+    let text = overview::to_text(&responses);
+    assert!(text.ends_with(expected), "{text}");
+    assert!(to_detailed_text(&responses).contains("48 s left to catch up"));
+}
+
+#[test]
 fn problems_are_named() {
     let certificate =
         |whose: &str| json!({"certificate": whose, "warning": format!("{whose} ends")});

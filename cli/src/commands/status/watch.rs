@@ -6,9 +6,10 @@ use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use cairnlog_http::health::{ClusterHealth, Growth, highest, or_null, sum};
+use cairnlog_replication::internals::ParsedStatus;
 use chrono::Local;
 
-use super::{OTHERS_TIMEOUT, nodes, query_each, query_other_members, statuses};
+use super::{OTHERS_TIMEOUT, nodes, overview, query_each, query_other_members, statuses};
 use crate::args::Cluster;
 use crate::exit::Failure;
 use crate::output;
@@ -34,7 +35,9 @@ pub(super) fn run(cluster: &Cluster) -> Result<(), Failure> {
         query_other_members(cluster, &mut responses)?;
         let summary = history.advance(&ClusterHealth::of(statuses(&responses)), round_start);
         let time = Local::now().format("%H:%M:%S");
-        let text = format!("{time}  {summary}\n{}", nodes::to_text(&responses));
+        let table =
+            if is_terminal { overview::to_text(&responses) } else { nodes::to_text(&responses) };
+        let text = format!("{time}  {summary}\n{table}");
         if is_terminal {
             let page = output::escape_for_terminal(&text).replace('\n', LINE_END);
             output::print_unescaped(&format!("{CURSOR_HOME}{page}{PAGE_END}"))?;
@@ -78,7 +81,7 @@ impl History {
         push(&mut self.p99_ms, p99_ms.unwrap_or(0.0));
 
         let ms = |value: Option<f64>| value.map_or("-".to_owned(), |ms| format!("{ms:.1}"));
-        let at_risk = sum(&leaders, |status| status.at_risk_records);
+        let at_risk = sum(&leaders, records_at_risk);
         format!(
             "{}\n\nrecords/s  {rate:<24.0}  {}\nappend ms  {:<24}  {}\nat risk    {} records\n",
             headline(health),
@@ -87,6 +90,15 @@ impl History {
             chart(&self.p99_ms),
             at_risk.map_or("-".to_owned(), |count| count.to_string()),
         )
+    }
+}
+
+/// The records that would be lost with a leader. An older one reports only those that a majority of
+/// its present members lacks.
+fn records_at_risk(leader: &ParsedStatus) -> Option<u64> {
+    match &leader.survival {
+        Some(survival) => survival.lost_with_leader,
+        None => leader.at_risk_records,
     }
 }
 
@@ -157,6 +169,7 @@ mod tests {
         let node = |lsn: u64| {
             let mut second = leader(10 * lsn, 9.0);
             second["log"] = json!(2);
+            second["survival"] = json!({"lost_with_leader": 30});
             let mut node = leader(lsn, 1.5);
             node["logs"] = json!([second, {"log": 3, "role": "follower"}]);
             node
@@ -168,6 +181,6 @@ mod tests {
             .advance(&ClusterHealth::of([&node(30).into()]), round_start + Duration::from_secs(1));
         assert!(text.contains("log 2: node 2 leads, epoch 3; log 3: no leader responds"), "{text}");
         assert!(text.contains("records/s  220 ") && text.contains("p99 9.0"), "{text}");
-        assert!(text.contains("at risk    14 records"), "{text}");
+        assert!(text.contains("at risk    37 records"), "{text}");
     }
 }

@@ -166,6 +166,8 @@ run cairnlog-serve.2
 for node in 1 2 3; do eventually node_has "$node" .ready; done
 run cairnlog-status.2
 equal "$(output cairnlog-status.2 | grep -cE '^[123] +(leader|follower) ')" 3
+run cairnlog-can-stop
+prints cairnlog-can-stop '^node 2 can be stopped now: appends would '
 eventually bash -c "cairnlog handover --to 1 ${cluster[*]}"
 eventually node_has 1 '.role == "leader" and all(.followers[]; .connected and .in_service)'
 run cairnlog-handover

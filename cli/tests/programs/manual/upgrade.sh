@@ -36,7 +36,12 @@ roll_out() {
     done
     for node in 1 2 3; do
         on $node
-        run rolling-upgrade.2
+        if [[ $1 == "$PROGRAM" ]]; then
+            run rolling-upgrade.2
+        else
+            # A downgrade asks the installed program.
+            eval "$(code rolling-upgrade.2 | sed 's,^unpacked/usr/bin/,,')"
+        fi
         echo $node | cairnlog append --stream orders/eu
     done
     eventually all_nodes_run "$1"

@@ -1,0 +1,259 @@
+//! `can-stop`: tells whether the appends to all logs would continue without a node.
+//!
+//! The leader of each log predicts the pause. But a leader notices a failure only after a while, so
+//! the nodes that have to carry on must also respond to this command, and be ready.
+//!
+//! The only node of a cluster and an unknown node are refused at once, also with `--wait`.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use cairnlog_http::health::{ClusterHealth, Kind, format_estimate, format_log_numbers};
+use cairnlog_replication::internals::{ParsedStatus, ParsedSurvival};
+
+use super::{Response, catch_up, print_failures, query_each, query_other_members, statuses};
+use crate::args::CanStopArgs;
+use crate::commands::connecting::REQUEST_TIMEOUT;
+use crate::exit::Failure;
+use crate::output::{self, print_message};
+
+/// The longest acceptable pause while another follower lags. Without lag, the pause follows from
+/// the configured timeouts, and waiting would not shorten it.
+const LAGGING_PAUSE_MS_MAX: u64 = 3000;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// While the command waits, it says why at this interval.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(crate) fn run(args: &CanStopArgs) -> Result<(), Failure> {
+    let time_limit = Duration::from_secs(args.wait.unwrap_or(0));
+    let started = Instant::now();
+    let mut next_report = started;
+    loop {
+        let mut responses = query_each(&args.cluster, &args.cluster.servers, REQUEST_TIMEOUT)?;
+        query_other_members(&args.cluster, &mut responses)?;
+        let failure = match Question::new(&responses, args.node.get()).answer() {
+            Ok(text) => return output::print(&format!("{text}\n")),
+            Err(failure) => failure,
+        };
+
+        let time_left = time_limit.saturating_sub(started.elapsed());
+        if time_left.is_zero() || !failure.is_temporary {
+            print_failures(&responses);
+            return Err(failure);
+        }
+        if Instant::now() >= next_report {
+            print_failures(&responses);
+            print_message(format_args!("waiting: {}", failure.message.unwrap_or_default()));
+            next_report = Instant::now() + REPORT_INTERVAL;
+        }
+        thread::sleep(RETRY_INTERVAL.min(time_left));
+    }
+}
+
+/// Whether the log has two members.
+fn is_pair(leader: &ParsedStatus) -> bool {
+    leader.members.as_ref().is_some_and(|members| members.len() == 2)
+}
+
+/// Whether one node can be stopped, according to one round of responses.
+struct Question<'a> {
+    node_id: u64,
+    health: ClusterHealth<'a>,
+    have_all_responded: bool,
+}
+
+impl<'a> Question<'a> {
+    fn new(responses: &'a [Response], node_id: u64) -> Question<'a> {
+        Question {
+            node_id,
+            health: ClusterHealth::of(statuses(responses)),
+            have_all_responded: responses.iter().all(|response| response.status.is_ok()),
+        }
+    }
+
+    /// The sentence for a yes. A failure is temporary if waiting may change the answer.
+    fn answer(&self) -> Result<String, Failure> {
+        let node_id = self.node_id;
+        let leaders = self.leaders()?;
+        self.check_node(&leaders)?;
+
+        let mut longest_pause_ms = 0;
+        let mut older_logs = Vec::new();
+        for &(log, leader) in &leaders {
+            let prefix = if leaders.len() > 1 { format!("in log {log}, ") } else { String::new() };
+            let refuse = |reason: String| self.not_now(&format!("{prefix}{reason}"));
+            if let Some(survival) = &leader.survival {
+                let pause_ms = self.predicted_pause_ms(log, leader, survival).map_err(refuse)?;
+                longest_pause_ms = longest_pause_ms.max(pause_ms);
+            } else {
+                self.check_readiness(log, leader).map_err(refuse)?;
+                older_logs.push(log);
+            }
+        }
+
+        let detail = if !older_logs.is_empty() {
+            format!(
+                "the other nodes are ready. Only readiness was checked, not their lag, because an \
+                 older version leads {}",
+                format_log_numbers(&older_logs)
+            )
+        } else if longest_pause_ms == 0 {
+            "appends would not pause".to_owned()
+        } else {
+            format!("appends would pause for about {}", format_estimate(longest_pause_ms))
+        };
+        Ok(format!("node {node_id} can be stopped now: {detail}"))
+    }
+
+    fn not_now(&self, reason: &str) -> Failure {
+        let text = format!("node {} cannot be stopped now: {reason}", self.node_id);
+        Failure { is_temporary: true, ..Failure::no(text) }
+    }
+
+    /// Each log with the status of its leader.
+    fn leaders(&self) -> Result<Vec<(u32, &'a ParsedStatus)>, Failure> {
+        if self.health.nodes().is_empty() {
+            return Err(Failure { is_temporary: true, ..Failure::from("no server responds") });
+        }
+        let mut leaders = Vec::new();
+        for log in self.health.logs() {
+            let Some(leader) = self.health.leader(log) else {
+                return Err(self.not_now(&format!("no leader of log {log} responds")));
+            };
+            leaders.push((log, leader));
+        }
+        Ok(leaders)
+    }
+
+    /// Fails for an unknown node, and for one that is the only voter of a log.
+    fn check_node(&self, leaders: &[(u32, &ParsedStatus)]) -> Result<(), Failure> {
+        let node_id = self.node_id;
+        let mut is_known = self.health.node(node_id).is_some();
+        for (_, leader) in leaders {
+            let voters = self.voters(leader);
+            if voters == BTreeSet::from([node_id]) {
+                return Err(Failure::no(format!(
+                    "node {node_id} cannot be stopped without stopping appends: it is the only \
+                     voter"
+                )));
+            }
+            is_known |= voters.contains(&node_id);
+            is_known |= leader.learners_behind_bytes.contains_key(&node_id);
+        }
+        if is_known {
+            return Ok(());
+        }
+        Err(format!(
+            "node {node_id} is unknown: it is not a voter, no leader replicates to it, and no \
+             server in --server has responded with that ID"
+        )
+        .into())
+    }
+
+    /// The nodes that a log depends on, with its witness, which an older leader does not name.
+    fn voters(&self, leader: &ParsedStatus) -> BTreeSet<u64> {
+        if let Some(survival) = &leader.survival {
+            return survival.without.keys().copied().chain(leader.node_id).collect();
+        }
+        let members = leader.members.iter().flatten().copied();
+        let witnesses = self.health.nodes().iter().filter(|node| node.is_witness());
+        members.chain(leader.node_id).chain(witnesses.filter_map(|node| node.node_id)).collect()
+    }
+
+    /// The pause of this log without the node, or the reason why the log needs the node.
+    fn predicted_pause_ms(
+        &self,
+        log: u32,
+        leader: &ParsedStatus,
+        survival: &ParsedSurvival,
+    ) -> Result<u64, String> {
+        let voters = self.voters(leader);
+        if !voters.contains(&self.node_id) {
+            return Ok(0);
+        }
+        let unavailable = self.describe_unavailable(log, leader);
+        let remaining = voters.len() - 1 - unavailable.len();
+        if !unavailable.is_empty() && remaining <= voters.len() / 2 {
+            return Err(unavailable.join("; "));
+        }
+
+        let has_lag = self.has_lag(leader, survival);
+        let effect = match survival.without.get(&self.node_id).copied().flatten() {
+            Some(pause_ms) if !has_lag || pause_ms <= LAGGING_PAUSE_MS_MAX => return Ok(pause_ms),
+            Some(pause_ms) => {
+                format!("appends would pause for about {}", format_estimate(pause_ms))
+            }
+            None => "appends would stop".to_owned(),
+        };
+        let lagging = catch_up::describe_lagging(leader);
+        if !lagging.is_empty() {
+            return Err(format!("{effect}: {}", lagging.join("; ")));
+        }
+        Err(match &survival.warning {
+            Some(warning) => format!("{effect}: {warning}"),
+            None if leader.node_id == Some(self.node_id) => format!(
+                "{effect}: no other node would take over. With manual coordination, run \
+                 `cairnlog handover` first"
+            ),
+            None => effect,
+        })
+    }
+
+    /// Whether lag may be a part of the predicted pause.
+    fn has_lag(&self, leader: &ParsedStatus, survival: &ParsedSurvival) -> bool {
+        let is_another_behind = leader.followers.iter().any(|follower| {
+            follower.node_id != Some(self.node_id)
+                && follower.connected == Some(true)
+                && follower.catch_up_ms.value() != Some(&0)
+        });
+        // Just after a burst, a slow follower still counts as in sync. But only lag makes the pause
+        // without a follower long, except in a pair, where the leader first waits for a timeout.
+        let is_a_follower_needed = survival.without.iter().any(|(node_id, pause_ms)| {
+            Some(*node_id) != leader.node_id && *pause_ms > Some(LAGGING_PAUSE_MS_MAX)
+        });
+        is_another_behind || (is_a_follower_needed && !is_pair(leader))
+    }
+
+    /// The check for a log whose leader predicts nothing: all other voters must be ready.
+    fn check_readiness(&self, log: u32, leader: &ParsedStatus) -> Result<(), String> {
+        if !self.voters(leader).contains(&self.node_id) {
+            return Ok(());
+        }
+        let unavailable = self.describe_unavailable(log, leader);
+        let reason = if !unavailable.is_empty() {
+            unavailable.join("; ")
+        } else if is_pair(leader) && leader.failover_ms.is_none() {
+            "neither of the two replicas would continue alone".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(format!("{reason} (judged by readiness, because the leader runs an older version)"))
+    }
+
+    /// A sentence for each other voter that does not respond, or is not ready in this log.
+    fn describe_unavailable(&self, log: u32, leader: &ParsedStatus) -> Vec<String> {
+        let mut sentences = Vec::new();
+        for voter in self.voters(leader).into_iter().filter(|voter| *voter != self.node_id) {
+            let Some(status) = self.health.node(voter) else {
+                // Nodes report only the addresses of members. If the user has not named the
+                // witness, the leader's view of it has to do.
+                let is_member = leader.members.iter().flatten().any(|member| *member == voter);
+                if is_member || !self.have_all_responded {
+                    sentences.push(format!("node {voter} does not respond"));
+                }
+                continue;
+            };
+            let mut problems = self.health.problems(status).into_iter();
+            let not_ready =
+                problems.find(|problem| problem.log == log && problem.kind == Kind::NotReady);
+            if let Some(problem) = not_ready {
+                sentences.push(format!("node {voter} is not ready: {}", problem.text));
+            }
+        }
+        sentences
+    }
+}

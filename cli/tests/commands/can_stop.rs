@@ -1,0 +1,60 @@
+//! `can-stop` for a single server, with a witness, and beside the last release.
+//! `netns/cases_restarts.rs` has a rolling restart.
+
+use std::process::Output;
+
+use crate::common::releases::released;
+use crate::common::replicas::{Cluster, Loopback};
+use crate::common::serving::{serve, text};
+use crate::common::{SEGMENT, Scratch, assert_code, complaint};
+
+fn can_stop(cluster: &Cluster<Loopback>, arguments: &str, servers: &[usize]) -> Output {
+    cluster.client(&format!("can-stop {arguments}"), servers).output().unwrap()
+}
+
+#[test]
+fn waiting_does_not_help_the_only_node_or_an_unknown_one() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    for (node_id, code, reason) in [("1", 1, "the only voter"), ("2", 2, "node 2 is unknown")] {
+        let output = node.client("can-stop --wait 1m").arg(node_id).output().unwrap();
+        assert_code(&output, code);
+        assert!(complaint(&output).contains(reason), "{output:?}");
+    }
+    node.stop();
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_replica_and_the_witness_cannot_both_be_stopped() {
+    let mut cluster = Cluster::automatic(Loopback, &[&SEGMENT[..], &["--witness", "3"]].concat());
+    for node_id in 1..=3 {
+        text(can_stop(&cluster, &format!("{node_id} --wait 1m"), &[1, 2]));
+    }
+    cluster.kill(3);
+    assert_code(&can_stop(&cluster, "2", &[1, 2, 3]), 1);
+    cluster.start(3);
+    text(can_stop(&cluster, "2 --wait 1m", &[1, 2, 3]));
+    cluster.kill(2);
+    assert_code(&can_stop(&cluster, "3", &[1]), 1);
+}
+
+#[test]
+#[ignore = "needs the last release"]
+fn nodes_of_the_last_release_must_be_ready() {
+    let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
+    cluster.programs.insert(1, released());
+    cluster.start_all();
+    cluster.leader();
+    cluster.lead(1, 1);
+    let said = text(can_stop(&cluster, "2 --wait 1m", &[3]));
+    if cluster.status(cluster.leader()).get("survival").is_none() {
+        assert!(said.contains("Only readiness was checked"), "{said}");
+    }
+    cluster.kill(2);
+    assert_code(&can_stop(&cluster, "3", &[3]), 1);
+
+    cluster.start(2);
+    cluster.lead(1, 3);
+    text(can_stop(&cluster, "3 --wait 1m", &[1]));
+}
