@@ -42,7 +42,8 @@ fn wait_for_voters(cluster: &Cluster<Loopback>, members: &[usize], awaited: &[us
 /// Appends a line, which must succeed. Returns the messages of the command.
 fn append(cluster: &Cluster<Loopback>, ack: &str) -> String {
     let running: Vec<usize> = cluster.nodes.keys().copied().collect();
-    let output = feed(cluster.client("append --stream jobs --ack", &running).arg(ack), b"new\n");
+    let mut command = cluster.client("append --stream jobs", &running);
+    let output = feed(command.args(["--ack", ack]), b"new\n");
     assert_code(&output, 0);
     String::from_utf8(output.stderr).unwrap()
 }

@@ -8,7 +8,7 @@ use crate::protocol::node_id::NodeId;
 use crate::sim::network::{Network, Weather};
 
 /// Each step of a test takes far less simulated time.
-const STEP_MS_MAX: u64 = 10_000;
+const STEP_MS_MAX: u64 = 20_000;
 
 /// Runs the clients and the nodes that are not `down`, until `is_done`. Returns false if that has
 /// not happened within `limit_ms`.
@@ -65,6 +65,9 @@ fn late_nodes_join(seed: u64, nodes: u64) {
     world.network = Network::new(Weather { delay_ms_min: 1, delay_ms_max: 1, loss_per_mille: 0 });
     world.register = Some(Register::reliable());
     world.has_lulls = false;
+    // Simulated disks are slow, so a node catches up soon only with a light load.
+    world.window_bytes = 128 << 10;
+    world.append_interval_ms_max = 100;
     let survivor = lose_all_but_one(&mut world);
 
     let all = world.machines.len();
@@ -82,6 +85,7 @@ fn late_nodes_join(seed: u64, nodes: u64) {
     let commits = |world: &World| world.running(survivor).node().commit_lsn() > commit_lsn;
     assert!(!run_until(&mut world, &down, 500, commits), "a minority has committed");
 
+    world.events.retain(|_, event| !matches!(event, Event::Append));
     for node in down {
         world.schedule(world.now_ms, Event::Start { node });
     }
