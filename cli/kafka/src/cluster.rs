@@ -65,8 +65,43 @@ struct Peer {
     /// Whether it led log 1 in its last status.
     leads: bool,
     zone: Option<String>,
-    /// The logs in which it was a ready follower in its last status.
-    followed_logs: BTreeSet<u32>,
+    /// The logs in which it was ready in its last status.
+    ready_logs: BTreeSet<u32>,
+    /// For each log that it led in its last status: the members in sync, including itself.
+    in_sync: BTreeMap<u32, Vec<u64>>,
+}
+
+impl Peer {
+    fn of(status: &ParsedStatus) -> Peer {
+        let mut peer = Peer {
+            addresses: status
+                .advertised
+                .kafka
+                .iter()
+                .filter_map(|text| Address::parse(text))
+                .collect(),
+            is_up: true,
+            leads: status.is_leader(),
+            zone: status.zone.clone(),
+            ready_logs: BTreeSet::new(),
+            in_sync: BTreeMap::new(),
+        };
+        let others = status.logs.iter().filter_map(|log| Some((log.log?, log)));
+        for (number, log) in std::iter::once((1, status)).chain(others) {
+            if log.is_ready() {
+                peer.ready_logs.insert(number);
+            }
+            if log.is_leader() {
+                let followers = log.followers.iter().filter(|follower| {
+                    follower.connected == Some(true)
+                        && follower.behind_ms.is_some_and(|lag_ms| lag_ms < LAG_MS_MAX)
+                });
+                let members = followers.filter_map(|follower| follower.node_id).chain(log.node_id);
+                peer.in_sync.insert(number, members.collect());
+            }
+        }
+        peer
+    }
 }
 
 /// The cluster at one moment, for the clients of one listener.
@@ -131,16 +166,12 @@ impl Cluster {
                 peers.entry(node.get()).and_modify(|peer| peer.is_up = false);
                 continue;
             };
-            let leads = status["role"] == "leader";
             let status = ParsedStatus::from(status);
-            let addresses: Vec<Address> =
-                status.advertised.kafka.iter().filter_map(|text| Address::parse(text)).collect();
-            if addresses.is_empty() && !status.is_witness() {
+            let peer = Peer::of(&status);
+            if peer.addresses.is_empty() && !status.is_witness() {
                 without_listener.push(node.get());
             }
-            let followed_logs = followed_logs(&status);
-            let zone = status.zone;
-            peers.insert(node.get(), Peer { addresses, is_up: true, leads, zone, followed_logs });
+            peers.insert(node.get(), peer);
         }
         without_listener
     }
@@ -168,29 +199,38 @@ impl Cluster {
         View { own_id, brokers, zones, status, guessed_leader: turn.map(|turn| others[turn]) }
     }
 
-    /// For each log that this node leads: the brokers in `zone` that are up, and are members in
-    /// sync. They have a listener with this index.
-    pub(super) fn followers_in(&self, zone: &str, listener: usize) -> BTreeMap<u32, Vec<i32>> {
+    /// For each log: the other brokers in `zone` that are ready, and are members in sync. They have
+    /// a listener with this index.
+    pub(super) fn replicas_in(&self, zone: &str, listener: usize) -> BTreeMap<u32, Vec<i32>> {
         let mut candidates = BTreeSet::new();
         for (id, peer) in self.peers.lock().iter() {
             if peer.is_up && peer.zone.as_deref() == Some(zone) && listener < peer.addresses.len() {
-                candidates.extend(peer.followed_logs.iter().map(|log| (*log, *id)));
+                candidates.extend(peer.ready_logs.iter().map(|log| (*log, *id)));
             }
         }
-        let mut followers = BTreeMap::<u32, Vec<i32>>::new();
+        let mut replicas = BTreeMap::new();
         // The status is too dear for each Fetch of a consumer that stays here.
         if candidates.is_empty() {
-            return followers;
+            return replicas;
         }
         for (number, log) in logs_of(&self.status()) {
-            for follower in &log.followers {
-                let is_in_sync = follower.connected && follower.behind_ms < LAG_MS_MAX;
-                if is_in_sync && candidates.contains(&(number, follower.node_id)) {
-                    followers.entry(number).or_default().push(broker_id(follower.node_id));
-                }
-            }
+            let mut members = self.others_in_sync(number, log);
+            members.retain(|id| candidates.contains(&(number, *id)));
+            replicas.insert(number, members.into_iter().map(broker_id).collect());
         }
-        followers
+        replicas
+    }
+
+    /// The members of a log that its leader takes for in sync. This node may be left out.
+    fn others_in_sync(&self, number: u32, log: &Status) -> Vec<u64> {
+        if log.role == Role::Leader {
+            let followers = log.followers.iter();
+            let in_sync = followers.filter(|one| one.connected && one.behind_ms < LAG_MS_MAX);
+            return in_sync.map(|follower| follower.node_id).collect();
+        }
+        let peers = self.peers.lock();
+        let leader = trusted_leader(log).and_then(|id| peers.get(&id)).filter(|peer| peer.is_up);
+        leader.and_then(|leader| leader.in_sync.get(&number)).cloned().unwrap_or_default()
     }
 
     /// Like [`Cluster::view`], but waits for a while if log 1 has no leader, or if the address of
@@ -289,14 +329,6 @@ impl View {
 pub(super) fn logs_of(status: &Status) -> impl Iterator<Item = (u32, &Status)> {
     let others = status.logs.iter().map(|log| (log.entry.number, &log.status));
     std::iter::once((1, status)).chain(others)
-}
-
-/// The logs in which another node reports itself as a ready follower.
-fn followed_logs(status: &ParsedStatus) -> BTreeSet<u32> {
-    let others = status.logs.iter().filter_map(|log| Some((log.log?, log)));
-    let logs = std::iter::once((1, status)).chain(others);
-    let followed = logs.filter(|(_, log)| log.has_role(Role::Follower) && log.is_ready());
-    followed.map(|(number, _)| number).collect()
 }
 
 fn epochs_with_leader(status: &Status) -> BTreeMap<u32, u64> {

@@ -74,6 +74,8 @@ fn a_consumer_is_sent_to_the_follower_in_its_zone() {
         assert_eq!(summary(&fetch(leader, rack, 0)), (0, NO_REPLICA, 1), "{rack:?}");
     }
     wait_for(&cluster.nodes[&3], "east", (0, NO_REPLICA, 1));
+    wait_for(&cluster.nodes[&2], "east", (0, 3, 0));
+    wait_for(&cluster.nodes[&2], "west", (0, 1, 0));
     let out_of_range = (Error::OffsetOutOfRange.code(), NO_REPLICA, 0);
     assert_eq!(summary(&fetch(leader, "east", 2)), out_of_range);
 
@@ -86,7 +88,9 @@ fn a_consumer_is_sent_to_the_follower_in_its_zone() {
     });
 
     cluster.kill(3);
-    wait_for(&cluster.nodes[&1], "east", (0, NO_REPLICA, 1));
+    for node in cluster.nodes.values() {
+        wait_for(node, "east", (0, NO_REPLICA, 1));
+    }
 }
 
 /// KAFKAZONES-2.

@@ -1,11 +1,12 @@
 //! Keeps a consumer with `client.rack` in its zone.
 //!
-//! A consumer begins at the leader, which names a follower in its zone instead of sending records.
-//! The consumer stays there until it gets an error, and then returns to the leader. Any node gives
-//! correct answers (KAFKAFETCH-2), so a wrong choice only costs time.
+//! A node outside the consumer's zone names a replica in that zone instead of sending records. The
+//! consumer stays there until it gets an error, and then returns to the leader. Followers name a
+//! replica too: they serve Fetch, so a consumer that takes one for the leader would not leave it.
+//! Any node gives correct answers (KAFKAFETCH-2), so a wrong choice only costs time.
 //!
 //! Invariants
-//!  KAFKAZONES-1. A leader names only a follower that is up and in sync. Test:
+//!  KAFKAZONES-1. A node names only a replica that is up and in sync. Test:
 //!      `a_consumer_is_sent_to_the_follower_in_its_zone` in tests/kafka.
 //!  KAFKAZONES-2. A follower that lags sends the consumers of its zone back, with an error that
 //!      resets no offset. Test: `a_follower_that_lags_sends_consumers_back` in tests/kafka.
@@ -28,8 +29,7 @@ const LAG_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) enum Location {
     /// In the zone of this node.
     Here,
-    /// In another zone, or in none. For each log that this node leads, that zone has these
-    /// followers to read from.
+    /// In another zone, or in none. For each log, that zone has these replicas to read from.
     Elsewhere(BTreeMap<u32, Vec<i32>>),
 }
 
@@ -40,16 +40,16 @@ impl Location {
         if cluster.zone.as_deref() == Some(rack) {
             return Location::Here;
         }
-        Location::Elsewhere(cluster.followers_in(rack, client.listener))
+        Location::Elsewhere(cluster.replicas_in(rack, client.listener))
     }
 
     /// The broker from which the consumer should read a partition, unless that is this node.
-    /// Several followers in one zone share the partitions.
+    /// Several replicas in one zone share the partitions.
     pub(super) fn replica_for(&self, info: &StreamInfo, partition: i32) -> Option<i32> {
-        let Location::Elsewhere(followers) = self else { return None };
-        let followers = followers.get(&info.log.max(1))?;
-        let turn = usize::try_from(partition).ok()?.checked_rem(followers.len())?;
-        Some(followers[turn])
+        let Location::Elsewhere(replicas) = self else { return None };
+        let replicas = replicas.get(&info.log.max(1))?;
+        let turn = usize::try_from(partition).ok()?.checked_rem(replicas.len())?;
+        Some(replicas[turn])
     }
 
     /// Completes if the consumer should return to the leader, because this node lags in the log of
