@@ -119,7 +119,13 @@ impl Handle {
         self.status.lock().clone()
     }
 
-    /// The number of voters that the cluster should have.
+    /// The only member, if there is just one.
+    pub(crate) fn sole_member(&self) -> Option<NodeId> {
+        let [member] = self.status.lock().members[..] else { return None };
+        Some(member)
+    }
+
+    /// The number of voters that the cluster should have, by this node's own configuration.
     pub(crate) fn intended_voter_count(&self) -> usize {
         self.status.lock().intended_voters.len()
     }

@@ -6,6 +6,7 @@
 //! Bounds: a request times out after [`CHANGE_TIMEOUT`]. The operator may have to retry it, because
 //! a new node must first catch up with the whole log.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -33,7 +34,28 @@ const HANDOVER_TURN_SECONDS: u64 = 4;
 impl Log {
     /// The number of voters that the cluster should have.
     pub(crate) fn intended_voter_count(&self) -> usize {
-        self.handle.intended_voter_count()
+        match self.voters_intended_by_other_node() {
+            Some(voters) => voters.len(),
+            None => self.handle.intended_voter_count(),
+        }
+    }
+
+    /// The IDs of the nodes that should be voters, but have not joined yet.
+    pub(super) fn awaited_voters(&self, status: &NodeStatus) -> Vec<u64> {
+        let Some(mut voters) = self.voters_intended_by_other_node() else {
+            return status.awaited.iter().map(|node| node.get()).collect();
+        };
+        voters.retain(|node| !status.members.contains(node));
+        voters.into_iter().map(NodeId::get).collect()
+    }
+
+    /// If another node is the only member: that node, and the replicas in its setting `peer`. This
+    /// node's own setting does not count, because it may be a standby.
+    fn voters_intended_by_other_node(&self) -> Option<BTreeSet<NodeId>> {
+        let member = self.handle.sole_member().filter(|node| *node != self.site.config.node)?;
+        let mut voters = self.site.peers.replicas_configured_on(member).unwrap_or_default();
+        voters.insert(member);
+        Some(voters)
     }
 
     /// Checks that this node is the leader, and that `change` is allowed or already in effect.
