@@ -24,6 +24,9 @@ use crate::protocol::node_id::NodeId;
 /// The round trips from an election timeout to the first commit: PreVote, vote, the start of the
 /// flow, and its first batch.
 const ELECTION_ROUND_TRIPS: u64 = 4;
+/// A store that responds to its checks grants an epoch within this time, plus these round trips.
+const STORE_MS_MAX: u64 = 500;
+const STORE_ROUND_TRIPS: u64 = 4;
 /// A follower that is late causes a warning only after this time.
 const LASTING_MS: u64 = 5000;
 
@@ -72,6 +75,15 @@ pub(crate) struct Witness {
     pub(crate) is_connected: bool,
 }
 
+/// Two nodes that are connected to the leader, but not to each other.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Cut {
+    pub(crate) first: NodeId,
+    pub(crate) second: NodeId,
+    /// Whether they have had enough time to connect.
+    pub(crate) is_lasting: bool,
+}
+
 /// The LSNs of the leader's log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Records {
@@ -90,6 +102,7 @@ pub(crate) struct Cluster<'a> {
     pub(crate) voters: &'a Voters,
     pub(crate) store: EpochStore,
     pub(crate) witness: Option<Witness>,
+    pub(crate) cuts: &'a [Cut],
 }
 
 impl Cluster<'_> {
@@ -160,9 +173,32 @@ impl Cluster<'_> {
         with_quorum_ms.into_iter().chain(self.voters.degrade_after_ms).min()
     }
 
-    /// The lagging followers then get their records from the new leader. Their links to that node
-    /// are taken to be as fast as those to this one.
+    /// A successor has to do without the nodes that it cannot reach.
     fn pause_without_leader_ms(&self, failed: &[NodeId]) -> Option<u64> {
+        if self.cuts.is_empty() {
+            return self.failover_ms(failed);
+        }
+        let mut pauses_ms = Vec::new();
+        for (successor, voter) in &self.voters.others {
+            if failed.contains(successor) || !matches!(voter.state, VoterState::Counts { .. }) {
+                continue;
+            }
+            let mut missing = failed.to_vec();
+            for cut in self.cuts {
+                if cut.first == *successor {
+                    missing.push(cut.second);
+                } else if cut.second == *successor {
+                    missing.push(cut.first);
+                }
+            }
+            pauses_ms.extend(self.failover_ms(&missing));
+        }
+        pauses_ms.into_iter().min()
+    }
+
+    /// The lagging followers get their records from the new leader. Their links to that node are
+    /// taken to be as fast as those to this one.
+    fn failover_ms(&self, failed: &[NodeId]) -> Option<u64> {
         let followers_needed = match self.voters.alone_after_ms {
             Some(_) => 1,
             None => commit_quorum(self.voters.member_count),
@@ -199,18 +235,24 @@ impl Cluster<'_> {
 
     /// How long the epoch store would take to grant an epoch. `None` if it could not.
     fn new_epoch_ms(&self, failed: &[NodeId]) -> Option<u64> {
+        // The latency was measured at the last election, whose delays may have ended long ago.
+        let round_trips_ms = self.voters.others.values().map(|voter| voter.round_trip_ms);
+        let latency_ms_max = STORE_MS_MAX + STORE_ROUND_TRIPS * round_trips_ms.max().unwrap_or(0);
         match &self.store {
             EpochStore::Unavailable | EpochStore::Failing => None,
-            EpochStore::External { latency_ms } => Some(*latency_ms),
+            EpochStore::External { latency_ms } => Some(latency_ms_max.min(*latency_ms)),
             EpochStore::OnNodes { latency_ms, voter_count, connected, leader, election_ms } => {
                 let remains = |node: &NodeId| {
                     let state = self.voters.others.get(node).map(|voter| voter.state);
                     !failed.contains(node) && state != Some(VoterState::Silent)
                 };
                 let remaining = connected.iter().filter(|node| remains(node)).count();
-                let election_ms =
-                    if leader.as_ref().is_some_and(remains) { 0 } else { *election_ms };
-                (remaining >= commit_quorum(*voter_count)).then_some(latency_ms + election_ms)
+                if remaining < commit_quorum(*voter_count) {
+                    return None;
+                }
+                let keeps_leader = leader.as_ref().is_some_and(remains);
+                let election_ms = if keeps_leader { 0 } else { *election_ms };
+                Some(latency_ms_max.min(*latency_ms) + election_ms)
             }
         }
     }
@@ -224,6 +266,18 @@ impl Cluster<'_> {
         }
         if let Some(Witness { node, is_connected: false }) = self.witness {
             causes.push(format!("the witness, node {node}, is not connected"));
+        }
+        let votes = |node: NodeId| {
+            self.voters.others.contains_key(&node)
+                || self.witness.is_some_and(|witness| witness.node == node)
+        };
+        for &Cut { first, second, is_lasting } in self.cuts {
+            if is_lasting && votes(first) && votes(second) {
+                causes.push(format!(
+                    "nodes {first} and {second} are not connected to each other. Check the \
+                     network between them, and their setting `peer`"
+                ));
+            }
         }
         let mut others: Vec<_> = self.voters.others.iter().collect();
         others.sort_by_key(|(_, voter)| {

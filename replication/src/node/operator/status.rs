@@ -126,7 +126,7 @@ impl Log {
             leader_address: protocol.leader.and_then(|leader| self.site.address_of(leader)),
             epoch: protocol.epoch.get(),
             members: protocol.joined_members().map(NodeId::get).collect(),
-            awaited: protocol.awaited.iter().map(|node| node.get()).collect(),
+            awaited: self.awaited_voters(protocol),
             second_copy: protocol.second_copy,
             log_id: Some(self.storage.identity().log_id),
             first_lsn: stats.first_lsn.get(),

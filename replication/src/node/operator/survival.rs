@@ -1,5 +1,5 @@
 //! Collects what `crate::status::survival` needs besides the state of the event loop: the epoch
-//! store, the witness, the acknowledgements and the backup.
+//! store, the witness, the connections of the peers, the acknowledgements and the backup.
 
 use crate::driver::node_status::NodeStatus;
 use crate::node::Log;
@@ -20,7 +20,8 @@ impl Log {
             safe_lsn: status.end_lsn.saturating_sub(status.at_risk()?.records),
             backup_lsn: status.backup.as_ref().map_or(0, |backup| backup.end_lsn),
         };
-        Some(Cluster { voters, store: self.epoch_store(protocol), witness }.survival(records))
+        let (store, cuts) = (self.epoch_store(protocol), self.site.peers.cuts());
+        Some(Cluster { voters, store, witness, cuts: &cuts }.survival(records))
     }
 
     fn epoch_store(&self, protocol: &NodeStatus) -> EpochStore {

@@ -29,6 +29,8 @@ pub(super) const LEADER_PRIORITY: &str = "leader_priority";
 const ZONE: &str = "zone";
 /// The key for the IDs of the replicas in a node's setting `peer`, separated by commas.
 pub(super) const REPLICAS: &str = "replicas";
+/// The key for the IDs of the nodes to which a node is connected, separated by commas.
+pub(super) const CONNECTED: &str = "connected";
 /// The maximum number of backup locations that a node accepts from others, or reports.
 pub(super) const BACKUPS_MAX: usize = 32;
 

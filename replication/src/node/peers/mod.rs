@@ -8,6 +8,7 @@
 //! | `facts` | what nodes report about themselves when they connect |
 //! | `settings` | exchanges the settings that must be the same on all nodes |
 //! | `priorities` | which nodes the operator prefers as leaders |
+//! | `reach` | which peers are not connected to each other |
 //! | `roster` | what the cluster remembers about its nodes across restarts |
 //! | `required` | which nodes a new feature, a new log or an erasure waits for |
 //! | `clocks` | compares the clocks of the nodes |
@@ -19,6 +20,7 @@ pub(crate) mod dial;
 mod facts;
 pub(super) mod handler;
 mod priorities;
+mod reach;
 mod required;
 pub(super) mod roster;
 mod session;
@@ -56,6 +58,7 @@ use facts::{
     value_of,
 };
 use handler::PeerHandler;
+use reach::Reach;
 use roster::Roster;
 use settings::KnownSettings;
 
@@ -107,6 +110,8 @@ struct PeersState {
     versions: BTreeMap<NodeId, u8>,
     /// The [`facts::REPLICAS`] in the last facts of each peer.
     configured_replicas: BTreeMap<NodeId, BTreeSet<NodeId>>,
+    /// The connections of each connected peer.
+    reach: BTreeMap<NodeId, Reach>,
     /// The peers whose last facts included a roster.
     with_roster: BTreeSet<NodeId>,
     /// The peers whose last facts included [`BACKUP_PAGES`].
@@ -270,6 +275,7 @@ impl Peers {
     /// Remembers the settings, the roster and the backups among the facts of a peer.
     fn remember_facts(&self, state: &mut PeersState, peer: NodeId, facts: Facts) {
         state.settings.remember(peer, &facts);
+        state.remember_reach(peer, &facts);
         let reported = Roster::of(&facts);
         if reported == Roster::default() {
             state.with_roster.remove(&peer);
@@ -392,6 +398,7 @@ impl Peers {
         // More IDs might not fit in a fact.
         let ids: Vec<String> = replicas.take(MEMBERS_MAX).map(NodeId::to_string).collect();
         facts.push((facts::REPLICAS.to_owned(), ids.join(",")));
+        facts.extend(state.connected_fact());
         facts.extend(self.roster.borrow().facts());
         facts.push((BACKUP_PAGES.to_owned(), "yes".to_owned()));
         facts.push((CHECKS_HISTORY.to_owned(), "yes".to_owned()));

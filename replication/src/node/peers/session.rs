@@ -73,6 +73,8 @@ impl Peers {
             self.close(&connection);
             return false;
         };
+        // The facts list the connections.
+        self.broadcast_facts();
         let age_max = lifetime(self.connection_lifetime);
         let _expired = timeout(age_max, self.receive_messages(&connection, &session)).await;
         self.close(&connection);
@@ -81,10 +83,13 @@ impl Peers {
         let is_replaced = {
             let mut state = self.state.lock();
             state.connections.retain(|_, admitted| admitted.connection.is_open());
-            state.connections.contains_key(&peer)
+            let PeersState { connections, reach, .. } = &mut *state;
+            reach.retain(|node, _| connections.contains_key(node));
+            connections.contains_key(&peer)
         };
         if !is_replaced {
             session.handler.handle_disconnected(peer, session.number);
+            self.broadcast_facts();
         }
         true
     }

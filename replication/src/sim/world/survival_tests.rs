@@ -59,7 +59,7 @@ impl World {
     fn survival(&self, leader: NodeId) -> Option<Survival> {
         let status = self.running(leader).node_loop.status.lock();
         let store = EpochStore::External { latency_ms: REGISTER_MS };
-        let cluster = Cluster { voters: status.voters.as_ref()?, store, witness: None };
+        let cluster = Cluster { voters: status.voters.as_ref()?, store, witness: None, cuts: &[] };
         Some(cluster.survival(Records::default()))
     }
 

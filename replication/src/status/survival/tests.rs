@@ -29,7 +29,7 @@ fn voters(states: &[VoterState]) -> Voters {
 }
 
 fn survival(voters: &Voters, store: EpochStore) -> Survival {
-    Cluster { voters, store, witness: None }.survival(Records::default())
+    Cluster { voters, store, witness: None, cuts: &[] }.survival(Records::default())
 }
 
 fn pauses(survival: &Survival) -> Vec<Option<u64>> {
@@ -67,6 +67,12 @@ fn an_election_among_distant_nodes_takes_round_trips() {
 }
 
 #[test]
+fn one_slow_election_does_not_raise_the_pause_for_good() {
+    let found = survival(&voters(&[IN_STEP, IN_STEP]), EpochStore::External { latency_ms: 9000 });
+    assert_eq!(found.pause_ms, Some(ELECTION_MS + STORE_MS_MAX));
+}
+
+#[test]
 fn a_follower_that_cannot_store_records_is_no_spare() {
     for state in [Unmeasured, OutOfService, Full, Learner, Silent, Disconnected] {
         let three = survival(&voters(&[state, IN_STEP]), EXTERNAL);
@@ -76,6 +82,22 @@ fn a_follower_that_cannot_store_records_is_no_spare() {
         let five = survival(&voters(&[state, IN_STEP, IN_STEP, IN_STEP]), EXTERNAL);
         assert_eq!(five.spare_nodes, 1, "{state:?}");
     }
+}
+
+#[test]
+fn a_successor_must_reach_a_quorum() {
+    let with_cut = |followers: usize, second: u64, is_lasting: bool| {
+        let voters = &voters(&vec![IN_STEP; followers]);
+        let cuts = &[Cut { first: node(2), second: node(second), is_lasting }];
+        Cluster { voters, store: EXTERNAL, witness: None, cuts }.survival(Records::default())
+    };
+    let three = with_cut(2, 3, true);
+    assert_eq!((three.spare_nodes, pauses(&three)), (0, vec![None, Some(0), Some(0)]));
+    assert!(three.warning.unwrap().contains("nodes 2 and 3 are not connected to each other"));
+    assert_eq!(with_cut(2, 3, false).warning, None);
+    assert_eq!(with_cut(4, 3, true).spare_nodes, 2, "node 4 or 5 reaches both");
+    let standby = with_cut(2, 9, true);
+    assert_eq!((standby.spare_nodes, standby.warning), (1, None));
 }
 
 /// SURVIVAL-2.
@@ -101,7 +123,7 @@ fn one_of_two_continues_only_with_the_witness() {
             election_ms: STORE_ELECTION_MS,
         };
         let witness = Some(Witness { node: node(3), is_connected: connected.contains(&3) });
-        Cluster { voters: &voters, store, witness }.survival(Records::default())
+        Cluster { voters: &voters, store, witness, cuts: &[] }.survival(Records::default())
     };
     let healthy = of_pair(IN_STEP, &[1, 2, 3]);
     let without_partner_ms = ALONE_MS + STORE_MS + STORE_ELECTION_MS;
@@ -138,7 +160,8 @@ fn a_sole_member_is_judged_against_the_voters_that_it_should_have() {
 #[test]
 fn only_acknowledged_records_are_lost() {
     let lost = |states: &[VoterState], records| {
-        let cluster = Cluster { voters: &voters(states), store: EXTERNAL, witness: None };
+        let cluster =
+            Cluster { voters: &voters(states), store: EXTERNAL, witness: None, cuts: &[] };
         let found = cluster.survival(records);
         (found.lost_with_leader, found.lost_with_cluster)
     };

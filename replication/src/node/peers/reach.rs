@@ -1,0 +1,65 @@
+//! Finds the peers that are connected to this node, but not to each other. They could not elect a
+//! successor together. Each node reports its connections in the fact [`CONNECTED`].
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use super::facts::{CONNECTED, Facts, value_of};
+use super::{Peers, PeersState};
+use crate::protocol::members::MEMBERS_MAX;
+use crate::protocol::node_id::NodeId;
+use crate::status::survival::Cut;
+
+/// A node that has started connects to all others within this time.
+const CONNECTING_MAX: Duration = Duration::from_secs(5);
+
+/// The connections that a peer has reported.
+#[derive(Debug)]
+pub(super) struct Reach {
+    /// `None` if its version does not report them.
+    nodes: Option<BTreeSet<NodeId>>,
+    /// When the peer connected, or reported a change.
+    since: Instant,
+}
+
+impl Reach {
+    fn lacks(&self, node: NodeId) -> bool {
+        self.nodes.as_ref().is_some_and(|nodes| !nodes.contains(&node))
+    }
+}
+
+impl Peers {
+    /// The pairs of connected peers that have no connection to each other.
+    pub(in crate::node) fn cuts(&self) -> Vec<Cut> {
+        let state = self.state.lock();
+        let mut cuts = Vec::new();
+        for (&first, of_first) in &state.reach {
+            for (&second, of_second) in state.reach.iter().filter(|(node, _)| **node > first) {
+                if of_first.lacks(second) || of_second.lacks(first) {
+                    let is_lasting =
+                        of_first.since.max(of_second.since).elapsed() >= CONNECTING_MAX;
+                    cuts.push(Cut { first, second, is_lasting });
+                }
+            }
+        }
+        cuts
+    }
+}
+
+impl PeersState {
+    /// The fact [`CONNECTED`] of this node. `None` if the IDs might not fit in a fact.
+    pub(super) fn connected_fact(&self) -> Option<(String, String)> {
+        let ids: Vec<String> = self.connections.keys().map(NodeId::to_string).collect();
+        (ids.len() <= MEMBERS_MAX).then(|| (CONNECTED.to_owned(), ids.join(",")))
+    }
+
+    pub(super) fn remember_reach(&mut self, peer: NodeId, facts: &Facts) {
+        let parse = |ids: &str| -> BTreeSet<NodeId> {
+            ids.split(',').filter_map(|id| NodeId::new(id.parse().ok()?)).collect()
+        };
+        let nodes = value_of(facts, CONNECTED).map(parse);
+        if self.reach.get(&peer).is_none_or(|known| known.nodes != nodes) {
+            self.reach.insert(peer, Reach { nodes, since: Instant::now() });
+        }
+    }
+}
