@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::common::Random;
 use crate::common::load::{Load, check};
 use crate::common::replicas::{Cluster, NODES};
-use crate::common::serving::eventually;
+use crate::common::serving::{TIMEOUT, eventually};
 use crate::netns::cases_storms::number;
 use crate::netns::network::{Host, Network, network};
 use crate::netns::router::{Link, Router};
@@ -255,6 +255,8 @@ impl Drill {
 
     /// A busy machine can delay a follower for a moment, so a fifth of the looks may warn.
     fn expect_health_for(&self, length: Duration) {
+        // After an outage, the writer first sends all lines that have waited.
+        assert!(self.load.measure_pause(TIMEOUT) < TIMEOUT, "appends have stopped");
         self.wait_until_healthy();
         let start = Instant::now();
         let mut looks = Vec::new();
