@@ -105,23 +105,23 @@ impl Places {
             let permit = Arc::clone(places).try_acquire_owned().ok()?;
             Some(Place { caller, _permit: permit })
         };
-        let is_node = match claimed {
-            Caller::Node => certified != Certified::Client,
+        let as_client = || take_from(&self.clients, Caller::Client);
+        let as_node = || take_from(&self.nodes, Caller::Node);
+        match (claimed, certified) {
+            (Caller::Node, Certified::Node | Certified::Nothing) => as_node().or_else(as_client),
+            // The reserve comes last, so that it is free when clients have taken everything else.
+            (Caller::Operator, _) => {
+                take_from(&self.clients, claimed).or_else(|| take_from(&self.operators, claimed))
+            }
             // This is an older node, or any program that has a node's certificate. So half of the
             // places stay free for callers that are certain to be nodes.
-            Caller::Client => {
-                certified == Certified::Node && self.nodes.available_permits() > NODE_PLACES / 2
+            (Caller::Client, Certified::Node)
+                if self.nodes.available_permits() > NODE_PLACES / 2 =>
+            {
+                as_client().or_else(as_node)
             }
-            Caller::Operator => false,
-        };
-        if is_node && let Some(place) = take_from(&self.nodes, Caller::Node) {
-            return Some(place);
+            (Caller::Client | Caller::Node, _) => as_client(),
         }
-        if claimed != Caller::Operator {
-            return take_from(&self.clients, Caller::Client);
-        }
-        // The reserve comes last, so that it is free when clients have taken everything else.
-        take_from(&self.clients, claimed).or_else(|| take_from(&self.operators, claimed))
     }
 
     pub(super) fn report_refusal(&self, address: SocketAddr) {
@@ -162,5 +162,8 @@ mod tests {
 
         drop(early_command);
         assert!(places.take(Caller::Client, Certified::Client).is_some());
+        drop((older_nodes, nodes));
+        let program = places.take(Caller::Client, Certified::Node).expect("there is room");
+        assert_eq!(program.caller, Caller::Client, "a certificate counts only at the limit");
     }
 }
