@@ -10,6 +10,7 @@ mod callers;
 mod client;
 mod common;
 mod compat;
+mod competing;
 mod deleting;
 mod envelopes;
 #[cfg(feature = "etcd")]

@@ -2,9 +2,9 @@
 //! cluster state (the members and what is known about them). The thread reports its results as
 //! events, and exits when the event loop ends.
 //!
-//! `throttle` limits the rate of segment reads; other lookups run at once. If no other read waits
-//! and the throttle allows it, the thread reads the next slice of a flow ahead, so that disk and
-//! network work at the same time.
+//! The node's throttle limits the rate of segment reads, except for peers that a quorum waits for.
+//! Other lookups run at once. If no other read waits, the thread reads the next slice of a flow
+//! ahead, so that disk and network work at the same time.
 //!
 //! Limits: for each peer that catches up, one open segment and one slice that was read ahead. After
 //! 5 s without requests both are released. Test: `an_idle_thread_closes_its_segments`.
@@ -20,9 +20,9 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::disk_thread::RETRY_PAUSE;
 use super::event::Event;
 use super::lineage_file;
+use super::shared_throttle::SharedThrottle;
 use super::snapshot_sender::SnapshotSender;
 use super::storage::Storage;
-use super::throttle::CatchUpThrottle;
 use crate::protocol::action::{Lookup, ReadRequest};
 use crate::protocol::snapshot_install::CHUNK_BYTES_MAX;
 
@@ -32,9 +32,8 @@ const IDLE: Duration = Duration::from_secs(5);
 /// Pause before a change of the superblock is retried because the disk was full.
 const DISK_FULL_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Maximum size of a read while the throttle is active, so that one read delays appends only
-/// briefly.
-const THROTTLED_READ_BYTES_MAX: u64 = 1 << 20;
+/// While a read waits for the throttle, the thread checks this often whether a quorum needs it.
+const AWAITED_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The state of the catch-up thread.
 struct CatchUp {
@@ -45,12 +44,9 @@ struct CatchUp {
     /// Waiting reads, oldest first.
     reads: VecDeque<ReadRequest>,
     snapshots: SnapshotSender,
-    throttle: CatchUpThrottle,
-    started: Instant,
-    /// The next read does not start before this time, in microseconds since `started`.
+    throttle: Arc<SharedThrottle>,
+    /// The next throttled read does not start before this time of the throttle.
     next_read_us: u64,
-    /// Whether the throttle imposed a pause after the last read.
-    is_throttled: bool,
     /// Writes to the superblock that failed because the disk was full, and will be retried.
     postponed: VecDeque<Lookup>,
     /// When to retry the postponed changes.
@@ -67,20 +63,20 @@ struct LoopEnded;
 pub(super) fn spawn_catch_up(
     storage: Arc<Storage>,
     directory: PathBuf,
+    throttle: Arc<SharedThrottle>,
     requests: Receiver<Lookup>,
     events: UnboundedSender<Event>,
 ) -> std::io::Result<()> {
     let thread = std::thread::Builder::new().name("cairnlog-catch-up".to_owned());
+    throttle.add_log(&storage);
     let catch_up = CatchUp {
         storage,
         directory,
         events,
         reads: VecDeque::new(),
         snapshots: SnapshotSender::default(),
-        throttle: CatchUpThrottle::default(),
-        started: Instant::now(),
+        throttle,
         next_read_us: 0,
-        is_throttled: false,
         postponed: VecDeque::new(),
         retry_at: Instant::now(),
     };
@@ -117,8 +113,10 @@ impl CatchUp {
 
         let mut timeout = if self.reads.is_empty() {
             IDLE
+        } else if self.first_awaited_read().is_some() {
+            Duration::ZERO
         } else {
-            Duration::from_micros(self.next_read_us.saturating_sub(self.now_us()))
+            self.pause().min(AWAITED_CHECK_INTERVAL)
         };
         if !self.postponed.is_empty() {
             timeout = timeout.min(DISK_FULL_RETRY_PAUSE);
@@ -126,8 +124,14 @@ impl CatchUp {
         requests.recv_timeout(timeout)
     }
 
-    fn now_us(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX)
+    /// The time until the throttle allows the next read.
+    fn pause(&self) -> Duration {
+        Duration::from_micros(self.next_read_us.saturating_sub(self.throttle.now_us()))
+    }
+
+    /// The index of the oldest read for a peer that a quorum waits for.
+    fn first_awaited_read(&self) -> Option<usize> {
+        self.reads.iter().position(|request| self.storage.is_awaited(request.peer))
     }
 
     /// Runs a lookup that is not throttled, and reports its result.
@@ -161,18 +165,29 @@ impl CatchUp {
         if self.events.is_closed() { Err(LoopEnded) } else { Ok(()) }
     }
 
-    /// Serves the oldest waiting read. If there is none, the thread was idle: releases the open
-    /// segments.
+    /// Serves a read that a quorum waits for, or else the oldest one if it is due. If no read
+    /// waits, the thread was idle: releases the open segments.
     fn read_next(&mut self) -> Result<(), LoopEnded> {
-        let Some(mut request) = self.reads.pop_front() else {
+        if self.reads.is_empty() {
             self.storage.close_readers();
             return Ok(());
-        };
-        if self.is_throttled {
-            request.bytes_max = request.bytes_max.min(THROTTLED_READ_BYTES_MAX);
         }
+        if let Some(request) = self.first_awaited_read().and_then(|at| self.reads.remove(at)) {
+            return self.read(request).map(drop);
+        }
+        if self.pause().is_zero()
+            && let Some(mut request) = self.reads.pop_front()
+        {
+            let began_us = self.throttle.now_us();
+            request.bytes_max = request.bytes_max.min(self.throttle.read_bytes_max(began_us));
+            let read_bytes = self.read(request)?;
+            self.next_read_us = self.throttle.handle_read(began_us, read_bytes);
+        }
+        Ok(())
+    }
 
-        let began_us = self.now_us();
+    /// Reads a slice and reports it. Returns its length.
+    fn read(&mut self, request: ReadRequest) -> Result<u64, LoopEnded> {
         let result = Lookup::Read(request).run(&self.storage, &mut self.snapshots, CHUNK_BYTES_MAX);
         let read_bytes = match &result {
             Some(Event::SliceRead { slice: Some(slice), .. }) => slice.bytes.len() as u64,
@@ -182,18 +197,11 @@ impl CatchUp {
             self.report(event)?;
         }
 
-        let now_us = self.now_us();
-        let appended_bytes = self.storage.replica().log().stats().batch_bytes;
-        self.throttle.is_shared = self.storage.is_shared();
-        let pause_us = self.throttle.pause_us(began_us, now_us, appended_bytes, read_bytes);
-        self.is_throttled = pause_us > 0;
-        self.next_read_us = now_us + pause_us;
-
-        if !self.is_throttled && self.reads.is_empty() && read_bytes > 0 {
+        if self.reads.is_empty() && read_bytes > 0 {
             let bytes_max = usize::try_from(request.bytes_max).unwrap_or(usize::MAX);
             self.storage.read_ahead(request.peer, bytes_max);
         }
-        Ok(())
+        Ok(read_bytes)
     }
 
     fn report(&self, event: Event) -> Result<(), LoopEnded> {

@@ -25,6 +25,7 @@ use super::lineage_file;
 use super::node_loop::{NodeLoop, Outputs};
 use super::register_client::StoreClient;
 use super::setup::Setup;
+use super::shared_throttle::SharedThrottle;
 use super::storage::StorageError;
 use crate::protocol::lineages::Lineages;
 
@@ -38,6 +39,7 @@ const EVENTS_MAX: usize = 64;
 /// A thread cannot be started.
 pub(crate) fn start(
     setup: Setup,
+    throttle: Arc<SharedThrottle>,
 ) -> std::io::Result<(Handle, JoinHandle<Result<(), StorageError>>)> {
     let (events, inbox) = unbounded_channel();
     let (operations, disk_requests) = channel();
@@ -46,7 +48,8 @@ pub(crate) fn start(
     let directory = setup.directory.clone();
     let lineages = lineage_file::load(&directory);
     spawn_disk(Arc::clone(&setup.storage), disk_requests, events.clone())?;
-    spawn_catch_up(Arc::clone(&setup.storage), directory, catch_up_requests, events.clone())?;
+    let storage = Arc::clone(&setup.storage);
+    spawn_catch_up(storage, directory, throttle, catch_up_requests, events.clone())?;
     spawn_repair(Arc::clone(&setup.storage), repair_requests, events.clone())?;
     let register = StoreClient::of(&setup, &events);
     // Each `RandomState` has different, randomly seeded keys, so hashing a constant yields a random

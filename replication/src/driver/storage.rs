@@ -10,7 +10,7 @@ pub(crate) mod reading;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{Chain, Cursor};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairnlog_engine::answers::{CheckpointReader, Truncated};
 use cairnlog_engine::errors::{AppendError, ChangeError, ReadError};
@@ -149,8 +149,8 @@ pub(crate) struct Storage {
     waiting: Arc<()>,
     /// The oldest segment that the backup lacks; [`u64::MAX`] without a backup.
     backup_segment: AtomicU64,
-    /// Whether the process has other logs.
-    is_shared: AtomicBool,
+    /// The peers whose flows a quorum waits for.
+    awaited_peers: Mutex<Vec<NodeId>>,
 }
 
 /// What the superblock contains.
@@ -182,7 +182,7 @@ impl Storage {
             flow_promise: Mutex::new(None),
             waiting: Arc::default(),
             backup_segment: AtomicU64::new(u64::MAX),
-            is_shared: AtomicBool::new(false),
+            awaited_peers: Mutex::default(),
         }
     }
 
@@ -197,14 +197,13 @@ impl Storage {
         self.backup_segment.store(segment, Ordering::Relaxed);
     }
 
-    /// Whether the process has other logs.
-    pub(crate) fn is_shared(&self) -> bool {
-        self.is_shared.load(Ordering::Relaxed)
+    /// Whether a quorum waits for the flow to this peer, which must then not be throttled.
+    pub(super) fn is_awaited(&self, peer: NodeId) -> bool {
+        self.awaited_peers.lock().contains(&peer)
     }
 
-    /// Records that the process has other logs, which share the disk and the network with this log.
-    pub(crate) fn share(&self) {
-        self.is_shared.store(true, Ordering::Relaxed);
+    pub(super) fn set_awaited_peers(&self, peers: Vec<NodeId>) {
+        *self.awaited_peers.lock() = peers;
     }
 
     /// Waits until the log accepts records again, like [`Log::wait_for_room`].

@@ -1,144 +1,207 @@
-//! Limits how fast the log is read for replicas that catch up, so that appends keep their rate.
+//! Limits how fast the logs of a node are read for replicas that catch up, so that appends keep
+//! their rate. The time is passed in.
 //!
-//! These reads and the appends compete for disk, network and processor. Reads are unlimited while
-//! there are no appends and the process has no other logs. Otherwise they are limited to twice the
-//! append rate, so that the replica gains on the leader, but never to less than 32 MiB/s.
+//! These reads and the appends compete for disk, network and processor. Without appends, reads are
+//! unlimited. Otherwise they get what the appends leave free of the *capacity*, which is the
+//! highest rate that reads have reached. Beside heavy appends they get twice the append rate, so
+//! that the replica gains on the leader, unless that costs the appends more than a quarter of their
+//! rate. They always get 32 MiB/s. An operator's rate replaces these rules.
 //!
-//! Invariant THROTTLE-1: appends keep their rate while a replica catches up, and the replica does
-//! catch up. Test: `appends_keep_their_rate_during_a_catch_up`.
+//! Invariants
+//!  THROTTLE-1. Appends keep their rate while a replica catches up, and the replica does catch up
+//!      unless they need the whole machine. Test: `appends_keep_their_rate_during_a_catch_up`.
+//!  THROTTLE-2. Light appends do not slow the reads. Test: `light_appends_leave_the_disk_to_reads`.
+//!  THROTTLE-3. An operator's rate holds for all logs together. Test: `logs_share_a_fixed_rate`.
 
-/// Minimum read rate.
+/// Minimum read rate, unless an operator sets the rate.
 const FLOOR_BYTES_PER_SECOND: u64 = 32 << 20;
-
-/// Read rate, as a multiple of the append rate.
+/// The read rate beside heavy appends, as a multiple of the append rate.
 const APPEND_RATE_FACTOR: u64 = 2;
+/// That rate falls while appends have less than this part of their recent peak.
+const KEPT_PERCENT_MIN: u64 = 75;
+/// Reads may exceed the capacity by this much, so that they find out if it has grown.
+const CAPACITY_PERCENT: u64 = 150;
+/// Reads give way by this many bytes for each byte of [`Appended::work_bytes`]. Appends that
+/// compete with reads show only a part of their demand. And each is received, written, and sent to
+/// every follower.
+const WORK_FACTOR: u64 = 12;
+/// A record takes about as much processor time as this many bytes.
+const RECORD_WORK_BYTES: u64 = 512;
+/// A batch is padded to a block, which usually has this size.
+const BLOCK_BYTES: u64 = 4096;
 
-/// Maximum pause between two reads.
-const PAUSE_US_MAX: u64 = 500_000;
+/// Rates are measured over this time.
+const SAMPLE_US: u64 = 200_000;
+/// A longer sample spans the time between two catch-ups, and so says nothing about rates.
+const SAMPLE_US_MAX: u64 = 2_000_000;
+/// At this interval, reads are unlimited for one sample, which measures the capacity again.
+const PROBE_INTERVAL_US: u64 = 10_000_000;
+/// Reads that are late by up to this time make up for it.
+const LATENESS_US_MAX: u64 = 10_000;
 
-/// The append rate is measured between two reads. If the reads are further apart than this, the
-/// rate is outdated.
-const SAMPLE_US_MAX: u64 = 1_000_000;
+/// The size of a read beside appends, so that it delays them only briefly.
+const SHORT_READ_BYTES: u64 = 128 << 10;
+/// Reads stay short for this time after the last append.
+const SHORT_READS_US: u64 = 2_000_000;
+/// A low rate is spread over at least this many reads in a second.
+const READS_PER_SECOND_MIN: u64 = 10;
 
 const MICROS_PER_SECOND: u64 = 1_000_000;
 
-/// How many bytes had been appended in total at some time.
-#[derive(Clone, Copy, Debug)]
-struct Sample {
-    at_us: u64,
-    appended_bytes: u64,
+/// What has been appended to the logs of a node.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Appended {
+    pub(super) batches: u64,
+    pub(super) records: u64,
+    /// Includes the padding.
+    pub(super) bytes: u64,
 }
 
-/// Calculates the pauses between reads.
+impl Appended {
+    /// The totals fall when a log is closed. The result is then too low for one sample.
+    fn since(self, earlier: Appended) -> Appended {
+        Appended {
+            batches: self.batches.saturating_sub(earlier.batches),
+            records: self.records.saturating_sub(earlier.records),
+            bytes: self.bytes.saturating_sub(earlier.bytes),
+        }
+    }
+
+    /// The load of these appends. Padding does not count: a busier disk gets fuller batches.
+    fn work_bytes(self) -> u64 {
+        self.bytes.saturating_sub(self.batches * BLOCK_BYTES) + self.records * RECORD_WORK_BYTES
+    }
+}
+
+/// A period in which the rates are measured.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    began_us: u64,
+    appended_before: Appended,
+    read_bytes: u64,
+    /// Whether it measures the capacity again.
+    is_probe: bool,
+}
+
+/// Finds the read rate at which a replica gains on heavy appends. It starts at 0, so that the
+/// appends first show the rate that they want.
+#[derive(Clone, Copy, Debug, Default)]
+struct Gain {
+    peak_append_rate: u64,
+    read_rate: u64,
+}
+
+impl Gain {
+    fn handle_sample(&mut self, append_rate: u64) {
+        self.peak_append_rate = self.peak_append_rate.max(append_rate);
+        let wanted = APPEND_RATE_FACTOR * append_rate;
+        let protected = APPEND_RATE_FACTOR * self.peak_append_rate / 100 * KEPT_PERCENT_MIN;
+        // The rate rises while the appends are above their protected rate, and falls below it.
+        self.read_rate = (self.read_rate + wanted).saturating_sub(protected).min(wanted);
+    }
+}
+
+/// Decides the time and the size of the reads.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CatchUpThrottle {
-    /// The sample of the last read.
-    last_sample: Option<Sample>,
-    /// Whether the process hosts other logs. Appends to those logs are not measured, so reads are
-    /// then throttled even while this log is idle.
-    pub(super) is_shared: bool,
+    /// The rate that an operator has set.
+    fixed_bytes_per_second: Option<u64>,
+    /// The rate that the appends leave free. `None` is unlimited.
+    free_bytes_per_second: Option<u64>,
+    capacity_bytes_per_second: u64,
+    gain: Gain,
+    sample: Option<Sample>,
+    next_probe_us: u64,
+    short_reads_until_us: u64,
+    /// The time at which the reads so far would have ended at the allowed rate.
+    paid_until_us: u64,
 }
 
 impl CatchUpThrottle {
-    /// Records a read of `read_bytes` that lasted from `began_us` to `now_us`, and returns the
-    /// pause before the next read. `appended_bytes` is the total that was ever appended. The pause
-    /// is 0 if reads are unlimited, or the append rate is unknown.
-    pub(super) fn pause_us(
-        &mut self,
-        began_us: u64,
-        now_us: u64,
-        appended_bytes: u64,
-        read_bytes: u64,
-    ) -> u64 {
-        let previous = self.last_sample.replace(Sample { at_us: now_us, appended_bytes });
-        let Some(previous) = previous else { return 0 };
+    pub(super) fn new(fixed_bytes_per_second: Option<u64>) -> CatchUpThrottle {
+        CatchUpThrottle { fixed_bytes_per_second, ..CatchUpThrottle::default() }
+    }
 
-        let elapsed_us = now_us - previous.at_us;
-        let newly_appended_bytes = appended_bytes - previous.appended_bytes;
-        let is_idle = newly_appended_bytes == 0 && !self.is_shared;
-        if is_idle || elapsed_us == 0 || elapsed_us > SAMPLE_US_MAX {
-            return 0;
+    /// Whether to call [`CatchUpThrottle::handle_appended`] before the next read.
+    pub(super) fn is_sample_due(&self, now_us: u64) -> bool {
+        self.sample.is_none_or(|sample| now_us >= sample.began_us + SAMPLE_US)
+    }
+
+    /// Ends the sample if that is due, and sets the rate for the next one. `total` is all that was
+    /// ever appended.
+    pub(super) fn handle_appended(&mut self, now_us: u64, total: Appended) {
+        if !self.is_sample_due(now_us) {
+            return;
+        }
+        if let Some(sample) = self.sample
+            && now_us - sample.began_us <= SAMPLE_US_MAX
+        {
+            self.end_sample(now_us, sample, total.since(sample.appended_before));
+        } else {
+            // A catch-up begins. Until the first sample ends, assume that there are appends.
+            self.next_probe_us = now_us;
+            self.short_reads_until_us = now_us + SAMPLE_US;
         }
 
-        let allowed_bytes = APPEND_RATE_FACTOR * newly_appended_bytes;
-        let bytes_per_second = allowed_bytes.saturating_mul(MICROS_PER_SECOND) / elapsed_us;
-        let bytes_per_second = bytes_per_second.max(FLOOR_BYTES_PER_SECOND);
-        // The read and the pause together last as long as the read would at the allowed rate.
-        let period_us = read_bytes.saturating_mul(MICROS_PER_SECOND) / bytes_per_second;
-        period_us.saturating_sub(now_us - began_us).min(PAUSE_US_MAX)
+        let is_probe = now_us >= self.next_probe_us;
+        if is_probe {
+            self.next_probe_us = now_us + PROBE_INTERVAL_US;
+            self.free_bytes_per_second = None;
+        }
+        self.sample =
+            Some(Sample { began_us: now_us, appended_before: total, read_bytes: 0, is_probe });
+    }
+
+    fn end_sample(&mut self, now_us: u64, sample: Sample, appended: Appended) {
+        let elapsed_us = now_us - sample.began_us;
+        let per_second = |bytes: u64| bytes.saturating_mul(MICROS_PER_SECOND) / elapsed_us;
+
+        let read_rate = per_second(sample.read_bytes);
+        if sample.is_probe || read_rate > self.capacity_bytes_per_second {
+            self.capacity_bytes_per_second = read_rate;
+        }
+        if sample.is_probe {
+            self.gain = Gain::default();
+        } else {
+            self.gain.handle_sample(per_second(appended.bytes));
+        }
+        if appended.bytes == 0 {
+            self.free_bytes_per_second = None;
+            return;
+        }
+
+        self.short_reads_until_us = now_us + SHORT_READS_US;
+        let available = self.capacity_bytes_per_second / 100 * CAPACITY_PERCENT;
+        let taken = WORK_FACTOR * per_second(appended.work_bytes());
+        let minimum = FLOOR_BYTES_PER_SECOND.max(self.gain.read_rate);
+        self.free_bytes_per_second = Some(available.saturating_sub(taken).max(minimum));
+    }
+
+    /// The maximum size of the next read.
+    pub(super) fn read_bytes_max(&self, now_us: u64) -> u64 {
+        let beside_appends =
+            if now_us < self.short_reads_until_us { SHORT_READ_BYTES } else { u64::MAX };
+        match self.fixed_bytes_per_second {
+            Some(rate) => beside_appends.min(rate / READS_PER_SECOND_MIN),
+            None => beside_appends,
+        }
+    }
+
+    /// Records a read that began at `began_us`. Returns the earliest time for the next read of the
+    /// same log. So the logs take turns.
+    pub(super) fn handle_read(&mut self, began_us: u64, read_bytes: u64) -> u64 {
+        if let Some(sample) = &mut self.sample {
+            sample.read_bytes += read_bytes;
+        }
+        let Some(rate) = self.fixed_bytes_per_second.or(self.free_bytes_per_second) else {
+            return began_us;
+        };
+        let duration_us = read_bytes.saturating_mul(MICROS_PER_SECOND) / rate.max(1);
+        let start_us = self.paid_until_us.max(began_us.saturating_sub(LATENESS_US_MAX));
+        self.paid_until_us = start_us + duration_us;
+        self.paid_until_us
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_appends_cause_pauses() {
-        const MIB: u64 = 1 << 20;
-        let mut throttle = CatchUpThrottle::default();
-        assert_eq!(throttle.pause_us(0, 1000, 5000, MIB), 0, "the append rate is unknown");
-        assert_eq!(throttle.pause_us(1000, 2000, 5000, MIB), 0, "no appends");
-        // Few appends: 32 MiB/s, minus the duration of the read.
-        assert_eq!(throttle.pause_us(2000, 3000, 5100, MIB), 1_000_000 / 32 - 1000);
-        // 1 MiB was appended in 10 ms: reads get twice that rate.
-        assert_eq!(throttle.pause_us(12_000, 13_000, 5100 + MIB, MIB), 5000 - 1000);
-        // A read that took longer than its share needs no pause.
-        assert_eq!(throttle.pause_us(13_000, 23_000, 5100 + 2 * MIB, MIB), 0);
-        // The last read was too long ago.
-        assert_eq!(throttle.pause_us(5_000_000, 5_001_000, 5100 + 9 * MIB, MIB), 0);
-        assert_eq!(
-            throttle.pause_us(5_001_000, 5_002_000, 5101 + 9 * MIB, 900 * MIB),
-            PAUSE_US_MAX
-        );
-    }
-
-    /// Bytes that the simulated disk transfers per microsecond. It serves one request at a time.
-    const DISK: u64 = 200;
-    const BATCH: u64 = 64 << 10;
-    const SLICE: u64 = 1 << 20;
-
-    /// Simulates 4 s on one disk. One client appends a batch `pause_us` after the previous one
-    /// became durable; one replica catches up, and `reads` returns its pauses. Returns the bytes
-    /// appended and read per second.
-    fn simulate(pause_us: u64, mut reads: impl FnMut(u64, u64, u64) -> u64) -> (u64, u64) {
-        let mut appended = 0;
-        let mut read = 0;
-        let mut append_us = 0;
-        let mut read_us = reads(0, 0, 0);
-        let mut free_us = 0;
-        while free_us < 4_000_000 {
-            let begins_us = free_us.max(read_us.min(append_us));
-            if append_us <= read_us {
-                free_us = begins_us + BATCH / DISK;
-                appended += BATCH;
-                append_us = free_us + pause_us;
-            } else {
-                free_us = begins_us + SLICE / DISK;
-                read += SLICE;
-                read_us = free_us + reads(read_us, free_us, appended);
-            }
-        }
-        (appended / 4, read / 4)
-    }
-
-    /// THROTTLE-1. A client keeps most of the rate that it has alone, and nearly all if the disk
-    /// has much spare capacity.
-    #[test]
-    fn appends_keep_their_rate_during_a_catch_up() {
-        for (pause_us, kept_percent) in [(12_000, 95), (3000, 80), (1500, 70), (700, 60), (0, 60)] {
-            let (alone, _) = simulate(pause_us, |_, _, _| u64::MAX);
-            let (unthrottled, _) = simulate(pause_us, |_, _, _| 0);
-            let mut throttle = CatchUpThrottle::default();
-            let pauses = |began, now, appended| throttle.pause_us(began, now, appended, SLICE);
-            let (appended, read) = simulate(pause_us, pauses);
-            let text = format!(
-                "{alone} alone, {appended} during reads of {read}; without throttle {unthrottled}"
-            );
-            assert!(appended * 100 >= alone * kept_percent, "{text}");
-            assert!(read * 100 >= FLOOR_BYTES_PER_SECOND * 95, "{text}");
-            assert!(pause_us == 0 || read * 10 >= appended * 18, "it catches up: {text}");
-            assert!(pause_us > 1000 || unthrottled * 4 < alone, "the throttle matters: {text}");
-        }
-    }
-}
+mod tests;

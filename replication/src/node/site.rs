@@ -11,6 +11,7 @@ use super::peers::Peers;
 use super::{LocalNode, failure};
 use crate::backup::directories;
 use crate::coordination::quorum::QuorumStore;
+use crate::driver::shared_throttle::SharedThrottle;
 use crate::events::queue::EventSink;
 use crate::protocol::node_id::NodeId;
 use crate::transport::Endpoint;
@@ -53,6 +54,7 @@ pub(crate) struct Site {
     quorum_store: OnceLock<Arc<QuorumStore>>,
     siblings: Siblings,
     cleaning_turn: Arc<Semaphore>,
+    catch_up_throttle: Arc<SharedThrottle>,
 }
 
 impl Site {
@@ -64,6 +66,7 @@ impl Site {
         siblings: Siblings,
     ) -> Site {
         Site {
+            catch_up_throttle: Arc::new(SharedThrottle::new(config.catch_up_bytes_per_second)),
             peers: Peers::new(&config, endpoint.log(), &event_sink),
             config,
             endpoint,
@@ -103,6 +106,12 @@ impl Site {
             Some(first) => Arc::clone(&first.site.cleaning_turn),
             None => Arc::clone(&self.cleaning_turn),
         }
+    }
+
+    /// All logs of the process use the throttle of log 1.
+    pub(super) fn catch_up_throttle(&self) -> Arc<SharedThrottle> {
+        let Some(first) = self.sibling(1) else { return Arc::clone(&self.catch_up_throttle) };
+        Arc::clone(&first.site.catch_up_throttle)
     }
 
     /// This node's voter for the register. `None` before it has started, and without

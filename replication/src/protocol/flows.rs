@@ -14,7 +14,11 @@ use super::message::Message;
 use super::node::{Node, Role};
 use super::node_id::NodeId;
 use super::outbound::Outbound;
+use super::quorum::commit_quorum;
 use super::segment_offset::SegmentOffset;
+
+/// If nothing is committed for this time, a follower may have failed without a disconnect.
+const STALL_MS: u64 = 500;
 
 /// A flow whose start is being looked up.
 #[derive(Clone, Copy, Debug)]
@@ -256,6 +260,27 @@ impl Node {
         flows.map(Outbound::first_segment).min()
     }
 
+    /// The peers whose flows a commit or an election waits for.
+    pub(crate) fn awaited_peers(&self, now_ms: u64) -> Vec<NodeId> {
+        self.peers.keys().copied().filter(|peer| self.is_awaited(*peer, now_ms)).collect()
+    }
+
+    fn is_awaited(&self, peer: NodeId, now_ms: u64) -> bool {
+        // Other nodes send their log only to a candidate.
+        let Role::Leader(leader) = &self.role else { return true };
+        let members = &leader.members.directories;
+        if !members.contains_key(&peer) {
+            return false;
+        }
+        let is_stalled = leader.stalled_since_ms().is_some_and(|ms| ms + STALL_MS <= now_ms);
+        if is_stalled || !leader.has_committed() {
+            return true;
+        }
+        let has_commits = |node| self.acked_by(node).is_some_and(|end| end.lsn >= self.commit_lsn);
+        let others = members.keys().filter(|node| **node != peer && has_commits(**node));
+        others.count() < commit_quorum(members.len())
+    }
+
     fn outbound(&mut self, peer: NodeId) -> Option<&mut Outbound> {
         self.peers.get_mut(&peer)?.outbound.as_mut()
     }
@@ -263,5 +288,62 @@ impl Node {
     /// The flow to a peer if it has this number. `None` if the flow has ended or was replaced.
     pub(super) fn current_outbound(&mut self, peer: NodeId, flow: u64) -> Option<&mut Outbound> {
         self.outbound(peer).filter(|outbound| outbound.flow() == flow)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::common_tests::{self, new_leader_of_three, node_id, promise};
+
+    const FLOW: u64 = 99;
+
+    fn end(lsn: u64) -> LogPosition {
+        LogPosition { segment: 1, offset: lsn * 512, ..common_tests::end(1, lsn) }
+    }
+
+    fn own_summary() -> Summary {
+        Summary { promised: promise(1), end: end(1), ..Summary::empty(11) }
+    }
+
+    /// A leader with 20 records, whose two followers have none.
+    fn leader() -> Node {
+        let mut node = new_leader_of_three();
+        for peer in [2, 3] {
+            let summary = Summary { promised: promise(1), ..Summary::empty(10 + u128::from(peer)) };
+            let hello = Message::Hello { summary, wants_summary: false };
+            node.handle_message(1000, node_id(peer), hello, &own_summary());
+            node.register_flow(node_id(peer), FLOW, LogPosition::START, None);
+            node.handle_ready(node_id(peer), FLOW);
+        }
+        node.handle_durable(end(20), &own_summary());
+        node
+    }
+
+    fn store(node: &mut Node, peer: u64, lsn: u64) {
+        node.handle_sent(node_id(peer), FLOW, Some(SentPiece { end: end(lsn), bytes: 1 }));
+        node.handle_ack(node_id(peer), FLOW, end(lsn));
+    }
+
+    #[test]
+    fn commits_wait_only_for_the_follower_that_is_ahead() {
+        let mut node = leader();
+        node.handle_connected(node_id(4), &own_summary());
+        assert_eq!(node.awaited_peers(1000), [2, 3].map(node_id), "nothing is committed");
+        store(&mut node, 2, 9);
+        store(&mut node, 3, 4);
+        assert_eq!(node.awaited_peers(1000), [node_id(2)]);
+        node.handle_disconnected(node_id(2), &own_summary());
+        assert_eq!(node.awaited_peers(1000), [node_id(3)]);
+    }
+
+    #[test]
+    fn stalled_commits_wait_for_every_follower() {
+        let mut node = leader();
+        store(&mut node, 2, 9);
+        node.send_heartbeats(1050);
+        node.send_heartbeats(1100);
+        assert_eq!(node.awaited_peers(1100), [node_id(2)]);
+        assert_eq!(node.awaited_peers(1100 + STALL_MS), [2, 3].map(node_id));
     }
 }

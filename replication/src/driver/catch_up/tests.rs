@@ -34,7 +34,9 @@ fn start_thread(disk: &SimDisk) -> Thread {
     let storage = Arc::new(Storage::new(replica));
     let (requests, received) = mpsc::channel();
     let (sender, events) = unbounded_channel();
-    spawn_catch_up(Arc::clone(&storage), PathBuf::new(), received, sender).expect("it starts");
+    let throttle = Arc::new(SharedThrottle::new(None));
+    spawn_catch_up(Arc::clone(&storage), PathBuf::new(), throttle, received, sender)
+        .expect("it starts");
     Thread { storage, requests, events }
 }
 
