@@ -38,7 +38,7 @@ const READMISSION_INCREMENT: u128 = 1 << 120;
 
 /// Stands in a set for the directory of a node that has not joined yet (see `growth`). Incarnations
 /// are random, so no directory has this name. It is stored and sent, and must not change.
-pub(super) const PLACEHOLDER: u128 = u128::from_be_bytes(*b"\0awaited replica");
+pub(super) const PLACEHOLDER: u128 = 0x0061_7761_6974_6564_2072_6570_6c69_6361;
 
 /// Whether `name`, an entry of a set, refers to the directory with this incarnation.
 #[must_use]
