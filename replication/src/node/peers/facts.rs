@@ -5,7 +5,10 @@
 //! [`Message::About`](crate::protocol::message::Message::About). Those of the shared settings are
 //! in `settings`.
 
+use std::collections::BTreeSet;
+
 use crate::node::config::ServerConfig;
+use crate::protocol::node_id::NodeId;
 
 /// Pairs of a name and a value.
 pub(super) type Facts = Vec<(String, String)>;
@@ -64,6 +67,12 @@ pub(super) fn placement_of(config: &ServerConfig) -> Facts {
     let mut facts = vec![(LEADER_PRIORITY.to_owned(), config.leader_priority.to_string())];
     facts.extend(config.zone.clone().map(|zone| (ZONE.to_owned(), zone)));
     facts
+}
+
+/// The nodes in a fact that lists IDs, separated by commas. `None` without that fact.
+pub(super) fn node_ids_of(facts: &Facts, wanted: &str) -> Option<BTreeSet<NodeId>> {
+    let ids = value_of(facts, wanted)?.split(',');
+    Some(ids.filter_map(|id| NodeId::new(id.parse().ok()?)).collect())
 }
 
 pub(super) fn value_of<'a>(facts: &'a Facts, wanted: &str) -> Option<&'a str> {

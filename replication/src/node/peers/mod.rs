@@ -293,9 +293,8 @@ impl Peers {
         } else {
             state.without_history.insert(peer);
         }
-        if let Some(ids) = value_of(&facts, facts::REPLICAS) {
-            let replicas = ids.split(',').filter_map(|id| NodeId::new(id.parse().ok()?));
-            state.configured_replicas.insert(peer, replicas.collect());
+        if let Some(replicas) = facts::node_ids_of(&facts, facts::REPLICAS) {
+            state.configured_replicas.insert(peer, replicas);
         } else {
             state.configured_replicas.remove(&peer);
         }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use super::facts::{CONNECTED, Facts, value_of};
+use super::facts::{CONNECTED, Facts, node_ids_of};
 use super::{Peers, PeersState};
 use crate::protocol::members::MEMBERS_MAX;
 use crate::protocol::node_id::NodeId;
@@ -54,10 +54,7 @@ impl PeersState {
     }
 
     pub(super) fn remember_reach(&mut self, peer: NodeId, facts: &Facts) {
-        let parse = |ids: &str| -> BTreeSet<NodeId> {
-            ids.split(',').filter_map(|id| NodeId::new(id.parse().ok()?)).collect()
-        };
-        let nodes = value_of(facts, CONNECTED).map(parse);
+        let nodes = node_ids_of(facts, CONNECTED);
         if self.reach.get(&peer).is_none_or(|known| known.nodes != nodes) {
             self.reach.insert(peer, Reach { nodes, since: Instant::now() });
         }
