@@ -20,7 +20,8 @@ impl Log {
             safe_lsn: status.end_lsn.saturating_sub(status.at_risk()?.records),
             backup_lsn: status.backup.as_ref().map_or(0, |backup| backup.end_lsn),
         };
-        let (store, cuts) = (self.epoch_store(protocol), self.site.peers.cuts());
+        let store = self.epoch_store(protocol);
+        let cuts = self.site.peers.cuts();
         Some(Cluster { voters, store, witness, cuts: &cuts }.survival(records))
     }
 
@@ -43,7 +44,12 @@ impl Log {
         let voter_count = group.nodes.len();
         let mut connected = group.nodes;
         connected.retain(|node| *node == self.site.config.node || self.site.is_connected(*node));
-        let (leader, election_ms) = (group.leader, group.election_ms);
-        EpochStore::OnNodes { latency_ms, voter_count, connected, leader, election_ms }
+        EpochStore::OnNodes {
+            latency_ms,
+            voter_count,
+            connected,
+            leader: group.leader,
+            election_ms: group.election_ms,
+        }
     }
 }

@@ -101,7 +101,8 @@ fn pauses_ms(seed: u64) -> Vec<u64> {
     if !is_healthy {
         let mut followers = world.node_ids();
         followers.retain(|id| *id != leader);
-        let (slow, bytes_per_ms) = (world.random.pick(&followers), 20 + world.random.below(40));
+        let slow = world.random.pick(&followers);
+        let bytes_per_ms = 20 + world.random.below(40);
         world.network.narrow(slow, bytes_per_ms);
     }
 
