@@ -11,7 +11,7 @@
 //! Bounds: [`PRODUCERS_MAX`] producers. At that limit, a new producer evicts the least recently
 //! active one, which the leader may save: see `append::overflow`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -91,9 +91,34 @@ pub(super) struct Replaced {
     evicted: Option<(u64, RecentBatches)>,
 }
 
-/// The producers by their ids. Readers copy a stream often, so copies share the map.
+/// The producers of a stream. Readers copy a stream often, so copies share them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::streams) struct BatchProducers(Option<Arc<BTreeMap<u64, RecentBatches>>>);
+pub(in crate::streams) struct BatchProducers(Option<Arc<ProducerMap>>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct ProducerMap {
+    by_id: BTreeMap<u64, RecentBatches>,
+    /// The time and the id of each producer, so that an eviction needs no search.
+    by_time: BTreeSet<(u64, u64)>,
+}
+
+impl ProducerMap {
+    fn insert(&mut self, producer: u64, recent: RecentBatches) -> Option<RecentBatches> {
+        let time_ms = recent.time_ms;
+        let before = self.by_id.insert(producer, recent);
+        if let Some(before) = &before {
+            self.by_time.remove(&(before.time_ms, producer));
+        }
+        self.by_time.insert((time_ms, producer));
+        before
+    }
+
+    fn remove(&mut self, producer: u64) -> Option<RecentBatches> {
+        let removed = self.by_id.remove(&producer)?;
+        self.by_time.remove(&(removed.time_ms, producer));
+        Some(removed)
+    }
+}
 
 impl BatchProducers {
     pub(super) fn is_empty(&self) -> bool {
@@ -170,7 +195,7 @@ impl BatchProducers {
         if !self.is_full() || self.get(newcomer).is_some() {
             return None;
         }
-        self.entries().min_by_key(|(_, recent)| recent.time_ms).map(|(id, _)| *id)
+        self.0.as_ref()?.by_time.first().map(|(_, id)| *id)
     }
 
     /// Remembers a batch. At the limit, a new producer evicts the least recently active one.
@@ -191,7 +216,7 @@ impl BatchProducers {
         batches.push(StoredBatch { number: batch.number, records: batch.records, first_sequence });
 
         let map = Arc::make_mut(self.0.get_or_insert_default());
-        let evicted = oldest.and_then(|id| map.remove_entry(&id));
+        let evicted = oldest.and_then(|id| Some((id, map.remove(id)?)));
         let recent = RecentBatches { epoch: batch.epoch, time_ms, batches };
         Replaced { producer: batch.producer, before: map.insert(batch.producer, recent), evicted }
     }
@@ -199,24 +224,28 @@ impl BatchProducers {
     /// Rolls back the newest [`BatchProducers::insert`].
     pub(super) fn revert(&mut self, replaced: Replaced) {
         let map = Arc::make_mut(self.0.get_or_insert_default());
-        map.remove(&replaced.producer);
-        map.extend(replaced.before.map(|before| (replaced.producer, before)));
-        map.extend(replaced.evicted);
-        if map.is_empty() {
+        map.remove(replaced.producer);
+        if let Some(before) = replaced.before {
+            map.insert(replaced.producer, before);
+        }
+        if let Some((producer, evicted)) = replaced.evicted {
+            map.insert(producer, evicted);
+        }
+        if map.by_id.is_empty() {
             self.0 = None;
         }
     }
 
     fn len(&self) -> usize {
-        self.0.as_ref().map_or(0, |map| map.len())
+        self.0.as_ref().map_or(0, |map| map.by_id.len())
     }
 
     fn get(&self, producer: u64) -> Option<&RecentBatches> {
-        self.0.as_ref()?.get(&producer)
+        self.0.as_ref()?.by_id.get(&producer)
     }
 
     fn entries(&self) -> impl Iterator<Item = (&u64, &RecentBatches)> {
-        self.0.iter().flat_map(|map| map.iter())
+        self.0.iter().flat_map(|map| map.by_id.iter())
     }
 }
 
@@ -228,8 +257,12 @@ impl Serialize for BatchProducers {
 
 impl<'de> Deserialize<'de> for BatchProducers {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<BatchProducers, D::Error> {
-        let map = BTreeMap::deserialize(deserializer)?;
-        Ok(BatchProducers((!map.is_empty()).then(|| Arc::new(map))))
+        let by_id = BTreeMap::<u64, RecentBatches>::deserialize(deserializer)?;
+        if by_id.is_empty() {
+            return Ok(BatchProducers(None));
+        }
+        let by_time = by_id.iter().map(|(id, recent)| (recent.time_ms, *id)).collect();
+        Ok(BatchProducers(Some(Arc::new(ProducerMap { by_id, by_time }))))
     }
 }
 
