@@ -30,6 +30,9 @@ const ELECTION_SEGMENT_BYTES: u64 = 132 << 10;
 pub(crate) enum SpaceUse {
     /// Consumes space: records, operations that free nothing, and routine retention.
     Takes,
+    /// Like [`SpaceUse::Positions`], while transactions are open. It leaves half of that room to
+    /// their ends, for which readers wait.
+    PositionsBesideTransactions,
     /// Commits of consumer positions. These positions show an operator what may be trimmed. Also
     /// removals that nobody has asked for, and that may free little.
     Positions,
@@ -71,6 +74,9 @@ impl Reserve {
         let share_bytes = self.share_bytes();
         match space_use {
             SpaceUse::Takes => segment_bytes / POSITION_RESERVE_DIVISOR,
+            SpaceUse::PositionsBesideTransactions => {
+                self.denied_bytes(SpaceUse::Takes).midpoint(self.denied_bytes(SpaceUse::Positions))
+            }
             SpaceUse::Positions => SHARES * share_bytes,
             SpaceUse::Configures => 12 * share_bytes,
             SpaceUse::Trims => 9 * share_bytes,
@@ -99,14 +105,25 @@ impl Reserve {
 
 #[cfg(test)]
 mod tests {
-    use super::SpaceUse::{Compacts, Configures, Deletes, Frees, Positions, Takes, Trims};
+    use super::SpaceUse::{
+        Compacts, Configures, Deletes, Frees, Positions, PositionsBesideTransactions, Takes, Trims,
+    };
     use super::*;
 
     #[test]
     fn each_kind_has_a_block_of_its_own_and_leaves_one() {
         for segment_bytes in [1 << 20, 4 << 20, 64 << 20, 1 << 30] {
             let reserve = Reserve { segment_bytes, block_bytes: 4096, is_election_segment: false };
-            let kinds = [Takes, Positions, Configures, Trims, Deletes, Frees, Compacts];
+            let kinds = [
+                Takes,
+                PositionsBesideTransactions,
+                Positions,
+                Configures,
+                Trims,
+                Deletes,
+                Frees,
+                Compacts,
+            ];
             let denied = kinds.map(|kind| reserve.denied_bytes(kind));
             assert!(denied.windows(2).all(|pair| pair[0] >= pair[1] + 4096), "{denied:?}");
             assert!(reserve.denied_bytes(Compacts) >= 4096);

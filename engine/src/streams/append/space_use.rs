@@ -1,10 +1,12 @@
 //! Decides how far a client's append may use the reserve of a full disk, by what it frees in the
-//! present table. So many small deletions never use up the room for a large one.
+//! present table. So many small deletions never use up the room for a large one, and commits of
+//! offsets never use up the room for the ends of transactions.
 
 use super::plan::Plan;
 use crate::Lsn;
 use crate::log::shared::LogShared;
 use crate::streams::operation::Operation;
+use crate::streams::operation::transaction::TransactionStep;
 use crate::streams::retention::freed::Freed;
 use crate::streams::table::StreamTable;
 use crate::wal::space_use::SpaceUse;
@@ -13,6 +15,20 @@ use crate::wal::space_use::SpaceUse;
 const PADDED_SEGMENTS_MIN: u64 = 4;
 
 pub(super) fn space_use_of(plan: &Plan<'_>, table: &StreamTable, shared: &LogShared) -> SpaceUse {
+    let space_use = by_freed_space(plan, table, shared);
+    let ends_transaction = |operation: &Operation| {
+        matches!(operation, Operation::Transaction { step: TransactionStep::End(_), .. })
+    };
+    if space_use == SpaceUse::Positions
+        && table.open_transaction_count() > 0
+        && !plan.operations().any(ends_transaction)
+    {
+        return SpaceUse::PositionsBesideTransactions;
+    }
+    space_use
+}
+
+fn by_freed_space(plan: &Plan<'_>, table: &StreamTable, shared: &LogShared) -> SpaceUse {
     let mut space_use = plan.space_use();
     if space_use < SpaceUse::Configures {
         return space_use;

@@ -51,6 +51,23 @@ fn a_full_disk_lets_each_transaction_end() {
 }
 
 #[test]
+fn plain_commits_leave_room_for_the_end_on_a_full_disk() {
+    let leader = Leader::with(config_of(1 << 20));
+    let x = leader.start("x");
+    leader.run([x.send("s", "a")]);
+    leader.node.disk.set_free_bytes(Some(0));
+    for bytes in [16_000, 1] {
+        while leader.attempt(StreamAppend::to("t").record(&vec![7_u8; bytes])).is_ok() {}
+    }
+    let commit = |next| StreamAppend::to("t").committing("g", next);
+    let refused = (1..).find(|next| leader.attempt(commit(*next)).is_err()).unwrap();
+    assert!(refused > 1);
+
+    leader.run([x.commit(), commit(refused)]);
+    assert_eq!(leader.stable_text("s"), "a|");
+}
+
+#[test]
 fn steps_that_the_disk_refuses_leave_no_trace() {
     let x = Producer::new("x", 0);
     for refused in [x.send("s", "b"), x.offset("s", "g", 0), x.commit(), x.abort(), x.bump()] {
