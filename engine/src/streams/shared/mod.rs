@@ -192,7 +192,10 @@ impl Streams {
     pub(super) fn committed_streams(&self, ids: &[Lsn]) -> Vec<Stream> {
         let live = self.lock();
         // Read under the lock, so that the table has not settled a later record.
-        let committed_lsn = self.committed_lsn();
+        let mut committed_lsn = self.committed_lsn();
+        if live.table.unsettled() > 0 && self.may_be_replaced(&live) {
+            committed_lsn = committed_lsn.min(live.table.settled_lsn());
+        }
         let streams = live.table.streams_before(ids, committed_lsn);
         for stream in &streams {
             assert!(stream.last_lsn < committed_lsn, "EXPIRY-5: a record is not committed");
@@ -217,14 +220,16 @@ impl Streams {
     pub(super) fn final_removals_lsn(&self, live: &LiveTable) -> Lsn {
         let committed_lsn = self.committed_lsn();
         let settled_lsn = live.table.settled_lsn();
-        // A new leader may have replaced the unsettled records, and committed its own.
-        if live.table.removal_lsn() >= settled_lsn
-            && let View::Live(shared) = self.view()
-            && !leads(&shared, live.leader_epoch)
-        {
+        if live.table.removal_lsn() >= settled_lsn && self.may_be_replaced(live) {
             return settled_lsn;
         }
         committed_lsn
+    }
+
+    /// Whether a new leader may have replaced the unsettled records, and committed its own. Read
+    /// the commit LSN first.
+    fn may_be_replaced(&self, live: &LiveTable) -> bool {
+        matches!(self.view(), View::Live(shared) if !leads(&shared, live.leader_epoch))
     }
 
     /// Describes a stream. Also returns the table's end LSN.

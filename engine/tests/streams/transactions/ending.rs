@@ -26,6 +26,26 @@ fn an_end_counts_for_readers_only_when_it_is_committed() {
 }
 
 #[test]
+fn an_end_that_the_next_leader_has_replaced_never_counts() {
+    let leader = Leader::new();
+    let x = leader.start("x");
+    leader.run([records("s", "a"), x.send("s", "b")]);
+    let before_commit = leader.node.place();
+    leader.submit(x.commit()).unwrap();
+    leader.node.log().sync().unwrap();
+
+    // The table has not heard of the next leader, whose records get the LSNs of the commit.
+    leader.node.replica.follow();
+    leader.node.replica.truncate_to(before_commit).unwrap();
+    leader.node.lead(2);
+    for _ in 0..4 {
+        leader.node.append(10);
+    }
+    leader.node.replica.set_commit_lsn(leader.node.log().end_lsn());
+    assert_eq!(leader.stable_text("s"), "a");
+}
+
+#[test]
 fn a_hole_carries_no_reader_into_an_open_transaction() {
     let leader = Leader::new();
     let [x, y] = ["x", "y"].map(|id| leader.start(id));
