@@ -133,7 +133,7 @@ impl StreamTable {
         Some(slot)
     }
 
-    fn create(
+    pub(super) fn create(
         &mut self,
         lsn: Lsn,
         name: &str,

@@ -16,12 +16,15 @@ use super::undo::Undo;
 use super::{Holes, Stream, StreamTable};
 use crate::Lsn;
 use crate::streams::names::stream_of_transactional_id;
+use crate::streams::operation::settings::StreamSettings;
 use crate::streams::operation::transaction::{
-    LastConnection, Owner, TransactionOutcome, TransactionStep,
+    LastConnection, Owner, ProducerEpoch, TransactionOutcome, TransactionStep,
 };
 
 /// The memory of a share, besides its texts and its packed ranges.
 pub(in crate::streams) const SHARE_BYTES: u64 = 1024;
+/// No log is ever on this timeline, so an owner that has it is fenced.
+const LOST_TIMELINE: &str = "lost";
 
 /// The state of a transactional id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -179,7 +182,8 @@ impl StreamTable {
 /// Changes.
 impl StreamTable {
     pub(super) fn apply_transaction_step(&mut self, lsn: Lsn, id: &str, step: &TransactionStep) {
-        let Some(slot) = self.slot_to_change(&stream_of_transactional_id(id)) else { return };
+        let name = stream_of_transactional_id(id);
+        let slot = self.slot_to_change(&name).unwrap_or_else(|| self.recreate_id(lsn, &name));
         let key = self.at(slot).id;
         match step {
             TransactionStep::Init(owner) => {
@@ -216,6 +220,22 @@ impl StreamTable {
         }
     }
 
+    /// Creates an id whose creation is lost, with an owner that is fenced. Otherwise the records of
+    /// its aborted transactions would count as committed. Returns its slot.
+    fn recreate_id(&mut self, lsn: Lsn, name: &str) -> u32 {
+        let slot = self.next_slot();
+        self.create(lsn, name, 0, &StreamSettings::default(), None);
+        let owner = Owner {
+            current: ProducerEpoch { producer: 0, epoch: 0 },
+            previous: None,
+            timeout_ms: 0,
+            timeline: LOST_TIMELINE.to_owned(),
+        };
+        let state = IdState { owner, phase: Phase::Unused, since_lsn: lsn };
+        self.change_id_state(lsn, slot, Some(state));
+        slot
+    }
+
     /// Call this before the stream in `slot` is deleted.
     pub(super) fn leave_transactions(&mut self, lsn: Lsn, slot: u32) {
         let keys: Vec<Lsn> = self.at(slot).shares().iter().map(|(key, _)| key).collect();
@@ -234,7 +254,7 @@ impl StreamTable {
         let slots: Vec<u32> = ids.filter_map(|(_, key)| self.slot_of(*key)).collect();
         for slot in slots {
             let mut state = self.at(slot).id_state().expect("the index has only ids").clone();
-            state.owner.timeline = "lost".to_owned();
+            state.owner.timeline = LOST_TIMELINE.to_owned();
             self.change_id_state(lsn, slot, Some(state));
         }
     }

@@ -162,6 +162,16 @@ fn the_holes_of_aborts_count_for_no_limit() {
 }
 
 #[test]
+fn an_id_whose_creation_is_lost_still_aborts_its_records() {
+    let mut table = StreamTable::new(Lsn::FIRST);
+    apply(&mut table, create("a".to_owned(), None));
+    apply_choice(&mut table, 252);
+    assert_eq!(table.find("a").unwrap().stable_end(), 0);
+    apply(&mut table, step_of("x", TransactionStep::End(TransactionOutcome::Abort)));
+    assert_eq!(table.find("a").unwrap().holes().count(), 2);
+}
+
+#[test]
 fn an_id_raises_the_level_of_a_checkpoint() {
     let saved = table_of(&[]).into_saved(Lsn::FIRST);
     assert_eq!(StreamTable::needed_level(&mut saved.as_slice()).unwrap(), LEVEL_TRANSACTIONS);
