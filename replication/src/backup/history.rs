@@ -296,6 +296,11 @@ impl Replay<'_> {
         if is_late || (header.is_compacted() && follows_end) {
             return Ok(ControlFlow::Break(()));
         }
+        if header.lost.is_none() && self.end_lsn < header.end_lsn() {
+            // A part of an append could have records without their transaction, or a commit
+            // without its offsets.
+            self.end_lsn = StreamHistory::end_of_whole_appends(header, batch, self.end_lsn);
+        }
         let end_lsn = header.end_lsn().min(self.end_lsn);
         if header.lost.is_some() {
             self.replayed.is_whole = false;

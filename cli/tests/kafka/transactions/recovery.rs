@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::producer::{HOUR_MS, Producer, read_committed};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve_short_segments, text};
-use crate::common::{SEGMENT, Scratch, answer, bare, cairnlog, contents, feed};
+use crate::common::{SEGMENT, Scratch, answer, bare, cairnlog, complaint, contents, feed};
 use crate::kafka::client::{Connection, record};
 use crate::kafka::{KAFKA, create_topic, json_of, messages, run};
 
@@ -218,6 +218,28 @@ fn copies_of_topics_and_streams_lack_open_transactions() {
 }
 
 #[test]
+fn a_copy_of_a_topic_splits_no_step_of_a_transaction() {
+    let scratch = Scratch::new();
+    let node = start(&scratch.log(), &[]);
+    create_topic(&node, "a");
+    let mut producer = Producer::init(&node, "shop");
+    send(&node, &mut producer, "open");
+    let record_lsn = json_of(node.client("stream info a"))["last_lsn"].as_u64().unwrap();
+    stage(&node, &mut producer, 1);
+    producer.commit();
+    let end_lsn = status(&node)["end_lsn"].as_u64().unwrap();
+    back_up(&node, &scratch);
+
+    for lsn in record_lsn + 1..=end_lsn {
+        let name = format!("copy-{lsn}");
+        let command = format!("restore --topic a --as {name} --to-lsn {lsn}");
+        restore(node.client(&command), &scratch, "spool");
+        let copied = (read_committed(&node, &name, 0).len(), group_offset(&node, &name));
+        assert_eq!(copied, if lsn == end_lsn { (1, 1) } else { (0, -1) }, "LSN {lsn}");
+    }
+}
+
+#[test]
 fn a_rollback_undoes_a_whole_commit() {
     let scratch = Scratch::new();
     let node = start(&scratch.log(), &[]);
@@ -231,6 +253,32 @@ fn a_rollback_undoes_a_whole_commit() {
     assert_fenced(&node, &mut producer, &IF_ABORTED);
     assert!(read_committed(&node, "a", 1).is_empty());
     assert_eq!(group_offset(&node, "a"), 2);
+}
+
+#[test]
+fn a_rollback_is_undone_after_its_open_transaction_was_aborted() {
+    let scratch = Scratch::new();
+    let node = start(&scratch.log(), &[]);
+    let mut producer = write_history(&node);
+    let lsn = status(&node)["end_lsn"].clone();
+    producer.commit();
+    node.stop();
+    let roll_back = || answer(&mut cairnlog(&format!("rollback --to-lsn {lsn}"), &scratch.log()));
+    roll_back();
+    let fork = answer(&mut cairnlog("fork --format json", &scratch.log()));
+    let epoch = serde_json::from_slice::<Value>(&fork).unwrap()["epoch"].clone();
+    let node = start(&scratch.log(), &[]);
+    wait_for_values(&node, &IF_ABORTED);
+    node.stop();
+
+    let undo = format!("fork --lsn {lsn} --epoch {epoch} --restore");
+    let said = complaint(&cairnlog(&undo, &scratch.log()).output().unwrap());
+    assert!(said.contains(&format!("`cairnlog rollback --to-lsn {lsn}`")), "{said}");
+    roll_back();
+    answer(&mut cairnlog(&undo, &scratch.log()));
+    let node = start(&scratch.log(), &[]);
+    wait_for_values(&node, &IF_COMMITTED);
+    assert_eq!(group_offset(&node, "a"), 6);
 }
 
 #[test]

@@ -16,6 +16,7 @@ use std::io::{self, Read};
 
 use super::deletions::{creations_and_deletions, start_of_append};
 use crate::format::batch::BatchHeader;
+use crate::format::stream_runs::align_to_append_start;
 use crate::streams::error::StreamError;
 use crate::streams::logs::LogList;
 use crate::streams::operation::Operation;
@@ -171,6 +172,12 @@ impl StreamHistory {
     #[must_use]
     pub fn unseen(&self) -> Option<Unseen> {
         self.unseen.iter().cloned().reduce(Unseen::merge)
+    }
+
+    /// Where a replay of this batch has to end instead of `lsn`, so that it splits no atomic append.
+    #[must_use]
+    pub fn end_of_whole_appends(header: &BatchHeader, batch: &[u8], lsn: Lsn) -> Lsn {
+        align_to_append_start(header, batch, lsn)
     }
 
     /// Applies the records of an intact batch, up to `end_lsn`. Ignores those that the table has.
