@@ -9,7 +9,7 @@ use super::{stable_offset, start_with_topic};
 use crate::common::Scratch;
 use crate::kafka::client::text;
 use crate::kafka::groups::{join, join_without_sync};
-use crate::kafka::start;
+use crate::kafka::{run, start};
 
 /// Returns the error code.
 fn stage_as(producer: &mut Producer, (member, generation): (&str, i32), offset: i64) -> i16 {
@@ -31,6 +31,8 @@ fn a_pending_offset_is_unstable() {
     assert_eq!(stable_offset(&mut producer.kafka), Ok(-1));
     producer.stage("billing", "a", 0, 1);
     assert_eq!(stable_offset(&mut producer.kafka), Err(unstable));
+    let listed = run(&node, "transaction list", &[]);
+    assert!(listed.contains("billing"), "the group waits: {listed}");
     producer.commit();
     assert_eq!(stable_offset(&mut producer.kafka), Ok(1));
 

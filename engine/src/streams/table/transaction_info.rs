@@ -38,8 +38,27 @@ pub struct OpenTransaction {
     pub stream_count: usize,
     /// Up to 16 streams in which it has records, each with the first of these.
     pub streams: Vec<(String, u64)>,
-    /// Up to 16 consumers of those streams that have not passed these records.
+    /// Up to 16 consumers of those streams that have not passed these records, or that have an
+    /// offset in the transaction. No new member of their group can start before its end.
     pub waiting: BTreeSet<String>,
+}
+
+impl OpenTransaction {
+    fn add(&mut self, stream: &Stream, share: &Share) {
+        self.add_waiting(share.offsets.iter().map(|offset| offset.consumer.as_str()));
+        if self.streams.len() < LISTED_MAX
+            && let Some(first) = share.first_sequence_in(stream)
+        {
+            self.streams.push((stream.name.to_string(), first));
+            let behind = stream.consumers.iter().filter(|one| one.position.next <= first);
+            self.add_waiting(behind.map(|one| one.name.as_str()));
+        }
+    }
+
+    fn add_waiting<'a>(&mut self, consumers: impl Iterator<Item = &'a str>) {
+        let room = LISTED_MAX - self.waiting.len();
+        self.waiting.extend(consumers.take(room).map(str::to_owned));
+    }
 }
 
 /// Describes an id. Its open transaction lists only the streams of `shares`.
@@ -67,13 +86,8 @@ pub(in crate::streams) fn describe<'t>(
                 streams: Vec::new(),
                 waiting: BTreeSet::new(),
             });
-            let firsts = shares
-                .filter_map(|(stream, share)| Some((stream, share.first_sequence_in(stream)?)));
-            for (stream, first) in firsts.take(LISTED_MAX) {
-                open.streams.push((stream.name.to_string(), first));
-                let waiting = stream.consumers.iter().filter(|one| one.position.next <= first);
-                let room = LISTED_MAX - open.waiting.len();
-                open.waiting.extend(waiting.take(room).map(|one| one.name.to_string()));
+            for (stream, share) in shares {
+                open.add(stream, share);
             }
         }
     }
