@@ -67,6 +67,20 @@ pub(super) const TRANSACTIONS: &[Mutation] = &[
         test: "all::streams::transactions::storage::a_full_disk",
     },
     Mutation {
+        what: "transactions: plain commits take the room of the end",
+        edits: &[(
+            "streams/append/space_use.rs",
+            "return SpaceUse::PositionsBesideTransactions;",
+            "return space_use;",
+        )],
+        test: "all::streams::transactions::storage::plain_commits",
+    },
+    Mutation {
+        what: "transactions: a deposed leader trusts its end",
+        edits: &[("streams/shared/mod.rs", "if live.table.unsettled() > 0 &&", "if false &&")],
+        test: "all::streams::transactions::ending::an_end_that_the_next",
+    },
+    Mutation {
         what: "transactions: a marker has no room on a full disk",
         edits: &[(
             "streams/append/stamping.rs",

@@ -79,6 +79,29 @@ pub(super) const TRANSACTIONS_KAFKA: &[Mutation] = &[
         test: STALE_MEMBER,
     },
     Mutation {
+        what: "transactions: a successor overtakes checked offsets",
+        edits: &[(COMMITS, "let _turn = self.share_turn(group).await;", "")],
+        test: "all::a_read_of_offsets_waits_for_those_that_are_checked_but_not_stored",
+    },
+    Mutation {
+        what: "transactions: a new end meets the old holes of a replica",
+        edits: &[(
+            "../../replication/src/frontend/route.rs",
+            "info.last_lsn.max(info.id);",
+            "info.id;",
+        )],
+        test: "all::a_follower_that_lacks_an_abort_returns_none_of_its_records",
+    },
+    Mutation {
+        what: "transactions: a copy of a topic has a part of an append",
+        edits: &[(
+            "../../replication/src/backup/history.rs",
+            "if header.lost.is_none() && self.end_lsn < header.end_lsn() {",
+            "if false {",
+        )],
+        test: "all::a_copy_of_a_topic_splits_no_step_of_a_transaction",
+    },
+    Mutation {
         what: "transactions: an adopted member adds offsets",
         edits: &[(
             COORDINATOR,

@@ -1,5 +1,8 @@
 //! Transactions on three nodes: followers, changes of the leader, and a second log.
 
+use std::thread;
+use std::time::{Duration, Instant};
+
 use kafka_protocol::error::ResponseError as Error;
 use kafka_protocol::messages::{
     EndTxnRequest, FetchRequest, ListTransactionsRequest, TxnOffsetCommitRequest,
@@ -11,6 +14,7 @@ use super::reading::assert_hole_ends_at_stable_end;
 use super::{READ_COMMITTED, ends, stable_offset};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
+use crate::common::{assert_code, feed};
 use crate::kafka::client::{Connection, fetch_request, records_in};
 use crate::kafka::groups::{PATIENT, at_coordinator, expect_code};
 use crate::kafka::{KAFKA, create_topic};
@@ -87,6 +91,66 @@ fn a_follower_serves_records_but_does_not_coordinate() {
     assert_eq!(produce(&mut aborted, follower, "a"), Error::InvalidTxnState.code());
     assert_eq!(retry(&mut open, leader, Producer::try_commit), 0);
     assert_eq!(read_committed(follower, "a", 0), ["open"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_follower_that_lacks_an_abort_returns_none_of_its_records() {
+    let slow = ["--window-bytes", "1MiB", "--catch-up-bytes-per-second", "1MiB"];
+    let mut cluster = Cluster::new(Loopback, &[&FLAGS.concat()[..], &slow].concat());
+    create_topic(&cluster.nodes[&1], "a");
+    let mut producer = begin(&cluster.nodes[&1], "aborted");
+    assert_eq!(produce(&mut producer, &cluster.nodes[&1], "a"), 0);
+    cluster.wait_until_equal(1);
+    cluster.kill(3);
+
+    // The follower gets the abort only after these records, for which it needs seconds.
+    let filler = format!("{}\n", "x".repeat(10_000)).repeat(600);
+    let mut append = cluster.client("append --stream filler --create", &[1]);
+    assert_code(&feed(&mut append, filler.as_bytes()), 0);
+    assert_eq!(retry(&mut producer, &cluster.nodes[&1], Producer::try_abort), 0);
+    cluster.start(3);
+    assert_eq!(read_committed(&cluster.nodes[&3], "a", 0), [""; 0]);
+}
+
+/// COMMITS-1.
+#[test]
+#[ignore = "slow"]
+fn a_read_of_offsets_waits_for_those_that_are_checked_but_not_stored() {
+    let cluster = cluster_with_topic();
+    let leader = &cluster.nodes[&1];
+    create_topic(leader, "b");
+    let mut producer = begin(leader, "t");
+    assert_eq!(produce(&mut producer, leader, "a"), 0);
+    assert_eq!(retry(&mut producer, leader, |one| one.try_add_group("billing")), 0);
+    at_coordinator(&cluster, "the offset", stable_offset);
+    let mut successor = Connection::to(leader);
+    cluster.wait_until_equal(1);
+
+    // The server stores 32 topics at a time, so the last one waits for the stopped followers.
+    let mut request = producer.stage_request("billing", "b", 0, 0);
+    request.topics = vec![request.topics[0].clone(); 32];
+    request.topics.extend(producer.stage_request("billing", "a", 0, 1).topics);
+    let end_lsn = cluster.status(1)["end_lsn"].clone();
+    let signal_followers = |signal| [2, 3].map(|number| cluster.nodes[&number].signal(signal));
+    signal_followers(Signal::STOP);
+    producer.kafka.send(3, &[request]);
+    let deadline = Instant::now() + Duration::from_secs(5);
+    let mut is_checked = false;
+    while !is_checked && Instant::now() < deadline {
+        is_checked = cluster.status(1)["end_lsn"] != end_lsn;
+    }
+    let offset = thread::scope(|scope| {
+        let reader = scope.spawn(|| stable_offset(&mut successor));
+        thread::sleep(Duration::from_millis(200));
+        signal_followers(Signal::CONT);
+        reader.join().unwrap()
+    });
+
+    // A leader that misses its followers for too long refuses the offsets.
+    let staged = producer.kafka.receive::<TxnOffsetCommitRequest>();
+    let is_stored = staged.is_some_and(|staged| staged.topics[32].partitions[0].error_code == 0);
+    assert!(!(is_checked && is_stored && offset.is_ok()), "the successor starts at {offset:?}");
 }
 
 /// ENDING-3.
