@@ -189,8 +189,8 @@ fn body_of_function(source: &str, line_start: usize) -> Option<Range<usize>> {
         return None;
     }
     let opening = rest.find("{\n")?;
-    if rest[..opening].contains(";\n") {
-        // The function is only declared.
+    if rest[..opening].contains(";\n") || rest[..opening].contains("{}\n") {
+        // The function is only declared, or is empty.
         return None;
     }
     let indentation = &line[..line.len() - code.len()];
