@@ -6,7 +6,8 @@ source "$CLONE/cli/tests/programs/manual/remote.sh"
 needs kcat kcat
 needs prometheus prometheus
 
-code monitor-the-cluster | sed 's/15s/1s/' >prometheus.yml
+# The page links to the job of run/monitor.md, which must work on this cluster without a token.
+awk '/^```yaml/ { inside = 1; next } inside && /^```/ { exit } inside' "$CLONE/cli/docs/run/monitor.md" | sed 's/15s/1s/' >prometheus.yml
 cp "$CLONE/cli/packaging/alerts.yaml" .
 prometheus --config.file prometheus.yml --storage.tsdb.path series --web.listen-address 127.0.0.1:9090 2>prometheus.log &
 
