@@ -46,7 +46,7 @@ section "Engine"
 section "Small and idle logs"
 "$programs/footprint" --dir "$dir" --rounds 5
 
-section "Ways in"
+section "Protocols"
 "$programs/limits" "${server_options[@]}" --rounds 3 --seconds 1 --only records-single-3 --only records-batches-3
 "$python" -B benches/kafka.py "$cairnlog" "$dir" --rounds 3
 
