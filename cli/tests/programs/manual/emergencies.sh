@@ -43,7 +43,7 @@ committed=$(has_status .commit_lsn)
 run quorum-is-lost.1
 test "$(output quorum-is-lost.1 | awk '$1 == "commit_lsn" { print $2 }')" -ge "$committed"
 run quorum-is-lost.2
-cairnlog cert dev --out tls --nodes 5 --host 10.0.0.4 --host 10.0.0.5
+cairnlog cert create --out tls --nodes 5 --host 10.0.0.4 --host 10.0.0.5
 for node in 1 4 5; do
     join_cluster $node '[]'
     configure "dir = \"$dir\"" "$(code quorum-is-lost.3)"

@@ -7,7 +7,7 @@ source "$CLONE/cli/tests/programs/manual/failures.sh"
 dir=/var/lib/cairnlog/log
 
 # Node 1 continues with two new nodes, and an old node returns.
-cairnlog cert dev --out tls --nodes 5
+cairnlog cert create --out tls --nodes 5
 start_cluster 3
 seq 1000 | cairnlog append --ack all
 eventually has_committed 1001

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The examples of cli/docs/advanced/zones.md, with all nodes on this machine.
 
-cairnlog cert dev --out tls --nodes 3
+cairnlog cert create --out tls --nodes 3
 code set-up.1 >1.toml
 for n in 2 3; do sed -e "s/eu-1a/eu-$n/" -e '/^leader_priority/d' 1.toml >$n.toml; done
 for n in 1 2 3; do
