@@ -174,7 +174,7 @@ impl StreamHistory {
         self.unseen.iter().cloned().reduce(Unseen::merge)
     }
 
-    /// Where a replay of this batch has to end instead of `lsn`, so that it splits no atomic append.
+    /// Where a replay of this batch has to end instead of `lsn`, to split no atomic append.
     #[must_use]
     pub fn end_of_whole_appends(header: &BatchHeader, batch: &[u8], lsn: Lsn) -> Lsn {
         align_to_append_start(header, batch, lsn)
