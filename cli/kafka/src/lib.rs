@@ -21,6 +21,7 @@
 //! | `producers` | the ids and epochs of producers |
 //! | `broker`, `cluster`, `login` | what connections share, the nodes, and who a client is |
 //! | `names`, `topic_ids`, `refusal` | the names of streams, ids, and errors for clients |
+//! | `partitioner` | the partition for a key |
 //! | `wire`, `coordinator` | the protocol, and the state of groups, without I/O |
 
 #![forbid(unsafe_code)]
@@ -42,6 +43,7 @@ mod metadata;
 mod names;
 mod offsets;
 pub mod operator;
+mod partitioner;
 mod partitions;
 mod produce;
 mod producers;
@@ -69,5 +71,6 @@ pub use listener::{Listener, Running};
 pub use names::{
     PARTITIONS_MAX, partition_of_stream, stream_of_partition, topic_of_stream, topic_stream,
 };
+pub use partitioner::partition_for_key;
 pub use restoring::RESTORING_TYPE;
 pub use topics::Topic;
