@@ -53,6 +53,11 @@ impl Topic {
         }
     }
 
+    /// Whether a restore has begun to copy the topic, and has not finished.
+    pub fn is_restoring(&self) -> bool {
+        self.is_restoring
+    }
+
     /// The stream of each partition besides the first one.
     pub(super) fn later_streams(&self) -> impl Iterator<Item = String> {
         (1..self.partitions).map(|index| stream_of_partition(&self.stream, index))
@@ -176,14 +181,14 @@ pub(super) async fn create(
     let plain = new_parts(&created, &names, configs, &settings, &options);
     let mut remarks = configs.remarks(&Configs::default());
     if !configs.is_compacted() {
-        store(broker, &created.stream, &plain).await?;
+        store(client, &created.stream, &plain).await?;
     } else if let Some(obstacle) = obstacle_to_keys(broker, log, &settings) {
-        store(broker, &created.stream, &plain).await?;
+        store(client, &created.stream, &plain).await?;
         remarks.insert(0, obstacle.to_owned());
     } else {
         let options = options.keys(keys::options_of(configs));
         let keyed = new_parts(&created, &names, configs, &settings, &options);
-        remarks.extend(store_with_keys(broker, &created.stream, &keyed, &plain).await?);
+        remarks.extend(store_with_keys(client, &created.stream, &keyed, &plain).await?);
     }
     warn_of_settings(broker, topic, &remarks);
     // The topic exists, even if its id cannot be looked up.
@@ -196,7 +201,7 @@ pub(super) async fn create(
 /// log can have a million of them, and clients fetch the whole list again and again.
 pub(super) async fn list_stream(broker: &Broker, info: &StreamInfo) -> Result<(), Refusal> {
     let part = part_for(info).configuring(with_count(OptionsChange::default(), 1));
-    store(broker, &info.name, &[part]).await
+    store_addition(broker, &info.name, &[part]).await
 }
 
 /// The parts that create the streams of a topic, which have these names.
@@ -272,8 +277,20 @@ pub(super) fn log_retention(broker: &Broker, log: u32) -> Retention {
     }
 }
 
-/// Appends the changes of a topic whose partition 0 is `first`.
+/// Appends the changes of a topic whose partition 0 is `first`. The server logs those that set a
+/// limit, trim or delete.
 pub(super) async fn store(
+    client: &Client,
+    first: &str,
+    parts: &[StreamAppend<'_>],
+) -> Result<(), Refusal> {
+    let streams = client.streams_for_change(first);
+    let Err(error) = streams.append(parts, Ack::Quorum).await else { return Ok(()) };
+    Err(refusal_of(&client.broker, first, error))
+}
+
+/// Like [`store`], for parts that only add partitions or notes, and so need no client for the log.
+pub(super) async fn store_addition(
     broker: &Broker,
     first: &str,
     parts: &[StreamAppend<'_>],
@@ -298,21 +315,22 @@ pub(super) fn obstacle_to_keys(
 /// Appends `keyed`, which turns the option `keys` on. If an older node or `level_max` rules that
 /// out, it appends `plain` instead and returns a remark, because frameworks stop at a refusal.
 pub(super) async fn store_with_keys(
-    broker: &Broker,
+    client: &Client,
     first: &str,
     keyed: &[StreamAppend<'_>],
     plain: &[StreamAppend<'_>],
 ) -> Result<Option<String>, Refusal> {
-    let Err(error) = broker.streams.append(keyed, Ack::Quorum).await else { return Ok(None) };
+    let streams = client.streams_for_change(first);
+    let Err(error) = streams.append(keyed, Ack::Quorum).await else { return Ok(None) };
     let is_ruled_out = match &error {
         ClientError::Stream(StreamError::LevelMax { .. }) => true,
         ClientError::Final(_) => error.kind() != ErrorKind::Storage,
         _ => false,
     };
     if !is_ruled_out {
-        return Err(refusal_of(broker, first, error));
+        return Err(refusal_of(&client.broker, first, error));
     }
-    store(broker, first, plain).await?;
+    store(client, first, plain).await?;
     Ok(Some(format!(
         "cleanup.policy=compact removes no records by key until it is set again: {error}"
     )))

@@ -4,24 +4,29 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
+use cairnlog_kafka::topic_stream;
 use cairnlog_replication::{Ack, Visibility};
-use clap::{Args as ClapArgs, value_parser};
+use clap::{ArgGroup, Args as ClapArgs, value_parser};
 
 use super::examples;
 use super::location::{
     ChosenLog, Cluster, Location, Target, WhichLog, default_to_local_server, require_servers,
 };
 use super::moment::{Moment, parse_moment};
+use super::topics::parse_name as parse_topic;
 use super::units::{parse_bytes, parse_duration, seconds};
 use super::values::{
     ACKS, BackendArgs, Choice, InputFormat, Limits, RecordFormat, one_of, parse_lsn,
 };
 
-/// Append each line of the input as a record, to a stream or a log.
+/// Append each line of the input as a record, to a stream, a topic or a log.
 ///
 /// A line is stored without its newline. Text after the last newline also becomes a record. The
 /// command skips and reports a line that cannot be stored, for example because it is too long, and
 /// then exits with a code other than 0. With --dir, the directory is created if it is missing.
+///
+/// Each byte of a line is kept. The command warns once of UTF-16, a byte order mark or a carriage
+/// return.
 ///
 /// Lines are sent as soon as they arrive, in batches of up to 512 lines or 256 KiB (32 KiB with
 /// --server and without --stream).
@@ -31,6 +36,7 @@ use super::values::{
 /// stops it immediately.
 #[derive(Debug, ClapArgs)]
 #[command(verbatim_doc_comment, after_help = examples::APPEND)]
+#[command(group(ArgGroup::new("destination").args(["stream", "topic"])))]
 pub(crate) struct AppendArgs {
     #[command(flatten)]
     pub(crate) location: Location,
@@ -38,6 +44,15 @@ pub(crate) struct AppendArgs {
     /// and no batch is stored after a failed one. Not with --producer or --print-lsn.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["producer", "print_lsn"])]
     pub(crate) stream: Option<String>,
+    /// Topic to append to, which must exist. The key of a record selects its partition, as in
+    /// Kafka's Java client. Records without a key go to another partition with each batch.
+    #[arg(long, value_name = "NAME", value_parser = parse_topic,
+          conflicts_with_all = ["buffer", "create", "producer", "print_lsn"])]
+    pub(crate) topic: Option<String>,
+    /// Key of all records. For a key in each line, use `--input-format json` instead.
+    #[arg(long, value_name = "TEXT", requires = "destination",
+          conflicts_with_all = ["buffer", "input_format"])]
+    pub(crate) key: Option<String>,
     /// Create the stream if it does not exist.
     #[arg(long, requires = "stream")]
     pub(crate) create: bool,
@@ -45,9 +60,9 @@ pub(crate) struct AppendArgs {
     #[arg(long, value_name = "FILE")]
     pub(crate) input: Option<PathBuf>,
     /// Format of the lines. `json` accepts the output of `read --format json`, and skips its
-    /// commands. It requires --stream, and does not work with --buffer.
+    /// commands. It requires --stream or --topic, and does not work with --buffer.
     #[arg(long, value_enum, value_name = "FORMAT", default_value_t = InputFormat::Raw,
-          requires_if("json", "stream"), conflicts_with = "buffer")]
+          requires_if("json", "destination"), conflicts_with = "buffer")]
     pub(crate) input_format: InputFormat,
     /// Spool up to 1 GiB of lines in this directory while no server is available. The next run with
     /// the same directory sends the remaining lines first. Each line is stored exactly once, even
@@ -92,6 +107,17 @@ pub(crate) struct AppendArgs {
 const DEFAULT_TIMEOUT_SECONDS: u64 = 30;
 
 impl AppendArgs {
+    /// The stream of `--stream`, or partition 0 of `--topic`.
+    pub(crate) fn first_stream(&self) -> Option<String> {
+        let of_topic = self.topic.as_deref().and_then(|topic| topic_stream(topic).ok());
+        of_topic.or_else(|| self.stream.clone())
+    }
+
+    /// Whether the lines are stored as they are, in one stream or in the log.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.topic.is_none() && self.key.is_none()
+    }
+
     /// How long to wait for unavailable servers (`--timeout`).
     pub(crate) fn timeout(&self) -> Duration {
         Duration::from_secs(self.timeout.unwrap_or(DEFAULT_TIMEOUT_SECONDS))
@@ -116,6 +142,10 @@ fn parse_log_id(text: &str) -> Result<u128, String> {
     }
 }
 
+/// The flags of `read` that need one stream, or the log.
+const FLAGS_OF_ONE_SEQUENCE: [&str; 7] =
+    ["consumer", "from", "to", "visibility", "min_lsn", "log_id", "salvage"];
+
 /// The choices for `--visibility`.
 const VISIBILITIES: &[Choice<Visibility>] = &[
     Choice {
@@ -136,7 +166,7 @@ const VISIBILITIES: &[Choice<Visibility>] = &[
     },
 ];
 
-/// Print the records of a stream or a log, or follow new ones.
+/// Print the records of a stream, a topic or a log, or follow new ones.
 ///
 /// With --server, the command prints committed records, unless --visibility selects others.
 ///
@@ -148,7 +178,8 @@ const VISIBILITIES: &[Choice<Visibility>] = &[
 /// With `--format json`, each record has `lsn`, `epoch`, `time_ms`, and `data` or `data_base64`.
 /// With --stream, it also has its offset as `sequence`. Without --stream, a record that describes a
 /// change, such as the creation of a stream, has `"operation":true`, and with --dir, a record of a
-/// stream has the name as `stream`.
+/// stream has the name as `stream`. With --topic or --prefix, each record has `sequence` and
+/// `stream`, and with --topic also `partition`.
 ///
 /// A record of a stream may also have `key`, `headers`, `timestamp`, `"tombstone":true` or
 /// `command`, and then has `stream_time_ms` and `envelope_base64`. A key or headers that are not
@@ -156,6 +187,7 @@ const VISIBILITIES: &[Choice<Visibility>] = &[
 /// commands.
 #[derive(Debug, ClapArgs)]
 #[command(verbatim_doc_comment, after_help = examples::READ, mut_args(default_to_local_server))]
+#[command(group(ArgGroup::new("streams").args(["stream", "topic", "prefix"])))]
 pub(crate) struct ReadArgs {
     #[command(flatten)]
     pub(crate) location: Location,
@@ -165,6 +197,21 @@ pub(crate) struct ReadArgs {
     #[arg(long, value_name = "NAME",
           conflicts_with_all = ["visibility", "min_lsn", "log_id"])]
     pub(crate) stream: Option<String>,
+    /// Topic to read: all its partitions, in the order of their appends.
+    #[arg(long, value_name = "NAME", value_parser = parse_topic,
+          conflicts_with_all = FLAGS_OF_ONE_SEQUENCE)]
+    pub(crate) topic: Option<String>,
+    /// Read all streams whose names start with this prefix, in the order of their appends.
+    #[arg(long, value_name = "PREFIX", conflicts_with_all = FLAGS_OF_ONE_SEQUENCE)]
+    pub(crate) prefix: Option<String>,
+    /// Print only the newest records, this many. With --follow, new records follow them.
+    #[arg(long, visible_alias = "tail", value_name = "RECORDS", requires = "streams",
+          conflicts_with_all = ["consumer", "from", "salvage"])]
+    pub(crate) last: Option<u64>,
+    /// Print only the records with this key. The command reads all records to find them, or with
+    /// --last as many of the newest ones as it needs.
+    #[arg(long, value_name = "TEXT", requires = "streams")]
+    pub(crate) key: Option<String>,
     /// Start at the committed offset of this consumer. Reading does not commit: see `stream
     /// commit`.
     #[arg(long, value_name = "NAME", requires = "stream", conflicts_with_all = ["from", "since"])]
@@ -203,8 +250,8 @@ pub(crate) struct ReadArgs {
     #[arg(long)]
     pub(crate) follow: bool,
     /// Stop or wait before the first record in an open Kafka transaction, like `read_committed`.
-    /// Only with --stream.
-    #[arg(long, requires = "stream", conflicts_with = "salvage")]
+    /// Only with --stream, --topic or --prefix.
+    #[arg(long, requires = "streams", conflicts_with = "salvage")]
     pub(crate) stable: bool,
     /// Expected ID of the log, as shown by `status --verbose`. The exit code is 1 if the log was
     /// recreated, so that its LSNs refer to other records. Only with --server.

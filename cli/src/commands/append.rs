@@ -18,11 +18,13 @@
 //!               Test: `a_named_input_gets_its_lsns_again` in tests/server/mod.rs.
 //!
 //! Bounds: memory holds the longest line and the appends in flight, whose number `local` or the
-//! client limits. A stream in a directory, or with `--buffer`, has one batch in flight. At the
-//! limit the command stops reading, so the pipe fills up and applies backpressure to its writer.
+//! client limits. A stream in a directory, or with `--buffer`, `--key` or `--topic`, has one batch
+//! in flight. At the limit the command stops reading, so the pipe fills up and applies backpressure to its writer.
 
 mod buffer;
 mod copies;
+mod destination;
+mod encoding;
 mod input;
 mod json;
 mod lines;
@@ -66,7 +68,7 @@ pub(crate) fn run(args: &AppendArgs) -> Result<(), Failure> {
     let transfer = Transfer { args, input, terminal: &terminal, outage, publisher, buffer: None };
 
     let append_result = match &args.location {
-        Location::Directory(directory) => match &args.stream {
+        Location::Directory(directory) => match &args.first_stream() {
             None => local::append_to_log(transfer, directory),
             Some(name) => local::append_to_stream(transfer, directory, name),
         },

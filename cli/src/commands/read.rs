@@ -2,25 +2,31 @@
 //!
 //! This file reads streams, and logs on servers. `directory` reads a log in a directory, `printer`
 //! selects the records to print, and `format` formats them. `holes` warns of missing keys, and
-//! `salvage` of the damage that hides records of a stream.
+//! `salvage` of the damage that hides records of a stream. `merged` reads several streams, and
+//! `last` finds their newest records, both through `source`.
 //!
 //! Bounds: memory holds one batch, the client's buffer and the output buffer.
 
 mod directory;
 pub(super) mod format;
 mod holes;
+mod last;
+mod merged;
 mod printer;
 mod salvage;
+mod source;
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
+use cairnlog_kafka::topic_stream;
 use cairnlog_replication::internals::{Nullable, ParsedStatus};
 use cairnlog_replication::{Client, ReadOptions, Reader, Visibility};
 use tokio::time::timeout;
 
 use super::connecting;
+use super::partitions::Partition;
 use super::server_logs::{LeftOut, location_of_stream, report_uncovered_logs};
 use super::status::left_out;
 use super::stream::{describe_skipped_records, warn_if_unknown_consumer};
@@ -30,23 +36,65 @@ use crate::exit::Failure;
 use crate::output::print_message;
 use crate::shortfall::Shortfalls;
 use holes::ReceivedOffsets;
+use merged::Selection;
 use printer::Printer;
+use source::Source;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(args: &ReadArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     check_and_print_period(args)?;
     let mut printer = Printer::new(args, shortfalls)?;
-    let result = match (&args.location, &args.stream) {
+    let topic = args.topic.as_deref().map(Selection::Topic);
+    let result = match topic.or(args.prefix.as_deref().map(Selection::Prefix)) {
+        Some(selection) => print_several(args, selection, &mut printer),
+        None => print_stream_or_log(args, &mut printer),
+    };
+    // Flush first, so that the records appear before any error message.
+    printer.flush()?;
+    printer.report_removed();
+    result
+}
+
+fn print_several(
+    args: &ReadArgs,
+    selection: Selection<'_>,
+    printer: &mut Printer<'_>,
+) -> Result<(), Failure> {
+    let location = match (selection, &args.location) {
+        (Selection::Topic(topic), location) => {
+            location_of_stream(location, args.log, &topic_stream(topic)?)
+        }
+        (Selection::Prefix(_), location) => {
+            if let Location::Directory(path) = location
+                && !args.log.is_given()
+            {
+                report_uncovered_logs(path, LeftOut::UseLogFlag);
+            }
+            location.clone()
+        }
+    };
+    let result = Streams::with(&location, Access::Consume, |streams| {
+        merged::print(args, &mut Source::open(streams)?, selection, printer)
+    });
+    // What a directory hides concerns all its streams.
+    let first = result.iter().flatten().next().map_or("", String::as_str);
+    salvage::report_hidden_records(args, &location, first, printer, printer.shortfalls)?;
+    result.map(drop)
+}
+
+fn print_stream_or_log(args: &ReadArgs, printer: &mut Printer<'_>) -> Result<(), Failure> {
+    let shortfalls = printer.shortfalls;
+    match (&args.location, &args.stream) {
         (location, Some(name)) => match &location_of_stream(location, args.log, name) {
             Location::Directory(path) if args.salvage => {
-                salvage::print_stream(args, path, name, &mut printer, shortfalls)
+                salvage::print_stream(args, path, name, printer, shortfalls)
             }
             location => {
                 let result = Streams::with(location, Access::Consume, |streams| {
-                    print_stream(args, streams, name, &mut printer)
+                    print_stream(args, streams, name, printer)
                 });
-                salvage::report_hidden_records(args, location, name, &mut printer, shortfalls)?;
+                salvage::report_hidden_records(args, location, name, printer, shortfalls)?;
                 result
             }
         },
@@ -54,17 +102,13 @@ pub(crate) fn run(args: &ReadArgs, shortfalls: &Shortfalls) -> Result<(), Failur
             if !args.log.is_given() {
                 report_uncovered_logs(path, LeftOut::UseLogFlag);
             }
-            directory::print(args, path, &mut printer)
+            directory::print(args, path, printer)
         }
         (Location::Servers(cluster), None) => {
             check_order(args.from.unwrap_or(Lsn::FIRST), args.to.unwrap_or(Lsn::MAX))?;
-            connecting::run_with_network_thread(print_log_from_servers(args, cluster, &mut printer))
+            connecting::run_with_network_thread(print_log_from_servers(args, cluster, printer))
         }
-    };
-    // Flush first, so that the records appear before any error message.
-    printer.flush()?;
-    printer.report_removed();
-    result
+    }
 }
 
 /// Prints how `--since` and `--until` were understood, and checks their order.
@@ -98,6 +142,14 @@ fn print_stream(
     name: &str,
     printer: &mut Printer<'_>,
 ) -> Result<(), Failure> {
+    if let Some(Partition { topic, index }) =
+        Partition::among_several(name, |first| streams.glance_at(first))
+    {
+        print_message(format_args!(
+            "{name:?} is only partition {index} of the topic {topic}: use --topic {topic} to read \
+             all partitions"
+        ));
+    }
     // For a stream, `--from` and `--to` are sequence numbers, although they are parsed as LSNs.
     let mut from = args.from.map(Lsn::get);
     if let Some(consumer) = &args.consumer {
@@ -113,7 +165,16 @@ fn print_stream(
         from = Some(info.next_of(consumer));
     }
     // With `--count 0`, the printer is done from the start, so the range is empty.
-    let end = if printer.is_done() { 0 } else { args.to.map_or(u64::MAX, Lsn::get) };
+    let mut end = if printer.is_done() { 0 } else { args.to.map_or(u64::MAX, Lsn::get) };
+    if let Some(count) = args.last {
+        let info = streams.info(name)?;
+        let present_end = end.min(if args.stable { info.stable_end() } else { info.sequences.end });
+        let ranges = [(name, info.sequences.start..present_end)];
+        from = last::first_offsets(&Source::open(streams)?, &ranges, count, printer)?.pop();
+        if !printer.follows() {
+            end = present_end;
+        }
+    }
     let range = ReadRange {
         from,
         end: Some(end),

@@ -17,7 +17,7 @@ use cairnlog_replication::{
     StreamError, StreamInfo, StreamReadOptions,
 };
 use tokio::runtime::{Builder, Runtime};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::new_history::FollowedDirectory;
 use super::read::format::OutputRecord;
@@ -31,6 +31,8 @@ pub(super) const PAGE_STREAMS: usize = 1000;
 const IDLE_INTERVAL: Duration = Duration::from_millis(20);
 /// A long read of a directory looks for deletions and trims this often.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// Below the time after which the client reports that it waits.
+const GLANCE_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// The streams at a location.
 pub(super) enum Streams<'a> {
@@ -114,6 +116,15 @@ impl Streams<'_> {
             "there is no stream {name:?}, but a topic, whose partition 0 is the stream {stream:?}: \
              see `cairnlog topic describe {name}`"
         ))
+    }
+
+    /// Describes a stream for a remark. `None` unless that is possible at once: a node without a
+    /// leader serves records, but no descriptions.
+    pub(super) fn glance_at(&self, stream: &str) -> Option<StreamInfo> {
+        let Streams::Servers { runtime, client } = self else { return self.look_up(stream).ok() };
+        runtime.block_on(async {
+            timeout(GLANCE_TIMEOUT, client.stream_info(stream)).await.ok()?.ok()
+        })
     }
 
     fn look_up(&self, stream: &str) -> Result<StreamInfo, Failure> {
@@ -209,6 +220,16 @@ impl Streams<'_> {
         };
         result.map_err(|failure| self.point_to_topic(stream, failure))
     }
+}
+
+/// Whether an error says that there is no stream with the name.
+pub(super) fn is_absent(error: &ClientError) -> bool {
+    matches!(
+        error,
+        ClientError::Stream(
+            StreamError::Unknown(_) | StreamError::Deleted(_) | StreamError::Expired(_)
+        )
+    )
 }
 
 /// Passes each page to `handle`. The argument of `fetch_page` is the last name of the previous

@@ -142,7 +142,9 @@ pub(crate) fn assert_code(output: &Output, code: i32) {
 /// Returns standard error, which must be one line: a message, or of `serve` an event with its time.
 pub(crate) fn complaint(output: &Output) -> String {
     let lines = std::str::from_utf8(&output.stderr).unwrap().split_inclusive('\n');
-    let talk: String = lines.filter(|line| !warns_of_open_files(line)).collect();
+    let is_remark =
+        |line: &str| warns_of_open_files(line) || line.starts_with("cairnlog: created the stream ");
+    let talk: String = lines.filter(|line| !is_remark(line)).collect();
     let is_event = has_time(&talk) && talk.contains(" error failed: ");
     assert!((talk.starts_with("cairnlog: ") || is_event) && talk.ends_with('\n'), "{talk}");
     assert_eq!(talk.lines().count(), 1, "{talk}");

@@ -1,6 +1,7 @@
 //! Kafka's protocol, request by request. `clients/kafka.rs` has the tests with real clients.
 
 mod access;
+mod changes;
 pub(crate) mod client;
 mod clients;
 mod cluster;
@@ -14,6 +15,7 @@ mod lost;
 mod metadata;
 mod offsets;
 mod producers;
+mod records;
 mod restoring;
 mod searching;
 mod stable;

@@ -16,11 +16,13 @@ use std::ops::ControlFlow;
 use cairnlog_replication::internals::is_utf16;
 use serde::de::IgnoredAny;
 
+use super::encoding;
 use super::lines::{Lines, TooLong};
 use super::producer::{Producer, StoredLines};
 use super::source::Source;
-use crate::args::AppendArgs;
+use crate::args::{AppendArgs, InputFormat};
 use crate::exit::{Context, Failure};
+use crate::output::print_message;
 
 /// Some editors begin files with this mark.
 pub(super) const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
@@ -61,6 +63,8 @@ pub(super) struct Input {
     /// Set if the destination may reject lines after it has accepted their batch. Blocks until all
     /// submitted batches have their responses.
     pub(super) wait_for_responses: Option<Box<dyn Fn() + Send>>,
+    /// Whether the lines are checked for an unusual encoding. That ends with the first warning.
+    pub(super) checks_encoding: bool,
     /// Reads `source` directly or, with `--buffer`, the local log in which its lines are spooled.
     reader: Box<dyn Read + Send>,
     /// The number of the next line, counted from 0.
@@ -74,7 +78,8 @@ impl Input {
     pub(super) fn open(args: &AppendArgs) -> Result<Input, Failure> {
         let source = Source::open(args)?;
         let reader = source.reader();
-        Ok(Input::new(source, reader))
+        let checks_encoding = args.input_format == InputFormat::Raw;
+        Ok(Input { checks_encoding, ..Input::new(source, reader) })
     }
 
     pub(super) fn new(source: Source, reader: Box<dyn Read + Send>) -> Input {
@@ -82,6 +87,7 @@ impl Input {
             source,
             producer: None,
             wait_for_responses: None,
+            checks_encoding: false,
             reader,
             next_line: 0,
             requires_json: false,
@@ -167,6 +173,12 @@ impl Input {
     ) -> Result<ControlFlow<()>, Failure> {
         let first_line = self.next_line;
         self.next_line += batch.len() as u64;
+        if self.checks_encoding
+            && let Some(warning) = encoding::warning(first_line, &batch)
+        {
+            print_message(format_args!("warning: {warning}"));
+            self.checks_encoding = false;
+        }
         // Remove the lines that an earlier run has stored. If their LSNs are needed, they are
         // resubmitted one by one, and the servers recognize them as duplicates.
         if let Some(producer) = &mut self.producer {

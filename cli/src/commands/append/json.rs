@@ -99,6 +99,16 @@ fn parse(line: &[u8], stream: Requirements) -> Result<Option<ParsedRecord>, Stri
 }
 
 impl ParsedRecord {
+    /// The record for a line of plain input.
+    pub(super) fn of_line(line: &[u8], key: Option<&str>) -> ParsedRecord {
+        let envelope = key.map(|key| NewRecord::new("").key(key).encode_envelope());
+        ParsedRecord { envelope: envelope.unwrap_or_default(), body: line.to_vec() }
+    }
+
+    pub(super) fn key(&self) -> Option<&[u8]> {
+        Envelope::of_valid(&self.envelope).key()
+    }
+
     pub(super) fn to_new_record(&self) -> NewRecord<'_> {
         NewRecord::copy_of(Envelope::of_valid(&self.envelope), &self.body)
             .expect("`parse` returns no commands")
@@ -152,6 +162,8 @@ struct Fields {
     _stream_time_ms: IgnoredAny,
     #[serde(rename = "stream")]
     _stream: IgnoredAny,
+    #[serde(rename = "partition")]
+    _partition: IgnoredAny,
 }
 
 /// The field `command`. It is empty for a command that only `envelope_base64` describes.

@@ -38,13 +38,28 @@ pub(super) struct Lines {
     end: usize,
     line_bytes_max: usize,
     batch_bytes_max: usize,
+    /// What each line adds to a batch besides its own bytes.
+    overhead_bytes: usize,
 }
 
 impl Lines {
     /// A batch has up to `batch_bytes_max` bytes, or a single longer line.
     pub(super) fn new(line_bytes_max: usize, batch_bytes_max: usize) -> Lines {
         let buffer = vec![0; 2 * CHUNK_BYTES];
-        Lines { buffer, start: 0, searched: 0, end: 0, line_bytes_max, batch_bytes_max }
+        Lines {
+            buffer,
+            start: 0,
+            searched: 0,
+            end: 0,
+            line_bytes_max,
+            batch_bytes_max,
+            overhead_bytes: PREFIX_BYTES,
+        }
+    }
+
+    /// Leaves room in a batch for this many further bytes with each line.
+    pub(super) fn with_overhead_bytes(self, bytes: usize) -> Lines {
+        Lines { overhead_bytes: PREFIX_BYTES + bytes, ..self }
     }
 
     pub(super) fn with_line_bytes_max(self, line_bytes_max: usize) -> Lines {
@@ -97,7 +112,7 @@ impl Lines {
                 }
                 break;
             }
-            bytes += line.len() + PREFIX_BYTES;
+            bytes += line.len() + self.overhead_bytes;
             if bytes > self.batch_bytes_max && !ranges.is_empty() {
                 break;
             }

@@ -8,6 +8,7 @@ use std::sync::mpsc::sync_channel;
 use cairnlog_engine::{RECORD_BYTES_MAX, Ticket};
 use cairnlog_replication::{Ack, ClientError, StreamAppend};
 
+use super::destination::Catalog;
 use super::input::Submitted;
 use super::lines::Lines;
 use super::producer::{Producer, StoredLines, last_record_of};
@@ -88,11 +89,10 @@ pub(super) fn append_to_stream(
     let log = open::stream_log(directory, config)?;
 
     let input_thread_log = log.clone();
-    let append = move |append: StreamAppend<'_>| {
-        input_thread_log.append_all(&[append]).map_err(ClientError::Stream)?;
+    let append = move |parts: &[StreamAppend<'_>]| {
+        input_thread_log.append_all(parts).map_err(ClientError::Stream)?;
         Ok(DURABLE_ACK)
     };
-    let info = || log.info(name).map_err(ClientError::Stream);
     let close = || Ok(log.clone().close()?);
-    stream::append(transfer, name, lines, append, info, close)
+    stream::append(transfer, name, lines, append, Catalog::Log(&log), close)
 }

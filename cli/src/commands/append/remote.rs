@@ -10,6 +10,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::buffer::Buffer;
 use super::copies::CopyCheck;
+use super::destination::{Catalog, Destination};
 use super::input::Submitted;
 use super::lines::Lines;
 use super::producer::{Producer, StoredLines};
@@ -27,7 +28,8 @@ const STREAM_OVERHEAD_BYTES: usize = 512;
 
 pub(super) fn append(transfer: Transfer<'_>, cluster: &Cluster) -> Result<(), Failure> {
     let config = client_config(&transfer, cluster);
-    let mut builder = if transfer.args.stream.is_some() && !uses_pipeline(&transfer) {
+    let stream = transfer.args.first_stream();
+    let mut builder = if stream.is_some() && !uses_pipeline(&transfer) {
         // The main thread blocks on a channel, so it cannot drive the network.
         Builder::new_multi_thread()
     } else {
@@ -48,11 +50,11 @@ pub(super) fn append(transfer: Transfer<'_>, cluster: &Cluster) -> Result<(), Fa
             line_bytes_max = line_bytes_max.min(reported);
         }
 
-        if transfer.args.stream.is_none() && status.streams.is_some() {
+        if stream.is_none() && status.streams.is_some() {
             warn_of_missing_stream();
         }
         let copies = CopyCheck::new(&status);
-        match &transfer.args.stream {
+        match &stream {
             Some(name) => append_to_stream(transfer, runtime, client, name, line_bytes_max, copies),
             None => append_to_log(transfer, runtime, client, line_bytes_max, copies),
         }
@@ -61,7 +63,7 @@ pub(super) fn append(transfer: Transfer<'_>, cluster: &Cluster) -> Result<(), Fa
 
 /// Whether an append to a stream has many batches in flight, instead of one.
 fn uses_pipeline(transfer: &Transfer<'_>) -> bool {
-    transfer.buffer.is_none()
+    transfer.buffer.is_none() && transfer.args.is_plain()
 }
 
 fn client_config(transfer: &Transfer<'_>, cluster: &Cluster) -> ClientConfig {
@@ -186,7 +188,7 @@ fn classify_failure(error: ClientError, policy: StoredLines) -> Failed {
 }
 
 fn append_to_stream(
-    transfer: Transfer<'_>,
+    mut transfer: Transfer<'_>,
     runtime: &Runtime,
     client: Client,
     name: &str,
@@ -201,25 +203,24 @@ fn append_to_stream(
     let lines = Lines::new(line_bytes_max, BATCH_BYTES_MAX.min(line_bytes_max));
 
     let options = AppendOptions::default().with_ack(transfer.args.ack.unwrap_or_default());
-    let info = || runtime.block_on(client.stream_info(name));
+    let catalog = Catalog::Servers { runtime, client: &client };
     let close = || close(runtime, client.clone());
     if uses_pipeline(&transfer) {
-        let create = |append: StreamAppend<'_>| {
-            Ok(runtime.block_on(client.append_to_streams(&[append], options))?.ack)
+        let create = |parts: &[StreamAppend<'_>]| {
+            Ok(runtime.block_on(client.append_to_streams(parts, options))?.ack)
         };
-        stream::create_or_check(transfer.args, name, create, info)?;
+        Destination::prepare(&mut transfer, name, catalog, create)?;
         return pipeline::append(transfer, runtime, client.clone(), name, lines, copies, close);
     }
 
     let handle = runtime.handle().clone();
     let input_thread_client = client.clone();
-    let append = move |append: StreamAppend<'_>| {
-        let appended =
-            handle.block_on(input_thread_client.append_to_streams(&[append], options))?;
+    let append = move |parts: &[StreamAppend<'_>]| {
+        let appended = handle.block_on(input_thread_client.append_to_streams(parts, options))?;
         copies.warn_if_too_few(appended.ack, &appended.replicas);
         Ok(appended.ack)
     };
-    stream::append(transfer, name, lines, append, info, close)
+    stream::append(transfer, name, lines, append, catalog, close)
 }
 
 fn close(runtime: &Runtime, client: Client) -> Result<(), Failure> {

@@ -1,34 +1,47 @@
-//! Appends lines to a stream, one batch at a time: in a directory, or from a buffer to servers.
-//! Other appends to a stream on servers use `pipeline`.
+//! Appends lines to a stream or a topic, one batch at a time: in a directory, or to servers with
+//! `--buffer`, `--key` or `--topic`. Other appends to a stream on servers use `pipeline`.
 
 use std::sync::mpsc::channel;
 
-use cairnlog_replication::{
-    Ack, ClientError, StreamAppend, StreamError, StreamInfo, StreamSettings,
-};
+use cairnlog_replication::{Ack, ClientError, StreamAppend, StreamError};
 
 use super::buffer::Bookmark;
+use super::destination::{Catalog, Destination};
 use super::input::Submitted;
-use super::json::{self, Requirements};
+use super::json::{self, ParsedRecord, Requirements};
 use super::lines::Lines;
 use super::tally::Stored;
 use super::transfer::Transfer;
-use crate::args::{AppendArgs, InputFormat};
+use crate::args::InputFormat;
 use crate::exit::Failure;
 
-/// Appends the lines to the stream `name`. `append`, `info` and `close` abstract over a local or
-/// remote log. `append` returns the acknowledgement level that the batch has reached.
+/// The most bytes that a record needs for its envelope and for a part of its own, without its key.
+const PART_BYTES_MAX: usize = 64;
+
+/// A function that stores an atomic append, and returns the acknowledgement level it has reached.
+pub(super) trait Append:
+    Fn(&[StreamAppend<'_>]) -> Result<Ack, ClientError> + Send + 'static
+{
+}
+
+impl<F: Fn(&[StreamAppend<'_>]) -> Result<Ack, ClientError> + Send + 'static> Append for F {}
+
+/// Appends the lines to the stream `name`, or to the topic whose partition 0 it is. `append`,
+/// `catalog` and `close` abstract over a local or remote log.
 pub(super) fn append(
     mut transfer: Transfer<'_>,
     name: &str,
     lines: Lines,
-    append: impl Fn(StreamAppend<'_>) -> Result<Ack, ClientError> + Send + 'static,
-    info: impl FnOnce() -> Result<StreamInfo, ClientError>,
+    append: impl Append,
+    catalog: Catalog<'_>,
     close: impl FnOnce() -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    create_or_check(transfer.args, name, &append, info)?;
+    let destination = Destination::prepare(&mut transfer, name, catalog, &append)?;
     if transfer.args.input_format == InputFormat::Json {
-        return append_json(transfer, name, lines, append, close);
+        return append_json(transfer, destination, lines, append, close);
+    }
+    if !transfer.args.is_plain() {
+        return append_with_key(transfer, destination, lines, append, close);
     }
 
     let buffer = transfer.buffer.clone();
@@ -48,7 +61,7 @@ pub(super) fn append(
             // The epoch counts the lines. Each batch starts a new epoch, so its sequence is 0.
             batch = batch.by_producer(&producer.name, producer.bookmark.number_at(next_line), 0);
         }
-        let ack = match append(batch) {
+        let ack = match append(&[batch]) {
             Ok(ack) => ack,
             Err(error @ ClientError::Stream(StreamError::NotJson { .. })) => {
                 return Ok(Submitted::NotJson(error.into()));
@@ -75,19 +88,20 @@ pub(super) fn append(
 /// Appends the records that lines of JSON describe. The limit of `lines` applies to each record.
 fn append_json(
     transfer: Transfer<'_>,
-    name: &str,
+    mut destination: Destination,
     lines: Lines,
-    append: impl Fn(StreamAppend<'_>) -> Result<Ack, ClientError> + Send + 'static,
+    append: impl Append,
     close: impl FnOnce() -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let record_bytes_max = lines.line_bytes_max();
-    let lines = lines.with_line_bytes_max(json::line_bytes_max(record_bytes_max));
+    let lines = lines
+        .with_line_bytes_max(json::line_bytes_max(record_bytes_max))
+        .with_overhead_bytes(PART_BYTES_MAX);
     let mut requirements = Requirements { record_bytes_max, requires_json: false };
 
     let (response_sender, responses) = channel();
     let source = transfer.input.source.clone();
     let outage = transfer.outage.clone();
-    let name = name.to_owned();
     let submit = move |lines: &[&[u8]], next_line: u64| {
         // The loop runs a second time only when the stream turns out to require JSON.
         let parsed = loop {
@@ -96,11 +110,8 @@ fn append_json(
             if records.is_empty() {
                 break parsed;
             }
-            let mut batch = StreamAppend::to(&name);
-            for record in records {
-                batch = batch.whole(record.to_new_record());
-            }
-            match append(batch) {
+            let appended = append(&destination.parts(records));
+            match appended {
                 Ok(ack) => {
                     let stored = Stored { records: records.len() as u64, lsns: None, ack };
                     // The main thread receives until this closure is dropped.
@@ -125,20 +136,38 @@ fn append_json(
     transfer.run(lines, submit, responses.into_iter(), close)
 }
 
-/// Creates the stream with `--create`, and else checks that it is open. Call this before reading,
-/// so that a missing or closed stream consumes no input.
-pub(super) fn create_or_check(
-    args: &AppendArgs,
-    name: &str,
-    append: impl FnOnce(StreamAppend<'_>) -> Result<Ack, ClientError>,
-    info: impl FnOnce() -> Result<StreamInfo, ClientError>,
+/// Appends plain lines with `--key` or `--topic`.
+fn append_with_key(
+    transfer: Transfer<'_>,
+    mut destination: Destination,
+    lines: Lines,
+    append: impl Append,
+    close: impl FnOnce() -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    if args.create {
-        append(StreamAppend::to(name).creating(StreamSettings::default()))?;
-    } else if let StreamInfo { name, sequences, is_closed: true, .. } = info()? {
-        return Err(StreamError::Closed { name, next_sequence: sequences.end }.into());
-    }
-    Ok(())
+    let key = transfer.args.key.clone();
+    let overhead_bytes = PART_BYTES_MAX + key.as_ref().map_or(0, String::len);
+    let line_bytes_max = lines.line_bytes_max().saturating_sub(overhead_bytes);
+    let lines = lines.with_line_bytes_max(line_bytes_max).with_overhead_bytes(overhead_bytes);
+    let (response_sender, responses) = channel();
+    let outage = transfer.outage.clone();
+    let submit = move |lines: &[&[u8]], _: u64| {
+        let records: Vec<_> =
+            lines.iter().map(|line| ParsedRecord::of_line(line, key.as_deref())).collect();
+        match append(&destination.parts(&records)) {
+            Ok(ack) => {
+                let stored = Stored { records: records.len() as u64, lsns: None, ack };
+                // The main thread receives until this closure is dropped.
+                let _ = response_sender.send(Ok(stored));
+                outage.end();
+                Ok(Submitted::Accepted)
+            }
+            Err(error @ ClientError::Stream(StreamError::NotJson { .. })) => {
+                Ok(Submitted::NotJson(error.into()))
+            }
+            Err(error) => Err(error.into()),
+        }
+    };
+    transfer.run(lines, submit, responses.into_iter(), close)
 }
 
 /// The producer that makes the appends from a buffer idempotent. Its epoch counts the lines.
@@ -150,11 +179,11 @@ struct BufferProducer {
 /// Returns the stream's current epoch for the bookmark's producer. The probe is an empty append
 /// with epoch 0: a stream with a higher epoch refuses it, and reports that epoch.
 fn fetch_stored_epoch(
-    append: impl Fn(StreamAppend<'_>) -> Result<Ack, ClientError>,
+    append: &impl Append,
     stream: &str,
     bookmark: &Bookmark,
 ) -> Result<u64, Failure> {
-    match append(StreamAppend::to(stream).by_producer(&bookmark.producer(), 0, 0)) {
+    match append(&[StreamAppend::to(stream).by_producer(&bookmark.producer(), 0, 0)]) {
         Ok(_) => Ok(0),
         Err(ClientError::Stream(StreamError::Fenced { epoch, .. })) => Ok(epoch),
         Err(error) => Err(error.into()),

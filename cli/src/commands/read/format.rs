@@ -21,6 +21,8 @@ pub(in crate::commands) struct OutputRecord<'a> {
     pub(in crate::commands) sequence: Option<u64>,
     /// The name of its stream, if the whole log is read. Empty if the name is no longer known.
     pub(super) stream: Option<&'a str>,
+    /// The index of that stream in its topic, if a topic is read.
+    pub(super) partition: Option<i32>,
     /// Whether the record is known to be no operation, whatever its body looks like. Servers do not
     /// report that.
     pub(super) is_plain: bool,
@@ -38,6 +40,7 @@ impl<'a> From<RecordRef<'a>> for OutputRecord<'a> {
         OutputRecord {
             sequence: None,
             stream: None,
+            partition: None,
             is_plain: false,
             lsn,
             epoch,
@@ -54,6 +57,7 @@ impl<'a> From<&'a cairnlog_replication::Record> for OutputRecord<'a> {
         OutputRecord {
             sequence: None,
             stream: None,
+            partition: None,
             is_plain: false,
             lsn,
             epoch,
@@ -128,6 +132,9 @@ fn write_escaped_json(output: &mut impl Write, record: &OutputRecord<'_>) -> io:
 fn write_json(output: &mut impl Write, record: &OutputRecord<'_>) -> io::Result<()> {
     let OutputRecord { lsn, epoch, time_ms, .. } = record;
     output.write_all(b"{")?;
+    if let Some(partition) = record.partition {
+        write!(output, r#""partition":{partition},"#)?;
+    }
     if let Some(sequence) = record.sequence {
         write!(output, r#""sequence":{sequence},"#)?;
     }

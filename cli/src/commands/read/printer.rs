@@ -1,4 +1,4 @@
-//! Prints the records that `--since`, `--until` and `--count` select.
+//! Prints the records that `--since`, `--until`, `--key` and `--count` select.
 
 use std::ops::ControlFlow;
 
@@ -18,6 +18,9 @@ pub(super) struct Printer<'a> {
     since_ms: u64,
     /// The exclusive end of the period. `u64::MAX` without `--until`.
     until_ms: u64,
+    key: Option<String>,
+    /// As Kafka's consumers do, a read of a topic hides commands, such as markers, in each format.
+    hides_commands: bool,
     has_follow_flag: bool,
     remaining_records: u64,
     printed_records: u64,
@@ -32,6 +35,8 @@ impl<'a> Printer<'a> {
             writer: RecordWriter::new(output::stdout()?, args.format),
             since_ms: args.since.map_or(0, |since| since.ms()),
             until_ms: args.until.map_or(u64::MAX, |until| until.ms()),
+            key: args.key.clone(),
+            hides_commands: args.topic.is_some(),
             has_follow_flag: args.follow,
             remaining_records: args.count.unwrap_or(u64::MAX),
             printed_records: 0,
@@ -64,12 +69,21 @@ impl<'a> Printer<'a> {
         if record.time_ms >= self.until_ms {
             // The first record at or after `--until` ends the read.
             self.remaining_records = 0;
-        } else if record.time_ms >= self.since_ms && !self.is_done() && !self.writer.skips(record) {
+        } else if !self.is_done() && self.selects(record) {
             self.writer.write(record)?;
             self.remaining_records -= 1;
             self.printed_records += 1;
         }
         Ok(())
+    }
+
+    /// Whether the record is wanted, whatever `--count` says.
+    pub(super) fn selects(&self, record: &OutputRecord<'_>) -> bool {
+        let is_hidden = self.hides_commands && record.envelope.command().is_some();
+        (self.since_ms..self.until_ms).contains(&record.time_ms)
+            && self.key.as_ref().is_none_or(|key| record.envelope.key() == Some(key.as_bytes()))
+            && !is_hidden
+            && !self.writer.skips(record)
     }
 
     pub(super) fn flush(&mut self) -> Result<(), Failure> {

@@ -20,6 +20,7 @@ equal "$(cairnlog topic describe orders.us --format json | jq -c '[.partitions, 
 cairnlog stream info prices --format json | jq -e .options.keys
 run create-topics.2
 [[ $(kcat -b 127.0.0.1:9092 -L) == *'"audit.logins"'* ]]
+run read-and-write-a-topic-from-a-shell
 
 run connect-from-another-machine
 cairnlog topic list

@@ -1,0 +1,153 @@
+//! The stream or topic that gets the lines: checks it, creates it with `--create`, and chooses the
+//! partition of each record.
+
+use std::collections::BTreeMap;
+
+use cairnlog_engine::streams::StreamLog;
+use cairnlog_kafka::{Topic, partition_for_key, topic_stream};
+use cairnlog_replication::events::now_ms;
+use cairnlog_replication::{
+    Ack, Client, ClientError, StreamAppend, StreamError, StreamInfo, StreamSettings,
+};
+use tokio::runtime::Runtime;
+
+use super::json::ParsedRecord;
+use super::transfer::Transfer;
+use crate::commands::partitions::{Partition, unknown_topic};
+use crate::commands::similar;
+use crate::commands::streams::{PAGE_STREAMS, is_absent};
+use crate::exit::Failure;
+use crate::output::print_message;
+
+/// Describes the streams of a log.
+#[derive(Clone, Copy)]
+pub(super) enum Catalog<'a> {
+    Log(&'a StreamLog),
+    Servers { runtime: &'a Runtime, client: &'a Client },
+}
+
+impl Catalog<'_> {
+    fn info(self, stream: &str) -> Result<StreamInfo, ClientError> {
+        match self {
+            Catalog::Log(log) => log.info(stream).map_err(ClientError::Stream),
+            Catalog::Servers { runtime, client } => runtime.block_on(client.stream_info(stream)),
+        }
+    }
+
+    /// The first names with this prefix. Empty after an error, because they only serve a remark.
+    fn names(self, prefix: &str) -> Vec<String> {
+        let page = match self {
+            Catalog::Log(log) => log.list(prefix, None, PAGE_STREAMS).ok(),
+            Catalog::Servers { runtime, client } => {
+                runtime.block_on(client.list_streams(prefix, None, PAGE_STREAMS)).ok()
+            }
+        };
+        page.into_iter().flatten().map(|info| info.name).collect()
+    }
+}
+
+/// One stream, or the partitions of a topic.
+pub(super) struct Destination {
+    streams: Vec<String>,
+    /// Selects the partition for the records without a key. It changes with each batch.
+    turn: usize,
+}
+
+impl Destination {
+    /// Creates the stream `name` with `--create`, and else checks that it is open. With `--topic`,
+    /// `name` is partition 0. Call this before reading, so that a mistake consumes no input.
+    pub(super) fn prepare(
+        transfer: &mut Transfer<'_>,
+        name: &str,
+        catalog: Catalog<'_>,
+        append: impl FnOnce(&[StreamAppend<'_>]) -> Result<Ack, ClientError>,
+    ) -> Result<Destination, Failure> {
+        let args = transfer.args;
+        let creation = [StreamAppend::to(name).creating(StreamSettings::default())];
+        let info = match (catalog.info(name), &args.topic) {
+            (Err(error), Some(topic)) if is_absent(&error) => return Err(unknown_topic(topic)),
+            (Err(error @ ClientError::Stream(_)), None) if args.create => {
+                append(&creation)?;
+                if is_absent(&error) {
+                    report_creation(name, catalog);
+                }
+                return Ok(Destination::of(vec![name.to_owned()]));
+            }
+            (Err(error), None) if is_absent(&error) => {
+                return Err(match topic_named(name, catalog) {
+                    Some(_) => Failure::no(format!(
+                        "there is no stream {name:?}, but a topic: use --topic {name}"
+                    )),
+                    None => error.into(),
+                });
+            }
+            (info, _) => info?,
+        };
+        if info.is_closed {
+            let next_sequence = info.sequences.end;
+            return Err(StreamError::Closed { name: info.name, next_sequence }.into());
+        }
+        // Such a stream drops a byte order mark, and reports the lines that it cannot store.
+        transfer.input.checks_encoding &= !info.settings.is_json();
+
+        let Some(topic) = &args.topic else {
+            remark_on_partition(info, catalog);
+            return Ok(Destination::of(vec![name.to_owned()]));
+        };
+        let found = Topic::of(&info);
+        if found.is_restoring() {
+            let text = format!("the restore of the topic {topic} has not finished: wait for it");
+            return Err(Failure::no(text));
+        }
+        Ok(Destination::of(found.streams()))
+    }
+
+    fn of(streams: Vec<String>) -> Destination {
+        // Otherwise each short run would write to partition 0.
+        let turn = usize::try_from(now_ms() % streams.len() as u64).unwrap_or(0);
+        Destination { streams, turn }
+    }
+
+    /// The parts of the atomic append that stores these records.
+    pub(super) fn parts<'a>(&'a mut self, records: &'a [ParsedRecord]) -> Vec<StreamAppend<'a>> {
+        self.turn = (self.turn + 1) % self.streams.len();
+        let partitions = u32::try_from(self.streams.len()).expect("a topic has few partitions");
+        let mut parts: BTreeMap<usize, StreamAppend<'a>> = BTreeMap::new();
+        for record in records {
+            let index =
+                record.key().map_or(self.turn, |key| partition_for_key(key, partitions) as usize);
+            let part = parts.remove(&index);
+            let part = part.unwrap_or_else(|| StreamAppend::to(&self.streams[index]));
+            parts.insert(index, part.whole(record.to_new_record()));
+        }
+        parts.into_values().collect()
+    }
+}
+
+/// Partition 0 of the topic with this name, if that is another stream than `name`.
+fn topic_named(name: &str, catalog: Catalog<'_>) -> Option<String> {
+    topic_stream(name).ok().filter(|stream| stream != name && catalog.info(stream).is_ok())
+}
+
+fn report_creation(name: &str, catalog: Catalog<'_>) {
+    let parent = name.rfind('/').map_or("", |slash| &name[..=slash]);
+    let remark = if let Some(stream) = topic_named(name, catalog) {
+        format!(". It is not the topic {name}, which is stored in {stream:?}: use --topic for that")
+    } else if let Some(other) = similar::closest(name, catalog.names(parent)) {
+        format!(". A stream with a similar name exists: {other:?}")
+    } else {
+        String::new()
+    };
+    print_message(format_args!("created the stream {name:?}{remark}"));
+}
+
+fn remark_on_partition(info: StreamInfo, catalog: Catalog<'_>) {
+    let name = info.name.clone();
+    let look_up = |first: &str| if first == name { Some(info) } else { catalog.info(first).ok() };
+    if let Some(Partition { topic, index }) = Partition::among_several(&name, look_up) {
+        print_message(format_args!(
+            "{name:?} is partition {index} of the topic {topic}, and gets all records, whatever \
+             their keys: use --topic {topic} to choose partitions by key"
+        ));
+    }
+}

@@ -1,0 +1,292 @@
+//! `--topic` and `--prefix`: prints the records of several streams in the order of their appends.
+//!
+//! A *round* describes the streams, and prints them up to these ends. `--follow` repeats that.
+//!
+//! Bounds: [`STREAMS_MAX`] streams. Their records in memory have [`BUFFER_BYTES_MAX`] together, and
+//! one more record for each stream.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::streams::Envelope;
+use cairnlog_kafka::{Topic, partition_of_stream, topic_stream};
+use cairnlog_replication::StreamInfo;
+
+use super::format::OutputRecord;
+use super::last;
+use super::printer::Printer;
+use super::source::{Source, Step};
+use crate::args::ReadArgs;
+use crate::commands::partitions::unknown_topic;
+use crate::commands::streams::ReadEvent;
+use crate::exit::Failure;
+
+const STREAMS_MAX: usize = 10_000;
+const BUFFER_BYTES_MAX: usize = 64 << 20;
+/// The most records that one step reads.
+const STEP_RECORDS_MAX: u64 = 4096;
+/// The pause between two rounds.
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The streams to read.
+#[derive(Clone, Copy)]
+pub(super) enum Selection<'a> {
+    Topic(&'a str),
+    Prefix(&'a str),
+}
+
+/// A record that waits for its turn.
+struct Buffered {
+    offset: u64,
+    lsn: Lsn,
+    epoch: Epoch,
+    time_ms: u64,
+    envelope: Vec<u8>,
+    data: Vec<u8>,
+}
+
+/// The position in one stream.
+struct Cursor {
+    name: String,
+    id: Lsn,
+    /// The next records to read. Its end is that of this round.
+    step: Step,
+    records: VecDeque<Buffered>,
+    /// Whether this round has no further record to read.
+    is_drained: bool,
+}
+
+/// Returns the names of the streams.
+pub(super) fn print(
+    args: &ReadArgs,
+    source: &mut Source<'_>,
+    selection: Selection<'_>,
+    printer: &mut Printer<'_>,
+) -> Result<Vec<String>, Failure> {
+    let mut infos = selection.describe(source)?;
+    selection.check(&infos, printer)?;
+    let mut cursors: Vec<Cursor> = infos.iter().map(|info| Cursor::at(info, args)).collect();
+    if let Some(count) = args.last {
+        start_at_last(source, &infos, &mut cursors, count, printer)?;
+    }
+    loop {
+        print_round(source, selection, &mut cursors, printer)?;
+        let follows = printer.follows() && printer.handle(ReadEvent::Idle)?.is_continue();
+        if follows {
+            std::thread::sleep(FOLLOW_INTERVAL);
+        }
+        source.refresh()?;
+        infos = selection.describe(source)?;
+        // This also notices a stream that was replaced between two steps of the round.
+        cursors = next_round(cursors, &infos, args)?;
+        if !follows {
+            return Ok(cursors.into_iter().map(|cursor| cursor.name).collect());
+        }
+    }
+}
+
+impl Selection<'_> {
+    fn describe(self, source: &Source<'_>) -> Result<Vec<StreamInfo>, Failure> {
+        let mut infos = Vec::new();
+        match self {
+            Selection::Topic(topic) => {
+                let first = source.info(&topic_stream(topic)?)?;
+                let first = first.ok_or_else(|| unknown_topic(topic))?;
+                let Topic { stream, partitions, .. } = Topic::of(&first);
+                infos.push(first);
+                source.list(&format!("{stream}~"), |page| {
+                    let is_partition = |info: &&StreamInfo| {
+                        let (first, index) = partition_of_stream(&info.name);
+                        first == stream && index < partitions
+                    };
+                    infos.extend(page.iter().filter(is_partition).cloned());
+                    Ok(())
+                })?;
+            }
+            Selection::Prefix(prefix) => source.list(prefix, |page| {
+                infos.extend_from_slice(page);
+                if infos.len() > STREAMS_MAX {
+                    let text = format!(
+                        "the streams that start with {prefix:?} exceed the limit of {STREAMS_MAX}: \
+                         use a longer prefix"
+                    );
+                    return Err(text.into());
+                }
+                Ok(())
+            })?,
+        }
+        Ok(infos)
+    }
+
+    /// Reports what the streams lack.
+    fn check(self, infos: &[StreamInfo], printer: &Printer<'_>) -> Result<(), Failure> {
+        match self {
+            Selection::Topic(topic) => {
+                let found = Topic::of(&infos[0]);
+                let missing = found.streams().len() - infos.len();
+                if missing > 0 {
+                    printer.shortfalls.incomplete(format_args!(
+                        "the topic {topic} lacks {missing} of its partitions: see `cairnlog topic \
+                         describe {topic}`"
+                    ));
+                }
+                if found.is_restoring() {
+                    let text = format!("the restore of the topic {topic} has not finished");
+                    printer.shortfalls.incomplete(text);
+                }
+            }
+            Selection::Prefix(prefix) if infos.is_empty() && !printer.follows() => {
+                let text = format!("no stream starts with {prefix:?}: see `cairnlog stream list`");
+                return Err(Failure::no(text));
+            }
+            Selection::Prefix(_) => {}
+        }
+        Ok(())
+    }
+}
+
+fn end_of(info: &StreamInfo, is_stable: bool) -> u64 {
+    if is_stable { info.stable_end() } else { info.sequences.end }
+}
+
+fn start_at_last(
+    source: &Source<'_>,
+    infos: &[StreamInfo],
+    cursors: &mut [Cursor],
+    count: u64,
+    printer: &Printer<'_>,
+) -> Result<(), Failure> {
+    let mut ranges = Vec::new();
+    for (info, cursor) in infos.iter().zip(&*cursors) {
+        let end = end_of(info, cursor.step.is_stable);
+        ranges.push((info.name.as_str(), info.sequences.start..end));
+    }
+    let firsts = last::first_offsets(source, &ranges, count, printer)?;
+    for ((cursor, first), (_, offsets)) in cursors.iter_mut().zip(firsts).zip(ranges) {
+        cursor.step.from = Some(first);
+        cursor.step.end = Some(offsets.end);
+        cursor.is_drained = first >= offsets.end;
+    }
+    Ok(())
+}
+
+/// The cursors for the streams as they are now. A new stream is read from its start.
+fn next_round(
+    cursors: Vec<Cursor>,
+    infos: &[StreamInfo],
+    args: &ReadArgs,
+) -> Result<Vec<Cursor>, Failure> {
+    let mut earlier: BTreeMap<String, Cursor> =
+        cursors.into_iter().map(|cursor| (cursor.name.clone(), cursor)).collect();
+    let mut next = Vec::new();
+    for info in infos {
+        let mut cursor = Cursor::at(info, args);
+        if let Some(before) = earlier.remove(&info.name) {
+            let position = before.step.from.unwrap_or(0);
+            if before.id != info.id || position > info.sequences.end {
+                return Err(Failure::no(format!(
+                    "the stream {:?} was replaced or rolled back during the read",
+                    info.name
+                )));
+            }
+            cursor.step.from = before.step.from;
+            cursor.is_drained |= position >= end_of(info, args.stable);
+        }
+        next.push(cursor);
+    }
+    Ok(next)
+}
+
+fn print_round(
+    source: &Source<'_>,
+    selection: Selection<'_>,
+    cursors: &mut [Cursor],
+    printer: &mut Printer<'_>,
+) -> Result<(), Failure> {
+    let bytes_max = BUFFER_BYTES_MAX / cursors.len().max(1);
+    let mut turns = BinaryHeap::new();
+    for (index, cursor) in cursors.iter_mut().enumerate() {
+        if let Some(next) = cursor.peek(source, bytes_max)? {
+            turns.push(Reverse((next.time_ms, next.lsn, index)));
+        }
+    }
+    while !printer.is_done()
+        && let Some(Reverse((_, _, index))) = turns.pop()
+    {
+        let cursor = &mut cursors[index];
+        let record = cursor.records.pop_front().expect("a stream with a turn has a record");
+        let is_partition = matches!(selection, Selection::Topic(_));
+        printer.print(&OutputRecord {
+            sequence: Some(record.offset),
+            stream: Some(&cursor.name),
+            partition: is_partition.then(|| partition_of_stream(&cursor.name).1),
+            is_plain: true,
+            lsn: record.lsn,
+            epoch: record.epoch,
+            time_ms: record.time_ms,
+            data: &record.data,
+            envelope: Envelope::of_valid(&record.envelope),
+        })?;
+        if let Some(next) = cursor.peek(source, bytes_max)? {
+            turns.push(Reverse((next.time_ms, next.lsn, index)));
+        }
+    }
+    Ok(())
+}
+
+impl Cursor {
+    /// A cursor before the first wanted record of a stream.
+    fn at(info: &StreamInfo, args: &ReadArgs) -> Cursor {
+        let end = end_of(info, args.stable);
+        // Compaction by key may remove a record for one that follows the described end.
+        let has_fixed_end = info.options.keys.is_none();
+        let step = Step {
+            from: None,
+            since_ms: args.since.map_or(0, |since| since.ms()),
+            end: has_fixed_end.then_some(end),
+            records_max: STEP_RECORDS_MAX,
+            is_stable: args.stable,
+        };
+        let is_drained = info.sequences.start >= end;
+        Cursor { name: info.name.clone(), id: info.id, step, records: VecDeque::new(), is_drained }
+    }
+
+    /// The next record of this round. Reads up to `bytes_max` ahead.
+    fn peek(
+        &mut self,
+        source: &Source<'_>,
+        bytes_max: usize,
+    ) -> Result<Option<&Buffered>, Failure> {
+        if self.records.is_empty() && !self.is_drained {
+            self.fill(source, bytes_max)?;
+        }
+        Ok(self.records.front())
+    }
+
+    fn fill(&mut self, source: &Source<'_>, bytes_max: usize) -> Result<(), Failure> {
+        let mut bytes = 0;
+        let mut is_full = false;
+        source.read(&self.name, &self.step, |offset, record| {
+            let OutputRecord { lsn, epoch, time_ms, data, envelope, .. } = *record;
+            let envelope = envelope.encoded().to_vec();
+            bytes += size_of::<Buffered>() + envelope.len() + data.len();
+            let data = data.to_vec();
+            self.records.push_back(Buffered { offset, lsn, epoch, time_ms, envelope, data });
+            is_full = bytes >= bytes_max || self.records.len() as u64 >= self.step.records_max;
+            if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        if let Some(last) = self.records.back() {
+            self.step.from = Some(last.offset + 1);
+        }
+        // The server would send more records than the next step keeps.
+        if bytes >= bytes_max {
+            self.step.records_max = 2 * self.records.len() as u64;
+        }
+        self.is_drained = !is_full || self.step.end.is_some_and(|end| self.step.from >= Some(end));
+        Ok(())
+    }
+}

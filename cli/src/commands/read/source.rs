@@ -1,0 +1,141 @@
+//! Describes and reads many streams in short steps, with one connection or one open directory.
+
+use std::ops::{ControlFlow, Range};
+
+use cairnlog_engine::streams::StreamReader;
+use cairnlog_replication::{Client, ClientError, StreamError, StreamInfo, StreamReadOptions};
+use tokio::runtime::Runtime;
+
+use super::format::OutputRecord;
+use crate::commands::open;
+use crate::commands::streams::{PAGE_STREAMS, Streams, for_each_page, is_absent, read_failure};
+use crate::exit::Failure;
+
+pub(super) enum Source<'a> {
+    Directory(Box<StreamReader>),
+    Servers { runtime: &'a Runtime, client: &'a Client },
+}
+
+/// The records that one step reads.
+pub(super) struct Step {
+    /// `None` begins at the oldest record, or at the first one since `since_ms`.
+    pub(super) from: Option<u64>,
+    pub(super) since_ms: u64,
+    /// `None` reads to the end that the stream has then.
+    pub(super) end: Option<u64>,
+    /// Servers send no more records than this.
+    pub(super) records_max: u64,
+    pub(super) is_stable: bool,
+}
+
+impl Step {
+    pub(super) fn of_offsets(offsets: Range<u64>) -> Step {
+        Step {
+            from: Some(offsets.start),
+            since_ms: 0,
+            end: Some(offsets.end),
+            records_max: offsets.end - offsets.start,
+            is_stable: false,
+        }
+    }
+}
+
+impl<'a> Source<'a> {
+    pub(super) fn open(streams: &'a Streams<'_>) -> Result<Source<'a>, Failure> {
+        Ok(match streams {
+            Streams::Directory(path) => Source::Directory(Box::new(open::stream_reader(path)?)),
+            Streams::Servers { runtime, client } => Source::Servers { runtime, client },
+        })
+    }
+
+    /// Makes later calls see what was appended meanwhile.
+    pub(super) fn refresh(&mut self) -> Result<(), Failure> {
+        if let Source::Directory(reader) = self {
+            reader.refresh()?;
+        }
+        Ok(())
+    }
+
+    /// `None` if there is no such stream.
+    pub(super) fn info(&self, stream: &str) -> Result<Option<StreamInfo>, Failure> {
+        let info = match self {
+            Source::Directory(reader) => reader.info(stream).map_err(ClientError::Stream),
+            Source::Servers { runtime, client } => runtime.block_on(client.stream_info(stream)),
+        };
+        match info {
+            Ok(info) => Ok(Some(info)),
+            Err(error) if is_absent(&error) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Passes the streams with this prefix to `handle`, in pages.
+    pub(super) fn list(
+        &self,
+        prefix: &str,
+        handle: impl FnMut(&[StreamInfo]) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let fetch_page = |after: Option<&str>| match self {
+            Source::Directory(reader) => Ok(reader.list(prefix, after, PAGE_STREAMS)?),
+            Source::Servers { runtime, client } => {
+                Ok(runtime.block_on(client.list_streams(prefix, after, PAGE_STREAMS))?)
+            }
+        };
+        for_each_page(fetch_page, handle)
+    }
+
+    /// Passes the offset of each record, and the record, to `visit`.
+    pub(super) fn read(
+        &self,
+        stream: &str,
+        step: &Step,
+        mut visit: impl FnMut(u64, &OutputRecord<'_>) -> ControlFlow<()>,
+    ) -> Result<(), Failure> {
+        match self {
+            Source::Directory(reader) => Ok(read_directory(reader, stream, step, visit)?),
+            Source::Servers { runtime, client } => {
+                let mut options = StreamReadOptions::default().with_count(step.records_max);
+                options.to = step.end;
+                options.stable = step.is_stable;
+                if let Some(from) = step.from {
+                    options = options.with_from(from);
+                } else if step.since_ms > 0 {
+                    options = options.with_since_ms(step.since_ms);
+                }
+                let read = runtime.block_on(async {
+                    let mut reader = client.read_stream(stream, options).await?;
+                    while let Some(record) = reader.next_record().await? {
+                        if visit(record.sequence, &OutputRecord::from(&record)).is_break() {
+                            break;
+                        }
+                    }
+                    Ok(())
+                });
+                read.map_err(read_failure)
+            }
+        }
+    }
+}
+
+fn read_directory(
+    reader: &StreamReader,
+    stream: &str,
+    step: &Step,
+    mut visit: impl FnMut(u64, &OutputRecord<'_>) -> ControlFlow<()>,
+) -> Result<(), StreamError> {
+    let info = reader.info(stream)?;
+    let from = match step.from {
+        Some(from) => from,
+        None if step.since_ms > 0 => reader.sequence_at_time(stream, step.since_ms)?,
+        None => info.sequences.start,
+    };
+    let end = if step.is_stable { info.stable_end() } else { info.sequences.end };
+    let mut records = reader.read(stream, from)?;
+    records.end_before(end.min(step.end.unwrap_or(u64::MAX)));
+    while let Some(record) = records.next_record()? {
+        if visit(record.sequence, &OutputRecord::from(&record)).is_break() {
+            break;
+        }
+    }
+    Ok(())
+}
