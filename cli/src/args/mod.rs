@@ -4,11 +4,12 @@
 //! Doc comments on clap items are the help texts, including their line breaks. Field names
 //! determine the flags and the keys of the configuration file. `examples` has the examples of the
 //! help texts, and `overview` has the groups of commands. `short_help` makes `-h` from the first
-//! sentence of each common flag.
+//! sentence of each common flag, and `wrap` fits the help to a terminal.
 //!
 //! Precedence: flag, environment variable, configuration file, default.
 
 mod backup;
+mod bare_numbers;
 mod can_stop;
 mod clients;
 mod cluster;
@@ -34,6 +35,7 @@ mod units;
 mod usage;
 mod values;
 mod variables;
+mod wrap;
 
 use std::path::PathBuf;
 
@@ -57,7 +59,7 @@ pub(crate) use directory::{
 };
 pub(crate) use groups::GroupCommand;
 pub(crate) use kafka::{group_permission_name, transaction_permission_name};
-pub(crate) use location::{ChosenLog, Cluster, Directory, Location, Servers};
+pub(crate) use location::{ChosenLog, Cluster, DEFAULT_ADDRESS, Directory, Location, Servers};
 pub(crate) use logs::{LogCommand, LogLimitArgs};
 pub(crate) use moment::Moment;
 pub(crate) use ready::ReadyArgs;
@@ -89,6 +91,15 @@ pub(crate) use variables::{add_variables_note, unknown_variables};
 pub(crate) struct Args {
     #[command(subcommand)]
     pub(crate) command: Command,
+    /// Remarks on values that are valid, but probably not meant.
+    #[arg(skip)]
+    pub(crate) warnings: Vec<String>,
+}
+
+impl Args {
+    fn with_warnings(matches: &clap::ArgMatches) -> Result<Args, clap::Error> {
+        Ok(Args { warnings: bare_numbers::warnings(matches), ..Args::from_arg_matches(matches)? })
+    }
 }
 
 // In the order of the groups in `overview`.
@@ -140,6 +151,7 @@ pub(crate) enum Command {
 
     CanStop(CanStopArgs),
     Member(MemberArgs),
+    #[command(alias = "transfer-leadership")]
     Handover(HandoverArgs),
     Promote(PromoteArgs),
     /// Shard streams by prefix across several logs, and list the logs.
@@ -166,12 +178,13 @@ pub(crate) enum Command {
     Repair(RepairArgs),
     Trim(TrimArgs),
     Du(DuArgs),
+    #[command(aliases = ["gc", "vacuum"])]
     Compact(CompactArgs),
     /// Decompress the segments of a stopped server, before a downgrade.
     ///
     /// Versions without compression can then open the log. If the command is interrupted, run it
     /// again. A server may compress the segments again, unless it runs with `--pack off`.
-    #[command(verbatim_doc_comment)]
+    #[command(verbatim_doc_comment, alias = "decompress")]
     Unpack(Directory),
 
     /// Watch a three-node cluster survive the loss of its leader.
@@ -220,7 +233,7 @@ pub(crate) fn parse() -> Result<Args, Failure> {
         root = short_help::shorten(root, "cairnlog");
     }
     let matches = overview::with_groups(root).try_get_matches();
-    let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
+    let args = matches.and_then(|matches| Args::with_warnings(&matches));
     let args = args.unwrap_or_else(|error| usage::exit(error));
     let (name, serve) = match &args.command {
         Command::Serve(serve) => ("serve", &**serve),
@@ -241,7 +254,7 @@ fn reparse_with_file<T: Into<std::ffi::OsString> + Clone>(
 ) -> Result<Args, String> {
     let command = settings::with_file_as_defaults(Args::command(), name, text)?;
     let matches = command.try_get_matches_from(arguments);
-    let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
+    let args = matches.and_then(|matches| Args::with_warnings(&matches));
     args.map_err(|error| match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => error.to_string(),
 
@@ -329,6 +342,26 @@ mod tests {
     }
 
     #[test]
+    fn the_usual_words_are_aliases() {
+        let parse = |line: &str| {
+            let words = std::iter::once("cairnlog").chain(line.split(' '));
+            format!("{:?}", Args::try_parse_from(words).unwrap())
+        };
+        for (name, alias, line) in [
+            ("compact", "gc", "compact --dir x"),
+            ("compact", "vacuum", "compact --dir x"),
+            ("unpack", "decompress", "unpack --dir x"),
+            ("handover", "transfer-leadership", "handover --server a:1"),
+            ("dev", "create", "cert dev --out x --nodes 1"),
+            ("--pack", "--compress", "serve --pack on"),
+            ("--pack", "--compress", "backup --dir x --to y --pack"),
+            ("--compact", "--gc", "serve --compact on"),
+        ] {
+            assert_eq!(parse(&line.replace(name, alias)), parse(line));
+        }
+    }
+
+    #[test]
     fn a_file_is_checked() {
         for (text, expected) in [
             ("speed = 3", "unknown key `speed`"),
@@ -336,8 +369,8 @@ mod tests {
             ("help = true", "unknown key `help`"),
             ("config = 'other.toml'", "unknown key `config`"),
             ("segment-bytes = 65536", "unknown key `segment-bytes`"),
-            ("segment_bytes = '64M'", "64M"),
-            ("retain_seconds = '5w'", "7d"),
+            ("segment_bytes = '64X'", "64X"),
+            ("retain_seconds = '5x'", "7d"),
             ("segment_bytes = 0.5", "segment_bytes"),
             ("node_id = -1", "-1"),
             ("node_id = [1, 2]", "a single value"),

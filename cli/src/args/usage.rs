@@ -1,14 +1,16 @@
 //! Reports usage errors, with the usage of the command and, for a near miss, a suggestion.
 
+use std::io::Write;
 use std::path::Path;
 
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, CommandFactory, Error};
+use console::Term;
 
-use super::Args;
 use super::location::parse_address;
 use super::variables::add_variable_tip;
+use super::{Args, wrap};
 use crate::output::escape_for_terminal;
 
 /// The start of an ANSI sequence that sets a color.
@@ -43,7 +45,7 @@ const FLAG_SYNONYMS: [(&str, &str); 8] = [
 pub(super) fn exit(error: Error) -> ! {
     // Help is not an error, even if it is printed because the subcommand is missing.
     if !error.use_stderr() || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
-        error.exit()
+        exit_with_help(&error)
     }
     let arguments = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
     let code = error.exit_code();
@@ -52,6 +54,20 @@ pub(super) fn exit(error: Error) -> ! {
     let parts: Vec<String> = text.split(COLOR_START).map(escape_for_terminal).collect();
     anstream::eprint!("{}", parts.join(COLOR_START));
     std::process::exit(code)
+}
+
+fn exit_with_help(help: &Error) -> ! {
+    let output = if help.use_stderr() { Term::stderr() } else { Term::stdout() };
+    let columns = wrap::columns_of(&output).filter(|_| help.kind() != ErrorKind::DisplayVersion);
+    let Some(columns) = columns else { help.exit() };
+    let text = wrap::to_columns(&help.render().ansi().to_string(), columns);
+    // Like clap, ignore a terminal that has closed.
+    let _ = if help.use_stderr() {
+        anstream::stderr().write_all(text.as_bytes())
+    } else {
+        anstream::stdout().write_all(text.as_bytes())
+    };
+    std::process::exit(help.exit_code())
 }
 
 /// Renders a usage error with ANSI colors, adding the usage line and a suggestion.
@@ -92,6 +108,13 @@ fn name_of(command: &Command) -> &str {
 fn tip(error: &Error, command: &Command, arguments: &[String]) -> Option<String> {
     if let Some(word) = context_word(error, ContextKind::InvalidSubcommand) {
         return tip_for_subcommand(word, error, command, arguments);
+    }
+    if error.kind() == ErrorKind::MissingRequiredArgument
+        && let Some(ContextValue::Strings(missing)) = error.get(ContextKind::InvalidArg)
+        && missing.iter().any(|flag| flag.starts_with("--server "))
+    {
+        // The caller adds the outer quotes.
+        return Some("--server ADDR' or 'export CAIRNLOG_SERVER=ADDR".to_owned());
     }
     let has_suggestion = error.get(ContextKind::SuggestedArg).is_some();
     if error.kind() != ErrorKind::UnknownArgument || has_suggestion {
@@ -223,7 +246,7 @@ mod tests {
             (&["verify"], "cairnlog verify"),
             (&["member", "3", "add"], "cairnlog member"),
             (&["backup", "list"], "cairnlog backup list"),
-            (&["cert", "dev", "3"], "cairnlog cert dev"),
+            (&["cert", "dev", "3"], "cairnlog cert create"),
             (&["reed"], "cairnlog"),
         ] {
             let text = explained(arguments);
@@ -255,8 +278,10 @@ mod tests {
             (&["tail"], "use 'cairnlog read --follow'"),
             (&["version"], "use 'cairnlog --version'"),
             (&["reed"], "'read'"),
+            (&["handover"], "'export CAIRNLOG_SERVER=ADDR'"),
+            (&["member", "add", "4"], "'export CAIRNLOG_SERVER=ADDR'"),
             (&["backup", "lst"], "'list'"),
-            (&["cert", "dv"], "use 'cairnlog cert dev'"),
+            (&["cert", "craete"], "'create'"),
         ] {
             let text = explained(arguments);
             let tips: Vec<&str> = text.lines().filter(|line| line.starts_with("  tip: ")).collect();

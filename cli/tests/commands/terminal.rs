@@ -109,6 +109,24 @@ fn typed_lines_are_explained_and_counted() {
 }
 
 #[test]
+fn help_fits_a_terminal_and_a_pipe_keeps_long_lines() {
+    let width = |text: &str| {
+        let lines = text.lines().take_while(|line| !line.starts_with("Example"));
+        lines.map(|line| line.trim_end().chars().count()).max().unwrap()
+    };
+    for command in ["serve -h", "serve --help", "stream"] {
+        let mut help = bare(command);
+        // This terminal reports no size.
+        help.env("COLUMNS", "60").env("NO_COLOR", "1");
+        let piped = help.output().unwrap();
+        assert!(width(&String::from_utf8([piped.stdout, piped.stderr].concat()).unwrap()) > 60);
+        let (status, said) = Typing::start(help).end();
+        assert_eq!(status.code(), piped.status.code());
+        assert!((50..=60).contains(&width(&said)), "{said}");
+    }
+}
+
+#[test]
 fn a_script_hears_nothing() {
     let scratch = Scratch::new();
     let output = feed(&mut cairnlog("append", &scratch.log()), b"one\n");
