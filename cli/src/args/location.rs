@@ -19,7 +19,7 @@ use super::units::milliseconds;
 use super::values::Format;
 
 /// The default address of a server.
-pub(super) const DEFAULT_ADDRESS: &str = "127.0.0.1:7400";
+pub(crate) const DEFAULT_ADDRESS: &str = "127.0.0.1:7400";
 
 /// The variable for the certificate of clients. `CAIRNLOG_TLS_DIR` also applies to `serve`.
 pub(super) const CLIENT_TLS_VARIABLE: &str = "CAIRNLOG_CLIENT_TLS_DIR";
@@ -55,7 +55,7 @@ pub(crate) struct Cluster {
     #[arg(long = "server", value_name = "ADDR[,ADDR]", value_delimiter = ',',
           value_parser = parse_address, env = "CAIRNLOG_SERVER")]
     pub(crate) servers: Vec<String>,
-    /// Directory with the client certificate for --server. `cairnlog cert dev` creates it as
+    /// Directory with the client certificate for --server. `cairnlog cert create` writes it as
     /// `client`. Without it, the command can only connect to servers on this machine that run
     /// without --tls-dir.
     ///
@@ -142,7 +142,8 @@ impl FromArgMatches for Location {
         let is_guess = matches.value_source("servers") == Some(ValueSource::DefaultValue);
         let directory = match flags.directory {
             None if !has_servers => {
-                let text = "no log is specified: use --dir DIR or --server ADDR";
+                let text = "no log is specified: use --dir DIR or --server ADDR. Most commands \
+                            also read the address from CAIRNLOG_SERVER";
                 return Err(Error::raw(ErrorKind::MissingRequiredArgument, text));
             }
             // Both are set, so the one on the command line wins over the one in the environment.

@@ -1,5 +1,6 @@
 //! Connects to servers, and runs the asynchronous client inside a synchronous command.
 
+mod advice;
 pub(super) mod outage;
 
 use std::collections::BTreeSet;
@@ -16,7 +17,8 @@ use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
-use crate::args::Cluster;
+use self::advice::RIGHT_ADDRESS;
+use crate::args::{Cluster, DEFAULT_ADDRESS};
 use crate::exit::{Context, Failure};
 use crate::output::print_message;
 
@@ -92,6 +94,12 @@ pub(super) fn print_slow_connect(slow: &SlowConnect) {
     static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     if PRINTED.lock().insert(slow.server.clone()) {
         print_message(slow);
+        if slow.server == DEFAULT_ADDRESS {
+            print_message(format_args!(
+                "{DEFAULT_ADDRESS} is the default address. If the server runs elsewhere, \
+                 {RIGHT_ADDRESS}"
+            ));
+        }
     }
 }
 
@@ -112,7 +120,7 @@ async fn connect_to_cluster(cluster: &Cluster, config: ClientConfig) -> Result<C
     let connecting = connect_with(config.on_slow_connect(|_| ()));
     timeout(LOCAL_SERVER_TIMEOUT, connecting).await.unwrap_or_else(|_elapsed| {
         let address = cluster.servers.join(",");
-        Err(format!("no server answers at {address}: use --dir DIR or --server ADDR").into())
+        Err(format!("no server answers at {address}: use --dir DIR, or {RIGHT_ADDRESS}").into())
     })
 }
 
@@ -121,7 +129,8 @@ pub(super) async fn connect_with(config: ClientConfig) -> Result<Client, Failure
     // A common mistake is to pass the output directory of `cert`, not its subdirectory `client`.
     let client_dir = config.tls_folder.as_ref().map(|folder| folder.join("client"));
     let client_dir = client_dir.filter(|folder| folder.join("ca.pem").exists());
-    Client::connect(config).await.map_err(|error| {
+    let servers = config.servers.clone();
+    advice::watch_ports(&servers, Client::connect(config)).await.map_err(|error| {
         let is_refused = matches!(error, ClientError::Unreachable { is_refused: true, .. });
         let failure = match error {
             // The reason already tells the user what to correct.

@@ -54,3 +54,21 @@ fn an_address_that_cannot_work_is_refused_at_once() {
         assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
     }
 }
+
+#[test]
+fn the_port_of_another_protocol_gets_advice() {
+    // The test owns the address, and takes the first of these ports that is free.
+    let silent = (9092..=9099).find_map(|port| UdpSocket::bind(("127.0.0.1", port)).ok()).unwrap();
+    let address = silent.local_addr().unwrap();
+    for command in ["read", "append", "topic list"] {
+        let mut child = bare(command).arg(format!("--server={address}")).spawn().unwrap();
+        let stderr = BufReader::new(child.stderr.take().unwrap());
+        let said = stderr.lines().map(Result::unwrap).find(|line| line.contains("Kafka clients"));
+        child.kill().unwrap();
+        child.wait().unwrap();
+        let said = said.unwrap();
+        for part in [&format!("port {}", address.port()), "CAIRNLOG_SERVER", "UDP", "7400"] {
+            assert!(said.contains(part), "{command}: {said}");
+        }
+    }
+}
