@@ -4,11 +4,11 @@
 use std::path::PathBuf;
 
 use cairnlog_replication::NodeId;
-use clap::{Args as ClapArgs, Subcommand, ValueEnum, value_parser};
+use clap::{Arg, Args as ClapArgs, Subcommand, ValueEnum, value_parser};
 
 use super::examples;
 use super::location::{
-    Cluster, Servers, Target, WhichLog, default_to_local_server, require_servers,
+    Cluster, DEFAULT_ADDRESS, Servers, Target, WhichLog, default_to_local_server, require_servers,
 };
 use super::moment::{Moment, parse_moment};
 use super::peers::parse_node;
@@ -99,7 +99,7 @@ pub(crate) struct HandoverArgs {
     pub(crate) to: Option<u64>,
 }
 
-/// Add a node to the voters of a cluster, or remove one.
+/// List the nodes of a cluster, add a node to the voters, or remove one.
 ///
 /// Before you add a node, start it with a --peer for every node, including itself. It then
 /// replicates the log as a learner, which does not count toward a quorum. A cluster keeps at least
@@ -107,15 +107,18 @@ pub(crate) struct HandoverArgs {
 ///
 /// `member add` waits while the node catches up, and prints its lag. The exit code is 2 if the lag
 /// stops shrinking, or at --timeout. The change may then still take effect.
+///
+/// `member list` shows the voters, and the learners that are connected. Its default --server is
+/// 127.0.0.1:7400. For their lag and problems, use `cairnlog status`.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment, after_help = examples::MEMBER, mut_args(require_servers))]
+#[command(verbatim_doc_comment, after_help = examples::MEMBER, mut_args(servers_of_member))]
 pub(crate) struct MemberArgs {
-    /// Membership change.
+    /// Membership change, or `list`.
     #[arg(value_enum)]
     pub(crate) change: MemberChange,
-    /// ID of the node.
-    #[arg(value_name = "NODE", value_parser = parse_node)]
-    pub(crate) node: NodeId,
+    /// ID of the node to add or remove.
+    #[arg(value_name = "NODE", value_parser = parse_node, required_if_eq_any = MEMBER_CHANGES)]
+    pub(crate) node: Option<NodeId>,
     /// Stop waiting after this time, even if the node is still catching up. [default: no limit]
     #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=86_400))]
     pub(crate) timeout: Option<u64>,
@@ -132,6 +135,20 @@ pub(crate) enum MemberChange {
     /// demote
     #[value(alias = "demote")]
     Remove,
+    /// Show the voters and learners, and change nothing.
+    List,
+}
+
+/// The words of `member` that change the membership. clap compares them as they are typed.
+const MEMBER_CHANGES: [(&str, &str); 4] =
+    [("change", "add"), ("change", "promote"), ("change", "remove"), ("change", "demote")];
+
+/// Makes `--server` mandatory for a change, and lets it default to this machine for `list`.
+fn servers_of_member(arg: Arg) -> Arg {
+    if arg.get_id() != "servers" {
+        return arg;
+    }
+    arg.required_if_eq_any(MEMBER_CHANGES).default_value_if("change", "list", DEFAULT_ADDRESS)
 }
 
 #[derive(Debug, Subcommand)]
@@ -145,8 +162,8 @@ pub(crate) enum CertCommand {
     ///
     /// A client certificate grants all permissions: to read, append to and delete every stream, and
     /// to change the membership.
-    #[command(verbatim_doc_comment, after_help = examples::CERT_DEV)]
-    Dev {
+    #[command(verbatim_doc_comment, alias = "dev", after_help = examples::CERT_CREATE)]
+    Create {
         /// Directory to write to.
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
@@ -172,7 +189,7 @@ pub(crate) enum CertCommand {
 #[derive(Debug, ClapArgs)]
 #[command(verbatim_doc_comment, after_help = examples::TOKEN)]
 pub(crate) struct TokenArgs {
-    /// Name that identifies the token in the file.
+    /// Name that identifies the token in the file. Without permissions, `list` stands for --list.
     #[arg(value_name = "NAME", required_unless_present = "list")]
     pub(crate) name: Option<String>,
     /// Token file. It is created if it is missing.
@@ -209,7 +226,8 @@ pub(crate) struct TokenArgs {
     #[arg(long, conflicts_with_all = NEW_TOKEN_FLAGS)]
     pub(crate) revoke: bool,
     /// Output format of --list.
-    #[arg(long, value_enum, default_value_t = Format::Text, conflicts_with = "name")]
+    #[arg(long, value_enum, default_value_t = Format::Text)]
+    #[arg(conflicts_with_all = NEW_TOKEN_FLAGS, conflicts_with = "revoke")]
     pub(crate) format: Format,
 }
 
@@ -219,6 +237,19 @@ mod tests {
 
     use crate::args::location::DEFAULT_ADDRESS;
     use crate::args::{Args, Command};
+
+    #[test]
+    fn only_a_change_of_members_needs_a_node_and_a_server() {
+        let parse = |line: String| Args::try_parse_from(line.split(' '));
+        for change in ["add", "promote", "remove", "demote"] {
+            assert!(parse(format!("cairnlog member {change} 4 --server a:1")).is_ok());
+            assert!(parse(format!("cairnlog member {change} --server a:1")).is_err());
+            assert!(parse(format!("cairnlog member {change} 4")).is_err());
+        }
+        let list = parse("cairnlog member list".to_owned()).unwrap().command;
+        let Command::Member(args) = list else { panic!("{list:?}") };
+        assert_eq!(args.servers.cluster.servers, [DEFAULT_ADDRESS]);
+    }
 
     #[test]
     fn status_asks_the_server_on_this_machine() {

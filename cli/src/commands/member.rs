@@ -1,4 +1,4 @@
-//! `member`: adds or removes a voter.
+//! `member`: lists the nodes, or adds or removes a voter.
 //!
 //! A leader waits only [`LEADER_WAIT`] for a change, but a new node must first copy every log. So
 //! `member add` follows the node's lag, and retries the request when the lag stops shrinking. It
@@ -7,12 +7,14 @@
 //! Bounds: the command continues only while the lag in some log reaches a new minimum. A leader
 //! before 0.1.3 does not report the lag, so the command ends with its first response.
 
+mod list;
+
 use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use cairnlog_http::health::replicas_of;
-use cairnlog_replication::{ClientError, ErrorKind, MembershipChange, Outcome};
+use cairnlog_replication::{ClientError, ErrorKind, MembershipChange, NodeId, Outcome};
 
 use super::leading::rejection_failure;
 use super::status::Reached;
@@ -28,12 +30,23 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) fn run(args: &MemberArgs) -> Result<(), Failure> {
+    match (args.change, args.node) {
+        (MemberChange::List, None) => list::run(&args.servers),
+        (MemberChange::List, Some(node)) => {
+            Err(format!("`member list` shows all nodes: remove the argument {node}").into())
+        }
+        (_, Some(node)) => change_membership(args, node),
+        (_, None) => Err("no node is specified: add its ID".into()),
+    }
+}
+
+fn change_membership(args: &MemberArgs, node: NodeId) -> Result<(), Failure> {
     let Servers { cluster, format } = &args.servers;
-    let change = MembershipChange { node: args.node, counts: args.change == MemberChange::Add };
+    let change = MembershipChange { node, counts: args.change == MemberChange::Add };
     let started = Instant::now();
     let timeout = args.timeout.map_or(Duration::MAX, Duration::from_secs);
     let time_left = || timeout.saturating_sub(started.elapsed());
-    let mut lag = Lag { node_id: args.node.get(), lowest_by_log: BTreeMap::new() };
+    let mut lag = Lag { node_id: node.get(), lowest_by_log: BTreeMap::new() };
     let mut is_retry = false;
     loop {
         let nodes = status::query_with_leader(cluster);
@@ -59,7 +72,7 @@ pub(crate) fn run(args: &MemberArgs) -> Result<(), Failure> {
         while !time_left().is_zero() && lag.update(&status::query_all_members(cluster)?.0) {
             has_advanced = true;
             let behind = human::size(lag.bytes());
-            print_message(format_args!("node {} is catching up: {behind} behind", args.node));
+            print_message(format_args!("node {node} is catching up: {behind} behind"));
             thread::sleep(PROGRESS_INTERVAL.min(time_left()));
         }
         if !has_advanced || time_left().is_zero() {
