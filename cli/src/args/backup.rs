@@ -43,7 +43,7 @@ pub(crate) struct BackupArgs {
     #[arg(long, value_name = "URL", required = true, value_parser = UrlParser)]
     pub(crate) to: Option<BackupUrl>,
     /// Compress the copied data. Versions without compression can then no longer use this backup.
-    #[arg(long)]
+    #[arg(long, alias = "compress")]
     pub(crate) pack: bool,
     /// Move the old entries of the manifest into pages, so that later copies do not rewrite them.
     /// Versions before 0.1.3 can then no longer use this backup.
@@ -91,7 +91,10 @@ pub(crate) enum BackupCommand {
     Prune(BackupPruneArgs),
 }
 
-/// Show the LSN ranges, size and age of a backup.
+/// Show the times and LSNs that a backup can restore, and its size and age.
+///
+/// `restore --to-time` accepts times between `restorable_after` and `complete_until`, except in a
+/// gap between two ranges of LSNs.
 #[derive(Debug, ClapArgs)]
 #[command(verbatim_doc_comment, after_help = examples::BACKUP_LIST)]
 pub(crate) struct BackupListArgs {

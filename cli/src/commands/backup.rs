@@ -10,7 +10,8 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::LackingStream;
 use cairnlog_replication::backup::{
     BackupError, BackupPlace, BackupUrl, Copied, Copier, DirectorySource, Kept, LogPrune, LogStore,
-    Manifest, Source, SourceError, Store, logs_in, open_store, prune_logs, read_manifest, verify,
+    Manifest, Source, SourceError, Store, first_record_ms, logs_in, open_store, prune_logs,
+    read_manifest, verify,
 };
 use cairnlog_replication::lineage::others_of;
 use serde_json::{Value, json};
@@ -187,6 +188,9 @@ fn list(args: &BackupListArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     for (log, store) in logs_in(&*store).map_err(|error| backup_failure(url, &error.into()))? {
         let manifest = read_manifest(&store).map_err(|error| backup_failure(url, &error))?;
         let mut fields = describe(&manifest);
+        let after_ms = restorable_after_ms(&store, &manifest);
+        fields["restorable_after"] = after_ms.and_then(local_time).into();
+        fields["restorable_after_ms"] = after_ms.into();
         let lacking = lacking::warn_of_lacking_in(&store, &manifest, log, shortfalls);
         add_lacking(&mut fields, &lacking, args.format);
         reports.push(LogReport { log, fields });
@@ -194,7 +198,21 @@ fn list(args: &BackupListArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     facts::print(&combine_reports(reports), args.format)
 }
 
-/// Adds the living records that a backup lacks to its report, if there are any.
+/// The time after which the restore points of `--to-time` begin. `None` if there are none, or if
+/// the first object is unreadable, which `backup verify` reports.
+fn restorable_after_ms(store: &dyn Store, manifest: &Manifest) -> Option<u64> {
+    let (span, start_lsn) = manifest.spans.iter().find_map(|span| {
+        let oldest = manifest.restorable_ranges(span).into_iter().next()?;
+        Some((span, oldest.start))
+    })?;
+    if start_lsn == Lsn::FIRST {
+        return first_record_ms(store).unwrap_or_default();
+    }
+    let checkpoint = span.checkpoints.iter().find(|checkpoint| checkpoint.lsn >= start_lsn.get());
+    checkpoint.map(|checkpoint| checkpoint.time_ms)
+}
+
+/// Adds the live records that a backup lacks to its report, if there are any.
 fn add_lacking(report: &mut Value, lacking: &[LackingStream], format: Format) {
     if lacking.is_empty() {
         return;
@@ -271,7 +289,7 @@ fn run_verify(args: &BackupVerifyArgs, shortfalls: &Shortfalls) -> Result<(), Fa
         report["verified_logs"] = verified.logs.into();
     }
     if !verified.damaged.is_empty() {
-        shortfalls.incomplete("the backup is not whole: `damaged` names the objects");
+        shortfalls.incomplete("the backup is not intact: `damaged` names the objects");
     }
     facts::print(&report, args.format)
 }
@@ -322,7 +340,7 @@ fn report_dropped(log: &LogPrune, args: &BackupPruneArgs, shortfalls: &Shortfall
     let what = match &log.dropped_streams {
         Ok(streams) if streams.is_empty() => "No stream needs them".to_owned(),
         Ok(streams) => format!("Among them are {}", lacking::describe(streams)),
-        Err(error) => format!("Living records may be among them, and cannot be counted: {error}"),
+        Err(error) => format!("Live records may be among them, and cannot be counted: {error}"),
     };
     shortfalls.removed(format_args!(
         "the prune {verb} the records from LSN {} to before LSN {}, which the log still had, also \

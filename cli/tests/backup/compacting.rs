@@ -66,7 +66,9 @@ fn a_server_sends_the_checkpoint_at_its_horizon() {
     node.stop();
     let node = serve_short_segments(&scratch.log(), &[]);
     back_up(&mut node.client("backup"), url);
-    let range = &object(&mut backup("list", url), 0)["ranges"][0];
+    let listed = object(&mut backup("list", url), 0);
+    assert!(listed["restorable_after_ms"].as_u64() > Some(0), "{listed}");
+    let range = &listed["ranges"][0];
     assert_eq!(range["checkpoints"], 2, "{range}");
     assert_eq!(range["restorable_from_lsn"], range["horizon_lsn"], "{range}");
 }

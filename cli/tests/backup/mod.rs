@@ -76,6 +76,8 @@ fn a_directory_is_backed_up_while_it_grows() {
     }
     let listed = object(&mut backup("list", url), 0);
     assert_eq!(listed["ranges"][0]["end_lsn"], 3001, "{listed}");
+    let first = object(cairnlog("read", log).args(["--count", "1"]), 0);
+    assert_eq!(listed["restorable_after_ms"], first["time_ms"], "{listed}");
     assert!(listed["objects"].as_u64() > Some(1) && listed["age_seconds"].is_u64(), "{listed}");
     assert_eq!(appending.end(), Some(0));
 
