@@ -51,8 +51,8 @@ pub(crate) struct CompactArgs {
 
 /// Show what fills the disk, and how to get space back.
 ///
-/// Lists the prefixes, topics and streams with the most living bytes. For each log on each node, it
-/// shows the living and dead bytes, the size of all files and the free space. It then says what
+/// Lists the prefixes, topics and streams with the most live bytes. For each log on each node, it
+/// shows the live and dead bytes, the size of all files and the free space. It then says what
 /// keeps the dead records, and which command frees them.
 ///
 /// The command is read-only, and covers all logs or that of --log. If a node or a log is left out,

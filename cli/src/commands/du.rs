@@ -158,7 +158,7 @@ fn server_command(replica: &ReplicaUsage, flags: &str) -> Option<String> {
 }
 
 fn largest_table(largest: &Largest) -> String {
-    let mut rows = vec![["living", "streams", "kind", "name"].map(str::to_owned)];
+    let mut rows = vec![["live", "streams", "kind", "name"].map(str::to_owned)];
     let mut add = |bytes: u64, streams: u64, kind: &str, name: &str| {
         rows.push([size(bytes), streams.to_string(), kind.to_owned(), name.to_owned()]);
     };
@@ -179,7 +179,7 @@ fn largest_table(largest: &Largest) -> String {
 fn replica_table(replicas: &[ReplicaUsage]) -> String {
     let unknown = || "-".to_owned();
     let mut rows =
-        vec![["node", "log", "living", "dead", "files", "free", "disk"].map(str::to_owned)];
+        vec![["node", "log", "live", "dead", "files", "free", "disk"].map(str::to_owned)];
     for ReplicaUsage { node_id, log, usage } in replicas {
         rows.push([
             node_id.map_or_else(unknown, |node_id| node_id.to_string()),

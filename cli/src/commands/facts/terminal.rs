@@ -35,7 +35,7 @@ struct Page {
 impl Page {
     fn add_object(&mut self, prefix: &str, facts: &Map<String, Value>) {
         for (key, value) in shown(facts) {
-            let name = format!("{prefix}{}", without_unit(key));
+            let name = format!("{prefix}{}", label(key));
             match value {
                 Value::Object(inner) => self.add_object(&format!("{name}."), inner),
                 Value::Array(entries) if has_objects(value) => self.add_list(&name, entries),
@@ -59,7 +59,7 @@ impl Page {
                 keys.push(key);
             }
         }
-        let heads: Vec<String> = keys.iter().map(|key| without_unit(key).to_owned()).collect();
+        let heads: Vec<String> = keys.iter().map(|key| label(key).to_owned()).collect();
         let mut rows = vec![heads];
         for entry in entries {
             rows.push(keys.iter().map(|key| format_value(key, &entry[*key])).collect());
@@ -79,7 +79,11 @@ fn shown(facts: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value)> 
     })
 }
 
-fn without_unit(key: &str) -> &str {
+/// The key without its unit. A released key with an unusual word gets the usual one.
+fn label(key: &str) -> &str {
+    if key == "whole" {
+        return "intact";
+    }
     key.strip_suffix("_ms").or_else(|| key.strip_suffix("_seconds")).unwrap_or(key)
 }
 
@@ -116,6 +120,7 @@ mod tests {
             "last_record": "noon",
             "last_record_ms": 7,
             "members": [1, 2, 3, 4],
+            "whole": true,
         });
         let expected = format!(
             "backup.age       1m30s\n\
@@ -123,6 +128,7 @@ mod tests {
              clock_ahead      -3ms\n\
              last_record      noon\n\
              members          1, 2, 3, 4\n\
+             intact           true\n\
              \n\
              followers:\n\
              node_id  behind_bytes\n\

@@ -1,4 +1,4 @@
-//! The part of `status` about compaction: the living and dead bytes of each log on each node, and
+//! The part of `status` about compaction: the live and dead bytes of each log on each node, and
 //! how far compaction has come.
 
 use std::fmt::Write;
@@ -10,7 +10,7 @@ use indicatif::BinaryBytes;
 use crate::output::{escape_controls, table};
 
 const HEADINGS: [&str; 8] =
-    ["node", "log", "living", "dead", "horizon", "freed", "written", "compaction"];
+    ["node", "log", "live", "dead", "horizon", "freed", "written", "compaction"];
 
 /// A table, and a line for each replica in which compaction waits. Empty unless a log has
 /// compaction turned on, or would gain from it.
