@@ -6,8 +6,9 @@
 #
 # Kafka clients use 127.0.0.1:9092 on the host, and node-1:19092 in other containers.
 #
-# Every client with a private IPv4 address that reaches a node can read, change and delete all streams, without TLS or a token.
-# So publish ports only on 127.0.0.1. This applies to Kafka, and also to HTTP if you set CAIRNLOG_HTTP, even just for metrics.
+# Every client in the network of these containers can read, change and delete all streams, without TLS or a token.
+# Connections through a published port can come from that network's gateway, so publish ports only on 127.0.0.1.
+# This applies to Kafka, and also to HTTP if you set CAIRNLOG_HTTP, even just for metrics.
 # It includes the streams that are already in the volumes. To refuse these clients, remove CAIRNLOG_TRUST_NETWORK.
 #
 # All containers share one folder of certificates. On three machines, give each node only its own.
@@ -25,9 +26,8 @@ x-node: &node
     # CAIRNLOG_KAFKA_COMPACT: "on"
     # New Kafka topics refuse timestamps that are further ahead, as in Kafka.
     CAIRNLOG_KAFKA_TIMESTAMP_AFTER_MAX: 1h
-    # The ranges from which Docker and Podman take their networks. A fixed subnet could conflict with an existing network.
-    # You can narrow the list to the subnet that `docker network inspect cairnlog_default` prints.
-    CAIRNLOG_TRUST_NETWORK: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
+    # The subnet under `networks`. It includes the gateway, from which the clients on the host connect.
+    CAIRNLOG_TRUST_NETWORK: 10.213.74.0/24
     # For the commands of clients. `serve` has a flag for its certificates.
     CAIRNLOG_SERVER: node-1:7400,node-2:7400,node-3:7400
     CAIRNLOG_TLS_DIR: /etc/cairnlog/tls/client
@@ -49,7 +49,7 @@ services:
       context: ../..
       dockerfile: cli/packaging/Containerfile
     # It runs at each `up`.
-    entrypoint: ["sh", "-c", "test -e /etc/cairnlog/tls/client || exec cairnlog cert dev --out /etc/cairnlog/tls --nodes 3"]
+    entrypoint: ["sh", "-c", "test -e /etc/cairnlog/tls/client || exec cairnlog cert create --out /etc/cairnlog/tls --nodes 3"]
     volumes: ["tls:/etc/cairnlog/tls"]
   node-1:
     <<: *node
@@ -66,6 +66,16 @@ services:
     command: serve --dir /var/lib/cairnlog/log --node-id 3 --tls-dir /etc/cairnlog/tls/node-3 --kafka 0.0.0.0:9094=127.0.0.1:9094 --kafka 0.0.0.0:19092=node-3:19092
     ports: ["127.0.0.1:9094:9094"]
     volumes: ["tls:/etc/cairnlog/tls", "log-3:/var/lib/cairnlog"]
+
+# If this subnet conflicts with another network, change it here and in CAIRNLOG_TRUST_NETWORK.
+# An existing network may keep its subnet, and the nodes then refuse Kafka clients: run `down`, without --volumes, and `up`.
+# podman-compose 1.0.3 ignores `ipam`, so first run: podman network create --subnet 10.213.74.0/24 cairnlog_default
+networks:
+  default:
+    name: cairnlog_default
+    ipam:
+      config:
+        - subnet: 10.213.74.0/24
 
 volumes:
   tls:

@@ -110,6 +110,19 @@ fn containers_offer_kafka_compact_and_leave_it_unset() {
 }
 
 #[test]
+fn compose_trusts_only_its_own_network() {
+    let (_, compose) = packaged("compose.yaml");
+    let values = |key: &str| -> Vec<&str> {
+        compose.lines().filter_map(|line| line.trim().strip_prefix(key)).collect()
+    };
+    let subnets = values("- subnet: ");
+    assert_eq!(subnets.len(), 1);
+    assert_eq!(values("CAIRNLOG_TRUST_NETWORK: "), subnets);
+    assert!(compose.contains(&format!("--subnet {} cairnlog_default", subnets[0])));
+    assert!(values("ports: ").iter().all(|ports| ports.starts_with("[\"127.0.0.1:")));
+}
+
+#[test]
 fn containers_start_servers() {
     let (_, compose) = packaged("compose.yaml");
     let (_, image) = packaged("Containerfile");
@@ -168,7 +181,7 @@ fn every_command_has_a_manual_page() {
     }
     assert!(count > 20, "{overview}");
     assert!(page("cairnlog-serve").contains("segment\\-bytes"));
-    page("cairnlog-cert-dev");
+    page("cairnlog-cert-create");
 
     let output = bare("man").args(["--out", "/dev/null"]).output().unwrap();
     assert_code(&output, 2);
