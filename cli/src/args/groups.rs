@@ -46,7 +46,7 @@ pub(crate) enum GroupCommand {
         /// offset beyond all partitions is refused.
         #[arg(long, value_name = "PLACE", value_parser = parse_target)]
         to: SeekTarget,
-        /// Print the new offsets, and change nothing.
+        /// Print the new offsets, and change nothing. The group may be running.
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
@@ -54,13 +54,17 @@ pub(crate) enum GroupCommand {
     },
     /// Delete the offsets of a group.
     ///
-    /// Without --topic and --stream, the whole group is deleted. Records are not deleted. Stop the
-    /// members of a Kafka group first. Running workers start again at the oldest record.
+    /// Without --topic and --stream, the whole group is deleted. Records are not deleted. While a
+    /// Kafka group runs, you can delete only its offsets in topics to which no member subscribes.
+    /// Running workers start again at the oldest record.
     #[command(verbatim_doc_comment, alias = "rm", after_help = examples::GROUP_DELETE)]
     #[command(mut_args(require_servers))]
     Delete {
         #[command(flatten)]
         selected: GroupSelection,
+        /// Print the offsets that would be deleted, and change nothing. The group may be running.
+        #[arg(long)]
+        dry_run: bool,
         #[command(flatten)]
         servers: Servers,
     },

@@ -1,14 +1,16 @@
 //! `group`: list, describe, move and delete the groups of Kafka clients and of workers.
 
+use cairnlog_kafka::operator::OperatorErrorKind;
 use cairnlog_kafka::operator::groups::{
     DeleteGroup, DescribeGroup, GroupChange, GroupList, GroupReport, ListGroups, ListMembers,
-    SeekGroup,
+    PreviewDeleteGroup, SeekGroup,
 };
 use cairnlog_kafka::{partition_of_stream, topic_of_stream};
 use serde_json::json;
 
 use super::operator::{ask, try_ask};
-use crate::args::{Cluster, Format, GroupCommand};
+use super::similar::closest;
+use crate::args::{Cluster, Format, GroupCommand, Servers};
 use crate::exit::Failure;
 use crate::output::human::{or_dash, time};
 use crate::output::{print_as, print_message, table};
@@ -36,21 +38,86 @@ pub(crate) fn run(command: &GroupCommand) -> Result<(), Failure> {
                 streams: selected.streams.clone(),
                 is_dry_run: *dry_run,
             };
-            print_change(&ask(&servers.cluster, &request)?, servers.format)?;
-            if *dry_run {
-                print_message("nothing was changed, because of --dry-run");
-            }
+            seek(&request, servers)?;
         }
-        GroupCommand::Delete { selected, servers } => {
+        GroupCommand::Delete { selected, dry_run, servers } => {
             let request = DeleteGroup {
                 group: selected.group.clone(),
                 topics: selected.topics.clone(),
                 streams: selected.streams.clone(),
             };
-            print_change(&ask(&servers.cluster, &request)?, servers.format)?;
+            if *dry_run {
+                preview_delete(request, servers)?;
+            } else {
+                delete(&request, servers)?;
+            }
         }
     }
     Ok(())
+}
+
+fn seek(request: &SeekGroup, servers: &Servers) -> Result<(), Failure> {
+    let SeekGroup { group, topics, streams, is_dry_run, .. } = request;
+    // Without a topic or a stream, the server refuses an unknown group.
+    let may_create = !topics.is_empty() || !streams.is_empty();
+    let is_new = may_create && is_missing(&servers.cluster, group)?;
+    let change = ask(&servers.cluster, request)?;
+    print_change(&change, servers.format)?;
+
+    if is_new {
+        let verb = if *is_dry_run { "would create" } else { "created" };
+        print_message(format_args!("{verb} the new group {group:?}"));
+        if let Some(other) = similar_group(&servers.cluster, group) {
+            print_message(format_args!(
+                "warning: the group {other:?} already exists, and was not moved: did you mean \
+                 that one?"
+            ));
+        }
+    }
+    if *is_dry_run {
+        report_dry_run(&change);
+    }
+    Ok(())
+}
+
+fn is_missing(cluster: &Cluster, group: &str) -> Result<bool, Failure> {
+    let described = try_ask(cluster, &DescribeGroup { group: group.to_owned() })?;
+    Ok(described.is_err_and(|error| error.kind == OperatorErrorKind::Missing))
+}
+
+/// `None` also if the groups cannot be listed, because the command has already succeeded.
+fn similar_group(cluster: &Cluster, group: &str) -> Option<String> {
+    let list = ask(cluster, &ListGroups {}).ok()?;
+    closest(group, list.groups.into_iter().map(|row| row.name))
+}
+
+fn delete(request: &DeleteGroup, servers: &Servers) -> Result<(), Failure> {
+    let change = ask(&servers.cluster, request)?;
+    print_change(&change, servers.format)?;
+    print_message(format_args!("deleted {}", describe_deletion(&request.group, &change)));
+    Ok(())
+}
+
+fn preview_delete(request: DeleteGroup, servers: &Servers) -> Result<(), Failure> {
+    let group = request.group.clone();
+    let change = ask(&servers.cluster, &PreviewDeleteGroup(request))?;
+    print_change(&change, servers.format)?;
+    print_message(format_args!("would delete {}", describe_deletion(&group, &change)));
+    report_dry_run(&change);
+    Ok(())
+}
+
+fn describe_deletion(group: &str, change: &GroupChange) -> String {
+    let count = change.offsets.len().saturating_add(change.omitted);
+    let noun = if count == 1 { "offset" } else { "offsets" };
+    format!("{count} {noun} of the group {group:?}, and no records")
+}
+
+fn report_dry_run(change: &GroupChange) {
+    if let Some(reason) = &change.refusal {
+        print_message(format_args!("warning: without --dry-run, this would fail: {reason}"));
+    }
+    print_message("nothing was changed, because of --dry-run");
 }
 
 /// Warns if Kafka clients may overwrite the offset that a command has changed.

@@ -227,6 +227,54 @@ fn a_kafka_group_is_moved_unless_it_runs() {
 }
 
 #[test]
+fn a_running_group_has_dry_runs_and_loses_only_unsubscribed_topics() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    for name in ["a", "b"] {
+        assert_eq!(kafka.create(name, 1, &[]), 0);
+        kafka.produce(name, 0, &record("x"));
+        commit(&mut kafka, "billing", name, 0, name);
+    }
+    let before = offsets(&mut kafka, "billing");
+    let said = messages(node.client("group delete billing --dry-run"), 0);
+    assert!(said.contains("would delete 2 offsets") && !said.contains("warning"), "{said}");
+
+    let member = join(&mut kafka);
+    for command in ["seek billing --to end", "delete billing", "delete billing --topic a"] {
+        let said = messages(node.client(&format!("group {command} --dry-run")), 0);
+        assert!(said.contains("would fail") && said.contains(&member), "{said}");
+    }
+    let preview = json_of(node.client("group seek billing --to end --dry-run"));
+    assert_eq!(preview["offsets"][0]["after"], 1);
+    for selection in ["--topic a,b", "--stream a"] {
+        let said = messages(node.client(&format!("group delete billing {selection}")), 1);
+        assert!(said.contains("subscribed to the topic \"a\""), "{said}");
+    }
+    assert_eq!(offsets(&mut kafka, "billing"), before);
+
+    let said = messages(node.client("group delete billing --topic b"), 0);
+    assert!(said.contains("deleted 1 offset of"), "{said}");
+    assert_eq!(offsets(&mut kafka, "billing"), [(0, "a".to_owned())]);
+}
+
+#[test]
+fn a_seek_reports_a_new_group_with_a_similar_one() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    run(&node, "topic create a", &[]);
+    run(&node, "topic create b", &[]);
+    let seek = |rest: &str| messages(node.client(&format!("group seek --to end {rest}")), 0);
+    assert_eq!(seek("billing --topic a"), "cairnlog: created the new group \"billing\"\n");
+    assert_eq!(seek("billing --topic b"), "");
+    for (flag, verb) in [(" --dry-run", "would create"), ("", "created")] {
+        let said = seek(&format!("biling --topic a{flag}"));
+        assert!(said.contains(&format!("{verb} the new group \"biling\"")), "{said}");
+        assert!(said.contains("\"billing\" already exists"), "{said}");
+    }
+}
+
+#[test]
 fn a_native_consumer_is_a_group_in_all_logs() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &["--segment-bytes", "4MiB"]);

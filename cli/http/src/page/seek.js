@@ -48,7 +48,7 @@ export function openSeek(group, onDone) {
 const offsetCell = (offset) => numberCell(offset === null ? "–" : number(offset));
 
 /** @param {GroupChange} moved */
-function describe({ offsets, omitted }) {
+function describe({ offsets, omitted, refusal }) {
     const heads = ["Stream", "From", "To"].map((text, at) => element("th", { scope: "col", class: at > 0 && "number" }, text));
     const rows = offsets.map(({ stream, before, after }) => {
         return element("tr", {}, rowHead(nameElement(stream)), offsetCell(before), offsetCell(after));
@@ -57,5 +57,6 @@ function describe({ offsets, omitted }) {
     return [
         element("div", { class: "panel scroller" }, table),
         `This sets ${plural(offsets.length + omitted, "offset")}. A lower offset repeats records, and a higher one skips them.`,
+        ...(refusal ? [element("p", { class: "bad" }, `Not possible now: ${plainText(refusal)}`)] : []),
     ];
 }

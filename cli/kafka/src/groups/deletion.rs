@@ -18,6 +18,27 @@ use crate::wire::messages::{
 };
 use crate::wire::{ErrorCode, decode_subscription};
 
+/// The topics to which the members of a group have subscribed. While the group runs, only its
+/// offsets in other streams may be deleted: by OffsetDelete, and by `cairnlog group delete`.
+#[derive(Default)]
+pub(crate) struct Subscriptions(BTreeSet<String>);
+
+impl Subscriptions {
+    /// `None` if the members are no consumers, or are rebalancing. No offset may be deleted then.
+    pub(crate) fn of(group: &GroupDescription) -> Option<Subscriptions> {
+        let mut topics = BTreeSet::new();
+        for member in &group.members {
+            topics.extend(decode_subscription(&group.protocol_type, &member.metadata)?);
+        }
+        Some(Subscriptions(topics))
+    }
+
+    /// The subscribed topic of which `stream` is a partition.
+    pub(crate) fn topic_with(&self, stream: &str) -> Option<String> {
+        topic_partition(stream).map(|(topic, _)| topic).filter(|topic| self.0.contains(topic))
+    }
+}
+
 impl Groups {
     pub(crate) async fn delete(
         &self,
@@ -59,7 +80,7 @@ impl Groups {
             Err(ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::NON_EMPTY_GROUP)
                 if may_read_no_topic(client, &request) =>
             {
-                BTreeSet::new()
+                Subscriptions::default()
             }
             Err(error_code) => return OffsetDeleteResponse { error_code, ..Default::default() },
         };
@@ -68,8 +89,9 @@ impl Groups {
             let indices: Vec<i32> =
                 topic.partitions.iter().map(|one| one.partition_index).collect();
             let mut found = partitions_of(client, group, &topic.name, &indices).await;
-            if subscribed.contains(&topic.name) {
-                for partition in found.iter_mut().filter(|partition| partition.is_ok()) {
+            for partition in &mut found {
+                let stream = partition.as_ref().map(|one| one.info.name.as_str());
+                if stream.is_ok_and(|stream| subscribed.topic_with(stream).is_some()) {
                     *partition = Err(ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC);
                 }
             }
@@ -95,12 +117,16 @@ impl Groups {
         &self,
         client: &Client,
         group: &str,
-    ) -> Result<BTreeSet<String>, ErrorCode> {
+    ) -> Result<Subscriptions, ErrorCode> {
         match self.handle(client, group, |coordinator, _| Ok(coordinator.describe(group))).await? {
-            Some(live) => subscriptions(&live).ok_or(ErrorCode::NON_EMPTY_GROUP),
+            Some(live) => Subscriptions::of(&live).ok_or(ErrorCode::NON_EMPTY_GROUP),
             None => {
                 let exists = has_offsets(client, group).await?;
-                if exists { Ok(BTreeSet::new()) } else { Err(ErrorCode::GROUP_ID_NOT_FOUND) }
+                if exists {
+                    Ok(Subscriptions::default())
+                } else {
+                    Err(ErrorCode::GROUP_ID_NOT_FOUND)
+                }
             }
         }
     }
@@ -111,15 +137,6 @@ fn may_read_no_topic(client: &Client, request: &OffsetDeleteRequest) -> bool {
         topic.partitions.iter().filter_map(|one| stream_of(&topic.name, one.partition_index).ok())
     });
     !request.topics.is_empty() && streams.all(|stream| !client.may(Permission::Read, &stream))
-}
-
-/// `None` if the members are no consumers, or are rebalancing.
-fn subscriptions(group: &GroupDescription) -> Option<BTreeSet<String>> {
-    let mut topics = BTreeSet::new();
-    for member in &group.members {
-        topics.extend(decode_subscription(&group.protocol_type, &member.metadata)?);
-    }
-    Some(topics)
 }
 
 /// Deletes a group's offsets in the partitions that the client may read. Returns their number.

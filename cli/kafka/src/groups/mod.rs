@@ -34,6 +34,7 @@ use tokio::sync::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
+pub(super) use self::deletion::Subscriptions;
 use self::eviction::NEWCOMERS_MAX;
 pub(super) use self::label::Committed;
 pub(super) use self::positions::{GroupStreams, is_listed, move_consumer, topic_partition};

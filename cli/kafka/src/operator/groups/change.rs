@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use cairnlog_replication::StreamInfo;
 use cairnlog_replication::frontend::{Permission, StreamUse};
-use tokio::sync::OwnedRwLockWriteGuard;
 
 use super::ROWS_MAX;
-use super::messages::{DeleteGroup, GroupChange, ListMembers, OffsetChange, SeekGroup, SeekTarget};
-use super::report::{look_up, members, no_such_group};
+use super::messages::{
+    DeleteGroup, GroupChange, OffsetChange, PreviewDeleteGroup, SeekGroup, SeekTarget,
+};
+use super::report::{look_up, members_of, no_such_group};
 use crate::broker::Client;
-use crate::groups::{Committed, GroupStreams, Groups, is_listed, move_consumer};
+use crate::groups::{Committed, GroupStreams, Groups, Subscriptions, is_listed, move_consumer};
 use crate::names::{partition_of_stream, signed, topic_stream};
 use crate::offsets;
 use crate::operator::OperatorError;
@@ -23,19 +24,30 @@ const NAMED_MEMBERS_MAX: usize = 20;
 /// This many named streams are described at a time.
 const PAGE_STREAMS: usize = 1000;
 
+/// Streams, each with the new offset of a group, or with `None` to delete the offset.
+type Moves = Vec<(StreamInfo, Option<u64>)>;
+
 pub(in crate::operator) async fn seek(
     groups: &Groups,
     client: &Client,
     request: SeekGroup,
 ) -> Result<GroupChange, OperatorError> {
     let group = request.group.as_str();
-    let _turn = hold_stopped(groups, client, group).await?;
+    client.check_group(group)?;
+    // A member that joins later reads its offsets after the change.
+    let _turn = if request.is_dry_run { None } else { groups.hold_offsets(group).await };
+    let refusal = refusal_by_members(groups, client, group, None).await?;
+    if !request.is_dry_run
+        && let Some(text) = refusal
+    {
+        return Err(OperatorError::new(Conflict, text));
+    }
     if let SeekTarget::Offset(offset) = request.to {
         let selection = Selection::of(client, group, &request.topics, &request.streams).await?;
         check_offset(selection, offset).await?;
     }
 
-    let mut change = GroupChange::default();
+    let mut change = GroupChange { refusal, ..GroupChange::default() };
     let mut selection = Selection::of(client, group, &request.topics, &request.streams).await?;
     while let Some(page) = selection.next_page().await? {
         let mut moves = Vec::new();
@@ -57,42 +69,70 @@ pub(in crate::operator) async fn delete(
     request: DeleteGroup,
 ) -> Result<GroupChange, OperatorError> {
     let group = request.group.as_str();
-    let _turn = hold_stopped(groups, client, group).await?;
-    let mut change = GroupChange::default();
+    client.check_group(group)?;
+    let _turn = groups.hold_offsets(group).await;
     let mut selection = Selection::of(client, group, &request.topics, &request.streams).await?;
-    while let Some(mut page) = selection.next_page().await? {
-        page.retain(|info| !info.consumers.is_empty());
-        let moves: Vec<_> = page.into_iter().map(|info| (info, None)).collect();
+    if let Some(text) = refusal_by_members(groups, client, group, selection.named()).await? {
+        return Err(OperatorError::new(Conflict, text));
+    }
+    let mut change = GroupChange::default();
+    while let Some(moves) = selection.next_deletions().await? {
         move_consumer(client, group, &moves).await?;
         add_moves(&mut change, moves);
     }
-    finish(change).ok_or_else(|| {
-        OperatorError::new(Missing, format!("the group {group:?} has no offset to delete"))
-    })
+    finish(change).ok_or_else(|| nothing_to_delete(group))
 }
 
-/// Refuses a group with members. A member that joins later reads its offsets after the change.
-async fn hold_stopped(
+pub(in crate::operator) async fn preview_delete(
+    groups: &Groups,
+    client: &Client,
+    PreviewDeleteGroup(request): PreviewDeleteGroup,
+) -> Result<GroupChange, OperatorError> {
+    let group = request.group.as_str();
+    client.check_group(group)?;
+    let mut selection = Selection::of(client, group, &request.topics, &request.streams).await?;
+    let refusal = refusal_by_members(groups, client, group, selection.named()).await?;
+    let mut change = GroupChange { refusal, ..GroupChange::default() };
+    while let Some(moves) = selection.next_deletions().await? {
+        add_moves(&mut change, moves);
+    }
+    finish(change).ok_or_else(|| nothing_to_delete(group))
+}
+
+fn nothing_to_delete(group: &str) -> OperatorError {
+    OperatorError::new(Missing, format!("the group {group:?} has no offset to delete"))
+}
+
+/// Why the members of the group rule out a change, if they do. They allow only the deletion of the
+/// offsets in named streams, `deleted`, outside of their [`Subscriptions`].
+async fn refusal_by_members(
     groups: &Groups,
     client: &Client,
     group: &str,
-) -> Result<Option<OwnedRwLockWriteGuard<()>>, OperatorError> {
-    client.check_group(group)?;
-    let turn = groups.hold_offsets(group).await;
-    let running = members(groups, client, ListMembers { group: group.to_owned() }).await?;
-    if running.is_empty() {
-        return Ok(turn);
-    }
+    deleted: Option<&BTreeSet<String>>,
+) -> Result<Option<String>, Refusal> {
+    let live = groups.inspect(|coordinator| coordinator.describe(group)).await?.flatten();
+    let Some(live) = live.filter(|live| !live.members.is_empty()) else { return Ok(None) };
+    let reason = match deleted.map(|streams| (streams, Subscriptions::of(&live))) {
+        None => "would overwrite the change".to_owned(),
+        Some((_, None)) => "is rebalancing or has members that are not consumers".to_owned(),
+        Some((streams, Some(subscribed))) => {
+            match streams.iter().find_map(|stream| subscribed.topic_with(stream)) {
+                Some(topic) => format!("is subscribed to the topic {topic:?}"),
+                None => return Ok(None),
+            }
+        }
+    };
+
+    let running = members_of(client, &live);
     let named = running.iter().take(NAMED_MEMBERS_MAX);
     let named: Vec<String> =
         named.map(|one| format!("{:?} at {} ({})", one.client_id, one.host, one.id)).collect();
     let more = if running.len() > named.len() { ", and others" } else { "" };
-    let text = format!(
-        "the group {group:?} is running, and would overwrite the change. Stop its members first: \
-         {}{more}",
+    Ok(Some(format!(
+        "the group {group:?} is running, and {reason}. Stop its members first: {}{more}",
         named.join(", ")
-    );
-    Err(OperatorError::new(Conflict, text))
+    )))
 }
 
 /// The streams that a change covers.
@@ -130,6 +170,18 @@ impl<'a> Selection<'a> {
             selection.search = Some(GroupStreams::find(client, group).await?);
         }
         Ok(selection)
+    }
+
+    /// The streams that the request names, before the first page. `None` if it names none.
+    fn named(&self) -> Option<&BTreeSet<String>> {
+        self.search.is_none().then_some(&self.names)
+    }
+
+    /// The moves that delete the offsets in the next page.
+    async fn next_deletions(&mut self) -> Result<Option<Moves>, Refusal> {
+        let Some(mut page) = self.next_page().await? else { return Ok(None) };
+        page.retain(|info| !info.consumers.is_empty());
+        Ok(Some(page.into_iter().map(|info| (info, None)).collect()))
     }
 
     /// The readable streams of the topic whose partition 0 is `first`.
@@ -190,7 +242,7 @@ async fn offset_at(client: &Client, info: &StreamInfo, to: SeekTarget) -> Result
     })
 }
 
-fn add_moves(change: &mut GroupChange, moves: Vec<(StreamInfo, Option<u64>)>) {
+fn add_moves(change: &mut GroupChange, moves: Moves) {
     for (info, after) in moves {
         if change.offsets.len() == ROWS_MAX {
             change.omitted += 1;

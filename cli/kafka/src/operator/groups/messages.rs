@@ -64,7 +64,8 @@ impl Request for SeekGroup {
     type Response = GroupChange;
 }
 
-/// Deletes the offsets of a group that has no Kafka clients as members.
+/// Deletes the offsets of a group. If it has Kafka clients as members, the request must name topics
+/// or streams to which they have not subscribed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DeleteGroup {
     /// The name of the group.
@@ -79,6 +80,17 @@ pub struct DeleteGroup {
 
 impl Request for DeleteGroup {
     const NAME: &'static str = "delete_group";
+    const FOR_LEADER: bool = true;
+    type Response = GroupChange;
+}
+
+/// Reports what a [`DeleteGroup`] would delete. It is a request of its own, because an older server
+/// would ignore a new field, and delete the offsets.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PreviewDeleteGroup(pub DeleteGroup);
+
+impl Request for PreviewDeleteGroup {
+    const NAME: &'static str = "preview_delete_group";
     const FOR_LEADER: bool = true;
     type Response = GroupChange;
 }
@@ -187,6 +199,9 @@ pub struct GroupOffset {
 pub struct GroupChange {
     /// One entry for each stream.
     pub offsets: Vec<OffsetChange>,
+    /// In a dry run, why the change itself would be refused at present.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
     /// The number of entries that did not fit into the list.
     pub omitted: usize,
 }

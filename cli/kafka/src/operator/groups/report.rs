@@ -208,7 +208,7 @@ fn state_without_clients(claims: usize, knows_members: bool) -> String {
 }
 
 /// The members, with at most [`ROWS_MAX`] assigned streams together.
-fn members_of(client: &Client, group: &GroupDescription) -> Vec<GroupMember> {
+pub(super) fn members_of(client: &Client, group: &GroupDescription) -> Vec<GroupMember> {
     let mut room = ROWS_MAX;
     let mut members = Vec::new();
     for member in &group.members {
