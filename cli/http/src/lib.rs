@@ -16,6 +16,7 @@
 //! | `s2`, `durable` | the S2 API at `/v1/streams`, and Durable Streams at `/v1/stream/` |
 //! | `cors` | decides which web pages may see a response |
 //! | `access` | authorizes a request |
+//! | `token_warnings` | finds the parts of a token that match nothing |
 //! | `common` | parses requests, and builds responses and errors |
 //! | `health` | finds the problems in the status of a node or a cluster |
 //! | `wire` | binary formats without I/O: protobuf, frames and compression |
@@ -34,6 +35,7 @@ mod monitoring;
 mod page;
 mod s2;
 mod site;
+mod token_warnings;
 // Public for the fuzz targets.
 #[doc(hidden)]
 pub mod wire;
@@ -41,6 +43,7 @@ pub mod wire;
 pub use connections::raise_open_files;
 pub use monitoring::NodeSnapshot;
 pub use site::{Site, SiteConfig};
+pub use token_warnings::token_warnings;
 
 /// The parsers of requests, for the fuzz targets.
 #[doc(hidden)]

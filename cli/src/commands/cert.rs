@@ -1,18 +1,22 @@
-//! `cert dev`: generates a CA and certificates for a development cluster.
+//! `cert create`: generates a private CA, and certificates for nodes and clients.
 
 use std::path::Path;
 
 use cairnlog_replication::{NodeId, development_hosts, make_development_certificates_for};
 
+use super::nearby::{full_path, similar_path};
 use crate::args::CertCommand;
 use crate::exit::{Context, Failure};
 use crate::output::print_message;
 
 pub(crate) fn run(command: &CertCommand) -> Result<(), Failure> {
-    let CertCommand::Dev { out, nodes, hosts } = command;
+    let CertCommand::Create { out, nodes, hosts } = command;
     let had_ca = out.join("ca").exists();
     let new_nodes = make_development_certificates_for(out, *nodes, hosts).context(out.display())?;
 
+    if !had_ca {
+        report_new_ca(out);
+    }
     let names: Vec<String> = new_nodes.iter().map(|node| format!("node-{node}")).collect();
     print_message(format_args!(
         "created certificates in {0}: {1}; clients use --tls-dir {0}/client",
@@ -27,6 +31,19 @@ pub(crate) fn run(command: &CertCommand) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+fn report_new_ca(directory: &Path) {
+    print_message(format_args!(
+        "created a new CA in {}: nodes and clients of another CA do not accept its certificates",
+        full_path(&directory.join("ca"))
+    ));
+    if let Some(other) = similar_path(directory, |other| other.join("ca/ca.pem").is_file()) {
+        print_message(format_args!(
+            "warning: {} already has a CA: did you mean that directory?",
+            other.display()
+        ));
+    }
 }
 
 /// Prints the host names for which the certificate of `node` is valid.

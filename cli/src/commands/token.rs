@@ -8,13 +8,14 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, absolute};
 
-use cairnlog_kafka::topic_stream;
+use cairnlog_http::token_warnings;
 use cairnlog_replication::events::now_ms;
 use cairnlog_replication::frontend::{Token, Tokens};
 use cairnlog_replication::internals::decode_text;
 use chrono::{DateTime, SecondsFormat};
 use serde_json::{Value, json};
 
+use super::nearby::{full_path, similar_path};
 use super::ownership::switch_to_owner_of;
 use crate::args::{Format, Moment, TokenArgs, group_permission_name, transaction_permission_name};
 use crate::exit::{Context, Failure};
@@ -23,11 +24,16 @@ use crate::output::human::or_dash;
 
 /// The token file contains names of streams, so only its owner may read it.
 const FILE_MODE: u32 = 0o600;
+/// As the name of a token without permissions, these words stand for `--list`.
+const LIST_WORDS: [&str; 2] = ["list", "ls"];
 
 pub(crate) fn run(args: &TokenArgs) -> Result<(), Failure> {
     match &args.name {
         None => list(&args.file, args.format),
         Some(name) if args.revoke => revoke(&args.file, name),
+        Some(name) if LIST_WORDS.contains(&name.as_str()) && !has_permissions(args) => {
+            list(&args.file, args.format)
+        }
         Some(name) => add(args, name),
     }
 }
@@ -129,7 +135,9 @@ fn without_token(text: &str, tokens: &[Token], name: &str) -> Option<String> {
 fn add(args: &TokenArgs, name: &str) -> Result<(), Failure> {
     check_arguments(args)?;
     let path = &args.file;
-    let old_text = read_and_check_name_is_unused(path, name)?;
+    let existing = read_and_check_name_is_unused(path, name)?;
+    let is_new_file = existing.is_none();
+    let old_text = existing.unwrap_or_default();
 
     let mut token = Token::named(name);
     token.expires = args.expires.and_then(to_rfc3339);
@@ -139,7 +147,7 @@ fn add(args: &TokenArgs, name: &str) -> Result<(), Failure> {
     token.append.extend(args.transactions.iter().map(|id| transaction_permission_name(id)));
     token.manage.clone_from(&args.manage);
     token.issue = args.issue;
-    for text in wildcard_warnings(&token).into_iter().chain(topic_warnings(args)) {
+    for text in token_warnings(&token) {
         output::print_message(format_args!("warning: {text}"));
     }
     let secret = token.generate_secret().map_err(|error| error.to_string())?;
@@ -154,48 +162,42 @@ fn add(args: &TokenArgs, name: &str) -> Result<(), Failure> {
     // The server that reads the file may run as another user.
     switch_to_owner_of(path);
     replace_file(path, &text, None).context(path.display())?;
+    if is_new_file {
+        report_new_file(path);
+    }
+    if LIST_WORDS.contains(&name) {
+        output::print_message(format_args!(
+            "warning: created a token named {name:?}: to list the tokens, leave out the permissions"
+        ));
+    }
     output::print(&format!("{secret}\n"))
 }
 
-/// Warns about each prefix that looks like a pattern. Such a prefix is valid, because the name of a
-/// stream may contain `*`.
-pub(super) fn wildcard_warnings(token: &Token) -> Vec<String> {
-    let prefixes: BTreeSet<&String> =
-        token.read.iter().chain(&token.append).chain(&token.manage).collect();
-    let mut warnings = Vec::new();
-    for prefix in prefixes {
-        if let Some((start, _)) = prefix.split_once('*') {
-            warnings.push(format!(
-                "the prefix {prefix:?} of the token {:?} matches only names with a literal `*`, \
-                 which is not a wildcard: the prefix {start:?} matches all names that start with it",
-                token.name
-            ));
-        }
+fn report_new_file(path: &Path) {
+    output::print_message(format_args!(
+        "created the new token file {}, with only this token: a server that gets this file \
+         accepts no other",
+        full_path(path)
+    ));
+    // Opening a named pipe would block.
+    let has_tokens = |other: &Path| {
+        other.is_file() && Tokens::read(other).is_ok_and(|file| !file.tokens.is_empty())
+    };
+    if let Some(other) = similar_path(path, has_tokens) {
+        output::print_message(format_args!(
+            "warning: the token file {} already exists: did you mean that one?",
+            other.display()
+        ));
     }
-    warnings
 }
 
-/// Warns about each prefix that is spelt as a topic, and not as the stream of that topic.
-fn topic_warnings(args: &TokenArgs) -> Vec<String> {
-    let prefixes: BTreeSet<&String> =
-        args.read.iter().chain(&args.append).chain(&args.manage).collect();
-    let mut warnings = Vec::new();
-    for prefix in prefixes {
-        if let Ok(stream) = topic_stream(prefix)
-            && stream != *prefix
-        {
-            warnings.push(format!(
-                "the prefix {prefix:?} matches no Kafka topic, because the stream of a topic has \
-                 `/` for each `.`: for topics, use {stream:?}"
-            ));
-        }
-    }
-    warnings
+fn has_permissions(args: &TokenArgs) -> bool {
+    let permissions = [&args.read, &args.append, &args.manage, &args.group, &args.transactions];
+    !permissions.into_iter().all(Vec::is_empty)
 }
 
 fn check_arguments(args: &TokenArgs) -> Result<(), Failure> {
-    let permissions = [&args.read, &args.append, &args.manage, &args.group, &args.transactions];
-    if permissions.into_iter().all(Vec::is_empty) {
+    if !has_permissions(args) {
         let text = "the token would have no permissions: add --read, --append or --manage. For \
                     existing tokens, use --list or --revoke";
         return Err(text.into());
@@ -210,11 +212,11 @@ fn check_arguments(args: &TokenArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the text of the token file, which is empty if the file does not exist. Fails if the
-/// file is not valid, or already has a token called `name`.
-fn read_and_check_name_is_unused(path: &Path, name: &str) -> Result<String, Failure> {
+/// Returns the text of the token file, or `None` if the file does not exist. Fails if the file is
+/// not valid, or already has a token called `name`.
+fn read_and_check_name_is_unused(path: &Path, name: &str) -> Result<Option<String>, Failure> {
     let text = match fs::read(path).and_then(decode_text) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(String::new()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         result => result.context(path.display())?,
     };
     let existing = Tokens::read(path).map_err(|error| error.to_string())?;
@@ -224,7 +226,7 @@ fn read_and_check_name_is_unused(path: &Path, name: &str) -> Result<String, Fail
             format!("{} already has a token named {name:?}: {advice}", path.display()).into()
         );
     }
-    Ok(text)
+    Ok(Some(text))
 }
 
 /// Returns `None` if the time is beyond the range of the calendar.

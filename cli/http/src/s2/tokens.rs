@@ -13,6 +13,7 @@ use super::management::{ListQuery, format_time};
 use super::request::{check_no_unsupported_options, json_body};
 use crate::common::request::percent_decode;
 use crate::common::{Context, HttpError, Reply, response};
+use crate::token_warnings::scope_warnings;
 
 pub(super) const PATH: &str = "/v1/access-tokens";
 
@@ -51,12 +52,17 @@ async fn issue(context: &Context<'_>, request: Request<Body>) -> Reply {
             "the request body is empty: send {\"id\": ID, \"scope\": SCOPE}",
         ));
     };
+    let warnings = scope_warnings(&id, &scope.0, context.permissions);
     let mut wanted = TokenRequest::new(id, scope.0);
     wanted.expires_ms = expires_at.as_deref().map(parse_time).transpose()?;
     wanted.auto_prefix_streams = auto_prefix_streams.unwrap_or(false);
 
     let secret = context.streams.issue_token(context.access, context.permissions, wanted).await?;
-    Ok(response::json(StatusCode::CREATED, json!({"access_token": secret}).to_string()))
+    let mut issued = json!({"access_token": secret});
+    if !warnings.is_empty() {
+        issued["warnings"] = json!(warnings);
+    }
+    Ok(response::json(StatusCode::CREATED, issued.to_string()))
 }
 
 /// A time before 1970 becomes 0.

@@ -31,7 +31,7 @@ pub(super) fn resolve_loopback(address: &str) -> Result<SocketAddr, Failure> {
     if !listen.ip().to_canonical().is_loopback() {
         let text = format!(
             "cannot listen on {listen} without certificates, because other machines can reach \
-             that address: add --tls-dir DIR (`cairnlog cert dev` creates certificates for \
+             that address: add --tls-dir DIR (`cairnlog cert create` creates certificates for \
              testing)"
         );
         return Err(text.into());

@@ -675,7 +675,7 @@ fn tokens_of_the_file_are_listed_and_revoked() {
     let scratch = Scratch::new();
     let run = |command: &str| bare(command).arg("--file").arg(token_file(&scratch)).output();
     let added = run("token shop --read shop. --group billing").unwrap();
-    assert!(complaint(&added).contains("for topics, use \"shop/\""));
+    assert!(String::from_utf8_lossy(&added.stderr).contains("for topics, use \"shop/\""));
     let secret = String::from_utf8(added.stdout).unwrap();
     let listed = text(run("token --list --format json").unwrap());
     let expected = json!({"tokens": [{"name": "shop", "read": ["shop."], "append": [],
@@ -690,4 +690,36 @@ fn tokens_of_the_file_are_listed_and_revoked() {
     assert_eq!(shop.status("GET", "streams"), 401);
     assert_eq!(Client::new(&node, &root).status("GET", "streams"), 200);
     assert!(complaint(&run("token --revoke shop").unwrap()).contains("has no token named"));
+}
+
+#[test]
+fn a_scope_that_matches_nothing_gets_a_warning() {
+    let scratch = Scratch::new();
+    let narrow = add_token(&token_file(&scratch), "narrow", &["--read", "shop/eu/", "--issue"]);
+    let (node, root) = serve_with_issuer(&scratch);
+    let in_shop = |operation: &str, streams: Value| json!({"ops": [operation], "basins": {"exact": "shop"}, "streams": streams});
+    let reading = |prefix: &str| json!({"ops": ["read"], "streams": {"prefix": prefix}});
+    let cases = [
+        (&root, reading("orders/"), None),
+        (&root, json!({"ops": ["list-basins"], "basins": {"prefix": ""}}), None),
+        (&narrow, in_shop("read", json!({"prefix": ""})), None),
+        (&narrow, in_shop("read", json!({"exact": "eu/1"})), None),
+        (&root, json!({"ops": ["read"]}), Some("matches no stream")),
+        (&root, reading("orders/*"), Some("not a wildcard")),
+        (&root, reading("orders.eu"), Some("matches no Kafka topic")),
+        (&narrow, reading("shop/eu/"), Some("matches no basin")),
+        (&narrow, in_shop("read", json!({"prefix": "us/"})), Some("allows nothing")),
+        (&narrow, in_shop("read", json!({"exact": "eu"})), Some("allows nothing")),
+        (&narrow, in_shop("append", json!({"prefix": "eu/"})), Some("allows nothing")),
+    ];
+    for (id, (issuer, scope, expected)) in cases.into_iter().enumerate() {
+        let request = json!({"id": id.to_string(), "scope": scope});
+        let (status, issued) = Client::new(&node, issuer).ask("POST", "access-tokens", &request);
+        assert_eq!(status, 201, "{issued}");
+        let warnings = issued.get("warnings").map(Value::to_string);
+        match expected {
+            Some(part) => assert!(warnings.is_some_and(|text| text.contains(part)), "{request}"),
+            None => assert_eq!(warnings, None, "{request}"),
+        }
+    }
 }
