@@ -18,7 +18,7 @@ mod tcp;
 
 use std::process::ExitCode;
 
-use args::Command;
+use args::{Args, Command};
 use commands::{
     append, backup, bench, cert, clients, compact, completions, config, demo, digest, doctor, du,
     fork, group, inspect, leading, log, man, member, read, repair, restore, rollback, serve,
@@ -51,11 +51,12 @@ fn run(shortfalls: &Shortfalls) -> Result<(), Failure> {
     if first_argument_is(work::supervisor::ARGUMENT) {
         return work::supervisor::run();
     }
-    let command = args::parse()?.command;
+    let Args { command, mut warnings } = args::parse()?;
+    warnings.extend(args::unknown_variables());
 
-    // `serve` reports unknown variables as events.
+    // `serve` reports the warnings as events.
     if !matches!(command, Command::Serve(_)) {
-        for warning in args::unknown_variables() {
+        for warning in &warnings {
             output::print_message(format_args!("warning: {warning}"));
         }
     }
@@ -88,7 +89,7 @@ fn run(shortfalls: &Shortfalls) -> Result<(), Failure> {
         Command::Rollback(args) => rollback::run(args, shortfalls),
         Command::Bench(args) => bench::run(args),
         Command::Doctor(directory) => doctor::run(directory),
-        Command::Serve(args) => serve::run(args),
+        Command::Serve(args) => serve::run(args, warnings),
         Command::Status(args) => status::run(args),
         Command::Clients(args) => clients::run(args),
         Command::Ready(args) => status::ready::run(args),

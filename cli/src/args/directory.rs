@@ -151,6 +151,9 @@ pub(crate) struct TrimArgs {
     /// In a log with streams, first write the checkpoints that release the old segments.
     #[arg(long)]
     pub(crate) checkpoint: bool,
+    /// Show how many records this would delete at most, and change nothing.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
 }
 
 /// Roll a stopped log back to an earlier time or LSN.

@@ -13,7 +13,10 @@ pub(super) const APPEND: &str = r"Examples:
   printf 'apple\npear\n' | cairnlog append --server 127.0.0.1:7400 --stream orders/eu --create
 
   # Append to a log in a directory, without a server. A second run adds no duplicates
-  seq 100000 | cairnlog append --dir numbers --producer import-1";
+  seq 100000 | cairnlog append --dir numbers --producer import-1
+
+  # Append a record with a key to a topic
+  echo paid | cairnlog append --server 127.0.0.1:7400 --topic shop.payments --key 17";
 
 pub(super) const READ: &str = "Examples:
   # Print all records of a stream
@@ -23,7 +26,13 @@ pub(super) const READ: &str = "Examples:
   cairnlog read --server 127.0.0.1:7400 --stream orders/eu --from 1 --format json
 
   # Print the first three records of the last hour from a directory
-  cairnlog read --dir numbers --since '1h ago' --count 3";
+  cairnlog read --dir numbers --since '1h ago' --count 3
+
+  # Print the last ten records of a topic
+  cairnlog read --topic shop.payments --last 10
+
+  # Find the records with a key
+  cairnlog read --topic shop.payments --key 17";
 
 pub(super) const WORK: &str = r"Example:
   # Convert the records of all streams in orders/ to upper case, and exit when none is left
@@ -41,6 +50,8 @@ pub(super) const GROUP_SEEK: &str = "Example:
   cairnlog group seek shouter --to '2h ago' --server 127.0.0.1:7400";
 
 pub(super) const GROUP_DELETE: &str = "Example:
+  # See which offsets the group has, and then delete them
+  cairnlog group delete shouter --dry-run --server 127.0.0.1:7400
   cairnlog group delete shouter --server 127.0.0.1:7400";
 
 pub(super) const TRANSACTION_LIST: &str = "Example:
@@ -55,7 +66,8 @@ pub(super) const STREAM_CREATE: &str = r"Example:
     --content-type application/json --keep-for 7d";
 
 pub(super) const STREAM_SET: &str = "Example:
-  # Replace the age limit of a stream with a size limit
+  # See what a size limit would delete, then replace the age limit with it
+  cairnlog stream set clicks --server 127.0.0.1:7400 --keep-bytes 10MiB --dry-run
   cairnlog stream set clicks --server 127.0.0.1:7400 --keep-for none --keep-bytes 10MiB";
 
 pub(super) const STREAM_INFO: &str = "Example:
@@ -99,8 +111,9 @@ pub(super) const TOPIC_DESCRIBE: &str = "Example:
   cairnlog topic describe shop.payments";
 
 pub(super) const TOPIC_SET: &str = "Example:
-  # Keep the records of all partitions for 90 days
-  cairnlog topic set shop.payments --server 127.0.0.1:7400 --keep-for 90d";
+  # See what a retention of 14 days would delete, then set it in all partitions
+  cairnlog topic set shop.payments --server 127.0.0.1:7400 --keep-for 14d --dry-run
+  cairnlog topic set shop.payments --server 127.0.0.1:7400 --keep-for 14d";
 
 pub(super) const TOPIC_GROW: &str = "Example:
   cairnlog topic grow shop.payments --server 127.0.0.1:7400 --partitions 6";
@@ -120,7 +133,7 @@ pub(super) const SERVE: &str = r"Examples:
   cairnlog serve --dir my-log
 
   # Run a cluster of three nodes on this machine
-  cairnlog cert dev --out tls --nodes 3
+  cairnlog cert create --out tls --nodes 3
   for n in 1 2 3; do
     cairnlog serve --dir node-$n --node-id $n --tls-dir tls/node-$n --http 127.0.0.1:748$n \
       --peer 1=127.0.0.1:7401,2=127.0.0.1:7402,3=127.0.0.1:7403 &
@@ -150,14 +163,14 @@ pub(super) const TOKEN: &str = "Examples:
   cairnlog token shop --file tokens.toml --read orders/ --append orders/
 
   # List the tokens
-  cairnlog token --list --file tokens.toml
+  cairnlog token list --file tokens.toml
 
   # Revoke a token
   cairnlog token --revoke shop --file tokens.toml";
 
-pub(super) const CERT_DEV: &str = "Example:
+pub(super) const CERT_CREATE: &str = "Example:
   # Create certificates for four nodes, which HTTPS clients reach as log.example.com
-  cairnlog cert dev --out tls --nodes 4 --host log.example.com";
+  cairnlog cert create --out tls --nodes 4 --host log.example.com";
 
 pub(super) const CAN_STOP: &str = "Example:
   # Before a restart of node 2, wait until the other nodes can continue without it
@@ -168,7 +181,10 @@ pub(super) const MEMBER: &str = "Examples:
   cairnlog member add 4 --server 127.0.0.1:7401 --tls-dir tls/client
 
   # Remove node 4 from the voters
-  cairnlog member remove 4 --server 127.0.0.1:7401 --tls-dir tls/client";
+  cairnlog member remove 4 --server 127.0.0.1:7401 --tls-dir tls/client
+
+  # Show the voters and learners
+  cairnlog member list --server 127.0.0.1:7401 --tls-dir tls/client";
 
 pub(super) const HANDOVER: &str = "Example:
   cairnlog handover --to 2 --server 127.0.0.1:7401 --tls-dir tls/client";

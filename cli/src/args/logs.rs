@@ -4,7 +4,7 @@ use clap::{Args as ClapArgs, Subcommand, value_parser};
 
 use super::examples;
 use super::location::{Servers, default_to_local_server};
-use super::units::{parse_bytes, seconds};
+use super::units::{is_no_limit, parse_bytes, seconds};
 
 /// The greatest number of logs besides log 1.
 const LOGS_MAX: i64 = 11;
@@ -92,5 +92,5 @@ fn parse_size_limit(text: &str) -> Result<u64, String> {
 fn or_none(
     parse: impl Fn(&str) -> Result<u64, String> + Clone,
 ) -> impl Fn(&str) -> Result<u64, String> + Clone {
-    move |text| if text == "none" { Ok(0) } else { parse(text) }
+    move |text| if is_no_limit(text) { Ok(0) } else { parse(text) }
 }

@@ -312,7 +312,7 @@ mod tests {
             "2h30m",
             "ago",
             " ago",
-            "5w ago",
+            "5x ago",
             "in 5m",
             "-5m ago",
             "99999999999999999d ago",

@@ -3,13 +3,14 @@
 use cairnlog_engine::streams::KeyOptions;
 use cairnlog_replication::StreamSettings;
 use cairnlog_replication::events::now_ms;
+use clap::builder::{StringValueParser, TypedValueParser};
 use clap::{Args as ClapArgs, Subcommand};
 
 use super::compaction::EraseArgs;
 use super::examples;
 use super::location::{Target, default_to_local_server};
 use super::moment::parse_moment;
-use super::units::{parse_bytes, seconds};
+use super::units::{is_no_limit, parse_bytes, seconds};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum StreamCommand {
@@ -46,6 +47,9 @@ pub(crate) enum StreamCommand {
         stream: Stream,
         #[command(flatten)]
         settings: StreamSettingArgs,
+        /// Show how many records the new limits would delete now, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Show the offsets and settings of a stream, and the lag of its consumers.
     #[command(verbatim_doc_comment, after_help = examples::STREAM_INFO)]
@@ -62,10 +66,19 @@ pub(crate) enum StreamCommand {
         /// Offset of the first record to keep.
         #[arg(long, value_name = "OFFSET")]
         before: u64,
+        /// Show how many records this would delete, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Delete a stream with its records and consumer offsets. The name can be reused.
     #[command(verbatim_doc_comment, after_help = examples::STREAM_DELETE)]
-    Delete(Stream),
+    Delete {
+        #[command(flatten)]
+        stream: Stream,
+        /// Show how many records this would delete, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
+    },
     Erase(EraseArgs),
     /// Commit or reset the offset of a consumer.
     ///
@@ -130,6 +143,15 @@ pub(crate) enum StreamCommand {
 }
 
 impl StreamCommand {
+    pub(crate) fn is_dry_run(&self) -> bool {
+        match self {
+            StreamCommand::Set { dry_run, .. }
+            | StreamCommand::Trim { dry_run, .. }
+            | StreamCommand::Delete { dry_run, .. } => *dry_run,
+            _ => false,
+        }
+    }
+
     /// The log that the command addresses, and the name of the stream if the command has one.
     pub(crate) fn target_and_stream(&self) -> (&Target, Option<&str>) {
         match self {
@@ -146,7 +168,7 @@ impl StreamCommand {
             | StreamCommand::Commit { stream, .. }
             | StreamCommand::Info(stream)
             | StreamCommand::Close(stream)
-            | StreamCommand::Delete(stream) => (&stream.target, Some(&stream.name)),
+            | StreamCommand::Delete { stream, .. } => (&stream.target, Some(&stream.name)),
         }
     }
 }
@@ -165,11 +187,15 @@ pub(crate) struct Stream {
 #[derive(Clone, Debug)]
 pub(super) struct Given<T>(pub(super) Option<T>);
 
-/// Extends a parser to accept `none`, which clears the setting.
+/// Extends the parser of a limit to accept `none` and its synonyms, which clear the limit.
 pub(super) fn or_none<T>(
     parse: impl Fn(&str) -> Result<T, String> + Clone,
 ) -> impl Fn(&str) -> Result<Given<T>, String> + Clone {
-    move |text| Ok(Given(if text == "none" { None } else { Some(parse(text)?) }))
+    move |text| Ok(Given(if is_no_limit(text) { None } else { Some(parse(text)?) }))
+}
+
+fn content_type_or_none(text: &str) -> Given<String> {
+    Given((text != "none").then(|| text.to_owned()))
 }
 
 /// The settings of a stream.
@@ -177,7 +203,8 @@ pub(super) fn or_none<T>(
 pub(crate) struct StreamSettingArgs {
     /// Content type of the records, or `none`. With application/json, the stream accepts only valid
     /// JSON.
-    #[arg(long, value_name = "TYPE", value_parser = or_none(|text| Ok(text.to_owned())))]
+    #[arg(long, value_name = "TYPE",
+          value_parser = StringValueParser::new().map(|text| content_type_or_none(&text)))]
     content_type: Option<Given<String>>,
     /// Retention by size: delete the oldest records while the stream is larger than this. A new or
     /// lower limit also applies to the stored records. `none` keeps everything.

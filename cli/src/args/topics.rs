@@ -66,6 +66,9 @@ pub(crate) enum TopicCommand {
         /// shortens the retention of partitions that have a longer one.
         #[arg(long)]
         force: bool,
+        /// Show how many records the new limits would delete now, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Add partitions. Producers then send some keys to other partitions.
     #[command(verbatim_doc_comment, after_help = examples::TOPIC_GROW, alias = "add-partitions")]
@@ -96,6 +99,9 @@ pub(crate) enum TopicCommand {
         /// Trim only these partitions. [default: all]
         #[arg(long, alias = "partitions", value_name = "N[,N]", value_delimiter = ',')]
         partition: Vec<i32>,
+        /// Show how many records this would delete, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Delete all partitions of a topic, with their records and the offsets of groups.
     ///
@@ -106,6 +112,9 @@ pub(crate) enum TopicCommand {
     Delete {
         #[command(flatten)]
         topic: NamedTopic,
+        /// Show how many records this would delete, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Delete a topic, and remove all deleted records from every node and the backup.
     ///
@@ -120,6 +129,17 @@ pub(crate) enum TopicCommand {
         #[command(flatten)]
         flags: TopicEraseArgs,
     },
+}
+
+impl TopicCommand {
+    pub(crate) fn is_dry_run(&self) -> bool {
+        match self {
+            TopicCommand::Set { dry_run, .. }
+            | TopicCommand::Trim { dry_run, .. }
+            | TopicCommand::Delete { dry_run, .. } => *dry_run,
+            _ => false,
+        }
+    }
 }
 
 #[derive(Debug, ClapArgs)]
@@ -166,7 +186,7 @@ impl TopicSettingArgs {
     }
 }
 
-fn parse_name(text: &str) -> Result<String, String> {
+pub(super) fn parse_name(text: &str) -> Result<String, String> {
     topic_stream(text).map(|_| text.to_owned())
 }
 

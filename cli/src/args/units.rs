@@ -5,20 +5,35 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-const SIZE_UNITS: [(&str, u64); 10] = [
+/// The spellings of each unit, and its size. A single letter is binary, as in `du` and Docker. `Mb`
+/// and the like are missing, because they stand for bits.
+const SIZE_UNITS: [(&str, u64); 9] = [
     ("B", 1),
-    ("kB", 1000),
-    ("KB", 1000),
-    ("MB", 1_000_000),
-    ("GB", 1_000_000_000),
-    ("TB", 1_000_000_000_000),
-    ("KiB", 1 << 10),
-    ("MiB", 1 << 20),
-    ("GiB", 1 << 30),
-    ("TiB", 1 << 40),
+    ("kB KB kb", 1000),
+    ("MB mb", 1_000_000),
+    ("GB gb", 1_000_000_000),
+    ("TB tb", 1_000_000_000_000),
+    ("KiB kib Ki K k", 1 << 10),
+    ("MiB mib Mi M m", 1 << 20),
+    ("GiB gib Gi G g", 1 << 30),
+    ("TiB tib Ti T t", 1 << 40),
 ];
-const TIME_UNITS_MS: [(&str, u64); 5] =
-    [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+/// `M` is missing, because it could stand for months or minutes.
+const TIME_UNITS_MS: [(&str, u64); 7] = [
+    ("ms", 1),
+    ("s sec secs second seconds", 1000),
+    ("m min mins minute minutes", 60_000),
+    ("h hr hrs hour hours", 3_600_000),
+    ("d day days", 86_400_000),
+    ("w week weeks", 7 * 86_400_000),
+    ("y year years", 365 * 86_400_000),
+];
+
+/// Whether the text is `none`, or another word for the absence of a limit.
+pub(super) fn is_no_limit(text: &str) -> bool {
+    let words = ["none", "unlimited", "infinite", "forever", "never"];
+    words.iter().any(|word| word.eq_ignore_ascii_case(text))
+}
 
 /// Parses a size.
 pub(super) fn parse_bytes(text: &str) -> Result<u64, String> {
@@ -92,8 +107,8 @@ fn parse_time(
 
 fn expected_time_error(unit: &str) -> String {
     format!(
-        "expected a number of {unit}, or a duration with the unit ms, s, m, h or d, for example \
-         90s, 2h30m or 7d"
+        "expected a number of {unit}, or a duration with the unit ms, s, m, h, d, w or y, for \
+         example 90s, 2h30m or 7d"
     )
 }
 
@@ -129,7 +144,8 @@ impl Quantity<'_> {
 }
 
 fn factor_of(units: &[(&str, u64)], unit: &str) -> Option<u64> {
-    units.iter().find(|(name, _)| *name == unit).map(|(_, factor)| *factor)
+    let found = units.iter().find(|(names, _)| names.split(' ').any(|name| name == unit));
+    found.map(|(_, factor)| *factor)
 }
 
 #[cfg(test)]
@@ -146,11 +162,14 @@ mod tests {
             ("8TiB", 8 << 40),
             ("8GB", 8_000_000_000),
             ("64kB", 64_000),
+            ("10G", 10 << 30),
+            ("512Mi", 512 << 20),
+            ("10gb", 10_000_000_000),
             ("18446744073709551615", u64::MAX),
         ] {
             assert_eq!(parse_bytes(text), Ok(bytes), "{text}");
         }
-        for text in ["", "KiB", "-1", "1.5MiB", "64M", "1Mb", "1MiB1KiB", "1MiB 1", "1s"] {
+        for text in ["", "KiB", "-1", "1.5MiB", "64X", "1Mb", "1MiB1KiB", "1MiB 1", "1s"] {
             assert!(parse_bytes(text).unwrap_err().contains("MiB, GiB or TiB"), "{text}");
         }
         assert!(parse_bytes("17179869184GiB").unwrap_err().contains("too large"));
@@ -168,7 +187,10 @@ mod tests {
             ("1500ms", None, Some(1500)),
             ("1s500ms", None, Some(1500)),
             ("5S", None, None),
-            ("5 sec", None, None),
+            ("5 sec", Some(5), Some(5000)),
+            ("2w", Some(1_209_600), Some(1_209_600_000)),
+            ("1 year 1day", Some(31_622_400), Some(31_622_400_000)),
+            ("1M", None, None),
             ("2h30", None, None),
             ("1.5h", None, None),
             ("-5s", None, None),
@@ -180,7 +202,7 @@ mod tests {
             assert_eq!(seconds(all.clone())(text).ok(), in_seconds, "{text}");
             assert_eq!(milliseconds(all.clone())(text).ok(), in_ms, "{text}");
         }
-        assert!(seconds(all)("5w").unwrap_err().contains("ms, s, m, h or d"));
+        assert!(seconds(all)("5x").unwrap_err().contains("ms, s, m, h, d, w or y"));
         assert_eq!(seconds(1..=60)("2m"), Err("expected 1 to 60 seconds".to_owned()));
         assert_eq!(
             seconds(0..=60)("500ms").unwrap_err(),
@@ -188,6 +210,6 @@ mod tests {
         );
         assert_eq!(parse_duration("0.5"), Ok(0.5));
         assert_eq!(parse_duration("1m500ms"), Ok(60.5));
-        assert!(parse_duration("5w").is_err() && parse_duration("2d").is_err());
+        assert!(parse_duration("5x").is_err() && parse_duration("2d").is_err());
     }
 }

@@ -34,7 +34,7 @@ use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::internals::{limit_arenas, trim_heap};
-use cairnlog_http::{NodeSnapshot, Site, SiteConfig, raise_open_files};
+use cairnlog_http::{NodeSnapshot, Site, SiteConfig, raise_open_files, token_warnings};
 use cairnlog_replication::events::EventSender;
 use cairnlog_replication::frontend::{AccessPolicy, NodeMonitor, Resources, Tokens};
 use cairnlog_replication::internals::rejoin_advice;
@@ -45,8 +45,7 @@ use tokio::time::sleep;
 
 use super::connecting;
 use super::ownership::switch_to_owner_of;
-use super::token::wildcard_warnings;
-use crate::args::{ServeArgs, unknown_variables};
+use crate::args::ServeArgs;
 use crate::exit::{Context, Failure};
 use crate::signals::Signals;
 use crate::tcp;
@@ -60,14 +59,14 @@ const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const HEAP_TRIM_INTERVAL: Duration = Duration::from_secs(60);
 const THREAD_FAILED: &str = "cannot start a thread";
 
-pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &ServeArgs, warnings: Vec<String>) -> Result<(), Failure> {
     limit_arenas();
     if let Ok(directory) = args.directory() {
         switch_to_owner_of(directory);
     }
     let event_log =
         EventLog::start(args.log_format, args.log_level, args.node_id).context(THREAD_FAILED)?;
-    for text in unknown_variables().into_iter().chain(raise_open_files()) {
+    for text in warnings.into_iter().chain(raise_open_files()) {
         event_log.announce(warning(text));
     }
 
@@ -93,7 +92,7 @@ fn configure_and_serve(args: &ServeArgs, event_log: &EventLog) -> Result<(), Fai
     }
     // `site_config` reports a token file that cannot be read.
     if let Some(Ok(file)) = args.token_file.as_deref().map(Tokens::read) {
-        for text in file.tokens.iter().flat_map(wildcard_warnings) {
+        for text in file.tokens.iter().flat_map(token_warnings) {
             event_log.announce(warning(text));
         }
     }

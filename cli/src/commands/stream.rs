@@ -2,6 +2,7 @@
 
 mod list;
 mod partition;
+mod preview;
 mod printing;
 
 use std::ops::ControlFlow;
@@ -102,6 +103,7 @@ fn access_of(command: &StreamCommand) -> Access {
         StreamCommand::Info(_) | StreamCommand::List { .. } | StreamCommand::LogConsumers(_) => {
             Access::Read
         }
+        _ if command.is_dry_run() => Access::Read,
         _ => Access::Append,
     }
 }
@@ -131,20 +133,27 @@ fn run_at(command: &StreamCommand, location: &Location) -> Result<(), Failure> {
     let (target, stream) = command.target_and_stream();
     Streams::with(location, access_of(command), |streams| {
         let warning = stream.and_then(|name| partition::warning(streams, command, name));
+        if let Some(name) = stream.filter(|_| command.is_dry_run()) {
+            warning.iter().for_each(print_message);
+            return preview::dry_run(streams, command, name, target.format);
+        }
+        let before = preview::info_before(streams, command)?;
         execute(streams, command, stream, target.format)?;
         warning.iter().for_each(print_message);
         match stream {
-            Some(name) => print_outcome(streams, command, name, target.format),
+            Some(name) => print_outcome(streams, command, name, before.as_ref(), target.format),
             None => Ok(()),
         }
     })
 }
 
 /// Prints the state of a stream after a command, and the warnings that follow from it.
+/// `before` is the earlier state, if the command may have removed records.
 fn print_outcome(
     streams: &Streams<'_>,
     command: &StreamCommand,
     name: &str,
+    before: Option<&StreamInfo>,
     format: Format,
 ) -> Result<(), Failure> {
     if matches!(command, StreamCommand::Create { .. } | StreamCommand::Set { .. }) {
@@ -154,11 +163,14 @@ fn print_outcome(
 
     let prints_info = match command {
         StreamCommand::Info(_) => true,
-        StreamCommand::Delete(_) => false,
+        StreamCommand::Delete { .. } => false,
         _ => format == Format::Json,
     };
     if prints_info {
         print_info(&streams.info(name)?, format)?;
+    }
+    if let Some(before) = before {
+        preview::report(streams, command, before);
     }
 
     if matches!(command, StreamCommand::Trim { .. }) {
@@ -190,10 +202,12 @@ fn execute(
             let creation = append.creating_new(settings.applied_to(StreamSettings::default()));
             streams.append(with_keys(creation, None, settings)?)
         }
-        StreamCommand::Set { stream, settings } => change_settings(streams, &stream.name, settings),
+        StreamCommand::Set { stream, settings, .. } => {
+            change_settings(streams, &stream.name, settings)
+        }
         StreamCommand::Close(_) => streams.append(append.closing()),
         StreamCommand::Trim { before, .. } => streams.append(append.trimming(*before)),
-        StreamCommand::Delete(_) => streams.append(append.deleting()),
+        StreamCommand::Delete { .. } => streams.append(append.deleting()),
         StreamCommand::Erase(_) => unreachable!("an erasure covers several logs, so `run` does it"),
         StreamCommand::Commit { consumer, next, forward, .. }
         | StreamCommand::CommitLog { consumer, next, forward, .. } => {

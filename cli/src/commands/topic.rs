@@ -1,5 +1,7 @@
 //! `topic`: list, create, change and delete whole topics. A server does the work.
 
+mod preview;
+
 use std::collections::BTreeMap;
 
 use cairnlog_kafka::operator::topics::{
@@ -26,7 +28,7 @@ pub(crate) fn run(command: &TopicCommand, shortfalls: &Shortfalls) -> Result<(),
             let settings = settings.by_name(&[])?;
             (topic, TopicChange::Create { partitions: *partitions, settings })
         }
-        TopicCommand::Set { topic, settings, unset, force } => {
+        TopicCommand::Set { topic, settings, unset, force, .. } => {
             let set = settings.by_name(unset)?.into_iter().map(|(name, value)| (name, Some(value)));
             let given: BTreeMap<_, _> =
                 set.chain(unset.iter().map(|name| (name.clone(), None))).collect();
@@ -36,13 +38,20 @@ pub(crate) fn run(command: &TopicCommand, shortfalls: &Shortfalls) -> Result<(),
             (topic, TopicChange::Grow(*count))
         }
         TopicCommand::Grow { topic, add, .. } => (topic, TopicChange::GrowBy(add.unwrap_or(0))),
-        TopicCommand::Trim { topic, before, partition } => {
+        TopicCommand::Trim { topic, before, partition, .. } => {
             (topic, TopicChange::Trim { before: *before, partitions: partition.clone() })
         }
-        TopicCommand::Delete { topic } => (topic, TopicChange::Delete),
+        TopicCommand::Delete { topic, .. } => (topic, TopicChange::Delete),
     };
+    if command.is_dry_run() {
+        return preview::dry_run(topic, &change);
+    }
+    let before = preview::describe_before(topic, &change)?;
     let request = ChangeTopic { topic: topic.name.clone(), change };
     let changed = ask(&topic.servers.cluster, &request)?;
+    if let Some(before) = &before {
+        preview::report(&topic.servers.cluster, &request.change, before, &changed);
+    }
     let text = match request.change {
         TopicChange::Delete => {
             print_message(

@@ -5,17 +5,21 @@
 //! records would be needed if that checkpoint were damaged. Keeps the records that a consumer of
 //! the whole log has not processed.
 
-use std::path::Path;
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
 
-use cairnlog_engine::{Log, Lsn};
+use cairnlog_engine::offline::{Inspected, inspect};
+use cairnlog_engine::{Config, Lsn};
 use cairnlog_replication::ConsumerInfo;
 use indicatif::BinaryBytes;
 use serde_json::json;
 
 use super::open;
+use super::removal::NOTHING_CHANGED;
 use super::server_logs::{LeftOut, report_uncovered_logs};
 use crate::args::{TrimArgs, config_for};
 use crate::exit::Failure;
+use crate::output::human::size;
 use crate::output::{self, print_message};
 
 pub(crate) fn run(args: &TrimArgs) -> Result<(), Failure> {
@@ -28,6 +32,9 @@ pub(crate) fn run(args: &TrimArgs) -> Result<(), Failure> {
     // wants the space back.
     config.create = false;
     config.spare_segments_max = 0;
+    if args.dry_run {
+        return dry_run(args, directory, &config);
+    }
     let (mut log, report) = open::log(directory, config.clone())?;
     if args.checkpoint && log.has_streams() && log.cell().is_empty() {
         log.close()?;
@@ -37,22 +44,24 @@ pub(crate) fn run(args: &TrimArgs) -> Result<(), Failure> {
         result?;
         log = open::log(directory, config)?.0;
     }
-    check_trim_is_safe(&log, directory)?;
+    if !log.cell().is_empty() {
+        return Err(managed_by_application(directory));
+    }
+    check_checkpoints(directory, &log.checkpoints(), log.has_streams())?;
 
-    let consumers = if log.has_streams() {
-        open::stream_reader(directory)?.log_consumers()
-    } else {
-        Vec::new()
-    };
-    // The slowest consumer limits the trim, if it still needs records before `--before`.
-    let slowest = consumers.iter().min_by_key(|consumer| consumer.next);
-    let limiting_consumer = slowest.filter(|consumer| consumer.next < args.before.get());
-    // `max(1)`, because LSNs start at 1.
-    let before = limiting_consumer.map_or(args.before, |consumer| Lsn::new(consumer.next.max(1)));
-    let first_lsn = log.trim(before)?;
+    let consumer =
+        if log.has_streams() { limiting_consumer(directory, args.before)? } else { None };
+    let files = segment_files(directory);
+    let first_lsn = log.trim(first_needed(consumer.as_ref(), args.before))?;
     log.close()?;
 
-    if let Some(ConsumerInfo { name, next, .. }) = limiting_consumer {
+    if first_lsn > report.first_lsn {
+        let records = first_lsn.since(report.first_lsn);
+        let deleted = files.iter().filter(|file| !file.path.exists());
+        let bytes = size(deleted.map(|file| file.bytes).sum());
+        print_message(format_args!("deleted {records} records ({bytes} of segment files)"));
+    }
+    if let Some(ConsumerInfo { name, next, .. }) = consumer {
         print_message(format_args!(
             "the records from LSN {next} on were kept, because consumer {name:?} has not \
              processed them. Advance the consumer with `stream commit-log`, or remove it with \
@@ -71,25 +80,115 @@ pub(crate) fn run(args: &TrimArgs) -> Result<(), Failure> {
     output::print_as(args.directory.format, &text, &json!({ "first_lsn": first_lsn }))
 }
 
+/// Prints what the trim would delete, without opening the log for writing. The result is an upper
+/// bound, because the engine keeps more segments for named readers and some older checkpoints.
+fn dry_run(args: &TrimArgs, directory: &Path, config: &Config) -> Result<(), Failure> {
+    let reader = open::log_reader(directory)?;
+    let lsns = reader.range();
+    if args.before > lsns.end {
+        let (before, end) = (args.before, lsns.end);
+        return Err(format!("cannot trim before LSN {before}: the log ends at LSN {end}").into());
+    }
+    let has_streams = reader.has_streams();
+    let consumer = if has_streams { limiting_consumer(directory, args.before)? } else { None };
+    let mut limit = first_needed(consumer.as_ref(), args.before);
+    if !(args.checkpoint && has_streams) {
+        let checkpoints = reader.checkpoints()?;
+        check_checkpoints(directory, &checkpoints, has_streams)?;
+        limit = checkpoints.into_iter().take(config.checkpoints_kept).fold(limit, Lsn::min);
+    }
+
+    let mut is_managed = false;
+    let mut first_lsn = lsns.start;
+    let mut bytes = 0;
+    // A segment is deleted if the next one begins at or before the limit.
+    let mut previous_bytes = 0;
+    let inspected = inspect(directory, &mut |item| {
+        match item {
+            Inspected::Superblock { content: Ok(superblock), .. } => {
+                is_managed |= !superblock.cell.is_empty();
+            }
+            Inspected::Segment { header: Ok(header), bytes: file_bytes, .. } => {
+                if is_managed || header.base_lsn > limit {
+                    return ControlFlow::Break(());
+                }
+                first_lsn = first_lsn.max(header.base_lsn);
+                bytes += std::mem::replace(&mut previous_bytes, file_bytes);
+            }
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    });
+    inspected.map_err(|error| Failure::open(directory, &error))?;
+    if is_managed {
+        return Err(managed_by_application(directory));
+    }
+
+    let (records, records_before) = (first_lsn.since(lsns.start), lsns.end.since(lsns.start));
+    let text = format!(
+        "would delete at most {records} of {records_before} records ({} of segment files), and \
+         keep those from LSN {first_lsn} on\n{NOTHING_CHANGED}\n",
+        size(bytes)
+    );
+    let json = json!({"done": false, "first_lsn": first_lsn.get(), "records": records,
+        "bytes": bytes, "records_before": records_before});
+    output::print_as(args.directory.format, &text, &json)
+}
+
+/// The slowest consumer of the whole log, if it still needs records before `before`.
+fn limiting_consumer(directory: &Path, before: Lsn) -> Result<Option<ConsumerInfo>, Failure> {
+    let consumers = open::stream_reader(directory)?.log_consumers();
+    let slowest = consumers.into_iter().min_by_key(|consumer| consumer.next);
+    Ok(slowest.filter(|consumer| consumer.next < before.get()))
+}
+
+fn first_needed(limiting_consumer: Option<&ConsumerInfo>, before: Lsn) -> Lsn {
+    // `max(1)`, because LSNs start at 1.
+    limiting_consumer.map_or(before, |consumer| Lsn::new(consumer.next.max(1)))
+}
+
+struct SegmentFile {
+    path: PathBuf,
+    bytes: u64,
+}
+
+/// The segment files that can be listed, in any order.
+fn segment_files(directory: &Path) -> Vec<SegmentFile> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().filter_map(Result::ok);
+    let is_segment = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "seg");
+    let paths = entries.map(|entry| entry.path()).filter(is_segment);
+    paths
+        .filter_map(|path| Some(SegmentFile { bytes: path.metadata().ok()?.len(), path }))
+        .collect()
+}
+
 /// The size of the newest segment. Commands reopen the log with this size, because a nearly full
 /// disk may have no space for a larger segment.
 pub(super) fn segment_bytes(directory: &Path) -> Option<u64> {
-    let entries = std::fs::read_dir(directory).ok()?.filter_map(Result::ok);
-    let is_segment = |path: &Path| path.extension().is_some_and(|extension| extension == "seg");
-    let newest = entries.map(|entry| entry.path()).filter(|path| is_segment(path)).max()?;
-    newest.metadata().ok().map(|metadata| metadata.len())
+    let newest = segment_files(directory).into_iter().max_by(|a, b| a.path.cmp(&b.path))?;
+    Some(newest.bytes)
 }
 
-fn check_trim_is_safe(log: &Log, directory: &Path) -> Result<(), Failure> {
-    let reason = if !log.cell().is_empty() {
-        "cannot trim the log: an application that embeds Cairnlog manages it, and may still need \
-         the records. Trim the log through that application"
-    } else if log.checkpoints().len() == 1 || (log.has_streams() && log.checkpoints().is_empty()) {
-        "cannot trim the log yet: it has fewer than the two checkpoints (state snapshots) needed \
-         for safe recovery. Checkpoints are written as the log grows: try again after more \
-         appends. In a log with streams and several segments, --checkpoint writes them now"
-    } else {
+fn managed_by_application(directory: &Path) -> Failure {
+    Failure::from(format!(
+        "{}: cannot trim the log: an application that embeds Cairnlog manages it, and may still \
+         need the records. Trim the log through that application",
+        directory.display()
+    ))
+}
+
+fn check_checkpoints(
+    directory: &Path,
+    checkpoints: &[Lsn],
+    has_streams: bool,
+) -> Result<(), Failure> {
+    if checkpoints.len() >= 2 || (checkpoints.is_empty() && !has_streams) {
         return Ok(());
-    };
-    Err(format!("{}: {reason}", directory.display()).into())
+    }
+    Err(Failure::from(format!(
+        "{}: cannot trim the log yet: it has fewer than the two checkpoints (state snapshots) \
+         needed for safe recovery. Checkpoints are written as the log grows: try again after more \
+         appends. In a log with streams and several segments, --checkpoint writes them now",
+        directory.display()
+    )))
 }

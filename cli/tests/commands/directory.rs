@@ -481,7 +481,7 @@ fn usage_is_checked() {
     for args in [
         &["append", "--ack", "quorum"][..],
         &["append", "--segment-bytes", "12"],
-        &["append", "--segment-bytes", "64M"],
+        &["append", "--segment-bytes", "64X"],
         &["append", "--backend", "magic"],
         &["append", "--input", "/nonexistent/file"],
         &["append", "--input", "/"],

@@ -69,7 +69,9 @@ fn consumers_hear_what_they_miss(place: &[&str]) {
     assert!(back.contains("\"mailer\" moved backward from 2995 to 7"), "{back}");
     let missed = said(&mut read("mailer"));
     assert!(missed.contains("2983 records were deleted") && missed.contains(": offsets 7 to 2989"));
-    let again = said(&mut at("trim", "orders/eu", "--before 2991"));
+    let again = at("trim", "orders/eu", "--before 2991").output().unwrap();
+    assert_code(&again, 0);
+    let again = String::from_utf8(again.stderr).unwrap();
     assert!(again.contains(": offsets 7 to 2990"), "{again}");
     assert_eq!(text(read("mailer").output().unwrap()), lines_of(2991..3000));
     answer(&mut at("commit", "orders/eu", "--consumer mailer --next 2995 --forward"));

@@ -341,7 +341,7 @@ fn the_environment_takes_precedence_over_the_file() {
     std::fs::write(&file, "node_id = 7\npeer = ['1=127.0.0.1:1']\nadopt = true\ngso = true\n")
         .unwrap();
     assert!(refused(None, None).contains("not list this node (node 7)"));
-    for text in ["speed = 1\n", "retain_bytes = '1M'\n", "dir = [\n"] {
+    for text in ["speed = 1\n", "retain_bytes = '1X'\n", "dir = [\n"] {
         std::fs::write(&file, text).unwrap();
         assert!(refused(None, None).contains("cairnlog.toml: "), "{text}");
     }

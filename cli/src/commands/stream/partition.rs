@@ -14,7 +14,7 @@ pub(super) fn warning(
     let (verb, effect) = match command {
         StreamCommand::Set { .. } => ("set", "keep their settings"),
         StreamCommand::Trim { .. } => ("trim", "keep their records"),
-        StreamCommand::Delete(_) => ("delete", "keep their records"),
+        StreamCommand::Delete { .. } => ("delete", "keep their records"),
         _ => return None,
     };
     let (first, partition) = partition_of_stream(name);

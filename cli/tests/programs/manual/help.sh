@@ -80,7 +80,7 @@ prints cairnlog-stream-erase.2 '^dir +erased$'
 run cairnlog-clients
 prints cairnlog-clients '^1 +native +- +127.0.0.1 '
 run cairnlog-du
-prints cairnlog-du '^node +log +living +dead +files +free +disk$'
+prints cairnlog-du '^node +log +live +dead +files +free +disk$'
 run cairnlog-compact
 prints cairnlog-compact '^rewrote 0 segments'
 run cairnlog-stream-delete
@@ -88,13 +88,19 @@ equal "$(cairnlog stream list "${server[@]}" --prefix clicks)" ''
 
 # Topics.
 run cairnlog-topic-create
+run cairnlog-append.3
+run cairnlog-read.4
+equal "$(output cairnlog-read.4)" paid
+run cairnlog-read.5
+equal "$(output cairnlog-read.5)" paid
 run cairnlog-topic-set
+prints cairnlog-topic-set '^would delete 0 of 1 records '
 run cairnlog-topic-grow
 run cairnlog-topic-trim
 run cairnlog-topic-list
-prints cairnlog-topic-list '^shop.payments +6 .* 90d '
+prints cairnlog-topic-list '^shop.payments +6 .* 14d '
 run cairnlog-topic-describe
-prints cairnlog-topic-describe '^5 +shop/payments~5 .* 90d '
+prints cairnlog-topic-describe '^5 +shop/payments~5 .* 14d '
 EXITS=1 run cairnlog-topic-erase
 run cairnlog-topic-delete
 equal "$(cairnlog stream list "${server[@]}" --prefix shop/payments)" ''
@@ -178,7 +184,7 @@ eventually node_has 3 '.leader == 2 and .ready'
 run cairnlog-promote.1
 eventually node_has 3 '.role == "leader" and .ready'
 
-run cairnlog-cert-dev
+run cairnlog-cert-create
 cairnlog serve --dir node-4 --node-id 4 --tls-dir tls/node-4 --http 127.0.0.1:7484 \
     --peer 1=127.0.0.1:7401,2=127.0.0.1:7402,3=127.0.0.1:7403,4=127.0.0.1:7404 2>node-4.log &
 eventually curl -sf --cacert tls/client/ca.pem --connect-to log.example.com:443:127.0.0.1:7484 https://log.example.com/readyz
@@ -186,6 +192,8 @@ run cairnlog-member.1
 eventually node_has 3 '.members == [1, 2, 3, 4]'
 run cairnlog-member.2
 eventually node_has 3 '.members == [1, 2, 3]'
+run cairnlog-member.3
+prints cairnlog-member.3 '^3 +yes '
 stop_servers
 run cairnlog-promote.2
 prints cairnlog-promote.2 '^done +false$'
@@ -197,7 +205,7 @@ run cairnlog-token.1
 cairnlog serve --config serve.toml --token-file tokens.toml 2>serve.log &
 eventually cairnlog ready
 read_with_token() {
-    curl -s -o /dev/null -w '%{http_code}' -H "Authorization: Bearer $(output cairnlog-token.1)" "http://127.0.0.1:7480/v1/stream/$1"
+    curl -s -o /dev/null -w '%{http_code}' -H "Authorization: Bearer $(output cairnlog-token.1 | grep -v '^cairnlog: ')" "http://127.0.0.1:7480/v1/stream/$1"
 }
 equal "$(read_with_token 'orders/eu?offset=now')" 200
 equal "$(read_with_token 'greetings?offset=now')" 403

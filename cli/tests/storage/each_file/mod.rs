@@ -100,7 +100,7 @@ fn a_running_leader_reports_and_repairs_its_newest_segment() {
 #[ignore = "slow"]
 fn a_damaged_segment_that_the_others_have_dropped_is_dropped() {
     let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
-    let short_undo = ["--undo-seconds", "1"];
+    let short_undo = ["--undo-seconds", "1s"];
     cluster.start_with(VICTIM, &["--undo-seconds", "1d"]);
     cluster.start_with(2, &short_undo);
     cluster.start_with(3, &short_undo);

@@ -96,7 +96,7 @@ impl Servers {
     /// Starts a server, and does not wait for it.
     pub(super) fn start(&self, number: usize) -> Node {
         let address = &self.addresses[number - 1];
-        let mut serve = cairnlog("serve --undo-seconds 1", &self.directory(number));
+        let mut serve = cairnlog("serve --undo-seconds 1s", &self.directory(number));
         if number == VICTIM {
             serve.arg("--scrub-interval-seconds=1");
         }

@@ -1,6 +1,7 @@
 //! The requests of operators about topics, and their responses. `handlers` serves them.
 
 pub(super) mod handlers;
+mod prediction;
 
 use std::collections::BTreeMap;
 

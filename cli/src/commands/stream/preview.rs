@@ -1,0 +1,109 @@
+//! What `stream set`, `stream trim` and `stream delete` remove: in a dry run, and after the change.
+
+use cairnlog_kafka::Retention;
+use cairnlog_replication::StreamInfo;
+
+use super::check_json;
+use crate::args::{Format, StreamCommand, StreamSettingArgs};
+use crate::commands::removal::{Stored, report_retention};
+use crate::commands::streams::Streams;
+use crate::exit::Failure;
+use crate::output::human::{duration, time};
+use crate::output::print_message;
+
+/// Prints what the command would remove from the stream `name`.
+pub(super) fn dry_run(
+    streams: &Streams<'_>,
+    command: &StreamCommand,
+    name: &str,
+    format: Format,
+) -> Result<(), Failure> {
+    let info = streams.info(name)?;
+    let stored = Stored::from(&info);
+    let removal = match command {
+        StreamCommand::Set { settings, .. } => {
+            check_settings(streams, &info, settings)?;
+            stored.beyond(retention_after(&info, settings), streams)?
+        }
+        StreamCommand::Trim { before, .. } if *before > info.sequences.end => {
+            let end = info.sequences.end;
+            return Err(Failure::no(format!(
+                "cannot trim before offset {before}: the stream {name:?} ends at offset {end}"
+            )));
+        }
+        StreamCommand::Trim { before, .. } => stored.before(*before),
+        _ => stored.all(),
+    };
+    removal.print_preview(&subject(&info), format)
+}
+
+/// Fails as the change would, and warns of the settings that delete records only later.
+fn check_settings(
+    streams: &Streams<'_>,
+    info: &StreamInfo,
+    given: &StreamSettingArgs,
+) -> Result<(), Failure> {
+    let before = &info.settings;
+    let after = given.applied_to(before.clone());
+    if after.is_json() && !before.is_json() {
+        check_json(streams, info)?;
+    }
+    let keys = given.applied_to_keys(info.options.keys)?;
+    if keys.is_some() && keys != info.options.keys {
+        print_message("warning: the records that compaction by key would delete are not counted");
+    }
+    if let Some(seconds) = after.expire_idle_seconds
+        && after.expire_idle_seconds != before.expire_idle_seconds
+    {
+        let idle = duration(seconds.saturating_mul(1000));
+        print_message(format_args!(
+            "warning: the whole stream would be deleted once it has been idle for {idle}"
+        ));
+    }
+    if let Some(time_ms) = after.expire_at_ms
+        && after.expire_at_ms != before.expire_at_ms
+    {
+        let moment = time(time_ms);
+        print_message(format_args!("warning: the whole stream would be deleted at {moment}"));
+    }
+    Ok(())
+}
+
+/// The stream before a command that may remove records.
+pub(super) fn info_before(
+    streams: &Streams<'_>,
+    command: &StreamCommand,
+) -> Result<Option<StreamInfo>, Failure> {
+    Ok(match command {
+        StreamCommand::Set { stream, .. } => Some(streams.info(&stream.name)?),
+        // These may succeed for a stream that cannot be described.
+        StreamCommand::Trim { stream, .. } | StreamCommand::Delete { stream, .. } => {
+            streams.info(&stream.name).ok()
+        }
+        _ => None,
+    })
+}
+
+/// Tells the user what the command has removed from the stream that was as in `info`.
+pub(super) fn report(streams: &Streams<'_>, command: &StreamCommand, info: &StreamInfo) {
+    let stored = Stored::from(info);
+    match command {
+        StreamCommand::Set { settings, .. } => {
+            let retention = retention_after(info, settings);
+            if stored.is_shortened_by(retention) {
+                report_retention(stored.beyond(retention, streams), &subject(info));
+            }
+        }
+        StreamCommand::Trim { before, .. } => stored.before(*before).report_deleted(&subject(info)),
+        _ => stored.all().report_deleted(&subject(info)),
+    }
+}
+
+fn retention_after(info: &StreamInfo, given: &StreamSettingArgs) -> Retention {
+    let settings = given.applied_to(info.settings.clone());
+    Retention { seconds: settings.retain_seconds, bytes: settings.retain_bytes }
+}
+
+fn subject(info: &StreamInfo) -> String {
+    format!("the stream {:?}", info.name)
+}

@@ -1,0 +1,136 @@
+//! What `topic set`, `topic trim` and `topic delete` remove: in a dry run, and after the change.
+
+use cairnlog_kafka::Retention;
+use cairnlog_kafka::operator::topics::{
+    DescribeTopic, PartitionDescription, TopicChange, TopicDescription, TrimPoint,
+};
+
+use crate::args::{Cluster, Location, NamedTopic};
+use crate::commands::operator::{ask, try_ask};
+use crate::commands::removal::{Removal, Stored, report_retention};
+use crate::commands::streams::{Access, Streams};
+use crate::exit::Failure;
+use crate::output::print_message;
+
+/// Prints what the change would remove. The change itself is never sent.
+pub(super) fn dry_run(topic: &NamedTopic, change: &TopicChange) -> Result<(), Failure> {
+    let cluster = &topic.servers.cluster;
+    let before = ask(cluster, &DescribeTopic { topic: topic.name.clone() })?;
+    let after = before.with_settings_of(change)?;
+    let removal = match change {
+        TopicChange::Delete => before.streams.iter().map(|found| Stored::from(found).all()).sum(),
+        TopicChange::Trim { before: point, partitions } => {
+            count_trimmed(cluster, &before, *point, partitions)?
+        }
+        _ => count_beyond_limits(cluster, &before, &after)?,
+    };
+    for warning in &after.warnings {
+        print_message(format_args!("warning: {warning}"));
+    }
+    removal.print_preview(&subject(&before), topic.servers.format)
+}
+
+/// The topic before a change whose response does not show what it removes. If the server refuses
+/// the description, the change reports the cause, or succeeds without a count.
+pub(super) fn describe_before(
+    topic: &NamedTopic,
+    change: &TopicChange,
+) -> Result<Option<TopicDescription>, Failure> {
+    match change {
+        TopicChange::Configure(_) | TopicChange::Force(_) | TopicChange::Trim { .. } => {
+            Ok(try_ask(&topic.servers.cluster, &DescribeTopic { topic: topic.name.clone() })?.ok())
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Tells the user what the change has removed.
+pub(super) fn report(
+    cluster: &Cluster,
+    change: &TopicChange,
+    before: &TopicDescription,
+    after: &TopicDescription,
+) {
+    if matches!(change, TopicChange::Trim { .. }) {
+        let removed = pairs(before, after).map(|(stored, now)| stored.before(now.first));
+        removed.sum::<Removal>().report_deleted(&subject(before));
+    } else if pairs(before, after).any(|(stored, now)| stored.is_shortened_by(retention_of(now))) {
+        report_retention(count_beyond_limits(cluster, before, after), &subject(before));
+    }
+}
+
+/// Each partition before and after a change.
+fn pairs<'a>(
+    before: &'a TopicDescription,
+    after: &'a TopicDescription,
+) -> impl Iterator<Item = (Stored<'a>, &'a PartitionDescription)> {
+    before.streams.iter().filter_map(|earlier| {
+        let later = after.streams.iter().find(|later| later.partition == earlier.partition)?;
+        Some((Stored::from(earlier), later))
+    })
+}
+
+fn count_beyond_limits(
+    cluster: &Cluster,
+    before: &TopicDescription,
+    after: &TopicDescription,
+) -> Result<Removal, Failure> {
+    with_streams(cluster, |streams| {
+        pairs(before, after).map(|(stored, now)| stored.beyond(retention_of(now), streams)).sum()
+    })
+}
+
+/// Fails for the same partitions and offsets as the trim itself.
+fn count_trimmed(
+    cluster: &Cluster,
+    topic: &TopicDescription,
+    point: TrimPoint,
+    chosen: &[i32],
+) -> Result<Removal, Failure> {
+    let exists = |index: i32| topic.streams.iter().any(|found| found.partition == index);
+    if let Some(index) = chosen.iter().find(|index| !exists(**index)) {
+        return Err(Failure::no(format!("{} has no partition {index}", subject(topic))));
+    }
+    with_streams(cluster, |streams| {
+        let count = |found: &PartitionDescription| {
+            let is_chosen = chosen.is_empty() || chosen.contains(&found.partition);
+            let first = if is_chosen { first_kept(streams, found, point)? } else { found.first };
+            Ok(Stored::from(found).before(first))
+        };
+        topic.streams.iter().map(count).sum()
+    })
+}
+
+fn first_kept(
+    streams: &Streams<'_>,
+    found: &PartitionDescription,
+    point: TrimPoint,
+) -> Result<u64, Failure> {
+    let PartitionDescription { partition, stream, next, .. } = found;
+    match (point, streams) {
+        (TrimPoint::End, _) => Ok(*next),
+        (TrimPoint::Offset(offset), _) if offset <= *next => Ok(offset),
+        (TrimPoint::Offset(offset), _) => Err(Failure::no(format!(
+            "nothing would be trimmed: partition {partition} ends at offset {next}, before {offset}"
+        ))),
+        (TrimPoint::TimeMs(time_ms), Streams::Servers { runtime, client }) => {
+            Ok(runtime.block_on(client.sequence_at_timestamp(stream, time_ms))?)
+        }
+        (TrimPoint::TimeMs(_), Streams::Directory(_)) => unreachable!("topics are on servers"),
+    }
+}
+
+fn with_streams(
+    cluster: &Cluster,
+    count: impl FnOnce(&Streams<'_>) -> Result<Removal, Failure>,
+) -> Result<Removal, Failure> {
+    Streams::with(&Location::Servers(cluster.clone()), Access::Read, count)
+}
+
+fn retention_of(partition: &PartitionDescription) -> Retention {
+    Retention { seconds: partition.retain_seconds, bytes: partition.retain_bytes }
+}
+
+fn subject(topic: &TopicDescription) -> String {
+    format!("the topic {}", topic.summary.name)
+}

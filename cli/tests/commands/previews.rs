@@ -1,0 +1,171 @@
+//! What limits, trims and deletions say that they remove, their dry runs, and forgotten units.
+
+use std::process::Command;
+
+use cairnlog_engine::Config;
+use cairnlog_engine::streams::{StreamLog, StreamSettings};
+use cairnlog_replication::events::now_ms;
+use serde_json::{Value, json};
+
+use crate::common::releases::released;
+use crate::common::serving::{Node, eventually, serve, text};
+use crate::common::{
+    Scratch, answer, append, assert_code, bare, cairnlog, complaint, contents, feed, lines_of,
+    of_program,
+};
+
+/// The standard error of a command that must end with this exit code.
+fn said(mut command: Command, code: i32) -> String {
+    let output = command.output().unwrap();
+    assert_code(&output, code);
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[track_caller]
+fn assert_says(command: Command, code: i32, expected: &str) {
+    let said = said(command, code);
+    assert!(said.contains(expected), "{said}");
+}
+
+fn json_of(mut command: Command) -> Value {
+    serde_json::from_slice(&answer(command.args(["--format", "json"]))).unwrap()
+}
+
+fn would_delete(mut command: Command) -> u64 {
+    command.arg("--dry-run");
+    let preview = json_of(command);
+    assert_eq!(preview["done"], false);
+    preview["records"].as_u64().unwrap()
+}
+
+/// The topic `a`, with 10 records of 10 bytes in partition 0, and 20 in partition 1. Their
+/// timestamps are 0, 1, 2 and so on seconds after 1970.
+fn fill_topic(node: &Node) {
+    answer(&mut node.client("topic create a --partitions 2"));
+    for (stream, count) in [("a", 10), ("a~1", 20)] {
+        let line = |second: u64| json!({"data": "0123456789", "timestamp": second * 1000});
+        let lines: Vec<String> = (0..count).map(|second| line(second).to_string()).collect();
+        let mut append = node.client(&format!("append --input-format json --stream {stream}"));
+        text(feed(&mut append, lines.join("\n").as_bytes()));
+    }
+}
+
+fn dry_runs_change_no_topic(node: &Node) {
+    fill_topic(node);
+    let before = json_of(node.client("topic describe a"));
+    for (command, records) in [
+        // Retention ignores the timestamps.
+        ("topic set a --keep-for 2w", 0),
+        ("topic set a --keep-for unlimited --keep-bytes 10G", 0),
+        ("topic set a --keep-bytes 1B", 30),
+        ("topic set a --keep-bytes 1B --set cleanup.policy=compact", 0),
+        ("topic trim a --before 4", 8),
+        ("topic trim a --before end --partition 1", 20),
+        ("topic trim a --before 1970-01-01T00:00:15Z", 25),
+        ("topic delete a", 30),
+        ("stream trim a~1 --before 7", 7),
+        ("stream delete a~1", 20),
+    ] {
+        assert_eq!(would_delete(node.client(command)), records, "{command}");
+    }
+    eventually("records that are a second old", || {
+        let records = would_delete(node.client("topic set a --keep-for 1s"));
+        if records == 30 { Ok(()) } else { Err(records.to_string()) }
+    });
+    assert_says(node.client("topic trim a --before 11 --dry-run"), 1, "ends at offset 10");
+    assert_says(node.client("topic trim a --before 1 --partition 2 --dry-run"), 1, "partition 2");
+    assert_says(node.client("topic set a --set retention.ms=x --dry-run"), 2, "a whole number");
+    assert_says(node.client("topic set a --unset retention.ms --dry-run"), 0, "not counted");
+    assert_says(node.client("topic delete b --dry-run"), 1, "does not exist");
+    assert_eq!(json_of(node.client("topic describe a")), before);
+}
+
+#[test]
+fn a_topic_says_what_it_loses() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    dry_runs_change_no_topic(&node);
+    let trim = node.client("topic trim a --before 1970-01-01T00:00:15Z");
+    assert_says(trim, 0, "deleted 25 of 30 records (about ");
+    assert_says(node.client("topic set a --keep-for 1d"), 0, "deletes 0 of 5 records from");
+    assert_eq!(said(node.client("topic set a --keep-for 2d"), 0), "");
+    let said = said(node.client("topic set a --keep-for 1"), 0);
+    assert!(said.contains("--keep-for 1 has no unit, and means 1 second:"), "{said}");
+    assert!(said.contains("the new retention deletes 5 of 5 records"), "{said}");
+}
+
+#[test]
+#[ignore = "needs the last release"]
+fn a_released_server_executes_no_dry_run() {
+    let scratch = Scratch::new();
+    let serve = cairnlog("serve --listen 127.0.0.1:0 --http 127.0.0.1:0", &scratch.log());
+    dry_runs_change_no_topic(&Node::start_ready(&mut of_program(&released(), &serve)));
+}
+
+#[test]
+fn a_stream_says_what_it_loses() {
+    let scratch = Scratch::new();
+    let log = scratch.log();
+    let streams = StreamLog::open(&log, Config::with_segment_bytes(1 << 20)).unwrap();
+    let past_ms = now_ms() - 10 * 86_400_000;
+    streams.log().set_wall_clock(move || past_ms);
+    streams.create("a", StreamSettings::default()).unwrap();
+    streams.append("a", &["0123456789"; 30]).unwrap();
+    streams.close().unwrap();
+    text(feed(&mut cairnlog("append --stream a", &log), "0123456789\n".repeat(70).as_bytes()));
+
+    let before = contents(&log);
+    for (flags, records) in [
+        ("set a --keep-for 1w", 30),
+        ("set a --keep-for 2w", 0),
+        ("set a --keep-for 1w --keep-bytes 900B", 30),
+        ("set a --keep-for 1w --keep-bytes 500B", 50),
+        ("trim a --before 40", 40),
+        ("delete a", 100),
+    ] {
+        assert_eq!(would_delete(cairnlog(&format!("stream {flags}"), &log)), records, "{flags}");
+    }
+    let preview = answer(&mut cairnlog("stream set a --keep-for 1w --dry-run", &log));
+    let expected = "would delete 30 of 100 records (about 300 B) from the stream \"a\" now\n";
+    assert!(preview.starts_with(expected.as_bytes()));
+    assert_says(cairnlog("stream trim a --before 101 --dry-run", &log), 1, "ends at offset 100");
+    assert_says(cairnlog("stream set a --expire-idle 1h --dry-run", &log), 0, "whole stream");
+    assert!(contents(&log) == before);
+
+    assert_says(cairnlog("stream trim a --before 10", &log), 0, "deleted 10 of 100 records");
+    assert_says(cairnlog("stream set a --keep-for 1w", &log), 0, "deletes 20 of 90 records");
+    assert_says(cairnlog("stream delete a", &log), 0, "from the stream \"a\"");
+}
+
+#[test]
+fn the_trim_of_a_log_deletes_what_its_dry_run_says() {
+    let scratch = Scratch::new();
+    let log = scratch.log();
+    append(&log, lines_of(1..50_001));
+    let before = contents(&log);
+    let preview = json_of(cairnlog("trim --before 30000 --dry-run", &log));
+    assert_says(cairnlog("trim --before 60000 --dry-run", &log), 2, "ends at LSN 50001");
+    assert!(contents(&log) == before);
+
+    let output = cairnlog("trim --before 30000 --format json", &log).output().unwrap();
+    assert!(complaint(&output).contains(&format!("deleted {} records", preview["records"])));
+    let result: Value = serde_json::from_str(&text(output)).unwrap();
+    assert_eq!(result["first_lsn"], preview["first_lsn"]);
+}
+
+#[test]
+fn a_small_number_without_a_unit_gets_a_warning() {
+    let scratch = Scratch::new();
+    let file = scratch.path().join("serve.toml");
+    std::fs::write(&file, "retain_seconds = 30\nkafka_keep_for = 3600\nundo_seconds = '30s'\n")
+        .unwrap();
+    let mut check = bare("config check --retain-bytes 100 --dir log --config");
+    check.arg(&file).env("CAIRNLOG_RETAIN_DISK_BYTES", "8").current_dir(scratch.path());
+    let said = said(check, 0);
+    assert_eq!(said.matches("has no unit").count(), 3, "{said}");
+    let in_file = "`retain_seconds = 30` in the configuration file has no unit, and means 30 sec";
+    for expected in [in_file, "--retain-bytes 100 has", "CAIRNLOG_RETAIN_DISK_BYTES=8 has"] {
+        assert!(said.contains(expected), "{said}");
+    }
+    serve(&scratch, &["--config", file.to_str().unwrap()]).wait_for_log(&["warning", in_file]);
+}
