@@ -59,7 +59,7 @@ const ORDERED_FOLDERS: &[OrderedFolder] = &[
 const HTTP: &[&[&str]] = &[
     &["health", "wire"],
     &["common"],
-    &["access"],
+    &["access", "token_warnings"],
     &["cors"],
     &["durable", "s2"],
     &["issued", "metering"],
