@@ -38,6 +38,7 @@ use parking_lot::Mutex;
 use crate::node::LocalNode;
 use crate::status::report::{LoadedTokens, LogStatus, Role, Status};
 use crate::traffic::Traffic;
+use crate::traffic::changes::ChangeLog;
 use logs::Logs;
 use memory::ClientMemory;
 use refusals::Refusals;
@@ -56,6 +57,7 @@ pub(crate) struct Process {
     refusals: Arc<Refusals>,
     /// Counts the clients of all front ends.
     pub(crate) traffic: Arc<Traffic>,
+    pub(crate) change_log: Arc<ChangeLog>,
     /// The logs besides log 1.
     pub(crate) logs: Arc<Logs>,
     /// Empty until the program registers its handler.

@@ -11,7 +11,7 @@ use axum::http::header::USER_AGENT;
 use axum::http::{Method, Request, Response};
 use bytes::Bytes;
 use cairnlog_replication::frontend::{
-    ClientAccount, ConnectionMeter, Frontend, NodeStreams, Permissions, RequestKind,
+    ClientAccount, ConnectionMeter, Frontend, NodeStreams, Permissions, RequestKind, Requester,
     StartedRequests,
 };
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
@@ -34,6 +34,8 @@ pub(super) struct Meter {
 pub(super) struct MeteredRequest {
     account: Arc<ClientAccount>,
     started: StartedRequests,
+    /// The client, for the log of changes.
+    pub(super) requester: Option<Requester>,
 }
 
 impl Meter {
@@ -61,7 +63,7 @@ impl Meter {
         let account = Arc::clone(connection.account());
         let bytes = measure(request.body_mut(), &account, ClientAccount::add_received);
         let started = account.start(kind_of(frontend, request), 1, bytes, Instant::now());
-        Some(MeteredRequest { account, started })
+        Some(MeteredRequest { account, started, requester: connection.requester() })
     }
 }
 

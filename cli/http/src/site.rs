@@ -21,7 +21,7 @@ use axum::http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use axum::routing::{MethodFilter, MethodRouter, on};
 use cairnlog_kafka::operator::Operator;
 use cairnlog_replication::frontend::{
-    AccessPolicy, Caller, ConsumerFilter, Frontend, NodeStreams, Permissions, Resources,
+    AccessPolicy, Caller, ConsumerFilter, Frontend, NodeStreams, Permissions, Requester, Resources,
     TokenFileError, https_settings,
 };
 use hyper::service::Service;
@@ -248,10 +248,11 @@ impl Site {
         } else {
             let granted = self.authorize_request(caller, &mut request).await;
             let permissions = granted.as_ref().ok().map(|granted| &granted.permissions);
-            let metered =
+            let mut metered =
                 meter.start(self.streams.get(), api.frontend(), permissions, &mut request);
+            let requester = metered.as_mut().and_then(|metered| metered.requester.take());
             let reply = match granted {
-                Ok(granted) => self.call_api(api, caller, granted, request).await,
+                Ok(granted) => self.call_api(api, caller, granted, requester, request).await,
                 Err(http_error) => Err(http_error),
             };
             let mut response = reply.unwrap_or_else(|http_error| api.error_response(http_error));
@@ -304,11 +305,12 @@ impl Site {
         api: Api,
         caller: Caller,
         granted: Granted,
+        requester: Option<Requester>,
         request: Request<Body>,
     ) -> Reply {
         let Granted { permissions, has_token_in_url } = granted;
         let policy = &self.config.access;
-        let streams = self.streams()?;
+        let streams = &self.streams()?.with_requester(requester);
         let resources = &self.config.resources;
         let context =
             Context { streams, resources, access: policy, permissions: &permissions, caller };

@@ -7,8 +7,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairnlog_replication::frontend::{
-    AccessPolicy, ConsumerFilter, MemoryBudget, NodeMonitor, NodeStreams, Permission, Permissions,
-    Reservation, Resources,
+    AccessPolicy, ConsumerFilter, Frontend, MemoryBudget, NodeMonitor, NodeStreams, Permission,
+    Permissions, Requester, Reservation, Resources,
 };
 use cairnlog_replication::{ClientError, StreamError, StreamInfo};
 use parking_lot::Mutex;
@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use super::cluster::{Address, Cluster, View, logs_of};
 use super::configs::Retention;
+use super::names::{partition_of_stream, topic_of_stream};
 use super::refusal::{Refusal, needs_operator};
 use super::topic_ids::KnownIds;
 use super::wire::ErrorCode;
@@ -205,6 +206,10 @@ impl Broker {
 pub(super) struct Client {
     pub(super) broker: Arc<Broker>,
     pub(super) peer: IpAddr,
+    /// Operators use other protocols than Kafka's.
+    pub(super) frontend: Frontend,
+    /// The id in the header of the request. Empty for Produce, Fetch and EndTxn, and for operators.
+    pub(super) client_id: String,
     /// A later connection to this node has a greater number.
     pub(super) connection: u64,
     /// The index of the listener at which it has connected.
@@ -218,6 +223,14 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn streams(&self) -> &NodeStreams {
         &self.broker.streams
+    }
+
+    /// For changes of the topic that has this stream. The server logs them with this client.
+    pub(super) fn streams_for_change(&self, stream: &str) -> NodeStreams {
+        let permissions = self.permissions.as_ref().ok();
+        let requester = Requester::new(self.frontend, self.peer, permissions, &self.client_id);
+        let topic = topic_of_stream(partition_of_stream(stream).0);
+        self.streams().with_requester(Some(requester.with_topic(topic.as_deref())))
     }
 
     pub(super) fn view(&self) -> View {

@@ -197,6 +197,8 @@ impl Running {
         let client = Client {
             broker: Arc::clone(&self.broker),
             peer,
+            frontend: Frontend::Kafka,
+            client_id: String::new(),
             connection: self.broker.next_connection.fetch_add(1, Ordering::SeqCst),
             listener,
             own_address: advertised.unwrap_or_else(arrived_at),

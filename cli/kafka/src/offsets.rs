@@ -153,7 +153,7 @@ async fn trim(client: &Client, stream: &str, offset: i64) -> Result<u64, Refusal
     };
     if first > info.sequences.start {
         let part = StreamAppend::to(stream).identified(info.id).trimming(first);
-        client.streams().append(&[part], Ack::Quorum).await?;
+        client.streams_for_change(stream).append(&[part], Ack::Quorum).await?;
     }
     Ok(first.max(info.sequences.start))
 }

@@ -21,7 +21,7 @@ use super::remnants;
 use super::restoring::{is_restoring, restoring_refusal};
 use super::topics::{
     Topic, check_count, check_policy, log_retention, look_up, obstacle_to_keys, part_for, store,
-    store_with_keys, warn_of_settings, with_count,
+    store_addition, store_with_keys, warn_of_settings, with_count,
 };
 use super::wire::ErrorCode;
 
@@ -154,7 +154,7 @@ impl Partitions {
             by_log.entry(info.log.max(1)).or_default().push(part_for(info).deleting());
         }
         while let Some((_, parts)) = by_log.pop_last() {
-            store(&client.broker, &self.stream, &parts).await?;
+            store(client, &self.stream, &parts).await?;
         }
 
         let mut event = Event::new(EventKind::TopicDeleted)
@@ -223,7 +223,7 @@ impl Partitions {
             let part = StreamAppend::to(name).creating_new(first.settings.clone());
             parts.push(part.configuring(options));
         }
-        store(broker, &self.stream, &parts).await
+        store_addition(broker, &self.stream, &parts).await
     }
 
     fn cannot_shrink(&self) -> Refusal {
@@ -242,12 +242,13 @@ impl Partitions {
     /// Changes the settings from `before`, which [`Partitions::configs`] has returned.
     pub(super) async fn configure(
         &self,
-        broker: &Broker,
+        client: &Client,
         before: &Configs,
         after: &Configs,
         edit: Edit<'_>,
         is_dry_run: bool,
     ) -> Result<(), Refusal> {
+        let broker = &client.broker;
         // The settings include the content type, in which a restore keeps its progress.
         self.check_not_restoring()?;
         check_policy(broker, after, self.first.log)?;
@@ -273,9 +274,9 @@ impl Partitions {
         if lacks_keys && obstacle.is_none() {
             let keyed =
                 self.changed_parts(&change, &noted, &guards, Some(keys::options_of(after)))?;
-            remarks.extend(store_with_keys(broker, &self.stream, &keyed, &plain).await?);
+            remarks.extend(store_with_keys(client, &self.stream, &keyed, &plain).await?);
         } else {
-            store(broker, &self.stream, &plain).await?;
+            store(client, &self.stream, &plain).await?;
             // A topic that was compacted before has had its warning.
             remarks.extend(obstacle.filter(|_| !before.is_compacted()).map(str::to_owned));
         }

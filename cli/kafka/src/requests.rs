@@ -141,7 +141,7 @@ impl Session {
                 reply(&header, &response)
             }
             request => {
-                let client = self.client.clone();
+                let client = Client { client_id: header.client_id.clone(), ..self.client.clone() };
                 let groups = Arc::clone(&self.groups);
                 return Box::pin(async move {
                     let _memory = memory;

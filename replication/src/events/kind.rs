@@ -317,6 +317,13 @@ kinds! {
     77 => TopicDeleted: Info, "topic_deleted", "a topic was deleted";
     /// The tokens in the token file have changed. `tokens`.
     78 => TokensReloaded: Info, "tokens_reloaded", "this node uses a changed token file";
+    /// A client of this node has set a limit, trimmed or deleted. `action`; `stream`, `basin` or
+    /// `log`; the new limits; `outcome`, `protocol`, `address`; `token` and `client_id` if known.
+    79 => DestructiveChange: Info, "destructive_change", "a client set a limit, trimmed or deleted";
+    /// Such changes have exceeded the rate limit of their event. `changes`.
+    80 => ChangesOmitted: Info, "changes_omitted", "there were too many changes to log each one";
+    /// The changed token file lacks tokens that this node has accepted so far. `tokens`, `names`.
+    81 => TokensRemoved: Warn, "tokens_removed", "the clients of these tokens are now refused";
 }
 
 /// Number of kinds.

@@ -25,6 +25,7 @@ use crate::client::options::Ack;
 use crate::client::streams::{AppendedToStreams, appended_from_response};
 use crate::node::LocalNode;
 use crate::node::append::TimedResponse;
+use crate::traffic::changes::StreamChanges;
 use crate::wire::request::{Outcome, Sequence};
 
 impl NodeStreams {
@@ -39,6 +40,28 @@ impl NodeStreams {
     /// [`ClientError::Stream`] if a stream refuses its part, or if the streams are in several logs.
     /// Other errors report whether the append may have been stored.
     pub async fn append(
+        &self,
+        appends: &[StreamAppend<'_>],
+        ack: Ack,
+    ) -> Result<AppendedToStreams, ClientError> {
+        let mut found = StreamChanges::default();
+        if self.has_requester() {
+            for part in appends {
+                // This node's replica may lag. The front ends themselves skip what has no effect.
+                found.add(part, |_| None);
+            }
+        }
+        let changes = self.begin_changes(found.into_changes());
+        let result = self.append_to_log_of_streams(appends, ack).await;
+        match &result {
+            Ok(appended) if appended.lsns.is_empty() => changes.discard(),
+            Ok(_) => changes.succeed(),
+            Err(error) => changes.fail(error.outcome()),
+        }
+        result
+    }
+
+    async fn append_to_log_of_streams(
         &self,
         appends: &[StreamAppend<'_>],
         ack: Ack,

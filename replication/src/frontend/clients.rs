@@ -1,10 +1,11 @@
 //! Gives front ends the server's count of clients and requests, and names clients by their tokens.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::node_streams::NodeStreams;
 use super::permissions::Permissions;
-use crate::traffic::{ClientList, ConnectionMeter, Frontend, Traffic};
+use crate::traffic::{ClientList, ConnectionMeter, Frontend, Requester, Traffic};
 
 impl NodeStreams {
     /// Where all front ends count their clients. `None` if the server no longer exists.
@@ -31,11 +32,32 @@ impl ConnectionMeter {
         permissions: Option<&Permissions>,
         client_id: &str,
     ) {
-        let of_file = permissions.and_then(Permissions::file_token);
-        let token = match permissions.and_then(Permissions::issued_token) {
-            Some(issued) => Some(issued.id.as_str()),
-            None => of_file.as_ref().map(|token| token.name.as_str()),
-        };
-        self.set_client(frontend, token, client_id);
+        with_token_name(permissions, |token| self.set_client(frontend, token, client_id));
     }
+}
+
+impl Requester {
+    /// The client at `address`. `permissions` is `None` if it was refused.
+    #[must_use]
+    pub fn new(
+        frontend: Frontend,
+        address: IpAddr,
+        permissions: Option<&Permissions>,
+        client_id: &str,
+    ) -> Requester {
+        with_token_name(permissions, |token| Requester::named(frontend, address, token, client_id))
+    }
+}
+
+/// Lends the name of the client's token to `use_name`, which saves a copy for each request.
+fn with_token_name<T>(
+    permissions: Option<&Permissions>,
+    use_name: impl FnOnce(Option<&str>) -> T,
+) -> T {
+    let of_file = permissions.and_then(Permissions::file_token);
+    let token = match permissions.and_then(Permissions::issued_token) {
+        Some(issued) => Some(issued.id.as_str()),
+        None => of_file.as_ref().map(|token| token.name.as_str()),
+    };
+    use_name(token)
 }

@@ -176,7 +176,7 @@ pub use crate::protocol::history::HistoryPosition;
 #[doc(hidden)]
 pub use crate::traffic::{
     ClientAccount, ClientList, ClientReport, ConnectionMeter, Frontend, FrontendCounts,
-    LATENCY_BOUNDS, RequestCounts, RequestKind, StartedRequests, Traffic,
+    LATENCY_BOUNDS, RequestCounts, RequestKind, Requester, StartedRequests, Traffic,
 };
 #[doc(inline)]
 pub use crate::transport::https_settings;

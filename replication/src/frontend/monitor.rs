@@ -17,8 +17,11 @@ use crate::server::Process;
 use crate::server::handle::Server;
 use crate::status::report::{LoadedTokens, Status};
 use crate::status::settings::SharedSettings;
-use crate::traffic::Traffic;
+use crate::traffic::{Traffic, shorten};
 use crate::wire::usage::DiskUsage;
+
+/// The event `tokens_removed` has at most this many names.
+const REMOVED_NAMES_MAX: usize = 50;
 
 /// Replaces each entry of the status field `streams.overruled`. The entries are warnings that
 /// contain stream names.
@@ -115,6 +118,14 @@ impl NodeMonitor {
         let tokens = file.count() as u64;
         let shared = SharedSettings::tokens(tokens, &fingerprint);
         self.share_settings(vec![(SharedSettings::TOKENS, shared)]);
+
+        let removed = file.take_removed();
+        if !removed.is_empty() {
+            let names: Vec<&str> =
+                removed.iter().take(REMOVED_NAMES_MAX).map(|name| shorten(name)).collect();
+            let event = Event::new(EventKind::TokensRemoved).number("tokens", removed.len() as u64);
+            self.emit(event.text("names", names.join(",")));
+        }
 
         let mut reported = process.token_file.lock();
         if let Some(previous) = &*reported {

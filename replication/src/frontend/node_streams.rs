@@ -32,6 +32,8 @@ use crate::server::Process;
 use crate::server::handle::Server;
 use crate::server::node_client::DEADLINE;
 use crate::status::parsed::ParsedStatus;
+use crate::traffic::Requester;
+use crate::traffic::changes::{Change, PendingChanges};
 use crate::wire::prefix::Scan;
 
 /// The streams of a cluster, for a front end in the process of a node. [`Server::streams`] returns
@@ -44,6 +46,8 @@ pub struct NodeStreams {
     handles: Arc<LogHandles>,
     /// The consumers that descriptions must have.
     pub(super) consumers: ConsumerFilter,
+    /// The client whose changes are logged.
+    requester: Option<Requester>,
 }
 
 #[derive(Debug)]
@@ -86,7 +90,7 @@ impl Server {
             issued_tokens: TokenCache::new(),
             runtime: Handle::current(),
         });
-        NodeStreams { handles, consumers: ConsumerFilter::All }
+        NodeStreams { handles, consumers: ConsumerFilter::All, requester: None }
     }
 }
 
@@ -95,7 +99,31 @@ impl NodeStreams {
     /// select. By default, descriptions have all consumers.
     #[must_use]
     pub fn with_consumers(&self, consumers: ConsumerFilter) -> NodeStreams {
-        NodeStreams { handles: Arc::clone(&self.handles), consumers }
+        let requester = self.requester.clone();
+        NodeStreams { handles: Arc::clone(&self.handles), consumers, requester }
+    }
+
+    /// A clone that logs each change that sets a limit, trims or deletes, with this client. An
+    /// append with records is searched only for trims.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_requester(&self, requester: Option<Requester>) -> NodeStreams {
+        let consumers = self.consumers.clone();
+        NodeStreams { handles: Arc::clone(&self.handles), consumers, requester }
+    }
+
+    /// Call this before the changes are submitted, so that they get logged.
+    pub(super) fn begin_changes(&self, changes: Vec<Change>) -> PendingChanges {
+        if !changes.is_empty()
+            && let Ok(process) = self.process()
+        {
+            return process.change_log.begin(self.requester.as_ref(), changes);
+        }
+        PendingChanges::default()
+    }
+
+    pub(super) fn has_requester(&self) -> bool {
+        self.requester.is_some()
     }
 
     /// Watches a stream for changes. Call [`StreamWatch::changed`] before the read, and await its

@@ -15,7 +15,7 @@ use cairnlog_engine::Epoch;
 use cairnlog_engine::format::version::{
     LEVEL_COMPACTION, LEVEL_PRODUCER_BATCHES, LEVEL_SKIPS, LEVEL_TRANSACTIONS,
 };
-use cairnlog_engine::internals::{DueOperation, Prerequisite};
+use cairnlog_engine::internals::{ConsumerFilter, DueOperation, Prerequisite};
 use cairnlog_engine::streams::{LogList, ReplicaStreams, StreamAppend, StreamError, StreamInfo};
 
 use super::error::RequestError;
@@ -52,6 +52,14 @@ impl Log {
     /// Whether the log has this stream, as far as this node knows.
     pub(crate) fn has_stream(&self, name: &str) -> bool {
         self.streams.get().is_some_and(|streams| streams.has(name))
+    }
+
+    /// The stream as the next append will find it, without its consumers. `None` unless this node
+    /// leads and its table is complete, so this never waits for the disk.
+    pub(crate) fn peek_at_stream(&self, name: &str) -> Option<StreamInfo> {
+        let epoch = self.led()?;
+        let streams = self.streams.get().filter(|streams| streams.led() == epoch)?;
+        streams.info_with(name, &ConsumerFilter::None).0.ok()
     }
 
     /// See [`ReplicaStreams::has_same_start_and_mode`]. False until the table is loaded.

@@ -31,7 +31,8 @@ use super::session::{NextFrame, receive};
 use crate::admission::{Append, Content};
 use crate::node::append::{SubmittedAppend, TimedResponse, no_response};
 use crate::node::{Log, failure};
-use crate::traffic::{RequestKind, StartedRequests};
+use crate::traffic::changes::{ChangeLog, PendingChanges, StreamChanges};
+use crate::traffic::{RequestKind, Requester, StartedRequests};
 use crate::transport::{LaneReceiver, LaneSender, TransportError};
 use crate::wire::messages::{Request, Response};
 use crate::wire::request::{Failure, Outcome, Reason};
@@ -60,6 +61,7 @@ enum PendingResponse {
         response: oneshot::Receiver<TimedResponse>,
         /// For each append of the group, the number of its records.
         record_counts: Vec<usize>,
+        changes: PendingChanges,
     },
 }
 
@@ -74,7 +76,7 @@ struct QueuedResponse {
 /// Serves a lane for appends, starting with its first request. `budget` is the memory reserved for
 /// that request.
 pub(super) async fn serve(
-    log: &Arc<Log>,
+    mut lane: Lane<'_>,
     client: &Arc<Client>,
     request: Request,
     budget: RequestBudget,
@@ -85,9 +87,9 @@ pub(super) async fn serve(
     let (queue, queue_receiver) = channel(PENDING_GROUPS_MAX);
     let responding =
         tokio::spawn(send_responses(Arc::clone(client), format, sender, queue_receiver));
+    let log = lane.log;
     let mut ending = log.site.ending.subscribe();
     let limits = &log.site.config.engine;
-    let mut lane = Lane { log, appender: log.new_lane(), refusal: None };
     let account = client.meter.account();
     let start = |count, bytes| account.start(RequestKind::Append, count, bytes, Instant::now());
 
@@ -192,14 +194,21 @@ fn extend_group(
 }
 
 /// Submits the appends of one lane in order.
-struct Lane<'a> {
+pub(super) struct Lane<'a> {
     log: &'a Arc<Log>,
+    change_log: &'a Arc<ChangeLog>,
+    requester: Option<Requester>,
     appender: OrderedAppender,
     /// Set when an append is refused: the failure that all later appends get (LANE-1).
     refusal: Option<Failure>,
 }
 
-impl Lane<'_> {
+impl<'a> Lane<'a> {
+    pub(super) fn new(log: &'a Arc<Log>, change_log: &'a Arc<ChangeLog>, client: &Client) -> Self {
+        let requester = client.meter.requester();
+        Lane { log, change_log, requester, appender: log.new_lane(), refusal: None }
+    }
+
     /// Submits a group. If the log refuses the group, resubmits its appends individually, so that
     /// those before the offending append still succeed.
     async fn submit(&mut self, group: Group) -> Vec<PendingResponse> {
@@ -208,18 +217,18 @@ impl Lane<'_> {
         while let Some(group) = groups.pop_front() {
             let result = match &self.refusal {
                 Some(failure) => Err(failure.clone()),
-                None => submit_group(self.log, &self.appender, &group).await,
+                None => self.submit_group(&group).await,
             };
             let append_count = group.record_counts.len();
             match result {
-                Ok(SubmittedAppend { response, is_refused }) => {
+                Ok((SubmittedAppend { response, is_refused, .. }, changes)) => {
                     if is_refused {
                         let text = "this append was not attempted, because an earlier append in \
                                     the same pipeline was rejected";
                         self.refusal = Some(failure(Outcome::Retryable, Reason::Invalid, text));
                     }
                     let record_counts = group.record_counts;
-                    responses.push(PendingResponse::Submitted { response, record_counts });
+                    responses.push(PendingResponse::Submitted { response, record_counts, changes });
                 }
                 // The group may have been stored, so its appends must not be submitted again.
                 Err(failure) if failure.outcome == Outcome::Unknown => {
@@ -241,25 +250,49 @@ impl Lane<'_> {
         }
         PendingResponse::Refused(failure)
     }
+
+    /// Also returns the changes that are to be logged when the group has its response.
+    async fn submit_group(
+        &self,
+        group: &Group,
+    ) -> Result<(SubmittedAppend, PendingChanges), Failure> {
+        let log = self.log;
+        let mut found = StreamChanges::default();
+        let mut parts = Vec::with_capacity(group.parts.len());
+        for part in &group.parts {
+            parts.push(parse_part(part, |part| found.add(part, |name| log.peek_at_stream(name)))?);
+        }
+        let changes = self.change_log.begin(self.requester.as_ref(), found.into_changes());
+
+        let content = if parts.is_empty() {
+            Content::Records { records: &group.records, expected_lsn: group.expected_lsn }
+        } else {
+            Content::Streams(&parts)
+        };
+        let append =
+            Append { ack: group.ack, sequence: group.sequence, content, bytes: group.bytes };
+        match log.submit(log.responder(), &self.appender, append).await {
+            Ok(submitted) if submitted.has_write && !submitted.is_refused => {
+                Ok((submitted, changes))
+            }
+            Ok(submitted) => {
+                changes.discard();
+                Ok((submitted, PendingChanges::default()))
+            }
+            Err(failure) => {
+                changes.fail(failure.outcome);
+                Err(failure)
+            }
+        }
+    }
 }
 
-async fn submit_group(
-    log: &Arc<Log>,
-    appender: &OrderedAppender,
-    group: &Group,
-) -> Result<SubmittedAppend, Failure> {
-    let parts = group.parts.iter().map(parse_part).collect::<Result<Vec<_>, Failure>>()?;
-    let content = if parts.is_empty() {
-        Content::Records { records: &group.records, expected_lsn: group.expected_lsn }
-    } else {
-        Content::Streams(&parts)
-    };
-    let append = Append { ack: group.ack, sequence: group.sequence, content, bytes: group.bytes };
-    log.submit(log.responder(), appender, append).await
-}
-
-fn parse_part(part: &StreamPart) -> Result<StreamAppend<'_>, Failure> {
-    let append = part.parse().map_err(|text| failure(Outcome::Final, Reason::Invalid, text))?;
+fn parse_part(
+    part: &StreamPart,
+    inspect: impl FnOnce(&StreamAppend<'_>),
+) -> Result<StreamAppend<'_>, Failure> {
+    let append =
+        part.parse(inspect).map_err(|text| failure(Outcome::Final, Reason::Invalid, text))?;
     if append.sets_logs() {
         let text = "an append cannot change the list of logs: use `log add` or `log set`";
         return Err(failure(Outcome::Final, Reason::Invalid, text));
@@ -293,7 +326,7 @@ async fn send_responses(
 
         let responses = match pending {
             PendingResponse::Refused(failure) => vec![Response::Failed(failure)],
-            PendingResponse::Submitted { mut response, record_counts } => {
+            PendingResponse::Submitted { mut response, record_counts, changes } => {
                 let received = match response.try_recv() {
                     Err(TryRecvError::Empty) => {
                         flush(&client, &mut sender, &mut frames).await?;
@@ -309,6 +342,7 @@ async fn send_responses(
                 };
                 let TimedResponse { mut response, time_ms } =
                     received.unwrap_or_else(|| no_response().into());
+                log_changes(changes, &response);
                 if let (ResponseFormat::Timed, Some(time_ms)) = (format, time_ms) {
                     response = TimedAppended::add_time(response, time_ms);
                 }
@@ -330,6 +364,14 @@ async fn send_responses(
         if frames.len() >= RESPONSES_PER_WRITE {
             flush(&client, &mut sender, &mut frames).await?;
         }
+    }
+}
+
+fn log_changes(changes: PendingChanges, response: &Response) {
+    match response {
+        Response::Failed(failure) => changes.fail(failure.outcome),
+        Response::StreamRefused(_) => changes.discard(),
+        _ => changes.succeed(),
     }
 }
 

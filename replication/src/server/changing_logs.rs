@@ -21,13 +21,14 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Process;
-use super::memory::ClientMemory;
+use super::memory::{Client, ClientMemory};
 use crate::driver::node_status::list_of;
 use crate::events::{Event, EventKind};
 use crate::lineage::random;
 use crate::node::config::Coordination;
 use crate::node::{CommittedLogs, Log, failure};
 use crate::protocol::members::MembershipChange;
+use crate::traffic::changes::{Action, Change};
 use crate::transport::{LOG_MAX, LOGS_VERSION};
 use crate::wire::messages::Response;
 use crate::wire::request::{Failure, Outcome, Reason};
@@ -193,7 +194,11 @@ impl Process {
     }
 
     /// Changes the retention limits of a log, unless the request is a dry run.
-    pub(super) async fn set_log(&self, request: &LogLimits) -> Result<LogChange, Failure> {
+    pub(super) async fn set_log(
+        &self,
+        request: &LogLimits,
+        client: &Client,
+    ) -> Result<LogChange, Failure> {
         let _changing = self.logs.changing.lock().await;
         let (log, mut list) = self.current_list().await?;
         let Some(entry) = list.logs.iter_mut().find(|entry| entry.number == request.log) else {
@@ -210,7 +215,16 @@ impl Process {
         entry.retain_bytes = changed_limit(entry.retain_bytes, request.retain_bytes);
         let effects = dry_run::effects_of_limits(entry, &self.node_of(request.log).status());
         if request.confirm {
-            self.append_new_list(log, &mut list).await?;
+            let change = Change::of_log(Action::SetRetention, request.log).with_limits(&[
+                ("retain_seconds", entry.retain_seconds),
+                ("retain_bytes", entry.retain_bytes),
+            ]);
+            let pending = self.change_log.begin(client.meter.requester().as_ref(), vec![change]);
+            if let Err(failure) = self.append_new_list(log, &mut list).await {
+                pending.fail(failure.outcome);
+                return Err(failure);
+            }
+            pending.succeed();
         }
         Ok(LogChange { logs: vec![request.log], is_done: request.confirm, effects })
     }

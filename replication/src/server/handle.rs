@@ -30,6 +30,7 @@ use crate::node::opening::{
 use crate::node::{Host, LocalNode};
 use crate::status::report::{Status, VERSION};
 use crate::traffic::Traffic;
+use crate::traffic::changes::ChangeLog;
 use crate::transport::{Endpoint, TransportError};
 
 /// Maximum number of lanes (QUIC streams with requests) that are served at once, for all clients
@@ -116,6 +117,7 @@ impl Server {
             memory,
             refusals,
             traffic,
+            change_log: Arc::new(ChangeLog::new(Arc::clone(&event_sink))),
             logs,
             administration,
             token_file: Arc::default(),

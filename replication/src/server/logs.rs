@@ -142,6 +142,7 @@ impl Process {
             memory: Arc::clone(&self.memory),
             refusals: Arc::clone(&self.refusals),
             traffic: Arc::clone(&self.traffic),
+            change_log: Arc::clone(&self.change_log),
             logs: Arc::clone(&self.logs),
             administration: Arc::clone(&self.administration),
             token_file: Arc::clone(&self.token_file),

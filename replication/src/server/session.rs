@@ -219,7 +219,8 @@ async fn serve_lane(
     let form = request.record_form();
     let response = match request {
         Request::Append { .. } | Request::AppendToStreams(_) | Request::TimedAppend(_) => {
-            return appending::serve(log, client, request, budget, sender, receiver).await;
+            let lane = appending::Lane::new(log, &process.change_log, client);
+            return appending::serve(lane, client, request, budget, sender, receiver).await;
         }
         Request::Read(wanted) | Request::WholeRead(wanted) => {
             drop(budget);
@@ -328,7 +329,7 @@ async fn serve_json(
         JsonRequest::Logs => list_logs(log, sender).await,
         // A change of the logs continues if its client disconnects.
         JsonRequest::AddLogs(logs) => Ok(json_response(process.add_logs(&logs).await)),
-        JsonRequest::SetLog(limits) => Ok(json_response(process.set_log(&limits).await)),
+        JsonRequest::SetLog(limits) => Ok(json_response(process.set_log(&limits, client).await)),
 
         JsonRequest::Claim { wanted, wait_ms } => {
             run(sender, log.claim_for_client(wanted, wait_ms)).await

@@ -61,6 +61,7 @@ impl Server {
         // Acquiring all permits waits for every request to finish. This needs a timeout, because
         // readers that follow the log, and appends without a quorum, never finish.
         drop(timeout(GRACE_PERIOD, site.request_permits.acquire_many(LANES_MAX)).await);
+        self.process.change_log.report_omitted();
 
         // Stop the event loops before closing the connections. Otherwise a node of a two-replica
         // cluster would see its peer disappear, and try to continue alone.

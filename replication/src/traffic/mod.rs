@@ -1,6 +1,6 @@
 //! Counts what the clients of a server do, in all protocols: for each front end (`counters`), and
 //! for each client (`account`). A client is one combination of front end, token, client id and IP
-//! address, so its short-lived connections add up.
+//! address, so its short-lived connections add up. `changes` logs who limits, trims or deletes.
 //!
 //! Invariants
 //!  TRAFFIC-1. A connection takes the lock of the table only when its client changes. Test:
@@ -12,6 +12,7 @@
 //! ends limit, and [`DEPARTED_MAX`] others. The next sweep comes when the table has doubled.
 
 mod account;
+pub(crate) mod changes;
 mod counters;
 mod report;
 #[cfg(test)]
@@ -25,6 +26,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 pub use self::account::{ClientAccount, StartedRequests};
+pub use self::changes::Requester;
 use self::counters::Counters;
 pub use self::counters::{Frontend, FrontendCounts, LATENCY_BOUNDS, RequestCounts, RequestKind};
 pub use self::report::{ClientList, ClientReport};
@@ -57,6 +59,17 @@ struct Identity {
     token: Option<String>,
     client_id: String,
     address: IpAddr,
+}
+
+impl Identity {
+    fn new(frontend: Frontend, address: IpAddr, token: Option<&str>, client_id: &str) -> Identity {
+        Identity {
+            frontend,
+            token: token.map(|token| shorten(token).to_owned()),
+            client_id: shorten(client_id).to_owned(),
+            address,
+        }
+    }
 }
 
 impl Traffic {
@@ -157,12 +170,7 @@ impl ConnectionMeter {
             return;
         }
 
-        let identity = Arc::new(Identity {
-            frontend,
-            token: token.map(str::to_owned),
-            client_id: client_id.to_owned(),
-            address: self.address,
-        });
+        let identity = Arc::new(Identity::new(frontend, self.address, token, client_id));
         self.account.disconnect();
         self.account = self.traffic.account_of(&identity);
         self.account.connect();
@@ -176,7 +184,7 @@ impl Drop for ConnectionMeter {
     }
 }
 
-fn shorten(name: &str) -> &str {
+pub(crate) fn shorten(name: &str) -> &str {
     let mut length = name.len().min(NAME_BYTES_MAX);
     while !name.is_char_boundary(length) {
         length -= 1;

@@ -38,13 +38,18 @@ impl StreamPart {
         StreamPart { description: append.description(), records: records.collect() }
     }
 
-    /// The append that this part describes. The leader validates its envelopes later.
+    /// The append that this part describes. The leader validates its envelopes later. `inspect`
+    /// gets the append before its records are added.
     ///
     /// # Errors
     /// A message, if the description or the length of an envelope is invalid.
     #[cfg(feature = "server")]
-    pub(crate) fn parse(&self) -> Result<StreamAppend<'_>, String> {
+    pub(crate) fn parse(
+        &self,
+        inspect: impl FnOnce(&StreamAppend<'_>),
+    ) -> Result<StreamAppend<'_>, String> {
         let mut append = StreamAppend::described(&self.description)?;
+        inspect(&append);
         let form = form_of(&append);
         if form == RecordForm::Body {
             return Ok(append.records(&self.records));

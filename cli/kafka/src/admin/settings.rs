@@ -219,7 +219,7 @@ async fn alter<'a>(
         let before = partitions.configs(&client.broker);
         let mut after = before.clone();
         let edit = edit(&mut after)?;
-        partitions.configure(&client.broker, &before, &after, edit, is_dry_run).await
+        partitions.configure(client, &before, &after, edit, is_dry_run).await
     };
     let (error_code, error_message) = outcome(altered.await);
     AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }

@@ -12,14 +12,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_replication::frontend::{NodeMonitor, Permission, Permissions};
+use cairnlog_replication::frontend::{Frontend, NodeMonitor, Permission, Permissions};
 use serde::Serialize;
 use serde_json::{Value, from_value};
 use tokio::runtime::Handle;
 
 pub use self::clients::ListClients;
 use self::clients::ListOwnClients;
-use self::groups::{DeleteGroup, DescribeGroup, ListGroups, ListMembers, SeekGroup};
+use self::groups::{
+    DeleteGroup, DescribeGroup, ListGroups, ListMembers, PreviewDeleteGroup, SeekGroup,
+};
 use self::request::Call;
 pub use self::request::{OperatorError, OperatorErrorKind, Request};
 use self::topics::{ChangeTopic, DescribeTopic, ListTopics};
@@ -54,14 +56,15 @@ impl Operator {
         operator
     }
 
-    /// Handles the request of the client at `peer`, here or at the leader.
+    /// Handles the request of the web UI at `peer`, here or at the leader.
     pub async fn ask<R: Request>(
         &self,
         permissions: &Permissions,
         peer: IpAddr,
         request: &R,
     ) -> Result<R::Response, OperatorError> {
-        let call = Call { token: permissions.to_forwarded(), ..Call::of(request) };
+        let call =
+            Call { token: permissions.to_forwarded(), is_from_web: true, ..Call::of(request) };
         // Boxed, so that the caller's future does not have the size of all handlers.
         R::decode(&Box::pin(self.route(call, peer)).await?)
     }
@@ -105,6 +108,8 @@ impl Operator {
             connection: 0,
             broker: Arc::clone(&self.broker),
             peer,
+            frontend: if call.is_from_web { Frontend::Http } else { Frontend::Native },
+            client_id: String::new(),
             listener: 0,
             own_address: Address { host: String::new(), port: 0 },
             permissions: Ok(Permissions::of_forwarded(call.token)),
@@ -145,6 +150,9 @@ impl Operator {
             DeleteGroup::NAME => {
                 encode(groups::change::delete(&self.groups, client, from_value(request)?).await)
             }
+            PreviewDeleteGroup::NAME => encode(
+                groups::change::preview_delete(&self.groups, client, from_value(request)?).await,
+            ),
             ListTransactions::NAME => encode(transactions::list(client).await),
             FindOldest::NAME => {
                 encode(transactions::find_oldest(client, from_value(request)?).await)

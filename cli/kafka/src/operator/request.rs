@@ -45,6 +45,9 @@ pub(super) struct Call {
     pub(super) token: Option<Token>,
     /// The address of the client, if a node has forwarded the request.
     pub(super) peer: Option<IpAddr>,
+    /// Whether the client uses the web UI, and not the native protocol.
+    #[serde(default)]
+    pub(super) is_from_web: bool,
 }
 
 impl Call {
@@ -55,6 +58,7 @@ impl Call {
             for_leader: R::FOR_LEADER,
             token: None,
             peer: None,
+            is_from_web: false,
         }
     }
 

@@ -27,6 +27,7 @@ use crate::client::options::Ack;
 use crate::frontend::log_handle::LogHandle;
 use crate::frontend::notes::Note;
 use crate::frontend::{NodeStreams, Operation, Permissions};
+use crate::traffic::changes::{Action, Change};
 
 const PAGE_STREAMS: usize = 1000;
 const SINGLE_DELETIONS_MAX: usize = 100;
@@ -60,6 +61,8 @@ impl NodeStreams {
         permissions.check_basin(Operation::DeleteBasin, name)?;
         let note = self.basin_note(name).await?;
         self.end_creation_on_demand(&note).await?;
+        // After an error some streams may be deleted, so every early return has an unknown outcome.
+        let deletion = self.begin_changes(vec![Change::of_basin(Action::Delete, name)]);
 
         let prefix = prefix_of(name);
         let mut after = None;
@@ -71,11 +74,13 @@ impl NodeStreams {
 
             // If another request has completed the deletion, these streams are not the basin's.
             if self.reread_basin_note(&note).await?.is_none() {
+                deletion.succeed();
                 return Ok(());
             }
             self.delete_streams(&page).await?;
         }
         self.notes(FOLDER).delete(&note).await?;
+        deletion.succeed();
         Ok(())
     }
 

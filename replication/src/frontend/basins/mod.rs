@@ -26,6 +26,7 @@ pub use self::error::BasinError;
 use super::notes::Note;
 use super::{NodeStreams, Operation, Permissions, ROOT_BASIN, now_ms};
 use crate::client::error::ClientError;
+use crate::traffic::changes::{Action, Change, Limit, key_limits};
 
 /// The folder of the notes.
 const FOLDER: &str = "basins";
@@ -213,7 +214,7 @@ impl NodeStreams {
             let current = parse(&note)?;
             let config = change(current.config);
             let has_changed = config != current.config;
-            if !has_changed || self.notes(FOLDER).replace(&note, &to_text(config)).await? {
+            if !has_changed || self.replace_config(&note, current.config, config).await? {
                 let basin = BasinInfo { config, ..current };
                 return Ok(ReconfiguredBasin { basin, has_changed });
             }
@@ -224,6 +225,28 @@ impl NodeStreams {
             "other requests have changed the basin {name:?} {ATTEMPTS_MAX} times during this one, \
              and nothing was stored: retry the request"
         ))))
+    }
+
+    /// Returns false if the note was changed or deleted since it was read.
+    async fn replace_config(
+        &self,
+        note: &Note,
+        current: BasinConfig,
+        config: BasinConfig,
+    ) -> Result<bool, ClientError> {
+        let limits = default_limits(config);
+        let mut changes = Vec::new();
+        if limits != default_limits(current) {
+            changes.push(Change::of_basin(Action::SetDefaults, &note.name).with_limits(&limits));
+        }
+        let changes = self.begin_changes(changes);
+        let result = self.notes(FOLDER).replace(note, &to_text(config)).await;
+        match &result {
+            Ok(true) => changes.succeed(),
+            Ok(false) => changes.discard(),
+            Err(error) => changes.fail(error.outcome()),
+        }
+        result
     }
 
     /// The note of a basin that must have been created.
@@ -271,6 +294,17 @@ fn is_valid_name(name: &str) -> bool {
 /// The prefix of the names of a basin's streams.
 fn prefix_of(basin: &str) -> String {
     format!("{basin}/")
+}
+
+/// The limits that a basin gives to its new streams.
+fn default_limits(config: BasinConfig) -> Vec<Limit> {
+    let defaults = config.stream_defaults;
+    let mut limits = vec![
+        ("retain_seconds", defaults.retain_seconds),
+        ("delete_empty_seconds", defaults.delete_empty_seconds),
+    ];
+    limits.extend(key_limits(defaults.keys));
+    limits
 }
 
 fn to_text(config: BasinConfig) -> String {

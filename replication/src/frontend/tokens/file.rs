@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use serde_json::json;
 
 use super::{Expiry, Token, TokenFileError, Tokens, hash_of, hashes_are_equal};
@@ -22,6 +22,8 @@ type TokenTable = RwLock<HashMap<String, Arc<Token>>>;
 pub(crate) struct TokenFile {
     path: PathBuf,
     tokens: Arc<TokenTable>,
+    /// The tokens at the start, or at the last call of [`TokenFile::take_removed`].
+    reported: Mutex<HashMap<String, Arc<Token>>>,
 }
 
 /// Refers to whichever entry of a token file has a certain secret. The default refers to none.
@@ -47,8 +49,10 @@ impl TokenHandle {
 
 impl TokenFile {
     pub(crate) fn open(path: &Path) -> Result<TokenFile, TokenFileError> {
-        let file = TokenFile { path: path.to_owned(), tokens: Arc::default() };
+        let file =
+            TokenFile { path: path.to_owned(), tokens: Arc::default(), reported: Mutex::default() };
         file.reload()?;
+        file.reported.lock().clone_from(&file.tokens.read());
         Ok(file)
     }
 
@@ -58,6 +62,17 @@ impl TokenFile {
         let tokens = in_file.map(|token| (token.sha256.clone(), Arc::new(token))).collect();
         *self.tokens.write() = tokens;
         Ok(())
+    }
+
+    /// The sorted names of the tokens whose secrets have left the file since the last call.
+    pub(crate) fn take_removed(&self) -> Vec<String> {
+        let tokens = self.tokens.read();
+        let mut reported = self.reported.lock();
+        let removed = reported.values().filter(|token| !tokens.contains_key(&token.sha256));
+        let mut names: Vec<String> = removed.map(|token| token.name.clone()).collect();
+        names.sort_unstable();
+        reported.clone_from(&tokens);
+        names
     }
 
     /// The number of tokens, with the expired ones.

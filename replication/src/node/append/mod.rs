@@ -81,6 +81,8 @@ pub(crate) struct SubmittedAppend {
     pub(crate) response: oneshot::Receiver<TimedResponse>,
     /// Whether a stream has rejected the append, for example because a condition failed.
     pub(crate) is_refused: bool,
+    /// False if the append changes nothing, or is a duplicate.
+    pub(crate) has_write: bool,
 }
 
 /// The result of [`Log::admit`].
@@ -258,7 +260,7 @@ impl Log {
                         be stored";
             return Err(failure(Outcome::Unknown, Reason::NotLeading(None), text));
         }
-        Ok(SubmittedAppend { response, is_refused })
+        Ok(SubmittedAppend { response, is_refused, has_write })
     }
 
     /// Runs the admitter until it has decided, and does what its decision requires.

@@ -306,7 +306,7 @@ async fn configure(
         }
     }
     warnings.extend(after.remark_on_retention().filter(|_| has_retention));
-    topic.configure(&client.broker, &before, &after, edit, false).await?;
+    topic.configure(client, &before, &after, edit, false).await?;
     Ok(warnings)
 }
 
@@ -351,7 +351,7 @@ async fn trim(
     if parts.is_empty() {
         return Ok(Vec::new());
     }
-    topics::store(&client.broker, &topic.stream, &parts).await?;
+    topics::store(client, &topic.stream, &parts).await?;
 
     let mut warnings = Vec::new();
     if topic.configs(&client.broker).keeps_last_values() {

@@ -1,0 +1,142 @@
+//! Finds the changes to log in the parts of an append.
+//!
+//! A part shows its changes only in its description, which is JSON and part of the protocol.
+
+use std::collections::BTreeMap;
+
+use cairnlog_engine::streams::{KeyOptions, StreamAppend, StreamInfo, StreamSettings};
+use serde::Deserialize;
+use serde_json::Value as Json;
+
+use super::{Action, Change, Limit};
+use crate::events::Value;
+
+/// An event has the names of at most this many streams.
+const NAMES_MAX: usize = 10;
+/// The leader may not have validated a name yet.
+const NAME_CHARS_MAX: usize = 1024;
+
+/// The changes of one append. Equal changes share an event, as those of a topic's partitions do.
+#[derive(Default)]
+pub(crate) struct StreamChanges(BTreeMap<(Action, Vec<Limit>), Streams>);
+
+/// The streams with the same change.
+#[derive(Default)]
+struct Streams {
+    names: Vec<String>,
+    count: u64,
+    /// The trim point in the first stream.
+    before: Option<u64>,
+}
+
+impl StreamChanges {
+    /// Adds the changes of a part. `look` may return the present state of a stream, so that changes
+    /// without an effect are left out.
+    ///
+    /// If the part has records already, only its trims are found.
+    pub(crate) fn add(
+        &mut self,
+        part: &StreamAppend<'_>,
+        look: impl FnOnce(&str) -> Option<StreamInfo>,
+    ) {
+        // A plain append ends here.
+        if !part.frees_space() && !part.needs_preparation() {
+            return;
+        }
+        let Some(stream) = part.stream_name() else { return };
+        let description: Json = serde_json::from_str(&part.description()).unwrap_or_default();
+        let changes = description["changes"].as_array().map(Vec::as_slice).unwrap_or_default();
+        // A new stream has nothing to lose.
+        if changes.iter().any(|change| change.get("create_new").is_some()) {
+            return;
+        }
+
+        let present = look(stream);
+        let trims = changes.iter().map(|change| &change["trim"]).chain([&description["trim_hint"]]);
+        let before = trims.filter_map(|trim| trim["first_sequence"].as_u64()).max();
+        let start = present.as_ref().map_or(0, |info| info.sequences.start);
+        if before.is_some_and(|before| before > start) {
+            self.insert(Action::Trim, Vec::new(), stream, before);
+        }
+        for change in changes {
+            if change.as_str() == Some("delete") {
+                self.insert(Action::Delete, Vec::new(), stream, None);
+            }
+            for (action, limits) in limits_in(change) {
+                if present.as_ref().is_none_or(|info| limits_of(info, action) != limits) {
+                    self.insert(action, limits, stream, None);
+                }
+            }
+        }
+    }
+
+    fn insert(&mut self, action: Action, limits: Vec<Limit>, stream: &str, before: Option<u64>) {
+        let streams = self.0.entry((action, limits)).or_default();
+        streams.count += 1;
+        streams.before = streams.before.or(before);
+        if streams.names.len() < NAMES_MAX {
+            streams.names.push(stream.chars().take(NAME_CHARS_MAX).collect());
+        }
+    }
+
+    pub(crate) fn into_changes(self) -> Vec<Change> {
+        let mut changes = Vec::new();
+        for ((action, limits), Streams { names, count, before }) in self.0 {
+            let Some((first, others)) = names.split_first() else { continue };
+            let mut fields = vec![("stream", Value::Text(first.clone()))];
+            if !others.is_empty() {
+                fields.push(("streams", Value::Number(count)));
+                fields.push(("other_streams", Value::Text(others.join(","))));
+            }
+            let change = Change { action, fields }.with_limits(&limits);
+            changes.push(change.with_limits(&[("before", before)]));
+        }
+        changes
+    }
+}
+
+/// The limits that one entry of a description sets.
+fn limits_in(change: &Json) -> Vec<(Action, Vec<Limit>)> {
+    let mut found = Vec::new();
+    if let Some(Ok(settings)) = change.get("set").map(StreamSettings::deserialize) {
+        found.push((Action::SetRetention, retention_limits(&settings)));
+    }
+    let options = &change["configure"];
+    if let Some(keys) = options.get("keys") {
+        // `null` turns the option off.
+        let keys = Option::<KeyOptions>::deserialize(keys).unwrap_or_default();
+        found.push((Action::SetKeyCompaction, key_limits(keys)));
+    }
+    if let Some(seconds) = options.get("delete_empty_seconds") {
+        found.push((Action::SetDeleteOnEmpty, vec![("delete_empty_seconds", seconds.as_u64())]));
+    }
+    found
+}
+
+/// The present values of the limits that `action` sets.
+fn limits_of(info: &StreamInfo, action: Action) -> Vec<Limit> {
+    match action {
+        Action::SetRetention => retention_limits(&info.settings),
+        Action::SetKeyCompaction => key_limits(info.options.keys),
+        Action::SetDeleteOnEmpty => {
+            vec![("delete_empty_seconds", info.options.delete_empty_seconds)]
+        }
+        Action::SetDefaults | Action::Trim | Action::Delete => Vec::new(),
+    }
+}
+
+fn retention_limits(settings: &StreamSettings) -> Vec<Limit> {
+    vec![
+        ("retain_seconds", settings.retain_seconds),
+        ("retain_bytes", settings.retain_bytes),
+        ("expire_idle_seconds", settings.expire_idle_seconds),
+        ("expire_at_ms", settings.expire_at_ms),
+    ]
+}
+
+pub(crate) fn key_limits(keys: Option<KeyOptions>) -> Vec<Limit> {
+    vec![
+        ("key_lag_seconds", keys.map(|keys| keys.lag_seconds)),
+        ("tombstone_seconds", keys.map(|keys| keys.tombstone_seconds)),
+    ]
+}
