@@ -191,7 +191,7 @@ pub(crate) struct ServeArgs {
     /// --undo-seconds. With `on`, a leader turns compaction on for all nodes of its log, once they
     /// all support it. There is no way back: older versions can no longer open or back up the log.
     /// `off` pauses compaction and erasure on this node. [default: compact if it was turned on]
-    #[arg(long, value_enum, ignore_case = true)]
+    #[arg(long, alias = "gc", value_enum, ignore_case = true)]
     pub(crate) compact: Option<Switch>,
     /// Like `--compact on --kafka-compact`, but only for a cluster or single server that is created
     /// with this setting. An existing one stays as it is, also if this node joins it. No effect
@@ -202,7 +202,7 @@ pub(crate) struct ServeArgs {
     /// support compression: older versions cannot continue such a backup, and open the directory
     /// only after `cairnlog unpack`. [default: compress the segments if a server of 0.1.3 or later
     /// has created the directory, but not the backup]
-    #[arg(long, value_enum, ignore_case = true)]
+    #[arg(long, alias = "compress", value_enum, ignore_case = true)]
     pub(crate) pack: Option<Switch>,
     /// Recycle the files of deleted segments. Deleted records stay readable in such a file until
     /// they are overwritten. With `off`, the files are deleted.
