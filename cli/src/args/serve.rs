@@ -95,9 +95,9 @@ pub(crate) struct ServeArgs {
     /// transaction can delay `read_committed` consumers for this long. Set it on all nodes.
     #[arg(long, value_name = "SECONDS", default_value = "1h", value_parser = seconds(1..=24 * 86_400))]
     pub(crate) kafka_transaction_timeout_max: u64,
-    /// Directory with the TLS certificate of this node. `cairnlog cert dev` creates it as `node-N`.
-    /// Without it, the server uses a temporary certificate, and accepts only clients on this
-    /// machine.
+    /// Directory with the TLS certificate of this node. `cairnlog cert create` writes it as
+    /// `node-N`. Without it, the server uses a temporary certificate, and accepts only clients on
+    /// this machine.
     #[arg(long, value_name = "DIR")]
     pub(crate) tls_dir: Option<PathBuf>,
     /// File with the access tokens for the HTTP API, the web UI and Kafka clients, created by

@@ -19,7 +19,8 @@
 //!
 //! Bounds: memory holds the longest line and the appends in flight, whose number `local` or the
 //! client limits. A stream in a directory, or with `--buffer`, `--key` or `--topic`, has one batch
-//! in flight. At the limit the command stops reading, so the pipe fills up and applies backpressure to its writer.
+//! in flight. At the limit the command stops reading, so the pipe fills up and applies backpressure
+//! to its writer.
 
 mod buffer;
 mod copies;

@@ -4,12 +4,12 @@
 //!  CONFIG-1. `serve` with only the printed file has the same configuration.
 //!            Test: `config_is_what_serve_reads` in tests/commands/directory.rs.
 
+use cairnlog_http::token_warnings;
 use cairnlog_replication::certificates_in;
 use cairnlog_replication::frontend::Tokens;
 use toml::Value;
 
 use super::serve::configuration;
-use super::token::wildcard_warnings;
 use crate::args::{ConfigArgs, ServeArgs, Setting, settings};
 use crate::exit::Failure;
 use crate::output;
@@ -24,7 +24,7 @@ fn check(args: &ServeArgs) -> Result<(), Failure> {
     configuration::from_args(args)?;
     if let Some(path) = &args.token_file {
         let file = Tokens::read(path).map_err(|error| error.to_string())?;
-        for text in file.tokens.iter().flat_map(wildcard_warnings) {
+        for text in file.tokens.iter().flat_map(token_warnings) {
             output::print_message(format_args!("warning: {text}"));
         }
     }

@@ -1,6 +1,6 @@
 //! `--topic` and `--prefix`: prints the records of several streams in the order of their appends.
 //!
-//! A *round* describes the streams, and prints them up to these ends. `--follow` repeats that.
+//! Each round describes the streams, and prints them up to these ends. `--follow` repeats that.
 //!
 //! Bounds: [`STREAMS_MAX`] streams. Their records in memory have [`BUFFER_BYTES_MAX`] together, and
 //! one more record for each stream.
