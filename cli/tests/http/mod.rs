@@ -3,3 +3,4 @@
 mod durable;
 pub(crate) mod s2;
 mod web_ui;
+mod web_ui_search;

@@ -11,18 +11,18 @@ use crate::common::serving::{Node, eventually, serve};
 use crate::common::{Scratch, add_token, answer, bare};
 
 /// An HTTP client of one node.
-struct Browser<'a> {
+pub(super) struct Browser<'a> {
     node: &'a Node,
     token: Option<&'a str>,
 }
 
 impl Browser<'_> {
-    fn of(node: &Node) -> Browser<'_> {
+    pub(super) fn of(node: &Node) -> Browser<'_> {
         Browser { node, token: None }
     }
 
     /// Returns the status and the body of the response.
-    fn send(&self, method: &str, path: &str, body: &str) -> (u16, String) {
+    pub(super) fn send(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let authorization = self.token.map(|token| format!("Authorization: Bearer {token}\r\n"));
         let headers = authorization.unwrap_or_default() + "Content-Type: application/json\r\n";
         let response =
@@ -31,7 +31,7 @@ impl Browser<'_> {
     }
 
     /// Retries a request while the cluster is unavailable, and returns the JSON of its response.
-    fn succeed(&self, method: &str, path: &str, body: &str) -> Value {
+    pub(super) fn succeed(&self, method: &str, path: &str, body: &str) -> Value {
         eventually(path, || match self.send(method, path, body) {
             (200, body) => Ok(serde_json::from_str(&body).unwrap()),
             (503, reason) => Err(reason),
@@ -39,7 +39,7 @@ impl Browser<'_> {
         })
     }
 
-    fn get(&self, route: &str, query: &[(&str, &str)]) -> Value {
+    pub(super) fn get(&self, route: &str, query: &[(&str, &str)]) -> Value {
         let encode = |(name, value): &(&str, &str)| {
             format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC))
         };
@@ -47,7 +47,7 @@ impl Browser<'_> {
         self.succeed("GET", &format!("/page/api/{route}?{}", query.join("&")), "")
     }
 
-    fn append(&self, parts: &Value) {
+    pub(super) fn append(&self, parts: &Value) {
         self.succeed("POST", "/v1/log/append", &parts.to_string());
     }
 

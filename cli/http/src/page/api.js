@@ -60,13 +60,14 @@ export async function get(path, parameters, signal, headers = {}) {
 }
 
 /**
+ * Sends JSON, and returns the JSON of the response. Unlike `change`, it waits for a token.
  * @param {string} path
- * @param {string} contentType
- * @param {string} body
+ * @param {unknown} content
+ * @param {AbortSignal} [signal]
  */
-export async function post(path, contentType, body) {
-    const headers = { "content-type": contentType };
-    await request(path, { method: "POST", headers, body, timeout_ms: WRITE_TIMEOUT_MS });
+export async function post(path, content, signal) {
+    const headers = { "content-type": "application/json" };
+    return JSON.parse(await request(path, { method: "POST", headers, body: JSON.stringify(content), signal, timeout_ms: WRITE_TIMEOUT_MS }));
 }
 
 /**

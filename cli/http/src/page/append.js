@@ -7,10 +7,13 @@ import { byId, setText, typedById } from "./dom.js";
 
 const form = typedById("append", HTMLFormElement);
 const field = typedById("append-text", HTMLTextAreaElement);
+const key = typedById("append-key", HTMLInputElement);
+const headers = typedById("append-headers", HTMLTextAreaElement);
+const inputs = [field, key, headers];
 const button = typedById("append-button", HTMLButtonElement);
 const result = byId("append-result");
 
-/** @type {Map<string, string>} Texts that were not sent yet, by stream: a text must not reach another stream. */
+/** @type {Map<string, string[]>} Texts that were not sent yet, by stream: a text must not reach another stream. */
 const drafts = new Map();
 /** @type {Stream | null} */
 let stream = null;
@@ -25,15 +28,16 @@ export const isJson = (contentType) => contentType?.split(";")[0].trim().toLower
  */
 export function showAppend(shown, whenAppended = () => {}) {
     if (shown?.name !== stream?.name) {
-        if (stream) drafts.set(stream.name, field.value);
-        field.value = (shown && drafts.get(shown.name)) ?? "";
+        if (stream) drafts.set(stream.name, inputs.map((input) => input.value));
+        const draft = shown && drafts.get(shown.name);
+        inputs.forEach((input, at) => (input.value = draft?.[at] ?? ""));
         report("");
     }
     stream = shown;
     onAppended = whenAppended;
     form.hidden = !stream;
     const isClosed = Boolean(stream?.closed);
-    for (const part of [field, button]) part.hidden = isClosed;
+    for (const part of [...inputs, button]) part.hidden = isClosed;
     if (isClosed) report("This stream is closed, and accepts no more records.");
 }
 
@@ -45,15 +49,19 @@ function report(text, isError = false) {
 }
 
 /**
- * The URL of a stream. Browsers resolve the path segments `.` and `..`, so that a record would reach another stream.
- * @param {string} name
+ * A record for `v1/log/append`. Throws if it is empty, or a header is not valid.
+ * @param {string} keyText Empty for a record without a key.
+ * @param {string} headerLines
+ * @param {string} body
  */
-function addressOf(name) {
-    const parts = name.split("/");
-    if (parts.includes(".") || parts.includes("..")) {
-        throw new Error("A browser cannot append to a stream with . or .. as a part of its name. Use `cairnlog append`.");
-    }
-    return `v1/stream/${parts.map(encodeURIComponent).join("/")}`;
+export function recordOf(keyText, headerLines, body) {
+    const pairs = headerLines.split("\n").filter((line) => line.trim() !== "").map((line) => {
+        const [, name, value] = /^\s*([^:]*[^:\s])\s*: ?(.*)$/s.exec(line) ?? [];
+        if (name === undefined) throw new Error(`The header “${line}” is not valid: write it as “name: value”.`);
+        return [name, value];
+    });
+    if (keyText === "" && pairs.length === 0 && body === "") throw new Error("The record is empty.");
+    return { key: keyText || undefined, headers: pairs, body };
 }
 
 /**
@@ -61,16 +69,14 @@ function addressOf(name) {
  * @param {string} text
  */
 async function append({ name, content_type }, text) {
-    const address = addressOf(name);
-    const type = content_type ?? "application/octet-stream";
-    if (!isJson(type)) return post(address, type, text);
+    const isJsonStream = isJson(content_type);
     try {
-        JSON.parse(text);
+        if (isJsonStream) JSON.parse(text);
     } catch (error) {
         throw new Error(`This is not valid JSON: ${messageOf(error)}`, { cause: error });
     }
-    // The server stores each element of an array as a record.
-    return post(address, type, `[${text}]`);
+    const record = recordOf(key.value, headers.value, isJsonStream ? text.trim() : text);
+    await post("v1/log/append", [{ stream: name, records: [record] }]);
 }
 
 form.addEventListener("submit", async (event) => {

@@ -7,7 +7,6 @@
  * @property {[name: string, value: string][]} fields The key, or the argument of a command.
  * @property {[name: string, value: string | null][]} headers The first headers.
  * @property {number} moreHeaders The number of the other headers.
- * @property {boolean} isCut Whether anything was left out.
  */
 
 import { element } from "./dom.js";
@@ -17,7 +16,7 @@ import { markedText } from "./text.js";
 /** The S2 API sends the key as a first header with this name, in base64. */
 const KEY_HEADER = btoa("cairnlog-key");
 const HEADERS_MAX = 32;
-/** Only this much of a key, or of a header's name or value, is shown and searched. */
+/** Only this much of a key, or of a header's name or value, is shown. */
 const TEXT_BYTES_MAX = 256;
 
 /**
@@ -38,7 +37,6 @@ export function envelopeOf({ headers = [], null_headers = [], body = "", tombsto
         fields: key === null ? [] : [["key", readable(key)]],
         headers: shown.map(([name, value], index) => [readable(name), null_headers.includes(firstOther + index) ? null : readable(value)]),
         moreHeaders,
-        isCut: moreHeaders > 0 || [key ?? "", ...shown.flat()].some((text) => atob(text).length > TEXT_BYTES_MAX),
     };
 }
 
@@ -50,7 +48,7 @@ export function envelopeOf({ headers = [], null_headers = [], body = "", tombsto
 function commandEnvelope(command, body) {
     /** @type {[string, string]} */
     const argument = command === "trim" ? ["before offset", number(bigEndian(body))] : ["fencing token", readable(body) || "(none)"];
-    return { label: `${command} command`, fields: [argument], headers: [], moreHeaders: 0, isCut: false };
+    return { label: `${command} command`, fields: [argument], headers: [], moreHeaders: 0 };
 }
 
 /** @param {string} base64 */
@@ -59,26 +57,20 @@ const bigEndian = (base64) => Array.from(atob(base64)).reduce((sum, byte) => sum
 /**
  * The start of a key, or of a header's name or value: as text, or in hex if it is not valid UTF-8.
  * @param {string} base64
+ * @param {number} [size] The size of the whole, if `base64` is only its start.
  */
-function readable(base64) {
+export function readable(base64, size) {
     const binary = atob(base64);
+    size ??= binary.length;
     const kept = Uint8Array.from(binary.slice(0, TEXT_BYTES_MAX), (character) => character.charCodeAt(0));
-    const isCut = kept.length < binary.length;
-    const rest = isCut ? `… (${bytes(binary.length)})` : "";
+    const isCut = kept.length < size;
+    const rest = isCut ? `… (${bytes(size)})` : "";
     try {
         // The last character may be cut.
         return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(kept, { stream: isCut }) + rest;
     } catch {
         return `0x${Array.from(kept, (byte) => byte.toString(16).padStart(2, "0")).join("")}${rest}`;
     }
-}
-
-/**
- * The texts of an envelope that the filter searches.
- * @param {Envelope} envelope
- */
-export function envelopeTexts({ label, fields, headers }) {
-    return [label ?? "", ...[...fields, ...headers].map(([name, value]) => `${name}: ${value ?? "null"}`)];
 }
 
 /**

@@ -4,7 +4,8 @@
 // #streams&prefix=TEXT&open=PREFIX&open=…    the tree of streams
 // #consumers&search=TEXT                     all consumers
 // #topics, #groups, #clients                 these lists, also with &search=TEXT
-// #topic=NAME, #group=NAME                   one topic, one group
+// #topic=NAME&key=KEY&text=TEXT              one topic, also with &from=TIME and &until=TIME
+// #group=NAME                                one group
 // #disk&prefix=TEXT                          what fills the disks
 // #stream=NAME&record=OFFSET&filter=TEXT     one stream
 
@@ -50,8 +51,13 @@ export const linkToDisk = (prefix) => `#disk${field("prefix", prefix)}`;
  */
 export const linkToList = (view, search) => `#${view}${field("search", search)}`;
 
-/** @param {string} name */
-export const linkToTopic = (name) => `#topic=${encodeURIComponent(name)}`;
+/**
+ * @param {string} name
+ * @param {Record<string, string>} search
+ */
+export function linkToTopic(name, search = {}) {
+    return `#topic=${encodeURIComponent(name)}${Object.entries(search).map(([part, value]) => field(part, value)).join("")}`;
+}
 
 /** @param {string} name */
 export const linkToGroup = (name) => `#group=${encodeURIComponent(name)}`;

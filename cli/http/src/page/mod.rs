@@ -1,10 +1,11 @@
 //! The web UI: its static files, and the private API that only the web UI uses. To read and append
-//! records, the web UI calls the public APIs below `/v1`.
+//! whole records, the web UI calls the public APIs below `/v1`.
 
 mod cluster;
 mod disk;
 mod files;
 mod operator;
+mod search;
 mod streams;
 mod tree;
 
@@ -15,7 +16,7 @@ use cairnlog_kafka::operator::topics::{ChangeTopic, ListTopics};
 use cairnlog_kafka::operator::{ListClients, Operator};
 
 pub(super) use self::files::File;
-use self::operator::{ask, change, describe_group, describe_topic};
+use self::operator::{ask, change, choose_partition, describe_group, describe_topic, receive_json};
 use super::common::request::check_query_encoding;
 use super::common::{Context, HttpError, Reply, response};
 use super::monitoring::Monitor;
@@ -27,6 +28,7 @@ const CLIENTS_MAX: usize = 500;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     ChangeTopic,
+    ChoosePartition,
     Clients,
     Cluster,
     Consumers,
@@ -35,6 +37,7 @@ pub(super) enum Route {
     Group,
     Groups,
     Lag,
+    Search,
     SeekGroup,
     Topic,
     Topics,
@@ -45,6 +48,7 @@ impl Route {
     pub(super) fn at(path: &str) -> Option<Route> {
         Some(match path {
             "/page/api/change-topic" => Route::ChangeTopic,
+            "/page/api/choose-partition" => Route::ChoosePartition,
             "/page/api/clients" => Route::Clients,
             "/page/api/cluster" => Route::Cluster,
             "/page/api/consumers" => Route::Consumers,
@@ -53,6 +57,7 @@ impl Route {
             "/page/api/group" => Route::Group,
             "/page/api/groups" => Route::Groups,
             "/page/api/lag" => Route::Lag,
+            "/page/api/search" => Route::Search,
             "/page/api/seek-group" => Route::SeekGroup,
             "/page/api/topic" => Route::Topic,
             "/page/api/topics" => Route::Topics,
@@ -63,10 +68,12 @@ impl Route {
 
     fn check_method(self, method: &Method) -> Result<(), HttpError> {
         let is_change = matches!(self, Route::ChangeTopic | Route::DeleteGroup | Route::SeekGroup);
-        if is_change && method != Method::POST {
+        // Keys and cursors can be too long for a URL.
+        let has_body = is_change || matches!(self, Route::ChoosePartition | Route::Search);
+        if has_body && method != Method::POST {
             return Err(HttpError::method_not_allowed("POST"));
         }
-        if !is_change && method != Method::GET && method != Method::HEAD {
+        if !has_body && method != Method::GET && method != Method::HEAD {
             return Err(HttpError::method_not_allowed("GET, HEAD"));
         }
         Ok(())
@@ -88,6 +95,7 @@ pub(super) async fn respond(
 
     let json = match route {
         Route::ChangeTopic => change::<ChangeTopic>(context, operator, &head, body).await?,
+        Route::ChoosePartition => choose_partition(context, &head, body).await?,
         Route::Clients => ask(context, operator, &ListClients { max: CLIENTS_MAX }).await?,
         Route::Cluster => cluster::describe(monitor, context.permissions).await,
         Route::Consumers => streams::describe(context, uri).await?,
@@ -96,6 +104,12 @@ pub(super) async fn respond(
         Route::Group => describe_group(context, operator, uri).await?,
         Route::Groups => ask(context, operator, &ListGroups {}).await?,
         Route::Lag => streams::rank_consumers(context, uri).await?,
+        Route::Search => {
+            // `_received` keeps the memory of the request reserved during the search.
+            let (request, _received) =
+                receive_json(context, &head, body, search::REQUEST_BYTES_MAX).await?;
+            search::step(context, operator, request).await?
+        }
         Route::SeekGroup => change::<SeekGroup>(context, operator, &head, body).await?,
         Route::Topic => describe_topic(context, operator, uri).await?,
         Route::Topics => ask(context, operator, &ListTopics::default()).await?,

@@ -7,11 +7,14 @@ use axum::http::{StatusCode, Uri};
 use cairnlog_kafka::operator::groups::DescribeGroup;
 use cairnlog_kafka::operator::topics::DescribeTopic;
 use cairnlog_kafka::operator::{Operator, OperatorError, OperatorErrorKind, Request};
-use cairnlog_kafka::topic_stream;
-use cairnlog_replication::frontend::Permission;
+use cairnlog_kafka::{RESTORING_TYPE, Topic, partition_for_key, stream_of_partition, topic_stream};
+use cairnlog_replication::frontend::{Permission, StreamUse, now_ms};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::streams::parameter;
+use crate::common::body::ReceivedBody;
 use crate::common::request::header;
 use crate::common::{Context, HttpError, body};
 
@@ -37,6 +40,7 @@ pub(super) async fn describe_topic(
     let stream = topic_stream(&topic).map_err(HttpError::bad_request)?;
     let mut json = ask(context, operator, &DescribeTopic { topic }).await?;
     json["may_change"] = context.permissions.allows(Permission::Manage, &stream).into();
+    json["may_append"] = context.permissions.allows(Permission::Append, &stream).into();
     Ok(json)
 }
 
@@ -59,6 +63,46 @@ pub(super) async fn change<R: Request + Send>(
     head: &Parts,
     content: Body,
 ) -> Result<Value, HttpError> {
+    let (request, _received) = receive_json::<R>(context, head, content, CHANGE_BYTES_MAX).await?;
+    ask(context, operator, &request).await
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ChoosePartition {
+    topic: String,
+    key: Option<String>,
+}
+
+/// The partition to which a record with this key belongs.
+pub(super) async fn choose_partition(
+    context: &Context<'_>,
+    head: &Parts,
+    content: Body,
+) -> Result<Value, HttpError> {
+    let (ChoosePartition { topic, key }, _received) =
+        receive_json(context, head, content, CHANGE_BYTES_MAX).await?;
+    let first = topic_stream(&topic).map_err(HttpError::bad_request)?;
+    context.permissions.check(Permission::Append, &first)?;
+    let info = context.streams.look(&first, StreamUse::Look).await?;
+    if info.settings.has_type(RESTORING_TYPE) {
+        let message = "`cairnlog restore` has not finished the topic";
+        return Err(HttpError::new(StatusCode::CONFLICT, message));
+    }
+    // The time spreads the records without a key over the partitions.
+    let key = key.unwrap_or_else(|| now_ms().to_string());
+    let count = Topic::of(&info).partitions.cast_unsigned();
+    let partition = partition_for_key(key.as_bytes(), count).cast_signed();
+    Ok(json!({"partition": partition, "stream": stream_of_partition(&first, partition)}))
+}
+
+/// Returns the decoded request, and the body, which holds its part of the memory budget.
+pub(super) async fn receive_json<T: DeserializeOwned>(
+    context: &Context<'_>,
+    head: &Parts,
+    content: Body,
+    bytes_max: usize,
+) -> Result<(T, ReceivedBody), HttpError> {
     // A page of another origin can send this type only after a preflight request, which these
     // routes refuse.
     if header(&head.headers, "content-type")? != Some("application/json") {
@@ -67,17 +111,17 @@ pub(super) async fn change<R: Request + Send>(
     }
     let memory = context.resources.request_memory();
     let received = body::receive(memory, &head.headers, content).await?;
-    if received.bytes().len() > CHANGE_BYTES_MAX {
-        let message = format!("the request body exceeds the limit of {CHANGE_BYTES_MAX} bytes");
+    if received.bytes().len() > bytes_max {
+        let message = format!("the request body exceeds the limit of {bytes_max} bytes");
         return Err(HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, message));
     }
-    let request: R = serde_json::from_slice(received.bytes()).map_err(|error| {
+    let request = serde_json::from_slice(received.bytes()).map_err(|error| {
         HttpError::bad_request(format!("the request body is not valid: {error}"))
     })?;
-    ask(context, operator, &request).await
+    Ok((request, received))
 }
 
-fn http_error(error: OperatorError) -> HttpError {
+pub(super) fn http_error(error: OperatorError) -> HttpError {
     let status = match error.kind {
         OperatorErrorKind::Denied => StatusCode::FORBIDDEN,
         OperatorErrorKind::Missing => StatusCode::NOT_FOUND,

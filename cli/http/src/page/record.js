@@ -3,25 +3,16 @@
 /** @import { StreamRecord } from "./responses.d.ts" */
 
 import { element, render, setText, timeElement } from "./dom.js";
-import { envelopeElement, envelopeOf, envelopeTexts } from "./envelope.js";
+import { envelopeElement, envelopeOf } from "./envelope.js";
 import { bytes, dateTime, number } from "./format.js";
 import { hexDump, indentJson, markedText } from "./text.js";
 
-/** Only this much of a record is kept, to be shown and searched. */
+/** Only this much of a record is kept, to be shown. */
 const KEPT_BYTES_MAX = 64 * 1024;
 const FOLDED_LINES = 12;
 const FOLDED_LENGTH = 1000;
 /** This much of a record is formatted to show it folded. */
 const START_LENGTH = 2 * FOLDED_LENGTH;
-
-const JSON_ESCAPES = /(?:\\u[\da-fA-F]{4}|\\["\\/bfnrt])+/g;
-
-/** @type {WeakMap<HTMLElement, string[]>} The text of each row as it is stored and with its JSON escapes decoded, and its key and headers. */
-const searchedTexts = new WeakMap();
-/** @type {WeakSet<HTMLElement>} The rows that have only the start of their record. */
-const cutRows = new WeakSet();
-/** @type {WeakSet<HTMLElement>} The rows that have only a part of their key and headers. */
-const cutEnvelopeRows = new WeakSet();
 
 /**
  * @param {StreamRecord} record
@@ -30,65 +21,36 @@ const cutEnvelopeRows = new WeakSet();
  */
 export function recordRow(record, link, isJson) {
     const { seq_num, timestamp, body = "" } = record;
-    const row = element("li", { "data-offset": String(seq_num) }, element("a", { class: "offset", href: link }, number(seq_num)));
-    if (timestamp === undefined) {
-        const note = "This record exceeds the web UI's limit of 1 MiB. Use `cairnlog read`.";
-        row.append(element("span"), element("span"), element("div", { class: "content faint" }, note));
-        return row;
+    const hasBody = timestamp !== undefined && envelopeOf(record).label === null;
+    return element(
+        "li",
+        { "data-offset": String(seq_num) },
+        element("a", { class: "offset", href: link }, number(seq_num)),
+        timestamp === undefined ? element("span") : recordTime(timestamp),
+        element("span", { class: "size" }, hasBody && bytes(atob(body).length)),
+        recordContent(record, isJson),
+    );
+}
+
+/** @param {number} ms */
+export const recordTime = (ms) => timeElement(ms, `${dateTime(ms)}.${String(ms % 1000).padStart(3, "0")}`);
+
+/**
+ * The key, the headers and the body.
+ * @param {StreamRecord} record
+ * @param {boolean} isJson
+ */
+export function recordContent(record, isJson) {
+    if (record.timestamp === undefined) {
+        return element("div", { class: "content faint" }, "This record exceeds the web UI's limit of 1 MiB. Use `cairnlog read`.");
     }
     const envelope = envelopeOf(record);
-    const hasBody = envelope.label === null;
-    const binary = hasBody ? atob(body) : "";
+    const content = element("div", { class: "content" }, envelopeElement(envelope));
+    if (envelope.label !== null) return content;
+    const binary = atob(record.body ?? "");
     const kept = textOrBytes(binary);
-    const text = typeof kept === "string" ? kept : new TextDecoder().decode(kept);
-    if (binary.length > KEPT_BYTES_MAX) cutRows.add(row);
-    if (envelope.isCut) cutEnvelopeRows.add(row);
-    const bodyTexts = text.includes("\\") ? [text, decodeJsonEscapes(text)] : [text];
-    searchedTexts.set(row, [...bodyTexts, ...envelopeTexts(envelope)]);
-    const shownBody = hasBody ? bodyElements(kept, binary.length, isJson || (typeof kept === "string" && containsJson(kept))) : [];
-    row.append(
-        timeElement(timestamp, `${dateTime(timestamp)}.${String(timestamp % 1000).padStart(3, "0")}`),
-        element("span", { class: "size" }, hasBody && bytes(binary.length)),
-        element("div", { class: "content" }, envelopeElement(envelope), ...shownBody),
-    );
-    return row;
-}
-
-/**
- * Hides the rows that contain `text` neither as stored, nor decoded, nor as shown, ignoring case. Returns the number of other rows.
- * @param {HTMLElement[]} rows
- * @param {string} text
- */
-export function applyFilter(rows, text) {
-    const pattern = new RegExp(text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&"), "i");
-    for (const row of rows) {
-        const texts = [...(searchedTexts.get(row) ?? []), row.querySelector("pre")?.textContent ?? ""];
-        row.hidden = !texts.some((searched) => pattern.test(searched));
-    }
-    return rows.filter((row) => !row.hidden).length;
-}
-
-/**
- * Returns a note for each kind of row that the filter cannot search completely.
- * @param {HTMLElement[]} rows
- */
-export function filterLimits(rows) {
-    const cut = rows.filter((row) => cutRows.has(row)).length;
-    const cutEnvelopes = rows.filter((row) => cutEnvelopeRows.has(row)).length;
-    const unsearched = rows.filter((row) => !searchedTexts.has(row)).length;
-    const notes = [];
-    if (cut > 0) notes.push(`${number(cut)} searched only in the first ${bytes(KEPT_BYTES_MAX)}`);
-    if (cutEnvelopes > 0) notes.push(`${number(cutEnvelopes)} searched only in the shown part of key and headers`);
-    if (unsearched > 0) notes.push(`${number(unsearched)} too long to search`);
-    return notes;
-}
-
-/**
- * Also works for JSON that is cut off, or is part of a longer line.
- * @param {string} text
- */
-function decodeJsonEscapes(text) {
-    return text.replace(JSON_ESCAPES, (escapes) => JSON.parse(`"${escapes}"`));
+    content.append(...bodyElements(kept, binary.length, isJson || (typeof kept === "string" && containsJson(kept))));
+    return content;
 }
 
 /**

@@ -1,4 +1,4 @@
-// The records of a stream, newest first: all in a range of offsets, which grows at both ends. The filter hides rows of it.
+// The records of a stream, newest first: all in a range of offsets, which grows at both ends.
 
 /** @import { RecordBatch, Stream, StreamRecord } from "./responses.d.ts" */
 /** @typedef {{ records: StreamRecord[], from: number, next: number }} Loaded All records from `from` to before `next`. */
@@ -6,8 +6,8 @@
 import { get, messageOf, NoResponse, ResponseError, sleep } from "./api.js";
 import { byId, setText, typedById } from "./dom.js";
 import { linkToStream } from "./fragment.js";
-import { number, plural } from "./format.js";
-import { applyFilter, filterLimits, recordRow } from "./record.js";
+import { number } from "./format.js";
+import { recordRow } from "./record.js";
 
 /** One page has about this many bytes, and at most `PAGE_MAX` records. */
 const PAGE_BYTES = 4 << 20;
@@ -22,7 +22,6 @@ const HIGHLIGHTED_MAX = 10;
 
 const list = byId("records");
 const note = byId("records-note");
-const filter = typedById("filter", HTMLInputElement);
 const follow = typedById("follow", HTMLInputElement);
 const newer = typedById("newer", HTMLButtonElement);
 const older = typedById("older", HTMLButtonElement);
@@ -31,7 +30,7 @@ const older = typedById("older", HTMLButtonElement);
 const isScrolled = () => list.getBoundingClientRect().top < byId("record-bar").getBoundingClientRect().bottom - 1;
 
 /** A user who has scrolled down reads older records, which must not move. */
-const isFollowing = () => follow.checked && !isScrolled() && !document.hidden;
+const isFollowing = () => follow.checked && !byId("all-records").hidden && !isScrolled() && !document.hidden;
 
 export class RecordList {
     #controller = new AbortController();
@@ -47,8 +46,6 @@ export class RecordList {
     pageRecords = PAGE_MAX;
     /** Whether the next request jumps to the newest page, instead of continuing at `next`. */
     skips = true;
-    /** The number of records that following has jumped over. */
-    skipped = 0;
 
     /**
      * @param {Stream} stream
@@ -99,7 +96,7 @@ export class RecordList {
         this.first = offset;
         this.next = offset;
         this.skips = true;
-        this.showStatus();
+        this.showButtons();
     }
 
     follow() {
@@ -132,13 +129,10 @@ export class RecordList {
             ? await this.loadBefore(this.end)
             : await this.load({ seq_num: this.next, count: PAGE_MAX, wait: WAIT_S });
         if (this.signal.aborted || !isFollowing()) return false;
-        if (skips && this.next >= 0) this.skipped += Math.max(loaded.from - this.next, 0);
         this.add(loaded);
         this.clearNote();
-        // If records arrive faster than they are shown, the next request skips to the newest. With a filter, a skip may
-        // lose matches, so the list catches up unless the backlog would not fit into it.
-        const backlogMax = filter.value ? SHOWN_MAX : this.pageRecords;
-        this.skips = !skips && this.end - this.next > backlogMax;
+        // If records arrive faster than they are shown, the next request skips to the newest.
+        this.skips = !skips && this.end - this.next > this.pageRecords;
         return this.isClosed && this.next === this.end;
     }
 
@@ -224,7 +218,7 @@ export class RecordList {
             this.first = Number(row.dataset.offset) + 1;
             row.remove();
         }
-        this.showStatus();
+        this.showButtons();
     }
 
     /**
@@ -273,22 +267,12 @@ export class RecordList {
         button.disabled = true;
         await task().catch((error) => this.report(error));
         button.disabled = false;
-        if (!this.signal.aborted) this.showStatus();
-    }
-
-    /** Applies the filter, and updates the controls. Call it after the rows or the filter have changed. */
-    showStatus() {
-        const rows = [...list.querySelectorAll("li")];
-        const matches = applyFilter(rows, filter.value);
-        const counts = [`${number(matches)} of ${plural(rows.length, "loaded record")}`, ...filterLimits(rows)];
-        if (this.skipped > 0) counts.push(`${plural(this.skipped, "record")} skipped while following`);
-        setText(byId("filter-count"), filter.value ? counts.join(" · ") : "");
-        this.showButtons();
+        if (!this.signal.aborted) this.showButtons();
     }
 
     showButtons() {
         const missing = this.end - this.next;
-        newer.hidden = missing <= 0 || isFollowing();
+        newer.hidden = missing <= 0 || isFollowing() || byId("all-records").hidden === true;
         setText(newer, `${this.removed > 0 ? "Up to " : ""}${number(missing)} newer`);
         older.hidden = this.first <= this.start;
         const isTrimmed = older.hidden && this.start > 0;

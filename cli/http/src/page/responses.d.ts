@@ -244,6 +244,39 @@ export interface Topic extends TopicSummary {
     warnings: string[];
     oldest_transaction?: Transaction;
     may_change: boolean;
+    may_append: boolean;
+}
+
+/** A request for `page/api/search`, without its position. */
+export interface SearchQuery {
+    source: { topic: string } | { stream: string };
+    key?: string;
+    text?: string;
+    from_ms?: number;
+    until_ms?: number;
+}
+
+/** `page/api/search`: see `search/mod.rs`. The web UI only sends `ends` and `cursor` back. */
+export interface SearchStep {
+    records: Preview[];
+    searched: number;
+    lost: number;
+    offsets_left: number;
+    /** Only the first step has them. */
+    ends: object[];
+    cursor: object | null;
+}
+
+export interface Preview {
+    partition: number;
+    offset: number;
+    timestamp: number;
+    label: string | null;
+    /** Its start in base64, as is that of the body. */
+    key: string | null;
+    key_bytes: number;
+    body: string;
+    body_bytes: number;
 }
 
 export interface Partition {
@@ -307,6 +340,8 @@ export interface GroupOffset {
 /** `page/api/seek-group`. */
 export interface GroupChange {
     offsets: { stream: string; before: number | null; after: number | null }[];
+    /** In a dry run, why the change itself would be refused. */
+    refusal?: string;
     omitted: number;
 }
 

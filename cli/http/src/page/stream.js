@@ -12,9 +12,12 @@ import { linkToStream, linkToStreams, replaceFragment } from "./fragment.js";
 import { openKeys } from "./keys.js";
 import { RecordList } from "./records.js";
 import { AGE, describeLimits, LimitField } from "./retention.js";
+import { Search } from "./search.js";
 import { markedText } from "./text.js";
 
 const REFRESH_MS = 2000;
+/** The search begins when the user has stopped typing for this long. */
+const TYPING_MS = 300;
 
 const filter = typedById("filter", HTMLInputElement);
 
@@ -25,6 +28,9 @@ let target = null;
 let shown = null;
 /** @type {StreamDetails} */
 let shownDetails;
+/** @type {Search | null} */
+let search = null;
+let typingTimer = 0;
 
 const refresher = repeat(REFRESH_MS, load);
 
@@ -57,6 +63,7 @@ function showName() {
 function showMissing(reason) {
     shown?.list.close();
     shown = null;
+    applyFilter();
     showAppend(null);
     hideDetails();
     byId("record-panel").hidden = true;
@@ -99,6 +106,7 @@ function showStream(stream) {
         shown?.list.close();
         byId("record-panel").hidden = false;
         shown = { stream, list: new RecordList(stream, isJson(stream.content_type), target) };
+        applyFilter();
     }
     setText(byId("stream-note"), "");
     showAppend(stream, followNewest);
@@ -111,9 +119,23 @@ function followNewest() {
     else location.hash = linkToStream(name, null, filter.value);
 }
 
+/** Shows the records that the server finds for the filter, or else all records. */
+function applyFilter() {
+    clearTimeout(typingTimer);
+    search?.close();
+    search = null;
+    if (shown && filter.value) {
+        const view = { follow: typedById("follow", HTMLInputElement), streamOf: () => name, isJson: isJson(shown.stream.content_type) };
+        search = new Search(byId("stream-found"), { source: { stream: name }, text: filter.value }, view);
+    }
+    byId("all-records").hidden = search !== null;
+    shown?.list.showButtons();
+}
+
 filter.addEventListener("input", () => {
     replaceFragment(linkToStream(name, target, filter.value));
-    shown?.list.showStatus();
+    clearTimeout(typingTimer);
+    typingTimer = setTimeout(applyFilter, TYPING_MS);
 });
 
 byId("go").addEventListener("submit", (event) => {

@@ -3,7 +3,7 @@
 /** @import { Partition, Topic, TopicSummary } from "./responses.d.ts" */
 
 import { change } from "./api.js";
-import { allowActions, openChange, openDeletion } from "./change.js";
+import { allowActions, labeled, openChange, openDeletion } from "./change.js";
 import { byId, element, fact, numberCell, render, rowHead } from "./dom.js";
 import { bytes, number, plural } from "./format.js";
 import { linkToList, linkToStream, linkToTopic } from "./fragment.js";
@@ -11,6 +11,7 @@ import { detailView, listView, nameElement } from "./report.js";
 import { AGE, describeLimits, LimitField, limitText, SIZE } from "./retention.js";
 import { Table } from "./table.js";
 import { markedText, plainText } from "./text.js";
+import { closeRecords, openRecords, showRecords } from "./topic-records.js";
 import { transactionFact } from "./transaction.js";
 
 /** @param {(TopicSummary | Partition) & { records: number }} row */
@@ -47,7 +48,7 @@ const partitions = new Table("partition-rows", (/** @type {Partition & { records
 
 export const topicsView = listView("topics", (/** @type {TopicSummary[]} */ all, matches) => {
     const rows = all.filter(({ name }) => matches(name)).map((topic) => ({ ...topic, ...limitsOf(topic) }));
-    const none = "There are no topics that you can read. To create one, run: cairnlog topic create NAME";
+    const none = "There are no topics that you can read.";
     topics.show(rows, all.length > 0 ? "No topic has this text in its name." : none);
     return [];
 });
@@ -55,7 +56,7 @@ export const topicsView = listView("topics", (/** @type {TopicSummary[]} */ all,
 /** @type {Topic} */
 let shown;
 
-export const topicView = detailView("topic", (/** @type {Topic} */ topic) => {
+const details = detailView("topic", (/** @type {Topic} */ topic) => {
     shown = topic;
     render(byId("topic-facts"), [
         fact("Partitions", number(topic.partitions)),
@@ -69,7 +70,44 @@ export const topicView = detailView("topic", (/** @type {Topic} */ topic) => {
     partitions.show(topic.streams.map((row) => ({ ...row, ...limitsOf(row), records: row.next - row.first - row.removed_records })));
     render(byId("topic-settings"), Object.entries(topic.settings).map(([name, value]) => fact(plainText(name), ...markedText(value))));
     allowActions("topic-actions", topic.may_change);
+    showRecords(topic);
     return topic.warnings;
+});
+
+export const topicView = {
+    id: details.id,
+    /** @param {URLSearchParams} fields */
+    open(fields) {
+        openRecords(fields);
+        details.open(fields);
+    },
+    close() {
+        closeRecords();
+        details.close();
+    },
+};
+
+byId("topic-create").addEventListener("click", () => {
+    const name = element("input", { required: true, autocapitalize: "off", spellcheck: "false" });
+    const count = element("input", { inputmode: "numeric", pattern: "[1-9][0-9]{0,3}", placeholder: "the server's default" });
+    let hasWarning = false;
+    function plan() {
+        const topic = name.value.trim();
+        const create = { partitions: count.value ? Number(count.value) : null, settings: {} };
+        async function apply() {
+            /** @type {Topic} */
+            const { warnings } = await change("POST", "page/api/change-topic", { topic, change: { create } });
+            hasWarning = warnings.length > 0;
+            return warnings.join("; ");
+        }
+        const size = create.partitions === null ? "the default number of partitions" : plural(create.partitions, "partition");
+        return { effect: [`This creates the topic ${plainText(topic)} with ${size}.`], apply };
+    }
+    function onDone() {
+        // Another view would close the dialog with the warning.
+        if (!hasWarning) location.assign(linkToTopic(name.value.trim()));
+    }
+    openChange({ title: "Create a topic", fields: [labeled("Name", name), labeled("Number of partitions", count)], plan, onDone });
 });
 
 byId("topic-retention").addEventListener("click", () => {
@@ -91,7 +129,7 @@ byId("topic-retention").addEventListener("click", () => {
         title: `Change the retention of ${name}`,
         fields: [age.element, size.element],
         plan: () => ({ effect: [...describeLimits([age, size]), `This applies to ${plural(streams.length, "partition")}.`], apply }),
-        onDone: topicView.refresh,
+        onDone: details.refresh,
     });
 });
 

@@ -9,6 +9,7 @@ const { Kafka, logLevel } = createRequire(`${process.cwd()}/`)("kafkajs");
 const status = await (await fetch(new URL("status", SERVER_URL))).json();
 const kafka = new Kafka({ clientId: MARKUP, brokers: status.advertised.kafka, logLevel: logLevel.NOTHING });
 const topic = "shop.orders";
+const VALUES = "#topic-found li .value";
 const AGES = "#partition-rows td:nth-child(6)";
 
 /** @param {string} name */
@@ -79,6 +80,53 @@ await step("a partition jumps to a time, and cannot be changed alone", async () 
     await page.getByLabel("Jump to time").fill(localTime(9));
     await button("Jump").click();
     await page.getByText("There is no record at or after this time.").waitFor();
+});
+await step("a topic lists the records of all partitions, and searches them by text and time", async () => {
+    await open(`topic=${topic}`);
+    await waitForTexts(VALUES, [4, 3, 2, 1, 0].flatMap((minute) => Array(3).fill(`minute ${minute}`)));
+    await page.getByLabel("Contains text").fill("MINUTE 1");
+    await button("Search").click();
+    await waitForTexts(VALUES, Array(3).fill("minute 1"));
+    await page.getByLabel("Contains text").fill("");
+    await page.locator("#topic-from").fill(localTime(2));
+    await page.locator("#topic-until").fill(localTime(3));
+    await button("Search").click();
+    await page.reload();
+    await waitForTexts(VALUES, Array(3).fill("minute 2"));
+});
+await step("a topic is created, gets a record in the partition of its key, and finds it by that key", async () => {
+    await open("topics");
+    await button("Create a topic").click();
+    await page.getByLabel("Name", { exact: true }).fill("fruit");
+    await page.getByLabel("Number of partitions").fill("5");
+    await reviewAndConfirm();
+    await waitForTexts("#topic-found .search-status", ["0 records"]);
+    await button("Append").click();
+    await page.getByLabel("Key", { exact: true }).fill("plum");
+    await page.getByLabel("Headers, one on each line").fill(`trace: ${MARKUP}`);
+    await page.getByLabel("Value", { exact: true }).fill('{"kg":2}');
+    await reviewAndConfirm();
+    await waitForTexts(VALUES, ['{"kg":2}']);
+
+    const seller = kafka.producer({ transactionalId: "seller" });
+    await seller.connect();
+    for (const [value, end] of [["aborted", "abort"], ["committed", "commit"]]) {
+        const transaction = await seller.transaction();
+        await transaction.send({ topic: "fruit", messages: [{ key: "plum", value }, { key: "plums", value: null }] });
+        await transaction[end]();
+    }
+    await seller.disconnect();
+    await page.getByLabel("Exact key").fill("plum");
+    await button("Search").click();
+    await waitForTexts(VALUES, ["committed", '{"kg":2}']);
+    await waitForTexts("#topic-found li .partition", ["4", "4"]);
+    await page.locator("#topic-found summary").last().click();
+    await waitForTexts("#topic-found :is(.header, pre)", [`trace: ${MARKUP}`, '{"kg": 2}']);
+    await page.getByLabel("Exact key").fill("");
+    await button("Search").click();
+    await waitForTexts("#topic-found .search-status", ["3 records"]);
+    await open("topics");
+    await admin.deleteTopics({ topics: ["fruit"] });
 });
 await step("a client is listed with its ID as text", async () => {
     await open("clients&search=onerror");

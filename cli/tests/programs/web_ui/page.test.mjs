@@ -16,6 +16,10 @@ await send("POST", json, "application/json", '{"exact": 12345678901234567890}');
 /** @param {string | RegExp} content */
 const record = (content) => page.locator("#records").getByText(content, { exact: true });
 const visible = () => page.locator("#records li:visible pre").allTextContents();
+/** @param {string[]} values */
+const waitForFound = (values) => waitForTexts("#stream-found li .value", values);
+/** @param {string} status */
+const waitForStatus = (status) => waitForTexts("#stream-found .search-status", [status]);
 /** @param {number} length */
 const burst = (length) => Array.from({ length }, (_, number) => ({ body: number === 150 ? "needle" : "hay" }));
 
@@ -95,25 +99,28 @@ await step("older records are loaded, and a link leads to one", async () => {
     await page.getByRole("button", { name: "649 newer" }).click();
     await record("number 400").waitFor();
 });
-await step("the filter applies to loaded, older and new records, and survives a reload", async () => {
+await step("the filter searches the whole stream and its new records, and survives a reload", async () => {
     const name = `${run}/long`;
     await openStream(name);
     await record("number 949").waitFor();
     await page.getByLabel("Filter records").fill("NUMBER 85");
-    await page.getByText("10 of 100 loaded records").waitFor();
-    assert.equal((await visible()).length, 10);
+    await waitForStatus("11 found in 950 records");
+    assert.deepEqual(await visible(), []);
 
-    await page.getByLabel("Filter records").fill("number 777");
-    await page.getByText("0 of 100 loaded records").waitFor();
-    await page.getByRole("button", { name: "Show older" }).click();
-    await page.getByText("1 of 200 loaded records").waitFor();
-    await post("log/append", [{ stream: name, records: [{ body: "number 777 (again" }, { body: "other" }] }]);
-    await page.getByText("2 of 202 loaded records").waitFor();
-    assert.deepEqual(await visible(), ["number 777 (again", "number 777"]);
+    await page.getByLabel("Filter records").fill("number");
+    await page.getByRole("button", { name: "Search older records" }).click();
+    await waitForStatus("200 found in the newest 200 records · up to 750 left");
+
+    await page.getByLabel("Filter records").fill("number 177");
+    await waitForFound(["number 177"]);
+    await post("log/append", [{ stream: name, records: [{ body: "number 177 (again" }, { body: "other" }] }]);
+    await waitForFound(["number 177 (again", "number 177"]);
 
     await page.getByLabel("Filter records").fill("7 (a");
     await page.reload();
-    await page.getByText("1 of 100 loaded records").waitFor();
+    await waitForStatus("1 found in 952 records");
+    await page.getByLabel("Filter records").fill("");
+    await record("other").waitFor();
 });
 await step("the filter finds text in the folded part of a record", async () => {
     const name = `${run}/folded`;
@@ -121,7 +128,7 @@ await step("the filter finds text in the folded part of a record", async () => {
     await openStream(name);
     await record("hay").waitFor();
     await page.getByLabel("Filter records").fill("needle");
-    await page.getByText("1 of 2 loaded records").waitFor();
+    await waitForStatus("1 found in 2 records");
 });
 await step("the filter finds text that JSON has escaped", async () => {
     const name = `${run}/escaped`;
@@ -133,26 +140,28 @@ await step("the filter finds text that JSON has escaped", async () => {
     await record(link).waitFor();
     for (const [search, match] of [["日本", country], ["http://x", link], [String.raw`:\/`, link]]) {
         await page.getByLabel("Filter records").fill(search);
-        await waitForTexts("#records li:visible pre", [match]);
+        await waitForFound([match]);
     }
 });
-await step("the filter reports the records that it cannot search completely", async () => {
+await step("the filter searches binary and long records", async () => {
     await openStream(`${run}/bytes`);
     await page.getByText("exceeds the web UI's limit of 1 MiB").waitFor();
     await page.getByLabel("Filter records").fill("png");
-    await waitForTexts("#filter-count", ["1 of 3 loaded records · 1 searched only in the first 64 KiB · 1 too long to search"]);
+    await waitForFound(["0x89504e4700"]);
+    await page.getByLabel("Filter records").fill("xx");
+    await page.locator("#stream-found summary", { hasText: "2 MiB" }).click();
+    await page.locator("#stream-found").getByText("exceeds the web UI's limit of 1 MiB").waitFor();
 });
-await step("a filter sees every record of a burst, or reports how many were skipped", async () => {
+await step("a filter sees every record of a burst", async () => {
     const name = `${run}/burst`;
     await post("log/append", [{ stream: name, create: true, records: [{ body: "first needle" }] }]);
     await openStream(name);
     await record("first needle").waitFor();
     await page.getByLabel("Filter records").fill("needle");
     await post("log/append", [{ stream: name, records: burst(400) }]);
-    await waitForTexts("#filter-count", ["2 of 401 loaded records"]);
-    // The first and the last 100 records of this burst are loaded.
+    await waitForStatus("2 found in 401 records");
     await post("log/append", [{ stream: name, records: burst(2000) }]);
-    await waitForTexts("#filter-count", ["0 of 100 loaded records · 1,800 records skipped while following"]);
+    await waitForStatus("3 found in 2,401 records");
 });
 await step("keys and headers are shown as text, and the filter finds them", async () => {
     const name = `${run}/whole`;
@@ -169,8 +178,20 @@ await step("keys and headers are shown as text, and the filter finds them", asyn
     assert.equal(await page.evaluate(() => window.hit), undefined);
 
     await page.getByLabel("Filter records").fill("TRACE: <img");
-    await waitForTexts("#records li:visible pre", ["plum"]);
-    await waitForTexts("#filter-count", ["1 of 3 loaded records · 1 searched only in the shown part of key and headers"]);
+    await waitForFound(["plum"]);
+    await waitForTexts("#stream-found li .key", [MARKUP]);
+    assert.equal(await page.evaluate(() => window.hit), undefined);
+});
+await step("a record is appended with a key and headers", async () => {
+    await openStream(text);
+    await page.getByLabel("Append a record").fill("with a key");
+    await page.getByLabel("Key of the record").fill("k1");
+    await page.getByLabel("Headers of the record").fill("no colon");
+    await page.getByRole("button", { name: "Append" }).click();
+    await page.getByText("The header “no colon” is not valid").waitFor();
+    await page.getByLabel("Headers of the record").fill("url: http://x\nempty:");
+    await page.getByRole("button", { name: "Append" }).click();
+    await waitForTexts("#records :is(.field, .header)", ["key: k1", "url: http://x", "empty: "]);
 });
 await step("tombstones and commands have labels, and binary keys are shown in hex", async () => {
     const name = `${run}/labels`;

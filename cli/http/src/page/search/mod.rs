@@ -1,0 +1,207 @@
+//! `/page/api/search`: the records of a topic or a stream that match a filter, newest first.
+//!
+//! Each request is one step of a search, and returns a [`Cursor`] for the next one. The server
+//! keeps no state between the steps. `scan` has the bounds of a step.
+
+mod filter;
+mod scan;
+
+use std::time::{Duration, Instant};
+
+use axum::http::StatusCode;
+use cairnlog_kafka::operator::Operator;
+use cairnlog_kafka::operator::topics::DescribeTopic;
+use cairnlog_kafka::{PARTITIONS_MAX, stream_of_partition, topic_of_stream, topic_stream};
+use cairnlog_replication::frontend::{Permission, StreamUse};
+use cairnlog_replication::{Lsn, StreamInfo};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use self::filter::Filter;
+use self::scan::{Cursor, Found, Unsearched};
+use super::operator::http_error;
+use crate::common::{Context, HttpError};
+
+/// Enough for the cursor and the ends of a topic with the most partitions.
+pub(super) const REQUEST_BYTES_MAX: usize = 256 << 10;
+/// After this time, a step leaves the offsets for the times in other partitions to the next step.
+const BISECTING_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// One step of a search. All steps of a search differ only in `cursor`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Search {
+    source: Source,
+    /// The whole key.
+    key: Option<String>,
+    /// A part of the body, the key or a header.
+    text: Option<String>,
+    /// The earliest stream time.
+    from_ms: Option<u64>,
+    /// The stream time before which the search ends.
+    until_ms: Option<u64>,
+    /// The `ends` of an earlier search, to search only the records that were appended since.
+    #[serde(default)]
+    after: Vec<End>,
+    cursor: Option<Cursor>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Source {
+    Topic(String),
+    Stream(String),
+}
+
+/// Where a partition ended when a search began.
+#[derive(Serialize, Deserialize)]
+struct End {
+    partition: i32,
+    id: Lsn,
+    offset: u64,
+}
+
+pub(super) async fn step(
+    context: &Context<'_>,
+    operator: &Operator,
+    mut search: Search,
+) -> Result<Value, HttpError> {
+    let first = match &search.source {
+        Source::Topic(topic) => topic_stream(topic).map_err(HttpError::bad_request)?,
+        Source::Stream(stream) => stream.clone(),
+    };
+    context.permissions.check(Permission::Read, &first)?;
+    let mut filter = Filter::new(search.key.as_deref(), search.text.as_deref())?;
+    // Kafka's consumers get no commands either, such as the markers of transactions.
+    filter.hides_commands = matches!(search.source, Source::Topic(_));
+
+    let partitions = search.partitions(context, operator).await?;
+    let infos = look(context, &first, &partitions).await?;
+    let mut ends = Vec::new();
+    let mut cursor = match search.cursor.take() {
+        Some(cursor) => cursor,
+        None => {
+            let mut parts = Vec::new();
+            for (&partition, info) in partitions.iter().zip(&infos) {
+                parts.push(search.begin(partition, info)?);
+                ends.push(End { partition, id: info.id, offset: info.sequences.end });
+            }
+            Cursor::new(parts, &infos)
+        }
+    };
+    for (part, info) in cursor.parts.iter_mut().zip(&infos) {
+        check_same_stream(info, part.id, part.end)?;
+        part.start = part.start.max(info.sequences.start).min(part.end);
+    }
+
+    search.apply_times(context, &mut cursor, &infos).await?;
+    let found = if cursor.parts.iter().any(|part| part.needs_times) {
+        Found::default()
+    } else {
+        scan::advance(context, &mut cursor, &infos, filter).await?
+    };
+    cursor.parts.retain(|part| part.start < part.end);
+    let offsets_left: u64 = cursor.parts.iter().map(|part| part.end - part.start).sum();
+    Ok(json!({
+        "records": found.records,
+        "searched": found.searched,
+        "lost": found.lost,
+        "offsets_left": offsets_left,
+        "ends": ends,
+        "cursor": (offsets_left > 0).then_some(cursor),
+    }))
+}
+
+impl Search {
+    /// The partitions that are left to search. A stream is its own partition 0.
+    async fn partitions(
+        &self,
+        context: &Context<'_>,
+        operator: &Operator,
+    ) -> Result<Vec<i32>, HttpError> {
+        match (&self.cursor, &self.source) {
+            (Some(cursor), _) => {
+                if !i32::try_from(cursor.parts.len()).is_ok_and(|count| count <= PARTITIONS_MAX) {
+                    let message = format!("cursor: it has more than {PARTITIONS_MAX} partitions");
+                    return Err(HttpError::bad_request(message));
+                }
+                Ok(cursor.parts.iter().map(|part| part.partition).collect())
+            }
+            (None, Source::Stream(_)) => Ok(vec![0]),
+            (None, Source::Topic(topic)) => {
+                let request = DescribeTopic { topic: topic.clone() };
+                let peer = context.caller.client_address();
+                let described = operator.ask(context.permissions, peer, &request).await;
+                let streams = described.map_err(http_error)?.streams;
+                Ok(streams.iter().map(|stream| stream.partition).collect())
+            }
+        }
+    }
+
+    fn begin(&self, partition: i32, info: &StreamInfo) -> Result<Unsearched, HttpError> {
+        let mut start = info.sequences.start;
+        if let Some(earlier) = self.after.iter().find(|end| end.partition == partition) {
+            check_same_stream(info, earlier.id, earlier.offset)?;
+            start = start.max(earlier.offset);
+        }
+        let end = info.sequences.end;
+        let needs_times = start < end && (self.from_ms.is_some() || self.until_ms.is_some());
+        Ok(Unsearched { partition, id: info.id, start, end, needs_times, last_searched: 0 })
+    }
+
+    /// Narrows the offsets to the times of the search, so that no other record is read.
+    async fn apply_times(
+        &self,
+        context: &Context<'_>,
+        cursor: &mut Cursor,
+        infos: &[StreamInfo],
+    ) -> Result<(), HttpError> {
+        let started = Instant::now();
+        for (part, info) in cursor.parts.iter_mut().zip(infos).filter(|(part, _)| part.needs_times)
+        {
+            if let Some(time_ms) = self.from_ms {
+                let offset = context.streams.sequence_at_timestamp(info, time_ms).await?;
+                part.start = offset.clamp(part.start, part.end);
+            }
+            if let Some(time_ms) = self.until_ms {
+                let offset = context.streams.sequence_at_timestamp(info, time_ms).await?;
+                part.end = offset.clamp(part.start, part.end);
+            }
+            part.needs_times = false;
+            if started.elapsed() > BISECTING_TIME_MAX {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Describes the partitions, if the client may read all of them.
+async fn look(
+    context: &Context<'_>,
+    first: &str,
+    partitions: &[i32],
+) -> Result<Vec<StreamInfo>, HttpError> {
+    // Only the name of a topic is known to be short enough for a copy for each partition.
+    if partitions.len() > 1 && topic_of_stream(first).is_none() {
+        return Err(HttpError::bad_request("cursor: it has partitions, but this is not a topic"));
+    }
+    let mut names = Vec::new();
+    for partition in partitions {
+        let name = stream_of_partition(first, *partition);
+        context.permissions.check(Permission::Read, &name)?;
+        names.push(name);
+    }
+    let looked = context.streams.look_many(&names, StreamUse::Look, |info| info).await;
+    Ok(looked.into_iter().collect::<Result<_, _>>()?)
+}
+
+/// Fails if an offset from an earlier response refers to other records now.
+fn check_same_stream(info: &StreamInfo, id: Lsn, offset: u64) -> Result<(), HttpError> {
+    if info.id == id && offset <= info.sequences.end {
+        return Ok(());
+    }
+    let name = &info.name;
+    let message = format!("the stream {name:?} was replaced or rolled back: search again");
+    Err(HttpError::new(StatusCode::CONFLICT, message))
+}

@@ -1,0 +1,299 @@
+//! Reads the records for one step of a search.
+//!
+//! Reads go only forward, so a step reads a window at the end of each partition's unsearched
+//! offsets. The windows reach back to different times. The step reports only the records that are
+//! newer than every unread one, and leaves the others to the next step.
+//!
+//! Invariants
+//!  PAGESEARCH-1. The steps of a search return each match once, newest first. Test:
+//!      `a_follower_pages_through_a_topic_in_order` in tests/http/web_ui_search.rs.
+//!
+//! Bounds: a step returns [`MATCHES_MAX`] records. It reads [`RECORDS_MAX`] records and
+//! [`BYTES_MAX`], but the smallest step reads up to two records of each partition, of any size.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use cairnlog_replication::frontend::{MergeStep, MergedVisitor, RecordView};
+use cairnlog_replication::{ClientError, Lsn, StreamError, StreamInfo};
+use serde::{Deserialize, Serialize};
+
+use super::filter::{Filter, label_of};
+use crate::common::{Context, HttpError};
+
+const MATCHES_MAX: usize = 100;
+const RECORDS_MAX: u64 = 50_000;
+const BYTES_MAX: u64 = 64 << 20;
+/// The first step is short, so that the newest records appear at once.
+const FIRST_RECORDS: u64 = 400;
+/// A step that has not filled its page is followed by one that is this many times as long.
+const GROWTH: u64 = 4;
+/// A match has this much of its key, and of its body.
+const PREVIEW_BYTES: usize = 256;
+/// Covers the matches, and the copies with which the filter searches a part of a record.
+const FIXED_MEMORY_BYTES: usize = 1 << 20;
+
+/// What is left of a search. It comes from the client, so any value must be harmless.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Cursor {
+    pub(super) parts: Vec<Unsearched>,
+    /// The number of records in all windows of the next step.
+    records: u64,
+}
+
+/// The offsets of a partition that are left to search.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Unsearched {
+    pub(super) partition: i32,
+    pub(super) id: Lsn,
+    pub(super) start: u64,
+    pub(super) end: u64,
+    /// Whether the offsets still have to be narrowed to the times of the search.
+    pub(super) needs_times: bool,
+    /// The records that the last step has searched. A busier partition gets a longer window.
+    pub(super) last_searched: u64,
+}
+
+impl Cursor {
+    pub(super) fn new(parts: Vec<Unsearched>, infos: &[StreamInfo]) -> Cursor {
+        let bytes = infos.iter().map(|info| info.bytes).sum();
+        let records = infos.iter().map(StreamInfo::kept_records).sum();
+        let wanted = FIRST_RECORDS + GROWTH * parts.len() as u64;
+        Cursor { parts, records: wanted.min(records_that_fit(bytes, records)) }
+    }
+}
+
+impl Unsearched {
+    fn weight(&self) -> u64 {
+        self.last_searched.min(RECORDS_MAX) + 1
+    }
+}
+
+/// How many records of this average size a step should read. Half of its bytes are a margin.
+fn records_that_fit(bytes: u64, records: u64) -> u64 {
+    let average_bytes = bytes / records.max(1);
+    (BYTES_MAX / 2 / average_bytes.max(1)).clamp(1, RECORDS_MAX)
+}
+
+/// The result of a step.
+#[derive(Default)]
+pub(super) struct Found {
+    /// The matches, newest first.
+    pub(super) records: Vec<Preview>,
+    pub(super) searched: u64,
+    /// The offsets that a repair has marked as lost.
+    pub(super) lost: u64,
+}
+
+/// One line about a record. The web UI requests the whole record when the user expands the line.
+#[derive(Serialize)]
+pub(super) struct Preview {
+    partition: i32,
+    offset: u64,
+    timestamp: u64,
+    label: Option<&'static str>,
+    /// In base64, as is the body.
+    key: Option<String>,
+    key_bytes: usize,
+    body: String,
+    body_bytes: usize,
+}
+
+impl Preview {
+    fn of(partition: i32, record: &RecordView<'_>) -> Preview {
+        let start = |bytes: &[u8]| BASE64_STANDARD.encode(&bytes[..bytes.len().min(PREVIEW_BYTES)]);
+        let key = record.envelope.key();
+        Preview {
+            partition,
+            offset: record.sequence,
+            timestamp: record.stream_time_ms(),
+            label: label_of(record),
+            key: key.map(start),
+            key_bytes: key.map_or(0, <[u8]>::len),
+            body: start(record.bytes),
+            body_bytes: record.bytes.len(),
+        }
+    }
+}
+
+/// The place of a record in the order of all partitions. It rises within a partition.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    stream_time_ms: u64,
+    lsn: Lsn,
+    partition: i32,
+    offset: u64,
+}
+
+impl Rank {
+    const LAST: Rank = Rank { stream_time_ms: u64::MAX, lsn: Lsn::NONE, partition: 0, offset: 0 };
+}
+
+/// The last offsets of an [`Unsearched`].
+struct Window {
+    partition: i32,
+    start: u64,
+    /// The records that were read.
+    ranks: Vec<Rank>,
+    /// The number of lost offsets, by the offset that follows them.
+    lost: BTreeMap<u64, u64>,
+}
+
+struct Scan {
+    filter: Filter,
+    windows: Vec<Window>,
+    /// The newest matches.
+    matches: BTreeMap<Rank, Preview>,
+    records: u64,
+    bytes: u64,
+    bytes_max: u64,
+}
+
+impl MergedVisitor for Scan {
+    fn visit(&mut self, index: usize, record: RecordView<'_>) -> MergeStep {
+        self.records += 1;
+        self.bytes += (record.envelope.encoded().len() + record.bytes.len()) as u64;
+        if self.has_overflowed() {
+            return MergeStep::EndAll;
+        }
+        let Window { partition, ranks, .. } = &mut self.windows[index];
+        let earlier_ms = ranks.last().map_or(0, |rank| rank.stream_time_ms);
+        let rank = Rank {
+            stream_time_ms: record.stream_time_ms().max(earlier_ms),
+            lsn: record.lsn,
+            partition: *partition,
+            offset: record.sequence,
+        };
+        ranks.push(rank);
+        if self.filter.matches(&record) {
+            self.matches.insert(rank, Preview::of(*partition, &record));
+            if self.matches.len() > MATCHES_MAX {
+                self.matches.pop_first();
+            }
+        }
+        MergeStep::Continue
+    }
+}
+
+impl Scan {
+    fn has_overflowed(&self) -> bool {
+        self.bytes > self.bytes_max
+    }
+
+    /// Reads the windows. Each of the `infos` ends with its window.
+    async fn read(
+        mut self,
+        context: &Context<'_>,
+        infos: &[StreamInfo],
+    ) -> Result<Scan, HttpError> {
+        let mut reads: Vec<_> =
+            infos.iter().zip(&self.windows).map(|(info, window)| (info, window.start)).collect();
+        loop {
+            let (scan, errors) = context.streams.read_many(&reads, self).await?;
+            self = scan;
+            if errors.is_empty() || self.has_overflowed() {
+                return Ok(self);
+            }
+            // Only the reads that have met lost records continue.
+            let mut continued: Vec<_> =
+                infos.iter().map(|info| (info, info.sequences.end)).collect();
+            for (index, error) in errors {
+                match error {
+                    ClientError::Stream(StreamError::OutOfRange { sequence, range, .. })
+                        if range.start > reads[index].1 =>
+                    {
+                        let next = range.start.min(infos[index].sequences.end);
+                        self.windows[index].lost.insert(next, next.saturating_sub(sequence));
+                        continued[index].1 = next;
+                    }
+                    error => return Err(error.into()),
+                }
+            }
+            reads = continued;
+        }
+    }
+
+    /// The oldest rank from which on all records were read, and all matches kept (PAGESEARCH-1).
+    fn complete_from(&self, parts: &[Unsearched]) -> Option<Rank> {
+        let pairs = self.windows.iter().zip(parts);
+        let with_unread = pairs.filter(|(window, part)| window.start > part.start);
+        let oldest_read =
+            with_unread.map(|(window, _)| window.ranks.first().copied().unwrap_or(Rank::LAST));
+        let oldest_kept = self.matches.keys().next().filter(|_| self.matches.len() == MATCHES_MAX);
+        oldest_read.chain(oldest_kept.copied()).max()
+    }
+
+    /// Removes the searched offsets from the cursor.
+    fn finish(self, cursor: &mut Cursor) -> Found {
+        let complete_from = self.complete_from(&cursor.parts);
+        let is_left = |rank: &Rank| Some(*rank) < complete_from;
+        let mut found = Found::default();
+        for (part, window) in cursor.parts.iter_mut().zip(&self.windows) {
+            let (left, searched) = window.ranks.split_at(window.ranks.partition_point(is_left));
+            part.end = left.last().map_or(window.start, |rank| rank.offset + 1);
+            part.last_searched = searched.len() as u64;
+            found.searched += part.last_searched;
+            found.lost += window.lost.range(part.end + 1..).map(|(_, count)| count).sum::<u64>();
+        }
+        let newest = self.matches.into_iter().rev().take_while(|(rank, _)| !is_left(rank));
+        found.records = newest.map(|(_, preview)| preview).collect();
+
+        if found.records.len() < MATCHES_MAX {
+            cursor.records *= GROWTH;
+        }
+        cursor.records = cursor.records.min(records_that_fit(self.bytes, self.records));
+        found
+    }
+}
+
+/// Searches the newest records that are left in `cursor`. `infos` describes its partitions.
+pub(super) async fn advance(
+    context: &Context<'_>,
+    cursor: &mut Cursor,
+    infos: &[StreamInfo],
+    filter: Filter,
+) -> Result<Found, HttpError> {
+    cursor.records = cursor.records.clamp(1, RECORDS_MAX);
+    // A vector that grows has up to twice the capacity that it needs.
+    let ranks = usize::try_from(cursor.records).unwrap_or_default() + 2 * infos.len();
+    let memory_bytes = FIXED_MEMORY_BYTES + 2 * ranks * size_of::<Rank>();
+    let _reservation = context.resources.response_memory().reserve(memory_bytes).await?;
+
+    let total_weight: u64 = cursor.parts.iter().map(Unsearched::weight).sum();
+    let mut unsearched = Vec::new();
+    let mut windows = Vec::new();
+    for (part, info) in cursor.parts.iter().zip(infos) {
+        let info = unsearched_part(info, part);
+        let mut start = part.start;
+        if part.start < part.end {
+            let records = (cursor.records * part.weight() / total_weight).max(1);
+            let offset = context.streams.sequence_before_last(&info, records).await?;
+            start = offset.clamp(part.start, part.end - 1);
+        }
+        let partition = part.partition;
+        windows.push(Window { partition, start, ranks: Vec::new(), lost: BTreeMap::new() });
+        unsearched.push(info);
+    }
+
+    let bytes_max = if cursor.records > 1 { BYTES_MAX } else { u64::MAX };
+    let scan = Scan { filter, windows, matches: BTreeMap::new(), records: 0, bytes: 0, bytes_max };
+    let scan = scan.read(context, &unsearched).await?;
+    if scan.has_overflowed() {
+        // The newest records of the windows are unread, so the next step tries shorter ones.
+        cursor.records = cursor.records.min(scan.records) / 2;
+        return Ok(Found::default());
+    }
+    Ok(scan.finish(cursor))
+}
+
+/// A description that has only the unsearched offsets.
+fn unsearched_part(info: &StreamInfo, part: &Unsearched) -> StreamInfo {
+    let mut info = info.clone();
+    info.sequences = part.start..part.end;
+    info.stable_sequence = None;
+    // The number of holes in these offsets is unknown. One hole makes `sequence_before_last` count
+    // the records, and is never so many that it takes a long range for a short one.
+    info.removed_records = info.removed_records.min(1);
+    info
+}
