@@ -769,6 +769,10 @@ paths:
                 required: [access_token]
                 properties:
                   access_token: {type: string, description: The secret. The server keeps only its hash.}
+                  warnings:
+                    type: array
+                    items: {type: string}
+                    description: Why the token probably matches nothing. Absent if there is no such reason.
         "409":
           description: Another token has this id. The code is `resource_already_exists`.
           content:

@@ -77,9 +77,10 @@ fn print_several(
     let result = Streams::with(&location, Access::Consume, |streams| {
         merged::print(args, &mut Source::open(streams)?, selection, printer)
     });
-    // What a directory hides concerns all its streams.
-    let first = result.iter().flatten().next().map_or("", String::as_str);
-    salvage::report_hidden_records(args, &location, first, printer, printer.shortfalls)?;
+    // If any stream lacks last values in a directory, the one with the newest holes does.
+    let with_holes = result.iter().flatten().filter(|info| info.removed_records > 0);
+    let name = with_holes.max_by_key(|info| info.revision).map_or("", |info| &info.name);
+    salvage::report_hidden_records(args, &location, name, printer, printer.shortfalls)?;
     result.map(drop)
 }
 

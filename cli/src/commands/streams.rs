@@ -31,8 +31,8 @@ pub(super) const PAGE_STREAMS: usize = 1000;
 const IDLE_INTERVAL: Duration = Duration::from_millis(20);
 /// A long read of a directory looks for deletions and trims this often.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// Below the time after which the client reports that it waits.
-const GLANCE_TIMEOUT: Duration = Duration::from_millis(800);
+/// How long a command waits for a description that only serves a remark.
+pub(super) const GLANCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The streams at a location.
 pub(super) enum Streams<'a> {

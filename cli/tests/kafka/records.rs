@@ -143,3 +143,15 @@ fn append_keeps_each_byte_and_warns_once_of_an_encoding() {
         assert_eq!(answer(&mut cairnlog("read", &scratch.log())), input);
     }
 }
+
+#[test]
+fn a_reader_of_a_prefix_outlives_a_stream_and_reads_its_successor() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    append(node.client("append --create --stream chat/1"), b"first\n");
+    let mut reader = Running::start(&mut node.client("read --prefix chat/ --follow"));
+    assert_eq!(reader.read_line(), "first\n");
+    run(&node, "stream delete chat/1", &[]);
+    append(node.client("append --create --stream chat/1"), b"second\n");
+    assert_eq!(reader.read_line(), "second\n");
+}

@@ -2,6 +2,7 @@
 //! partition of each record.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use cairnlog_engine::streams::StreamLog;
 use cairnlog_kafka::{Topic, partition_for_key, topic_stream};
@@ -10,12 +11,13 @@ use cairnlog_replication::{
     Ack, Client, ClientError, StreamAppend, StreamError, StreamInfo, StreamSettings,
 };
 use tokio::runtime::Runtime;
+use tokio::time::timeout;
 
 use super::json::ParsedRecord;
 use super::transfer::Transfer;
 use crate::commands::partitions::{Partition, unknown_topic};
 use crate::commands::similar;
-use crate::commands::streams::{PAGE_STREAMS, is_absent};
+use crate::commands::streams::{GLANCE_TIMEOUT, PAGE_STREAMS, is_absent};
 use crate::exit::Failure;
 use crate::output::print_message;
 
@@ -32,6 +34,18 @@ impl Catalog<'_> {
             Catalog::Log(log) => log.info(stream).map_err(ClientError::Stream),
             Catalog::Servers { runtime, client } => runtime.block_on(client.stream_info(stream)),
         }
+    }
+
+    /// `None` if the time limit is exceeded.
+    fn info_within(
+        self,
+        stream: &str,
+        limit: Option<Duration>,
+    ) -> Option<Result<StreamInfo, ClientError>> {
+        let (Catalog::Servers { runtime, client }, Some(limit)) = (self, limit) else {
+            return Some(self.info(stream));
+        };
+        runtime.block_on(async { timeout(limit, client.stream_info(stream)).await.ok() })
     }
 
     /// The first names with this prefix. Empty after an error, because they only serve a remark.
@@ -64,7 +78,14 @@ impl Destination {
     ) -> Result<Destination, Failure> {
         let args = transfer.args;
         let creation = [StreamAppend::to(name).creating(StreamSettings::default())];
-        let info = match (catalog.info(name), &args.topic) {
+        // A description needs a quorum, which an append with a lower level does not wait for.
+        let may_lack_quorum = args.create && args.ack.is_some_and(|ack| ack < Ack::Quorum);
+        let Some(described) = catalog.info_within(name, may_lack_quorum.then_some(GLANCE_TIMEOUT))
+        else {
+            append(&creation)?;
+            return Ok(Destination::of(vec![name.to_owned()]));
+        };
+        let info = match (described, &args.topic) {
             (Err(error), Some(topic)) if is_absent(&error) => return Err(unknown_topic(topic)),
             (Err(error @ ClientError::Stream(_)), None) if args.create => {
                 append(&creation)?;

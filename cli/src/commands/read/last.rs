@@ -11,6 +11,7 @@ use std::ops::{ControlFlow, Range};
 
 use cairnlog_engine::Lsn;
 
+use super::format::OutputRecord;
 use super::printer::Printer;
 use super::source::{Source, Step};
 use crate::exit::Failure;
@@ -19,7 +20,7 @@ use crate::exit::Failure;
 const WINDOW_SLACK: u64 = 8;
 
 /// Where a record is. Places sort in the order in which their records are printed.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     time_ms: u64,
     lsn: Lsn,
@@ -36,34 +37,95 @@ pub(super) fn first_offsets(
     count: u64,
     printer: &Printer<'_>,
 ) -> Result<Vec<u64>, Failure> {
-    let mut newest: BinaryHeap<Reverse<Place>> = BinaryHeap::new();
-    for (stream, (name, offsets)) in ranges.iter().enumerate() {
-        let mut end = offsets.end;
-        let mut window = count.saturating_add(WINDOW_SLACK);
-        let mut found = 0;
-        let mut has_passed_since = false;
-        while found < count && end > offsets.start && !has_passed_since {
-            let start = end.saturating_sub(window).max(offsets.start);
-            source.read(name, &Step::of_offsets(start..end), |offset, record| {
-                has_passed_since |= record.time_ms < printer.since_ms();
-                if printer.selects(record) {
-                    found += 1;
-                    let place = Place { time_ms: record.time_ms, lsn: record.lsn, stream, offset };
-                    newest.push(Reverse(place));
-                    if newest.len() as u64 > count {
-                        newest.pop();
-                    }
-                }
-                ControlFlow::Continue(())
-            })?;
-            end = start;
-            window = window.saturating_mul(2);
+    let mut search = Search { source, printer, count, newest: BinaryHeap::new() };
+    let mut unread: Vec<Unread<'_>> = (0..)
+        .zip(ranges)
+        .map(|(stream, (name, offsets))| Unread {
+            stream,
+            name,
+            offsets: offsets.clone(),
+            before: None,
+        })
+        .collect();
+    let mut window = count.saturating_add(WINDOW_SLACK);
+    // The streams take turns, so that those without the key are read only as far as the others.
+    while count > 0 && !unread.is_empty() {
+        for one in &mut unread {
+            search.read_window(one, window)?;
         }
+        unread.retain(|one| search.needs(one));
+        window = window.saturating_mul(2);
     }
 
     let mut firsts: Vec<u64> = ranges.iter().map(|(_, offsets)| offsets.end).collect();
-    for Reverse(place) in newest {
+    for Reverse(place) in search.newest {
         firsts[place.stream] = firsts[place.stream].min(place.offset);
     }
     Ok(firsts)
+}
+
+/// The part of a stream that the search has not reached.
+struct Unread<'a> {
+    stream: usize,
+    name: &'a str,
+    offsets: Range<u64>,
+    /// The oldest record that was read. The unread ones sort before it.
+    before: Option<Place>,
+}
+
+struct Search<'a> {
+    source: &'a Source<'a>,
+    printer: &'a Printer<'a>,
+    count: u64,
+    /// The `count` newest selected records so far, with the oldest one on top.
+    newest: BinaryHeap<Reverse<Place>>,
+}
+
+impl Search<'_> {
+    /// Whether the unread records may be among the wanted ones.
+    fn needs(&self, unread: &Unread<'_>) -> bool {
+        let is_full = self.newest.len() as u64 >= self.count;
+        let oldest_wanted = self.newest.peek().filter(|_| is_full);
+        let is_too_old = unread.before.is_some_and(|before| {
+            before.time_ms < self.printer.since_ms()
+                || oldest_wanted.is_some_and(|Reverse(wanted)| before <= *wanted)
+        });
+        !unread.offsets.is_empty() && !is_too_old
+    }
+
+    /// Reads the last `window` offsets that are unread.
+    fn read_window(&mut self, unread: &mut Unread<'_>, window: u64) -> Result<(), Failure> {
+        let Range { start: first, end } = unread.offsets;
+        let start = end.saturating_sub(window).max(first);
+        if start >= end {
+            return Ok(());
+        }
+        let read =
+            self.source.read(unread.name, &Step::of_offsets(start..end), |offset, record| {
+                let OutputRecord { time_ms, lsn, .. } = *record;
+                let place = Place { time_ms, lsn, stream: unread.stream, offset };
+                unread.before = Some(unread.before.map_or(place, |before| before.min(place)));
+                if self.printer.selects(record) {
+                    self.newest.push(Reverse(place));
+                    if self.newest.len() as u64 > self.count {
+                        self.newest.pop();
+                    }
+                }
+                ControlFlow::Continue(())
+            });
+        let Err(failure) = read else {
+            unread.offsets.end = start;
+            return Ok(());
+        };
+
+        // Retention or a deletion may have removed the start of the window.
+        let kept = self.source.info(unread.name)?.map_or(end, |info| info.sequences.start);
+        if kept <= start {
+            return Err(failure);
+        }
+        unread.offsets.start = kept;
+        unread.before = None;
+        self.newest.retain(|Reverse(place)| place.stream != unread.stream || place.offset >= end);
+        Ok(())
+    }
 }

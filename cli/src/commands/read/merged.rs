@@ -49,6 +49,14 @@ struct Buffered {
     data: Vec<u8>,
 }
 
+/// Tells a record from another one that has its offset after a rollback.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Identity {
+    offset: u64,
+    lsn: Lsn,
+    time_ms: u64,
+}
+
 /// The position in one stream.
 struct Cursor {
     name: String,
@@ -56,17 +64,21 @@ struct Cursor {
     /// The next records to read. Its end is that of this round.
     step: Step,
     records: VecDeque<Buffered>,
+    /// The record before the position, if it was read.
+    last_read: Option<Identity>,
     /// Whether this round has no further record to read.
     is_drained: bool,
 }
 
-/// Returns the names of the streams.
+/// Returns the last descriptions of the streams.
 pub(super) fn print(
     args: &ReadArgs,
     source: &mut Source<'_>,
     selection: Selection<'_>,
     printer: &mut Printer<'_>,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<StreamInfo>, Failure> {
+    // The last round must be described after the time of `--until`.
+    let mut follows = printer.follows();
     let mut infos = selection.describe(source)?;
     selection.check(&infos, printer)?;
     let mut cursors: Vec<Cursor> = infos.iter().map(|info| Cursor::at(info, args)).collect();
@@ -75,16 +87,17 @@ pub(super) fn print(
     }
     loop {
         print_round(source, selection, &mut cursors, printer)?;
-        let follows = printer.follows() && printer.handle(ReadEvent::Idle)?.is_continue();
-        if follows {
+        let is_last = !follows || printer.is_done() || printer.handle(ReadEvent::Idle)?.is_break();
+        if !is_last {
             std::thread::sleep(FOLLOW_INTERVAL);
         }
+        follows = printer.follows();
         source.refresh()?;
         infos = selection.describe(source)?;
-        // This also notices a stream that was replaced between two steps of the round.
-        cursors = next_round(cursors, &infos, args)?;
-        if !follows {
-            return Ok(cursors.into_iter().map(|cursor| cursor.name).collect());
+        // This also notices a stream that was replaced between two steps of the last round.
+        cursors = next_round(cursors, &infos, args, selection, printer)?;
+        if is_last {
+            return Ok(infos);
         }
     }
 }
@@ -179,26 +192,40 @@ fn next_round(
     cursors: Vec<Cursor>,
     infos: &[StreamInfo],
     args: &ReadArgs,
+    selection: Selection<'_>,
+    printer: &Printer<'_>,
 ) -> Result<Vec<Cursor>, Failure> {
-    let mut earlier: BTreeMap<String, Cursor> =
-        cursors.into_iter().map(|cursor| (cursor.name.clone(), cursor)).collect();
+    let mut earlier: BTreeMap<(String, Lsn), Cursor> =
+        cursors.into_iter().map(|cursor| ((cursor.name.clone(), cursor.id), cursor)).collect();
     let mut next = Vec::new();
     for info in infos {
         let mut cursor = Cursor::at(info, args);
-        if let Some(before) = earlier.remove(&info.name) {
+        if let Some(before) = earlier.remove(&(info.name.clone(), info.id)) {
             let position = before.step.from.unwrap_or(0);
-            if before.id != info.id || position > info.sequences.end {
-                return Err(Failure::no(format!(
-                    "the stream {:?} was replaced or rolled back during the read",
-                    info.name
-                )));
+            if position > info.sequences.end {
+                return Err(history_has_changed(&info.name));
             }
             cursor.step.from = before.step.from;
+            cursor.last_read = before.last_read;
             cursor.is_drained |= position >= end_of(info, args.stable);
         }
         next.push(cursor);
     }
+    for (name, _) in earlier.into_keys() {
+        let text = format!("the stream {name:?} was deleted during the read");
+        match selection {
+            Selection::Topic(_) => return Err(Failure::no(text)),
+            Selection::Prefix(_) => printer.shortfalls.removed(text),
+        }
+    }
     Ok(next)
+}
+
+fn history_has_changed(stream: &str) -> Failure {
+    Failure::no(format!(
+        "a restore or a rollback has changed the history of the log: records of {stream:?} that \
+         were read are gone, and new records may have their offsets"
+    ))
 }
 
 fn print_round(
@@ -210,6 +237,7 @@ fn print_round(
     let bytes_max = BUFFER_BYTES_MAX / cursors.len().max(1);
     let mut turns = BinaryHeap::new();
     for (index, cursor) in cursors.iter_mut().enumerate() {
+        cursor.check_history(source)?;
         if let Some(next) = cursor.peek(source, bytes_max)? {
             turns.push(Reverse((next.time_ms, next.lsn, index)));
         }
@@ -252,7 +280,27 @@ impl Cursor {
             is_stable: args.stable,
         };
         let is_drained = info.sequences.start >= end;
-        Cursor { name: info.name.clone(), id: info.id, step, records: VecDeque::new(), is_drained }
+        Cursor {
+            name: info.name.clone(),
+            id: info.id,
+            step,
+            records: VecDeque::new(),
+            last_read: None,
+            is_drained,
+        }
+    }
+
+    /// Fails if this round would continue behind another record than the last round has read.
+    fn check_history(&self, source: &Source<'_>) -> Result<(), Failure> {
+        let Some(last) = self.last_read.filter(|_| !self.is_drained) else { return Ok(()) };
+        let mut found = last;
+        // The record may be trimmed. The next step reports any other error.
+        let step = Step::of_offsets(last.offset..last.offset + 1);
+        let _ = source.read(&self.name, &step, |offset, record| {
+            found = Identity { offset, lsn: record.lsn, time_ms: record.time_ms };
+            ControlFlow::Break(())
+        });
+        if found == last { Ok(()) } else { Err(history_has_changed(&self.name)) }
     }
 
     /// The next record of this round. Reads up to `bytes_max` ahead.
@@ -261,8 +309,15 @@ impl Cursor {
         source: &Source<'_>,
         bytes_max: usize,
     ) -> Result<Option<&Buffered>, Failure> {
-        if self.records.is_empty() && !self.is_drained {
-            self.fill(source, bytes_max)?;
+        if self.records.is_empty()
+            && !self.is_drained
+            && let Err(failure) = self.fill(source, bytes_max)
+        {
+            if source.info(&self.name)?.is_some_and(|info| info.id == self.id) {
+                return Err(failure);
+            }
+            // The stream is deleted, which `next_round` reports.
+            self.is_drained = true;
         }
         Ok(self.records.front())
     }
@@ -279,8 +334,9 @@ impl Cursor {
             is_full = bytes >= bytes_max || self.records.len() as u64 >= self.step.records_max;
             if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
-        if let Some(last) = self.records.back() {
-            self.step.from = Some(last.offset + 1);
+        if let Some(&Buffered { offset, lsn, time_ms, .. }) = self.records.back() {
+            self.step.from = Some(offset + 1);
+            self.last_read = Some(Identity { offset, lsn, time_ms });
         }
         // The server would send more records than the next step keeps.
         if bytes >= bytes_max {

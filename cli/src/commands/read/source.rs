@@ -7,12 +7,13 @@ use cairnlog_replication::{Client, ClientError, StreamError, StreamInfo, StreamR
 use tokio::runtime::Runtime;
 
 use super::format::OutputRecord;
+use crate::commands::new_history::FollowedDirectory;
 use crate::commands::open;
 use crate::commands::streams::{PAGE_STREAMS, Streams, for_each_page, is_absent, read_failure};
 use crate::exit::Failure;
 
 pub(super) enum Source<'a> {
-    Directory(Box<StreamReader>),
+    Directory { reader: Box<StreamReader>, followed: FollowedDirectory<'a> },
     Servers { runtime: &'a Runtime, client: &'a Client },
 }
 
@@ -43,14 +44,18 @@ impl Step {
 impl<'a> Source<'a> {
     pub(super) fn open(streams: &'a Streams<'_>) -> Result<Source<'a>, Failure> {
         Ok(match streams {
-            Streams::Directory(path) => Source::Directory(Box::new(open::stream_reader(path)?)),
+            Streams::Directory(path) => Source::Directory {
+                followed: FollowedDirectory::at(path),
+                reader: Box::new(open::stream_reader(path)?),
+            },
             Streams::Servers { runtime, client } => Source::Servers { runtime, client },
         })
     }
 
     /// Makes later calls see what was appended meanwhile.
     pub(super) fn refresh(&mut self) -> Result<(), Failure> {
-        if let Source::Directory(reader) = self {
+        if let Source::Directory { reader, followed } = self {
+            followed.check_not_replaced()?;
             reader.refresh()?;
         }
         Ok(())
@@ -59,7 +64,7 @@ impl<'a> Source<'a> {
     /// `None` if there is no such stream.
     pub(super) fn info(&self, stream: &str) -> Result<Option<StreamInfo>, Failure> {
         let info = match self {
-            Source::Directory(reader) => reader.info(stream).map_err(ClientError::Stream),
+            Source::Directory { reader, .. } => reader.info(stream).map_err(ClientError::Stream),
             Source::Servers { runtime, client } => runtime.block_on(client.stream_info(stream)),
         };
         match info {
@@ -76,7 +81,7 @@ impl<'a> Source<'a> {
         handle: impl FnMut(&[StreamInfo]) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let fetch_page = |after: Option<&str>| match self {
-            Source::Directory(reader) => Ok(reader.list(prefix, after, PAGE_STREAMS)?),
+            Source::Directory { reader, .. } => Ok(reader.list(prefix, after, PAGE_STREAMS)?),
             Source::Servers { runtime, client } => {
                 Ok(runtime.block_on(client.list_streams(prefix, after, PAGE_STREAMS))?)
             }
@@ -92,7 +97,7 @@ impl<'a> Source<'a> {
         mut visit: impl FnMut(u64, &OutputRecord<'_>) -> ControlFlow<()>,
     ) -> Result<(), Failure> {
         match self {
-            Source::Directory(reader) => Ok(read_directory(reader, stream, step, visit)?),
+            Source::Directory { reader, .. } => Ok(read_directory(reader, stream, step, visit)?),
             Source::Servers { runtime, client } => {
                 let mut options = StreamReadOptions::default().with_count(step.records_max);
                 options.to = step.end;
