@@ -31,7 +31,7 @@ use crate::events::{Event, EventKind, Value};
 use crate::wire::request::Outcome;
 
 const WINDOW: Duration = Duration::from_secs(60);
-/// The most events in one window.
+/// The most events of one [`Action`] in one window.
 const LINES_MAX: usize = 500;
 /// The most events of one [`Source`] in one window.
 const SOURCE_LINES_MAX: usize = 100;
@@ -205,8 +205,8 @@ struct Source {
 #[derive(Debug)]
 struct Budget {
     window_start: Instant,
-    /// The events of this window.
-    lines: usize,
+    /// The events of this window. Each action has its own, so routine trims hide no deletion.
+    lines_by_action: HashMap<Action, usize>,
     lines_by_source: HashMap<Source, usize>,
     /// The changes that were left out since the last `changes_omitted`.
     omitted: u64,
@@ -217,10 +217,11 @@ impl Budget {
     fn try_spend(&mut self, source: Source, now: Instant) -> bool {
         if now.duration_since(self.window_start) >= WINDOW {
             self.window_start = now;
-            self.lines = 0;
+            self.lines_by_action.clear();
             self.lines_by_source.clear();
         }
-        if self.lines == LINES_MAX {
+        let lines = self.lines_by_action.entry(source.action).or_default();
+        if *lines == LINES_MAX {
             return false;
         }
         let source_lines = self.lines_by_source.entry(source).or_default();
@@ -228,7 +229,7 @@ impl Budget {
             return false;
         }
         *source_lines += 1;
-        self.lines += 1;
+        *lines += 1;
         true
     }
 }
@@ -237,7 +238,7 @@ impl ChangeLog {
     pub(crate) fn new(event_sink: Arc<EventSink>) -> ChangeLog {
         let budget = Budget {
             window_start: Instant::now(),
-            lines: 0,
+            lines_by_action: HashMap::new(),
             lines_by_source: HashMap::new(),
             omitted: 0,
         };
