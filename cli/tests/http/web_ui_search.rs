@@ -103,6 +103,10 @@ fn a_search_crosses_holes_and_reads_all_of_a_long_record() {
         request["cursor"] = json!({"parts": [part], "records": records});
         assert_eq!(found(&browser, request.clone(), "offset"), [2000, 1000, 0]);
     }
+    let mut doubled = request.clone();
+    let part = &request["cursor"]["parts"][0];
+    doubled["cursor"]["parts"] = json!([part, part]);
+    assert_eq!(browser.send("POST", SEARCH, &doubled.to_string()).0, 400);
     request["cursor"]["parts"][0]["end"] = u64::MAX.into();
     assert_eq!(browser.send("POST", SEARCH, &request.to_string()).0, 409);
 

@@ -14,6 +14,8 @@ import { markedText } from "./text.js";
 const PAGE_RECORDS = 100;
 /** Following begins a new search instead of a longer list. */
 const FOLLOWED_MAX = 1000;
+/** A longer backlog is searched anew, with progress and a button to stop. */
+const FOLLOW_STEPS_MAX = 8;
 const FOLLOW_MS = 2000;
 const ATTEMPTS_MAX = 3;
 const RETRY_MS = 500;
@@ -144,7 +146,7 @@ export class Search {
         const steps = [await this.step({ after, cursor: null })];
         const records = [...steps[0].records];
         let { cursor } = steps[0];
-        while (cursor !== null && records.length < PAGE_RECORDS && this.isFollowing()) {
+        while (cursor !== null && records.length < PAGE_RECORDS && steps.length < FOLLOW_STEPS_MAX && this.isFollowing()) {
             const step = await this.step({ cursor });
             steps.push(step);
             records.push(...step.records);
@@ -152,7 +154,7 @@ export class Search {
         }
         if (!this.isFollowing()) return;
         if (cursor !== null || (records.length > 0 && this.#list.childElementCount > FOLLOWED_MAX)) {
-            // The new records fill a page, and the list must have no gap.
+            // The new records fill a page or take long to search, and the list must have no gap.
             this.ends = null;
             return this.loadOlder();
         }

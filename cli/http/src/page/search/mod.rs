@@ -125,6 +125,10 @@ impl Search {
                     let message = format!("cursor: it has more than {PARTITIONS_MAX} partitions");
                     return Err(HttpError::bad_request(message));
                 }
+                // A step may read one record of any size for each part.
+                if !cursor.parts.is_sorted_by(|one, next| one.partition < next.partition) {
+                    return Err(HttpError::bad_request("cursor: its partitions do not ascend"));
+                }
                 Ok(cursor.parts.iter().map(|part| part.partition).collect())
             }
             (None, Source::Stream(_)) => Ok(vec![0]),
@@ -133,7 +137,9 @@ impl Search {
                 let peer = context.caller.client_address();
                 let described = operator.ask(context.permissions, peer, &request).await;
                 let streams = described.map_err(http_error)?.streams;
-                Ok(streams.iter().map(|stream| stream.partition).collect())
+                let mut partitions: Vec<i32> = streams.iter().map(|one| one.partition).collect();
+                partitions.sort_unstable();
+                Ok(partitions)
             }
         }
     }
