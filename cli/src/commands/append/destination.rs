@@ -48,12 +48,19 @@ impl Catalog<'_> {
         runtime.block_on(async { timeout(limit, client.stream_info(stream)).await.ok() })
     }
 
+    /// Describes another stream for a remark, if that is possible at once.
+    fn glance_at(self, stream: &str) -> Option<StreamInfo> {
+        self.info_within(stream, Some(GLANCE_TIMEOUT))?.ok()
+    }
+
     /// The first names with this prefix. Empty after an error, because they only serve a remark.
     fn names(self, prefix: &str) -> Vec<String> {
         let page = match self {
             Catalog::Log(log) => log.list(prefix, None, PAGE_STREAMS).ok(),
             Catalog::Servers { runtime, client } => {
-                runtime.block_on(client.list_streams(prefix, None, PAGE_STREAMS)).ok()
+                // A listing needs all logs, and the append must not wait for one that is down.
+                let listed = client.list_streams(prefix, None, PAGE_STREAMS);
+                runtime.block_on(async { timeout(GLANCE_TIMEOUT, listed).await.ok()?.ok() })
             }
         };
         page.into_iter().flatten().map(|info| info.name).collect()
@@ -147,7 +154,7 @@ impl Destination {
 
 /// Partition 0 of the topic with this name, if that is another stream than `name`.
 fn topic_named(name: &str, catalog: Catalog<'_>) -> Option<String> {
-    topic_stream(name).ok().filter(|stream| stream != name && catalog.info(stream).is_ok())
+    topic_stream(name).ok().filter(|stream| stream != name && catalog.glance_at(stream).is_some())
 }
 
 fn report_creation(name: &str, catalog: Catalog<'_>) {
@@ -164,7 +171,7 @@ fn report_creation(name: &str, catalog: Catalog<'_>) {
 
 fn remark_on_partition(info: StreamInfo, catalog: Catalog<'_>) {
     let name = info.name.clone();
-    let look_up = |first: &str| if first == name { Some(info) } else { catalog.info(first).ok() };
+    let look_up = |first: &str| if first == name { Some(info) } else { catalog.glance_at(first) };
     if let Some(Partition { topic, index }) = Partition::among_several(&name, look_up) {
         print_message(format_args!(
             "{name:?} is partition {index} of the topic {topic}, and gets all records, whatever \
