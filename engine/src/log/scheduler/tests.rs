@@ -9,7 +9,9 @@ use crate::log::duty::Assignment;
 use crate::sync::RwLock;
 use crate::{AppendError, Config, Log, Lsn};
 
+/// For a test of a stall. A busy machine alone can exceed it.
 const DEADLINE_MS: u32 = 40;
+const PATIENT_DEADLINE_MS: u32 = 60_000;
 
 fn wait_until(what: &str, mut is_true: impl FnMut() -> bool) {
     let started_at = Instant::now();
@@ -31,9 +33,9 @@ fn periodic_duty(scheduler: &Arc<Scheduler>, work: impl Fn(Host) + Send + Sync +
 }
 
 /// A log with a scheduler of its own.
-fn open_alone(disk: &SimDisk) -> Log {
+fn open_alone(disk: &SimDisk, stall_deadline_ms: u32) -> Log {
     let mut config = Config::with_segment_bytes(256 << 10);
-    config.stall_deadline_ms = DEADLINE_MS;
+    config.stall_deadline_ms = stall_deadline_ms;
     config.flush_interval_ms = Some(1);
     config.scrub_bytes_per_second = 0;
     IS_ALONE.set(true);
@@ -80,7 +82,7 @@ fn stuck_visits_delay_no_others() {
 /// DUTY-2 and DUTY-3.
 #[test]
 fn threads_that_exit_at_once_lose_no_record() {
-    let log = open_alone(&SimDisk::new(1));
+    let log = open_alone(&SimDisk::new(1), PATIENT_DEADLINE_MS);
     thread::scope(|scope| {
         for _ in 0..2 {
             scope.spawn(|| {
@@ -106,7 +108,7 @@ fn threads_that_exit_at_once_lose_no_record() {
 #[test]
 fn a_log_works_without_further_threads() {
     let disk = SimDisk::new(1);
-    let log = open_alone(&disk);
+    let log = open_alone(&disk, PATIENT_DEADLINE_MS);
     scheduler_of(&log).refuse_threads();
     let tickets: Vec<_> = (0..100).map(|_| log.submit(&[7; 9000]).unwrap()).collect();
     for ticket in tickets {
@@ -117,7 +119,7 @@ fn a_log_works_without_further_threads() {
     log.close().unwrap();
 
     // The only visitor is stuck, and then an append hangs in the disk.
-    let log = open_alone(&disk);
+    let log = open_alone(&disk, DEADLINE_MS);
     assert_eq!(log.durable_lsn(), Lsn::FIRST.plus(101));
     scheduler_of(&log).refuse_threads();
     let barrier = Arc::new(Barrier::new(2));
