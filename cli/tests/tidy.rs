@@ -14,7 +14,7 @@ const COLUMNS_MAX: usize = 100;
 /// Names of the libraries that are hidden or in `internals`, and must keep working. Only a name
 /// that a page offers, or that a release has promised, raises this number. A name that is spelled
 /// like an exception of another type is not counted.
-const PROMISED_HIDDEN_NAMES: usize = 110;
+const PROMISED_HIDDEN_NAMES: usize = 111;
 
 /// Modules of a folder, lowest first: a module imports only from those before it. A reader who
 /// follows a record from `Log::append` to the disk goes down the engine's list once.

@@ -170,7 +170,9 @@ impl OptionsChange {
     }
 
     /// Whether the change mentions [`StreamOptions::keys`]. Older versions refuse such a change.
-    pub(crate) fn touches_keys(&self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn touches_keys(&self) -> bool {
         self.keys.is_some()
     }
 
