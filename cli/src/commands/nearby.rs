@@ -12,7 +12,8 @@ const ENTRIES_MAX: usize = 1000;
 /// with the same name one directory below or above.
 pub(super) fn similar_path(path: &Path, is_candidate: impl Fn(&Path) -> bool) -> Option<PathBuf> {
     let path = absolute(path).ok()?;
-    let (directory, name) = (path.parent()?, path.file_name()?.to_str()?);
+    let directory = path.parent()?;
+    let name = path.file_name()?.to_str()?;
     let entries = fs::read_dir(directory).into_iter().flatten().take(ENTRIES_MAX).flatten();
     let mut siblings: Vec<String> =
         entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();

@@ -86,7 +86,8 @@ fn dry_run(args: &TrimArgs, directory: &Path, config: &Config) -> Result<(), Fai
     let reader = open::log_reader(directory)?;
     let lsns = reader.range();
     if args.before > lsns.end {
-        let (before, end) = (args.before, lsns.end);
+        let before = args.before;
+        let end = lsns.end;
         return Err(format!("cannot trim before LSN {before}: the log ends at LSN {end}").into());
     }
     let has_streams = reader.has_streams();
@@ -124,7 +125,8 @@ fn dry_run(args: &TrimArgs, directory: &Path, config: &Config) -> Result<(), Fai
         return Err(managed_by_application(directory));
     }
 
-    let (records, records_before) = (first_lsn.since(lsns.start), lsns.end.since(lsns.start));
+    let records = first_lsn.since(lsns.start);
+    let records_before = lsns.end.since(lsns.start);
     let text = format!(
         "would delete at most {records} of {records_before} records ({} of segment files), and \
          keep those from LSN {first_lsn} on\n{NOTHING_CHANGED}\n",
