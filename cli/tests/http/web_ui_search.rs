@@ -135,6 +135,38 @@ fn a_step_stops_at_its_limit_of_bytes() {
     node.stop();
 }
 
+/// PAGESEARCH-1. Large records make the steps this short.
+#[test]
+fn a_step_with_fewer_records_than_partitions_returns_several() {
+    const PARTITIONS: u32 = 20;
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    let browser = Browser::of(&node);
+    create_topic(&browser, "scans", PARTITIONS);
+    for partition in 0..PARTITIONS {
+        let stream = cairnlog_kafka::stream_of_partition("scans", partition.cast_signed());
+        let times = (1..=300).filter(|time| time % PARTITIONS == partition);
+        let records: Value = times.map(|time| json!({"timestamp": time})).collect();
+        browser.append(&json!([{"stream": stream, "records": records}]));
+    }
+
+    for (records, steps_max) in [(16, 30), (1, 220)] {
+        let mut request = json!({"source": {"topic": "scans"}});
+        let mut times = Vec::new();
+        for _ in 0..steps_max {
+            let step = browser.succeed("POST", SEARCH, &request.to_string());
+            let found = step["records"].as_array().unwrap();
+            times.extend(found.iter().map(|record| record["timestamp"].as_u64().unwrap()));
+            if step["cursor"].is_null() {
+                break;
+            }
+            request["cursor"] = json!({"parts": step["cursor"]["parts"], "records": records});
+        }
+        assert_eq!(times, Vec::from_iter((1..=300).rev()), "{records} records in a step");
+    }
+    node.stop();
+}
+
 #[test]
 fn a_key_gets_the_partition_of_the_java_client() {
     let scratch = Scratch::new();

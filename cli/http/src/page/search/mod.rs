@@ -4,6 +4,7 @@
 //! keeps no state between the steps. `scan` has the bounds of a step.
 
 mod filter;
+mod rank;
 mod scan;
 
 use std::time::{Duration, Instant};
@@ -23,7 +24,7 @@ use super::operator::http_error;
 use crate::common::{Context, HttpError};
 
 /// Enough for the cursor and the ends of a topic with the most partitions.
-pub(super) const REQUEST_BYTES_MAX: usize = 256 << 10;
+pub(super) const REQUEST_BYTES_MAX: usize = 384 << 10;
 /// After this time, a step leaves the offsets for the times in other partitions to the next step.
 const BISECTING_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -125,7 +126,6 @@ impl Search {
                     let message = format!("cursor: it has more than {PARTITIONS_MAX} partitions");
                     return Err(HttpError::bad_request(message));
                 }
-                // A step may read one record of any size for each part.
                 if !cursor.parts.is_sorted_by(|one, next| one.partition < next.partition) {
                     return Err(HttpError::bad_request("cursor: its partitions do not ascend"));
                 }
@@ -152,7 +152,15 @@ impl Search {
         }
         let end = info.sequences.end;
         let needs_times = start < end && (self.from_ms.is_some() || self.until_ms.is_some());
-        Ok(Unsearched { partition, id: info.id, start, end, needs_times, last_searched: 0 })
+        Ok(Unsearched {
+            partition,
+            id: info.id,
+            start,
+            end,
+            needs_times,
+            last_searched: 0,
+            newest: None,
+        })
     }
 
     /// Narrows the offsets to the times of the search, so that no other record is read.

@@ -2,15 +2,17 @@
 //!
 //! Reads go only forward, so a step reads a window at the end of each partition's unsearched
 //! offsets. The windows reach back to different times. The step reports only the records that are
-//! newer than every unread one, and leaves the others to the next step.
+//! newer than every unread one, and leaves the others to the next step. If the records are too
+//! large for a window in each partition, it reads only the partitions with the newest ones.
 //!
 //! Invariants
 //!  PAGESEARCH-1. The steps of a search return each match once, newest first. Test:
 //!      `a_follower_pages_through_a_topic_in_order` in tests/http/web_ui_search.rs.
 //!
 //! Bounds: a step returns [`MATCHES_MAX`] records. It reads [`RECORDS_MAX`] records and
-//! [`BYTES_MAX`], but the smallest step reads up to two records of each partition, of any size.
+//! [`BYTES_MAX`], but the smallest step reads up to three records of any size.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use base64::Engine;
@@ -20,6 +22,7 @@ use cairnlog_replication::{ClientError, Lsn, StreamError, StreamInfo};
 use serde::{Deserialize, Serialize};
 
 use super::filter::{Filter, label_of};
+use super::rank::Rank;
 use crate::common::{Context, HttpError};
 
 const MATCHES_MAX: usize = 100;
@@ -29,6 +32,8 @@ const BYTES_MAX: u64 = 64 << 20;
 const FIRST_RECORDS: u64 = 400;
 /// A step that has not filled its page is followed by one that is this many times as long.
 const GROWTH: u64 = 4;
+/// The oldest record of a window may follow unread ones, so it holds the other partitions back.
+const WINDOW_RECORDS_MIN: u64 = 2;
 /// A match has this much of its key, and of its body.
 const PREVIEW_BYTES: usize = 256;
 /// Covers the matches, and the copies with which the filter searches a part of a record.
@@ -53,6 +58,8 @@ pub(super) struct Unsearched {
     pub(super) needs_times: bool,
     /// The records that the last step has searched. A busier partition gets a longer window.
     pub(super) last_searched: u64,
+    /// No record in these offsets is newer. `None` until a step has read one.
+    pub(super) newest: Option<Rank>,
 }
 
 impl Cursor {
@@ -62,11 +69,32 @@ impl Cursor {
         let wanted = FIRST_RECORDS + GROWTH * parts.len() as u64;
         Cursor { parts, records: wanted.min(records_that_fit(bytes, records)) }
     }
+
+    /// How many records the next step reads in each part.
+    fn window_lengths(&self) -> Vec<u64> {
+        let mut chosen: Vec<(usize, &Unsearched)> =
+            self.parts.iter().enumerate().filter(|(_, part)| part.start < part.end).collect();
+        chosen.sort_by_key(|(_, part)| Reverse(part.rank_max()));
+        let windows_max = (self.records / WINDOW_RECORDS_MIN).max(1);
+        chosen.truncate(usize::try_from(windows_max).unwrap_or(usize::MAX));
+
+        let spare = self.records.saturating_sub(WINDOW_RECORDS_MIN * chosen.len() as u64);
+        let total_weight: u64 = chosen.iter().map(|(_, part)| part.weight()).sum();
+        let mut lengths = vec![0; self.parts.len()];
+        for (index, part) in chosen {
+            lengths[index] = WINDOW_RECORDS_MIN + spare * part.weight() / total_weight;
+        }
+        lengths
+    }
 }
 
 impl Unsearched {
     fn weight(&self) -> u64 {
         self.last_searched.min(RECORDS_MAX) + 1
+    }
+
+    fn rank_max(&self) -> Rank {
+        self.newest.unwrap_or(Rank::LAST)
     }
 }
 
@@ -115,19 +143,6 @@ impl Preview {
             body_bytes: record.bytes.len(),
         }
     }
-}
-
-/// The place of a record in the order of all partitions. It rises within a partition.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
-    stream_time_ms: u64,
-    lsn: Lsn,
-    partition: i32,
-    offset: u64,
-}
-
-impl Rank {
-    const LAST: Rank = Rank { stream_time_ms: u64::MAX, lsn: Lsn::NONE, partition: 0, offset: 0 };
 }
 
 /// The last offsets of an [`Unsearched`].
@@ -218,10 +233,10 @@ impl Scan {
     fn complete_from(&self, parts: &[Unsearched]) -> Option<Rank> {
         let pairs = self.windows.iter().zip(parts);
         let with_unread = pairs.filter(|(window, part)| window.start > part.start);
-        let oldest_read =
-            with_unread.map(|(window, _)| window.ranks.first().copied().unwrap_or(Rank::LAST));
+        let unread_max = with_unread
+            .map(|(window, part)| window.ranks.first().copied().unwrap_or(part.rank_max()));
         let oldest_kept = self.matches.keys().next().filter(|_| self.matches.len() == MATCHES_MAX);
-        oldest_read.chain(oldest_kept.copied()).max()
+        unread_max.chain(oldest_kept.copied()).max()
     }
 
     /// Removes the searched offsets from the cursor.
@@ -232,6 +247,7 @@ impl Scan {
         for (part, window) in cursor.parts.iter_mut().zip(&self.windows) {
             let (left, searched) = window.ranks.split_at(window.ranks.partition_point(is_left));
             part.end = left.last().map_or(window.start, |rank| rank.offset + 1);
+            part.newest = left.last().or(searched.first()).copied().or(part.newest);
             part.last_searched = searched.len() as u64;
             found.searched += part.last_searched;
             found.lost += window.lost.range(part.end + 1..).map(|(_, count)| count).sum::<u64>();
@@ -260,14 +276,12 @@ pub(super) async fn advance(
     let memory_bytes = FIXED_MEMORY_BYTES + 2 * ranks * size_of::<Rank>();
     let _reservation = context.resources.response_memory().reserve(memory_bytes).await?;
 
-    let total_weight: u64 = cursor.parts.iter().map(Unsearched::weight).sum();
     let mut unsearched = Vec::new();
     let mut windows = Vec::new();
-    for (part, info) in cursor.parts.iter().zip(infos) {
+    for ((part, info), records) in cursor.parts.iter().zip(infos).zip(cursor.window_lengths()) {
         let info = unsearched_part(info, part);
-        let mut start = part.start;
-        if part.start < part.end {
-            let records = (cursor.records * part.weight() / total_weight).max(1);
+        let mut start = part.end;
+        if records > 0 {
             let offset = context.streams.sequence_before_last(&info, records).await?;
             start = offset.clamp(part.start, part.end - 1);
         }
