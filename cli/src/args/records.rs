@@ -45,7 +45,8 @@ pub(crate) struct AppendArgs {
     #[arg(long, value_name = "NAME", conflicts_with_all = ["producer", "print_lsn"])]
     pub(crate) stream: Option<String>,
     /// Topic to append to, which must exist. The key of a record selects its partition, as in
-    /// Kafka's Java client. Records without a key go to another partition with each batch.
+    /// Kafka's Java client. Records without a key go to another partition with each batch. Only
+    /// the records of one partition keep their order. `partition` in JSON input is ignored.
     #[arg(long, value_name = "NAME", value_parser = parse_topic,
           conflicts_with_all = ["buffer", "create", "producer", "print_lsn"])]
     pub(crate) topic: Option<String>,

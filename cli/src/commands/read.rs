@@ -167,6 +167,7 @@ fn print_stream(
     }
     // With `--count 0`, the printer is done from the start, so the range is empty.
     let mut end = if printer.is_done() { 0 } else { args.to.map_or(u64::MAX, Lsn::get) };
+    let mut searched = None;
     if let Some(count) = args.last {
         let info = streams.info(name)?;
         let present_end = end.min(if args.stable { info.stable_end() } else { info.sequences.end });
@@ -174,6 +175,7 @@ fn print_stream(
         from = last::first_offsets(&Source::open(streams)?, &ranges, count, printer)?.pop();
         if !printer.follows() {
             end = present_end;
+            searched = info.options.keys.is_some().then_some(info);
         }
     }
     let range = ReadRange {
@@ -202,6 +204,10 @@ fn print_stream(
             Ok(if args.stable { info.stable_part().into_owned() } else { info })
         };
         received.report_holes(end, describe, printer.shortfalls);
+    } else if let Some(before) = searched
+        && holes::may_be_superseded(&before, &streams.info(name)?)
+    {
+        holes::report_possible_holes(printer.shortfalls);
     }
     Ok(())
 }

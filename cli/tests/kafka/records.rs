@@ -102,6 +102,47 @@ fn the_last_records_are_counted_without_markers_and_aborted_ones() {
 }
 
 #[test]
+fn a_read_of_a_compacted_topic_up_to_a_time_warns_of_missing_keys() {
+    let scratch = Scratch::new();
+    let log = scratch.log();
+    append(cairnlog("append --create --stream prices --key k", &log), b"1\n2\n");
+    let said = || messages(cairnlog("read --topic prices --until 2100-01-01T00:00:00Z", &log), 0);
+    assert!(!said().contains("keys can be missing"));
+    answer(&mut cairnlog("stream set prices --keep-last-per-key --key-lag 0", &log));
+    answer(&mut cairnlog("compact", &log));
+    assert!(said().contains("keys can be missing"));
+}
+
+#[test]
+fn the_last_records_do_not_depend_on_older_damaged_ones() {
+    let scratch = Scratch::new();
+    let log = scratch.log();
+    let write = |stream: &str, lines: &str| {
+        let command = format!("append --segment-bytes 64KiB --create --stream {stream}");
+        append(cairnlog(&command, &log), lines.as_bytes());
+    };
+    write("a", "old\n");
+    let filler = format!("{}\n", "x".repeat(1000)).repeat(200);
+    write("filler", &filler);
+    write("a", "lost-record\n");
+    write("filler", &filler);
+    write("a", "1\n2\n");
+    for entry in std::fs::read_dir(&log).unwrap().map(Result::unwrap) {
+        let bytes = std::fs::read(entry.path()).unwrap_or_default();
+        if String::from_utf8_lossy(&bytes).contains("lost-record") {
+            std::fs::remove_file(entry.path()).unwrap();
+        }
+    }
+    answer(&mut cairnlog("repair --confirm", &log));
+    answer(&mut cairnlog("stream accept-loss", &log));
+
+    for place in ["--stream a", "--topic a"] {
+        assert_eq!(answer(&mut cairnlog(&format!("read {place} --last 2"), &log)), b"1\n2\n");
+        messages(cairnlog(&format!("read {place} --last 3"), &log), 1);
+    }
+}
+
+#[test]
 fn a_reader_follows_a_topic_into_new_partitions() {
     let scratch = Scratch::new();
     let node = start_with_topic(&scratch);

@@ -59,14 +59,22 @@ impl ReceivedOffsets {
             info.removed_records > 0 && self.lacks_some_of(self.from.max(first)..end.min(next))
         });
         if may_have_holes {
-            shortfalls.removed(format_args!(
-                "an abort or compaction by key may have removed records in this range. \
-                 {CONSEQUENCE}"
-            ));
+            report_possible_holes(shortfalls);
         }
     }
 
     fn lacks_some_of(&self, offsets: Range<u64>) -> bool {
         self.records < offsets.end.saturating_sub(offsets.start)
     }
+}
+
+pub(super) fn report_possible_holes(shortfalls: &Shortfalls) {
+    shortfalls.removed(format_args!(
+        "an abort or compaction by key may have removed records in this range. {CONSEQUENCE}"
+    ));
+}
+
+/// Whether records within the offsets of `before` may have been replaced by later ones since.
+pub(super) fn may_be_superseded(before: &StreamInfo, now: &StreamInfo) -> bool {
+    now.id == before.id && now.name == before.name && now.cleaned_sequence > before.sequences.end
 }

@@ -45,16 +45,15 @@ pub(super) fn first_offsets(
             name,
             offsets: offsets.clone(),
             before: None,
+            window: count.saturating_add(WINDOW_SLACK),
         })
         .collect();
-    let mut window = count.saturating_add(WINDOW_SLACK);
     // The streams take turns, so that those without the key are read only as far as the others.
     while count > 0 && !unread.is_empty() {
         for one in &mut unread {
-            search.read_window(one, window)?;
+            search.read_window(one)?;
         }
         unread.retain(|one| search.needs(one));
-        window = window.saturating_mul(2);
     }
 
     let mut firsts: Vec<u64> = ranges.iter().map(|(_, offsets)| offsets.end).collect();
@@ -71,6 +70,8 @@ struct Unread<'a> {
     offsets: Range<u64>,
     /// The oldest record that was read. The unread ones sort before it.
     before: Option<Place>,
+    /// How many offsets the next read covers.
+    window: u64,
 }
 
 struct Search<'a> {
@@ -93,13 +94,14 @@ impl Search<'_> {
         !unread.offsets.is_empty() && !is_too_old
     }
 
-    /// Reads the last `window` offsets that are unread.
-    fn read_window(&mut self, unread: &mut Unread<'_>, window: u64) -> Result<(), Failure> {
+    /// Reads the last offsets that are unread.
+    fn read_window(&mut self, unread: &mut Unread<'_>) -> Result<(), Failure> {
         let Range { start: first, end } = unread.offsets;
-        let start = end.saturating_sub(window).max(first);
+        let start = end.saturating_sub(unread.window).max(first);
         if start >= end {
             return Ok(());
         }
+        let before = unread.before;
         let read =
             self.source.read(unread.name, &Step::of_offsets(start..end), |offset, record| {
                 let OutputRecord { time_ms, lsn, .. } = *record;
@@ -115,16 +117,21 @@ impl Search<'_> {
             });
         let Err(failure) = read else {
             unread.offsets.end = start;
+            unread.window = unread.window.saturating_mul(2);
             return Ok(());
         };
 
         // Retention or a deletion may have removed the start of the window.
         let kept = self.source.info(unread.name)?.map_or(end, |info| info.sequences.start);
-        if kept <= start {
+        if kept > start {
+            unread.offsets.start = kept;
+        } else if end - start > 1 {
+            // The lost or damaged records may be older than the wanted ones.
+            unread.window = (end - start) / 2;
+        } else {
             return Err(failure);
         }
-        unread.offsets.start = kept;
-        unread.before = None;
+        unread.before = before;
         self.newest.retain(|Reverse(place)| place.stream != unread.stream || place.offset >= end);
         Ok(())
     }

@@ -17,9 +17,9 @@ use cairnlog_kafka::{Topic, partition_of_stream, topic_stream};
 use cairnlog_replication::StreamInfo;
 
 use super::format::OutputRecord;
-use super::last;
 use super::printer::Printer;
 use super::source::{Source, Step};
+use super::{holes, last};
 use crate::args::ReadArgs;
 use crate::commands::partitions::unknown_topic;
 use crate::commands::streams::ReadEvent;
@@ -93,13 +93,28 @@ pub(super) fn print(
         }
         follows = printer.follows();
         source.refresh()?;
-        infos = selection.describe(source)?;
+        let earlier = std::mem::replace(&mut infos, selection.describe(source)?);
         // This also notices a stream that was replaced between two steps of the last round.
         cursors = next_round(cursors, &infos, args, selection, printer)?;
         if is_last {
+            if may_lack_keys(args, &earlier, &infos) {
+                printer.flush()?;
+                holes::report_possible_holes(printer.shortfalls);
+            }
             return Ok(infos);
         }
     }
+}
+
+/// Whether the read may have ended before the records that replace removed ones. The descriptions
+/// are from before and after the last round.
+fn may_lack_keys(args: &ReadArgs, earlier: &[StreamInfo], infos: &[StreamInfo]) -> bool {
+    let mut with_holes = infos.iter().filter(|info| info.removed_records > 0);
+    if args.until.is_some() {
+        return with_holes.next().is_some();
+    }
+    args.last.is_some()
+        && with_holes.any(|now| earlier.iter().any(|before| holes::may_be_superseded(before, now)))
 }
 
 impl Selection<'_> {

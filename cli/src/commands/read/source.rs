@@ -1,5 +1,6 @@
 //! Describes and reads many streams in short steps, with one connection or one open directory.
 
+use std::cell::RefCell;
 use std::ops::{ControlFlow, Range};
 
 use cairnlog_engine::streams::StreamReader;
@@ -13,7 +14,7 @@ use crate::commands::streams::{PAGE_STREAMS, Streams, for_each_page, is_absent, 
 use crate::exit::Failure;
 
 pub(super) enum Source<'a> {
-    Directory { reader: Box<StreamReader>, followed: FollowedDirectory<'a> },
+    Directory { reader: Box<RefCell<StreamReader>>, followed: FollowedDirectory<'a> },
     Servers { runtime: &'a Runtime, client: &'a Client },
 }
 
@@ -46,7 +47,7 @@ impl<'a> Source<'a> {
         Ok(match streams {
             Streams::Directory(path) => Source::Directory {
                 followed: FollowedDirectory::at(path),
-                reader: Box::new(open::stream_reader(path)?),
+                reader: Box::new(RefCell::new(open::stream_reader(path)?)),
             },
             Streams::Servers { runtime, client } => Source::Servers { runtime, client },
         })
@@ -56,7 +57,7 @@ impl<'a> Source<'a> {
     pub(super) fn refresh(&mut self) -> Result<(), Failure> {
         if let Source::Directory { reader, followed } = self {
             followed.check_not_replaced()?;
-            reader.refresh()?;
+            reader.get_mut().refresh()?;
         }
         Ok(())
     }
@@ -64,7 +65,9 @@ impl<'a> Source<'a> {
     /// `None` if there is no such stream.
     pub(super) fn info(&self, stream: &str) -> Result<Option<StreamInfo>, Failure> {
         let info = match self {
-            Source::Directory { reader, .. } => reader.info(stream).map_err(ClientError::Stream),
+            Source::Directory { reader, .. } => {
+                reader.borrow().info(stream).map_err(ClientError::Stream)
+            }
             Source::Servers { runtime, client } => runtime.block_on(client.stream_info(stream)),
         };
         match info {
@@ -81,7 +84,9 @@ impl<'a> Source<'a> {
         handle: impl FnMut(&[StreamInfo]) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let fetch_page = |after: Option<&str>| match self {
-            Source::Directory { reader, .. } => Ok(reader.list(prefix, after, PAGE_STREAMS)?),
+            Source::Directory { reader, .. } => {
+                Ok(reader.borrow().list(prefix, after, PAGE_STREAMS)?)
+            }
             Source::Servers { runtime, client } => {
                 Ok(runtime.block_on(client.list_streams(prefix, after, PAGE_STREAMS))?)
             }
@@ -97,7 +102,9 @@ impl<'a> Source<'a> {
         mut visit: impl FnMut(u64, &OutputRecord<'_>) -> ControlFlow<()>,
     ) -> Result<(), Failure> {
         match self {
-            Source::Directory { reader, .. } => Ok(read_directory(reader, stream, step, visit)?),
+            Source::Directory { reader, .. } => {
+                Ok(read_directory(&mut reader.borrow_mut(), stream, step, visit)?)
+            }
             Source::Servers { runtime, client } => {
                 let mut options = StreamReadOptions::default().with_count(step.records_max);
                 options.to = step.end;
@@ -123,24 +130,74 @@ impl<'a> Source<'a> {
 }
 
 fn read_directory(
-    reader: &StreamReader,
+    reader: &mut StreamReader,
     stream: &str,
     step: &Step,
     mut visit: impl FnMut(u64, &OutputRecord<'_>) -> ControlFlow<()>,
 ) -> Result<(), StreamError> {
-    let info = reader.info(stream)?;
+    let mut info = reader.info(stream)?;
     let from = match step.from {
         Some(from) => from,
         None if step.since_ms > 0 => reader.sequence_at_time(stream, step.since_ms)?,
         None => info.sequences.start,
     };
-    let end = if step.is_stable { info.stable_end() } else { info.sequences.end };
     let mut records = reader.read(stream, from)?;
-    records.end_before(end.min(step.end.unwrap_or(u64::MAX)));
-    while let Some(record) = records.next_record()? {
+    loop {
+        let end = if step.is_stable { info.stable_end() } else { info.sequences.end };
+        records.end_before(end.min(step.end.unwrap_or(u64::MAX)));
+        let next = records.next_record();
+        if matches!(next, Err(StreamError::Superseded { .. })) {
+            // The writer has compacted by key since the last refresh.
+            reader.refresh()?;
+            let current = reader.info(stream)?;
+            if current.id == info.id && current.revision != info.revision {
+                info = current;
+                records = reader.read(stream, records.next_sequence())?;
+                continue;
+            }
+        }
+        let Some(record) = next? else { return Ok(()) };
         if visit(record.sequence, &OutputRecord::from(&record)).is_break() {
-            break;
+            return Ok(());
         }
     }
-    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use cairnlog_engine::Config;
+    use cairnlog_engine::streams::StreamLog;
+    use cairnlog_replication::{
+        KeyOptions, NewRecord, OptionsChange, StreamAppend, StreamSettings,
+    };
+
+    use super::*;
+
+    #[test]
+    fn a_step_goes_on_after_the_writer_has_compacted_by_key() {
+        let folder = tempfile::tempdir().unwrap();
+        let directory = folder.path().join("log");
+        let log = StreamLog::open(&directory, Config::with_segment_bytes(1 << 20)).unwrap();
+        let value = vec![b'x'; 100_000];
+        let update = |key| StreamAppend::to("a").whole(NewRecord::new(&value).key(key));
+        let options = OptionsChange::default().keys(KeyOptions::default().lag_seconds(0));
+        log.append_all(&[update("kept").creating(StreamSettings::default()).configuring(options)])
+            .unwrap();
+        for _ in 0..30 {
+            log.append_all(&[update("k")]).unwrap();
+        }
+        let mut reader = StreamReader::open(&directory).unwrap();
+        log.append_all(&[update("k")]).unwrap();
+        log.clean("a").unwrap();
+        log.erase().unwrap();
+        log.close().unwrap();
+
+        let mut offsets = Vec::new();
+        let visit = |offset, _: &OutputRecord<'_>| {
+            offsets.push(offset);
+            ControlFlow::Continue(())
+        };
+        read_directory(&mut reader, "a", &Step::of_offsets(0..100), visit).unwrap();
+        assert_eq!(offsets, [0, 31]);
+    }
 }
