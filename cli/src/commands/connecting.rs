@@ -18,7 +18,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
 use self::advice::RIGHT_ADDRESS;
-use crate::args::{Cluster, DEFAULT_ADDRESS};
+use crate::args::Cluster;
 use crate::exit::{Context, Failure};
 use crate::output::print_message;
 
@@ -94,12 +94,7 @@ pub(super) fn print_slow_connect(slow: &SlowConnect) {
     static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     if PRINTED.lock().insert(slow.server.clone()) {
         print_message(slow);
-        if slow.server == DEFAULT_ADDRESS {
-            print_message(format_args!(
-                "{DEFAULT_ADDRESS} is the default address. If the server runs elsewhere, \
-                 {RIGHT_ADDRESS}"
-            ));
-        }
+        advice::print_for_slow(&slow.server);
     }
 }
 

@@ -490,7 +490,9 @@ fn usage_is_checked() {
     let output = bare("status").args(["--server", "127.0.0.1:1"]).output().unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
     let early = "cairnlog: no response from 127.0.0.1:1 yet; retrying for up to 5 s\n";
-    assert_eq!(said, format!("{early}cairnlog: 127.0.0.1:1 does not answer\n"));
+    let (advice, rest) = said.strip_prefix(early).unwrap().split_once('\n').unwrap();
+    assert!(advice.contains("CAIRNLOG_SERVER") && advice.contains("7400"), "{said}");
+    assert_eq!(rest, "cairnlog: 127.0.0.1:1 does not answer\n");
     // `--dir` takes precedence over `CAIRNLOG_SERVER`.
     append(&scratch.log(), "one\n");
     let mut command = cairnlog("read", &scratch.log());

@@ -1,5 +1,5 @@
-//! Advice for a user whose server does not respond, if the address itself suggests a mistake. UDP
-//! refuses no connection, so a wrong port looks like a server that is still starting.
+//! Advice for a user whose server does not respond. UDP refuses no connection, so a wrong port
+//! looks like a server that is still starting.
 
 use std::ops::RangeInclusive;
 use std::pin::pin;
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use crate::args::DEFAULT_ADDRESS;
 use crate::output::print_message;
 
 /// Which address a command needs, and where to specify it.
@@ -35,6 +36,19 @@ pub(super) async fn watch_ports<T>(servers: &[String], connecting: impl Future<O
         ONCE.call_once(|| print_message(advice));
     }
     connecting.await
+}
+
+/// Prints advice for an address that the user has chosen, unless [`watch_ports`] has a better one.
+pub(super) fn print_for_slow(server: &str) {
+    static ONCE: Once = Once::new();
+
+    if server == DEFAULT_ADDRESS {
+        print_message(format_args!(
+            "{server} is the default address. If the server runs elsewhere, {RIGHT_ADDRESS}"
+        ));
+    } else if for_port_of(server).is_none() {
+        ONCE.call_once(|| print_message(format_args!("if the address is wrong, {RIGHT_ADDRESS}")));
+    }
 }
 
 fn for_port_of(server: &str) -> Option<String> {
