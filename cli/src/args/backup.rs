@@ -153,6 +153,9 @@ pub(crate) struct BackupPruneArgs {
     /// Delete the objects, instead of only reporting them.
     #[arg(long)]
     pub(crate) confirm: bool,
+    /// Only report the objects, as without --confirm.
+    #[arg(long, conflicts_with = "confirm")]
+    dry_run: bool,
     /// Output format.
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub(crate) format: Format,

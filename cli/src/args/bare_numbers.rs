@@ -20,8 +20,8 @@ struct Limits {
 
 const LIMITS: [Limits; 2] = [
     Limits {
-        keys: "backup_keep_for expire_idle kafka_keep_for keep_for keep_tombstones key_lag \
-               retain_seconds undo_seconds",
+        keys: "backup_keep_for dead_for expire_idle kafka_keep_for keep_for keep_tombstones \
+               key_lag retain_seconds undo_seconds",
         unit: "second",
         symbol: "s",
         likely_symbol: "d",
@@ -45,7 +45,23 @@ pub(super) fn warnings(mut matches: &ArgMatches) -> Vec<String> {
     for limits in &LIMITS {
         warnings.extend(limits.keys.split(' ').filter_map(|key| limits.warning(matches, key)));
     }
+    let settings = matches.try_get_raw("set").ok().flatten().into_iter().flatten();
+    warnings.extend(settings.filter_map(|setting| warning_for_kafka(setting.to_str()?)));
     warnings
+}
+
+/// The warning for `--set NAME=VALUE`. Kafka's settings take no unit.
+fn warning_for_kafka(setting: &str) -> Option<String> {
+    let [times, sizes] = &LIMITS;
+    let (name, value) = setting.split_once('=')?;
+    let number: u64 = value.parse().ok()?;
+    let (plausible_min, unit, flag) = match name {
+        "retention.ms" => (1000 * times.plausible_min, "milliseconds", "--keep-for"),
+        "retention.bytes" => (sizes.plausible_min, "bytes", "--keep-bytes"),
+        _ => return None,
+    };
+    let is_small = (1..plausible_min).contains(&number);
+    is_small.then(|| format!("--set {setting} means {number} {unit}: {flag} takes a unit"))
 }
 
 impl Limits {
@@ -82,6 +98,19 @@ mod tests {
         let flag = key.replace('_', "-");
         command.get_arguments().any(|arg| arg.get_id() == key && arg.get_long() == Some(&flag))
             || command.get_subcommands().any(|subcommand| has_flag(subcommand, key))
+    }
+
+    #[test]
+    fn small_limits_get_a_warning_under_kafkas_names_too() {
+        for (flags, count) in [
+            ("--set retention.ms=7 --set retention.bytes=7", 2),
+            ("--set retention.ms=3600000 --set retention.bytes=-1 --set segment.ms=7", 0),
+            ("--keep-for -1 --keep-bytes -1", 0),
+        ] {
+            let words = format!("cairnlog topic set a --server a:1 {flags}");
+            let matches = Args::command().try_get_matches_from(words.split(' ')).unwrap();
+            assert_eq!(warnings(&matches).len(), count, "{flags}");
+        }
     }
 
     #[test]

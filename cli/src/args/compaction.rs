@@ -47,6 +47,9 @@ pub(crate) struct CompactArgs {
     /// code 1.
     #[arg(long)]
     pub(crate) confirm: bool,
+    /// Explain what this would remove, change nothing, and exit with code 0.
+    #[arg(long, conflicts_with = "confirm")]
+    pub(crate) dry_run: bool,
 }
 
 /// Show what fills the disk, and how to get space back.
@@ -149,6 +152,9 @@ pub(crate) struct EraseArgs {
     /// Erase. Without this flag, the command only explains what it would do, and exits with code 1.
     #[arg(long)]
     pub(crate) confirm: bool,
+    /// Explain what this would remove, change nothing, and exit with code 0.
+    #[arg(long, conflicts_with = "confirm")]
+    pub(crate) dry_run: bool,
     /// The partitions that `topic erase` has deleted.
     #[arg(skip)]
     pub(crate) deleted_partitions: Vec<String>,
@@ -189,6 +195,9 @@ pub(crate) struct TopicEraseArgs {
     /// Erase. Without this flag, the command only explains what it would do, and exits with code 1.
     #[arg(long)]
     confirm: bool,
+    /// Explain what this would remove, change nothing, and exit with code 0.
+    #[arg(long, conflicts_with = "confirm")]
+    dry_run: bool,
 }
 
 impl TopicEraseArgs {
@@ -211,6 +220,7 @@ impl TopicEraseArgs {
             resume: Vec::new(),
             timeout: self.timeout,
             confirm: self.confirm,
+            dry_run: self.dry_run,
             deleted_partitions: Vec::new(),
         }
     }

@@ -62,6 +62,9 @@ pub(crate) enum LogCommand {
         /// Carry out the change.
         #[arg(long)]
         confirm: bool,
+        /// Only print what the new limits would delete, as without --confirm.
+        #[arg(long, conflicts_with = "confirm")]
+        dry_run: bool,
         #[command(flatten)]
         servers: Servers,
     },

@@ -131,6 +131,9 @@ pub(crate) enum StreamCommand {
         /// Name of the consumer.
         #[arg(long, value_name = "NAME")]
         consumer: String,
+        /// Print the offset that would be deleted, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Resume the expiry of streams and records, which a restore or rollback has paused.
     #[command(verbatim_doc_comment)]
@@ -147,7 +150,8 @@ impl StreamCommand {
         match self {
             StreamCommand::Set { dry_run, .. }
             | StreamCommand::Trim { dry_run, .. }
-            | StreamCommand::Delete { dry_run, .. } => *dry_run,
+            | StreamCommand::Delete { dry_run, .. }
+            | StreamCommand::RemoveConsumer { dry_run, .. } => *dry_run,
             _ => false,
         }
     }
@@ -208,11 +212,13 @@ pub(crate) struct StreamSettingArgs {
     content_type: Option<Given<String>>,
     /// Retention by size: delete the oldest records while the stream is larger than this. A new or
     /// lower limit also applies to the stored records. `none` keeps everything.
-    #[arg(long, value_name = "BYTES", value_parser = or_none(parse_size_limit))]
+    #[arg(long, value_name = "BYTES", value_parser = or_none(parse_size_limit),
+          allow_negative_numbers = true)]
     keep_bytes: Option<Given<u64>>,
     /// Retention by age: delete records that are older than this, for example 7d. `none` keeps
     /// everything.
-    #[arg(long, value_name = "SECONDS", value_parser = or_none(seconds(1..=u64::MAX / 1000)))]
+    #[arg(long, value_name = "SECONDS", value_parser = or_none(seconds(1..=u64::MAX / 1000)),
+          allow_negative_numbers = true)]
     keep_for: Option<Given<u64>>,
     /// Delete the stream after this long without an append or a read over HTTP. `none` turns this
     /// off.

@@ -154,10 +154,12 @@ pub(crate) struct NamedTopic {
 #[derive(Debug, ClapArgs)]
 pub(crate) struct TopicSettingArgs {
     /// Retention by age (`retention.ms`), for example 7d. `none` keeps everything.
-    #[arg(long, value_name = "SECONDS", value_parser = or_none(seconds(1..=u64::MAX / 2000)))]
+    #[arg(long, value_name = "SECONDS", value_parser = or_none(seconds(1..=u64::MAX / 2000)),
+          allow_negative_numbers = true)]
     keep_for: Option<Given<u64>>,
     /// Retention by size for each partition (`retention.bytes`). `none` keeps everything.
-    #[arg(long, value_name = "BYTES", value_parser = or_none(parse_size_limit))]
+    #[arg(long, value_name = "BYTES", value_parser = or_none(parse_size_limit),
+          allow_negative_numbers = true)]
     keep_bytes: Option<Given<u64>>,
     /// A setting by its Kafka name, for example compression.type=zstd. Can be repeated.
     #[arg(long, aliases = ["config", "topic-config"], value_name = "NAME=VALUE",

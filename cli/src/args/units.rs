@@ -31,7 +31,7 @@ const TIME_UNITS_MS: [(&str, u64); 7] = [
 
 /// Whether the text is `none`, or another word for the absence of a limit.
 pub(super) fn is_no_limit(text: &str) -> bool {
-    let words = ["none", "unlimited", "infinite", "forever", "never"];
+    let words = ["none", "unlimited", "infinite", "forever", "never", "-1"];
     words.iter().any(|word| word.eq_ignore_ascii_case(text))
 }
 

@@ -14,34 +14,58 @@ use super::open;
 use super::server_logs::{LeftOut, report_uncovered_logs};
 use crate::args::{CompactArgs, Location};
 use crate::exit::Failure;
+use crate::output::human::duration;
 use crate::output::{self, escape_controls, print_message};
 use crate::progress::Progress;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 const STREAMS_PER_PAGE: usize = 1000;
+const NO_STREAMS: &str =
+    "nothing to compact: the log has no streams. `cairnlog trim` deletes old records";
 
 pub(crate) fn run(args: &CompactArgs) -> Result<(), Failure> {
     match &args.target.location {
+        Location::Directory(directory) if args.dry_run => explain(args, directory),
         Location::Directory(directory) => compact_directory(args, directory),
         Location::Servers(cluster) => servers::run(args, cluster),
     }
 }
 
+fn explain(args: &CompactArgs, directory: &Path) -> Result<(), Failure> {
+    if open::stream_reader(directory)?.is_replicated() {
+        return Err(belongs_to_server(directory));
+    }
+    if !open::log_reader(directory)?.has_streams() {
+        return Err(Failure::no(NO_STREAMS));
+    }
+    let undo_window = duration(args.undo_seconds.saturating_mul(1000));
+    let text = format!(
+        "This removes the records that are dead for {undo_window}, and leaves compaction on.
+  - Streams with --keep-last-per-key first lose their superseded records.
+  - There is no way back: `rollback` cannot bring the records back, and versions without
+    compaction can no longer open or back up the log.
+`cairnlog du` shows how many bytes are dead.
+"
+    );
+    output::print_as(args.target.format, &text, &json!({"done": false, "explanation": text}))
+}
+
+fn belongs_to_server(directory: &Path) -> Failure {
+    Failure::from(format!(
+        "cannot compact {}: the directory belongs to a server, which compacts while it runs. \
+         Start it with `--compact on`, or use `cairnlog compact --server`",
+        directory.display()
+    ))
+}
+
 fn compact_directory(args: &CompactArgs, directory: &Path) -> Result<(), Failure> {
     let Some(log) = open::stream_log_to_compact(directory, args.undo_seconds)? else {
-        return Err(format!(
-            "cannot compact {}: the directory belongs to a server, which compacts while it runs. \
-             Start it with `--compact on`, or use `cairnlog compact --server`",
-            directory.display()
-        )
-        .into());
+        return Err(belongs_to_server(directory));
     };
     report_uncovered_logs(directory, LeftOut::UseDirectory);
     if !log.log().has_streams() {
         log.close()?;
-        let text =
-            "nothing to compact: the log has no streams. `cairnlog trim` deletes old records";
-        return Err(Failure::no(text));
+        return Err(Failure::no(NO_STREAMS));
     }
 
     let was_on = log.compaction().is_on;

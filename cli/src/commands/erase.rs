@@ -33,8 +33,10 @@ use cairnlog_kafka::{stream_of_partition, topic_stream};
 use serde_json::{Value, json};
 
 use self::report::Report;
-use super::connecting;
 use super::operator::ask;
+use super::server_logs::location_of_stream;
+use super::streams::{Access, Streams};
+use super::{connecting, open};
 use crate::args::{EraseArgs, Location, NamedTopic, TopicEraseArgs};
 use crate::exit::Failure;
 use crate::output::{escape_controls, print_as};
@@ -57,7 +59,7 @@ fn erase(args: &EraseArgs, shortfalls: &Shortfalls, unfinished: &str) -> Result<
         return Err("the key is empty, so nothing was changed: specify the key to erase".into());
     }
     if !args.confirm {
-        return Err(unconfirmed(args, describe_deletion(args)?));
+        return explain(args, describe_deletion(args, shortfalls)?);
     }
     let report = match &args.target.location {
         Location::Directory(path) => directory::erase(args, path)?,
@@ -98,7 +100,7 @@ pub(super) fn run_for_topic(
         let records = found.summary.records;
         let deletion =
             format!("deletes all partitions of the topic {name}, with {records} records");
-        return Err(unconfirmed(&args, Some(deletion)));
+        return explain(&args, Some(deletion));
     }
 
     connecting::run(servers::check_before_deletion(&args, cluster))?;
@@ -113,9 +115,18 @@ pub(super) fn run_for_topic(
 }
 
 /// What the command deletes before it erases. A directory is only read.
-fn describe_deletion(args: &EraseArgs) -> Result<Option<String>, Failure> {
+fn describe_deletion(args: &EraseArgs, shortfalls: &Shortfalls) -> Result<Option<String>, Failure> {
     let Some(name) = &args.stream else { return Ok(None) };
     let count = match (args.key.bytes(), &args.target.location) {
+        (None, location) if args.dry_run => {
+            let location = location_of_stream(location, args.target.log, name);
+            if let Location::Directory(path) = &location {
+                open::report_damaged_end(path, shortfalls);
+            }
+            let info = Streams::with(&location, Access::Read, |streams| streams.info(name))?;
+            let records = info.kept_records();
+            return Ok(Some(format!("deletes the stream {name:?}, with {records} records")));
+        }
         (None, _) => return Ok(Some(format!("deletes the stream {name:?}"))),
         (Some(key), Location::Directory(path)) => directory::count_key(args, path, name, key)?,
         (Some(key), Location::Servers(cluster)) => {
@@ -128,12 +139,15 @@ fn describe_deletion(args: &EraseArgs) -> Result<Option<String>, Failure> {
     )))
 }
 
-/// Prints what the command would do with `--confirm`.
-fn unconfirmed(args: &EraseArgs, deletion: Option<String>) -> Failure {
+/// Prints what the command would do with `--confirm`. Fails unless the user asked for a dry run.
+fn explain(args: &EraseArgs, deletion: Option<String>) -> Result<(), Failure> {
     let text = explanation(args, deletion);
+    let printed = print(args, &text, &json!({"erased": false, "explanation": text}));
+    if args.dry_run {
+        return printed;
+    }
     // Errors of the output are ignored before a failure: a closed pipe would give exit code 0.
-    let _ = print(args, &text, &json!({"erased": false, "explanation": text}));
-    Failure::no("nothing was changed: run the command again with --confirm")
+    Err(Failure::no("nothing was changed: run the command again with --confirm"))
 }
 
 fn print(args: &EraseArgs, text: &str, json: &Value) -> Result<(), Failure> {

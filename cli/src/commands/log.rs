@@ -41,7 +41,7 @@ pub(crate) fn run(command: &LogCommand) -> Result<(), Failure> {
             }
             print_change(&change, &effect_text, &first, servers.format)
         }
-        LogCommand::Set { log, limits, confirm, servers } => {
+        LogCommand::Set { log, limits, confirm, servers, .. } => {
             let LogLimitArgs { retain_seconds, retain_bytes } = *limits;
             let parameters =
                 LogLimits { log: *log, retain_seconds, retain_bytes, confirm: *confirm };

@@ -132,6 +132,10 @@ fn run_in_all_logs(command: &StreamCommand, location: &Location) -> Result<(), F
 fn run_at(command: &StreamCommand, location: &Location) -> Result<(), Failure> {
     let (target, stream) = command.target_and_stream();
     Streams::with(location, access_of(command), |streams| {
+        if let StreamCommand::RemoveConsumer { consumer, dry_run: true, .. } = command {
+            let offset = offset_to_delete(streams, stream, consumer)?;
+            return preview::print_offset(consumer, offset, target.format);
+        }
         let warning = stream.and_then(|name| partition::warning(streams, command, name));
         if let Some(name) = stream.filter(|_| command.is_dry_run()) {
             warning.iter().for_each(print_message);
@@ -226,16 +230,27 @@ fn execute(
             Ok(())
         }
         StreamCommand::RemoveConsumer { consumer, .. } => {
-            warn_if_unknown_consumer(
-                &streams.consumers(name)?,
-                consumer,
-                "has no committed offset to delete",
-            );
-            streams.append(append.removing_consumer(consumer))
+            let offset = offset_to_delete(streams, name, consumer)?;
+            streams.append(append.removing_consumer(consumer))?;
+            if let Some(offset) = offset {
+                print_message(format_args!("deleted offset {offset} of the consumer {consumer:?}"));
+            }
+            Ok(())
         }
         StreamCommand::ResumeExpiry(_) => streams.append(append.resuming_expiry()),
         StreamCommand::AcceptLoss(_) => streams.append(append.accepting_loss()),
     }
+}
+
+/// Warns if the consumer has no offset in the stream `name`, or in the whole log for `None`.
+fn offset_to_delete(
+    streams: &Streams<'_>,
+    name: Option<&str>,
+    consumer: &str,
+) -> Result<Option<u64>, Failure> {
+    let known = streams.consumers(name)?;
+    warn_if_unknown_consumer(&known, consumer, "has no committed offset to delete");
+    Ok(known.iter().find(|known| known.name == consumer).map(|known| known.next))
 }
 
 /// Changes the settings that the user has specified, and keeps the others.

@@ -145,12 +145,44 @@ fn the_trim_of_a_log_deletes_what_its_dry_run_says() {
     let before = contents(&log);
     let preview = json_of(cairnlog("trim --before 30000 --dry-run", &log));
     assert_says(cairnlog("trim --before 60000 --dry-run", &log), 2, "ends at LSN 50001");
+    assert_says(cairnlog("compact --dry-run", &log), 1, "the log has no streams");
     assert!(contents(&log) == before);
 
     let output = cairnlog("trim --before 30000 --format json", &log).output().unwrap();
     assert!(complaint(&output).contains(&format!("deleted {} records", preview["records"])));
     let result: Value = serde_json::from_str(&text(output)).unwrap();
     assert_eq!(result["first_lsn"], preview["first_lsn"]);
+}
+
+#[test]
+fn dry_runs_of_erasures_and_offsets_change_no_file() {
+    let scratch = Scratch::new();
+    let log = scratch.log();
+    text(feed(&mut cairnlog("append --stream a --create", &log), b"1\n2\n3\n"));
+    answer(&mut cairnlog("stream commit a --consumer mailer --next 2", &log));
+    let before = contents(&log);
+    for (command, expected) in [
+        ("stream remove-consumer a --consumer mailer", "would delete offset 2 "),
+        ("stream remove-consumer --consumer mailer", "would delete no offset "),
+        ("stream erase a", "with 3 records"),
+        ("compact", "no way back"),
+    ] {
+        let printed = text(cairnlog(command, &log).arg("--dry-run").output().unwrap());
+        assert!(printed.contains(expected), "{command}: {printed}");
+    }
+    assert_says(cairnlog("stream erase b --dry-run", &log), 1, "\"b\"");
+    assert_says(cairnlog("stream erase --dead-for 25 --dry-run", &log), 0, "means 25 seconds");
+    assert!(contents(&log) == before);
+    assert_says(cairnlog("stream remove-consumer a --consumer mailer", &log), 0, "offset 2 ");
+    assert_says(cairnlog("stream set a --expire-idle 7h", &log), 0, "stream will be deleted");
+    assert_says(cairnlog("stream set a --keep-last-per-key", &log), 0, "that are superseded");
+}
+
+#[test]
+fn a_dry_run_cannot_be_confirmed() {
+    for command in ["compact", "stream erase", "topic erase a", "log set 2", "backup prune"] {
+        assert_says(bare(&format!("{command} --dry-run --confirm")), 2, "cannot be used with");
+    }
 }
 
 #[test]

@@ -26,7 +26,7 @@ This frees the space of deleted, expired and trimmed records on all nodes, and l
     streams, topics and prefixes notice nothing.
   - The undo window of all earlier deletions ends: `rollback` cannot bring their records back.
   - There is no way back: versions without compaction can no longer open or back up the log.
-The backup keeps its restore points.
+The backup keeps its restore points. `cairnlog du` shows how many bytes are dead.
 ";
 
 /// The compaction of one log.
@@ -57,7 +57,11 @@ pub(super) fn run(args: &CompactArgs, cluster: &Cluster) -> Result<(), Failure> 
     let format = args.target.format;
     // Errors of the output are ignored before a failure: a closed pipe would give exit code 0.
     if !args.confirm {
-        let _ = print_as(format, EXPLANATION, &json!({"done": false, "explanation": EXPLANATION}));
+        let printed =
+            print_as(format, EXPLANATION, &json!({"done": false, "explanation": EXPLANATION}));
+        if args.dry_run {
+            return printed;
+        }
         return Err(Failure::no("nothing was changed: run the command again with --confirm"));
     }
     connecting::run(async {

@@ -1,15 +1,16 @@
-//! What `stream set`, `stream trim` and `stream delete` remove: in a dry run, and after the change.
+//! What the commands for streams remove: in a dry run, and after the change.
 
 use cairnlog_kafka::Retention;
-use cairnlog_replication::StreamInfo;
+use cairnlog_replication::{StreamInfo, StreamSettings};
+use serde_json::json;
 
 use super::check_json;
 use crate::args::{Format, StreamCommand, StreamSettingArgs};
-use crate::commands::removal::{Stored, report_retention};
+use crate::commands::removal::{NOTHING_CHANGED, Stored, report_retention};
 use crate::commands::streams::Streams;
 use crate::exit::Failure;
 use crate::output::human::{duration, time};
-use crate::output::print_message;
+use crate::output::{print_as, print_message};
 
 /// Prints what the command would remove from the stream `name`.
 pub(super) fn dry_run(
@@ -37,6 +38,17 @@ pub(super) fn dry_run(
     removal.print_preview(&subject(&info), format)
 }
 
+/// Prints what `stream remove-consumer` would delete.
+pub(super) fn print_offset(
+    consumer: &str,
+    offset: Option<u64>,
+    format: Format,
+) -> Result<(), Failure> {
+    let deleted = offset.map_or("no offset".to_owned(), |offset| format!("offset {offset}"));
+    let text = format!("would delete {deleted} of the consumer {consumer:?}\n{NOTHING_CHANGED}\n");
+    print_as(format, &text, &json!({"done": false, "next": offset}))
+}
+
 /// Fails as the change would, and warns of the settings that delete records only later.
 fn check_settings(
     streams: &Streams<'_>,
@@ -52,21 +64,26 @@ fn check_settings(
     if keys.is_some() && keys != info.options.keys {
         print_message("warning: the records that compaction by key would delete are not counted");
     }
+    warn_of_expiry(before, &after, "would");
+    Ok(())
+}
+
+/// `verb` tells a dry run from a change.
+fn warn_of_expiry(before: &StreamSettings, after: &StreamSettings, verb: &str) {
     if let Some(seconds) = after.expire_idle_seconds
         && after.expire_idle_seconds != before.expire_idle_seconds
     {
         let idle = duration(seconds.saturating_mul(1000));
         print_message(format_args!(
-            "warning: the whole stream would be deleted once it has been idle for {idle}"
+            "warning: the whole stream {verb} be deleted once it has been idle for {idle}"
         ));
     }
     if let Some(time_ms) = after.expire_at_ms
         && after.expire_at_ms != before.expire_at_ms
     {
         let moment = time(time_ms);
-        print_message(format_args!("warning: the whole stream would be deleted at {moment}"));
+        print_message(format_args!("warning: the whole stream {verb} be deleted at {moment}"));
     }
-    Ok(())
 }
 
 /// The stream before a command that may remove records.
@@ -89,6 +106,15 @@ pub(super) fn report(streams: &Streams<'_>, command: &StreamCommand, info: &Stre
     let stored = Stored::from(info);
     match command {
         StreamCommand::Set { settings, .. } => {
+            warn_of_expiry(&info.settings, &settings.applied_to(info.settings.clone()), "will");
+            if info.options.keys.is_none()
+                && info.kept_records() > 0
+                && matches!(settings.applied_to_keys(None), Ok(Some(_)))
+            {
+                print_message(
+                    "compaction by key will also delete the stored records that are superseded",
+                );
+            }
             let retention = retention_after(info, settings);
             if stored.is_shortened_by(retention) {
                 report_retention(stored.beyond(retention, streams), &subject(info));
