@@ -13,6 +13,7 @@ mod administration;
 mod appending;
 mod changing_logs;
 mod copying;
+mod erasing;
 mod group;
 pub(crate) mod handle;
 pub(crate) mod logs;

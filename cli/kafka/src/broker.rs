@@ -227,10 +227,13 @@ impl Client {
 
     /// For changes of the topic that has this stream. The server logs them with this client.
     pub(super) fn streams_for_change(&self, stream: &str) -> NodeStreams {
-        let permissions = self.permissions.as_ref().ok();
-        let requester = Requester::new(self.frontend, self.peer, permissions, &self.client_id);
         let topic = topic_of_stream(partition_of_stream(stream).0);
-        self.streams().with_requester(Some(requester.with_topic(topic.as_deref())))
+        self.streams().with_requester(Some(self.requester().with_topic(topic.as_deref())))
+    }
+
+    pub(super) fn requester(&self) -> Requester {
+        let permissions = self.permissions.as_ref().ok();
+        Requester::new(self.frontend, self.peer, permissions, &self.client_id)
     }
 
     pub(super) fn view(&self) -> View {

@@ -1,19 +1,21 @@
 //! The server logs each change that sets a limit, trims or deletes, whatever its protocol.
 
-use cairnlog_replication::{AppendOptions, Client, ClientConfig, StreamAppend, StreamSettings};
+use cairnlog_replication::{
+    AppendOptions, Client, ClientConfig, Lsn, StreamAppend, StreamSettings,
+};
 use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
-use kafka_protocol::messages::{DeleteRecordsRequest, DeleteTopicsRequest};
+use kafka_protocol::messages::{DeleteGroupsRequest, DeleteRecordsRequest, DeleteTopicsRequest};
 use rustix::process::Signal;
 
-use super::client::{log_in, record, text, topic};
+use super::client::{Connection, log_in, record, text, topic};
 use super::topics::{create_through, replace_settings};
 use super::{run, start};
 use crate::common::http::exchange;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::Node;
-use crate::common::{Scratch, add_token, answer};
+use crate::common::{Scratch, add_token, answer, assert_code, feed};
 
 const JSON: &str = "Content-Type: application/json\r\n";
 
@@ -157,6 +159,54 @@ fn only_the_node_of_the_client_logs_a_change() {
     let expected = ["delete topic=a stream=a streams=2 other_streams=\"a~1\""];
     leader.wait_for_log(&["topic_deleted"]);
     assert_eq!(changes(leader), by("http address=127.0.0.1", &expected));
+}
+
+/// CHANGELOG-1.
+#[test]
+fn deleted_offsets_and_erasures_are_logged() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    run(&node, "topic create a --partitions 1", &[]);
+    assert_code(&feed(&mut node.client("append --topic a --key ada"), b"1\n"), 0);
+    for consumer in ["one", "two", "three"] {
+        run(&node, "group seek --topic a --to end", &[consumer]);
+    }
+    run(&node, "stream commit-log --consumer audit --next 1", &[]);
+    for command in [
+        "stream remove-consumer a --consumer one",
+        "stream remove-consumer --consumer audit",
+        "group delete two",
+    ] {
+        run(&node, command, &["--dry-run"]);
+        run(&node, command, &[]);
+    }
+    for command in ["compact", "topic erase a --key ada"] {
+        run(&node, command, &["--dry-run"]);
+        run(&node, command, &["--confirm"]);
+    }
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = Client::connect(ClientConfig::new([node.quic.clone()])).await.unwrap();
+        let erasure = StreamAppend::to_log().erasing(Lsn::FIRST);
+        client.append_to_streams(&[erasure], AppendOptions::default()).await.unwrap();
+    });
+    let mut kafka = Connection::to(&node);
+    kafka.client_id = text("admin");
+    kafka.call(2, DeleteGroupsRequest::default().with_groups_names(vec![text("three").into()]));
+
+    let commands = [
+        "delete_consumer consumer=one stream=a",
+        "delete_consumer consumer=audit log=1",
+        "delete_consumer consumer=two stream=a",
+        "compact log=1",
+        "erase_key stream=a",
+        "erase log=1",
+        "erase log=1",
+    ];
+    let expected = [
+        by("native address=127.0.0.1", &commands),
+        by("kafka address=127.0.0.1 client_id=admin", &["delete_consumer consumer=three stream=a"]),
+    ];
+    assert_eq!(final_changes(&node), expected.concat());
 }
 
 /// CHANGELOG-2.

@@ -51,7 +51,7 @@ impl NodeStreams {
                 found.add(part, |_| None);
             }
         }
-        let changes = self.begin_changes(found.into_changes());
+        let changes = self.begin_changes(found.into_changes(1));
         let result = self.append_to_log_of_streams(appends, ack).await;
         match &result {
             Ok(appended) if appended.lsns.is_empty() => changes.discard(),

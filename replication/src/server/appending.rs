@@ -262,7 +262,8 @@ impl<'a> Lane<'a> {
         for part in &group.parts {
             parts.push(parse_part(part, |part| found.add(part, |name| log.peek_at_stream(name)))?);
         }
-        let changes = self.change_log.begin(self.requester.as_ref(), found.into_changes());
+        let changes =
+            self.change_log.begin(self.requester.as_ref(), found.into_changes(log.number()));
 
         let content = if parts.is_empty() {
             Content::Records { records: &group.records, expected_lsn: group.expected_lsn }

@@ -220,11 +220,7 @@ impl Process {
                 ("retain_bytes", entry.retain_bytes),
             ]);
             let pending = self.change_log.begin(client.meter.requester().as_ref(), vec![change]);
-            if let Err(failure) = self.append_new_list(log, &mut list).await {
-                pending.fail(failure.outcome);
-                return Err(failure);
-            }
-            pending.succeed();
+            pending.finish(self.append_new_list(log, &mut list).await)?;
         }
         Ok(LogChange { logs: vec![request.log], is_done: request.confirm, effects })
     }

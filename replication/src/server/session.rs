@@ -347,7 +347,7 @@ async fn serve_json(
         }
 
         JsonRequest::StartCompaction { backup_lsn } => {
-            run(sender, log.start_compaction(backup_lsn)).await
+            run(sender, process.start_compaction(log, client, backup_lsn)).await
         }
         JsonRequest::LogCompaction { end_lsn } => {
             run(sender, log.log_compaction(&process.node, end_lsn)).await
@@ -356,7 +356,7 @@ async fn serve_json(
             Ok(json_response(log.check_node_id(node_id).map(|()| log.own_compaction(end_lsn))))
         }
         JsonRequest::StartErasure { dead_for_ms } => {
-            run(sender, log.start_erasure(Duration::from_millis(dead_for_ms))).await
+            run(sender, process.start_erasure(log, client, dead_for_ms)).await
         }
         JsonRequest::LogErasure { end_lsn, copies } => {
             run(sender, log.log_erasure(&process.node, end_lsn, copies)).await
@@ -364,7 +364,9 @@ async fn serve_json(
         JsonRequest::NodeErasure { node_id, end_lsn, copies } => {
             run(sender, log.erasure_for_client(node_id, end_lsn, copies)).await
         }
-        JsonRequest::SearchKey { search, key } => run(sender, log.search_key(search, key)).await,
+        JsonRequest::SearchKey { search, key } => {
+            run(sender, process.search_key(log, client, search, key)).await
+        }
         JsonRequest::DiskUsage { query, log } => run(sender, process.serve_usage(query, log)).await,
         JsonRequest::BranchesKeeping { stream } => run(sender, log.branches_keeping(stream)).await,
         JsonRequest::Administer { body, needs_leader } => {

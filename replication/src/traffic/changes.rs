@@ -2,7 +2,7 @@
 //!
 //! The node that the client is connected to logs the change, because only that node knows the
 //! client. Appends enter at two places: `NodeStreams::append` for all front ends, and
-//! `server::appending` for the native protocol.
+//! `server::appending` for the native protocol. `server::erasing` has the operator's requests.
 //!
 //! Invariants
 //!  CHANGELOG-1. A change is logged once, if it is stored or its outcome is unknown. Tests:
@@ -28,7 +28,7 @@ pub(crate) use self::streams::{StreamChanges, key_limits};
 use super::{ConnectionMeter, Frontend, Identity};
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind, Value};
-use crate::wire::request::Outcome;
+use crate::wire::request::{Failure, Outcome};
 
 const WINDOW: Duration = Duration::from_secs(60);
 /// The most events of one [`Action`] in one window.
@@ -79,6 +79,10 @@ pub(crate) enum Action {
     SetDefaults,
     Trim,
     Delete,
+    DeleteConsumer,
+    EraseKey,
+    Erase,
+    Compact,
 }
 
 impl Action {
@@ -90,6 +94,10 @@ impl Action {
             Action::SetDefaults => "set_defaults",
             Action::Trim => "trim",
             Action::Delete => "delete",
+            Action::DeleteConsumer => "delete_consumer",
+            Action::EraseKey => "erase_key",
+            Action::Erase => "erase",
+            Action::Compact => "compact",
         }
     }
 }
@@ -107,6 +115,10 @@ pub(crate) struct Change {
 impl Change {
     pub(crate) fn of_basin(action: Action, basin: &str) -> Change {
         Change { action, fields: vec![("basin", Value::Text(basin.to_owned()))] }
+    }
+
+    pub(crate) fn of_stream(action: Action, stream: &str) -> Change {
+        Change { action, fields: vec![("stream", Value::Text(stream.to_owned()))] }
     }
 
     pub(crate) fn of_log(action: Action, log: u32) -> Change {
@@ -166,6 +178,15 @@ impl PendingChanges {
         if outcome == Outcome::Unknown { self.emit("unknown") } else { self.discard() }
     }
 
+    /// Succeeds or fails as `result` says, and returns it.
+    pub(crate) fn finish<T>(self, result: Result<T, Failure>) -> Result<T, Failure> {
+        match &result {
+            Ok(_) => self.succeed(),
+            Err(failure) => self.fail(failure.outcome),
+        }
+        result
+    }
+
     /// The request has stored nothing.
     pub(crate) fn discard(mut self) {
         self.0 = None;
@@ -213,6 +234,15 @@ struct Budget {
 }
 
 impl Budget {
+    fn new(window_start: Instant) -> Budget {
+        Budget {
+            window_start,
+            lines_by_action: HashMap::new(),
+            lines_by_source: HashMap::new(),
+            omitted: 0,
+        }
+    }
+
     /// Whether one more event of `source` may be logged. If so, counts it.
     fn try_spend(&mut self, source: Source, now: Instant) -> bool {
         if now.duration_since(self.window_start) >= WINDOW {
@@ -236,13 +266,7 @@ impl Budget {
 
 impl ChangeLog {
     pub(crate) fn new(event_sink: Arc<EventSink>) -> ChangeLog {
-        let budget = Budget {
-            window_start: Instant::now(),
-            lines_by_action: HashMap::new(),
-            lines_by_source: HashMap::new(),
-            omitted: 0,
-        };
-        ChangeLog { event_sink, budget: Mutex::new(budget) }
+        ChangeLog { event_sink, budget: Mutex::new(Budget::new(Instant::now())) }
     }
 
     /// Call this before the changes are submitted. Without a requester, they are not logged.
@@ -295,5 +319,28 @@ impl ChangeLog {
                 }
             });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_clients_share_the_events_of_one_action_and_window() {
+        let start = Instant::now();
+        let mut budget = Budget::new(start);
+        let source = |client: usize, action| Source {
+            frontend: Frontend::Native,
+            address: IpAddr::from([127, 0, 0, 1]),
+            token: Some(client.to_string()),
+            action,
+        };
+        for client in 0..2 * LINES_MAX {
+            assert_eq!(budget.try_spend(source(client, Action::Trim), start), client < LINES_MAX);
+        }
+        assert_eq!(budget.lines_by_source.len(), LINES_MAX);
+        assert!(budget.try_spend(source(0, Action::Delete), start));
+        assert!(budget.try_spend(source(0, Action::Trim), start + WINDOW));
     }
 }

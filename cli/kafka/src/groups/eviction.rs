@@ -15,7 +15,7 @@ use cairnlog_replication::{ConsumerInfo, StreamAppend, StreamInfo};
 use tokio::sync::OwnedRwLockWriteGuard;
 
 use super::label::Committed;
-use super::positions::{code_for_group, store};
+use super::positions::{code_for_group, store_as};
 use super::{Groups, Queue};
 use crate::broker::Client;
 use crate::topics::summarize_with_consumers;
@@ -133,7 +133,9 @@ impl Groups {
             let part = StreamAppend::to(stream).identified(before.id);
             let part = chosen.iter().fold(part, removing_unless_moved);
             // The client retries, and then the choice is made anew.
-            store(client, &[part]).await.map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?;
+            store_as(None, client, &[part])
+                .await
+                .map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?;
         }
         Ok(chosen.into_iter().map(|one| one.name).collect())
     }

@@ -5,7 +5,7 @@ use std::convert::identity;
 use std::sync::Arc;
 
 use cairnlog_replication::frontend::{
-    ConsumedStreams, ConsumerFilter, Permission, StreamUse, TOPIC_NOTE,
+    ConsumedStreams, ConsumerFilter, Permission, Requester, StreamUse, TOPIC_NOTE,
 };
 use cairnlog_replication::{Ack, ConsumerInfo, StreamAppend, StreamInfo};
 
@@ -141,9 +141,19 @@ pub(super) async fn groups_with_offsets(client: &Client) -> Result<BTreeSet<Stri
     Ok(groups)
 }
 
+/// The server logs deleted positions with this client.
 pub(super) async fn store(client: &Client, parts: &[StreamAppend<'_>]) -> Result<(), Refusal> {
+    store_as(Some(client.requester()), client, parts).await
+}
+
+/// Without a requester, the change is the server's own, and is not logged.
+pub(super) async fn store_as(
+    requester: Option<Requester>,
+    client: &Client,
+    parts: &[StreamAppend<'_>],
+) -> Result<(), Refusal> {
     let Some(first) = parts.first() else { return Ok(()) };
-    let stored = client.streams().append(parts, Ack::Quorum).await;
+    let stored = client.streams().with_requester(requester).append(parts, Ack::Quorum).await;
     let stream = first.stream_name().unwrap_or_default();
     stored.map(drop).map_err(|error| client.broker.refusal_of_change(stream, error))
 }

@@ -25,6 +25,7 @@ use crate::node::append::WAIT_MAX;
 use crate::node::streams::DueAppend;
 use crate::node::{LocalNode, Log, failure};
 use crate::protocol::node_id::NodeId;
+use crate::traffic::changes::PendingChanges;
 use crate::wire::erasure::ErasureState::{Blocked, Waiting};
 use crate::wire::erasure::{
     BackupErasure, Copies, ErasureProgress, LogErasure, NAMES_MAX, NodeErasure,
@@ -71,6 +72,7 @@ impl Log {
     pub(crate) async fn start_erasure(
         self: &Arc<Self>,
         dead_for: Duration,
+        begin_change: impl FnOnce() -> PendingChanges,
     ) -> Result<Option<Lsn>, Failure> {
         let mut end_lsn = self.wait_until_all_committed().await?;
         let mut search_error = None;
@@ -92,7 +94,9 @@ impl Log {
                 return Ok(None);
             }
         }
-        self.append_operation(StreamAppend::to_log().erasing(end_lsn), Ack::Quorum).await?;
+        let change = begin_change();
+        let erasure = StreamAppend::to_log().erasing(end_lsn);
+        change.finish(self.append_operation(erasure, Ack::Quorum).await)?;
         if let Some(error) = search_error {
             let text = format!(
                 "the erasure has started, but misses the expired records of a stream that cannot \

@@ -9,6 +9,7 @@ use cairnlog_engine::streams::StreamUse;
 
 use crate::node::Log;
 use crate::node::error::RequestError;
+use crate::traffic::changes::PendingChanges;
 use crate::wire::request::Ack;
 
 impl Log {
@@ -18,6 +19,7 @@ impl Log {
         self: &Arc<Self>,
         search: Box<KeySearch>,
         key: Vec<u8>,
+        begin_change: impl FnOnce() -> PendingChanges,
     ) -> Result<KeySearch, RequestError> {
         // This redirects the client if another log has the stream.
         self.describe_stream(search.stream(), StreamUse::Look, ConsumerFilter::None).await?;
@@ -37,8 +39,14 @@ impl Log {
                 before
             }
             KeyStep::Remove { removal, next } => {
-                let is_removed = self.remove_records(epoch, removal).await?;
-                if is_removed { next } else { before }
+                // A removal that ends early may have removed some records: its outcome is unknown.
+                let change = begin_change();
+                if self.remove_records(epoch, removal).await? {
+                    change.succeed();
+                    next
+                } else {
+                    before
+                }
             }
         };
 

@@ -18,9 +18,23 @@ const NAME_CHARS_MAX: usize = 1024;
 
 /// The changes of one append. Equal changes share an event, as those of a topic's partitions do.
 #[derive(Default)]
-pub(crate) struct StreamChanges(BTreeMap<(Action, Vec<Limit>), Streams>);
+pub(crate) struct StreamChanges(BTreeMap<Effect, Streams>);
 
-/// The streams with the same change.
+/// A change without its stream.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Effect {
+    action: Action,
+    limits: Vec<Limit>,
+    consumer: Option<String>,
+}
+
+impl Effect {
+    fn of(action: Action) -> Effect {
+        Effect { action, limits: Vec::new(), consumer: None }
+    }
+}
+
+/// The streams with the same change. A change of the whole log has none.
 #[derive(Default)]
 struct Streams {
     names: Vec<String>,
@@ -43,7 +57,6 @@ impl StreamChanges {
         if !part.frees_space() && !part.needs_preparation() {
             return;
         }
-        let Some(stream) = part.stream_name() else { return };
         let description: Json = serde_json::from_str(&part.description()).unwrap_or_default();
         let changes = description["changes"].as_array().map(Vec::as_slice).unwrap_or_default();
         // A new stream has nothing to lose.
@@ -51,48 +64,70 @@ impl StreamChanges {
             return;
         }
 
-        let present = look(stream);
+        let stream = part.stream_name();
+        let present = stream.and_then(look);
         let trims = changes.iter().map(|change| &change["trim"]).chain([&description["trim_hint"]]);
         let before = trims.filter_map(|trim| trim["first_sequence"].as_u64()).max();
         let start = present.as_ref().map_or(0, |info| info.sequences.start);
         if before.is_some_and(|before| before > start) {
-            self.insert(Action::Trim, Vec::new(), stream, before);
+            self.insert(Effect::of(Action::Trim), stream, before);
         }
         for change in changes {
             if change.as_str() == Some("delete") {
-                self.insert(Action::Delete, Vec::new(), stream, None);
+                self.insert(Effect::of(Action::Delete), stream, None);
+            }
+            if change["erase"].as_u64().is_some_and(|end_lsn| end_lsn > 0) {
+                self.insert(Effect::of(Action::Erase), None, None);
+            }
+            if let (Json::String(name), Json::Null) = (&change["commit"][0], &change["commit"][1]) {
+                let consumer = Some(shortened(name));
+                self.insert(
+                    Effect { consumer, ..Effect::of(Action::DeleteConsumer) },
+                    stream,
+                    None,
+                );
             }
             for (action, limits) in limits_in(change) {
                 if present.as_ref().is_none_or(|info| limits_of(info, action) != limits) {
-                    self.insert(action, limits, stream, None);
+                    self.insert(Effect { limits, ..Effect::of(action) }, stream, None);
                 }
             }
         }
     }
 
-    fn insert(&mut self, action: Action, limits: Vec<Limit>, stream: &str, before: Option<u64>) {
-        let streams = self.0.entry((action, limits)).or_default();
+    fn insert(&mut self, effect: Effect, stream: Option<&str>, before: Option<u64>) {
+        let streams = self.0.entry(effect).or_default();
+        let Some(stream) = stream else { return };
         streams.count += 1;
         streams.before = streams.before.or(before);
         if streams.names.len() < NAMES_MAX {
-            streams.names.push(stream.chars().take(NAME_CHARS_MAX).collect());
+            streams.names.push(shortened(stream));
         }
     }
 
-    pub(crate) fn into_changes(self) -> Vec<Change> {
+    /// `log` is the log that a part without a stream changes.
+    pub(crate) fn into_changes(self, log: u32) -> Vec<Change> {
         let mut changes = Vec::new();
-        for ((action, limits), Streams { names, count, before }) in self.0 {
-            let Some((first, others)) = names.split_first() else { continue };
-            let mut fields = vec![("stream", Value::Text(first.clone()))];
-            if !others.is_empty() {
+        for (Effect { action, limits, consumer }, Streams { names, count, before }) in self.0 {
+            let mut fields = Vec::new();
+            fields.extend(consumer.map(|name| ("consumer", Value::Text(name))));
+            fields.push(match names.first() {
+                Some(name) => ("stream", Value::Text(name.clone())),
+                None => ("log", Value::Number(log.into())),
+            });
+            if names.len() > 1 {
                 fields.push(("streams", Value::Number(count)));
-                fields.push(("other_streams", Value::Text(others.join(","))));
+                fields.push(("other_streams", Value::Text(names[1..].join(","))));
             }
             let change = Change { action, fields }.with_limits(&limits);
             changes.push(change.with_limits(&[("before", before)]));
         }
         changes
     }
+}
+
+fn shortened(name: &str) -> String {
+    name.chars().take(NAME_CHARS_MAX).collect()
 }
 
 /// The limits that one entry of a description sets.
@@ -121,7 +156,7 @@ fn limits_of(info: &StreamInfo, action: Action) -> Vec<Limit> {
         Action::SetDeleteOnEmpty => {
             vec![("delete_empty_seconds", info.options.delete_empty_seconds)]
         }
-        Action::SetDefaults | Action::Trim | Action::Delete => Vec::new(),
+        _ => Vec::new(),
     }
 }
 

@@ -1,0 +1,61 @@
+//! Logs the requests that compact or erase, with their client.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::internals::KeySearch;
+
+use super::Process;
+use super::memory::Client;
+use crate::node::Log;
+use crate::node::error::RequestError;
+use crate::traffic::changes::{Action, Change, PendingChanges};
+use crate::wire::compaction::CompactionStart;
+use crate::wire::request::Failure;
+
+impl Process {
+    pub(super) async fn start_compaction(
+        &self,
+        log: &Arc<Log>,
+        client: &Client,
+        backup_lsn: Option<Lsn>,
+    ) -> Result<CompactionStart, Failure> {
+        let pending = self.begin_change(client, Change::of_log(Action::Compact, log.number()));
+        let result = log.start_compaction(backup_lsn).await;
+        match &result {
+            Ok(CompactionStart::Started { .. }) => pending.succeed(),
+            Ok(_) => pending.discard(),
+            Err(failure) => pending.fail(failure.outcome),
+        }
+        result
+    }
+
+    pub(super) async fn start_erasure(
+        &self,
+        log: &Arc<Log>,
+        client: &Client,
+        dead_for_ms: u64,
+    ) -> Result<Option<Lsn>, Failure> {
+        let change = Change::of_log(Action::Erase, log.number())
+            .with_limits(&[("dead_for_ms", (dead_for_ms > 0).then_some(dead_for_ms))]);
+        let dead_for = Duration::from_millis(dead_for_ms);
+        log.start_erasure(dead_for, || self.begin_change(client, change)).await
+    }
+
+    /// The event omits the key, which may be the very data that has to be erased.
+    pub(super) async fn search_key(
+        &self,
+        log: &Arc<Log>,
+        client: &Client,
+        search: Box<KeySearch>,
+        key: Vec<u8>,
+    ) -> Result<KeySearch, RequestError> {
+        let change = Change::of_stream(Action::EraseKey, search.stream());
+        log.search_key(search, key, || self.begin_change(client, change)).await
+    }
+
+    fn begin_change(&self, client: &Client, change: Change) -> PendingChanges {
+        self.change_log.begin(client.meter.requester().as_ref(), vec![change])
+    }
+}
