@@ -244,8 +244,13 @@ impl Cluster {
                 self.check_peers().await;
                 return self.view(listener, own_address);
             }
-            if has_leader || Instant::now() >= deadline {
+            if has_leader {
                 return view;
+            }
+            if Instant::now() >= deadline {
+                // Changing guesses would make clients drop their connection to a healthy leader.
+                let reached = self.reached_leader().filter(|id| view.brokers.contains_key(id));
+                return View { guessed_leader: reached.or(view.guessed_leader), ..view };
             }
             sleep(ELECTION_POLL_INTERVAL).await;
         }
@@ -258,16 +263,18 @@ impl Cluster {
         loop {
             let found = since.wait_for(Option::is_some).await.ok().and_then(|since| *since);
             let is_overdue = found.is_some_and(|since| since.elapsed() >= ELECTION_WAIT);
-            if is_overdue && !self.reaches_leader() && self.is_leaderless() {
+            if is_overdue && self.reached_leader().is_none() && self.is_leaderless() {
                 return;
             }
             sleep(ELECTION_POLL_INTERVAL).await;
         }
     }
 
-    /// A follower that is not ready, as with a full disk, can still pass requests on.
-    fn reaches_leader(&self) -> bool {
-        self.peers.lock().values().any(|peer| peer.is_up && peer.leads)
+    /// The peer that says that it leads log 1. A follower that is not ready, as with a full disk,
+    /// can still reach it, and pass requests on.
+    fn reached_leader(&self) -> Option<i32> {
+        let peers = self.peers.lock();
+        peers.iter().find(|(_, peer)| peer.is_up && peer.leads).map(|(id, _)| broker_id(*id))
     }
 
     fn is_leaderless(&self) -> bool {

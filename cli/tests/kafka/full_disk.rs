@@ -1,4 +1,7 @@
-//! Every front end can delete, trim and shorten retention on a full disk.
+//! Every front end can delete, trim and shorten retention on a full disk, and a full follower sends
+//! clients to the leader.
+
+use std::os::unix::fs::symlink;
 
 use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
@@ -7,7 +10,8 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
 use kafka_protocol::messages::{
-    DeleteGroupsRequest, DeleteRecordsRequest, DeleteTopicsRequest, IncrementalAlterConfigsRequest,
+    DeleteGroupsRequest, DeleteRecordsRequest, DeleteTopicsRequest, FindCoordinatorRequest,
+    IncrementalAlterConfigsRequest,
 };
 
 use super::client::{Connection, record, text, topic};
@@ -15,8 +19,9 @@ use super::groups::{heartbeat, join};
 use super::{KAFKA, run};
 use crate::common::http::exchange;
 use crate::common::mounted::Mounted;
+use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve_directory};
-use crate::common::{Scratch, feed};
+use crate::common::{Scratch, assert_code, feed};
 
 fn assert_accepted(node: &Node, request: &str, body: &str) {
     let headers = "Content-Type: application/json\r\nS2-Format: base64\r\n";
@@ -96,4 +101,37 @@ fn every_front_end_frees_a_full_disk() {
     assert_eq!(heartbeat(&mut kafka, (&id, generation)), 0);
     assert!(!takes(&node, 1), "the disk was full all along");
     run(&node, "stream delete", &["big"]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_full_follower_names_the_leader_as_coordinator() {
+    let scratch = Scratch::new();
+    let disk = Mounted::in_memory(scratch.path(), 24 << 20);
+    let flags = ["--segment-bytes", "1MiB", "--coordination", "manual", "--pack", "off"];
+    let mut cluster = Cluster::prepared(Loopback, &[&flags[..], &KAFKA[..]].concat());
+    std::fs::create_dir(disk.folder().join("log")).unwrap();
+    symlink(disk.folder().join("log"), cluster.directory(2)).unwrap();
+    cluster.start_all();
+    cluster.promote(1);
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+
+    std::fs::write(disk.folder().join("ballast"), vec![1; 24 << 20]).unwrap_err();
+    let bulk = format!("{}\n", "b".repeat(50_000)).repeat(240);
+    let mut append = cluster.client("append --create --stream bulk", &[1]);
+    assert_code(&feed(&mut append, bulk.as_bytes()), 0);
+
+    let follower = &cluster.nodes[&2];
+    let mut kafka = Connection::to(follower);
+    // On a busy machine, the follower can miss one status of the leader.
+    eventually("the same coordinator in each response", || {
+        let readiness = exchange(&follower.http, "GET /readyz", "", "").unwrap().status;
+        let request = FindCoordinatorRequest::default().with_key(text("billing"));
+        let named: Vec<i32> = (0..6).map(|_| kafka.call(3, request.clone()).node_id.0).collect();
+        if readiness == 503 && named == [1; 6] {
+            Ok(())
+        } else {
+            Err(format!("{readiness} {named:?}"))
+        }
+    });
 }
