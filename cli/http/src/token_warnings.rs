@@ -30,13 +30,19 @@ pub fn token_warnings(token: &Token) -> Vec<String> {
         ));
     }
     for prefix in &prefixes {
-        warnings.extend(pattern_warning(&token.name, prefix));
+        warnings.extend(pattern_warning(&token.name, as_typed(prefix)));
         // A token with both spellings is meant for streams with a `.` too.
         if !prefixes.contains(&prefix.replace('.', "/")) {
             warnings.extend(topic_warning(&token.name, prefix));
         }
     }
     warnings
+}
+
+/// The prefix of groups or transactional ids without its reserved start, or any other prefix whole.
+fn as_typed(prefix: &str) -> &str {
+    let parts = prefix.strip_prefix(RESERVED_PREFIX).and_then(|rest| rest.split_once('/'));
+    parts.map_or(prefix, |(_kind, typed)| typed)
 }
 
 /// The warnings about the scope of the token `id`, which `issuer` issues.

@@ -161,9 +161,11 @@ fn add(args: &TokenArgs, name: &str) -> Result<(), Failure> {
 
     // The server that reads the file may run as another user.
     switch_to_owner_of(path);
-    replace_file(path, &text, None).context(path.display())?;
     if is_new_file {
+        replace_file(path, &text, None).context(path.display())?;
         report_new_file(path);
+    } else {
+        update_file(path, &text).context(path.display())?;
     }
     if LIST_WORDS.contains(&name) {
         output::print_message(format_args!(
@@ -171,6 +173,23 @@ fn add(args: &TokenArgs, name: &str) -> Result<(), Failure> {
         ));
     }
     output::print(&format!("{secret}\n"))
+}
+
+/// Replaces the file that `path` leads to. Warns if this user cannot keep its owner and group.
+fn update_file(path: &Path, text: &str) -> io::Result<()> {
+    let path = fs::canonicalize(path)?;
+    match replace_file(&path, text, Some(&fs::metadata(&path)?)) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            replace_file(&path, text, None)?;
+            output::print_message(format_args!(
+                "warning: cannot keep the owner and group of {}: check that the server can still \
+                 read it",
+                path.display()
+            ));
+            Ok(())
+        }
+        result => result,
+    }
 }
 
 fn report_new_file(path: &Path) {

@@ -2,6 +2,7 @@
 //! accepted, or refused with its cause.
 
 use std::fs;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Output;
 
 use crate::common::serving::Node;
@@ -79,6 +80,31 @@ fn a_prefix_with_a_star_loads_with_a_warning() {
 
     let mut serve = cairnlog("serve --listen 127.0.0.1:0 --http 127.0.0.1:0", &scratch.log());
     Node::start(serve.arg("--token-file").arg(&file)).wait_for_log(&[" warning: ", advice]);
+}
+
+#[test]
+fn the_advice_on_a_star_is_a_value_for_the_same_flag() {
+    for flag in ["--group", "--transactions"] {
+        let scratch = Scratch::new();
+        let mut token = bare(&format!("token billing --read a {flag} bill* --file"));
+        let output = token.arg(scratch.path().join("tokens.toml")).output().unwrap();
+        assert_reports(&output, 0, "not a wildcard: the prefix \"bill\"");
+    }
+}
+
+#[test]
+fn a_new_token_keeps_the_link_to_its_file_and_the_mode() {
+    let scratch = Scratch::new();
+    let file = scratch.path().join("tokens.toml");
+    let link = scratch.path().join("link.toml");
+    fs::write(&file, "").unwrap();
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
+    symlink(&file, &link).unwrap();
+
+    answer(bare("token vans --read fleet/ --file").arg(&link));
+    assert!(link.is_symlink());
+    assert!(fs::read_to_string(&file).unwrap().contains("vans"));
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o640);
 }
 
 #[test]
