@@ -102,6 +102,14 @@ pub(super) async fn connect(cluster: &Cluster) -> Result<Client, Failure> {
     connect_to_cluster(cluster, config(cluster)).await
 }
 
+/// Fails unless a server of the cluster accepts a connection.
+pub(super) fn check_connection(cluster: &Cluster) -> Result<(), Failure> {
+    run(async {
+        connect(cluster).await?.close().await;
+        Ok(())
+    })
+}
+
 /// Connects with [`client_config`].
 pub(super) async fn connect_as_client(cluster: &Cluster) -> Result<Client, Failure> {
     connect_to_cluster(cluster, client_config(cluster)).await

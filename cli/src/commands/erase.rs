@@ -116,7 +116,16 @@ pub(super) fn run_for_topic(
 
 /// What the command deletes before it erases. A directory is only read.
 fn describe_deletion(args: &EraseArgs, shortfalls: &Shortfalls) -> Result<Option<String>, Failure> {
-    let Some(name) = &args.stream else { return Ok(None) };
+    let Some(name) = &args.stream else {
+        if args.dry_run {
+            // A dry run with a mistyped directory or address must not succeed.
+            match &args.target.location {
+                Location::Directory(path) => drop(open::log_reader(path)?),
+                Location::Servers(cluster) => connecting::check_connection(cluster)?,
+            }
+        }
+        return Ok(None);
+    };
     let count = match (args.key.bytes(), &args.target.location) {
         (None, location) if args.dry_run => {
             let location = location_of_stream(location, args.target.log, name);

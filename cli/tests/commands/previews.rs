@@ -179,6 +179,17 @@ fn dry_runs_of_erasures_and_offsets_change_no_file() {
 }
 
 #[test]
+fn a_dry_run_fails_without_its_log() {
+    let scratch = Scratch::new();
+    for command in ["compact --dry-run", "stream erase --dry-run"] {
+        said(cairnlog(command, &scratch.log()), 2);
+        let mut without_certificates = bare(&format!("{command} --server 127.0.0.1:1 --tls-dir"));
+        without_certificates.arg(scratch.path().join("missing"));
+        assert_says(without_certificates, 2, "missing");
+    }
+}
+
+#[test]
 fn a_dry_run_cannot_be_confirmed() {
     for command in ["compact", "stream erase", "topic erase a", "log set 2", "backup prune"] {
         assert_says(bare(&format!("{command} --dry-run --confirm")), 2, "cannot be used with");

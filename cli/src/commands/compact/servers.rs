@@ -55,6 +55,10 @@ struct NodeProgress {
 
 pub(super) fn run(args: &CompactArgs, cluster: &Cluster) -> Result<(), Failure> {
     let format = args.target.format;
+    if args.dry_run {
+        // A dry run with a mistyped address must not succeed.
+        connecting::check_connection(cluster)?;
+    }
     // Errors of the output are ignored before a failure: a closed pipe would give exit code 0.
     if !args.confirm {
         let printed =
