@@ -46,6 +46,11 @@ pub(crate) fn run(command: &LogCommand) -> Result<(), Failure> {
             let parameters =
                 LogLimits { log: *log, retain_seconds, retain_bytes, confirm: *confirm };
             let change = request(servers, async |client| client.set_log(&parameters).await)?;
+            if change.is_done && servers.format == Format::Text {
+                for (subject, effect) in &change.effects {
+                    output::print_message(format_args!("log {log} {subject}: {effect}"));
+                }
+            }
             let effect_text =
                 format!("keep its records {}", describe_limits(limits).unwrap_or_default());
             print_change(&change, &effect_text, "", servers.format)

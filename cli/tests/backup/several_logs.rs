@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{backup, object, refusal, restore, serve_command, text_of};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, text};
-use crate::common::{SEGMENT, Scratch, answer, cairnlog, feed, lines_of};
+use crate::common::{SEGMENT, Scratch, answer, assert_code, cairnlog, complaint, feed, lines_of};
 
 fn start(directory: &Path) -> Node {
     Node::start_ready(&mut serve_command(directory))
@@ -251,7 +251,9 @@ fn a_restored_log_keeps_its_old_records() {
     fill(&node, "audit/b", 1);
     node.stop();
     let node = start(&restored);
-    answer(node.client("log set").args(["2", "--retain-seconds", "1", "--confirm"]));
+    let limited = node.client("log set 2 --retain-seconds 1s --confirm").output().unwrap();
+    assert_code(&limited, 0);
+    assert!(complaint(&limited).contains("log 2 removes: records older than 1 s"));
     let has_deleted = |nth: usize| {
         let status: Value = serde_json::from_str(&node.status()).unwrap();
         let log = &status["logs"][nth];
