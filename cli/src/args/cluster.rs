@@ -77,7 +77,7 @@ pub(crate) struct PromoteArgs {
     /// same log. This cluster keeps its members, and the other cluster stops accepting appends.
     #[arg(long, requires = "force")]
     pub(crate) keep_members: bool,
-    /// Show the result without changing anything.
+    /// Show the result without promoting. With --dir, this opens and recovers the log.
     #[arg(long)]
     pub(crate) dry_run: bool,
 }

@@ -173,8 +173,9 @@ pub(super) fn segment_bytes(directory: &Path) -> Option<u64> {
 
 fn managed_by_application(directory: &Path) -> Failure {
     Failure::from(format!(
-        "{}: cannot trim the log: an application that embeds Cairnlog manages it, and may still \
-         need the records. Trim the log through that application",
+        "{}: cannot trim the log: a server or an application that embeds Cairnlog manages it, and \
+         may still need the records. Start the server with --retain-bytes or --retain-seconds, or \
+         trim the log through that application",
         directory.display()
     ))
 }

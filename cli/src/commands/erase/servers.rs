@@ -268,7 +268,7 @@ async fn wait(args: &EraseArgs, logs: &[StartedLog], report: &mut Report) {
         } else if progressed_at.elapsed().as_secs() >= args.timeout {
             print_message(format_args!(
                 "stopped waiting after {} s without progress. Each node continues by itself when \
-                 it can",
+                 it can. `cairnlog status` shows causes such as a full disk",
                 args.timeout
             ));
             return;
