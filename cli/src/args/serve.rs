@@ -106,7 +106,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
     /// Treat HTTP and Kafka clients in this network like programs on this machine, for example the containers
-    /// in 172.16.0.0/12. They need no TLS, and without --token-file no token. Repeat the flag for
+    /// in 172.17.0.0/16. They need no TLS, and without --token-file no token. Repeat the flag for
     /// several networks, or separate them by commas.
     #[arg(long = "trust-network", value_name = "CIDR", value_delimiter = ',')]
     pub(crate) trusted_networks: Vec<TrustedNetwork>,

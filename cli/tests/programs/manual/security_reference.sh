@@ -3,10 +3,10 @@
 
 ip address add 172.17.0.2/32 dev lo
 run trusted-networks
-grep -q 'warning: .*every client in 172.16.0.0/12' server.log
+grep -q 'warning: .*every client in 172.17.0.0/16' server.log
 kill $! && wait $!
 
-cairnlog serve --dir dev-log --trust-network 172.16.0.0/12 2>server.log &
+cairnlog serve --dir dev-log --trust-network 172.17.0.0/16 2>server.log &
 eventually cairnlog ready
 grep -q 'warning: .*set --http 0.0.0.0:7480' server.log
 kill $! && wait $!
