@@ -466,7 +466,7 @@ fn refusals(store: &StateLog<Sums>, record: &[u8]) -> [StateError; 4] {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("it has no driver");
     [
         store.append(record).expect_err("it is refused"),
-        store.append_batch(&[b"valid", record]).expect_err("it is refused"),
+        store.append_batch(&[b"valid".as_slice(), record]).expect_err("it is refused"),
         store.submit(record).expect_err("it is refused"),
         runtime.block_on(store.append_async(record)).expect_err("it is refused"),
     ]
