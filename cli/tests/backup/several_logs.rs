@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{backup, object, refusal, restore, serve_command, text_of};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, text};
-use crate::common::{SEGMENT, Scratch, answer, assert_code, cairnlog, complaint, feed, lines_of};
+use crate::common::{SEGMENT, Scratch, answer, assert_code, cairnlog, feed, lines_of};
 
 fn start(directory: &Path) -> Node {
     Node::start_ready(&mut serve_command(directory))
@@ -253,7 +253,9 @@ fn a_restored_log_keeps_its_old_records() {
     let node = start(&restored);
     let limited = node.client("log set 2 --retain-seconds 1s --confirm").output().unwrap();
     assert_code(&limited, 0);
-    assert!(complaint(&limited).contains("log 2 removes: records older than 1 s"));
+    let said = text_of(&limited.stderr);
+    assert!(said.contains("log 2 removes: records older than 1 s"), "{said}");
+    assert!(said.contains("log 2 paused: the age limit deletes nothing"), "{said}");
     let has_deleted = |nth: usize| {
         let status: Value = serde_json::from_str(&node.status()).unwrap();
         let log = &status["logs"][nth];
