@@ -30,19 +30,13 @@ pub fn token_warnings(token: &Token) -> Vec<String> {
         ));
     }
     for prefix in &prefixes {
-        warnings.extend(pattern_warning(&token.name, as_typed(prefix)));
+        warnings.extend(pattern_warning(&token.name, prefix));
         // A token with both spellings is meant for streams with a `.` too.
         if !prefixes.contains(&prefix.replace('.', "/")) {
             warnings.extend(topic_warning(&token.name, prefix));
         }
     }
     warnings
-}
-
-/// The prefix of groups or transactional ids without its reserved start, or any other prefix whole.
-fn as_typed(prefix: &str) -> &str {
-    let parts = prefix.strip_prefix(RESERVED_PREFIX).and_then(|rest| rest.split_once('/'));
-    parts.map_or(prefix, |(_kind, typed)| typed)
 }
 
 /// The warnings about the scope of the token `id`, which `issuer` issues.
@@ -136,9 +130,11 @@ fn operations_of(scope: &Scope) -> Vec<Operation> {
 /// Warns about a prefix that looks like a pattern or a list.
 fn pattern_warning(token: &str, prefix: &str) -> Option<String> {
     if let Some((start, _)) = prefix.split_once('*') {
+        let flag = flag_for(start).map(|flag| format!(" (`cairnlog token {flag}`)"));
         return Some(format!(
             "the prefix {prefix:?} of the token {token:?} matches only names with a literal `*`, \
-             which is not a wildcard: the prefix {start:?} matches all names that start with it"
+             which is not a wildcard: the prefix {start:?} matches all names that start with it{}",
+            flag.unwrap_or_default()
         ));
     }
     prefix.contains(',').then(|| {
@@ -147,6 +143,15 @@ fn pattern_warning(token: &str, prefix: &str) -> Option<String> {
              which does not separate prefixes"
         )
     })
+}
+
+/// The flag and its value that grant a prefix of groups or of transactional ids.
+fn flag_for(prefix: &str) -> Option<String> {
+    match prefix.strip_prefix(RESERVED_PREFIX)?.split_once('/')? {
+        ("groups", group) => Some(format!("--group {group:?}")),
+        ("transactions", id) => Some(format!("--transactions {id:?}")),
+        _ => None,
+    }
 }
 
 /// Warns about a prefix that is spelt as a topic, and not as the stream of that topic.

@@ -83,12 +83,13 @@ fn a_prefix_with_a_star_loads_with_a_warning() {
 }
 
 #[test]
-fn the_advice_on_a_star_is_a_value_for_the_same_flag() {
+fn the_advice_on_a_star_fits_the_file_and_the_flag() {
     for flag in ["--group", "--transactions"] {
         let scratch = Scratch::new();
         let mut token = bare(&format!("token billing --read a {flag} bill* --file"));
         let output = token.arg(scratch.path().join("tokens.toml")).output().unwrap();
-        assert_reports(&output, 0, "not a wildcard: the prefix \"bill\"");
+        assert_reports(&output, 0, "not a wildcard: the prefix \"__cairnlog/");
+        assert_reports(&output, 0, &format!("{flag} \"bill\""));
     }
 }
 
