@@ -66,6 +66,26 @@ fn append_by_lsn(log: &Log, deadline: Instant) {
     }
 }
 
+/// Repeats `read` beside appends, until retention has dropped a segment in a round in which a read
+/// has finished. A slow machine needs several rounds. `read` returns whether it has finished.
+fn read_during_retention(log: &Log, read: impl Fn() -> bool) {
+    for _ in 0..60 {
+        let first_lsn = log.first_lsn();
+        let deadline = Instant::now() + LOAD;
+        let mut has_finished = false;
+        std::thread::scope(|scope| {
+            scope.spawn(|| append_by_lsn(log, deadline));
+            while Instant::now() < deadline {
+                has_finished |= read();
+            }
+        });
+        if has_finished && log.first_lsn() > first_lsn {
+            return;
+        }
+    }
+    panic!("no read finished while segments were dropped: {:?}", log.stats());
+}
+
 #[test]
 fn retention_recycles_under_readers() {
     let scratch = Scratch::new("retention");
@@ -142,14 +162,10 @@ fn a_scrubbed_segment_can_be_recycled() {
 fn a_producer_search_works_during_retention() {
     let scratch = Scratch::new("looked-for");
     let (log, _) = Log::open(&scratch.0, retaining()).expect("an empty directory opens");
-    let deadline = Instant::now() + LOAD;
-    std::thread::scope(|scope| {
-        scope.spawn(|| append_by_lsn(&log, deadline));
-        while Instant::now() < deadline {
-            assert_eq!(log.next_sequence(7).expect("what is gone is not missed"), None);
-        }
+    read_during_retention(&log, || {
+        assert_eq!(log.next_sequence(7).expect("what is gone is not missed"), None);
+        true
     });
-    assert!(log.first_lsn() > Lsn::FIRST);
     log.close().expect("nothing fails");
 }
 
@@ -254,24 +270,15 @@ fn a_check_during_retention_reports_no_damage() {
     let scratch = Scratch::new("dropped");
     let config = retaining();
     let (log, _) = Log::open(&scratch.0, config).expect("an empty directory opens");
-    let deadline = Instant::now() + LOAD;
-    let checks = std::thread::scope(|scope| {
-        scope.spawn(|| append_by_lsn(&log, deadline));
-        let check = || {
-            let mut whole = 0;
-            while Instant::now() < deadline {
-                match verify(&scratch.0, &mut |_, _| {}) {
-                    Ok(report) => {
-                        check_unalarmed(&report.verdict);
-                        assert!(report.is_whole(), "{report:?}");
-                        whole += 1;
-                    }
-                    Err(error) => assert!(matches!(error, OpenError::Io(_)), "{error:?}"),
-                }
-            }
-            whole
-        };
-        scope.spawn(check).join().expect("no false alarm")
+    read_during_retention(&log, || match verify(&scratch.0, &mut |_, _| {}) {
+        Ok(report) => {
+            check_unalarmed(&report.verdict);
+            assert!(report.is_whole(), "{report:?}");
+            true
+        }
+        Err(error) => {
+            assert!(matches!(error, OpenError::Io(_)), "{error:?}");
+            false
+        }
     });
-    assert!(checks > 0, "no check finished");
 }
