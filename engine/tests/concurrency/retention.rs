@@ -66,8 +66,8 @@ fn append_by_lsn(log: &Log, deadline: Instant) {
     }
 }
 
-/// Repeats `read` beside appends, until retention has dropped a segment in a round in which a read
-/// has finished. A slow machine needs several rounds. `read` returns whether it has finished.
+/// Repeats `read` beside appends, until one round has both a finished read and a dropped segment.
+/// A slow machine needs several rounds. `read` returns whether it has finished.
 fn read_during_retention(log: &Log, read: impl Fn() -> bool) {
     for _ in 0..60 {
         let first_lsn = log.first_lsn();
