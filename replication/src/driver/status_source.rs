@@ -144,6 +144,8 @@ impl StatusSource {
             // acknowledged before.
             let Some(counts) = peer.counts else { continue };
             if !counts {
+                // Its directory is new, or has lost records that it acknowledged.
+                progress.acked = LogPosition::START;
                 progress.held_lsn = None;
             } else if let Some(acked) = peer.acked {
                 progress.record_ack(acked, durable, now_ms);

@@ -163,6 +163,28 @@ fn a_disconnected_follower_keeps_its_records() {
 }
 
 #[test]
+fn a_new_directory_is_not_credited_with_the_records_of_the_old_one() {
+    let end = place(3, 8192, 90);
+    let mut node = leading(end, end);
+    let mut snapshot =
+        StatusSource::new(SegmentLengths::constant(SEGMENT_BYTES), OUT_OF_SERVICE_MS, None);
+    snapshot.update_follower_progress(&node, end, 0);
+    assert_eq!(snapshot.status(&node, 0, end).followers[&node_id(2)].behind_bytes, 0);
+
+    let mine = summary(11, node.promised(), end);
+    node.handle_disconnected(node_id(2), &mine);
+    node.handle_connected(node_id(2), &mine);
+    let empty = summary(23, node.promised(), LogPosition::START);
+    let hello = Message::Hello { summary: empty, wants_summary: false };
+    node.handle_message(0, node_id(2), hello, &mine);
+    snapshot.update_follower_progress(&node, end, 0);
+    let status = snapshot.status(&node, 0, end);
+    let follower = &status.followers[&node_id(2)];
+    assert_eq!(follower.durable_lsn, LogPosition::START.lsn.get());
+    assert!(follower.behind_bytes > 2 * SEGMENT_BYTES, "{follower:?}");
+}
+
+#[test]
 fn a_follower_that_needs_trimmed_records_is_reported() {
     let end = place(3, 8192, 90);
     let theirs = place(1, 4096, 5);
