@@ -1,7 +1,9 @@
-//! A leader with free space, whose followers are both full, and a leader that is full itself.
+//! A leader with free space, whose followers are both full, and a leader that is full itself. Also
+//! a replaced node, whose disk is just large enough.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
+use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
@@ -9,8 +11,8 @@ use cairnlog_replication::{AppendOptions, Client, ClientConfig, StreamAppend};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
-use crate::common::mounted::Mounted;
-use crate::common::replicas::{Cluster, Loopback};
+use crate::common::mounted::{Mounted, free_bytes};
+use crate::common::replicas::{Cluster, Loopback, newest_batches};
 use crate::common::serving::{Node, eventually, serve_directory};
 use crate::common::{Running, Scratch, answer, assert_code, feed};
 
@@ -183,6 +185,62 @@ fn a_lost_leader_is_replaced_beside_a_full_follower() {
     answer(cluster.client("compact", &[1, 2, 3]).arg("--confirm").args(PATIENT));
     cluster.nodes.values().for_each(Node::wait_until_ready);
     wait_until_all_nodes_serve(&cluster, "/v1/streams/small/records?seq_num=0", "a quince");
+}
+
+fn segment_number(path: &Path) -> Option<u64> {
+    path.file_name()?.to_str()?.strip_suffix(".seg")?.parse().ok()
+}
+
+/// The number of the last segment file, which may be prepared or in use. 0 if there is none.
+fn last_segment_file(directory: &Path) -> u64 {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.filter_map(|entry| segment_number(&entry.path())).max().unwrap_or(0)
+}
+
+/// Row D24 of FAULTS.md.
+#[test]
+#[ignore = "needs root"]
+fn a_replaced_node_has_room_for_the_records_of_all_logs() {
+    const SEGMENT_BYTES: u64 = 1 << 20;
+    let flags = ["--segment-bytes", "1MiB", "--pack", "off", "--parity", "off"];
+    let slowly = ["--catch-up-bytes-per-second", "2MiB"];
+    let scratch = Scratch::new();
+    let disk = Mounted::in_memory(scratch.path(), 32 << 20);
+    let mut cluster = Cluster::automatic(Loopback, &[flags.as_slice(), &slowly].concat());
+    cluster.add_log(2, "audit/");
+    append(&cluster, &["--stream", "audit/a", "--create"], "a quince\n");
+    append(&cluster, &["--stream", "big", "--create"], &megabytes(18));
+    cluster.wait_until_logs_are_equal(2);
+    // The rate limits only reads from the disk, so the leader must have no records in memory.
+    cluster.kill(1);
+    cluster.start(1);
+    cluster.lead(1, 1);
+    cluster.wait_until_logs_are_equal(2);
+
+    cluster.kill(3);
+    let last_needed = segment_number(&newest_batches(&cluster.directory(1)).0).unwrap();
+    let directory = disk.folder().join("log");
+    fs::remove_dir_all(cluster.directory(3)).unwrap();
+    fs::create_dir(&directory).unwrap();
+    symlink(&directory, cluster.directory(3)).unwrap();
+    cluster.start(3);
+    // By its fourth segment, log 1 has its reserve.
+    let last_allocated = eventually("the prepared segment of log 2", || {
+        let in_log_1 = last_segment_file(&directory);
+        let in_log_2 = last_segment_file(&directory.join("logs/2"));
+        if in_log_1 >= 4 && in_log_2 >= 2 {
+            Ok(in_log_1)
+        } else {
+            Err(format!("segments {in_log_1} and {in_log_2}"))
+        }
+    });
+
+    // The rest of log 1 fits only in the place of the prepared segment of log 2.
+    assert!(last_allocated < last_needed, "log 1 has caught up too early");
+    let left_bytes = (last_needed - last_allocated) * SEGMENT_BYTES - SEGMENT_BYTES / 4;
+    let filler_bytes = free_bytes(disk.folder()) - left_bytes;
+    fs::write(disk.folder().join("filler"), vec![0; filler_bytes.try_into().unwrap()]).unwrap();
+    cluster.wait_until_logs_are_equal(2);
 }
 
 #[test]

@@ -14,6 +14,7 @@
 
 mod demand;
 mod election;
+mod lending;
 mod prepare;
 mod reserve;
 pub(super) mod room;
@@ -62,6 +63,9 @@ pub(crate) struct Maintenance {
     pub(crate) prepared: Option<UnusedSegment>,
     /// The last segment whose length a leader has asked for.
     pub(crate) leader_segment: Option<UnusedSegment>,
+    /// Until when another log may take the space of the next segment, on the clock of
+    /// `Disk::elapsed_ms`.
+    pub(crate) segment_lent_until_ms: u64,
 
     /// LSNs of the application's checkpoints, newest first.
     pub(crate) checkpoints: Vec<Lsn>,

@@ -209,6 +209,7 @@ impl Opening {
             first_unlisted_segment: first_segment + found.segments_listed,
             prepared: cleaned.prepared,
             leader_segment: None,
+            segment_lent_until_ms: 0,
             next_entry_check_ms: 0,
             trusted_clock: TrustedClock::new(self.disk.elapsed_ms()),
             self_test_pending: self.config.durable_write.is_none(),

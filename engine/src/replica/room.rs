@@ -49,6 +49,29 @@ impl Replica {
         }
     }
 
+    /// Whether the leader has begun a segment for which this disk has no space.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lacks_segment_of_leader(&self) -> bool {
+        if !self.is_in_last_segment() {
+            return false;
+        }
+        let shared = self.shared();
+        let Ok(maintenance) = shared.lock_maintenance_for_change() else { return false };
+        maintenance.awaited_segment(&shared.lock_state().writer).is_some()
+    }
+
+    /// Leaves the space of the next segment to another log on this disk for a few seconds, unless
+    /// this replica needs that segment.
+    #[doc(hidden)]
+    pub fn lend_next_segment(&self) {
+        let shared = self.shared();
+        if let Ok(mut maintenance) = shared.lock_maintenance_for_change() {
+            // After a failure, the other log still lacks space, and asks again.
+            let _ = shared.lend_next_segment(&mut maintenance, shared.disk.elapsed_ms() + LOAN_MS);
+        }
+    }
+
     /// From the last segment that this replica has allocated, to the last one that it expects to
     /// have room for. Both are `u64::MAX` if it knows of no limit. Does not wait for the disk.
     #[doc(hidden)]

@@ -30,6 +30,7 @@ pub(crate) mod peers;
 pub(crate) mod read;
 pub(crate) mod requests;
 mod site;
+mod space_requests;
 mod streams;
 mod tables;
 pub(crate) mod work;

@@ -48,6 +48,14 @@ impl Length {
     }
 }
 
+impl Maintenance {
+    /// The next segment of a follower, if its leader has already begun that segment.
+    pub(crate) fn awaited_segment(&self, writer: &Writer) -> Option<UnusedSegment> {
+        self.leader_segment
+            .filter(|segment| segment.number == writer.next_segment_number() && !writer.leads())
+    }
+}
+
 impl LogShared {
     /// Prepares the next segment if there is none that suits the writer.
     /// After an error nothing is lost: a half-written segment is a temporary file.
@@ -117,12 +125,10 @@ impl LogShared {
         if state.writer.has_prepared_segment() {
             return;
         }
-        let is_awaited = |segment: &UnusedSegment| {
-            segment.number == state.writer.next_segment_number() && !state.writer.leads()
-        };
-        let length = match maintenance.leader_segment.filter(is_awaited) {
+        let length = match maintenance.awaited_segment(&state.writer) {
             // A file of another length would make the follower report space that it cannot use.
             Some(segment) => Length::OfLeader(segment.bytes),
+            None if self.is_segment_lent(maintenance) => return,
             None => Length::Own,
         };
         drop(state);

@@ -19,6 +19,7 @@ use crate::driver::clock::Clock;
 use crate::events::{Event, EventKind};
 use crate::node::Log;
 use crate::node::streams::DueAppend;
+use crate::protocol::view::RoleKind;
 use crate::tables::{EarlierCheckpoints, Pacing};
 
 /// The shortest time between two warnings that compaction is stuck for the same reason.
@@ -64,10 +65,7 @@ impl Upkeep {
         let clock = self.clock;
         let earlier_checkpoints = Arc::clone(&self.earlier_checkpoints);
         self.round = Some(tokio::task::spawn_blocking(move || {
-            // Without room for votes, no leader could be elected to free the disk.
-            if log.site.quorum_store().is_some_and(|store| store.lacks_space()) {
-                log.replica().lend_reserve();
-            }
+            share_disk_space(&log);
             log.jobs().set_pause(Job::RetentionCheckpoint, 0);
             earlier_checkpoints.lock().take_if_needed(&node_state(&log, clock), || clock.now_ms());
             // An idle log without streams and retention has no further round.
@@ -120,6 +118,23 @@ impl CompactionWarnings {
             let warning = format!("cannot compact the log: {wait}");
             log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", warning));
         }
+    }
+}
+
+/// On a full disk, lends space that this log holds in advance, or asks the other logs for theirs.
+fn share_disk_space(log: &Log) {
+    // Without room for votes, no leader could be elected to free the disk.
+    if log.site.quorum_store().is_some_and(|store| store.lacks_space()) {
+        log.replica().lend_reserve();
+    }
+
+    let requests = log.site.space_requests();
+    let directory = &log.site.config.directory;
+    // Only a learner asks, because a loan withdraws room that another log has reported.
+    if log.replica().lacks_segment_of_leader() && log.protocol_status().role == RoleKind::Learner {
+        requests.request(directory);
+    } else if requests.is_requested(directory) {
+        log.replica().lend_next_segment();
     }
 }
 
