@@ -34,7 +34,7 @@ pub(in crate::s2) struct Query {
     /// How long to wait for records.
     pub(in crate::s2) wait_seconds: Option<u64>,
     /// Whether the read stops before the first record in an open transaction.
-    pub(super) is_stable: bool,
+    pub(in crate::s2) is_stable: bool,
 }
 
 impl Query {
