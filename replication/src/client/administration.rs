@@ -22,7 +22,7 @@ impl Client {
             let response = self.cluster.request(route.target(), &request, deadline).await;
             let error = match response.and_then(decode_json_text) {
                 Err(error) if Idempotence::NotIdempotent.allows_retry(&error) => error,
-                result => return result,
+                result => return result.map_err(|error| route.last_error(error)),
             };
             self.cluster.back_off(&mut route, error, &mut deadline).await?;
         }

@@ -324,7 +324,7 @@ pub(super) async fn send_to_leader<T>(
             if is_in_doubt {
                 return Err(refusal_after_doubt(cluster, error, left_lane, deadline).await);
             }
-            return Err(error);
+            return Err(route.last_error(error));
         }
 
         if error.outcome() == Outcome::Unknown {

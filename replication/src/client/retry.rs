@@ -132,7 +132,7 @@ impl Route {
     pub(super) fn advance(&mut self, error: &ClientError, random: u64) -> Duration {
         if let ClientError::Retryable(why) = error
             && why.reason.is_some()
-            && !self.is_timeout_after_full_disk(why)
+            && self.refusal_before_timeout(why).is_none()
         {
             self.last_refusal = Some(why.clone());
         }
@@ -167,13 +167,11 @@ impl Route {
 
     /// The error to return when the call gives up. If the last server was unreachable but an
     /// earlier one reported a reason, that reason is more useful, and comes first. So does a
-    /// refusal of the storage, if the deadline has cut the last attempt short.
+    /// refusal, if the deadline has cut the last attempt short.
     pub(super) fn last_error(&self, error: ClientError) -> ClientError {
         match (error, &self.last_refusal) {
-            (ClientError::Retryable(last), Some(why)) if self.is_timeout_after_full_disk(&last) => {
-                let text = format!("{}; then {}", why.text, last.text);
-                ClientError::Retryable(Why { reason: last.reason, text })
-            }
+            (ClientError::Retryable(last), _) => ClientError::Retryable(self.explain_timeout(last)),
+            (ClientError::Unknown(last), _) => ClientError::Unknown(self.explain_timeout(last)),
             (ClientError::Unreachable { servers, text, is_refused: false }, Some(why)) => {
                 let text =
                     format!("{}; also cannot reach {}: {text}", why.text, servers.join(", "));
@@ -183,9 +181,25 @@ impl Route {
         }
     }
 
-    fn is_timeout_after_full_disk(&self, why: &Why) -> bool {
-        let last_reason = self.last_refusal.as_ref().and_then(|last| last.reason.as_ref());
-        why.reason == Some(Reason::TimedOut) && last_reason == Some(&Reason::Storage)
+    fn explain_timeout(&self, last: Why) -> Why {
+        match self.refusal_before_timeout(&last) {
+            Some(refusal) => {
+                Why { reason: last.reason, text: format!("{}; then {}", refusal.text, last.text) }
+            }
+            None => last,
+        }
+    }
+
+    /// If `last` is a timeout, the refusal that explains why the call took so long.
+    fn refusal_before_timeout(&self, last: &Why) -> Option<&Why> {
+        if last.reason != Some(Reason::TimedOut) {
+            return None;
+        }
+        let refusal = self.last_refusal.as_ref()?;
+        match refusal.reason {
+            Some(Reason::TimedOut | Reason::NotLeading(Some(_))) => None,
+            _ => Some(refusal),
+        }
     }
 
     /// Resets the retry state after a success.
@@ -282,15 +296,25 @@ mod tests {
     }
 
     #[test]
-    fn the_deadline_does_not_hide_a_full_disk() {
-        let mut route = route();
-        let why = Why { reason: Some(Reason::Storage), text: "the disk is full".to_owned() };
+    fn the_deadline_does_not_hide_a_refusal() {
         let late = || ClientError::timed_out("a did not answer in time");
-        let _ = route.advance(&ClientError::Retryable(why), 1);
-        let _ = route.advance(&late(), 1);
-        let error = route.last_error(late());
-        assert_eq!(error.reason(), Some(&Reason::TimedOut));
-        assert!(error.to_string().contains("the disk is full; then a did not answer in time"));
+        for reason in [Reason::Storage, Reason::Busy, Reason::NotLeading(None)] {
+            let mut route = route();
+            let why = Why { reason: Some(reason), text: "the cause".to_owned() };
+            let _ = route.advance(&ClientError::Retryable(why), 1);
+            let _ = route.advance(&late(), 1);
+            let error = route.last_error(late());
+            assert_eq!(error.reason(), Some(&Reason::TimedOut));
+            assert!(error.to_string().contains("the cause; then a did not answer in time"));
+        }
+
+        // Neither a redirect nor another timeout explains a timeout.
+        for earlier in [leads("a"), late()] {
+            let mut route = route();
+            let _ = route.advance(&earlier, 1);
+            let _ = route.advance(&late(), 1);
+            assert_eq!(route.last_error(late()), late());
+        }
     }
 
     /// A busy leader is asked again only for requests that need a leader. Any other server can

@@ -191,13 +191,17 @@ impl<G> Window<G> {
     }
 
     /// Fails the first append, whose deadline has passed. `last_error` is the latest failure to
-    /// reach a leader, if any.
-    pub(super) fn handle_deadline(&mut self, last_error: Option<ClientError>) {
+    /// reach a leader, if any. An append that may have been stored gets `timeout` instead.
+    pub(super) fn handle_deadline(
+        &mut self,
+        last_error: Option<ClientError>,
+        timeout: ClientError,
+    ) {
         self.reset_lane();
         let is_in_doubt = self.pending.front().is_some_and(|head| head.is_in_doubt);
         let error = match last_error {
             Some(error) if !is_in_doubt => error,
-            _ => ClientError::timed_out("the append was not acknowledged before its deadline"),
+            _ => timeout,
         };
         self.fail_first(error);
     }

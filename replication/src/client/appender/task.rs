@@ -399,7 +399,8 @@ impl AppenderTask {
             return;
         }
         let last_error = self.last_error.take().map(|error| self.route.last_error(error));
-        self.window.handle_deadline(last_error);
+        let timeout = ClientError::timed_out("the append was not acknowledged before its deadline");
+        self.window.handle_deadline(last_error, self.route.last_error(timeout));
         self.lane = None;
         self.left_lane = None;
         self.opening_lane = None;

@@ -124,7 +124,7 @@ impl Cluster {
             };
             let error = match response.and_then(&decode) {
                 Err(error) if idempotence.allows_retry(&error) => error.into_not_done(),
-                result => return result,
+                result => return result.map_err(|error| route.last_error(error)),
             };
 
             let backoff_result = self.back_off(&mut route, error, &mut deadline).await;

@@ -600,6 +600,26 @@ async fn an_appender_is_bounded_in_bytes_and_time() {
     assert_eq!((error.outcome(), error.reason()), (Outcome::Unknown, Some(&Reason::TimedOut)));
 }
 
+/// The last attempt is on its way at the deadline, so its outcome is unknown.
+#[tokio::test(start_paused = true)]
+async fn an_append_that_times_out_names_the_refusal_before() {
+    let fake = Fake::new();
+    let client = client(&fake).await;
+    let refusal = || Fault::Refuse(Outcome::Retryable, Reason::Storage);
+    fake.with(|world| world.faults.extend([refusal(), Fault::Silence]));
+    let single = client.append(&records(&["x"]), without_numbers()).await;
+    let error = single.expect_err("no server answers");
+    assert_eq!(error.outcome(), Outcome::Unknown);
+    assert!(error.to_string().contains("the fake says no; then "), "{error}");
+
+    fake.with(|world| world.faults.extend([refusal(), Fault::Silence]));
+    let mut appender = client.appender(AppendOptions::default()).await.expect("it is up");
+    appender.submit(&records(&["y"])).await.expect("there is room");
+    let error = appender.next().await.expect("in flight").expect_err("no server answers");
+    assert_eq!((error.outcome(), error.reason()), (Outcome::Unknown, Some(&Reason::TimedOut)));
+    assert!(error.to_string().contains("the fake says no; then the append"), "{error}");
+}
+
 /// On a slow network, the last append is answered long after it was submitted.
 #[tokio::test(start_paused = true)]
 async fn an_appender_takes_its_time_while_something_goes_on() {

@@ -155,19 +155,23 @@ fn nothing_is_sent_behind_a_failure() {
     }
 }
 
+fn timeout() -> ClientError {
+    ClientError::timed_out("too late")
+}
+
 #[test]
 fn time_runs_out() {
     let mut unsent = window(Idempotent, 2);
-    unsent.handle_deadline(Some(ClientError::retryable("no leader")));
+    unsent.handle_deadline(Some(ClientError::retryable("no leader")), timeout());
     assert_eq!(outcomes(&mut unsent), [RETRYABLE, FINAL]);
     let mut on_its_way = window(NotIdempotent, 2);
     assert_eq!(sent(&mut on_its_way), [0]);
-    on_its_way.handle_deadline(None);
+    on_its_way.handle_deadline(None, timeout());
     assert_eq!(outcomes(&mut on_its_way), [UNKNOWN, FINAL]);
     let mut refused = window(Idempotent, 1);
     assert_eq!(sent(&mut refused), [0]);
     assert!(!refused.handle_response(Err(ClientError::retryable("busy"))));
-    refused.handle_deadline(Some(ClientError::retryable("busy")));
+    refused.handle_deadline(Some(ClientError::retryable("busy")), timeout());
     assert_eq!(outcomes(&mut refused), [RETRYABLE], "it was refused, so that there is no doubt");
 }
 
@@ -196,14 +200,14 @@ fn every_append_is_answered_once() {
                     window.handle_broken_lane("left")
                 }
                 10 => window.handle_broken_lane("cut"),
-                11 if roll() == 0 => window.handle_deadline(None),
+                11 if roll() == 0 => window.handle_deadline(None, timeout()),
                 _ => {}
             }
             done += outcomes(&mut window).len();
             assert!(done <= submitted, "seed {seed}");
         }
         while !window.is_empty() {
-            window.handle_deadline(None);
+            window.handle_deadline(None, timeout());
         }
         done += outcomes(&mut window).len();
         assert_eq!(done, submitted, "seed {seed}");
