@@ -181,6 +181,7 @@ impl Route {
         }
     }
 
+    /// Puts the refusal that preceded a timeout before its text. Other errors stay unchanged.
     fn explain_timeout(&self, last: Why) -> Why {
         match self.refusal_before_timeout(&last) {
             Some(refusal) => {

@@ -191,7 +191,7 @@ impl<G> Window<G> {
     }
 
     /// Fails the first append, whose deadline has passed. `last_error` is the latest failure to
-    /// reach a leader, if any. An append that may have been stored gets `timeout` instead.
+    /// reach a leader. Without one, or if the append may have been stored, it fails with `timeout`.
     pub(super) fn handle_deadline(
         &mut self,
         last_error: Option<ClientError>,
