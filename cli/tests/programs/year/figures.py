@@ -1,8 +1,9 @@
 """What the servers use in a month, and how much that may grow."""
 
+import math
 import time
 from dataclasses import dataclass
-from statistics import mean, median
+from statistics import linear_regression, mean, median
 
 from client import Client
 from load import Load
@@ -111,20 +112,26 @@ def disk_growth(early: Month, late: Month) -> dict[str, float]:
     return factors
 
 
-def process_growth(early: Month, late: Month) -> dict[str, float]:
-    """A leader needs more than a follower, and the roles change. So these factors are those of the cluster."""
+def trend_growth(values: list[float]) -> float:
+    """The factor from the first month to the last, on the straight line that fits all months best."""
+    slope, first = linear_regression(range(len(values)), values)
+    # A steep rise at the end can tilt the line below 0.
+    return (first + slope * (len(values) - 1)) / first if first > 0 else math.inf
 
-    def memory(month: Month) -> float:
-        return max(node.memory_bytes for node in month.nodes)
 
-    def cpu(month: Month) -> float:
-        return sum(node.cpu_seconds_per_append for node in month.nodes)
+def process_growth(months: list[Month]) -> dict[str, float]:
+    """A leader needs more than a follower, and the roles change. So these factors are those of the cluster.
 
+    Memory and CPU time vary by a tenth from one month to the next, so two single months cannot show their growth.
+    """
+    memory = [max(node.memory_bytes for node in month.nodes) for month in months]
+    cpu = [sum(node.cpu_seconds_per_append for node in month.nodes) for month in months]
+    early, late = months[0].replay, months[-1].replay
     return {
-        "memory": memory(late) / memory(early),
-        "CPU": cpu(late) / cpu(early),
-        "records of a replay": late.replay.records / early.replay.records,
-        "CPU of a replay": late.replay.cpu_ratio / early.replay.cpu_ratio,
+        "memory": trend_growth(memory),
+        "CPU": trend_growth(cpu),
+        "records of a replay": late.records / early.records,
+        "CPU of a replay": late.cpu_ratio / early.cpu_ratio,
     }
 
 
