@@ -114,9 +114,13 @@ def disk_growth(early: Month, late: Month) -> dict[str, float]:
 
 def trend_growth(values: list[float]) -> float:
     """The factor from the first month to the last, on the straight line that fits all months best."""
-    slope, first = linear_regression(range(len(values)), values)
-    # A steep rise at the end can tilt the line below 0.
-    return (first + slope * (len(values) - 1)) / first if first > 0 else math.inf
+    line = linear_regression(range(len(values)), values)
+    first = line.intercept
+    last = first + line.slope * (len(values) - 1)
+    if first <= 0:
+        # A steep rise in the last months has tilted the line. A negative factor would pass the check.
+        return math.inf
+    return last / first
 
 
 def process_growth(months: list[Month]) -> dict[str, float]:

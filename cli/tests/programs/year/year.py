@@ -3,9 +3,9 @@
 
 Their clocks move on by a day after each day's load. A node restarts each week, one is killed or gets a flipped bit each
 month, and one gets a new disk. No record may be missing before it is due, and no append may be refused for space. The
-last month may need 1.2 times the disk, memory and CPU time of month 2, also for the replay of a compacted topic. For
-memory and CPU time, the trend over these months counts. The backup must restore everything. Transactions commit and
-abort each day, and one is open at each fault and in the backup.
+last month may need 1.2 times the disk, memory and CPU time of month 2, also for the replay of a compacted topic. The
+servers' memory and CPU time are compared on a straight line that is fitted to all months from month 2 on. The backup
+must restore everything. Transactions commit and abort each day, and one is open at each fault and in the backup.
 
 Needs root and a C compiler, and runs in private namespaces. A failure leaves the events and the disks in TMPDIR.
 """
