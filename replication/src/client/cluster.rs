@@ -28,7 +28,7 @@ use super::lineages::KnownLogs;
 use super::net::{Dial, Link};
 use super::options::ClientConfig;
 use super::producers::Producers;
-use super::retry::{Backoff, Route};
+use super::retry::Route;
 use super::suspension::Suspensions;
 use crate::Epoch;
 
@@ -89,8 +89,7 @@ impl Cluster {
     }
 
     fn route(&self, first_server: usize, leader_hint: Option<String>) -> Route {
-        let backoff = Backoff { min: self.config.backoff_min, max: self.config.backoff_max };
-        Route::new(self.config.servers.clone(), first_server, leader_hint, backoff)
+        Route::new(self.config.servers.clone(), first_server, leader_hint, self.backoff())
     }
 
     /// A route that starts at the known leader, and the epoch of that leader. Only a leader of a
@@ -222,7 +221,7 @@ impl Cluster {
     /// waiting.
     ///
     /// # Errors
-    /// Returns `error` if the pause would end after the deadline.
+    /// Returns `error` if no time for a retry would be left after the pause.
     pub(super) async fn back_off(
         &self,
         route: &mut Route,
@@ -234,7 +233,7 @@ impl Cluster {
             Some(extended) => extended,
             None => self.deadline_after_suspension(*deadline),
         };
-        if Instant::now() + pause >= *deadline {
+        if !self.has_time_for_retry(Instant::now() + pause, *deadline) {
             return Err(route.last_error(error));
         }
         sleep(pause).await;

@@ -29,7 +29,8 @@ pub struct ClientConfig {
     /// [`Appender`](crate::Appender) fails if no append was acknowledged for this long. The limit
     /// starts again when the process resumes after a suspension, for example of a laptop.
     pub deadline: Duration,
-    /// The longest round trip to a server, from which the connection timeouts are derived.
+    /// The longest round trip to a server, from which the connection timeouts are derived. No retry
+    /// starts in the last two round trips of a call, or in its last quarter if that is shorter.
     /// Default: 20 ms.
     pub round_trip: Duration,
     /// The number of the log, if the cluster has several. Default: 1. Calls that name a stream find
@@ -41,7 +42,8 @@ pub struct ClientConfig {
     pub in_flight_bytes_max: usize,
     /// The longest pause before the first retry. It doubles with each retry. Default: 20 ms.
     pub backoff_min: Duration,
-    /// The longest pause before any retry. Default: 2 s.
+    /// The longest pause before any retry. Default: 2 s. Pauses also stop doubling at a quarter of
+    /// [`deadline`](Self::deadline), or at `backoff_min` if that is longer.
     pub backoff_max: Duration,
     pub(crate) caller: Caller,
     pub(crate) slow_connect_handler: Option<Handler<SlowConnect, ()>>,

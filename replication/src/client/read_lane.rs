@@ -178,7 +178,7 @@ impl ReadLane {
     /// Closes the lane after a failure, and backs off before the caller reconnects.
     ///
     /// # Errors
-    /// Returns `error` if it is final, or if the deadline expires before the retry.
+    /// Returns `error` if it is final, or if no time is left for a retry.
     pub(super) async fn handle_failure(
         &mut self,
         error: ClientError,
@@ -192,7 +192,7 @@ impl ReadLane {
 
         // A reader that waits for new records may be idle far beyond its deadline. If its lane has
         // been up for a while, start over with a new deadline and backoff.
-        let backoff_max = self.cluster.config.backoff_max;
+        let backoff_max = self.cluster.backoff().max;
         if at_end == AtEnd::Wait && opened_at.is_some_and(|at| at.elapsed() > backoff_max) {
             *deadline = self.cluster.deadline();
             self.route.reset_backoff();

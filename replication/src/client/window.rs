@@ -190,7 +190,7 @@ impl<G> Window<G> {
         self.reset_lane();
     }
 
-    /// Fails the first append, whose deadline has passed. `last_error` is the latest failure to
+    /// Fails the first append, which has run out of time. `last_error` is the latest failure to
     /// reach a leader. Without one, or if the append may have been stored, it fails with `timeout`.
     pub(super) fn handle_deadline(
         &mut self,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::grouper::{Group, Grouper};
 use super::{InFlightBudget, Permits, Submission};
@@ -55,7 +55,7 @@ pub(super) struct AppenderTask {
     pause: Duration,
     /// The latest epoch in which an append was acknowledged or whose leader was used.
     epoch: Epoch,
-    /// The failure that ended the last lane or kept it from opening.
+    /// The failure that ended the last lane or kept it from opening, while an append was waiting.
     last_error: Option<ClientError>,
 }
 
@@ -116,10 +116,7 @@ impl AppenderTask {
             match self.next_event().await {
                 Event::Submitted(submission) => self.handle_submission(submission),
                 Event::SubmitterDropped => self.submissions = None,
-                Event::LaneOpened(Ok(lane)) => {
-                    self.lane = Some(lane);
-                    self.opening_lane = None;
-                }
+                Event::LaneOpened(Ok(lane)) => self.handle_opened_lane(lane),
                 Event::LaneOpened(Err(error)) if error.outcome() == Outcome::Final => {
                     self.window.fail_first(error);
                     self.opening_lane = None;
@@ -144,6 +141,20 @@ impl AppenderTask {
                 }
                 Event::DeadlinePassed => self.handle_deadline(),
                 Event::BothHalvesDropped => return,
+            }
+        }
+    }
+
+    fn handle_opened_lane(&mut self, lane: Lane) {
+        self.lane = Some(lane);
+        self.opening_lane = None;
+
+        // DEADLINE-2.
+        let is_retry = self.last_error.is_some();
+        if is_retry && let Some(deadline) = self.window.deadline() {
+            let deadline = self.cluster.deadline_after_suspension(deadline);
+            if !self.cluster.has_time_for_retry(Instant::now(), deadline) {
+                self.handle_deadline();
             }
         }
     }
@@ -428,7 +439,9 @@ impl AppenderTask {
         self.cluster.handle_leader_failure(&failed_target, &self.route);
         // The result does not matter here: `handle_deadline` deals with an expired deadline.
         self.try_extend_deadline(&error);
-        self.last_error = Some(error);
+        if !self.window.is_empty() {
+            self.last_error = Some(error);
+        }
     }
 }
 

@@ -1,4 +1,11 @@
 //! The time limits of calls. Time during which the process was suspended does not count.
+//!
+//! Invariants
+//!  DEADLINE-1. Pauses stop growing at a quarter of the limit, so retries continue for most of it.
+//!      Test: `no_pause_uses_up_a_short_limit`.
+//!  DEADLINE-2. No retry starts just before the deadline. It would be cut short, which hides why
+//!      the call has failed, and leaves an append in doubt that every server has refused. Test:
+//!      `a_late_retry_leaves_no_refused_append_in_doubt`.
 
 use std::time::Duration;
 
@@ -7,15 +14,33 @@ use tokio::time::{Instant, sleep_until};
 use super::Cluster;
 use crate::client::error::ClientError;
 use crate::client::options::Handler;
+use crate::client::retry::Backoff;
 
 /// About 34 years. Used instead of a time limit that would overflow `Instant`.
 const NO_LIMIT: Duration = Duration::from_secs(1 << 30);
+/// The time that a retry needs on an open connection: one round trip, and as much for the server.
+const RETRY_ROUND_TRIPS: u32 = 2;
 
 impl Cluster {
     /// The deadline of a call that starts now.
     pub(in crate::client) fn deadline(&self) -> Instant {
         let now = Instant::now();
         now.checked_add(self.config.deadline).unwrap_or(now + NO_LIMIT)
+    }
+
+    /// DEADLINE-1. The configured pauses, shortened to a quarter of the time limit, but not below
+    /// `backoff_min`.
+    pub(in crate::client) fn backoff(&self) -> Backoff {
+        let min = self.config.backoff_min;
+        let fitting = (self.config.deadline / 4).max(min);
+        Backoff { min, max: self.config.backoff_max.min(fitting) }
+    }
+
+    /// DEADLINE-2. Whether a retry that starts at `start` has the time to get a response. At most
+    /// a quarter of the limit is reserved for that.
+    pub(in crate::client) fn has_time_for_retry(&self, start: Instant, deadline: Instant) -> bool {
+        let needed = self.config.round_trip.saturating_mul(RETRY_ROUND_TRIPS);
+        deadline.saturating_duration_since(start) > needed.min(self.config.deadline / 4)
     }
 
     /// The deadline of a call that started earlier. Its time limit starts again when the process

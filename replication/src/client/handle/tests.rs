@@ -1,6 +1,7 @@
 //! Tests of the client against a cluster in memory, on a clock that skips waits.
 
 mod reading;
+mod short_limits;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -715,7 +716,6 @@ async fn a_program_can_wait_longer_than_the_limit() {
     let fake = Fake::new();
     let waits = Arc::new(AtomicBool::new(true));
     let still_waits = Arc::clone(&waits);
-    // Shorter than the pause between two attempts.
     let config = ClientConfig::new(["a", "b", "c"])
         .with_deadline(Duration::from_secs(1))
         .on_failed_attempt(move |_| still_waits.load(Ordering::Relaxed));
