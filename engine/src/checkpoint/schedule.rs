@@ -96,6 +96,13 @@ impl CheckpointSchedule {
         remaining_pause_ms.max(remaining_interval_ms)
     }
 
+    /// Lets the current pause end within `pause_ms_max`, but keeps the pause before a retry.
+    #[doc(hidden)]
+    pub fn shorten_pause(&mut self, pause_ms_max: u64, now_ms: u64) {
+        let until_ms_max = now_ms.saturating_add(pause_ms_max.max(self.retry_ms));
+        self.paused_until_ms = self.paused_until_ms.min(until_ms_max);
+    }
+
     /// Records an attempt that began at `started_ms`, when the log was `bytes` long. A failed
     /// attempt starts or doubles the pause before a retry.
     pub fn note(&mut self, bytes: u64, started_ms: u64, now_ms: u64, succeeded: bool) {

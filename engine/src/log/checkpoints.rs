@@ -16,6 +16,10 @@
 //!      `streams::retention` from dropping segments. Trims and retention still drop those segments,
 //!      and then remove the two checkpoints as well. Test:
 //!      `a_rollback_brings_deleted_streams_back`.
+//!  CHECKPOINTS-6. A replica with streams deletes its reserve only for a checkpoint that it has
+//!      requested, or when it lacks space for a segment. Another program that is filling the disk
+//!      would take the space that compaction needs. Test, in the replication crate:
+//!      `the_reserve_is_kept_until_the_log_needs_space`.
 //!
 //! Crash: a checkpoint is intact or does not exist.
 //!
@@ -41,8 +45,8 @@ use crate::{ChangeError, CheckpointReader, IoFailure, Lsn, ReadError};
 
 /// Number of segment tables kept.
 const TABLES_KEPT: usize = CHECKPOINTS_KEPT_MIN;
-/// When a checkpoint fails on a full disk, the reserve is deleted so that a retry has space. The
-/// reserve is recreated after this time, or once a checkpoint succeeds.
+/// If the reserve was deleted so that the retry of a checkpoint has space, it is recreated after
+/// this time, or once a checkpoint succeeds.
 const RESERVE_LOAN_MS: u64 = 60_000;
 /// The value of `CheckpointControl::pending_lsn` while no checkpoint is being written.
 const NO_PENDING_CHECKPOINT: u64 = u64::MAX;
@@ -281,8 +285,9 @@ impl LogShared {
             header.time_ms = header.time_ms.max(self.earliest_replacement_time_ms(lsn));
         }
         let written = checkpoint::write(&*self.disk, header, self.checkpoint_protection(), save);
-        let content_bytes = written
-            .map_err(|error| self.handle_checkpoint_failure(&file_name(Kind::State, lsn), error))?;
+        let content_bytes = written.map_err(|error| {
+            self.handle_checkpoint_failure(&file_name(Kind::State, lsn), placement, error)
+        })?;
 
         let mut maintenance =
             self.lock_maintenance_with_timeout().map_err(ChangeError::Poisoned)?;
@@ -392,11 +397,17 @@ impl LogShared {
     }
 
     /// Handles a failed write of a checkpoint, and returns the error for the caller. Frees space if
-    /// the disk was full.
-    fn handle_checkpoint_failure(&self, name: &str, error: io::Error) -> ChangeError {
+    /// the disk was full, except as CHECKPOINTS-6 says.
+    fn handle_checkpoint_failure(
+        &self,
+        name: &str,
+        placement: Placement,
+        error: io::Error,
+    ) -> ChangeError {
         let in_doubt = error.get_ref().is_some_and(|inner| inner.is::<DirectoryInDoubt>());
         let failure = IoFailure::new("write", name, error);
-        if failure.is_full() {
+        let is_needed = || placement == Placement::Earlier || self.lends_reserve_to_checkpoint();
+        if failure.is_full() && is_needed() {
             // Segments cannot be dropped until a checkpoint succeeds. To make space for the next
             // attempt, delete the reserve, the spare files, and the checkpoints that are kept only
             // for a rollback.

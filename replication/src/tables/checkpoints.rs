@@ -16,8 +16,11 @@
 //! records that a checkpoint calls dead. See `Tables::save_once_committed`. Test:
 //! `a_deposed_leader_does_not_save_its_uncommitted_deletion`, and SIM-TABLES-2.
 //!
+//! Invariant SAVED-TABLES-2. A small checkpoint that has stalled does not delay the one that frees
+//! a full disk. Test: `a_stalled_checkpoint_does_not_delay_the_one_that_frees_the_disk`.
+//!
 //! Bounds: the table of producers occupies at most about 20 MiB. Checkpoints take at most
-//! 1/[`Pacing::pause_factor`] of the time.
+//! 1/[`Pacing::pause_factor`] of the time, unless the disk is full.
 
 use std::mem::take;
 
@@ -31,6 +34,9 @@ use crate::producers::{ProducerTable, encode};
 
 /// How long a leader waits for the records in its snapshot of the streams to be committed.
 const COMMIT_WAIT_MS: u64 = 1000;
+/// The longest pause after a checkpoint while the disk has no space for the next segment. A file
+/// system that fills up can stall a checkpoint for seconds.
+const FULL_DISK_PAUSE_MS_MAX: u64 = 2000;
 
 /// How often checkpoints are taken.
 #[derive(Clone, Copy, Debug)]
@@ -118,7 +124,8 @@ enum Outcome {
     Postponed,
     /// The disk has refused the checkpoint, for example because it is full.
     Refused,
-    /// Another error has occurred. The attempt is not retried: the next checkpoint replaces it.
+    /// Another error has occurred, or a retry would find no space either. The attempt is not
+    /// retried: the next checkpoint replaces it.
     Failed,
 }
 
@@ -139,6 +146,10 @@ impl Tables {
         checkpoints.is_requested = log.needs_checkpoint();
         checkpoints.is_affordable = log.can_afford_checkpoint();
         checkpoints.schedule.set_bytes(checkpoints.is_affordable.then_some(pacing.every_bytes));
+        // SAVED-TABLES-2. Large checkpoints are slow without a stall, and keep their pause.
+        if checkpoints.is_affordable && node.replica.is_in_last_segment() {
+            checkpoints.schedule.shorten_pause(FULL_DISK_PAUSE_MS_MAX, node.now_ms);
+        }
 
         if self.next_checkpoint_in_ms(node.now_ms) == Some(0) {
             Jobs::of(log).set_pause(Job::Checkpoint, 0);
@@ -293,6 +304,10 @@ fn save(
     }
     match result {
         Ok(()) | Err(ChangeError::Outdated { .. }) => Outcome::Done,
+        // The growing pauses between retries would delay the checkpoint that gets the reserve.
+        Err(ChangeError::NotTaken(failure)) if log.keeps_reserve_despite(&failure) => {
+            Outcome::Failed
+        }
         Err(ChangeError::NotTaken(_)) => Outcome::Refused,
         Err(_) => Outcome::Failed,
     }

@@ -1,5 +1,7 @@
 //! What a checkpoint contains when its leader is deposed, and when the next one is due.
 
+mod full_disk;
+
 use std::sync::Arc;
 
 use cairnlog_engine::Config;
@@ -14,6 +16,7 @@ const SEGMENT_BYTES: u64 = 64 << 10;
 const EAGER: Pacing = Pacing { every_bytes: 1, pause_factor: 0, retention_pause_ms: 0 };
 
 struct Node {
+    disk: SimDisk,
     replica: Replica,
     streams: Option<ReplicaStreams>,
     led: Option<Epoch>,
@@ -25,8 +28,9 @@ impl Node {
         let mut config = Config::with_segment_bytes(SEGMENT_BYTES);
         config.log_id = Some(1);
         config.lineage_id = Some(1);
-        let (replica, _) = Replica::open_on(Arc::new(SimDisk::new(seed)), config).unwrap();
-        Node { replica, streams: None, led: None, now_ms: 0 }
+        let disk = SimDisk::new(seed);
+        let (replica, _) = Replica::open_on(Arc::new(disk.clone()), config).unwrap();
+        Node { disk, replica, streams: None, led: None, now_ms: 0 }
     }
 
     fn with_streams(seed: u64) -> Node {

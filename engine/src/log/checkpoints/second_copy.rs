@@ -9,6 +9,7 @@
 //! Invariant SECOND-COPY-1. The older checkpoints are removed only after the copy is durable.
 //! Test: `a_power_cut_while_the_disk_is_freed`.
 
+use super::Placement;
 use crate::checkpoint;
 use crate::config::CHECKPOINTS_KEPT_MIN;
 use crate::directory::file_names::horizon_name;
@@ -63,7 +64,7 @@ impl LogShared {
         self.check_changes_allowed()?;
         let name = horizon_name(lsn);
         self.copy_checkpoint(lsn, &name)
-            .map_err(|error| self.handle_checkpoint_failure(&name, error))?;
+            .map_err(|error| self.handle_checkpoint_failure(&name, Placement::Replacing, error))?;
 
         let mut maintenance = self.lock_maintenance_for_change()?;
         self.end_reserve_loan(&mut maintenance);

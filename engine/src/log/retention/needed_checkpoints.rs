@@ -15,13 +15,13 @@
 //!      `a_log_that_drops_nothing_takes_no_extra_checkpoints`.
 
 use super::{Retention, trim_limit};
-use crate::Lsn;
 use crate::checkpoint::{self, CheckpointReader};
 use crate::format::checkpoint::Kind;
 use crate::log::Log;
 use crate::log::maintenance::Maintenance;
 use crate::log::shared::LogShared;
 use crate::sync::atomic::Ordering;
+use crate::{IoFailure, Lsn};
 
 impl Log {
     /// Whether a checkpoint of all committed records is needed before segments can be dropped, or
@@ -29,23 +29,14 @@ impl Log {
     #[doc(hidden)]
     #[must_use]
     pub fn needs_checkpoint(&self) -> bool {
-        let shared = &self.shared;
-        if shared.checkpoints.is_replacement_due.load(Ordering::Acquire) {
-            return true;
-        }
-        let unsaved_lsn = Lsn::new(shared.checkpoints.unsaved_lsn.load(Ordering::Acquire));
-        if unsaved_lsn == Lsn::NONE && !shared.retention.has_due_segment(shared) {
-            return false;
-        }
-        let maintenance = shared.lock_maintenance();
-        let newest_lsn = maintenance.intact_checkpoints().next().unwrap_or(Lsn::FIRST);
-        // Records were removed from streams, and no checkpoint covers the removal yet.
-        let has_unsaved_removals = newest_lsn < unsaved_lsn.min(committed_end(shared));
-        has_unsaved_removals
-            || shared
-                .retention
-                .unblocking_checkpoint_lsn(shared, &maintenance)
-                .is_some_and(|lsn| newest_lsn <= lsn)
+        self.shared.needs_checkpoint()
+    }
+
+    /// Whether a checkpoint has found the disk full, and a retry would not get the reserve.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn keeps_reserve_despite(&self, failure: &IoFailure) -> bool {
+        failure.is_full() && !self.shared.lends_reserve_to_checkpoint()
     }
 
     /// Returns the LSN at which a checkpoint older than the newest one is needed before segments
@@ -75,6 +66,35 @@ impl Log {
         let (reader, _) =
             checkpoint::newest(&*shared.disk, Kind::State, &lsns, shared.log_id, &|| ());
         reader
+    }
+}
+
+impl LogShared {
+    fn needs_checkpoint(&self) -> bool {
+        if self.checkpoints.is_replacement_due.load(Ordering::Acquire) {
+            return true;
+        }
+        let unsaved_lsn = Lsn::new(self.checkpoints.unsaved_lsn.load(Ordering::Acquire));
+        if unsaved_lsn == Lsn::NONE && !self.retention.has_due_segment(self) {
+            return false;
+        }
+        let maintenance = self.lock_maintenance();
+        let newest_lsn = maintenance.intact_checkpoints().next().unwrap_or(Lsn::FIRST);
+        // Records were removed from streams, and no checkpoint covers the removal yet.
+        let has_unsaved_removals = newest_lsn < unsaved_lsn.min(committed_end(self));
+        has_unsaved_removals
+            || self
+                .retention
+                .unblocking_checkpoint_lsn(self, &maintenance)
+                .is_some_and(|lsn| newest_lsn <= lsn)
+    }
+
+    /// CHECKPOINTS-6. Takes the maintenance lock.
+    pub(in crate::log) fn lends_reserve_to_checkpoint(&self) -> bool {
+        let is_replica_with_streams = self.config.is_replica && self.has_streams();
+        !is_replica_with_streams
+            || self.lacks_space.load(Ordering::Acquire)
+            || self.needs_checkpoint()
     }
 }
 

@@ -1,0 +1,73 @@
+//! Checkpoints on a disk that another program has filled.
+
+use super::*;
+
+/// A leader that has a reserve, a prepared segment, and committed records without a checkpoint.
+fn leader() -> (Node, Tables) {
+    let mut leader = Node::with_streams(1);
+    leader.lead(1);
+    leader.append(first_order());
+    leader.commit_all();
+    let mut tables = Tables::new(SEGMENT_BYTES, Pacing { pause_factor: 20, ..EAGER });
+    tables.apply_committed(&leader.state()).unwrap();
+    assert!(has_reserve(&leader));
+    (leader, tables)
+}
+
+fn has_reserve(node: &Node) -> bool {
+    node.disk.files().iter().any(|name| name == "fork.reserve")
+}
+
+/// Takes a checkpoint if one is due, while `takes_ms` pass. Returns the time until the next one.
+fn update(node: &mut Node, tables: &mut Tables, takes_ms: u64) -> Option<u64> {
+    node.commit_all();
+    tables.apply_committed(&node.state()).unwrap();
+    tables.begin_checkpoint_if_due(&node.state());
+    node.now_ms += takes_ms;
+    match node.run(tables) {
+        CheckpointStep::Idle { due_in_ms } => due_in_ms,
+        step => panic!("{step:?}"),
+    }
+}
+
+/// Appends to a full disk until the log fails to prepare a segment.
+fn reach_last_segment(node: &Node) {
+    node.disk.set_free_bytes(Some(0));
+    while !node.replica.is_in_last_segment() {
+        node.append(StreamAppend::to("orders").record("more"));
+    }
+}
+
+/// CHECKPOINTS-6 of the engine.
+#[test]
+fn the_reserve_is_kept_until_the_log_needs_space() {
+    let (mut leader, mut tables) = leader();
+    leader.disk.set_free_bytes(Some(0));
+    for _ in 0..5 {
+        leader.append(StreamAppend::to("orders").record("more"));
+        update(&mut leader, &mut tables, 0);
+        assert!(has_reserve(&leader), "the other program could take its space");
+    }
+    assert_eq!(leader.checkpoints(), []);
+
+    // The earlier failures do not delay this attempt or its retry.
+    reach_last_segment(&leader);
+    assert_eq!(update(&mut leader, &mut tables, 0), Some(1000));
+    assert!(!has_reserve(&leader));
+}
+
+/// SAVED-TABLES-2.
+#[test]
+fn a_stalled_checkpoint_does_not_delay_the_one_that_frees_the_disk() {
+    let (mut leader, mut tables) = leader();
+    update(&mut leader, &mut tables, 5000);
+    leader.append(StreamAppend::to("orders").record("more"));
+    assert_eq!(update(&mut leader, &mut tables, 0), Some(100_000));
+
+    reach_last_segment(&leader);
+    assert_eq!(update(&mut leader, &mut tables, 0), Some(2000));
+    leader.disk.set_free_bytes(Some(SEGMENT_BYTES - 1));
+    leader.now_ms += 2000;
+    update(&mut leader, &mut tables, 0);
+    assert_eq!(leader.checkpoints()[0], leader.replica.log().end_lsn());
+}
