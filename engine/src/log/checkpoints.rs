@@ -16,9 +16,9 @@
 //!      `streams::retention` from dropping segments. Trims and retention still drop those segments,
 //!      and then remove the two checkpoints as well. Test:
 //!      `a_rollback_brings_deleted_streams_back`.
-//!  CHECKPOINTS-6. A replica with streams deletes its reserve only for a checkpoint that it has
-//!      requested, or when it lacks space for a segment. Another program that is filling the disk
-//!      would take the space that compaction needs. Test, in the replication crate:
+//!  CHECKPOINTS-6. A replica with streams does not delete its reserve for a routine checkpoint,
+//!      unless it lacks space for a segment. Otherwise a program that is filling the disk could
+//!      take the space that compaction needs. Test, in the replication crate:
 //!      `the_reserve_is_kept_until_the_log_needs_space`.
 //!
 //! Crash: a checkpoint is intact or does not exist.

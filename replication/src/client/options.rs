@@ -29,8 +29,8 @@ pub struct ClientConfig {
     /// [`Appender`](crate::Appender) fails if no append was acknowledged for this long. The limit
     /// starts again when the process resumes after a suspension, for example of a laptop.
     pub deadline: Duration,
-    /// The longest round trip to a server, from which the connection timeouts are derived. No retry
-    /// starts in the last two round trips of a call, or in its last quarter if that is shorter.
+    /// The longest round trip to a server, from which the connection timeouts are derived. A retry
+    /// starts only if twice this time is left, or a quarter of [`deadline`](Self::deadline).
     /// Default: 20 ms.
     pub round_trip: Duration,
     /// The number of the log, if the cluster has several. Default: 1. Calls that name a stream find

@@ -34,8 +34,8 @@ use crate::producers::{ProducerTable, encode};
 
 /// How long a leader waits for the records in its snapshot of the streams to be committed.
 const COMMIT_WAIT_MS: u64 = 1000;
-/// The longest pause after a checkpoint while the disk has no space for the next segment. A file
-/// system that fills up can stall a checkpoint for seconds.
+/// The longest pause after a small checkpoint while the disk has no space for the next segment. A
+/// file system that fills up can stall a checkpoint for seconds.
 const FULL_DISK_PAUSE_MS_MAX: u64 = 2000;
 
 /// How often checkpoints are taken.
@@ -304,7 +304,8 @@ fn save(
     }
     match result {
         Ok(()) | Err(ChangeError::Outdated { .. }) => Outcome::Done,
-        // The growing pauses between retries would delay the checkpoint that gets the reserve.
+        // A retry would fail too. Each failure doubles the pause before the next attempt, which
+        // would delay a later checkpoint that frees space.
         Err(ChangeError::NotTaken(failure)) if log.keeps_reserve_despite(&failure) => {
             Outcome::Failed
         }
