@@ -38,6 +38,7 @@ pub(crate) use parity::Protection;
 pub use reader::CheckpointReader;
 pub(crate) use reader::{check_file, content, newest};
 pub use schedule::CheckpointSchedule;
+pub(crate) use schedule::FULL_DISK_PAUSE_MS_MAX;
 pub(crate) use transfer::{install, open_transfer, remove_transfers, transfer_exists};
 pub(crate) use writer::{ChunkWriter, ErrorLatchingWriter, copy_unnamed, write};
 

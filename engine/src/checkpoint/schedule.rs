@@ -11,6 +11,9 @@ const RETRY_MS_MIN: u64 = 1000;
 const RETRY_MS_MAX: u64 = 600_000;
 /// The longest pause after an attempt, which a stall of the disk or the machine may have prolonged.
 const PAUSE_MS_MAX: u64 = 600_000;
+/// The longest pause between the steps that free a full disk: a small checkpoint, and a pass over
+/// the dead records. A file system that fills up can stall either of them for seconds.
+pub(crate) const FULL_DISK_PAUSE_MS_MAX: u64 = 2000;
 
 /// Decides when the next checkpoint is due, from the growth of the log and from the time.
 #[derive(Clone, Debug, Default)]
@@ -96,10 +99,11 @@ impl CheckpointSchedule {
         remaining_pause_ms.max(remaining_interval_ms)
     }
 
-    /// Lets the current pause end within `pause_ms_max`, but keeps the pause before a retry.
+    /// Lets the current pause end soon, because the disk is full. Keeps the pause before a retry.
+    /// Not for the pause after a large checkpoint, which is slow without a stall.
     #[doc(hidden)]
-    pub fn shorten_pause(&mut self, pause_ms_max: u64, now_ms: u64) {
-        let until_ms_max = now_ms.saturating_add(pause_ms_max.max(self.retry_ms));
+    pub fn shorten_pause(&mut self, now_ms: u64) {
+        let until_ms_max = now_ms.saturating_add(FULL_DISK_PAUSE_MS_MAX.max(self.retry_ms));
         self.paused_until_ms = self.paused_until_ms.min(until_ms_max);
     }
 

@@ -10,7 +10,7 @@
 //! retention is blocked on one.
 //!
 //! While the log cannot afford another checkpoint of large tables (SPACING-1 of the engine), only
-//! those are taken that the engine requests.
+//! those are taken that the engine requests, or that were skipped on a full disk.
 //!
 //! Invariant SAVED-TABLES-1. A checkpoint contains only committed records: compaction destroys the
 //! records that a checkpoint calls dead. See `Tables::save_once_committed`. Test:
@@ -34,9 +34,10 @@ use crate::producers::{ProducerTable, encode};
 
 /// How long a leader waits for the records in its snapshot of the streams to be committed.
 const COMMIT_WAIT_MS: u64 = 1000;
-/// The longest pause after a small checkpoint while the disk has no space for the next segment. A
-/// file system that fills up can stall a checkpoint for seconds.
-const FULL_DISK_PAUSE_MS_MAX: u64 = 2000;
+/// The time until a skipped checkpoint is tried again, unless another one is due. It doubles with
+/// each attempt, because that briefly takes all free space.
+const SKIPPED_RETRY_MS_MIN: u64 = 2000;
+const SKIPPED_RETRY_MS_MAX: u64 = 60_000;
 
 /// How often checkpoints are taken.
 #[derive(Clone, Copy, Debug)]
@@ -80,6 +81,8 @@ pub(super) struct Checkpoints {
     is_requested: bool,
     /// Whether the log has grown enough for a checkpoint that nothing waits for.
     is_affordable: bool,
+    /// The time from a skipped checkpoint to its retry. `None` if no retry is needed.
+    skipped_retry_ms: Option<u64>,
     phase: Phase,
 }
 
@@ -93,6 +96,7 @@ impl Checkpoints {
             first_in_segment: None,
             is_requested: false,
             is_affordable: true,
+            skipped_retry_ms: None,
             phase: Phase::Idle,
         }
     }
@@ -124,8 +128,10 @@ enum Outcome {
     Postponed,
     /// The disk has refused the checkpoint, for example because it is full.
     Refused,
-    /// Another error has occurred, or a retry would find no space either. The attempt is not
-    /// retried: the next checkpoint replaces it.
+    /// The disk is full, and the log keeps its reserve for compaction. Unlike after a refusal,
+    /// other checkpoints need not wait for the retry: they may free space.
+    Skipped,
+    /// Another error has occurred. The attempt is not retried: the next checkpoint replaces it.
     Failed,
 }
 
@@ -146,16 +152,18 @@ impl Tables {
         checkpoints.is_requested = log.needs_checkpoint();
         checkpoints.is_affordable = log.can_afford_checkpoint();
         checkpoints.schedule.set_bytes(checkpoints.is_affordable.then_some(pacing.every_bytes));
-        // SAVED-TABLES-2. Large checkpoints are slow without a stall, and keep their pause.
+        // SAVED-TABLES-2.
         if checkpoints.is_affordable && node.replica.is_in_last_segment() {
-            checkpoints.schedule.shorten_pause(FULL_DISK_PAUSE_MS_MAX, node.now_ms);
+            checkpoints.schedule.shorten_pause(node.now_ms);
         }
 
         if self.next_checkpoint_in_ms(node.now_ms) == Some(0) {
             Jobs::of(log).set_pause(Job::Checkpoint, 0);
             let at_segment = self.producers_at_segment.take();
             self.begin_attempt(node, Attempt { started_ms: node.now_ms, at_segment });
-        } else if self.checkpoints.schedule.pause_ms(pacing.retention_pause_ms, node.now_ms) == 0 {
+        } else if self.checkpoints.skipped_retry_ms.is_none()
+            && self.checkpoints.schedule.pause_ms(pacing.retention_pause_ms, node.now_ms) == 0
+        {
             // Nothing is due, not even the retry of a failed checkpoint.
             Jobs::of(log).finish_round(Job::Checkpoint);
         }
@@ -255,7 +263,16 @@ impl Tables {
         {
             self.producers_at_segment = attempt.at_segment;
         }
-        let Checkpoints { schedule, log_bytes, .. } = &mut self.checkpoints;
+        let Checkpoints { schedule, log_bytes, skipped_retry_ms, .. } = &mut self.checkpoints;
+        match outcome {
+            Outcome::Skipped => {
+                let doubled_ms = 2 * skipped_retry_ms.unwrap_or(0);
+                *skipped_retry_ms =
+                    Some(doubled_ms.clamp(SKIPPED_RETRY_MS_MIN, SKIPPED_RETRY_MS_MAX));
+            }
+            Outcome::Done | Outcome::Failed => *skipped_retry_ms = None,
+            Outcome::Postponed | Outcome::Refused => {}
+        }
         schedule.note(*log_bytes, attempt.started_ms, now_ms, outcome != Outcome::Refused);
     }
 
@@ -275,7 +292,11 @@ impl Tables {
         let retention_ms = (is_due_for_segment || checkpoints.is_requested)
             .then(|| checkpoints.schedule.pause_ms(checkpoints.pacing.retention_pause_ms, now_ms));
 
-        [regular_ms, retention_ms].into_iter().flatten().min()
+        let retry_ms = checkpoints
+            .skipped_retry_ms
+            .map(|retry_ms| checkpoints.schedule.pause_ms(retry_ms, now_ms));
+
+        [regular_ms, retention_ms, retry_ms].into_iter().flatten().min()
     }
 }
 
@@ -304,10 +325,8 @@ fn save(
     }
     match result {
         Ok(()) | Err(ChangeError::Outdated { .. }) => Outcome::Done,
-        // A retry would fail too. Each failure doubles the pause before the next attempt, which
-        // would delay a later checkpoint that frees space.
         Err(ChangeError::NotTaken(failure)) if log.keeps_reserve_despite(&failure) => {
-            Outcome::Failed
+            Outcome::Skipped
         }
         Err(ChangeError::NotTaken(_)) => Outcome::Refused,
         Err(_) => Outcome::Failed,

@@ -22,9 +22,12 @@
 //!  RECLAIM-7. A damaged batch may have plain records, so it keeps its segment and waits for a
 //!     repair, until all other replicas have dropped it.
 //!     Test: `damage_keeps_dead_records_only_while_it_can_be_repaired` in tests/replica/keeping.rs.
+//!  RECLAIM-8. On a full disk, the pause after a pass is short, even if that pass has stalled.
+//!     Test: `a_stalled_pass_does_not_delay_the_one_that_frees_the_disk`.
 //!
 //! Bounds: one pass reads [`SCAN_BYTES_MAX`] of the log. Passes of up to 3 s take at most
-//! 1/[`PAUSE_FACTOR`] of the time. A saved table is read without keeping it in memory.
+//! 1/[`PAUSE_FACTOR`] of the time, unless the disk is full. A saved table is read without keeping
+//! it in memory.
 //! Crash: nothing is stored. The next open starts again.
 
 use std::io::{self, BufReader};
@@ -32,7 +35,7 @@ use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 
 use super::StreamRetention;
-use crate::checkpoint::CheckpointReader;
+use crate::checkpoint::{CheckpointReader, FULL_DISK_PAUSE_MS_MAX};
 use crate::error::{IoFailure, ReadError};
 use crate::format::checkpoint::Kind;
 use crate::jobs::Job;
@@ -114,8 +117,9 @@ struct LastPass {
 
 impl LastPass {
     /// Limited, because a pass may have been long only through a stall of the disk or the machine.
-    fn pause_ms(&self) -> u64 {
-        (PAUSE_FACTOR * self.duration_ms).min(INTERVAL_MAX_MS)
+    fn pause_ms(&self, is_disk_full: bool) -> u64 {
+        let pause_ms_max = if is_disk_full { FULL_DISK_PAUSE_MS_MAX } else { INTERVAL_MAX_MS };
+        (PAUSE_FACTOR * self.duration_ms).min(pause_ms_max)
     }
 }
 
@@ -170,7 +174,7 @@ impl StreamRetention {
         } else {
             checkpoint_interval_ms.clamp(INTERVAL_MIN_MS, INTERVAL_MAX_MS)
         };
-        let pause_ms = fixed_pause_ms.max(state.last_pass.pause_ms());
+        let pause_ms = fixed_pause_ms.max(state.last_pass.pause_ms(is_disk_full));
         if now_ms >= state.last_pass.ended_ms + pause_ms {
             let scanned_lsn = state.scanned_lsn;
             let result = self.run_pass(&mut state, &Pass { undo_ms, now_ms, is_disk_full });
@@ -454,49 +458,5 @@ fn read_needed_lsn(shared: &LogShared, key: NeededKey) -> io::Result<Lsn> {
     StreamTable::needed_lsn(&mut BufReader::new(reader), first_lsn, is_disk_full)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The state after a pass that allows dropping the records below LSN 10.
-    fn state() -> ReclaimState {
-        let lsn = Lsn::new(10);
-        ReclaimState {
-            undo_lsn: lsn,
-            needed_lsn: lsn,
-            needed_key: NeededKey { checkpoint_lsn: lsn, ..NeededKey::default() },
-            scanned_lsn: lsn,
-            ..ReclaimState::default()
-        }
-    }
-
-    #[test]
-    fn a_stalled_pass_delays_the_next_one_by_a_minute() {
-        let pause_ms = |duration_ms| LastPass { duration_ms, ..LastPass::default() }.pause_ms();
-        assert_eq!(pause_ms(100), 2000);
-        assert_eq!(pause_ms(3_600_000), 60_000);
-    }
-
-    #[test]
-    fn dead_records_may_be_dropped() {
-        state().assert_may_drop(Lsn::new(10));
-    }
-
-    #[test]
-    #[should_panic(expected = "RECLAIM-1")]
-    fn a_drop_within_the_undo_window_is_stopped() {
-        ReclaimState { undo_lsn: Lsn::new(9), ..state() }.assert_may_drop(Lsn::new(10));
-    }
-
-    #[test]
-    #[should_panic(expected = "RECLAIM-2")]
-    fn a_drop_of_needed_records_is_stopped() {
-        ReclaimState { needed_lsn: Lsn::new(9), ..state() }.assert_may_drop(Lsn::new(10));
-    }
-
-    #[test]
-    #[should_panic(expected = "RECLAIM-3")]
-    fn a_drop_of_unscanned_records_is_stopped() {
-        ReclaimState { scanned_lsn: Lsn::new(9), ..state() }.assert_may_drop(Lsn::new(10));
-    }
-}
+#[cfg(all(test, not(shuttle)))]
+mod tests;

@@ -4,7 +4,7 @@
 //! Crash: the next open replays the log from the last checkpoint, and indexes it from the end of
 //! the last index file.
 //! Bounds: one checkpoint for each [`CHECKPOINT_BYTES`] of the log, and fewer of a large table
-//! (SPACING-1). Checkpoints take at most 1/[`PAUSE_FACTOR`] of the time.
+//! (SPACING-1). Checkpoints take at most 1/[`PAUSE_FACTOR`] of the time, unless the disk is full.
 //! Threads: one background thread, if the log has threads. Otherwise the thread that appends does
 //! the work.
 
@@ -217,7 +217,11 @@ impl Work {
         let now_ms = self.elapsed_ms();
         let mut schedule = self.schedule.lock();
         schedule.set_interval(self.streams.drop_dead());
-        schedule.set_bytes(self.streams.log.can_afford_checkpoint().then_some(CHECKPOINT_BYTES));
+        let is_affordable = self.streams.log.can_afford_checkpoint();
+        schedule.set_bytes(is_affordable.then_some(CHECKPOINT_BYTES));
+        if is_affordable && self.streams.log.shared().lacks_space.load(Ordering::Acquire) {
+            schedule.shorten_pause(now_ms);
+        }
         if schedule.due_in_ms(bytes, now_ms) == Some(0) {
             jobs.record_round(Job::Checkpoint, &self.checkpoint(&mut schedule));
             return;
@@ -317,5 +321,36 @@ impl Work {
             Ok(()) | Err(ChangeError::Outdated { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         }
+    }
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use super::*;
+    use crate::Config;
+    use crate::disk::sim::SimDisk;
+    use crate::streams::{StreamLog, StreamSettings};
+
+    #[test]
+    fn a_stalled_checkpoint_does_not_delay_the_one_that_frees_the_disk() {
+        let disk = SimDisk::new(1);
+        let mut config = Config::with_segment_bytes(256 << 10);
+        config.undo_seconds = Some(3600);
+        let log = StreamLog::open_on(Arc::new(disk.clone()), config).unwrap();
+        log.create("a", StreamSettings::default()).unwrap();
+        let work = &log.background.work;
+        let started_ms = work.elapsed_ms();
+        disk.pass_ms(5000);
+        work.schedule.lock().note(work.batch_bytes(), started_ms, work.elapsed_ms(), true);
+
+        disk.set_free_bytes(Some(0));
+        while log.append("a", &[[7_u8; 4000]]).is_ok() {}
+        log.delete("a").unwrap();
+        // The first attempt finds no space, and deletes the reserve.
+        for _ in 0..5 {
+            disk.pass_ms(1000);
+            work.run_round();
+        }
+        assert_eq!(log.log().checkpoints().first(), Some(&log.log().end_lsn()));
     }
 }

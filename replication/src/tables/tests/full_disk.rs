@@ -1,5 +1,7 @@
 //! Checkpoints on a disk that another program has filled.
 
+use cairnlog_engine::answers::JobStatus;
+
 use super::*;
 
 /// A leader that has a reserve, a prepared segment, and committed records without a checkpoint.
@@ -30,6 +32,16 @@ fn update(node: &mut Node, tables: &mut Tables, takes_ms: u64) -> Option<u64> {
     }
 }
 
+/// Lets time pass without an append. Returns the state of the job that takes checkpoints.
+fn stay_idle(node: &mut Node, tables: &mut Tables, seconds: u64) -> JobStatus {
+    for _ in 0..seconds {
+        update(node, tables, 0);
+        node.now_ms += 1000;
+        node.disk.pass_ms(1000);
+    }
+    node.replica.log().jobs().into_iter().find(|job| job.name == "checkpoint").unwrap()
+}
+
 /// Appends to a full disk until the log fails to prepare a segment.
 fn reach_last_segment(node: &Node) {
     node.disk.set_free_bytes(Some(0));
@@ -54,6 +66,21 @@ fn the_reserve_is_kept_until_the_log_needs_space() {
     reach_last_segment(&leader);
     assert_eq!(update(&mut leader, &mut tables, 0), Some(1000));
     assert!(!has_reserve(&leader));
+}
+
+#[test]
+fn a_skipped_checkpoint_fails_its_job_until_space_returns() {
+    let (mut leader, mut tables) = leader();
+    leader.disk.set_free_bytes(Some(0));
+    let job = stay_idle(&mut leader, &mut tables, 20);
+    assert!(has_reserve(&leader));
+    assert_eq!(leader.checkpoints(), []);
+    assert!(job.is_failing && job.rounds == 0, "{job:?}");
+
+    leader.disk.set_free_bytes(None);
+    let job = stay_idle(&mut leader, &mut tables, 20);
+    assert_eq!(leader.checkpoints(), [leader.replica.log().end_lsn()]);
+    assert!(!job.is_failing && job.rounds > 0, "{job:?}");
 }
 
 /// SAVED-TABLES-2.
