@@ -217,19 +217,22 @@ impl LogShared {
         lock: &'a Mutex<T>,
         last_response_ms: &AtomicU64,
     ) -> Result<MutexGuard<'a, T>, IoFailure> {
+        if self.stall_check_interval().is_none() {
+            return Ok(lock.lock());
+        }
         let guard = self.lock_or_cancel(lock, last_response_ms, || false)?;
         Ok(guard.expect("`is_done` never returns true"))
     }
 
     /// Like `lock_with_stall_timeout`, but gives up with `None` once `is_done` returns true.
-    /// Without a stall deadline it simply blocks, and never calls `is_done`.
+    /// In a log without threads it simply blocks, and never calls `is_done`.
     pub(crate) fn lock_or_cancel<'a, T>(
         &self,
         lock: &'a Mutex<T>,
         last_response_ms: &AtomicU64,
         is_done: impl Fn() -> bool,
     ) -> Result<Option<MutexGuard<'a, T>>, IoFailure> {
-        if self.stall_check_interval().is_none() {
+        if !self.has_threads {
             return Ok(Some(lock.lock()));
         }
 
@@ -240,7 +243,10 @@ impl LogShared {
                 return Ok(Some(guard));
             }
             self.check_health()?;
-            self.check_stall_deadline(started_ms.max(last_response_ms.load(Ordering::Relaxed)))?;
+            if self.stall_check_interval().is_some() {
+                let response_ms = last_response_ms.load(Ordering::Relaxed);
+                self.check_stall_deadline(started_ms.max(response_ms))?;
+            }
             if is_done() {
                 return Ok(None);
             }

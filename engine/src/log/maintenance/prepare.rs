@@ -327,3 +327,38 @@ impl LogShared {
         Ok(PreparedSegment { number, file, bytes, written_end })
     }
 }
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use std::sync::Arc;
+    use std::thread;
+    use std::time::Duration;
+
+    use crate::disk::sim::SimDisk;
+    use crate::{Config, Log};
+
+    /// The holder of the lock prepares the segment, and goes on to work that may take any time.
+    #[test]
+    fn a_prepared_segment_ends_the_wait_for_maintenance() {
+        for stall_deadline_ms in [30_000, 0] {
+            let mut config = Config::with_segment_bytes(256 << 10);
+            config.stall_deadline_ms = stall_deadline_ms;
+            let (log, _) = Log::open_with_threads_on(Arc::new(SimDisk::new(1)), config).unwrap();
+            let shared = Arc::clone(log.shared());
+            shared.prepare_segment().unwrap();
+
+            let maintenance = log.shared().lock_maintenance();
+            let waiting = thread::spawn(move || shared.prepare_segment());
+            // Polls are counted, so that a paused machine causes no failure.
+            for _ in 0..3000 {
+                if !waiting.is_finished() {
+                    thread::sleep(Duration::from_millis(1));
+                }
+            }
+            let has_returned = waiting.is_finished();
+            drop(maintenance);
+            waiting.join().unwrap().unwrap();
+            assert!(has_returned, "with a deadline of {stall_deadline_ms} ms");
+        }
+    }
+}
