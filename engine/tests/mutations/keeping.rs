@@ -539,8 +539,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "deadline: it does not apply to threads that wait for the background work",
         edits: &[(
             "log/shared.rs",
-            "self.check_stall_deadline(started_ms.max(last_response_ms.load(Ordering::Relaxed)))?;",
-            "let _ = (started_ms, last_response_ms);",
+            "self.check_stall_deadline(started_ms.max(response_ms))?;",
+            "let _ = (started_ms, response_ms);",
         )],
         test: "all::io_faults::hangs::d19_each_operation_hangs",
     },
