@@ -99,8 +99,8 @@ impl CheckpointSchedule {
         remaining_pause_ms.max(remaining_interval_ms)
     }
 
-    /// Lets the current pause end soon, because the disk is full. Keeps the pause before a retry.
-    /// Not for the pause after a large checkpoint, which is slow without a stall.
+    /// Ends the current pause within 2 s, except for the pause before a retry. Call it on a full
+    /// disk, unless the last checkpoint was large: that one is slow even without a stall.
     #[doc(hidden)]
     pub fn shorten_pause(&mut self, now_ms: u64) {
         let until_ms_max = now_ms.saturating_add(FULL_DISK_PAUSE_MS_MAX.max(self.retry_ms));

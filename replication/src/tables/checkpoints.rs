@@ -35,8 +35,9 @@ use crate::producers::{ProducerTable, encode};
 /// How long a leader waits for the records in its snapshot of the streams to be committed.
 const COMMIT_WAIT_MS: u64 = 1000;
 /// The time until a skipped checkpoint is tried again, unless another one is due. It doubles with
-/// each attempt, because that briefly takes all free space.
+/// each attempt, because a failed attempt briefly takes all free space.
 const SKIPPED_RETRY_MS_MIN: u64 = 2000;
+/// The limit of that doubling.
 const SKIPPED_RETRY_MS_MAX: u64 = 60_000;
 
 /// How often checkpoints are taken.
@@ -128,8 +129,8 @@ enum Outcome {
     Postponed,
     /// The disk has refused the checkpoint, for example because it is full.
     Refused,
-    /// The disk is full, and the log keeps its reserve for compaction. Unlike after a refusal,
-    /// other checkpoints need not wait for the retry: they may free space.
+    /// The disk is full, and the log keeps its reserve for compaction. The attempt is retried. A
+    /// checkpoint that frees space does not wait for that retry.
     Skipped,
     /// Another error has occurred. The attempt is not retried: the next checkpoint replaces it.
     Failed,
