@@ -217,6 +217,7 @@ impl LogShared {
         lock: &'a Mutex<T>,
         last_response_ms: &AtomicU64,
     ) -> Result<MutexGuard<'a, T>, IoFailure> {
+        // Without a deadline there is nothing to poll for.
         if self.stall_check_interval().is_none() {
             return Ok(lock.lock());
         }
@@ -225,7 +226,8 @@ impl LogShared {
     }
 
     /// Like `lock_with_stall_timeout`, but gives up with `None` once `is_done` returns true.
-    /// In a log without threads it simply blocks, and never calls `is_done`.
+    /// It polls even without a stall deadline. In a log without threads it simply blocks, and never
+    /// calls `is_done`.
     pub(crate) fn lock_or_cancel<'a, T>(
         &self,
         lock: &'a Mutex<T>,

@@ -337,7 +337,7 @@ mod tests {
     use crate::disk::sim::SimDisk;
     use crate::{Config, Log};
 
-    /// The holder of the lock prepares the segment, and goes on to work that may take any time.
+    /// The segment is ready, and the holder of the lock does other work that may take any time.
     #[test]
     fn a_prepared_segment_ends_the_wait_for_maintenance() {
         for stall_deadline_ms in [30_000, 0] {
