@@ -10,6 +10,8 @@ TOPIC = "bookings"
 PARTITIONS = (TOPIC, f"{TOPIC}~1")
 # Longer than any scenario.
 TIMEOUT_MS = 3_600_000
+# By default librdkafka derives it from TIMEOUT_MS, and above 35 minutes it overflows: requests time out before they are sent.
+SOCKET_TIMEOUT_MS = 60_000
 
 
 class Bookings:
@@ -24,7 +26,8 @@ class Bookings:
         self.committed: list[int] = []
 
     def new_producer(self, name: str) -> Producer:
-        producer = Producer(self.cluster.kafka_settings() | {"transactional.id": name, "transaction.timeout.ms": TIMEOUT_MS})
+        settings = {"transactional.id": name, "transaction.timeout.ms": TIMEOUT_MS, "socket.timeout.ms": SOCKET_TIMEOUT_MS}
+        producer = Producer(self.cluster.kafka_settings() | settings)
         producer.init_transactions(PATIENCE_SECONDS)
         return producer
 

@@ -11,7 +11,8 @@ python - <<'END'
 import os
 from confluent_kafka import Producer
 
-producer = Producer({"bootstrap.servers": "127.0.0.1:9092", "transactional.id": "billing-1", "transaction.timeout.ms": 3600000})
+timeouts = {"transaction.timeout.ms": 3600000, "socket.timeout.ms": 60000}
+producer = Producer({"bootstrap.servers": "127.0.0.1:9092", "transactional.id": "billing-1"} | timeouts)
 producer.init_transactions()
 producer.begin_transaction()
 producer.produce("invoices", b"stuck")
