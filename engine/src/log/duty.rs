@@ -197,6 +197,12 @@ impl Duty {
         false
     }
 
+    /// Whether no thread does the work, and none is being started for it.
+    #[cfg(all(test, not(shuttle)))]
+    pub(super) fn is_idle(&self) -> bool {
+        self.state.lock().phase == Phase::Idle
+    }
+
     /// Whether the calling thread is inside the work of this duty.
     pub(super) fn is_running_here(&self) -> bool {
         self.state.lock().phase == Phase::Running(thread::current().id())

@@ -132,7 +132,8 @@ fn a_log_works_without_further_threads() {
         });
     });
     barrier.wait();
-    wait_until("only the log and its owner remain", || Arc::strong_count(&log.shared) == 2);
+    // The first round of maintenance may write, and must not be the one that hangs.
+    wait_until("all duties are idle", || log.shared.duties().iter().all(|duty| duty.is_idle()));
     disk.hang_nth(OperationKind::Write, 1);
     let appender = log.clone();
     let appending = thread::spawn(move || appender.append(b"never written"));
