@@ -10,7 +10,7 @@ TOPIC = "bookings"
 PARTITIONS = (TOPIC, f"{TOPIC}~1")
 # Longer than any scenario.
 TIMEOUT_MS = 3_600_000
-# By default librdkafka derives it from TIMEOUT_MS, and above 35 minutes it overflows: requests time out before they are sent.
+# librdkafka's default follows TIMEOUT_MS, and overflows above 35 minutes. Requests then time out before they are sent.
 SOCKET_TIMEOUT_MS = 60_000
 
 

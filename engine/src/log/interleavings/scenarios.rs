@@ -2,7 +2,7 @@
 //! thread, on a simulated disk.
 //!
 //! Each scenario closes the log at its end, which joins its threads. A thread that still waits is
-//! found as a deadlock, or as a run that does not end if it polls.
+//! found as a deadlock. One that still polls is found as a run that does not end.
 //!
 //! Invariants in every scenario
 //!  - A successful append or ticket is below the published `durable_lsn` (COMMITTER-3), and no LSN
