@@ -50,9 +50,6 @@ const DECODED_FACTOR: usize = 8;
 const DECODED_BYTES_MAX: usize = 4 << 20;
 /// Clients close their idle connections a little earlier.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
-/// The same after librdkafka's AddOffsetsToTxn. If the group's last coordinator has left the
-/// metadata, that client sends no offsets until one of its connections ends.
-const OFFSETS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time that a client has to log in, to send a frame that it has begun, or to take an answer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time for the requests that have arrived when no more are read. An append takes at most 12 s.
@@ -124,12 +121,12 @@ async fn read_requests(
     let broker = Arc::clone(&session.client.broker);
     let window = Arc::new(Semaphore::new(WINDOW_BYTES as usize));
     loop {
-        let idle_timeout = if session.awaits_offsets { OFFSETS_TIMEOUT } else { IDLE_TIMEOUT };
+        let stalled = session.stage.stalled(&session.client, &session.groups);
         let (frame, share) = tokio::select! {
             biased;
             _ = closing.wait_for(|must_close| *must_close) => return Ok(()),
             () = broker.stopped() => return Ok(()),
-            frame = read_frame(&session.client, input, &window, idle_timeout) => frame?,
+            frame = read_frame(&session.client, input, &window, stalled) => frame?,
             () = stays_revoked(&session.client) => return Err(disconnect(&session.client, REVOKED)),
         };
         let slot = queue.reserve().await.map_err(io::Error::other)?;
@@ -169,20 +166,25 @@ async fn stays_revoked(client: &Client) {
     }
 }
 
-/// Returns the next frame, and its share of the connection's window.
+/// Returns the next frame, and its share of the connection's window. Fails if `stalled` completes
+/// before the frame begins.
 async fn read_frame(
     client: &Client,
     input: &mut (impl AsyncRead + Unpin),
     window: &Arc<Semaphore>,
-    idle_timeout: Duration,
+    stalled: impl Future<Output = ()>,
 ) -> io::Result<(Frame, OwnedSemaphorePermit)> {
     let has_access = client.permissions.is_ok();
     let (wait, bytes_max) = if has_access {
-        (idle_timeout, FRAME_BYTES_MAX)
+        (IDLE_TIMEOUT, FRAME_BYTES_MAX)
     } else {
         (TRANSFER_TIMEOUT, LOGIN_FRAME_BYTES_MAX)
     };
-    let announced = timeout(wait, input.read_u32()).await??;
+    let announced = tokio::select! {
+        biased;
+        announced = timeout(wait, input.read_u32()) => announced??,
+        () = stalled => return Err(io::ErrorKind::TimedOut.into()),
+    };
     check_token(client)?;
     let length = announced as usize;
     if length > bytes_max && (!has_access || length > DISCARDED_FRAME_BYTES_MAX) {

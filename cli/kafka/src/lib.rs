@@ -57,6 +57,7 @@ mod topic_ids;
 mod topic_names;
 mod topics;
 mod transactions;
+mod waking;
 
 // Public for the fuzz targets.
 #[doc(hidden)]

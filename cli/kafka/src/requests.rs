@@ -17,6 +17,7 @@ use super::groups::Groups;
 use super::login::Login;
 use super::produce::{Submitted, Writers};
 use super::refusal::Refusal;
+use super::waking::Stage;
 use super::wire::messages::{ApiVersionsResponse, EndTxnRequest, ProduceRequest, ProduceResponse};
 use super::wire::{
     ErrorCode, Request, RequestHeader, Response, ResponseFrame, decode_request,
@@ -51,9 +52,8 @@ pub(super) struct Session {
     pub(super) meter: ConnectionMeter,
     /// What the latest frame was.
     pub(super) kind: RequestKind,
-    /// Whether that was librdkafka's AddOffsetsToTxn, which has version 0.
-    pub(super) awaits_offsets: bool,
-    groups: Arc<Groups>,
+    pub(super) stage: Stage,
+    pub(super) groups: Arc<Groups>,
     login: Login,
     writers: Writers,
     fetches: Arc<Mutex<Fetches>>,
@@ -78,7 +78,7 @@ impl Session {
             client,
             meter,
             kind: RequestKind::Other,
-            awaits_offsets: false,
+            stage: Stage::Other,
             groups,
             login,
             writers: Writers::new(must_close.clone()),
@@ -154,7 +154,7 @@ impl Session {
 
     /// Notes the kind of a request, and its client.
     fn classify(&mut self, header: &RequestHeader, request: &Request) {
-        self.awaits_offsets = matches!(request, Request::AddOffsetsToTxn(_)) && header.version == 0;
+        self.stage = self.stage.after(header.version, request);
         match request {
             Request::Produce(_) => self.kind = RequestKind::Append,
             Request::Fetch(_) => self.kind = RequestKind::Read,

@@ -85,6 +85,7 @@ struct Term {
     /// stored groups are loaded.
     kept: watch::Sender<Option<u64>>,
     epoch: Epoch,
+    began: Instant,
     /// Connections with lower numbers are older than the term.
     first_connection: u64,
     coordinator: Coordinator,
@@ -165,6 +166,7 @@ impl Groups {
             id: random_number()?,
             kept: watch::Sender::new(None),
             epoch,
+            began: Instant::now(),
             first_connection: self.broker.next_connection.load(Ordering::SeqCst),
             coordinator,
             waiting: HashMap::new(),
@@ -242,6 +244,11 @@ impl Groups {
             epoch,
             ClientConnection { leader_epoch: epoch.get(), first_number, number: client.connection },
         ))
+    }
+
+    /// The epoch in which this node coordinates, and how long it has done so.
+    pub(super) fn age_of_term(&self) -> Option<(Epoch, Duration)> {
+        self.with_term(|term, _| (term.epoch, term.began.elapsed()))
     }
 
     /// Waits until no other request begins an epoch of this transactional id.

@@ -1,11 +1,13 @@
 //! Transactions on three nodes: followers, changes of the leader, and a second log.
 
+use std::io::Read;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use kafka_protocol::error::ResponseError as Error;
 use kafka_protocol::messages::{
-    EndTxnRequest, FetchRequest, ListTransactionsRequest, TxnOffsetCommitRequest,
+    ApiVersionsRequest, EndTxnRequest, FetchRequest, ListTransactionsRequest,
+    TxnOffsetCommitRequest,
 };
 use rustix::process::Signal;
 
@@ -15,7 +17,7 @@ use super::{READ_COMMITTED, ends, stable_offset};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
 use crate::common::{assert_code, feed};
-use crate::kafka::client::{Connection, fetch_request, records_in};
+use crate::kafka::client::{Connection, fetch_request, records_in, text};
 use crate::kafka::groups::{PATIENT, at_coordinator, expect_code};
 use crate::kafka::{KAFKA, create_topic};
 
@@ -185,6 +187,45 @@ fn the_next_leader_inherits_a_transaction_but_no_late_request() {
     assert_eq!(retry(&mut producer, new, Producer::try_commit), 0);
     assert_eq!(read_committed(new, "a", 0), ["t", "t"]);
     assert_eq!(at_coordinator(&cluster, "the offset", stable_offset), 1);
+}
+
+fn greet(node: &Node, software_name: &str) -> Connection {
+    let mut kafka = Connection::to(node);
+    let request = ApiVersionsRequest::default().with_client_software_name(text(software_name));
+    assert_eq!(kafka.call(3, request.with_client_software_version(text("1"))).error_code, 0);
+    kafka
+}
+
+/// librdkafka looks for the coordinator of its group only when a connection begins or ends.
+#[test]
+#[ignore = "slow"]
+fn a_silent_librdkafka_is_woken_after_a_failover() {
+    let cluster = cluster_with_topic();
+    let [old, new] = [1, 2].map(|number| &cluster.nodes[&number]);
+    let mut producer = begin(old, "t");
+    let silent = greet(new, "librdkafka");
+    let mut with_metadata = greet(new, "confluent-kafka-python");
+    with_metadata.metadata(Some("a"));
+    let mut working = greet(new, "librdkafka");
+    working.offset_at("a", -1);
+    let other_client = greet(new, "apache-kafka-java");
+    let at_follower = greet(&cluster.nodes[&3], "librdkafka");
+
+    cluster.wait_until_equal(1);
+    old.signal(Signal::STOP);
+    cluster.promote(2);
+    old.signal(Signal::CONT);
+    for mut closed in [silent, with_metadata] {
+        assert_eq!(closed.socket.read(&mut [0]).unwrap(), 0);
+    }
+
+    assert_eq!(retry(&mut producer, new, |one| one.try_add("a", 0)), 0);
+    assert_eq!(retry(&mut producer, new, Producer::try_commit), 0);
+    let without_transaction = greet(new, "librdkafka");
+    thread::sleep(Duration::from_secs(4));
+    for mut kept in [working, other_client, at_follower, without_transaction] {
+        assert_eq!(kept.call(3, ApiVersionsRequest::default()).error_code, 0);
+    }
 }
 
 /// COORDINATION-1.
