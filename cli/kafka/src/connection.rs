@@ -167,7 +167,7 @@ async fn stays_revoked(client: &Client) {
 }
 
 /// Returns the next frame, and its share of the connection's window. Fails if `stalled` completes
-/// before the frame begins.
+/// before the frame's length has arrived.
 async fn read_frame(
     client: &Client,
     input: &mut (impl AsyncRead + Unpin),

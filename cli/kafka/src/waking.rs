@@ -24,8 +24,8 @@ const AFTER_FAILOVER: Duration = Duration::from_secs(15);
 /// What a connection has been used for.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Stage {
-    /// librdkafka has sent only what it sends on any new connection. A stalled producer stops here
-    /// if the leader that got its AddOffsetsToTxn has failed too.
+    /// librdkafka has sent only what it sends in the background. A stalled producer stops here if
+    /// the leader that got its AddOffsetsToTxn has failed too.
     Connected,
     /// librdkafka has sent AddOffsetsToTxn. A producer that is not stalled soon ends the
     /// transaction.
@@ -41,8 +41,14 @@ impl Stage {
             }
             // Other clients use later versions.
             (_, Request::AddOffsetsToTxn(_)) if version == 0 => Stage::AddedOffsets,
-            (_, Request::SaslHandshake(_) | Request::SaslAuthenticate(_))
-            | (Stage::Connected, Request::Metadata(_)) => self,
+            // librdkafka sends these in the background, also while the producer is stalled.
+            (
+                _,
+                Request::SaslHandshake(_)
+                | Request::SaslAuthenticate(_)
+                | Request::Metadata(_)
+                | Request::AddPartitionsToTxn(_),
+            ) => self,
             _ => Stage::Other,
         }
     }
@@ -52,7 +58,7 @@ impl Stage {
         match self {
             Stage::Connected => loop {
                 sleep(IDLE_TIME).await;
-                if may_have_inherited_transaction(client, groups).await {
+                if is_new_leader_with_open_transaction(client, groups).await {
                     return;
                 }
             },
@@ -68,7 +74,7 @@ fn is_librdkafka(software_name: &str) -> bool {
 }
 
 /// Whether this node has just taken over log 1 in a cluster, and a transaction is open.
-async fn may_have_inherited_transaction(client: &Client, groups: &Groups) -> bool {
+async fn is_new_leader_with_open_transaction(client: &Client, groups: &Groups) -> bool {
     let Some((epoch, age)) = groups.age_of_term() else { return false };
     if epoch.get() == 1 || age > AFTER_FAILOVER || client.broker.cluster.status().members.len() < 2
     {

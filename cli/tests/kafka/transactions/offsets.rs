@@ -1,5 +1,7 @@
 //! The offsets of groups in transactions, and the members that may send them.
 
+use std::io::Read;
+
 use kafka_protocol::error::ResponseError as Error;
 use kafka_protocol::messages::OffsetFetchRequest;
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
@@ -90,4 +92,19 @@ fn a_restored_member_adds_offsets_but_an_adopted_one_does_not() {
     producer.reconnect(&node);
     assert_eq!(stage_as(&mut producer, (&id, generation), 2), Error::UnknownMemberId.code());
     assert_eq!(stable_offset(&mut producer.kafka), Ok(1));
+}
+
+/// librdkafka looks for the coordinator of its group only when a connection begins or ends.
+#[test]
+#[ignore = "slow"]
+fn a_librdkafka_that_sends_no_offsets_is_woken() {
+    let scratch = Scratch::new();
+    let node = start_with_topic(&scratch, &[]);
+    let mut producer = Producer::init(&node, "t");
+    assert_eq!(producer.kafka.call(0, producer.add_group_request("billing")).error_code, 0);
+    assert_eq!(producer.try_add("a", 0), 0);
+    assert_eq!(producer.kafka.socket.read(&mut [0]).unwrap(), 0);
+
+    producer.reconnect(&node);
+    producer.commit();
 }

@@ -108,12 +108,15 @@ impl Producer {
     }
 
     pub(crate) fn try_add_group(&mut self, group: &str) -> i16 {
-        let request = AddOffsetsToTxnRequest::default()
+        self.kafka.call(3, self.add_group_request(group)).error_code
+    }
+
+    pub(crate) fn add_group_request(&self, group: &str) -> AddOffsetsToTxnRequest {
+        AddOffsetsToTxnRequest::default()
             .with_transactional_id(text(&self.id).into())
             .with_producer_id(self.producer_id.into())
             .with_producer_epoch(self.epoch)
-            .with_group_id(text(group).into());
-        self.kafka.call(3, request).error_code
+            .with_group_id(text(group).into())
     }
 
     /// Sends a record without adding its partition. Returns its offset.
