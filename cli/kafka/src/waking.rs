@@ -35,20 +35,17 @@ pub(super) enum Stage {
 
 impl Stage {
     pub(super) fn after(self, version: i16, request: &Request) -> Stage {
-        match (self, request) {
-            (_, Request::ApiVersions(request)) if is_librdkafka(&request.client_software_name) => {
+        match request {
+            Request::ApiVersions(request) if is_librdkafka(&request.client_software_name) => {
                 Stage::Connected
             }
             // Other clients use later versions.
-            (_, Request::AddOffsetsToTxn(_)) if version == 0 => Stage::AddedOffsets,
+            Request::AddOffsetsToTxn(_) if version == 0 => Stage::AddedOffsets,
             // librdkafka sends these in the background, also while the producer is stalled.
-            (
-                _,
-                Request::SaslHandshake(_)
-                | Request::SaslAuthenticate(_)
-                | Request::Metadata(_)
-                | Request::AddPartitionsToTxn(_),
-            ) => self,
+            Request::SaslHandshake(_)
+            | Request::SaslAuthenticate(_)
+            | Request::Metadata(_)
+            | Request::AddPartitionsToTxn(_) => self,
             _ => Stage::Other,
         }
     }
