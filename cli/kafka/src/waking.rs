@@ -39,7 +39,7 @@ impl Stage {
             Request::ApiVersions(request) if is_librdkafka(&request.client_software_name) => {
                 Stage::Connected
             }
-            // Other clients use later versions.
+            // librdkafka uses version 0. So does aiokafka, whose next request prevents the close.
             Request::AddOffsetsToTxn(_) if version == 0 => Stage::AddedOffsets,
             // librdkafka sends these in the background, also while the producer is stalled.
             Request::SaslHandshake(_)
