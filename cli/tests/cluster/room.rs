@@ -20,13 +20,13 @@ const REFUSAL: &str = "the disk is full: no quorum can store records without spa
 /// For appends that wait for the followers on a busy machine.
 const PATIENT: [&str; 2] = ["--timeout", "120"];
 
-/// Node 1 leads. The followers are on `disks`, and the stream `big` has one record.
-fn cluster_on(disks: &[Mounted; 2]) -> Cluster<Loopback> {
+/// Node 1 leads. The last nodes are on `disks`, and the stream `big` has one record.
+fn cluster_on(disks: &[Mounted]) -> Cluster<Loopback> {
     // With parity, the speed of the scrub would decide how many segments fit.
     let flags =
         ["--segment-bytes", "1MiB", "--coordination", "manual", "--pack", "off", "--parity", "off"];
     let mut cluster = Cluster::prepared(Loopback, &flags);
-    for (number, disk) in (2..).zip(disks) {
+    for (number, disk) in (1..=3).rev().zip(disks.iter().rev()) {
         fs::create_dir(disk.folder().join("log")).unwrap();
         symlink(disk.folder().join("log"), cluster.directory(number)).unwrap();
     }
@@ -55,6 +55,14 @@ fn wait_for_refusal(cluster: &Cluster<Loopback>) {
     });
     let advice = status["not_ready_because"].as_str().unwrap();
     assert!(advice.starts_with(REFUSAL), "{advice}");
+}
+
+/// Waits until node 1 is not ready, for a reason that contains all `parts`.
+fn wait_for_advice(cluster: &Cluster<Loopback>, parts: &[&str]) {
+    eventually("the advice", || match cluster.status(1)["not_ready_because"].to_string() {
+        advice if parts.iter().all(|part| advice.contains(part)) => Ok(()),
+        advice => Err(advice),
+    });
 }
 
 fn fill_followers(cluster: &Cluster<Loopback>, scratch: &Scratch) {
@@ -121,10 +129,31 @@ fn a_leader_ahead_of_full_followers_serves_reads() {
     wait_until_all_nodes_serve(&cluster, "/v1/streams", "big");
     let status = cluster.status(1);
     assert_ne!(status["commit_lsn"], status["end_lsn"]);
-    eventually("advice without a deletion", || match cluster.status(1).to_string() {
-        status if status.contains("any deletion has to wait") => Ok(()),
-        status => Err(status),
-    });
+    wait_for_advice(&cluster, &["any deletion has to wait"]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_full_leader_ahead_of_full_followers_names_both_causes() {
+    let scratches = [Scratch::new(), Scratch::new(), Scratch::new()];
+    let disks = [(0, 16 << 20), (1, 8 << 20), (2, 8 << 20)]
+        .map(|(index, bytes)| Mounted::in_memory(scratches[index].path(), bytes));
+    let mut cluster = cluster_on(&disks);
+    // The command needs a quorum to look the stream up.
+    let mut command = cluster.client("append", &[1]);
+    command.args(["--stream", "big", "--ack", "local"]).args(PATIENT);
+    let mut appending = Running::start(&mut command);
+    appending.write("a plum\n");
+    wait_until_all_nodes_serve(&cluster, "/v1/streams/big/records?seq_num=0", "a plum");
+    cluster.kill(2);
+    cluster.kill(3);
+    appending.write(&megabytes(18));
+    let own = "this node cannot store records";
+    wait_for_advice(&cluster, &[own]);
+
+    cluster.start(2);
+    cluster.start(3);
+    wait_for_advice(&cluster, &[own, REFUSAL, "any deletion has to wait"]);
 }
 
 #[test]

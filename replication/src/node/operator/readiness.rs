@@ -102,6 +102,18 @@ impl Site {
     }
 }
 
+/// The cause and the cure, if the disks of its followers make this leader refuse records.
+fn explain_full_followers(status: &NodeStatus) -> Option<String> {
+    let reason = status.quorum_refusal()?;
+    let cure = if status.is_ahead_of_room {
+        "Free space there, or bring back any node that is down, for the records that any deletion \
+         has to wait for"
+    } else {
+        "Free space there, or delete or trim streams"
+    };
+    Some(format!("{reason}. {cure}: appends then continue without a restart"))
+}
+
 impl Log {
     /// Why a node whose storage and event loop work is not ready. `None` if it is ready.
     pub(super) fn why_not_ready(
@@ -124,10 +136,14 @@ impl Log {
         }
         if let Some(reason) = &status.refused {
             let directory = self.site.config.directory.display();
-            return Some(format!(
+            let own = format!(
                 "this node cannot store records: {reason}. Fix the cause, for example by freeing \
                  space on the disk of {directory}: the node then continues without a restart"
-            ));
+            );
+            return Some(match explain_full_followers(status) {
+                Some(followers) => format!("{own}. In addition, {followers}"),
+                None => own,
+            });
         }
         if status.is_disk_stalled {
             let directory = self.site.config.directory.display();
@@ -149,14 +165,8 @@ impl Log {
     }
 
     fn why_leader_is_not_ready(&self, status: &NodeStatus) -> Option<String> {
-        if let Some(reason) = status.quorum_refusal() {
-            let cure = if status.is_ahead_of_room {
-                "Free space there, or bring back any node that is down, for the records that any \
-                 deletion has to wait for"
-            } else {
-                "Free space there, or delete or trim streams"
-            };
-            return Some(format!("{reason}. {cure}: appends then continue without a restart"));
+        if let Some(reason) = explain_full_followers(status) {
+            return Some(reason);
         }
         if self.ack_progress().borrow().awaits_members {
             return Some(self.explain_awaited_members(&status.awaited));
