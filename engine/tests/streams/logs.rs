@@ -55,6 +55,8 @@ fn new_streams_begin_where_the_list_says() {
         assert!(refused.contains("such as \"orders/NAME\""), "{refused}");
         let refused = branch("debug/branch", "debug/old").unwrap_err().to_string();
         assert!(refused.contains("a name with a prefix that is assigned to log 1"), "{refused}");
+        // The other log may have both the name and the source.
+        assert_eq!(branch("debug/new", "debug/source").unwrap_err(), elsewhere);
         branch("branch", "debug/old").unwrap();
         log.delete("branch").unwrap();
     };

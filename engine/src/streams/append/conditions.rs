@@ -260,8 +260,9 @@ pub(in crate::streams) fn check_json<'a>(
     Ok(())
 }
 
-/// If the name of a new branch belongs to another log, returns an error that suggests a name in
-/// the log of the source. Returns any other error unchanged.
+/// If this log has the source of a new branch, and its name belongs to another log, returns an
+/// error that suggests a name in this log. Returns any other error unchanged, so that a branch
+/// whose source is elsewhere is redirected.
 pub(super) fn with_branch_name_hint(
     table: &StreamTable,
     part: &StreamAppend<'_>,
@@ -269,6 +270,7 @@ pub(super) fn with_branch_name_hint(
 ) -> StreamError {
     if let StreamError::InLog { name, .. } = &error
         && let Some(point) = &part.branch
+        && table.find(&point.source).is_ok()
         && let Some(logs) = table.logs()
     {
         return logs.branch_name_error(&point.source, name);
