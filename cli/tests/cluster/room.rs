@@ -20,7 +20,8 @@ const REFUSAL: &str = "the disk is full: no quorum can store records without spa
 /// For appends that wait for the followers on a busy machine.
 const PATIENT: [&str; 2] = ["--timeout", "120"];
 
-/// Node 1 leads. The last nodes are on `disks`, and the stream `big` has one record.
+/// Node 1 leads, and the stream `big` has one record. `disks` are those of nodes 2 and 3, or of all
+/// three nodes.
 fn cluster_on(disks: &[Mounted]) -> Cluster<Loopback> {
     // With parity, the speed of the scrub would decide how many segments fit.
     let flags =
@@ -76,6 +77,19 @@ fn fill_followers(cluster: &Cluster<Loopback>, scratch: &Scratch) {
     appending.wait().unwrap();
 }
 
+/// Starts an `append` to `big` with local acks, and then kills both followers.
+fn append_without_followers(cluster: &mut Cluster<Loopback>) -> Running {
+    // The command needs a quorum to look the stream up.
+    let mut command = cluster.client("append", &[1]);
+    command.args(["--stream", "big", "--ack", "local"]).args(PATIENT);
+    let mut appending = Running::start(&mut command);
+    appending.write("a plum\n");
+    wait_until_all_nodes_serve(cluster, "/v1/streams/big/records?seq_num=0", "a plum");
+    cluster.kill(2);
+    cluster.kill(3);
+    appending
+}
+
 fn wait_until_all_nodes_serve(cluster: &Cluster<Loopback>, path: &str, text: &str) {
     for node in cluster.nodes.values() {
         eventually(path, || match node.get(path)? {
@@ -110,14 +124,7 @@ fn a_leader_ahead_of_full_followers_serves_reads() {
     let scratches = [Scratch::new(), Scratch::new()];
     let disks = scratches.each_ref().map(|scratch| Mounted::in_memory(scratch.path(), 8 << 20));
     let mut cluster = cluster_on(&disks);
-    // The command needs a quorum to look the stream up.
-    let mut command = cluster.client("append", &[1]);
-    command.args(["--stream", "big", "--ack", "local"]).args(PATIENT);
-    let mut appending = Running::start(&mut command);
-    appending.write("a plum\n");
-    wait_until_all_nodes_serve(&cluster, "/v1/streams/big/records?seq_num=0", "a plum");
-    cluster.kill(2);
-    cluster.kill(3);
+    let mut appending = append_without_followers(&mut cluster);
     appending.write(&megabytes(12));
     appending.close_stdin();
     assert_eq!(appending.end(), Some(0));
@@ -136,17 +143,13 @@ fn a_leader_ahead_of_full_followers_serves_reads() {
 #[ignore = "needs root"]
 fn a_full_leader_ahead_of_full_followers_names_both_causes() {
     let scratches = [Scratch::new(), Scratch::new(), Scratch::new()];
-    let disks = [(0, 16 << 20), (1, 8 << 20), (2, 8 << 20)]
-        .map(|(index, bytes)| Mounted::in_memory(scratches[index].path(), bytes));
+    let disks = [
+        Mounted::in_memory(scratches[0].path(), 16 << 20),
+        Mounted::in_memory(scratches[1].path(), 8 << 20),
+        Mounted::in_memory(scratches[2].path(), 8 << 20),
+    ];
     let mut cluster = cluster_on(&disks);
-    // The command needs a quorum to look the stream up.
-    let mut command = cluster.client("append", &[1]);
-    command.args(["--stream", "big", "--ack", "local"]).args(PATIENT);
-    let mut appending = Running::start(&mut command);
-    appending.write("a plum\n");
-    wait_until_all_nodes_serve(&cluster, "/v1/streams/big/records?seq_num=0", "a plum");
-    cluster.kill(2);
-    cluster.kill(3);
+    let mut appending = append_without_followers(&mut cluster);
     appending.write(&megabytes(18));
     let own = "this node cannot store records";
     wait_for_advice(&cluster, &[own]);

@@ -189,6 +189,16 @@ class Cluster:
     def leaders(self) -> dict[int, Json]:
         return {log.get("log", 1): log for log in self.all_logs() if log["role"] == "leader"}
 
+    def nodes_without_leader(self) -> list[int]:
+        """The running nodes that do not respond, or know no leader of log 1."""
+        node_ids = []
+        for node in self.nodes:
+            if node.process:
+                logs = self.logs_of(node)
+                if not logs or logs[0]["leader"] is None:
+                    node_ids.append(node.node_id)
+        return node_ids
+
     def why_not_ready(self, log_count: int = len(LOGS)) -> str:
         """Ready means that any node may fail next."""
         for node in self.nodes:

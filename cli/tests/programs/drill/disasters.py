@@ -278,9 +278,8 @@ class FullDisk(Disaster):
         time.sleep(self.UNATTENDED_SECONDS)
 
     def cure(self) -> None:
-        # Until a replaced node has reached the leader, that may still count on the room of the lost disk.
-        running = [node for node in self.cluster.nodes if node.process]
-        wait_while(lambda: [node.node_id for node in running if not any(log["leader"] for log in self.cluster.logs_of(node)[:1])])
+        # The leader may count on the room of a lost disk until the replaced node has reached it.
+        wait_while(self.cluster.nodes_without_leader)
         # A replaced node has to catch up.
         wait_while(lambda: [log for log in self.cluster.all_logs() if "any deletion has to wait" in str(log["not_ready_because"])])
         change("topic", "set", "dump", "--keep-for", "1s")

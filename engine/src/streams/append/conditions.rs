@@ -260,9 +260,9 @@ pub(in crate::streams) fn check_json<'a>(
     Ok(())
 }
 
-/// If this log has the source of a new branch, and its name belongs to another log, returns an
-/// error that suggests a name in this log. Returns any other error unchanged, so that a branch
-/// whose source is elsewhere is redirected.
+/// A branch must be in the log of its source. If the source is here, but the branch's name belongs
+/// to another log, returns an error that suggests another name. Returns any other error unchanged,
+/// also the redirect of a branch whose source is elsewhere.
 pub(super) fn with_branch_name_hint(
     table: &StreamTable,
     part: &StreamAppend<'_>,
