@@ -117,10 +117,9 @@ impl Configuration {
     fn first_difference(&self, existing: &StreamInfo) -> Option<&'static str> {
         let has_same_expiry = existing.settings.expire_at_ms == self.settings.expire_at_ms
             && existing.settings.expire_idle_seconds == self.settings.expire_idle_seconds;
-        let has_same_source = match (&self.fork, &existing.branch) {
-            (None, None) => true,
-            (Some(fork), Some(branch)) => fork.matches(branch),
-            _ => false,
+        let has_same_source = match &self.fork {
+            Some(fork) => fork.matches(existing),
+            None => existing.branch.is_none(),
         };
 
         if !existing.settings.has_type(content_type_of(&self.settings)) {

@@ -8,9 +8,7 @@ use std::ops::ControlFlow;
 
 use axum::http::{HeaderMap, StatusCode};
 use cairnlog_replication::frontend::{NodeStreams, Permission, ReadCursor, RecordView, StreamUse};
-use cairnlog_replication::{
-    BranchInfo, ClientError, StreamAppend, StreamError, StreamInfo, StreamSettings,
-};
+use cairnlog_replication::{ClientError, StreamAppend, StreamError, StreamInfo, StreamSettings};
 
 use super::headers::{self, content_type_of};
 use super::messages::is_message;
@@ -104,9 +102,11 @@ impl Fork {
         if self.partial_record.is_empty() { create } else { create.record(&self.partial_record) }
     }
 
-    /// Whether an existing stream with this `branch` is the requested fork.
-    pub(super) fn matches(&self, branch: &BranchInfo) -> bool {
-        if branch.source_id != self.source.id {
+    /// Whether the `existing` stream is the requested fork.
+    pub(super) fn matches(&self, existing: &StreamInfo) -> bool {
+        let Some(branch) = &existing.branch else { return false };
+        // An id is unique only within a log. A fork is always in the log of its source.
+        if existing.log != self.source.log || branch.source_id != self.source.id {
             return false;
         }
         // A request without a fork point matches any fork of the same source.

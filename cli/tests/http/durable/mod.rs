@@ -2,6 +2,7 @@
 
 mod access;
 mod any_request;
+mod forks;
 mod many_connections;
 mod many_readers;
 mod memory;
