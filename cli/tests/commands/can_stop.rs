@@ -3,7 +3,7 @@
 
 use std::process::Output;
 
-use crate::common::releases::released;
+use crate::common::releases::release_of_format_8;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{eventually, serve, text};
 use crate::common::{SEGMENT, Scratch, assert_code, complaint};
@@ -54,10 +54,10 @@ fn acknowledgements_from_one_disk_are_no_way_to_continue() {
 }
 
 #[test]
-#[ignore = "needs the last release"]
-fn nodes_of_the_last_release_must_be_ready() {
+#[ignore = "deep: needs release 0.1.3"]
+fn nodes_without_predictions_must_be_ready() {
     let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
-    cluster.programs.insert(1, released());
+    cluster.programs.insert(1, release_of_format_8());
     cluster.start_all();
     cluster.leader();
     cluster.lead(1, 1);

@@ -7,7 +7,7 @@ use cairnlog_engine::streams::{StreamLog, StreamSettings};
 use cairnlog_replication::events::now_ms;
 use serde_json::{Value, json};
 
-use crate::common::releases::released;
+use crate::common::releases::release_of_format_8;
 use crate::common::serving::{Node, eventually, serve, text};
 use crate::common::{
     Scratch, answer, append, assert_code, bare, cairnlog, complaint, contents, feed, lines_of,
@@ -95,11 +95,11 @@ fn a_topic_says_what_it_loses() {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "deep: needs release 0.1.3"]
 fn a_released_server_executes_no_dry_run() {
     let scratch = Scratch::new();
     let serve = cairnlog("serve --listen 127.0.0.1:0 --http 127.0.0.1:0", &scratch.log());
-    dry_runs_change_no_topic(&Node::start_ready(&mut of_program(&released(), &serve)));
+    dry_runs_change_no_topic(&Node::start_ready(&mut of_program(&release_of_format_8(), &serve)));
 }
 
 #[test]

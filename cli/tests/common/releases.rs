@@ -10,6 +10,11 @@ pub(crate) fn released() -> PathBuf {
     program_in("RELEASED_CAIRNLOG", ".ci/released FILE")
 }
 
+/// The program of release 0.1.3, which has neither transactions nor dry runs.
+pub(crate) fn release_of_format_8() -> PathBuf {
+    program_in("FORMAT_8_CAIRNLOG", ".ci/released FILE 6994cba8")
+}
+
 /// The program of release 0.1.2, which has neither compaction by key nor paged backups.
 pub(crate) fn release_of_format_7() -> PathBuf {
     program_in("FORMAT_7_CAIRNLOG", ".ci/released FILE 9229a952")

@@ -1,7 +1,7 @@
 //! An `EventSource` may reconnect to any node, so every node must accept the IDs of the others.
 
 use crate::common::http::exchange;
-use crate::common::releases::released;
+use crate::common::releases::release_of_format_8;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{eventually, text};
 use crate::common::{SEGMENT, feed};
@@ -19,10 +19,10 @@ fn read_events(cluster: &Cluster<Loopback>, number: usize, last_id: &str) -> Opt
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "deep: needs release 0.1.3"]
 fn an_old_node_accepts_the_event_ids_of_its_downtime() {
     let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
-    cluster.programs.insert(3, released());
+    cluster.programs.insert(3, release_of_format_8());
     cluster.start_all();
     cluster.leader();
     text(feed(&mut cluster.client("append --stream a --create", &[1, 2, 3]), b"one\n"));

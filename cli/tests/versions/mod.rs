@@ -26,7 +26,7 @@ use std::time::Duration;
 use crate::common::http::exchange;
 use crate::common::load::{Load, check};
 use crate::common::releases::{
-    release_of_format_3, release_of_format_4, release_of_format_7, released,
+    release_of_format_3, release_of_format_4, release_of_format_7, release_of_format_8, released,
 };
 use crate::common::replicas::{Cluster, Loopback, NODES};
 use crate::common::serving::{ANY_PORTS, Node, eventually};
@@ -314,8 +314,15 @@ fn k10_nodes_of_two_versions_lose_nothing() {
 }
 
 #[test]
-#[ignore = "deep: needs release 0.1.2"]
+#[ignore = "deep: needs release 0.1.3"]
 fn an_upgrade_may_skip_a_release() {
+    let released = release_of_format_8();
+    upgrade_under_load(released);
+}
+
+#[test]
+#[ignore = "deep: needs release 0.1.2"]
+fn an_upgrade_may_skip_two_releases() {
     let released = release_of_format_7();
     upgrade_under_load(released);
 }

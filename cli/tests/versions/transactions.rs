@@ -2,7 +2,7 @@
 
 use kafka_protocol::error::ResponseError as Error;
 
-use crate::common::releases::released;
+use crate::common::releases::release_of_format_8;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
 use crate::common::{SEGMENT, Scratch, answer, cairnlog, complaint, of_program};
@@ -27,11 +27,11 @@ fn assert_gate_is_shut(cluster: &Cluster<Loopback>) {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "deep: needs release 0.1.3"]
 fn transactions_wait_until_the_last_old_node_is_upgraded() {
     let flags = [SEGMENT, ["--kafka", "127.0.0.1:0"], ["--coordination", "manual"]].concat();
     let mut cluster = Cluster::prepared(Loopback, &flags);
-    cluster.programs.insert(3, released());
+    cluster.programs.insert(3, release_of_format_8());
     cluster.start_all();
     cluster.promote(1);
     cluster.nodes.values().for_each(Node::wait_until_ready);
@@ -67,19 +67,20 @@ fn assert_release_is_locked_out(cluster: &mut Cluster<Loopback>) {
     let url = scratch.path().join("backup");
     let mut backup = cluster.client("backup", &[1]);
     backup.arg("--to").arg(&url);
-    let refused = of_program(&released(), &backup).output().unwrap();
+    let refused = of_program(&release_of_format_8(), &backup).output().unwrap();
     assert!(complaint(&refused).contains("transactions (format level 9)"), "{refused:?}");
     answer(&mut backup);
-    let mut restore = of_program(&released(), &cairnlog("restore", &scratch.log()));
+    let mut restore = of_program(&release_of_format_8(), &cairnlog("restore", &scratch.log()));
     let refused = restore.arg("--from").arg(&url).output().unwrap();
     assert!(complaint(&refused).contains("format version 7"), "{refused:?}");
 
     cluster.kill(3);
-    let refused =
-        of_program(&released(), &cairnlog("read", &cluster.directory(3))).output().unwrap();
+    let refused = of_program(&release_of_format_8(), &cairnlog("read", &cluster.directory(3)))
+        .output()
+        .unwrap();
     assert!(complaint(&refused).contains("version 9"), "{refused:?}");
     std::fs::remove_dir_all(cluster.directory(3)).unwrap();
-    cluster.programs.insert(3, released());
+    cluster.programs.insert(3, release_of_format_8());
     cluster.start(3);
     cluster.nodes[&1].wait_for_log(&["peer_too_old"]);
 }

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Runs the examples of cli/docs/run/upgrade.md on a cluster of three nodes of the last release.
-# `.ci/deep upgrade` repeats this with release 0.1.2, for which the page describes a downgrade.
+# `.ci/deep upgrade` repeats this with releases 0.1.3 and 0.1.2, for which the page describes a downgrade.
 
 # shellcheck source=cli/tests/programs/manual/package.sh
 source "$CLONE/cli/tests/programs/manual/package.sh"
