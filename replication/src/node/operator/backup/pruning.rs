@@ -13,10 +13,10 @@
 //!
 //! Threads: at most one pruning thread for each log, with a low priority. It stops early if the
 //! node no longer leads, or if an erasure is requested.
-//! Crash: nothing is stored. A new process prunes a second after its first copy as the leader.
+//! Crash: nothing is stored. A node prunes as soon as it leads.
 
 use std::sync::{Arc, Weak};
-use std::thread::{JoinHandle, sleep};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::internals::{Job, set_thread_nice};
@@ -115,16 +115,7 @@ impl Pruner {
         log.jobs().set_pause(Job::BackupPruning, 0);
         let weak_log = Arc::downgrade(log);
         let thread = std::thread::Builder::new().name("cairnlog-prune".to_owned());
-        // Like each later prune, the first one leaves the copier some time.
-        let delay = if self.ended_at.is_none() { INTERVAL_MIN } else { Duration::ZERO };
-        let work = move || {
-            sleep(delay);
-            if !weak_log.upgrade().is_some_and(|log| may_prune(&log)) {
-                return Outcome::Stopped;
-            }
-            prune(&weak_log, &*store, since_ms)
-        };
-        match thread.spawn(work) {
+        match thread.spawn(move || prune(&weak_log, &*store, since_ms)) {
             Ok(thread) => self.thread = Some(thread),
             Err(error) => self.fail(log, &error.to_string(), RETRY_PAUSE_MAX),
         }
