@@ -24,7 +24,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 fn three_nodes() -> Cluster<Loopback> {
-    Cluster::new(Loopback, &SEGMENT)
+    Cluster::manual(Loopback, &SEGMENT)
 }
 
 #[test]
@@ -281,7 +281,7 @@ fn inspected(command: &mut Command) -> Value {
 #[test]
 #[ignore = "slow"]
 fn k2_a_follower_too_far_behind_replaces_its_log() {
-    let mut cluster = Cluster::new(Loopback, &KEEPING_LITTLE);
+    let mut cluster = Cluster::manual(Loopback, &KEEPING_LITTLE);
     let first = numbered_lines("first", 20, 100);
     append_named(&cluster, &[1, 2, 3], &first, "early");
     cluster.wait_until_equal(1);
@@ -357,7 +357,7 @@ fn d6_damage_on_one_node_is_repaired_from_the_others() {
     for (parity, number, restarts) in [("on", 2, false), ("off", 1, false), ("on", 3, true)] {
         let mut flags = SEGMENT.to_vec();
         flags.extend(["--parity", parity]);
-        let mut cluster = Cluster::new(Loopback, &flags);
+        let mut cluster = Cluster::manual(Loopback, &flags);
         let lines: String = (0..400).map(|line| format!("{line} {}\n", "y".repeat(900))).collect();
         text(feed(&mut cluster.client("append", &[1]), lines.as_bytes()));
         cluster.wait_until_equal(1);
@@ -484,7 +484,7 @@ fn d7_a_damaged_node_fetches_lost_records() {
 #[ignore = "slow"]
 fn events_are_written_to_standard_error() {
     let flags = [&SEGMENT[..], &["--degrade-after-ms", "10000"]].concat();
-    let mut cluster = Cluster::new(Loopback, &flags);
+    let mut cluster = Cluster::manual(Loopback, &flags);
     cluster.nodes[&1].wait_for_log(&[" info cluster_founded: ", " members=1,2,3"]);
     let leads = cluster.nodes[&1].wait_for_log(&[" info leads: this node is the leader: epoch="]);
     assert!(leads.contains("Z info ") && leads.starts_with("20"), "a time in UTC: {leads}");
@@ -529,7 +529,7 @@ fn events_are_written_to_standard_error() {
 fn removed_records_wait_for_a_member() {
     let flags =
         [&SEGMENT[..], &["--undo-seconds", "1", "--retain-for-followers-bytes", "0"]].concat();
-    let mut cluster = Cluster::new(Loopback, &flags);
+    let mut cluster = Cluster::manual(Loopback, &flags);
     let lines = format!("{}\n", "z".repeat(9000)).repeat(50);
     let chat = |cluster: &Cluster<Loopback>, name: &str| {
         let mut append = cluster.client("append", &[1]);

@@ -92,7 +92,7 @@ fn live_readers_leave_a_full_follower() {
 #[ignore = "slow"]
 fn a_damaged_record_is_read_at_another_node() {
     let flags = ["--segment-bytes", "1MiB", "--parity", "off", "--pack", "off"];
-    let cluster = Cluster::new(Loopback, &flags);
+    let cluster = Cluster::manual(Loopback, &flags);
     create(&cluster, "letters");
     append(&cluster, "letters", "dear reader\n");
     append_bulk(&cluster);

@@ -50,7 +50,6 @@ fn a_node_that_was_down_or_replaced_catches_up() {
     let scratches = [Scratch::new(), Scratch::new(), Scratch::new()];
     let disks = scratches.each_ref().map(|scratch| Mounted::in_memory(scratch.path(), DISK_BYTES));
     let mut cluster = Cluster::prepared(Loopback, &["--segment-bytes", "256KiB"]);
-    cluster.packs_by_default = true;
     for (number, disk) in (1..).zip(&disks) {
         fs::create_dir(disk.folder().join("log")).unwrap();
         symlink(disk.folder().join("log"), cluster.directory(number)).unwrap();

@@ -44,7 +44,7 @@ fn a_replica_and_the_witness_cannot_both_be_stopped() {
 #[ignore = "slow"]
 fn acknowledgements_from_one_disk_are_no_way_to_continue() {
     let flags = [&SEGMENT[..], &["--degrade-after-ms", "500"]].concat();
-    let mut cluster = Cluster::new(Loopback, &flags);
+    let mut cluster = Cluster::manual(Loopback, &flags);
     cluster.kill(3);
     eventually("a leader that needs node 2", || {
         let without = cluster.status(1)["survival"]["without"].take();

@@ -18,8 +18,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+// A test's server has the product's defaults. A test that needs one of these flags says why.
+
 /// Segments so short that tests fill several of them.
 pub(crate) const SEGMENT: [&str; 2] = ["--segment-bytes", "64KiB"];
+/// Leaves old segments uncompressed.
+pub(crate) const NO_PACKING: [&str; 2] = ["--pack", "off"];
 
 /// Waits until no other test has the turn with this name, and has it until the result is dropped.
 /// It is the lock of a file, because each test may have a process of its own.

@@ -55,16 +55,14 @@ pub(crate) struct Cluster<G> {
     pub(crate) nodes: BTreeMap<usize, Node>,
     /// Nodes that run another program than the `cairnlog` of this build.
     pub(crate) programs: BTreeMap<usize, PathBuf>,
-    /// Whether `pack` stays unset, as in production. Other servers of the tests turn it off.
-    pub(crate) packs_by_default: bool,
     scratch: Scratch,
     /// Flags for every `serve`.
     flags: Vec<String>,
 }
 
 impl<G: Placement> Cluster<G> {
-    /// Starts three nodes with manual coordination. Node 1 leads.
-    pub(crate) fn new(placement: G, flags: &[&str]) -> Cluster<G> {
+    /// Starts three nodes with manual coordination. Node 1 leads until the test promotes another.
+    pub(crate) fn manual(placement: G, flags: &[&str]) -> Cluster<G> {
         let cluster =
             Cluster::automatic(placement, &[flags, &["--coordination", "manual"]].concat());
         cluster.promote(1);
@@ -91,7 +89,7 @@ impl<G: Placement> Cluster<G> {
         let flags = flags.iter().map(|&flag| flag.to_owned()).collect();
         let nodes = BTreeMap::new();
         let programs = BTreeMap::new();
-        Cluster { placement, addresses, nodes, programs, packs_by_default: false, scratch, flags }
+        Cluster { placement, addresses, nodes, programs, scratch, flags }
     }
 
     /// Waits for a leader, and returns its number.
@@ -124,9 +122,6 @@ impl<G: Placement> Cluster<G> {
             Some(program) => of_program(program, &own),
             None => own,
         };
-        if self.packs_by_default {
-            command.env_remove("CAIRNLOG_PACK");
-        }
         command.args(&self.flags).args(flags);
         command.args(["--http", "127.0.0.1:0", "--node-id", &number.to_string()]);
         command.arg("--tls-dir").arg(self.certificates(&format!("node-{number}")));

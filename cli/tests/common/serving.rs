@@ -105,10 +105,6 @@ impl Node {
 
     /// Starts a server without waiting. The receiver gets the line with its addresses.
     fn spawn(command: &mut Command) -> (Node, Receiver<String>) {
-        // Many tests look into segment files. One that wants the default removes this variable.
-        if command.get_envs().all(|(name, _)| name != "CAIRNLOG_PACK") {
-            command.env("CAIRNLOG_PACK", "off");
-        }
         let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
         let stderr = BufReader::new(child.stderr.take().unwrap());
         let (saying, serving) = channel();

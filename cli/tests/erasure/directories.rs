@@ -144,7 +144,7 @@ fn a_stopped_server_is_erased_in_all_logs() {
 #[test]
 #[ignore = "slow"]
 fn a_replica_is_not_erased_without_its_cluster() {
-    let mut cluster = Cluster::new(Loopback, &[]);
+    let mut cluster = Cluster::manual(Loopback, &[]);
     append_to(cluster.client("append", &ALL), CUSTOMER, MARKER);
     cluster.wait_until_equal(1);
     for number in [2, 1] {

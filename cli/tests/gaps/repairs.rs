@@ -37,7 +37,7 @@ fn wait_until_erased(cluster: &Cluster<Loopback>, number: usize) {
 #[test]
 #[ignore = "slow"]
 fn nodes_without_a_usable_checkpoint_fetch_one() {
-    let mut cluster = Cluster::new(Loopback, &SEGMENT);
+    let mut cluster = Cluster::manual(Loopback, &SEGMENT);
     for _ in 0..ROUNDS {
         for command in ["append --stream kept --create", "append --stream gone --create"] {
             text(feed(&mut cluster.client(command, &[1]), lines().as_bytes()));

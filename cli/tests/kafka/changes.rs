@@ -146,7 +146,7 @@ fn every_protocol_logs_its_changes() {
 #[test]
 #[ignore = "slow"]
 fn only_the_node_of_the_client_logs_a_change() {
-    let cluster = Cluster::new(Loopback, &[]);
+    let cluster = Cluster::manual(Loopback, &[]);
     create_through(&cluster, 1, "a");
     answer(&mut cluster.client("stream create s", &[1]));
     let (leader, follower) = (&cluster.nodes[&1], &cluster.nodes[&2]);

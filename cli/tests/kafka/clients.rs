@@ -81,7 +81,7 @@ fn clients_of_all_front_ends_are_listed_and_measured() {
 #[test]
 #[ignore = "slow"]
 fn one_node_lists_the_clients_of_all_without_the_forwarded_requests() {
-    let mut cluster = Cluster::new(Loopback, &[]);
+    let mut cluster = Cluster::manual(Loopback, &[]);
     let headers = "Content-Type: text/plain\r\nUser-Agent: noisy\r\n";
     let body = "x".repeat(500_000);
     eventually("an append at a follower", || {

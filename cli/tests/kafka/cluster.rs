@@ -11,7 +11,7 @@ use crate::common::serving::{Node, eventually};
 #[test]
 #[ignore = "slow"]
 fn acks_1_waits_for_a_majority() {
-    let mut cluster = Cluster::new(Loopback, &KAFKA);
+    let mut cluster = Cluster::manual(Loopback, &KAFKA);
     let mut kafka = Connection::to(&cluster.nodes[&1]);
     eventually("a topic", || match Connection::to(&cluster.nodes[&1]).create("a", 1, &[]) {
         code if code == 0 || code == Error::TopicAlreadyExists.code() => Ok(()),
@@ -31,7 +31,7 @@ fn acks_1_waits_for_a_majority() {
 #[test]
 #[ignore = "slow"]
 fn a_node_without_a_leader_still_describes_its_topics() {
-    let mut cluster = Cluster::new(Loopback, &KAFKA);
+    let mut cluster = Cluster::manual(Loopback, &KAFKA);
     let mut follower = Connection::to(&cluster.nodes[&2]);
     eventually("a topic", || match follower.create("a", 2, &[]) {
         code if code == 0 || code == Error::TopicAlreadyExists.code() => Ok(()),

@@ -140,7 +140,7 @@ fn a_crowd_commits_below_the_level_for_labels() {
 #[test]
 #[ignore = "slow"]
 fn a_follower_moves_a_group_and_knows_its_members() {
-    let cluster = Cluster::new(Loopback, &KAFKA);
+    let cluster = Cluster::manual(Loopback, &KAFKA);
     let at_follower = |command: &str, code: i32| {
         let output = cluster.client(command, &[2]).output().unwrap();
         assert_eq!(output.status.code(), Some(code), "{output:?}");

@@ -30,7 +30,7 @@ fn record_of(producer_id: i64, sequence: i32) -> Record {
 #[test]
 #[ignore = "slow"]
 fn a_retry_is_recognized_after_many_producers_and_a_failover() {
-    let mut cluster = Cluster::new(Loopback, &KAFKA);
+    let mut cluster = Cluster::manual(Loopback, &KAFKA);
     create_topic(&cluster.nodes[&1], "a");
     let mut kafka = Connection::to(&cluster.nodes[&2]);
     let quiet = new_producer(&mut kafka);

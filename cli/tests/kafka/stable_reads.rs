@@ -134,7 +134,7 @@ fn a_stable_read_ends_before_an_open_transaction() {
 #[test]
 #[ignore = "slow"]
 fn stable_readers_wait_at_each_node() {
-    check_each_node(&Cluster::new(Loopback, &[KAFKA, PATIENT].concat()));
+    check_each_node(&Cluster::manual(Loopback, &[KAFKA, PATIENT].concat()));
 }
 
 #[test]

@@ -127,7 +127,7 @@ fn a_token_sees_only_the_ids_that_it_may_use() {
 #[test]
 #[ignore = "slow"]
 fn a_follower_shows_and_aborts_a_transaction() {
-    let cluster = Cluster::new(Loopback, &KAFKA);
+    let cluster = Cluster::manual(Loopback, &KAFKA);
     let leader = &cluster.nodes[&1];
     create_topic(leader, "a");
     let mut stuck = Producer::init(leader, "till");

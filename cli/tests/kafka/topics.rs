@@ -243,7 +243,7 @@ pub(super) fn create_through(cluster: &Cluster<Loopback>, node: usize, name: &st
 #[test]
 #[ignore = "slow"]
 fn a_follower_passes_the_change_of_a_topic_to_the_leader() {
-    let cluster = Cluster::new(Loopback, &[]);
+    let cluster = Cluster::manual(Loopback, &[]);
     create_through(&cluster, 2, "a");
     assert_eq!(json_of(cluster.client("topic list", &[3]))["partitions"], 2);
     answer(&mut cluster.client("topic delete a", &[3, 2]));

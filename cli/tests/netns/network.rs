@@ -351,5 +351,5 @@ pub(crate) fn network() -> Network {
 
 /// Three nodes with a network between them. Node 1 leads.
 pub(crate) fn three_nodes(flags: &[&str]) -> Cluster<Network> {
-    Cluster::new(network(), flags)
+    Cluster::manual(network(), flags)
 }

@@ -27,7 +27,7 @@ fn append_warns_if_it_bypasses_the_streams_of_a_log() {
 
 fn serve_without_pack_setting(directory: &Path) -> Node {
     let mut command = cairnlog("serve", directory);
-    command.args(ANY_PORTS).args(["--segment-bytes", "1MiB"]).env_remove("CAIRNLOG_PACK");
+    command.args(ANY_PORTS).args(["--segment-bytes", "1MiB"]);
     Node::start_ready(&mut command)
 }
 

@@ -59,7 +59,7 @@ fn compaction_waits_until_the_last_old_node_is_upgraded() {
 #[ignore = "deep: needs release 0.1.0"]
 fn a_log_with_compaction_refuses_an_old_node() {
     let released = release_of_format_4();
-    let mut cluster = Cluster::new(Loopback, &[]);
+    let mut cluster = Cluster::manual(Loopback, &[]);
     eventually("an erasure", || {
         feed(&mut cluster.client("append --stream orders --create", &[1]), b"one\n");
         let erased = cluster.client("stream erase --confirm", &[1]).output().unwrap();

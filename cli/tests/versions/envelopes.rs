@@ -72,7 +72,7 @@ fn a_header_is_refused_until_the_last_old_node_is_upgraded() {
 #[ignore = "deep: needs release 0.1.0"]
 fn a_promoted_follower_refuses_an_old_node() {
     let released = release_of_format_4();
-    let mut cluster = Cluster::new(Loopback, &[]);
+    let mut cluster = Cluster::manual(Loopback, &[]);
     eventually("an append with a header", || {
         let output = append_with_header(cluster.client("append", &[1]));
         if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }

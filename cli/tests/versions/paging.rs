@@ -35,7 +35,7 @@ fn paging_waits_until_the_last_old_node_is_upgraded() {
     let url = scratch.path().join("backup");
     let flags = ["--backup-to", url.to_str().unwrap(), "--backup-interval-seconds", "1"];
     // This version creates the log, so only the old node prevents paging.
-    let mut cluster = Cluster::new(Loopback, &[&SEGMENT[..], &flags[..]].concat());
+    let mut cluster = Cluster::manual(Loopback, &[&SEGMENT[..], &flags[..]].concat());
     cluster.nodes.remove(&3).unwrap().stop();
     cluster.programs.insert(3, release_of_format_7());
     cluster.start(3);

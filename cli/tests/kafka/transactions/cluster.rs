@@ -25,7 +25,7 @@ const FLAGS: [[&str; 2]; 3] = [KAFKA, PATIENT, ["--segment-bytes", "1MiB"]];
 
 /// Node 1 leads until a test promotes another one.
 fn cluster_with_topic() -> Cluster<Loopback> {
-    let cluster = Cluster::new(Loopback, &FLAGS.concat());
+    let cluster = Cluster::manual(Loopback, &FLAGS.concat());
     create_topic(&cluster.nodes[&1], "a");
     cluster
 }
@@ -99,7 +99,7 @@ fn a_follower_serves_records_but_does_not_coordinate() {
 #[ignore = "slow"]
 fn a_follower_that_lacks_an_abort_returns_none_of_its_records() {
     let slow = ["--window-bytes", "1MiB", "--catch-up-bytes-per-second", "1MiB"];
-    let mut cluster = Cluster::new(Loopback, &[&FLAGS.concat()[..], &slow].concat());
+    let mut cluster = Cluster::manual(Loopback, &[&FLAGS.concat()[..], &slow].concat());
     create_topic(&cluster.nodes[&1], "a");
     let mut producer = begin(&cluster.nodes[&1], "aborted");
     assert_eq!(produce(&mut producer, &cluster.nodes[&1], "a"), 0);

@@ -315,7 +315,7 @@ fn an_accepted_loss_aborts_the_rest_of_a_transaction() {
 #[test]
 #[ignore = "slow"]
 fn a_transaction_survives_a_failover_but_not_the_promotion_of_a_standby() {
-    let mut cluster = Cluster::new(Loopback, &[KAFKA, SEGMENT].concat());
+    let mut cluster = Cluster::manual(Loopback, &[KAFKA, SEGMENT].concat());
     answer(bare("cert dev --nodes 4 --out").arg(cluster.certificates("")));
     cluster.addresses.push(cluster.addresses[0].replace(".1:", ".4:"));
     cluster.start(4);
