@@ -1,4 +1,6 @@
 //! Backups that servers write all the time.
+//!
+//! The tests wait for one copy after another, so they shorten the interval between copies.
 
 mod clones;
 mod pruning;
@@ -13,7 +15,7 @@ use crate::common::{
     cluster, electing, node, some_leader, start_again, start_all, start_cluster, until,
     until_committed, until_ready,
 };
-use cairnlog_engine::{LogReader, Lsn};
+use cairnlog_engine::{Config, LogReader, Lsn};
 use cairnlog_replication::backup::{
     BackupUrl, Copier, RestoreOptions, Target, open_store, read_manifest, restore,
 };
@@ -84,10 +86,9 @@ async fn only_a_new_installation_pages_by_itself() {
     for lineage_id in [None, Some(7)] {
         let folder = tempfile::tempdir().unwrap();
         let mut config = alone(folder.path());
+        // Only a manifest with many segments gets pages.
+        config.engine = Config::with_segment_bytes(64 << 10);
         config.engine.lineage_id = lineage_id;
-        config.engine.segment_bytes = 64 << 10;
-        config.engine.record_bytes_max = 8 << 10;
-        config.engine.batch_bytes_max = 40 << 10;
         let server = start_again(&config).await;
         let client = client_of(std::slice::from_ref(&server), folder.path()).await;
         // Each append fills a segment. The last copy begins when the manifest is already large.
@@ -110,6 +111,8 @@ async fn only_a_new_installation_pages_by_itself() {
 async fn retention_waits_for_the_backup() {
     let folder = tempfile::tempdir().unwrap();
     let mut config = alone(folder.path());
+    // Retention drops only whole segments.
+    config.engine = Config::with_segment_bytes(1 << 20);
     config.engine.retain_bytes = Some(1 << 20);
     // A file where the folder of the backup should be.
     std::fs::write(folder.path().join("backup"), "").unwrap();

@@ -274,7 +274,6 @@ async fn i6_unread_answers_do_not_delay_others() {
 async fn long_appends_of_one_client_do_not_block_each_other() {
     let folder = tempfile::tempdir().unwrap();
     let mut config = cluster(folder.path(), 1).remove(0);
-    config.engine = Config::with_segment_bytes(64 << 20);
     config.client_memory_bytes = 190 << 20;
     let server = start_again(&config).await;
     until("the node leads", || server.status().is_ready).await;
@@ -355,6 +354,7 @@ async fn s3_a_connection_is_replaced_before_it_ends() {
     let store = Arc::new(MemoryStore::default()) as Arc<dyn ConfigStore>;
     for config in &mut configs {
         config.connection_lifetime = Duration::from_secs(4);
+        // A short stall must cause no election.
         config.heartbeat_interval = Duration::from_millis(100);
         config.coordination = Coordination::Register(Arc::clone(&store));
     }
@@ -434,7 +434,6 @@ async fn a_second_server_with_a_number_is_refused() {
     let mut second = configs[0].clone();
     second.directory = folder.path().join("second");
     second.listen = UdpSocket::bind(ANY).unwrap().local_addr().unwrap();
-    second.engine = Config::with_segment_bytes(2 << 20);
     let (sender, told) = queue(1024, Level::Warn);
     second.events = Some(sender);
     let second = start_again(&second).await;
@@ -465,7 +464,7 @@ async fn differing_settings_are_reported() {
     let _servers = start_all(&configs).await;
     until("the setting, the node and both values are named", || {
         let entry = events.try_recv().map(|entry| entry.event.to_string()).unwrap_or_default();
-        entry.contains("node=2 setting=segment_bytes own=1048576 theirs=2097152")
+        entry.contains("node=2 setting=segment_bytes own=67108864 theirs=2097152")
     })
     .await;
 }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use cairnlog_engine::Config;
 use cairnlog_replication::transport::{Endpoint, Limits, Security};
 use cairnlog_replication::wire::request::{Ack, Request, Response};
 use cairnlog_replication::wire::request_codec::encode_request;
@@ -26,6 +25,7 @@ async fn the_rate_holds_until_commits_wait_for_the_follower() {
     let folder = tempfile::tempdir().unwrap();
     let mut configs = cluster(folder.path(), 3);
     for config in &mut configs {
+        // The backlog must be much larger than the window.
         config.window_bytes = 256 << 10;
         config.catch_up_bytes_per_second = Some(64 << 10);
     }
@@ -54,7 +54,8 @@ async fn a_follower_forwards_beside_a_crowd_of_clients() {
     let folder = tempfile::tempdir().unwrap();
     let mut configs = cluster(folder.path(), 3);
     for config in &mut configs {
-        config.engine = Config::with_segment_bytes(64 << 10);
+        // So little memory is valid only with short records.
+        config.engine.record_bytes_max = 64 << 10;
         config.client_memory_bytes = 11 << 20;
     }
     let servers = start_cluster(&configs).await;

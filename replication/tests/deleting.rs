@@ -18,6 +18,7 @@ clocked_tests!(
     the_stream_that_keeps_removed_records_is_named,
 );
 
+/// Small, because a log drops only whole segments.
 const SEGMENT_BYTES: u64 = 256 << 10;
 const RECORD_BYTES: usize = 30_000;
 

@@ -211,6 +211,7 @@ async fn servers_elect_a_leader_with_etcd() {
     let is_said = || std::iter::from_fn(|| events.try_recv()).any(|entry| is_silence(&entry));
     let mut configs = cluster(folder.path(), 3);
     for config in &mut configs {
+        // A busy machine must cause no election.
         config.heartbeat_interval = Duration::from_millis(200);
         // Each node has its own client for etcd.
         config.coordination = Coordination::Register(Arc::new(store(&[&etcd.url])));

@@ -61,6 +61,7 @@ impl Cluster {
     async fn start(folder: &Path) -> Cluster {
         let mut configs = electing(folder, 3);
         for config in &mut configs {
+            // The gaps must lie in several segments.
             config.engine = Config::with_segment_bytes(128 << 10);
         }
         let mut servers = start_cluster(&configs).await;

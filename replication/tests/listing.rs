@@ -39,7 +39,6 @@ async fn large_notes_do_not_shorten_a_list() {
     let mut configs = electing(folder.path(), 3);
     for config in &mut configs {
         config.witness = Some(node(3));
-        config.engine.segment_bytes = 4 << 20;
     }
     let servers = start_cluster(&configs).await;
     let client = client_of(folder.path(), &configs).await;
@@ -87,8 +86,7 @@ async fn large_notes_do_not_shorten_a_list() {
 #[ignore = "slow"]
 async fn a_list_beyond_one_frame_needs_pages() {
     let folder = tempfile::tempdir().unwrap();
-    let mut configs = electing(folder.path(), 1);
-    configs[0].engine.segment_bytes = 4 << 20;
+    let configs = electing(folder.path(), 1);
     let servers = start_all(&configs).await;
     some_leader(&servers).await;
     let client = client_of(folder.path(), &configs).await;

@@ -44,7 +44,6 @@ clocked_tests!(
 fn single(folder: &Path) -> ServerConfig {
     let mut config = ServerConfig::new(folder.join("log"));
     config.listen = "127.0.0.1:0".parse().unwrap();
-    config.engine = Config::with_segment_bytes(64 << 10);
     config
 }
 
@@ -329,7 +328,9 @@ async fn a_log_that_is_missing_stays_closed() {
 /// A folder keeps little, and log 1 everything.
 async fn a_log_keeps_what_its_limits_say() {
     let folder = tempfile::tempdir().unwrap();
-    let server = start_again(&single(folder.path())).await;
+    // Retention drops only whole segments.
+    let config = single(folder.path()).with_engine(Config::with_segment_bytes(64 << 10));
+    let server = start_again(&config).await;
     let streams = server.streams();
     create(&streams, "orders").await.unwrap();
     let mut wish = new_logs("debug/");
@@ -609,7 +610,7 @@ async fn a_lost_log_is_replaced() {
     for number in 0..12 {
         let streams = streams.clone();
         let name = format!("debug/{number}");
-        let record = vec![b'x'; configs[0].engine.record_bytes_max];
+        let record = vec![b'x'; 1 << 20];
         waiting.spawn(async move {
             let create = StreamAppend::to(&name).creating(StreamSettings::default());
             streams.append(&[create.record(&record)], Ack::Quorum).await.map(drop)

@@ -242,6 +242,7 @@ async fn a_replica_that_shuts_down_does_not_continue_alone() {
     let folder = folder.path();
     let store = Arc::new(MemoryStore::default()) as Arc<dyn ConfigStore>;
     let mut configs = configs(folder, 2, &Coordination::Register(store));
+    // The default, so that the shutdown lasts long enough for the leader to miss its follower.
     configs.iter_mut().for_each(|config| config.heartbeat_interval = Duration::from_millis(40));
     let mut servers = start_all(&configs).await;
     until_both_count(&servers).await;

@@ -379,6 +379,7 @@ async fn a_producer_table_ahead_of_the_log_admits_nothing() {
 async fn a_trimmed_log_goes_back_with_its_producers() {
     let folder = tempfile::tempdir().unwrap();
     let mut configs = cluster(folder.path(), 1);
+    // A trim drops only whole segments.
     configs[0].engine = Config::with_segment_bytes(64 << 10);
     let server = start_all(&configs).await.pop().unwrap();
     until("the node leads", || server.status().is_ready).await;

@@ -108,7 +108,6 @@ async fn only_the_leader_reports_a_missing_record() {
 async fn records_of_any_length_can_be_read() {
     let folder = tempfile::tempdir().unwrap();
     let mut config = cluster(folder.path(), 1).remove(0);
-    config.engine = cairnlog_engine::Config::with_segment_bytes(64 << 20);
     let server = start_again(&config).await;
     until("the node leads", || leader(std::slice::from_ref(&server)) == Some(0)).await;
     let mut lengths = vec![3, 400_000, 700_000, 1_200_000, 5, 16 << 20, 16 << 20];
@@ -135,6 +134,7 @@ async fn records_of_any_length_can_be_read() {
 async fn records_before_the_damage_can_be_read() {
     let folder = tempfile::tempdir().unwrap();
     let mut config = cluster(folder.path(), 1).remove(0);
+    // Parity would repair the damage.
     config.engine.parity = false;
     let servers = [start_again(&config).await];
     until("the node leads", || leader(&servers) == Some(0)).await;

@@ -22,6 +22,7 @@ mod example;
 
 /// Makes the test run a node instead. It has the number, the addresses and the folder as JSON.
 const NODE_VARIABLE: &str = "TEST_REPLICATED_KV_NODE";
+/// Small, because a log drops only whole segments.
 const SEGMENT_BYTES: u64 = 256 << 10;
 /// This many values of 4 KB make a checkpoint take about as many appends.
 const LARGE_VALUES: usize = 30;
@@ -40,7 +41,9 @@ fn run_node(description: &str) {
     config.engine.segment_bytes = small.segment_bytes;
     config.engine.batch_bytes_max = small.batch_bytes_max;
     config.engine.fork_reserve_bytes = small.fork_reserve_bytes;
+    // A checkpoint then has many parts.
     config.engine.record_bytes_max = 8 << 10;
+    // A busy machine must cause no election.
     config.heartbeat_interval = Duration::from_millis(100);
     runtime().block_on(example::run_node(config, SEGMENT_BYTES)).unwrap();
 }

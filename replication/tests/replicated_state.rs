@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::{Config, RecordRef, StateMachine};
+use cairnlog_engine::{RecordRef, StateMachine};
 use cairnlog_replication::frontend::{NodeStreams, ReplicatedState, StreamUse};
 use cairnlog_replication::{
     Ack, ClientError, ErrorKind, Server, ServerConfig, StreamAppend, StreamError, StreamInfo,
@@ -74,12 +74,12 @@ impl StateMachine for Text {
     }
 }
 
+fn config_in(folder: &Path) -> ServerConfig {
+    ServerConfig::new(folder.join("log")).with_listen("127.0.0.1:0".parse().unwrap())
+}
+
 async fn start_server(folder: &Path) -> Server {
-    let mut config = ServerConfig::new(folder.join("log"));
-    config.listen = "127.0.0.1:0".parse().unwrap();
-    config.engine = Config::with_segment_bytes(1 << 20);
-    config.engine.record_bytes_max = 2048;
-    Server::start(config).await.unwrap()
+    Server::start(config_in(folder)).await.unwrap()
 }
 
 fn start(streams: &NodeStreams, checkpoint_every_bytes: u64) -> ReplicatedState<Text> {
@@ -126,7 +126,10 @@ async fn only_checkpoint(streams: &NodeStreams, from: u64) -> StreamInfo {
 
 async fn a_late_state_begins_with_a_checkpoint_of_several_parts() {
     let folder = tempfile::tempdir().unwrap();
-    let server = start_server(folder.path()).await;
+    let mut config = config_in(folder.path());
+    // A part of a checkpoint is half as long as the longest record.
+    config.engine.record_bytes_max = 2048;
+    let server = Server::start(config).await.unwrap();
     let streams = server.streams();
     let first = start(&streams, 5 * BLOCK_BYTES);
     let second = start(&streams, NEVER);

@@ -20,6 +20,7 @@ clocked_tests!(
     retention_for_a_stopped_follower_is_bounded,
 );
 
+/// Small, because a log drops only whole segments.
 const SEGMENT_BYTES: u64 = 64 << 10;
 const RECORD_BYTES: usize = 8 << 10;
 
@@ -28,7 +29,6 @@ fn small(folder: &Path, retain_for_followers_bytes: u64) -> Vec<ServerConfig> {
     for config in &mut configs {
         config.engine = Config::with_segment_bytes(SEGMENT_BYTES);
         config.engine.retain_bytes = Some(2 * SEGMENT_BYTES);
-        config.engine.record_bytes_max = RECORD_BYTES;
         config.retain_for_followers_bytes = retain_for_followers_bytes;
     }
     configs

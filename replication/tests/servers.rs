@@ -79,6 +79,7 @@ async fn d13_the_only_copy_needs_every_segment() {
     let folder = tempfile::tempdir().unwrap();
     let mut alone = cluster(folder.path(), 1).remove(0);
     alone.peers.clear();
+    // Each record fills a segment.
     alone.engine = Config::with_segment_bytes(64 << 10);
     let server = start_again(&alone).await;
     until("the node leads", || server.status().is_ready).await;
@@ -308,7 +309,6 @@ async fn two_appenders_with_long_records_share_a_connection() {
     let folder = tempfile::tempdir().unwrap();
     let mut configs = cluster(folder.path(), 1);
     configs[0].peers.clear();
-    configs[0].engine = Config::with_segment_bytes(16 << 20);
     configs[0].engine.record_bytes_max = RECORD_BYTES;
     configs[0].client_memory_bytes = 27 << 20;
     let servers = start_all(&configs).await;

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use cairnlog_engine::Config;
 use cairnlog_replication::wire::request::{Ack, Request, Response, Sequence};
 use cairnlog_replication::wire::streams::StreamPart;
 use cairnlog_replication::{
@@ -376,6 +377,8 @@ async fn a_new_node_gets_the_streams() {
     let folder = tempfile::tempdir().unwrap();
     let mut configs = configs(folder.path(), 3);
     for config in &mut configs {
+        // Retention drops only whole segments.
+        config.engine = Config::with_segment_bytes(1 << 20);
         config.engine.retain_bytes = Some(2 << 20);
     }
     let mut servers = start_cluster(&configs).await;

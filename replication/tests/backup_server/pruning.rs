@@ -25,6 +25,7 @@ const SEGMENT_BYTES: u64 = 64 << 10;
 /// Each log, and the prefix of its streams.
 const LOGS: [(u32, &str); 2] = [(1, "main/"), (2, "debug/")];
 
+/// Deleted records are compacted within seconds: segments fill quickly, and undo ends early.
 fn pruning(folder: &Path, period: Duration) -> ServerConfig {
     let mut config = alone(folder).with_backup_keep_for(period);
     config.engine = Config::with_segment_bytes(SEGMENT_BYTES);

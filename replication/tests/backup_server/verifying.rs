@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use cairnlog_engine::Config;
 use cairnlog_replication::backup::{open_store, read_manifest, verify};
 use cairnlog_replication::events::now_ms;
 
@@ -27,6 +28,8 @@ fn object_names(folder: &Path) -> Vec<String> {
 async fn what_the_log_no_longer_has_is_reported() {
     let folder = tempfile::tempdir().unwrap();
     let mut config = alone(folder.path()).with_backup_verify_interval(INTERVAL);
+    // Retention drops only whole segments.
+    config.engine = Config::with_segment_bytes(1 << 20);
     config.engine.retain_bytes = Some(1 << 20);
     let server = start_again(&config).await;
     let client = client_of(std::slice::from_ref(&server), folder.path()).await;

@@ -12,7 +12,6 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::Config;
 use cairnlog_engine::errors::OpenError;
 use cairnlog_replication::Role;
 use cairnlog_replication::protocol::node_id::NodeId;
@@ -56,7 +55,6 @@ pub(crate) fn cluster(folder: &Path, nodes: u64) -> Vec<ServerConfig> {
         config.listen = *address;
         config.peers = peers.clone();
         config.tls_folder = Some(tls.join(format!("node-{n}")));
-        config.engine = Config::with_segment_bytes(1 << 20);
         config
     };
     (1..=nodes).zip(&addresses).map(config).collect()
@@ -66,6 +64,7 @@ pub(crate) fn cluster(folder: &Path, nodes: u64) -> Vec<ServerConfig> {
 pub(crate) fn electing(folder: &Path, nodes: u64) -> Vec<ServerConfig> {
     let mut configs = cluster(folder, nodes);
     for config in &mut configs {
+        // Tests share the cores. With the default, their stalls would cause elections.
         config.heartbeat_interval = Duration::from_millis(100);
         config.coordination = Coordination::Quorum;
     }

@@ -4,6 +4,7 @@
 # shellcheck source=cli/tests/programs/manual/package.sh
 source "$CLONE/cli/tests/programs/manual/package.sh"
 
+# Small segments give the backup several objects, of which one is damaged below.
 seq 50000 | cairnlog append --dir original --segment-bytes 256KiB
 cairnlog backup --dir original --to /srv/backup
 # Objects are written concurrently, so only their names have the order. Parity would repair a sealed segment.

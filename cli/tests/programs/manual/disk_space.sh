@@ -5,6 +5,7 @@
 source "$CLONE/cli/tests/programs/manual/package.sh"
 on 1
 mount -t tmpfs -o "size=32M,uid=$service_user,gid=$service_user,mode=750" tmpfs /var/lib/cairnlog
+# Segments are small, like the disk. Packing would free space that only the examples should free.
 configure 'segment_bytes = "1MiB"' 'pack = false'
 systemctl start cairnlog
 eventually cairnlog ready
