@@ -2,7 +2,7 @@
 
 use super::{back_up, backup, object, refusal, restore};
 use crate::common::moto::{BUCKET, Moto};
-use crate::common::serving::{eventually, serve_short_segments, text};
+use crate::common::serving::{eventually, serve, serve_directory, text};
 use crate::common::{Scratch, cairnlog, feed};
 use crate::gaps::{KEPT_RECORDS, compact, write_log, write_streams};
 
@@ -29,7 +29,7 @@ fn a_stream_is_restored_from_the_backup_of_a_compacted_server() {
     let url = &*scratch.path().join("backup");
     write_streams(&scratch.log());
     compact(&scratch.log());
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     back_up(&mut node.client("backup"), url);
     let listed = object(&mut backup("list", url), 0);
     let range = &listed["ranges"][0];
@@ -49,7 +49,7 @@ fn a_stream_is_restored_from_the_backup_of_a_compacted_server() {
 
     std::fs::remove_dir_all(restored).unwrap();
     text(restore(restored, url).output().unwrap());
-    let node = serve_short_segments(restored, &[]);
+    let node = serve_directory(restored, &[]);
     let kept = node.client("read").args(["--stream", "kept"]).output().unwrap();
     assert_eq!(text(kept), kept_records());
 }
@@ -61,10 +61,10 @@ fn a_server_sends_the_checkpoint_at_its_horizon() {
     write_log(&scratch.log());
     compact(&scratch.log());
     // The server takes a later checkpoint when it stops.
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     text(feed(&mut node.client("append"), b"later\n"));
     node.stop();
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     back_up(&mut node.client("backup"), url);
     let listed = object(&mut backup("list", url), 0);
     assert!(listed["restorable_after_ms"].as_u64() > Some(0), "{listed}");
@@ -85,7 +85,7 @@ fn a_server_prunes_its_backup() {
     flags.extend(["--backup-keep-for", "1s", "--compact", "on", "--undo-seconds", "1"]);
     // The backup has the dead records before the server can remove them.
     back_up(&mut cairnlog("backup", &scratch.log()), &url);
-    let node = serve_short_segments(&scratch.log(), &flags);
+    let node = serve(&scratch, &flags);
     eventually("the server has compacted the backup", || {
         std::fs::metadata(url.join("compacted.json")).map_err(|error| error.to_string())
     });

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use crate::common::moto::Moto;
 use crate::common::replicas::{Cluster, Loopback, Placement as _};
-use crate::common::serving::{ANY_PORTS, Node, eventually, text};
+use crate::common::serving::{ANY_PORTS, Node, eventually, serve_short_segments, text};
 use crate::common::{
     Running, SEGMENT, Scratch, answer, append, assert_code, bare, cairnlog, complaint, feed,
     lines_of,
@@ -188,7 +188,7 @@ fn text_of(bytes: &[u8]) -> String {
 /// A server on free ports, alone.
 fn serve_command(log: &Path) -> Command {
     let mut serve = cairnlog("serve", log);
-    serve.args(ANY_PORTS).args(SEGMENT);
+    serve.args(ANY_PORTS);
     serve
 }
 
@@ -198,7 +198,8 @@ fn a_server_is_backed_up_and_its_oldest_records_pruned() {
     let log = &*scratch.log();
     let url = &*scratch.path().join("backup");
     for (first, end) in [(1, 20_001), (20_001, 40_001)] {
-        let node = Node::start_ready(&mut serve_command(log));
+        // A prune removes whole segments.
+        let node = serve_short_segments(log, &[]);
         text(feed(&mut node.client("append"), lines_of(first..end).as_bytes()));
         assert_eq!(back_up(&mut node.client("backup"), url), end);
         // The server takes a checkpoint when it stops.
@@ -272,7 +273,7 @@ fn all_logs_of_a_server_have_one_backup() {
 
 #[test]
 fn one_node_of_a_cluster_is_enough() {
-    let cluster = Cluster::automatic(Loopback, &SEGMENT);
+    let cluster = Cluster::automatic(Loopback, &[]);
     cluster.leader();
     let mut append = cluster.client("append", &[1, 2, 3]);
     text(feed(append.args(["--ack", "all"]), lines_of(1..1001).as_bytes()));
@@ -312,6 +313,8 @@ fn a_backup_in_a_bucket_catches_up_after_an_outage() {
     let scratch = Scratch::new();
     let url = format!("s3://{}/one/log", crate::common::moto::BUCKET);
     let mut command = serve_command(&scratch.log());
+    // The backup falls behind by several segments.
+    command.args(SEGMENT);
     let command = command.args(["--backup-to", &url, "--backup-interval-seconds", "1"]);
     let node = Node::start_ready(moto.reached_by(command));
     let append = |first, end| {

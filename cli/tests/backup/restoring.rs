@@ -1,7 +1,7 @@
 //! Restores that cannot give what the user has asked for, and restores into smaller segments.
 
 use super::{back_up, object, read, refusal, restore, serve_command, text_of};
-use crate::common::serving::{Node, text};
+use crate::common::serving::{serve_short_segments, text};
 use crate::common::{Scratch, answer, append, cairnlog, feed, lines_of};
 
 #[test]
@@ -56,7 +56,8 @@ fn a_stream_is_copied_into_small_segments_or_not_at_all() {
         text(feed(&mut command, records.as_bytes()));
     }
     back_up(&mut cairnlog("backup", &scratch.log()), url);
-    let node = Node::start_ready(&mut serve_command(&scratch.path().join("small")));
+    // The long record fits into no segment of this server.
+    let node = serve_short_segments(&scratch.path().join("small"), &[]);
     let copy = |stream: &str| {
         let mut command = restore(&scratch.path().join("restored"), url);
         command.args(["--server", &node.quic, "--stream", stream, "--as", stream]);

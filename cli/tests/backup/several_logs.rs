@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::{backup, object, refusal, restore, serve_command, text_of};
 use crate::common::replicas::{Cluster, Loopback};
-use crate::common::serving::{Node, eventually, text};
-use crate::common::{SEGMENT, Scratch, answer, assert_code, cairnlog, feed, lines_of};
+use crate::common::serving::{Node, eventually, serve_short_segments, text};
+use crate::common::{Scratch, answer, assert_code, cairnlog, feed, lines_of};
 
 fn start(directory: &Path) -> Node {
     Node::start_ready(&mut serve_command(directory))
@@ -237,7 +237,8 @@ fn a_restored_log_keeps_its_old_records() {
     const RECORDS: u64 = 30_000;
     let scratch = Scratch::new();
     let url = &*scratch.path().join("backup");
-    let node = start(&scratch.log());
+    // Retention removes only sealed segments.
+    let node = serve_short_segments(&scratch.log(), &[]);
     add_log(&node, "2", "audit/", &["--retain-seconds", "1d"]);
     fill(&node, "audit/a", RECORDS);
     node.stop();
@@ -247,10 +248,10 @@ fn a_restored_log_keeps_its_old_records() {
     let said = text_of(&restore(&restored, url).output().unwrap().stderr);
     assert!(said.contains("stream resume-expiry"), "{said}");
     // The pause also survives the checkpoint of a restart.
-    let node = start(&restored);
+    let node = serve_short_segments(&restored, &[]);
     fill(&node, "audit/b", 1);
     node.stop();
-    let node = start(&restored);
+    let node = serve_short_segments(&restored, &[]);
     let limited = node.client("log set 2 --retain-seconds 1s --confirm").output().unwrap();
     assert_code(&limited, 0);
     let said = text_of(&limited.stderr);
@@ -285,7 +286,8 @@ fn a_restore_pauses_the_age_limit_of_the_server() {
         let found = status.pointer(pointer).and_then(Value::as_u64);
         if found > Some(lsn) { Ok(()) } else { Err(status.to_string()) }
     };
-    let node = Node::start_ready(serve_command(&scratch.log()).args(["--retain-seconds", "1d"]));
+    // Retention removes only sealed segments.
+    let node = serve_short_segments(&scratch.log(), &["--retain-seconds", "1d"]);
     answer(node.client("stream create").arg("audit"));
     eventually("the log notes that records expire", || exceeds(&node, "/end_lsn", 2));
     fill(&node, "audit", RECORDS);
@@ -294,7 +296,7 @@ fn a_restore_pauses_the_age_limit_of_the_server() {
 
     let restored = scratch.path().join("restored");
     assert!(restore(&restored, url).output().unwrap().status.success());
-    let node = Node::start_ready(serve_command(&restored).args(["--retain-seconds", "1"]));
+    let node = serve_short_segments(&restored, &["--retain-seconds", "1"]);
     node.wait_for_log(&[" warn expiry_paused: "]);
     // A new log with the same limit and younger records shows when the limit takes effect.
     add_log(&node, "2", "fresh/", &["--retain-seconds", "1"]);
@@ -354,7 +356,7 @@ fn a_lost_log_is_restored_alone() {
 #[test]
 #[ignore = "slow"]
 fn a_cluster_gets_a_lost_log_back_from_the_backup() {
-    let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
+    let mut cluster = Cluster::automatic(Loopback, &[]);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     cluster.add_log(2, "eu/");
     let mut append = cluster.client("append", &[1, 2, 3]);

@@ -22,7 +22,7 @@ struct Place {
 impl Place {
     fn new() -> Place {
         let scratch = Scratch::new();
-        let node = serve_directory(&scratch.path().join("server"), &["--segment-bytes", "4MiB"]);
+        let node = serve_directory(&scratch.path().join("server"), &[]);
         Place { node, scratch }
     }
 

@@ -9,6 +9,7 @@ use crate::common::mounted::{Mounted, free_bytes};
 use crate::common::serving::{Node, eventually, serve_directory, text};
 use crate::common::{Random, Scratch, answer, assert_code, cairnlog, feed};
 
+/// The small disks hold many segments of this size.
 const SEGMENTS: [&str; 2] = ["--segment-bytes", "256KiB"];
 
 /// Lines of about 1,000 bytes that compress to about half.

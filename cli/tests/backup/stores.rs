@@ -4,9 +4,9 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::{back_up, backup, object, refusal, serve_command};
+use super::{back_up, backup, object, refusal};
 use crate::common::moto::{BUCKET, Moto};
-use crate::common::serving::{Node, text};
+use crate::common::serving::{serve_short_segments, text};
 use crate::common::{Scratch, append, cairnlog, feed, lines_of};
 
 #[test]
@@ -22,7 +22,8 @@ fn prune_needs_no_bulk_deletion() {
         head.starts_with("POST").then_some("NotImplemented")
     });
     for _ in 0..2 {
-        let node = Node::start_ready(&mut serve_command(&scratch.log()));
+        // A prune removes whole segments.
+        let node = serve_short_segments(&scratch.log(), &[]);
         text(feed(&mut node.client("append"), lines_of(0..15_000).as_bytes()));
         // The server takes a checkpoint when it stops.
         node.stop();

@@ -6,7 +6,7 @@ use std::process::Output;
 use crate::common::releases::release_of_format_8;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{eventually, serve, text};
-use crate::common::{SEGMENT, Scratch, assert_code, complaint};
+use crate::common::{Scratch, assert_code, complaint};
 
 fn can_stop(cluster: &Cluster<Loopback>, arguments: &str, servers: &[usize]) -> Output {
     cluster.client(&format!("can-stop {arguments}"), servers).output().unwrap()
@@ -27,7 +27,7 @@ fn waiting_does_not_help_the_only_node_or_an_unknown_one() {
 #[test]
 #[ignore = "slow"]
 fn a_replica_and_the_witness_cannot_both_be_stopped() {
-    let mut cluster = Cluster::automatic(Loopback, &[&SEGMENT[..], &["--witness", "3"]].concat());
+    let mut cluster = Cluster::automatic(Loopback, &["--witness", "3"]);
     cluster.add_log(2, "log-2/");
     for node_id in 1..=3 {
         text(can_stop(&cluster, &format!("{node_id} --wait 1m"), &[1, 2]));
@@ -43,8 +43,8 @@ fn a_replica_and_the_witness_cannot_both_be_stopped() {
 #[test]
 #[ignore = "slow"]
 fn acknowledgements_from_one_disk_are_no_way_to_continue() {
-    let flags = [&SEGMENT[..], &["--degrade-after-ms", "500"]].concat();
-    let mut cluster = Cluster::manual(Loopback, &flags);
+    // This setting is for manual coordination.
+    let mut cluster = Cluster::manual(Loopback, &["--degrade-after-ms", "500"]);
     cluster.kill(3);
     eventually("a leader that needs node 2", || {
         let without = cluster.status(1)["survival"]["without"].take();
@@ -56,7 +56,7 @@ fn acknowledgements_from_one_disk_are_no_way_to_continue() {
 #[test]
 #[ignore = "deep: needs release 0.1.3"]
 fn nodes_without_predictions_must_be_ready() {
-    let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
+    let mut cluster = Cluster::prepared(Loopback, &[]);
     cluster.programs.insert(1, release_of_format_8());
     cluster.start_all();
     cluster.leader();

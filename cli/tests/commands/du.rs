@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::common::mounted::{Mounted, free_bytes};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{eventually, serve_directory, serve_short_segments, text};
-use crate::common::{SEGMENT, Scratch, answer, assert_code, cairnlog, contents, feed};
+use crate::common::{NO_PACKING, SEGMENT, Scratch, answer, assert_code, cairnlog, contents, feed};
 
 /// Appends records of 1,000 bytes.
 fn fill(append: &mut Command, stream: &str, records: usize) {
@@ -22,6 +22,7 @@ fn report(du: &mut Command) -> Value {
 #[test]
 fn a_deletion_shows_at_once_with_its_holder_and_the_cure() {
     let scratch = Scratch::new();
+    // A stream is a holder only if it keeps sealed segments.
     let node = serve_short_segments(&scratch.log(), &[]);
     assert!(text(node.client("du").output().unwrap()).starts_with("no streams\n"));
     for (stream, records) in [("audit", 1), ("t", 2), ("t~1", 3), ("chat/a", 300), ("chat/b", 4)] {
@@ -87,6 +88,7 @@ fn the_command_for_a_directory_frees_its_dead_records() {
 
 #[test]
 fn one_address_shows_all_nodes_and_logs_also_without_a_quorum() {
+    // `du` names a command only for dead records in sealed segments.
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
     fill(&mut cluster.client("append", &[1, 2, 3]), "shop/old", 1);
     fill(&mut cluster.client("append", &[1, 2, 3]), "gone", 200);
@@ -119,7 +121,8 @@ fn one_address_shows_all_nodes_and_logs_also_without_a_quorum() {
 fn a_filling_disk_is_a_problem_while_appends_still_work() {
     let scratch = Scratch::new();
     let disk = Mounted::in_memory(scratch.path(), 32 << 20);
-    let flags = ["--segment-bytes", "1MiB", "--pack", "off"];
+    // Fixed, uncompressed segments fill the small disk.
+    let flags = [["--segment-bytes", "1MiB"], NO_PACKING].concat();
     let node = serve_directory(&disk.folder().join("log"), &flags);
     assert!(!node.status().contains("disk_low"));
     while free_bytes(disk.folder()) > 6 << 20 {

@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 
 use crate::common::serving::{ANY_PORTS, Node, eventually, serve, serve_short_segments};
 use crate::common::{
-    SEGMENT, Scratch, answer, assert_code, bare, cairnlog, complaint, feed, lines_of,
+    NO_PACKING, SEGMENT, Scratch, answer, assert_code, bare, cairnlog, complaint, feed, lines_of,
 };
 use serde_json::Value;
 
@@ -209,6 +209,7 @@ fn a_bad_line_costs_no_other_one(place: &[&str]) {
 #[test]
 fn a_late_bad_line_keeps_the_order() {
     let scratch = Scratch::new();
+    // Short segments limit the size of a batch.
     let node = serve_short_segments(&scratch.log(), &[]);
     let place = ["--server", &node.quic];
     answer(stream("create", "app", &place).args(["--content-type", "application/json"]));
@@ -239,7 +240,7 @@ fn bench_appends_to_a_stream() {
     let flags = ["--stream", "load", "--in-flight", "8", "--record-bytes", "9", "--seconds", "0.1"];
     assert!(refused(cairnlog("bench", &scratch.log()).args(flags), 2).contains("--server"));
 
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     let place = ["--server", &node.quic];
     assert_code(&on("bench", &place).args(flags).output().unwrap(), 0);
     let first = answer(on("read", &place).args(["--stream", "load", "--count", "1"]));
@@ -264,7 +265,7 @@ fn a_directory_has_streams() {
 #[test]
 fn a_server_has_streams_and_gets_some_back() {
     let scratch = Scratch::new();
-    let start = || serve_short_segments(&scratch.log(), &[]);
+    let start = || serve(&scratch, &[]);
     let node = start();
     streams_work(&["--server", &node.quic]);
     // An empty range needs no answer.
@@ -344,7 +345,8 @@ fn exactly_one_stream_comes_back() {
 fn a_limit_on_disk_is_named_when_it_removes_records() {
     let scratch = Scratch::new();
     let mut serve = cairnlog("serve", &scratch.log());
-    serve.env("CAIRNLOG_RETAIN_DISK_BYTES", "512KiB").args(["--pack", "off"]);
+    // Retention removes only sealed segments, and packed ones could stay below the limit.
+    serve.env("CAIRNLOG_RETAIN_DISK_BYTES", "512KiB").args(NO_PACKING);
     let node = Node::start_ready(serve.args(ANY_PORTS).args(SEGMENT));
     let place = ["--server", &*node.quic];
     answer(&mut stream("create", "books", &[&place[..], &["--keep-for", "2d"]].concat()));
@@ -360,6 +362,7 @@ fn a_server_warns_of_records_that_are_removed_early() {
     let scratch = Scratch::new();
     let mut serve = cairnlog("serve", &scratch.log());
     let limits = ["--retain-seconds", "60", "--retain-bytes", "256KiB"];
+    // Retention removes only sealed segments.
     let node = Node::start_ready(serve.args(ANY_PORTS).args(SEGMENT).args(limits));
     let place = ["--server", &*node.quic];
     for (name, seconds) in [("short", "59"), ("books", "2d")] {
@@ -534,6 +537,7 @@ fn a_trim_writes_its_checkpoints_on_request() {
 fn expired_chats_free_their_space() {
     let scratch = Scratch::new();
     let mut serve = cairnlog("serve", &scratch.log());
+    // Only sealed segments are dropped.
     let node = Node::start_ready(serve.args(ANY_PORTS).args(SEGMENT).args(["--undo-seconds", "1"]));
     let place = ["--server", &node.quic];
     answer(&mut stream("create", "clock", &place));
@@ -558,7 +562,7 @@ fn expired_chats_free_their_space() {
 #[test]
 fn a_folder_gets_a_log_of_its_own() {
     let scratch = Scratch::new();
-    let start = || serve_short_segments(&scratch.log(), &[]);
+    let start = || serve(&scratch, &[]);
     let node = start();
     let log = |node: &Node, args: &[&str]| {
         let mut log = bare("log");

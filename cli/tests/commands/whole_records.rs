@@ -150,6 +150,7 @@ fn a_copy_through_json_is_exact() {
 #[test]
 fn a_line_may_be_longer_than_its_record() {
     let scratch = Scratch::new();
+    // Short segments lower the limit on the size of a record.
     let node = serve_directory(&scratch.log(), &SEGMENT);
     let place = Place::server(&node);
     let escaped = json!({"key": "k", "data": "\u{1}".repeat(20_000)});
@@ -447,6 +448,7 @@ fn commands_leave_out_reserved_streams() {
 #[ignore = "slow"]
 fn json_lines_keep_their_order_with_many_batches_in_flight() {
     let scratch = Scratch::new();
+    // Short segments limit the size of a batch.
     let node = serve_directory(&scratch.log(), &SEGMENT);
     let place = Place::server(&node);
     place.print("stream create events --content-type application/json");

@@ -9,8 +9,11 @@ use super::search::search;
 use super::{ALL, CUSTOMER, MARKER, PATIENT, append_to, interleave, printed, read, records};
 use crate::common::mounted::Mounted;
 use crate::common::replicas::{Cluster, Loopback, logs_of};
-use crate::common::serving::{Node, eventually, serve_directory, serve_short_segments};
-use crate::common::{Scratch, answer, assert_code, cairnlog, complaint, feed};
+use crate::common::serving::{Node, eventually, serve, serve_short_segments};
+use crate::common::{NO_PACKING, Scratch, answer, assert_code, cairnlog, complaint, feed};
+
+/// For tests that count freed bytes. They need sealed segments that compression has not shrunk.
+const SHRINKABLE: [[&str; 2]; 2] = [["--segment-bytes", "256KiB"], NO_PACKING];
 
 #[test]
 fn compact_keeps_the_undo_window_and_then_frees_space() {
@@ -64,7 +67,7 @@ fn other_commands_do_not_compact() {
 #[test]
 fn compact_refuses_a_server_and_a_log_without_streams() {
     let scratch = Scratch::new();
-    serve_short_segments(&scratch.log(), &[]).stop();
+    serve(&scratch, &[]).stop();
     let refused = cairnlog("compact", &scratch.log()).output().unwrap();
     assert_code(&refused, 2);
     assert!(complaint(&refused).contains("Start it with `--compact on`"), "{refused:?}");
@@ -84,7 +87,7 @@ fn compact_frees_all_nodes_now_and_keeps_the_restore_points() {
     let backup = scratch.path().join("backup");
     let mut flags =
         vec!["--backup-to", backup.to_str().unwrap(), "--backup-interval-seconds", "3600"];
-    flags.extend(["--segment-bytes", "256KiB", "--pack", "off"]);
+    flags.extend(SHRINKABLE.concat());
     let mut cluster = Cluster::automatic(Loopback, &flags);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     let orders = records("an order", 10);
@@ -129,6 +132,7 @@ fn compact_stays_off_while_the_backup_fails() {
     let scratch = Scratch::new();
     let backup = scratch.path().join("backup");
     let flags = ["--backup-to", backup.to_str().unwrap(), "--backup-interval-seconds", "3600"];
+    // Compaction waits for the backup of sealed segments.
     let node = serve_short_segments(&scratch.log(), &flags);
     let status = || serde_json::from_str::<Value>(&node.status()).unwrap();
     eventually("the first copy and its verification", || match status() {
@@ -163,7 +167,7 @@ fn compact_stays_off_while_the_backup_fails() {
 #[test]
 fn compact_covers_all_logs_and_those_that_are_added_later() {
     let scratch = Scratch::new();
-    let node = serve_directory(&scratch.log(), &["--segment-bytes", "256KiB", "--pack", "off"]);
+    let node = serve(&scratch, &SHRINKABLE.concat());
     let wait_for_compaction = |expected: &[bool]| {
         eventually("compaction in the expected logs", || {
             let status: Value = serde_json::from_str(&node.status()).unwrap();
@@ -199,6 +203,7 @@ fn compact_frees_full_disks_of_unequal_size() {
     let scratches = [Scratch::new(), Scratch::new(), Scratch::new()];
     let disks = [(0, 18 << 20), (1, 18 << 20), (2, 12 << 20)]
         .map(|(index, bytes): (usize, u64)| Mounted::in_memory(scratches[index].path(), bytes));
+    // Fixed, uncompressed segments fill the small disks. Node 1 must lead although it is full.
     // With parity, the speed of the scrub would decide how many segments fit.
     let flags =
         ["--segment-bytes", "1MiB", "--coordination", "manual", "--pack", "off", "--parity", "off"];

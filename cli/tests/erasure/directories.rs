@@ -144,6 +144,7 @@ fn a_stopped_server_is_erased_in_all_logs() {
 #[test]
 #[ignore = "slow"]
 fn a_replica_is_not_erased_without_its_cluster() {
+    // Node 2 must stop as a follower, and node 1 as the leader.
     let mut cluster = Cluster::manual(Loopback, &[]);
     append_to(cluster.client("append", &ALL), CUSTOMER, MARKER);
     cluster.wait_until_equal(1);

@@ -14,8 +14,8 @@ use super::{
     ALL, CUSTOMER, FORKS_TOO, MARKER, PATIENT, append_to, assert_erased, compacting_cluster,
     printed, read, records, wait_for_compaction,
 };
-use crate::common::serving::{Node, eventually, serve_short_segments};
-use crate::common::{Running, Scratch, answer, assert_code, cairnlog};
+use crate::common::serving::{Node, eventually, serve, serve_directory};
+use crate::common::{Running, SEGMENT, Scratch, answer, assert_code, cairnlog};
 
 /// Appends pairs of another key's record and the customer's, and returns the bodies of the former.
 fn fill(mut append: Command, stream: &str, pairs: usize) -> String {
@@ -99,8 +99,9 @@ fn a_key_leaves_all_partitions_on_all_nodes_and_in_the_backup() {
     let scratch = Scratch::new();
     let backup = scratch.path().join("backup");
     let url = backup.to_str().unwrap();
+    // With `--pack on`, the backup is compressed too.
     let flags = ["--backup-to", url, "--backup-interval-seconds", "1", "--pack", "on"];
-    let cluster = compacting_cluster(&flags);
+    let cluster = compacting_cluster(&[&flags[..], &SEGMENT].concat());
     cluster.add_log(2, "eu/");
     wait_for_compaction(&cluster, 2);
     answer(cluster.client("topic create", &ALL).args(["eu.shop", "--partitions", "3"]));
@@ -131,7 +132,7 @@ fn a_key_leaves_all_partitions_on_all_nodes_and_in_the_backup() {
 #[test]
 #[ignore = "slow"]
 fn the_next_leader_continues_a_removal() {
-    let mut cluster = compacting_cluster(&[]);
+    let mut cluster = compacting_cluster(&SEGMENT);
     let kept = fill(cluster.client("append", &ALL), "shop", 5100);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let mut config = ClientConfig::new(&cluster.addresses);
@@ -165,7 +166,7 @@ fn the_next_leader_continues_a_removal() {
 #[ignore = "slow"]
 fn the_next_command_needs_no_key() {
     let scratch = Scratch::new();
-    let node = serve_short_segments(&scratch.log(), &["--compact", "on"]);
+    let node = serve(&scratch, &["--compact", "on"]);
     fill(node.client("append"), "shop", 10);
     answer(node.client("stream commit-log").args(["--consumer", "audit", "--next", "1"]));
     let flags = ["shop", "--key", CUSTOMER, "--confirm", "--timeout", "1"];
@@ -181,7 +182,7 @@ fn the_next_command_needs_no_key() {
 fn the_preview_of_a_directory_counts_in_all_partitions() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
-    let node = serve_short_segments(log, &[]);
+    let node = serve_directory(log, &[]);
     answer(node.client("topic create shop").args(["--partitions", "2"]));
     fill(node.client("append"), "shop", 3);
     fill(node.client("append"), "shop~1", 4);
@@ -197,7 +198,7 @@ fn the_preview_of_a_directory_counts_in_all_partitions() {
 #[test]
 fn an_unset_variable_erases_nothing() {
     let scratch = Scratch::new();
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     append_to(node.client("append --input-format json"), "shop", r#"{"key":"","data":"stays"}"#);
     for command in ["stream erase", "topic erase"] {
         for flag in ["--key", "--key-base64"] {
@@ -237,7 +238,7 @@ fn a_new_record_that_is_trimmed_unchecked_fails_the_erasure() {
 /// While an erasure waits, the topic grows, and `change` appends a record with the key.
 fn assert_fails_after(expected: &str, change: impl FnOnce(&Node)) {
     let scratch = Scratch::new();
-    let node = serve_short_segments(&scratch.log(), &["--compact", "on"]);
+    let node = serve(&scratch, &["--compact", "on"]);
     let kept = fill(node.client("append"), "shop", 10);
     // The erasure waits for this consumer.
     answer(node.client("stream commit-log").args(["--consumer", "audit", "--next", "1"]));

@@ -14,7 +14,7 @@ use super::repeating::next_command;
 use super::search::search;
 use super::{ALL, CUSTOMER, MARKER, PATIENT, append_to, assert_erased, printed, read};
 use crate::common::replicas::{Cluster, Loopback};
-use crate::common::serving::{Node, eventually, serve_short_segments};
+use crate::common::serving::{Node, eventually, serve, serve_directory};
 use crate::common::{Scratch, answer, cairnlog};
 
 /// A log that commands reach through its server, if it has one.
@@ -38,7 +38,7 @@ fn without_and_with_a_server(write: fn(&Path), test: impl Fn(&Target)) {
         let scratch = Scratch::new();
         let directory = scratch.log();
         write(&directory);
-        let server = has_server.then(|| serve_short_segments(&directory, &[]));
+        let server = has_server.then(|| serve_directory(&directory, &[]));
         test(&Target { directory, server });
     }
 }
@@ -102,7 +102,7 @@ fn partitions_are_listed_after_the_first_is_gone() {
 fn the_backup_of_the_leader_cannot_be_skipped() {
     let scratch = Scratch::new();
     let backup = serve_with_backup(&scratch, "present");
-    let node = serve_short_segments(&scratch.log(), &["--backup-to", &backup]);
+    let node = serve(&scratch, &["--backup-to", &backup]);
     let mut erase = node.client("stream erase");
     printed(erase.args([CUSTOMER, "--skip-backup", &format!("{backup}/")]).args(PATIENT), 1);
     assert_eq!(read(node.client("read"), CUSTOMER).trim_end(), MARKER);
@@ -120,7 +120,7 @@ fn check_backup(directory: &Path, backup: &str) -> Result<(), String> {
 fn serve_with_backup(scratch: &Scratch, name: &str) -> String {
     let backup = scratch.path().join(name).display().to_string();
     let flags = ["--backup-to", &backup, "--backup-interval-seconds", "1"];
-    let node = serve_short_segments(&scratch.log(), &flags);
+    let node = serve(&scratch, &flags);
     append_to(node.client("append"), CUSTOMER, MARKER);
     eventually("a remembered backup", || check_backup(&scratch.log(), &backup));
     node.stop();
@@ -133,7 +133,7 @@ fn remembered_backups_are_listed_until_they_are_named() {
     for is_running in [false, true] {
         let scratch = Scratch::new();
         let [spring, summer] = ["spring", "summer"].map(|name| serve_with_backup(&scratch, name));
-        let node = serve_short_segments(&scratch.log(), &[]);
+        let node = serve(&scratch, &[]);
         answer(node.client("log add").args(["--prefix", "eu/", "--confirm", "2"]));
         let mut erase = node.client("stream erase");
         if !is_running {
@@ -197,7 +197,7 @@ fn a_backup_that_only_a_follower_remembers_is_listed() {
 #[ignore = "slow"]
 fn a_server_trims_before_it_erases() {
     let scratch = Scratch::new();
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     answer(&mut node.client("stream create clicks --keep-for 1s"));
     for _ in 0..3 {
         append_to(node.client("append"), "clicks", MARKER);

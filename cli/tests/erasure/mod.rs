@@ -1,4 +1,7 @@
 //! `stream erase` on running servers. The modules test it in directories, and `compact`.
+//!
+//! Short segments spread the records of a test over many files. The search for erased text also
+//! reads compressed files.
 
 mod compact;
 mod directories;
@@ -22,8 +25,10 @@ use serde_json::{Value, json};
 use self::search::search;
 use crate::common::mounted::Mounted;
 use crate::common::replicas::{Cluster, Loopback, logs_of};
-use crate::common::serving::{Node, eventually, serve_directory, serve_short_segments, text};
-use crate::common::{SEGMENT, Scratch, answer, assert_code, cairnlog, complaint, feed};
+use crate::common::serving::{
+    Node, eventually, serve, serve_directory, serve_short_segments, text,
+};
+use crate::common::{NO_PACKING, SEGMENT, Scratch, answer, assert_code, cairnlog, complaint, feed};
 
 /// In every record of the customer.
 const MARKER: &str = "MARKER-7f3a-Ann-Smith";
@@ -120,7 +125,7 @@ fn compaction_has_the_priority_of_the_server() {
 
 /// A cluster in which every node has turned compaction on.
 fn compacting_cluster(flags: &[&str]) -> Cluster<Loopback> {
-    let cluster = Cluster::automatic(Loopback, &[flags, &SEGMENT, &["--compact", "on"]].concat());
+    let cluster = Cluster::automatic(Loopback, &[flags, &["--compact", "on"]].concat());
     cluster.nodes.values().for_each(Node::wait_until_ready);
     wait_for_compaction(&cluster, 1);
     cluster
@@ -204,10 +209,11 @@ fn a_marker_leaves_every_file_of_a_cluster_and_its_backup() {
     let mut flags = vec!["--backup-to", backup.to_str().unwrap(), "--backup-interval-seconds", "1"];
     flags.extend(["--undo-seconds", "1", "--heartbeat-ms", "100"]);
     flags.extend(SEGMENT);
-    let mut cluster = Cluster::automatic(Loopback, &flags);
+    let mut cluster = Cluster::prepared(Loopback, &flags);
+    // Packed and compacted files are not reused, so both begin only with the fork.
+    ALL.into_iter().for_each(|number| cluster.start_with(number, &NO_PACKING));
     cluster.add_log(2, "eu/");
 
-    // Packed and compacted files are not reused, so both begin afterwards.
     let mut orders = reuse_files(&cluster);
     make_fork(&mut cluster);
     wait_for_compaction(&cluster, 2);
@@ -266,7 +272,7 @@ fn a_marker_leaves_every_file_of_a_cluster_and_its_backup() {
 #[test]
 #[ignore = "slow"]
 fn a_node_that_is_down_erases_later() {
-    let mut cluster = compacting_cluster(&[]);
+    let mut cluster = compacting_cluster(&SEGMENT);
     let orders = interleave(|| cluster.client("append", &ALL), CUSTOMER, "orders");
     cluster.wait_until_equal(cluster.leader());
     cluster.kill(3);
@@ -326,7 +332,7 @@ fn an_erasure_waits_for_a_consumer_across_a_failover() {
 #[test]
 fn a_mistyped_name_erases_nothing() {
     let scratch = Scratch::new();
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     answer(node.client("log add").args(["--prefix", "eu/", "--confirm", "2"]));
     append_to(node.client("append"), CUSTOMER, MARKER);
     let erase = |args: &[&str]| node.client("stream erase").args(args).output().unwrap();
@@ -354,7 +360,8 @@ fn a_server_erases_on_a_full_disk() {
     let scratch = Scratch::new();
     let mounted = Mounted::in_memory(scratch.path(), 8 << 20);
     let log = mounted.folder().join("log");
-    let node = serve_directory(&log, &["--segment-bytes", "1MiB", "--pack", "off"]);
+    // Fixed, uncompressed segments fill the small disk.
+    let node = serve_directory(&log, &[["--segment-bytes", "1MiB"], NO_PACKING].concat());
     let orders = interleave(|| node.client("append"), CUSTOMER, "orders");
     // The lines fit into the pipe. The timeout applies only once that is closed.
     let lines = records(&MARKER.repeat(100), 400);
@@ -375,7 +382,7 @@ fn a_server_erases_on_a_full_disk() {
 #[test]
 fn a_branch_is_named_until_it_is_deleted() {
     let scratch = Scratch::new();
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     append_to(node.client("append"), CUSTOMER, MARKER);
     with_client(&node, async |client| {
         for (branch, source) in [("draft", CUSTOMER), ("copy", "draft")] {
@@ -400,7 +407,7 @@ fn a_branch_is_named_until_it_is_deleted() {
 #[test]
 fn settings_that_prevent_an_erasure_are_named() {
     let scratch = Scratch::new();
-    let node = serve_short_segments(&scratch.log(), &["--level-max", "5", "--compact", "true"]);
+    let node = serve(&scratch, &["--level-max", "5", "--compact", "true"]);
     append_to(node.client("append"), CUSTOMER, MARKER);
     let reason = "compaction and erasure need format level 6, but `level_max` is 5";
     let lines = printed(node.client("stream erase").arg(CUSTOMER).args(PATIENT), 1);
@@ -408,7 +415,7 @@ fn settings_that_prevent_an_erasure_are_named() {
     node.wait_for_log(&["warning", "`compact` is set", reason]);
     node.stop();
 
-    let node = serve_short_segments(&scratch.log(), &["--level-max", "6", "--compact", "false"]);
+    let node = serve(&scratch, &["--level-max", "6", "--compact", "false"]);
     let lines = printed(node.client("stream erase").args(PATIENT), 1);
     assert!(lines.starts_with("node 1   not erased: compaction is paused"), "{lines}");
     assert_ne!(search(&scratch.log(), MARKER), []);
@@ -417,13 +424,13 @@ fn settings_that_prevent_an_erasure_are_named() {
 #[test]
 fn copies_stay_without_an_erasure() {
     let scratch = Scratch::new();
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     append_to(node.client("append"), "orders", "one");
     append_to(node.client("append"), "orders", MARKER);
     node.stop();
     answer(cairnlog("rollback", &scratch.log()).args(["--to-lsn", "3"]));
 
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     append_to(node.client("append"), "orders", "two");
     with_client(&node, async |client| {
         let early = client.erasure_of(&node.quic, Lsn::MAX, Copies::Delete).await.unwrap();

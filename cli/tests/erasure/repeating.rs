@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::search::search;
 use super::{CUSTOMER, MARKER, PATIENT, append_to, assert_erased, interleave, printed, read};
-use crate::common::serving::{eventually, serve_short_segments};
+use crate::common::serving::{eventually, serve, serve_short_segments};
 use crate::common::{Scratch, answer, assert_code, bare, cairnlog};
 
 /// The command in the last line of a report, with time for a slow machine.
@@ -27,7 +27,7 @@ fn next_command_within(report: &str, seconds: &str) -> Command {
 #[ignore = "slow"]
 fn the_next_command_confirms_an_erasure_in_a_busy_log() {
     let scratch = Scratch::new();
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     answer(node.client("log add").args(["--prefix", "eu/", "--confirm", "2"]));
     append_to(node.client("append"), "eu/orders", "one");
     append_to(node.client("append"), CUSTOMER, MARKER);
@@ -83,7 +83,7 @@ fn the_next_command_fails_while_a_branch_keeps_records() {
     for has_server in [false, true] {
         let scratch = Scratch::new();
         write_branches(&scratch);
-        let node = has_server.then(|| serve_short_segments(&scratch.log(), &[]));
+        let node = has_server.then(|| serve(&scratch, &[]));
         let command = |name| match &node {
             Some(node) => node.client(name),
             None => cairnlog(name, &scratch.log()),

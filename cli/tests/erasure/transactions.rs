@@ -2,13 +2,13 @@
 
 use super::search::search;
 use super::{CUSTOMER, MARKER, PATIENT, assert_erased, printed};
-use crate::common::serving::{Node, serve_short_segments};
+use crate::common::serving::{Node, serve};
 use crate::common::{Scratch, answer, assert_code};
 use crate::kafka::client::Connection;
 use crate::kafka::transactions::producer::{Producer, read_committed};
 
 fn start(scratch: &Scratch) -> (Node, Producer) {
-    let node = serve_short_segments(&scratch.log(), &["--kafka", "127.0.0.1:0"]);
+    let node = serve(&scratch, &["--kafka", "127.0.0.1:0"]);
     assert_eq!(Connection::to(&node).create("a", 1, &[]), 0);
     let producer = Producer::init(&node, "shop");
     (node, producer)

@@ -7,17 +7,20 @@ use std::time::Duration;
 use crate::common::load::{Load, check, rate};
 use crate::common::replicas::{Cluster, Loopback, newest_batches};
 use crate::common::serving::{ANY_PORTS, Node, eventually, text};
-use crate::common::{answer, assert_code, bare, cairnlog, feed};
+use crate::common::{NO_PACKING, SEGMENT, answer, assert_code, bare, cairnlog, feed};
 use crate::fuse::backend::Backend;
 use crate::fuse::faults::{Faults, Unreadable};
 use crate::fuse::filesystem::Way;
 use crate::fuse::mount::{Mount, under_each_driver};
 use crate::fuse::store::Store;
 
+/// Fixed segments fill a small disk, and no compression makes room again.
+const FILLING: [[&str; 2]; 2] = [SEGMENT, NO_PACKING];
+
 /// Three nodes. The log of node 1 is on this file system. On a busy machine, short heartbeats would
 /// come too late, and another node would lead before the fault has an effect.
-fn cluster_on(mount: &Mount, backend: Backend) -> Cluster<Loopback> {
-    let flags = ["--segment-bytes", "64KiB", "--heartbeat-ms", "200", "--backend", backend.flag()];
+fn cluster_on(mount: &Mount, backend: Backend, flags: &[&str]) -> Cluster<Loopback> {
+    let flags = [flags, &["--heartbeat-ms", "200", "--backend", backend.flag()]].concat();
     let mut cluster = Cluster::prepared(Loopback, &flags);
     std::os::unix::fs::symlink(mount.log(), cluster.directory(1)).unwrap();
     std::fs::create_dir(mount.log()).unwrap();
@@ -27,10 +30,10 @@ fn cluster_on(mount: &Mount, backend: Backend) -> Cluster<Loopback> {
 
 /// Node 1 leads until its disk has this fault. It must report the event `said`, and another node
 /// must lead. Appends go on, and acknowledged records are kept.
-fn is_replaced_with(fault: impl Fn(&Mount), said: &str) {
+fn is_replaced_with(fault: impl Fn(&Mount), said: &str, flags: &[&str]) {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
-        let cluster = cluster_on(&mount, backend);
+        let cluster = cluster_on(&mount, backend, flags);
         cluster.promote(1);
         let load = Load::start(cluster.client("append", &[1, 2, 3]));
         cluster.wait_for_records(1, 200);
@@ -54,7 +57,7 @@ fn is_replaced_with(fault: impl Fn(&Mount), said: &str) {
 #[ignore = "needs root and FUSE"]
 fn d5_a_leader_on_a_full_disk_is_replaced() {
     let fault = |mount: &Mount| mount.device.faults(|faults| faults.bytes_max = Some(1 << 20));
-    is_replaced_with(fault, " warn hands_over: ");
+    is_replaced_with(fault, " warn hands_over: ", &FILLING.concat());
 }
 
 #[test]
@@ -62,7 +65,7 @@ fn d5_a_leader_on_a_full_disk_is_replaced() {
 fn d18_a_leader_on_a_slow_disk_is_replaced() {
     let delay = Duration::from_millis(300);
     let fault = |mount: &Mount| mount.device.faults(|faults| faults.delay = Some(delay));
-    is_replaced_with(fault, " warn hands_over: ");
+    is_replaced_with(fault, " warn hands_over: ", &[]);
 }
 
 /// A follower with a full disk hears its leader but stores no records. Its readers are sent to
@@ -72,7 +75,7 @@ fn d18_a_leader_on_a_slow_disk_is_replaced() {
 fn d5_a_reader_leaves_a_follower_on_a_full_disk() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
-        let cluster = cluster_on(&mount, backend);
+        let cluster = cluster_on(&mount, backend, &FILLING.concat());
         cluster.promote(2);
         let load = Load::start(cluster.client("append", &[1, 2, 3]));
         mount.device.faults(|faults| faults.bytes_max = Some(1 << 20));
@@ -95,7 +98,8 @@ fn d5_a_reader_leaves_a_follower_on_a_full_disk() {
 fn d4_a_node_with_an_unreadable_sector_recovers() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
-        let mut cluster = cluster_on(&mount, backend);
+        // Short segments let the damaged one follow intact ones.
+        let mut cluster = cluster_on(&mount, backend, &SEGMENT);
         cluster.promote(2);
         let load = Load::start(cluster.client("append", &[1, 2, 3]));
         cluster.wait_for_records(1, 200);
@@ -132,7 +136,7 @@ fn d4_a_node_with_an_unreadable_sector_recovers() {
 fn d4_a_voter_with_an_unreadable_sector_recovers() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
-        let mut cluster = cluster_on(&mount, backend);
+        let mut cluster = cluster_on(&mount, backend, &[]);
         // Two votes elect a leader, so node 1 may have no voting state until it is ready.
         cluster.nodes.values().for_each(Node::wait_until_ready);
         cluster.promote(2);
@@ -165,7 +169,7 @@ fn d4_a_voter_with_an_unreadable_sector_recovers() {
 fn d18_nodes_on_slow_disks_elect_a_leader() {
     under_each_driver(|backend| {
         let mounts = [(); 3].map(|()| Mount::that_hangs(Way::Cached));
-        let flags = ["--segment-bytes", "64KiB", "--backend", backend.flag()];
+        let flags = ["--backend", backend.flag()];
         let mut cluster = Cluster::prepared(Loopback, &flags);
         for (number, mount) in (1..).zip(&mounts) {
             std::os::unix::fs::symlink(mount.log(), cluster.directory(number)).unwrap();
@@ -198,7 +202,8 @@ fn a_second_disk_doubles_the_rate() {
         std::fs::create_dir_all(&second).unwrap();
         rustix::mount::mount_bind(disks[1].path(), &second).unwrap();
         let mut serve = cairnlog("serve", &directory);
-        serve.args(ANY_PORTS);
+        // The disks are in memory, so the logs stay short. Packing would take a part of their rate.
+        serve.args(ANY_PORTS).args(NO_PACKING);
         serve.args(["--segment-bytes", "16MiB", "--retain-bytes", "64MiB", "--backend"]);
         let server = Node::start(serve.arg(backend.flag()));
         let client = |command: &str| {

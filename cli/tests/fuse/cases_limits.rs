@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::common::serving::{ANY_PORTS, Node, eventually};
-use crate::common::{Random, assert_code, bare, cairnlog, feed, lines_of};
+use crate::common::{NO_PACKING, Random, SEGMENT, assert_code, bare, cairnlog, feed, lines_of};
 use crate::fuse::faults::Faults;
 use crate::fuse::filesystem::Way;
 use crate::fuse::mount::{Mount, under_each_driver};
@@ -293,7 +293,8 @@ fn d5_a_server_on_a_full_disk_reports_it_and_resumes() {
     under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
         let mut serve = cairnlog("serve", &mount.log());
-        serve.args(["--segment-bytes", "64KiB", "--backend", backend.flag()]);
+        // Fixed, uncompressed segments fill the small disk.
+        serve.args(SEGMENT).args(NO_PACKING).args(["--backend", backend.flag()]);
         serve.args(ANY_PORTS);
         let node = Node::start_ready(&mut serve);
         mount.device.faults(|faults| faults.bytes_max = Some(1 << 20));

@@ -240,6 +240,7 @@ fn d19_a_server_on_a_hung_disk_goes_on() {
     under_each_driver(|backend| {
         let mount = Mount::that_hangs(Way::Direct);
         let mut serve = cairnlog("serve", &mount.log());
+        // The records must not fit into the prepared segments.
         serve.args(["--segment-bytes", "64KiB", "--backend", backend.flag()]);
         serve.args(ANY_PORTS);
         let node = Node::start_ready(&mut serve);
@@ -283,7 +284,7 @@ fn d19_a_hung_second_disk_stops_one_log() {
         std::fs::create_dir(mount.log()).unwrap();
         std::os::unix::fs::symlink(mount.log(), logs.join("2")).unwrap();
         let mut serve = cairnlog("serve", &scratch.log());
-        serve.args(["--segment-bytes", "64KiB", "--backend", backend.flag()]);
+        serve.args(["--backend", backend.flag()]);
         let node = Node::start_ready(serve.args(ANY_PORTS));
         let ask = |command: &str, args: &[&str]| {
             let mut command = bare(command);
@@ -323,7 +324,7 @@ fn d19_probes_answer_while_the_log_opens() {
     let http =
         format!("127.77.{}.{}:7480", std::process::id() >> 8 & 255, std::process::id() & 255);
     let mut serve = cairnlog("serve", &mount.log());
-    serve.args(["--segment-bytes", "64KiB", "--listen", "127.0.0.1:0"]);
+    serve.args(["--listen", "127.0.0.1:0"]);
     mount.device.faults(|faults| faults.held.push(Operation::Create));
     let node = Node::start_opening(&mut serve, &http);
     let (code, body) = eventually("an answer", || node.get("/livez"));

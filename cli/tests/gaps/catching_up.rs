@@ -66,6 +66,7 @@ fn send_checkpoint(sender: &Path, receiver: &Path) {
 #[test]
 #[ignore = "slow"]
 fn a_node_that_lacks_last_values_returns_no_state() {
+    // Node 3 must fall behind by several segments.
     let mut cluster = Cluster::automatic(Loopback, &[&SEGMENT[..], &["--compact", "on"]].concat());
     // A record of this stream keeps the oldest segment, so that node 3 can keep its log.
     run(&cluster, "append --stream oldest --create", "one\n");

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::{KEPT_RECORDS, compact, write_streams};
 use crate::common::releases::{release_of_format_7, released};
 use crate::common::replicas::{Cluster, Loopback};
-use crate::common::serving::{ANY_PORTS, Node, eventually, serve_short_segments, text};
+use crate::common::serving::{ANY_PORTS, Node, eventually, serve_directory, text};
 use crate::common::{
     SEGMENT, Scratch, answer, assert_code, bare, cairnlog, contents, feed, of_program,
 };
@@ -43,6 +43,7 @@ fn remove(path: &Path) {
 
 /// Three nodes that have dropped their oldest segments, which `append` has filled.
 fn trimmed_cluster(append: &str) -> Cluster<Loopback> {
+    // Retention removes only sealed segments.
     let flags = [&SEGMENT[..], &["--retain-bytes", "192KiB"]].concat();
     let cluster = Cluster::automatic(Loopback, &flags);
     cluster.nodes.values().for_each(Node::wait_until_ready);
@@ -138,9 +139,7 @@ fn a_server_without_its_streams_is_not_ready() {
         damage_checkpoints(&log, damage);
         assert_code(&cairnlog("repair", &log).arg("--confirm").output().unwrap(), 1);
 
-        let mut serve = cairnlog("serve", &log);
-        serve.args(ANY_PORTS).args(SEGMENT);
-        let node = Node::start(&mut serve);
+        let node = Node::start(cairnlog("serve", &log).args(ANY_PORTS));
         node.wait_for_log(&[" error tables_failed: ", ".checkpoint", "restore a backup"]);
         node.wait_for_log(&[" info leads: "]);
         assert_eq!(node.get("/readyz").unwrap().0, 503);
@@ -158,7 +157,7 @@ fn a_server_repairs_flipped_bits_in_all_checkpoints() {
     write_streams(&log);
     compact(&log);
     damage_checkpoints(&log, flip_bit);
-    let node = serve_short_segments(&log, &[]);
+    let node = serve_directory(&log, &[]);
     node.wait_for_log(&[" checkpoint_damaged: ", ".horizon", "repaired"]);
     wait_until_verified(&log);
     node.stop();
@@ -200,7 +199,7 @@ fn assert_erases_parity(released: &Path) {
     }
 
     // After the upgrade, the checkpoints of the release have parity.
-    let node = serve_short_segments(&log, &[]);
+    let node = serve_directory(&log, &[]);
     eventually("parity", || {
         let is_long = |path: &PathBuf| fs::metadata(path).is_ok_and(|file| file.len() > 8192);
         checkpoint_files(&log).iter().all(is_long).then_some(()).ok_or_else(String::new)

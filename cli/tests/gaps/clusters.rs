@@ -15,7 +15,7 @@ const ROUNDS: usize = 4;
 
 /// Nodes 1 and 2 store the log, and node 3 is a witness.
 fn start() -> Cluster<Loopback> {
-    let cluster = Cluster::automatic(Loopback, &[&SEGMENT[..], &["--witness", "3"]].concat());
+    let cluster = Cluster::automatic(Loopback, &["--witness", "3"]);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     cluster
 }
@@ -91,6 +91,7 @@ impl Drop for Follower {
 #[test]
 #[ignore = "slow"]
 fn a_read_continues_at_a_node_with_other_gaps() {
+    // With short segments, a read takes many batches, and gaps cover whole segments.
     let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
     let start = |cluster: &mut Cluster<Loopback>, node| {
         cluster.start_with(node, if node == 1 { &["--compact", "off"] } else { &[] });

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Output;
 
 use super::{compact, write_log, write_streams};
-use crate::common::serving::{serve_short_segments, text};
+use crate::common::serving::{serve, text};
 use crate::common::{Scratch, append, assert_code, bare, cairnlog, complaint};
 
 fn digest(directory: &Path, file: &Path, flags: &[&str]) -> Output {
@@ -26,7 +26,7 @@ fn compaction_changes_no_digest_of_a_stream() {
 
     assert!(verify(&scratch.log(), &file).contains("kept: 1 of 1 digests match\n"));
     assert_eq!(text(digest(&scratch.log(), &file, &["--stream", "kept"])), before);
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     let mut remote = bare("verify");
     remote.args(["--server", &node.quic, "--against"]).arg(&file);
     assert!(text(remote.output().unwrap()).contains("kept: 1 of 1 digests match\n"));

@@ -10,7 +10,7 @@ use cairnlog_engine::streams::{
 use serde_json::{Value, json};
 
 use super::{compact, open};
-use crate::common::serving::{serve_short_segments, text};
+use crate::common::serving::{serve, serve_directory, serve_short_segments, text};
 use crate::common::{Scratch, answer, assert_code, cairnlog, complaint, feed};
 
 const CREATE: &str = "stream create prices --keep-last-per-key --key-lag 0";
@@ -54,7 +54,7 @@ fn a_flag_changes_only_its_part_of_compaction_by_key() {
 #[test]
 fn concurrent_changes_of_different_settings_all_stay() {
     let scratch = Scratch::new();
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     answer(&mut node.client(CREATE));
     let fields = [
         ("--keep-for", "/settings/retain_seconds"),
@@ -101,7 +101,7 @@ fn a_line_that_covers_a_hole_is_partly_kept() {
     compact(&log);
     let summary = "2 of 3 digests match, 1 not checked (records partly kept)";
     assert!(text(verify(cairnlog("verify", &log))).contains(summary));
-    let node = serve_short_segments(&log, &[]);
+    let node = serve_directory(&log, &[]);
     assert!(text(verify(node.client("verify"))).contains(summary));
     node.stop();
 
@@ -117,7 +117,7 @@ fn a_restored_copy_has_the_option_and_the_holes() {
     let log = scratch.log();
     let backup = scratch.path().join("backup");
     answer(&mut cairnlog(CREATE, &log));
-    // The runs of the 2,000 kept records do not fit into one segment.
+    // The runs of the 2,000 kept records do not fit into one short segment of the server.
     append_keys(&log, (0..4000).map(|offset| offset / 2));
     clean(&log);
     answer(&mut cairnlog("stream commit prices --consumer reader --next 3998", &log));

@@ -9,7 +9,7 @@ use cairnlog_replication::{Client, ClientConfig, ClientError, ErrorKind, ReadOpt
 use tokio::runtime::Runtime;
 
 use super::{compact, gaps_in, lsns_of, open, write_log, write_streams};
-use crate::common::serving::{Node, serve_short_segments};
+use crate::common::serving::{Node, serve, serve_directory};
 use crate::common::{Running, SEGMENT, Scratch, assert_code, bare, cairnlog, contents, feed};
 
 /// What a reader of the library has returned.
@@ -71,7 +71,7 @@ fn the_command_skips_gaps_and_counts_their_records() {
     assert_eq!(kept.len(), 2 + 1 + super::KEPT_RECORDS, "plain records, a create, and a stream");
     let message = format!("skipped {} records that compaction", end - 1 - kept.len() as u64);
 
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     for place in [["--dir", scratch.log().to_str().unwrap()], ["--server", &node.quic]] {
         let read = || {
             let mut read = bare("read");
@@ -94,7 +94,7 @@ fn a_follower_passes_the_gaps_and_gets_new_records() {
     let scratch = Scratch::new();
     write_streams(&scratch.log());
     compact(&scratch.log());
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     let places = [["--dir".into(), scratch.log()], ["--server".into(), node.quic.clone().into()]];
     let mut followers = places.map(|place| Running::start(bare("read --follow").args(place)));
     assert_code(&feed(bare("append").args(["--server", &node.quic]), b"new\n"), 0);
@@ -116,7 +116,7 @@ fn a_client_fails_at_a_gap_unless_it_skips() {
     let lsns = lsns_of(&mut cairnlog("read", &scratch.log()));
     let mut gaps = gaps_in(&lsns);
     gaps[0].start = start;
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     let runtime = Runtime::new().unwrap();
     let client = connect(&runtime, &[&node]);
     let read = |options| read(&runtime, &client, options);
@@ -153,7 +153,7 @@ fn a_search_by_time_does_not_skip_a_gap() {
     let records = reader.iter(..).unwrap().skipping_removed().map(Result::unwrap);
     let records: Vec<(Lsn, u64)> = records.map(|record| (record.lsn, record.time_ms)).collect();
     drop(reader);
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     let runtime = Runtime::new().unwrap();
     let client = connect(&runtime, &[&node]);
 
@@ -182,8 +182,8 @@ fn a_client_gets_removed_records_from_a_node_that_still_has_them() {
     let lsns = lsns_of(&mut cairnlog("read", &twin));
     compact(&scratch.log());
 
-    let compacted = serve_short_segments(&scratch.log(), &[]);
-    let whole = serve_short_segments(&twin, &["--undo-seconds", "86400"]);
+    let compacted = serve(&scratch, &[]);
+    let whole = serve_directory(&twin, &["--undo-seconds", "86400"]);
     let runtime = Runtime::new().unwrap();
     let client = connect(&runtime, &[&compacted, &whole]);
     // Each reader begins at a random server.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, text};
-use crate::common::{SEGMENT, feed};
+use crate::common::{NO_PACKING, SEGMENT, feed};
 
 /// The number of rounds in which both streams get records. Together they fill several segments.
 const ROUNDS: usize = 4;
@@ -37,7 +37,8 @@ fn wait_until_erased(cluster: &Cluster<Loopback>, number: usize) {
 #[test]
 #[ignore = "slow"]
 fn nodes_without_a_usable_checkpoint_fetch_one() {
-    let mut cluster = Cluster::manual(Loopback, &SEGMENT);
+    // The test overwrites fixed offsets of a sealed segment. Node 1 must lead while it is alone.
+    let mut cluster = Cluster::manual(Loopback, &[SEGMENT, NO_PACKING].concat());
     for _ in 0..ROUNDS {
         for command in ["append --stream kept --create", "append --stream gone --create"] {
             text(feed(&mut cluster.client(command, &[1]), lines().as_bytes()));

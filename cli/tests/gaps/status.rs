@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{compact, write_log};
-use crate::common::serving::{eventually, serve_short_segments, text};
+use crate::common::serving::{eventually, serve, text};
 use crate::common::{Scratch, bare};
 
 #[test]
@@ -11,7 +11,7 @@ fn operators_see_the_horizon_and_what_compaction_waits_for() {
     let scratch = Scratch::new();
     write_log(&scratch.log());
     compact(&scratch.log());
-    let node = serve_short_segments(&scratch.log(), &["--compact", "off"]);
+    let node = serve(&scratch, &["--compact", "off"]);
     let compaction = eventually("a paused compaction", || {
         let status: Value = serde_json::from_str(&node.status()).unwrap();
         let compaction = &status["compaction"];

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::common::replicas::{Cluster, Loopback};
-use crate::common::serving::{ANY_PORTS, Node, eventually, text};
+use crate::common::serving::{Node, eventually, serve_directory, text};
 use crate::common::{
     SEGMENT, Scratch, answer, append, assert_code, bare, cairnlog, complaint, contents, feed,
     lines_of, needs,
@@ -186,7 +186,7 @@ fn digests_show_replaced_records() {
 fn digests_of_a_server_are_those_of_its_directory() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
-    let node = Node::start_ready(cairnlog("serve", log).args(ANY_PORTS).args(SEGMENT));
+    let node = serve_directory(log, &[]);
     let place = ["--server", &*node.quic];
     let add = |flags: &[&str], input: String| {
         let mut append = bare("append");
@@ -217,7 +217,7 @@ fn digests_of_a_server_are_those_of_its_directory() {
 fn a_server_knows_the_producers_of_that_moment() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
-    let serve = || Node::start_ready(cairnlog("serve", log).args(ANY_PORTS).args(SEGMENT));
+    let serve = || serve_directory(log, &[]);
     let import = |node: &Node, name: &str, input: &str| {
         let mut append = node.client("append");
         text(feed(append.args(["--producer", name, "--print-lsn"]), input.as_bytes()))
@@ -311,7 +311,7 @@ fn a_rollback_is_undone_with_its_streams() {
 fn a_server_has_its_records_again() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
-    let serve = || Node::start_ready(cairnlog("serve", log).args(ANY_PORTS).args(SEGMENT));
+    let serve = || serve_directory(log, &[]);
     let import = |node: &Node, flags: &[&str], lines: std::ops::Range<u64>| {
         text(feed(node.client("append").args(flags), lines_of(lines).as_bytes()))
     };
@@ -342,7 +342,7 @@ fn a_server_has_its_records_again() {
 #[test]
 #[ignore = "slow"]
 fn a_cluster_goes_back() {
-    let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
+    let mut cluster = Cluster::automatic(Loopback, &[]);
     let append = |cluster: &Cluster<Loopback>, lines: &str| {
         let mut append = cluster.client("append", &[1, 2, 3]);
         text(feed(append.args(["--ack", "all"]), lines.as_bytes()));
@@ -391,7 +391,7 @@ fn add_members(cluster: &Cluster<Loopback>) {
 #[test]
 #[ignore = "slow"]
 fn one_log_of_a_cluster_goes_back() {
-    let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
+    let mut cluster = Cluster::automatic(Loopback, &[]);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     cluster.add_log(2, "media/");
     let append = |cluster: &Cluster<Loopback>, line: &str| {

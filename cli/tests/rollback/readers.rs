@@ -124,6 +124,7 @@ fn an_event_id_is_refused_after_the_log_has_forgotten_its_lineage() {
     let scratch = Scratch::new();
     let backup = scratch.path().join("backup");
     let restored = scratch.path().join("restored");
+    // Retention removes only sealed segments.
     let start = |directory: &Path| {
         serve_short_segments(directory, &["--retain-bytes", "4MiB", "--undo-seconds", "1"])
     };

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use crate::common::serving::{ANY_PORTS, Node, eventually};
 use crate::common::{
-    Running, SEGMENT, Scratch, answer, append, assert_code, bare, cairnlog, complaint, contents,
-    feed, lines_of, without_variables,
+    NO_PACKING, Running, SEGMENT, Scratch, answer, append, assert_code, bare, cairnlog, complaint,
+    contents, feed, lines_of, without_variables,
 };
 use serde_json::Value;
 
@@ -466,7 +466,8 @@ fn a_server_reports_damage_like_a_directory() {
     let scratch = Scratch::new();
     let serve = || {
         let mut serve = cairnlog("serve", &scratch.log());
-        serve.args(SEGMENT).args(["--parity", "off"]);
+        // The test damages a batch at its offset in a sealed segment. Parity would repair it.
+        serve.args(SEGMENT).args(NO_PACKING).args(["--parity", "off"]);
         Node::start_ready(serve.args(ANY_PORTS))
     };
     let to = |node: &Node, command| {

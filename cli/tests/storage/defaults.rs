@@ -1,10 +1,9 @@
 //! What takes space if the user leaves a flag out.
 
-use std::path::Path;
 use std::process::Command;
 
-use crate::common::serving::{ANY_PORTS, Node, eventually, serve};
-use crate::common::{Scratch, answer, assert_code, cairnlog, feed};
+use crate::common::serving::{eventually, serve};
+use crate::common::{NO_PACKING, Scratch, answer, assert_code, cairnlog, feed};
 
 #[test]
 fn append_warns_if_it_bypasses_the_streams_of_a_log() {
@@ -25,20 +24,15 @@ fn append_warns_if_it_bypasses_the_streams_of_a_log() {
     check(&|| node.client("append"));
 }
 
-fn serve_without_pack_setting(directory: &Path) -> Node {
-    let mut command = cairnlog("serve", directory);
-    command.args(ANY_PORTS).args(["--segment-bytes", "1MiB"]);
-    Node::start_ready(&mut command)
-}
-
 #[test]
 fn only_the_logs_of_a_new_directory_are_packed_by_default() {
     for is_new in [false, true] {
         let scratch = Scratch::new();
         if !is_new {
-            serve(&scratch, &["--pack", "off", "--segment-bytes", "1MiB"]).stop();
+            // This leaves a directory like that of a version without packing.
+            serve(&scratch, &NO_PACKING).stop();
         }
-        let node = serve_without_pack_setting(&scratch.log());
+        let node = serve(&scratch, &[]);
         answer(node.client("log add").args(["--prefix", "b/", "--confirm", "2"]));
         assert_code(&feed(node.client("append").args(["--stream", "b/1", "--create"]), b"1\n"), 0);
         node.stop();
@@ -54,8 +48,10 @@ fn only_the_logs_of_a_new_directory_are_packed_by_default() {
 #[ignore = "alone: packing has the lowest priority"]
 fn a_server_packs_its_new_directory_after_a_restart() {
     let scratch = Scratch::new();
-    serve_without_pack_setting(&scratch.log()).stop();
-    let node = serve_without_pack_setting(&scratch.log());
+    // The records must complete two segments after the first.
+    let flags = ["--segment-bytes", "1MiB"];
+    serve(&scratch, &flags).stop();
+    let node = serve(&scratch, &flags);
     let lines = format!("{}\n", "x".repeat(999)).repeat(4000);
     assert_code(&feed(&mut node.client("append"), lines.as_bytes()), 0);
     let segment = scratch.log().join("00000000000000000001.seg");

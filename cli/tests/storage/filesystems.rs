@@ -68,6 +68,7 @@ fn compaction_frees(kind: &str) {
     let scratch = Scratch::new();
     let mounted = Mounted::new(scratch.path(), kind);
     let log = mounted.folder().join("log");
+    // The records fill several segments of a fixed size, and only compaction may free space.
     let flags = ["--segment-bytes", "4MiB", "--compact", "on", "--pack", "off"];
     let node = serve_directory(&log, &flags);
     let mut random = Random::of(1);

@@ -21,7 +21,7 @@ use serde_json::Value;
 
 use crate::common::replicas::{Cluster, Loopback, newest_batches};
 use crate::common::serving::{Node, eventually};
-use crate::common::{Running, SEGMENT, assert_code, bare, cairnlog, feed};
+use crate::common::{NO_PACKING, Running, SEGMENT, assert_code, bare, cairnlog, feed};
 use kinds::{Case, Content, Damage, cases_in};
 use servers::{STREAMS, Servers, succeeds};
 
@@ -99,7 +99,8 @@ fn a_running_leader_reports_and_repairs_its_newest_segment() {
 #[test]
 #[ignore = "slow"]
 fn a_damaged_segment_that_the_others_have_dropped_is_dropped() {
-    let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
+    // The test cuts a sealed segment short. A packed one could end before the cut.
+    let mut cluster = Cluster::prepared(Loopback, &[SEGMENT, NO_PACKING].concat());
     let short_undo = ["--undo-seconds", "1s"];
     cluster.start_with(VICTIM, &["--undo-seconds", "1d"]);
     cluster.start_with(2, &short_undo);

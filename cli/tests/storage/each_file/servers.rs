@@ -10,8 +10,9 @@ use rustix::process::Signal;
 use super::{VICTIM, readiness};
 use crate::common::replicas::{Loopback, Placement};
 use crate::common::serving::{Node, eventually, text};
-use crate::common::{Scratch, answer, assert_code, bare, cairnlog, feed};
+use crate::common::{NO_PACKING, Scratch, answer, assert_code, bare, cairnlog, feed};
 
+/// Short, so that the history has sealed, dropped and compacted segments.
 pub(super) const SEGMENT_BYTES: u64 = 128 << 10;
 /// The streams that keep their records, in log 1 and in the compacted log 2.
 pub(super) const STREAMS: [&str; 2] = ["ledger", "far/ledger"];
@@ -101,6 +102,9 @@ impl Servers {
             serve.arg("--scrub-interval-seconds=1");
         }
         serve.arg(format!("--segment-bytes={SEGMENT_BYTES}"));
+        // The cases search the bytes of segments, and take a short file for a compacted one. They
+        // also need a spare file, and packed files are not reused.
+        serve.args(NO_PACKING);
         serve.args(["--listen", address, "--node-id", &number.to_string()]);
         serve.arg("--tls-dir").arg(self.path(&format!("tls/node-{number}")));
         if self.has_backup {
