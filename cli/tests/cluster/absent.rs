@@ -5,7 +5,7 @@ use std::process::Output;
 use crate::common::releases::release_of_format_7;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, text};
-use crate::common::{SEGMENT, answer, assert_code, bare, complaint, feed};
+use crate::common::{answer, assert_code, bare, complaint, feed};
 
 /// Repeats a command until it succeeds.
 fn succeed(cluster: &Cluster<Loopback>, command: &str) {
@@ -16,7 +16,7 @@ fn succeed(cluster: &Cluster<Loopback>, command: &str) {
 }
 
 fn new_cluster() -> Cluster<Loopback> {
-    let cluster = Cluster::automatic(Loopback, &SEGMENT);
+    let cluster = Cluster::automatic(Loopback, &[]);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     succeed(&cluster, "stream create invoices");
     cluster
@@ -169,7 +169,7 @@ fn compaction_by_key_waits_for_an_older_standby() {
 #[test]
 #[ignore = "slow"]
 fn adding_a_node_that_is_down_ends_at_the_timeout() {
-    let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
+    let mut cluster = Cluster::automatic(Loopback, &[]);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     start_fourth(&mut cluster);
     stop_all(&mut cluster);

@@ -19,6 +19,7 @@ fn append(cluster: &Cluster<Loopback>, stream: &str, lines: &str) {
 fn comes_back(compact: &str, early: &str) {
     let scratch = Scratch::new();
     let disk = Mounted::in_memory(scratch.path(), 12 << 20);
+    // Fixed, uncompressed segments fill the small disk predictably. The test chooses the leader.
     // With parity, the speed of the scrub would decide how many segments fit.
     let flags =
         ["--segment-bytes", "1MiB", "--coordination", "manual", "--pack", "off", "--parity", "off"];

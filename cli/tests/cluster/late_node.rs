@@ -6,11 +6,11 @@ use serde_json::{Value, json};
 use crate::common::http::exchange;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, text};
-use crate::common::{SEGMENT, answer, assert_code, cairnlog, feed};
+use crate::common::{answer, assert_code, cairnlog, feed};
 
 /// Node 3 continues alone. The directories of the others are empty.
 fn survivor() -> Cluster<Loopback> {
-    let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
+    let mut cluster = Cluster::automatic(Loopback, &[]);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     text(feed(&mut cluster.client("append --stream jobs --create", &[1, 2, 3]), b"old\n"));
     cluster.wait_until_equal(cluster.leader());

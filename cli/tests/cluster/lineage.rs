@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve_directory, text};
-use crate::common::{Running, SEGMENT, Scratch, answer, assert_code, bare, cairnlog, feed};
+use crate::common::{Running, Scratch, answer, assert_code, bare, cairnlog, feed};
 use serde_json::Value;
 
 fn append(cluster: &Cluster<Loopback>, numbers: &[usize], lines: &str) {
@@ -17,7 +17,7 @@ fn append(cluster: &Cluster<Loopback>, numbers: &[usize], lines: &str) {
 #[test]
 #[ignore = "slow"]
 fn a_survivor_continues_and_old_nodes_join_it() {
-    let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
+    let mut cluster = Cluster::automatic(Loopback, &[]);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     let leader = cluster.leader();
     append(&cluster, &[1, 2, 3], "one\ntwo\n");
@@ -139,7 +139,7 @@ fn another_cluster_is_given_up(mut cluster: Cluster<Loopback>, copy: &Path) {
 /// An appender gets an error when acknowledged records are lost, and appends nothing after the gap.
 #[test]
 fn an_appender_learns_of_lost_records() {
-    let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
+    let mut cluster = Cluster::automatic(Loopback, &[]);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     let mut command = cluster.client("append", &[1, 2, 3]);
     command.args(["--ack", "quorum", "--print-lsn"]);

@@ -1,6 +1,8 @@
 //! Three nodes with certificates, on this machine. Acknowledged records survive the loss of a
 //! follower (row K2), of a leader (K1, K7), and of all nodes at once (K4). The sealed segments of
 //! all nodes are identical.
+//!
+//! Coordination is manual where a test chooses which node leads, and when.
 
 mod absent;
 mod failover;
@@ -19,10 +21,11 @@ use std::process::Command;
 use crate::common::load::{Load, check};
 use crate::common::replicas::{Cluster, Loopback, NODES, by_lsn, newest_batches};
 use crate::common::serving::{Node, eventually, text};
-use crate::common::{SEGMENT, Scratch, answer, assert_code, bare, cairnlog, feed};
+use crate::common::{NO_PACKING, SEGMENT, Scratch, answer, assert_code, bare, cairnlog, feed};
 use rustix::process::Signal;
 use serde_json::Value;
 
+/// Short segments give the nodes several sealed ones to recover, catch up on and compare.
 fn three_nodes() -> Cluster<Loopback> {
     Cluster::manual(Loopback, &SEGMENT)
 }
@@ -113,7 +116,7 @@ fn all_die_at_once() {
 #[test]
 #[ignore = "slow"]
 fn a_dry_run_changes_nothing() {
-    let cluster = three_nodes();
+    let cluster = Cluster::manual(Loopback, &[]);
     // A dry run only shows the consequences.
     let mut command = cluster.client("promote", &[2]);
     let plan = text(command.args(["--dry-run", "--format", "json"]).output().unwrap());
@@ -149,7 +152,7 @@ fn a_dry_run_changes_nothing() {
 
 #[test]
 fn records_only_on_the_old_leader_go_to_a_fork() {
-    let mut cluster = three_nodes();
+    let mut cluster = Cluster::manual(Loopback, &[]);
     text(feed(&mut cluster.client("append", &[1]), b"kept\n"));
     cluster.kill(2);
     cluster.kill(3);
@@ -175,7 +178,7 @@ fn records_only_on_the_old_leader_go_to_a_fork() {
 
 #[test]
 fn a_second_signal_does_not_wait_for_answers() {
-    let mut cluster = three_nodes();
+    let mut cluster = Cluster::manual(Loopback, &[]);
     cluster.kill(2);
     cluster.kill(3);
     let mut append = crate::common::Running::start(&mut cluster.client("append", &[1]));
@@ -355,8 +358,8 @@ fn k2_a_follower_too_far_behind_replaces_its_log() {
 #[ignore = "slow"]
 fn d6_damage_on_one_node_is_repaired_from_the_others() {
     for (parity, number, restarts) in [("on", 2, false), ("off", 1, false), ("on", 3, true)] {
-        let mut flags = SEGMENT.to_vec();
-        flags.extend(["--parity", parity]);
+        // The test damages and compares the bytes of a sealed segment.
+        let flags = [SEGMENT, NO_PACKING, ["--parity", parity]].concat();
         let mut cluster = Cluster::manual(Loopback, &flags);
         let lines: String = (0..400).map(|line| format!("{line} {}\n", "y".repeat(900))).collect();
         text(feed(&mut cluster.client("append", &[1]), lines.as_bytes()));
@@ -483,7 +486,7 @@ fn d7_a_damaged_node_fetches_lost_records() {
 #[test]
 #[ignore = "slow"]
 fn events_are_written_to_standard_error() {
-    let flags = [&SEGMENT[..], &["--degrade-after-ms", "10000"]].concat();
+    let flags = ["--degrade-after-ms", "10000"];
     let mut cluster = Cluster::manual(Loopback, &flags);
     cluster.nodes[&1].wait_for_log(&[" info cluster_founded: ", " members=1,2,3"]);
     let leads = cluster.nodes[&1].wait_for_log(&[" info leads: this node is the leader: epoch="]);
@@ -527,6 +530,7 @@ fn events_are_written_to_standard_error() {
 #[test]
 #[ignore = "slow"]
 fn removed_records_wait_for_a_member() {
+    // Records are dropped in whole segments.
     let flags =
         [&SEGMENT[..], &["--undo-seconds", "1", "--retain-for-followers-bytes", "0"]].concat();
     let mut cluster = Cluster::manual(Loopback, &flags);
@@ -578,7 +582,7 @@ fn removed_records_wait_for_a_member() {
 #[test]
 #[ignore = "slow"]
 fn streams_of_three_logs_survive_each_node() {
-    let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
+    let mut cluster = Cluster::automatic(Loopback, &[]);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     let on_all = |cluster: &Cluster<Loopback>, command: &str, args: &[&str]| {
         let mut command = bare(command);

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::common::mounted::Mounted;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::Node;
-use crate::common::{Running, Scratch, answer, assert_code, bare, contents, feed};
+use crate::common::{NO_PACKING, Running, Scratch, answer, assert_code, bare, contents, feed};
 
 fn create(cluster: &Cluster<Loopback>, stream: &str) {
     let mut command = bare("stream");
@@ -59,6 +59,7 @@ impl Events {
 fn live_readers_leave_a_full_follower() {
     let scratch = Scratch::new();
     let disk = Mounted::in_memory(scratch.path(), 24 << 20);
+    // Fixed, uncompressed segments fill the small disk predictably. Node 2 must stay a follower.
     let flags = ["--segment-bytes", "1MiB", "--coordination", "manual", "--pack", "off"];
     let mut cluster = Cluster::prepared(Loopback, &flags);
     std::fs::create_dir(disk.folder().join("log")).unwrap();
@@ -91,7 +92,9 @@ fn live_readers_leave_a_full_follower() {
 #[test]
 #[ignore = "slow"]
 fn a_damaged_record_is_read_at_another_node() {
-    let flags = ["--segment-bytes", "1MiB", "--parity", "off", "--pack", "off"];
+    // The test finds a record in the files of a fixed leader and of a follower, and damages it.
+    // With parity, a node would rebuild the record itself.
+    let flags = [NO_PACKING, ["--parity", "off"]].concat();
     let cluster = Cluster::manual(Loopback, &flags);
     create(&cluster, "letters");
     append(&cluster, "letters", "dear reader\n");

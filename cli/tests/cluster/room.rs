@@ -19,13 +19,15 @@ use crate::common::{Running, Scratch, answer, assert_code, feed};
 const REFUSAL: &str = "the disk is full: no quorum can store records without space on nodes 2, 3";
 /// For appends that wait for the followers on a busy machine.
 const PATIENT: [&str; 2] = ["--timeout", "120"];
+/// Fixed, uncompressed segments fill a small disk predictably. With parity, the speed of the scrub
+/// would decide how many segments fit.
+const FIXED_FILES: [&str; 6] = ["--segment-bytes", "1MiB", "--pack", "off", "--parity", "off"];
 
 /// Node 1 leads, and the stream `big` has one record. `disks` are those of nodes 2 and 3, or of all
 /// three nodes.
 fn cluster_on(disks: &[Mounted]) -> Cluster<Loopback> {
-    // With parity, the speed of the scrub would decide how many segments fit.
-    let flags =
-        ["--segment-bytes", "1MiB", "--coordination", "manual", "--pack", "off", "--parity", "off"];
+    // Node 1 must lead also without its followers.
+    let flags = [&FIXED_FILES[..], &["--coordination", "manual"]].concat();
     let mut cluster = Cluster::prepared(Loopback, &flags);
     for (number, disk) in (1..=3).rev().zip(disks.iter().rev()) {
         fs::create_dir(disk.folder().join("log")).unwrap();
@@ -188,8 +190,7 @@ fn compact_does_not_wait_for_trims_that_no_quorum_can_store() {
 fn a_lost_leader_is_replaced_beside_a_full_follower() {
     let scratch = Scratch::new();
     let disk = Mounted::in_memory(scratch.path(), 8 << 20);
-    let flags = ["--segment-bytes", "1MiB", "--pack", "off", "--parity", "off"];
-    let mut cluster = Cluster::prepared(Loopback, &flags);
+    let mut cluster = Cluster::prepared(Loopback, &FIXED_FILES);
     fs::create_dir(disk.folder().join("log")).unwrap();
     symlink(disk.folder().join("log"), cluster.directory(3)).unwrap();
     cluster.start_all();
@@ -234,11 +235,10 @@ fn last_segment_file(directory: &Path) -> u64 {
 #[ignore = "needs root"]
 fn a_replaced_node_has_room_for_the_records_of_all_logs() {
     const SEGMENT_BYTES: u64 = 1 << 20;
-    let flags = ["--segment-bytes", "1MiB", "--pack", "off", "--parity", "off"];
     let slowly = ["--catch-up-bytes-per-second", "2MiB"];
     let scratch = Scratch::new();
     let disk = Mounted::in_memory(scratch.path(), 32 << 20);
-    let mut cluster = Cluster::automatic(Loopback, &[flags.as_slice(), &slowly].concat());
+    let mut cluster = Cluster::automatic(Loopback, &[FIXED_FILES.as_slice(), &slowly].concat());
     cluster.add_log(2, "audit/");
     append(&cluster, &["--stream", "audit/a", "--create"], "a quince\n");
     append(&cluster, &["--stream", "big", "--create"], &megabytes(18));
@@ -280,8 +280,7 @@ fn a_replaced_node_has_room_for_the_records_of_all_logs() {
 fn a_deletion_that_frees_nothing_leaves_a_full_leader_unready() {
     let scratch = Scratch::new();
     let disk = Mounted::in_memory(scratch.path(), 8 << 20);
-    let flags = ["--segment-bytes", "1MiB", "--pack", "off", "--parity", "off"];
-    let node = serve_directory(&disk.folder().join("log"), &flags);
+    let node = serve_directory(&disk.folder().join("log"), &FIXED_FILES);
     answer(&mut node.client("stream create empty"));
     let input = scratch.path().join("input");
     fs::write(&input, megabytes(12)).unwrap();

@@ -49,6 +49,7 @@ fn start_and_catch_up(cluster: &mut Cluster<Loopback>) {
 fn a_node_that_was_down_or_replaced_catches_up() {
     let scratches = [Scratch::new(), Scratch::new(), Scratch::new()];
     let disks = scratches.each_ref().map(|scratch| Mounted::in_memory(scratch.path(), DISK_BYTES));
+    // The newest segments of each log stay uncompressed, and must fit on the small disk.
     let mut cluster = Cluster::prepared(Loopback, &["--segment-bytes", "256KiB"]);
     for (number, disk) in (1..).zip(&disks) {
         fs::create_dir(disk.folder().join("log")).unwrap();

@@ -240,7 +240,7 @@ impl<G: Placement> Cluster<G> {
     }
 
     /// Stops all nodes and compares their sealed segments. Returns the number of segments that
-    /// every node has sealed.
+    /// every node has sealed. No log may be compacted, because `unpack` refuses that.
     pub(crate) fn stop_and_compare(mut self, leader: usize) -> usize {
         self.wait_until_equal(leader);
         // All at the same time, so that the remaining nodes do not elect a leader.
@@ -252,6 +252,8 @@ impl<G: Placement> Cluster<G> {
             .map(|number| {
                 let directory = self.directory(number);
                 answer(&mut cairnlog("verify", &directory));
+                // Each node compresses its segments at a time of its own.
+                answer(&mut cairnlog("unpack", &directory));
                 sealed_segments(&directory)
             })
             .collect();

@@ -269,10 +269,13 @@ fn a_token_sees_only_its_prefixes() {
     node.stop();
 }
 
+/// Retention removes whole segments, so they must stay shorter than its limit.
+const KEEPING_LITTLE: [&str; 4] = ["--segment-bytes", "1MiB", "--retain-bytes", "4MiB"];
+
 #[test]
 fn lag_excludes_records_that_the_retention_of_the_log_has_removed() {
     let scratch = Scratch::new();
-    let node = serve(&scratch, &["--segment-bytes", "1MiB", "--retain-bytes", "4MiB"]);
+    let node = serve(&scratch, &KEEPING_LITTLE);
     let browser = Browser::of(&node);
     browser.create("scans", 0);
     for _ in 0..80 {
@@ -290,7 +293,7 @@ fn lag_excludes_records_that_the_retention_of_the_log_has_removed() {
 #[test]
 fn consumers_whose_records_are_all_removed_rank_last() {
     let scratch = Scratch::new();
-    let node = serve(&scratch, &["--segment-bytes", "1MiB", "--retain-bytes", "4MiB"]);
+    let node = serve(&scratch, &KEEPING_LITTLE);
     let browser = Browser::of(&node);
     for number in 0..60 {
         browser.create(&format!("abandoned/{number}"), 20);

@@ -1,5 +1,7 @@
 //! Every front end can delete, trim and shorten retention on a full disk, and a full follower sends
 //! clients to the leader.
+//!
+//! Fixed, uncompressed segments fill the small disks predictably.
 
 use std::os::unix::fs::symlink;
 
@@ -21,7 +23,7 @@ use crate::common::http::exchange;
 use crate::common::mounted::Mounted;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve_directory};
-use crate::common::{Scratch, assert_code, feed};
+use crate::common::{NO_PACKING, Scratch, assert_code, feed};
 
 fn assert_accepted(node: &Node, request: &str, body: &str) {
     let headers = "Content-Type: application/json\r\nS2-Format: base64\r\n";
@@ -78,7 +80,7 @@ fn free_through_http(node: &Node) {
 fn every_front_end_frees_a_full_disk() {
     let scratch = Scratch::new();
     let mounted = Mounted::in_memory(scratch.path(), 16 << 20);
-    let flags = [&KAFKA[..], &["--segment-bytes", "2MiB", "--pack", "off"]].concat();
+    let flags = [KAFKA, ["--segment-bytes", "2MiB"], NO_PACKING].concat();
     let node = serve_directory(&mounted.folder().join("log"), &flags);
     let mut kafka = Connection::to(&node);
     assert_eq!(kafka.create("a", 3, &[]), 0);

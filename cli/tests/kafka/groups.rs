@@ -152,8 +152,7 @@ fn produce_first_batch(kafka: &mut Connection, node: &Node) -> i64 {
 #[test]
 #[ignore = "slow"]
 fn the_next_coordinator_adopts_a_member() {
-    let mut cluster =
-        Cluster::automatic(Loopback, &[KAFKA, PATIENT, ["--segment-bytes", "1MiB"]].concat());
+    let mut cluster = Cluster::automatic(Loopback, &[KAFKA, PATIENT].concat());
     cluster.lead(1, 1);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     at_coordinator(&cluster, "the first coordinator", |kafka| {

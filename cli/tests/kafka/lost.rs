@@ -6,7 +6,8 @@ use super::*;
 #[ignore = "slow"]
 fn a_lost_record_is_an_error_that_clients_show() {
     let scratch = Scratch::new();
-    let flags = ["--parity", "off", "--pack", "off"];
+    // The test finds records in the files, and damages them beyond repair.
+    let flags = [NO_PACKING, ["--parity", "off"]].concat();
     let node = start(&scratch, &flags);
     let mut kafka = Connection::to(&node);
     assert_eq!(kafka.create("scans", 2, &[]), 0);

@@ -1,4 +1,7 @@
 //! Kafka's protocol, request by request. `clients/kafka.rs` has the tests with real clients.
+//!
+//! A cluster has manual coordination where a test must know which node leads. Also, the tests'
+//! client does not retry a request that an election has failed.
 
 mod access;
 mod changes;
@@ -45,12 +48,12 @@ use self::client::{
     Connection, batch_of, fetch_request, numbered, produce_request, record, records_in, text, topic,
 };
 use crate::common::serving::{Node, eventually, serve};
-use crate::common::{Scratch, answer, assert_code, bare, cairnlog, contents, feed};
+use crate::common::{NO_PACKING, Scratch, answer, assert_code, bare, cairnlog, contents, feed};
 
 const KAFKA: [&str; 2] = ["--kafka", "127.0.0.1:0"];
 
 fn start(scratch: &Scratch, flags: &[&str]) -> Node {
-    serve(scratch, &[&["--segment-bytes", "4MiB"], &KAFKA[..], flags].concat())
+    serve(scratch, &[&KAFKA[..], flags].concat())
 }
 
 /// Runs a command such as `stream create NAME` against the node.
@@ -149,7 +152,8 @@ fn nothing_overtakes_a_retry() {
 #[ignore = "slow"]
 fn a_final_refusal_stops_only_its_batch() {
     let scratch = Scratch::new();
-    let node = start(&scratch, &[]);
+    // A record must fit into a segment, so the log refuses one that fits into a frame.
+    let node = start(&scratch, &["--segment-bytes", "4MiB"]);
     run(&node, "stream create", &["a", "--content-type", "application/json"]);
     let mut kafka = Connection::to(&node);
     let [long, longer_than_a_frame] = [5 << 20, 18 << 20].map(|length| "1".repeat(length));
@@ -270,7 +274,8 @@ fn a_command_of_s2_is_fetched_as_a_marker() {
 #[ignore = "slow"]
 fn damage_stops_only_its_partition() {
     let scratch = Scratch::new();
-    let node = start(&scratch, &["--scrub-bytes-per-second", "0"]);
+    // The test finds a record in the files, and damages it. The scrub would repair it.
+    let node = start(&scratch, &[NO_PACKING, ["--scrub-bytes-per-second", "0"]].concat());
     let mut kafka = Connection::to(&node);
     assert_eq!(kafka.create("a", 3, &[]), 0);
     for (partition, value) in [(0, "before"), (0, "<damaged>"), (1, "other"), (0, "behind")] {

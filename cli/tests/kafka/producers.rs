@@ -13,10 +13,10 @@ use kafka_protocol::records::Record;
 
 use super::client::{Connection, batch_of, fetch_request, numbered, produce_request, record, text};
 use super::{KAFKA, create_topic, run, start};
-use crate::common::Scratch;
 use crate::common::mounted::Mounted;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{eventually, serve_directory};
+use crate::common::{NO_PACKING, Scratch};
 
 fn new_producer(kafka: &mut Connection) -> i64 {
     kafka.call(4, InitProducerIdRequest::default().with_transactional_id(None)).producer_id.0
@@ -90,7 +90,8 @@ fn a_producer_waits_for_a_full_disk() {
     let mounted = Mounted::in_memory(scratch.path(), 24 << 20);
     let filler = mounted.folder().join("filler");
     std::fs::write(&filler, vec![1; 12 << 20]).unwrap();
-    let flags = [&KAFKA[..], &["--segment-bytes", "2MiB", "--pack", "off"]].concat();
+    // Fixed, uncompressed segments fill the small disk predictably.
+    let flags = [KAFKA, ["--segment-bytes", "2MiB"], NO_PACKING].concat();
     let node = serve_directory(&mounted.folder().join("log"), &flags);
     create_topic(&node, "a");
     let long = record(&"x".repeat(200_000));

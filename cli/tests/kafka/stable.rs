@@ -45,7 +45,7 @@ fn groups_from_before_another_leader_are_not_restored() {
     let node = start(&scratch, &[]);
     let (id, generation) = join(&mut Connection::to(&node), "").unwrap();
     node.stop();
-    let node = serve(&scratch, &["--segment-bytes", "4MiB"]);
+    let node = serve(&scratch, &[]);
     run(&node, "stream create", &["a"]);
     node.stop();
     for _ in 0..2 {

@@ -14,8 +14,8 @@ use super::client::{Connection, log_in, record, text, topic};
 use super::{json_of, messages, run, start};
 use crate::common::releases::{release_of_format_7, released};
 use crate::common::replicas::{Cluster, Loopback};
-use crate::common::serving::{Node, eventually, serve_short_segments};
-use crate::common::{Scratch, add_token, answer, assert_code, contents, feed};
+use crate::common::serving::{Node, eventually, serve};
+use crate::common::{NO_PACKING, Scratch, add_token, answer, assert_code, contents, feed};
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
@@ -216,7 +216,8 @@ fn a_name_alone_makes_no_partition() {
 fn an_erasure_covers_all_partitions_of_a_topic() {
     const MARKER: &[u8] = b"secret-of-42";
     let scratch = Scratch::new();
-    let node = serve_short_segments(&scratch.log(), &["--pack", "off"]);
+    // Compression could hide the marker from the search in the files.
+    let node = serve(&scratch, &NO_PACKING);
     run(&node, "topic create a --partitions 3", &[]);
     for stream in ["a", "a~2"] {
         assert_code(&feed(node.client("append").args(["--stream", stream]), MARKER), 0);

@@ -99,6 +99,7 @@ fn a_consumer_is_sent_to_the_follower_in_its_zone() {
 fn a_follower_that_lags_sends_consumers_back() {
     let scratch = Scratch::new();
     let disk = Mounted::in_memory(scratch.path(), 24 << 20);
+    // Fixed, uncompressed segments fill the small disk predictably.
     let mut cluster = prepare(&["--segment-bytes", "1MiB", "--pack", "off"]);
     std::fs::create_dir(disk.folder().join("log")).unwrap();
     symlink(disk.folder().join("log"), cluster.directory(3)).unwrap();

@@ -51,6 +51,7 @@ fn program() -> PathBuf {
 
 /// Starts three nodes, of which [`LEADER`] leads.
 fn start<G: Placement>(placement: G, flags: &[&str]) -> Cluster<G> {
+    // The measurements are taken at the leader, so it must not change.
     let common = ["--coordination", "manual", "--retain-bytes", "256MiB"];
     let mut cluster = Cluster::prepared(placement, &[flags, &common].concat());
     cluster.programs = (1..=NODES).map(|number| (number, program())).collect();

@@ -81,8 +81,9 @@ const BUSY: Duration = Duration::from_secs(300);
 /// Half a megabyte a second.
 const SLOW_BITS_PER_SECOND: u64 = 4_000_000;
 const SLOW_RECORD_BYTES: usize = 16 << 10;
-/// A window that is small compared to the other buffers.
-const SLOW_FLAGS: [&str; 4] = ["--segment-bytes", "4MiB", "--window-bytes", "1MiB"];
+/// A window that is small compared to the other buffers. Those of compression would count against
+/// [`MEMORY_BYTES`].
+const SLOW_FLAGS: [&str; 4] = ["--window-bytes", "1MiB", "--pack", "off"];
 /// Much more than the leader may keep in memory for one follower.
 const BACKLOG_BYTES: u64 = 48 << 20;
 /// The memory that the leader may take after its start: records in flight to the disk, the newest

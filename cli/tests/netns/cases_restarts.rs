@@ -93,7 +93,7 @@ fn leave_node_3_behind(cluster: &Cluster<Network>) {
 #[test]
 #[ignore = "needs root and network namespaces"]
 fn k10_n7_a_rolling_restart_by_can_stop_fails_no_append() {
-    let mut cluster = Cluster::automatic(network(), &["--segment-bytes", "4MiB"]);
+    let mut cluster = Cluster::automatic(network(), &[]);
     cluster.leader();
     let writer = Writer::start(&cluster);
     restart_each(&mut cluster, [1, 2, 3]);

@@ -165,6 +165,7 @@ impl Drill {
         let random = number("CAIRNLOG_SEED").map_or_else(Random::new, Random::of);
         let network = network();
         let router = Router::start(&network);
+        // The nodes share a disk, where preparing long segments could prolong a measured pause.
         let cluster = Cluster::automatic(network, &["--segment-bytes", "4MiB"]);
         cluster.leader();
         let append = cluster.client("append", &[1, 2, 3]);

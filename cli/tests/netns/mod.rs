@@ -9,6 +9,9 @@
 //! has no foreign records, and duplicates only where a client was told that the outcome is unknown;
 //! that everything works again [`HEALED`](network::HEALED) after the end of the fault, without an
 //! operator; and that no call exceeds its deadline by much.
+//!
+//! Tests that end by comparing the files of the nodes have short segments, because only sealed ones
+//! are compared.
 
 mod cases_chaos;
 mod cases_clients;

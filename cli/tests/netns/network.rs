@@ -349,7 +349,8 @@ pub(crate) fn network() -> Network {
     Network::new().expect("this test needs network namespaces, iproute2 and nftables")
 }
 
-/// Three nodes with a network between them. Node 1 leads.
+/// Three nodes with a network between them. Node 1 leads. Coordination is manual, because the tests
+/// aim their faults at the leader or at a follower.
 pub(crate) fn three_nodes(flags: &[&str]) -> Cluster<Network> {
     Cluster::manual(network(), flags)
 }

@@ -81,7 +81,7 @@ impl Server {
         let outsider = add("outsider", "elsewhere/", "elsewhere", None);
         let lacking = Permission::ALL
             .map(|one| (one, add(&format!("no-{one:?}"), "treasury", "billing", Some(one))));
-        let own_flags = ["--segment-bytes", "4MiB", "--token-file", file.to_str().unwrap()];
+        let own_flags = ["--token-file", file.to_str().unwrap()];
         let node = serve(scratch, &[&own_flags[..], flags].concat());
         let basin = exchange(&node.http, "PUT /v1/basins/treasury", &bearer(&owner), "").unwrap();
         assert_eq!(basin.status, 201, "{basin:?}");

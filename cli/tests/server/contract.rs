@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::eventually;
-use crate::common::{SEGMENT, Scratch, answer, assert_code, bare, feed};
+use crate::common::{Scratch, answer, assert_code, bare, feed};
 use cairnlog_engine::answers::{Archive, JobStatus};
 use cairnlog_engine::streams::{CompactionStatus, CompactionWait, StreamsSummary};
 use cairnlog_replication::events::EventKind;
@@ -128,7 +128,7 @@ fn has_all_estimates(status: &Value, metrics: &str) -> bool {
 fn every_field_and_metric_is_on_the_page() {
     let scratch = Scratch::new();
     let backup = scratch.path().join("backup").display().to_string();
-    let flags = [&SEGMENT[..], &["--backup-to", &backup]].concat();
+    let flags = ["--backup-to", backup.as_str()];
     let mut cluster = Cluster::automatic(Loopback, &flags);
     let mut append = cluster.client("append", &[1, 2, 3]);
     assert_code(&feed(append.args(["--stream", "orders", "--create"]), b"two apples\n"), 0);

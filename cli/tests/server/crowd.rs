@@ -23,6 +23,7 @@ async fn fill(endpoint: &Endpoint, address: &str) -> Vec<ClientConnection> {
 #[ignore = "slow"]
 fn an_operator_gets_in_beside_a_crowd_of_clients() {
     let scratch = Scratch::new();
+    // Short segments limit the length of a request, which allows so little memory for clients.
     let node = serve(&scratch, &["--segment-bytes", "64KiB", "--client-memory-bytes", "12MiB"]);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let _context = runtime.enter();

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use crate::common::serving::{ANY_PORTS, Node, eventually, text};
-use crate::common::{Scratch, answer, bare, cairnlog, feed};
+use crate::common::{NO_PACKING, Scratch, answer, bare, cairnlog, feed};
 use cairnlog_replication::transport::{
     ClientConnection, Endpoint, LaneReceiver, LaneSender, Limits, Security, TransportError,
 };
@@ -86,7 +86,8 @@ async fn storm(
 fn a_storm_stays_below_the_bound() {
     let scratch = Scratch::new();
     let mut command = cairnlog("serve", &scratch.log());
-    command.args(ANY_PORTS);
+    // The buffers of compression would count as memory that the clients have taken.
+    command.args(ANY_PORTS).args(NO_PACKING);
     let bound = BOUND_BYTES.to_string();
     let node = Node::start_ready(command.args(["--client-memory-bytes", &bound]));
     let to = |name: &str| {

@@ -14,10 +14,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::common::serving::{ANY_PORTS, Node, TIMEOUT, eventually, serve_short_segments, text};
+use crate::common::serving::{
+    ANY_PORTS, Node, TIMEOUT, eventually, serve, serve_short_segments, text,
+};
 use crate::common::{
-    Running, SEGMENT, Scratch, answer, append, assert_code, bare, cairnlog, complaint, contents,
-    feed, has_time, in_front, lines_of, warns_of_open_files,
+    Running, Scratch, answer, append, assert_code, bare, cairnlog, complaint, contents, feed,
+    has_time, in_front, lines_of, warns_of_open_files,
 };
 use rcgen::{CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair};
 use rustix::process::{Pid, Signal, kill_process};
@@ -30,6 +32,7 @@ fn status_of(node: &Node) -> Value {
 #[test]
 fn numbers_come_back() {
     let scratch = Scratch::new();
+    // The reads must cross segments.
     let node = serve_short_segments(&scratch.log(), &[]);
     let numbers = lines_of(1..50_001);
     let output = feed(node.client("append").arg("--print-lsn"), numbers.as_bytes());
@@ -51,7 +54,7 @@ fn numbers_come_back() {
 #[test]
 fn a_named_input_gets_its_lsns_again() {
     let scratch = Scratch::new();
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     let input = scratch.path().join("input");
     let import = |lines: String| {
         std::fs::write(&input, lines).unwrap();
@@ -78,7 +81,7 @@ fn a_named_input_gets_its_lsns_again() {
 #[test]
 fn a_file_and_any_bytes_come_back() {
     let scratch = Scratch::new();
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../Cargo.lock");
     answer(node.client("append").arg("--input").arg(&path));
     assert_eq!(answer(&mut node.client("read")), std::fs::read(path).unwrap());
@@ -94,7 +97,7 @@ fn a_file_and_any_bytes_come_back() {
 fn what_arrived_is_acknowledged_at_once() {
     for ack in ["buffered", "local", "quorum", "all"] {
         let scratch = Scratch::new();
-        let node = serve_short_segments(&scratch.log(), &[]);
+        let node = serve(&scratch, &[]);
         let mut command = node.client("append");
         let mut running = Running::start(command.args(["--print-lsn", "--ack", ack]));
         running.write("one\n");
@@ -113,7 +116,7 @@ fn what_arrived_is_acknowledged_at_once() {
 #[test]
 fn readers_follow() {
     let scratch = Scratch::new();
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     let mut following = Running::start(node.client("read").args(["--follow", "--count", "4"]));
     for (line, others) in [("one\n", "two\n"), ("three\n", "four\n")] {
         text(feed(&mut node.client("append"), line.as_bytes()));
@@ -132,7 +135,7 @@ fn readers_follow() {
 #[test]
 fn status_and_health_checks_answer() {
     let scratch = Scratch::new();
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     text(feed(&mut node.client("append"), lines_of(1..11).as_bytes()));
     let json = text(node.client("status").args(["--format", "json"]).output().unwrap());
     for status in [status_of(&node), serde_json::from_str::<Value>(&json).unwrap()] {
@@ -160,7 +163,7 @@ fn status_and_health_checks_answer() {
 #[ignore = "slow"]
 fn connections_are_measured() {
     let scratch = Scratch::new();
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     for (ack, writers, in_flight) in [("buffered", 1, 1), ("quorum", 3, 8)] {
         let writers = format!("{writers}");
         let in_flight = format!("{in_flight}");
@@ -248,7 +251,7 @@ fn an_ignored_hangup_stays_ignored() {
 fn an_idle_server_ends_at_once() {
     let scratch = Scratch::new();
     for _ in 0..5 {
-        let node = serve_short_segments(&scratch.log(), &[]);
+        let node = serve(&scratch, &[]);
         text(feed(&mut node.client("append"), b"one\n"));
         let start = Instant::now();
         node.stop();
@@ -262,6 +265,7 @@ fn a_kill_loses_nothing_acknowledged() {
     let scratch = Scratch::new();
     let mut acknowledged = Vec::new();
     for round in 0..5 {
+        // With short segments, a kill can meet the change to the next one.
         let node = serve_short_segments(&scratch.log(), &[]);
         let mut running = Running::start(node.client("append").arg("--print-lsn"));
         let lines: Vec<String> = (0..2000).map(|number| format!("{round} {number}")).collect();
@@ -286,7 +290,7 @@ fn a_kill_loses_nothing_acknowledged() {
 fn a_directory_has_one_owner() {
     let scratch = Scratch::new();
     append(&scratch.log(), "one\n");
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     // Records that were in the directory are served.
     assert_eq!(answer(&mut node.client("read")), b"one\n");
     assert_code(&feed(&mut cairnlog("append", &scratch.log()), b"two\n"), 2);
@@ -446,7 +450,7 @@ fn certificates_warn_before_they_end() {
 #[test]
 fn status_is_shown_again_and_again() {
     let scratch = Scratch::new();
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     let mut watching = Running::start(node.client("status").arg("--watch"));
     for part in ["node 1 leads, epoch 1", "records/s  "].repeat(2) {
         loop {
@@ -505,7 +509,7 @@ fn events_as_json_are_objects_one_a_line() {
     let scratch = Scratch::new();
     let with = |flags: &[&str]| {
         let mut command = cairnlog("serve", &scratch.log());
-        Node::start(command.args(ANY_PORTS).args(SEGMENT).args(flags))
+        Node::start(command.args(ANY_PORTS).args(flags))
     };
     let node = with(&["--log-format", "json", "--log-level", "debug"]);
     node.wait_for_log(&["\"event\":\"leads\""]);
@@ -545,7 +549,7 @@ fn the_scrub_keeps_its_interval() {
     };
     let with = |bytes: &str| {
         let mut command = cairnlog("serve", &scratch.log());
-        command.args(ANY_PORTS).args(SEGMENT).args(["--scrub-interval-seconds", "1"]);
+        command.args(ANY_PORTS).args(["--scrub-interval-seconds", "1"]);
         Node::start(command.args(["--scrub-bytes-per-second", bytes]))
     };
     let node = with("64MiB");

@@ -16,6 +16,7 @@ fn old_clients_use_the_streams_of_a_compacted_log_and_stop_at_gaps() {
     compact(&scratch.log());
     let lsns = lsns_of(&mut cairnlog("read", &scratch.log()));
     let gaps = gaps_in(&lsns);
+    // The server continues with the segment size of the prepared log.
     let node = serve_short_segments(&scratch.log(), &[]);
     let old = |command: &str| of_program(&released, bare(command).args(["--server", &node.quic]));
 

@@ -1,10 +1,10 @@
 //! An `EventSource` may reconnect to any node, so every node must accept the IDs of the others.
 
+use crate::common::feed;
 use crate::common::http::exchange;
 use crate::common::releases::release_of_format_8;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{eventually, text};
-use crate::common::{SEGMENT, feed};
 
 /// Reads the events after `last_id` from a node, and returns the last new ID, if there is one.
 fn read_events(cluster: &Cluster<Loopback>, number: usize, last_id: &str) -> Option<String> {
@@ -21,7 +21,7 @@ fn read_events(cluster: &Cluster<Loopback>, number: usize, last_id: &str) -> Opt
 #[test]
 #[ignore = "deep: needs release 0.1.3"]
 fn an_old_node_accepts_the_event_ids_of_its_downtime() {
-    let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
+    let mut cluster = Cluster::prepared(Loopback, &[]);
     cluster.programs.insert(3, release_of_format_8());
     cluster.start_all();
     cluster.leader();

@@ -3,6 +3,8 @@
 //! `.ci/released FILE` builds the last release, and the variable `RELEASED_CAIRNLOG` names it.
 //! `FORMAT_7_CAIRNLOG`, `FORMAT_4_CAIRNLOG` and `FORMAT_3_CAIRNLOG` name earlier releases, which
 //! `.ci/deep upgrade` builds too.
+//!
+//! Coordination is manual where a test must know which node leads.
 
 mod basins;
 mod compaction;
@@ -107,6 +109,7 @@ fn an_old_server_takes_what_it_can() {
     let released = release_of_format_3();
     let scratch = Scratch::new();
     let mut serve = cairnlog("serve", &scratch.log());
+    // Short segments make a line of 70 kB too long.
     serve.args(ANY_PORTS).args(SEGMENT);
     let node = Node::start_ready(&mut of_program(&released, &serve));
     let to = |command: &str, args: &[&str]| -> Command {
@@ -209,6 +212,7 @@ fn an_old_release_follows_and_leads_a_log_that_started_small() {
 #[ignore = "deep: needs the release of format 3"]
 fn only_new_nodes_drop_dead_records() {
     let released = release_of_format_3();
+    // Records are dropped in whole segments.
     let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
     cluster.programs.insert(1, released);
     cluster.start(1);
@@ -270,6 +274,7 @@ fn only_new_nodes_drop_dead_records() {
 #[ignore = "deep: needs the release of format 3"]
 fn an_old_node_refuses_further_logs() {
     let released = release_of_format_3();
+    // The default segments of the two versions differ in size.
     let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
     cluster.programs.insert(3, released);
     cluster.start_all();
@@ -336,6 +341,7 @@ fn an_upgrade_may_skip_several_releases() {
 
 /// Each node in turn is the old one. The leader is killed each time, whatever its version.
 fn upgrade_under_load(released: PathBuf) {
+    // Each version must open the sealed segments of the other, and the test compares them.
     let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
     cluster.programs = (1..=NODES).map(|number| (number, released.clone())).collect();
     cluster.start_all();

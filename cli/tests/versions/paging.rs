@@ -35,6 +35,7 @@ fn paging_waits_until_the_last_old_node_is_upgraded() {
     let url = scratch.path().join("backup");
     let flags = ["--backup-to", url.to_str().unwrap(), "--backup-interval-seconds", "1"];
     // This version creates the log, so only the old node prevents paging.
+    // Only a manifest with many segments is paged.
     let mut cluster = Cluster::manual(Loopback, &[&SEGMENT[..], &flags[..]].concat());
     cluster.nodes.remove(&3).unwrap().stop();
     cluster.programs.insert(3, release_of_format_7());

@@ -5,7 +5,7 @@ use kafka_protocol::error::ResponseError as Error;
 use crate::common::releases::release_of_format_8;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
-use crate::common::{SEGMENT, Scratch, answer, cairnlog, complaint, of_program};
+use crate::common::{Scratch, answer, cairnlog, complaint, of_program};
 use crate::kafka::client::Connection;
 use crate::kafka::transactions::producer::{HOUR_MS, Producer};
 use crate::kafka::transactions::recovery::{retry, send, wait_for_values};
@@ -29,7 +29,7 @@ fn assert_gate_is_shut(cluster: &Cluster<Loopback>) {
 #[test]
 #[ignore = "deep: needs release 0.1.3"]
 fn transactions_wait_until_the_last_old_node_is_upgraded() {
-    let flags = [SEGMENT, ["--kafka", "127.0.0.1:0"], ["--coordination", "manual"]].concat();
+    let flags = ["--kafka", "127.0.0.1:0", "--coordination", "manual"];
     let mut cluster = Cluster::prepared(Loopback, &flags);
     cluster.programs.insert(3, release_of_format_8());
     cluster.start_all();

@@ -40,6 +40,7 @@ fn k1_a_killed_leader_is_replaced_with_etcd() {
 #[test]
 #[ignore = "alone: bounds the time without an acknowledgement"]
 fn k1_one_of_two_continues_with_a_witness() {
+    // With short segments, a restarted node catches up across several of them.
     let mut cluster = Cluster::automatic(Loopback, &[&SEGMENT[..], &["--witness", "3"]].concat());
     let acknowledged = kill_leaders(&mut cluster);
     assert_eq!(cluster.status(3)["role"], "witness");
@@ -55,7 +56,7 @@ fn k1_one_of_two_continues_with_a_witness() {
 #[test]
 #[ignore = "alone: bounds the time of a failover"]
 fn a_failover_takes_less_than_a_second() {
-    let mut cluster = Cluster::automatic(Loopback, &["--segment-bytes", "16MiB"]);
+    let mut cluster = Cluster::automatic(Loopback, &[]);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     let load = Load::with_lines(cluster.client("append", &[1, 2, 3]), 1);
     let mut gaps: Vec<Duration> = (0..5).map(|_| replace_leader(&mut cluster, &load)).collect();
@@ -86,7 +87,7 @@ fn an_idle_log_serves_reads_and_replaces_its_leader() {
     /// The lease with its margin, and the pause of the heartbeats.
     const IDLE_FAILOVER_MS: u64 = 225 + 440;
 
-    let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
+    let mut cluster = Cluster::automatic(Loopback, &[]);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     cluster.make_three_logs();
     let in_log_2 = |cluster: &Cluster<Loopback>, command: &str| {
@@ -177,6 +178,7 @@ fn rounds() -> Option<usize> {
     std::env::var("CAIRNLOG_ROUNDS").ok().map(|rounds| rounds.parse().unwrap())
 }
 
+/// Short segments give the nodes sealed ones to catch up on and compare, except in measurements.
 fn segment() -> &'static [&'static str] {
     if rounds().is_some() { &[] } else { &SEGMENT }
 }
@@ -247,6 +249,7 @@ fn check_gaps(mut gaps: Vec<Duration>) {
 #[test]
 #[ignore = "slow"]
 fn k4_all_nodes_restart_and_elect_a_leader() {
+    // The test compares sealed segments.
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     let leader = cluster.leader();
@@ -272,7 +275,7 @@ fn k4_all_nodes_restart_and_elect_a_leader() {
 #[test]
 #[ignore = "alone: bounds the time without an acknowledgement"]
 fn k10_leadership_is_handed_over() {
-    let cluster = Cluster::automatic(Loopback, segment());
+    let cluster = Cluster::automatic(Loopback, &[]);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     let load = Load::start(cluster.client("append", &[1, 2, 3]));
     let mut gaps = Vec::new();
@@ -310,6 +313,7 @@ fn hand_over(cluster: &Cluster<Loopback>, leader: usize) {
 #[test]
 #[ignore = "slow"]
 fn k10_nodes_are_restarted_one_after_the_other() {
+    // With short segments, a restarted node catches up across several of them.
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     let load = Load::start(cluster.client("append", &[1, 2, 3]));

@@ -21,7 +21,7 @@ use crate::kafka::client::{Connection, fetch_request, records_in, text};
 use crate::kafka::groups::{PATIENT, at_coordinator, expect_code};
 use crate::kafka::{KAFKA, create_topic};
 
-const FLAGS: [[&str; 2]; 3] = [KAFKA, PATIENT, ["--segment-bytes", "1MiB"]];
+const FLAGS: [[&str; 2]; 2] = [KAFKA, PATIENT];
 
 /// Node 1 leads until a test promotes another one.
 fn cluster_with_topic() -> Cluster<Loopback> {

@@ -6,9 +6,9 @@ use serde_json::json;
 
 use super::producer::{Producer, read_committed};
 use super::{READ_COMMITTED, ends, stable_offset, start_with_topic};
-use crate::common::Scratch;
 use crate::common::mounted::Mounted;
 use crate::common::serving::{Node, serve_directory};
+use crate::common::{NO_PACKING, Scratch};
 use crate::kafka::client::{Connection, fetch_request, record, records_in, topic};
 use crate::kafka::full_disk::takes;
 use crate::kafka::{KAFKA, create_topic, run, start};
@@ -127,7 +127,8 @@ fn no_guard_of_a_stream_refuses_the_marker() {
 fn transactions_end_on_a_full_disk() {
     let scratch = Scratch::new();
     let mounted = Mounted::in_memory(scratch.path(), 16 << 20);
-    let flags = [&KAFKA[..], &["--segment-bytes", "2MiB"]].concat();
+    // Fixed, uncompressed segments fill the small disk predictably.
+    let flags = [KAFKA, ["--segment-bytes", "2MiB"], NO_PACKING].concat();
     let node = serve_directory(&mounted.folder().join("log"), &flags);
     create_topic(&node, "a");
     create_topic(&node, "big");

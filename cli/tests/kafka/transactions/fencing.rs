@@ -156,7 +156,7 @@ fn a_server_without_kafka_aborts_what_is_overdue() {
     let node = start_with_topic(&scratch, &[]);
     TIMEOUTS.into_iter().find_map(|ms| try_open(&node, ms)).unwrap();
     node.kill();
-    let node = serve(&scratch, &["--segment-bytes", "4MiB"]);
+    let node = serve(&scratch, &[]);
     eventually("the abort", || match json_of(node.client("stream info a")) {
         info if info["removed_records"].as_u64() > Some(0) => Ok(()),
         info => Err(info.to_string()),

@@ -10,13 +10,15 @@ use serde_json::Value;
 
 use super::producer::{HOUR_MS, Producer, read_committed};
 use crate::common::replicas::{Cluster, Loopback};
-use crate::common::serving::{Node, eventually, serve_short_segments, text};
-use crate::common::{SEGMENT, Scratch, answer, bare, cairnlog, complaint, contents, feed};
+use crate::common::serving::{Node, eventually, serve_directory, text};
+use crate::common::{
+    NO_PACKING, SEGMENT, Scratch, answer, bare, cairnlog, complaint, contents, feed,
+};
 use crate::kafka::client::{Connection, record};
 use crate::kafka::{KAFKA, create_topic, json_of, messages, run};
 
 fn start(directory: &Path, flags: &[&str]) -> Node {
-    serve_short_segments(directory, &[&KAFKA[..], flags].concat())
+    serve_directory(directory, &[&KAFKA[..], flags].concat())
 }
 
 fn status(node: &Node) -> Value {
@@ -122,7 +124,8 @@ fn restore(mut command: Command, scratch: &Scratch, directory: &str) -> String {
     messages(command, 0)
 }
 
-/// Appends enough to another stream to seal the segment that has the transactions.
+/// Appends enough to another stream to seal the segment that has the transactions, if the node has
+/// the short segments of [`SEGMENT`].
 fn seal_segment(node: &Node) {
     let lines = format!("{}\n", "x".repeat(999)).repeat(200);
     text(feed(&mut node.client("append --stream filler --create"), lines.as_bytes()));
@@ -284,7 +287,8 @@ fn a_rollback_is_undone_after_its_open_transaction_was_aborted() {
 #[test]
 fn an_accepted_loss_aborts_the_rest_of_a_transaction() {
     let scratch = Scratch::new();
-    let flags = ["--parity", "off"];
+    // The test finds a record in a sealed segment, and damages it beyond repair.
+    let flags = [SEGMENT, NO_PACKING, ["--parity", "off"]].concat();
     let node = start(&scratch.log(), &flags);
     let mut producer = write_history(&node);
     producer.send("a", 1, None, "<gone>");
@@ -315,7 +319,7 @@ fn an_accepted_loss_aborts_the_rest_of_a_transaction() {
 #[test]
 #[ignore = "slow"]
 fn a_transaction_survives_a_failover_but_not_the_promotion_of_a_standby() {
-    let mut cluster = Cluster::manual(Loopback, &[KAFKA, SEGMENT].concat());
+    let mut cluster = Cluster::manual(Loopback, &KAFKA);
     answer(bare("cert dev --nodes 4 --out").arg(cluster.certificates("")));
     cluster.addresses.push(cluster.addresses[0].replace(".1:", ".4:"));
     cluster.start(4);
@@ -342,7 +346,8 @@ fn a_transaction_survives_a_failover_but_not_the_promotion_of_a_standby() {
 #[test]
 fn a_transaction_survives_packing_and_a_restart() {
     let scratch = Scratch::new();
-    let node = start(&scratch.log(), &["--pack", "on"]);
+    // Only sealed segments are packed.
+    let node = start(&scratch.log(), &SEGMENT);
     let mut producer = write_history(&node);
     seal_segment(&node);
     eventually("packed segments", || {

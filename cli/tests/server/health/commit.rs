@@ -5,13 +5,13 @@ use std::fs;
 use serde_json::Value;
 
 use super::build_script::commit_of;
-use crate::common::serving::{serve_short_segments, text};
+use crate::common::serving::{serve, text};
 use crate::common::{Scratch, bare};
 
 #[test]
 fn version_and_status_have_the_same_commit() {
     let scratch = Scratch::new();
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     let json = text(node.client("status").args(["--format", "json"]).output().unwrap());
     let status: Value = serde_json::from_str(&json).unwrap();
     let table = text(node.client("status").output().unwrap());

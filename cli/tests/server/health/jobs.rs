@@ -14,7 +14,7 @@ fn job(status: &Value, name: &str) -> Value {
 #[test]
 #[ignore = "slow"]
 fn only_the_leader_reports_the_retention_of_streams() {
-    let cluster = Cluster::automatic(Loopback, &SEGMENT);
+    let cluster = Cluster::automatic(Loopback, &[]);
     let mut append = cluster.client("append", &[1, 2, 3]);
     assert_code(&feed(append.args(["--stream", "visits", "--create"]), b"one\n"), 0);
     let wait_for_rounds = || {
@@ -41,6 +41,7 @@ fn only_the_leader_reports_the_retention_of_streams() {
 #[test]
 #[ignore = "slow"]
 fn a_scrub_that_fails_at_one_segment_is_a_problem_and_checks_the_others() {
+    // The test damages two sealed segments, whose files compression would replace.
     let flags = ["--segment-bytes", "1MiB", "--scrub-interval-seconds", "1", "--pack", "off"];
     // With compaction on, the scrub has the normal priority, which a loaded machine needs.
     let cluster = Cluster::automatic(Loopback, &[&flags[..], &["--compact", "on"]].concat());

@@ -13,9 +13,9 @@ use serde_json::Value;
 
 use crate::common::mounted::{Mounted, free_bytes};
 use crate::common::replicas::{Cluster, Loopback};
-use crate::common::serving::{Node, eventually, serve_short_segments, text};
+use crate::common::serving::{Node, eventually, serve, text};
 use crate::common::{
-    SEGMENT, Scratch, answer, assert_code, bare, cairnlog, complaint, feed, needs,
+    NO_PACKING, Scratch, answer, assert_code, bare, cairnlog, complaint, feed, needs,
 };
 
 fn ready(node: &Node, flags: &[&str]) -> Output {
@@ -51,7 +51,7 @@ fn row_of(table: &str, node: usize, log: usize) -> String {
 #[test]
 #[ignore = "slow"]
 fn a_log_that_is_closed_on_one_node_shows_everywhere() {
-    let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
+    let mut cluster = Cluster::automatic(Loopback, &[]);
     cluster.add_log(2, "audit/");
     cluster.add_log(3, "video/");
     cluster.nodes.values().for_each(wait_for_all_logs);
@@ -105,7 +105,9 @@ fn a_log_that_is_closed_on_one_node_shows_everywhere() {
 fn a_second_disk_that_fills_up_after_a_start_is_named() {
     let scratch = Scratch::new();
     let disk = Mounted::new(scratch.path(), "xfs");
-    let mut cluster = Cluster::automatic(Loopback, &["--segment-bytes", "1MiB"]);
+    // Fixed, uncompressed segments fill the small disk predictably.
+    let mut cluster =
+        Cluster::automatic(Loopback, &[["--segment-bytes", "1MiB"], NO_PACKING].concat());
     cluster.nodes.values().for_each(Node::wait_until_ready);
     fs::create_dir(cluster.directory(3).join("logs")).unwrap();
     std::os::unix::fs::symlink(disk.folder(), cluster.directory(3).join("logs/2")).unwrap();
@@ -135,7 +137,7 @@ fn a_second_disk_that_fills_up_after_a_start_is_named() {
 #[test]
 #[ignore = "slow"]
 fn a_witness_reports_every_log() {
-    let cluster = Cluster::automatic(Loopback, &[&SEGMENT[..], &["--witness", "3"]].concat());
+    let cluster = Cluster::automatic(Loopback, &["--witness", "3"]);
     cluster.add_log(2, "audit/");
     wait_for_text(&["3 2 witness ", " yes"], || {
         let status = cluster.client("status", &[3]).output().unwrap();
@@ -147,7 +149,7 @@ fn a_witness_reports_every_log() {
 
 #[test]
 fn a_node_without_connections_does_not_claim_that_the_others_are_down() {
-    let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
+    let mut cluster = Cluster::prepared(Loopback, &[]);
     cluster.start(3);
     let reason = complaint(&ready(&cluster.nodes[&3], &["--all-logs"]));
     assert!(!reason.contains("start node"), "{reason}");
@@ -156,7 +158,7 @@ fn a_node_without_connections_does_not_claim_that_the_others_are_down() {
 
 /// A single server with the streams `billing`, `cold/1` in log 2, and `hot/1` in log 3.
 fn serve_three_logs(scratch: &Scratch) -> Node {
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(scratch, &[]);
     answer(node.client("log add").args(["--folder", "cold/", "--confirm", "2"]));
     answer(node.client("log add").args(["--folder", "hot/", "--confirm", "3"]));
     for name in ["billing", "cold/1", "hot/1"] {
@@ -181,7 +183,7 @@ fn streams_are_listed_while_a_log_is_down() {
     assert_eq!(names(&list(&node, &["--log", "1"])), ["billing"]);
     node.stop();
     fs::remove_dir_all(scratch.log().join("logs/2")).unwrap();
-    let node = serve_short_segments(&scratch.log(), &[]);
+    let node = serve(&scratch, &[]);
     node.wait_for_log(&["log_closed", "log=2"]);
     eventually("log 3", || match node.client("stream info hot/1").output().unwrap() {
         output if output.status.success() => Ok(()),

@@ -11,6 +11,7 @@ use crate::http::s2::{ask, bodies, get};
 
 /// A cluster that node 1 leads, and a session on node `number` that has stored the record `a`.
 fn cluster_with_session(number: usize) -> (Cluster<Loopback>, Exchange) {
+    // The cluster must stay without a leader until the test promotes one.
     let cluster = Cluster::manual(Loopback, &[]);
     assert_eq!(ask(&cluster.nodes[&number], "PUT", "streams/tea", Value::Null).0, 201);
     let mut session = Exchange::appending(&cluster.nodes[&number]);
