@@ -107,7 +107,7 @@ async fn only_the_leader_reports_a_missing_record() {
 /// Records that are longer than a usual answer, alone and between short ones.
 async fn records_of_any_length_can_be_read() {
     let folder = tempfile::tempdir().unwrap();
-    let mut config = cluster(folder.path(), 1).remove(0);
+    let config = cluster(folder.path(), 1).remove(0);
     let server = start_again(&config).await;
     until("the node leads", || leader(std::slice::from_ref(&server)) == Some(0)).await;
     let mut lengths = vec![3, 400_000, 700_000, 1_200_000, 5, 16 << 20, 16 << 20];

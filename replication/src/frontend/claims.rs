@@ -376,7 +376,6 @@ mod tests {
 
     async fn start_with_stream(folder: &std::path::Path) -> (Server, Client) {
         let mut config = ServerConfig::new(folder.join("log"));
-        config.engine = cairnlog_engine::Config::with_segment_bytes(1 << 20);
         config.listen = "127.0.0.1:0".parse().expect("a valid address");
         let server = Server::start(config).await.expect("the server works");
         let client = Client::connect(ClientConfig::new([server.local_addr()]))

@@ -285,7 +285,6 @@ mod tests {
             config.peers =
                 (1..=3).map(|node| (NodeId::new(node).unwrap(), vec![address(node)])).collect();
             config.tls_folder = Some(folder.join(format!("tls/node-{number}")));
-            config.engine = cairnlog_engine::Config::with_segment_bytes(1 << 20);
             config.heartbeat_interval = Duration::from_millis(100);
             config.coordination = Coordination::Quorum;
             config.spreads_after = Duration::from_secs(1);

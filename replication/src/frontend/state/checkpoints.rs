@@ -172,7 +172,6 @@ mod tests {
     async fn a_checkpoint_is_either_deleted_or_completed() {
         let folder = tempfile::tempdir().unwrap();
         let mut config = ServerConfig::new(folder.path().join("log"));
-        config.engine = cairnlog_engine::Config::with_segment_bytes(1 << 20);
         config.listen = "127.0.0.1:0".parse().unwrap();
         let server = Server::start(config).await.unwrap();
         let streams = server.streams();

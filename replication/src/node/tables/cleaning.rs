@@ -134,7 +134,6 @@ mod tests {
     async fn the_logs_of_a_node_take_turns_with_their_passes() {
         let folder = tempfile::tempdir().unwrap();
         let mut config = ServerConfig::new(folder.path().join("log"));
-        config.engine = cairnlog_engine::Config::with_segment_bytes(1 << 20);
         config.listen = "127.0.0.1:0".parse().unwrap();
         let server = Server::start(config).await.unwrap();
         let client = Client::connect(ClientConfig::new([server.local_addr()])).await.unwrap();
