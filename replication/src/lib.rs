@@ -111,6 +111,7 @@
 
 #[cfg(feature = "server")]
 mod admission;
+mod boxed;
 #[doc(hidden)]
 mod compat;
 #[cfg(test)]

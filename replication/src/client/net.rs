@@ -10,15 +10,14 @@
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::future::Future;
 use std::path::PathBuf;
-use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use crate::boxed::BoxFuture;
 use crate::transport::{self, ClientConnection};
 
 /// Capacity of the queue of received frame groups. With two, the network task can queue a group
@@ -26,9 +25,6 @@ use crate::transport::{self, ClientConnection};
 const GROUPS_MAX: usize = 2;
 /// Maximum number of frames sent in one write.
 const FRAMES_PER_WRITE_MAX: usize = 64;
-
-/// A boxed future, for traits used through pointers.
-pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Why there is no connection.
 #[derive(Clone, Debug)]

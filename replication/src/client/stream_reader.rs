@@ -25,6 +25,7 @@ use super::reader::Record;
 use super::retry::Idempotence;
 use super::streams::decode_json;
 use crate::Lsn;
+use crate::boxed::BoxFuture;
 use crate::protocol::history::History;
 use crate::setters::setters;
 use crate::wire::gaps::ReadWithHoles;
@@ -50,42 +51,54 @@ impl Client {
         stream: &str,
         options: StreamReadOptions,
     ) -> Result<StreamReader, ClientError> {
-        let lane = ReadLane::start(Arc::clone(&self.cluster)).await?;
-        let mut remaining = StreamRead {
-            stream: stream.to_owned(),
-            id: options.id,
-            from: options.start,
-            count: options.count,
-            min_lsn: options.min_lsn,
-            follows: options.follows,
-        };
+        self.read_stream_boxed(stream, options).await
+    }
 
-        let mut missing = None;
-        if let Some(consumer) = options.consumer {
-            // Only the leader knows the newest position of the consumer.
-            let info = self.stream_info(stream).await?;
-            remaining.from = StreamStart::Sequence(info.next_of(&consumer));
-            remaining.id = Some(info.id);
-            missing = info.missing_of(&consumer);
-        }
+    #[inline(never)]
+    fn read_stream_boxed<'a>(
+        &'a self,
+        stream: &'a str,
+        options: StreamReadOptions,
+    ) -> BoxFuture<'a, Result<StreamReader, ClientError>> {
+        Box::pin(async move {
+            let lane = ReadLane::start(Arc::clone(&self.cluster)).await?;
+            let mut remaining = StreamRead {
+                stream: stream.to_owned(),
+                id: options.id,
+                from: options.start,
+                count: options.count,
+                min_lsn: options.min_lsn,
+                follows: options.follows,
+            };
 
-        let is_relative = matches!(remaining.from, StreamStart::Oldest | StreamStart::TimeMs(_));
-        Ok(StreamReader {
-            relative_start: is_relative.then_some(remaining.from),
-            trimmed_start: None,
-            client: self.clone(),
-            redirects_left: REDIRECTS_MAX,
-            lane,
-            remaining,
-            to: options.to,
-            stable: options.stable,
-            missing,
-            received: VecDeque::new(),
-            next_on_lane: None,
-            has_ended: false,
-            history: History::default(),
-            next_lsn: Lsn::NONE,
-            divergence_at_server: None,
+            let mut missing = None;
+            if let Some(consumer) = options.consumer {
+                // Only the leader knows the newest position of the consumer.
+                let info = self.stream_info(stream).await?;
+                remaining.from = StreamStart::Sequence(info.next_of(&consumer));
+                remaining.id = Some(info.id);
+                missing = info.missing_of(&consumer);
+            }
+
+            let is_relative =
+                matches!(remaining.from, StreamStart::Oldest | StreamStart::TimeMs(_));
+            Ok(StreamReader {
+                relative_start: is_relative.then_some(remaining.from),
+                trimmed_start: None,
+                client: self.clone(),
+                redirects_left: REDIRECTS_MAX,
+                lane,
+                remaining,
+                to: options.to,
+                stable: options.stable,
+                missing,
+                received: VecDeque::new(),
+                next_on_lane: None,
+                has_ended: false,
+                history: History::default(),
+                next_lsn: Lsn::NONE,
+                divergence_at_server: None,
+            })
         })
     }
 
@@ -365,33 +378,40 @@ impl StreamReader {
     }
 
     /// Handles the next response. Opens a lane and sends the request first, if no lane is open.
-    async fn receive_response(&mut self, deadline: Instant) -> Result<(), ClientError> {
-        if !self.lane.is_open() {
-            self.lane.open(deadline).await?;
-            self.next_on_lane = None;
-            let read = self.remaining.clone();
-            self.lane.send_stream_read(ReadWithHoles { read, to: self.to, stable: self.stable })?;
-        }
+    #[inline(never)]
+    fn receive_response(&mut self, deadline: Instant) -> BoxFuture<'_, Result<(), ClientError>> {
+        Box::pin(async move {
+            if !self.lane.is_open() {
+                self.lane.open(deadline).await?;
+                self.next_on_lane = None;
+                let read = self.remaining.clone();
+                self.lane.send_stream_read(ReadWithHoles {
+                    read,
+                    to: self.to,
+                    stable: self.stable,
+                })?;
+            }
 
-        let waits_for_new_records = self.remaining.follows && self.next_on_lane.is_some();
-        let deadline = if waits_for_new_records { None } else { Some(deadline) };
-        match self.lane.response(deadline).await? {
-            Response::Json(text) => self.handle_first_response(&text)?,
-            Response::Records(records) => self.handle_records(records)?,
-            Response::End(_) => {
-                self.has_ended = true;
-                // The read may have ended in a hole.
-                if let Some(sequence) = self.next_on_lane {
-                    self.remaining.from = StreamStart::Sequence(sequence);
+            let waits_for_new_records = self.remaining.follows && self.next_on_lane.is_some();
+            let deadline = if waits_for_new_records { None } else { Some(deadline) };
+            match self.lane.response(deadline).await? {
+                Response::Json(text) => self.handle_first_response(&text)?,
+                Response::Records(records) => self.handle_records(records)?,
+                Response::End(_) => {
+                    self.has_ended = true;
+                    // The read may have ended in a hole.
+                    if let Some(sequence) = self.next_on_lane {
+                        self.remaining.from = StreamStart::Sequence(sequence);
+                    }
+                }
+                _ => {
+                    return Err(ClientError::retryable(
+                        "the server sent an unexpected response to a read",
+                    ));
                 }
             }
-            _ => {
-                return Err(ClientError::retryable(
-                    "the server sent an unexpected response to a read",
-                ));
-            }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Checks that the server begins with the expected record of the expected stream and history.

@@ -9,8 +9,9 @@ use bytes::Bytes;
 use tokio::sync::{Notify, mpsc};
 
 use super::leader_watch::LeaderChange;
-use super::net::{BoxFuture, Cause, ConnectError, Dial, Lane, Link, ResponseSender};
+use super::net::{Cause, ConnectError, Dial, Lane, Link, ResponseSender};
 use super::read_lane::AtEnd;
+use crate::boxed::BoxFuture;
 use crate::protocol::lineages::Lineages;
 use crate::protocol::node_id::NodeId;
 use crate::transport::{LINEAGES_VERSION, STREAMS_VERSION};

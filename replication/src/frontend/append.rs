@@ -19,6 +19,7 @@ use super::log_handle::{LogHandle, request_permit};
 use super::node_streams::search_log_of;
 use super::route::{LocalRetry, Need, OPERATION_TIMEOUT, Route, route};
 use crate::admission::{Append, Content};
+use crate::boxed::BoxFuture;
 use crate::client::append::{AppendAttempt, Completed, SequenceUse};
 use crate::client::error::ClientError;
 use crate::client::options::Ack;
@@ -61,31 +62,35 @@ impl NodeStreams {
         result
     }
 
-    async fn append_to_log_of_streams(
-        &self,
-        appends: &[StreamAppend<'_>],
+    #[inline(never)]
+    fn append_to_log_of_streams<'a>(
+        &'a self,
+        appends: &'a [StreamAppend<'_>],
         ack: Ack,
-    ) -> Result<AppendedToStreams, ClientError> {
-        let process = self.process()?;
-        let first_stream = appends.iter().find_map(StreamAppend::stream_name).unwrap_or_default();
-        let mut search = search_log_of(first_stream, &process);
-        loop {
-            let number = search.log;
-            let log = self.log(number)?;
-            // The list contains only the logs that were added after log 1.
-            let has_several_logs = !process.logs.list().logs.is_empty();
-            let _in_flight = if has_several_logs {
-                Some(log.appends.reserve(number, record_bytes(appends))?)
-            } else {
-                None
-            };
+    ) -> BoxFuture<'a, Result<AppendedToStreams, ClientError>> {
+        Box::pin(async move {
+            let process = self.process()?;
+            let first_stream =
+                appends.iter().find_map(StreamAppend::stream_name).unwrap_or_default();
+            let mut search = search_log_of(first_stream, &process);
+            loop {
+                let number = search.log;
+                let log = self.log(number)?;
+                // The list contains only the logs that were added after log 1.
+                let has_several_logs = !process.logs.list().logs.is_empty();
+                let _in_flight = if has_several_logs {
+                    Some(log.appends.reserve(number, record_bytes(appends))?)
+                } else {
+                    None
+                };
 
-            let attempt = log.append(appends, ack).await;
-            // `None` means that the search continues, with the log that is now in `search.log`.
-            if let Some(result) = search.follow(attempt).await {
-                return result.map(|appended| AppendedToStreams { log: number, ..appended });
+                let attempt = log.append(appends, ack).await;
+                // `None` means that the search continues, with the log that is now in `search.log`.
+                if let Some(result) = search.follow(attempt).await {
+                    return result.map(|appended| AppendedToStreams { log: number, ..appended });
+                }
             }
-        }
+        })
     }
 }
 

@@ -20,6 +20,7 @@ use super::route::{
     LocalRetry, Need, Route, local_log, missing_as_deleted, route, with_time_limit,
 };
 use super::{NameSet, NodeStreams, Permissions};
+use crate::boxed::BoxFuture;
 use crate::client::error::ClientError;
 use crate::client::logs::log_numbers_for_prefix;
 use crate::node::error::RequestError;
@@ -33,21 +34,32 @@ impl NodeStreams {
     /// [`ClientError::Stream`] if there is no such stream. Retryable if no leader was found before
     /// the deadline.
     pub async fn look(&self, stream: &str, kind: StreamUse) -> Result<StreamInfo, ClientError> {
-        if is_server_stream(stream) {
-            return Err(ClientError::Stream(StreamError::Unknown(stream.to_owned())));
-        }
-        let mut search = search_log_of(stream, &*self.process()?);
-        loop {
-            let number = search.log;
-            let attempt = self.log(number)?.describe(stream, kind, &self.consumers).await;
-            if let Some(result) = search.follow(attempt).await {
-                let mut info = result?;
-                info.log = number;
-                // Positions in the stream name the history of its log.
-                self.learn_history(number).await?;
-                return Ok(info);
+        self.look_boxed(stream, kind).await
+    }
+
+    #[inline(never)]
+    fn look_boxed<'a>(
+        &'a self,
+        stream: &'a str,
+        kind: StreamUse,
+    ) -> BoxFuture<'a, Result<StreamInfo, ClientError>> {
+        Box::pin(async move {
+            if is_server_stream(stream) {
+                return Err(ClientError::Stream(StreamError::Unknown(stream.to_owned())));
             }
-        }
+            let mut search = search_log_of(stream, &*self.process()?);
+            loop {
+                let number = search.log;
+                let attempt = self.log(number)?.describe(stream, kind, &self.consumers).await;
+                if let Some(result) = search.follow(attempt).await {
+                    let mut info = result?;
+                    info.log = number;
+                    // Positions in the stream name the history of its log.
+                    self.learn_history(number).await?;
+                    return Ok(info);
+                }
+            }
+        })
     }
 
     /// Describes the stream of an earlier description again, as [`look`](Self::look) does.
@@ -92,7 +104,17 @@ impl NodeStreams {
         after: Option<&str>,
         max: usize,
     ) -> Result<Vec<StreamInfo>, ClientError> {
-        self.list_summaries(prefix, after, max, |info| info).await
+        self.list_boxed(prefix, after, max).await
+    }
+
+    #[inline(never)]
+    fn list_boxed<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        max: usize,
+    ) -> BoxFuture<'a, Result<Vec<StreamInfo>, ClientError>> {
+        Box::pin(async move { self.list_summaries(prefix, after, max, |info| info).await })
     }
 
     /// Like [`list`](Self::list), but omits the streams that `permissions` do not allow to list,

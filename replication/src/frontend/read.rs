@@ -16,6 +16,7 @@ use cairnlog_engine::{Epoch, Lsn, RecordRef};
 use super::NodeStreams;
 use super::log_handle::{LogHandle, request_permit};
 use super::route::{Need, Route, local_log, missing_as_deleted, route};
+use crate::boxed::BoxFuture;
 use crate::client::error::ClientError;
 use crate::client::handle::Client;
 use crate::client::streams::StreamReadOptions;
@@ -306,20 +307,31 @@ impl NodeStreams {
         info: &StreamInfo,
         timestamp: u64,
     ) -> Result<u64, ClientError> {
-        let node = self.log(info.log)?.node()?;
-        let sequence = match route(&node, Need::Stream(info)) {
-            Route::Local(replica) => {
-                look_up(replica, info, move |streams, name| {
-                    streams.sequence_at_timestamp(name, timestamp)
-                })
-                .await?
-            }
-            Route::Remote(client) => client
-                .sequence_at_timestamp_in(info, timestamp)
-                .await
-                .map_err(missing_as_deleted)?,
-        };
-        Ok(sequence.min(info.sequences.end))
+        self.sequence_at_timestamp_boxed(info, timestamp).await
+    }
+
+    #[inline(never)]
+    fn sequence_at_timestamp_boxed<'a>(
+        &'a self,
+        info: &'a StreamInfo,
+        timestamp: u64,
+    ) -> BoxFuture<'a, Result<u64, ClientError>> {
+        Box::pin(async move {
+            let node = self.log(info.log)?.node()?;
+            let sequence = match route(&node, Need::Stream(info)) {
+                Route::Local(replica) => {
+                    look_up(replica, info, move |streams, name| {
+                        streams.sequence_at_timestamp(name, timestamp)
+                    })
+                    .await?
+                }
+                Route::Remote(client) => client
+                    .sequence_at_timestamp_in(info, timestamp)
+                    .await
+                    .map_err(missing_as_deleted)?,
+            };
+            Ok(sequence.min(info.sequences.end))
+        })
     }
 }
 
@@ -492,7 +504,6 @@ mod tests {
     async fn a_pass_moves_the_present_end() {
         let folder = tempfile::tempdir().unwrap();
         let mut config = ServerConfig::new(folder.path().join("log"));
-        config.engine = cairnlog_engine::Config::with_segment_bytes(1 << 20);
         config.listen = "127.0.0.1:0".parse().unwrap();
         let server = Server::start(config).await.unwrap();
         let client = Client::connect(ClientConfig::new([server.local_addr()])).await.unwrap();

@@ -15,6 +15,7 @@ use cairnlog_engine::streams::LogList;
 use super::NodeStreams;
 use super::log_handle::LogHandle;
 use super::route::{LocalRetry, Need, Route, local_log, route, with_time_limit};
+use crate::boxed::BoxFuture;
 use crate::client::error::ClientError;
 use crate::client::logs::log_numbers_for_prefix;
 use crate::wire::json::JsonRequest;
@@ -43,17 +44,23 @@ impl ReadIndex {
 
 impl NodeStreams {
     /// Requests the read index of the streams whose names begin with `prefix` from the leaders.
-    pub(super) async fn read_index(&self, prefix: &str) -> Result<ReadIndex, ClientError> {
-        let log_1_lsn = with_time_limit(self.first_log().read_index_lsn()).await?;
-        let logs = with_time_limit(self.first_log().log_list_at(log_1_lsn)).await?;
+    #[inline(never)]
+    pub(super) fn read_index<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> BoxFuture<'a, Result<ReadIndex, ClientError>> {
+        Box::pin(async move {
+            let log_1_lsn = with_time_limit(self.first_log().read_index_lsn()).await?;
+            let logs = with_time_limit(self.first_log().log_list_at(log_1_lsn)).await?;
 
-        let mut lsns = BTreeMap::from([(1, log_1_lsn)]);
-        // Skip the first entry: it is log 1, which was handled above.
-        for number in log_numbers_for_prefix(&logs, prefix).into_iter().skip(1) {
-            let lsn = with_time_limit(self.log(number)?.read_index_lsn()).await?;
-            lsns.insert(number, lsn);
-        }
-        Ok(ReadIndex { logs, lsns })
+            let mut lsns = BTreeMap::from([(1, log_1_lsn)]);
+            // Skip the first entry: it is log 1, which was handled above.
+            for number in log_numbers_for_prefix(&logs, prefix).into_iter().skip(1) {
+                let lsn = with_time_limit(self.log(number)?.read_index_lsn()).await?;
+                lsns.insert(number, lsn);
+            }
+            Ok(ReadIndex { logs, lsns })
+        })
     }
 }
 

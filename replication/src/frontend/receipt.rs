@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::NodeStreams;
 use super::log_handle::{LogHandle, request_permit};
 use super::route::{Need, Route, local_log, route};
+use crate::boxed::BoxFuture;
 use crate::client::error::ClientError;
 use crate::client::options::{Ack, ReadOptions};
 use crate::client::streams::AppendedToStreams;
@@ -131,44 +132,55 @@ impl NodeStreams {
         appends: &[StreamAppend<'_>],
         ack: Ack,
     ) -> Result<Receipt, ClientError> {
-        let appended = self.append(appends, ack).await?;
-        let deadline = Instant::now() + LOOKUP_TIMEOUT;
-        let lookup = TimeLookup { streams: self, appended: &appended, deadline };
+        self.append_with_receipt_boxed(appends, ack).await
+    }
 
-        // The lookups are boxed, because most appends need none.
-        let time_ms = match appended.time_ms {
-            Some(time_ms) => Some(time_ms),
-            None => Box::pin(lookup.time_of_append()).await,
-        };
-        // The tails of parts without records are read from the log below, so give the local replica
-        // time to catch up. If `time_of_append` ran above, it has already waited.
-        if appended.time_ms.is_some()
-            && let Some(lsn) = newest_tail_to_look_up(&appended)
-        {
-            Box::pin(lookup.wait_for_local_replica(lsn)).await;
-        }
+    #[inline(never)]
+    fn append_with_receipt_boxed<'a>(
+        &'a self,
+        appends: &'a [StreamAppend<'_>],
+        ack: Ack,
+    ) -> BoxFuture<'a, Result<Receipt, ClientError>> {
+        Box::pin(async move {
+            let appended = self.append(appends, ack).await?;
+            let deadline = Instant::now() + LOOKUP_TIMEOUT;
+            let lookup = TimeLookup { streams: self, appended: &appended, deadline };
 
-        let mut parts = Vec::with_capacity(appended.places.len());
-        for (append, place) in appends.iter().zip(&appended.places) {
-            parts.push(if needs_lookup(&appended, append, place, time_ms) {
-                Box::pin(lookup.receipt_of(place, time_ms)).await
-            } else {
-                PartReceipt::of(place, time_ms)
-            });
-        }
-
-        // This is last, so that it does not use up the deadline before the lookups that every
-        // caller needs.
-        let created_ms = match appends {
-            [part] if part.may_begin_streams() && part.record_bytes().is_empty() => {
-                Box::pin(lookup.time_in_first_record(TimeOf::Creation)).await
+            // The lookups are boxed, because most appends need none.
+            let time_ms = match appended.time_ms {
+                Some(time_ms) => Some(time_ms),
+                None => Box::pin(lookup.time_of_append()).await,
+            };
+            // The tails of parts without records are read from the log below, so give the local
+            // replica time to catch up. If `time_of_append` ran above, it has already waited.
+            if appended.time_ms.is_some()
+                && let Some(lsn) = newest_tail_to_look_up(&appended)
+            {
+                Box::pin(lookup.wait_for_local_replica(lsn)).await;
             }
-            _ => None,
-        };
 
-        let ack = self.reached_ack(&appended);
-        let AppendedToStreams { log, lsns, epoch, .. } = appended;
-        Ok(Receipt { parts, time_ms, created_ms, log, lsns, epoch, ack })
+            let mut parts = Vec::with_capacity(appended.places.len());
+            for (append, place) in appends.iter().zip(&appended.places) {
+                parts.push(if needs_lookup(&appended, append, place, time_ms) {
+                    Box::pin(lookup.receipt_of(place, time_ms)).await
+                } else {
+                    PartReceipt::of(place, time_ms)
+                });
+            }
+
+            // This is last, so that it does not use up the deadline before the lookups that every
+            // caller needs.
+            let created_ms = match appends {
+                [part] if part.may_begin_streams() && part.record_bytes().is_empty() => {
+                    Box::pin(lookup.time_in_first_record(TimeOf::Creation)).await
+                }
+                _ => None,
+            };
+
+            let ack = self.reached_ack(&appended);
+            let AppendedToStreams { log, lsns, epoch, .. } = appended;
+            Ok(Receipt { parts, time_ms, created_ms, log, lsns, epoch, ack })
+        })
     }
 
     /// [`Receipt::ack`], for an append without a receipt.

@@ -22,6 +22,7 @@ use super::error::RequestError;
 use super::other_nodes::RemoteError;
 use super::{CommittedLogs, Log, failure};
 use crate::admission::{Append, Content, Rejection};
+use crate::boxed::BoxFuture;
 use crate::transport::{
     BATCHES_VERSION, COMPACTION_VERSION, SKIPS_VERSION, STREAMS_VERSION, TRANSACTIONS_VERSION,
 };
@@ -301,43 +302,46 @@ impl Log {
 
     /// The error that directs a client to the older log that has a stream, or that would create it.
     /// `None` if this log is responsible for the name.
-    async fn redirect_to_other_log(
-        self: &Arc<Self>,
-        name: &str,
-    ) -> Result<Option<StreamError>, Failure> {
-        if !self.has_streams() {
-            if self.number() == 1 {
+    #[inline(never)]
+    fn redirect_to_other_log<'a>(
+        self: &'a Arc<Self>,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Option<StreamError>, Failure>> {
+        Box::pin(async move {
+            if !self.has_streams() {
+                if self.number() == 1 {
+                    return Ok(None);
+                }
+                // A new log gets the list soon. Until then, an older log may have the stream.
+                return Err(self.stream_failure(&StreamError::OldList));
+            }
+            // The complete table also has the list of logs.
+            self.wait_for_leader_streams().await?;
+            if self.has_stream(name) {
                 return Ok(None);
             }
-            // A new log gets the list soon. Until then, an older log may have the stream.
-            return Err(self.stream_failure(&StreamError::OldList));
-        }
-        // The complete table also has the list of logs.
-        self.wait_for_leader_streams().await?;
-        if self.has_stream(name) {
-            return Ok(None);
-        }
-        let CommittedLogs { list, is_newest } = self.site.logs.borrow().clone();
-        if !is_newest {
-            return Err(self.stream_failure(&StreamError::OldList));
-        }
-
-        let creating_log = list.log_of(name);
-        if creating_log < self.number() {
-            return Ok(Some(StreamError::InLog { name: name.to_owned(), log: creating_log }));
-        }
-        if creating_log > self.number() {
-            // No redirect is needed here. The table of streams itself redirects to the newer log,
-            // unless it recognizes the append as one that it already contains.
-            return Ok(None);
-        }
-        // The first entry is this log. The others are the logs that owned the name earlier.
-        for older_log in list.logs_with(name).into_iter().skip(1) {
-            if self.is_stream_in_older_log(older_log, name).await? {
-                return Ok(Some(StreamError::InLog { name: name.to_owned(), log: older_log }));
+            let CommittedLogs { list, is_newest } = self.site.logs.borrow().clone();
+            if !is_newest {
+                return Err(self.stream_failure(&StreamError::OldList));
             }
-        }
-        Ok(None)
+
+            let creating_log = list.log_of(name);
+            if creating_log < self.number() {
+                return Ok(Some(StreamError::InLog { name: name.to_owned(), log: creating_log }));
+            }
+            if creating_log > self.number() {
+                // No redirect is needed here. The table of streams itself redirects to the newer
+                // log, unless it recognizes the append as one that it already contains.
+                return Ok(None);
+            }
+            // The first entry is this log. The others are the logs that owned the name earlier.
+            for older_log in list.logs_with(name).into_iter().skip(1) {
+                if self.is_stream_in_older_log(older_log, name).await? {
+                    return Ok(Some(StreamError::InLog { name: name.to_owned(), log: older_log }));
+                }
+            }
+            Ok(None)
+        })
     }
 
     /// Whether the older log with this number contains the stream `name`.

@@ -19,6 +19,7 @@ use super::node_client::NodeClient;
 use super::predecessor::retry_while_in_use;
 use super::refusals::Refusals;
 use super::{Process, ServerError, logs, renewal, session};
+use crate::boxed::BoxFuture;
 use crate::driver::storage::Storage;
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
@@ -54,27 +55,35 @@ impl Server {
     ///
     /// # Errors
     /// See [`ServerError`].
-    pub async fn start(mut config: ServerConfig) -> Result<Server, ServerError> {
-        config.check()?;
-        let event_sink = Arc::new(EventSink::new(config.events.clone()));
-        let event = Event::new(EventKind::Starting).text("version", VERSION).node(config.node);
-        event_sink.emit(event.text("directory", config.directory.display().to_string()));
+    pub async fn start(config: ServerConfig) -> Result<Server, ServerError> {
+        Self::start_boxed(config).await
+    }
 
-        // Bind before the log is opened, so that an unusable address leaves no directory behind.
-        let endpoint = retry_while_in_use(|| ready(bind(&config)), is_in_use).await?;
-        // Opening the log may take long; no connections are accepted meanwhile.
-        endpoint.let_in(false);
-        lineage::move_logs_back(&config.directory)?;
-        // The logs that are added to a directory follow its first one.
-        config.engine.packs_by_default &= may_pack_by_default(&config.directory);
-        let storage = if config.is_witness() {
-            None
-        } else {
-            let open = || open_or_create_if_alone(&config, &event_sink, true);
-            retry_while_in_use(open, is_in_use).await?
-        };
-        endpoint.let_in(true);
-        Server::run(config, endpoint, event_sink, storage)
+    #[inline(never)]
+    fn start_boxed(mut config: ServerConfig) -> BoxFuture<'static, Result<Server, ServerError>> {
+        Box::pin(async move {
+            config.check()?;
+            let event_sink = Arc::new(EventSink::new(config.events.clone()));
+            let event = Event::new(EventKind::Starting).text("version", VERSION).node(config.node);
+            event_sink.emit(event.text("directory", config.directory.display().to_string()));
+
+            // Bind before the log is opened, so that an unusable address leaves no directory
+            // behind.
+            let endpoint = retry_while_in_use(|| ready(bind(&config)), is_in_use).await?;
+            // Opening the log may take long; no connections are accepted meanwhile.
+            endpoint.let_in(false);
+            lineage::move_logs_back(&config.directory)?;
+            // The logs that are added to a directory follow its first one.
+            config.engine.packs_by_default &= may_pack_by_default(&config.directory);
+            let storage = if config.is_witness() {
+                None
+            } else {
+                let open = || open_or_create_if_alone(&config, &event_sink, true);
+                retry_while_in_use(open, is_in_use).await?
+            };
+            endpoint.let_in(true);
+            Server::run(config, endpoint, event_sink, storage)
+        })
     }
 
     /// Starts the node of log 1 and the server's tasks. `storage` is `None` on a witness, or if the

@@ -14,6 +14,7 @@ use tokio::time::{timeout, timeout_at};
 use super::ServerError;
 use super::handle::{LANES_MAX, Server};
 use super::logs::NodeSlot;
+use crate::boxed::BoxFuture;
 use crate::driver::storage::{Storage, StorageError};
 use crate::events::{Event, EventKind};
 use crate::node::LastCopies;
@@ -43,50 +44,57 @@ impl Server {
     /// # Errors
     /// [`ServerError::Storage`] if the last records could not be made durable.
     pub async fn shutdown(self) -> Result<(), ServerError> {
-        let site = Arc::clone(&self.process.node.site);
-        let event_sink = Arc::clone(&site.event_sink);
-        event_sink.emit(Event::new(EventKind::Stopping));
+        self.shutdown_boxed().await
+    }
 
-        let logs = self.node_slots().into_iter().filter_map(|slot| slot.node.log().cloned());
-        let last_copies = LastCopies::plan(logs);
-        self.hand_over_leadership().await;
-        self.wait_for_claim_transfers().await;
+    #[inline(never)]
+    fn shutdown_boxed(self) -> BoxFuture<'static, Result<(), ServerError>> {
+        Box::pin(async move {
+            let site = Arc::clone(&self.process.node.site);
+            let event_sink = Arc::clone(&site.event_sink);
+            event_sink.emit(Event::new(EventKind::Stopping));
 
-        // From now on, no further log is opened.
-        site.ending.send_replace(true);
-        let slots = self.node_slots();
-        for slot in &slots {
-            slot.node.site.ending.send_replace(true);
-        }
-        // Acquiring all permits waits for every request to finish. This needs a timeout, because
-        // readers that follow the log, and appends without a quorum, never finish.
-        drop(timeout(GRACE_PERIOD, site.request_permits.acquire_many(LANES_MAX)).await);
-        self.process.change_log.report_omitted();
+            let logs = self.node_slots().into_iter().filter_map(|slot| slot.node.log().cloned());
+            let last_copies = LastCopies::plan(logs);
+            self.hand_over_leadership().await;
+            self.wait_for_claim_transfers().await;
 
-        // Stop the event loops before closing the connections. Otherwise a node of a two-replica
-        // cluster would see its peer disappear, and try to continue alone.
-        let mut stopping = Vec::new();
-        for slot in &slots {
-            stopping.push(stop_event_loop(slot));
-        }
-        site.endpoint.close().await;
-        close_registers(&slots).await;
-        // No client gets an acknowledgement any more.
-        last_copies.make().await;
+            // From now on, no further log is opened.
+            site.ending.send_replace(true);
+            let slots = self.node_slots();
+            for slot in &slots {
+                slot.node.site.ending.send_replace(true);
+            }
+            // Acquiring all permits waits for every request to finish. This needs a timeout,
+            // because readers that follow the log, and appends without a quorum, never finish.
+            drop(timeout(GRACE_PERIOD, site.request_permits.acquire_many(LANES_MAX)).await);
+            self.process.change_log.report_omitted();
 
-        // A log closes only when nothing refers to it any more.
-        self.process.logs.drop_nodes();
-        drop(slots);
-        drop(site);
-        drop(self);
-        let end_lsn = close_logs(stopping).await?;
+            // Stop the event loops before closing the connections. Otherwise a node of a
+            // two-replica cluster would see its peer disappear, and try to continue alone.
+            let mut stopping = Vec::new();
+            for slot in &slots {
+                stopping.push(stop_event_loop(slot));
+            }
+            site.endpoint.close().await;
+            close_registers(&slots).await;
+            // No client gets an acknowledgement any more.
+            last_copies.make().await;
 
-        let event = Event::new(EventKind::Stopped);
-        event_sink.emit(match end_lsn {
-            Some(end_lsn) => event.number("end_lsn", end_lsn.get()),
-            None => event,
-        });
-        Ok(())
+            // A log closes only when nothing refers to it any more.
+            self.process.logs.drop_nodes();
+            drop(slots);
+            drop(site);
+            drop(self);
+            let end_lsn = close_logs(stopping).await?;
+
+            let event = Event::new(EventKind::Stopped);
+            event_sink.emit(match end_lsn {
+                Some(end_lsn) => event.number("end_lsn", end_lsn.get()),
+                None => event,
+            });
+            Ok(())
+        })
     }
 
     /// Waits until each log that this node leads has tried to hand over. Clients are served

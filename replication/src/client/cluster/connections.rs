@@ -20,6 +20,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Cluster;
 use crate::Epoch;
+use crate::boxed::BoxFuture;
 use crate::client::error::ClientError;
 use crate::client::net::{Cause, ConnectError, Lane, Link};
 use crate::client::retry::Route;
@@ -284,35 +285,38 @@ impl Cluster {
     ///
     /// # Errors
     /// The address was not reached before `deadline`. Nothing was sent.
-    pub(in crate::client) async fn open_lane(
-        &self,
-        address: &str,
+    #[inline(never)]
+    pub(in crate::client) fn open_lane<'a>(
+        &'a self,
+        address: &'a str,
         deadline: Instant,
-    ) -> Result<Lane, ClientError> {
-        let mut has_retried = false;
-        let text = loop {
-            let link = self.link(address, deadline).await;
-            let link = link.map_err(|failure| unreachable(address, failure))?;
-            self.exchange_lineages(address, &link, deadline).await?;
+    ) -> BoxFuture<'a, Result<Lane, ClientError>> {
+        Box::pin(async move {
+            let mut has_retried = false;
+            let text = loop {
+                let link = self.link(address, deadline).await;
+                let link = link.map_err(|failure| unreachable(address, failure))?;
+                self.exchange_lineages(address, &link, deadline).await?;
 
-            let step_deadline = deadline.min(Instant::now() + OPEN_LANE_TIMEOUT);
-            let opened = timeout_at(step_deadline, link.open()).await;
-            if !matches!(opened, Ok(Ok(_))) {
-                self.forget_link(address, &link);
-            }
-            match opened {
-                Ok(Ok(lane)) => return Ok(lane),
-                Ok(Err(text)) if has_retried => break text,
-                // A cached connection may have broken long ago, so retry once on a new one.
-                Ok(Err(_)) => has_retried = true,
-                Err(_) if step_deadline == deadline => {
-                    break "timed out while opening a QUIC stream to the server".to_owned();
+                let step_deadline = deadline.min(Instant::now() + OPEN_LANE_TIMEOUT);
+                let opened = timeout_at(step_deadline, link.open()).await;
+                if !matches!(opened, Ok(Ok(_))) {
+                    self.forget_link(address, &link);
                 }
-                // The connection is full, so the next round makes another one.
-                Err(_) => {}
-            }
-        };
-        Err(unreachable(address, ConnectError { text, cause: Cause::Temporary }))
+                match opened {
+                    Ok(Ok(lane)) => return Ok(lane),
+                    Ok(Err(text)) if has_retried => break text,
+                    // A cached connection may have broken long ago, so retry once on a new one.
+                    Ok(Err(_)) => has_retried = true,
+                    Err(_) if step_deadline == deadline => {
+                        break "timed out while opening a QUIC stream to the server".to_owned();
+                    }
+                    // The connection is full, so the next round makes another one.
+                    Err(_) => {}
+                }
+            };
+            Err(unreachable(address, ConnectError { text, cause: Cause::Temporary }))
+        })
     }
 
     /// Closes all connections.

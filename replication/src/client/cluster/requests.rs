@@ -7,6 +7,7 @@ use cairnlog_engine::format::version::LEVEL_MAX;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Cluster, State};
+use crate::boxed::BoxFuture;
 use crate::client::error::ClientError;
 use crate::client::net::Lane;
 use crate::client::options::Ack;
@@ -70,28 +71,31 @@ impl Cluster {
     /// # Errors
     /// The error that the node returned, or the server is too old for the request. A failure after
     /// the request was sent has an unknown outcome.
-    pub(in crate::client) async fn request_on_lane(
-        &self,
-        lane: &mut Lane,
-        address: &str,
+    #[inline(never)]
+    pub(in crate::client) fn request_on_lane<'a>(
+        &'a self,
+        lane: &'a mut Lane,
+        address: &'a str,
         frame: Vec<u8>,
         deadline: Instant,
-    ) -> Result<Response, ClientError> {
-        self.check_version(address, &frame)?;
-        lane.send(frame);
+    ) -> BoxFuture<'a, Result<Response, ClientError>> {
+        Box::pin(async move {
+            self.check_version(address, &frame)?;
+            lane.send(frame);
 
-        match self.run_until(deadline, lane.receive()).await {
-            Some(Ok(frame)) => {
-                decode_and_check(frame).map_err(|error| explain_old_version(address, error))
+            match self.run_until(deadline, lane.receive()).await {
+                Some(Ok(frame)) => {
+                    decode_and_check(frame).map_err(|error| explain_old_version(address, error))
+                }
+                Some(Err(text)) => Err(ClientError::unknown(format!(
+                    "the connection to {address} was lost: {text}"
+                ))),
+                None => {
+                    let error = ClientError::timed_out(format!("{address} did not answer in time"));
+                    Err(error.with_outcome(Outcome::Unknown))
+                }
             }
-            Some(Err(text)) => {
-                Err(ClientError::unknown(format!("the connection to {address} was lost: {text}")))
-            }
-            None => {
-                let error = ClientError::timed_out(format!("{address} did not answer in time"));
-                Err(error.with_outcome(Outcome::Unknown))
-            }
-        }
+        })
     }
 
     /// Whether the next response on a lane proves that its request had no effect. The caller has

@@ -19,6 +19,7 @@ use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamInfo, StreamUs
 use tokio::time::timeout;
 
 use crate::admission::AckTarget;
+use crate::boxed::BoxFuture;
 use crate::node::error::RequestError;
 use crate::node::{Log, failure};
 use crate::wire::request::{Ack, Failure, Outcome, Reason};
@@ -29,30 +30,33 @@ const FIRST_COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Log {
     /// On the leader: describes a stream, and records the use.
-    pub(crate) async fn describe_stream(
-        self: &Arc<Self>,
-        stream: &str,
+    #[inline(never)]
+    pub(crate) fn describe_stream<'a>(
+        self: &'a Arc<Self>,
+        stream: &'a str,
         kind: StreamUse,
         consumers: ConsumerFilter,
-    ) -> Result<StreamInfo, RequestError> {
-        if self.has_streams() {
-            self.record_stream_uses(&[(stream.to_owned(), kind)]).await?;
-        }
-        let name = stream.to_owned();
-        let is_ahead = self.handle.is_ahead_of_room();
-        let described = self.leader_view(move |streams| {
-            if is_ahead {
-                streams.committed_info(&name, &consumers)
-            } else {
-                streams.info_with(&name, &consumers)
+    ) -> BoxFuture<'a, Result<StreamInfo, RequestError>> {
+        Box::pin(async move {
+            if self.has_streams() {
+                self.record_stream_uses(&[(stream.to_owned(), kind)]).await?;
             }
-        });
-        let error = match described.await? {
-            Some(Ok(info)) => return Ok(info),
-            Some(Err(error)) => error,
-            None => StreamError::Unknown(stream.to_owned()),
-        };
-        Err(self.request_error(self.refusal_or_redirect(error).await?))
+            let name = stream.to_owned();
+            let is_ahead = self.handle.is_ahead_of_room();
+            let described = self.leader_view(move |streams| {
+                if is_ahead {
+                    streams.committed_info(&name, &consumers)
+                } else {
+                    streams.info_with(&name, &consumers)
+                }
+            });
+            let error = match described.await? {
+                Some(Ok(info)) => return Ok(info),
+                Some(Err(error)) => error,
+                None => StreamError::Unknown(stream.to_owned()),
+            };
+            Err(self.request_error(self.refusal_or_redirect(error).await?))
+        })
     }
 
     /// On the leader: records uses of streams. Returns whether doing so appended records to the

@@ -1,0 +1,9 @@
+//! Futures without a type of their own.
+//!
+//! An `async fn` is compiled again in each crate that polls it, with all that it awaits. So large
+//! futures with many callers come from a function that returns a [`BoxFuture`], and is neither
+//! generic nor inlined. That costs one allocation: use it for a request, never for a record.
+
+use std::pin::Pin;
+
+pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
