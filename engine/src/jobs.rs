@@ -9,14 +9,14 @@
 //! Bounds: one error text for each job.
 //! Threads: any. No method waits for the disk.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use serde::Serialize;
 
 use crate::disk::Disk;
 use crate::sync::Arc;
-use crate::sync::plain::Mutex;
+use crate::sync::plain::{Mutex, MutexGuard};
 
 /// A job is failing if its errors span this time, without a complete round between them.
 const FAILING_AFTER_MS: u64 = 10_000;
@@ -134,6 +134,15 @@ pub struct Jobs {
     /// Supplies `Disk::running_ms`. With that clock, a pause of the process makes no job overdue.
     disk: Arc<dyn Disk>,
     states: Mutex<BTreeMap<Job, JobState>>,
+    overrides: Mutex<Overrides>,
+}
+
+/// What a test has asked for with `JobControl`.
+#[derive(Debug, Default)]
+pub(crate) struct Overrides {
+    pub(crate) paused: BTreeSet<Job>,
+    /// The number of threads that wait until the jobs are idle.
+    pub(crate) waiters: usize,
 }
 
 #[derive(Debug, Default)]
@@ -173,7 +182,21 @@ impl JobState {
 
 impl Jobs {
     pub(crate) fn new(disk: Arc<dyn Disk>) -> Jobs {
-        Jobs { disk, states: Mutex::default() }
+        Jobs { disk, states: Mutex::default(), overrides: Mutex::default() }
+    }
+
+    pub(crate) fn overrides(&self) -> MutexGuard<'_, Overrides> {
+        self.overrides.lock()
+    }
+
+    /// Whether a test has paused the job, which then has no work that is due.
+    pub(crate) fn is_paused(&self, job: Job) -> bool {
+        self.overrides().paused.contains(&job)
+    }
+
+    /// Whether a test waits for the jobs.
+    pub(crate) fn are_awaited(&self) -> bool {
+        self.overrides().waiters > 0
     }
 
     /// Records that the job is alive, and applies `change` to its state.

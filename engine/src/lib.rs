@@ -168,6 +168,7 @@ pub mod answers {
 /// | [`ReplicaStreams`](internals::ReplicaStreams) and its types | the streams of a replica |
 /// | [`CheckpointSchedule`] | when a checkpoint is due |
 /// | [`Jobs`](internals::Jobs) | the reports of periodic jobs |
+/// | `JobControl`, with the feature `sim` | tests that pause and await these jobs |
 /// | [`SegmentLengths`](internals::SegmentLengths) | the distance between two positions |
 /// | [`has_deletion`](internals::has_deletion) | finding a deleted stream in a log |
 /// | [`StreamHistory`](internals::StreamHistory) and its types | single streams in a backup |
@@ -184,6 +185,8 @@ pub mod internals {
     pub use crate::disk::priority::set_thread_nice;
     pub use crate::format::stream_runs::RecordOrigin;
     pub use crate::jobs::{Job, Jobs};
+    #[cfg(feature = "sim")]
+    pub use crate::scrub::control::JobControl;
     pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
     pub use crate::streams::server::{
         AbsentRecords, AllDue, ChangeMark, Cleaner, CleaningLimits, CleaningStep, ClientConnection,

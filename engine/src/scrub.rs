@@ -27,6 +27,8 @@
 
 mod checkpoints;
 mod compacting;
+#[cfg(feature = "sim")]
+pub(crate) mod control;
 mod pace;
 mod packing;
 mod pressure;
@@ -71,6 +73,7 @@ impl LogShared {
         !is_known_damaged
             && !awaits_packing
             && !may_be_dropped_soon
+            && !self.jobs.is_paused(Job::Parity)
             && (has_free_space || (self.needs_digests_to_shrink() && segment.digest().is_none()))
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use cairnlog_engine::answers::DropReason;
 use cairnlog_engine::disk::Disk;
 use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::internals::JobControl;
 use cairnlog_engine::{Config, Log, Lsn};
 
 const HOUR_MS: u64 = 3600 * 1000;
@@ -69,7 +70,7 @@ fn old_segments_are_dropped_while_nothing_is_appended() {
     let log = opened.expect("an empty disk opens").0;
     append_some(&log);
     disk.pass_ms(6 * DAY_MS);
-    sleep(Duration::from_millis(1100));
+    JobControl::of(&log).wait_idle();
     assert_eq!(log.first_lsn(), Lsn::FIRST, "the records are six days old");
     disk.pass_ms(DAY_MS + HOUR_MS);
     let mut polls = 0;

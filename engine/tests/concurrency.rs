@@ -20,8 +20,9 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::Config;
 use cairnlog_engine::disk::BackendChoice;
+use cairnlog_engine::internals::JobControl;
+use cairnlog_engine::{Config, Log};
 
 const LOAD: Duration = Duration::from_millis(1000);
 /// A wait that takes this long fails the test.
@@ -110,14 +111,7 @@ fn directory(path: &Path) -> BTreeMap<PathBuf, (u64, std::time::SystemTime)> {
 }
 
 /// Like [`directory`], after the background work has finished.
-fn settled(path: &Path) -> BTreeMap<PathBuf, (u64, std::time::SystemTime)> {
-    let mut before = directory(path);
-    loop {
-        std::thread::sleep(Duration::from_millis(100));
-        let now = directory(path);
-        if now == before {
-            return now;
-        }
-        before = now;
-    }
+fn settled(log: &Log, path: &Path) -> BTreeMap<PathBuf, (u64, std::time::SystemTime)> {
+    JobControl::of(log).wait_idle();
+    directory(path)
 }

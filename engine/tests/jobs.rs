@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::answers::JobStatus;
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::format::segment::file_name;
-use cairnlog_engine::internals::{Job, Jobs, ReplicaStreams};
+use cairnlog_engine::internals::{Job, JobControl, Jobs, ReplicaStreams};
 use cairnlog_engine::offline::verify_on;
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::StreamSettings;
@@ -17,6 +17,8 @@ const SEGMENT_BYTES: u64 = 64 << 10;
 const SEALED_SEGMENTS: u64 = 12;
 const MINUTE_MS: u64 = 60_000;
 const SCRUB_INTERVAL_MS: u64 = 5 * MINUTE_MS;
+/// A round that is due at the open begins within this time.
+const START_DELAY_MS: u64 = SCRUB_INTERVAL_MS / 1000;
 
 fn config() -> Config {
     let mut config = Config::with_segment_bytes(SEGMENT_BYTES);
@@ -38,22 +40,65 @@ fn status(log: &Log, job: Job) -> JobStatus {
     log.jobs().into_iter().find(|status| status.name == job.name()).expect("the job is on")
 }
 
+fn fill_segments(log: &Log) {
+    while log.stats().segments <= SEALED_SEGMENTS {
+        log.append_record([7; 3000]).unwrap();
+    }
+}
+
 /// A closed log whose sealed segments are older than the interval of the scrub.
 fn old_log() -> SimDisk {
     let disk = SimDisk::new(1);
     let (log, _) = Log::open_on(sim(&disk), config()).unwrap();
-    while log.stats().segments <= SEALED_SEGMENTS {
-        log.append_record([7; 3000]).unwrap();
-    }
+    fill_segments(&log);
     log.close().unwrap();
     disk.pass_ms(2 * SCRUB_INTERVAL_MS);
     disk
 }
 
-fn open_and_scrub(disk: &SimDisk) -> Log {
+/// Opens a log, and returns when it has scrubbed what was due.
+fn open_until_idle(disk: &SimDisk) -> Log {
     let (log, _) = Log::open_with_threads_on(sim(disk), config()).unwrap();
-    until("a round of the scrub ends", || log.stats().scrub_rounds == 1);
+    disk.pass_ms(START_DELAY_MS);
+    JobControl::of(&log).wait_idle();
     log
+}
+
+fn open_and_scrub(disk: &SimDisk) -> Log {
+    let log = open_until_idle(disk);
+    assert_eq!(log.stats().scrub_rounds, 1);
+    log
+}
+
+#[test]
+fn a_paused_job_runs_only_on_request() {
+    let disk = SimDisk::new(1);
+    let mut config = config();
+    config.pack = true;
+    config.retain_seconds = Some(3600);
+    let (log, _) = Log::open_with_threads_on(sim(&disk), config).unwrap();
+    let control = JobControl::of(&log);
+    let jobs = [Job::Parity, Job::Packing, Job::Scrub, Job::LogRetention];
+    let progress = |job| match job {
+        Job::Parity => log.stats().segments_protected,
+        Job::Packing => log.archive().packed,
+        Job::Scrub => log.stats().scrub_rounds,
+        _ => log.first_lsn().get(),
+    };
+    for job in jobs {
+        control.pause(job);
+    }
+    for _ in 0..2 {
+        let progress_at_start = jobs.map(progress);
+        fill_segments(&log);
+        disk.pass_ms(120 * MINUTE_MS);
+        control.wait_idle();
+        for (job, at_start) in jobs.into_iter().zip(progress_at_start) {
+            assert_eq!(progress(job), at_start, "{job:?}");
+            control.run_once(job);
+            assert!(progress(job) > at_start, "{job:?}");
+        }
+    }
 }
 
 /// SCRUB-6.
@@ -64,6 +109,7 @@ fn a_scrub_continues_after_a_crash() {
     let mut slow = config();
     slow.scrub_bytes_per_second = 2 * SEGMENT_BYTES;
     let (log, _) = Log::open_with_threads_on(sim(&disk), slow).unwrap();
+    disk.pass_ms(START_DELAY_MS);
     until("three segments are checked", || log.stats().scrubbed_bytes > 3 * SEGMENT_BYTES);
     disk.kill_process();
     drop(log);
@@ -79,7 +125,8 @@ fn a_scrub_is_due_by_the_time_of_its_last_round() {
     let disk = old_log();
     open_and_scrub(&disk).close().unwrap();
     disk.pass_ms(MINUTE_MS);
-    let (log, _) = Log::open_with_threads_on(sim(&disk), config()).unwrap();
+    let log = open_until_idle(&disk);
+    assert_eq!(log.stats().scrub_rounds, 0);
     assert_eq!(status(&log, Job::Scrub).round_age_ms / MINUTE_MS, 1);
     log.close().unwrap();
 

@@ -6,7 +6,6 @@
 //!      the new one.
 
 use std::sync::{Arc, Barrier};
-use std::time::{Duration, Instant};
 
 use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
 
@@ -14,6 +13,7 @@ use cairnlog_engine::errors::{Corruption, OpenError, ReadError};
 use cairnlog_engine::format::parity::{HEADER_BYTES, Layout, UNIT_BYTES, file_name as parity_name};
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::format::version::Fault;
+use cairnlog_engine::internals::JobControl;
 use cairnlog_engine::offline::verify_on;
 use cairnlog_engine::{Config, Log, LogReader, Lsn, Records, RecoveryReport, Verdict};
 
@@ -576,7 +576,7 @@ fn d12_changed_records_are_detected() {
 
 /// Background parity and repair on real files, with a segment of more than one slab.
 #[test]
-#[ignore = "alone: the scrub has the lowest priority"]
+#[ignore = "slow"]
 fn a_real_log_writes_parity_and_repairs_in_the_background() {
     let directory = std::env::temp_dir().join(format!("cairnlog-parity-{}", std::process::id()));
     let _ = std::fs::remove_dir_all(&directory);
@@ -588,11 +588,8 @@ fn a_real_log_writes_parity_and_repairs_in_the_background() {
     while log.stats().segments < 3 {
         log.append(&payload).expect("nothing fails");
     }
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while log.stats().segments_unprotected > 0 || log.stats().segments_protected < 2 {
-        assert!(Instant::now() < deadline, "{:?}", log.stats());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    JobControl::of(&log).wait_idle();
+    assert_eq!((log.stats().segments_unprotected, log.stats().segments_protected), (0, 2));
     let path = directory.join(file_name(1));
     let whole = std::fs::read(&path).expect("it is there");
     let mut damaged = whole.clone();

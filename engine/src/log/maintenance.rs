@@ -159,7 +159,8 @@ impl LogShared {
             .seal_finished_segments(maintenance)
             .and_then(|()| self.horizon.finish_catch_up(self, maintenance));
         // Retention may free the space that these steps lack.
-        if sealed.as_ref().err().is_none_or(IoFailure::is_full) {
+        let may_retain = sealed.as_ref().err().is_none_or(IoFailure::is_full);
+        if may_retain && !self.jobs.is_paused(Job::LogRetention) {
             let retained = self.retention.apply_limits(self, maintenance);
             self.jobs.record_round(Job::LogRetention, &retained);
             retained?;

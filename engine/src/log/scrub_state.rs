@@ -52,8 +52,8 @@ pub(crate) struct Scrub {
     pub(crate) thread: Mutex<Option<JoinHandle<()>>>,
     /// Wakes the scrub thread from its pause between two attempts.
     pub(crate) signal: Signal,
-    /// When the next round is due. `None` if there will be none.
-    pub(crate) next_round_at: Mutex<Option<Instant>>,
+    /// When the next round is due, by `Disk::elapsed_ms`. `None` if there will be none.
+    pub(crate) next_round_ms: Mutex<Option<u64>>,
     pub(crate) position: Mutex<ScrubPosition>,
     /// When `position` was last written to its file.
     pub(crate) saved_at: Mutex<Option<Instant>>,

@@ -30,6 +30,7 @@ impl LogShared {
     /// Whether the log depends on checkpoints that should not wait for the next round.
     pub(super) fn is_checkpoint_scrub_due(&self) -> bool {
         self.checkpoints.is_scrub_due.load(Ordering::Acquire)
+            && !self.jobs.is_paused(Job::Scrub)
             && self.guards_checkpoints()
             && self.first_replayable_lsn() > Lsn::FIRST
     }

@@ -250,6 +250,9 @@ impl LogShared {
     /// compacted one.
     pub(super) fn next_segment_to_pack(&self) -> Option<Arc<Segment>> {
         self.check_health().ok()?;
+        if self.jobs.is_paused(Job::Packing) {
+            return None;
+        }
         let now_ms = self.disk.elapsed_ms();
         let mut compacted = self.plain_compacted_segments().into_iter();
         let next = compacted.find(|segment| !self.is_packing_postponed(segment, now_ms));

@@ -62,14 +62,15 @@ impl LogShared {
     }
 
     fn schedule_scrub_round(&self, delay_ms: u64) {
-        *self.scrub.next_round_at.lock() =
-            Instant::now().checked_add(Duration::from_millis(delay_ms));
+        *self.scrub.next_round_ms.lock() = self.disk.elapsed_ms().checked_add(delay_ms);
         self.jobs.set_pause(Job::Scrub, delay_ms.saturating_add(self.scrub_cycle_ms_max()));
     }
 
     /// Whether a round has to begin, or is unfinished.
     pub(super) fn is_scrub_round_due(&self) -> bool {
-        self.scrub.next_round_at.lock().is_some_and(|due_at| Instant::now() >= due_at)
+        let due_ms = *self.scrub.next_round_ms.lock();
+        due_ms.is_some_and(|due_ms| self.disk.elapsed_ms() >= due_ms)
+            && !self.jobs.is_paused(Job::Scrub)
     }
 
     /// Begins a round, checks its next segment, or ends it. Returns whether the round continues.

@@ -73,8 +73,7 @@ impl LogShared {
 
         self.update_pressure();
 
-        let is_running = self.scrub.thread.lock().as_ref().is_some_and(|thread| !has_ended(thread));
-        if is_running || !self.can_scrub_continue() {
+        if self.is_scrub_thread_running() || !self.can_scrub_continue() {
             return;
         }
         if self.has_scrub_work() {
@@ -83,6 +82,10 @@ impl LogShared {
             self.finish_parity_round();
             self.report_packing();
         }
+    }
+
+    pub(super) fn is_scrub_thread_running(&self) -> bool {
+        self.scrub.thread.lock().as_ref().is_some_and(|thread| !has_ended(thread))
     }
 
     fn start_scrub_thread(self: &Arc<Self>) {
@@ -108,7 +111,10 @@ impl LogShared {
 
     /// A full replica may compact before it has the record that turns compaction on.
     fn needs_normal_priority(&self) -> bool {
-        self.compaction.is_on() || self.is_space_short() || self.due_job().is_some()
+        self.compaction.is_on()
+            || self.is_space_short()
+            || self.due_job().is_some()
+            || self.jobs.are_awaited()
     }
 
     /// Whether the calling thread has to abandon its segment. On a busy machine, finishing it at
@@ -119,7 +125,7 @@ impl LogShared {
 
     pub(super) fn due_job(&self) -> Option<Arc<dyn ScrubJob>> {
         let job = self.scrub.job.lock().as_ref()?.upgrade()?;
-        job.is_due().then_some(job)
+        (job.is_due() && !self.jobs.is_paused(Job::Compaction)).then_some(job)
     }
 
     /// Runs a step of the job, if one is due. Returns whether it has done anything.
@@ -146,7 +152,7 @@ impl LogShared {
         steps > 0
     }
 
-    fn has_scrub_work(&self) -> bool {
+    pub(super) fn has_scrub_work(&self) -> bool {
         self.due_job().is_some() || (self.is_scrubbing() && self.has_segment_work())
     }
 

@@ -171,7 +171,7 @@ fn records_from_empty_to_the_limit() {
     log.submit(&largest).expect("within the limit").wait().expect("nothing fails");
     log.append_buffered(b"").expect("an empty record is a record");
     let end = log.sync().expect("nothing fails");
-    let image = settled(&scratch.0);
+    let image = settled(&log, &scratch.0);
     let before = log.stats();
 
     let too_large = vec![0; RECORD_BYTES_MAX + 1];

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::disk::BackendChoice;
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::{OpenError, ReadError};
+use cairnlog_engine::internals::JobControl;
 use cairnlog_engine::offline::verify;
 use cairnlog_engine::{Config, Log, LogReader, Lsn};
 
@@ -66,24 +67,28 @@ fn append_by_lsn(log: &Log, deadline: Instant) {
     }
 }
 
-/// Repeats `read` beside appends, until one round has both a finished read and a dropped segment.
-/// A slow machine needs several rounds. `read` returns whether it has finished.
-fn read_during_retention(log: &Log, read: impl Fn() -> bool) {
-    for _ in 0..60 {
+/// Appends until retention has moved the start of the log this many times.
+fn drop_segments(log: &Log, count: usize) {
+    for _ in 0..count {
         let first_lsn = log.first_lsn();
-        let deadline = Instant::now() + LOAD;
-        let mut has_finished = false;
-        std::thread::scope(|scope| {
-            scope.spawn(|| append_by_lsn(log, deadline));
-            while Instant::now() < deadline {
-                has_finished |= read();
-            }
-        });
-        if has_finished && log.first_lsn() > first_lsn {
-            return;
+        while log.first_lsn() == first_lsn {
+            assert!(log.stats().segments < 1000, "retention drops nothing");
+            append_by_lsn_once(log);
         }
+        JobControl::of(log).wait_idle();
     }
-    panic!("no read finished while segments were dropped: {:?}", log.stats());
+}
+
+/// Repeats `read` while retention drops 20 segments. `read` returns whether it has finished.
+fn read_during_retention(log: &Log, read: impl Fn() -> bool) {
+    let mut has_finished = false;
+    std::thread::scope(|scope| {
+        let appending = scope.spawn(|| drop_segments(log, 20));
+        while !appending.is_finished() {
+            has_finished |= read();
+        }
+    });
+    assert!(has_finished, "no read finished while segments were dropped: {:?}", log.stats());
 }
 
 #[test]
@@ -110,15 +115,11 @@ fn retention_recycles_under_readers() {
             });
         }
     });
-    // On a busy machine this can take longer.
-    let begun = Instant::now();
-    while log.stats().segments_recycled == 0 && begun.elapsed() < 20 * LOAD {
-        append_by_lsn(&log, Instant::now() + LOAD / 4);
-    }
+    drop_segments(&log, 3);
     let stats = log.stats();
     assert!(stats.segments_recycled > 0, "without readers, files are used again: {stats:?}");
     assert!(log.first_lsn() > Lsn::FIRST);
-    let kept: u64 = settled(&scratch.0).values().map(|(bytes, _)| bytes).sum();
+    let kept: u64 = settled(&log, &scratch.0).values().map(|(bytes, _)| bytes).sum();
     log.close().expect("nothing fails");
     // The retained segments, the active one, the prepared one, the spares, and the fork reserve.
     let bound = (1 << 20)
@@ -185,7 +186,7 @@ fn a_segment_with_readers_is_not_recycled() {
         let scratch = Scratch::new("read");
         let (log, _) = Log::open(&scratch.0, holding()).expect("an empty directory opens");
         append_segments(&log, 3);
-        settled(&scratch.0);
+        JobControl::of(&log).wait_idle();
         let records = match holder {
             Holder::ThisLife | Holder::EarlierLife => log.iter(..),
             Holder::BesideTheWriter => {
@@ -228,7 +229,7 @@ fn read_on_while_it_is_dropped(
     assert_eq!(origin(first.bytes()), (0, 1));
     append_segments(&log, 1);
     // The segment is sealed now.
-    settled(&scratch.0);
+    JobControl::of(&log).wait_idle();
     if holder == Holder::EarlierLife {
         log.close().expect("nothing fails");
         log = Log::open(&scratch.0, holding()).expect("readers do not block the writer").0;
