@@ -2,11 +2,9 @@
 
 use std::path::Path;
 
-use serde_json::Value;
-
 use super::{back_up, refusal, restore};
 use crate::common::mounted::{Mounted, free_bytes};
-use crate::common::serving::{Node, eventually, serve_directory, text};
+use crate::common::serving::{Node, serve_directory, text};
 use crate::common::{Random, Scratch, answer, assert_code, cairnlog, feed};
 
 /// The small disks hold many segments of this size.
@@ -46,11 +44,7 @@ fn a_restore_fits_the_disk_of_its_source() {
     answer(&mut node.client("stream delete debug"));
     append_to(&node, "oldest", "and grows\n");
     // The last copy of a stopping server has a time limit.
-    eventually("a current backup", || {
-        let status: Value = serde_json::from_str(&node.status()).unwrap();
-        let is_current = status["backup"]["end_lsn"] == status["end_lsn"];
-        if is_current { Ok(()) } else { Err(status["backup"].to_string()) }
-    });
+    node.wait_for_round("backup");
     node.stop();
 
     let disk = Mounted::in_memory(scratch.path(), 6 << 20);

@@ -9,10 +9,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use serde_json::Value;
 
 use super::http::Response;
 use super::processes::send_signal;
-use super::{SEGMENT, Scratch, bare, cairnlog};
+use super::{SEGMENT, Scratch, bare, cairnlog, without_variables};
 
 /// The flags with which `serve` takes free ports on the loopback interface.
 pub(crate) const ANY_PORTS: [&str; 4] = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
@@ -59,6 +60,14 @@ pub(crate) fn serve(scratch: &Scratch, flags: &[&str]) -> Node {
 /// [`serve_directory`] with the segments of [`SEGMENT`].
 pub(crate) fn serve_short_segments(directory: &Path, flags: &[&str]) -> Node {
     serve_directory(directory, &[&SEGMENT[..], flags].concat())
+}
+
+/// [`serve_directory`] for a test that waits for a job of the lowest priority, which the other
+/// tests would starve. Linux gives each session its own share of the processors.
+pub(crate) fn serve_in_own_session(directory: &Path, flags: &[&str]) -> Node {
+    let mut command = without_variables("setsid");
+    command.args([env!("CARGO_BIN_EXE_cairnlog"), "serve", "--dir"]).arg(directory);
+    Node::start_ready(command.args(ANY_PORTS).args(flags).stdin(Stdio::null()))
 }
 
 /// A running server. It is killed when this is dropped.
@@ -196,6 +205,22 @@ impl Node {
         let (code, body) = self.get("/status").unwrap();
         assert_eq!(code, 200, "{body}");
         body
+    }
+
+    /// The complete rounds of a background job of log 1. `None` if the job is off.
+    pub(crate) fn rounds_of(&self, job: &str) -> Option<u64> {
+        let status: Value = serde_json::from_str(&self.status()).unwrap();
+        let found = status["jobs"].as_array()?.iter().find(|one| one["name"] == job)?;
+        found["rounds"].as_u64()
+    }
+
+    /// Waits until a background job has completed a round that began after this call.
+    pub(crate) fn wait_for_round(&self, job: &str) {
+        // The next round that ends may have begun already.
+        let wanted = self.rounds_of(job).unwrap_or(0) + 2;
+        eventually(&format!("a round of {job}"), || {
+            if self.rounds_of(job) >= Some(wanted) { Ok(()) } else { Err(self.status()) }
+        });
     }
 
     pub(crate) fn wait_until_ready(&self) {

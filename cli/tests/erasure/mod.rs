@@ -355,7 +355,7 @@ fn a_mistyped_name_erases_nothing() {
 }
 
 #[test]
-#[ignore = "alone: needs root, and waits for the scrub thread"]
+#[ignore = "needs root"]
 fn a_server_erases_on_a_full_disk() {
     let scratch = Scratch::new();
     let mounted = Mounted::in_memory(scratch.path(), 8 << 20);

@@ -212,7 +212,7 @@ fn a_name_alone_makes_no_partition() {
 }
 
 #[test]
-#[ignore = "alone: waits for compaction"]
+#[ignore = "slow"]
 fn an_erasure_covers_all_partitions_of_a_topic() {
     const MARKER: &[u8] = b"secret-of-42";
     let scratch = Scratch::new();

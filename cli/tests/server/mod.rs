@@ -15,7 +15,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::common::serving::{
-    ANY_PORTS, Node, TIMEOUT, eventually, serve, serve_short_segments, text,
+    ANY_PORTS, Node, TIMEOUT, serve, serve_in_own_session, serve_short_segments, text,
 };
 use crate::common::{
     Running, Scratch, answer, append, assert_code, bare, cairnlog, complaint, contents, feed,
@@ -538,7 +538,7 @@ fn events_as_json_are_objects_one_a_line() {
 }
 
 #[test]
-#[ignore = "alone: the scrub has the lowest priority"]
+#[ignore = "slow"]
 fn the_scrub_keeps_its_interval() {
     let scratch = Scratch::new();
     append(&scratch.log(), lines_of(1..40_001));
@@ -548,18 +548,17 @@ fn the_scrub_keeps_its_interval() {
         line.unwrap().rsplit(' ').next().unwrap().parse::<u64>().unwrap()
     };
     let with = |bytes: &str| {
-        let mut command = cairnlog("serve", &scratch.log());
-        command.args(ANY_PORTS).args(["--scrub-interval-seconds", "1"]);
-        Node::start(command.args(["--scrub-bytes-per-second", bytes]))
+        let flags = ["--scrub-interval-seconds", "1", "--scrub-bytes-per-second", bytes];
+        serve_in_own_session(&scratch.log(), &flags)
     };
     let node = with("64MiB");
-    eventually("two rounds", || match rounds(&node) {
-        0 | 1 => Err("fewer".to_owned()),
-        _ => Ok(()),
-    });
+    node.wait_for_round("scrub");
+    assert!(rounds(&node) > 0);
     node.stop();
     let node = with("0");
-    std::thread::sleep(Duration::from_secs(3));
+    // Maintenance runs this job, and would start the scrub.
+    node.wait_for_round("log_retention");
+    assert_eq!(node.rounds_of("scrub"), None);
     assert_eq!(rounds(&node), 0, "the scrub is off");
     node.stop();
 }

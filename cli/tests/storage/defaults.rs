@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::common::serving::{eventually, serve};
+use crate::common::serving::{eventually, serve, serve_in_own_session};
 use crate::common::{NO_PACKING, Scratch, answer, assert_code, cairnlog, feed};
 
 #[test]
@@ -45,13 +45,13 @@ fn only_the_logs_of_a_new_directory_are_packed_by_default() {
 }
 
 #[test]
-#[ignore = "alone: packing has the lowest priority"]
+#[ignore = "slow"]
 fn a_server_packs_its_new_directory_after_a_restart() {
     let scratch = Scratch::new();
     // The records must complete two segments after the first.
     let flags = ["--segment-bytes", "1MiB"];
     serve(&scratch, &flags).stop();
-    let node = serve(&scratch, &flags);
+    let node = serve_in_own_session(&scratch.log(), &flags);
     let lines = format!("{}\n", "x".repeat(999)).repeat(4000);
     assert_code(&feed(&mut node.client("append"), lines.as_bytes()), 0);
     let segment = scratch.log().join("00000000000000000001.seg");

@@ -105,19 +105,19 @@ fn stored(output: &Output) -> Result<(), String> {
 }
 
 #[test]
-#[ignore = "alone: needs root, and waits for the scrub thread"]
+#[ignore = "needs root"]
 fn compaction_frees_a_full_ext4() {
     compaction_frees("ext4");
 }
 
 #[test]
-#[ignore = "alone: needs root, and waits for the scrub thread"]
+#[ignore = "needs root"]
 fn compaction_frees_a_full_xfs() {
     compaction_frees("xfs");
 }
 
 #[test]
-#[ignore = "alone: needs root, and waits for the scrub thread"]
+#[ignore = "needs root"]
 fn compaction_frees_a_full_btrfs() {
     compaction_frees("btrfs");
 }
