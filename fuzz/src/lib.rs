@@ -23,5 +23,7 @@ pub mod session;
 pub mod states;
 pub mod streams;
 
+#[cfg(test)]
+mod corpus;
 mod forge;
 mod model;

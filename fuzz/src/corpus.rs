@@ -1,11 +1,14 @@
 //! Runs the corpus of every target with any compiler: seeds, and inputs that once failed. The
 //! targets that crash a log, and the group coordinator, also get random inputs.
+//!
+//! These are unit tests, because cargo builds all fuzz targets for an integration test.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use arbitrary::{Arbitrary, Unstructured};
-use cairnlog_fuzz::{
+
+use crate::{
     batch, durable, envelope, frame, groups, image, kafka_batch, kafka_request, manifest,
     operations, producers, protobuf, protocol, request, root, s2, session, states, streams,
 };
