@@ -259,6 +259,7 @@ final class KafkaLoad {
             firstPartition = index % PARTITIONS;
             var settings = connection();
             settings.put("transactional.id", "load-" + index);
+            settings.putAll(settings());
             producer = new KafkaProducer<>(settings, new ByteArraySerializer(), new ByteArraySerializer());
             producer.initTransactions();
         }

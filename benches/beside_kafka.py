@@ -69,6 +69,8 @@ controller.quorum.fetch.timeout.ms=3600000
 replica.fetch.backoff.ms=50
 log.initial.task.delay.ms=0
 log.segment.delete.delay.ms=100
+# A transaction that meets the markers of the one before is retried soon.
+add.partitions.to.txn.retry.backoff.ms=1
 """
 
 Figures = dict[str, float]
@@ -93,9 +95,10 @@ LOADS = [
     Load("end-to-end", "end-to-end", 1024, "linger.ms=0"),
 ]
 # These run only if `--only` selects them: they need a whole warm-up, and add Kafka's internal topics.
+# With the default back-off, they would measure how long Kafka's client sleeps.
 TRANSACTION_LOADS = [
-    Load("transactions-1", "transactions", 100),
-    Load("transactions-16", "transactions", 100, producers=16),
+    Load("transactions-1", "transactions", 100, "retry.backoff.ms=1"),
+    Load("transactions-16", "transactions", 100, "retry.backoff.ms=1", producers=16),
 ]
 
 
