@@ -1,4 +1,4 @@
-# Runs the tests on Linux, macOS and Windows. For a tag, it also makes the archives and attaches them to a draft release.
+# Runs the tests on Linux, macOS and Windows. For a tag, it also attaches the archives and the Debian package to a draft release.
 name: CI
 
 on:
@@ -9,6 +9,14 @@ on:
 
 permissions:
   contents: read
+
+env:
+  # Warnings are errors, so a newer Rust could fail an unchanged commit.
+  RUST: 1.95.0
+
+defaults:
+  run:
+    shell: bash
 
 jobs:
   linux:
@@ -22,14 +30,13 @@ jobs:
           persist-credentials: false
       # Ubuntu has no package of the headless shell. The runner's Chrome takes its place.
       - run: sudo ln -s "$(command -v google-chrome)" /usr/local/bin/chromium-headless-shell
-      - id: rust
-        run: echo "version=$(rustc --version | cut -d ' ' -f 2)" >>"$GITHUB_OUTPUT"
+      - run: rustup toolchain install "$RUST" --no-self-update --profile minimal --component clippy,rustfmt && rustup default "$RUST"
       # The tools, the last release and the built dependencies. `.ci/run` replaces what is outdated in an older cache.
       - uses: actions/cache@v4
         with:
           path: ~/.cache/cairnlog-ci
-          key: ci-${{ steps.rust.outputs.version }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/*') }}
-          restore-keys: ci-${{ steps.rust.outputs.version }}-
+          key: ci-${{ env.RUST }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/*') }}
+          restore-keys: ci-${{ env.RUST }}-
       # Tests with mounts and network namespaces need root.
       - run: sudo env "PATH=$PATH" "HOME=$HOME" "CAIRNLOG_CI_CACHE=$HOME/.cache/cairnlog-ci" .ci/run
       - name: Let the runner read the cache
@@ -41,11 +48,14 @@ jobs:
       matrix:
         os: [macos-15, windows-2025]
     runs-on: ${{ matrix.os }}
+    env:
+      CARGO_PROFILE_DEV_OPT_LEVEL: 1
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - run: rustup toolchain install "$RUST" --no-self-update --profile minimal && rustup default "$RUST"
       - name: Engine
         run: cargo test --locked --no-fail-fast -p cairnlog-engine --lib --test all -- --include-ignored --skip write_the_fixture
       - name: Client and server over QUIC
@@ -58,26 +68,35 @@ jobs:
     if: github.ref_type == 'tag'
     needs: linux
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 120
     permissions:
       contents: write
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: rustup target add aarch64-unknown-linux-gnu
+      - run: rustup toolchain install "$RUST" --no-self-update --profile minimal --target aarch64-unknown-linux-gnu && rustup default "$RUST"
       # The programs need the glibc that they were built with, so the runner's Rust builds them in an older system.
-      - name: Archives for glibc 2.35
+      - name: Archives and package for glibc 2.35
         run: |
           docker run --rm --volume "$PWD:/src" --volume "$(rustc --print sysroot):/rust:ro" --workdir /src ubuntu:jammy bash -ec '
             apt-get update
             apt-get install -y build-essential ca-certificates git gcc-aarch64-linux-gnu libc6-dev-arm64-cross
             git config --global safe.directory /src
-            PATH=/rust/bin:$PATH cli/packaging/archive'
+            export PATH=/rust/bin:$PATH
+            cli/packaging/archive
+            package=$(REVISION=1 cli/packaging/deb)
+            cp "$package" target/archives
+            cd target/archives
+            sha256sum -- *.deb >>SHA256SUMS'
       - name: The unpacked program works
         run: |
           tar -x -f target/archives/*-x86_64-*.tar.gz -C "$RUNNER_TEMP" --strip-components 1
           "$RUNNER_TEMP/bin/cairnlog" demo
+      - name: The installed package works
+        run: |
+          sudo apt-get install -y ./target/archives/*.deb
+          timeout 60 bash -c 'until cairnlog ready; do sleep 1; done'
       - name: Draft release
         env:
           GH_TOKEN: ${{ github.token }}
