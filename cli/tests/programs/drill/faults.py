@@ -101,8 +101,7 @@ def build() -> Path:
     for name, fault in FAULTS.items():
         (sources / fault.file).write_text(plant(name, (sources / fault.file).read_text()))
 
-    # Optimizing the whole program would take twice as long.
-    variables = {"CARGO_TARGET_DIR": str(work), "CARGO_PROFILE_RELEASE_LTO": "false", "CARGO_PROFILE_RELEASE_CODEGEN_UNITS": "16"}
+    variables = {"CARGO_TARGET_DIR": str(work)}
     subprocess.run(["cargo", "build", "--release", "--locked", "-p", "cairnlog"], cwd=sources, env=os.environ | variables, check=True)
     return work / "release/cairnlog"
 

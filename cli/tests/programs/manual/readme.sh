@@ -5,8 +5,8 @@ needs kcat kcat
 
 # `cargo run` would build the program that this test already has.
 cargo() {
-    equal "${*:1:4}" "run -p cairnlog --"
-    cairnlog "${@:5}"
+    equal "${*:1:2}" "run --"
+    cairnlog "${@:3}"
 }
 run run-it.1
 grep -q '^RPO 0: ' <(output run-it.1)

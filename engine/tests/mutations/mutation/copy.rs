@@ -110,7 +110,7 @@ impl PackageCopy {
         cargo.current_dir(&self.folder);
         cargo.env("CARGO_TERM_COLOR", "never");
         cargo.env("CARGO_INCREMENTAL", "1");
-        cargo.env("CARGO_PROFILE_DEV_DEBUG", "0");
+        cargo.env("CARGO_PROFILE_DEV_DEBUG", "0").env("CARGO_PROFILE_DEV_OPT_LEVEL", "1");
 
         let output = cargo.output().expect("cargo runs");
         let messages = String::from_utf8_lossy(&output.stderr);
