@@ -120,7 +120,7 @@ fn check_backup(directory: &Path, backup: &str) -> Result<(), String> {
 fn serve_with_backup(scratch: &Scratch, name: &str) -> String {
     let backup = scratch.path().join(name).display().to_string();
     let flags = ["--backup-to", &backup, "--backup-interval-seconds", "1"];
-    let node = serve(&scratch, &flags);
+    let node = serve(scratch, &flags);
     append_to(node.client("append"), CUSTOMER, MARKER);
     eventually("a remembered backup", || check_backup(&scratch.log(), &backup));
     node.stop();

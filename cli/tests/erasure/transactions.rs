@@ -8,7 +8,7 @@ use crate::kafka::client::Connection;
 use crate::kafka::transactions::producer::{Producer, read_committed};
 
 fn start(scratch: &Scratch) -> (Node, Producer) {
-    let node = serve(&scratch, &["--kafka", "127.0.0.1:0"]);
+    let node = serve(scratch, &["--kafka", "127.0.0.1:0"]);
     assert_eq!(Connection::to(&node).create("a", 1, &[]), 0);
     let producer = Producer::init(&node, "shop");
     (node, producer)
