@@ -19,7 +19,7 @@ use super::node_client::NodeClient;
 use super::predecessor::retry_while_in_use;
 use super::refusals::Refusals;
 use super::{Process, ServerError, logs, renewal, session};
-use crate::boxed::BoxFuture;
+use crate::boxed::SyncBoxFuture;
 use crate::driver::storage::Storage;
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
@@ -60,7 +60,9 @@ impl Server {
     }
 
     #[inline(never)]
-    fn start_boxed(mut config: ServerConfig) -> BoxFuture<'static, Result<Server, ServerError>> {
+    fn start_boxed(
+        mut config: ServerConfig,
+    ) -> SyncBoxFuture<'static, Result<Server, ServerError>> {
         Box::pin(async move {
             config.check()?;
             let event_sink = Arc::new(EventSink::new(config.events.clone()));

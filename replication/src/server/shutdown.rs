@@ -14,7 +14,7 @@ use tokio::time::{timeout, timeout_at};
 use super::ServerError;
 use super::handle::{LANES_MAX, Server};
 use super::logs::NodeSlot;
-use crate::boxed::BoxFuture;
+use crate::boxed::SyncBoxFuture;
 use crate::driver::storage::{Storage, StorageError};
 use crate::events::{Event, EventKind};
 use crate::node::LastCopies;
@@ -48,7 +48,7 @@ impl Server {
     }
 
     #[inline(never)]
-    fn shutdown_boxed(self) -> BoxFuture<'static, Result<(), ServerError>> {
+    fn shutdown_boxed(self) -> SyncBoxFuture<'static, Result<(), ServerError>> {
         Box::pin(async move {
             let site = Arc::clone(&self.process.node.site);
             let event_sink = Arc::clone(&site.event_sink);
