@@ -63,7 +63,8 @@ pub(crate) fn serve_short_segments(directory: &Path, flags: &[&str]) -> Node {
 }
 
 /// [`serve_directory`] for a test that waits for a job of the lowest priority, which the other
-/// tests would starve. Linux gives each session its own share of the processors.
+/// tests would starve. Outside of a CPU cgroup, Linux gives each session its own share of the
+/// processors.
 pub(crate) fn serve_in_own_session(directory: &Path, flags: &[&str]) -> Node {
     let mut command = without_variables("setsid");
     command.args([env!("CARGO_BIN_EXE_cairnlog"), "serve", "--dir"]).arg(directory);

@@ -1,8 +1,8 @@
 //! Nodes of an earlier release and of this version in one cluster, as during an upgrade (row K10).
 //!
 //! `.ci/released FILE` builds the last release, and the variable `RELEASED_CAIRNLOG` names it.
-//! `FORMAT_7_CAIRNLOG`, `FORMAT_4_CAIRNLOG` and `FORMAT_3_CAIRNLOG` name earlier releases, which
-//! `.ci/deep upgrade` builds too.
+//! `FORMAT_8_CAIRNLOG`, `FORMAT_7_CAIRNLOG`, `FORMAT_4_CAIRNLOG` and `FORMAT_3_CAIRNLOG` name
+//! earlier releases, which `.ci/deep upgrade` builds too.
 //!
 //! Coordination is manual where a test must know which node leads.
 

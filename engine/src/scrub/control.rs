@@ -50,6 +50,7 @@ impl<'a> JobControl<'a> {
     pub fn resume(&self, job: Job) {
         let was_paused = self.log.shared.jobs.overrides().paused.remove(&job);
         assert!(was_paused, "{job:?} is not paused");
+        self.log.shared.threads.background.raise();
     }
 
     /// Lets a paused job do all the work that is due, and pauses it again.
@@ -60,7 +61,8 @@ impl<'a> JobControl<'a> {
     }
 
     /// Waits until maintenance and the jobs that are not paused have done all the work that is due.
-    /// They have the normal priority meanwhile, so a busy machine does not starve them.
+    /// They have the normal priority meanwhile, so a busy machine does not starve them. Work that
+    /// waits for a timer may still follow: the sync of the watermark, and the check for lost files.
     ///
     /// # Panics
     /// If the log fails or is closed, or still has work after two minutes.

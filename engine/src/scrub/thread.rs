@@ -24,7 +24,7 @@ use crate::sync::{Arc, has_ended, thread};
 
 /// The lowest priority, so that the scrub does not delay other threads. A log with compaction, or
 /// one that packs a short disk, keeps the normal one: on a busy machine, the thread would get too
-/// little time to free the disk.
+/// little time to free the disk. So does a log whose jobs a test awaits.
 const NICE: i32 = 19;
 /// The interval between checks for missing segment files, and between estimates of what packing
 /// saves. Listing the 32,768 files of a log of 1 TiB takes about 20 ms.
