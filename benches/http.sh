@@ -9,8 +9,8 @@ set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 mkdir -p "$1" && cd "$1"
 rounds=${2:-7} seconds=${3:-4}
-own=${CAIRNLOG:-$here/../target/release/cairnlog}
-[[ -x $own ]] || cargo build --release --locked -p cairnlog --manifest-path "$here/../Cargo.toml"
+own=${CAIRNLOG:-$here/../target/dist/cairnlog}
+[[ -x $own ]] || cargo build --profile dist --locked -p cairnlog --manifest-path "$here/../Cargo.toml"
 [[ -x peers/bin/ursula ]] || cargo install --locked --root peers durable-streams@0.1.5 s2-lite@0.43.4 ursula@0.11.5
 
 data=$(mktemp -d -p .)

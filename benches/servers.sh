@@ -97,7 +97,7 @@ servers | limits)
 esac
 install_missing
 cd "$root"
-cargo build --release --locked -p cairnlog -p cairnlog-benches \
+cargo build --profile dist --locked -p cairnlog -p cairnlog-benches \
     --bin cairnlog --bin servers --bin limits >&2
 target=$(cargo metadata --format-version 1 --no-deps --locked |
     sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
@@ -106,7 +106,7 @@ dir=$(default_dir "$@")
 # The programs remove their files themselves, also on signals.
 code=0
 for table in $tables; do
-    "$target/release/$table" ${dir:+--dir "$dir"} "$@" || code=$?
+    "$target/dist/$table" ${dir:+--dir "$dir"} "$@" || code=$?
     # Stopped by a signal: skip the other program.
     [ "$code" -ne 130 ] || break
 done

@@ -110,7 +110,7 @@ pub fn find_cairnlog(given: Option<&Path>) -> Result<PathBuf> {
     };
     path.canonicalize().map_err(|error| {
         let path = path.display();
-        format!("{path}: {error}; build it with `cargo build --release -p cairnlog`").into()
+        format!("{path}: {error}; build it with `cargo build --profile dist -p cairnlog`").into()
     })
 }
 
