@@ -14,10 +14,6 @@ env:
   # Warnings are errors, so a newer Rust could fail an unchanged commit.
   RUST: 1.95.0
 
-defaults:
-  run:
-    shell: bash
-
 jobs:
   linux:
     runs-on: ubuntu-24.04
@@ -56,6 +52,7 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install "$RUST" --no-self-update --profile minimal && rustup default "$RUST"
+        shell: bash
       - name: Engine
         run: cargo test --locked --no-fail-fast -p cairnlog-engine --lib --test all -- --include-ignored --skip write_the_fixture
       - name: Client and server over QUIC
@@ -76,6 +73,8 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install "$RUST" --no-self-update --profile minimal --target aarch64-unknown-linux-gnu && rustup default "$RUST"
+      - name: The tag names this version
+        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       # The programs need the glibc that they were built with, so the runner's Rust builds them in an older system.
       - name: Archives and package for glibc 2.35
         run: |
