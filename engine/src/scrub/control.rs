@@ -90,3 +90,52 @@ fn poll_idle(shared: &Arc<LogShared>) -> bool {
     }
     !needs_another_round
 }
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use super::*;
+    use crate::Config;
+    use crate::disk::sim::SimDisk;
+    use crate::log::scrub_state::ScrubJob;
+    use crate::sync::atomic::{AtomicBool, Ordering};
+
+    /// Stands in for compaction. Its only step continues after it has ceased to be due.
+    #[derive(Debug, Default)]
+    struct OneStep {
+        has_begun: AtomicBool,
+        has_ended: AtomicBool,
+    }
+
+    impl ScrubJob for OneStep {
+        fn is_due(&self) -> bool {
+            !self.has_begun.load(Ordering::SeqCst)
+        }
+
+        fn is_urgent(&self) -> bool {
+            false
+        }
+
+        fn run_step(&self) -> bool {
+            self.has_begun.store(true, Ordering::SeqCst);
+            pause(50 * POLL_INTERVAL);
+            self.has_ended.store(true, Ordering::SeqCst);
+            false
+        }
+    }
+
+    #[test]
+    fn paused_compaction_runs_on_request_and_to_its_end() {
+        let disk = Arc::new(SimDisk::new(1));
+        let (log, _) = Log::open_with_threads_on(disk, Config::default()).unwrap();
+        let control = JobControl::of(&log);
+        control.pause(Job::Compaction);
+        let step = Arc::new(OneStep::default());
+        let job: Arc<dyn ScrubJob> = step.clone();
+        *log.shared.scrub.job.lock() = Some(Arc::downgrade(&job));
+
+        control.wait_idle();
+        assert!(!step.has_begun.load(Ordering::SeqCst));
+        control.run_once(Job::Compaction);
+        assert!(step.has_ended.load(Ordering::SeqCst));
+    }
+}
