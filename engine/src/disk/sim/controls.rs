@@ -250,6 +250,19 @@ impl SimDisk {
         self.shared.state().inject(kind, nth, Step::Failed(error));
     }
 
+    /// Calls so far: operations, reads, and requests for a file's length. A restart does not reset
+    /// the count.
+    #[must_use]
+    pub fn calls(&self) -> u64 {
+        self.shared.state().calls
+    }
+
+    /// Makes the calls with these numbers fail with an error of the device, whatever their kind.
+    /// The next call is `calls() + 1`. Replaces the previous range, so an empty one ends the fault.
+    pub fn fail_calls(&self, numbers: Range<u64>) {
+        self.shared.state().failing_calls = numbers;
+    }
+
     /// Whether a fault still waits for its `nth` operation.
     #[must_use]
     pub fn has_pending_faults(&self) -> bool {

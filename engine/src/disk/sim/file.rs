@@ -216,7 +216,9 @@ impl DiskFile for SimFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.shared.state().check_handle(self.generation)?;
+        let mut state = self.shared.state();
+        state.check_handle(self.generation)?;
+        state.count_call()?;
         Ok(u64::try_from(self.inode.image().len()).expect("a length fits in 64 bits"))
     }
 

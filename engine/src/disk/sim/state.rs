@@ -16,6 +16,7 @@
 //! All methods work from any thread. Lock order: the state first, then a file.
 
 use std::io;
+use std::ops::Range;
 use std::thread::ThreadId;
 
 use super::file::Inode;
@@ -23,7 +24,7 @@ use super::image::SECTOR_BYTES;
 use super::names::Names;
 use super::outcome::Outcome;
 use super::random::{Digest, Random};
-use crate::disk::ALIGNMENT;
+use crate::disk::{ALIGNMENT, device_error};
 use crate::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 /// The error kind of operations while the power is off, and of handles from before a restart or the
@@ -106,6 +107,8 @@ impl Step {
     pub(super) fn result(&self) -> io::Result<()> {
         match self {
             Step::Done | Step::Lost | Step::Misdirected(_) => Ok(()),
+            // The engine recognizes an error of the device by its code, which a kind lacks.
+            Step::Failed(kind) if *kind == device_error().kind() => Err(device_error()),
             Step::Failed(kind) => Err((*kind).into()),
             Step::Short(_) => Err(io::Error::new(io::ErrorKind::WriteZero, "a short write")),
             Step::Cut | Step::Hung => Err(power_cut_error()),
@@ -141,6 +144,10 @@ pub(super) struct State {
     pub(super) capacity_bytes: Option<u64>,
     /// Number of operations so far, except reads.
     pub(super) operations: u64,
+    /// Number of calls so far: operations, reads, and requests for a file's length.
+    pub(super) calls: u64,
+    /// The numbers of the calls that fail with an error of the device.
+    pub(super) failing_calls: Range<u64>,
     /// The bytes that all reads so far have returned.
     pub(super) bytes_read: u64,
     /// The thread of each operation that hung.
@@ -181,6 +188,8 @@ impl State {
             lock: None,
             capacity_bytes: None,
             operations: 0,
+            calls: 0,
+            failing_calls: 0..0,
             bytes_read: 0,
             hung: Vec::new(),
             cut_at: None,
@@ -219,6 +228,12 @@ impl State {
         Some(self.faults.remove(due).step)
     }
 
+    /// Counts a call, and fails if it is one of `failing_calls`.
+    pub(super) fn count_call(&mut self) -> io::Result<()> {
+        self.calls += 1;
+        if self.failing_calls.contains(&self.calls) { Err(device_error()) } else { Ok(()) }
+    }
+
     /// Fails if the power is off, or if the disk was restarted or its process killed since the
     /// handle was opened.
     pub(super) fn check_handle(&self, generation: u64) -> io::Result<()> {
@@ -251,7 +266,10 @@ impl State {
             }
         }
 
-        let step = self.take_fault(kind).unwrap_or(Step::Done);
+        let mut step = self.take_fault(kind).unwrap_or(Step::Done);
+        if let Err(error) = self.count_call() {
+            step = step.fail_with(error.kind());
+        }
         if matches!(step, Step::Hung) {
             self.hung.push(std::thread::current().id());
         }
@@ -306,6 +324,7 @@ impl State {
         self.cut_at = None;
         self.kill_at = None;
         self.faults.clear();
+        self.failing_calls = 0..0;
         self.read_only = false;
         self.is_moved = false;
         self.lock = None;
