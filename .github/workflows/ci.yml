@@ -46,6 +46,7 @@ jobs:
     runs-on: ${{ matrix.os }}
     env:
       CARGO_PROFILE_DEV_OPT_LEVEL: 1
+      CARGO_PROFILE_DEV_DEBUG_ASSERTIONS: true
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4

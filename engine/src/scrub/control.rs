@@ -81,9 +81,12 @@ impl<'a> JobControl<'a> {
 /// Runs a round of maintenance, and returns whether no work is left.
 fn poll_idle(shared: &Arc<LogShared>) -> bool {
     assert!(shared.can_scrub_continue(), "the log has failed, or is closed");
-    let needs_another_round = shared.run_maintenance();
     // In this order: the thread may have taken its last piece of work, and still be doing it.
-    if shared.has_scrub_work() || shared.is_scrub_thread_running() {
+    let is_scrub_busy = || shared.has_scrub_work() || shared.is_scrub_thread_running();
+    // A round of maintenance must follow the last step of the scrub thread.
+    let was_scrub_busy = is_scrub_busy();
+    let needs_another_round = shared.run_maintenance();
+    if was_scrub_busy || is_scrub_busy() {
         // Only the maintenance thread starts the scrub thread.
         shared.threads.background.raise();
         return false;

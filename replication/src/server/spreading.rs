@@ -285,6 +285,7 @@ mod tests {
             config.peers =
                 (1..=3).map(|node| (NodeId::new(node).unwrap(), vec![address(node)])).collect();
             config.tls_folder = Some(folder.join(format!("tls/node-{number}")));
+            // A busy machine must cause no election.
             config.heartbeat_interval = Duration::from_millis(100);
             config.coordination = Coordination::Quorum;
             config.spreads_after = Duration::from_secs(1);
