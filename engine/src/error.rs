@@ -157,7 +157,7 @@ pub enum OpenError {
     },
     /// Durable records are damaged or missing; see the verdict. Nothing was changed. Read the rest
     /// with [`LogReader`](crate::LogReader), then restore or repair the directory.
-    #[error("{directory}: {}; nothing was changed", describe_with_file(&.report.verdict))]
+    #[error("{directory}: {}; nothing was changed", describe_with_file(.report))]
     Damaged {
         /// The directory.
         directory: String,
@@ -193,14 +193,17 @@ pub enum OpenError {
     Io(IoFailure),
 }
 
-/// The verdict, and the name of the file in which the damage begins.
-fn describe_with_file(verdict: &Verdict) -> String {
-    match verdict {
-        Verdict::Damaged(Corruption { segment, .. }) | Verdict::LostDurable { segment, .. } => {
-            format!("{verdict}; the file is {}", file_name(*segment))
-        }
-        _ => verdict.to_string(),
+/// The verdict, the name of the file in which the damage begins, and the notes on its segment.
+fn describe_with_file(report: &RecoveryReport) -> String {
+    let verdict = &report.verdict;
+    let Some(Corruption { segment, .. }) = verdict.damage() else { return verdict.to_string() };
+    let mut text = format!("{verdict}; the file is {}", file_name(segment));
+    let prefix = format!("segment {segment}: ");
+    for note in report.notes.iter().filter_map(|note| note.strip_prefix(&prefix)) {
+        text.push_str("; ");
+        text.push_str(note);
     }
+    text
 }
 
 impl From<IoFailure> for OpenError {

@@ -58,7 +58,7 @@ use open::Threading;
 use owner::Owner;
 use retention::RetentionLimits;
 use shared::LogShared;
-use truncate::SplitBatch;
+use truncate::{LostSectors, SplitBatch};
 
 use crate::disk::Disk;
 use crate::format::ProducerRun;
@@ -370,7 +370,7 @@ impl Log {
         // not do that, because the other replicas store the original batch.
         let split =
             if self.shared.config.is_replica { SplitBatch::Refuse } else { SplitBatch::Allow };
-        self.shared.truncate_at(lsn, split, |_| ())
+        self.shared.truncate_at(lsn, split, LostSectors::Refuse, |_| ())
     }
 
     /// Writes a checkpoint: a snapshot of the application's state that covers exactly the records

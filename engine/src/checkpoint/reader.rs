@@ -10,13 +10,14 @@ use std::sync::Arc;
 use super::parity::{self, Protection};
 use crate::directory::file_names::{Name, classify, horizon_name};
 use crate::directory::files::read_blocks;
+use crate::directory::lost_blocks::{Patience, read_reliably};
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::error::fault_of;
 use crate::format::checkpoint::{
     HEADER_BYTES, Kind, PIECE_BYTES, chunk_offset, file_name, open_chunk,
 };
 use crate::format::{CheckpointHeader, to_usize};
-use crate::{Fault, Lsn};
+use crate::{Fault, IoFailure, Lsn};
 
 /// How many times to open a checkpoint whose file keeps being replaced during the open.
 const OPEN_ATTEMPTS_MAX: u32 = 4;
@@ -261,8 +262,21 @@ pub(crate) fn newest(
 ) -> (Option<CheckpointReader>, Vec<String>) {
     let mut notes = Vec::new();
     for lsn in lsns {
-        let opened = CheckpointReader::open(disk, kind, *lsn, log_id);
-        match opened.and_then(|mut reader| reader.check(progress).map(|()| reader)) {
+        let open = |disk: &dyn Disk| -> io::Result<CheckpointReader> {
+            let mut reader = CheckpointReader::open(disk, kind, *lsn, log_id)?;
+            reader.check(progress)?;
+            Ok(reader)
+        };
+        let opened = match open(disk) {
+            // A checkpoint is not passed over because of a read that fails for a moment.
+            Err(error) if error.kind() != io::ErrorKind::NotFound && fault_of(&error).is_none() => {
+                let again = |disk: &dyn Disk| Ok::<_, IoFailure>(open(disk));
+                let read = read_reliably(disk, Patience::Brief, progress, again);
+                read.map_or(Err(error), |read| read.value)
+            }
+            opened => opened,
+        };
+        match opened {
             Ok(mut reader) => {
                 reader.passed_over.clone_from(&notes);
                 return (Some(reader), notes);

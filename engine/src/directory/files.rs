@@ -1,7 +1,5 @@
-//! File operations for a log's directory: creating and replacing files atomically, saving copies of
-//! files before they are replaced, removing files, and reading from a failing disk.
-//!
-//! The callers decide what to write, and which old files to save.
+//! File operations for a log's directory: creating and replacing files atomically, copying and
+//! removing files, and reading from a failing disk.
 //!
 //! Invariants
 //!  FILES-1. A file has its final name only after its content is durable.
@@ -10,19 +8,17 @@
 //! Crash: may leave a temporary file, which the next open removes.
 
 use std::any::Any;
-use std::collections::BTreeSet;
 use std::io;
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 use std::sync::Arc;
 
-use crate::directory::file_names::{TEMPORARY_SUFFIX, replaced_name};
-use crate::disk::{Access, Aligned, Disk, DiskFile};
-use crate::format::{to_u64, to_usize};
+use crate::directory::file_names::TEMPORARY_SUFFIX;
+use crate::disk::{Aligned, Disk, DiskFile};
+use crate::format::{chunks, to_u64, to_usize};
+use crate::is_of_the_medium;
 
 /// The buffer size of [`copy`].
 const COPY_BYTES: usize = 1 << 20;
-/// Size of each read if part of the file is unreadable.
-const FALLBACK_BLOCK_BYTES: usize = 4096;
 
 /// A sync of the directory failed, so it is unknown which directory entries are durable.
 #[derive(Debug, thiserror::Error)]
@@ -129,22 +125,6 @@ impl Drop for NewFile<'_> {
     }
 }
 
-/// Saves a backup copy of a file that is about to be replaced, and adds the name of the copy to
-/// `kept`. Does nothing if there is no file.
-pub(crate) fn keep(disk: &dyn Disk, name: &str, kept: &mut Vec<String>) -> io::Result<()> {
-    let file = match disk.open(name, Access::Read) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        other => LenientFile::new(other?, FALLBACK_BLOCK_BYTES),
-    };
-    let copy_name = unused_copy_name(disk, name)?;
-    // Allocate at least one byte, even if the original is empty.
-    let backup = NewFile::create(disk, &copy_name, file.len()?.max(1))?;
-    copy(&file, &**backup)?;
-    backup.publish()?;
-    kept.push(copy_name);
-    Ok(())
-}
-
 /// Copies the content of a file. The length of a truncated file may not be a whole number of
 /// blocks; the copy is then padded with zeros.
 pub(crate) fn copy(source: &dyn DiskFile, target: &dyn DiskFile) -> io::Result<()> {
@@ -162,35 +142,12 @@ pub(crate) fn copy(source: &dyn DiskFile, target: &dyn DiskFile) -> io::Result<(
     Ok(())
 }
 
-/// Hard-links a file under a second name, so that it survives when the caller replaces it. Copies
-/// the file instead if the file system has no hard links. The caller must not modify the file
-/// afterwards.
-pub(crate) fn preserve_original(disk: &dyn Disk, name: &str) -> io::Result<()> {
-    match disk.link(name, &unused_copy_name(disk, name)?) {
-        Ok(()) => disk.sync_directory(),
-        Err(_) => keep(disk, name, &mut Vec::new()),
-    }
-}
-
-/// Renames a file to an unused backup name (`NAME.replaced-N`), and returns that name. The caller
-/// syncs the directory.
-pub(crate) fn rename_aside(disk: &dyn Disk, name: &str) -> io::Result<String> {
-    let new_name = unused_copy_name(disk, name)?;
-    disk.rename(name, &new_name).map(|()| new_name)
-}
-
-/// The first unused name for a backup copy of the file.
-fn unused_copy_name(disk: &dyn Disk, name: &str) -> io::Result<String> {
-    let existing: BTreeSet<String> = disk.list()?.into_iter().map(|entry| entry.name).collect();
-    let mut names = (1..).map(|nth| replaced_name(name, nth));
-    Ok(names
-        .find(|name| !existing.contains(name))
-        .expect("the sequence of candidate names is endless"))
-}
-
-/// A view of a file in which `read_direct_at` returns zeros for unreadable blocks. `read_at` still
-/// returns the error. Zeros are never mistaken for data, because no valid on-disk structure is all
-/// zeros.
+/// A view of a file in which `read_direct_at` returns zeros for the blocks that the device cannot
+/// read. Other errors are returned, and so are all errors of `read_at`. Zeros are never mistaken
+/// for data, because no valid on-disk structure is all zeros.
+///
+/// They are mistaken for damage, though. So the file must come from the disk that `read_reliably`
+/// provides, which notices each failure, unless the caller has another source for the blocks.
 #[derive(Debug)]
 pub(crate) struct LenientFile {
     file: Arc<dyn DiskFile>,
@@ -200,6 +157,16 @@ pub(crate) struct LenientFile {
 impl LenientFile {
     pub(crate) fn new(file: Arc<dyn DiskFile>, block_bytes: usize) -> LenientFile {
         LenientFile { file, block_bytes }
+    }
+
+    /// Reads a range that begins with a block, so that each of its lost blocks is met. Calls
+    /// `progress` before each chunk.
+    pub(crate) fn read_through(&self, offsets: Range<u64>, progress: &dyn Fn()) -> io::Result<()> {
+        for (offset, length) in chunks(offsets, COPY_BYTES) {
+            progress();
+            read_blocks(self, offset, length.next_multiple_of(self.block_bytes))?;
+        }
+        Ok(())
     }
 }
 
@@ -217,8 +184,9 @@ impl DiskFile for LenientFile {
     }
 
     fn read_direct_at(&self, bytes: &mut Aligned, offset: u64) -> io::Result<usize> {
-        if let Ok(filled) = self.file.read_direct_at(bytes, offset) {
-            return Ok(filled);
+        match self.file.read_direct_at(bytes, offset) {
+            Err(error) if is_of_the_medium(&error) => {}
+            read => return read,
         }
 
         // Retry block by block, so that one bad block does not lose the others.
@@ -227,8 +195,10 @@ impl DiskFile for LenientFile {
         bytes.fill(0);
         for start in (0..bytes.len()).step_by(self.block_bytes) {
             let target = &mut bytes[start..][..self.block_bytes];
-            if self.file.read_direct_at(&mut block, offset + to_u64(start)).is_ok() {
-                target.copy_from_slice(&block);
+            match self.file.read_direct_at(&mut block, offset + to_u64(start)) {
+                Ok(filled) => target[..filled].copy_from_slice(&block[..filled]),
+                Err(error) if is_of_the_medium(&error) => {}
+                Err(error) => return Err(error),
             }
         }
         Ok(to_usize(end.saturating_sub(offset)))

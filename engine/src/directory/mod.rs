@@ -5,5 +5,8 @@
 pub(crate) mod consumer_files;
 pub(crate) mod file_names;
 pub(crate) mod files;
+mod guarded_disk;
+pub(crate) mod lost_blocks;
+pub(crate) mod originals;
 pub(crate) mod superblock;
 pub(crate) mod watermark;

@@ -20,6 +20,7 @@ use std::io;
 use std::sync::Arc;
 
 use crate::directory::files::{NewFile, read_blocks};
+use crate::directory::lost_blocks::{Patience, read_reliably};
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::error::if_readable;
 use crate::format::superblock::{COPY_BYTES, Requirements};
@@ -91,7 +92,7 @@ impl SuperblockStore {
         let file = disk.open(FILE_NAME, Access::Write).map_err(failed)?;
         let copies = read_copies(&*file).map_err(failed)?;
         let current = newest(&copies)?;
-        let requirements = requirements_in(&*file);
+        let requirements = requirements_in(&*file).map_err(failed)?;
         let compaction = compaction_in(&*file).map_err(failed)?;
         Ok(SuperblockStore { file, current, is_second_copy_stale: false, requirements, compaction })
     }
@@ -99,11 +100,23 @@ impl SuperblockStore {
     /// Rewrites a damaged or older copy. If the disk rejects the write, or if reads of the file may
     /// return stale content, writes both copies to a new file.
     pub(crate) fn repair_copies(&mut self, disk: &dyn Disk) -> Result<(), OpenError> {
+        let failed = |error| IoFailure::new("rewrite", FILE_NAME, error);
+        let mut copies = read_copies(&*self.file).map_err(failed)?;
+        if copies.contains(&Err(Fault::Unreadable)) {
+            // That copy may be the newer one.
+            let read = |disk: &dyn Disk| {
+                let file = disk.open(FILE_NAME, Access::Read);
+                file.and_then(|file| read_copies(&*file)).map_err(failed)
+            };
+            copies = read_reliably(disk, Patience::Brief, &|| (), read)?.value;
+        }
+        if copies.iter().flatten().any(|copy| copy.sequence > self.current.sequence) {
+            let text = "its newer copy was unreadable a moment ago: check the disk, and try again";
+            return Err(failed(io::Error::other(text)).into());
+        }
         if self.file.may_read_old_copies() {
             return self.replace_file(disk);
         }
-        let failed = |error| IoFailure::new("rewrite", FILE_NAME, error);
-        let copies = read_copies(&*self.file).map_err(failed)?;
         for (number, copy) in copies.iter().enumerate() {
             if copy.as_ref() == Ok(&self.current) {
                 continue;
@@ -131,25 +144,23 @@ impl SuperblockStore {
     }
 
     /// What an engine must support to read the log in a directory.
-    pub(crate) fn read_requirements(disk: &dyn Disk) -> Requirements {
-        disk.open(FILE_NAME, Access::Read)
-            .map_or(Requirements::NONE, |file| requirements_in(&*file))
+    pub(crate) fn read_requirements(disk: &dyn Disk) -> io::Result<Requirements> {
+        requirements_in(&*disk.open(FILE_NAME, Access::Read)?)
     }
 
     /// The horizon of the log in a directory, whose newest superblock is `superblock`; 0 if the log
     /// cannot have compacted batches.
     pub(crate) fn read_horizon_lsn(disk: &dyn Disk, superblock: &Superblock) -> io::Result<Lsn> {
         let file = disk.open(FILE_NAME, Access::Read)?;
-        if requirements_in(&*file).level < LEVEL_COMPACTION {
+        if requirements_in(&*file)?.level < LEVEL_COMPACTION {
             return Ok(Lsn::NONE);
         }
         Ok(compaction_in(&*file)?.effective_horizon_lsn(superblock))
     }
 
-    /// The state of compaction in a directory; the default if it cannot be read.
-    pub(crate) fn read_compaction(disk: &dyn Disk) -> CompactionState {
-        let file = disk.open(FILE_NAME, Access::Read);
-        file.and_then(|file| compaction_in(&*file)).unwrap_or_default()
+    /// The state of compaction in a directory.
+    pub(crate) fn read_compaction(disk: &dyn Disk) -> io::Result<CompactionState> {
+        compaction_in(&*disk.open(FILE_NAME, Access::Read)?)
     }
 
     pub(crate) fn compaction(&self) -> CompactionState {
@@ -276,19 +287,15 @@ pub(crate) fn read_both<T>(
     Ok([read(0)?, read(1)?])
 }
 
-/// The combined requirements of all valid copies.
-fn requirements_in(file: &dyn DiskFile) -> Requirements {
-    let mut combined = Requirements::NONE;
-    for number in 0..2 {
-        if let Ok(copy) = read_blocks(file, number * COPY_BYTES as u64, COPY_BYTES)
-            && Superblock::decode(&copy).is_ok()
-        {
-            let stated = Requirements::of(&copy);
-            combined.level = combined.level.max(stated.level);
-            combined.packing |= stated.packing;
-        }
-    }
-    combined
+/// The combined requirements of all valid copies. Fails if there is none.
+fn requirements_in(file: &dyn DiskFile) -> io::Result<Requirements> {
+    let decode = |copy: &[u8]| Superblock::decode(copy).map(|_| Requirements::of(copy));
+    let stated = read_both(file, COPY_BYTES, decode)?.into_iter().flatten();
+    let combined = stated.reduce(|first, second| Requirements {
+        level: first.level.max(second.level),
+        packing: first.packing || second.packing,
+    });
+    combined.ok_or_else(|| Fault::Unreadable.into())
 }
 
 /// The state of compaction in the newest valid copy.

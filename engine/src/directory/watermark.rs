@@ -7,14 +7,15 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::Fault;
 use crate::directory::files::NewFile;
+use crate::directory::lost_blocks::{Patience, read_reliably};
 use crate::directory::superblock::read_both;
 use crate::disk::os::{close_until_used, into_reopen_error};
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::events::event;
 use crate::format::Watermark;
 use crate::format::watermark::BLOCK_BYTES;
+use crate::{Fault, IoFailure};
 
 pub(crate) use crate::directory::file_names::WATERMARK_FILE_NAME as FILE_NAME;
 
@@ -78,8 +79,16 @@ impl WatermarkStore {
 
     /// Reads the newest valid block; `None` if there is none.
     pub(crate) fn read(disk: &dyn Disk) -> io::Result<Option<Watermark>> {
-        match disk.open(FILE_NAME, Access::Read) {
-            Ok(file) => read_blocks(&*file).map(newest),
+        let read_file = |disk: &dyn Disk| read_blocks(&*disk.open(FILE_NAME, Access::Read)?);
+        match read_file(disk) {
+            // Without the watermark, damage could pass for a torn tail.
+            Ok(blocks) if blocks.contains(&Err(Fault::Unreadable)) => {
+                let read = read_reliably(disk, Patience::Brief, &|| (), |disk| {
+                    read_file(disk).map_err(|error| IoFailure::new("read", FILE_NAME, error))
+                });
+                Ok(newest(read.map_err(io::Error::other)?.value))
+            }
+            Ok(blocks) => Ok(newest(blocks)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }

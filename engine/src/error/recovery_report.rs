@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::Corruption;
 use crate::epoch::Epoch;
-use crate::{Lsn, LsnRange};
+use crate::{Fault, Lsn, LsnRange};
 
 /// The state of the end of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +40,31 @@ impl Verdict {
     /// Whether durable records are damaged or missing.
     pub(crate) fn is_loss(&self) -> bool {
         matches!(self, Verdict::Damaged(_) | Verdict::LostDurable { .. })
+    }
+
+    /// The segment in which an unreadable block hides the end of the log. Unlike after corruption,
+    /// the records from there on may all be intact.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unreadable_segment(&self) -> Option<u64> {
+        match self {
+            Verdict::Damaged(damage) if damage.fault == Fault::Unreadable => Some(damage.segment),
+            _ => None,
+        }
+    }
+
+    /// Where the damage begins, if durable records are damaged or missing.
+    pub(crate) fn damage(&self) -> Option<Corruption> {
+        match self {
+            Verdict::Clean | Verdict::TornTail { .. } => None,
+            Verdict::Damaged(damage) => Some(damage.clone()),
+            Verdict::LostDurable { range, segment, offset } => Some(Corruption {
+                segment: *segment,
+                offset: *offset,
+                lsn: range.start,
+                fault: Fault::Missing,
+            }),
+        }
     }
 }
 

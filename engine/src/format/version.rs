@@ -107,6 +107,9 @@ pub enum Fault {
     /// A compacted batch lacks a record that its stream still has. Restore a backup.
     #[error("compaction has removed a record that its stream still has")]
     LivingRecord,
+    /// The file is longer than its header says.
+    #[error("the file is too long")]
+    Long,
 }
 
 impl From<Malformed> for Fault {

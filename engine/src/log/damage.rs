@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use super::open::Opening;
 use crate::directory::file_names::{Name, classify};
+use crate::directory::lost_blocks::OUTAGE_MS_MAX;
 use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
 use crate::disk::{Entry, device_error};
@@ -37,9 +38,6 @@ use crate::recovery::{Examined, verdict_of};
 use crate::sync::Arc;
 use crate::{IoFailure, Lsn, OpenError};
 
-/// Unreadable blocks are retried for this long. Other replicas may use the same storage: if all of
-/// them discarded records because of one transient failure, the records would be lost.
-const READ_RETRY_MS: u64 = 10_000;
 /// Pause between two attempts.
 const READ_RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// The open fails after this time if the disk returns a different result at each attempt.
@@ -57,7 +55,7 @@ impl Opening {
         while found.is_in_doubt && verdict_of(&found).is_loss() {
             let verdict = verdict_of(&found);
             let now_ms = disk.elapsed_ms();
-            if now_ms.saturating_sub(unchanged_since_ms) >= READ_RETRY_MS {
+            if now_ms.saturating_sub(unchanged_since_ms) >= OUTAGE_MS_MAX {
                 break;
             }
             if now_ms.saturating_sub(started_ms) >= READ_RETRY_TIMEOUT_MS {

@@ -34,6 +34,7 @@ mod save_fork;
 use std::io;
 
 use cut_point::CutPoint;
+pub(crate) use save_fork::LostSectors;
 
 use super::caller::Caller;
 use super::maintenance::Maintenance;
@@ -61,12 +62,15 @@ pub struct Truncated {
     pub given_up: LsnRange,
     /// The file in the log's directory that holds the removed records. `None` if there are none.
     pub fork: Option<String>,
+    /// The removed records that the fork lacks, because they were corrupt in the log. On a
+    /// follower, also those in sectors that the disk has lost.
+    pub unsaved: Vec<LsnRange>,
 }
 
 impl Truncated {
     /// The result for a log that already ended at `lsn`.
     pub(crate) fn nothing(lsn: Lsn) -> Truncated {
-        Truncated { given_up: lsn..lsn, fork: None }
+        Truncated { given_up: lsn..lsn, fork: None, unsaved: Vec::new() }
     }
 }
 
@@ -166,6 +170,7 @@ impl LogShared {
         &self,
         lsn: Lsn,
         split: SplitBatch,
+        lost_sectors: LostSectors,
         change: impl FnOnce(&mut Superblock),
     ) -> Result<Truncated, ChangeError> {
         let _changes_stopped = self.stop_changes()?;
@@ -191,7 +196,7 @@ impl LogShared {
         if cut_point.restore.end_lsn > Lsn::NONE {
             cut_point.restore.epoch = self.unused_fork_epoch(lsn, cut_point.restore.epoch)?;
         }
-        self.cut_at(maintenance, &cut_point, lsn, change)
+        self.cut_at(maintenance, &cut_point, lsn, lost_sectors, change)
     }
 
     /// Removes everything after `kept`, which must be the end of a batch. Only a follower may
@@ -239,7 +244,7 @@ impl LogShared {
             epoch,
             maintenance.superblock.current(),
         );
-        match self.cut_at(maintenance, &cut_point, lsn, |_| ()) {
+        match self.cut_at(maintenance, &cut_point, lsn, LostSectors::Accept, |_| ()) {
             // The only purpose was to reopen the sealed segment, and it is unreadable. That is not
             // an error yet: if the leader has started the next segment, this one is never written
             // again.
@@ -261,7 +266,7 @@ impl LogShared {
 
         let cut_point =
             CutPoint::between_batches(end, self.epoch(), maintenance.superblock.current());
-        self.cut_at(maintenance, &cut_point, end.lsn, |superblock| {
+        self.cut_at(maintenance, &cut_point, end.lsn, LostSectors::Accept, |superblock| {
             superblock.beginning.state_lsn = Lsn::NONE;
             change(superblock);
         })?;
@@ -296,14 +301,15 @@ impl LogShared {
         maintenance: MutexGuard<'_, Maintenance>,
         cut_point: &CutPoint,
         lsn: Lsn,
+        lost_sectors: LostSectors,
         change: impl FnOnce(&mut Superblock),
     ) -> Result<Truncated, ChangeError> {
         let end_lsn = self.progress.durable_lsn();
         self.check_kept_part_readable(cut_point).map_err(ChangeError::Unreadable)?;
-        let fork = self.write_fork(&maintenance, cut_point, lsn..end_lsn)?;
+        let truncated = self.write_fork(&maintenance, cut_point, lsn..end_lsn, lost_sectors)?;
         self.record_and_finish_cut(maintenance, cut_point, lsn, change)?;
         event!(WARN, self.disk, "truncated the log", lsn = lsn, end_lsn = end_lsn);
-        Ok(Truncated { given_up: lsn..end_lsn, fork })
+        Ok(truncated)
     }
 
     /// Records a cut in the superblock, together with `change`, and removes everything after it.

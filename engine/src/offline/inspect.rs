@@ -172,8 +172,10 @@ fn inspect_superblock_and_watermark(disk: &dyn Disk, visitor: &mut Visitor<'_>) 
     for (copy, content) in (0..).zip(superblock_copies(disk)?) {
         visitor.emit(Inspected::Superblock { copy, content });
     }
-    let compaction = superblock::SuperblockStore::read_compaction(disk);
-    if compaction != CompactionState::default() {
+    // If no copy is usable, the items above say so.
+    let compaction =
+        none_if_missing_or_damaged(superblock::SuperblockStore::read_compaction(disk))?;
+    if let Some(compaction) = compaction.filter(|state| *state != CompactionState::default()) {
         visitor.emit(Inspected::Compaction(compaction));
     }
     let blocks = match none_if_missing_or_damaged(disk.open(watermark::FILE_NAME, Access::Read))? {

@@ -6,7 +6,7 @@
 //! those, `frugal` repairs the segments. A torn tail needs no repair: the next open removes it.
 //!
 //! Invariants
-//!  REPAIR-1. Planning changes nothing. A repair keeps a copy of every file that it replaces,
+//!  REPAIR-1. Planning changes nothing. A repair keeps every file that it replaces,
 //!      in the log's directory, unless its report says that there is no room for that.
 //!      Test: `what_is_replaced_is_kept`.
 //!  REPAIR-2. A repaired segment replaces the damaged one only after it was synced and read back. A
@@ -14,6 +14,8 @@
 //!      rule for the files that it changes in place.
 //!  REPAIR-3. LSNs of lost records are never reused. A lost range marks them, and readers get a
 //!      typed error. Test: `lost_records_are_an_error_and_the_rest_is_served`.
+//!  REPAIR-4. A failed read counts as damage only if the disk has lost the block (`lost_blocks`).
+//!      After any other failure, nothing more is changed. Tests: tests/each_call/repairing.rs.
 //!
 //! Crash: running the repair again completes it.
 
@@ -32,6 +34,8 @@ use std::path::Path;
 use plan::Plan;
 use space::Space;
 
+use crate::directory::lost_blocks::{Patience, Reliable, UnreadableRange, read_reliably};
+use crate::directory::originals::read_whole;
 use crate::disk::Disk;
 use crate::format::parse_file_name;
 use crate::log::take_lock;
@@ -190,6 +194,9 @@ pub struct RepairReport {
     pub keeps_originals: bool,
     /// The free space that the steps lack even so; 0 if they can be carried out.
     pub missing_bytes: u64,
+    /// What the disk cannot read. The steps treat it as lost, but it may be intact: check the disk
+    /// first. Before it carries them out, a repair waits 10 seconds for these blocks.
+    pub unreadable: Vec<UnreadableRange>,
 }
 
 impl RepairReport {
@@ -280,9 +287,22 @@ pub fn repair_copy_on(
     run(disk, kind, Mode::from_confirmed(confirmed))
 }
 
+/// Plans the repair of the log in a directory, and carries out that same plan if `is_approved`
+/// accepts it.
+///
+/// # Errors
+/// As for [`repair`] and [`repair_copy`].
+pub fn repair_if(
+    directory: &Path,
+    kind: DirectoryKind,
+    is_approved: &dyn Fn(&RepairReport) -> bool,
+) -> Result<RepairReport, RepairError> {
+    run(&open_existing(directory)?, kind, Mode::CarryOutIf(is_approved))
+}
+
 /// The kind of directory that is repaired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum DirectoryKind {
+pub enum DirectoryKind {
     /// The directory that the log was written in.
     Original,
     /// A copy that was made while the log was written, where the log has no other replicas.
@@ -291,27 +311,51 @@ enum DirectoryKind {
     CopyOfReplica,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mode {
+#[derive(Clone, Copy)]
+enum Mode<'a> {
     PlanOnly,
-    CarryOut,
+    CarryOutIf(&'a dyn Fn(&RepairReport) -> bool),
 }
 
-impl Mode {
-    fn from_confirmed(is_confirmed: bool) -> Mode {
-        if is_confirmed { Mode::CarryOut } else { Mode::PlanOnly }
+impl Mode<'_> {
+    fn from_confirmed(is_confirmed: bool) -> Mode<'static> {
+        if is_confirmed { Mode::CarryOutIf(&|_| true) } else { Mode::PlanOnly }
     }
 }
 
-fn run(disk: &dyn Disk, kind: DirectoryKind, mode: Mode) -> Result<RepairReport, RepairError> {
-    let _lock = match mode {
-        Mode::CarryOut => Some(take_lock(disk)?),
+fn run(disk: &dyn Disk, kind: DirectoryKind, mode: Mode<'_>) -> Result<RepairReport, RepairError> {
+    let (_lock, patience) = match mode {
+        Mode::CarryOutIf(_) => (Some(take_lock(disk)?), Patience::Full),
         Mode::PlanOnly => {
             check_not_locked(disk)?;
-            None
+            (None, Patience::Brief)
         }
     };
+    let Reliable { value: (plan, space), lost, disk } =
+        read_reliably(disk, patience, &|| (), |disk| plan_and_measure(disk, kind))?;
+    let mut report = plan.report(&space, lost);
+    if !matches!(mode, Mode::CarryOutIf(is_approved) if is_approved(&report)) {
+        return Ok(report);
+    }
 
+    if space.missing_bytes > 0 {
+        return Err(RepairError::NoSpace { missing_bytes: space.missing_bytes });
+    }
+    if let Some(name) = space.unkept_unreadable_file(&report.unreadable) {
+        return Err(RepairError::Impossible(format!(
+            "no block of {name} can be read, and the disk has no room to keep that file. Check the \
+             disk, or free some space"
+        )));
+    }
+    let kept = rebuild::carry_out(&disk, &plan, &space);
+    // A failed read is the cause of whatever has failed after it.
+    disk.check()?;
+    report.kept = kept?;
+    report.is_done = true;
+    Ok(report)
+}
+
+fn plan_and_measure(disk: &dyn Disk, kind: DirectoryKind) -> Result<(Plan, Space), RepairError> {
     let mut plan = Plan::make(disk)?;
     if kind != DirectoryKind::Original {
         plan.end_before_loss(disk)?;
@@ -321,17 +365,13 @@ fn run(disk: &dyn Disk, kind: DirectoryKind, mode: Mode) -> Result<RepairReport,
     // A copy of a replica fetches the lost records from the other replicas.
     plan.accepts_loss = kind != DirectoryKind::CopyOfReplica;
 
-    let space = Space::measure(disk, &plan)
-        .map_err(|error| IoFailure::new("read", &disk.describe(), error))?;
-    let mut report = plan.report(&space);
-    if mode == Mode::CarryOut {
-        if space.missing_bytes > 0 {
-            return Err(RepairError::NoSpace { missing_bytes: space.missing_bytes });
-        }
-        report.kept = rebuild::carry_out(disk, &plan, &space)?;
-        report.is_done = true;
+    let failed = |error| IoFailure::new("read", &disk.describe(), error);
+    // The repair may copy these files whole, so it must know all their lost blocks.
+    for name in plan.replaced_files() {
+        read_whole(disk, &name).map_err(failed)?;
     }
-    Ok(report)
+    let space = Space::measure(disk, &plan).map_err(failed)?;
+    Ok((plan, space))
 }
 
 /// Fails if a process has the log open for writing.

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use self::compacted::{StreamsCheck, read_horizon_lsn};
 use crate::directory::file_names::{Name, classify, is_unknown};
 use crate::directory::files::LenientFile;
+use crate::directory::lost_blocks::{Patience, read_reliably};
 use crate::directory::superblock;
 use crate::disk::{Access, Disk, DiskFile, Entry};
 use crate::error::{fault_of, is_file_content_error};
@@ -118,6 +119,14 @@ pub fn verify(
 /// # Errors
 /// As for [`verify`].
 pub fn verify_on(
+    disk: &dyn Disk,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<VerifyReport, OpenError> {
+    Ok(read_reliably(disk, Patience::Brief, &|| (), |disk| verify_once(disk, progress))?.value)
+}
+
+/// Takes every failed read for damage.
+fn verify_once(
     disk: &dyn Disk,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<VerifyReport, OpenError> {
@@ -337,7 +346,7 @@ fn verify_files(
             }
             Name::Fork(lsn, epoch) => {
                 report.forks += 1;
-                fork::check(disk, superblock.log_id, lsn, epoch)
+                fork::check(disk, superblock.log_id, lsn, epoch, &|| ())
             }
             _ => Ok(()),
         };

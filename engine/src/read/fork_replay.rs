@@ -9,8 +9,9 @@ use crate::{IoFailure, Log, Lsn};
 
 impl ForkReader {
     /// Appends the records of the fork to the log that they were removed from. The log must end
-    /// where the fork begins. The records keep their original LSNs, streams, producers and
-    /// timestamps. For that, a replica needs [`Replica::rewind_time`] before it starts to lead.
+    /// where the fork begins, or where an earlier call has stopped. The records keep their original
+    /// LSNs, streams, producers and timestamps. For that, a replica needs [`Replica::rewind_time`]
+    /// before it starts to lead.
     ///
     /// [`Replica::rewind_time`]: crate::replica::Replica::rewind_time
     ///
@@ -22,6 +23,7 @@ impl ForkReader {
             IoFailure::new("re-append", "the records of a fork", io::Error::other(error))
         })?;
         self.check_not_compacted()?;
+        let start_lsn = log.end_lsn();
         while let Some((header, bytes)) = self.next_batch()? {
             if header.is_compacted() {
                 // The check has stopped early, at a batch that it could not read.
@@ -37,7 +39,8 @@ impl ForkReader {
                 return Err(self.last_batch_error(header.length, Fault::Misplaced));
             }
             let shared = log.shared();
-            if !shared.config.is_replica && log.end_lsn() == self.header().lsn {
+            let is_first_missing = (header.base_lsn..header.end_lsn()).contains(&start_lsn);
+            if !shared.config.is_replica && is_first_missing {
                 shared.rewind_time(header.time_ms).map_err(|error| {
                     IoFailure::new("re-append", "the records of a fork", io::Error::other(error))
                 })?;
@@ -51,9 +54,9 @@ impl ForkReader {
     /// the fork, and keeps the position.
     ///
     /// # Errors
-    /// The fork has a compacted batch. Other errors are left to the next read.
+    /// The fork has a compacted batch, or cannot be read. Damage is left to the next read.
     pub fn check_not_compacted(&mut self) -> Result<(), ForkError> {
-        self.find_compacted_lsn().map_or(Ok(()), |lsn| Err(compacted_error(lsn)))
+        self.find_compacted_lsn()?.map_or(Ok(()), |lsn| Err(compacted_error(lsn)))
     }
 }
 

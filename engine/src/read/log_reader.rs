@@ -22,9 +22,9 @@ use super::reverse::ReverseRecords;
 use super::view::View;
 use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
-use crate::disk::Disk;
+use crate::disk::{Disk, device_error};
 use crate::error::{IoFailure, OpenError, ReadError};
-use crate::format::Superblock;
+use crate::format::{Superblock, file_name};
 use crate::recovery::{
     ATTEMPTS_MAX, DirectoryState, Examined, REFRESH_INTERVAL, observe, open_existing,
     read_superblock, sync_tail,
@@ -66,11 +66,13 @@ pub(crate) struct Snapshot {
     /// The end of the batches that were found. From `end_lsn` on, they may not survive a power cut.
     written_lsn: Lsn,
     /// The error that a reader gets at `end_lsn`, if later records exist but their durability could
-    /// not be confirmed.
+    /// not be confirmed, or if a block that may hold such records is unreadable.
     pub(crate) unproven: Option<IoFailure>,
     pub(crate) verdict: Verdict,
     pub(crate) writer_lives: bool,
     pub(crate) superblock: Superblock,
+    /// The format level of the log.
+    pub(crate) level: u8,
 }
 
 impl Snapshot {
@@ -129,7 +131,8 @@ impl LogReader {
     ///
     /// # Errors
     /// [`OpenError::NotFound`] if there is no log, [`OpenError::Superblock`] if its superblock is
-    /// damaged. Damaged records are not an error here, because the other records can still be read.
+    /// damaged, [`OpenError::Io`] if reads fail. Damaged records and lost sectors are not an error
+    /// here, because the other records can still be read: see [`LogReader::verdict`].
     pub fn open(directory: impl AsRef<Path>) -> Result<LogReader, OpenError> {
         LogReader::open_on(Arc::new(open_existing(directory.as_ref())?))
     }
@@ -232,7 +235,7 @@ impl LogReader {
     /// The end of the log if there is none.
     ///
     /// # Errors
-    /// The segment cannot be read.
+    /// The segment cannot be read, or the record may lie behind damage at the end of the log.
     pub fn lsn_at_time(&self, time_ms: u64) -> Result<Lsn, ReadError> {
         View::Snapshot(Arc::clone(&self.snapshot)).lsn_at_time(time_ms)
     }
@@ -297,8 +300,9 @@ fn take_snapshot(disk: Arc<dyn Disk>) -> Result<Snapshot, OpenError> {
     let proven_lsn = found.facts.evidence_lsn.max(found.newest_durable_lsn);
     // A directory moves its own horizon only past durable records. Readers of streams need these,
     // because no earlier checkpoint is left.
-    let horizon_lsn = SuperblockStore::read_horizon_lsn(&*disk, &superblock).ok();
-    let own_horizon_lsn = horizon_lsn.filter(|lsn| *lsn > superblock.beginning.state_lsn);
+    let failed = |error| IoFailure::new("read", "the superblock", error);
+    let horizon_lsn = SuperblockStore::read_horizon_lsn(&*disk, &superblock).map_err(failed)?;
+    let own_horizon_lsn = Some(horizon_lsn).filter(|lsn| *lsn > superblock.beginning.state_lsn);
     let proven_lsn = proven_lsn.max(own_horizon_lsn.unwrap_or(Lsn::NONE));
     let proven_lsn = proven_lsn.max(superblock.first_lsn);
     let written_lsn = found.end.lsn.max(superblock.first_lsn);
@@ -312,6 +316,11 @@ fn take_snapshot(disk: Arc<dyn Disk>) -> Result<Snapshot, OpenError> {
             Err(_) => {}
         }
     }
+
+    if let Some(segment) = verdict.unreadable_segment() {
+        unproven = Some(IoFailure::new("read", &file_name(segment), device_error()));
+    }
+    let level = SuperblockStore::read_requirements(&*disk).map_err(failed)?.level;
 
     let segments = Segments::default();
     for segment in found.segments {
@@ -327,6 +336,7 @@ fn take_snapshot(disk: Arc<dyn Disk>) -> Result<Snapshot, OpenError> {
         verdict,
         writer_lives,
         superblock,
+        level,
     })
 }
 

@@ -80,7 +80,7 @@ impl LogReader {
     #[doc(hidden)]
     #[must_use]
     pub fn has_streams(&self) -> bool {
-        SuperblockStore::read_requirements(&*self.snapshot.disk).level >= LEVEL_STREAMS
+        self.snapshot.level >= LEVEL_STREAMS
     }
 
     /// Fails as a rollback to `lsn` would, and changes nothing.
@@ -91,7 +91,9 @@ impl LogReader {
     pub fn check_truncation(&self, lsn: Lsn) -> Result<(), ChangeError> {
         let disk = &*self.snapshot.disk;
         let range = self.range();
-        let state = SuperblockStore::read_compaction(disk);
+        let state = SuperblockStore::read_compaction(disk).map_err(|error| {
+            ChangeError::Unreadable(ReadError::Io(IoFailure::new("read", "the superblock", error)))
+        })?;
         let horizon_lsn = self.horizon_lsn().map_err(ChangeError::Unreadable)?;
         if range.end < horizon_lsn && lsn != range.end {
             let segments = &self.snapshot.segments;
@@ -119,6 +121,7 @@ impl LogReader {
             Err(ReadError::Lost { range }) if range.end > lsn => {
                 Err(ChangeError::Unreadable(ReadError::Lost { range }))
             }
+            Err(error @ ReadError::Io(_)) => Err(ChangeError::Unreadable(error)),
             _ => Ok(()),
         }
     }

@@ -82,8 +82,14 @@ impl View {
         }
     }
 
-    /// Fails if the view hides records after its end because their durability could not be
-    /// confirmed.
+    /// The damage at which the view ends, although the log went on.
+    fn damage_at_end(&self) -> Option<ReadError> {
+        let View::Snapshot(snapshot) = self else { return None };
+        snapshot.verdict.damage().map(ReadError::Corrupt)
+    }
+
+    /// Fails if the view hides records after its end because they are unreadable, or because their
+    /// durability could not be confirmed.
     pub(super) fn check_end(&self) -> Result<(), ReadError> {
         if let View::Snapshot(snapshot) = self
             && let Some(failure) = &snapshot.unproven
@@ -282,7 +288,7 @@ impl View {
             let found =
                 self.segments().first_after(|segment| segment.extent().last_time_ms < time_ms);
             let Some(segment) = &found else {
-                return Ok(TimeMatch::at(end_lsn));
+                return Ok(TimeMatch { damage: self.damage_at_end(), ..TimeMatch::at(end_lsn) });
             };
             let result = match self.first_lsn_at_time_in(segment, time_ms) {
                 Err(error) if error.is_segment_damage() => self.search_damaged(segment, time_ms),

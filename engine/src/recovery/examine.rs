@@ -114,7 +114,9 @@ pub(crate) fn examine(
     let mut evidence_lsn = evidence(superblock, watermark).max(table.evidence_lsn);
     if !superblock.is_replicated() && !superblock.cut.is_pending() {
         // The records before the horizon were durable, even if the checkpoint there is lost.
-        evidence_lsn = evidence_lsn.max(SuperblockStore::read_compaction(disk).horizon_lsn);
+        let compaction = SuperblockStore::read_compaction(disk)
+            .map_err(|error| IoFailure::new("read", "the superblock", error))?;
+        evidence_lsn = evidence_lsn.max(compaction.horizon_lsn);
     }
     if superblock.restore.end_lsn > Lsn::NONE {
         // A truncation has split a batch, and the records that it keeps have not been appended

@@ -12,6 +12,7 @@ use std::time::Duration;
 use super::verdict_of;
 use super::{Examination, Examined, examine, read_header};
 use crate::directory::file_names::{Name, classify};
+use crate::directory::lost_blocks::{Patience, read_reliably};
 use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
 use crate::disk::{Access, BackendChoice, Disk, Entry, OsDisk};
@@ -44,9 +45,19 @@ pub(crate) struct DirectoryState {
     pub(crate) writer_lives: bool,
 }
 
-/// Examines a directory. A writer may drop segments and write batches meanwhile, which looks like
-/// damage. So the examination is retried, and damage is reported only if it persists.
+/// Examines a directory. A failed read is an error, and no damage, unless the disk has lost the
+/// block.
 pub(crate) fn observe(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
+    let state = observe_beside_writer(disk)?;
+    if !state.verdict.is_loss() {
+        return Ok(state);
+    }
+    Ok(read_reliably(disk, Patience::Brief, &|| (), observe_beside_writer)?.value)
+}
+
+/// A writer may drop segments and write batches during an examination, which looks like damage. So
+/// the examination is retried, and damage is reported only if it persists.
+fn observe_beside_writer(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
     let mut attempts = 1;
     loop {
         let may_retry = attempts < ATTEMPTS_MAX;
@@ -93,7 +104,11 @@ fn was_truncated_since(disk: &dyn Disk, earlier: &Superblock) -> Result<bool, Op
 pub(crate) fn read_superblock(disk: &dyn Disk) -> Result<Superblock, OpenError> {
     SuperblockStore::read(disk).map_err(|error| match error {
         OpenError::Io(failure) if failure.source.kind() == std::io::ErrorKind::NotFound => {
-            let entries = disk.list().unwrap_or_default();
+            let entries = match disk.list() {
+                Ok(entries) => entries,
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+                Err(error) => return IoFailure::new("list", &disk.describe(), error).into(),
+            };
             if entries.iter().any(|entry| matches!(classify(&entry.name), Name::Segment(_))) {
                 return OpenError::Superblock { file: failure.target, fault: Fault::Missing };
             }

@@ -20,7 +20,8 @@ use std::sync::Arc;
 
 use super::{Examined, verdict_of};
 use crate::IoFailure;
-use crate::directory::files::{NewFile, preserve_original};
+use crate::directory::files::NewFile;
+use crate::directory::originals::keep;
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::is_full;
 use crate::format::{Cut, file_name};
@@ -111,7 +112,7 @@ pub(crate) fn renew(
     let fresh = NewFile::create(disk, name, segment.header.segment_bytes)?;
     rewrite(segment, file, Arc::clone(&fresh), progress)?;
     if old_file == OldFile::Keep {
-        preserve_original(disk, name)?;
+        keep(disk, name)?;
     }
     fresh.rename()
 }

@@ -14,7 +14,7 @@ use crate::Lsn;
 use crate::error::ChangeError;
 use crate::format::Superblock;
 use crate::log::maintenance::check_cell;
-use crate::log::truncate::SplitBatch;
+use crate::log::truncate::{LostSectors, SplitBatch};
 use crate::log::{Placement, Truncated};
 use crate::sync::atomic::Ordering;
 
@@ -69,7 +69,7 @@ impl Replica {
     fn change_lineage(&self, change: impl FnOnce(&mut Superblock)) -> Result<(), ChangeError> {
         let shared = self.shared();
         if let Some(lsn) = self.way_back()? {
-            return self.cut_committed(lsn, change).map(drop);
+            return self.cut_committed(lsn, LostSectors::Accept, change).map(drop);
         }
         if self.state_lsn() > self.durable_place().lsn {
             return shared.discard_snapshot_state(change);
@@ -99,17 +99,18 @@ impl Replica {
             self.begin_lineage(new, cell)?;
             return Ok(Truncated::nothing(lsn));
         }
-        self.cut_committed(lsn, lineage_change(new, cell)?)
+        self.cut_committed(lsn, LostSectors::Refuse, lineage_change(new, cell)?)
     }
 
     /// Removes every record from `lsn` on, committed or not, in one write with `change`.
     fn cut_committed(
         &self,
         lsn: Lsn,
+        lost_sectors: LostSectors,
         change: impl FnOnce(&mut Superblock),
     ) -> Result<Truncated, ChangeError> {
         let shared = self.shared();
-        shared.truncate_at(lsn, SplitBatch::Allow, |superblock| {
+        shared.truncate_at(lsn, SplitBatch::Allow, lost_sectors, |superblock| {
             shared.commit_lsn.fetch_min(lsn.get(), Ordering::AcqRel);
             if superblock.beginning.state_lsn > lsn {
                 // The checkpoint from another replica covers records that are being removed.

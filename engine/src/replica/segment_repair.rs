@@ -31,7 +31,8 @@ use std::sync::atomic::Ordering;
 
 use crate::Lsn;
 use crate::directory::file_names::{SEGMENT_REPAIR_SUFFIX, is_replaced};
-use crate::directory::files::{LenientFile, keep, remove_if_exists};
+use crate::directory::files::{LenientFile, remove_if_exists};
+use crate::directory::originals::keep;
 use crate::disk::{Access, DiskFile};
 use crate::epoch_history::EpochHistory;
 use crate::error::IoFailure;
@@ -486,14 +487,14 @@ fn open_local_file(shared: &LogShared, segment: &Segment) -> Option<Arc<dyn Disk
     Some(Arc::new(LenientFile::new(file, RETRY_READ_BYTES)))
 }
 
-/// Copies the old file, unless an earlier copy of this segment exists: repeated damage must not
+/// Keeps the old file, unless an earlier copy of this segment exists: repeated damage must not
 /// fill the disk.
 fn back_up_once(shared: &LogShared, name: &str) -> std::io::Result<()> {
     let entries = shared.disk.list()?;
     if entries.iter().any(|entry| is_replaced(&entry.name, name)) {
         return Ok(());
     }
-    keep(&*shared.disk, name, &mut Vec::new())
+    keep(&*shared.disk, name).map(drop)
 }
 
 impl LogShared {

@@ -37,6 +37,7 @@ use crate::format::{
 use crate::log::Truncated;
 use crate::log::maintenance::Maintenance;
 use crate::log::shared::LogShared;
+use crate::log::truncate::LostSectors;
 use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
 use crate::wal::scan::LogPosition;
@@ -155,12 +156,12 @@ impl Replica {
         let first_lsn = maintenance.superblock.current().first_lsn;
         // The records before the horizon are committed, and no fork can begin in a gap.
         let kept_lsn = kept_lsn.max(first_lsn).max(shared.horizon_lsn()).min(end_lsn);
-        let fork = if kept_lsn < end_lsn {
+        let truncated = if kept_lsn < end_lsn {
             let mut cut_point = shared.find_cut_point(kept_lsn).map_err(ChangeError::Unreadable)?;
             cut_point.restore = Restore::default();
-            shared.write_fork(&maintenance, &cut_point, kept_lsn..end_lsn)?
+            shared.write_fork(&maintenance, &cut_point, kept_lsn..end_lsn, LostSectors::Accept)?
         } else {
-            None
+            Truncated::nothing(end_lsn)
         };
         shared.check_changes_allowed()?;
 
@@ -182,7 +183,7 @@ impl Replica {
         // This comes last, so that readers of the durable LSN find the new log with its checkpoint.
         shared.progress.truncate(kept_lsn, start_lsn);
         shared.threads.background.raise();
-        Ok(Truncated { given_up: kept_lsn..end_lsn, fork })
+        Ok(truncated)
     }
 
     /// Checks that a snapshot that starts at `beginning` may replace this log (REPLICA-SNAPSHOT-1).

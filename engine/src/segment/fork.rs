@@ -10,6 +10,8 @@
 //!      Test: `a_power_cut_at_every_operation_of_a_truncation`.
 //!  FORK-2. A fork never replaces another one, which may be the only copy of its records.
 //!      Test: `two_forks_of_one_position_are_both_kept`.
+//!  FORK-3. No record is discarded before its fork was read back. The fork lacks only what is
+//!      corrupt in the log, or what the disk has lost. Tests: tests/each_call/truncating.rs.
 //!
 //! Bounds: one buffer of [`CHUNK_BYTES`]; a fork is at most `Config::fork_bytes_max` long.
 //! Crash: may leave a temporary file, which the next open removes.
@@ -59,6 +61,12 @@ impl Part {
         let bytes =
             part.ranges().inspect(|_| progress()).map(|range| range.end - range.start).sum();
         Part { bytes, ..part }
+    }
+
+    /// Reads what goes into the fork, so that each lost block is met before the fork is written.
+    pub(crate) fn read_through(&self, block_bytes: u32, progress: &dyn Fn()) -> io::Result<()> {
+        let source = LenientFile::new(Arc::clone(&self.file), to_usize(block_bytes.into()));
+        self.ranges().try_for_each(|range| source.read_through(range, progress))
     }
 
     /// The ranges of the file that go into the fork. After a damaged batch, that is all the rest.
@@ -204,8 +212,15 @@ pub(crate) fn first_batch(
     Err(IoFailure::new("restore from", &file_name(end_lsn, epoch), error))
 }
 
-/// Verifies the header of a fork and the checksum of its content.
-pub(crate) fn check(disk: &dyn Disk, log_id: u128, lsn: Lsn, epoch: Epoch) -> io::Result<()> {
+/// Verifies the header of a fork and the checksum of its content. Calls `progress` before each
+/// chunk.
+pub(crate) fn check(
+    disk: &dyn Disk,
+    log_id: u128,
+    lsn: Lsn,
+    epoch: Epoch,
+    progress: &dyn Fn(),
+) -> io::Result<()> {
     let (header, file) = open(disk, lsn, epoch)?;
     if header.log_id != log_id {
         return Err(Fault::ForeignLog.into());
@@ -213,6 +228,7 @@ pub(crate) fn check(disk: &dyn Disk, log_id: u128, lsn: Lsn, epoch: Epoch) -> io
     let mut checksum = crc32fast::Hasher::new();
     let mut chunk = Aligned::zeroed(CHUNK_BYTES);
     for (offset, length) in chunks(0..header.content_bytes, CHUNK_BYTES) {
+        progress();
         let filled = file.read_direct_at(&mut chunk, to_u64(HEADER_BYTES) + offset)?;
         checksum.update(chunk[..filled].get(..length).ok_or(Fault::Short)?);
     }

@@ -14,7 +14,6 @@ use super::replica_streams::usage::LogUsage;
 use super::shared::Streams;
 use super::table::{ConsumerFilter, ConsumerInfo, StreamInfo};
 use crate::checkpoint::newest;
-use crate::directory::superblock::SuperblockStore;
 use crate::disk::Disk;
 use crate::format::checkpoint::Kind;
 use crate::format::version::{LEVEL_LOGS, LEVEL_STREAMS};
@@ -61,7 +60,7 @@ impl StreamReader {
     /// As for [`StreamReader::open`].
     pub fn some_expire(directory: impl AsRef<Path>) -> Result<bool, StreamError> {
         let reader = LogReader::open(directory)?;
-        if SuperblockStore::read_requirements(&*reader.snapshot().disk).level < LEVEL_STREAMS {
+        if reader.snapshot().level < LEVEL_STREAMS {
             return Ok(false);
         }
         let reader = StreamReader::from_log_reader(reader)?;
@@ -84,7 +83,7 @@ impl StreamReader {
     #[doc(hidden)]
     pub fn logs_in(directory: impl AsRef<Path>) -> Result<Arc<LogList>, StreamError> {
         let reader = LogReader::open(directory)?;
-        if SuperblockStore::read_requirements(&*reader.snapshot().disk).level < LEVEL_LOGS {
+        if reader.snapshot().level < LEVEL_LOGS {
             return Ok(Arc::default());
         }
         let reader = StreamReader::from_log_reader(reader)?;
@@ -220,7 +219,7 @@ impl StreamReader {
     #[doc(hidden)]
     #[must_use]
     pub fn level(&self) -> u8 {
-        SuperblockStore::read_requirements(&*self.reader.snapshot().disk).level
+        self.reader.snapshot().level
     }
 
     /// Measures the directory, and ranks the selected streams by size.
@@ -303,6 +302,6 @@ fn newest_stored_table(reader: &LogReader) -> Result<StoredTable, StreamError> {
     let lsn_max = snapshot.end_lsn.max(reader.horizon_lsn()?);
     lsns.retain(|lsn| *lsn <= lsn_max);
     let (checkpoint, _) = newest(disk, Kind::State, &lsns, snapshot.superblock.log_id, &|| ());
-    let has_streams = SuperblockStore::read_requirements(disk).level >= LEVEL_STREAMS;
+    let has_streams = snapshot.level >= LEVEL_STREAMS;
     Ok(StoredTable { checkpoint, has_streams })
 }

@@ -75,6 +75,17 @@ fn a_truncated_segment_is_named() {
     }
 }
 
+#[test]
+fn the_error_names_the_length_of_a_file() {
+    for (bytes, word) in [(SEGMENT_BYTES + 1, "too long"), (SEGMENT_BYTES - 512, "too short")] {
+        let fixture = Fixture::new(1);
+        fixture.disk.truncate_file(&file_name(ACTIVE), bytes);
+        let message = fixture.open().expect_err("the file has another length").to_string();
+        let lengths = format!("has {bytes} bytes, but should have {SEGMENT_BYTES}");
+        assert!(message.contains(word) && message.contains(&lengths), "{message}");
+    }
+}
+
 /// A file that is too long is damaged too.
 #[test]
 fn a_lengthened_segment_is_refused() {

@@ -20,7 +20,7 @@ pub(super) const GUARDING: &[Mutation] = &[
         what: "horizon: a log may end before it",
         edits: &[(
             "recovery/examine.rs",
-            "evidence_lsn.max(SuperblockStore::read_compaction(disk).horizon_lsn)",
+            "evidence_lsn.max(compaction.horizon_lsn)",
             "evidence_lsn.max(Lsn::NONE)",
         )],
         test: "all::horizon::checkpoints::a_log_that_ends_before_its_horizon_has_lost_records",

@@ -159,7 +159,11 @@ pub(super) const KEEPING: &[Mutation] = &[
     },
     Mutation {
         what: "repair: it changes files without confirmation",
-        edits: &[("offline/repair.rs", "if mode == Mode::CarryOut {", "{")],
+        edits: &[(
+            "offline/repair.rs",
+            "if !matches!(mode, Mode::CarryOutIf(is_approved) if is_approved(&report)) {",
+            "if false {",
+        )],
         test: "all::repair::what_is_replaced_is_kept",
     },
     Mutation {
@@ -167,12 +171,12 @@ pub(super) const KEEPING: &[Mutation] = &[
         edits: &[
             (
                 "offline/repair/rebuild.rs",
-                "keep(disk, &name, kept)?; return rename_durably(disk, file);",
+                "kept.extend(keep(disk, &name)?); return rename_durably(disk, file);",
                 "return rename_durably(disk, file);",
             ),
             (
                 "offline/repair/rebuild.rs",
-                "keep(disk, &name, kept)?; return install_changed_segment(",
+                "kept.extend(keep(disk, &name)?); return install_changed_segment(",
                 "return install_changed_segment(",
             ),
         ],
@@ -198,20 +202,11 @@ pub(super) const KEEPING: &[Mutation] = &[
         test: "all::repair::d9_the_superblock_and_the_first_header_are_damaged",
     },
     Mutation {
-        what: "repair: the copy of a replaced file is not synced",
+        what: "repair: the original is removed before its second name is durable",
         edits: &[(
-            "directory/files.rs",
-            "    backup.publish()?;\n",
-            "    backup.rename()?;\n    disk.sync_directory()?;\n",
-        )],
-        test: "all::repair::a_power_cut_during_a_repair",
-    },
-    Mutation {
-        what: "repair: the original is removed before the name of its copy is durable",
-        edits: &[(
-            "directory/files.rs",
-            "    backup.publish()?;\n",
-            "    backup.sync()?;\n    backup.rename()?;\n",
+            "directory/originals.rs",
+            "Ok(()) => disk.sync_directory(),",
+            "Ok(()) => Ok(()),",
         )],
         test: "all::repair::a_power_cut_during_a_repair_from_parity",
     },
@@ -442,11 +437,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     },
     Mutation {
         what: "checkpoints: a damaged one is returned",
-        edits: &[(
-            "checkpoint/reader.rs",
-            "match opened.and_then(|mut reader| reader.check(progress).map(|()| reader)) {",
-            "match opened.inspect(|_| _ = (CheckpointReader::check, progress)) {",
-        )],
+        edits: &[("checkpoint/reader.rs", "reader.check(progress)?; Ok(reader)", "Ok(reader)")],
         test: "all::checkpoints::state::a_damaged_newest",
     },
     Mutation {

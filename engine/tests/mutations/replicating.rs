@@ -176,8 +176,8 @@ pub(super) const REPLICATING: &[Mutation] = &[
         what: "replica: a block that is unreadable for a moment is discarded",
         edits: &[(
             "log/damage.rs",
-            "const READ_RETRY_MS: u64 = 10_000;",
-            "const READ_RETRY_MS: u64 = 0;",
+            "if now_ms.saturating_sub(unchanged_since_ms) >= OUTAGE_MS_MAX {",
+            "if now_ms >= unchanged_since_ms {",
         )],
         test: "all::replica::damaged",
     },

@@ -20,13 +20,15 @@ pub(super) const TRUNCATING: &[Mutation] = &[
         edits: &[
             (
                 "log/truncate.rs",
-                "let fork = self.write_fork(&maintenance, cut_point, lsn..end_lsn)?;",
-                "let fork = Some(crate::format::fork::file_name(lsn, cut_point.cut.epoch));",
+                "let truncated = self.write_fork(&maintenance, cut_point, lsn..end_lsn, lost_sectors)?;",
+                "let fork = Some(crate::format::fork::file_name(lsn, cut_point.cut.epoch)); \
+                 let truncated = Truncated { given_up: lsn..end_lsn, fork, unsaved: Vec::new() };",
             ),
             (
                 "log/truncate.rs",
                 "self.tail_cache.truncate(cut_point.cut.lsn);",
-                "self.write_fork(&maintenance, cut_point, lsn..self.progress.durable_lsn())?; \
+                "self.write_fork(&maintenance, cut_point, lsn..self.progress.durable_lsn(), \
+                 LostSectors::Accept)?; \
                  self.tail_cache.truncate(cut_point.cut.lsn);",
             ),
         ],

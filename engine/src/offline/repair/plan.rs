@@ -10,12 +10,13 @@ use super::space::Space;
 use super::survey::{Survey, Surveyed, Tail};
 use super::{RepairError, RepairReport, RepairStep, checkpoints, new_superblock};
 
+use crate::directory::lost_blocks::UnreadableRange;
 use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
 use crate::disk::Disk;
 use crate::error::fault_of;
 use crate::format::version::LEVEL_COMPACTION;
-use crate::format::{Cut, CutKind, Superblock, parity, parse_file_name};
+use crate::format::{Cut, CutKind, Superblock, file_name, parity, parse_file_name};
 use crate::recovery::{evidence, observe_idle, segment_files};
 use crate::segment::parity::Parity;
 use crate::segment::rewriter::Sealing;
@@ -104,7 +105,7 @@ impl Plan {
         }
         let (level, horizon_lsn) = match verdict {
             Some(_) => (
-                SuperblockStore::read_requirements(disk).level,
+                SuperblockStore::read_requirements(disk).map_err(failed)?.level,
                 SuperblockStore::read_horizon_lsn(disk, &superblock).map_err(failed)?,
             ),
             None => new_superblock::level_and_horizon(&segments, &entries),
@@ -129,6 +130,13 @@ impl Plan {
     /// Whether the superblock was derived from the other files, and has to be written.
     pub(super) fn has_new_superblock(&self) -> bool {
         self.verdict.is_none()
+    }
+
+    /// The segments and checkpoints that get a new file.
+    pub(super) fn replaced_files(&self) -> Vec<String> {
+        let segments = self.segments.iter().filter(|segment| segment.needs_rebuild());
+        let segments = segments.map(|segment| file_name(segment.header.segment));
+        segments.chain(self.repairable_checkpoints.iter().map(|file| file.name.clone())).collect()
     }
 
     /// Whether the superblock records a data loss that this repair accepts.
@@ -222,7 +230,7 @@ impl Plan {
     }
 
     /// A report that lists the planned steps, with `is_done` set to false.
-    pub(super) fn report(&self, space: &Space) -> RepairReport {
+    pub(super) fn report(&self, space: &Space, unreadable: Vec<UnreadableRange>) -> RepairReport {
         let mut steps = Vec::new();
         if self.has_new_superblock() {
             steps.push(RepairStep::RebuildSuperblock);
@@ -267,6 +275,7 @@ impl Plan {
             are_streams_lost: self.are_streams_lost,
             keeps_originals: !space.is_frugal,
             missing_bytes: space.missing_bytes,
+            unreadable,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Writes the new files of a repaired log and replaces the damaged ones.
 //!
 //! The order of the steps makes a repair crash-safe. For each segment, the new file is written,
-//! synced and read back, and a copy of the old file is saved. Next, the files derived from the old
+//! synced and read back, and the old file gets a second name. Next, the files derived from the old
 //! one are removed, and the new file is renamed into place. A new superblock is written last,
 //! because the log can be opened from then on.
 //!
@@ -16,7 +16,8 @@ use super::space::Space;
 use super::survey::{Region, Surveyed};
 use super::{RepairError, frugal};
 use crate::checkpoint::{CheckpointReader, Protection};
-use crate::directory::files::{NewFile, copy, keep, remove_if_exists, rename_aside};
+use crate::directory::files::{NewFile, copy, remove_if_exists};
+use crate::directory::originals::{keep, rename_aside};
 use crate::directory::superblock::{FILE_NAME, SuperblockStore};
 use crate::disk::{Disk, DiskFile};
 use crate::error::none_if_missing_or_damaged;
@@ -78,7 +79,7 @@ fn replace_superblock(
     kept: &mut Vec<String>,
 ) -> Result<(), RepairError> {
     let failed = |error| IoFailure::new("repair", FILE_NAME, error);
-    keep(disk, FILE_NAME, kept).map_err(failed)?;
+    kept.extend(keep(disk, FILE_NAME).map_err(failed)?);
     remove_if_exists(disk, FILE_NAME).map_err(failed)?;
     let requirements = Requirements { level: plan.level, ..Requirements::NONE };
     // Nothing counts as erased, so the next open repeats the last erasure.
@@ -120,7 +121,7 @@ fn rebuild_checkpoint(
     let content = CheckpointReader::open(disk, Kind::State, damaged.lsn, plan.superblock.log_id)?;
     let file = checkpoint::copy_unnamed(disk, &damaged.name, content, Protection::Parity)?;
     if !space.is_frugal {
-        keep(disk, &damaged.name, kept)?;
+        kept.extend(keep(disk, &damaged.name)?);
     }
     rename_durably(disk, file)
 }
@@ -141,7 +142,7 @@ fn rebuild_segment(
         // Parity rebuilds nothing: write the intact batches, with lost ranges between them.
         let file = create_file()?;
         write_regions(plan, segment, &file)?;
-        keep(disk, &name, kept)?;
+        kept.extend(keep(disk, &name)?);
         return install_changed_segment(disk, segment, file);
     };
 
@@ -149,7 +150,7 @@ fn rebuild_segment(
         // Parity restores every byte, so it stays valid, and so do the segment tables.
         let file = create_file()?;
         parity.restore(source, &**file, &|| ())?;
-        keep(disk, &name, kept)?;
+        kept.extend(keep(disk, &name)?);
         return rename_durably(disk, file);
     }
 
@@ -157,7 +158,7 @@ fn rebuild_segment(
     // between those two steps would lose the rebuilt blocks, so an interim file stores them first.
     let interim_file = create_file()?;
     copy(source, &**interim_file)?;
-    keep(disk, &name, kept)?;
+    kept.extend(keep(disk, &name)?);
     interim_file.publish()?;
 
     let file = create_file()?;

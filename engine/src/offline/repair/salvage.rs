@@ -12,6 +12,7 @@ use std::sync::Arc;
 use super::plan::Plan;
 use super::survey::{Region, Surveyed};
 use super::{RepairError, check_not_locked};
+use crate::directory::lost_blocks::{Patience, read_reliably};
 use crate::disk::{Disk, DiskFile};
 use crate::format::{BatchHeader, file_name};
 use crate::record::{BatchBytes, BatchRecords};
@@ -80,7 +81,8 @@ impl Salvage {
     /// As for [`repair`](super::repair).
     pub fn open_on(disk: &dyn Disk, from: Lsn) -> Result<Salvage, RepairError> {
         check_not_locked(disk)?;
-        Ok(Salvage::of(&Plan::make(disk)?, from))
+        let plan = read_reliably(disk, Patience::Brief, &|| (), Plan::make)?.value;
+        Ok(Salvage::of(&plan, from))
     }
 
     pub(super) fn of(plan: &Plan, from: Lsn) -> Salvage {

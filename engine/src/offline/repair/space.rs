@@ -10,6 +10,7 @@ use super::plan::Plan;
 use super::survey::Surveyed;
 use crate::directory::file_names::{Name, classify};
 use crate::directory::files::remove_if_exists;
+use crate::directory::lost_blocks::UnreadableRange;
 use crate::disk::{Disk, Entry, EntryKind};
 use crate::format::file_name;
 use crate::segment::compacting::EMPTY_FILE_BYTES;
@@ -69,6 +70,21 @@ impl Space {
         self.borrowed.iter().try_for_each(|name| remove_if_exists(disk, name))?;
         // Some file systems reuse space only after its release is durable.
         disk.sync_directory()
+    }
+
+    /// A segment file that a frugal repair would destroy, although none of its blocks is readable.
+    /// That is more likely a fault of the storage than a loss of sectors.
+    pub(super) fn unkept_unreadable_file<'a>(
+        &self,
+        unreadable: &'a [UnreadableRange],
+    ) -> Option<&'a str> {
+        let is_whole_segment = |UnreadableRange { name, offsets }: &&UnreadableRange| {
+            matches!(classify(name), Name::Segment(_))
+                && offsets.start == 0
+                && offsets.end >= self.file_bytes(name)
+        };
+        let file = unreadable.iter().find(is_whole_segment).filter(|_| self.is_frugal)?;
+        Some(&file.name)
     }
 
     pub(super) fn method_for(&self, plan: &Plan, segment: &Surveyed) -> Method {

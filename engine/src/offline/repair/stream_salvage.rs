@@ -13,6 +13,7 @@ use super::plan::Plan;
 use super::salvage::{Piece, Salvage};
 use super::{RepairError, check_not_locked};
 use crate::checkpoint;
+use crate::directory::lost_blocks::{Patience, read_reliably};
 use crate::disk::Disk;
 use crate::format::checkpoint::Kind;
 use crate::recovery::open_existing;
@@ -67,7 +68,10 @@ impl StreamSalvage {
         name: &str,
     ) -> Result<Result<StreamSalvage, StreamError>, RepairError> {
         check_not_locked(disk)?;
-        Ok(StreamSalvage::of(disk, &Plan::make(disk)?, name))
+        let open = |disk: &dyn Disk| -> Result<_, RepairError> {
+            Ok(StreamSalvage::of(disk, &Plan::make(disk)?, name))
+        };
+        Ok(read_reliably(disk, Patience::Brief, &|| (), open)?.value)
     }
 
     fn of(disk: &dyn Disk, plan: &Plan, name: &str) -> Result<StreamSalvage, StreamError> {

@@ -40,7 +40,7 @@ impl StreamsCheck {
         // The checkpoint of a snapshot gets its name at the end of the installation.
         let has_trimmed_streams = superblock.first_lsn > Lsn::FIRST
             && !superblock.cut.installs_snapshot()
-            && SuperblockStore::read_requirements(disk).level >= LEVEL_STREAMS;
+            && SuperblockStore::read_requirements(disk)?.level >= LEVEL_STREAMS;
         if horizon_lsn == Lsn::NONE && !has_trimmed_streams {
             return Ok(StreamsCheck::default());
         }

@@ -71,7 +71,13 @@ impl Examiner<'_> {
         let fault = match header {
             Ok(header) if header.log_id != log_id => Fault::ForeignLog,
             Ok(header) if header.segment != number => Fault::Misplaced,
-            Ok(header) if header.segment_bytes != plain_bytes => Fault::Short,
+            Ok(header) if header.segment_bytes != plain_bytes => {
+                let expected = header.segment_bytes;
+                self.found.notes.push(format!(
+                    "segment {number}: the file has {plain_bytes} bytes, but should have {expected}"
+                ));
+                if plain_bytes < expected { Fault::Short } else { Fault::Long }
+            }
             Ok(header) => {
                 return Ok(Ok(Ends { header, header_source: HeaderSource::Stored, trailer }));
             }

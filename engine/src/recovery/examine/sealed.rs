@@ -23,7 +23,9 @@ impl Examiner<'_> {
     /// a missing segment, if it can fetch it from other replicas.
     pub(super) fn accept_table(&mut self, table: Table) {
         let first = self.superblock.first_segment;
-        let may_have_packed_segments = SuperblockStore::read_requirements(self.disk).packing;
+        // If this is unknown, the files of packed segments are examined one by one.
+        let may_have_packed_segments =
+            SuperblockStore::read_requirements(self.disk).is_ok_and(|stated| stated.packing);
         // If the horizon is unknown, any segment may have been compacted.
         let horizon_lsn =
             SuperblockStore::read_horizon_lsn(self.disk, self.superblock).unwrap_or(Lsn::MAX);

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //!  FORKREADER-1. Records are read in order and from intact batches. Damage is an error, and is
-//!      never skipped. Test: `a_fork_contains_the_discarded_records`.
+//!      skipped only on request. Test: `a_fork_contains_the_discarded_records`.
 //!
 //! Bounds: memory for one read buffer and one batch.
 
@@ -16,7 +16,7 @@ use crate::format::fork::{ForkHeader, HEADER_BYTES, file_name};
 use crate::format::{BatchHeader, to_u64};
 use crate::record::{BatchBytes, BatchRecords};
 use crate::segment::batches::Window;
-use crate::{Epoch, Fault, IoFailure, Lsn, Record};
+use crate::{Epoch, Fault, IoFailure, Lsn, LsnRange, Record};
 
 /// The longest batch that is accepted.
 const BATCH_BYTES_MAX: u64 = 1 << 30;
@@ -46,8 +46,11 @@ pub struct ForkReader {
     name: String,
     window: Window,
     header: ForkHeader,
+    file_bytes: u64,
     /// The offset of the next batch in the file.
     offset: u64,
+    /// The offset of the damaged batch at which the reader has stopped.
+    damage_offset: Option<u64>,
     /// The remaining records of the current batch.
     batch: Option<BatchRecords>,
 }
@@ -101,8 +104,18 @@ impl ForkReader {
             Some(fault) => damaged(&name, 0, fault),
             None => IoFailure::new("open", &name, error).into(),
         })?;
+        let file_bytes = file.len().map_err(|error| IoFailure::new("open", &name, error))?;
         let window = Window::direct(file);
-        Ok(ForkReader { name, window, header, offset: to_u64(HEADER_BYTES), batch: None })
+        let offset = to_u64(HEADER_BYTES);
+        Ok(ForkReader {
+            name,
+            window,
+            header,
+            file_bytes,
+            offset,
+            damage_offset: None,
+            batch: None,
+        })
     }
 
     /// The header of the fork.
@@ -126,6 +139,7 @@ impl ForkReader {
                         let length = batch.header.length;
                         let error = self.last_batch_error(length, corruption.fault);
                         self.batch = None;
+                        self.damage_offset = Some(self.offset - u64::from(length));
                         self.offset = self.end_offset();
                         return Err(error);
                     }
@@ -134,6 +148,59 @@ impl ForkReader {
             }
             let Some((header, bytes)) = self.next_batch()? else { return Ok(None) };
             self.batch = (header.record_count > 0).then(|| BatchRecords::new(header, bytes));
+        }
+    }
+
+    /// After [`ForkError::Damaged`], continues with the next intact batch, if there is one.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    #[doc(hidden)]
+    pub fn skip_damage(&mut self) -> Result<(), ForkError> {
+        let Some(mut offset) = self.damage_offset else { return Ok(()) };
+        let block_bytes = u64::from(self.header.block_bytes).max(1);
+        // A forged header must not make the search longer than the file.
+        let file_bytes = self.file_bytes;
+        loop {
+            offset = offset.saturating_add(block_bytes);
+            if offset >= file_bytes {
+                offset = self.end_offset();
+            }
+            self.offset = offset;
+            match self.next_batch() {
+                Err(ForkError::Damaged { .. }) => {}
+                Err(error) => return Err(error),
+                Ok(_) => break,
+            }
+        }
+        self.offset = offset;
+        self.damage_offset = None;
+        Ok(())
+    }
+
+    /// Reads the rest of the fork, and returns the records that its damage hides. Calls `progress`
+    /// before each batch.
+    pub(crate) fn find_damage(mut self, progress: &dyn Fn()) -> Result<Vec<LsnRange>, ForkError> {
+        let mut hidden = Vec::new();
+        let mut next_lsn = self.header.lsn;
+        let mut follows_damage = false;
+        loop {
+            progress();
+            let batch = match self.next_batch() {
+                Err(ForkError::Damaged { .. }) => {
+                    follows_damage = true;
+                    self.skip_damage()?;
+                    continue;
+                }
+                batch => batch?.map(|(header, _)| header),
+            };
+            let base_lsn = batch.as_ref().map_or(self.header.end_lsn, |batch| batch.base_lsn);
+            if follows_damage && next_lsn < base_lsn {
+                hidden.push(next_lsn..base_lsn);
+            }
+            let Some(batch) = batch else { return Ok(hidden) };
+            next_lsn = next_lsn.max(batch.end_lsn());
+            follows_damage = false;
         }
     }
 
@@ -147,13 +214,20 @@ impl ForkReader {
         to_u64(HEADER_BYTES) + self.header.content_bytes
     }
 
-    /// The first LSN of the next compacted batch, unless an error comes first. Keeps the position.
-    pub(crate) fn find_compacted_lsn(&mut self) -> Option<Lsn> {
+    /// The first LSN of the next compacted batch, unless damage comes first. Keeps the position.
+    pub(crate) fn find_compacted_lsn(&mut self) -> Result<Option<Lsn>, ForkError> {
         let offset = self.offset;
-        let mut headers = std::iter::from_fn(|| Some(self.next_batch().ok()??.0));
-        let compacted = headers.find(BatchHeader::is_compacted);
+        let found = loop {
+            match self.next_batch() {
+                Ok(Some((header, _))) if header.is_compacted() => break Ok(Some(header.base_lsn)),
+                Ok(Some(_)) => {}
+                Ok(None) | Err(ForkError::Damaged { .. }) => break Ok(None),
+                Err(error) => break Err(error),
+            }
+        };
         self.offset = offset;
-        compacted.map(|header| header.base_lsn)
+        self.damage_offset = None;
+        found
     }
 
     /// The next batch, verified; `None` at the end.
@@ -177,11 +251,15 @@ impl ForkReader {
             }
             Ok(())
         };
-        let (header, bytes) = self
-            .window
-            .intact_batch_at(offset, check_header)
-            .map_err(|error| IoFailure::new("read", &self.name, error))?
-            .map_err(|fault| damaged(&self.name, offset, fault))?;
+        let read = self.window.intact_batch_at(offset, check_header);
+        let (header, bytes) = match read {
+            Ok(Ok(batch)) => batch,
+            Ok(Err(fault)) => {
+                self.damage_offset = Some(offset);
+                return Err(damaged(&self.name, offset, fault));
+            }
+            Err(error) => return Err(IoFailure::new("read", &self.name, error).into()),
+        };
 
         // `max(1)` guarantees that the reader advances.
         self.offset = offset.saturating_add(stored_bytes(&header).max(1));

@@ -31,7 +31,7 @@ use super::shared::Streams;
 use super::table::Extent;
 use crate::log::shared::LogShared;
 use crate::read::View;
-use crate::{Corruption, Fault, Lsn, ReadError, Verdict};
+use crate::{Lsn, ReadError};
 
 pub use merged::{MergeStep, read_merged, read_merged_batches};
 pub use tail::StreamTail;
@@ -186,14 +186,7 @@ impl StreamRecords {
             return Ok(());
         }
         let View::Snapshot(snapshot) = self.streams.view() else { return Ok(()) };
-        let damage = match &snapshot.verdict {
-            Verdict::Clean | Verdict::TornTail { .. } => return Ok(()),
-            Verdict::Damaged(damage) => damage.clone(),
-            Verdict::LostDurable { range, segment, offset } => {
-                let (segment, offset) = (*segment, *offset);
-                Corruption { segment, offset, lsn: range.start, fault: Fault::Missing }
-            }
-        };
+        let Some(damage) = snapshot.verdict.damage() else { return Ok(()) };
         if self.ended_at().is_some() { Ok(()) } else { Err(ReadError::Corrupt(damage).into()) }
     }
 
