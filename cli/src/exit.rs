@@ -90,6 +90,9 @@ impl Failure {
                      repair command",
                 )
             }
+            OpenError::Superblock { fault: Fault::Unreadable, .. } => {
+                failure.with_note("first check the disk, and try again").with_repair_hint(directory)
+            }
             OpenError::Damaged { .. } | OpenError::Superblock { .. } => {
                 failure.with_repair_hint(directory)
             }

@@ -11,24 +11,28 @@
 
 mod adoption;
 mod directories;
+#[cfg(test)]
+mod each_call_tests;
 mod rollback;
+mod rollback_target;
+mod stopped_log;
+mod undo;
 
 use std::io;
-use std::ops::ControlFlow;
 use std::path::Path;
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::CONTROL_DIRECTORY;
 use cairnlog_engine::errors::{AppendError, ChangeError, OpenError, ReadError};
 use cairnlog_engine::internals::{ReplicaStreams, sync_directory};
-use cairnlog_engine::offline::{ForkError, Inspected, inspect};
+use cairnlog_engine::offline::ForkError;
 use cairnlog_engine::replica::{Identity, NewLineage, PromiseError, Replica};
 use cairnlog_engine::{Config, Lsn};
 
 use crate::driver::{cluster_state, lineage_file};
 use crate::producers::{encode, stored_table};
 use crate::protocol::lineages::Lineages;
-use crate::protocol::members::{Members, is_same_directory};
+use crate::protocol::members::Members;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::rollback_detection::ClusterState;
 
@@ -36,7 +40,15 @@ pub(crate) use adoption::{Adoption, Choice};
 pub(crate) use directories::{move_logs_back, set_aside};
 #[doc(hidden)]
 pub use rollback::check_roll_back;
-pub use rollback::{RolledBack, roll_back, undo};
+pub use rollback::{RolledBack, roll_back};
+#[doc(hidden)]
+pub use rollback_target::RollbackTarget;
+#[doc(hidden)]
+pub use rollback_target::TargetError;
+#[doc(hidden)]
+pub use stopped_log::StoppedLog;
+use stopped_log::StoredMembers;
+pub use undo::undo;
 
 /// Why a lineage operation failed. The directory may have been partly changed.
 #[derive(Debug, thiserror::Error)]
@@ -104,6 +116,10 @@ pub enum LineageError {
          to start a new cluster from this directory"
     )]
     GivenUp,
+    /// The log cannot go back to the target of a rollback.
+    #[doc(hidden)]
+    #[error(transparent)]
+    Target(#[from] TargetError),
 }
 
 /// Describes what is left of the log on the surviving replica.
@@ -142,7 +158,7 @@ pub fn go_on_alone(
     let end_lsn = replica.way_back()?.unwrap_or(replica.log().end_lsn());
     let survivor = describe_survivor(&replica, node, end_lsn)?;
     if !dry_run {
-        if let Some(bytes) = rewound_producer_table(&replica, survivor.end_lsn) {
+        if let Some(bytes) = rewound_producer_table(&replica, survivor.end_lsn)? {
             // Write this checkpoint before starting the new lineage. Otherwise the state of
             // idempotent producers whose records were trimmed would be lost.
             replica.log().checkpoint(survivor.end_lsn, |out| out.write_all(&bytes))?;
@@ -170,7 +186,7 @@ pub fn go_on_with_members(
     let survivor = describe_survivor(&replica, node, replica.log().end_lsn())?;
     let Identity { log_id, lineage_id: own_lineage, .. } = replica.identity();
     let mut lineages = Lineages::of_log(log_id, own_lineage, &replica.epochs(usize::MAX));
-    lineages.merge(own_lineage, &lineage_file::load(directory));
+    lineages.merge(own_lineage, &lineage_file::try_load(directory)?);
     if lineages.is_given_up(own_lineage) {
         return Err(LineageError::GivenUp);
     }
@@ -203,7 +219,7 @@ fn start_lineage<T>(
     if let Some(lineage_id) = given_up {
         lineages.note(lineage_id, true);
     }
-    lineages.continue_in(new.lineage_id, &lineage_file::load(directory));
+    lineages.continue_in(new.lineage_id, &lineage_file::try_load(directory)?);
 
     let state = ClusterState { members, ..ClusterState::default() };
     let changed = change(new, &cluster_state::encode(&state))?;
@@ -234,41 +250,23 @@ fn clear_directory(directory: &Path) -> io::Result<()> {
 }
 
 /// The number of other voting members, according to the directory's newest superblock. Works even
-/// if the log cannot be opened.
+/// if the log cannot be opened. 0 if the superblock cannot be read.
 #[must_use]
 pub fn others_of(directory: &Path) -> usize {
-    let Some((members, incarnation)) = stored_members(directory) else { return 0 };
-    members.directories.values().filter(|member| !is_same_directory(**member, incarnation)).count()
+    StoppedLog::at(directory).and_then(|log| log.other_members()).unwrap_or(0)
 }
 
 /// The node to which the directory belongs, if that node is the only voting member and takes part
 /// in no election. It can then append without any other node.
 #[must_use]
 pub fn only_member_of(directory: &Path) -> Option<NodeId> {
-    let (members, incarnation) = stored_members(directory)?;
-    let votes = std::fs::read_dir(directory.join(CONTROL_DIRECTORY));
-    let has_votes = votes.is_ok_and(|mut files| files.next().is_some());
+    let StoredMembers { members, incarnation } =
+        StoppedLog::at(directory).ok()?.members().ok()??;
+    let has_votes = match std::fs::read_dir(directory.join(CONTROL_DIRECTORY)) {
+        Ok(mut files) => files.next().is_some(),
+        Err(error) => error.kind() != io::ErrorKind::NotFound,
+    };
     members.node_of(incarnation).filter(|_| members.directories.len() == 1 && !has_votes)
-}
-
-/// The members in the newest superblock, and the incarnation of the directory. `None` if no
-/// superblock can be read.
-fn stored_members(directory: &Path) -> Option<(Members, u128)> {
-    let mut newest_sequence = 0;
-    let mut stored = None;
-    let _ = inspect(directory, &mut |found| match found {
-        Inspected::Superblock { content: Ok(superblock), .. }
-            if superblock.sequence > newest_sequence =>
-        {
-            newest_sequence = superblock.sequence;
-            let state = cluster_state::decode(&superblock.cell).unwrap_or_default();
-            stored = Some((state.members, superblock.incarnation));
-            ControlFlow::Continue(())
-        }
-        Inspected::Superblock { .. } => ControlFlow::Continue(()),
-        _ => ControlFlow::Break(()),
-    });
-    stored
 }
 
 /// Whether other replicas remain that could supply a missing segment.
@@ -288,22 +286,22 @@ fn open_replica(directory: &Path, other_replicas: OtherReplicas) -> Result<Repli
 }
 
 /// If the newest checkpoint is ahead of the log, returns its producer table, rewound to `end_lsn`
-/// and encoded. The checkpoint itself is discarded with the old cluster. An unreadable table yields
+/// and encoded. The checkpoint itself is discarded with the old cluster. A corrupt table yields
 /// `None` rather than an error, because recovering the records matters more.
-fn rewound_producer_table(replica: &Replica, end_lsn: Lsn) -> Option<Vec<u8>> {
-    if ReplicaStreams::are_on(replica) {
-        // The stream table cannot be rewound, and a checkpoint without it would erase all streams.
-        return None;
+fn rewound_producer_table(replica: &Replica, end_lsn: Lsn) -> Result<Option<Vec<u8>>, ReadError> {
+    // The stream table cannot be rewound, and a checkpoint without it would erase all streams.
+    if ReplicaStreams::are_on(replica) || replica.state_lsn() <= end_lsn {
+        return Ok(None);
     }
-    if replica.state_lsn() <= end_lsn {
-        return None;
-    }
-    let table = stored_table(replica).ok()??;
+    let table = match stored_table(replica) {
+        Err(ReadError::Io(failure)) if failure.source.raw_os_error().is_some() => {
+            return Err(ReadError::Io(failure));
+        }
+        stored => stored.unwrap_or(None),
+    };
     // An older table is not needed: the log still has the records after it.
-    if table.end_lsn() <= end_lsn {
-        return None;
-    }
-    Some(encode(&table.cut_back(end_lsn)))
+    let newer = table.filter(|table| table.end_lsn() > end_lsn);
+    Ok(newer.map(|table| encode(&table.cut_back(end_lsn))))
 }
 
 /// Describes the log as it continues at `end_lsn`.

@@ -40,7 +40,7 @@ const NAME_DIGITS: usize = 8;
 
 pub(crate) fn run(args: &DigestArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     let location = match &args.stream {
-        Some(name) => location_of_stream(&args.location, args.log, name),
+        Some(name) => location_of_stream(&args.location, args.log, name)?,
         None => {
             if let Location::Directory(directory) = &args.location
                 && !args.log.is_given()

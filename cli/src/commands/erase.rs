@@ -128,7 +128,7 @@ fn describe_deletion(args: &EraseArgs, shortfalls: &Shortfalls) -> Result<Option
     };
     let count = match (args.key.bytes(), &args.target.location) {
         (None, location) if args.dry_run => {
-            let location = location_of_stream(location, args.target.log, name);
+            let location = location_of_stream(location, args.target.log, name)?;
             if let Location::Directory(path) = &location {
                 open::report_damaged_end(path, shortfalls);
             }

@@ -46,7 +46,7 @@ pub(crate) fn run(args: &ForkArgs, shortfalls: &Shortfalls) -> Result<(), Failur
              files"
         ))),
         // Printing defaults to the newest fork, but a restore requires an unambiguous choice.
-        [.., newest] if !args.restore => print(directory, lsn, *newest, args.format),
+        [.., newest] if !args.restore => print(directory, lsn, *newest, args.format, shortfalls),
         [epoch] => restore(directory, lsn, *epoch, shortfalls),
         _ => {
             let epochs: Vec<String> = epochs.iter().map(Epoch::to_string).collect();
@@ -99,8 +99,14 @@ fn list(directory: &Path, forks: &[(Lsn, Epoch)], format: RecordFormat) -> Resul
     result
 }
 
-/// Prints the records of a fork.
-fn print(directory: &Path, lsn: Lsn, epoch: Epoch, format: RecordFormat) -> Result<(), Failure> {
+/// Prints the intact records of a fork.
+fn print(
+    directory: &Path,
+    lsn: Lsn,
+    epoch: Epoch,
+    format: RecordFormat,
+    shortfalls: &Shortfalls,
+) -> Result<(), Failure> {
     let mut fork = ForkReader::open(directory, lsn, epoch).map_err(fork_failure)?;
     let mut writer = RecordWriter::new(output::stdout()?, format);
     loop {
@@ -111,7 +117,11 @@ fn print(directory: &Path, lsn: Lsn, epoch: Epoch, format: RecordFormat) -> Resu
         }
         // At the end of the fork or at an error, flush the records that were read so far.
         writer.flush()?;
-        return next.map(drop).map_err(fork_failure);
+        let Err(error @ ForkError::Damaged { .. }) = next else {
+            return next.map(drop).map_err(fork_failure);
+        };
+        shortfalls.incomplete(error);
+        fork.skip_damage().map_err(fork_failure)?;
     }
 }
 
@@ -127,6 +137,9 @@ fn restore(
     let undone = lineage::undo(directory, lsn, epoch).map_err(|error| match error {
         LineageError::Open(error) => Failure::open(directory, &error),
         LineageError::Fork(error) => fork_failure(error),
+        LineageError::Target(error) => {
+            Failure::from(format!("{}: {error}", directory.display())).with_repair_hint(directory)
+        }
         error => format!("{}: {error}", directory.display()).into(),
     });
     let Range { start, end } = undone?;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use cairnlog_engine::errors::OpenError;
+use cairnlog_engine::errors::{Fault, OpenError, ReadError};
 use cairnlog_engine::streams::{StreamLog, StreamReader};
 use cairnlog_engine::{Config, Log, LogReader, RecoveryReport, Verdict};
 use cairnlog_replication::StreamError;
@@ -35,9 +35,29 @@ pub(super) fn log(directory: &Path, config: Config) -> Result<(Log, RecoveryRepo
     Ok((log, report))
 }
 
-/// Opens the log for reading, also while another process writes to it.
+/// Opens the log for reading, also while another process writes to it. Fails if an unreadable block
+/// hides its end.
 pub(super) fn log_reader(directory: &Path) -> Result<LogReader, Failure> {
+    let reader = damaged_log_reader(directory)?;
+    check_end_is_readable(directory, reader.verdict())?;
+    Ok(reader)
+}
+
+/// Like [`log_reader`], for a caller that handles every verdict.
+pub(super) fn damaged_log_reader(directory: &Path) -> Result<LogReader, Failure> {
     LogReader::open(directory).map_err(|error| Failure::open(directory, &error))
+}
+
+fn check_end_is_readable(directory: &Path, verdict: &Verdict) -> Result<(), Failure> {
+    if verdict.unreadable_segment().is_none() {
+        return Ok(());
+    }
+    let text = format!(
+        "{}: {verdict}. The end of the log is unknown: check the disk, and try again. If it has \
+         lost sectors, `cairnlog read --salvage` prints the other records",
+        directory.display()
+    );
+    Err(Failure::no(text).with_repair_hint(directory))
 }
 
 /// Opens the streams in a directory for writing. Compaction is paused meanwhile, because the
@@ -72,17 +92,50 @@ pub(super) fn config_to_compact(directory: &Path, undo_seconds: u64) -> Config {
     config
 }
 
-/// Opens the streams in a directory for reading, also while another process writes to them.
+/// Opens the streams in a directory for reading, also while another process writes to them. Fails
+/// if an unreadable block hides the end of the log.
 pub(super) fn stream_reader(directory: &Path) -> Result<StreamReader, Failure> {
-    StreamReader::open(directory).map_err(|error| to_failure(directory, error))
+    let reader = StreamReader::open(directory).map_err(|error| to_failure(directory, error))?;
+    check_end_is_readable(directory, reader.verdict())?;
+    Ok(reader)
 }
 
-/// For a command that reads the streams in a directory: reports damage that hides the end of the
-/// log. The command itself reports a log that cannot be opened.
+/// For a look at the streams of a directory that a command can do without: `None` if they are
+/// damaged or missing. A failed read is an error, because the answer may exist.
+pub(super) fn unless_damaged<T>(
+    directory: &Path,
+    result: Result<T, StreamError>,
+) -> Result<Option<T>, Failure> {
+    let is_failed_read = match &result {
+        Err(StreamError::Open(error)) => is_failed_read(error),
+        Err(StreamError::Read(ReadError::Io(_))) => true,
+        _ => false,
+    };
+    match result {
+        Err(error) if is_failed_read => Err(to_failure(directory, error)),
+        result => Ok(result.ok()),
+    }
+}
+
+fn is_failed_read(error: &OpenError) -> bool {
+    matches!(error, OpenError::Io(_) | OpenError::Superblock { fault: Fault::Unreadable, .. })
+}
+
+/// For a command that reads the streams in a directory: reports corruption that hides the end of
+/// the log. [`stream_reader`] reports a log that is missing, or whose end is unreadable.
 pub(super) fn report_damaged_end(directory: &Path, shortfalls: &Shortfalls) {
-    let Ok(reader) = LogReader::open(directory) else { return };
+    let reader = match LogReader::open(directory) {
+        Ok(reader) => reader,
+        Err(error) if is_failed_read(&error) => {
+            let directory = directory.display();
+            return shortfalls
+                .incomplete(format_args!("{directory}: cannot check the end of the log: {error}"));
+        }
+        Err(_) => return,
+    };
     let verdict = reader.verdict();
-    if matches!(verdict, Verdict::Damaged(_) | Verdict::LostDurable { .. }) {
+    let is_damaged = matches!(verdict, Verdict::Damaged(_) | Verdict::LostDurable { .. });
+    if is_damaged && verdict.unreadable_segment().is_none() {
         let directory = directory.display();
         shortfalls.incomplete(format_args!(
             "{verdict}. The result lacks all later records and changes: `cairnlog read --dir \

@@ -63,7 +63,7 @@ fn print_several(
 ) -> Result<(), Failure> {
     let location = match (selection, &args.location) {
         (Selection::Topic(topic), location) => {
-            location_of_stream(location, args.log, &topic_stream(topic)?)
+            location_of_stream(location, args.log, &topic_stream(topic)?)?
         }
         (Selection::Prefix(_), location) => {
             if let Location::Directory(path) = location
@@ -87,7 +87,7 @@ fn print_several(
 fn print_stream_or_log(args: &ReadArgs, printer: &mut Printer<'_>) -> Result<(), Failure> {
     let shortfalls = printer.shortfalls;
     match (&args.location, &args.stream) {
-        (location, Some(name)) => match &location_of_stream(location, args.log, name) {
+        (location, Some(name)) => match &location_of_stream(location, args.log, name)? {
             Location::Directory(path) if args.salvage => {
                 salvage::print_stream(args, path, name, printer, shortfalls)
             }

@@ -8,8 +8,12 @@ use std::fmt::{Display, Write};
 use std::path::Path;
 
 use cairnlog_engine::LsnRange;
-use cairnlog_engine::offline::{RepairError, RepairReport, RepairStep, repair, repair_copy};
-use cairnlog_replication::lineage::others_of;
+use cairnlog_engine::errors::OpenError;
+use cairnlog_engine::offline::{
+    DirectoryKind, RepairError, RepairReport, RepairStep, UnreadableRange, repair, repair_copy,
+    repair_if,
+};
+use cairnlog_replication::lineage::StoppedLog;
 use serde_json::{Value, json};
 
 use super::ownership::switch_to_owner_of;
@@ -24,13 +28,18 @@ pub(crate) fn run(args: &RepairArgs) -> Result<(), Failure> {
     switch_to_owner_of(directory);
     report_uncovered_logs(directory, LeftOut::UseDirectory);
 
-    let mut report = run_repair(args, directory, Stage::Plan)?;
-    // If the plan would lose records, count the other replicas that may still have them.
-    let other_replicas =
-        if loses_records(&report) && !args.alone { others_of(directory) } else { 0 };
-    if args.confirm && other_replicas == 0 && report.missing_bytes == 0 {
-        report = run_repair(args, directory, Stage::CarryOut)?;
+    let other_members = StoppedLog::at(directory).and_then(|log| log.other_members());
+    let other_members = match other_members {
+        // The plan tells whether the superblock is lost for good.
+        Err(OpenError::Superblock { .. }) => None,
+        result => Some(result.map_err(|error| Failure::open(directory, &error))?),
+    };
+    let report = run_repair(args, directory, other_members)?;
+    if other_members.is_none() && report.verdict.is_some() {
+        let text = "the disk fails to read the log's metadata at times: check it, and try again";
+        return Err(format!("{}: {text}", directory.display()).into());
     }
+    let other_replicas = replicas_to_ask(args, &report, other_members.unwrap_or(0));
 
     output::print_as(args.directory.format, &as_text(&report), &as_json(&report))?;
     if other_replicas > 0 {
@@ -50,7 +59,12 @@ pub(crate) fn run(args: &RepairArgs) -> Result<(), Failure> {
         .into());
     }
     let may_be_copy = report.verdict.as_ref().is_some_and(may_be_copy);
-    if !report.is_done && !args.copy && may_be_copy && other_replicas == 0 {
+    if !report.unreadable.is_empty() {
+        output::print_message(
+            "the disk cannot read these bytes, but they may be intact: check the disk, its cable \
+             or its network. A repair takes them for lost if they stay unreadable for 10 seconds",
+        );
+    } else if !report.is_done && !args.copy && may_be_copy && other_replicas == 0 {
         output::print_message(
             "records are missing. If this directory was copied while the log was in use, add \
              --copy to truncate the log at the gap. Otherwise, the disk has lost these records",
@@ -67,24 +81,36 @@ pub(crate) fn run(args: &RepairArgs) -> Result<(), Failure> {
     if report.is_done || report.steps.is_empty() { Ok(()) } else { Err(Exit::No.into()) }
 }
 
-#[derive(PartialEq, Eq)]
-enum Stage {
-    Plan,
-    CarryOut,
-}
-
-fn run_repair(args: &RepairArgs, directory: &Path, stage: Stage) -> Result<RepairReport, Failure> {
-    let is_confirmed = stage == Stage::CarryOut;
-    let result = if args.copy {
-        let has_replicas = others_of(directory) > 0;
-        repair_copy(directory, has_replicas, is_confirmed)
-    } else {
-        repair(directory, is_confirmed)
+/// Plans the repair. With `--confirm`, carries out that same plan, unless something speaks against
+/// it. `other_members` is `None` if the superblock was unreadable.
+fn run_repair(
+    args: &RepairArgs,
+    directory: &Path,
+    other_members: Option<usize>,
+) -> Result<RepairReport, Failure> {
+    let others = other_members.unwrap_or(0);
+    let is_approved = |plan: &RepairReport| {
+        let are_members_known = other_members.is_some() || plan.verdict.is_none();
+        are_members_known && replicas_to_ask(args, plan, others) == 0 && plan.missing_bytes == 0
+    };
+    let result = match (args.confirm, args.copy) {
+        (false, false) => repair(directory, false),
+        (false, true) => repair_copy(directory, others > 0, false),
+        (true, false) => repair_if(directory, DirectoryKind::Original, &is_approved),
+        (true, true) if others > 0 => {
+            repair_if(directory, DirectoryKind::CopyOfReplica, &is_approved)
+        }
+        (true, true) => repair_if(directory, DirectoryKind::CopyOfStandaloneLog, &is_approved),
     };
     match result {
         Err(RepairError::Open(error)) => Err(Failure::open(directory, &error)),
         result => result.context(directory.display()),
     }
+}
+
+/// The number of other replicas that may still have the records that a plan loses.
+fn replicas_to_ask(args: &RepairArgs, plan: &RepairReport, other_members: usize) -> usize {
+    if loses_records(plan) && !args.alone { other_members } else { 0 }
 }
 
 /// Whether the plan loses records that another replica may have.
@@ -104,6 +130,12 @@ fn as_text(report: &RepairReport) -> String {
     match &report.verdict {
         Some(verdict) => line("end", verdict),
         None => line("end", &"both copies of the log's metadata (superblock) are corrupt"),
+    }
+    for UnreadableRange { name, offsets, .. } in &report.unreadable {
+        line(
+            "disk",
+            &format_args!("cannot read bytes {}..{} of {name}", offsets.start, offsets.end),
+        );
     }
     if report.are_streams_lost {
         line("lost", &"all streams: no checkpoint is usable, and the oldest records are gone");
@@ -132,10 +164,12 @@ fn as_json(report: &RepairReport) -> Value {
     let lost = report.lost();
     let range =
         |range: &LsnRange| json!({ "from_lsn": range.start.get(), "to_lsn": range.end.get() });
+    let unreadable = |UnreadableRange { name, offsets, .. }: &UnreadableRange| json!({ "name": name, "from_offset": offsets.start, "to_offset": offsets.end });
     json!({
         "verdict": report.verdict.as_ref().map(verdict_as_json),
         "steps": report.steps.iter().map(step_as_json).collect::<Vec<_>>(),
         "lost": lost.iter().map(range).collect::<Vec<_>>(),
+        "unreadable": report.unreadable.iter().map(unreadable).collect::<Vec<_>>(),
         "streams_lost": report.are_streams_lost,
         "kept": report.kept,
         "keeps_originals": report.keeps_originals,

@@ -1,8 +1,8 @@
 //! `rollback`: remove the newest records of a stopped log. They are saved in a fork, from which
 //! `cairnlog fork --restore` can append them again.
 //!
-//! This file finds the first record to remove, and reports the result with the steps that follow.
-//! The truncation itself is done by `cairnlog_replication::lineage`.
+//! This file reports the result, with the steps that follow. `cairnlog_replication::lineage` finds
+//! the first record to remove, and truncates the log.
 
 use std::collections::BTreeSet;
 use std::fs::metadata;
@@ -13,8 +13,10 @@ use cairnlog_engine::errors::ChangeError;
 use cairnlog_engine::internals::{LackingSearch, LackingStream, free_bytes};
 use cairnlog_engine::offline::ForkReader;
 use cairnlog_engine::streams::StreamError;
-use cairnlog_engine::{LogReader, Lsn, Verdict};
-use cairnlog_replication::lineage::{self, LineageError, RolledBack};
+use cairnlog_engine::{LogReader, Lsn, LsnRange};
+use cairnlog_replication::lineage::{
+    self, LineageError, RollbackTarget, RolledBack, StoppedLog, TargetError,
+};
 use indicatif::BinaryBytes;
 use serde_json::{Value, json};
 
@@ -22,7 +24,7 @@ use super::ownership::switch_to_owner_of;
 use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::stream::print_paused_expiry;
 use super::{facts, lacking, new_history, open};
-use crate::args::{Moment, RollbackArgs, RollbackTarget};
+use crate::args::{self, Moment, RollbackArgs};
 use crate::exit::Failure;
 use crate::output::print_message;
 use crate::shortfall::Shortfalls;
@@ -32,8 +34,18 @@ pub(crate) fn run(args: &RollbackArgs, shortfalls: &Shortfalls) -> Result<(), Fa
     switch_to_owner_of(directory);
     report_uncovered_logs(directory, LeftOut::UseDirectory);
     let reader = open::log_reader(directory)?;
+    let target = target_of(args.target);
+    let first_removed = target.find_in(&reader);
+    let first_removed = first_removed.map_err(|error| match (error, args.target.to_time) {
+        (LineageError::Target(error @ TargetError::TimeIsTrimmed { first_lsn }), Some(time)) => {
+            let oldest =
+                record_time(&reader, first_lsn).map(|time| format!(", appended at {time}"));
+            format!("cannot roll back to {time}: {error}{}", oldest.unwrap_or_default()).into()
+        }
+        (error, _) => rollback_failure(directory, error, 0),
+    })?;
     // A stream append is atomic, so the truncation point may move back to the start of that append.
-    let (lsn, fork_bytes) = reader.truncated_at(first_lsn_to_remove(&reader, args.target)?)?;
+    let (lsn, fork_bytes) = reader.truncated_at(first_removed)?;
     let mut report = json!({
         "done": !args.dry_run,
         "end_lsn": lsn.get(),
@@ -47,8 +59,17 @@ pub(crate) fn run(args: &RollbackArgs, shortfalls: &Shortfalls) -> Result<(), Fa
         report["free_bytes"] = free_bytes(directory).ok().into();
         lsn..reader.range().end
     } else {
-        let rolled_back = lineage::roll_back(directory, lsn)
+        let log = StoppedLog::at(directory).map_err(|error| Failure::open(directory, &error))?;
+        let rolled_back = log
+            .roll_back(target)
             .map_err(|error| rollback_failure(directory, error, fork_bytes))?;
+        for LsnRange { start, end } in &rolled_back.unsaved {
+            shortfalls.removed(format_args!(
+                "the removed records {start}..{end} were corrupt, so an undo stops before them. \
+                 `cairnlog fork` prints the intact ones"
+            ));
+        }
+        report["end_lsn"] = rolled_back.removed.start.get().into();
         report["node_id"] = rolled_back.node.map(|node| node.get()).into();
         report["next"] = next_steps(directory, &rolled_back).into();
         report["fork"] = rolled_back.fork.into();
@@ -67,48 +88,18 @@ pub(crate) fn run(args: &RollbackArgs, shortfalls: &Shortfalls) -> Result<(), Fa
     facts::print(&report, args.directory.format)
 }
 
-/// Resolves the target to the LSN of the first record to remove. Returns the end of the log if
-/// there is nothing to remove.
-fn first_lsn_to_remove(reader: &LogReader, target: RollbackTarget) -> Result<Lsn, Failure> {
-    let range = reader.range();
-    let RollbackTarget { to_lsn, to_time, to_checkpoint } = target;
-    if let Some(time) = to_time {
-        print_message(format_args!("keeping the records before {time}"));
-        let lsn = reader.lsn_at_time(time.ms())?;
-        // The time is at or before the first retained record. The trimmed records may also be newer
-        // than that time, so the correct truncation point is unknown.
-        if lsn == range.start && lsn > Lsn::FIRST {
-            let oldest = record_time(reader, lsn).map(|time| format!(", appended at {time}"));
-            return Err(format!(
-                "cannot roll back to {time}: older records were trimmed, and the log begins with \
-                 LSN {lsn}{}",
-                oldest.unwrap_or_default()
-            )
-            .into());
+/// Says how a time was understood.
+fn target_of(flags: args::RollbackTarget) -> RollbackTarget {
+    match flags {
+        args::RollbackTarget { to_time: Some(time), .. } => {
+            print_message(format_args!("keeping the records before {time}"));
+            RollbackTarget::TimeMs(time.ms())
         }
-        return Ok(lsn);
-    }
-    if let Some(lsn) = to_checkpoint {
-        let checkpoints = reader.checkpoints()?;
-        if !checkpoints.contains(&lsn) {
-            let lsns: Vec<String> = checkpoints.iter().map(Lsn::to_string).collect();
-            let list = if lsns.is_empty() { "none".to_owned() } else { lsns.join(", ") };
-            return Err(format!(
-                "the log has no checkpoint at LSN {lsn}; available checkpoints: {list}"
-            )
-            .into());
+        args::RollbackTarget { to_checkpoint: Some(lsn), .. } => RollbackTarget::Checkpoint(lsn),
+        args::RollbackTarget { to_lsn, .. } => {
+            RollbackTarget::Lsn(to_lsn.expect("the parser requires one of the three flags"))
         }
     }
-    let lsn = to_lsn.or(to_checkpoint).unwrap_or(range.end);
-    if lsn < range.start {
-        let first = range.start;
-        let why = if first > Lsn::FIRST { ", because older records were trimmed" } else { "" };
-        let text = format!("cannot roll back to LSN {lsn}: the log begins with LSN {first}{why}");
-        return Err(text.into());
-    }
-    // The end is not checked here: after an interrupted rollback, the log may seem to end earlier
-    // until the rollback opens it for writing.
-    Ok(lsn)
 }
 
 /// The time of a record. `None` if it does not exist or cannot be read.
@@ -162,9 +153,6 @@ fn check_rollback_is_possible(
     lsn: Lsn,
     fork_bytes: u64,
 ) -> Result<(), Failure> {
-    if let verdict @ (Verdict::Damaged(_) | Verdict::LostDurable { .. }) = reader.verdict() {
-        return Err(Failure::from(verdict.to_string()).with_repair_hint(directory));
-    }
     lineage::check_roll_back(directory, reader, lsn)
         .map_err(|error| rollback_failure(directory, error, fork_bytes))?;
     // On a full disk, the reserve becomes the fork.
@@ -199,7 +187,8 @@ fn next_steps(directory: &Path, rolled_back: &RolledBack) -> Vec<String> {
     if removed.is_empty() {
         return Vec::new();
     }
-    // An earlier rollback may have left a fork at the same LSN, so pick the newest epoch.
+    // An earlier rollback may have left a fork at the same LSN, so pick the newest epoch. Without
+    // an epoch, `fork` asks for one if it needs it.
     let forks = ForkReader::list(directory).unwrap_or_default().into_iter();
     let epoch = forks.filter(|(lsn, _)| *lsn == removed.start).map(|(_, epoch)| epoch).max();
     let epoch = epoch.map(|epoch| format!(" --epoch {epoch}")).unwrap_or_default();
@@ -246,6 +235,11 @@ fn rollback_failure(directory: &Path, error: LineageError, fork_bytes: u64) -> F
             ))
         }
         LineageError::Change(error) => Failure::from(error),
+        LineageError::Read(error) => Failure::from(error),
+        LineageError::Target(error @ TargetError::Damaged(_)) => {
+            in_directory(error.to_string()).with_repair_hint(directory)
+        }
+        LineageError::Target(error) => error.to_string().into(),
         // The directory does not record which node it belongs to.
         error @ LineageError::Nameless => in_directory(error.to_string())
             .with_note("run the rollback on the directory of a voting member"),

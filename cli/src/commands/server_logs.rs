@@ -16,7 +16,9 @@ use cairnlog_engine::streams::{LogList, StreamReader};
 use cairnlog_http::health::format_log_numbers;
 use cairnlog_replication::backup::{directories, directory_of};
 
+use super::open;
 use crate::args::{ChosenLog, Location};
+use crate::exit::Failure;
 use crate::output::print_message;
 
 /// A log that exists in a server's directory, or that the list of logs expects there.
@@ -103,23 +105,26 @@ pub(super) fn location_of_stream(
     location: &Location,
     log_flag: ChosenLog,
     stream: &str,
-) -> Location {
-    let Location::Directory(directory) = location else { return location.clone() };
+) -> Result<Location, Failure> {
+    let Location::Directory(directory) = location else { return Ok(location.clone()) };
     if log_flag.is_given() || directories(directory).len() == 1 {
-        return location.clone();
+        return Ok(location.clone());
     }
-    // Ignore errors here: the command reports an unreadable log when it opens that log.
-    let list = StreamReader::logs_in(directory).unwrap_or_default();
+    // The command reports a damaged log when it opens that log.
+    let list = open::unless_damaged(directory, StreamReader::logs_in(directory))?;
+    let list = list.unwrap_or_default();
     let candidates = list.logs_with(stream);
     if candidates.len() == 1 {
-        return location.clone();
+        return Ok(location.clone());
     }
-    let has_stream = |log: &u32| {
-        let reader = StreamReader::open(directory_of(directory, *log));
-        reader.is_ok_and(|reader| reader.info(stream).is_ok())
-    };
-    let log = candidates.into_iter().find(has_stream).unwrap_or_else(|| list.log_of(stream));
-    Location::Directory(directory_of(directory, log))
+    for log in candidates {
+        let path = directory_of(directory, log);
+        let info = StreamReader::open(&path).and_then(|reader| reader.info(stream));
+        if open::unless_damaged(&path, info)?.is_some() {
+            return Ok(Location::Directory(path));
+        }
+    }
+    Ok(Location::Directory(directory_of(directory, list.log_of(stream))))
 }
 
 /// The flag with which the user selects a log that a command has left out.

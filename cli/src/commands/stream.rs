@@ -43,7 +43,7 @@ pub(crate) fn run(command: &StreamCommand, shortfalls: &Shortfalls) -> Result<()
     }
     let (target, stream) = command.target_and_stream();
     let location = &target.location;
-    report_damaged_ends(command, shortfalls);
+    report_damaged_ends(command, shortfalls)?;
     if let (StreamCommand::List { prefix, .. }, Location::Servers(cluster)) = (command, location) {
         let mut listing = Listing::new(target.format);
         let print = |page: &[StreamInfo]| listing.print_page(page);
@@ -60,7 +60,7 @@ pub(crate) fn run(command: &StreamCommand, shortfalls: &Shortfalls) -> Result<()
         return run_in_all_logs(command, location);
     }
     if let Some(name) = stream {
-        run_at(command, &location_of_stream(location, target.log, name))?;
+        run_at(command, &location_of_stream(location, target.log, name)?)?;
         if let StreamCommand::Commit { consumer, .. } = command
             && let Location::Servers(cluster) = location
         {
@@ -81,21 +81,22 @@ pub(crate) fn run(command: &StreamCommand, shortfalls: &Shortfalls) -> Result<()
 
 /// Reports damage that hides records from a command that only reads a directory. A damaged log does
 /// not open for the other commands.
-fn report_damaged_ends(command: &StreamCommand, shortfalls: &Shortfalls) {
+fn report_damaged_ends(command: &StreamCommand, shortfalls: &Shortfalls) -> Result<(), Failure> {
     let (target, stream) = command.target_and_stream();
     if access_of(command) != Access::Read {
-        return;
+        return Ok(());
     }
     let location = match stream {
-        Some(name) => location_of_stream(&target.location, target.log, name),
+        Some(name) => location_of_stream(&target.location, target.log, name)?,
         None => target.location.clone(),
     };
-    let Location::Directory(path) = &location else { return };
+    let Location::Directory(path) = &location else { return Ok(()) };
     if matches!(command, StreamCommand::List { .. }) && !target.log.is_given() {
         all_in(path).iter().for_each(|log| open::report_damaged_end(&log.directory, shortfalls));
     } else {
         open::report_damaged_end(path, shortfalls);
     }
+    Ok(())
 }
 
 fn access_of(command: &StreamCommand) -> Access {
@@ -354,10 +355,11 @@ pub(super) fn describe_skipped_records(info: &StreamInfo, consumer: &str) -> Opt
 /// Tells the user that expiry is paused after a restore or a rollback, if any stream has an expiry.
 /// Also warns of keys that did not come back.
 pub(super) fn print_paused_expiry(directory: &Path, shortfalls: &Shortfalls) {
-    // Streams that cannot be read are reported when they are used.
-    let some_expire = directories(directory)
-        .iter()
-        .any(|(_, path)| StreamReader::some_expire(path).unwrap_or(false));
+    // Damaged streams are reported when they are used. After a failed read, some may expire.
+    let some_expire = directories(directory).iter().any(|(_, path)| {
+        let some_expire = open::unless_damaged(path, StreamReader::some_expire(path));
+        !matches!(some_expire, Ok(None | Some(false)))
+    });
     if some_expire {
         print_message(EXPIRY_IS_PAUSED);
         for (_, path) in directories(directory) {
@@ -368,7 +370,14 @@ pub(super) fn print_paused_expiry(directory: &Path, shortfalls: &Shortfalls) {
 
 pub(super) fn warn_of_lacking_keys(directory: &Path, shortfalls: &Shortfalls) {
     let names = StreamReader::open(directory).and_then(|reader| reader.streams_lacking_keys());
-    let names = names.unwrap_or_default();
+    let names = match open::unless_damaged(directory, names) {
+        Ok(names) => names.unwrap_or_default(),
+        Err(failure) => {
+            let reason = failure.message.unwrap_or_default();
+            return shortfalls
+                .incomplete(format_args!("cannot tell whether keys are missing: {reason}"));
+        }
+    };
     if let Some((first, others)) = names.split_first() {
         let others = match others.len() {
             0 => String::new(),

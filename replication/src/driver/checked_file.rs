@@ -22,7 +22,19 @@ pub(crate) struct CheckedFile {
 impl CheckedFile {
     /// Reads the file in a log's directory. `None` if it is missing, unreadable or damaged.
     pub(crate) fn load<T: Layout>(&self, directory: &Path) -> Option<T> {
-        let bytes = std::fs::read(directory.join(self.name)).ok()?;
+        self.try_load(directory).ok().flatten()
+    }
+
+    /// Like [`CheckedFile::load`], but a failed read is an error.
+    pub(crate) fn try_load<T: Layout>(&self, directory: &Path) -> io::Result<Option<T>> {
+        match std::fs::read(directory.join(self.name)) {
+            Ok(bytes) => Ok(self.decode(&bytes)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn decode<T: Layout>(&self, bytes: &[u8]) -> Option<T> {
         let (checked, checksum) = bytes.split_last_chunk::<4>()?;
         if crc32fast::hash(checked) != u32::from_le_bytes(*checksum) {
             return None;

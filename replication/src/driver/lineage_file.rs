@@ -19,6 +19,11 @@ pub(crate) fn load(directory: &Path) -> Lineages {
     FILE.load(directory).unwrap_or_default()
 }
 
+/// Like [`load`], but a failed read is an error. For those who have no peer to ask.
+pub(crate) fn try_load(directory: &Path) -> io::Result<Lineages> {
+    Ok(FILE.try_load(directory)?.unwrap_or_default())
+}
+
 /// Replaces the file, and makes it durable.
 ///
 /// # Errors

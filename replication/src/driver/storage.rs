@@ -38,6 +38,8 @@ pub(crate) struct Discarded {
     pub(crate) lsns: LsnRange,
     /// The fork file that contains them. `None` if no records were discarded.
     pub(crate) fork: Option<String>,
+    /// How many of them the fork lacks, because they were damaged.
+    pub(crate) unsaved_records: u64,
     /// If a checkpoint replaced the log: the LSN of the installed checkpoint.
     pub(crate) state_lsn: Option<Lsn>,
 }
@@ -245,6 +247,7 @@ impl Storage {
         discarded.push_front(Discarded {
             lsns: truncated.given_up,
             fork: truncated.fork,
+            unsaved_records: truncated.unsaved.iter().map(|lsns| lsns.end.since(lsns.start)).sum(),
             state_lsn,
         });
     }

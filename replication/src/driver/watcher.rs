@@ -241,13 +241,17 @@ impl Watcher {
 
     /// Reports records that were discarded by a truncation or by the installation of a snapshot.
     pub(super) fn handle_discarded(&mut self, discarded: &Discarded) {
-        let Discarded { lsns, fork, state_lsn } = discarded;
+        let Discarded { lsns, fork, unsaved_records, state_lsn } = discarded;
         let event = match state_lsn {
             Some(lsn) => Event::new(EventKind::LogBegunAnew).number("state_lsn", lsn.get()),
             None if lsns.is_empty() => return,
             None => Event::new(EventKind::SuffixCut),
         };
-        self.emit(event.given_up(lsns, fork.as_deref()));
+        let event = event.given_up(lsns, fork.as_deref());
+        self.emit(match *unsaved_records {
+            0 => event,
+            count => event.number("unsaved_records", count),
+        });
     }
 
     /// Reports old records that retention has deleted.

@@ -208,7 +208,8 @@ kinds! {
     /// `reason`.
     31 => PeerUnreachable: Warn, "peer_unreachable", "cannot reach a peer";
     /// The log was truncated: it had records that the leader does not have. `first_lsn`, `end_lsn`
-    /// (half-open), `fork`: the file with these records.
+    /// (half-open), `fork`: the file with these records. `unsaved_records`, if that file lacks
+    /// damaged ones.
     32 => SuffixCut: Warn, "suffix_cut",
         "this node truncated its log to remove records that the leader does not have";
     /// The log was replaced, and starts where the leader's does, with the leader's checkpoint.

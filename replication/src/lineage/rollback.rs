@@ -12,20 +12,18 @@
 //!  UNDO-2. The log knows exactly the producers of its remaining records.
 //!              Test: `a_trimmed_log_goes_back_with_its_producers` in tests/producers.rs.
 
-use std::fs::File;
-use std::io::Read as _;
+use std::io;
 use std::path::Path;
 
-use cairnlog_engine::answers::{Epoch, Truncated};
+use cairnlog_engine::answers::Truncated;
 use cairnlog_engine::errors::{ChangeError, OpenError};
 use cairnlog_engine::format::fork::{ForkHeader, file_name};
-use cairnlog_engine::format::packed::{HEADER_BYTES, PackedHeader};
 use cairnlog_engine::internals::ReplicaStreams;
-use cairnlog_engine::offline::ForkReader;
-use cairnlog_engine::replica::{Identity, LeaderId, NewLineage, Promise, Replica};
+use cairnlog_engine::offline::{ForkError, ForkReader};
+use cairnlog_engine::replica::{NewLineage, Replica};
 use cairnlog_engine::{Config, Log, LogReader, Lsn, LsnRange};
 
-use super::{LineageError, go_on_alone, others_of, start_lineage, stored_members};
+use super::{LineageError, RollbackTarget, StoppedLog, start_lineage};
 use crate::driver::{cluster_state, lineage_file};
 use crate::producers::{encode, table_at};
 use crate::protocol::node_id::NodeId;
@@ -43,6 +41,8 @@ pub struct RolledBack {
     pub removed: LsnRange,
     /// The name of the fork file that holds the removed records; `None` if nothing was removed.
     pub fork: Option<String>,
+    /// The removed records that the fork lacks, because they were corrupt in the log.
+    pub unsaved: Vec<LsnRange>,
 }
 
 /// Removes every record from `lsn` on, committed or not, and saves the records in a fork, without a
@@ -52,15 +52,36 @@ pub struct RolledBack {
 /// # Errors
 /// [`LineageError`]. After a crash or an I/O error, repeat the call to finish the rollback.
 pub fn roll_back(directory: &Path, lsn: Lsn) -> Result<RolledBack, LineageError> {
-    let config = rollback_config(directory, 0);
-    let log = match Log::open(directory, config.clone()) {
-        // The directory holds a server's replica, not a standalone log.
-        Err(OpenError::Replica(_)) => return roll_back_replica(directory, lsn, config),
-        opened => opened?.0,
-    };
-    let Truncated { given_up, fork, .. } = log.truncate(lsn)?;
-    log.close()?;
-    Ok(RolledBack { node: None, others: Some(Vec::new()), removed: given_up, fork })
+    StoppedLog::at(directory)?.roll_back_to(|_| Ok(lsn))
+}
+
+impl StoppedLog {
+    /// Like [`roll_back`], to a target that is looked up once the log is locked.
+    ///
+    /// # Errors
+    /// As for [`roll_back`].
+    pub fn roll_back(&self, target: RollbackTarget) -> Result<RolledBack, LineageError> {
+        self.roll_back_to(|log| target.find_in_open(log))
+    }
+
+    fn roll_back_to(
+        &self,
+        find_lsn: impl FnOnce(&Log) -> Result<Lsn, LineageError>,
+    ) -> Result<RolledBack, LineageError> {
+        let config = rollback_config(self, 0)?;
+        let log = match self.open(config.clone()) {
+            // The directory holds a server's replica, not a standalone log.
+            Err(OpenError::Replica(_)) => {
+                let replica = self.open_replica(config)?;
+                let lsn = find_lsn(replica.log())?;
+                return roll_back_replica(self, replica, lsn);
+            }
+            opened => opened?,
+        };
+        let Truncated { given_up, fork, unsaved, .. } = log.truncate(find_lsn(&log)?)?;
+        log.close()?;
+        Ok(RolledBack { node: None, others: Some(Vec::new()), removed: given_up, fork, unsaved })
+    }
 }
 
 /// Fails as [`roll_back`] would, by the same checks. It changes nothing, so the log may be in use.
@@ -71,7 +92,8 @@ pub fn check_roll_back(directory: &Path, reader: &LogReader, lsn: Lsn) -> Result
     if !reader.is_replica() {
         return Ok(reader.check_truncation(lsn)?);
     }
-    let node = stored_members(directory).and_then(|(members, own)| members.node_of(own));
+    let stored = StoppedLog::at(directory)?.members()?;
+    let node = stored.and_then(|stored| stored.members.node_of(stored.incarnation));
     node.ok_or(LineageError::Nameless)?;
     match reader.check_truncation(lsn) {
         // `truncate` derives the missing checkpoint.
@@ -82,13 +104,13 @@ pub fn check_roll_back(directory: &Path, reader: &LogReader, lsn: Lsn) -> Result
 
 /// The settings for changing a log offline. `restored_bytes` is the size of the batches that are
 /// going to be appended again.
-fn rollback_config(directory: &Path, restored_bytes: u64) -> Config {
+pub(super) fn rollback_config(log: &StoppedLog, restored_bytes: u64) -> io::Result<Config> {
     // Keep the existing segment size, because the disk may have no space for a larger one. But a
     // rollback may have removed the only segment that was long enough for a large record. Twice the
     // size of the records leaves space for the header and the footer of the segment.
     let needed_bytes =
         restored_bytes.saturating_mul(2).min(Config::default().segment_bytes).next_power_of_two();
-    let mut config = match segment_bytes(directory) {
+    let mut config = match log.segment_bytes()? {
         Some(bytes) => Config::with_segment_bytes(bytes.max(needed_bytes)),
         None => Config::default(),
     };
@@ -96,111 +118,33 @@ fn rollback_config(directory: &Path, restored_bytes: u64) -> Config {
     config.trim_needs_checkpoint = true;
     config.is_only_copy = true;
     config.fork_bytes_max = u64::MAX;
-    config
-}
-
-/// Undoes a rollback: restores the removed records at their old LSNs, with their streams, producers
-/// and timestamps. Fails if anything has been appended since. If other nodes have joined a server's
-/// log in the meantime, the log starts another lineage without those nodes.
-///
-/// # Errors
-/// [`LineageError`]. After a crash, roll back to the same LSN, and call `undo` again for the same
-/// fork.
-pub fn undo(directory: &Path, lsn: Lsn, epoch: Epoch) -> Result<LsnRange, LineageError> {
-    let mut fork = ForkReader::open(directory, lsn, epoch)?;
-    let end_lsn = LogReader::open(directory)?.range().end;
-    if end_lsn != lsn {
-        return Err(LineageError::Continued { lsn, end_lsn, epoch });
-    }
-    // Refuse before the lineage or the epoch changes.
-    fork.check_not_compacted()?;
-    let config = rollback_config(directory, fork.header().content_bytes);
-
-    if others_of(directory) > 0 {
-        let (replica, _) = Replica::open(directory, config.clone())?;
-        let own_lineage = replica.identity().lineage_id;
-        replica.close()?;
-        // A rollback starts a new lineage. So a fork from the current lineage was created by a
-        // leader change, and must not be undone.
-        if fork.header().lineage_id == own_lineage {
-            return Err(LineageError::Replaced { lsn });
-        }
-        go_on_alone(directory, None, false)?;
-    }
-
-    match Log::open(directory, config.clone()) {
-        Err(OpenError::Replica(_)) => {
-            let (replica, _) = Replica::open(directory, config)?;
-            let first = ForkReader::open(directory, lsn, epoch)?.next_record()?;
-            if let Some(first) = &first {
-                // If the node has run since the rollback, its log ends with newer epoch starts.
-                replica.rewind_time(first.time_ms)?;
-            }
-            // A record cannot be older than its epoch, so backdate the epoch to the first record.
-            lead_new_epoch(&replica, first.map_or(0, |record| record.time_ms))?;
-            fork.append_to(replica.log())?;
-            replica.close()?;
-        }
-        opened => {
-            let (log, _) = opened?;
-            fork.append_to(&log)?;
-            log.close()?;
-        }
-    }
-    Ok(lsn..fork.header().end_lsn)
-}
-
-/// Makes a replica without other members the leader of a new epoch that starts at `time_ms`.
-fn lead_new_epoch(replica: &Replica, time_ms: u64) -> Result<(), LineageError> {
-    replica.log().set_wall_clock(move || time_ms);
-    let Identity { incarnation, nonce, .. } = replica.identity();
-    let members = cluster_state::decode(&replica.log().cell()).unwrap_or_default().members;
-    let node = members.node_of(incarnation).ok_or(LineageError::Nameless)?;
-    let leader = LeaderId { node: node.get(), incarnation, nonce };
-    replica.promise(Promise { epoch: replica.epoch().next(), leader })?;
-    replica.lead()?.wait()?;
-    Ok(())
-}
-
-/// The length of the largest segment in a directory.
-fn segment_bytes(directory: &Path) -> Option<u64> {
-    let paths = std::fs::read_dir(directory).ok()?.flatten().map(|entry| entry.path());
-    paths
-        .filter(|path| path.extension().is_some_and(|extension| extension == "seg"))
-        .filter_map(|path| uncompressed_length(&path))
-        .max()
-}
-
-/// The uncompressed length of a segment file, which may be packed (compressed).
-fn uncompressed_length(path: &Path) -> Option<u64> {
-    let mut file = File::open(path).ok()?;
-    let mut block = [0; HEADER_BYTES];
-    if file.read_exact(&mut block).is_ok()
-        && let Ok(header) = PackedHeader::decode(&block)
-    {
-        return Some(header.segment_bytes);
-    }
-    Some(file.metadata().ok()?.len())
+    Ok(config)
 }
 
 fn roll_back_replica(
-    directory: &Path,
+    log: &StoppedLog,
+    replica: Replica,
     lsn: Lsn,
-    config: Config,
 ) -> Result<RolledBack, LineageError> {
-    let (replica, _) = Replica::open(directory, config)?;
+    let directory = log.directory();
     let members = cluster_state::decode(&replica.log().cell()).unwrap_or_default().members;
     let node = members.node_of(replica.identity().incarnation).ok_or(LineageError::Nameless)?;
     let others = members.directories.into_keys().filter(|other| *other != node).collect();
-    let mut rolled_back =
-        RolledBack { node: Some(node), others: Some(others), removed: lsn..lsn, fork: None };
+    let mut rolled_back = RolledBack {
+        node: Some(node),
+        others: Some(others),
+        removed: lsn..lsn,
+        fork: None,
+        unsaved: Vec::new(),
+    };
     if lsn != replica.log().durable_lsn() {
         let truncated = start_lineage(&replica, directory, node, None, |new, cell| {
             truncate(&replica, lsn, new, cell)
         })?;
         rolled_back.removed = truncated.given_up;
         rolled_back.fork = truncated.fork;
-    } else if let Some(fork) = fork_of_interrupted_rollback(&replica, directory, lsn) {
+        rolled_back.unsaved = truncated.unsaved;
+    } else if let Some(fork) = fork_of_interrupted_rollback(log, &replica, lsn)? {
         start_lineage(&replica, directory, node, Some(fork.lineage_id), |new, cell| {
             replica.begin_lineage(new, cell)
         })?;
@@ -240,25 +184,35 @@ fn truncate(
 /// Detects an earlier rollback to `lsn` (now the end of the log) that was interrupted after it had
 /// updated the superblock. Returns the header of its fork, which records the old lineage.
 fn fork_of_interrupted_rollback(
+    log: &StoppedLog,
     replica: &Replica,
-    directory: &Path,
     lsn: Lsn,
-) -> Option<ForkHeader> {
+) -> Result<Option<ForkHeader>, LineageError> {
     let own_lineage = replica.identity().lineage_id;
     // The lineage file is saved last, so if it lists this lineage, the rollback has finished.
-    if lineage_file::load(directory).known.contains_key(&own_lineage) {
-        return None;
+    if lineage_file::try_load(log.directory())?.known.contains_key(&own_lineage) {
+        return Ok(None);
     }
-    let forks = ForkReader::list(directory).unwrap_or_default().into_iter();
-    let forks_at_lsn = forks.filter(|(first, _)| *first == lsn);
-    let opened =
-        forks_at_lsn.filter_map(|(lsn, epoch)| ForkReader::open(directory, lsn, epoch).ok());
-    opened.map(|fork| fork.header().clone()).find(|header| header.lineage_id != own_lineage)
+    let forks = ForkReader::list_on(log.disk()).map_err(ForkError::Io)?;
+    for (_, epoch) in forks.into_iter().filter(|(first_lsn, _)| *first_lsn == lsn) {
+        match ForkReader::open_on(log.disk(), lsn, epoch) {
+            Ok(fork) if fork.header().lineage_id != own_lineage => {
+                return Ok(Some(fork.header().clone()));
+            }
+            Ok(_) | Err(ForkError::Damaged { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(None)
 }
 
 #[cfg(test)]
 mod tests {
+    use cairnlog_engine::answers::Epoch;
+    use cairnlog_engine::replica::{Identity, LeaderId, Promise};
+
     use super::*;
+    use crate::lineage::undo;
     use crate::protocol::members::Members;
     use crate::protocol::rollback_detection::ClusterState;
 

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_STREAMS};
 use cairnlog_engine::internals::RecordOrigin;
+use cairnlog_engine::streams::StreamReader;
 use cairnlog_http::health::replicas_of;
 use cairnlog_replication::backup::{DirectorySource, Source, SourceError};
 
@@ -141,7 +142,8 @@ impl<'a> Subject<'a> {
         let level = match self.streams {
             // The records outside of streams can be readable although the streams are not.
             Streams::Directory(directory) => {
-                open::stream_reader(directory).ok().map(|reader| u64::from(reader.level()))
+                let reader = open::unless_damaged(directory, StreamReader::open(directory))?;
+                reader.map(|reader| u64::from(reader.level()))
             }
             Streams::Servers { runtime, client } => {
                 let mut status = connecting::parse_status(&runtime.block_on(client.status())?)?;

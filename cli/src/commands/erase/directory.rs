@@ -59,7 +59,7 @@ pub(super) fn count_key(
     stream: &str,
     key: &[u8],
 ) -> Result<u64, Failure> {
-    let location = location_of_stream(&args.target.location, args.target.log, stream);
+    let location = location_of_stream(&args.target.location, args.target.log, stream)?;
     let path = if let Location::Directory(log) = &location { log.as_path() } else { path };
     let reader = open::stream_reader(path)?;
     let describe = |stream: &str| reader.info(stream).map_err(ClientError::Stream);

@@ -35,7 +35,7 @@ pub(super) fn print(
     printer: &mut Printer<'_>,
 ) -> Result<(), Failure> {
     let followed = FollowedDirectory::at(directory);
-    let reader = open::log_reader(directory)?;
+    let reader = open::damaged_log_reader(directory)?;
     let range = reader.range();
     let mut from = args.from.unwrap_or(range.start);
     let to = args.to.unwrap_or(Lsn::MAX);
@@ -151,7 +151,7 @@ impl DirectoryRead<'_, '_> {
                     let name = match origin {
                         // Only JSON shows the name.
                         RecordOrigin::Stream(id) if self.args.format == RecordFormat::Json => {
-                            Some(self.names.get(self.directory, id, self.reader.range().end))
+                            Some(self.names.get(self.directory, id, self.reader.range().end)?)
                         }
                         _ => None,
                     };
@@ -162,8 +162,17 @@ impl DirectoryRead<'_, '_> {
                         progress.show(self.printer.printed_records(), total);
                     }
                 }
-                Err(error) if self.args.salvage => self.skip_damage(error)?,
-                Err(error) => self.resume_after_change(error)?,
+                Err(error) => {
+                    let is_at_end = self.records.next_lsn() >= end;
+                    if is_at_end && is_damage(self.reader.verdict()) {
+                        // The caller handles the damage at the end.
+                        break;
+                    } else if self.args.salvage {
+                        self.skip_damage(error)?;
+                    } else {
+                        self.resume_after_change(error)?;
+                    }
+                }
             }
         }
         Ok(())
@@ -292,12 +301,12 @@ struct StreamNames {
 
 impl StreamNames {
     /// Returns an empty name if the stream was deleted. `log_end` is the current end of the log.
-    fn get(&mut self, directory: &Path, id: Lsn, log_end: Lsn) -> String {
+    fn get(&mut self, directory: &Path, id: Lsn, log_end: Lsn) -> Result<String, Failure> {
         if self.reader.is_none() || id >= self.known_end {
-            self.reader = StreamReader::open(directory).ok();
+            self.reader = open::unless_damaged(directory, StreamReader::open(directory))?;
             self.known_end = log_end;
         }
-        self.reader.as_ref().and_then(|reader| reader.name_of(id)).unwrap_or_default()
+        Ok(self.reader.as_ref().and_then(|reader| reader.name_of(id)).unwrap_or_default())
     }
 }
 

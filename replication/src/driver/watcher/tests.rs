@@ -263,16 +263,26 @@ fn discarded_records_are_reported_with_their_fork() {
     let mut watcher = watcher();
     let lsns = Lsn::new(5)..Lsn::new(9);
     let fork = Some("a.fork".to_owned());
-    let cut = Discarded { lsns: lsns.clone(), fork: fork.clone(), state_lsn: None };
+    let cut =
+        Discarded { lsns: lsns.clone(), fork: fork.clone(), unsaved_records: 0, state_lsn: None };
     watcher.handle_discarded(&cut);
-    watcher.handle_discarded(&Discarded { state_lsn: Some(Lsn::new(40)), ..cut });
+    watcher.handle_discarded(&Discarded {
+        state_lsn: Some(Lsn::new(40)),
+        unsaved_records: 2,
+        ..cut
+    });
     let none: LsnRange = Lsn::new(5)..Lsn::new(5);
-    watcher.handle_discarded(&Discarded { lsns: none, fork: None, state_lsn: None });
+    watcher.handle_discarded(&Discarded {
+        lsns: none,
+        fork: None,
+        unsaved_records: 0,
+        state_lsn: None,
+    });
     assert_eq!(
         logged(&mut watcher),
         [
             "suffix_cut first_lsn=5 end_lsn=9 fork=a.fork",
-            "log_begun_anew state_lsn=40 first_lsn=5 end_lsn=9 fork=a.fork"
+            "log_begun_anew state_lsn=40 first_lsn=5 end_lsn=9 fork=a.fork unsaved_records=2"
         ]
     );
 }

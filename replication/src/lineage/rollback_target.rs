@@ -1,0 +1,114 @@
+//! Finds the first record that a rollback removes.
+//!
+//! A dry run asks a reader. The rollback asks the log that it has locked, so that it decides and
+//! acts on one view.
+
+use cairnlog_engine::errors::ReadError;
+use cairnlog_engine::{Log, LogReader, Lsn, LsnRange, Verdict};
+
+use super::LineageError;
+
+/// The point to roll back to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RollbackTarget {
+    /// The records from this LSN on are removed.
+    Lsn(Lsn),
+    /// The records from this time on are removed. In milliseconds since 1970.
+    TimeMs(u64),
+    /// Like `Lsn`, but the log must have a checkpoint there.
+    Checkpoint(Lsn),
+}
+
+/// Why a log cannot go back to a target. Nothing was removed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TargetError {
+    /// The end of the log is unknown.
+    #[error("{0}")]
+    Damaged(Verdict),
+    /// The trimmed records may also be newer than the time, so the right LSN is unknown.
+    #[error("older records were trimmed, and the log begins with LSN {first_lsn}")]
+    TimeIsTrimmed {
+        /// The oldest record.
+        first_lsn: Lsn,
+    },
+    /// There is no such checkpoint.
+    #[error("the log has no checkpoint at LSN {lsn}; available checkpoints: {}", list(.available))]
+    NoCheckpoint {
+        /// The target.
+        lsn: Lsn,
+        /// The checkpoints, newest first.
+        available: Vec<Lsn>,
+    },
+    /// The LSN is before the oldest record.
+    #[error(
+        "cannot roll back to LSN {lsn}: the log begins with LSN {first_lsn}{}",
+        if *.first_lsn > Lsn::FIRST { ", because older records were trimmed" } else { "" }
+    )]
+    BeforeFirst {
+        /// The target.
+        lsn: Lsn,
+        /// The oldest record.
+        first_lsn: Lsn,
+    },
+}
+
+fn list(lsns: &[Lsn]) -> String {
+    let texts: Vec<String> = lsns.iter().map(Lsn::to_string).collect();
+    if texts.is_empty() { "none".to_owned() } else { texts.join(", ") }
+}
+
+impl RollbackTarget {
+    /// The first record to remove, by a reader; the end of the log if there is none.
+    ///
+    /// # Errors
+    /// [`LineageError::Target`], or the log cannot be read.
+    pub fn find_in(self, reader: &LogReader) -> Result<Lsn, LineageError> {
+        check_end_is_known(reader)?;
+        self.find(&reader.range(), |ms| reader.lsn_at_time(ms), || reader.checkpoints())
+    }
+
+    pub(super) fn find_in_open(self, log: &Log) -> Result<Lsn, LineageError> {
+        let lsns = log.first_lsn()..log.durable_lsn();
+        self.find(&lsns, |ms| log.lsn_at_time(ms), || Ok(log.checkpoints()))
+    }
+
+    fn find(
+        self,
+        lsns: &LsnRange,
+        lsn_at_time: impl FnOnce(u64) -> Result<Lsn, ReadError>,
+        checkpoints: impl FnOnce() -> Result<Vec<Lsn>, ReadError>,
+    ) -> Result<Lsn, LineageError> {
+        let first_lsn = lsns.start;
+        let lsn = match self {
+            RollbackTarget::Lsn(lsn) => lsn,
+            RollbackTarget::TimeMs(ms) => {
+                let lsn = lsn_at_time(ms)?;
+                if lsn == first_lsn && lsn > Lsn::FIRST {
+                    return Err(TargetError::TimeIsTrimmed { first_lsn }.into());
+                }
+                lsn
+            }
+            RollbackTarget::Checkpoint(lsn) => {
+                let available = checkpoints()?;
+                if !available.contains(&lsn) {
+                    return Err(TargetError::NoCheckpoint { lsn, available }.into());
+                }
+                lsn
+            }
+        };
+        // The end is not checked: after an interrupted rollback, the log may seem to end earlier
+        // until it is opened for writing.
+        if lsn < first_lsn {
+            return Err(TargetError::BeforeFirst { lsn, first_lsn }.into());
+        }
+        Ok(lsn)
+    }
+}
+
+/// Fails if damage or an unreadable block hides the end of the log.
+pub(super) fn check_end_is_known(reader: &LogReader) -> Result<(), TargetError> {
+    match reader.verdict() {
+        Verdict::Clean | Verdict::TornTail { .. } => Ok(()),
+        verdict => Err(TargetError::Damaged(verdict.clone())),
+    }
+}
