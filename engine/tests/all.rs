@@ -10,6 +10,7 @@ mod common;
 mod concurrency;
 mod consumers;
 mod damage;
+mod each_call;
 mod embedding;
 mod explorer;
 mod forged;

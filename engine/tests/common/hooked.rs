@@ -4,6 +4,7 @@ use std::any::Any;
 use std::fmt::Debug;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::disk::{Access, Disk, DiskFile, Entry, WriteQueue};
@@ -38,7 +39,7 @@ pub(crate) trait Hooks: Debug + Send + Sync {
     }
 }
 
-/// Forwards the required methods of [`Disk`]. The others keep their defaults.
+/// Forwards the required methods of [`Disk`], and `pause`. The others keep their defaults.
 #[derive(Clone, Debug)]
 pub(crate) struct HookedDisk<H> {
     pub(crate) disk: SimDisk,
@@ -98,6 +99,10 @@ impl<H: Hooks> Disk for HookedDisk<H> {
 
     fn now_ms(&self) -> u64 {
         self.hooks.now_ms(&self.disk)
+    }
+
+    fn pause(&self, time: Duration) {
+        self.disk.pause(time);
     }
 
     fn random_id(&self) -> io::Result<u128> {

@@ -8,6 +8,7 @@
 
 pub(crate) mod hooked;
 pub(crate) mod replicas;
+pub(crate) mod sweep;
 
 use std::io::Read;
 use std::sync::{Arc, mpsc};

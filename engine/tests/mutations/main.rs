@@ -31,6 +31,7 @@ mod splicing;
 mod streaming;
 mod transactions;
 mod truncating;
+mod unreadable;
 mod writing;
 
 use mutation::{INTERLEAVINGS, Kind, Mutation, Subject};
@@ -41,7 +42,7 @@ static ENGINE: Subject = Subject {
     folder: "engine",
     made_of: &[],
     without: &[],
-    env: &[("CAIRNLOG_STATES", "300"), ("CAIRNLOG_STRIDE", "4")],
+    env: &[("CAIRNLOG_STATES", "300"), ("CAIRNLOG_STRIDE", "4"), ("CAIRNLOG_CALL_STRIDE", "1")],
     mutations: &[
         writing::WRITING,
         keeping::KEEPING,
@@ -66,6 +67,7 @@ static ENGINE: Subject = Subject {
         keys_table::KEYS_TABLE,
         keys_copying::KEYS_COPYING,
         transactions::TRANSACTIONS,
+        unreadable::UNREADABLE,
     ],
 };
 

@@ -33,6 +33,7 @@ mod peer_repair;
 mod producers;
 mod quorums;
 mod retention;
+mod rollback;
 mod sessions;
 mod survival;
 mod tokens;
@@ -46,13 +47,14 @@ static REPLICATION: Subject = Subject {
     folder: "replication",
     made_of: &["engine"],
     without: &[("replication/Cargo.toml", &["stateright"]), ("engine/Cargo.toml", &["proptest."])],
-    env: &[("CAIRNLOG_SEEDS", "200"), ("CAIRNLOG_FAIL_FAST", "1")],
+    env: &[("CAIRNLOG_SEEDS", "200"), ("CAIRNLOG_FAIL_FAST", "1"), ("CAIRNLOG_CALL_STRIDE", "1")],
     mutations: &[
         admission::ADMISSION,
         backup_compaction::BACKUP_COMPACTION,
         backup_pruning::BACKUP_PRUNING,
         basins::BASINS,
         durability::DURABILITY,
+        rollback::ROLLBACK,
         peer_repair::PEER_REPAIR,
         election::ELECTION,
         catching_up::CATCHING_UP,
