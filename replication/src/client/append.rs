@@ -12,6 +12,8 @@
 //!  CLIENT-APPEND-5. The announcement of a leader does not turn a refusal into an unknown outcome,
 //!      if the node that got the append before refuses it too. Test:
 //!      `a_refusal_stays_final_if_the_leader_is_announced_first`.
+//!  CLIENT-APPEND-6. If an uncommitted append of the client's own producer is lost, the next append
+//!      of that producer fails. Test: `a_gap_is_not_taken_for_a_forgotten_producer`.
 //!
 //! Bounds: an append must fit into one frame, and ends by the call's deadline.
 
@@ -25,7 +27,7 @@ use super::cluster::Cluster;
 use super::error::ClientError;
 use super::net::Lane;
 use super::options::{Ack, Numbering};
-use super::producers::Producers;
+use super::producers::OwnProducer;
 use super::retry::Idempotence;
 use crate::protocol::members::commit_quorum;
 use crate::protocol::node_id::NodeId;
@@ -53,6 +55,37 @@ pub struct Appended {
     /// The replicas that have the records, as far as the leader knows. Empty for [`Ack::Buffered`].
     /// [`Ack::in_cluster`] tells whether they are fewer than the whole cluster would give.
     pub replicas: Vec<NodeId>,
+    /// `None` if the append is not idempotent.
+    pub(crate) origin: Option<Origin>,
+}
+
+/// Identifies an append in its log, whichever leader is asked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Origin {
+    pub(super) log: u32,
+    pub(super) sequence: Sequence,
+}
+
+impl Origin {
+    pub(super) fn of(cluster: &Cluster, sequence: Option<Sequence>) -> Option<Origin> {
+        sequence.map(|sequence| Origin { log: cluster.config.log, sequence })
+    }
+}
+
+/// What the results of appends to the log and to streams have in common.
+pub(super) trait Acknowledgement {
+    fn ack(&self) -> Ack;
+    fn set_origin(&mut self, origin: Option<Origin>);
+}
+
+impl Acknowledgement for Appended {
+    fn ack(&self) -> Ack {
+        self.ack
+    }
+
+    fn set_origin(&mut self, origin: Option<Origin>) {
+        self.origin = origin;
+    }
 }
 
 impl Ack {
@@ -111,7 +144,8 @@ pub(super) fn decode_appended(response: Response) -> Result<Acknowledged<Appende
     let Response::Appended { lsns, epoch, ack, replicas } = response else {
         return Err(ClientError::unknown("the server sent an unexpected response to an append"));
     };
-    let appended = Appended { lsns, sequences: None, epoch, ack: ack.into(), replicas };
+    let appended =
+        Appended { lsns, sequences: None, epoch, ack: ack.into(), replicas, origin: None };
     Ok(Acknowledged { appended, epoch, has_records: true })
 }
 
@@ -207,7 +241,7 @@ impl PreparedAppend {
 
 /// Appends at the leader. `encode` creates the frame, which uses `sequence_count` sequence numbers
 /// of a producer.
-pub(super) async fn append_at_leader<T>(
+pub(super) async fn append_at_leader<T: Acknowledgement>(
     cluster: &Arc<Cluster>,
     numbering: Numbering,
     sequence_count: usize,
@@ -215,14 +249,18 @@ pub(super) async fn append_at_leader<T>(
     decode: DecodeAppended<T>,
 ) -> Result<T, ClientError> {
     let prepare = |sequence| encode(sequence).map(PreparedAppend::Frame);
-    let send = |sequence| {
+    let prepare = &prepare;
+    let send = |sequence| async move {
         let attempt = AppendAttempt { sequence, is_in_doubt: false };
-        send_to_leader(cluster, attempt, &prepare, decode)
+        let mut completed = send_to_leader(cluster, attempt, prepare, decode).await?;
+        completed.appended.set_origin(Origin::of(cluster, sequence));
+        Ok::<Completed<T>, ClientError>(completed)
     };
     match numbering {
         Numbering::Client => {
-            with_own_producer(&cluster.producers, sequence_count, |sequence| send(Some(sequence)))
-                .await
+            let send = |sequence| send(Some(sequence));
+            let reports_loss = |appended: &T| appended.ack() < Ack::Quorum;
+            with_own_producer(cluster, sequence_count, send, reports_loss).await
         }
         Numbering::From(sequence) => Ok(send(Some(sequence)).await?.appended),
         Numbering::Nobody => Ok(send(None).await?.appended),
@@ -230,19 +268,25 @@ pub(super) async fn append_at_leader<T>(
 }
 
 /// Calls `send` with a producer that no other call uses. The append uses `sequence_count` of the
-/// producer's sequence numbers.
+/// producer's sequence numbers. `reports_loss` decides whether the producer's next append fails if
+/// this one is lost (CLIENT-APPEND-6).
 pub(super) async fn with_own_producer<T, F: Future<Output = Result<Completed<T>, ClientError>>>(
-    producers: &Producers,
+    cluster: &Arc<Cluster>,
     sequence_count: usize,
     send: impl Fn(Sequence) -> F,
+    reports_loss: impl Fn(&T) -> bool,
 ) -> Result<T, ClientError> {
-    let mut sequence = producers.take()?;
+    let producers = &cluster.producers;
+    let mut producer = producers.take()?;
     loop {
-        let result = send(sequence).await;
+        let result = send(producer.sequence).await;
         match &result {
             Ok(completed) => match completed.sequence_use {
-                SequenceUse::Used => producers.put_back(advance(sequence, sequence_count)),
-                SequenceUse::Unused => producers.put_back(sequence),
+                SequenceUse::Used => producers.put_back(OwnProducer {
+                    sequence: advance(producer.sequence, sequence_count),
+                    reports_loss: reports_loss(&completed.appended),
+                }),
+                SequenceUse::Unused => producers.put_back(producer),
                 // The producer is dropped.
                 SequenceUse::InDoubt => {}
             },
@@ -251,17 +295,32 @@ pub(super) async fn with_own_producer<T, F: Future<Output = Result<Completed<T>,
             // producer at sequence number 0 is already new, so replacing it would not help.
             Err(ClientError::Final(why))
                 if matches!(why.reason, Some(Reason::UnknownProducer | Reason::Gap(_)))
-                    && sequence.first > 0 =>
+                    && producer.sequence.first > 0 =>
             {
-                sequence = Producers::create()?;
-                continue;
+                // The future is boxed, because it is large and rarely used.
+                if !producer.reports_loss
+                    || (why.reason == Some(Reason::UnknownProducer)
+                        && Box::pin(is_forgotten(cluster, producer.sequence)).await)
+                {
+                    producer = OwnProducer::create()?;
+                    continue;
+                }
             }
-            Err(error) if error.outcome() != Outcome::Unknown => producers.put_back(sequence),
+            Err(error) if error.outcome() != Outcome::Unknown => producers.put_back(producer),
             // The sequence numbers may have been used, so this producer is dropped.
             Err(_) => {}
         }
         return result.map(|completed| completed.appended);
     }
+}
+
+/// Whether the leader confirms that it has forgotten a producer. It can also refuse a producer as
+/// unknown whose records are lost.
+async fn is_forgotten(cluster: &Arc<Cluster>, sequence: Sequence) -> bool {
+    let request =
+        Request::NextSequence { producer_id: sequence.producer_id, ack: Ack::Local.into() };
+    let response = cluster.request_from_leader(&request, Idempotence::Idempotent, Ok).await;
+    response.is_err_and(|error| error.reason() == Some(&Reason::UnknownProducer))
 }
 
 /// Sends an append to the leader, and retries it until the deadline where that is safe.

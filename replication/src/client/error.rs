@@ -38,7 +38,8 @@ pub enum ErrorKind {
     /// new producer, or read the log to see what was stored.
     UnknownProducer,
     /// Records of the producer are missing before these: the log expects this sequence number.
-    /// They were never sent, or were lost because an operator continued the log without a majority.
+    /// They were never sent, were [lost](crate::Client::lost_appends) before they were committed,
+    /// or were lost because an operator continued the log without a majority.
     SequenceGap(u64),
     /// The log does not have the record: it was trimmed, or is not there yet. Contains the range of
     /// records that can be read.

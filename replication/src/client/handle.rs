@@ -109,7 +109,11 @@ impl Client {
     /// stored or not.
     ///
     /// # Errors
-    /// [`ClientError`] says whether the records may have been stored.
+    /// [`ClientError`] says whether the records may have been stored. After a loss of appends that
+    /// were acknowledged below [`Ack::Quorum`], a call fails with
+    /// [`SequenceGap`](crate::ErrorKind::SequenceGap) or
+    /// [`UnknownProducer`](crate::ErrorKind::UnknownProducer), and
+    /// [`lost_appends`](Self::lost_appends) tells which they are.
     pub async fn append<R: AsRef<[u8]>>(
         &self,
         records: &[R],

@@ -85,6 +85,11 @@ impl Client {
         Client { cluster: logs.cluster(log, &self.cluster), logs: self.logs.clone() }
     }
 
+    /// The client of a log. A client that is embedded in a node serves only its own log.
+    pub(super) fn of_log(&self, log: u32) -> Client {
+        self.logs.as_ref().map_or_else(|| self.clone(), |logs| self.for_log(logs, log))
+    }
+
     /// Runs `request` with the client of the log that has the stream, or would create it.
     pub(super) async fn in_log_of_stream<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
@@ -184,11 +189,7 @@ impl Client {
             let text = format!("there is no log {log}: log numbers range from 1 to {LOG_MAX}");
             return Err(ClientError::invalid(text));
         }
-        let client = match &self.logs {
-            Some(logs) => self.for_log(logs, log),
-            // A client embedded in a node serves a single log.
-            None => self.clone(),
-        };
+        let client = self.of_log(log);
         let max = max.min(LISTED_MAX);
         let mut streams = Vec::new();
         let mut after = after.map(str::to_owned);

@@ -8,6 +8,7 @@
 //! | --- | --- |
 //! | `handle`, `options`, `error` | the client itself, its settings, and how calls fail |
 //! | `append`, `appender` | single appends, and pipelines of appends |
+//! | `losses` | finds the appends that were acknowledged below `quorum`, and then lost |
 //! | `reader`, `read_lane`, `time_search` | reads of a log, by LSN or by time |
 //! | `streams`, `stream_reader`, `claims` | calls about streams |
 //! | `history` | finds out whether a restore has removed what a reader has seen |
@@ -41,6 +42,7 @@ pub(crate) mod history;
 pub(crate) mod leader_watch;
 mod lineages;
 pub(crate) mod logs;
+mod losses;
 pub(crate) mod net;
 mod older_leaders;
 pub(crate) mod options;

@@ -18,7 +18,7 @@ use super::error::ClientError;
 use super::options::{Ack, Numbering};
 use crate::wire::request::Sequence;
 
-/// Number of idle producers kept: 32 bytes each, 128 KiB in total. The pool is large because the
+/// Number of idle producers kept: 48 bytes each, 192 KiB in total. The pool is large because the
 /// servers remember a limited number of producers: each new one may evict an old one, whose retries
 /// then cannot be deduplicated.
 const IDLE_MAX: usize = 1 << 12;
@@ -26,25 +26,42 @@ const IDLE_MAX: usize = 1 << 12;
 const ID_BYTES: usize = 16;
 const SEQUENCE_NUMBER_BYTES: usize = 8;
 
-/// The idle producers of a client, each with its next sequence number.
+/// A producer for single appends.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OwnProducer {
+    /// Its id, and the number of its next record.
+    pub(super) sequence: Sequence,
+    /// Whether its last append may be lost, and the caller must learn of that.
+    pub(super) reports_loss: bool,
+}
+
+impl OwnProducer {
+    /// # Errors
+    /// The system has no random numbers.
+    pub(super) fn create() -> Result<OwnProducer, ClientError> {
+        Ok(OwnProducer { sequence: Producers::create()?, reports_loss: false })
+    }
+}
+
+/// The idle producers of a client.
 #[derive(Debug, Default)]
-pub(super) struct Producers(Mutex<Vec<Sequence>>);
+pub(super) struct Producers(Mutex<Vec<OwnProducer>>);
 
 impl Producers {
-    /// Returns a producer that no other call uses, and the number of its next record.
+    /// Returns a producer that no other call uses.
     ///
     /// # Errors
     /// The system has no random numbers.
-    pub(super) fn take(&self) -> Result<Sequence, ClientError> {
+    pub(super) fn take(&self) -> Result<OwnProducer, ClientError> {
         let idle = self.0.lock().pop();
-        idle.map_or_else(Producers::create, Ok)
+        idle.map_or_else(OwnProducer::create, Ok)
     }
 
     /// Keeps a producer for reuse.
-    pub(super) fn put_back(&self, sequence: Sequence) {
+    pub(super) fn put_back(&self, producer: OwnProducer) {
         let mut idle = self.0.lock();
         if idle.len() < IDLE_MAX {
-            idle.push(sequence);
+            idle.push(producer);
         }
     }
 

@@ -13,8 +13,8 @@ use cairnlog_engine::streams::{
 };
 
 use super::append::{
-    Acknowledged, AppendAttempt, Appended, Completed, PreparedAppend, append_at_leader,
-    send_to_leader, with_own_producer,
+    Acknowledged, Acknowledgement, AppendAttempt, Appended, Completed, Origin, PreparedAppend,
+    append_at_leader, send_to_leader, with_own_producer,
 };
 use super::appender::Appender;
 use super::cluster::{check_response, decode_and_check};
@@ -59,11 +59,32 @@ pub struct AppendedToStreams {
     /// When the records were appended, in milliseconds since 1970, if the leader has reported it.
     /// Programs cannot see this field, so `PartialEq` and `Debug` ignore it.
     pub(crate) time_ms: Option<u64>,
+    /// `None` if the append is not idempotent. `PartialEq` and `Debug` ignore it too.
+    pub(crate) origin: Option<Origin>,
+}
+
+impl Acknowledgement for AppendedToStreams {
+    fn ack(&self) -> Ack {
+        self.ack
+    }
+
+    fn set_origin(&mut self, origin: Option<Origin>) {
+        self.origin = origin;
+    }
+}
+
+/// For [`Client::lost_appends`]. The result has no [`Appended::sequences`].
+impl From<AppendedToStreams> for Appended {
+    fn from(appended: AppendedToStreams) -> Appended {
+        let AppendedToStreams { lsns, epoch, ack, replicas, origin, .. } = appended;
+        Appended { lsns, sequences: None, epoch, ack, replicas, origin }
+    }
 }
 
 impl PartialEq for AppendedToStreams {
     fn eq(&self, other: &AppendedToStreams) -> bool {
-        let AppendedToStreams { places, lsns, epoch, ack, replicas, log, time_ms: _ } = self;
+        let AppendedToStreams { places, lsns, epoch, ack, replicas, log, time_ms: _, origin: _ } =
+            self;
         *places == other.places
             && *lsns == other.lsns
             && *epoch == other.epoch
@@ -77,7 +98,8 @@ impl Eq for AppendedToStreams {}
 
 impl fmt::Debug for AppendedToStreams {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let AppendedToStreams { places, lsns, epoch, ack, replicas, log, time_ms: _ } = self;
+        let AppendedToStreams { places, lsns, epoch, ack, replicas, log, time_ms: _, origin: _ } =
+            self;
         formatter
             .debug_struct("AppendedToStreams")
             .field("places", places)
@@ -241,7 +263,8 @@ impl Client {
         }
     }
 
-    /// Calls `append` with a sequence number that no other call uses.
+    /// Calls `append` with a sequence number that no other call uses. The calls come from unrelated
+    /// writers, so the loss of one append does not fail the next.
     pub(crate) async fn with_own_sequence<
         T,
         F: Future<Output = Result<Completed<T>, ClientError>>,
@@ -249,7 +272,7 @@ impl Client {
         &self,
         append: impl Fn(Sequence) -> F,
     ) -> Result<T, ClientError> {
-        with_own_producer(&self.cluster.producers, SEQUENCES_PER_APPEND, append).await
+        with_own_producer(&self.cluster, SEQUENCES_PER_APPEND, append, |_| false).await
     }
 
     /// Forwards an append of a front end to the leader, and requests the time of its records.
@@ -466,8 +489,16 @@ fn decode_appended(response: Response) -> Result<Acknowledged<AppendedToStreams>
         ));
     };
     let has_records = !lsns.is_empty();
-    let appended =
-        AppendedToStreams { places, lsns, epoch, ack: ack.into(), replicas, log: 0, time_ms: None };
+    let appended = AppendedToStreams {
+        places,
+        lsns,
+        epoch,
+        ack: ack.into(),
+        replicas,
+        log: 0,
+        time_ms: None,
+        origin: None,
+    };
     Ok(Acknowledged { appended, epoch, has_records })
 }
 
@@ -475,14 +506,13 @@ fn decode_appended(response: Response) -> Result<Acknowledged<AppendedToStreams>
 pub(super) fn decode_appended_to_stream(
     response: Response,
 ) -> Result<Acknowledged<Appended>, ClientError> {
-    let Acknowledged { appended, epoch, has_records } = decode_appended(response)?;
-    let AppendedToStreams { mut places, lsns, ack, replicas, .. } = appended;
-    let Some(position) = places.pop() else {
+    let Acknowledged { mut appended, epoch, has_records } = decode_appended(response)?;
+    let Some(position) = appended.places.pop() else {
         return Err(ClientError::unknown(
             "the server's response lacks the offsets of the appended records",
         ));
     };
-    let appended = Appended { lsns, sequences: Some(position.sequences), epoch, ack, replicas };
+    let appended = Appended { sequences: Some(position.sequences), ..Appended::from(appended) };
     Ok(Acknowledged { appended, epoch, has_records })
 }
 
@@ -545,6 +575,7 @@ mod tests {
             replicas: Vec::new(),
             log: 0,
             time_ms: None,
+            origin: None,
         };
         let timed = AppendedToStreams { time_ms: Some(7), ..plain.clone() };
         assert_eq!(timed, plain);

@@ -214,6 +214,11 @@ impl<G> Window<G> {
         self.fail_unsent();
     }
 
+    /// The frame of the first append, if it can be sent again.
+    pub(super) fn first_frame(&self) -> Option<&[u8]> {
+        self.pending.front()?.frame.as_deref()
+    }
+
     /// The frame of the first append, if an earlier attempt may have been carried out.
     pub(super) fn frame_in_doubt(&self) -> Option<&[u8]> {
         let head = self.pending.front()?;

@@ -81,6 +81,7 @@ old_struct! {
         epoch: Epoch::new(0),
         ack: crate::Ack::Buffered,
         replicas: Vec::new(),
+        origin: None,
     }
 }
 

@@ -13,7 +13,7 @@ use super::grouper::{Group, Grouper};
 use super::{InFlightBudget, Permits, Submission};
 use crate::Epoch;
 use crate::boxed::BoxFuture;
-use crate::client::append::decode_appended;
+use crate::client::append::{Origin, decode_appended};
 use crate::client::cluster::{Cluster, decode_and_check, explain_old_version};
 use crate::client::error::ClientError;
 use crate::client::handle::decode_json_text;
@@ -27,7 +27,7 @@ use crate::client::window::{AppendResult, Window};
 use crate::status::parsed::ParsedStatus;
 use crate::transport::await_optional;
 use crate::wire::messages::Request;
-use crate::wire::request::{Outcome, Reason};
+use crate::wire::request::{Outcome, Reason, Sequence};
 
 /// The pause after a failed request for the limit on records.
 const LIMIT_RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -321,7 +321,8 @@ impl AppenderTask {
         let decode =
             if self.grouper.is_some() { decode_appended_to_stream } else { decode_appended };
         match decode_and_check(frame).and_then(decode) {
-            Ok(acknowledged) => {
+            Ok(mut acknowledged) => {
+                acknowledged.appended.origin = Origin::of(&self.cluster, self.first_sequence());
                 let ack = acknowledged.appended.ack;
                 let is_lane_usable = self.window.handle_response(Ok(acknowledged.appended));
                 if is_lane_usable {
@@ -348,6 +349,11 @@ impl AppenderTask {
                 }
             }
         }
+    }
+
+    /// The sequence number of the oldest append in flight, if the appends are idempotent.
+    fn first_sequence(&self) -> Option<Sequence> {
+        Some(self.producer.as_ref()?.sequence(self.window.first_frame()?))
     }
 
     fn record_ack(&mut self, epoch: Epoch, ack: Ack) {

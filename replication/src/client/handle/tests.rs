@@ -1,5 +1,6 @@
 //! Tests of the client against a cluster in memory, on a clock that skips waits.
 
+mod losses;
 mod reading;
 mod short_limits;
 

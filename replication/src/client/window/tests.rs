@@ -17,7 +17,14 @@ fn window(idempotence: Idempotence, appends: u8) -> Window<()> {
 
 fn appended(number: u64) -> Appended {
     let lsns = Lsn::new(number)..Lsn::new(number + 1);
-    Appended { lsns, sequences: None, epoch: Epoch::new(1), ack: Ack::Local, replicas: Vec::new() }
+    Appended {
+        lsns,
+        sequences: None,
+        epoch: Epoch::new(1),
+        ack: Ack::Local,
+        replicas: Vec::new(),
+        origin: None,
+    }
 }
 
 fn sent(window: &mut Window<()>) -> Vec<u8> {
