@@ -74,11 +74,12 @@ pub(crate) struct AppendArgs {
     /// skips lines that are not valid JSON.
     #[arg(long, value_name = "FILE")]
     pub(crate) rejected: Option<PathBuf>,
-    /// How long to wait for an available server after the input has ended. [default: 30]
+    /// How long to wait for an available server, or for a commit, after the input has ended. [default: 30]
     #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=86_400))]
     pub(crate) timeout: Option<u64>,
-    /// Acknowledgement level. At every level, the command exits only when all records are durable
-    /// (--dir) or acknowledged (--server). [default: local with --dir, quorum with --server]
+    /// Acknowledgement level. At every level, the command succeeds only when all records are durable
+    /// (--dir) or committed (--server), or warns that a leader continues without a majority. If a
+    /// failover loses lines, it names them and exits with 1. [default: local with --dir, quorum with --server]
     #[arg(long, value_parser = one_of(ACKS), env = "CAIRNLOG_ACK")]
     pub(crate) ack: Option<Ack>,
     /// Print the LSN of each record as soon as it is acknowledged, one per line. If standard output is

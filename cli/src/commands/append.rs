@@ -16,6 +16,9 @@
 //!               skipped. With `--print-lsn` they are resubmitted as duplicates, which returns
 //!               their LSNs.
 //!               Test: `a_named_input_gets_its_lsns_again` in tests/server/mod.rs.
+//!  APPENDCMD-4. With servers, the command succeeds only when its lines are committed, at every
+//!               acknowledgement level. `commits` has the one exception.
+//!               Test: `the_table_of_lost_records_holds` in tests/cluster/lost_records.rs.
 //!
 //! Bounds: memory holds the longest line and the appends in flight, whose number `local` or the
 //! client limits. A stream in a directory, or with `--buffer`, `--key` or `--topic`, has one batch
@@ -23,6 +26,7 @@
 //! to its writer.
 
 mod buffer;
+mod commits;
 mod copies;
 mod destination;
 mod encoding;
@@ -41,6 +45,7 @@ mod stream;
 mod tally;
 mod terminal;
 mod transfer;
+mod uncommitted;
 
 use cairnlog_engine::RECORD_BYTES_MAX;
 
@@ -66,7 +71,15 @@ pub(crate) fn run(args: &AppendArgs) -> Result<(), Failure> {
     let outage = Outage::new(input.source.clone(), args.timeout());
     let printer = if args.print_lsn { Some(LsnPrinter::start()?) } else { None };
     let publisher = printer.as_ref().map(LsnPrinter::publisher);
-    let transfer = Transfer { args, input, terminal: &terminal, outage, publisher, buffer: None };
+    let transfer = Transfer {
+        args,
+        input,
+        terminal: &terminal,
+        outage,
+        publisher,
+        buffer: None,
+        commit_check: None,
+    };
 
     let append_result = match &args.location {
         Location::Directory(directory) => match &args.first_stream() {

@@ -9,6 +9,7 @@ mod failover;
 mod full_follower;
 mod late_node;
 mod lineage;
+mod lost_records;
 mod reading_elsewhere;
 mod room;
 mod same_disk;

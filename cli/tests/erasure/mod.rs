@@ -13,7 +13,7 @@ mod transactions;
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Command;
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
@@ -71,10 +71,6 @@ fn printed(command: &mut Command, code: i32) -> String {
     let output = command.output().unwrap();
     assert_code(&output, code);
     String::from_utf8(output.stdout).unwrap()
-}
-
-fn succeeded(output: Output) -> Result<(), String> {
-    if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
 }
 
 #[track_caller]
@@ -187,7 +183,7 @@ fn make_fork(cluster: &mut Cluster<Loopback>) {
         cluster.wait_until_equal(1);
         cluster.kill(2);
         cluster.kill(3);
-        // This fails if the node has stepped down already.
+        // The record is never committed. It is not even stored if the node has stepped down.
         let mut append = cluster.client("append", &[1]);
         let appended = feed(append.args(["--ack", "local", "--timeout", "1"]), MARKER.as_bytes());
         cluster.kill(1);
@@ -197,7 +193,8 @@ fn make_fork(cluster: &mut Cluster<Loopback>) {
         text(feed(&mut cluster.client("append", &[2, 3]), b"of the next leader"));
         cluster.start_with(1, &["--compact", "on"]);
         cluster.wait_until_equal(cluster.leader());
-        succeeded(appended)
+        let said = String::from_utf8_lossy(&appended.stderr).into_owned();
+        if said.contains("line 1 of the input") { Ok(()) } else { Err(said) }
     });
 }
 

@@ -26,7 +26,8 @@ impl Client {
     /// let records = ["two apples", "a pear"];
     /// let mut appends = Vec::new();
     /// for record in records {
-    ///     appends.push(client.append(&[record], AppendOptions::default().with_ack(Ack::Local)).await?);
+    ///     let options = AppendOptions::default().with_ack(Ack::Local);
+    ///     appends.push(client.append(&[record], options).await?);
     /// }
     /// for index in client.lost_appends(&appends, Ack::Quorum).await? {
     ///     client.append_record(records[index]).await?;

@@ -1,4 +1,4 @@
-//! `append --buffer`: spools lines in a local log, the *buffer*, until the servers have stored
+//! `append --buffer`: spools lines in a local log, the *buffer*, until the servers have committed
 //! them.
 //!
 //! The input thread adds lines to the buffer (`writer`). The main thread sends them in *passes*
@@ -18,6 +18,9 @@
 //!  LINEBUFFER-4. Corruption loses only the lines in damaged batches. The command reports them, and
 //!                fails on exit. Test: `damage_costs_only_the_damaged_lines` in
 //!                tests/commands/buffer.rs.
+//!  LINEBUFFER-5. A line counts as sent only when it is committed, so the next pass repeats a line
+//!                that a failover has lost. Test: `the_table_of_lost_records_holds` in
+//!                tests/cluster/lost_records.rs.
 //!
 //! Units: lines are counted from 0, so line N is the record with LSN N + 1.
 
@@ -98,6 +101,7 @@ pub(super) fn append(
             outage: outage.clone(),
             publisher: None,
             buffer: Some(buffer.clone()),
+            commit_check: None,
         };
         match remote::append(pass_transfer, cluster) {
             Ok(()) => {
@@ -257,12 +261,14 @@ impl Buffer {
 
     /// Starts a pass: points `input` at the first intact line that the servers have not stored.
     /// `fetch_number` asks the servers for the sequence or epoch of a bookmark's producer (see
-    /// [`Bookmark::number_at`]). Returns the bookmark of the pass.
+    /// [`Bookmark::number_at`]), once its lines are committed. Returns the bookmark of the pass.
     pub(super) fn resume(
         &self,
         input: &mut Input,
         fetch_number: impl FnOnce(&Bookmark) -> Result<u64, Failure>,
     ) -> Result<Bookmark, Failure> {
+        // A pass that has failed may have skipped a line, and lost earlier ones.
+        self.line_after_skipped.store(0, Ordering::Relaxed);
         let sending = self.sending.lock();
         let mut bookmark = sending.saved.bookmark;
         let is_used = sending.is_bookmark_used;
@@ -337,7 +343,13 @@ impl Buffer {
         Ok(true)
     }
 
-    /// Records that every line before `next_line` is stored on the servers, or was skipped.
+    /// Records that the servers have lost lines of this pass, wherever it has ended.
+    pub(super) fn require_another_pass(&self) {
+        self.line_after_skipped.store(0, Ordering::Relaxed);
+        self.sending.lock().is_drained = Arc::default();
+    }
+
+    /// Records that every line before `next_line` is committed on the servers, or was skipped.
     pub(super) fn record_sent(&self, next_line: u64) {
         let mut sending = self.sending.lock();
         sending.saved.bookmark.set_sent(next_line);

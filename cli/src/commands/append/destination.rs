@@ -81,7 +81,7 @@ impl Destination {
         transfer: &mut Transfer<'_>,
         name: &str,
         catalog: Catalog<'_>,
-        append: impl FnOnce(&[StreamAppend<'_>]) -> Result<Ack, ClientError>,
+        append: impl FnOnce(&[StreamAppend<'_>]) -> Result<(), ClientError>,
     ) -> Result<Destination, Failure> {
         let args = transfer.args;
         let creation = [StreamAppend::to(name).creating(StreamSettings::default())];

@@ -183,9 +183,9 @@ impl Input {
         // resubmitted one by one, and the servers recognize them as duplicates.
         if let Some(producer) = &mut self.producer {
             let stored_lines = producer.skip(&batch)?;
-            for line in batch.drain(..stored_lines) {
+            for (next_line, line) in (first_line + 1..).zip(batch.drain(..stored_lines)) {
                 if producer.policy() == StoredLines::Resubmit {
-                    submit(&[line], self.next_line)?;
+                    submit(&[line], next_line)?;
                 }
             }
         }

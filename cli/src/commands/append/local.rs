@@ -12,7 +12,7 @@ use super::destination::Catalog;
 use super::input::Submitted;
 use super::lines::Lines;
 use super::producer::{Producer, StoredLines, last_record_of};
-use super::tally::{Failed, Response, Stored};
+use super::tally::{DURABLE_ACK, Failed, Response, Stored};
 use super::transfer::Transfer;
 use super::{BATCH_BYTES_MAX, STREAM_LINE_BYTES_MAX, stream, warn_of_missing_stream};
 use crate::args::ack_of_directory;
@@ -21,8 +21,6 @@ use crate::exit::Failure;
 
 /// The maximum number of batches that are submitted but not yet durable.
 const TICKETS_MAX: usize = 1024;
-/// On a single node, a durable record satisfies every acknowledgement level.
-const DURABLE_ACK: Ack = Ack::All;
 
 pub(super) fn append_to_log(mut transfer: Transfer<'_>, directory: &Path) -> Result<(), Failure> {
     let config = transfer.args.limits.config();
@@ -89,9 +87,9 @@ pub(super) fn append_to_stream(
     let log = open::stream_log(directory, config)?;
 
     let input_thread_log = log.clone();
-    let append = move |parts: &[StreamAppend<'_>]| {
+    let append = move |parts: &[StreamAppend<'_>], _: Ack| {
         input_thread_log.append_all(parts).map_err(ClientError::Stream)?;
-        Ok(DURABLE_ACK)
+        Ok(None)
     };
     let close = || Ok(log.clone().close()?);
     stream::append(transfer, name, lines, append, Catalog::Log(&log), close)

@@ -20,11 +20,12 @@
 use std::collections::VecDeque;
 
 use cairnlog_replication::{
-    AppendOptions, Appended, Appender, Client, ClientError, ErrorKind, Outcome, StreamError,
+    AppendOptions, Appended, Appender, Client, ClientError, Outcome, StreamError,
 };
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot};
 
+use super::commits::Commits;
 use super::copies::CopyCheck;
 use super::input::{Submitted, reject_invalid_json};
 use super::json::{self, ParsedRecord, Requirements};
@@ -66,6 +67,7 @@ pub(super) fn append(
         name,
         options,
         copies,
+        commits: transfer.commits().expect("an append to servers checks its commits"),
         source: transfer.input.source.clone(),
         outage: transfer.outage.clone(),
         messages,
@@ -116,6 +118,8 @@ struct Batch {
     line_lengths: Vec<usize>,
     /// The number of the first line in the input, counted from 0.
     first_line: u64,
+    /// The number of the line after the batch, which may have lost invalid lines.
+    next_line: u64,
     /// For raw input: whether the lines that are not valid JSON were removed.
     is_checked: bool,
     /// For JSON input: whether the last submission has left out lines, which are not reported yet.
@@ -128,6 +132,7 @@ impl Batch {
             bytes: lines.concat(),
             line_lengths: lines.iter().map(|line| line.len()).collect(),
             first_line,
+            next_line: first_line + lines.len() as u64,
             is_checked: false,
             has_invalid_lines: false,
         }
@@ -150,7 +155,8 @@ impl Batch {
         }
         let mut lines = self.lines();
         reject_invalid_json(source, self.first_line, &mut lines);
-        *self = Batch { is_checked: true, ..Batch::new(&lines, self.first_line) };
+        let next_line = self.next_line;
+        *self = Batch { is_checked: true, next_line, ..Batch::new(&lines, self.first_line) };
     }
 }
 
@@ -160,6 +166,7 @@ struct Pipeline<'a> {
     name: &'a str,
     options: AppendOptions,
     copies: CopyCheck,
+    commits: Commits,
     appender: Appender,
     source: Source,
     outage: Outage,
@@ -268,16 +275,19 @@ impl Pipeline<'_> {
     /// submitted again.
     async fn handle_result(&mut self, result: Result<Appended, ClientError>) -> Option<Response> {
         match result {
-            Ok(Appended { lsns, ack, replicas, .. }) => {
-                self.copies.warn_if_too_few(ack, &replicas);
+            Ok(appended) => {
+                self.copies.warn_if_too_few(appended.ack, &appended.replicas);
+                let records = appended.lsns.end.since(appended.lsns.start);
+                let stored = Stored { records, lsns: None, ack: appended.ack };
                 if let Some(batch) = self.in_flight.pop_front() {
                     self.reject_invalid_lines(&batch);
+                    self.commits.add(batch.next_line, records, appended);
                 }
                 self.has_appender_stored = true;
                 self.outage.end();
-                Some(Ok(Stored { records: lsns.end.since(lsns.start), lsns: None, ack }))
+                Some(Ok(stored))
             }
-            Err(error) if self.can_resolve(&error) => {
+            Err(error) if self.can_resolve(&error).await => {
                 self.requirements.requires_json |= is_not_json(&error);
                 let error = self.replace_appender().await.err()?;
                 Some(Err(self.fail(error)))
@@ -290,7 +300,7 @@ impl Pipeline<'_> {
     }
 
     /// Whether a new appender can continue with a batch that has failed with `error`.
-    fn can_resolve(&self, error: &ClientError) -> bool {
+    async fn can_resolve(&self, error: &ClientError) -> bool {
         // PIPELINE-1.
         if self.has_failed || error.outcome() != Outcome::Final {
             return false;
@@ -300,12 +310,9 @@ impl Pipeline<'_> {
         }
         // The stream was deleted, and another log now has a stream of that name.
         let is_in_other_log = matches!(error, ClientError::Stream(StreamError::InLog { .. }));
-        // The servers have forgotten the producer, or a failover has lost lines that were
-        // acknowledged below `quorum`.
-        let needs_new_producer =
-            matches!(error.kind(), ErrorKind::UnknownProducer | ErrorKind::SequenceGap(_));
         // Requiring progress keeps the command from replacing appenders forever.
-        (is_in_other_log || needs_new_producer) && self.has_appender_stored
+        self.has_appender_stored
+            && (is_in_other_log || self.commits.allows_new_producer(error).await)
     }
 
     /// Starts a new appender, to which the batches in flight are submitted again.

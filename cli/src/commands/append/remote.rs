@@ -2,13 +2,17 @@
 //!
 //! The lines come from the user's input or, with `--buffer`, from a local log that spools them.
 
-use cairnlog_engine::RECORD_BYTES_MAX;
+use std::sync::mpsc::channel;
+
+use cairnlog_engine::{LsnRange, RECORD_BYTES_MAX};
 use cairnlog_replication::{
-    AppendOptions, Client, ClientConfig, ClientError, ErrorKind, Outcome, ReadOptions, StreamAppend,
+    Ack, AppendOptions, Appended, Client, ClientConfig, ClientError, ErrorKind, Outcome,
+    ReadOptions, StreamAppend,
 };
 use tokio::runtime::{Builder, Runtime};
 
 use super::buffer::Buffer;
+use super::commits::{CommitCheck, Commits};
 use super::copies::CopyCheck;
 use super::destination::{Catalog, Destination};
 use super::input::Submitted;
@@ -54,9 +58,14 @@ pub(super) fn append(transfer: Transfer<'_>, cluster: &Cluster) -> Result<(), Fa
             warn_of_missing_stream();
         }
         let copies = CopyCheck::new(&status);
+        let check = CommitCheck::new(runtime, cluster, transfer.args, transfer.buffer.clone());
+        let commits = check.commits();
+        let transfer = Transfer { commit_check: Some(check), ..transfer };
         match &stream {
-            Some(name) => append_to_stream(transfer, runtime, client, name, line_bytes_max, copies),
-            None => append_to_log(transfer, runtime, client, line_bytes_max, copies),
+            Some(name) => {
+                append_to_stream(transfer, runtime, client, name, line_bytes_max, copies, commits)
+            }
+            None => append_to_log(transfer, runtime, client, line_bytes_max, copies, commits),
         }
     })
 }
@@ -87,46 +96,47 @@ fn append_to_log(
     client: Client,
     line_bytes_max: usize,
     copies: CopyCheck,
+    commits: Commits,
 ) -> Result<(), Failure> {
     let ack = transfer.args.ack.unwrap_or_default();
     let mut options = AppendOptions::default().with_ack(ack);
     if let Some(id) = transfer.args.producer {
-        options = resume_producer(&mut transfer, runtime, &client, id, options)?;
+        options = resume_producer(&mut transfer, runtime, &client, id, options, &commits)?;
     }
-    let mut next_line = 0;
     if let Some(buffer) = &transfer.buffer {
         let bookmark = buffer.resume(&mut transfer.input, |bookmark| {
-            match runtime.block_on(client.next_sequence(bookmark.id(), ack)) {
+            match runtime.block_on(client.next_sequence(bookmark.id(), ack.max(Ack::Quorum))) {
                 Err(error) if error.kind() == ErrorKind::UnknownProducer => Ok(0),
                 result => Ok(result?),
             }
         })?;
-        next_line = bookmark.sent();
-        options = options.with_sequence(bookmark.id(), bookmark.number_at(next_line));
+        commits.skip_to(bookmark.sent());
+        options = options.with_sequence(bookmark.id(), bookmark.number_at(bookmark.sent()));
     }
 
     let (mut submitter, mut receiver) = runtime.block_on(client.appender(options))?.split();
     let handle = runtime.handle().clone();
-    let submit = move |lines: &[&[u8]], _: u64| {
+    let (next_line_sender, next_lines) = channel();
+    let submit = move |lines: &[&[u8]], next_line: u64| {
+        // This cannot fail, because the main thread receives until this closure is dropped.
+        let _ = next_line_sender.send(next_line);
         handle.block_on(submitter.submit(lines))?;
         Ok(Submitted::Accepted)
     };
 
     let policy = transfer.input.producer.as_ref().map_or(StoredLines::Skip, Producer::policy);
     let outage = transfer.outage.clone();
-    let buffer = transfer.buffer.clone();
     let responses = std::iter::from_fn(|| {
-        let appended = match runtime.block_on(receiver.next())? {
+        let result = runtime.block_on(receiver.next())?;
+        let next_line = next_lines.try_recv().expect("each result belongs to a submitted batch");
+        let appended = match result {
             Ok(appended) => appended,
             Err(error) => return Some(Err(classify_failure(error, policy))),
         };
         outage.end();
         copies.warn_if_too_few(appended.ack, &appended.replicas);
-        let stored = Stored::in_log(appended.lsns, appended.ack);
-        next_line += stored.records;
-        if let Some(buffer) = &buffer {
-            buffer.record_sent(next_line);
-        }
+        let stored = Stored::in_log(appended.lsns.clone(), appended.ack);
+        commits.add(next_line, stored.records, appended);
         Some(Ok(stored))
     });
     let lines = Lines::new(line_bytes_max, LOG_BATCH_BYTES_MAX);
@@ -141,6 +151,7 @@ fn resume_producer(
     client: &Client,
     id: u128,
     options: AppendOptions,
+    commits: &Commits,
 ) -> Result<AppendOptions, Failure> {
     let ack = transfer.args.ack.unwrap_or_default();
     let stored_lines = runtime.block_on(client.next_sequence(id, ack))?;
@@ -150,23 +161,25 @@ fn resume_producer(
     let last_line_options = options.with_sequence(id, stored_lines.saturating_sub(1));
     let handle = runtime.handle().clone();
     let client = client.clone();
+    let input_thread_commits = commits.clone();
     let fetch_last = Box::new(move |line: &[u8]| {
-        handle.block_on(fetch_stored_record(&client, line, last_line_options))
+        // The servers store nothing for a duplicate, and respond as they did for the original.
+        let original = handle.block_on(client.append(&[line], last_line_options)).ok()?;
+        let lsns = original.lsns.clone();
+        if policy == StoredLines::Skip {
+            input_thread_commits.add_earlier_run(original);
+        }
+        handle.block_on(fetch_record(&client, lsns))
     });
     transfer.input.producer = Some(Producer::new(id, stored_lines, policy, fetch_last));
 
     let first_sequence = if needs_lsns { 0 } else { stored_lines };
+    commits.skip_to(first_sequence);
     Ok(options.with_sequence(id, first_sequence))
 }
 
-/// Fetches the record that the servers hold under the sequence in `options`, by appending a
-/// duplicate: the servers store nothing, and respond with the LSN of the original.
-async fn fetch_stored_record(
-    client: &Client,
-    line: &[u8],
-    options: AppendOptions,
-) -> Option<Vec<u8>> {
-    let lsns = client.append(&[line], options).await.ok()?.lsns;
+/// Fetches the first record of `lsns`.
+async fn fetch_record(client: &Client, lsns: LsnRange) -> Option<Vec<u8>> {
     let range = ReadOptions::default().with_from(lsns.start).with_to(lsns.end);
     let mut reader = client.read(range.with_min_lsn(lsns.end)).await.ok()?;
     let record = reader.next_record().await.ok()??;
@@ -194,6 +207,7 @@ fn append_to_stream(
     name: &str,
     record_bytes_max: usize,
     copies: CopyCheck,
+    commits: Commits,
 ) -> Result<(), Failure> {
     let line_bytes_max = if record_bytes_max == RECORD_BYTES_MAX {
         STREAM_LINE_BYTES_MAX
@@ -207,7 +221,7 @@ fn append_to_stream(
     let close = || close(runtime, client.clone());
     if uses_pipeline(&transfer) {
         let create = |parts: &[StreamAppend<'_>]| {
-            Ok(runtime.block_on(client.append_to_streams(parts, options))?.ack)
+            runtime.block_on(client.append_to_streams(parts, options)).map(drop)
         };
         Destination::prepare(&mut transfer, name, catalog, create)?;
         return pipeline::append(transfer, runtime, client.clone(), name, lines, copies, close);
@@ -215,10 +229,16 @@ fn append_to_stream(
 
     let handle = runtime.handle().clone();
     let input_thread_client = client.clone();
-    let append = move |parts: &[StreamAppend<'_>]| {
-        let appended = handle.block_on(input_thread_client.append_to_streams(parts, options))?;
+    let append = move |parts: &[StreamAppend<'_>], ack: Ack| {
+        let send = || input_thread_client.append_to_streams(parts, options.with_ack(ack));
+        let appended = match handle.block_on(send()) {
+            Err(error) if handle.block_on(commits.allows_new_producer(&error)) => {
+                handle.block_on(send())?
+            }
+            result => result?,
+        };
         copies.warn_if_too_few(appended.ack, &appended.replicas);
-        Ok(appended.ack)
+        Ok(Some(Appended::from(appended)))
     };
     stream::append(transfer, name, lines, append, catalog, close)
 }

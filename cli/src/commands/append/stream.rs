@@ -1,16 +1,18 @@
 //! Appends lines to a stream or a topic, one batch at a time: in a directory, or to servers with
 //! `--buffer`, `--key` or `--topic`. Other appends to a stream on servers use `pipeline`.
 
-use std::sync::mpsc::channel;
+use std::sync::mpsc::{self, channel};
 
-use cairnlog_replication::{Ack, ClientError, StreamAppend, StreamError};
+use cairnlog_replication::{Ack, Appended, ClientError, StreamAppend, StreamError};
 
 use super::buffer::Bookmark;
+use super::commits::Commits;
 use super::destination::{Catalog, Destination};
 use super::input::Submitted;
 use super::json::{self, ParsedRecord, Requirements};
 use super::lines::Lines;
-use super::tally::Stored;
+use super::outage::Outage;
+use super::tally::{DURABLE_ACK, Response, Stored};
 use super::transfer::Transfer;
 use crate::args::InputFormat;
 use crate::exit::Failure;
@@ -18,13 +20,59 @@ use crate::exit::Failure;
 /// The most bytes that a record needs for its envelope and for a part of its own, without its key.
 const PART_BYTES_MAX: usize = 64;
 
-/// A function that stores an atomic append, and returns the acknowledgement level it has reached.
+/// A function that stores an atomic append at an acknowledgement level. Returns the response of the
+/// servers, or `None` for a directory.
 pub(super) trait Append:
-    Fn(&[StreamAppend<'_>]) -> Result<Ack, ClientError> + Send + 'static
+    Fn(&[StreamAppend<'_>], Ack) -> Result<Option<Appended>, ClientError> + Send + 'static
 {
 }
 
-impl<F: Fn(&[StreamAppend<'_>]) -> Result<Ack, ClientError> + Send + 'static> Append for F {}
+impl<F> Append for F where
+    F: Fn(&[StreamAppend<'_>], Ack) -> Result<Option<Appended>, ClientError> + Send + 'static
+{
+}
+
+/// Stores batches on the input thread, and passes the responses to the main thread.
+struct Sender<A> {
+    append: A,
+    ack: Ack,
+    commits: Option<Commits>,
+    outage: Outage,
+    responses: mpsc::Sender<Response>,
+}
+
+impl<A: Append> Sender<A> {
+    fn new(transfer: &Transfer<'_>, append: A) -> (Sender<A>, mpsc::IntoIter<Response>) {
+        let (responses, receiver) = channel();
+        let sender = Sender {
+            append,
+            ack: transfer.args.ack.unwrap_or_default(),
+            commits: transfer.commits(),
+            outage: transfer.outage.clone(),
+            responses,
+        };
+        (sender, receiver.into_iter())
+    }
+
+    /// Stores the `records` records of a batch that ends before `next_line`.
+    fn send(
+        &self,
+        parts: &[StreamAppend<'_>],
+        records: usize,
+        next_line: u64,
+    ) -> Result<(), ClientError> {
+        let appended = (self.append)(parts, self.ack)?;
+        let records = records as u64;
+        let ack = appended.as_ref().map_or(DURABLE_ACK, |appended| appended.ack);
+        // This cannot fail, because the main thread receives until this sender is dropped.
+        let _ = self.responses.send(Ok(Stored { records, lsns: None, ack }));
+        self.outage.end();
+        if let (Some(commits), Some(appended)) = (&self.commits, appended) {
+            commits.add(next_line, records, appended);
+        }
+        Ok(())
+    }
+}
 
 /// Appends the lines to the stream `name`, or to the topic whose partition 0 it is. `append`,
 /// `catalog` and `close` abstract over a local or remote log.
@@ -36,7 +84,9 @@ pub(super) fn append(
     catalog: Catalog<'_>,
     close: impl FnOnce() -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let destination = Destination::prepare(&mut transfer, name, catalog, &append)?;
+    let ack = transfer.args.ack.unwrap_or_default();
+    let create = |parts: &[StreamAppend<'_>]| append(parts, ack).map(drop);
+    let destination = Destination::prepare(&mut transfer, name, catalog, create)?;
     if transfer.args.input_format == InputFormat::Json {
         return append_json(transfer, destination, lines, append, close);
     }
@@ -49,11 +99,13 @@ pub(super) fn append(
     if let Some(buffer) = &buffer {
         let bookmark = buffer
             .resume(&mut transfer.input, |bookmark| fetch_stored_epoch(&append, name, bookmark))?;
+        if let Some(commits) = transfer.commits() {
+            commits.skip_to(bookmark.sent());
+        }
         producer = Some(BufferProducer { name: bookmark.producer(), bookmark });
     }
 
-    let (response_sender, responses) = channel();
-    let outage = transfer.outage.clone();
+    let (sender, responses) = Sender::new(&transfer, append);
     let name = name.to_owned();
     let submit = move |lines: &[&[u8]], next_line: u64| {
         let mut batch = StreamAppend::to(&name).records(lines);
@@ -61,28 +113,20 @@ pub(super) fn append(
             // The epoch counts the lines. Each batch starts a new epoch, so its sequence is 0.
             batch = batch.by_producer(&producer.name, producer.bookmark.number_at(next_line), 0);
         }
-        let ack = match append(&[batch]) {
-            Ok(ack) => ack,
+        match sender.send(&[batch], lines.len(), next_line) {
+            Ok(()) => Ok(Submitted::Accepted),
             Err(error @ ClientError::Stream(StreamError::NotJson { .. })) => {
-                return Ok(Submitted::NotJson(error.into()));
+                Ok(Submitted::NotJson(error.into()))
             }
             // A clone of this buffer, for example from a machine image, has fenced the producer.
             // End this pass; the next one reconciles the bookmark with the stream.
             Err(ClientError::Stream(StreamError::Fenced { .. })) if buffer.is_some() => {
-                return Ok(Submitted::Stopped);
+                Ok(Submitted::Stopped)
             }
-            Err(error) => return Err(error.into()),
-        };
-
-        // This cannot fail, because the main thread receives until this closure is dropped.
-        let _ = response_sender.send(Ok(Stored { records: lines.len() as u64, lsns: None, ack }));
-        outage.end();
-        if let Some(buffer) = &buffer {
-            buffer.record_sent(next_line);
+            Err(error) => Err(error.into()),
         }
-        Ok(Submitted::Accepted)
     };
-    transfer.run(lines, submit, responses.into_iter(), close)
+    transfer.run(lines, submit, responses, close)
 }
 
 /// Appends the records that lines of JSON describe. The limit of `lines` applies to each record.
@@ -99,9 +143,8 @@ fn append_json(
         .with_overhead_bytes(PART_BYTES_MAX);
     let mut requirements = Requirements { record_bytes_max, requires_json: false };
 
-    let (response_sender, responses) = channel();
+    let (sender, responses) = Sender::new(&transfer, append);
     let source = transfer.input.source.clone();
-    let outage = transfer.outage.clone();
     let submit = move |lines: &[&[u8]], next_line: u64| {
         // The loop runs a second time only when the stream turns out to require JSON.
         let parsed = loop {
@@ -110,15 +153,8 @@ fn append_json(
             if records.is_empty() {
                 break parsed;
             }
-            let appended = append(&destination.parts(records));
-            match appended {
-                Ok(ack) => {
-                    let stored = Stored { records: records.len() as u64, lsns: None, ack };
-                    // The main thread receives until this closure is dropped.
-                    let _ = response_sender.send(Ok(stored));
-                    outage.end();
-                    break parsed;
-                }
+            match sender.send(&destination.parts(records), records.len(), next_line) {
+                Ok(()) => break parsed,
                 Err(ClientError::Stream(StreamError::NotJson { .. }))
                     if !requirements.requires_json =>
                 {
@@ -133,7 +169,7 @@ fn append_json(
         }
         Ok(Submitted::Accepted)
     };
-    transfer.run(lines, submit, responses.into_iter(), close)
+    transfer.run(lines, submit, responses, close)
 }
 
 /// Appends plain lines with `--key` or `--topic`.
@@ -148,26 +184,19 @@ fn append_with_key(
     let overhead_bytes = PART_BYTES_MAX + key.as_ref().map_or(0, String::len);
     let line_bytes_max = lines.line_bytes_max().saturating_sub(overhead_bytes);
     let lines = lines.with_line_bytes_max(line_bytes_max).with_overhead_bytes(overhead_bytes);
-    let (response_sender, responses) = channel();
-    let outage = transfer.outage.clone();
-    let submit = move |lines: &[&[u8]], _: u64| {
+    let (sender, responses) = Sender::new(&transfer, append);
+    let submit = move |lines: &[&[u8]], next_line: u64| {
         let records: Vec<_> =
             lines.iter().map(|line| ParsedRecord::of_line(line, key.as_deref())).collect();
-        match append(&destination.parts(&records)) {
-            Ok(ack) => {
-                let stored = Stored { records: records.len() as u64, lsns: None, ack };
-                // The main thread receives until this closure is dropped.
-                let _ = response_sender.send(Ok(stored));
-                outage.end();
-                Ok(Submitted::Accepted)
-            }
+        match sender.send(&destination.parts(&records), records.len(), next_line) {
+            Ok(()) => Ok(Submitted::Accepted),
             Err(error @ ClientError::Stream(StreamError::NotJson { .. })) => {
                 Ok(Submitted::NotJson(error.into()))
             }
             Err(error) => Err(error.into()),
         }
     };
-    transfer.run(lines, submit, responses.into_iter(), close)
+    transfer.run(lines, submit, responses, close)
 }
 
 /// The producer that makes the appends from a buffer idempotent. Its epoch counts the lines.
@@ -176,14 +205,21 @@ struct BufferProducer {
     bookmark: Bookmark,
 }
 
-/// Returns the stream's current epoch for the bookmark's producer. The probe is an empty append
+/// Returns the stream's committed epoch for the bookmark's producer. The probe is an empty append
 /// with epoch 0: a stream with a higher epoch refuses it, and reports that epoch.
 fn fetch_stored_epoch(
     append: &impl Append,
     stream: &str,
     bookmark: &Bookmark,
 ) -> Result<u64, Failure> {
-    match append(&[StreamAppend::to(stream).by_producer(&bookmark.producer(), 0, 0)]) {
+    // A refusal does not report its level, and a degraded leader refuses without a quorum. So first
+    // an append without effect shows that the lines of earlier passes are committed.
+    let barrier = append(&[StreamAppend::to(stream)], Ack::Quorum)?;
+    if barrier.is_some_and(|barrier| barrier.ack < Ack::Quorum) {
+        let text = "the cluster is degraded, and has not committed the lines that were sent before";
+        return Err(Failure { is_temporary: true, ..Failure::no(text) });
+    }
+    match append(&[StreamAppend::to(stream).by_producer(&bookmark.producer(), 0, 0)], Ack::Quorum) {
         Ok(_) => Ok(0),
         Err(ClientError::Stream(StreamError::Fenced { epoch, .. })) => Ok(epoch),
         Err(error) => Err(error.into()),

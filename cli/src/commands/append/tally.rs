@@ -5,9 +5,14 @@ use std::sync::Arc;
 use cairnlog_engine::LsnRange;
 use cairnlog_replication::Ack;
 
+use super::commits::Missing;
 use super::lsn_printer::Publisher;
 use crate::exit::Failure;
 use crate::output::print_message;
+
+/// In a directory, a durable record satisfies every acknowledgement level.
+pub(super) const DURABLE_ACK: Ack = Ack::All;
+const UNKNOWN_NOTE: &str = "it is unknown whether more lines were stored";
 
 /// The outcome of one append.
 pub(super) type Response = Result<Stored, Failed>;
@@ -85,6 +90,25 @@ impl Tally {
         self.first_failure.is_some()
     }
 
+    /// Like [`Tally::result`], if acknowledged lines are lost, or may still be lost.
+    pub(super) fn result_without(self, missing: Missing, other: Result<(), Failure>) -> Failure {
+        let acknowledged = self.acknowledged + self.degraded + self.stored_after_failure;
+        let stored = acknowledged.saturating_sub(missing.records());
+        let mut failure = Failure::no(missing.to_string());
+        match missing {
+            // Appends fail because of the loss, and none is stored after it.
+            Missing::Lost { loss, .. } if loss.is_exact => {
+                return failure.with_note(&format!("lines stored: {stored}"));
+            }
+            Missing::Lost { .. } => {}
+            Missing::Unconfirmed { .. } => match self.first_failure.or(other.err()) {
+                Some(first) => failure = first.with_note(&missing.to_string()),
+                None => failure.is_temporary = true,
+            },
+        }
+        failure.with_note(&format!("lines stored: {stored}")).with_note(UNKNOWN_NOTE)
+    }
+
     /// Returns the result of the command. `other_result` is the result of reading the input and
     /// closing the log; a failed append takes precedence over it.
     pub(super) fn result(self, other_result: Result<(), Failure>) -> Result<(), Failure> {
@@ -111,7 +135,7 @@ impl Tally {
             ));
         }
         if self.has_unknown_outcome {
-            failure = failure.with_note("it is unknown whether more lines were stored");
+            failure = failure.with_note(UNKNOWN_NOTE);
         }
         Err(failure)
     }

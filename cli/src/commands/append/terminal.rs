@@ -52,7 +52,8 @@ impl State {
     fn add(&mut self, stored: &Stored) {
         self.records += stored.records;
         if let Some(lsns) = &stored.lsns {
-            let start = self.lsns.as_ref().map_or(lsns.start, |earlier| earlier.start);
+            let start =
+                self.lsns.as_ref().map_or(lsns.start, |earlier| earlier.start.min(lsns.start));
             self.lsns = Some(start..lsns.end);
         }
     }
@@ -106,6 +107,12 @@ impl Terminal {
     /// Adds stored records to the summary.
     pub(super) fn add(&self, stored: &Stored) {
         self.state.lock().add(stored);
+    }
+
+    /// Removes records from the summary that the servers have lost.
+    pub(super) fn remove(&self, records: u64) {
+        let mut state = self.state.lock();
+        state.records = state.records.saturating_sub(records);
     }
 
     /// Shows how to end the input if a person types it, and starts to handle signals.

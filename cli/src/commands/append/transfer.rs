@@ -11,6 +11,7 @@ use std::thread::{self, JoinHandle};
 use parking_lot::Mutex;
 
 use super::buffer::Buffer;
+use super::commits::{CommitCheck, Commits, Missing};
 use super::input::{Input, Submitted};
 use super::lines::Lines;
 use super::lsn_printer::Publisher;
@@ -19,6 +20,7 @@ use super::tally::{Response, Tally};
 use super::terminal::Terminal;
 use crate::args::AppendArgs;
 use crate::exit::{Context, Failure};
+use crate::output::print_message;
 
 /// A function that submits a batch of lines. Its second argument is the number of the line after
 /// the batch, counted from 0.
@@ -39,45 +41,34 @@ pub(super) struct Transfer<'a> {
     pub(super) publisher: Option<Arc<Publisher>>,
     /// The buffer that `input` reads. `None` if `input` reads the user's file or pipe.
     pub(super) buffer: Option<Buffer>,
+    /// `None` for a directory, where an acknowledged record is final.
+    pub(super) commit_check: Option<CommitCheck<'a>>,
 }
 
 impl Transfer<'_> {
+    /// Where to report the acknowledgements of servers.
+    pub(super) fn commits(&self) -> Option<Commits> {
+        self.commit_check.as_ref().map(CommitCheck::commits)
+    }
+
     /// Stores all lines. `responses` yields the outcome of each batch that `submit` has accepted.
     /// It ends when `submit` has been dropped and no append is in flight. `close` is called if no
     /// append has failed.
     pub(super) fn run(
         self,
         lines: Lines,
-        mut submit: impl Submit,
+        submit: impl Submit,
         responses: impl Iterator<Item = Response>,
         close: impl FnOnce() -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let Transfer { args, input, terminal, publisher, buffer, .. } = self;
-        let reads_buffer = buffer.is_some();
-        let is_stream = args.stream.is_some();
-        let gate = Gate::new(move |lines: &[&[u8]], next_line: u64| {
-            if !lines.is_empty() {
-                return submit(lines, next_line);
-            }
-            // An empty batch means that the lines before `next_line` were skipped.
-            match &buffer {
-                None => Ok(Submitted::Accepted),
-                // A stream allows gaps, so the skipped lines simply count as sent.
-                Some(buffer) if is_stream => {
-                    buffer.record_sent(next_line);
-                    Ok(Submitted::Accepted)
-                }
-                // In a plain log, a producer's sequence numbers must have no gaps. So this pass
-                // ends, and the next one uses a new producer.
-                Some(buffer) => {
-                    buffer.record_skipped(next_line);
-                    Ok(Submitted::Stopped)
-                }
-            }
-        });
+        let gate = Gate::new(self.with_skipped_lines(submit));
+        let Transfer { args, input, terminal, publisher, buffer, mut commit_check, .. } = self;
         // With a buffer, signals stop the thread that fills the buffer instead of this one.
-        if !reads_buffer {
+        if buffer.is_none() {
             terminal.handle_signals(&input.source, args.timeout(), gate.closer())?;
+        }
+        if let Some(check) = &mut commit_check {
+            check.start(gate.closer());
         }
         let input_thread = InputThread::start(input, lines, gate.clone())?;
 
@@ -96,14 +87,51 @@ impl Transfer<'_> {
                 }
             }
         }
-        // Do not join the input thread after a failure: it may be blocked on the input.
-        if tally.has_failed() {
-            return tally.result(Ok(()));
-        }
 
-        let input_result = input_thread.join(terminal);
-        // If both fail, the error of the log is reported: the log may be poisoned.
-        tally.result(close().and(input_result))
+        // Do not join the input thread after a failure: it may be blocked on the input.
+        let other_result = if tally.has_failed() {
+            Ok(())
+        } else if commit_check.as_ref().is_some_and(CommitCheck::has_stopped_input) {
+            Err(Failure { is_temporary: true, ..Failure::no("the rest of the input is not sent") })
+        } else {
+            let input_result = input_thread.join(terminal);
+            // If both fail, the error of the log is reported: the log may be poisoned.
+            close().and(input_result)
+        };
+        match (commit_check.and_then(CommitCheck::finish), buffer) {
+            (None, _) => tally.result(other_result),
+            (Some(missing @ Missing::Lost { .. }), Some(buffer)) => {
+                print_message(&missing);
+                terminal.remove(missing.records());
+                buffer.require_another_pass();
+                Ok(())
+            }
+            (Some(missing), _) => Err(tally.result_without(missing, other_result)),
+        }
+    }
+
+    /// Extends `submit` to empty batches, which say that the lines before `next_line` were skipped.
+    fn with_skipped_lines<S: Submit>(&self, mut submit: S) -> impl Submit + use<S> {
+        let buffer = self.buffer.clone();
+        let commits = self.commits();
+        let is_stream = self.args.stream.is_some();
+        move |lines: &[&[u8]], next_line: u64| {
+            if !lines.is_empty() {
+                return submit(lines, next_line);
+            }
+            let (Some(buffer), Some(commits)) = (&buffer, &commits) else {
+                return Ok(Submitted::Accepted);
+            };
+            if is_stream {
+                // A stream allows gaps, so the skipped lines simply count as sent.
+                commits.skip_to(next_line);
+                return Ok(Submitted::Accepted);
+            }
+            // In a plain log, a producer's sequence numbers must have no gaps. So this pass ends,
+            // and the next one uses a new producer.
+            buffer.record_skipped(next_line);
+            Ok(Submitted::Stopped)
+        }
     }
 }
 
