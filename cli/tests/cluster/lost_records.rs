@@ -168,6 +168,13 @@ fn check_commands(cluster: &Cluster<Loopback>, writers: Vec<Writer>) {
     assert_eq!(stored(cluster, "named"), "123");
 }
 
+/// The run counts the lost line as stored when it starts, and has no line to send.
+fn check_rerun(writer: Writer) {
+    let output = writer.end();
+    assert_code(&output, 1);
+    assert!(said(&output).contains("has lost some or all of lines 1 to 2"), "{output:?}");
+}
+
 fn check_buffers(cluster: &Cluster<Loopback>, writers: Vec<Writer>) {
     for mut writer in writers {
         let name = writer.name;
@@ -401,6 +408,9 @@ fn the_table_of_lost_records_holds() {
     cluster.kill(2);
     cluster.kill(3);
     commands.store(&cluster, 2, "durable");
+    // This run has only lines that the first one has sent.
+    let mut rerun = Writer::start(&cluster, "named", &["--ack", "local", "--producer", "named"]);
+    rerun.write(1);
     assert_eq!(runtime.block_on(program.append("rust-2")), []);
     let lost_offset = header(&post(&cluster, 1, 1, "local"), "stream-next-offset").to_owned();
     assert_eq!(post(&cluster, 1, 2, "buffered").status, 200);
@@ -417,7 +427,10 @@ fn the_table_of_lost_records_holds() {
     let lost_lsn = fail_over(&mut cluster);
     add_job(&cluster, 2, "new", "quorum");
 
-    rows.check("`cairnlog append`", || check_commands(&cluster, commands.without_buffer));
+    rows.check("`cairnlog append`", || {
+        check_rerun(rerun);
+        check_commands(&cluster, commands.without_buffer);
+    });
     rows.check("`cairnlog append --buffer`", || check_buffers(&cluster, commands.with_buffer));
     rows.check("a Rust writer", || runtime.block_on(program.check_writers()));
     rows.check("an HTTP writer with `Producer-Id`", || check_http_writer(&cluster));

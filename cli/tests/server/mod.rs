@@ -193,7 +193,9 @@ fn signals_end_the_server_cleanly() {
         let node = Node::start(&mut in_front(&command));
         assert_eq!(hear(), "READY=1");
         // Records in memory become durable when the server ends.
-        text(feed(node.client("append").args(["--ack", "buffered"]), b"one\ntwo\n"));
+        let mut append = Running::start(&mut node.client("append --ack buffered --print-lsn"));
+        append.write("one\ntwo\n");
+        assert_eq!([append.read_line(), append.read_line()], ["1\n", "2\n"]);
         // `timeout` signals the process and its process group: two signals at the same time count
         // as one.
         (0..2).for_each(|_| node.signal(signal));

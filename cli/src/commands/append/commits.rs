@@ -32,8 +32,9 @@ use crate::output::print_message;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time between two looks at the leader during the last wait.
 const STATUS_INTERVAL: Duration = Duration::from_millis(250);
-/// With automatic failover, a leader without a majority steps down sooner than this.
-const LONE_LEADER_AFTER: Duration = Duration::from_secs(3);
+/// With automatic failover, a leader without a majority steps down after 20 heartbeats: by default
+/// within a second. The status does not tell the kind of failover.
+const LONE_LEADER_AFTER: Duration = Duration::from_secs(10);
 
 /// Acknowledged lines that the command must not count as stored.
 pub(super) enum Missing {
@@ -93,12 +94,19 @@ impl fmt::Display for Missing {
     }
 }
 
+/// What the servers are asked about.
+#[derive(Clone)]
+enum Sent {
+    Append(Appended),
+    EarlierRun { producer_id: u128, next_sequence: u64 },
+}
+
 /// Takes the acknowledgements of the servers. Clones share their state.
 #[derive(Clone)]
 pub(super) struct Commits(Arc<Shared>);
 
 struct Shared {
-    uncommitted: Mutex<Uncommitted<Appended>>,
+    uncommitted: Mutex<Uncommitted<Sent>>,
     buffer: Option<Buffer>,
     config: ClientConfig,
     /// Connects when it is first needed. The client that appends would report a slow commit as an
@@ -114,16 +122,15 @@ impl Commits {
             if appended.ack >= Ack::Quorum && uncommitted.batches().is_empty() {
                 uncommitted.skip_to(next_line);
             } else {
-                uncommitted.add(next_line, records, appended.epoch, appended);
+                uncommitted.add(next_line, records, appended.epoch, Sent::Append(appended));
             }
         });
     }
 
-    /// Adds the lines that `--producer` skips. `last` is the append of the last one.
-    pub(super) fn add_earlier_run(&self, last: Appended) {
-        if last.ack < Ack::Quorum {
-            self.change(|uncommitted| uncommitted.add_earlier_run(last.epoch, last));
-        }
+    /// Adds the lines before `next_line`, which an earlier run with this `--producer` has sent.
+    pub(super) fn add_earlier_run(&self, producer_id: u128, next_line: u64) {
+        let sent = Sent::EarlierRun { producer_id, next_sequence: next_line };
+        self.change(|uncommitted| uncommitted.add_earlier_run(next_line, sent));
     }
 
     /// Passes the lines before `next_line`, which this run does not send.
@@ -131,7 +138,7 @@ impl Commits {
         self.change(|uncommitted| uncommitted.skip_to(next_line));
     }
 
-    fn change(&self, change: impl FnOnce(&mut Uncommitted<Appended>)) {
+    fn change(&self, change: impl FnOnce(&mut Uncommitted<Sent>)) {
         let mut uncommitted = self.0.uncommitted.lock();
         change(&mut uncommitted);
         if let Some(buffer) = &self.0.buffer {
@@ -139,19 +146,11 @@ impl Commits {
         }
     }
 
-    /// Whether `error` refuses only the producer, and no uncommitted line is lost.
+    /// Whether the servers have only forgotten the producer: no uncommitted line is lost.
     pub(super) async fn allows_new_producer(&self, error: &ClientError) -> bool {
-        let is_gap = matches!(error.kind(), ErrorKind::SequenceGap(_));
-        let is_refused = error.outcome() == Outcome::Final
-            && (is_gap || error.kind() == ErrorKind::UnknownProducer);
-        let is_allowed = is_refused && matches!(self.find_loss(Ack::Local).await, Ok(None));
-        if is_allowed && is_gap {
-            print_message(
-                "warning: a restore, a rollback or a forced promotion has removed committed lines \
-                 of this command",
-            );
-        }
-        is_allowed
+        error.outcome() == Outcome::Final
+            && error.kind() == ErrorKind::UnknownProducer
+            && matches!(self.find_loss(Ack::Local).await, Ok(None))
     }
 
     async fn client(&self) -> Result<&Client, ClientError> {
@@ -164,9 +163,23 @@ impl Commits {
         if checked.batches().is_empty() {
             return Ok(None);
         }
-        let appends: Vec<_> =
-            checked.batches().iter().map(|batch| batch.appended.clone()).collect();
-        let lost = self.client().await?.lost_appends(&appends, ack).await?;
+        let client = self.client().await?;
+        let mut lost = Vec::new();
+        let mut appends = Vec::new();
+        for (index, batch) in checked.batches().iter().enumerate() {
+            match &batch.appended {
+                Sent::Append(appended) => appends.push(appended.clone()),
+                Sent::EarlierRun { producer_id, next_sequence } => {
+                    if client.next_sequence(*producer_id, ack).await? < *next_sequence {
+                        lost.push(index);
+                    }
+                }
+            }
+        }
+        // An earlier run precedes all appends.
+        let first_append = checked.batches().len() - appends.len();
+        let lost_appends = client.lost_appends(&appends, ack).await?;
+        lost.extend(lost_appends.into_iter().map(|index| first_append + index));
         if ack >= Ack::Quorum {
             self.change(|uncommitted| uncommitted.remove_committed(&checked, &lost));
         }
@@ -187,8 +200,10 @@ impl Commits {
     /// Returns `false` when its commits have not come closer to the last batch for the time limit.
     async fn watch_leader(&self, accepts_lone_leader: bool) -> bool {
         let time_limit = self.0.config.deadline;
-        let last_batch = self.0.uncommitted.lock().batches().back().cloned();
-        let end_lsn = last_batch.map(|batch| batch.appended.lsns.end.get());
+        let end_lsn = match self.0.uncommitted.lock().batches().back().map(|last| &last.appended) {
+            Some(Sent::Append(last)) => Some(last.lsns.end.get()),
+            _ => None,
+        };
         let mut deadline = Instant::now() + time_limit;
         let mut commit_lsn = None;
         let mut alone_since = None;
@@ -262,11 +277,11 @@ fn lacks_majority(leader: &ParsedStatus) -> bool {
     2 * (1 + connected.count()) <= members.len()
 }
 
-/// Whether a leader acknowledges every append from its own disk. A leader is also degraded while it
-/// commits with some of its nodes, and awaits others.
+/// Whether a leader acknowledges every append from its own disk, because it has no other way. A
+/// leader is also degraded while its followers lag, or while it awaits further members.
 fn acknowledges_alone(leader: &ParsedStatus) -> bool {
     let is_only_member = leader.members.as_ref().is_some_and(|members| members.len() == 1);
-    leader.degraded == Some(true) && (leader.awaited.is_empty() || is_only_member)
+    leader.degraded == Some(true) && (is_only_member || lacks_majority(leader))
 }
 
 /// The main thread's side of [`Commits`].

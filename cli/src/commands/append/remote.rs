@@ -4,7 +4,7 @@
 
 use std::sync::mpsc::channel;
 
-use cairnlog_engine::{LsnRange, RECORD_BYTES_MAX};
+use cairnlog_engine::RECORD_BYTES_MAX;
 use cairnlog_replication::{
     Ack, AppendOptions, Appended, Client, ClientConfig, ClientError, ErrorKind, Outcome,
     ReadOptions, StreamAppend,
@@ -161,25 +161,28 @@ fn resume_producer(
     let last_line_options = options.with_sequence(id, stored_lines.saturating_sub(1));
     let handle = runtime.handle().clone();
     let client = client.clone();
-    let input_thread_commits = commits.clone();
     let fetch_last = Box::new(move |line: &[u8]| {
-        // The servers store nothing for a duplicate, and respond as they did for the original.
-        let original = handle.block_on(client.append(&[line], last_line_options)).ok()?;
-        let lsns = original.lsns.clone();
-        if policy == StoredLines::Skip {
-            input_thread_commits.add_earlier_run(original);
-        }
-        handle.block_on(fetch_record(&client, lsns))
+        handle.block_on(fetch_stored_record(&client, line, last_line_options))
     });
     transfer.input.producer = Some(Producer::new(id, stored_lines, policy, fetch_last));
 
     let first_sequence = if needs_lsns { 0 } else { stored_lines };
-    commits.skip_to(first_sequence);
+    if ack < Ack::Quorum && first_sequence > 0 {
+        commits.add_earlier_run(id, first_sequence);
+    } else {
+        commits.skip_to(first_sequence);
+    }
     Ok(options.with_sequence(id, first_sequence))
 }
 
-/// Fetches the first record of `lsns`.
-async fn fetch_record(client: &Client, lsns: LsnRange) -> Option<Vec<u8>> {
+/// Fetches the record that the servers hold under the sequence in `options`, by appending a
+/// duplicate: the servers store nothing, and respond with the LSN of the original.
+async fn fetch_stored_record(
+    client: &Client,
+    line: &[u8],
+    options: AppendOptions,
+) -> Option<Vec<u8>> {
+    let lsns = client.append(&[line], options).await.ok()?.lsns;
     let range = ReadOptions::default().with_from(lsns.start).with_to(lsns.end);
     let mut reader = client.read(range.with_min_lsn(lsns.end)).await.ok()?;
     let record = reader.next_record().await.ok()??;

@@ -17,7 +17,7 @@ use cairnlog_engine::Epoch;
 /// About 10 MiB of memory.
 const BATCHES_MAX: usize = if cfg!(test) { 4 } else { 1 << 16 };
 
-/// Acknowledged lines. `A` is the response to their append.
+/// Acknowledged lines. `A` identifies their append.
 #[derive(Clone, Debug)]
 pub(super) struct Batch<A> {
     /// Includes the lines that were skipped.
@@ -78,10 +78,12 @@ impl<A> Uncommitted<A> {
         }
     }
 
-    /// Adds the lines that were skipped so far, because an earlier run has sent them.
-    pub(super) fn add_earlier_run(&mut self, epoch: Epoch, appended: A) {
-        let lines = 0..self.first_line();
-        self.batches.push_front(Batch { lines, records: 0, is_merged: true, epoch, appended });
+    /// Adds the lines up to `next_line`, which an earlier run has sent. Call it first.
+    pub(super) fn add_earlier_run(&mut self, next_line: u64, appended: A) {
+        self.next_line = next_line;
+        let lines = 0..next_line;
+        let epoch = Epoch::NONE;
+        self.batches.push_back(Batch { lines, records: 0, is_merged: true, epoch, appended });
     }
 
     /// Passes the lines up to `next_line`, which need no commit of their own.
