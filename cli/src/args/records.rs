@@ -323,7 +323,8 @@ pub(crate) struct WorkArgs {
     #[arg(long, value_name = "SECONDS", default_value = "3600",
           value_parser = seconds(1..=u64::MAX / 1000))]
     pub(crate) timeout: u64,
-    /// Exit when there is no work left. Fail if no server is available for 30 s.
+    /// Exit when there is no work left. Exit with 1 if untried records wait behind failed ones.
+    /// Fail if no server is available for 30 s.
     #[arg(long)]
     pub(crate) once: bool,
     /// Format in which the command receives the records. `json` includes the offset as `sequence`.

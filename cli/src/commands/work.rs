@@ -8,6 +8,8 @@
 //! - `supervisor` is the command's parent process.
 //! - `command_handle` lets the worker start, watch and terminate the command.
 //! - `descendants` finds the processes that have left the command's process group.
+//! - `surroundings` tells a closed or full output from a failure of the records.
+//! - `once` decides how `--once` ends.
 //! - `results` stores the outcome of a run, and `stop` tracks the signals to the worker.
 //!
 //! Invariants, with their tests in tests/work/
@@ -18,12 +20,15 @@
 //!             run. Test: `a_command_dies_with_its_worker`.
 //!  WORKCMD-3. A record goes to `--failed` only after a run with just that record has failed.
 //!             Test: `only_the_bad_record_is_a_dead_letter`.
+//!  WORKCMD-4. A closed or full output stops the worker, and counts as no attempt.
+//!             Test: `a_broken_output_is_not_charged_to_the_records`.
 //!
 //! Bounds: memory holds two copies of one claim's records, and one run's output.
 
 mod command_handle;
 mod descendants;
 mod input;
+mod once;
 mod output;
 mod processing;
 mod results;
@@ -31,16 +36,18 @@ mod run;
 mod signal_watch;
 mod stop;
 pub(crate) mod supervisor;
+mod surroundings;
 
 use std::time::Duration;
 
-use cairnlog_replication::{ClaimOptions, ClientError};
+use cairnlog_replication::{ClaimOptions, ClientError, ErrorKind};
 use tokio::time::sleep;
 
 use super::connecting;
 use super::connecting::outage::{OutageMessages, OutageReporter};
 use crate::args::WorkArgs;
 use crate::exit::Failure;
+use once::Leftovers;
 use processing::{CLAIM_SECONDS, Worker};
 use stop::{StopLevel, StopListener};
 
@@ -105,6 +112,7 @@ async fn claim_until_stopped(worker: &Worker<'_>, outage: &OutageReporter) -> Re
     };
     let wait = if args.once { Duration::ZERO } else { CLAIM_WAIT };
     let options = options.with_limit(args.count).with_seconds(CLAIM_SECONDS).with_wait(wait);
+    let mut leftovers = Leftovers::default();
     loop {
         let claimed = tokio::select! {
             biased;
@@ -114,16 +122,30 @@ async fn claim_until_stopped(worker: &Worker<'_>, outage: &OutageReporter) -> Re
         match claimed {
             Ok(Some((claim, records))) => {
                 outage.end();
-                worker.process(&claim, &records).await?;
+                let failed = worker.process(&claim, &records).await?;
+                if let Some(failed) = failed.filter(|_| args.once) {
+                    leftovers.note_failure(&claim, failed);
+                }
                 // The requests made during processing may have recorded a new outage.
                 outage.end();
             }
-            Ok(None) if args.once => return Ok(()),
-            Ok(None) => outage.end(),
+            Ok(None) if !args.once => {
+                outage.end();
+                // An idle worker must also let its pipeline end.
+                surroundings::check_before_run(args)?;
+            }
+            Ok(None) if leftovers.may_have_lost_claim() => sleep(RETRY_PAUSE).await,
+            Ok(None) => return leftovers.check(worker).await,
+            Err(error) if args.once && error.kind() == ErrorKind::TimedOut => {
+                return Err(error.into());
+            }
             // The response was lost. If it contained a claim, that claim expires and its records
             // are redelivered. Even `--once` retries, because it has not learned whether there is
             // work.
-            Err(ClientError::Unknown(_)) => sleep(RETRY_PAUSE).await,
+            Err(ClientError::Unknown(_)) => {
+                leftovers.note_lost_response();
+                sleep(RETRY_PAUSE).await;
+            }
             Err(error @ ClientError::Retryable(_)) if !args.once => {
                 outage.record_error(&error);
                 sleep(RETRY_PAUSE).await;

@@ -1,6 +1,7 @@
 //! `cairnlog work` and its command: what counts as processed, and who ends whom.
 
 use std::fs::{self, File};
+use std::io::Read;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
@@ -10,8 +11,10 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use serde_json::{Value, json};
 
 use super::{Worker, bodies, get, order, post};
+use crate::common::http::exchange;
+use crate::common::mounted::Mounted;
 use crate::common::serving::{Node, eventually, serve};
-use crate::common::{Scratch, answer, assert_code, bare, needs};
+use crate::common::{Scratch, answer, assert_code, bare, needs, without_variables};
 
 /// A server, and a directory in which commands leave files.
 struct Shop {
@@ -338,6 +341,74 @@ fn only_the_bad_record_is_a_dead_letter() {
     }]);
     let origins: Value = origins.iter().map(|text| text.parse::<Value>().unwrap()).collect();
     assert_eq!(origins, expected);
+}
+
+/// One failure would make a dead letter.
+const STRICT: [&str; 6] = ["--failed", "aside", "--attempts", "1", "--count", "1"];
+
+/// Runs a worker that must stop, and leave both records of order 1 untried.
+fn assert_stops_without_an_attempt(shop: &Shop, work: &mut Command, cause: &str) {
+    let output = work.output().unwrap();
+    assert_code(&output, 2);
+    assert!(said(&output).contains(cause), "{output:?}");
+    assert_eq!((shop.waiting(1), shop.read("aside").len()), (2, 0));
+    let (_, work) = post(&shop.node, "claim", &json!({"consumer": "mailer", "prefix": "orders/"}));
+    assert_eq!((bodies(&work).len(), &work["attempt"]), (2, &json!(1)), "{cause}");
+    assert_eq!(post(&shop.node, "claim", &json!({"renew": work["commit"], "seconds": 0})).0, 200);
+}
+
+/// WORKCMD-4.
+#[test]
+fn a_broken_output_is_not_charged_to_the_records() {
+    let shop = Shop::open();
+    order(&shop.node, 1, &["a", "b"]);
+    let (reader, closed) = std::io::pipe().unwrap();
+    drop(reader);
+    assert_stops_without_an_attempt(&shop, shop.work(&STRICT, "cat").stdout(closed), "is closed");
+
+    // This pipe is closed during the run.
+    let (mut reader, writer) = std::io::pipe().unwrap();
+    let head = std::thread::spawn(move || reader.read_exact(&mut [0]));
+    assert_stops_without_an_attempt(&shop, shop.work(&STRICT, "yes").stdout(writer), "is closed");
+    head.join().unwrap().unwrap();
+
+    let full = File::options().write(true).open("/dev/full").unwrap();
+    assert_stops_without_an_attempt(&shop, shop.work(&STRICT, "cat").stdout(full), "No space");
+
+    let work = shop.work(&STRICT, "yes");
+    let mut limited = without_variables("sh");
+    limited.args(["-c", "ulimit -c 0; ulimit -f 8; exec \"$@\"", "sh"]).arg(work.get_program());
+    limited.args(work.get_args()).stdout(File::create(shop.file("output")).unwrap());
+    assert_stops_without_an_attempt(&shop, &mut limited, "size limit");
+
+    let closes = "Stream-Closed: true\r\n";
+    assert_eq!(exchange(&shop.node.http, "PUT /v1/stream/mails", closes, "").unwrap().status, 201);
+    let mut work = shop.work(&[&STRICT[..], &["--results", "mails"]].concat(), "cat");
+    assert_stops_without_an_attempt(&shop, &mut work, "--results");
+}
+
+/// WORKCMD-4.
+#[test]
+#[ignore = "needs root"]
+fn a_full_disk_is_not_charged_to_the_records() {
+    let shop = Shop::open();
+    order(&shop.node, 1, &["a", "b"]);
+    let disk = Mounted::in_memory(shop.scratch.path(), 2 << 20);
+    let file = File::create(disk.folder().join("output")).unwrap();
+    assert_stops_without_an_attempt(&shop, shop.work(&STRICT, "yes").stdout(file), "disk is full");
+}
+
+#[test]
+fn once_fails_while_untried_records_wait() {
+    let shop = Shop::open();
+    order(&shop.node, 1, &["bad", "b", "c"]);
+    order(&shop.node, 2, &["d"]);
+    let output = shop.work(&["--once", "--count", "1"], "grep -v bad").output().unwrap();
+    assert_code(&output, 1);
+    assert!(said(&output).contains("2 records were not tried"), "{output:?}");
+    assert_eq!([1, 2].map(|number| shop.waiting(number)), [3, 0]);
+    shop.work_once(&[], "cat");
+    assert_eq!(shop.waiting(1), 0, "the next worker gets the records at once");
 }
 
 #[test]

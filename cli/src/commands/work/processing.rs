@@ -6,16 +6,19 @@
 
 use std::time::Duration;
 
-use cairnlog_replication::{Claim, Client, ClientError, Outcome, StreamError, StreamRecord};
+use cairnlog_replication::{
+    Claim, Client, ClientError, ErrorKind, Outcome, StreamError, StreamRecord,
+};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::input::{has_several_lines, records_for_next_run};
 use super::output::lines;
 use super::results::{self, DeadLetter};
 use super::run::{Run, Verdict};
 use super::stop::{StopLevel, StopListener};
+use super::surroundings;
 use crate::args::WorkArgs;
 use crate::exit::Failure;
 use crate::output::print_message;
@@ -34,12 +37,23 @@ pub(super) struct Worker<'a> {
     pub(super) stop: &'a StopListener,
 }
 
+/// A run that has failed, and whose records wait for their next attempt.
+pub(super) struct FailedAttempt {
+    /// The offset after its records.
+    pub(super) end_offset: u64,
+    /// When they are redelivered.
+    pub(super) retry_at: Instant,
+}
+
 /// Why processing stopped before the end of a claim.
 enum Halt {
     /// The attempt failed, for this reason. The records are redelivered after a backoff.
     Failed(String),
     /// The worker is stopping. The records are released immediately.
     Stopped,
+    /// The commit was refused for this reason, which has nothing to do with the records. They are
+    /// released immediately.
+    Refused(String),
     /// The claim was lost, or the outcome of its commit is unknown. The reason has been printed.
     Abandoned,
     /// The worker cannot continue. The records are released immediately.
@@ -53,7 +67,7 @@ impl Worker<'_> {
         &self,
         claim: &Claim,
         records: &[StreamRecord],
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<FailedAttempt>, Failure> {
         if let Some(missing) = claim.missing() {
             print_message(format_args!(
                 "records {} to {} of {:?} were deleted before this consumer could process them",
@@ -80,7 +94,7 @@ impl Worker<'_> {
             part.attempt = 1;
             part.has_failed_alone = false;
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Runs the command on `records`, which are the records of `part`, or dead-letters the record.
@@ -128,6 +142,7 @@ impl Worker<'_> {
         renewal: &Renewal,
     ) -> Result<(), Halt> {
         let Claim { stream, first, .. } = part;
+        surroundings::check_before_run(self.args).map_err(Halt::Fatal)?;
         if let Some(results) = &self.args.results {
             tokio::select! {
                 checked = results::check_same_log(self.client, part, results) => {
@@ -158,7 +173,10 @@ impl Worker<'_> {
                 )
                 .await
             }
-            Verdict::Failed(reason) => Err(Halt::Failed(reason)),
+            Verdict::Failed(reason) => {
+                surroundings::check_after_failed_run(self.args).map_err(Halt::Fatal)?;
+                Err(Halt::Failed(reason))
+            }
             Verdict::Interrupted => Err(Halt::Stopped),
             Verdict::ClaimLost => {
                 print_message(format_args!(
@@ -208,6 +226,22 @@ impl Worker<'_> {
                 ));
                 Err(Halt::Abandoned)
             }
+            // A failover has lost earlier commits, which a degraded leader had acknowledged.
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::SequenceGap(_) | ErrorKind::UnknownProducer
+                ) =>
+            {
+                Err(Halt::Refused(error.to_string()))
+            }
+            // The servers respond, so the records can be released.
+            Err(error)
+                if error.kind() == ErrorKind::Storage
+                    && (self.args.once || error.outcome() == Outcome::Final) =>
+            {
+                Err(Halt::Fatal(error.into()))
+            }
             Err(error) if error.outcome() == Outcome::Final => Err(halt_for_rejection(error)),
             Err(error) if self.args.once => Err(Halt::Unreachable(error.into())),
             Err(error) => {
@@ -226,11 +260,13 @@ impl Worker<'_> {
         claim: &Claim,
         part: &Claim,
         halt: Halt,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<FailedAttempt>, Failure> {
+        let has_failed = matches!(halt, Halt::Failed(_));
         let (pause, reason) = match halt {
             Halt::Failed(reason) => (backoff_seconds(part.attempt), reason),
             Halt::Stopped => (0, "the worker is stopping".to_owned()),
-            Halt::Abandoned => return Ok(()),
+            Halt::Refused(reason) => (0, reason),
+            Halt::Abandoned => return Ok(None),
             Halt::Unreachable(failure) => return Err(failure),
             Halt::Fatal(failure) => {
                 self.release_after(claim, 0).await;
@@ -240,7 +276,8 @@ impl Worker<'_> {
         self.release_after(claim, pause).await;
         let records = format!("records {} to {} of {:?}", part.first, claim.to - 1, claim.stream);
         print_message(format_args!("{records} will be redelivered in {pause} s: {reason}"));
-        Ok(())
+        let retry_at = Instant::now() + Duration::from_secs(pause);
+        Ok(has_failed.then_some(FailedAttempt { end_offset: part.to, retry_at }))
     }
 
     /// Sets the remaining time of the lease, so that its records are redelivered after `seconds`.
@@ -260,6 +297,10 @@ fn backoff_seconds(attempt: u32) -> u64 {
 fn halt_for_rejected_result(error: ClientError) -> Halt {
     match error {
         ClientError::Stream(StreamError::SeveralLogs(_)) => wrong_log_halt("--results", &error),
+        // No result of any record could be stored.
+        ClientError::Stream(StreamError::Closed { .. } | StreamError::Name(_)) => {
+            Halt::Fatal(unusable_stream("--results", &error))
+        }
         _ => Halt::Failed(error.to_string()),
     }
 }
@@ -267,14 +308,15 @@ fn halt_for_rejected_result(error: ClientError) -> Halt {
 /// A fatal error: the stream given by `flag` is in a different log than the claimed stream. An
 /// atomic append cannot span logs, so retrying is pointless.
 fn wrong_log_halt(flag: &str, error: &ClientError) -> Halt {
-    let failure = Failure::from(format!(
-        "the worker is stopping, because it cannot append to the {flag} stream: {error}"
-    ));
     let advice = format!(
         "for {flag}, choose a stream in the same log as the input streams (see `cairnlog log \
          list`)"
     );
-    Halt::Fatal(failure.with_note(&advice))
+    Halt::Fatal(unusable_stream(flag, error).with_note(&advice))
+}
+
+fn unusable_stream(flag: &str, error: &ClientError) -> Failure {
+    format!("the worker is stopping, because it cannot append to the {flag} stream: {error}").into()
 }
 
 /// A task that renews a claim. Dropping the `Renewal` aborts the task.
