@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use super::{alone, append, backup_end, client_of, is_verified, listen_to, take_reasons, url_of};
 use crate::common::clocked::clocked_tests;
-use crate::common::{electing, some_leader, start_again, start_cluster, until};
+use crate::common::{cluster, electing, some_leader, start_again, start_cluster, until};
 
 clocked_tests!(
     a_single_server_copies_the_last_records_of_all_logs,
@@ -21,6 +21,8 @@ clocked_tests!(
     a_cluster_copies_its_last_records_in_any_order_of_stops,
     #[ignore = "slow"]
     a_hanging_store_is_reported_and_does_not_hang_the_stop,
+    #[ignore = "slow"]
+    records_without_a_majority_are_reported,
 );
 
 const INTERVAL: Duration = Duration::from_secs(3600);
@@ -92,6 +94,27 @@ async fn a_cluster_copies_its_last_records_in_any_order_of_stops() {
         stop_all(servers, order).await;
         assert_eq!(stored_ends(folder.path()), [141], "{order:?}");
     }
+}
+
+/// LASTCOPY-1.
+async fn records_without_a_majority_are_reported() {
+    let folder = tempfile::tempdir().unwrap();
+    let with_backup = |config: ServerConfig| {
+        config.with_backup(url_of(folder.path())).with_backup_interval(INTERVAL)
+    };
+    let mut configs: Vec<_> = cluster(folder.path(), 2).into_iter().map(with_backup).collect();
+    let events = listen_to(&mut configs[0]);
+    let mut servers = start_cluster(&configs).await;
+    until("the first copy has ended", || is_verified(&servers[0].status())).await;
+    servers.pop().unwrap().shutdown().await.unwrap();
+    let client = client_of(&servers, folder.path()).await;
+    client.append(&["a", "b"], AppendOptions::default().with_ack(Ack::Local)).await.unwrap();
+    client.close().await;
+
+    servers.pop().unwrap().shutdown().await.unwrap();
+    let reasons = take_reasons(&events, EventKind::BackupFails);
+    let [reason] = &reasons[..] else { panic!("{reasons:?}") };
+    assert!(reason.contains("lacks 2 records"), "{reason}");
 }
 
 /// LASTCOPY-2.

@@ -155,7 +155,7 @@ impl Log {
                 end_lsn.since(copied.end_lsn),
                 copied.end_lsn
             );
-            self.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", reason));
+            self.site.event_sink.emit(Event::new(EventKind::BackupFails).text("reason", reason));
         }
     }
 
