@@ -33,4 +33,5 @@ mod retention;
 mod runner;
 mod servers;
 mod streams;
+mod uncommitted;
 mod weather;

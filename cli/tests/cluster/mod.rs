@@ -14,6 +14,7 @@ mod reading_elsewhere;
 mod room;
 mod same_disk;
 mod settings;
+mod uncommitted;
 
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;

@@ -3,7 +3,9 @@
 use kafka_protocol::error::ResponseError as Error;
 
 use super::KAFKA;
-use super::client::{Connection, batch_of, numbered, produce_request, record};
+use super::client::{
+    Connection, batch_of, fetch_request, numbered, produce_request, record, records_in,
+};
 use crate::common::releases::release_of_format_4;
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
@@ -25,6 +27,35 @@ fn acks_1_waits_for_a_majority() {
     let (code, offset) = kafka.produced().unwrap();
     let retried = [Error::RequestTimedOut.code(), Error::NotLeaderOrFollower.code()];
     assert!(retried.contains(&code) && offset == -1, "{code}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_degraded_leader_serves_committed_records() {
+    let flags = [&KAFKA[..], &["--degrade-after-ms", "300"]].concat();
+    let mut cluster = Cluster::manual(Loopback, &flags);
+    let mut kafka = Connection::to(&cluster.nodes[&1]);
+    eventually("a topic", || match kafka.create("a", 1, &[]) {
+        code if code == 0 || code == Error::TopicAlreadyExists.code() => Ok(()),
+        code => Err(code.to_string()),
+    });
+    assert_eq!(kafka.produce("a", 0, &record("old")), (0, 0));
+    cluster.wait_until_equal(1);
+    cluster.kill(2);
+    cluster.kill(3);
+    assert_eq!(kafka.produce("a", 0, &record("alone")), (0, 1));
+    // A producer can still begin a topic.
+    assert_eq!(kafka.create("b", 1, &[]), 0);
+    assert_eq!(kafka.produce("b", 0, &record("alone")), (0, 0));
+
+    let fetched = kafka.fetch(fetch_request("a", &[0], 1000)).remove(0);
+    assert_eq!((fetched.error_code, fetched.high_watermark), (0, 1));
+    assert_eq!(records_in(&fetched).len(), 1);
+    assert_eq!(kafka.offset_at("a", -1).0, 1);
+
+    cluster.start(2);
+    cluster.wait_until_equal(1);
+    assert_eq!(records_in(&kafka.fetch(fetch_request("a", &[1], 1000))[0]).len(), 1);
 }
 
 /// A group whose topic seems to have no partitions gives up its assignments.

@@ -90,7 +90,8 @@ impl Client {
     ///
     /// # Errors
     /// No leader was found before the deadline, or a connected server is too old to store the
-    /// positions of consumers.
+    /// positions of consumers. Retryable instead of `None` while the leader has records that it
+    /// cannot commit, as in degraded mode.
     pub async fn claim(
         &self,
         wanted: &ClaimOptions,

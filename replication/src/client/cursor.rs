@@ -9,9 +9,7 @@
 //!  CLIENT-CURSOR-3. At most `count` records are returned, and none at or after `to`. Test:
 //!      `it_ends_where_it_should`.
 //!  CLIENT-CURSOR-4. A reader never continues in a log that lacks the records it has returned: the
-//!      last record is requested again and compared. This does not apply to records that are only
-//!      durable, because uncommitted records may legitimately be truncated. Test:
-//!      `another_log_is_seen`.
+//!      last record is requested again and compared. Test: `another_log_is_seen`.
 //!  CLIENT-CURSOR-5. Records that compaction has removed are skipped only on request, and counted
 //!      once, although each node has gaps of its own. Test: `gaps_differ_between_nodes`.
 //!
@@ -126,7 +124,7 @@ impl Cursor {
         self.remaining.from = Some(record.lsn.plus(1));
         self.remaining.count = self.remaining.count.map(|count| count.saturating_sub(1));
         self.has_returned_records = true;
-        self.last_record = (self.remaining.visibility != Visibility::Durable).then_some(identity);
+        self.last_record = Some(identity);
         Ok(Some(record))
     }
 
@@ -285,10 +283,8 @@ mod tests {
 
     #[test]
     fn another_log_is_seen() {
-        for (visibility, expected) in [
-            (Visibility::Committed, Err(RecordMismatch::Replaced(Lsn::new(7)))),
-            (Visibility::Durable, Ok(None)),
-        ] {
+        let expected = Err(RecordMismatch::Replaced(Lsn::new(7)));
+        for visibility in [Visibility::Committed, Visibility::Durable] {
             let mut cursor = Cursor::new(ReadOptions { visibility, ..ReadOptions::default() });
             cursor.handle_record(record(7)).expect("the first");
             assert_eq!(cursor.handle_record(record(7)), Ok(None), "it comes again");
@@ -296,7 +292,7 @@ mod tests {
             let other = Record { epoch: Epoch::new(2), ..record(7) };
             assert_eq!(cursor.handle_record(other), expected);
             let shorter = Reason::OutOfRange(Lsn::new(1)..Lsn::new(6));
-            assert_eq!(cursor.is_node_lagging(Some(&shorter)), expected.is_ok());
+            assert_eq!(cursor.is_node_lagging(Some(&shorter)), visibility == Visibility::Durable);
         }
     }
 

@@ -50,7 +50,8 @@ pub enum ErrorKind {
     /// servers' log. See [`ReadOptions::log_id`](crate::ReadOptions::log_id).
     AnotherLog(u128),
     /// A restore, a rollback or a forced promotion has removed records that the reader has
-    /// returned, and new records may have their places. The error is a [`ClientError::Final`].
+    /// returned, and new records may have their places. A failover can do that to a reader at
+    /// [`Visibility::Durable`](crate::Visibility::Durable). The error is a [`ClientError::Final`].
     HistoryChanged {
         /// The records that the reader has returned from here on may be gone. A reader that starts
         /// here misses no new record. It is an offset for a stream, and an LSN for the whole log.

@@ -14,6 +14,7 @@ use super::handle::Client;
 use super::retry::Idempotence;
 use super::streams::decode_json;
 use crate::Lsn;
+use crate::protocol::epoch_list::EpochList;
 use crate::protocol::history::History;
 use crate::wire::history::ResumeOffset;
 use crate::wire::json::JsonRequest;
@@ -34,6 +35,24 @@ impl Cluster {
     /// The history of the log on the leader. It is unknown if the leader's version is too old.
     async fn history_of_leader(self: &Arc<Self>) -> Result<History, ClientError> {
         let request = Request::json(JsonRequest::History { needs_leader: true });
+        let response = self.request_from_leader(&request, Idempotence::Idempotent, decode_json);
+        unknown_if_refused(response.await)
+    }
+
+    /// The epochs of the log on one server. They are unknown if the server's version is too old.
+    pub(super) async fn epochs_of(
+        &self,
+        server: &str,
+        deadline: Instant,
+    ) -> Result<EpochList, ClientError> {
+        let request = Request::json(JsonRequest::Epochs { needs_leader: false });
+        let response = self.request(server, &request, deadline).await;
+        unknown_if_refused(response.and_then(decode_json))
+    }
+
+    /// The epochs of the log on the leader. They are unknown if the leader's version is too old.
+    pub(super) async fn epochs_of_leader(self: &Arc<Self>) -> Result<EpochList, ClientError> {
+        let request = Request::json(JsonRequest::Epochs { needs_leader: true });
         let response = self.request_from_leader(&request, Idempotence::Idempotent, decode_json);
         unknown_if_refused(response.await)
     }
@@ -70,6 +89,11 @@ impl Client {
         self.cluster.history_of_leader().await
     }
 
+    /// The epochs of the log on the leader. They are unknown if the leader's version is too old.
+    pub(crate) async fn epochs(&self) -> Result<EpochList, ClientError> {
+        self.cluster.epochs_of_leader().await
+    }
+
     /// Where the reader of a stream in this client's log resumes.
     pub(crate) async fn resume_offset(&self, wanted: ResumeOffset) -> Result<u64, ClientError> {
         self.cluster.resume_offset(wanted).await
@@ -85,14 +109,14 @@ impl Client {
 /// The error for a server whose history differs from the reader's, unless the leader's does too.
 pub(crate) fn server_lacks_history() -> ClientError {
     ClientError::retryable(
-        "the server does not have the records that were read before: it lags, or a restore, a \
-         rollback or a forced promotion has left it behind",
+        "the server does not have the records that were read before: it lags, or a failover, a \
+         restore, a rollback or a forced promotion has left it behind",
     )
 }
 
-fn unknown_if_refused(result: Result<History, ClientError>) -> Result<History, ClientError> {
+fn unknown_if_refused<T: Default>(result: Result<T, ClientError>) -> Result<T, ClientError> {
     match result {
-        Err(ClientError::Final(_)) => Ok(History::default()),
+        Err(ClientError::Final(_)) => Ok(T::default()),
         result => result.map_err(ClientError::into_not_done),
     }
 }

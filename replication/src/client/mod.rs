@@ -51,6 +51,7 @@ mod read_lane;
 pub(crate) mod reader;
 mod record;
 mod retry;
+mod seen_epochs;
 pub(crate) mod slow_connect;
 mod stream_reader;
 pub(crate) mod streams;

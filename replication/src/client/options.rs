@@ -166,8 +166,9 @@ pub enum Visibility {
     /// Committed records, from the leader: includes every record that was acknowledged at
     /// [`Ack::Quorum`] before the read began.
     Linearizable,
-    /// All records that are on the disk of the server that responds. They may be truncated if
-    /// another node takes over.
+    /// All records that are on the disk of the server that responds. If a failover removes some
+    /// that the reader has returned, it gets
+    /// [`ErrorKind::HistoryChanged`](crate::ErrorKind::HistoryChanged).
     Durable,
 }
 

@@ -9,6 +9,7 @@ use super::cluster::{Cluster, decode_and_check};
 use super::error::ClientError;
 use super::net::Lane;
 use super::retry::Route;
+use crate::protocol::epoch_list::EpochList;
 use crate::protocol::history::History;
 use crate::transport::{COMPACTION_VERSION, SKIPS_VERSION, TRANSACTIONS_VERSION};
 use crate::wire::envelopes::RecordForm;
@@ -106,6 +107,21 @@ impl ReadLane {
         };
         self.open = Some(OpenLane { lane, opened_at: Instant::now() });
         Ok(history)
+    }
+
+    /// The epochs of the log on the server of the open lane, on which no request was sent yet.
+    pub(super) async fn epochs_before_read(
+        &mut self,
+        deadline: Instant,
+    ) -> Result<EpochList, ClientError> {
+        if self.version() < SKIPS_VERSION {
+            return Ok(EpochList::default());
+        }
+        // If this future is dropped, the next call must not wait for a response on the lane.
+        let open = self.open.take();
+        let epochs = self.cluster.epochs_of(self.route.target(), deadline).await?;
+        self.open = open;
+        Ok(epochs)
     }
 
     /// Requests records of the log, with the newest kind of read that the server supports.

@@ -6,7 +6,7 @@
 //!      Tests: `a_reader_survives_broken_lanes`, `a_follower_goes_on_elsewhere`.
 //!  CLIENT-READER-2. A reader never continues in a log that is missing records that the reader has
 //!      returned. Tests: `a_reader_does_not_go_on_in_another_log`, `a_reader_knows_its_log`, and
-//!      those of `tests/history.rs`.
+//!      those of `tests/history.rs` and `tests/uncommitted.rs`.
 //!
 //! [`Reader`] is the public type. It delegates to `Fetcher`, both in `next_record` and as an async
 //! `Stream`.
@@ -22,18 +22,19 @@ use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::cluster::Cluster;
 use super::cursor::{Cursor, RecordMismatch};
 use super::error::{ClientError, Why};
 use super::history::server_lacks_history;
-use super::options::ReadOptions;
+use super::options::{ReadOptions, Visibility};
 use super::read_lane::{AtEnd, ReadLane};
 pub use super::record::Record;
+use super::seen_epochs::SeenEpochs;
 use crate::boxed::BoxFuture;
 use crate::protocol::history::History;
-use crate::wire::history::log_changed_message;
+use crate::wire::history::{failed_over_message, log_changed_message};
 use crate::wire::messages::Response;
 use crate::wire::request::{Outcome, Reason, WireRecord};
 use crate::{Lsn, LsnRange};
@@ -86,6 +87,7 @@ impl Reader {
             is_log_specified: options.log_id.is_some(),
             nodes_with_other_log: 0,
             history: History::default(),
+            epochs: (options.visibility == Visibility::Durable).then(SeenEpochs::default),
             cursor: Cursor::new(options),
         };
         Ok(Reader { fetcher: Some(Box::new(fetcher)), pending: None, has_stream_ended: false })
@@ -97,8 +99,8 @@ impl Reader {
     ///
     /// # Errors
     /// After an error the next call continues at the same record. [`ClientError::Final`]: the
-    /// record was trimmed, or the request is invalid, or the servers have another log, or an
-    /// operator continued the log without records that this reader returned
+    /// record was trimmed, or the request is invalid, or the servers have another log, or the
+    /// log has continued without records that this reader returned
     /// ([`ErrorKind::HistoryChanged`](crate::ErrorKind::HistoryChanged)); then start another
     /// reader. [`ClientError::Removed`]: compaction has removed the record. Other errors: no server
     /// sent the record before the deadline.
@@ -222,6 +224,8 @@ struct Fetcher {
     nodes_with_other_log: usize,
     /// The history to which the position of the cursor belongs.
     history: History,
+    /// Set for a reader of uncommitted records.
+    epochs: Option<SeenEpochs>,
 }
 
 impl Fetcher {
@@ -236,6 +240,11 @@ impl Fetcher {
                     self.lane.close();
                     return Ok(None);
                 }
+                // The read starts again, perhaps after a long wait for records.
+                Ok(None) if !self.lane.is_open() => {
+                    deadline = self.lane.cluster().deadline();
+                    continue;
+                }
                 Ok(None) => {
                     // A new server first resends the last returned record, for comparison. That can
                     // take as long as sending the next record, so restart the deadline once.
@@ -248,6 +257,9 @@ impl Fetcher {
                 Err(error) => error,
             };
             self.received.clear();
+            if let Some(seen) = &mut self.epochs {
+                seen.note_failure();
+            }
             let at_end = if self.cursor.follows() { AtEnd::Wait } else { AtEnd::Stop };
             self.lane.handle_failure(error, at_end, &mut deadline).await?;
         }
@@ -286,6 +298,7 @@ impl Fetcher {
     async fn start_read(&mut self, deadline: Instant) -> Result<(), ClientError> {
         let history = self.lane.open_with_history(deadline).await?;
         self.check_log()?;
+        self.check_epochs(deadline, &history).await?;
         if let Some(next_lsn) = self.cursor.next_lsn()
             && let Some(lsn) = history.divergence_from(&self.history, next_lsn)
         {
@@ -305,10 +318,62 @@ impl Fetcher {
         self.lane.send_log_read(self.cursor.request())
     }
 
+    /// Checks that no failover has removed returned records. `history` is that of the server.
+    async fn check_epochs(
+        &mut self,
+        deadline: Instant,
+        history: &History,
+    ) -> Result<(), ClientError> {
+        let Some(seen) = &mut self.epochs else { return Ok(()) };
+        let list = self.lane.epochs_before_read(deadline).await?;
+        let next_lsn = self.cursor.next_lsn();
+        let lineage_lsn = next_lsn.and_then(|lsn| history.divergence_from(&self.history, lsn));
+        match (seen.divergence_in(&list), lineage_lsn) {
+            (Some(lsn), _) if lineage_lsn.is_none_or(|lineage_lsn| lsn < lineage_lsn) => {
+                self.lane.close();
+                let resume_lsn =
+                    seen.confirm_divergence(self.lane.cluster(), lsn, lineage_lsn).await?;
+                return Err(ClientError::permanent(failed_over_message(resume_lsn)));
+            }
+            // The caller handles a new lineage.
+            (_, Some(_)) => {}
+            (_, None) => seen.continue_in(list),
+        }
+        Ok(())
+    }
+
+    /// Waits for the next response. `None` if the epochs of the server have changed meanwhile.
+    async fn receive(&mut self, deadline: Instant) -> Result<Option<Response>, ClientError> {
+        if !self.cursor.follows() {
+            return self.lane.response(Some(deadline)).await.map(Some);
+        }
+        while let Some(seen) = &mut self.epochs
+            && let Some(poll_at) = seen.poll_at()
+        {
+            if let Ok(response) = timeout_at(poll_at, self.lane.response(None)).await {
+                return response.map(Some);
+            }
+            let cluster = self.lane.cluster();
+            let list = Box::pin(cluster.epochs_of(self.lane.server(), cluster.deadline())).await?;
+            if !seen.accepts_polled(&list) {
+                return Ok(None);
+            }
+        }
+        self.lane.response(None).await.map(Some)
+    }
+
     /// Returns the next buffered record. If there is none, receives one response and returns
     /// `None`; the caller then calls again, unless the cursor is done.
     async fn step(&mut self, deadline: Instant) -> FetchResult {
         while let Some(received) = self.received.pop_front() {
+            if let (Received::Record(record), Some(seen)) = (&received, &mut self.epochs)
+                && Some(record.lsn) >= self.cursor.next_lsn()
+                && !seen.accepts(record)
+            {
+                self.received.clear();
+                self.lane.close();
+                return Ok(None);
+            }
             let handled = match received {
                 Received::Record(record) => self.cursor.handle_record(record),
                 Received::Removed(range) => self.cursor.handle_removed(range).map(|()| None),
@@ -316,6 +381,9 @@ impl Fetcher {
             if let Some(record) = handled.map_err(|mismatch| self.mismatch_error(mismatch))? {
                 self.lane.reset_backoff();
                 self.nodes_without_record = 0;
+                if let Some(seen) = &mut self.epochs {
+                    seen.note_returned(record.lsn);
+                }
                 return Ok(Some(record));
             }
         }
@@ -328,11 +396,11 @@ impl Fetcher {
             Box::pin(self.start_read(deadline)).await?;
         }
 
-        let deadline = if self.cursor.follows() { None } else { Some(deadline) };
-        match self.lane.response(deadline).await {
-            Ok(Response::Records(records)) => self.received = self.decode(records)?,
-            Ok(Response::End(lsn)) if self.cursor.handle_end(lsn) => {}
-            Ok(Response::End(_)) => {
+        match self.receive(deadline).await {
+            Ok(None) => self.lane.close(),
+            Ok(Some(Response::Records(records))) => self.received = self.decode(records)?,
+            Ok(Some(Response::End(lsn))) if self.cursor.handle_end(lsn) => {}
+            Ok(Some(Response::End(_))) => {
                 return Err(ClientError::retryable(
                     "the server ended the read before it had sent all records",
                 ));
@@ -390,10 +458,16 @@ impl Fetcher {
             RecordMismatch::Gap => {
                 ClientError::retryable("the server skipped records in its response")
             }
-            RecordMismatch::Replaced(lsn) => ClientError::permanent(format!(
-                "the record at LSN {lsn} was replaced after it was read: a failover or rollback \
-             truncated that record, and possibly earlier ones"
-            )),
+            RecordMismatch::Replaced(lsn) => {
+                ClientError::permanent(match &self.epochs {
+                    // The epochs have not shown it, so any returned record may be gone.
+                    Some(seen) => failed_over_message(seen.first_returned_lsn().unwrap_or(lsn)),
+                    None => format!(
+                        "the record at LSN {lsn} was replaced after it was read: a failover or \
+                         rollback truncated that record, and possibly earlier ones"
+                    ),
+                })
+            }
             RecordMismatch::Removed(range) => {
                 let error = ClientError::Removed { range };
                 if self.try_another_node() { error.with_outcome(Outcome::Retryable) } else { error }

@@ -30,6 +30,9 @@ impl NodeStreams {
     /// Describes a stream, with all records that were acknowledged before the call. `kind` reports
     /// how the caller uses the stream, which keeps an idle stream from expiring.
     ///
+    /// Records that a leader has acknowledged alone, as with `degrade_after`, are not committed. It
+    /// includes them only for [`StreamUse::Append`].
+    ///
     /// # Errors
     /// [`ClientError::Stream`] if there is no such stream. Retryable if no leader was found before
     /// the deadline.

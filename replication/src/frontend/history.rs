@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::StreamInfo;
+use cairnlog_engine::{Epoch, Lsn};
 use tokio::time::Instant;
 
 use super::NodeStreams;
@@ -15,6 +15,8 @@ use super::log_handle::{LeaderHistory, LogHandle};
 use super::route::{Need, Route, local_log, route, with_time_limit};
 use crate::client::error::ClientError;
 use crate::client::history::server_lacks_history;
+use crate::client::options::Ack;
+use crate::client::streams::AppendedToStreams;
 use crate::protocol::history::{History, HistoryPosition};
 use crate::wire::history::ResumeOffset;
 
@@ -54,15 +56,46 @@ impl NodeStreams {
     ) -> Result<Option<u64>, ClientError> {
         let log = self.log(info.log)?;
         let Some(divergence_lsn) = log.divergence(position).await? else { return Ok(None) };
-        let wanted = ResumeOffset { stream: info.name.clone(), id: info.id, divergence_lsn };
+        Box::pin(log.resume_offset(info, divergence_lsn)).await.map(Some)
+    }
+
+    /// Whether an acknowledged append is known to be committed, so that no failover can remove it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_committed(&self, appended: &AppendedToStreams) -> bool {
+        if appended.ack >= Ack::Quorum {
+            return true;
+        }
+        let node = self.log(appended.log).and_then(|log| log.node_even_if_stopping());
+        let Some(replica) = node.as_ref().ok().and_then(|node| node.log()) else { return false };
+        // The epoch is checked last, because a later leader may commit other records at these LSNs.
+        replica.committed_lsn() >= appended.lsns.end && replica.led() == Some(appended.epoch)
+    }
+
+    /// Like [`resume_offset`](Self::resume_offset), for the position after an append that was not
+    /// committed. The leader of `epoch` has acknowledged it, and it ends before `next_lsn`. `None`
+    /// unless a failover has removed it, or if the leader's version is too old to tell.
+    ///
+    /// # Errors
+    /// No leader was found before the deadline.
+    #[doc(hidden)]
+    pub async fn resume_offset_if_lost(
+        &self,
+        info: &StreamInfo,
+        epoch: Epoch,
+        next_lsn: Lsn,
+    ) -> Result<Option<u64>, ClientError> {
+        let log = self.log(info.log)?;
         let node = log.node()?;
-        let offset = with_time_limit(async {
+        let epochs = with_time_limit(async {
             match route(&node, Need::Leadership) {
-                Route::Local(replica) => Ok(replica.resume_offset(wanted).await?),
-                Route::Remote(client) => client.resume_offset(wanted).await,
+                Route::Local(replica) => Ok(replica.epoch_list(true)?),
+                Route::Remote(client) => client.epochs().await,
             }
         });
-        Box::pin(offset).await.map(Some)
+        let epochs = Box::pin(epochs).await?;
+        let Some(divergence_lsn) = epochs.divergence(epoch, next_lsn) else { return Ok(None) };
+        Box::pin(log.resume_offset(info, divergence_lsn)).await.map(Some)
     }
 
     /// Whether no node is known to have a version that refuses event IDs with a history. A node
@@ -118,6 +151,23 @@ impl LogHandle {
             return Ok(Some(own_lsn));
         }
         at_leader.divergence(position).map(Some).ok_or_else(server_lacks_history)
+    }
+
+    /// The first offset of a stream whose record a history that ends at `divergence_lsn` lacks.
+    async fn resume_offset(
+        &self,
+        info: &StreamInfo,
+        divergence_lsn: Lsn,
+    ) -> Result<u64, ClientError> {
+        let wanted = ResumeOffset { stream: info.name.clone(), id: info.id, divergence_lsn };
+        let node = self.node()?;
+        let offset = with_time_limit(async {
+            match route(&node, Need::Leadership) {
+                Route::Local(replica) => Ok(replica.resume_offset(wanted).await?),
+                Route::Remote(client) => client.resume_offset(wanted).await,
+            }
+        });
+        offset.await
     }
 
     /// Like [`LogHandle::history`], but without a request. The result may be unknown.

@@ -17,6 +17,7 @@ mod data_loss;
 pub(crate) mod delays;
 pub mod divergence;
 mod election;
+pub(crate) mod epoch_list;
 pub mod failover;
 mod flows;
 mod follower;

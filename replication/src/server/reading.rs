@@ -88,7 +88,7 @@ pub(super) async fn read(
 ) -> Result<Lsn, ReadError> {
     let LogRead { from, to, visibility, follows, .. } = wanted;
     match visibility {
-        Visibility::Linearizable => log.confirm_leadership().await?,
+        Visibility::Linearizable if !log.has_every_commit() => log.confirm_leadership().await?,
         // A read that follows the log gets the missing records when they arrive.
         Visibility::Committed if !follows => log.catch_up(to).await?,
         _ => {}
@@ -333,6 +333,7 @@ async fn find_first_record(
         let info = log.describe_stream(&stream, StreamUse::Look, ConsumerFilter::None).await?;
         from = StreamStart::Sequence(end_of(&info));
     }
+    let may_have_uncommitted = log.has_committed() || log.lacks_quorum();
     let history = log.history_for_client(false).await?;
     let found = log.with_streams(move |streams| {
         streams.follow()?;
@@ -344,6 +345,13 @@ async fn find_first_record(
         let first_sequence = match from {
             StreamStart::Oldest => info.sequences.start,
             StreamStart::Sequence(sequence) => sequence,
+            // A search by time must not pass uncommitted records either.
+            StreamStart::TimeMs(time_ms) if may_have_uncommitted => {
+                let found = streams.sequence_at_time(&stream, time_ms)?;
+                let (committed, _) = streams.committed_info(&stream, &ConsumerFilter::None);
+                let committed_end = committed.map_or(0, |committed| committed.sequences.end);
+                found.min(committed_end.max(info.sequences.start))
+            }
             StreamStart::TimeMs(time_ms) => streams.sequence_at_time(&stream, time_ms)?,
             StreamStart::End => end_of(&info),
         };

@@ -274,7 +274,8 @@ fn response_without_log(process: &Process, request: Request) -> Option<Response>
             body.into_request(),
             Ok(JsonRequest::Read(_)
                 | JsonRequest::ReadWithHoles(_)
-                | JsonRequest::History { needs_leader: false })
+                | JsonRequest::History { needs_leader: false }
+                | JsonRequest::Epochs { needs_leader: false })
         ),
         Request::Append { .. }
         | Request::AppendToStreams(_)
@@ -289,6 +290,15 @@ fn response_without_log(process: &Process, request: Request) -> Option<Response>
 
 fn status(process: &Process) -> Response {
     Response::Json(process.status().to_json().to_string())
+}
+
+/// Reports the commits of a log for as long as this node leads it.
+async fn watch_commits(
+    log: &Arc<Log>,
+    sender: &mut LaneSender,
+) -> Result<Response, TransportError> {
+    report_commits(log, sender).await?;
+    Ok(Response::Failed(log.not_leading()))
 }
 
 /// Serves a JSON request. Returns the last response, which the caller sends.
@@ -310,12 +320,10 @@ async fn serve_json(
         JsonRequest::History { needs_leader } => {
             run(sender, log.history_for_client(needs_leader)).await
         }
+        JsonRequest::Epochs { needs_leader } => Ok(json_response(log.epoch_list(needs_leader))),
         JsonRequest::ResumeOffset(wanted) => run(sender, log.resume_offset(wanted)).await,
         JsonRequest::CommitLsn { uses } => run(sender, log.commit_for_follower(&uses)).await,
-        JsonRequest::WatchCommits => {
-            report_commits(log, sender).await?;
-            Ok(Response::Failed(log.not_leading()))
-        }
+        JsonRequest::WatchCommits => watch_commits(log, sender).await,
 
         JsonRequest::Info { stream } => describe(log, &stream, StreamUse::Look, sender).await,
         JsonRequest::Look { stream, kind } => describe(log, &stream, kind, sender).await,

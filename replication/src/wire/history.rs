@@ -12,6 +12,7 @@ use crate::protocol::history::History;
 
 const HISTORY_CHANGED: &str =
     "a restore, a rollback or a forced promotion has changed the history of the log";
+const FAILED_OVER: &str = "a failover has removed records that were not committed";
 
 /// The first response to a read of a stream. Released clients ignore all but `start`, and released
 /// nodes send only that.
@@ -44,6 +45,14 @@ pub(crate) fn log_changed_message(resume_lsn: Lsn) -> String {
     )
 }
 
+/// The message for a reader of uncommitted records.
+pub(crate) fn failed_over_message(resume_lsn: Lsn) -> String {
+    format!(
+        "{FAILED_OVER}: the records that were read from LSN {resume_lsn} on may be gone, and new \
+         records may have their LSNs. Resume at LSN {resume_lsn}"
+    )
+}
+
 /// The message for a reader of a stream.
 pub(crate) fn stream_changed_message(stream: &str, resume_offset: u64) -> String {
     format!(
@@ -52,16 +61,21 @@ pub(crate) fn stream_changed_message(stream: &str, resume_offset: u64) -> String
     )
 }
 
-/// The LSN or offset at which to resume, if `message` is one of the two above.
+/// The LSN or offset at which to resume, if `message` is one of those above.
 pub(crate) fn resume_point(message: &str) -> Option<u64> {
-    let (_, last_word) = message.strip_prefix(HISTORY_CHANGED)?.rsplit_once(' ')?;
+    let rest = message.strip_prefix(HISTORY_CHANGED).or_else(|| message.strip_prefix(FAILED_OVER));
+    let (_, last_word) = rest?.rsplit_once(' ')?;
     last_word.parse().ok()
 }
 
 #[cfg(test)]
 mod tests {
+    use cairnlog_engine::answers::{Epoch, EpochEntry};
+    use cairnlog_engine::format::batch::EpochStart;
+
     use super::*;
     use crate::golden_tests::assert_kept;
+    use crate::protocol::epoch_list::EpochList;
     use crate::wire::json::JsonRequest;
 
     fn opening() -> ReadOpening {
@@ -79,10 +93,13 @@ mod tests {
     fn history_bytes_stay() {
         let stream = "a".to_owned();
         let resume = ResumeOffset { stream, id: Lsn::new(1), divergence_lsn: Lsn::new(2) };
+        let epoch = EpochEntry::new(Epoch::new(2), Lsn::new(3), (1, 0), EpochStart::default());
         let examples = [
             json(JsonRequest::History { needs_leader: true }),
             json(JsonRequest::ResumeOffset(resume)),
             json(opening()),
+            json(JsonRequest::Epochs { needs_leader: true }),
+            json(EpochList::of_epochs(&[epoch])),
         ];
         assert_kept("history", examples);
     }
@@ -100,6 +117,7 @@ mod tests {
     #[test]
     fn a_message_tells_where_to_resume() {
         assert_eq!(resume_point(&log_changed_message(Lsn::new(7))), Some(7));
+        assert_eq!(resume_point(&failed_over_message(Lsn::new(8))), Some(8));
         assert_eq!(resume_point(&stream_changed_message("a 9", 0)), Some(0));
         assert_eq!(resume_point("continue at LSN 7"), None);
     }

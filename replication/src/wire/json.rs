@@ -143,6 +143,9 @@ pub(crate) enum JsonRequest {
     History { needs_leader: bool },
     /// To the leader: the offset at which the reader of a stream resumes in this history.
     ResumeOffset(ResumeOffset),
+    /// The `EpochList` of the log on this node. With `needs_leader`, a follower redirects the
+    /// client.
+    Epochs { needs_leader: bool },
 }
 
 /// The JSON text of a frame, and the request that it contains. Any text is a valid body.

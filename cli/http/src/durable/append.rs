@@ -135,7 +135,7 @@ impl Post<'_> {
             && offset.sequence() == 0
             && let Ok(info) = look_up_target(streams, self.name, appended).await
         {
-            offset = Offset::end_of(streams, &info);
+            offset = mark_if_uncommitted(Offset::end_of(streams, &info), streams, appended);
         }
 
         // The status tells an idempotent producer whether its records were new (200) or duplicates
@@ -195,6 +195,28 @@ pub(super) async fn offset_after(
     name: &str,
     appended: &AppendedToStreams,
 ) -> Result<Offset, HttpError> {
+    let offset = position_after(streams, name, appended).await?;
+    Ok(mark_if_uncommitted(offset, streams, appended))
+}
+
+/// Ties the offset to its append, if a failover may still remove that append.
+fn mark_if_uncommitted(
+    offset: Offset,
+    streams: &NodeStreams,
+    appended: &AppendedToStreams,
+) -> Offset {
+    if offset.sequence() == 0 || streams.is_committed(appended) {
+        return offset;
+    }
+    offset.uncommitted(appended.epoch, appended.lsns.end)
+}
+
+/// The position after the appended records, in the form that it has once they are committed.
+async fn position_after(
+    streams: &NodeStreams,
+    name: &str,
+    appended: &AppendedToStreams,
+) -> Result<Offset, HttpError> {
     // `places` has one entry for each stream of the append, and this append has one stream.
     let part = appended.places.first().cloned().unwrap_or_default();
     let sequence = part.sequences.end;
@@ -233,7 +255,7 @@ async fn look_up_target(
     name: &str,
     appended: &AppendedToStreams,
 ) -> Result<StreamInfo, HttpError> {
-    let info = streams.look(name, StreamUse::Look).await?;
+    let info = streams.look(name, StreamUse::Append).await?;
     // The id of a stream is the LSN of its creation, so an id past the append means a newer stream.
     if info.log != appended.log || info.id >= appended.lsns.end {
         return Err(HttpError::deleted_concurrently(name));
@@ -243,7 +265,7 @@ async fn look_up_target(
 
 /// Returns the end offset of a stream that has rejected an append because the stream is closed.
 async fn end_of_closed_stream(streams: &NodeStreams, name: &str) -> Result<Offset, HttpError> {
-    let info = streams.look(name, StreamUse::Look).await?;
+    let info = streams.look(name, StreamUse::Append).await?;
     // A closed stream never opens again, so if the stream is open, it was deleted and recreated.
     if !info.is_closed {
         return Err(HttpError::deleted_concurrently(name));

@@ -65,7 +65,11 @@ pub(super) async fn put(context: &Context<'_>, name: &str, request: Request<Body
             report_ack(&mut response, ack, streams.reached_ack(&appended));
             Ok(response)
         }
-        Outcome::Exists(info) => {
+        Outcome::Exists(mut info) => {
+            if configuration.is_closed && !info.is_closed {
+                // A leader in degraded mode shows an uncommitted close only to writers.
+                *info = streams.look_again(&info, StreamUse::Append).await?;
+            }
             if !condition::is_satisfied(streams, &head.headers, &info) {
                 return Err(HttpError::condition_failed(&info.name));
             }

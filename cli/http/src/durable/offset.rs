@@ -7,11 +7,17 @@
 //!
 //! The fingerprint includes the lineage of that record, because a rollback or a restore may put
 //! different records at the same LSNs.
+//!
+//! A failover does that too, but only to uncommitted records. So the offset of an append that is
+//! not committed has `-EPOCH-LSN` after its first number. It sorts just before the offset that
+//! readers get for the same position, so a reader reaches it.
 
 use std::fmt;
 
 use cairnlog_replication::frontend::{Chunk, HistoryPosition, NodeStreams};
-use cairnlog_replication::{ClientError, Lsn, StreamInfo};
+use cairnlog_replication::{ClientError, Epoch, Lsn, StreamInfo};
+
+use crate::common::HttpError;
 
 /// The number of digits in each half of an offset.
 const DIGITS: usize = 16;
@@ -24,6 +30,16 @@ pub(super) struct Offset {
     sequence: u64,
     /// Identifies the previous record. 0 if there is none.
     fingerprint: u64,
+    uncommitted: Option<UncommittedAppend>,
+}
+
+/// An append that was acknowledged before it was committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct UncommittedAppend {
+    /// The epoch of the leader that has acknowledged it.
+    epoch: Epoch,
+    /// An LSN after its records.
+    next_lsn: Lsn,
 }
 
 impl Offset {
@@ -34,7 +50,7 @@ impl Offset {
             return Offset::first(sequence);
         }
         let fingerprint = u64::from(lineage) * LSN_MODULUS + previous_lsn.get() % LSN_MODULUS;
-        Offset { sequence, fingerprint }
+        Offset { sequence, fingerprint, uncommitted: None }
     }
 
     /// Like [`Offset::new`], in the current history of a log.
@@ -51,7 +67,13 @@ impl Offset {
     /// The position before record `sequence`, without a fingerprint. Used if there is no previous
     /// record, or its LSN is unknown.
     pub(super) fn first(sequence: u64) -> Offset {
-        Offset { sequence, fingerprint: 0 }
+        Offset { sequence, fingerprint: 0, uncommitted: None }
+    }
+
+    /// The same position, valid only while the log has what the leader of `epoch` had before
+    /// `next_lsn`.
+    pub(super) fn uncommitted(self, epoch: Epoch, next_lsn: Lsn) -> Offset {
+        Offset { uncommitted: Some(UncommittedAppend { epoch, next_lsn }), ..self }
     }
 
     /// The end of a stream.
@@ -93,8 +115,28 @@ impl Offset {
 
     /// Checks an offset from a client against the stream. Returns the offset in its canonical form,
     /// or `None` if the offset is past the end or its fingerprint does not match the previous
-    /// record.
+    /// record. Fails with 503 while that record waits for its commit.
     pub(super) async fn verify(
+        self,
+        streams: &NodeStreams,
+        info: &StreamInfo,
+    ) -> Result<Option<Offset>, HttpError> {
+        if let Some(UncommittedAppend { epoch, next_lsn }) = self.uncommitted {
+            if streams.resume_offset_if_lost(info, epoch, next_lsn).await?.is_some() {
+                return Ok(None);
+            }
+            // A stream with a later id was created after the append.
+            let is_same_stream = info.id < next_lsn
+                && streams.has_kept(info.log, self.lineage(), Lsn::new(next_lsn.get() - 1));
+            if self.sequence > info.sequences.end && is_same_stream {
+                let message = "the append before this offset is not committed yet: try again";
+                return Err(HttpError::retry_later(message));
+            }
+        }
+        Ok(Offset { uncommitted: None, ..self }.verify_committed(streams, info).await?)
+    }
+
+    async fn verify_committed(
         self,
         streams: &NodeStreams,
         info: &StreamInfo,
@@ -118,8 +160,8 @@ impl Offset {
         Ok(is_valid.then_some(actual))
     }
 
-    /// Where a client with this offset resumes, if a restore, a rollback or a forced promotion has
-    /// removed the record before it. `None` if the offset belongs to the history of the log.
+    /// Where a client with this offset resumes, if the log has lost the record before it. `None` if
+    /// the offset belongs to the history of the log.
     pub(super) async fn resume_at(
         self,
         streams: &NodeStreams,
@@ -132,7 +174,14 @@ impl Offset {
             _ => info.last_lsn.plus(LSN_MODULUS - lsns_before),
         };
         let position = HistoryPosition { lineage: self.lineage(), next_lsn: previous_lsn.next() };
-        let Some(sequence) = streams.resume_offset(info, position).await? else { return Ok(None) };
+        let in_lineage = streams.resume_offset(info, position).await?;
+        let in_epoch = match self.uncommitted {
+            Some(append) => {
+                streams.resume_offset_if_lost(info, append.epoch, append.next_lsn).await?
+            }
+            None => None,
+        };
+        let Some(sequence) = in_lineage.into_iter().chain(in_epoch).min() else { return Ok(None) };
 
         let sequence = sequence.min(self.sequence).min(info.sequences.end);
         Ok(Some(match streams.lsn_before(info, sequence).await? {
@@ -177,8 +226,29 @@ impl Offset {
     }
 
     pub(super) fn parse(text: &str) -> Option<Offset> {
-        let (sequence, fingerprint) = text.split_once('_')?;
-        Some(Offset { sequence: parse_digits(sequence)?, fingerprint: parse_digits(fingerprint)? })
+        let (position, fingerprint) = text.split_once('_')?;
+        let (sequence, uncommitted) = match position.split_once('-') {
+            Some((sequence, append)) => (sequence, Some(UncommittedAppend::parse(append)?)),
+            None => (position, None),
+        };
+        let sequence = parse_digits(sequence)?;
+        Some(Offset { sequence, fingerprint: parse_digits(fingerprint)?, uncommitted })
+    }
+}
+
+impl UncommittedAppend {
+    fn parse(text: &str) -> Option<UncommittedAppend> {
+        let (epoch, next_lsn) = text.split_once('-')?;
+        let epoch = Epoch::new(epoch.parse().ok()?);
+        let append = UncommittedAppend { epoch, next_lsn: Lsn::new(next_lsn.parse().ok()?) };
+        // An offset has only one spelling.
+        (append.to_string() == text).then_some(append)
+    }
+}
+
+impl fmt::Display for UncommittedAppend {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.epoch.get(), self.next_lsn.get())
     }
 }
 
@@ -191,7 +261,11 @@ fn parse_digits(text: &str) -> Option<u64> {
 
 impl fmt::Display for Offset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:0DIGITS$}_{:0DIGITS$}", self.sequence, self.fingerprint)
+        write!(f, "{:0DIGITS$}", self.sequence)?;
+        if let Some(append) = self.uncommitted {
+            write!(f, "-{append}")?;
+        }
+        write!(f, "_{:0DIGITS$}", self.fingerprint)
     }
 }
 
@@ -229,6 +303,20 @@ mod tests {
         assert_eq!(text(0, 0), "0000000000000000_0000000000000000");
         assert_eq!(text(12, 5_000_000_345), "0000000000000012_6710886300000345");
         assert!(text(9, 99) < text(10, 100) && text(10, 100) < text(100, 101));
+    }
+
+    #[test]
+    fn an_uncommitted_offset_sorts_before_its_committed_form() {
+        let committed = Offset::new(7, 12, Lsn::new(345));
+        let uncommitted = committed.uncommitted(Epoch::new(2), Lsn::new(346));
+        let text = uncommitted.to_string();
+        assert_eq!(text, "0000000000000012-2-346_0000000700000345");
+        assert_eq!(Offset::parse(&text), Some(uncommitted));
+        assert!(Offset::new(9, 11, Lsn::new(344)).to_string() < text);
+        assert!(text < committed.to_string());
+        for other in ["-02-346", "-+2-346", "-2", "-2-", "-2-346-1"] {
+            assert_eq!(Offset::parse(&text.replace("-2-346", other)), None, "{other}");
+        }
     }
 
     #[test]

@@ -172,9 +172,9 @@ fn mismatch_error(resume_at: Option<Offset>) -> HttpError {
         return HttpError::new(StatusCode::GONE, message);
     };
     let message = format!(
-        "a restore, a rollback or a forced promotion has changed the history of the log: the \
-         records that were read from offset={offset} on may be gone, and new records may have \
-         their places. Resume there, or read from offset=-1"
+        "a failover, a restore, a rollback or a forced promotion has changed the history of the \
+         log: the records from offset={offset} on may be gone, and new records may have their \
+         places. Resume there, or read from offset=-1"
     );
     HttpError::new(StatusCode::GONE, message).with_header("stream-next-offset", offset)
 }

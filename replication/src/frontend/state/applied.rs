@@ -148,7 +148,8 @@ impl<S: StateMachine + 'static> LocalState<S> {
 
     /// Describes the stream, with all records that were acknowledged before the call.
     pub(super) async fn describe(&self) -> Result<StreamInfo, ClientError> {
-        self.streams.look_again(self.stream().await?, StreamUse::Read).await
+        // For a reader, a leader in degraded mode would leave out some of them.
+        self.streams.look_again(self.stream().await?, StreamUse::Append).await
     }
 
     /// Brings the state at least to the end in `records`, and returns it locked.

@@ -7,6 +7,7 @@ use cairnlog_engine::streams::StreamUse;
 
 use crate::node::Log;
 use crate::node::error::RequestError;
+use crate::protocol::epoch_list::EpochList;
 use crate::protocol::history::{History, lineage_digest};
 use crate::wire::history::ResumeOffset;
 use crate::wire::request::Failure;
@@ -58,6 +59,14 @@ impl Log {
             self.read_lsn().await?;
         }
         Ok(History::clone(&*self.history().await?))
+    }
+
+    /// The newest epochs of this log. With `needs_leader`, a follower redirects the client.
+    pub(crate) fn epoch_list(&self, needs_leader: bool) -> Result<EpochList, Failure> {
+        if needs_leader && !self.leads() {
+            return Err(self.not_leading());
+        }
+        Ok(EpochList::of_epochs(&self.engine().epochs()))
     }
 
     /// On the leader: the first offset of a stream whose record the reader's history lacks.

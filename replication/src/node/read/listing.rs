@@ -29,6 +29,8 @@ impl Log {
     ) -> Result<StreamPage, Failure> {
         let is_ahead = self.handle.is_ahead_of_room();
         let max = max.min(LISTED_MAX);
+        let listed_prefix = prefix.clone();
+        let listed_after = after.clone();
         let listed = self.leader_view(move |streams| {
             let listed = if is_ahead {
                 streams.committed_page(&prefix, after.as_deref(), max)
@@ -36,14 +38,16 @@ impl Log {
                 streams.list_page(&prefix, after.as_deref(), max)
             };
             match listed {
-                Ok((page, lsn)) => (Ok(page), lsn),
+                Ok((page, lsn)) => (Ok((page, lsn)), lsn),
                 Err(error) => (Err(error), Lsn::NONE),
             }
         });
-        match listed.await? {
-            Some(result) => result.map_err(|error| self.stream_failure(&error)),
-            None => Ok(StreamPage::default()),
+        let Some(listed) = listed.await? else { return Ok(StreamPage::default()) };
+        let (page, lsn) = listed.map_err(|error| self.stream_failure(&error))?;
+        if self.leaves_out(lsn) {
+            return self.committed_parts(page, listed_prefix, listed_after).await;
         }
+        Ok(page)
     }
 
     /// Returns the JSON array for a client that does not support pages. Such a client may take a

@@ -7,12 +7,14 @@
 //! | `following` | detects that this replica no longer follows its leader |
 //! | `history` | finds out whether a reader comes from another history of the log |
 //! | `view` | describes streams, from committed records only |
+//! | `degraded` | leaves out the records that a leader has acknowledged without a quorum |
 //! | `listing` | lists streams in responses of limited size |
 //! | `prefix` | searches the log for the records of all streams of a prefix |
 //! | `watched_prefixes` | decides which readers of prefixes a commit concerns |
 //! | `watch` | wakes the readers of a stream or a prefix |
 
 pub(crate) mod cursor;
+mod degraded;
 pub(super) mod following;
 mod history;
 mod listing;

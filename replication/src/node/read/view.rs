@@ -5,7 +5,8 @@
 //! has, so only the leader returns refusals. Other nodes redirect the client to the leader.
 //!
 //! If full followers cannot store the newest records, the leader does not wait, but leaves them
-//! out. No client has an acknowledgement at `quorum` for them.
+//! out. No client has an acknowledgement at `quorum` for them. A leader in degraded mode leaves out
+//! records too: see `degraded`.
 //!
 //! Invariants
 //!  VIEW-1. A response is based on committed records only. See `Log::leader_view`.
@@ -29,7 +30,8 @@ use crate::wire::streams::Committed;
 const FIRST_COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Log {
-    /// On the leader: describes a stream, and records the use.
+    /// On the leader: describes a stream, and records the use. For [`StreamUse::Append`], the
+    /// description includes the records that were acknowledged in degraded mode.
     #[inline(never)]
     pub(crate) fn describe_stream<'a>(
         self: &'a Arc<Self>,
@@ -44,14 +46,18 @@ impl Log {
             let name = stream.to_owned();
             let is_ahead = self.handle.is_ahead_of_room();
             let described = self.leader_view(move |streams| {
-                if is_ahead {
+                let (info, lsn) = if is_ahead {
                     streams.committed_info(&name, &consumers)
                 } else {
                     streams.info_with(&name, &consumers)
-                }
+                };
+                (info.map(|info| (info, lsn)), lsn)
             });
             let error = match described.await? {
-                Some(Ok(info)) => return Ok(info),
+                Some(Ok((info, lsn))) if kind != StreamUse::Append && self.leaves_out(lsn) => {
+                    return self.committed_part(info).await;
+                }
+                Some(Ok((info, _))) => return Ok(info),
                 Some(Err(error)) => error,
                 None => StreamError::Unknown(stream.to_owned()),
             };
@@ -121,13 +127,13 @@ impl Log {
 
     /// On the leader: a linearizable read of the table of streams. `view` returns a result, and the
     /// LSN after the last record on which that result depends. This function waits until those
-    /// records are committed. `None` if the log has no streams.
+    /// records are committed, or in degraded mode durable. `None` if the log has no streams.
     pub(crate) async fn leader_view<T: Send + 'static>(
         self: &Arc<Self>,
         view: impl FnOnce(&ReplicaStreams) -> (T, Lsn) + Send + 'static,
     ) -> Result<Option<T>, Failure> {
         if !self.has_streams() {
-            self.confirm_leadership().await?;
+            self.confirm_unless_degraded().await?;
             return Ok(None);
         }
         if self.handle.quorum_refusal().is_some() {
@@ -147,11 +153,16 @@ impl Log {
             // A read stores nothing, so it is always safe to retry.
             return Err(Failure { outcome: Outcome::Retryable, ..failure });
         }
-        // A leader in degraded mode has no quorum that could confirm its leadership.
-        if !self.ack_progress().borrow().degraded {
-            self.confirm_leadership().await?;
-        }
+        self.confirm_unless_degraded().await?;
         Ok(Some(result))
+    }
+
+    /// A leader in degraded mode has no quorum that could confirm its leadership.
+    async fn confirm_unless_degraded(&self) -> Result<(), Failure> {
+        if self.ack_progress().borrow().degraded {
+            return Ok(());
+        }
+        self.confirm_leadership().await
     }
 
     /// On the leader: waits until all changes of streams so far are committed.
@@ -197,7 +208,7 @@ impl Log {
         self: &Arc<Self>,
         view: impl FnOnce(&ReplicaStreams) -> Result<T, StreamError> + Send + 'static,
     ) -> Result<Option<T>, RequestError> {
-        if !self.handle.is_ahead_of_room() {
+        if !self.handle.is_ahead_of_room() && !self.lacks_quorum() {
             return self.committed_view(view).await;
         }
         let viewed = self.leader_view(|streams| (view(streams), streams.removals_end_lsn()));
@@ -210,7 +221,7 @@ impl Log {
         self: &Arc<Self>,
         view: impl FnOnce(&ReplicaStreams, Lsn) -> Result<T, StreamError> + Send + 'static,
     ) -> Result<Option<T>, RequestError> {
-        if !self.handle.is_ahead_of_room() {
+        if !self.handle.is_ahead_of_room() && !self.lacks_quorum() {
             return self.committed_view(|streams| view(streams, Lsn::MAX)).await;
         }
         let viewed = self.leader_view(|streams| {
@@ -234,10 +245,16 @@ impl Log {
             return Ok(None);
         }
         let result = if self.leads() {
-            match self.leader_view(|streams| (view(streams), streams.table_lsn())).await {
+            let viewed = self.leader_view(|streams| {
+                let result = view(streams);
+                let lsn = streams.table_lsn();
+                ((result, lsn), lsn)
+            });
+            match viewed.await {
                 // This node lost the leadership while it waited.
                 Err(_) if !self.leads() => None,
-                viewed => viewed?,
+                Ok(Some((_, lsn))) if self.leaves_out(lsn) => None,
+                viewed => viewed?.map(|(result, _)| result),
             }
         } else if self.has_streams() {
             let viewed = self.with_streams(|streams| {

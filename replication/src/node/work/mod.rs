@@ -10,6 +10,9 @@
 //!      commits the consumer past it. Test: `workers_step_over_commands` in tests/envelopes.rs.
 //!  WORK-3. A claim ends before a hole, or begins after it, because workers count their records.
 //!      Test: `claims_lie_between_holes` in tests/holes.rs.
+//!  WORK-4. A worker is told that there is no work only after what was acknowledged before is
+//!      committed: its own commit may free further records. Test:
+//!      `a_degraded_leader_serves_what_is_committed` in tests/uncommitted.rs.
 
 mod claims;
 pub(super) mod idle;
@@ -33,7 +36,7 @@ use crate::admission::{Append, Content};
 use crate::transport::LOGS_VERSION;
 use crate::wire::claims::CLAIMS_VERSION;
 use crate::wire::messages::Response;
-use crate::wire::request::{Ack, Failure, Outcome, Reason, UPGRADE_ADVICE};
+use crate::wire::request::{Ack, Failure, Outcome, Reason, UPGRADE_ADVICE, Visibility};
 use crate::wire::streams::{Claim, ClaimOptions};
 use claims::{Claims, Found, SearchPage};
 
@@ -136,6 +139,8 @@ struct Attempt {
     grant: Option<Grant>,
     /// The commands at which the consumer stands in other streams.
     commands: Vec<Claim>,
+    /// The LSN after the newest record. The search has seen only the committed ones.
+    table_lsn: Lsn,
 }
 
 /// The claims of the epoch that this node leads, or has led last.
@@ -226,14 +231,16 @@ impl Log {
         let wanted = Arc::new(wanted);
         let deadline = Instant::now() + wait;
         let mut turn = None;
+        let mut has_awaited_commit = false;
         loop {
             let options = Arc::clone(&wanted);
             let permits = copy_permits.cloned();
+            let seen_lsn = self.committed_lsn();
             let attempt = self.with_claims(move |claims, streams, now_ms| {
                 let copy_permit = permits.and_then(|permits| permits.try_acquire_owned().ok());
                 grant(claims, streams, &options, copy_permit, now_ms)
             });
-            let Attempt { grant: granted, commands } = attempt.await?;
+            let Attempt { grant: granted, commands, table_lsn } = attempt.await?;
             if !commands.is_empty() {
                 let skipped = Box::pin(self.skip_commands(&commands)).await;
                 if granted.is_none() {
@@ -242,8 +249,17 @@ impl Log {
                     continue;
                 }
             }
-            if granted.is_some() || Instant::now() >= deadline || self.site.is_shutting_down() {
+            if granted.is_some() {
                 return Ok(granted);
+            }
+            if Instant::now() >= deadline || self.site.is_shutting_down() {
+                // Full followers keep records uncommitted that nobody has an acknowledgement for.
+                if table_lsn <= seen_lsn || has_awaited_commit || self.handle.is_ahead_of_room() {
+                    return Ok(None);
+                }
+                self.wait_for_commit_before(table_lsn).await?;
+                has_awaited_commit = true;
+                continue;
             }
 
             // Of all workers with equal options, only the one that has the turn polls for records.
@@ -254,6 +270,16 @@ impl Log {
             sleep(ATTEMPT_PAUSE).await;
             let _ = timeout_at(deadline, self.wait_for_work(&wanted)).await;
         }
+    }
+
+    /// Waits briefly until the claims can see the records before `lsn` (WORK-4).
+    async fn wait_for_commit_before(&self, lsn: Lsn) -> Result<(), Failure> {
+        if !self.lacks_quorum() && self.wait_until_visible(lsn, Visibility::Committed).await {
+            return Ok(());
+        }
+        let text = "cannot tell whether records are left to claim: the newest records and commits \
+                    of consumers are not on a majority of the nodes yet";
+        Err(failure(Outcome::Retryable, Reason::Busy, text))
     }
 
     /// Commits consumers past the commands at which they stand (WORK-2). A commit that is refused,
@@ -378,7 +404,8 @@ fn grant(
         claims.search_again();
     }
     let records = copy_permit.map(|permit| CopiedRecords { records, _permit: permit });
-    Ok(Attempt { grant: claim?.map(|claim| Grant { claim, records }), commands })
+    let grant = claim?.map(|claim| Grant { claim, records });
+    Ok(Attempt { grant, commands, table_lsn: streams.table_lsn() })
 }
 
 /// Whether the consumer has yet to commit records of this claim. The position of the consumer

@@ -1,0 +1,107 @@
+//! Lets a reader of uncommitted records notice that a failover has removed some that it returned.
+//!
+//! The reader keeps the epochs of its server, and compares them with those of each server at which
+//! it starts a read. A server can also truncate its log during a read. So the reader starts its
+//! read again when it gets a record of an unexpected epoch, and when the epochs change while it
+//! waits.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::cluster::Cluster;
+use super::error::ClientError;
+use super::history::server_lacks_history;
+use super::record::Record;
+use crate::protocol::epoch_list::EpochList;
+use crate::{Epoch, Lsn, LsnRange};
+
+/// A waiting reader asks for the epochs this often. After a truncation, the log may stay too short
+/// to have a further record for it.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The epochs of the records that a reader has returned.
+#[derive(Debug, Default)]
+pub(super) struct SeenEpochs {
+    list: EpochList,
+    returned: Option<LsnRange>,
+    /// The epoch of the last record for which the read was started again.
+    checked_epoch: Epoch,
+    poll_at: Option<Instant>,
+}
+
+impl SeenEpochs {
+    /// Notes a received record. Returns false if the read must start again to check its history.
+    pub(super) fn accepts(&mut self, record: &Record) -> bool {
+        if self.list.covers(record.lsn, record.epoch) {
+            return true;
+        }
+        if record.epoch == self.checked_epoch {
+            // The list does not describe this record, so it proves nothing from now on.
+            self.list = EpochList::default();
+            return true;
+        }
+        self.checked_epoch = record.epoch;
+        false
+    }
+
+    /// Notes that the read has failed. The next server may lack the record that was to be checked.
+    pub(super) fn note_failure(&mut self) {
+        self.checked_epoch = Epoch::NONE;
+    }
+
+    pub(super) fn note_returned(&mut self, lsn: Lsn) {
+        self.returned = Some(self.first_returned_lsn().unwrap_or(lsn)..lsn.next());
+    }
+
+    pub(super) fn first_returned_lsn(&self) -> Option<Lsn> {
+        self.returned.as_ref().map(|returned| returned.start)
+    }
+
+    /// The LSN from which on a log with these epochs lacks the returned records.
+    pub(super) fn divergence_in(&self, list: &EpochList) -> Option<Lsn> {
+        list.divergence_from(&self.list, self.returned.as_ref()?.end)
+    }
+
+    /// Asks the leader whether the log diverges, as that of the reader's server does at
+    /// `at_server`. That LSN stands if the leader's version is too old to tell. `lineage_lsn` is set
+    /// if the server has another lineage from there on.
+    ///
+    /// # Errors
+    /// Retryable if the leader has the returned records, or does not respond.
+    pub(super) async fn confirm_divergence(
+        &self,
+        cluster: &Arc<Cluster>,
+        at_server: Lsn,
+        lineage_lsn: Option<Lsn>,
+    ) -> Result<Lsn, ClientError> {
+        let list = cluster.epochs_of_leader().await?;
+        if list.is_unknown() {
+            return Ok(at_server);
+        }
+        // A leader that is cut off may not know yet that it was replaced. Only a new lineage can
+        // have older epochs otherwise.
+        if list.is_older_than(&self.list) && lineage_lsn.is_none() {
+            return Err(server_lacks_history());
+        }
+        self.divergence_in(&list).ok_or_else(server_lacks_history)
+    }
+
+    /// Continues in a log with these epochs, which has the returned records.
+    pub(super) fn continue_in(&mut self, list: EpochList) {
+        self.poll_at = (!list.is_unknown()).then(|| Instant::now() + POLL_INTERVAL);
+        self.list = list;
+    }
+
+    /// When a waiting reader asks for the epochs. `None` if its server does not report them.
+    pub(super) fn poll_at(&self) -> Option<Instant> {
+        self.poll_at
+    }
+
+    /// Notes the response to that request. Returns false if the read must start again.
+    pub(super) fn accepts_polled(&mut self, list: &EpochList) -> bool {
+        self.poll_at = Some(Instant::now() + POLL_INTERVAL);
+        *list == self.list
+    }
+}

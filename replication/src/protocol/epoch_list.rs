@@ -1,0 +1,125 @@
+//! Decides whether a failover has removed the uncommitted records before a position.
+//!
+//! A failover starts no lineage, so [`History`](super::history::History) does not show it. But two
+//! replicas that have a record of the same epoch at an LSN have the same records up to there.
+//!
+//! Bounds: a list has the newest [`EPOCHS_MAX`] epochs.
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::{Epoch, EpochEntry};
+use serde::{Deserialize, Serialize};
+
+const EPOCHS_MAX: usize = 256;
+
+/// The newest epochs of a replica, oldest first. The default is an unknown list, in which every
+/// position is valid.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EpochList(Vec<ListedEpoch>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct ListedEpoch {
+    epoch: u64,
+    first_lsn: Lsn,
+}
+
+impl EpochList {
+    pub(crate) fn of_epochs(epochs: &[EpochEntry]) -> EpochList {
+        let newest = &epochs[epochs.len().saturating_sub(EPOCHS_MAX)..];
+        let listed =
+            |entry: &EpochEntry| ListedEpoch { epoch: entry.epoch.get(), first_lsn: entry.lsn };
+        EpochList(newest.iter().map(listed).collect())
+    }
+
+    pub(crate) fn is_unknown(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether `other` has an epoch that is newer than all of this list.
+    pub(crate) fn is_older_than(&self, other: &EpochList) -> bool {
+        self.epoch_at(Lsn::MAX) < other.epoch_at(Lsn::MAX)
+    }
+
+    /// The epoch of the record at `lsn`. `None` before the oldest listed epoch.
+    fn epoch_at(&self, lsn: Lsn) -> Option<u64> {
+        self.0.iter().rfind(|listed| listed.first_lsn <= lsn).map(|listed| listed.epoch)
+    }
+
+    /// Whether a record belongs to the log that had this list, or is older than the list.
+    pub(crate) fn covers(&self, lsn: Lsn, epoch: Epoch) -> bool {
+        !self.is_unknown() && self.epoch_at(lsn).is_none_or(|listed| listed == epoch.get())
+    }
+
+    /// The first LSN before `next_lsn` at which this log differs from the log with the list `seen`.
+    pub(crate) fn divergence_from(&self, seen: &EpochList, next_lsn: Lsn) -> Option<Lsn> {
+        let differs = |lsn: &Lsn| match (self.epoch_at(*lsn), seen.epoch_at(*lsn)) {
+            (Some(own), Some(seen)) => own != seen,
+            _ => false,
+        };
+        let starts = self.0.iter().chain(&seen.0).map(|listed| listed.first_lsn);
+        starts.filter(|lsn| *lsn < next_lsn).filter(differs).min()
+    }
+
+    /// `None` if this log has kept what the leader of `epoch` had before `next_lsn`. Otherwise the
+    /// LSN from which on it may have other records.
+    pub(crate) fn divergence(&self, epoch: Epoch, next_lsn: Lsn) -> Option<Lsn> {
+        let index = self.0.iter().position(|listed| listed.epoch > epoch.get())?;
+        let successor_lsn = self.0[index].first_lsn;
+        match self.0[..index].last() {
+            Some(listed) if listed.epoch == epoch.get() => {
+                (next_lsn > successor_lsn).then_some(successor_lsn)
+            }
+            // The epoch is older than the list.
+            None if next_lsn <= successor_lsn => None,
+            // Nothing shows where the lost epoch began.
+            _ => Some(Lsn::NONE),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairnlog_engine::format::batch::EpochStart;
+
+    use super::*;
+
+    /// The list of epochs, each with its number and its first LSN.
+    fn list(epochs: &[(u64, u64)]) -> EpochList {
+        let entry = |&(epoch, lsn): &(u64, u64)| {
+            EpochEntry::new(Epoch::new(epoch), Lsn::new(lsn), (1, 0), EpochStart::default())
+        };
+        EpochList::of_epochs(&epochs.iter().map(entry).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn logs_diverge_at_the_first_record_of_another_epoch() {
+        let seen = list(&[(1, 1), (2, 10)]);
+        let divergence = |epochs: &[(u64, u64)], next_lsn| {
+            list(epochs).divergence_from(&seen, Lsn::new(next_lsn)).map(Lsn::get)
+        };
+        assert_eq!(divergence(&[(1, 1), (2, 10), (3, 15)], 15), None);
+        assert_eq!(divergence(&[(1, 1), (2, 10), (3, 15)], 16), Some(15));
+        assert_eq!(divergence(&[(1, 1), (3, 7)], 16), Some(7));
+        assert_eq!(divergence(&[(1, 1), (3, 12)], 16), Some(10), "more of epoch 1 has survived");
+        assert_eq!(divergence(&[(2, 10), (3, 20), (4, 20)], 16), None, "epoch 1 is trimmed");
+        assert_eq!(divergence(&[], 16), None);
+    }
+
+    #[test]
+    fn an_append_is_kept_up_to_the_end_of_its_epoch() {
+        let log = list(&[(2, 10), (4, 20), (5, 20)]);
+        let divergence =
+            |epoch, next_lsn| log.divergence(Epoch::new(epoch), Lsn::new(next_lsn)).map(Lsn::get);
+        assert_eq!([20, 21].map(|next_lsn| divergence(2, next_lsn)), [None, Some(20)]);
+        assert_eq!([3, 4, 5].map(|epoch| divergence(epoch, 25)), [Some(0), Some(20), None]);
+        assert_eq!([10, 11].map(|next_lsn| divergence(1, next_lsn)), [None, Some(0)]);
+    }
+
+    #[test]
+    fn the_oldest_epochs_are_left_out() {
+        let log = list(&(1..=1000).map(|epoch| (epoch, epoch)).collect::<Vec<_>>());
+        assert_eq!(log.0.len(), EPOCHS_MAX);
+        assert!(log.covers(Lsn::new(5), Epoch::new(5)));
+        assert!(log.covers(Lsn::new(2000), Epoch::new(1000)));
+        assert!(!log.covers(Lsn::new(2000), Epoch::new(1001)));
+    }
+}
