@@ -43,7 +43,7 @@ use cairnlog_engine::internals::LivingStreams;
 use cairnlog_engine::{Config, Lsn};
 
 use super::edit::{Edited, edit_manifest};
-use super::fetch::{read_checkpoint, read_intact, read_manifest};
+use super::fetch::{if_usable, read_checkpoint, read_intact, read_manifest};
 use super::manifest::{Checkpoint, FORMAT_COMPACTED, Manifest, ManifestError, Object, Span};
 use super::plan::Cut;
 use super::room::Room;
@@ -281,7 +281,7 @@ impl<'a> Round<'a> {
                 Err(error)
                     if unreadable_name(&error).is_some_and(|at| at.ends_with(&old.name())) =>
                 {
-                    if is_replaced(self.store, &error) {
+                    if is_replaced(self.store, &error)? {
                         return Err(BackupError::Busy);
                     }
                     work.skip(old, error);
@@ -347,15 +347,21 @@ pub(super) fn unreadable_name(error: &BackupError) -> Option<&str> {
 }
 
 /// Whether an object only seems damaged, because another process has replaced or removed it.
-fn is_replaced(store: &dyn Store, error: &BackupError) -> bool {
-    let BackupError::Damaged { name, .. } = error else { return false };
-    read_manifest(store).is_ok_and(|current| !current.lists(name))
+fn is_replaced(store: &dyn Store, error: &BackupError) -> Result<bool, BackupError> {
+    let BackupError::Damaged { name, .. } = error else { return Ok(false) };
+    Ok(if_usable(read_manifest(store))?.is_some_and(|current| !current.lists(name)))
 }
 
 /// The error to report for a failed read of an object that `manifest` lists.
 fn busy_if_replaced(store: &dyn Store, manifest: &Manifest, error: BackupError) -> BackupError {
-    let was_listed = unreadable_name(&error).is_some_and(|name| manifest.lists(name));
-    if was_listed && is_replaced(store, &error) { BackupError::Busy } else { error }
+    if !unreadable_name(&error).is_some_and(|name| manifest.lists(name)) {
+        return error;
+    }
+    match is_replaced(store, &error) {
+        Ok(true) => BackupError::Busy,
+        Ok(false) => error,
+        Err(store_error) => store_error,
+    }
 }
 
 /// The block size of the log, from a segment header in the backup.

@@ -12,7 +12,7 @@
 //! the LSNs of the checkpoints, or the ids of the pages in the head.
 
 use super::manifest::{CHECKPOINTS, Head, MANIFEST_COPY, Manifest, PAGES, SEGMENTS};
-use super::store::{Store, StoreError};
+use super::store::{Store, StoreError, list_if_allowed};
 
 /// A file that only takes space, until a prune needs it.
 pub(super) const RESERVE: &str = "reserve/space";
@@ -20,8 +20,8 @@ const RESERVE_FOLDER: &str = "reserve";
 
 /// Deletes the reserve, and what its interrupted writes have left. Returns whether there was any.
 pub(super) fn delete_reserve(store: &dyn Store) -> Result<bool, StoreError> {
-    // A prune also works with a store that cannot list its objects. Such a store has no reserve.
-    let names = store.list(RESERVE_FOLDER).unwrap_or_default();
+    // A store that cannot list its objects has no reserve.
+    let names = list_if_allowed(store, RESERVE_FOLDER)?;
     for name in &names {
         store.delete(&format!("{RESERVE_FOLDER}/{name}"))?;
     }

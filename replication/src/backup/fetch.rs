@@ -31,15 +31,37 @@ pub fn read_manifest(store: &dyn Store) -> Result<Manifest, BackupError> {
 /// have lost pages.
 pub(super) fn salvage_manifest(store: &dyn Store) -> Result<Manifest, BackupError> {
     let result = read_manifest(store);
-    if matches!(
-        result,
-        Err(BackupError::Manifest(_) | BackupError::Damaged { .. } | BackupError::Gone)
-    ) && let Ok(manifest) =
-        salvage_pages(store, MANIFEST).or_else(|_| salvage_pages(store, MANIFEST_COPY))
-    {
-        return Ok(manifest);
+    if result.as_ref().is_err_and(is_damage) {
+        for name in [MANIFEST, MANIFEST_COPY] {
+            if let Some(manifest) = if_usable(salvage_pages(store, name))? {
+                return Ok(manifest);
+            }
+        }
     }
     result
+}
+
+/// Whether [`salvage_manifest`] has to do without the manifest as it is stored.
+pub(super) fn is_manifest_damaged(store: &dyn Store) -> Result<bool, BackupError> {
+    match read_manifest(store) {
+        Ok(_) => Ok(false),
+        Err(error) if is_damage(&error) => Ok(true),
+        Err(error) => Err(error),
+    }
+}
+
+fn is_damage(error: &BackupError) -> bool {
+    matches!(error, BackupError::Manifest(_) | BackupError::Damaged { .. } | BackupError::Gone)
+}
+
+/// For a read that the caller can do without. `None` if the object is missing, damaged or refused.
+/// An error that may pass stays an error, because it proves none of these.
+pub(super) fn if_usable<T>(read: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
+    match read {
+        Ok(value) => Ok(Some(value)),
+        Err(BackupError::Store(error)) if error.may_pass() => Err(error.into()),
+        Err(_) => Ok(None),
+    }
 }
 
 /// The result of reading an object.

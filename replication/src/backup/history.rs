@@ -23,7 +23,7 @@ use cairnlog_engine::{Lsn, LsnRange};
 
 use self::walk::{Piece, Visited, Walk};
 use super::elements::ElementCursor;
-use super::fetch::{read_checkpoint, read_manifest};
+use super::fetch::{is_manifest_damaged, read_checkpoint};
 use super::logs::{LogStore, logs_in};
 use super::manifest::{Checkpoint, Manifest, Object};
 use super::omitted::{Listing, load_listing};
@@ -46,6 +46,8 @@ pub struct LogBackup<'a> {
     pub is_manifest_salvaged: bool,
     /// The records in intact objects that an outdated manifest omits. They are read too.
     pub omitted_lsns: Option<LsnRange>,
+    /// The store's error, if it refuses the listing that reveals an outdated manifest.
+    pub refused_listing: Option<String>,
     store: LogStore<&'a dyn Store>,
 }
 
@@ -67,12 +69,13 @@ impl<'a> LogBackup<'a> {
     pub fn all(store: &'a dyn Store, salvages: bool) -> Result<Vec<LogBackup<'a>>, BackupError> {
         let mut backups = Vec::new();
         for (log, store) in logs_in(store)? {
-            let Listing { manifest, omitted, .. } = load_listing(&store, salvages)?;
+            let Listing { manifest, omitted, refusal } = load_listing(&store, salvages)?;
             backups.push(LogBackup {
                 log,
                 manifest,
-                is_manifest_salvaged: salvages && read_manifest(&store).is_err(),
+                is_manifest_salvaged: salvages && is_manifest_damaged(&store)?,
                 omitted_lsns: omitted.filter(|omitted| omitted.is_outdated).map(|one| one.lsns),
+                refused_listing: refusal.as_ref().map(ToString::to_string),
                 store,
             });
         }

@@ -16,6 +16,8 @@ use crate::transport::LOG_MAX;
 
 /// A name that no object has, for probing how the store responds to a missing object.
 const NONEXISTENT_OBJECT: &str = "none";
+/// How often [`has_log`] asks a disk that fails.
+const STAT_ATTEMPTS_MAX: usize = 3;
 /// A server packs a log by default if the log's directory has a file of this name.
 pub(crate) const PACKING_FILE_NAME: &str = "packing";
 
@@ -94,11 +96,7 @@ pub fn logs_in(store: &dyn Store) -> Result<LogStores<'_>, StoreError> {
     for log in 2..=LOG_MAX {
         let log_store = LogStore::new(store, log);
         let has_object = |name| match log_store.head(name) {
-            // Without permission to list, S3 reports a missing object as "access denied". Detect
-            // this case: the manifest is accessible, but a nonexistent name fails too.
-            Err(_) if store.head(MANIFEST).is_ok() && store.head(NONEXISTENT_OBJECT).is_err() => {
-                Ok(false)
-            }
+            Err(error) if !error.may_pass() && refuses_missing_objects(store)? => Ok(false),
             found => found.map(|found| found.is_some()),
         };
         if has_object(MANIFEST)? || has_object(MANIFEST_COPY)? {
@@ -106,6 +104,16 @@ pub fn logs_in(store: &dyn Store) -> Result<LogStores<'_>, StoreError> {
         }
     }
     Ok(logs)
+}
+
+/// Whether the manifest is accessible, but a nonexistent name is refused. Without permission to
+/// list, S3 reports a missing object as "access denied".
+fn refuses_missing_objects(store: &dyn Store) -> Result<bool, StoreError> {
+    let is_refused = |name| match store.head(name) {
+        Err(error) if error.may_pass() => Err(error),
+        found => Ok(found.is_err()),
+    };
+    Ok(!is_refused(MANIFEST)? && is_refused(NONEXISTENT_OBJECT)?)
 }
 
 /// Returns the directory of log number `log`, given the `directory` of log 1.
@@ -126,9 +134,19 @@ pub fn directories(directory: &Path) -> Vec<(u32, PathBuf)> {
     logs.filter(|(log, path)| *log == 1 || has_log(path)).collect()
 }
 
-/// Whether a directory contains a log, which may be damaged.
+/// Whether a directory contains a log, which may be damaged. Also true if the disk keeps failing,
+/// so that the caller meets that error instead of leaving a log out.
 pub(crate) fn has_log(directory: &Path) -> bool {
-    directory.join("superblock").exists()
+    use io::ErrorKind::{InvalidFilename, NotADirectory, NotFound, PermissionDenied};
+
+    for _ in 0..STAT_ATTEMPTS_MAX {
+        match directory.join("superblock").metadata().map_err(|error| error.kind()) {
+            Ok(_) => return true,
+            Err(NotFound | NotADirectory | InvalidFilename | PermissionDenied) => return false,
+            Err(_) => {}
+        }
+    }
+    true
 }
 
 /// Lets servers pack the log in this directory by default.

@@ -65,6 +65,9 @@ pub(crate) use remote::{RemoteSource, serve_copy_request};
 #[doc(hidden)]
 pub use restore::has_unfinished_restore;
 #[cfg(feature = "sim")]
+#[doc(hidden)]
+pub use restore::restore_first_log_on;
+#[cfg(feature = "sim")]
 pub(crate) use restore::restore_on;
 pub use restore::{RestoreError, RestoreOptions, Restored, Target, first_record_ms, restore};
 pub(crate) use scrub::{Reading, Round as ScrubRound, ScrubHost, ScrubSettings, ScrubState};
@@ -73,7 +76,8 @@ pub use source::{
     DirectorySource, Source, SourceCheckpoint, SourceError, SourceStart, SourceState,
 };
 #[cfg(feature = "sim")]
-pub(crate) use store::MemoryStore;
+#[doc(hidden)]
+pub use store::MemoryStore;
 pub use store::{BackupUrl, Replaced, Store, StoreError, Version, open_store};
 pub use verify::{DamagedObject, Verified, verify};
 

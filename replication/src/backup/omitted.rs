@@ -13,6 +13,8 @@
 //!      through the end of the manifest. Test: `only_objects_that_continue_the_backup_count`.
 //!  OMITTED-2. The leftovers of a copy make no manifest outdated.
 //!      Test: `an_interrupted_copy_is_no_fault_and_its_records_are_restored`.
+//!  OMITTED-3. Only a refused listing ends the search without an error, and the caller is told.
+//!      Test: `a_refused_listing_is_reported` in tests/each_call.rs.
 //!
 //! Bounds: one listing of the objects, and one object in memory. Only unlisted objects that end
 //! after the manifest are read.
@@ -27,10 +29,10 @@ use cairnlog_engine::{Lsn, LsnRange};
 use super::BackupError;
 use super::copy::REMOVED_MS;
 use super::elements::{ElementCursor, disk_order};
-use super::fetch::{read_manifest, salvage_manifest};
+use super::fetch::{if_usable, read_manifest, salvage_manifest};
 use super::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest, Object, SEGMENTS, Span};
 use super::pages::{describe_object, read_head, salvage_pages};
-use super::store::{OBJECT_BYTES_MAX, Store};
+use super::store::{OBJECT_BYTES_MAX, Store, StoreError};
 use crate::events::now_ms;
 
 /// A prune stores the manifest within this time after it has dated its removals, and a server after
@@ -43,6 +45,8 @@ const HANDOVER_MS: u64 = 1000;
 pub(super) struct Listing {
     pub(super) manifest: Manifest,
     pub(super) omitted: Option<Omitted>,
+    /// Set if the store does not list its objects, so that omitted ones may be unknown.
+    pub(super) refusal: Option<StoreError>,
 }
 
 /// What the stored manifest omits.
@@ -63,11 +67,19 @@ pub(super) fn load_listing(store: &dyn Store, salvages: bool) -> Result<Listing,
 
 /// Adds the objects that `stored` omits.
 pub(super) fn complete(store: &dyn Store, stored: &Manifest) -> Result<Listing, BackupError> {
-    let newer_copy = newer_spare_copy(store);
+    let newer_copy = newer_spare_copy(store)?;
     let mut is_outdated = newer_copy.is_some();
     let mut manifest = newer_copy.unwrap_or_else(|| stored.clone());
-    if let Some(last) = add_unlisted_objects(store, &mut manifest)? {
-        is_outdated = is_outdated || was_put_back(store, stored, &last)?;
+    let mut refusal = None;
+    match store.list(SEGMENTS) {
+        Ok(names) => {
+            if let Some(last) = add_unlisted_objects(store, &names, &mut manifest)? {
+                is_outdated = is_outdated || was_put_back(store, stored, &last)?;
+            }
+        }
+        Err(error) if error.may_pass() => return Err(error.into()),
+        // A restore must work without the permission to list.
+        Err(error) => refusal = Some(error),
     }
 
     let stored_end = stored.end_place().unwrap_or(LogPosition::START);
@@ -75,19 +87,19 @@ pub(super) fn complete(store: &dyn Store, stored: &Manifest) -> Result<Listing, 
     let objects = objects.filter(|object| disk_order(object.end) > disk_order(stored_end)).count();
     let end_lsn = manifest.end_place().map_or(stored_end.lsn, |end| end.lsn);
     let omitted = Omitted { objects: objects as u64, lsns: stored_end.lsn..end_lsn, is_outdated };
-    Ok(Listing { manifest, omitted: (is_outdated || objects > 0).then_some(omitted) })
+    Ok(Listing { manifest, omitted: (is_outdated || objects > 0).then_some(omitted), refusal })
 }
 
-/// The spare copy, if it is newer than the manifest. An unreadable one proves nothing.
-fn newer_spare_copy(store: &dyn Store) -> Option<Manifest> {
+/// The spare copy, if it is newer than the manifest. A damaged one proves nothing.
+fn newer_spare_copy(store: &dyn Store) -> Result<Option<Manifest>, BackupError> {
     // In this order, a running copier cannot make the spare copy seem newer.
-    let spare = read_head(store, MANIFEST_COPY).ok()?;
-    let head = read_head(store, MANIFEST).ok()?;
+    let Some(spare) = if_usable(read_head(store, MANIFEST_COPY))? else { return Ok(None) };
+    let Some(head) = if_usable(read_head(store, MANIFEST))? else { return Ok(None) };
     let history_of = |head: &Head| (head.recent.log_id, head.recent.lineage_id);
     if history_of(&spare) != history_of(&head) || progress_of(&spare) <= progress_of(&head) {
-        return None;
+        return Ok(None);
     }
-    salvage_pages(store, MANIFEST_COPY).ok()
+    if_usable(salvage_pages(store, MANIFEST_COPY))
 }
 
 /// Grows with each copy that adds objects, and with each prune that removes or compacts some.
@@ -118,7 +130,7 @@ fn was_put_back(store: &dyn Store, stored: &Manifest, last: &Object) -> Result<b
     if now_ms().abs_diff(manifest_ms) < HANDOVER_MS {
         std::thread::sleep(Duration::from_millis(HANDOVER_MS));
     }
-    let Ok(current) = read_head(store, MANIFEST) else { return Ok(false) };
+    let Some(current) = if_usable(read_head(store, MANIFEST))? else { return Ok(false) };
     // A server may save without listing the leftovers of an earlier copy: when it raises the
     // format, or does not know yet that their records are committed.
     let was_saved_by_server = current.lease.as_ref().is_some_and(|lease| {
@@ -159,17 +171,16 @@ impl Candidate {
     }
 }
 
-/// Extends the last span as far as stored objects continue it. Returns the last one of these.
+/// Extends the last span as far as the objects with these names continue it. Returns the last one.
 fn add_unlisted_objects(
     store: &dyn Store,
+    names: &[String],
     manifest: &mut Manifest,
 ) -> Result<Option<Object>, BackupError> {
     let Some(span) = manifest.spans.last_mut().filter(|span| !span.lacks_checkpoint()) else {
         return Ok(None);
     };
     let listed_end = disk_order(span.end_place());
-    // A store need not allow listing, and a restore must work without.
-    let names = store.list(SEGMENTS).unwrap_or_default();
     let mut candidates: Vec<_> = names.iter().filter_map(|name| Candidate::parse(name)).collect();
     candidates.retain(|candidate| (candidate.segment, candidate.end_offset) > listed_end);
     candidates.sort();

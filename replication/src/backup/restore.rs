@@ -32,6 +32,8 @@ mod error;
 mod job;
 mod pieces;
 mod select;
+#[cfg(feature = "sim")]
+mod simulated;
 mod space;
 mod survey;
 mod thin;
@@ -40,12 +42,13 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::internals::sync_directory;
 use cairnlog_engine::streams::LogList;
 use cairnlog_engine::{LogReader, Lsn, LsnRange};
 
-use super::fetch::{read_intact, read_manifest, salvage_manifest};
-use super::logs::{LogStore, allow_default_packing, directories, directory_of};
+use super::fetch::{if_usable, is_manifest_damaged, read_intact, read_manifest, salvage_manifest};
+use super::logs::{LogStore, allow_default_packing, directories, directory_of, logs_in};
 use super::manifest::{Manifest, ObjectRef, Span};
 use super::omitted::load_listing;
 use super::store::Store;
@@ -57,13 +60,17 @@ use build::{Builder, Built};
 pub use directory::has_unfinished_restore;
 use directory::{
     FINISHED, UNFINISHED, check_empty, discard_unfinished, move_into_place, remove_discarded,
-    usable_bytes,
+    remove_finished, usable_bytes,
 };
 pub use error::RestoreError;
 use error::{compacted_error, to_log_error, unavailable_error};
 use job::Job;
 pub use select::first_record_ms;
 use select::{SelectedLog, select_logs};
+#[cfg(feature = "sim")]
+pub use simulated::restore_first_log_on;
+#[cfg(feature = "sim")]
+pub(crate) use simulated::restore_on;
 use space::{Layout, choose_layout};
 use survey::Survey;
 
@@ -157,6 +164,13 @@ pub struct Restored {
     /// False if every stream that keeps the last record of each key begins inside the log.
     #[doc(hidden)]
     pub may_lack_keys: bool,
+    /// Whether the manifest of this log or of one of [`logs`](Self::logs) is corrupt, and was
+    /// rebuilt or replaced by an older copy.
+    #[doc(hidden)]
+    pub has_salvaged_manifest: bool,
+    /// The store's error, if it refuses the listing that reveals an outdated manifest.
+    #[doc(hidden)]
+    pub refused_listing: Option<String>,
     /// The list of logs that the log stores.
     list: Arc<LogList>,
 }
@@ -181,7 +195,31 @@ impl Restored {
             logs: Vec::new(),
             some_expire: false,
             may_lack_keys: false,
+            has_salvaged_manifest: false,
+            refused_listing: None,
             list: Arc::default(),
+        }
+    }
+
+    /// A log for which the backup has no records.
+    fn empty(log: u32) -> Restored {
+        Restored { complete_ms: Some(0), ..Restored::of(log, Lsn::FIRST) }
+    }
+
+    /// What the backup tells of a log that `job` has built.
+    fn of_job(job: Job<'_>, selection: &SelectedLog, is_packed: bool) -> Restored {
+        let omitted = selection.omitted.as_ref();
+        let unlisted = omitted.map(|omitted| omitted.lsns.start..job.end_lsn);
+        Restored {
+            complete_ms: selection.complete_ms,
+            is_packed,
+            thinned_lsn: job.thinning.map(|thinning| thinning.checkpoint_lsn),
+            unlisted: unlisted.filter(|lsns| !lsns.is_empty()),
+            has_outdated_manifest: omitted.is_some_and(|omitted| omitted.is_outdated),
+            refused_listing: selection.refusal.as_ref().map(ToString::to_string),
+            damaged_checkpoints: job.damaged_checkpoints,
+            lacks_checkpoint: job.lacks_checkpoint,
+            ..Restored::of(job.log, job.end_lsn)
         }
     }
 }
@@ -225,10 +263,11 @@ pub fn restore(
     let load = if options.salvages { salvage_manifest } else { read_manifest };
     let Manifest { log_id, cell, .. } = load(store)?;
     let is_server = cell.is_none();
+    let has_salvaged_manifest = options.salvages && has_damaged_manifest(store)?;
     let finished = directory.join(FINISHED);
     // If `finished` exists, an earlier run built all logs and was interrupted while moving them.
     let mut built = Vec::new();
-    if !finished.exists() {
+    if !finished.try_exists()? {
         check_empty(directory)?;
         remove_discarded(directory)?;
         let unfinished = directory.join(UNFINISHED);
@@ -248,10 +287,12 @@ pub fn restore(
     for (log, directory) in directories(directory) {
         let known = match built.iter().find(|known| known.log == log) {
             Some(known) => known.clone(),
-            None => Survey::default().complete(&directory, Restored::of(log, Lsn::NONE))?,
+            None => Survey::default().complete(&directory, recall(store, options, log)?)?,
         };
-        logs.push((log, Restored { is_server, ..describe(&directory, known)? }));
+        let reader = LogReader::open(&directory).map_err(to_log_error)?;
+        logs.push((log, Restored { is_server, ..describe(&reader, known)? }));
     }
+    remove_finished(directory)?;
 
     // `directories` always returns the top-level log first.
     let (_, mut main_log) = logs.remove(0);
@@ -260,23 +301,30 @@ pub fn restore(
     if logs.is_empty() {
         main_log.log = log_number_in(&main_log.list, log_id);
     }
-    Ok(Restored { logs, ..main_log })
+    Ok(Restored { logs, has_salvaged_manifest, ..main_log })
 }
 
-/// Builds the log of a backup on a simulated disk, up to `end_lsn`. The caller starts its lineage.
-#[cfg(feature = "sim")]
-pub(crate) fn restore_on(
-    store: &dyn Store,
-    disk: &cairnlog_engine::sim::SimDisk,
-    end_lsn: Lsn,
-) -> Result<(), RestoreError> {
-    use cairnlog_engine::replica::Replica;
+/// What the backup tells of a log that an earlier run has built. That run has reported nothing.
+fn recall(store: &dyn Store, options: RestoreOptions, log: u32) -> Result<Restored, RestoreError> {
+    let selected = select_logs(store, options)?;
+    let Some(selection) = selected.iter().find(|selection| selection.log == log) else {
+        return Ok(Restored::empty(log));
+    };
+    let job =
+        Job::new(store, log, selection.manifest.clone(), selection.end_lsn, options.salvages)?;
+    // The backup may have grown since, and only a salvage can end before its target.
+    let end_lsn = if options.salvages { job.end_lsn } else { Lsn::NONE };
+    Ok(Restored { end_lsn, ..Restored::of_job(job, selection, false) })
+}
 
-    let manifest = read_manifest(store)?;
-    let open = |config| Ok(Replica::open_on(Arc::new(disk.clone()), config)?.0);
-    let job = Job::new(store, 1, manifest, end_lsn, false)?;
-    let mut meter = Meter { progress: Progress::default(), report: &mut |_| () };
-    Builder::new(&job, Layout::Plain).build_with(&open, &mut meter).map(drop)
+/// Whether the manifest of one of the logs is damaged.
+fn has_damaged_manifest(store: &dyn Store) -> Result<bool, BackupError> {
+    for (_, store) in logs_in(store)? {
+        if is_manifest_damaged(&store)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Builds all logs of the backup in the folder [`UNFINISHED`] of `directory`.
@@ -291,7 +339,7 @@ fn build_all(
     let mut selected = select_logs(store, options)?;
     let mut attempts_left = ATTEMPTS_MAX * selected.len();
     let mut layout = Layout::Plain;
-    let mut continues = directory.join(UNFINISHED).exists();
+    let mut continues = directory.join(UNFINISHED).try_exists()?;
     loop {
         attempts_left = attempts_left.saturating_sub(1);
         let least = layout;
@@ -305,7 +353,7 @@ fn build_all(
             }
             // A running backup may have merged the object into a larger one.
             Err(RestoreError::Damaged { name, fault }) if attempts_left > 0 => {
-                if !reload_manifests(store, &mut selected, options, &name) {
+                if !reload_manifests(store, &mut selected, options, &name)? {
                     return Err(RestoreError::Damaged { name, fault });
                 }
                 layout = least;
@@ -342,19 +390,7 @@ fn attempt(
         let folder = directory_of(&directory.join(UNFINISHED), job.log);
         let result = Builder::new(&job, *layout).build(&folder, meter)?;
         let Built::Done { is_packed, survey } = result else { return Ok(None) };
-        let omitted = selection.omitted.as_ref();
-        let unlisted = omitted.map(|omitted| omitted.lsns.start..job.end_lsn);
-        let known = Restored {
-            complete_ms: selection.complete_ms,
-            is_packed,
-            thinned_lsn: job.thinning.map(|thinning| thinning.checkpoint_lsn),
-            unlisted: unlisted.filter(|lsns| !lsns.is_empty()),
-            has_outdated_manifest: omitted.is_some_and(|omitted| omitted.is_outdated),
-            damaged_checkpoints: job.damaged_checkpoints,
-            lacks_checkpoint: job.lacks_checkpoint,
-            ..Restored::of(job.log, job.end_lsn)
-        };
-        built.push(survey.complete(&folder, known)?);
+        built.push(survey.complete(&folder, Restored::of_job(job, selection, is_packed))?);
     }
     Ok(Some(built))
 }
@@ -365,15 +401,16 @@ fn reload_manifests(
     selected: &mut [SelectedLog],
     options: RestoreOptions,
     name: &str,
-) -> bool {
+) -> Result<bool, BackupError> {
     let mut was_replaced = false;
     for SelectedLog { log, manifest, .. } in selected {
-        if let Ok(current) = load_listing(&LogStore::new(store, *log), options.salvages) {
+        let listing = load_listing(&LogStore::new(store, *log), options.salvages);
+        if let Some(current) = if_usable(listing)? {
             was_replaced |= manifest.lists(name) && !current.manifest.lists(name);
             *manifest = current.manifest;
         }
     }
-    was_replaced
+    Ok(was_replaced)
 }
 
 /// Makes `node` the only member of a new cluster in each log. Like any new directory of a server,
@@ -419,19 +456,20 @@ fn build_empty_logs(
         let manifest = Manifest { spans: vec![Span::new(None)], ..Manifest::new(entry.log_id, 0) };
         let job = Job::new(store, entry.number, manifest, Lsn::FIRST, false)?;
         Builder::new(&job, Layout::Plain).build(&directory_of(folder, entry.number), meter)?;
-        empty_logs
-            .push(Restored { complete_ms: Some(0), ..Restored::of(entry.number, Lsn::FIRST) });
+        empty_logs.push(Restored::empty(entry.number));
     }
     Ok(empty_logs)
 }
 
 /// Adds the LSN range and the last timestamp of a restored log to what is `known` of it.
-fn describe(directory: &Path, known: Restored) -> Result<Restored, RestoreError> {
-    let reader = LogReader::open(directory).map_err(to_log_error)?;
+fn describe(reader: &LogReader, known: Restored) -> Result<Restored, RestoreError> {
     let Range { start: first_lsn, end: end_lsn } = reader.range();
     let last_lsn = Lsn::new(end_lsn.get().saturating_sub(1)).max(first_lsn);
-    let last = reader.iter(last_lsn..end_lsn).map_err(to_log_error)?.next();
-    let last_ms = last.and_then(Result::ok).map_or(0, |record| record.time_ms);
+    let last_ms = match reader.iter(last_lsn..).map_err(to_log_error)?.next() {
+        Some(Ok(record)) => record.time_ms,
+        None | Some(Err(ReadError::Lost { .. } | ReadError::Removed { .. })) => 0,
+        Some(Err(error)) => return Err(to_log_error(error)),
+    };
     Ok(Restored { first_lsn, end_lsn, last_ms, ..known })
 }
 

@@ -24,7 +24,7 @@ use super::BackupError;
 use super::copy::OBJECT_BYTES;
 use super::deletion::{Deleter, RESERVE, delete_reserve, delete_spare_manifest};
 use super::edit::Edited;
-use super::fetch::read_manifest;
+use super::fetch::{if_usable, read_manifest};
 use super::manifest::{
     CHECKPOINTS, FORMAT_COMPACTED, MANIFEST, MANIFEST_COPY, Manifest, Object, SEGMENTS, number_in,
 };
@@ -253,8 +253,8 @@ fn delete_leftovers(store: &dyn Store, uploads: RunningUploads) -> Result<bool, 
         let is_unfinished = uploads == RunningUploads::Fail && name.ends_with(".tmp");
         !manifest.lists(name) && (is_unfinished || is_overtaken(&manifest, name))
     });
-    // An unreadable spare copy is of no use with or without its objects.
-    if let Ok(spare) = PageCache::default().load(store, MANIFEST_COPY) {
+    // A damaged spare copy is of no use with or without its objects.
+    if let Some(spare) = if_usable(PageCache::default().load(store, MANIFEST_COPY))? {
         // An interrupted prune may have cut only the first manifest.
         names.retain(|name| !spare.manifest.lists(name) || is_cut_off(&manifest, name));
     }

@@ -15,6 +15,7 @@ use super::elements::intact_batches;
 use crate::driver::cluster_state;
 use crate::driver::storage::Storage;
 use crate::events::now_ms;
+use crate::protocol::members::is_same_directory;
 
 /// The identity and the extent of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -163,6 +164,13 @@ fn embedder_cell(cell: &[u8]) -> Option<Vec<u8>> {
     (!is_server).then(|| cell.to_vec())
 }
 
+/// Whether the log belongs to a cluster with other voters.
+fn has_other_members(reader: &DirectoryReader) -> bool {
+    let members = cluster_state::decode(reader.cell()).unwrap_or_default().members;
+    let incarnation = reader.identity().incarnation;
+    members.directories.values().any(|member| !is_same_directory(*member, incarnation))
+}
+
 /// Returns the state of a log that this server has open. `now_ms` comes from the clock that
 /// timestamps records.
 pub(crate) fn server_source_state(storage: &Storage, now_ms: u64) -> SourceState {
@@ -192,9 +200,6 @@ pub(crate) fn server_source_state(storage: &Storage, now_ms: u64) -> SourceState
 pub struct DirectorySource {
     directory: PathBuf,
     reader: DirectoryReader,
-    /// Whether the log belongs to a cluster with other voters. If not, every record counts as
-    /// committed.
-    has_other_members: bool,
     cached_reader: CachedRawReader,
     /// The end of the batches that were read last.
     end: LogPosition,
@@ -206,17 +211,10 @@ impl DirectorySource {
     /// # Errors
     /// [`SourceError::Open`]
     pub fn open(directory: &Path) -> Result<DirectorySource, SourceError> {
-        let has_other_members = crate::lineage::others_of(directory) > 0;
         let reader = DirectoryReader::open(directory)?;
         let directory = directory.to_owned();
         let cached_reader = CachedRawReader::default();
-        Ok(DirectorySource {
-            directory,
-            reader,
-            has_other_members,
-            cached_reader,
-            end: LogPosition::START,
-        })
+        Ok(DirectorySource { directory, reader, cached_reader, end: LogPosition::START })
     }
 
     /// Asks the kernel to prefetch twice `bytes`, in this segment and the next, so that reading
@@ -264,8 +262,12 @@ impl Source for DirectorySource {
         if matches!(verdict, Verdict::Damaged(_) | Verdict::LostDurable { .. }) {
             return Err(SourceError::Damaged(verdict.clone()));
         }
+        // The range omits records that a failed sync has left unproven. A read at its end tells.
+        reader.records().iter(range.end..)?.next().transpose()?;
         let identity = reader.identity();
-        let commit_lsn = if self.has_other_members { reader.commit_lsn() } else { range.end };
+        // Without other voters, every record counts as committed.
+        let has_other_members = has_other_members(reader);
+        let commit_lsn = if has_other_members { reader.commit_lsn() } else { range.end };
         Ok(SourceState {
             log_id: identity.log_id,
             lineage_id: identity.lineage_id,
@@ -275,8 +277,7 @@ impl Source for DirectorySource {
             commit_lsn,
             end_lsn: range.end,
             // Without a running writer or other members, no records can be in flight.
-            complete_ms: (!reader.records().writer_lives() && !self.has_other_members)
-                .then_some(now_ms),
+            complete_ms: (!reader.records().writer_lives() && !has_other_members).then_some(now_ms),
         })
     }
 

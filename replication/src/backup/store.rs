@@ -25,7 +25,7 @@ use std::time::Duration;
 
 pub(super) use local::LocalStore;
 #[cfg(feature = "sim")]
-pub(crate) use memory::MemoryStore;
+pub use memory::MemoryStore;
 
 /// The name of an empty object. A directory store locks it during a compare-and-swap, and an S3
 /// store uses it to test conditional writes.
@@ -33,6 +33,8 @@ const LOCK: &str = "lock";
 /// The [`StoreError::reason`] for an object that has to be retrieved before it can be read.
 pub(super) const COLD_STORAGE: &str =
     "the object is in cold storage: restore it (`aws s3api restore-object`), and try again";
+/// The [`StoreError::reason`] of a store that does not implement [`Store::list`].
+const NO_LISTING: &str = "this store cannot list its objects";
 /// The size limit for reading an object. Valid objects are much smaller.
 pub(super) const OBJECT_BYTES_MAX: u64 = 1 << 30;
 
@@ -139,6 +141,13 @@ impl StoreError {
         is_refused_file || self.reason.starts_with("AccessDenied")
     }
 
+    /// Whether another try may succeed. Such an error says nothing about what the store contains.
+    pub(super) fn may_pass(&self) -> bool {
+        // The response to a HEAD request has only a status.
+        let is_forbidden = self.is_refusal() || self.reason.contains("403 Forbidden");
+        !(is_forbidden || self.is_cold_storage() || self.reason == NO_LISTING)
+    }
+
     /// The kind of the operating system's error, whose number ends the reason.
     fn os_error_kind(&self) -> Option<io::ErrorKind> {
         let (_, number) = self.reason.strip_suffix(')')?.rsplit_once("(os error ")?;
@@ -227,13 +236,21 @@ pub trait Store: Send + Sync + fmt::Debug {
     /// # Errors
     /// [`StoreError`], also if the store does not implement this method.
     fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
-        Err(StoreError::new("list", folder, "this store cannot list its objects"))
+        Err(StoreError::new("list", folder, NO_LISTING))
     }
 
     /// The free space of the store's disk. `None` if that is unknown, as for a bucket.
     #[doc(hidden)]
     fn free_bytes(&self) -> Option<u64> {
         None
+    }
+}
+
+/// Lists a folder, for work that can do without. Empty if the store does not allow listing.
+pub(super) fn list_if_allowed(store: &dyn Store, folder: &str) -> Result<Vec<String>, StoreError> {
+    match store.list(folder) {
+        Err(error) if !error.may_pass() => Ok(Vec::new()),
+        listed => listed,
     }
 }
 
@@ -261,6 +278,18 @@ pub fn open_store(url: &BackupUrl, retry_time: Duration) -> Result<Arc<dyn Store
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_refusal_is_final() {
+        let may_pass = |reason: &str| StoreError::new("read", "manifest.json", reason).may_pass();
+        let status = |text: &str| format!("Server returned non-2xx status code: {text}: ");
+        for reason in ["AccessDenied: no", &status("403 Forbidden"), COLD_STORAGE, NO_LISTING] {
+            assert!(!may_pass(reason), "{reason}");
+        }
+        for reason in ["SlowDown: wait", &status("503 Service Unavailable"), "timed out"] {
+            assert!(may_pass(reason), "{reason}");
+        }
+    }
 
     #[test]
     fn addresses_have_three_forms() {

@@ -12,7 +12,7 @@ use super::fetch::{Fetched, fetch_object, read_manifest};
 use super::history::LogBackup;
 use super::logs::{LogStore, logs_in};
 use super::manifest::{MANIFEST, Manifest, ManifestError, ObjectRef, Span};
-use super::omitted::{Omitted, complete};
+use super::omitted::{Listing, Omitted, complete};
 use super::pages::find_damaged_pages;
 use super::store::Store;
 use super::{BackupError, Progress};
@@ -53,6 +53,9 @@ pub struct Verified {
     /// Intact objects that a running or interrupted copy has not added to the manifest yet. A
     /// restore includes them.
     pub unlisted_objects: u64,
+    /// The store's error, if it refuses the listing that reveals an outdated manifest.
+    #[doc(hidden)]
+    pub refused_listing: Option<String>,
 }
 
 /// The version of an object that was found intact, and the time of that check in milliseconds since
@@ -104,6 +107,7 @@ pub fn verify(
         total.bytes += verified.bytes;
         total.read_bytes += verified.read_bytes;
         total.unlisted_objects += verified.unlisted_objects;
+        total.refused_listing = total.refused_listing.or(verified.refused_listing);
         for DamagedObject { name, fault } in verified.damaged {
             total.damaged.push(DamagedObject { name: store.path(&name), fault });
         }
@@ -133,7 +137,7 @@ fn verify_log(
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Verified, BackupError> {
     let manifest = read_manifest(store)?;
-    let omitted = complete(store, &manifest)?.omitted;
+    let Listing { omitted, refusal, .. } = complete(store, &manifest)?;
     let previous = match store.get(VERIFIED_LIST)? {
         Some((bytes, _)) if scope != Scope::All => {
             // An unreadable list only means that all objects are read again.
@@ -164,6 +168,7 @@ fn verify_log(
     save_verifications(store, &verifier.current);
 
     let mut verified = verifier.result;
+    verified.refused_listing = refusal.as_ref().map(ToString::to_string);
     let lacks_checkpoint =
         |manifest: &Manifest| manifest.spans.last().is_some_and(Span::lacks_checkpoint);
     if !verified.damaged.is_empty() {

@@ -51,6 +51,7 @@ fn find_absent_logs(store: &dyn Store) -> Result<Vec<u32>, RestoreError> {
         manifest,
         is_manifest_salvaged: false,
         omitted_lsns: None,
+        refused_listing: None,
         store: LogStore::new(store, 1),
     };
     let history = first.history_near(Target::End, |_: &str| false)?;

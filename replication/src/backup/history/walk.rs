@@ -13,7 +13,7 @@ use cairnlog_engine::{Lsn, LsnRange};
 
 use super::salvage::{intact_batches, read_damaged};
 use crate::backup::elements::ElementCursor;
-use crate::backup::fetch::{Fetched, fetch_object, read_ahead, read_manifest};
+use crate::backup::fetch::{Fetched, fetch_object, if_usable, read_ahead, read_manifest};
 use crate::backup::manifest::{Manifest, Object};
 use crate::backup::store::Store;
 use crate::backup::{BackupError, Progress, RestoreError};
@@ -75,8 +75,8 @@ impl Walk<'_> {
                 self.skip_to(object.start.lsn, UnseenCause::Gap)?;
                 match content.map_err(BackupError::from)? {
                     Fetched::Intact(content) => self.visit_intact(object, &content)?,
-                    Fetched::Damaged { fault } => match read_manifest(store) {
-                        Ok(newer) if is_replaced(object, manifest, &newer) => {
+                    Fetched::Damaged { fault } => match if_usable(read_manifest(store))? {
+                        Some(newer) if is_replaced(object, manifest, &newer) => {
                             return Ok(Some(newer));
                         }
                         _ => self.visit_damaged(object, fault, manifest.log_id)?,

@@ -16,7 +16,7 @@ use super::{FetchedPage, PageCache, fetch_page};
 use crate::backup::copy::REMOVED_MS;
 use crate::backup::deletion::Deleter;
 use crate::backup::manifest::{CHECKPOINTS, Head, PAGES, PageId, is_object_name};
-use crate::backup::store::{Store, StoreError};
+use crate::backup::store::{Store, StoreError, list_if_allowed};
 
 /// The number of names in a removal list.
 const LIST_NAMES: usize = 16;
@@ -111,8 +111,7 @@ pub(in crate::backup) fn delete_unlisted_pages(
     head: &Head,
 ) -> Result<(), StoreError> {
     let mut names: BTreeSet<_> = replaced.page_ids().flat_map(PageId::names).collect();
-    // A prune also works with a store that cannot list its objects.
-    let found = store.list(PAGES).unwrap_or_default();
+    let found = list_if_allowed(store, PAGES)?;
     for name in found.iter().filter(|name| is_outdated(name, head.generation)) {
         names.insert(format!("{PAGES}/{name}"));
     }

@@ -161,7 +161,7 @@ impl<'a> Builder<'a> {
         }
         for checkpoint in self.plan.checkpoints.iter().filter(|one| one.lsn >= horizon_lsn.get()) {
             match self.install_checkpoint(replica, checkpoint) {
-                Err(RestoreError::Damaged { name, .. }) if !self.job.was_replaced(&name) => {}
+                Err(RestoreError::Damaged { name, .. }) if !self.job.was_replaced(&name)? => {}
                 result => return result,
             }
         }

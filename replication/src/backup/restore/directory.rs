@@ -54,8 +54,16 @@ pub(super) fn move_into_place(finished: &Path, directory: &Path) -> io::Result<(
         }
         std::fs::rename(finished.join(&name), directory.join(&name))?;
     }
-    std::fs::remove_dir(finished)?;
     sync_directory(directory)
+}
+
+/// Removes the empty folder [`FINISHED`]. From then on a second try is refused, so this is the last
+/// step that can fail.
+pub(super) fn remove_finished(directory: &Path) -> io::Result<()> {
+    std::fs::remove_dir(directory.join(FINISHED))?;
+    // The logs are durable. At worst, a power cut brings the empty folder back.
+    let _ = sync_directory(directory);
+    Ok(())
 }
 
 /// Deletes the unfinished logs, so that the restore begins anew.

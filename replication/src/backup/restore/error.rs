@@ -71,6 +71,15 @@ pub enum RestoreError {
     Full(String),
 }
 
+impl RestoreError {
+    /// Whether the store has failed in a way that says nothing about the backup.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_pass(&self) -> bool {
+        matches!(self, RestoreError::Backup(BackupError::Store(error)) if error.may_pass())
+    }
+}
+
 fn describe_omitted(lsns: &LsnRange) -> String {
     if lsns.is_empty() {
         return "`manifest-copy.json` is newer".to_owned();

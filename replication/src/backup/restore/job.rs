@@ -8,6 +8,7 @@ use cairnlog_engine::{Config, Lsn};
 
 use super::{RestoreError, read_object, unavailable_error};
 use crate::backup::BackupError;
+use crate::backup::fetch::if_usable;
 use crate::backup::logs::LogStore;
 use crate::backup::manifest::{Checkpoint, Manifest};
 use crate::backup::omitted::load_listing;
@@ -86,8 +87,9 @@ impl<'a> Job<'a> {
     }
 
     /// Whether a running copier or prune has replaced an object since the job began.
-    pub(super) fn was_replaced(&self, name: &str) -> bool {
-        load_listing(&self.store, self.salvages).is_ok_and(|now| !now.manifest.lists(name))
+    pub(super) fn was_replaced(&self, name: &str) -> Result<bool, BackupError> {
+        let current = if_usable(load_listing(&self.store, self.salvages))?;
+        Ok(current.is_some_and(|current| !current.manifest.lists(name)))
     }
 
     /// Plans with the newest intact checkpoint. The records after an older one lead to the same
@@ -107,7 +109,7 @@ impl<'a> Job<'a> {
                     self.manifest = manifest;
                     return Ok(());
                 }
-                Err(RestoreError::Damaged { name, fault }) if !self.was_replaced(&name) => {
+                Err(RestoreError::Damaged { name, fault }) if !self.was_replaced(&name)? => {
                     self.damaged_checkpoints.push(name.clone());
                     first_error.get_or_insert(RestoreError::Damaged { name, fault });
                 }

@@ -26,7 +26,7 @@ pub(super) fn read_pieces(job: &Job<'_>, object: &Object) -> Result<Vec<Piece>, 
             Ok(vec![Piece { start: object.start, end: object.end, content }])
         }
         // After a replacement, the restore is retried instead.
-        Err(RestoreError::Damaged { name, .. }) if job.salvages && !job.was_replaced(&name) => {
+        Err(RestoreError::Damaged { name, .. }) if job.salvages && !job.was_replaced(&name)? => {
             Ok(salvage(job, object)?)
         }
         Err(error) => Err(error),

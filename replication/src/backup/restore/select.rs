@@ -9,12 +9,12 @@ use cairnlog_engine::format::batch::BatchHeader;
 use super::{RestoreError, RestoreOptions, Target, compacted_error, read_object};
 use crate::backup::BackupError;
 use crate::backup::elements::ElementCursor;
-use crate::backup::fetch::read_manifest;
+use crate::backup::fetch::{if_usable, read_manifest};
 use crate::backup::history::salvage::{intact_batches, read_damaged};
 use crate::backup::logs::logs_in;
 use crate::backup::manifest::{Manifest, Object};
 use crate::backup::omitted::{Listing, Omitted, load_listing};
-use crate::backup::store::Store;
+use crate::backup::store::{Store, StoreError};
 
 /// A log to restore.
 pub(super) struct SelectedLog {
@@ -26,6 +26,8 @@ pub(super) struct SelectedLog {
     pub(super) manifest: Manifest,
     /// What the stored manifest omits, if the restore reaches beyond it.
     pub(super) omitted: Option<Omitted>,
+    /// Set if the store does not list its objects.
+    pub(super) refusal: Option<StoreError>,
 }
 
 /// Selects the logs to restore, and resolves the target to an end LSN for each.
@@ -44,7 +46,7 @@ pub(super) fn select_logs(
     let newest_ms = listings.iter().map(|listing| listing.manifest.complete_ms).max().unwrap_or(0);
 
     let mut selected = Vec::new();
-    for ((log, store), Listing { manifest, omitted }) in logs.into_iter().zip(listings) {
+    for ((log, store), Listing { manifest, omitted, refusal }) in logs.into_iter().zip(listings) {
         // A log whose backup lags is restored to its end, so that it does not hold back the others.
         let (target, complete_ms) = match options.target {
             Target::Time(time_ms) if time_ms > newest_ms => {
@@ -69,7 +71,7 @@ pub(super) fn select_logs(
         // Skip an empty log other than log 1. The caller creates such a log later, if the server's
         // list of logs includes it.
         if log == 1 || end_lsn > Lsn::FIRST {
-            selected.push(SelectedLog { log, end_lsn, complete_ms, manifest, omitted });
+            selected.push(SelectedLog { log, end_lsn, complete_ms, manifest, omitted, refusal });
         }
     }
     Ok(selected)
@@ -90,11 +92,12 @@ fn resolve_end_lsn(
     };
     // If no batch is as recent as the requested time, all records are restored.
     let Some(object) = manifest.object_at(time_ms) else { return Ok(end_lsn) };
-    let is_listed =
-        |name: &str| load_listing(store, true).is_ok_and(|now| now.manifest.lists(name));
+    let is_listed = |name: &str| -> Result<bool, BackupError> {
+        Ok(if_usable(load_listing(store, true))?.is_some_and(|now| now.manifest.lists(name)))
+    };
     let batch = match first_batch_since(store, object, time_ms) {
         // Damaged batches before the first later one count as lost, whatever their time was.
-        Err(RestoreError::Damaged { name, .. }) if salvages && is_listed(&name) => {
+        Err(RestoreError::Damaged { name, .. }) if salvages && is_listed(&name)? => {
             let content = read_damaged(store, object).map_err(BackupError::from)?;
             let intact = intact_batches(&content, object, manifest.log_id);
             intact.into_iter().map(|(batch, _)| batch).find(|batch| reaches(batch, time_ms))

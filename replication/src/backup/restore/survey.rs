@@ -11,10 +11,11 @@
 
 use std::path::Path;
 
+use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::format::version::Fault;
 use cairnlog_engine::internals::ReplayedTable;
-use cairnlog_engine::streams::StreamReader;
-use cairnlog_engine::{Lsn, LsnRange};
+use cairnlog_engine::streams::{StreamError, StreamReader};
+use cairnlog_engine::{Lsn, LsnRange, Verdict};
 
 use super::job::Job;
 use super::pieces::Piece;
@@ -79,13 +80,22 @@ impl Survey {
             restored.some_expire = table.some_expire();
             restored.may_lack_keys = table.may_have_keys_before(self.first_lsn);
         } else {
-            // Streams that cannot be read are reported when they are used.
-            restored.list = StreamReader::logs_in(directory).unwrap_or_default();
-            restored.some_expire = StreamReader::some_expire(directory).unwrap_or(false);
+            restored.list = default_if_damaged(StreamReader::logs_in(directory))?;
+            restored.some_expire = default_if_damaged(StreamReader::some_expire(directory))?;
             // Keys count as a kind of expiry.
             restored.may_lack_keys = restored.some_expire;
         }
         Ok(restored)
+    }
+}
+
+/// Damaged streams are reported when they are used. But after a failed read, the answer is unknown.
+fn default_if_damaged<T: Default>(answer: Result<T, StreamError>) -> Result<T, RestoreError> {
+    match answer {
+        Err(error @ (StreamError::Open(_) | StreamError::Read(ReadError::Io(_)))) => {
+            Err(to_log_error(error))
+        }
+        answer => Ok(answer.unwrap_or_default()),
     }
 }
 
@@ -113,6 +123,13 @@ fn stored_table(job: &Job<'_>) -> Option<ReplayedTable> {
 fn find_lost_ranges(directory: &Path, end_lsn: Lsn) -> Result<Vec<LsnRange>, RestoreError> {
     let mut report =
         cairnlog_engine::offline::verify(directory, &mut |_, _| ()).map_err(to_log_error)?;
+    // Otherwise the records after a failed read would count as lost in the backup.
+    if matches!(report.verdict, Verdict::Damaged(_) | Verdict::LostDurable { .. }) {
+        return Err(RestoreError::Log(report.verdict.to_string()));
+    }
+    if let Some(damage) = report.damage.pop() {
+        return Err(to_log_error(damage));
+    }
     report.lost.push(report.end_lsn..end_lsn);
     report.lost.retain(|range| !range.is_empty());
     Ok(report.lost)

@@ -175,7 +175,7 @@ impl Job<'_> {
         read_ahead(objects, &read, |contents| {
             for (index, (object, content)) in objects.iter().zip(contents).enumerate() {
                 let content = match content {
-                    Err(RestoreError::Damaged { name, .. }) if !self.was_replaced(&name) => {
+                    Err(RestoreError::Damaged { name, .. }) if !self.was_replaced(&name)? => {
                         return Ok(index);
                     }
                     content => content?,

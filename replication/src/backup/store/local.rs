@@ -63,7 +63,7 @@ impl LocalStore {
         bytes: &[u8],
         expected: Option<&Version>,
     ) -> io::Result<Option<Version>> {
-        if expected.is_some() && !self.root.join(name).exists() {
+        if expected.is_some() && !self.root.join(name).try_exists()? {
             // The object has vanished, perhaps because the disk is not mounted. Return before
             // creating anything under the bare mount point.
             return Ok(None);

@@ -1,4 +1,4 @@
-//! A store in memory for simulated clusters. It can fail after a given number of changes.
+//! A store in memory for simulations. It can fail after a given number of changes.
 
 use std::collections::BTreeMap;
 
@@ -6,8 +6,9 @@ use parking_lot::Mutex;
 
 use super::{Replaced, Store, StoreError, Version};
 
+/// A store that keeps its objects in memory.
 #[derive(Debug, Default)]
-pub(crate) struct MemoryStore {
+pub struct MemoryStore {
     state: Mutex<State>,
 }
 
@@ -28,7 +29,8 @@ impl MemoryStore {
     }
 
     /// The names and the stored bytes of all objects.
-    pub(crate) fn objects(&self) -> Vec<(String, Vec<u8>)> {
+    #[must_use]
+    pub fn objects(&self) -> Vec<(String, Vec<u8>)> {
         let state = self.state.lock();
         state.objects.iter().map(|(name, (bytes, _))| (name.clone(), bytes.clone())).collect()
     }
