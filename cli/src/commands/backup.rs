@@ -188,7 +188,7 @@ fn list(args: &BackupListArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     for (log, store) in logs_in(&*store).map_err(|error| backup_failure(url, &error.into()))? {
         let manifest = read_manifest(&store).map_err(|error| backup_failure(url, &error))?;
         let mut fields = describe(&manifest);
-        let after_ms = restorable_after_ms(&store, &manifest);
+        let after_ms = restorable_after_ms(&store, &manifest)?;
         fields["restorable_after"] = after_ms.and_then(local_time).into();
         fields["restorable_after_ms"] = after_ms.into();
         let lacking = lacking::warn_of_lacking_in(&store, &manifest, log, shortfalls);
@@ -199,17 +199,36 @@ fn list(args: &BackupListArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
 }
 
 /// The time after which the restore points of `--to-time` begin. `None` if there are none, or if
-/// the first object is unreadable, which `backup verify` reports.
-fn restorable_after_ms(store: &dyn Store, manifest: &Manifest) -> Option<u64> {
-    let (span, start_lsn) = manifest.spans.iter().find_map(|span| {
+/// it is unknown.
+fn restorable_after_ms(store: &dyn Store, manifest: &Manifest) -> Result<Option<u64>, Failure> {
+    let oldest = manifest.spans.iter().find_map(|span| {
         let oldest = manifest.restorable_ranges(span).into_iter().next()?;
         Some((span, oldest.start))
-    })?;
+    });
+    let Some((span, start_lsn)) = oldest else { return Ok(None) };
     if start_lsn == Lsn::FIRST {
-        return first_record_ms(store).unwrap_or_default();
+        return known_first_record_ms(store);
     }
     let checkpoint = span.checkpoints.iter().find(|checkpoint| checkpoint.lsn >= start_lsn.get());
-    checkpoint.map(|checkpoint| checkpoint.time_ms)
+    Ok(checkpoint.map(|checkpoint| checkpoint.time_ms))
+}
+
+/// The time of the log's first record. Also `None` if its object is corrupt or in cold storage,
+/// which `backup verify` reports, and so does a restore that needs the object.
+pub(super) fn known_first_record_ms(store: &dyn Store) -> Result<Option<u64>, Failure> {
+    match first_record_ms(store) {
+        Err(error) if error.may_pass() => Err(error.to_string().into()),
+        found => Ok(found.unwrap_or_default()),
+    }
+}
+
+/// Tells that the check for an outdated manifest was left out, if there is such an error.
+pub(super) fn note_refused_listing(error: Option<&str>) {
+    if let Some(error) = error {
+        print_message(format_args!(
+            "the backup was not searched for newer records that its manifest omits: {error}"
+        ));
+    }
 }
 
 /// Adds the live records that a backup lacks to its report, if there are any.
@@ -264,6 +283,7 @@ fn run_verify(args: &BackupVerifyArgs, shortfalls: &Shortfalls) -> Result<(), Fa
     let verified = verify(&*store, args.all, &mut |p| progress.show(p.done_bytes, p.total_bytes));
     progress.clear();
     let verified = verified.map_err(|error| backup_failure(url, &error))?;
+    note_refused_listing(verified.refused_listing.as_deref());
 
     let damaged: Vec<Value> = verified
         .damaged

@@ -25,14 +25,18 @@ use std::path::Path;
 
 use cairnlog_engine::LogReader;
 use cairnlog_engine::disk::LOGS_DIRECTORY;
+use cairnlog_engine::errors::OpenError;
 use cairnlog_replication::backup::{
     BackupError, BackupPlace, BackupUrl, LogStore, RestoreError, RestoreOptions, Restored, Store,
-    Target, directory_of, first_record_ms, logs_in, read_manifest, restore,
+    Target, directory_of, logs_in, read_manifest, restore,
 };
 use indicatif::BinaryBytes;
 use serde_json::{Value, json};
 
-use super::backup::{LogReport, backup_failure, combine_reports, local_time, open};
+use super::backup::{
+    LogReport, backup_failure, combine_reports, known_first_record_ms, local_time,
+    note_refused_listing, open,
+};
 use super::facts;
 use super::lacking::{self, warn_of_lacking_records};
 use super::new_history::advise_client_restart;
@@ -65,10 +69,7 @@ fn restore_logs(args: &RestoreArgs, shortfalls: &Shortfalls) -> Result<(), Failu
         check_single_log_restore(args, log, &store)?;
     }
     let options = RestoreOptions::default().with_target(choose_target(args, &store)?);
-    // With `--salvage`, the restore replaces a damaged manifest with an older copy.
     let logs = logs_in(&store).map_err(|error| backup_failure(url, &error.into()))?;
-    let uses_old_manifest =
-        args.salvage && logs.iter().any(|(_, store)| read_manifest(store).is_err());
 
     let options = options.with_node(args.node_id).with_salvage(args.salvage);
     let mut progress = Progress::of_restore("restored");
@@ -76,11 +77,13 @@ fn restore_logs(args: &RestoreArgs, shortfalls: &Shortfalls) -> Result<(), Failu
         restore(&store, directory, options, &mut |p| progress.show(p.done_bytes, p.total_bytes));
     progress.clear();
     let restored = result.map_err(|error| restore_failure(url, error))?;
-    // Record where the log came from, so that a later `--stream` run can reuse it.
-    BackupPlace::restored_from(url)
-        .note_in(directory)
-        .map_err(|error| backup_failure(url, &error.into()))?;
+    // The restore is done and cannot be repeated, so this failure must not hide its report.
+    if let Err(error) = BackupPlace::restored_from(url).note_in(directory) {
+        print_message(format_args!("`restore --stream` cannot reuse this directory: {error}"));
+    }
+    note_refused_listing(restored.refused_listing.as_deref());
 
+    let uses_old_manifest = restored.has_salvaged_manifest;
     if uses_old_manifest {
         shortfalls.incomplete(
             "the manifest (the index of the backup) is corrupt: it was rebuilt, or an older copy \
@@ -225,9 +228,7 @@ fn choose_target(args: &RestoreArgs, store: &dyn Store) -> Result<Target, Failur
     let Some(moment) = args.to_time else {
         return Ok(args.to_lsn.map_or(Target::End, Target::Lsn));
     };
-    // Ignore errors here: if the backup is unreadable, the restore itself reports that.
-    let first_ms = first_record_ms(store).unwrap_or_default();
-    if let Some(first_ms) = first_ms
+    if let Some(first_ms) = known_first_record_ms(store)?
         && moment.ms() <= first_ms
         && let Some(first) = local_time(first_ms)
     {
@@ -259,7 +260,7 @@ fn check_single_log_restore(
         )
         .into());
     };
-    if LogReader::open(&args.directory.path).is_ok_and(|reader| reader.writer_lives()) {
+    if reader_if_usable(&args.directory.path)?.is_some_and(|reader| reader.writer_lives()) {
         return Err(format!(
             "cannot restore into {node} while a server is running there: stop it first"
         )
@@ -280,8 +281,17 @@ fn check_single_log_restore(
         Err(BackupError::Missing) => {
             Err(format!("there is no backup of log {log} at {url}").into())
         }
+        Err(error @ BackupError::Store(_)) => Err(backup_failure(url, &error)),
         // The restore reports a damaged manifest, or salvages it.
         _ => Ok(()),
+    }
+}
+
+/// `None` if the directory has no log, or one with a damaged superblock. A failed read is an error.
+fn reader_if_usable(directory: &Path) -> Result<Option<LogReader>, Failure> {
+    match LogReader::open(directory) {
+        Err(error @ OpenError::Io(_)) => Err(Failure::open(directory, &error)),
+        opened => Ok(opened.ok()),
     }
 }
 

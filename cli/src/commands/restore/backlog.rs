@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::internals::{Fate, Generation};
 use cairnlog_http::health::replicas_of;
 use cairnlog_kafka::{RESTORING_TYPE, partition_of_stream};
-use cairnlog_replication::backup::{LogStore, Store, read_manifest};
+use cairnlog_replication::backup::{LogStore, RestoreError, Store, read_manifest};
 use cairnlog_replication::{Client, ClientError, StreamError};
 use tokio::runtime::{Builder, Runtime};
 
@@ -42,18 +42,22 @@ pub(super) fn wait(args: &RestoreArgs, cluster: &Cluster) -> Result<(), Failure>
         // A follower stores a record before it learns of the commit.
         let wanted_lsn = replica.status.durable_lsn.max(replica.status.commit_lsn).unwrap_or(0);
         let log_store = LogStore::new(&*store, replica.log);
-        while start.elapsed() < WAIT_MAX && ends_before(&log_store, wanted_lsn) {
+        while start.elapsed() < WAIT_MAX && ends_before(&log_store, wanted_lsn)? {
             sleep(POLL_INTERVAL);
         }
     }
     Ok(())
 }
 
-/// `false` for an unreadable manifest, which the restore reports.
-fn ends_before(store: &dyn Store, lsn: u64) -> bool {
-    let Ok(manifest) = read_manifest(store) else { return false };
+/// `false` for a missing or corrupt manifest, which the restore reports.
+fn ends_before(store: &dyn Store, lsn: u64) -> Result<bool, Failure> {
+    let manifest = match read_manifest(store).map_err(RestoreError::from) {
+        Ok(manifest) => manifest,
+        Err(error) if error.may_pass() => return Err(error.to_string().into()),
+        Err(_) => return Ok(false),
+    };
     let newest = manifest.spans.last().and_then(|span| span.objects.last());
-    newest.map_or(1, |object| object.end.lsn.get()) < lsn
+    Ok(newest.map_or(1, |object| object.end.lsn.get()) < lsn)
 }
 
 /// Reports the records that the servers have deleted under the chosen names, and that the backup

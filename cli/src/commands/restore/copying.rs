@@ -65,6 +65,7 @@ fn copy_from_backup(
     let store = backup::open(url)?;
     let backups =
         LogBackup::all(&*store, args.salvage).map_err(|error| backup_failure(url, &error))?;
+    backup::note_refused_listing(backups[0].refused_listing.as_deref());
     let target = match scratch.earlier_target(args) {
         Some(target) => target,
         None => choose_target(args, &*store)?,

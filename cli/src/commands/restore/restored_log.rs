@@ -34,7 +34,7 @@ pub(super) fn copy(
     let logs = directories(&scratch.directory);
     let readers = logs.iter().map(|(_, path)| open::stream_reader(path));
     let readers = readers.collect::<Result<Vec<_>, _>>()?;
-    let mut found = match find(&readers, &wanted.name) {
+    let mut found = match find(&readers, &wanted.name)? {
         Some(stream) => vec![stream],
         None => {
             check_not_deleted(wanted, scratch, &readers)?;
@@ -45,7 +45,8 @@ pub(super) fn copy(
     found.retain(|(_, info)| !info.name.starts_with(RESERVED_PREFIX));
     if found.is_empty() {
         streams::print_empty_report(args)?;
-        return Err(wanted.not_found(perhaps_deleted(), &|name| find(&readers, name).is_some()));
+        let has_stream = |name: &str| matches!(find(&readers, name), Ok(Some(_)));
+        return Err(wanted.not_found(perhaps_deleted(), &has_stream));
     }
 
     let infos = found.iter().map(|(_, info)| info.clone()).enumerate();
@@ -66,10 +67,10 @@ pub(super) fn copy(
             }
         }
     }
+    let first = find(&readers, wanted.first_partition())?.map(|(_, info)| info);
     losses.check(args)?;
     streams::copy(&selected, &mut spool, args, cluster)?;
 
-    let first = find(&readers, wanted.first_partition()).map(|(_, info)| info);
     if let Some(warning) = wanted.other_partitions(first.as_ref()) {
         losses.removed(warning);
     }
@@ -118,8 +119,15 @@ fn read(
 }
 
 /// If the stream exists in several logs, the one with the highest number counts.
-fn find<'a>(readers: &'a [StreamReader], name: &str) -> Option<Found<'a>> {
-    readers.iter().rev().find_map(|reader| Some((reader, reader.info(name).ok()?)))
+fn find<'a>(readers: &'a [StreamReader], name: &str) -> Result<Option<Found<'a>>, Failure> {
+    for reader in readers.iter().rev() {
+        match reader.info(name) {
+            Ok(info) => return Ok(Some((reader, info))),
+            Err(error @ StreamError::Read(_)) => return Err(error.into()),
+            Err(_) => {}
+        }
+    }
+    Ok(None)
 }
 
 fn list<'a>(readers: &'a [StreamReader], prefix: &str) -> Result<Vec<Found<'a>>, Failure> {

@@ -12,6 +12,7 @@ use cairnlog_engine::internals::leaves_directory_empty;
 use cairnlog_engine::{LogReader, Lsn};
 use cairnlog_replication::backup::{BackupPlace, RestoreError, Target};
 
+use super::reader_if_usable;
 use crate::args::RestoreArgs;
 use crate::commands::backup::{backup_failure, local_time};
 use crate::exit::{Context, Failure};
@@ -37,7 +38,7 @@ impl Scratch {
         let directory = &args.directory.path;
         let names = names_in(directory).context(directory.display())?;
         let point = names.iter().find_map(|name| name.strip_prefix(POINT_PREFIX));
-        let reader = LogReader::open(directory).ok();
+        let reader = reader_if_usable(directory)?;
         if reader.is_some() || point.is_some() {
             check_earlier_restore(args, reader.as_ref())?;
         } else if !names.iter().all(|name| is_leftover(name)) {
