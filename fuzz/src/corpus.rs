@@ -132,7 +132,7 @@ fn protocol_ops() {
 const RANDOM_INPUT_BYTES: usize = 1024;
 
 /// The input of a seed (SplitMix64).
-fn random_input(seed: u64) -> Vec<u8> {
+pub(crate) fn random_input(seed: u64) -> Vec<u8> {
     let mut state = seed;
     let words = std::iter::repeat_with(|| {
         state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -143,23 +143,32 @@ fn random_input(seed: u64) -> Vec<u8> {
     words.flat_map(u64::to_le_bytes).take(RANDOM_INPUT_BYTES).collect()
 }
 
-/// Runs the inputs of the seeds in `CAIRNLOG_FUZZ_SEEDS`, and saves those that fail.
-fn run_random<T: for<'a> Arbitrary<'a>>(target: &str, run: impl Fn(&T)) {
+/// Runs the seeds in `CAIRNLOG_FUZZ_SEEDS`, and returns those that fail.
+pub(crate) fn run_seeds(run: impl Fn(u64)) -> Vec<u64> {
     let seeds = std::env::var("CAIRNLOG_FUZZ_SEEDS").unwrap_or_else(|_| "0..40".to_owned());
     let (start, end) = seeds.split_once("..").expect("the seeds are START..END");
     let number = |text: &str| text.parse::<u64>().expect("a seed is a number");
-    let artifacts = Path::new(env!("CARGO_MANIFEST_DIR")).join("artifacts").join(target);
     let mut failed = Vec::new();
     for seed in number(start)..number(end) {
-        let input = random_input(seed);
-        let case = T::arbitrary_take_rest(Unstructured::new(&input)).expect("any bytes are a case");
-        if catch_unwind(AssertUnwindSafe(|| run(&case))).is_err() {
+        if catch_unwind(AssertUnwindSafe(|| run(seed))).is_err() {
             println!("seed {seed} has failed");
-            std::fs::create_dir_all(&artifacts).expect("the folder can be made");
-            std::fs::write(artifacts.join(format!("random-{seed}")), input)
-                .expect("it is writable");
             failed.push(seed);
         }
+    }
+    failed
+}
+
+/// Runs the inputs of the seeds, and saves those that fail.
+fn run_random<T: for<'a> Arbitrary<'a>>(target: &str, run: impl Fn(&T)) {
+    let failed = run_seeds(|seed| {
+        let input = random_input(seed);
+        run(&T::arbitrary_take_rest(Unstructured::new(&input)).expect("any bytes are a case"));
+    });
+    let artifacts = Path::new(env!("CARGO_MANIFEST_DIR")).join("artifacts").join(target);
+    for seed in &failed {
+        std::fs::create_dir_all(&artifacts).expect("the folder can be made");
+        std::fs::write(artifacts.join(format!("random-{seed}")), random_input(*seed))
+            .expect("it is writable");
     }
     assert!(failed.is_empty(), "the inputs of the seeds {failed:?} are in {}", artifacts.display());
 }

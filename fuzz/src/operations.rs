@@ -15,17 +15,24 @@
 //!  O8. The newest checkpoint has the last state that was stored at its LSN, or one whose call
 //!      was interrupted. No trim passes it.
 //!  O9. Packing and unpacking change no record.
+//!  O10. A `LogReader` returns all acknowledged records or an error, also in a search by time.
+//!  O11. The fork of a truncation durably has the removed records.
+//!  O12. A repair gives up nothing because of a disk error that passes.
 //!
 //! Bounds: [`OPERATIONS_MAX`] operations; records up to 20 KiB.
 
 mod appends;
 mod checkpoints;
 mod consumers;
+mod faults;
 mod reads;
+mod restarts;
 mod world;
 
 use arbitrary::{Arbitrary, Unstructured};
 
+use self::faults::FailingCalls;
+use self::restarts::{Stop, Tool};
 use self::world::World;
 
 const OPERATIONS_MAX: usize = 64;
@@ -153,9 +160,17 @@ enum Operation {
     /// Closes the log, and opens it with packing from now on.
     Pack,
     Unpack,
+    /// Later calls fail, whatever their kind.
+    FailCalls(FailingCalls),
+    /// Stops the log, runs a tool on its directory, and opens it. The calls count from the stop.
+    Restart {
+        stop: Stop,
+        tool: Tool,
+        calls: FailingCalls,
+    },
 }
 
-/// Checks O1 to O9 on one sequence of operations.
+/// Checks O1 to O12 on one sequence of operations.
 pub fn check(case: &Case) {
     let mut world = World::new(u64::from(case.seed), usize::from(case.queue_depth % 4) + 1);
     for operation in &case.operations {
@@ -163,3 +178,6 @@ pub fn check(case: &Case) {
     }
     world.end();
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,26 +1,31 @@
 //! The log under test, its disk, and its model.
 //!
 //! Owns [`World`], and how it returns to an open log after a failure. The operations are in
-//! `appends`, `reads`, `consumers` and `checkpoints`.
+//! `appends`, `reads`, `consumers`, `checkpoints`, `faults` and `restarts`.
 
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
-use cairnlog_engine::disk::sim::{OperationKind, POWER_CUT, SimDisk};
+use cairnlog_engine::answers::Truncated;
+use cairnlog_engine::disk::sim::{OperationKind, POWER_CUT, PowerCut, SimDisk};
 use cairnlog_engine::errors::{AppendError, ChangeError, IoFailure, OpenError, ReadError};
+use cairnlog_engine::format::fork::file_name;
 use cairnlog_engine::format::version::Fault;
-use cairnlog_engine::offline::verify_on;
+use cairnlog_engine::offline::{ForkReader, verify_on};
 use cairnlog_engine::{Log, Lsn, Records, Ticket, Verdict};
 
 use super::Operation;
 use super::appends::Producer;
 use super::checkpoints::KnownCheckpoints;
 use super::consumers::KnownConsumer;
+use super::faults::{DirectorySyncs, WatchedDisk};
 use crate::model::{Model, OPERATION_KINDS, config};
 
 /// Attempts to open the log. Each injected fault can make one fail.
 const OPENS_MAX: usize = 100;
+/// After this many failed attempts, a restart ends a fault that lasts.
+const OPENS_BEFORE_RESTART: usize = 3;
 /// Three such records fill a segment. Packing begins with the third segment.
 const FILL_RECORD_BYTES: u16 = 19_000;
 const FILL_RECORDS_MAX: u8 = 12;
@@ -54,9 +59,7 @@ pub(super) struct World {
     truncating: Option<Lsn>,
     /// Possible values of the cell: the last one set, and those of interrupted calls since.
     cells: Vec<Vec<u8>>,
-    /// A sync of the directory may have failed. The simulated disk then makes no name durable until
-    /// the next power cut.
-    directory_sync_failed: bool,
+    directory_syncs: DirectorySyncs,
     pub(super) iterator: Option<OpenIterator>,
     pub(super) reader_records: Option<OpenIterator>,
     pub(super) consumers: [KnownConsumer; 2],
@@ -66,7 +69,9 @@ pub(super) struct World {
     /// Whether a disk error or a power cut was planned since the last restart.
     pub(super) has_faults: bool,
     /// Whether one of them is a read error.
-    has_read_faults: bool,
+    pub(super) has_read_faults: bool,
+    /// Whether all calls fail from some point on, until a restart.
+    pub(super) has_lasting_fault: bool,
 }
 
 /// A ticket that is not settled.
@@ -95,7 +100,7 @@ impl World {
             first: Lsn::FIRST,
             truncating: None,
             cells: vec![Vec::new()],
-            directory_sync_failed: false,
+            directory_syncs: DirectorySyncs::default(),
             iterator: None,
             reader_records: None,
             consumers: Default::default(),
@@ -103,6 +108,7 @@ impl World {
             packs: false,
             has_faults: false,
             has_read_faults: false,
+            has_lasting_fault: false,
         };
         world.open();
         world
@@ -110,6 +116,11 @@ impl World {
 
     pub(super) fn log(&self) -> &Log {
         self.log.as_ref().expect("the log is open between two operations")
+    }
+
+    /// The disk, for a program that is started now.
+    pub(super) fn watched_disk(&self) -> Arc<WatchedDisk> {
+        Arc::new(WatchedDisk { disk: self.disk.clone(), syncs: self.directory_syncs.clone() })
     }
 
     pub(super) fn run(&mut self, operation: &Operation) {
@@ -146,9 +157,10 @@ impl World {
                 let error = if full { io::ErrorKind::StorageFull } else { io::ErrorKind::Other };
                 self.has_faults = true;
                 self.has_read_faults |= kind == OperationKind::Read;
-                self.directory_sync_failed |= kind == OperationKind::SyncDirectory;
                 self.disk.fail_nth(kind, u64::from(nth % 16) + 1, error);
             }
+            Operation::FailCalls(calls) => self.fail_calls(calls),
+            Operation::Restart { stop, tool, calls } => self.restart_with(stop, tool, calls),
             Operation::SetRoom { kib } => {
                 let bytes = (kib < u8::MAX).then(|| u64::from(kib) << 10);
                 self.disk.set_free_bytes(bytes);
@@ -168,7 +180,7 @@ impl World {
     }
 
     /// Every record below `durable_lsn` counts as acknowledged.
-    fn note_durable(&mut self) {
+    pub(super) fn note_durable(&mut self) {
         let durable = self.log().durable_lsn();
         self.model.acknowledge(durable);
         self.buffered = self.buffered.filter(|lsn| *lsn >= durable);
@@ -190,6 +202,11 @@ impl World {
     }
 
     fn close(&mut self) {
+        self.close_log();
+        self.open();
+    }
+
+    pub(super) fn close_log(&mut self) {
         self.drop_handles();
         let log = self.log.take().expect("the log is open between two operations");
         match log.close() {
@@ -206,7 +223,6 @@ impl World {
                 self.restart_after_power_cut(failure_of(&error));
             }
         }
-        self.open();
     }
 
     fn trim(&mut self, record: u16) {
@@ -244,6 +260,7 @@ impl World {
         match self.log().truncate(lsn) {
             Ok(truncated) => {
                 assert_eq!(truncated.given_up, lsn..durable, "O4");
+                self.check_fork(&truncated);
                 self.truncated(lsn);
             }
             Err(ChangeError::OutOfRange { .. }) => assert!(lsn > durable),
@@ -262,6 +279,21 @@ impl World {
             Err(error) => panic!("truncate: {error}"),
         }
         self.truncating = None;
+    }
+
+    /// Checks O11 on a copy of the disk, which has no faults.
+    fn check_fork(&self, truncated: &Truncated) {
+        let lsns = &truncated.given_up;
+        if lsns.is_empty() {
+            return;
+        }
+        let disk = self.disk.after(PowerCut::LosingAll);
+        let mut forks = ForkReader::list_on(&disk).expect("the copy has no faults").into_iter();
+        let fork = forks.find(|(lsn, epoch)| truncated.fork == Some(file_name(*lsn, *epoch)));
+        let (lsn, epoch) = fork.unwrap_or_else(|| panic!("O11: no fork after {truncated:?}"));
+        let mut fork = ForkReader::open_on(&disk, lsn, epoch).expect("O11: the fork opens");
+        let records = std::iter::from_fn(|| fork.next_record().expect("O11").map(Ok));
+        assert_eq!(self.model.check_records(lsns.start, records).ok(), Some(lsns.end), "O11");
     }
 
     fn truncated(&mut self, lsn: Lsn) {
@@ -338,7 +370,7 @@ impl World {
     }
 
     /// Drops everything that keeps the log open.
-    fn drop_handles(&mut self) {
+    pub(super) fn drop_handles(&mut self) {
         self.drop_readers();
         self.consumers.iter_mut().for_each(KnownConsumer::close);
     }
@@ -349,7 +381,7 @@ impl World {
     }
 
     /// Settles all tickets after the log was closed or dropped.
-    fn settle_tickets(&mut self) {
+    pub(super) fn settle_tickets(&mut self) {
         for pending in std::mem::take(&mut self.tickets) {
             // The records of a failed ticket may still be in the log.
             let _ = self.settle(pending);
@@ -362,24 +394,26 @@ impl World {
         }
     }
 
-    fn restart(&mut self) {
+    pub(super) fn restart(&mut self) {
         self.seed += 1;
-        self.directory_sync_failed = false;
+        self.directory_syncs = DirectorySyncs::default();
+        self.has_lasting_fault = false;
         self.has_faults = false;
         self.has_read_faults = false;
         self.disk.restart(self.seed);
     }
 
     /// Opens the log. Only an injected fault may prevent that.
-    fn open(&mut self) {
+    pub(super) fn open(&mut self) {
         self.disk.set_queue_depth(self.queue_depth);
         for attempt in 0..OPENS_MAX {
-            if self.directory_sync_failed {
+            let is_stuck = self.has_lasting_fault && attempt >= OPENS_BEFORE_RESTART;
+            if is_stuck || self.directory_syncs.has_failed() {
                 self.restart();
             }
             let mut config = config();
             config.pack = self.packs;
-            match Log::open_on(Arc::new(self.disk.clone()), config) {
+            match Log::open_on(self.watched_disk(), config) {
                 Ok((log, report)) => {
                     assert_not_damaged(&report.verdict);
                     assert!(report.first_lsn >= self.first, "O4: trimmed records are back");
@@ -388,8 +422,11 @@ impl World {
                         self.truncated(report.end_lsn);
                     }
                     self.truncate(report.end_lsn);
-                    self.take_over(log);
-                    return;
+                    match self.learn_unknown_records(&log) {
+                        Ok(()) => return self.take_over(log),
+                        Err(ReadError::Io(failure)) => self.restart_after_power_cut(Some(&failure)),
+                        Err(error) => panic!("O3: {error}"),
+                    }
                 }
                 Err(OpenError::Io(failure)) => self.restart_after_power_cut(Some(&failure)),
                 Err(OpenError::Full(_)) => self.disk.set_free_bytes(None),
@@ -405,6 +442,17 @@ impl World {
         panic!("O2: the log does not open after {OPENS_MAX} attempts");
     }
 
+    /// Takes the records from the log that may differ from those of the model.
+    fn learn_unknown_records(&mut self, log: &Log) -> Result<(), ReadError> {
+        if self.has_unknown_records {
+            for record in log.iter(self.model.acknowledged.max(log.first_lsn())..)? {
+                self.model.replace(&record?);
+            }
+            self.has_unknown_records = false;
+        }
+        Ok(())
+    }
+
     /// Continues with an opened log. The records that recovery found count as acknowledged.
     fn take_over(&mut self, log: Log) {
         let cell = log.cell();
@@ -412,12 +460,6 @@ impl World {
         self.cells = vec![cell];
         self.buffered = None;
         self.must_report_drop = false;
-        if std::mem::take(&mut self.has_unknown_records) {
-            let first = self.model.acknowledged.max(log.first_lsn());
-            for record in log.iter(first..).into_iter().flatten().flatten() {
-                self.model.replace(&record);
-            }
-        }
         self.model.acknowledge(log.durable_lsn());
         self.log = Some(log);
     }
