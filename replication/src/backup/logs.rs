@@ -142,7 +142,8 @@ pub(crate) fn has_log(directory: &Path) -> bool {
     for _ in 0..STAT_ATTEMPTS_MAX {
         match directory.join("superblock").metadata().map_err(|error| error.kind()) {
             Ok(_) => return true,
-            Err(NotFound | NotADirectory | InvalidFilename | PermissionDenied) => return false,
+            Err(NotFound | NotADirectory | InvalidFilename) => return false,
+            Err(PermissionDenied) => return directory.is_dir(),
             Err(_) => {}
         }
     }

@@ -44,6 +44,7 @@ use std::sync::Arc;
 
 use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::internals::sync_directory;
+use cairnlog_engine::replica::DirectoryReader;
 use cairnlog_engine::streams::LogList;
 use cairnlog_engine::{LogReader, Lsn, LsnRange};
 
@@ -282,12 +283,21 @@ pub fn restore(
         sync_directory(directory)?;
     }
     move_into_place(&finished, directory)?;
+    // The earlier run may have restored another backup.
+    if built.is_empty() && log_id_in(directory)? != log_id {
+        return Err(RestoreError::NotEmpty(directory.to_owned()));
+    }
 
     let mut logs = Vec::new();
     for (log, directory) in directories(directory) {
         let known = match built.iter().find(|known| known.log == log) {
             Some(known) => known.clone(),
-            None => Survey::default().complete(&directory, recall(store, options, log)?)?,
+            None => match recall(store, options, log) {
+                Ok(known) => Survey::default().complete(&directory, known)?,
+                Err(error) if error.may_pass() => return Err(error),
+                // A prune may have removed the restored point since.
+                Err(_) => Survey::default().complete(&directory, Restored::of(log, Lsn::NONE))?,
+            },
         };
         let reader = LogReader::open(&directory).map_err(to_log_error)?;
         logs.push((log, Restored { is_server, ..describe(&reader, known)? }));
@@ -304,6 +314,10 @@ pub fn restore(
     Ok(Restored { logs, has_salvaged_manifest, ..main_log })
 }
 
+fn log_id_in(directory: &Path) -> Result<u128, RestoreError> {
+    Ok(DirectoryReader::open(directory).map_err(to_log_error)?.identity().log_id)
+}
+
 /// What the backup tells of a log that an earlier run has built. That run has reported nothing.
 fn recall(store: &dyn Store, options: RestoreOptions, log: u32) -> Result<Restored, RestoreError> {
     let selected = select_logs(store, options)?;
@@ -312,7 +326,8 @@ fn recall(store: &dyn Store, options: RestoreOptions, log: u32) -> Result<Restor
     };
     let job =
         Job::new(store, log, selection.manifest.clone(), selection.end_lsn, options.salvages)?;
-    // The backup may have grown since, and only a salvage can end before its target.
+    // Only a salvage can end before its target. If the backup has grown since, the newer records
+    // count as lost too.
     let end_lsn = if options.salvages { job.end_lsn } else { Lsn::NONE };
     Ok(Restored { end_lsn, ..Restored::of_job(job, selection, false) })
 }

@@ -145,7 +145,10 @@ impl StoreError {
     pub(super) fn may_pass(&self) -> bool {
         // The response to a HEAD request has only a status.
         let is_forbidden = self.is_refusal() || self.reason.contains("403 Forbidden");
-        !(is_forbidden || self.is_cold_storage() || self.reason == NO_LISTING)
+        let is_unsupported = [NO_LISTING, "NotImplemented", "MethodNotAllowed"]
+            .iter()
+            .any(|reason| self.reason.starts_with(reason));
+        !(is_forbidden || is_unsupported || self.is_cold_storage())
     }
 
     /// The kind of the operating system's error, whose number ends the reason.

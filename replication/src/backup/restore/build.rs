@@ -274,7 +274,7 @@ impl<'a> Builder<'a> {
         meter.skip(done.iter().map(|object| object.bytes).sum());
         let first = self.plan.objects.first();
         let is_new = first.is_none_or(|first| disk_order(first.start) == disk_order(log_end));
-        let mut survey = if is_new { Survey::begin(self.job) } else { Survey::default() };
+        let mut survey = if is_new { Survey::begin(self.job)? } else { Survey::default() };
 
         let mut tickets = VecDeque::new();
         read_ahead(objects, &|object| read_pieces(self.job, object), |contents| {

@@ -20,8 +20,9 @@ use cairnlog_engine::{Lsn, LsnRange, Verdict};
 use super::job::Job;
 use super::pieces::Piece;
 use super::{RestoreError, Restored, to_log_error};
+use crate::backup::BackupError;
 use crate::backup::elements::ElementCursor;
-use crate::backup::fetch::read_checkpoint;
+use crate::backup::fetch::{if_usable, read_checkpoint};
 
 /// What is `None` has to be read from the finished log. The default knows nothing.
 #[derive(Default)]
@@ -33,9 +34,9 @@ pub(super) struct Survey {
 
 impl Survey {
     /// For a build that writes all objects of the job.
-    pub(super) fn begin(job: &Job<'_>) -> Survey {
+    pub(super) fn begin(job: &Job<'_>) -> Result<Survey, BackupError> {
         let first_lsn = job.plan().start.map_or(Lsn::FIRST, |start| start.at.lsn);
-        Survey { first_lsn, lost: Some(Vec::new()), table: stored_table(job) }
+        Ok(Survey { first_lsn, lost: Some(Vec::new()), table: stored_table(job)? })
     }
 
     /// Takes the next piece of a log that ends before `end_lsn`.
@@ -100,23 +101,23 @@ fn default_if_damaged<T: Default>(answer: Result<T, StreamError>) -> Result<T, R
 }
 
 /// The table in the newest checkpoint that the log gets, or else that before its first record.
-fn stored_table(job: &Job<'_>) -> Option<ReplayedTable> {
+fn stored_table(job: &Job<'_>) -> Result<Option<ReplayedTable>, BackupError> {
     if job.lacks_checkpoint {
-        return None;
+        return Ok(None);
     }
     if let Some(thinning) = &job.thinning {
         let mut content = &thinning.checkpoint[..];
         let lsn = thinning.checkpoint_lsn;
-        return ReplayedTable::from_checkpoint(&mut content, lsn, job.end_lsn).ok();
+        return Ok(ReplayedTable::from_checkpoint(&mut content, lsn, job.end_lsn).ok());
     }
     let plan = job.plan();
     let Some(newest) = plan.checkpoints.last() else {
-        return plan.start.is_none().then(|| ReplayedTable::from_first_record(job.end_lsn));
+        return Ok(plan.start.is_none().then(|| ReplayedTable::from_first_record(job.end_lsn)));
     };
     let table = read_checkpoint(&job.store, newest, |content| {
         ReplayedTable::from_checkpoint(content, Lsn::new(newest.lsn), job.end_lsn)
     });
-    table.ok()
+    if_usable(table)
 }
 
 /// The records that are marked as lost, and those that are missing before `end_lsn`.
