@@ -6,6 +6,7 @@ use std::path::Path;
 use super::{Identity, LogStart, RawReader};
 use crate::checkpoint::{CheckpointReader, newest};
 use crate::directory::watermark::WatermarkStore;
+use crate::disk::Disk;
 use crate::error::{IoFailure, OpenError, ReadError};
 use crate::format::checkpoint::Kind;
 use crate::read::View;
@@ -26,7 +27,19 @@ impl DirectoryReader {
     /// # Errors
     /// As for [`LogReader::open`].
     pub fn open(directory: impl AsRef<Path>) -> Result<DirectoryReader, OpenError> {
-        let reader = LogReader::open(directory)?;
+        DirectoryReader::over(LogReader::open(directory)?)
+    }
+
+    /// Like [`DirectoryReader::open`], on any disk.
+    ///
+    /// # Errors
+    /// As for [`LogReader::open`].
+    #[doc(hidden)]
+    pub fn open_on(disk: Arc<dyn Disk>) -> Result<DirectoryReader, OpenError> {
+        DirectoryReader::over(LogReader::open_on(disk)?)
+    }
+
+    fn over(reader: LogReader) -> Result<DirectoryReader, OpenError> {
         let mut reader = DirectoryReader { reader, commit_lsn: Lsn::NONE };
         reader.commit_lsn = reader.stored_commit_lsn()?;
         Ok(reader)
