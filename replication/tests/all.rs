@@ -12,6 +12,7 @@ mod common;
 mod compat;
 mod competing;
 mod deleting;
+mod each_call;
 mod envelopes;
 #[cfg(feature = "etcd")]
 mod etcd;

@@ -4,8 +4,10 @@
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use cairnlog_engine::answers::CheckpointReader;
+use cairnlog_engine::disk::Disk;
 use cairnlog_engine::errors::{OpenError, ReadError};
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::replica::{DirectoryReader, Identity, LogPosition, LogStart, RawReader};
@@ -201,7 +203,8 @@ pub(crate) fn server_source_state(storage: &Storage, now_ms: u64) -> SourceState
 /// Reads a log from its directory, whether or not another process has the log open.
 #[derive(Debug)]
 pub struct DirectorySource {
-    directory: PathBuf,
+    /// For shortcuts that bypass the reader. `None` on a simulated disk.
+    directory: Option<PathBuf>,
     reader: DirectoryReader,
     cached_reader: CachedRawReader,
     /// The end of the batches that were read last.
@@ -214,10 +217,25 @@ impl DirectorySource {
     /// # Errors
     /// [`SourceError::Open`]
     pub fn open(directory: &Path) -> Result<DirectorySource, SourceError> {
-        let reader = DirectoryReader::open(directory)?;
-        let directory = directory.to_owned();
+        Ok(DirectorySource::new(DirectoryReader::open(directory)?, Some(directory.to_owned())))
+    }
+
+    /// Like [`DirectorySource::open`], on any disk.
+    ///
+    /// # Errors
+    /// [`SourceError::Open`]
+    #[doc(hidden)]
+    pub fn open_on(disk: Arc<dyn Disk>) -> Result<DirectorySource, SourceError> {
+        Ok(DirectorySource::new(DirectoryReader::open_on(disk)?, None))
+    }
+
+    fn new(reader: DirectoryReader, directory: Option<PathBuf>) -> DirectorySource {
         let cached_reader = CachedRawReader::default();
-        Ok(DirectorySource { directory, reader, cached_reader, end: LogPosition::START })
+        DirectorySource { directory, reader, cached_reader, end: LogPosition::START }
+    }
+
+    fn open_segment(&self, segment: u64) -> Option<File> {
+        File::open(self.directory.as_ref()?.join(file_name(segment))).ok()
     }
 
     /// Asks the kernel to prefetch twice `bytes`, in this segment and the next, so that reading
@@ -228,7 +246,7 @@ impl DirectorySource {
 
         let length = std::num::NonZeroU64::new(2 * bytes as u64);
         for (segment, offset) in [(from.segment, from.offset), (from.segment + 1, 0)] {
-            if let Ok(file) = File::open(self.directory.join(file_name(segment))) {
+            if let Some(file) = self.open_segment(segment) {
                 let _ = fadvise(&file, offset, length, Advice::WillNeed);
             }
         }
@@ -242,7 +260,7 @@ impl DirectorySource {
         if from != self.end || from.segment != segment {
             return None;
         }
-        let mut file = File::open(self.directory.join(file_name(segment))).ok()?;
+        let mut file = self.open_segment(segment)?;
         file.seek(SeekFrom::Start(from.offset)).ok()?;
         let mut bytes = Vec::with_capacity(bytes_max);
         let remaining_bytes = end_offset.saturating_sub(from.offset);
