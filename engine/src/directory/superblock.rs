@@ -90,7 +90,7 @@ impl SuperblockStore {
     pub(crate) fn open(disk: &dyn Disk) -> Result<SuperblockStore, OpenError> {
         let failed = |error| IoFailure::new("open", FILE_NAME, error);
         let file = disk.open(FILE_NAME, Access::Write).map_err(failed)?;
-        let copies = read_copies(&*file).map_err(failed)?;
+        let copies = read_copies_reliably(disk, &*file)?;
         let current = newest(&copies)?;
         let requirements = requirements_in(&*file).map_err(failed)?;
         let compaction = compaction_in(&*file).map_err(failed)?;
@@ -101,15 +101,7 @@ impl SuperblockStore {
     /// return stale content, writes both copies to a new file.
     pub(crate) fn repair_copies(&mut self, disk: &dyn Disk) -> Result<(), OpenError> {
         let failed = |error| IoFailure::new("rewrite", FILE_NAME, error);
-        let mut copies = read_copies(&*self.file).map_err(failed)?;
-        if copies.contains(&Err(Fault::Unreadable)) {
-            // That copy may be the newer one.
-            let read = |disk: &dyn Disk| {
-                let file = disk.open(FILE_NAME, Access::Read);
-                file.and_then(|file| read_copies(&*file)).map_err(failed)
-            };
-            copies = read_reliably(disk, Patience::Brief, &|| (), read)?.value;
-        }
+        let copies = read_copies_reliably(disk, &*self.file)?;
         if copies.iter().flatten().any(|copy| copy.sequence > self.current.sequence) {
             let text = "its newer copy was unreadable a moment ago: check the disk, and try again";
             return Err(failed(io::Error::other(text)).into());
@@ -140,7 +132,7 @@ impl SuperblockStore {
     pub(crate) fn read(disk: &dyn Disk) -> Result<Superblock, OpenError> {
         let failed = |error| IoFailure::new("open", FILE_NAME, error);
         let file = disk.open(FILE_NAME, Access::Read).map_err(failed)?;
-        newest(&read_copies(&*file).map_err(failed)?)
+        newest(&read_copies_reliably(disk, &*file)?)
     }
 
     /// What an engine must support to read the log in a directory.
@@ -272,6 +264,20 @@ pub(crate) type Copies = [Result<Superblock, Fault>; 2];
 /// Only errors that are not about the file itself, such as a lack of memory.
 pub(crate) fn read_copies(file: &dyn DiskFile) -> io::Result<Copies> {
     read_both(file, COPY_BYTES, Superblock::decode)
+}
+
+/// Like [`read_copies`], but a copy is unreadable only if the disk has lost it: it may be the newer
+/// one, or the only valid one.
+fn read_copies_reliably(disk: &dyn Disk, file: &dyn DiskFile) -> Result<Copies, IoFailure> {
+    let failed = |error| IoFailure::new("read", FILE_NAME, error);
+    let copies = read_copies(file).map_err(failed)?;
+    if !copies.contains(&Err(Fault::Unreadable)) {
+        return Ok(copies);
+    }
+    let read_again = |disk: &dyn Disk| {
+        disk.open(FILE_NAME, Access::Read).and_then(|file| read_copies(&*file)).map_err(failed)
+    };
+    Ok(read_reliably(disk, Patience::Brief, &|| (), read_again)?.value)
 }
 
 /// Like [`read_copies`], for any structure that is stored twice at the start of a file.
