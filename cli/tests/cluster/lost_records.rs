@@ -135,7 +135,7 @@ impl Commands {
 }
 
 fn read_log(cluster: &Cluster<Loopback>, node: usize, visibility: &str) -> String {
-    let log = answer(cluster.client("read --visibility", &[node]).arg(visibility));
+    let log = answer(cluster.client("read", &[node]).args(["--visibility", visibility]));
     String::from_utf8_lossy(&log).into_owned()
 }
 
@@ -286,8 +286,8 @@ fn add_job(cluster: &Cluster<Loopback>, node: usize, job: &str, ack: &str) {
 }
 
 fn worker(cluster: &Cluster<Loopback>, consumer: &str, flags: &[&str]) -> Command {
-    let mut command = cluster.client("work --stream jobs --count 1 --consumer", &ALL);
-    command.arg(consumer).args(flags).args(["--", "cat"]);
+    let mut command = cluster.client("work --stream jobs --count 1", &ALL);
+    command.args(["--consumer", consumer]).args(flags).args(["--", "cat"]);
     command
 }
 
@@ -308,8 +308,8 @@ fn check_lone_leader(cluster: &Cluster<Loopback>, scratch: &Scratch) {
     assert_code(&warned, 0);
     assert!(said(&warned).contains("has not committed line 1 of the input"), "{warned:?}");
 
-    let mut with_buffer = cluster.client("append --ack local --timeout 2 --buffer", &[1]);
-    let kept = feed(with_buffer.arg(scratch.path().join("alone")), b"alone-1\n");
+    let mut with_buffer = cluster.client("append --ack local --timeout 2", &[1]);
+    let kept = feed(with_buffer.arg("--buffer").arg(scratch.path().join("alone")), b"alone-1\n");
     assert_ne!(kept.status.code(), Some(0), "{kept:?}");
     assert!(said(&kept).contains("1 unsent lines remain in the buffer"), "{kept:?}");
 }
