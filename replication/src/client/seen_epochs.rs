@@ -65,8 +65,8 @@ impl SeenEpochs {
     }
 
     /// Asks the leader whether the log diverges, as that of the reader's server does at
-    /// `at_server`. That LSN stands if the leader's version is too old to tell. `lineage_lsn` is set
-    /// if the server has another lineage from there on.
+    /// `at_server`. That LSN stands if the leader's version is too old to tell. `lineage_lsn` is
+    /// set if the server has another lineage from there on.
     ///
     /// # Errors
     /// Retryable if the leader has the returned records, or does not respond.
