@@ -11,9 +11,9 @@
 //!      records after that position.
 //!  REPLICA-SNAPSHOT-2. Records that the other log may not have are copied to a fork before any
 //!      change.
-//!  REPLICA-SNAPSHOT-3. A transfer is renamed into place only after all its bytes are durable. It
-//!      is used only after the superblock refers to it, because recovery would otherwise conclude
-//!      from its LSN that this log has lost durable records.
+//!  REPLICA-SNAPSHOT-3. A transfer is renamed into place only after all its bytes are durable, and
+//!      were read back. It is used only after the superblock refers to it, because recovery would
+//!      otherwise conclude from its LSN that this log has lost durable records.
 //!
 //! Threads: like a truncation, an installation blocks appends, checkpoints and truncations.
 //! Crash: a crash leaves the new log, or the old log and perhaps a transfer that the next open
@@ -25,6 +25,7 @@ use std::io::{self, Write};
 use super::{Replica, WantedCheckpoint};
 use crate::checkpoint::{self, CheckpointReader, ChunkWriter};
 use crate::directory::file_names::{TEMPORARY_SUFFIX, transfer_name};
+use crate::directory::files::remove_if_exists;
 use crate::epoch::Epoch;
 use crate::error::{ChangeError, IoFailure, is_full};
 use crate::format::checkpoint::{HEADER_BYTES, Kind};
@@ -290,25 +291,41 @@ impl TransferWriter {
         Ok(TransferWriter { shared: Arc::clone(shared), header, writer })
     }
 
-    /// Makes the transfer durable. It becomes a checkpoint of this log when the snapshot is
-    /// installed.
+    /// Makes the transfer durable, and verifies the whole file. It becomes a checkpoint of this log
+    /// when the snapshot is installed.
     ///
     /// # Errors
-    /// [`ChangeError::NotTaken`] if it could not be written, [`ChangeError::Poisoned`] if the
-    /// directory could not be synced.
+    /// [`ChangeError::NotTaken`] if it could not be written or read back,
+    /// [`ChangeError::Poisoned`] if the directory could not be synced.
     pub fn finish(self) -> Result<(), ChangeError> {
         let TransferWriter { shared, mut header, writer } = self;
         let shared = &*shared;
         let disk = &*shared.disk;
         let lsn = header.lsn;
-        writer
+        let name = temporary_name(lsn);
+        let finished = writer
             .finish(&mut header, shared.checkpoint_protection())
-            .map_err(|error| handle_write_error(shared, lsn, error))?;
-        disk.rename(&temporary_name(lsn), &transfer_name(lsn))
-            .map_err(|error| handle_write_error(shared, lsn, error))?;
+            .and_then(|()| {
+                CheckpointReader::open_file(disk, &name, Kind::State, lsn, shared.log_id)
+            })
+            .and_then(|mut written| written.check(&|| ()))
+            .and_then(|()| disk.rename(&name, &transfer_name(lsn)));
+        if let Err(error) = finished {
+            let error = handle_write_error(shared, lsn, error);
+            remove_unfinished(shared, lsn);
+            return Err(error);
+        }
         shared
             .sync_directory()
             .map_err(|error| shared.poison_with(IoFailure::new("sync", &disk.describe(), error)))
+    }
+
+    /// Gives up the transfer, and removes its file.
+    #[doc(hidden)]
+    pub fn discard(self) {
+        let TransferWriter { shared, header, writer } = self;
+        drop(writer);
+        remove_unfinished(&shared, header.lsn);
     }
 }
 
@@ -324,6 +341,14 @@ impl Write for TransferWriter {
 
 fn temporary_name(lsn: Lsn) -> String {
     format!("{}{TEMPORARY_SUFFIX}", transfer_name(lsn))
+}
+
+/// Best effort: the next transfer or the next open removes what is left.
+fn remove_unfinished(shared: &LogShared, lsn: Lsn) {
+    // The directory of a closed log may belong to another process.
+    if shared.check_changes_allowed().is_ok() {
+        let _ = remove_if_exists(&*shared.disk, &temporary_name(lsn));
+    }
 }
 
 /// Makes space for the next attempt at a transfer, whose snapshot may be what frees the disk.

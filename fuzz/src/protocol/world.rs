@@ -393,7 +393,10 @@ impl World {
                 let durable = self.disk.durable();
                 assert!(durable.epoch == self.disk.promised.epoch, "R7: at {durable:?}");
             }
-            Operation::Promise(_) | Operation::WriteChunk(_) | Operation::Horizon { .. } => {}
+            Operation::Promise(_)
+            | Operation::WriteChunk(_)
+            | Operation::DiscardCheckpoint
+            | Operation::Horizon { .. } => {}
         }
     }
 

@@ -9,7 +9,7 @@
 use std::io::Write;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::replica::{CheckpointRepair, LogPosition, SegmentRepair, SegmentRepairError};
@@ -17,7 +17,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::disk_thread::RETRY_PAUSE;
 use super::event::Event;
-use super::snapshot_sender::SnapshotSender;
+use super::snapshot_sender::{Purpose, SnapshotSender};
 use super::storage::Storage;
 use crate::protocol::anti_entropy::checkpoint::{CheckpointPart, CheckpointRequest};
 use crate::protocol::anti_entropy::repair::RepairStep;
@@ -27,8 +27,8 @@ use crate::protocol::anti_entropy::{
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 
-/// A peer that asks for no part of its checkpoint for this long has given up the transfer.
-const ABANDONED_AFTER: Duration = Duration::from_secs(30);
+/// While checkpoints are open, the thread looks for abandoned ones at least this often.
+const ABANDONED_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A range that a peer fetches in parts.
 #[derive(Debug)]
@@ -93,13 +93,15 @@ impl RepairWorker {
     }
 
     /// Waits for the next job; `None` if the event loop has ended. Closes abandoned checkpoints
-    /// meanwhile, because an open file keeps its data on the disk after it is deleted.
-    fn next_job(&mut self, jobs: &Receiver<Job>) -> Option<Job> {
-        if !self.sent_checkpoints.is_empty() {
-            match jobs.recv_timeout(ABANDONED_AFTER) {
+    /// meanwhile. `started` is the origin of the thread's clock.
+    fn next_job(&mut self, jobs: &Receiver<Job>, started: Instant) -> Option<Job> {
+        while !self.sent_checkpoints.is_empty() {
+            let now_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+            self.sent_checkpoints.close_abandoned(now_ms);
+            match jobs.recv_timeout(ABANDONED_CHECK_INTERVAL) {
                 Ok(job) => return Some(job),
                 Err(RecvTimeoutError::Disconnected) => return None,
-                Err(RecvTimeoutError::Timeout) => self.sent_checkpoints = SnapshotSender::default(),
+                Err(RecvTimeoutError::Timeout) => {}
             }
         }
         jobs.recv().ok()
@@ -183,11 +185,15 @@ impl RepairWorker {
         request: CheckpointRequest,
     ) -> Option<CheckpointPart> {
         let CheckpointRequest { number, wanted, offset } = request;
-        if offset == 0 {
-            self.sent_checkpoints.start(peer, number, storage.replica().checkpoint_for(wanted));
-        }
-        let (lsn, total) = self.sent_checkpoints.describe(peer)?;
-        let bytes = self.sent_checkpoints.read(peer, number, offset, PART_BYTES_MAX)?;
+        let sender = &mut self.sent_checkpoints;
+        let (lsn, total) = if offset == 0 {
+            sender.start(peer, number, Purpose::Repair, storage.replica().checkpoint_for(wanted))?
+        } else {
+            sender.resume(peer, number, Purpose::Repair, wanted.lsn_min)?
+        };
+        let bytes = sender.read(peer, number, offset, PART_BYTES_MAX)?;
+        // No message confirms the last part, and a full disk may wait for the space of this file.
+        sender.close_if_sent(peer, number);
         Some(CheckpointPart { number, lsn, total, bytes })
     }
 
@@ -246,7 +252,8 @@ pub(super) fn spawn_repair(
     let thread = std::thread::Builder::new().name("cairnlog-mend".to_owned());
     thread.spawn(move || {
         let mut worker = RepairWorker::default();
-        while let Some(job) = worker.next_job(&jobs) {
+        let started = Instant::now();
+        while let Some(job) = worker.next_job(&jobs, started) {
             let Some(outcome) = worker.run(&storage, job) else { continue };
             // Delay the report of a failure, so that retries do not overload a failing disk.
             if matches!(outcome, Event::RepairAdvanced(RepairStep::Failed)) {

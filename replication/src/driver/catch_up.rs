@@ -87,6 +87,7 @@ pub(super) fn spawn_catch_up(
 impl CatchUp {
     fn run(mut self, requests: &Receiver<Lookup>) {
         loop {
+            self.snapshots.close_abandoned(self.throttle.now_us() / 1000);
             let result = match self.next_lookup(requests) {
                 Ok(Lookup::Read(request)) => {
                     self.reads.push_back(request);

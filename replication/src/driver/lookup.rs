@@ -42,6 +42,8 @@ impl Lookup {
             }
             Lookup::SaveLineages(_) => None,
             Lookup::Read(request) => {
+                // A flow continues with batches once the peer has installed its checkpoint.
+                snapshots.close_if_sent(request.peer, request.flow);
                 let bytes_max = usize::try_from(request.bytes_max).unwrap_or(usize::MAX);
                 match storage.read(request.peer, request.flow, request.from, bytes_max) {
                     Ok(slice) => Some(Event::SliceRead { request, slice, gives_way_to: None }),

@@ -236,6 +236,7 @@ impl NodeLoop {
         if self.next_log_check_ms <= now_ms + LOG_CHECK_INTERVAL_MS / 2 {
             self.next_log_check_ms = now_ms + LOG_CHECK_INTERVAL_MS;
             self.may_have_unwritten_records = true;
+            self.node.discard_abandoned_checkpoint(now_ms);
         }
 
         self.run_election();
@@ -446,6 +447,7 @@ impl NodeLoop {
             Done::ChunkWritten { number, outcome } => {
                 self.node.handle_chunk_written(number, outcome)
             }
+            Done::CheckpointDiscarded => {}
             Done::Horizon { number, lsn } => self.node.handle_own_horizon(number, lsn),
             // Read the durable end afresh: the position in the result may be older than the
             // position that the node already knows.

@@ -2,9 +2,15 @@
 //! that have lost their own checkpoints.
 //!
 //! Each peer has its own open checkpoint, which stays readable when a newer checkpoint replaces it
-//! on disk. Chunks are read in order; a peer that needs an earlier chunk starts again.
+//! on disk. After an interruption the peer is offered that checkpoint again, as long as it fits the
+//! log.
 //!
-//! Limits: one checkpoint for each peer, with one chunk in memory.
+//! Invariant SENDER-1. A peer gets only the next chunk of its open checkpoint, or the previous one
+//! again. So the chunks that follow its request for offset 0 all come from one file, even if two
+//! checkpoints have the same LSN and size. Test: `a_reopened_checkpoint_is_not_resumed`.
+//!
+//! Limits: one checkpoint for each peer, with one chunk in memory, until the peer has requested
+//! nothing for [`RESUME_WITHIN_MS`].
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -14,6 +20,7 @@ use cairnlog_engine::answers::CheckpointReader;
 
 use super::storage::{Storage, StorageError};
 use crate::protocol::node_id::NodeId;
+use crate::protocol::partial_checkpoint::RESUME_WITHIN_MS;
 use crate::protocol::snapshot_install::{Offer, STATE_BYTES_MAX};
 
 /// The checkpoints that are being sent, one for each peer.
@@ -22,17 +29,31 @@ pub(crate) struct SnapshotSender {
     open: BTreeMap<NodeId, OpenCheckpoint>,
 }
 
+/// What a peer needs a checkpoint for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Snapshot,
+    Horizon,
+    Repair,
+}
+
 #[derive(Debug)]
 struct OpenCheckpoint {
+    purpose: Purpose,
     flow: u64,
     reader: CheckpointReader,
     /// The offset of the next chunk.
     offset: u64,
+    /// The chunk before `offset`, which may not have arrived.
+    previous_chunk: Vec<u8>,
+    /// The first call of [`SnapshotSender::close_abandoned`] after the last read.
+    idle_since_ms: Option<u64>,
 }
 
 impl SnapshotSender {
-    /// Opens the newest checkpoint for a peer, and returns it with the start of the log. `None` if
-    /// there is no checkpoint to install.
+    /// Finds the checkpoint for a snapshot, and returns it with the start of the log. That is the
+    /// one of an interrupted transfer if the log still has the records after it, and otherwise the
+    /// newest. `None` if there is no checkpoint to install.
     ///
     /// # Errors
     /// The checkpoints cannot be read.
@@ -42,13 +63,21 @@ impl SnapshotSender {
         peer: NodeId,
         flow: u64,
     ) -> Result<Option<Offer>, StorageError> {
+        if let Some(beginning) = storage.replica().beginning() {
+            let lsn_min = beginning.at.lsn.max(storage.replica().horizon_lsn());
+            if let Some((state_lsn, state_bytes)) =
+                self.resume(peer, flow, Purpose::Snapshot, lsn_min)
+            {
+                return Ok(Some(Offer { beginning, state_lsn, state_bytes }));
+            }
+        }
         self.open.remove(&peer);
         let Some((offer, reader)) = storage.beginning()? else { return Ok(None) };
-        self.open.insert(peer, OpenCheckpoint { flow, reader, offset: 0 });
+        self.start(peer, flow, Purpose::Snapshot, Some(reader));
         Ok(Some(offer))
     }
 
-    /// Opens the checkpoint that a peer needs for the compacted batches of this log, and returns
+    /// Finds the checkpoint that a peer needs for the compacted batches of this log, and returns
     /// its LSN and its size. `None` if there is none that can be sent.
     pub(crate) fn find_horizon(
         &mut self,
@@ -56,8 +85,9 @@ impl SnapshotSender {
         peer: NodeId,
         flow: u64,
     ) -> Option<(Lsn, u64)> {
-        self.start(peer, flow, storage.replica().horizon_checkpoint());
-        self.describe(peer)
+        let replica = storage.replica();
+        self.resume(peer, flow, Purpose::Horizon, replica.horizon_lsn())
+            .or_else(|| self.start(peer, flow, Purpose::Horizon, replica.horizon_checkpoint()))
     }
 
     /// Whether no checkpoint is open.
@@ -66,20 +96,50 @@ impl SnapshotSender {
     }
 
     /// Replaces the open checkpoint of a peer by this one, unless that is too large to send.
-    pub(crate) fn start(&mut self, peer: NodeId, flow: u64, reader: Option<CheckpointReader>) {
+    /// Returns its LSN and its size.
+    pub(crate) fn start(
+        &mut self,
+        peer: NodeId,
+        flow: u64,
+        purpose: Purpose,
+        reader: Option<CheckpointReader>,
+    ) -> Option<(Lsn, u64)> {
         self.open.remove(&peer);
-        if let Some(reader) = reader.filter(|reader| reader.content_bytes() <= STATE_BYTES_MAX) {
-            self.open.insert(peer, OpenCheckpoint { flow, reader, offset: 0 });
+        let reader = reader.filter(|reader| reader.content_bytes() <= STATE_BYTES_MAX)?;
+        let found = (reader.lsn(), reader.content_bytes());
+        let previous_chunk = Vec::new();
+        let open = OpenCheckpoint {
+            purpose,
+            flow,
+            reader,
+            offset: 0,
+            previous_chunk,
+            idle_since_ms: None,
+        };
+        self.open.insert(peer, open);
+        Some(found)
+    }
+
+    /// Continues a transfer that has begun under the number `flow`, unless its checkpoint is before
+    /// `lsn_min`. Returns the LSN and the size of the checkpoint.
+    pub(crate) fn resume(
+        &mut self,
+        peer: NodeId,
+        flow: u64,
+        purpose: Purpose,
+        lsn_min: Lsn,
+    ) -> Option<(Lsn, u64)> {
+        let open = self.open.get_mut(&peer)?;
+        if open.purpose != purpose || open.offset == 0 || open.reader.lsn() < lsn_min {
+            return None;
         }
+        open.flow = flow;
+        Some((open.reader.lsn(), open.reader.content_bytes()))
     }
 
-    /// The LSN and the size of the checkpoint that is open for a peer.
-    pub(crate) fn describe(&self, peer: NodeId) -> Option<(Lsn, u64)> {
-        self.open.get(&peer).map(|open| (open.reader.lsn(), open.reader.content_bytes()))
-    }
-
-    /// Reads the next chunk, of at most `bytes_max`. `None` if `offset` does not continue the
-    /// previous chunk, or the checkpoint cannot be read. The peer must then restart the transfer.
+    /// Reads the chunk at `offset`, of at most `bytes_max`. `None` if that is neither the next nor
+    /// the previous chunk, or the checkpoint cannot be read. The checkpoint is then closed, and the
+    /// peer must start over.
     pub(crate) fn read(
         &mut self,
         peer: NodeId,
@@ -87,18 +147,49 @@ impl SnapshotSender {
         offset: u64,
         bytes_max: usize,
     ) -> Option<Vec<u8>> {
-        let open = self.open.get_mut(&peer)?;
-        if open.flow != flow || open.offset != offset {
-            return None;
-        }
-        let mut bytes = Vec::new();
-        let limit = u64::try_from(bytes_max).unwrap_or(u64::MAX);
-        let read = (&mut open.reader).take(limit).read_to_end(&mut bytes);
-        open.offset += bytes.len() as u64;
-        // Close the checkpoint after its last chunk, or after an error.
-        if open.offset == open.reader.content_bytes() || read.is_err() {
+        let open = self.open.get_mut(&peer).filter(|open| open.flow == flow)?;
+        let chunk = open.read(offset, bytes_max);
+        // A checkpoint of one chunk has nothing to resume.
+        if chunk.is_none() || (offset == 0 && open.is_sent()) {
             self.open.remove(&peer);
         }
-        read.is_ok().then_some(bytes)
+        chunk
+    }
+
+    /// Closes the checkpoint of this flow if its last chunk was read.
+    pub(crate) fn close_if_sent(&mut self, peer: NodeId, flow: u64) {
+        if self.open.get(&peer).is_some_and(|open| open.flow == flow && open.is_sent()) {
+            self.open.remove(&peer);
+        }
+    }
+
+    /// Closes the checkpoints whose peers have not come back, because an open file keeps its data
+    /// on the disk after it is deleted. Call it periodically.
+    pub(crate) fn close_abandoned(&mut self, now_ms: u64) {
+        self.open.retain(|_, open| {
+            now_ms.saturating_sub(*open.idle_since_ms.get_or_insert(now_ms)) < RESUME_WITHIN_MS
+        });
     }
 }
+
+impl OpenCheckpoint {
+    /// SENDER-1.
+    fn read(&mut self, offset: u64, bytes_max: usize) -> Option<Vec<u8>> {
+        self.idle_since_ms = None;
+        if offset == self.offset {
+            let limit = u64::try_from(bytes_max).unwrap_or(u64::MAX);
+            self.previous_chunk.clear();
+            (&mut self.reader).take(limit).read_to_end(&mut self.previous_chunk).ok()?;
+            self.offset += self.previous_chunk.len() as u64;
+        }
+        let previous_offset = self.offset - self.previous_chunk.len() as u64;
+        (offset == previous_offset).then(|| self.previous_chunk.clone())
+    }
+
+    fn is_sent(&self) -> bool {
+        self.offset == self.reader.content_bytes()
+    }
+}
+
+#[cfg(test)]
+mod tests;

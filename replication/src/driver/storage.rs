@@ -54,6 +54,8 @@ pub(crate) enum Done {
     Truncated { number: u64, outcome: Outcome },
     /// Result of writing the chunk with this number.
     ChunkWritten { number: u64, outcome: Outcome },
+    /// The chunks of an unfinished checkpoint are removed.
+    CheckpointDiscarded,
     /// The horizon of compaction, for the operation with this number. `None` if the log refused the
     /// received checkpoint.
     Horizon { number: u64, lsn: Option<Lsn> },
@@ -363,4 +365,4 @@ pub(crate) fn is_final(error: &AppendError) -> bool {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -55,6 +55,8 @@ pub enum Operation {
     /// Writes a chunk of another replica's checkpoint. The last chunk makes the checkpoint durable.
     /// Result: [`Node::handle_chunk_written`](super::node::Node::handle_chunk_written).
     WriteChunk(SnapshotChunk),
+    /// Removes the chunks of an unfinished checkpoint. The node needs no result.
+    DiscardCheckpoint,
     /// Installs the received checkpoint and starts the log at another position. Records that the
     /// other log may lack go to a fork file. Result:
     /// [`Node::handle_truncated`](super::node::Node::handle_truncated).

@@ -172,6 +172,19 @@ impl Node {
         true
     }
 
+    /// Records the acknowledged position of each member, as reported by the leader of `epoch` in a
+    /// heartbeat.
+    pub(super) fn record_acks_of_members(
+        &mut self,
+        epoch: Epoch,
+        acked: &[(NodeId, SegmentOffset)],
+    ) {
+        for &(member, end) in acked {
+            self.record_ack(member, epoch, end);
+        }
+        self.check_recovery();
+    }
+
     /// Becomes a follower of this leader, and reports a change of the leader.
     pub(super) fn follow(&mut self, leader: NodeId) {
         let is_unchanged =

@@ -87,7 +87,7 @@ impl Node {
                 {
                     inbound
                         .receive_horizon(IncomingCheckpoint::for_horizon(state_lsn, state_bytes));
-                    self.request_first_chunk(from, flow, state_bytes);
+                    self.request_first_chunk();
                 }
             }
             GapMessage::AskPosition { number, at } => {

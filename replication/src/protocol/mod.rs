@@ -39,6 +39,7 @@ pub mod node;
 pub mod node_id;
 mod outbound;
 pub(crate) mod pacing;
+pub(crate) mod partial_checkpoint;
 mod peer;
 pub(crate) mod priorities;
 pub(crate) mod quorum;

@@ -35,9 +35,9 @@ use super::lineages::Lineages;
 use super::members::Members;
 use super::message::Message;
 use super::node_id::NodeId;
+use super::partial_checkpoint::PartialCheckpoint;
 use super::peer::Peer;
 use super::rollback_detection::{MemberHistory, StoreSchedule};
-use super::segment_offset::SegmentOffset;
 
 /// The parameters of a node.
 #[derive(Clone, Debug)]
@@ -106,6 +106,8 @@ pub struct Node {
     pub(super) peers: BTreeMap<NodeId, Peer>,
     /// The flow that this node receives.
     pub(super) inbound: Option<Inbound>,
+    /// The checkpoint that is being received. It outlives its flow.
+    pub(super) partial_checkpoint: Option<PartialCheckpoint>,
     /// The newest durable promise.
     promised: Promise,
     /// The promise that is being written, if any.
@@ -153,6 +155,7 @@ impl Node {
             role: Role::Follower { leader: None },
             peers: BTreeMap::new(),
             inbound: None,
+            partial_checkpoint: None,
             promised: own_summary.promised,
             pending_promise: None,
             max_known_epoch: own_summary.promised.epoch,
@@ -345,15 +348,6 @@ impl Node {
             | Message::AskCheckpoint(_)
             | Message::Checkpoint(_) => {}
         }
-    }
-
-    /// Records the acknowledged position of each member, as reported by the leader of `epoch` in a
-    /// heartbeat.
-    fn record_acks_of_members(&mut self, epoch: Epoch, acked: &[(NodeId, SegmentOffset)]) {
-        for &(member, end) in acked {
-            self.record_ack(member, epoch, end);
-        }
-        self.check_recovery();
     }
 
     fn handle_summary(

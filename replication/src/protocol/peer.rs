@@ -31,6 +31,8 @@ pub(super) struct Peer {
     pub(super) connected_lsn: Lsn,
     /// The start of the peer's log in its last answer to a question.
     pub(super) answered_first_lsn: Lsn,
+    /// How often this node has asked the peer to resume a checkpoint since the last chunk.
+    pub(super) resume_requests: u32,
 }
 
 impl Peer {

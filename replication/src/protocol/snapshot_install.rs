@@ -4,7 +4,7 @@
 //! newest checkpoint. The receiver requests the checkpoint in chunks. It keeps its old log and
 //! state until the checkpoint is complete. Then its log *starts anew*: an empty log that begins at
 //! the offered position replaces the old one. `Replica::begin_anew` refuses to drop records that
-//! the sender's log contains.
+//! the sender's log contains. An interrupted transfer resumes (`partial_checkpoint`).
 //!
 //! Invariants
 //!
@@ -33,6 +33,7 @@ use super::inbound::Inbound;
 use super::message::Message;
 use super::node::{Node, Role};
 use super::node_id::NodeId;
+use super::partial_checkpoint::OfferedCheckpoint;
 use super::segment_offset::SegmentOffset;
 use crate::layout::layout;
 
@@ -176,13 +177,27 @@ impl Node {
             ..IncomingCheckpoint::for_horizon(state_lsn, state_bytes)
         };
         self.inbound = Some(Inbound::with_checkpoint(from, flow, promised, beginning.at, incoming));
-        self.request_first_chunk(from, flow, state_bytes);
+        self.request_first_chunk();
     }
 
-    /// Starts to fetch the incoming checkpoint, whose size is `state_bytes`.
-    pub(super) fn request_first_chunk(&mut self, from: NodeId, flow: u64, state_bytes: u64) {
+    /// Starts to fetch the incoming checkpoint, after the chunks that earlier flows have brought.
+    pub(super) fn request_first_chunk(&mut self) {
+        let Some(inbound) = &mut self.inbound else { return };
+        let sender = inbound.sender();
+        let flow = inbound.flow();
+        let Some(&mut IncomingCheckpoint { state_lsn, state_bytes, .. }) =
+            inbound.incoming_checkpoint()
+        else {
+            return;
+        };
+        let offset =
+            self.resume_or_start_over(OfferedCheckpoint { sender, state_lsn, state_bytes });
+        if let Some(incoming) = self.inbound.as_mut().and_then(Inbound::incoming_checkpoint) {
+            incoming.offset = offset;
+        }
+
         if state_bytes > 0 {
-            self.send(from, Message::RequestChunk { flow, offset: 0 });
+            self.send(sender, Message::RequestChunk { flow, offset });
         } else {
             // An empty checkpoint has no chunks to request, but must still be created on disk.
             self.write_chunk(Vec::new());
@@ -212,18 +227,24 @@ impl Node {
     fn write_chunk(&mut self, bytes: Vec<u8>) {
         let number = self.next_number();
         let Some(inbound) = &mut self.inbound else { return };
+        let sender = inbound.sender();
         let Some(incoming) = inbound.incoming_checkpoint() else { return };
-        let IncomingCheckpoint { state_lsn, state_bytes, .. } = *incoming;
-        let offset = incoming.offset;
-        incoming.offset += bytes.len() as u64;
+        let IncomingCheckpoint { state_lsn, state_bytes, offset, .. } = *incoming;
+        let end = offset + bytes.len() as u64;
+        incoming.offset = end;
         incoming.pending_write = Some(number);
-        let is_last = incoming.offset == state_bytes;
+        self.record_received(OfferedCheckpoint { sender, state_lsn, state_bytes }, end);
+        let is_last = end == state_bytes;
         let chunk = SnapshotChunk { number, state_lsn, offset, bytes, is_last };
         self.act(Action::Run(Operation::WriteChunk(chunk)));
     }
 
     /// Result of [`Operation::WriteChunk`].
     pub fn handle_chunk_written(&mut self, number: u64, outcome: Outcome) {
+        if outcome == Outcome::Refused {
+            // The driver has removed the earlier chunks too, even if their flow has ended.
+            self.partial_checkpoint = None;
+        }
         let Some(inbound) = &mut self.inbound else { return };
         let from = inbound.sender();
         let flow = inbound.flow();

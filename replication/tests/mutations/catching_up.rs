@@ -18,6 +18,21 @@ pub(super) const CATCHING_UP: &[Mutation] = &[
         test: "unit::compaction_waits_for_a_candidate_only_until_it_leads",
     },
     Mutation {
+        what: "catching up: the chunks of another checkpoint are resumed",
+        edits: &[("protocol/partial_checkpoint.rs", "partial.offered == offered", "true")],
+        test: "unit::only_the_same_checkpoint_is_resumed",
+    },
+    Mutation {
+        what: "catching up: a sender that cannot resume is asked for ever",
+        edits: &[("protocol/partial_checkpoint.rs", "peer.resume_requests += 1;", "")],
+        test: "unit::a_transfer_starts_over_if_the_sender_does_not_resume",
+    },
+    Mutation {
+        what: "catching up: a checkpoint is offered again without the records after it",
+        edits: &[("driver/snapshot_sender.rs", "open.reader.lsn() < lsn_min", "false")],
+        test: "unit::a_checkpoint_whose_later_records_are_trimmed",
+    },
+    Mutation {
         what: "catching up: no flow starts inside a gap",
         edits: &[("driver/lookup.rs", "if divergence.is_none() &&", "if false &&")],
         test: "all::a_log_that_ends_inside_a_gap_catches_up_and_leads",

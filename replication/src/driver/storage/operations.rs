@@ -46,6 +46,10 @@ impl Storage {
                     self.write_chunk(&chunk).or_else(|error| self.refuse_unless_fatal(error))?;
                 Ok(Done::ChunkWritten { number: chunk.number, outcome })
             }
+            Operation::DiscardCheckpoint => {
+                self.discard_received_checkpoint();
+                Ok(Done::CheckpointDiscarded)
+            }
             Operation::InstallSnapshot { number, beginning, kept, state_lsn } => {
                 let installed = self.install_snapshot(&beginning, kept, state_lsn);
                 let outcome = installed.or_else(|error| self.refuse_unless_fatal(error))?;
@@ -136,7 +140,8 @@ impl Storage {
     }
 
     /// Writes a chunk of a checkpoint. Refuses a chunk that does not continue the previous one,
-    /// makes the checkpoint too large, or cannot be written.
+    /// makes the checkpoint too large, or cannot be written, and then removes the earlier chunks.
+    /// After the last chunk, the log verifies the whole file.
     fn write_chunk(&self, chunk: &SnapshotChunk) -> Result<Outcome, ChangeError> {
         let mut incoming = self.received_checkpoint.lock();
         if chunk.offset == 0 {
@@ -146,17 +151,16 @@ impl Storage {
             *incoming = Some(ReceivedCheckpoint { writer, offset: 0 });
         }
 
-        let Some(mut received) = incoming.take_if(|received| received.offset == chunk.offset)
-        else {
-            return Ok(Outcome::Refused);
-        };
+        let Some(mut received) = incoming.take() else { return Ok(Outcome::Refused) };
         let end = chunk.offset.saturating_add(chunk.bytes.len() as u64);
-        if end > STATE_BYTES_MAX {
+        if received.offset != chunk.offset || end > STATE_BYTES_MAX {
+            received.writer.discard();
             return Ok(Outcome::Refused);
         }
         if let Err(error) = received.writer.write_all(&chunk.bytes) {
             let text = format!("cannot store the leader's checkpoint: {error}");
             *self.refused.lock() = Some(text);
+            received.writer.discard();
             return Ok(Outcome::Refused);
         }
 
@@ -167,6 +171,13 @@ impl Storage {
             *incoming = Some(received);
         }
         Ok(Outcome::Completed)
+    }
+
+    fn discard_received_checkpoint(&self) {
+        let received = self.received_checkpoint.lock().take();
+        if let Some(received) = received {
+            received.writer.discard();
+        }
     }
 
     /// Installs the received checkpoint, and replaces the log with an empty one that starts at

@@ -1,16 +1,16 @@
-//! Tests operations that the log refuses, and reads after a truncation.
+//! Tests operations that the log refuses, received checkpoints, and reads after a truncation.
 
 use std::sync::Arc;
 
-use cairnlog_engine::Config;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::replica::{LeaderId, LogPosition, Promise, Replica};
+use cairnlog_engine::{Config, Lsn};
 
 use super::{Done, Storage};
 use crate::driver::event::Event;
 use crate::driver::snapshot_sender::SnapshotSender;
-use crate::protocol::action::{Lookup, Operation, Outcome};
+use crate::protocol::action::{Lookup, Operation, Outcome, SnapshotChunk};
 use crate::protocol::node_id::NodeId;
 
 #[test]
@@ -152,7 +152,7 @@ fn a_log_without_threads_finds_new_space() {
 }
 
 /// The storage of a new replica that leads in epoch 1.
-fn leading_storage(disk: &SimDisk, config: Config) -> Storage {
+pub(in crate::driver) fn leading_storage(disk: &SimDisk, config: Config) -> Storage {
     let (replica, _) = Replica::open_on(Arc::new(disk.clone()), config).expect("a new log");
     let identity = replica.identity();
     let leader = LeaderId { node: 1, incarnation: identity.incarnation, nonce: identity.nonce };
@@ -162,7 +162,7 @@ fn leading_storage(disk: &SimDisk, config: Config) -> Storage {
 }
 
 /// Appends records until the log ends in `segment`. Returns the end of the segment before it.
-fn fill_until_segment(storage: &Storage, segment: u64) -> LogPosition {
+pub(in crate::driver) fn fill_until_segment(storage: &Storage, segment: u64) -> LogPosition {
     loop {
         let end = storage.replica().durable_place();
         storage.replica().log().append(&[7; 1000]).expect("it leads");
@@ -244,4 +244,41 @@ fn a_checkpoint_before_the_start_of_the_log_is_not_offered() {
     disk.write_file(&old_name, &old_content);
     let (replica, _) = Replica::open_on(Arc::new(disk), config).expect("the log opens");
     assert!(Storage::new(replica).beginning().expect("readable").is_none());
+}
+
+/// Writes the first or the second half of a checkpoint. Returns whether the log has accepted it.
+fn write_half(storage: &Storage, half: u64) -> bool {
+    let bytes = vec![7; 1 << 20];
+    let offset = half << 20;
+    let chunk =
+        SnapshotChunk { number: 1, state_lsn: Lsn::new(60), offset, bytes, is_last: half == 1 };
+    !storage.run(Operation::WriteChunk(chunk)).expect("the log stays usable").is_refusal()
+}
+
+fn transfers(disk: &SimDisk) -> Vec<String> {
+    disk.files().into_iter().filter(|name| name.contains(".transfer")).collect()
+}
+
+#[test]
+fn a_partial_checkpoint_that_was_damaged_is_not_finished() {
+    let disk = SimDisk::new(1);
+    let storage = leading_storage(&disk, Config::with_segment_bytes(64 << 10));
+    assert!(write_half(&storage, 0));
+    disk.flip_bit(&transfers(&disk)[0], 8 * 100_000);
+    assert!(!write_half(&storage, 1));
+    assert_eq!(transfers(&disk), [""; 0]);
+
+    assert!(write_half(&storage, 0) && write_half(&storage, 1));
+    assert_eq!(transfers(&disk), ["00000000000000000060.transfer"]);
+}
+
+#[test]
+fn a_discarded_checkpoint_leaves_no_file() {
+    let disk = SimDisk::new(1);
+    let storage = leading_storage(&disk, Config::with_segment_bytes(64 << 10));
+    assert!(write_half(&storage, 0));
+    assert_eq!(transfers(&disk).len(), 1);
+    storage.run(Operation::DiscardCheckpoint).expect("nothing fails");
+    assert_eq!(transfers(&disk), [""; 0]);
+    assert!(!write_half(&storage, 1));
 }

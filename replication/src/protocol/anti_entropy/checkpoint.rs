@@ -7,8 +7,12 @@
 //! A full follower fetches a checkpoint that is ahead of its log in the same way, to learn which of
 //! its records are dead.
 //!
-//! Invariant FETCH-3. All parts come from one peer, in order, and have the same LSN and total size.
-//! Test: `a_checkpoint_comes_from_one_peer`.
+//! Invariants
+//!
+//! - FETCH-3. All parts come from one peer, in order, and have the same LSN and total size. Test:
+//!   `a_checkpoint_comes_from_one_peer`.
+//! - FETCH-4. A request that is repeated has a new number. A part does not name its offset, so a
+//!   second response would pass for the next part. Test: `an_interrupted_fetch_resumes`.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::WantedCheckpoint;
@@ -18,13 +22,17 @@ use super::{AntiEntropy, Job, RepairTask};
 use crate::layout::{CheckedRest, layout};
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
+use crate::protocol::partial_checkpoint::RESUME_WITHIN_MS;
 use crate::protocol::snapshot_install::STATE_BYTES_MAX;
+
+/// A transfer that has begun moves to another connected peer after this many timeouts.
+const TIMEOUTS_BESIDE_OTHERS_MAX: u64 = 3;
 
 layout! {
     /// Requests a part of a checkpoint.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct CheckpointRequest {
-        /// Number of the transfer. It is the same for all parts.
+        /// Number of the transfer. It changes when a request is repeated.
         pub number: u64,
         /// The checkpoints that the sender can use.
         pub wanted: WantedCheckpoint,
@@ -70,6 +78,15 @@ struct Transfer {
     checkpoint: Option<(Lsn, u64)>,
     /// When the request times out; `None` while the log writes a part.
     deadline_ms: Option<u64>,
+    silence: Silence,
+}
+
+/// The timeouts since the last part.
+#[derive(Debug, Default)]
+struct Silence {
+    timeouts: u64,
+    /// Those at which another peer was connected. At the others, this node may have been cut off.
+    timeouts_beside_others: u64,
 }
 
 impl CheckpointFetch {
@@ -110,7 +127,9 @@ impl AntiEntropy {
         let Some(peer) = untried.pop() else { return self.abandon_fetch(now_ms) };
         self.fetch.last_number += 1;
         let request = CheckpointRequest { number: self.fetch.last_number, wanted, offset: 0 };
-        let transfer = Transfer { peer, untried, request, checkpoint: None, deadline_ms: None };
+        let silence = Silence::default();
+        let transfer =
+            Transfer { peer, untried, request, checkpoint: None, deadline_ms: None, silence };
         self.request_checkpoint_part(now_ms, transfer);
     }
 
@@ -126,10 +145,25 @@ impl AntiEntropy {
         self.tasks.push_back(RepairTask::RunJob(Job::DiscardCheckpoint));
     }
 
-    /// Starts again with the next peer if the request in flight has timed out.
+    /// If the request in flight has timed out, repeats it so that the received parts are not lost,
+    /// or starts over with the next peer.
     pub(super) fn continue_fetch(&mut self, now_ms: u64) {
         let is_late = |transfer: &mut Transfer| transfer.deadline_ms.is_some_and(|ms| ms <= now_ms);
-        if let Some(transfer) = self.fetch.current.take_if(is_late) {
+        let Some(mut transfer) = self.fetch.current.take_if(is_late) else { return };
+        let has_other_peer = self.peers.keys().any(|peer| *peer != transfer.peer);
+        let silence = &mut transfer.silence;
+        silence.timeouts += 1;
+        silence.timeouts_beside_others += u64::from(has_other_peer);
+
+        let may_resume = transfer.request.offset > 0
+            && silence.timeouts_beside_others < TIMEOUTS_BESIDE_OTHERS_MAX
+            && silence.timeouts * RESPONSE_TIMEOUT_MS < RESUME_WITHIN_MS;
+        if may_resume {
+            // FETCH-4.
+            self.fetch.last_number += 1;
+            transfer.request.number = self.fetch.last_number;
+            self.request_checkpoint_part(now_ms, transfer);
+        } else {
             self.start_transfer(now_ms, transfer.request.wanted, transfer.untried);
         }
     }
@@ -158,6 +192,7 @@ impl AntiEntropy {
         }
         transfer.request.offset = end;
         transfer.deadline_ms = None;
+        transfer.silence = Silence::default();
         self.fetch.current = Some(transfer);
         let job = if self.fetch.is_for_room {
             Job::CollectLaterCheckpoint { offset, part }

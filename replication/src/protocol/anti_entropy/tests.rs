@@ -7,6 +7,7 @@ use cairnlog_engine::replica::{Wanted, WantedCheckpoint};
 
 use super::*;
 use crate::protocol::anti_entropy::repair::RepairStep;
+use crate::protocol::partial_checkpoint::RESUME_WITHIN_MS;
 
 fn node(number: u64) -> NodeId {
     NodeId::new(number).expect("not 0")
@@ -335,4 +336,77 @@ fn a_checkpoint_comes_from_one_peer() {
     }
     anti_entropy.handle_timeout(now_ms);
     assert_eq!(tasks(&mut anti_entropy), [RepairTask::FindDamage]);
+}
+
+/// The requests for a checkpoint at the next timeout, which moves `now_ms`.
+fn asked_after_timeout(
+    anti_entropy: &mut AntiEntropy,
+    now_ms: &mut u64,
+) -> Option<(NodeId, CheckpointRequest)> {
+    *now_ms += repair::RESPONSE_TIMEOUT_MS;
+    anti_entropy.handle_timeout(*now_ms);
+    tasks(anti_entropy).into_iter().find_map(|task| match task {
+        RepairTask::Send(to, Message::AskCheckpoint(request)) => Some((to, request)),
+        _ => None,
+    })
+}
+
+/// A node with two peers, of which node 3 has sent 2 of 6 bytes. Returns the open request.
+fn fetching() -> (AntiEntropy, CheckpointRequest) {
+    let mut anti_entropy = anti_entropy(2);
+    let wanted =
+        WantedCheckpoint { lsn_min: Lsn::new(10), lsn_max: Lsn::new(20), must_be_horizon: true };
+    anti_entropy.handle_wanted_checkpoint(0, wanted);
+    let (_, request) = asked_for_checkpoint(&mut anti_entropy);
+    anti_entropy.handle_message(0, node(3), Message::Checkpoint(part_for(request)));
+    tasks(&mut anti_entropy);
+    anti_entropy.handle_checkpoint_written(0, true);
+    let (_, request) = asked_for_checkpoint(&mut anti_entropy);
+    (anti_entropy, request)
+}
+
+fn part_for(request: CheckpointRequest) -> CheckpointPart {
+    CheckpointPart { number: request.number, lsn: Lsn::new(15), total: 6, bytes: vec![7; 2] }
+}
+
+/// FETCH-4.
+#[test]
+fn an_interrupted_fetch_resumes() {
+    let (mut anti_entropy, first) = fetching();
+    let mut now_ms = 0;
+    for peer in [2, 3] {
+        anti_entropy.handle_disconnected(now_ms, node(peer));
+    }
+    for _ in 0..10 {
+        asked_after_timeout(&mut anti_entropy, &mut now_ms);
+    }
+    for peer in [2, 3] {
+        anti_entropy.add_peer(now_ms, node(peer));
+    }
+    let (peer, again) = asked_after_timeout(&mut anti_entropy, &mut now_ms).expect("a request");
+    assert_eq!((peer, again.offset), (node(3), 2));
+
+    anti_entropy.handle_message(now_ms, peer, Message::Checkpoint(part_for(first)));
+    assert_eq!(tasks(&mut anti_entropy), [], "the late response to the first request");
+    anti_entropy.handle_message(now_ms, peer, Message::Checkpoint(part_for(again)));
+    let job = Job::WriteCheckpoint { offset: 2, part: part_for(again) };
+    assert_eq!(tasks(&mut anti_entropy), [RepairTask::RunJob(job)]);
+}
+
+#[test]
+fn a_fetch_gives_up_on_a_silent_peer() {
+    let (mut anti_entropy, _) = fetching();
+    let mut now_ms = 0;
+    for expected in [(node(3), 2), (node(3), 2), (node(2), 0)] {
+        let (peer, request) = asked_after_timeout(&mut anti_entropy, &mut now_ms).expect("one");
+        assert_eq!((peer, request.offset), expected);
+    }
+
+    let (mut alone, _) = fetching();
+    let mut now_ms = 0;
+    alone.handle_disconnected(now_ms, node(2));
+    while asked_after_timeout(&mut alone, &mut now_ms).is_some() {
+        assert!(now_ms < RESUME_WITHIN_MS);
+    }
+    assert!(now_ms == RESUME_WITHIN_MS && !alone.fetch.is_running());
 }

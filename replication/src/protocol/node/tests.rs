@@ -10,6 +10,7 @@ use crate::protocol::common_tests::{
     LEADERS, actions, new_leader, new_node, node_id, promise, sent, start, takes_all,
 };
 use crate::protocol::members::{MembershipChange, Sets};
+use crate::protocol::segment_offset::SegmentOffset;
 
 fn place(offset: u64) -> LogPosition {
     let lsn = Lsn::new(1 + offset / 512);

@@ -8,6 +8,8 @@ use crate::protocol::action::{ReadRequest, Reason, SentPiece};
 use crate::protocol::common_tests::{
     LEADERS, actions, leader, new_leader, new_node, node_id, promise, sent, start,
 };
+use crate::protocol::gaps::GapMessage;
+use crate::protocol::partial_checkpoint::RESUME_WITHIN_MS;
 
 const OWN_INCARNATION: u128 = 22;
 const MEMBERS: [(u64, u128); 2] = [(1, LEADERS), (2, OWN_INCARNATION)];
@@ -477,7 +479,7 @@ fn a_candidate_without_the_checkpoint_gives_up() {
     // The disk refuses a chunk. The voter will not offer its checkpoint again.
     receive(&mut node, install, &mine);
     let (number, ..) =
-        written_chunk(&receive(&mut node, chunk(0, 100), &mine)).expect("the chunk is expected");
+        written_chunk(&receive(&mut node, chunk(100, 100), &mine)).expect("the chunk is expected");
     node.handle_chunk_written(number, Outcome::Refused);
     assert_eq!(gave_up(&mut node, 2010), (true, true), "it gives up immediately");
 }
@@ -546,4 +548,135 @@ fn a_voter_offers_its_checkpoint() {
     actions(&mut node);
     node.handle_checkpoint_found(node_id(2), number, Some(offer(1500)), &mine);
     assert_eq!(actions(&mut node), []);
+}
+
+fn reconnect(node: &mut Node, mine: &Summary) {
+    node.handle_disconnected(node_id(1), mine);
+    node.handle_connected(node_id(1), mine);
+    let summary = summary(LEADERS, promise(3), place(9, 90, 3));
+    receive(node, Message::Hello { summary, wants_summary: false }, mine);
+}
+
+/// The offset that the node requests in response to an offer.
+fn requested_offset(node: &mut Node, offer: Message, mine: &Summary) -> u64 {
+    match sent(&receive(node, offer, mine))[..] {
+        [Message::RequestChunk { offset, .. }] => offset,
+        ref other => panic!("{other:?}"),
+    }
+}
+
+/// Passes a chunk to the node, and returns what the node does once it is written.
+fn store(node: &mut Node, chunk: Message, mine: &Summary) -> Vec<Action> {
+    let (number, ..) = written_chunk(&receive(node, chunk, mine)).expect("the chunk is expected");
+    node.handle_chunk_written(number, Outcome::Completed);
+    actions(node)
+}
+
+/// A follower that has received 1000 of 1500 bytes on an earlier connection.
+fn interrupted_follower() -> (Node, Summary) {
+    let (mut node, mine) = follower(place(2, 10, 1));
+    receive(&mut node, install_snapshot(offer(1500)), &mine);
+    store(&mut node, chunk(0, 1000), &mine);
+    reconnect(&mut node, &mine);
+    (node, mine)
+}
+
+#[test]
+fn an_interrupted_snapshot_resumes() {
+    let (mut node, mine) = interrupted_follower();
+    // The leader has trimmed another segment meanwhile.
+    let mut later = offer(1500);
+    later.beginning.at = place(5, 50, 3);
+    for _ in 0..5 {
+        assert_eq!(requested_offset(&mut node, install_snapshot(later), &mine), 1000);
+        reconnect(&mut node, &mine);
+    }
+    assert_eq!(requested_offset(&mut node, install_snapshot(later), &mine), 1000);
+    let asked = store(&mut node, chunk(1000, 500), &mine);
+    let [Action::Run(Operation::InstallSnapshot { beginning, .. })] = asked[..] else {
+        panic!("{asked:?}")
+    };
+    assert_eq!(beginning, later.beginning);
+}
+
+#[test]
+fn an_interrupted_checkpoint_for_a_horizon_resumes() {
+    let (mut node, mine) = follower(place(2, 10, 1));
+    let state_lsn = Lsn::new(60);
+    let mut asked = Vec::new();
+    for offset in [0, 500, 1000] {
+        reconnect(&mut node, &mine);
+        let start = Message::StartFlow { flow: 8, promised: promise(3), at: mine.end };
+        let [Action::Run(Operation::Truncate { number, .. })] =
+            receive(&mut node, start, &mine)[..]
+        else {
+            panic!("the flow is refused")
+        };
+        node.handle_truncated(number, Outcome::Completed);
+        actions(&mut node);
+        let offer = GapMessage::OfferCheckpoint { flow: 8, state_lsn, state_bytes: 1500 };
+        assert_eq!(requested_offset(&mut node, Message::Gap(offer), &mine), offset);
+        asked = store(&mut node, chunk(offset, 500), &mine);
+    }
+    let [Action::Run(Operation::Horizon { received_lsn, .. })] = asked[..] else {
+        panic!("{asked:?}")
+    };
+    assert_eq!(received_lsn, Some(state_lsn));
+}
+
+/// Invariant RESUME-1.
+#[test]
+fn only_the_same_checkpoint_is_resumed() {
+    for other in [offer(1501), Offer { state_lsn: Lsn::new(61), ..offer(1500) }] {
+        let (mut node, mine) = interrupted_follower();
+        assert_eq!(requested_offset(&mut node, install_snapshot(other), &mine), 0);
+        assert_eq!(requested_offset(&mut node, install_snapshot(offer(1500)), &mine), 0);
+    }
+
+    let (mut node, mine) = interrupted_follower();
+    let promised = Promise { leader: LeaderId { node: 3, ..leader() }, ..promise(4) };
+    let from_other = Message::InstallSnapshot { flow: 8, promised, offer: offer(1500) };
+    node.handle_connected(node_id(3), &mine);
+    node.handle_message(0, node_id(3), from_other.clone(), &mine);
+    node.handle_promised(promised, &mine);
+    actions(&mut node);
+    node.handle_message(0, node_id(3), from_other, &mine);
+    assert_eq!(sent(&actions(&mut node)), [Message::RequestChunk { flow: 8, offset: 0 }]);
+}
+
+/// Invariant RESUME-2.
+#[test]
+fn a_transfer_starts_over_if_the_sender_does_not_resume() {
+    let (mut node, mine) = interrupted_follower();
+    let offsets =
+        [(); 3].map(|()| requested_offset(&mut node, install_snapshot(offer(1500)), &mine));
+    assert_eq!(offsets, [1000, 1000, 0]);
+    reconnect(&mut node, &mine);
+    assert_eq!(requested_offset(&mut node, install_snapshot(offer(1500)), &mine), 0);
+}
+
+#[test]
+fn a_write_that_fails_after_its_flow_restarts_the_transfer() {
+    let (mut node, mine) = interrupted_follower();
+    receive(&mut node, install_snapshot(offer(1500)), &mine);
+    let (number, ..) =
+        written_chunk(&receive(&mut node, chunk(1000, 100), &mine)).expect("the chunk is expected");
+    reconnect(&mut node, &mine);
+    node.handle_chunk_written(number, Outcome::Refused);
+    assert_eq!(requested_offset(&mut node, install_snapshot(offer(1500)), &mine), 0);
+}
+
+#[test]
+fn an_abandoned_checkpoint_is_discarded() {
+    let (mut node, mine) = interrupted_follower();
+    node.discard_abandoned_checkpoint(0);
+    receive(&mut node, install_snapshot(offer(1500)), &mine);
+    store(&mut node, chunk(1000, 100), &mine);
+    for now_ms in [RESUME_WITHIN_MS, 2 * RESUME_WITHIN_MS - 1] {
+        node.discard_abandoned_checkpoint(now_ms);
+        assert_eq!(actions(&mut node), [], "a chunk has arrived since");
+    }
+    node.discard_abandoned_checkpoint(2 * RESUME_WITHIN_MS);
+    assert_eq!(actions(&mut node), [Action::Run(Operation::DiscardCheckpoint)]);
+    assert_eq!(requested_offset(&mut node, install_snapshot(offer(1500)), &mine), 0);
 }
