@@ -1,8 +1,8 @@
 //! Remembers how much of a checkpoint this replica has received, so that a later flow resumes the
 //! transfer. `snapshot_install` fetches the chunks.
 //!
-//! A sender that cannot resume ends the flow, and offers its checkpoint again. Nodes before
-//! version 0.1.5 never can.
+//! A sender that cannot resume ends the flow. A leader then offers a checkpoint again, and a voter
+//! does so in the next campaign. Nodes before version 0.1.5 never resume.
 //!
 //! Invariants
 //!
@@ -15,14 +15,14 @@
 use cairnlog_engine::Lsn;
 
 use super::action::{Action, Operation};
-use super::node::Node;
+use super::node::{Node, Role};
 use super::node_id::NodeId;
 
 /// Both sides give up a transfer that makes no progress for this long.
 pub(crate) const RESUME_WITHIN_MS: u64 = 300_000;
 
 /// A transfer starts over after this many requests to resume it on one connection that brought no
-/// chunk. A single one may merely have crossed a newer offer.
+/// chunk. A single one may merely have crossed a newer offer of a leader.
 const RESUME_REQUESTS_MAX: u32 = 2;
 
 /// A checkpoint of a peer, as far as an offer identifies it.
@@ -33,7 +33,7 @@ pub(super) struct OfferedCheckpoint {
     pub(super) state_bytes: u64,
 }
 
-/// A checkpoint whose last chunk is still missing.
+/// A checkpoint that is not installed yet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PartialCheckpoint {
     offered: OfferedCheckpoint,
@@ -46,10 +46,13 @@ pub(super) struct PartialCheckpoint {
 impl Node {
     /// Decides at which offset the transfer of an offered checkpoint begins.
     pub(super) fn resume_or_start_over(&mut self, offered: OfferedCheckpoint) -> u64 {
+        // Each request in vain costs a candidate a campaign.
+        let is_candidate = matches!(self.role, Role::Candidate(_));
+        let requests_max = if is_candidate { 1 } else { RESUME_REQUESTS_MAX };
         if let Some(partial) = self.partial_checkpoint
             && partial.offered == offered
             && let Some(peer) = self.peers.get_mut(&offered.sender)
-            && peer.resume_requests < RESUME_REQUESTS_MAX
+            && peer.resume_requests < requests_max
         {
             peer.resume_requests += 1;
             return partial.offset;
@@ -61,8 +64,7 @@ impl Node {
 
     /// Records that the disk was given the bytes of a checkpoint before `offset`.
     pub(super) fn record_received(&mut self, offered: OfferedCheckpoint, offset: u64) {
-        let partial = PartialCheckpoint { offered, offset, idle_since_ms: None };
-        self.partial_checkpoint = (offset < offered.state_bytes).then_some(partial);
+        self.partial_checkpoint = Some(PartialCheckpoint { offered, offset, idle_since_ms: None });
         if let Some(peer) = self.peers.get_mut(&offered.sender) {
             peer.resume_requests = 0;
         }

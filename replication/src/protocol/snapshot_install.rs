@@ -192,15 +192,20 @@ impl Node {
         };
         let offset =
             self.resume_or_start_over(OfferedCheckpoint { sender, state_lsn, state_bytes });
-        if let Some(incoming) = self.inbound.as_mut().and_then(Inbound::incoming_checkpoint) {
-            incoming.offset = offset;
-        }
+        let Some(incoming) = self.inbound.as_mut().and_then(Inbound::incoming_checkpoint) else {
+            return;
+        };
+        incoming.offset = offset;
+        let incoming = *incoming;
 
-        if state_bytes > 0 {
-            self.send(sender, Message::RequestChunk { flow, offset });
-        } else {
+        if state_bytes == 0 {
             // An empty checkpoint has no chunks to request, but must still be created on disk.
             self.write_chunk(Vec::new());
+        } else if offset < state_bytes {
+            self.send(sender, Message::RequestChunk { flow, offset });
+        } else {
+            // Operations run in order. If the log refuses the last chunk, it refuses this too.
+            self.install_checkpoint(&incoming);
         }
     }
 
@@ -274,6 +279,7 @@ impl Node {
         let IncomingCheckpoint { beginning, state_lsn, state_bytes, .. } = *incoming;
         assert_eq!(incoming.offset, state_bytes, "SNAPSHOT-1: the checkpoint is complete");
         assert!(!self.leads(), "SNAPSHOT-1: a leader never replaces its log");
+        self.partial_checkpoint = None;
         let Some(beginning) = beginning else { return self.request_horizon(Some(state_lsn)) };
 
         let number = self.next_number();

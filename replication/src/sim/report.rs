@@ -142,6 +142,8 @@ pub struct CompactionReport {
     pub received_by_standbys: u64,
     /// Checkpoints that nodes have received before their logs had reached the previous one.
     pub horizons_moved_in_catch_up: u64,
+    /// Transfers of a checkpoint that have resumed in a later flow.
+    pub resumed_transfers: u64,
     /// Copies that have added compacted objects to a backup.
     pub copied_with_gaps: u64,
     /// Copies, prunes and erasures that a failure of the store has interrupted.
@@ -178,6 +180,7 @@ impl CompactionReport {
         self.disasters_in_catch_up += other.disasters_in_catch_up;
         self.received_by_standbys += other.received_by_standbys;
         self.horizons_moved_in_catch_up += other.horizons_moved_in_catch_up;
+        self.resumed_transfers += other.resumed_transfers;
         self.copied_with_gaps += other.copied_with_gaps;
         self.interrupted_backups += other.interrupted_backups;
         self.compacted_by_prunes += other.compacted_by_prunes;

@@ -600,6 +600,23 @@ fn an_interrupted_snapshot_resumes() {
 }
 
 #[test]
+fn a_snapshot_that_is_interrupted_after_its_last_chunk_is_installed() {
+    let (mut node, mine) = interrupted_follower();
+    receive(&mut node, install_snapshot(offer(1500)), &mine);
+    let (number, ..) =
+        written_chunk(&receive(&mut node, chunk(1000, 500), &mine)).expect("the chunk is expected");
+    reconnect(&mut node, &mine);
+    node.handle_chunk_written(number, Outcome::Completed);
+    let asked = receive(&mut node, install_snapshot(offer(1500)), &mine);
+    let [Action::Run(Operation::InstallSnapshot { number, .. })] = asked[..] else {
+        panic!("{asked:?}")
+    };
+    node.handle_truncated(number, Outcome::Refused);
+    actions(&mut node);
+    assert_eq!(requested_offset(&mut node, install_snapshot(offer(1500)), &mine), 0);
+}
+
+#[test]
 fn an_interrupted_checkpoint_for_a_horizon_resumes() {
     let (mut node, mine) = follower(place(2, 10, 1));
     let state_lsn = Lsn::new(60);
