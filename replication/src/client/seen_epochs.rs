@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The epochs of the records that a reader has returned.
 #[derive(Debug, Default)]
-pub(super) struct SeenEpochs {
+pub(crate) struct SeenEpochs {
     list: EpochList,
     returned: Option<LsnRange>,
     /// The epoch of the last record for which the read was started again.
@@ -33,7 +33,7 @@ pub(super) struct SeenEpochs {
 
 impl SeenEpochs {
     /// Notes a received record. Returns false if the read must start again to check its history.
-    pub(super) fn accepts(&mut self, record: &Record) -> bool {
+    pub(crate) fn accepts(&mut self, record: &Record) -> bool {
         if self.list.covers(record.lsn, record.epoch) {
             return true;
         }
@@ -47,20 +47,20 @@ impl SeenEpochs {
     }
 
     /// Notes that the read has failed. The next server may lack the record that was to be checked.
-    pub(super) fn note_failure(&mut self) {
+    pub(crate) fn note_failure(&mut self) {
         self.checked_epoch = Epoch::NONE;
     }
 
-    pub(super) fn note_returned(&mut self, lsn: Lsn) {
+    pub(crate) fn note_returned(&mut self, lsn: Lsn) {
         self.returned = Some(self.first_returned_lsn().unwrap_or(lsn)..lsn.next());
     }
 
-    pub(super) fn first_returned_lsn(&self) -> Option<Lsn> {
+    pub(crate) fn first_returned_lsn(&self) -> Option<Lsn> {
         self.returned.as_ref().map(|returned| returned.start)
     }
 
     /// The LSN from which on a log with these epochs lacks the returned records.
-    pub(super) fn divergence_in(&self, list: &EpochList) -> Option<Lsn> {
+    pub(crate) fn divergence_in(&self, list: &EpochList) -> Option<Lsn> {
         list.divergence_from(&self.list, self.returned.as_ref()?.end)
     }
 
@@ -80,16 +80,25 @@ impl SeenEpochs {
         if list.is_unknown() {
             return Ok(at_server);
         }
+        self.divergence_at_leader(&list, lineage_lsn).ok_or_else(server_lacks_history)
+    }
+
+    /// Like [`SeenEpochs::divergence_in`], for the epochs of a node that claims to lead.
+    pub(crate) fn divergence_at_leader(
+        &self,
+        list: &EpochList,
+        lineage_lsn: Option<Lsn>,
+    ) -> Option<Lsn> {
         // A leader that is cut off may not know yet that it was replaced. Only a new lineage can
         // have older epochs otherwise.
         if list.is_older_than(&self.list) && lineage_lsn.is_none() {
-            return Err(server_lacks_history());
+            return None;
         }
-        self.divergence_in(&list).ok_or_else(server_lacks_history)
+        self.divergence_in(list)
     }
 
     /// Continues in a log with these epochs, which has the returned records.
-    pub(super) fn continue_in(&mut self, list: EpochList) {
+    pub(crate) fn continue_in(&mut self, list: EpochList) {
         self.poll_at = (!list.is_unknown()).then(|| Instant::now() + POLL_INTERVAL);
         self.list = list;
     }
@@ -100,7 +109,7 @@ impl SeenEpochs {
     }
 
     /// Notes the response to that request. Returns false if the read must start again.
-    pub(super) fn accepts_polled(&mut self, list: &EpochList) -> bool {
+    pub(crate) fn accepts_polled(&mut self, list: &EpochList) -> bool {
         self.poll_at = Some(Instant::now() + POLL_INTERVAL);
         *list == self.list
     }

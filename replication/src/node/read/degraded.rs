@@ -9,11 +9,14 @@ use std::sync::Arc;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::{ConsumerFilter, StreamPage};
+use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamInfo};
 
+use super::visibility::visible_lsn;
+use crate::driver::ack_progress::AckProgress;
 use crate::node::Log;
 use crate::node::error::RequestError;
-use crate::wire::request::{Failure, Outcome};
+use crate::wire::request::{Failure, Outcome, Visibility};
 
 impl Log {
     /// Whether this leader acknowledges records that it cannot commit. A single node that waits for
@@ -24,10 +27,11 @@ impl Log {
         progress.degraded && !progress.awaits_members
     }
 
-    /// Whether a linearizable read needs no confirmation of this degraded leader: the only other
-    /// member cannot commit a record without it.
+    /// See [`has_every_commit`].
     pub(crate) fn has_every_commit(&self) -> bool {
-        self.lacks_quorum() && self.knows_commit_lsn() && self.protocol_status().members.len() <= 2
+        let progress = self.ack_progress().borrow().clone();
+        progress.degraded
+            && has_every_commit(&progress, self.replica(), self.protocol_status().members.len())
     }
 
     /// Whether a [`Log::leader_view`] of the records before `lsn` must be cut to committed records.
@@ -40,12 +44,9 @@ impl Log {
         !is_on_majority && self.committed_lsn() < lsn && self.knows_commit_lsn()
     }
 
-    /// False for a leader that has begun without a quorum, and has records that an earlier leader
-    /// may have committed. A reader may have seen them, so no stream may seem to end before them.
     fn knows_commit_lsn(&self) -> bool {
-        let Some(epoch) = self.led().filter(|_| !self.has_committed()) else { return true };
-        let epochs = self.engine().epochs();
-        epochs.last().is_some_and(|own| own.epoch == epoch && own.lsn <= self.committed_lsn())
+        let progress = self.ack_progress().borrow().clone();
+        knows_commit_lsn(&progress, self.replica())
     }
 
     /// A description without the records that are not committed.
@@ -78,6 +79,23 @@ impl Log {
         // A stream may have been deleted since it was listed.
         page.await.map_err(|error| Failure { outcome: Outcome::Retryable, ..error.into() })
     }
+}
+
+/// Whether a linearizable read needs no confirmation of a degraded leader: the only other member
+/// cannot commit a record without it.
+pub(crate) fn has_every_commit(progress: &AckProgress, replica: &Replica, members: usize) -> bool {
+    progress.degraded
+        && !progress.awaits_members
+        && members <= 2
+        && knows_commit_lsn(progress, replica)
+}
+
+/// False for a leader that has begun without a quorum, and has records that an earlier leader may
+/// have committed. A reader may have seen them, so no stream may seem to end before them.
+fn knows_commit_lsn(progress: &AckProgress, replica: &Replica) -> bool {
+    let Some(epoch) = progress.led.filter(|_| !progress.has_committed) else { return true };
+    let committed_lsn = visible_lsn(replica, Visibility::Committed);
+    replica.log().epochs().last().is_some_and(|own| own.epoch == epoch && own.lsn <= committed_lsn)
 }
 
 /// Gives `newest` the records that its stream has at the commit LSN. `committed` is the description

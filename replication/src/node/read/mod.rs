@@ -14,7 +14,7 @@
 //! | `watch` | wakes the readers of a stream or a prefix |
 
 pub(crate) mod cursor;
-mod degraded;
+pub(crate) mod degraded;
 pub(super) mod following;
 mod history;
 mod listing;

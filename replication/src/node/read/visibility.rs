@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::internals::ConsumerFilter;
+use cairnlog_engine::replica::Replica;
 use cairnlog_engine::{Lsn, LsnRange};
 use tokio::time::timeout;
 
@@ -37,16 +38,19 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// pause of a client between two retries.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The records of a replica before this LSN are visible.
+pub(crate) fn visible_lsn(replica: &Replica, visibility: Visibility) -> Lsn {
+    let durable_lsn = replica.log().durable_lsn();
+    match visibility {
+        Visibility::Committed | Visibility::Linearizable => replica.commit_lsn().min(durable_lsn),
+        Visibility::Durable => durable_lsn,
+    }
+}
+
 impl Log {
     /// The records before this LSN are visible.
     pub(crate) fn visible(&self, visibility: Visibility) -> Lsn {
-        let durable_lsn = self.engine().durable_lsn();
-        match visibility {
-            Visibility::Committed | Visibility::Linearizable => {
-                self.replica().commit_lsn().min(durable_lsn)
-            }
-            Visibility::Durable => durable_lsn,
-        }
+        visible_lsn(self.replica(), visibility)
     }
 
     /// The records before this LSN are committed, and on this node.
