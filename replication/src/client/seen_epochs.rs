@@ -69,7 +69,8 @@ impl SeenEpochs {
     /// set if the server has another lineage from there on.
     ///
     /// # Errors
-    /// Retryable if the leader has the returned records, or does not respond.
+    /// Retryable if the leader has the returned records, has not committed those that it shares
+    /// with the reader, or does not respond.
     pub(super) async fn confirm_divergence(
         &self,
         cluster: &Arc<Cluster>,
@@ -94,7 +95,9 @@ impl SeenEpochs {
         if list.is_older_than(&self.list) && lineage_lsn.is_none() {
             return None;
         }
-        self.divergence_in(list)
+        // The next reader cannot check the records before its start, so no further failover may
+        // remove them.
+        self.divergence_in(list).filter(|lsn| !list.has_uncommitted_before(*lsn))
     }
 
     /// Continues in a log with these epochs, which has the returned records.

@@ -1,13 +1,16 @@
 //! Decides whether a failover has removed the uncommitted records before a position.
 //!
 //! A failover starts no lineage, so [`History`](super::history::History) does not show it. But two
-//! replicas that have a record of the same epoch at an LSN have the same records up to there.
+//! replicas that have a record of the same epoch at an LSN have the same records up to there,
+//! if that epoch had the same leader. An operator can promote both nodes of a pair to one epoch.
 //!
 //! Bounds: a list has the newest [`EPOCHS_MAX`] epochs.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::{Epoch, EpochEntry};
 use serde::{Deserialize, Serialize};
+
+use super::history::lineage_digest;
 
 const EPOCHS_MAX: usize = 256;
 
@@ -20,14 +23,39 @@ pub(crate) struct EpochList(Vec<ListedEpoch>);
 struct ListedEpoch {
     epoch: u64,
     first_lsn: Lsn,
+    /// A digest of the directory and the process that led the epoch.
+    leader: u32,
+    /// Set for the epoch of a node that responds as the leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    commit_lsn: Option<Lsn>,
 }
 
 impl EpochList {
     pub(crate) fn of_epochs(epochs: &[EpochEntry]) -> EpochList {
         let newest = &epochs[epochs.len().saturating_sub(EPOCHS_MAX)..];
-        let listed =
-            |entry: &EpochEntry| ListedEpoch { epoch: entry.epoch.get(), first_lsn: entry.lsn };
+        let listed = |entry: &EpochEntry| ListedEpoch {
+            epoch: entry.epoch.get(),
+            first_lsn: entry.lsn,
+            leader: lineage_digest(entry.start.incarnation ^ entry.start.nonce),
+            commit_lsn: None,
+        };
         EpochList(newest.iter().map(listed).collect())
+    }
+
+    /// The list of a leader that has committed the records before `commit_lsn`.
+    pub(crate) fn with_commit_lsn(mut self, commit_lsn: Lsn) -> EpochList {
+        if let Some(newest) = self.0.last_mut() {
+            newest.commit_lsn = Some(commit_lsn);
+        }
+        self
+    }
+
+    /// Whether the leader with this list has yet to commit records before `lsn`.
+    pub(crate) fn has_uncommitted_before(&self, lsn: Lsn) -> bool {
+        self.0
+            .last()
+            .and_then(|newest| newest.commit_lsn)
+            .is_some_and(|commit_lsn| commit_lsn < lsn)
     }
 
     pub(crate) fn is_unknown(&self) -> bool {
@@ -41,7 +69,11 @@ impl EpochList {
 
     /// The epoch of the record at `lsn`. `None` before the oldest listed epoch.
     fn epoch_at(&self, lsn: Lsn) -> Option<u64> {
-        self.0.iter().rfind(|listed| listed.first_lsn <= lsn).map(|listed| listed.epoch)
+        self.entry_at(lsn).map(|listed| listed.epoch)
+    }
+
+    fn entry_at(&self, lsn: Lsn) -> Option<&ListedEpoch> {
+        self.0.iter().rfind(|listed| listed.first_lsn <= lsn)
     }
 
     /// Whether a record belongs to the log that had this list, or is older than the list.
@@ -51,8 +83,8 @@ impl EpochList {
 
     /// The first LSN before `next_lsn` at which this log differs from the log with the list `seen`.
     pub(crate) fn divergence_from(&self, seen: &EpochList, next_lsn: Lsn) -> Option<Lsn> {
-        let differs = |lsn: &Lsn| match (self.epoch_at(*lsn), seen.epoch_at(*lsn)) {
-            (Some(own), Some(seen)) => own != seen,
+        let differs = |lsn: &Lsn| match (self.entry_at(*lsn), seen.entry_at(*lsn)) {
+            (Some(own), Some(seen)) => own.epoch != seen.epoch || own.leader != seen.leader,
             _ => false,
         };
         let starts = self.0.iter().chain(&seen.0).map(|listed| listed.first_lsn);

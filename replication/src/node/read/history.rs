@@ -66,7 +66,10 @@ impl Log {
         if needs_leader && !self.leads() {
             return Err(self.not_leading());
         }
-        Ok(EpochList::of_epochs(&self.engine().epochs()))
+        // Read first, so that the list describes all records before it.
+        let commit_lsn = self.committed_lsn();
+        let list = EpochList::of_epochs(&self.engine().epochs());
+        Ok(if needs_leader { list.with_commit_lsn(commit_lsn) } else { list })
     }
 
     /// On the leader: the first offset of a stream whose record the reader's history lacks.
