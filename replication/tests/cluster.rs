@@ -22,8 +22,8 @@ use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairnlog_replication::sim::{
-    AppendReport, Broken, CompactionReport, KeysReport, Recovery, Report, RetentionReport,
-    TransactionsReport, World,
+    AppendReport, Broken, CompactionReport, KeysReport, LossReport, Recovery, Report,
+    RetentionReport, TransactionsReport, World,
 };
 use parking_lot::Mutex;
 
@@ -327,6 +327,54 @@ fn each_transaction_is_whole_or_absent() {
         assert!(count >= seeds / 4, "{seeds} clusters had only {count} {case}");
     }
     assert!(report.late_ends >= seeds / 16, "too few requests to end a transaction were late");
+}
+
+/// Every second cluster of two nodes has a degraded mode.
+fn run_with_losses(seed: u64) -> Result<LossReport, Broken> {
+    let world = World::new(seed, nodes_of(seed));
+    let world = if seed % 8 == 3 { world.with_degraded_mode() } else { world };
+    traced_if_requested(world).run_with_losses()
+}
+
+/// The same faults and promises, while writers below `quorum` wait for their commits, and readers
+/// follow the log at each visibility.
+#[test]
+#[ignore = "slow"]
+fn writers_and_readers_learn_what_is_lost() {
+    if let Some(seed) = variable("CAIRNLOG_SEED") {
+        println!("{:?}", run_with_losses(seed).unwrap());
+        return;
+    }
+    let seeds = variable("CAIRNLOG_SEEDS").unwrap_or(8);
+    let report = run_all(seeds, run_with_losses, LossReport::add);
+    println!("{seeds} seeds: {report:?}");
+    let cases = [
+        ("appends that were committed later", report.kept_appends),
+        ("losses at local", report.lost_at_local),
+        ("losses at buffered", report.lost_at_buffered),
+        ("waits without a loss", report.waits_without_losses),
+        ("losses that an append reported", report.losses_reported_by_appends),
+        ("losses that a wait reported", report.losses_reported_by_waits),
+        ("changed histories", report.changed_histories),
+        ("records that readers dropped", report.withdrawn_records),
+        ("linearizable reads", report.linearizable_reads),
+        ("linearizable reads in degraded mode", report.linearizable_reads_while_degraded),
+    ];
+    for (case, count) in cases {
+        assert!(count >= seeds / 2, "{seeds} clusters had only {count} {case}");
+    }
+}
+
+/// The short form of that test.
+#[test]
+fn a_few_clusters_report_their_losses() {
+    let mut report = LossReport::default();
+    // In the last run, both nodes of a pair lead the same epoch.
+    for seed in [3, 4, 31] {
+        report.add(&run_with_losses(seed).unwrap_or_else(|broken| panic!("seed {seed}: {broken}")));
+    }
+    assert!(report.lost_at_local > 0 && report.lost_at_buffered > 0, "{report:?}");
+    assert!(report.changed_histories > 0, "{report:?}");
 }
 
 /// The short form of the tests above: too few runs to reach their rare cases.

@@ -98,6 +98,11 @@ impl Checker {
         self.committed.get(&lsn).map(Vec::as_slice)
     }
 
+    /// The greatest LSN that was acknowledged at `quorum` or `all`.
+    pub(super) fn last_acknowledged_lsn(&self) -> Option<Lsn> {
+        self.acknowledged.last_key_value().map(|(lsn, _)| *lsn)
+    }
+
     pub(super) fn quorum_count(&self) -> u64 {
         self.acknowledged.len() as u64
     }

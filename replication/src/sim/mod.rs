@@ -18,6 +18,8 @@ mod transactional;
 pub mod world;
 
 pub use check::Broken;
+#[doc(hidden)]
+pub use report::LossReport;
 pub use report::{
     AppendReport, CompactionReport, KeysReport, Report, RetentionReport, TransactionsReport,
 };

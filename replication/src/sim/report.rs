@@ -142,8 +142,6 @@ pub struct CompactionReport {
     pub received_by_standbys: u64,
     /// Checkpoints that nodes have received before their logs had reached the previous one.
     pub horizons_moved_in_catch_up: u64,
-    /// Transfers of a checkpoint that have resumed in a later flow.
-    pub resumed_transfers: u64,
     /// Copies that have added compacted objects to a backup.
     pub copied_with_gaps: u64,
     /// Copies, prunes and erasures that a failure of the store has interrupted.
@@ -180,7 +178,6 @@ impl CompactionReport {
         self.disasters_in_catch_up += other.disasters_in_catch_up;
         self.received_by_standbys += other.received_by_standbys;
         self.horizons_moved_in_catch_up += other.horizons_moved_in_catch_up;
-        self.resumed_transfers += other.resumed_transfers;
         self.copied_with_gaps += other.copied_with_gaps;
         self.interrupted_backups += other.interrupted_backups;
         self.compacted_by_prunes += other.compacted_by_prunes;
@@ -295,5 +292,47 @@ impl TransactionsReport {
         self.late_ends += other.late_ends;
         self.reads_while_open += other.reads_while_open;
         self.recoveries_while_open += other.recoveries_while_open;
+    }
+}
+
+/// Statistics of the records that failovers have lost, in one or more runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LossReport {
+    /// Appends that were acknowledged below `quorum`, and committed.
+    pub kept_appends: u64,
+    /// Appends that were acknowledged at `local`, and lost.
+    pub lost_at_local: u64,
+    /// Appends that were acknowledged at `buffered`, and lost.
+    pub lost_at_buffered: u64,
+    /// Waits for the commit that have found all appends.
+    pub waits_without_losses: u64,
+    /// Losses of which a writer learned by the refusal of its next append.
+    pub losses_reported_by_appends: u64,
+    /// Losses of which a writer learned only by waiting for the commit.
+    pub losses_reported_by_waits: u64,
+    /// Errors that told a reader at `durable` where to resume.
+    pub changed_histories: u64,
+    /// Records that readers dropped after these errors.
+    pub withdrawn_records: u64,
+    /// Linearizable reads that have started.
+    pub linearizable_reads: u64,
+    /// Those of them on a degraded leader that no quorum had confirmed.
+    pub linearizable_reads_while_degraded: u64,
+}
+
+impl LossReport {
+    /// Adds the statistics of another run. The order does not matter.
+    pub fn add(&mut self, other: &LossReport) {
+        self.kept_appends += other.kept_appends;
+        self.lost_at_local += other.lost_at_local;
+        self.lost_at_buffered += other.lost_at_buffered;
+        self.waits_without_losses += other.waits_without_losses;
+        self.losses_reported_by_appends += other.losses_reported_by_appends;
+        self.losses_reported_by_waits += other.losses_reported_by_waits;
+        self.changed_histories += other.changed_histories;
+        self.withdrawn_records += other.withdrawn_records;
+        self.linearizable_reads += other.linearizable_reads;
+        self.linearizable_reads_while_degraded += other.linearizable_reads_while_degraded;
     }
 }

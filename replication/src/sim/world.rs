@@ -13,6 +13,7 @@
 //! | `keys`, `replays` | the cleaner, and the writers and readers of the streams that it cleans |
 //! | `erased_keys` | an operator who erases a key of these streams |
 //! | `transactions`, `transactional_producer`, `stable_reads` | the clients of transactions |
+//! | `losses` | writers and readers that learn what a failover has lost |
 //! | `disasters`, `new_cluster` | recovery from a compacted log, and the cluster that follows |
 //! | `responses`, `notices`, `streams`, `recovered` | nothing: these modules check guarantees |
 //!
@@ -37,6 +38,7 @@ mod faults;
 mod growth_tests;
 mod keys;
 mod lineages;
+mod losses;
 mod machine;
 mod new_cluster;
 mod notices;
@@ -65,6 +67,7 @@ use self::clients::Clients;
 use self::damage::TailLoss;
 use self::keys::KeyedRun;
 use self::lineages::Split;
+use self::losses::LossRun;
 use self::machine::{LogSettings, Machine};
 use self::new_cluster::Disaster;
 pub use self::new_cluster::Recovery;
@@ -159,6 +162,8 @@ enum Event {
     UseKeys,
     /// The clients of transactions take a turn.
     UseTransactions,
+    /// The clients that look for lost records take a turn.
+    LookForLosses,
     Fault,
     /// All faults end.
     Heal,
@@ -244,6 +249,8 @@ pub struct World {
     keyed: KeyedRun,
     /// See [`World::run_with_transactions`].
     transactional: TransactionalRun,
+    /// See [`World::run_with_losses`].
+    losses: LossRun,
     /// See [`World::with_backup`].
     backup: Option<Backup>,
     /// See [`World::with_disaster`]. `None` once it has happened.
@@ -346,6 +353,7 @@ impl World {
             has_limited_streams: false,
             keyed: KeyedRun::default(),
             transactional: TransactionalRun::default(),
+            losses: LossRun::default(),
             backup: None,
             disaster: None,
             standby: None,
@@ -478,6 +486,7 @@ impl World {
             Event::Read => self.read_as_client()?,
             Event::UseKeys => self.use_keys()?,
             Event::UseTransactions => self.use_transactions()?,
+            Event::LookForLosses => self.look_for_losses()?,
             Event::Fault => self.inject_fault()?,
             Event::Heal => self.heal()?,
             Event::CheckRecovery => {

@@ -27,6 +27,7 @@ mod keys_clusters;
 mod keys_http;
 mod keys_kafka;
 mod keys_wire;
+mod losses;
 #[path = "../../../engine/tests/mutations/mutation/mod.rs"]
 mod mutation;
 mod peer_repair;
@@ -65,6 +66,7 @@ static REPLICATION: Subject = Subject {
         quorums::QUORUMS,
         follower::FOLLOWER,
         keys_wire::KEYS_WIRE,
+        losses::LOSSES,
         producers::PRODUCERS,
         retention::RETENTION,
         survival::SURVIVAL,

@@ -62,6 +62,11 @@ impl History {
         self.end_lsn
     }
 
+    /// Whether the record with this unique number is committed.
+    pub(in crate::sim) fn is_stored(&self, number: u64) -> bool {
+        self.stored.contains(&number)
+    }
+
     /// The number of records in the jobs stream, which the simulated workers consume.
     pub(in crate::sim) fn jobs(&self) -> u64 {
         self.jobs

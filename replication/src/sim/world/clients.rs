@@ -12,8 +12,8 @@ mod producer;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::errors::ReadError;
 
-pub(super) use self::producer::Response;
-use self::producer::{Producer, Workload};
+use self::producer::Workload;
+pub(super) use self::producer::{Producer, Response, UncommittedAppend};
 use super::request::{Acknowledged, Attempt, Change, Request};
 use super::{APPENDS_END_MS, Event, LULL_WITHOUT_APPENDS_MS, Process, Work, World};
 use crate::protocol::node_id::NodeId;
@@ -138,6 +138,25 @@ impl Clients {
             clients.add_producer(workload, Ack::Quorum);
         }
         clients
+    }
+
+    /// Adds producers at `local` and `buffered`. Returns the number of all producers.
+    pub(super) fn add_asynchronous_producers(&mut self) -> usize {
+        for ack in [Ack::Local, Ack::Buffered] {
+            self.add_producer(Workload::Log, ack);
+            if self.has_streams {
+                self.add_producer(Workload::Streams, ack);
+            }
+        }
+        self.producers.len()
+    }
+
+    pub(super) fn producer(&self, index: usize) -> &Producer {
+        &self.producers[index]
+    }
+
+    pub(super) fn producer_mut(&mut self, index: usize) -> &mut Producer {
+        &mut self.producers[index]
     }
 
     /// From now on, only anonymous clients append, and only to the log.

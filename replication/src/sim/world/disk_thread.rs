@@ -199,10 +199,6 @@ impl World {
         if reads_ahead && let Lookup::Read(read) = &lookup {
             process.storage.read_ahead(read.peer, READ_AHEAD_BYTES);
         }
-        if let Some(NodeEvent::ChunkRead { flow, offset, .. }) = result {
-            let is_first_in_flow = process.flows_with_chunks.insert(flow);
-            self.compaction_report.resumed_transfers += u64::from(is_first_in_flow && offset > 0);
-        }
 
         let has_failed = matches!(result, Some(NodeEvent::ReadFailed { .. }));
         self.report.faults += u64::from(is_fault);

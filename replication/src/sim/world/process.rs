@@ -63,8 +63,6 @@ pub(super) struct Process {
     pub(super) lookups: VecDeque<Lookup>,
     /// The checkpoints that are being sent to other nodes.
     pub(super) snapshots: SnapshotSender,
-    /// The flows in which a chunk of a checkpoint was read.
-    pub(super) flows_with_chunks: BTreeSet<u64>,
     pub(super) repairer: RepairWorker,
     pub(super) repair_jobs: VecDeque<Job>,
 
@@ -160,7 +158,6 @@ impl World {
             disk_slow_until_ms: 0,
             lookups: VecDeque::new(),
             snapshots: SnapshotSender::default(),
-            flows_with_chunks: BTreeSet::new(),
             repairer: RepairWorker::default(),
             repair_jobs: VecDeque::new(),
             appends: Appends::new(id),

@@ -41,7 +41,8 @@ impl World {
         }
         self.check_no_tail_is_missing()?;
         self.check_no_segment_is_damaged()?;
-        self.check_erasures_are_finished()
+        self.check_erasures_are_finished()?;
+        self.check_losses_are_known()
     }
 
     /// Checks the logs and tables of all nodes.

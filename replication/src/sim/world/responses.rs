@@ -57,12 +57,17 @@ impl World {
             process.node_loop.log_wakeup.wake();
         }
         if needs.confirmation {
-            let event = Box::new(NodeEvent::ConfirmationWanted);
-            self.schedule_work(id, now_ms, Work::Receive(event));
+            self.request_confirmation(id);
         }
         if needs.tables {
             self.schedule_table_update(id);
         }
+    }
+
+    /// Tells a leader that a response waits until a quorum confirms its leadership.
+    pub(super) fn request_confirmation(&mut self, id: NodeId) {
+        let event = Box::new(NodeEvent::ConfirmationWanted);
+        self.schedule_work(id, self.now_ms, Work::Receive(event));
     }
 
     /// Checks and delivers the responses that a node may send now.

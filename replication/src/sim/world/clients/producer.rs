@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use super::RecordFactory;
 use crate::sim::random::Random;
-use crate::sim::record::{Origin, SCRATCH_STREAMS};
+use crate::sim::record::{Origin, RecordHeader, SCRATCH_STREAMS};
 use crate::sim::world::request::{Acknowledged, Attempt, Change, Request};
 use crate::wire::request::{Ack, Sequence};
 
@@ -50,7 +50,17 @@ pub(in crate::sim::world) enum Response {
     Retry,
 }
 
-pub(super) struct Producer {
+/// An append that was acknowledged below `quorum`.
+#[derive(Debug)]
+pub(in crate::sim::world) struct UncommittedAppend {
+    pub(in crate::sim::world) sequence: Sequence,
+    pub(in crate::sim::world) ack: Ack,
+    /// The unique numbers of its records.
+    pub(in crate::sim::world) numbers: Vec<u64>,
+    pub(in crate::sim::world) attempts: u64,
+}
+
+pub(in crate::sim::world) struct Producer {
     /// The index among the clients.
     index: usize,
     workload: Workload,
@@ -68,6 +78,10 @@ pub(super) struct Producer {
     /// The number of appends so far.
     appends: u64,
     next_lane_ms: u64,
+    /// The appends that may be lost, oldest first, under this id and earlier ones.
+    pub(in crate::sim::world) uncommitted: Vec<UncommittedAppend>,
+    /// The id under which an append was last refused because earlier ones are missing.
+    pub(in crate::sim::world) id_at_gap: Option<u128>,
 }
 
 struct Unacknowledged {
@@ -79,6 +93,18 @@ struct Unacknowledged {
     attempts: u64,
     /// The response in the newest lane, until those before it have arrived.
     response: Option<Response>,
+}
+
+impl Unacknowledged {
+    fn acknowledged_at(&self, ack: Ack, producer_id: u64) -> UncommittedAppend {
+        let headers = self.records.iter().filter_map(|record| RecordHeader::decode(record));
+        UncommittedAppend {
+            sequence: Sequence { producer_id: producer_id.into(), first: self.first_sequence },
+            ack,
+            numbers: headers.map(|header| header.number).collect(),
+            attempts: self.attempts,
+        }
+    }
 }
 
 impl Producer {
@@ -100,6 +126,8 @@ impl Producer {
             lanes: 0,
             appends: 0,
             next_lane_ms: 0,
+            uncommitted: Vec::new(),
+            id_at_gap: None,
         }
     }
 
@@ -166,6 +194,9 @@ impl Producer {
                         self.position = job + 1;
                     }
                     self.is_committed = ack >= Ack::Quorum;
+                    if !self.is_committed {
+                        self.uncommitted.push(first.acknowledged_at(ack, self.id));
+                    }
                     self.unacknowledged.pop_front();
                 }
                 Response::ConditionFailed { position } => {
@@ -179,7 +210,10 @@ impl Producer {
                         self.restart(factory);
                     }
                 }
-                Response::RecordsLost => self.restart(factory),
+                Response::RecordsLost => {
+                    self.id_at_gap = Some(self.id.into());
+                    self.restart(factory);
+                }
                 Response::Retry => break,
             }
         }
