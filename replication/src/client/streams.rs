@@ -49,7 +49,7 @@ pub struct AppendedToStreams {
     pub lsns: LsnRange,
     /// The epoch of the leader that stored them.
     pub epoch: Epoch,
-    /// The level that was reached: see [`Appended::ack`](crate::Appended::ack).
+    /// The level that was reached: see [`Appended::ack`](field@crate::Appended::ack).
     pub ack: Ack,
     /// The replicas that have the records: see [`Appended::replicas`](crate::Appended::replicas).
     pub replicas: Vec<NodeId>,
