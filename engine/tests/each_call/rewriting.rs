@@ -2,7 +2,7 @@
 
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::offline::verify_on;
-use cairnlog_engine::streams::StreamLog;
+use cairnlog_engine::streams::{CompactionWait, StreamLog};
 
 use super::Error;
 use super::fixture::{Content, Form, UNDO_SECONDS, copy, plain_log, stream_log, streams_of};
@@ -52,8 +52,15 @@ fn compaction() {
         let log = StreamLog::open_on(sim(disk), Form::WithParity.config_of_streams())?;
         log.checkpoint()?;
         disk.pass_ms(2 * UNDO_SECONDS * 1000);
-        log.compact()?;
-        Ok(log.close()?)
+        // The status, and not the result, tells of a segment that could not be compacted.
+        let waits_for = log.compact()?.waits_for;
+        log.close()?;
+        match waits_for {
+            Some(wait @ (CompactionWait::Damage(_) | CompactionWait::Failure(_))) => {
+                Err(format!("{wait:?}").into())
+            }
+            _ => Ok(()),
+        }
     };
     let outcome = |disk: &SimDisk, ()| {
         let report = verify_on(disk, &mut |_, _| ()).unwrap();
