@@ -2,8 +2,8 @@
 //! stored afterwards.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Write};
-use std::process::{Command, Stdio};
+use std::io::{BufRead, BufReader, ErrorKind, Write};
+use std::process::{ChildStdin, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -11,6 +11,9 @@ use std::time::{Duration, Instant};
 
 use crate::common::replicas::by_lsn;
 use crate::common::serving::{eventually, text};
+
+/// So many lines have at most 4 KiB, which a pipe of Linux takes whole or not at all.
+const LINES_PER_WRITE: usize = 12;
 
 /// Appends lines with `--ack quorum` until it is stopped, or an append fails.
 pub(crate) struct Load {
@@ -47,12 +50,14 @@ impl Load {
         let stdout = BufReader::new(child.stdout.take().unwrap());
         let is_stopped = Arc::clone(&stop);
         let counted = Arc::clone(&offered);
+        rustix::io::ioctl_fionbio(&stdin, true).unwrap();
         let feeding = std::thread::spawn(move || {
             for first in (0..).step_by(at_once) {
-                let lines: String =
+                let lines: Vec<_> =
                     (first..first + at_once).map(|number| Load::line(number) + "\n").collect();
                 counted.store(first + at_once, Ordering::SeqCst);
-                if is_stopped.load(Ordering::SeqCst) || stdin.write_all(lines.as_bytes()).is_err() {
+                let mut writes = lines.chunks(LINES_PER_WRITE);
+                if !writes.all(|lines| write_unless(&is_stopped, &mut stdin, &lines.concat())) {
                     break;
                 }
                 std::thread::sleep(interval);
@@ -118,6 +123,23 @@ impl Load {
         println!("{} lines were acknowledged", lsns.len());
         lsns
     }
+}
+
+/// Returns `false` if the command has ended, or the load is stopped. A blocked write would keep the
+/// input open, and `append` waits for dead servers while its input is open.
+fn write_unless(is_stopped: &AtomicBool, stdin: &mut ChildStdin, lines: &str) -> bool {
+    let mut rest = lines.as_bytes();
+    while !is_stopped.load(Ordering::SeqCst) {
+        match stdin.write(rest) {
+            Ok(written) if written == rest.len() => return true,
+            Ok(written) => rest = &rest[written..],
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+            Err(_) => return false,
+        }
+    }
+    false
 }
 
 /// Measures how many records of 10 kB these logs take in a second, all at the same time. `bench`:
