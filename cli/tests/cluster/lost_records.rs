@@ -301,17 +301,32 @@ fn create_streams(cluster: &Cluster<Loopback>) {
     answer(&mut cluster.client("topic create topic --partitions 2", &[1]));
 }
 
+/// Runs `append --buffer` with one input, for the log and for a stream at the same time. The lines
+/// are `NAME-NUMBER`.
+fn run_buffers(cluster: &Cluster<Loopback>, scratch: &Scratch, node: usize, number: u64) {
+    let run = |name: &'static str, flags: &str| {
+        let mut command = cluster.client(&format!("append --ack local{flags}"), &[node]);
+        command.arg("--buffer").arg(scratch.path().join(name));
+        move || feed(&mut command, format!("{name}-{number}\n").as_bytes())
+    };
+    std::thread::scope(|scope| {
+        let runs = [run("cron", ""), run("timer", " --stream alone")].map(|run| scope.spawn(run));
+        for run in runs {
+            assert_code(&run.join().unwrap(), 0);
+        }
+    });
+}
+
 /// Node 1 has no followers.
 fn check_lone_leader(cluster: &Cluster<Loopback>, scratch: &Scratch) {
-    let append = || cluster.client("append --ack local --stream alone --create", &[1]);
-    let warned = feed(&mut append(), b"one\n");
-    assert_code(&warned, 0);
-    assert!(said(&warned).contains("has not committed line 1 of the input"), "{warned:?}");
-
-    let mut with_buffer = cluster.client("append --ack local --timeout 2", &[1]);
-    let kept = feed(with_buffer.arg("--buffer").arg(scratch.path().join("alone")), b"alone-1\n");
-    assert_ne!(kept.status.code(), Some(0), "{kept:?}");
-    assert!(said(&kept).contains("1 unsent lines remain in the buffer"), "{kept:?}");
+    let mut append = cluster.client("append --ack local --stream alone --create", &[1]);
+    std::thread::scope(|scope| {
+        let warned = scope.spawn(|| feed(&mut append, b"one\n"));
+        run_buffers(cluster, scratch, 1, 1);
+        let warned = warned.join().unwrap();
+        assert_code(&warned, 0);
+        assert!(said(&warned).contains("has not committed line 1 of the input"), "{warned:?}");
+    });
 }
 
 /// Lets node 2 take over from node 1, and restarts all nodes. Returns the first lost LSN.
@@ -325,7 +340,7 @@ fn fail_over(cluster: &mut Cluster<Loopback>) -> u64 {
 }
 
 /// Node 2 leads, and acknowledges alone. The worker has not seen the two jobs.
-fn check_degraded_leader(cluster: &mut Cluster<Loopback>) {
+fn check_degraded_leader(cluster: &mut Cluster<Loopback>, scratch: &Scratch) {
     cluster.kill(2);
     cluster.start_with(2, &["--degrade-after-ms", "300"]);
     cluster.promote(2);
@@ -335,6 +350,9 @@ fn check_degraded_leader(cluster: &mut Cluster<Loopback>) {
     let warned = feed(&mut cluster.client("append --ack local", &[2]), b"degraded\n");
     assert_code(&warned, 0);
     assert!(said(&warned).contains("has not committed line 1 of the input"), "{warned:?}");
+    // The second run does not wait for the commit of the first.
+    run_buffers(cluster, scratch, 2, 3);
+    run_buffers(cluster, scratch, 2, 4);
     add_job(cluster, 2, "uncommitted", "quorum");
 
     let read = request(cluster, 2, "GET /v1/stream/jobs?offset=-1", "", "");
@@ -344,6 +362,7 @@ fn check_degraded_leader(cluster: &mut Cluster<Loopback>) {
     cluster.start(3);
     assert_eq!(worker.read_all(), "new\nuncommitted\n");
     assert_eq!(worker.end(), Some(0));
+    assert_eq!([stored(cluster, "cron"), stored(cluster, "timer")], ["1234"; 2]);
 }
 
 /// The readers of the command line, and a worker. They have got the records that are kept.
@@ -431,7 +450,11 @@ fn the_table_of_lost_records_holds() {
         check_rerun(rerun);
         check_commands(&cluster, commands.without_buffer);
     });
-    rows.check("`cairnlog append --buffer`", || check_buffers(&cluster, commands.with_buffer));
+    rows.check("`cairnlog append --buffer`", || {
+        check_buffers(&cluster, commands.with_buffer);
+        // These buffers have kept the lines that only node 1 had.
+        run_buffers(&cluster, &scratch, 2, 2);
+    });
     rows.check("a Rust writer", || runtime.block_on(program.check_writers()));
     rows.check("an HTTP writer with `Producer-Id`", || check_http_writer(&cluster));
     rows.check("a reader of committed records, or a worker", || {
@@ -456,6 +479,6 @@ fn the_table_of_lost_records_holds() {
         assert_eq!(error.kind(), ErrorKind::HistoryChanged { resume_at: lost_lsn });
     });
     drop(readers);
-    rows.check("a client of a degraded leader", || check_degraded_leader(&mut cluster));
+    rows.check("a client of a degraded leader", || check_degraded_leader(&mut cluster, &scratch));
     assert!(rows.0.is_empty(), "these rows are not checked: {:?}", rows.0);
 }

@@ -19,8 +19,9 @@
 //!                fails on exit. Test: `damage_costs_only_the_damaged_lines` in
 //!                tests/commands/buffer.rs.
 //!  LINEBUFFER-5. A line counts as sent only when it is committed, so the next pass repeats a line
-//!                that a failover has lost. Test: `the_table_of_lost_records_holds` in
-//!                tests/cluster/lost_records.rs.
+//!                that a failover has lost. Only a pass that begins at a leader without a majority
+//!                gives up the lines that this leader has. Test: `the_table_of_lost_records_holds`
+//!                in tests/cluster/lost_records.rs.
 //!
 //! Units: lines are counted from 0, so line N is the record with LSN N + 1.
 
@@ -261,7 +262,7 @@ impl Buffer {
 
     /// Starts a pass: points `input` at the first intact line that the servers have not stored.
     /// `fetch_number` asks the servers for the sequence or epoch of a bookmark's producer (see
-    /// [`Bookmark::number_at`]), once its lines are committed. Returns the bookmark of the pass.
+    /// [`Bookmark::number_at`]). Returns the bookmark of the pass.
     pub(super) fn resume(
         &self,
         input: &mut Input,

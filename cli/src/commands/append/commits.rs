@@ -6,7 +6,8 @@
 //!
 //! Invariants
 //!  LASTWAIT-1. The last wait succeeds without a commit only if the leader has the lines on disk,
-//!             and continues to lead without a majority. It then warns, and a buffer still waits.
+//!             and continues to lead without a majority. It then warns, and a buffer keeps the
+//!             lines for its next pass.
 //!             Test: `the_table_of_lost_records_holds` in tests/cluster/lost_records.rs.
 
 use std::fmt;
@@ -196,9 +197,9 @@ impl Commits {
         }
     }
 
-    /// Returns `true` when the leader continues without a majority, if `accepts_lone_leader`.
-    /// Returns `false` when its commits have not come closer to the last batch for the time limit.
-    async fn watch_leader(&self, accepts_lone_leader: bool) -> bool {
+    /// Returns `true` when the leader continues without a majority. Returns `false` when its
+    /// commits have not come closer to the last batch for the time limit.
+    async fn watch_leader(&self) -> bool {
         let time_limit = self.0.config.deadline;
         let end_lsn = match self.0.uncommitted.lock().batches().back().map(|last| &last.appended) {
             Some(Sent::Append(last)) => Some(last.lsns.end.get()),
@@ -206,7 +207,7 @@ impl Commits {
         };
         let mut deadline = Instant::now() + time_limit;
         let mut commit_lsn = None;
-        let mut alone_since = None;
+        let mut lone_leader = LoneLeader::default();
         loop {
             sleep(STATUS_INTERVAL).await;
             let status = match timeout_at(deadline, self.leader_status()).await {
@@ -219,13 +220,31 @@ impl Commits {
                 commit_lsn = status.commit_lsn;
                 deadline = Instant::now() + time_limit;
             }
-
-            alone_since = lacks_majority(&status).then(|| alone_since.unwrap_or_else(Instant::now));
-            let stays_alone = alone_since.is_some_and(|since| since.elapsed() >= LONE_LEADER_AFTER);
-            if accepts_lone_leader && (stays_alone || acknowledges_alone(&status)) {
+            if lone_leader.continues(&status) {
                 return true;
             }
         }
+    }
+
+    /// The level that the lines of earlier passes must reach before a buffer drops them. It is
+    /// `quorum`, unless the leader continues without a majority: no later line could be sent then.
+    async fn ack_for_earlier_passes(&self) -> Ack {
+        let mut lone_leader = LoneLeader::default();
+        while let Some(status) = self.leader_status().await {
+            if lone_leader.continues(&status) {
+                print_message(
+                    "warning: the leader continues without a majority, and the buffer no longer \
+                     keeps the lines that it has sent before: uncommitted lines are lost if \
+                     another node takes over",
+                );
+                return Ack::Local;
+            }
+            if !lacks_majority(&status) {
+                break;
+            }
+            sleep(STATUS_INTERVAL).await;
+        }
+        Ack::Quorum
     }
 
     async fn leader_status(&self) -> Option<ParsedStatus> {
@@ -243,7 +262,7 @@ impl Commits {
         let result = tokio::select! {
             biased;
             result = self.wait_for_commit() => result.map_err(|error| error.to_string()),
-            is_alone = self.watch_leader(remedy != Remedy::Buffer) => if is_alone {
+            is_alone = self.watch_leader() => if is_alone {
                 self.find_loss(Ack::Local).await.map_err(|error| error.to_string())
             } else {
                 let seconds = self.0.config.deadline.as_secs();
@@ -257,6 +276,13 @@ impl Commits {
         match result {
             Ok(Some(loss)) => Some(Missing::Lost { loss, remedy }),
             Err(cause) => Some(Missing::Unconfirmed { lines, remedy, cause }),
+            Ok(None) if remedy == Remedy::Buffer => {
+                print_message(
+                    "warning: the leader continues without a majority, and has not committed the \
+                     last lines: they remain in the buffer",
+                );
+                None
+            }
             Ok(None) => {
                 print_message(format_args!(
                     "warning: the leader continues without a majority, and has not committed \
@@ -265,6 +291,22 @@ impl Commits {
                 None
             }
         }
+    }
+}
+
+/// Tells a leader that continues without a majority from one that is about to step down.
+#[derive(Default)]
+struct LoneLeader {
+    alone_since: Option<Instant>,
+}
+
+impl LoneLeader {
+    /// Takes the leader's newest status.
+    fn continues(&mut self, status: &ParsedStatus) -> bool {
+        self.alone_since =
+            lacks_majority(status).then(|| self.alone_since.unwrap_or_else(Instant::now));
+        self.alone_since.is_some_and(|since| since.elapsed() >= LONE_LEADER_AFTER)
+            || acknowledges_alone(status)
     }
 }
 
@@ -318,6 +360,11 @@ impl<'a> CommitCheck<'a> {
 
     pub(super) fn commits(&self) -> Commits {
         self.commits.clone()
+    }
+
+    /// See [`Commits::ack_for_earlier_passes`].
+    pub(super) fn ack_for_earlier_passes(&self) -> Ack {
+        self.runtime.block_on(self.commits.ack_for_earlier_passes())
     }
 
     /// Starts the task. It calls `stop_input` if lines are lost, or the servers cannot tell.

@@ -103,14 +103,13 @@ fn append_to_log(
     if let Some(id) = transfer.args.producer {
         options = resume_producer(&mut transfer, runtime, &client, id, options, &commits)?;
     }
-    if let Some(buffer) = &transfer.buffer {
-        let bookmark = buffer.resume(&mut transfer.input, |bookmark| {
-            match runtime.block_on(client.next_sequence(bookmark.id(), ack.max(Ack::Quorum))) {
-                Err(error) if error.kind() == ErrorKind::UnknownProducer => Ok(0),
-                result => Ok(result?),
-            }
-        })?;
-        commits.skip_to(bookmark.sent());
+    let bookmark = transfer.resume_buffer(|bookmark, earlier_ack| {
+        match runtime.block_on(client.next_sequence(bookmark.id(), ack.max(earlier_ack))) {
+            Err(error) if error.kind() == ErrorKind::UnknownProducer => Ok(0),
+            result => Ok(result?),
+        }
+    })?;
+    if let Some(bookmark) = bookmark {
         options = options.with_sequence(bookmark.id(), bookmark.number_at(bookmark.sent()));
     }
 

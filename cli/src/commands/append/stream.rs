@@ -95,15 +95,9 @@ pub(super) fn append(
     }
 
     let buffer = transfer.buffer.clone();
-    let mut producer = None;
-    if let Some(buffer) = &buffer {
-        let bookmark = buffer
-            .resume(&mut transfer.input, |bookmark| fetch_stored_epoch(&append, name, bookmark))?;
-        if let Some(commits) = transfer.commits() {
-            commits.skip_to(bookmark.sent());
-        }
-        producer = Some(BufferProducer { name: bookmark.producer(), bookmark });
-    }
+    let producer = transfer
+        .resume_buffer(|bookmark, ack| fetch_stored_epoch(&append, name, bookmark, ack))?
+        .map(|bookmark| BufferProducer { name: bookmark.producer(), bookmark });
 
     let (sender, responses) = Sender::new(&transfer, append);
     let name = name.to_owned();
@@ -205,21 +199,22 @@ struct BufferProducer {
     bookmark: Bookmark,
 }
 
-/// Returns the stream's committed epoch for the bookmark's producer. The probe is an empty append
+/// Returns the stream's epoch for the bookmark's producer, at `ack`. The probe is an empty append
 /// with epoch 0: a stream with a higher epoch refuses it, and reports that epoch.
 fn fetch_stored_epoch(
     append: &impl Append,
     stream: &str,
     bookmark: &Bookmark,
+    ack: Ack,
 ) -> Result<u64, Failure> {
     // A refusal does not report its level, and a degraded leader refuses without a quorum. So first
-    // an append without effect shows that the lines of earlier passes are committed.
-    let barrier = append(&[StreamAppend::to(stream)], Ack::Quorum)?;
-    if barrier.is_some_and(|barrier| barrier.ack < Ack::Quorum) {
+    // an append without effect shows that the lines of earlier passes have reached `ack`.
+    let barrier = append(&[StreamAppend::to(stream)], ack)?;
+    if barrier.is_some_and(|barrier| barrier.ack < ack) {
         let text = "the cluster is degraded, and has not committed the lines that were sent before";
         return Err(Failure { is_temporary: true, ..Failure::no(text) });
     }
-    match append(&[StreamAppend::to(stream).by_producer(&bookmark.producer(), 0, 0)], Ack::Quorum) {
+    match append(&[StreamAppend::to(stream).by_producer(&bookmark.producer(), 0, 0)], ack) {
         Ok(_) => Ok(0),
         Err(ClientError::Stream(StreamError::Fenced { epoch, .. })) => Ok(epoch),
         Err(error) => Err(error.into()),

@@ -8,9 +8,10 @@
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
+use cairnlog_replication::Ack;
 use parking_lot::Mutex;
 
-use super::buffer::Buffer;
+use super::buffer::{Bookmark, Buffer};
 use super::commits::{CommitCheck, Commits, Missing};
 use super::input::{Input, Submitted};
 use super::lines::Lines;
@@ -49,6 +50,22 @@ impl Transfer<'_> {
     /// Where to report the acknowledgements of servers.
     pub(super) fn commits(&self) -> Option<Commits> {
         self.commit_check.as_ref().map(CommitCheck::commits)
+    }
+
+    /// With a buffer, points the input at the first line that the servers lack. `fetch_number` asks
+    /// them for the number of a bookmark's producer, once its lines have reached a level.
+    pub(super) fn resume_buffer(
+        &mut self,
+        fetch_number: impl FnOnce(&Bookmark, Ack) -> Result<u64, Failure>,
+    ) -> Result<Option<Bookmark>, Failure> {
+        let (Some(buffer), Some(check)) = (&self.buffer, &self.commit_check) else {
+            return Ok(None);
+        };
+        let bookmark = buffer.resume(&mut self.input, |bookmark| {
+            fetch_number(bookmark, check.ack_for_earlier_passes())
+        })?;
+        check.commits().skip_to(bookmark.sent());
+        Ok(Some(bookmark))
     }
 
     /// Stores all lines. `responses` yields the outcome of each batch that `submit` has accepted.
