@@ -17,6 +17,7 @@ use crate::client::error::ClientError;
 use crate::client::history::server_lacks_history;
 use crate::client::options::Ack;
 use crate::client::streams::AppendedToStreams;
+use crate::node::peers::Ability;
 use crate::protocol::history::{History, HistoryPosition};
 use crate::wire::history::ResumeOffset;
 
@@ -98,13 +99,24 @@ impl NodeStreams {
         Box::pin(log.resume_offset(info, divergence_lsn)).await.map(Some)
     }
 
-    /// Whether no node is known to have a version that refuses event IDs with a history. A node
-    /// that is down counts, because it may return before a client reconnects.
+    /// Whether no node is known to have a version that refuses event IDs with a history.
     #[doc(hidden)]
     #[must_use]
     pub fn all_nodes_check_history(&self) -> bool {
+        self.no_node_lacks(Ability::ChecksHistory)
+    }
+
+    /// Whether no node is known to have a version that refuses offsets of uncommitted appends.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn all_nodes_check_epochs(&self) -> bool {
+        self.no_node_lacks(Ability::ChecksEpochs)
+    }
+
+    /// A node that is down counts, because it may return before a client reconnects.
+    fn no_node_lacks(&self, ability: Ability) -> bool {
         let Ok(node) = self.first_log().node_even_if_stopping() else { return false };
-        let older_nodes = node.site.peers.without_history();
+        let older_nodes = node.site.peers.known_to_lack(ability);
         if older_nodes.is_empty() {
             return true;
         }

@@ -199,13 +199,15 @@ pub(super) async fn offset_after(
     Ok(mark_if_uncommitted(offset, streams, appended))
 }
 
-/// Ties the offset to its append, if a failover may still remove that append.
+/// Ties the offset to its append, if a failover may still remove that append. Older nodes would
+/// refuse such an offset.
 fn mark_if_uncommitted(
     offset: Offset,
     streams: &NodeStreams,
     appended: &AppendedToStreams,
 ) -> Offset {
-    if offset.sequence() == 0 || streams.is_committed(appended) {
+    if offset.sequence() == 0 || streams.is_committed(appended) || !streams.all_nodes_check_epochs()
+    {
         return offset;
     }
     offset.uncommitted(appended.epoch, appended.lsns.end)

@@ -19,10 +19,6 @@ const PROCESS: &str = "process";
 /// The key for the digest of a location to which the log has been backed up. The key may occur
 /// several times.
 pub(super) const BACKUP: &str = "backup";
-/// The key with which a node reports that it can use a backup with a paged manifest.
-pub(super) const BACKUP_PAGES: &str = "backup_pages";
-/// The key with which a node reports that it accepts event IDs that name a history.
-pub(super) const CHECKS_HISTORY: &str = "checks_history";
 /// The key for the id under which a node holds the lease of the backup when it leads.
 pub(super) const BACKUP_WRITER: &str = "backup_writer";
 /// The key for `ServerConfig::leader_priority`. The value is decimal.
@@ -33,6 +29,41 @@ pub(super) const REPLICAS: &str = "replicas";
 pub(super) const CONNECTED: &str = "connected";
 /// The maximum number of backup locations that a node accepts from others, or reports.
 pub(super) const BACKUPS_MAX: usize = 32;
+
+/// Something that older versions cannot do, and that needs no new protocol version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ability {
+    /// It can use a backup with a paged manifest.
+    BackupPages,
+    /// It accepts event IDs that name a history.
+    ChecksHistory,
+    /// It accepts the offsets of uncommitted appends.
+    ChecksEpochs,
+}
+
+impl Ability {
+    const ALL: [Ability; 3] = [Ability::BackupPages, Ability::ChecksHistory, Ability::ChecksEpochs];
+
+    fn key(self) -> &'static str {
+        match self {
+            Ability::BackupPages => "backup_pages",
+            Ability::ChecksHistory => "checks_history",
+            Ability::ChecksEpochs => "checks_epochs",
+        }
+    }
+
+    /// The facts that report all abilities.
+    pub(super) fn facts() -> Facts {
+        Ability::ALL.map(|ability| (ability.key().to_owned(), "yes".to_owned())).into()
+    }
+
+    pub(super) fn reported_in(facts: &Facts) -> Vec<Ability> {
+        Ability::ALL
+            .into_iter()
+            .filter(|ability| value_of(facts, ability.key()).is_some())
+            .collect()
+    }
+}
 
 /// Distinguishes servers that use the same node id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -54,10 +54,8 @@ use crate::transport::{
 };
 use crate::wire::envelopes::ENVELOPES_VERSION;
 use clocks::Clocks;
-use facts::{
-    BACKUP, BACKUP_PAGES, BACKUP_WRITER, BACKUPS_MAX, CHECKS_HISTORY, Facts, ServerIdentity,
-    value_of,
-};
+pub(crate) use facts::Ability;
+use facts::{BACKUP, BACKUP_WRITER, BACKUPS_MAX, Facts, ServerIdentity, value_of};
 use handler::PeerHandler;
 use reach::Reach;
 use roster::Roster;
@@ -115,10 +113,8 @@ struct PeersState {
     reach: BTreeMap<NodeId, Reach>,
     /// The peers whose last facts included a roster.
     with_roster: BTreeSet<NodeId>,
-    /// The peers whose last facts included [`BACKUP_PAGES`].
-    with_backup_pages: BTreeSet<NodeId>,
-    /// The peers whose last facts lacked [`CHECKS_HISTORY`].
-    without_history: BTreeSet<NodeId>,
+    /// The abilities in the last facts of each peer.
+    abilities: BTreeMap<NodeId, Vec<Ability>>,
     /// The lowest protocol version that can open the log. Peers with an older version are refused.
     version_min: u8,
     /// The digests of the backups that any node knows. See [`BACKUP`].
@@ -287,16 +283,7 @@ impl Peers {
             state.with_roster.insert(peer);
         }
         self.change_roster(|roster| roster.merge(reported));
-        if facts.iter().any(|(name, _)| name == BACKUP_PAGES) {
-            state.with_backup_pages.insert(peer);
-        } else {
-            state.with_backup_pages.remove(&peer);
-        }
-        if facts.iter().any(|(name, _)| name == CHECKS_HISTORY) {
-            state.without_history.remove(&peer);
-        } else {
-            state.without_history.insert(peer);
-        }
+        state.abilities.insert(peer, Ability::reported_in(&facts));
         if let Some(replicas) = facts::node_ids_of(&facts, facts::REPLICAS) {
             state.configured_replicas.insert(peer, replicas);
         } else {
@@ -308,10 +295,12 @@ impl Peers {
         state.remember_backups(facts);
     }
 
-    /// The nodes whose last known version refuses event IDs that name a history, including nodes
-    /// that are down or were removed.
-    pub(crate) fn without_history(&self) -> Vec<NodeId> {
-        self.state.lock().without_history.iter().copied().collect()
+    /// The nodes whose last known version lacks `ability`, including nodes that are down or were
+    /// removed.
+    pub(crate) fn known_to_lack(&self, ability: Ability) -> Vec<NodeId> {
+        let state = self.state.lock();
+        let lacking = state.abilities.iter().filter(|(_, known)| !known.contains(&ability));
+        lacking.map(|(node, _)| *node).collect()
     }
 
     /// The replicas in a peer's setting `peer`. `None` if its version does not report them.
@@ -319,8 +308,8 @@ impl Peers {
         self.state.lock().configured_replicas.get(&peer).cloned()
     }
 
-    fn reads_backup_pages(&self, peer: NodeId) -> bool {
-        self.state.lock().with_backup_pages.contains(&peer)
+    fn is_known_to_have(&self, peer: NodeId, ability: Ability) -> bool {
+        self.state.lock().abilities.get(&peer).is_some_and(|known| known.contains(&ability))
     }
 
     fn keeps_roster(&self, peer: NodeId) -> bool {
@@ -404,8 +393,7 @@ impl Peers {
         facts.push((facts::REPLICAS.to_owned(), ids.join(",")));
         facts.extend(state.connected_fact());
         facts.extend(self.roster.borrow().facts());
-        facts.push((BACKUP_PAGES.to_owned(), "yes".to_owned()));
-        facts.push((CHECKS_HISTORY.to_owned(), "yes".to_owned()));
+        facts.extend(Ability::facts());
         if let Some(writer) = &state.own_backup_writer {
             facts.push((BACKUP_WRITER.to_owned(), writer.clone()));
         }

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::Ability;
 use crate::driver::node_status::list_of;
 use crate::node::{Log, failure};
 use crate::protocol::node_id::NodeId;
@@ -56,7 +57,10 @@ impl Log {
     /// roster cannot vouch for that, because 0.1.2 has the same protocol version.
     pub(in crate::node) fn all_nodes_read_pages(&self) -> bool {
         let mut nodes = self.current_peers().into_keys();
-        nodes.all(|node| node == self.site.config.node || self.site.peers.reads_backup_pages(node))
+        nodes.all(|node| {
+            node == self.site.config.node
+                || self.site.peers.is_known_to_have(node, Ability::BackupPages)
+        })
     }
 
     pub(in crate::node) fn all_nodes_are_connected(&self) -> bool {

@@ -1,8 +1,9 @@
-//! An `EventSource` may reconnect to any node, so every node must accept the IDs of the others.
+//! A reader may reconnect to any node, so every node must accept the event IDs and the offsets of
+//! the others.
 
 use crate::common::feed;
 use crate::common::http::exchange;
-use crate::common::releases::release_of_format_8;
+use crate::common::releases::{release_of_format_8, released};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{eventually, text};
 
@@ -46,5 +47,42 @@ fn an_old_node_accepts_the_event_ids_of_its_downtime() {
     eventually("an ID that names its history", || {
         let id = read_events(&cluster, 1, "").unwrap();
         if id.split(',').count() == 6 { Ok(()) } else { Err(id) }
+    });
+}
+
+/// Appends at `buffered`, so that the response precedes the commit. Returns the offset.
+fn append_buffered(cluster: &Cluster<Loopback>, number: usize) -> String {
+    let headers = "Content-Type: text/plain\r\nCairnlog-Ack: buffered\r\n";
+    let http = &cluster.nodes[&number].http;
+    let response = exchange(http, "POST /v1/stream/a", headers, "record").unwrap();
+    let offset = response.head.lines().find_map(|line| line.strip_prefix("stream-next-offset: "));
+    offset.unwrap_or_else(|| panic!("{response:?}")).to_owned()
+}
+
+#[test]
+#[ignore = "needs the last release"]
+fn an_old_node_accepts_the_offset_of_an_uncommitted_append() {
+    let mut cluster = Cluster::prepared(Loopback, &[]);
+    cluster.programs.insert(3, released());
+    cluster.start_all();
+    cluster.leader();
+    cluster.lead(1, 1);
+    let http = &cluster.nodes[&1].http;
+    let created = exchange(http, "PUT /v1/stream/a", "Content-Type: text/plain\r\n", "").unwrap();
+    assert_eq!(created.status, 201, "{created:?}");
+    cluster.wait_until_equal(1);
+    for _ in 0..10 {
+        let request = format!("GET /v1/stream/a?offset={}", append_buffered(&cluster, 1));
+        cluster.wait_until_equal(1);
+        let read = exchange(&cluster.nodes[&3].http, &request, "", "").unwrap();
+        assert_eq!(read.status, 200, "{request}: {read:?}");
+    }
+
+    cluster.nodes.remove(&3).unwrap().stop();
+    cluster.programs.clear();
+    cluster.start(3);
+    eventually("an offset that names its append", || {
+        let offset = append_buffered(&cluster, 1);
+        if offset.contains('-') { Ok(()) } else { Err(offset) }
     });
 }
