@@ -124,7 +124,9 @@ async fn a_degraded_leader_serves_what_is_committed() {
     append(&client, "jobs", &["2"], Ack::Quorum).await;
     append(&client, "later", &["0"], Ack::Quorum).await;
 
-    assert_eq!(client.stream_info("jobs").await.unwrap().sequences, 0..2);
+    assert_eq!(client.readable_stream_info("jobs").await.unwrap().sequences, 0..2);
+    // A conditional append and the preview of a deletion need the acknowledged end.
+    assert_eq!(client.stream_info("jobs").await.unwrap().sequences, 0..3);
     let listed = client.list_streams("", None, 10).await.unwrap();
     let ends: Vec<_> = listed.iter().map(|info| (&*info.name, info.sequences.end)).collect();
     assert_eq!(ends, [("jobs", 2), ("later", 0)]);

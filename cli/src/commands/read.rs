@@ -154,7 +154,7 @@ fn print_stream(
     // For a stream, `--from` and `--to` are sequence numbers, although they are parsed as LSNs.
     let mut from = args.from.map(Lsn::get);
     if let Some(consumer) = &args.consumer {
-        let info = streams.info(name)?;
+        let info = streams.readable_info(name)?;
         if let Some(skipped) = describe_skipped_records(&info, consumer) {
             printer.shortfalls.removed(skipped);
         }
@@ -169,7 +169,7 @@ fn print_stream(
     let mut end = if printer.is_done() { 0 } else { args.to.map_or(u64::MAX, Lsn::get) };
     let mut searched = None;
     if let Some(count) = args.last {
-        let info = streams.info(name)?;
+        let info = streams.readable_info(name)?;
         let present_end = end.min(if args.stable { info.stable_end() } else { info.sequences.end });
         let ranges = [(name, info.sequences.start..present_end)];
         from = last::first_offsets(&Source::open(streams)?, &ranges, count, printer)?.pop();
@@ -200,12 +200,12 @@ fn print_stream(
         printer.flush()?;
         let end = if printer.is_done() { received.end() } else { end };
         let describe = || {
-            let info = streams.info(name)?;
+            let info = streams.readable_info(name)?;
             Ok(if args.stable { info.stable_part().into_owned() } else { info })
         };
         received.report_holes(end, describe, printer.shortfalls);
     } else if let Some(before) = searched
-        && holes::may_be_superseded(&before, &streams.info(name)?)
+        && holes::may_be_superseded(&before, &streams.readable_info(name)?)
     {
         holes::report_possible_holes(printer.shortfalls);
     }

@@ -105,6 +105,13 @@ impl Streams<'_> {
         self.look_up(stream).map_err(|failure| self.point_to_topic(stream, failure))
     }
 
+    /// Like `info`, without the records that a degraded leader has not committed.
+    pub(super) fn readable_info(&self, stream: &str) -> Result<StreamInfo, Failure> {
+        let Streams::Servers { runtime, client } = self else { return self.info(stream) };
+        let info = runtime.block_on(client.readable_stream_info(stream));
+        info.map_err(|error| self.point_to_topic(stream, error.into()))
+    }
+
     /// Replaces the advice to create the stream `name`, if that is the name of a topic.
     fn point_to_topic(&self, name: &str, failure: Failure) -> Failure {
         let Ok(stream) = topic_stream(name) else { return failure };

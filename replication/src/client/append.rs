@@ -27,7 +27,7 @@ use super::cluster::Cluster;
 use super::error::ClientError;
 use super::net::Lane;
 use super::options::{Ack, Numbering};
-use super::producers::OwnProducer;
+use super::producers::{OwnProducer, UncommittedEnd};
 use super::retry::Idempotence;
 use crate::protocol::members::commit_quorum;
 use crate::protocol::node_id::NodeId;
@@ -74,13 +74,13 @@ impl Origin {
 
 /// What the results of appends to the log and to streams have in common.
 pub(super) trait Acknowledgement {
-    fn ack(&self) -> Ack;
+    fn uncommitted_end(&self) -> Option<UncommittedEnd>;
     fn set_origin(&mut self, origin: Option<Origin>);
 }
 
 impl Acknowledgement for Appended {
-    fn ack(&self) -> Ack {
-        self.ack
+    fn uncommitted_end(&self) -> Option<UncommittedEnd> {
+        UncommittedEnd::of(self.ack, self.epoch, &self.lsns)
     }
 
     fn set_origin(&mut self, origin: Option<Origin>) {
@@ -259,8 +259,7 @@ pub(super) async fn append_at_leader<T: Acknowledgement>(
     match numbering {
         Numbering::Client => {
             let send = |sequence| send(Some(sequence));
-            let reports_loss = |appended: &T| appended.ack() < Ack::Quorum;
-            with_own_producer(cluster, sequence_count, send, reports_loss).await
+            with_own_producer(cluster, sequence_count, send, T::uncommitted_end).await
         }
         Numbering::From(sequence) => Ok(send(Some(sequence)).await?.appended),
         Numbering::Nobody => Ok(send(None).await?.appended),
@@ -268,13 +267,13 @@ pub(super) async fn append_at_leader<T: Acknowledgement>(
 }
 
 /// Calls `send` with a producer that no other call uses. The append uses `sequence_count` of the
-/// producer's sequence numbers. `reports_loss` decides whether the producer's next append fails if
-/// this one is lost (CLIENT-APPEND-6).
+/// producer's sequence numbers. If `uncommitted_end` returns a record, the producer's next append
+/// fails if that record is lost (CLIENT-APPEND-6).
 pub(super) async fn with_own_producer<T, F: Future<Output = Result<Completed<T>, ClientError>>>(
     cluster: &Arc<Cluster>,
     sequence_count: usize,
     send: impl Fn(Sequence) -> F,
-    reports_loss: impl Fn(&T) -> bool,
+    uncommitted_end: impl Fn(&T) -> Option<UncommittedEnd>,
 ) -> Result<T, ClientError> {
     let producers = &cluster.producers;
     let mut producer = producers.take()?;
@@ -284,7 +283,7 @@ pub(super) async fn with_own_producer<T, F: Future<Output = Result<Completed<T>,
             Ok(completed) => match completed.sequence_use {
                 SequenceUse::Used => producers.put_back(OwnProducer {
                     sequence: advance(producer.sequence, sequence_count),
-                    reports_loss: reports_loss(&completed.appended),
+                    uncommitted: uncommitted_end(&completed.appended),
                 }),
                 SequenceUse::Unused => producers.put_back(producer),
                 // The producer is dropped.
@@ -297,11 +296,15 @@ pub(super) async fn with_own_producer<T, F: Future<Output = Result<Completed<T>,
                 if matches!(why.reason, Some(Reason::UnknownProducer | Reason::Gap(_)))
                     && producer.sequence.first > 0 =>
             {
-                // The future is boxed, because it is large and rarely used.
-                if !producer.reports_loss
-                    || (why.reason == Some(Reason::UnknownProducer)
-                        && Box::pin(is_forgotten(cluster, producer.sequence)).await)
-                {
+                let may_continue = match producer.uncommitted {
+                    None => true,
+                    // The future is boxed, because it is large and rarely used.
+                    Some(end) if why.reason == Some(Reason::UnknownProducer) => {
+                        Box::pin(is_only_forgotten(cluster, producer.sequence, end)).await
+                    }
+                    Some(_) => false,
+                };
+                if may_continue {
                     producer = OwnProducer::create()?;
                     continue;
                 }
@@ -314,9 +317,17 @@ pub(super) async fn with_own_producer<T, F: Future<Output = Result<Completed<T>,
     }
 }
 
-/// Whether the leader confirms that it has forgotten a producer. It can also refuse a producer as
-/// unknown whose records are lost.
-async fn is_forgotten(cluster: &Arc<Cluster>, sequence: Sequence) -> bool {
+/// Whether the leader has the last record of a producer that it has refused as unknown.
+async fn is_only_forgotten(
+    cluster: &Arc<Cluster>,
+    sequence: Sequence,
+    end: UncommittedEnd,
+) -> bool {
+    let Ok(epochs) = cluster.epochs_of_leader().await else { return false };
+    if !epochs.is_unknown() {
+        return epochs.covers(end.lsn, end.epoch);
+    }
+    // An older leader can tell only that it has some records of the producer.
     let request =
         Request::NextSequence { producer_id: sequence.producer_id, ack: Ack::Local.into() };
     let response = cluster.request_from_leader(&request, Idempotence::Idempotent, Ok).await;

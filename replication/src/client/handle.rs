@@ -109,11 +109,11 @@ impl Client {
     /// stored or not.
     ///
     /// # Errors
-    /// [`ClientError`] says whether the records may have been stored. After a loss of appends that
-    /// were acknowledged below [`Ack::Quorum`], a call fails with
+    /// [`ClientError`] says whether the records may have been stored. If an append that was
+    /// acknowledged below [`Ack::Quorum`] is lost, the next one fails with
     /// [`SequenceGap`](crate::ErrorKind::SequenceGap) or
-    /// [`UnknownProducer`](crate::ErrorKind::UnknownProducer), and
-    /// [`lost_appends`](Self::lost_appends) tells which they are.
+    /// [`UnknownProducer`](crate::ErrorKind::UnknownProducer). That holds only while calls do not
+    /// overlap, and each gets a response. [`lost_appends`](Self::lost_appends) tells in every case.
     pub async fn append<R: AsRef<[u8]>>(
         &self,
         records: &[R],

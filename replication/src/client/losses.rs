@@ -40,6 +40,9 @@ impl Client {
     /// [`Appender`](crate::Appender) stores nothing after a lost append, so its last result stands
     /// for all. The call also waits for the later appends of that appender.
     ///
+    /// A copy of an append that the client had to retry may still be on its way, and be stored
+    /// after this call has reported it as lost.
+    ///
     /// Ask soon: the servers remember a limited number of producers. If they have forgotten one,
     /// and its records are trimmed, its appends count as lost.
     ///

@@ -17,8 +17,9 @@ use parking_lot::Mutex;
 use super::error::ClientError;
 use super::options::{Ack, Numbering};
 use crate::wire::request::Sequence;
+use crate::{Epoch, Lsn, LsnRange};
 
-/// Number of idle producers kept: 48 bytes each, 192 KiB in total. The pool is large because the
+/// Number of idle producers kept: 64 bytes each, 256 KiB in total. The pool is large because the
 /// servers remember a limited number of producers: each new one may evict an old one, whose retries
 /// then cannot be deduplicated.
 const IDLE_MAX: usize = 1 << 12;
@@ -31,15 +32,29 @@ const SEQUENCE_NUMBER_BYTES: usize = 8;
 pub(super) struct OwnProducer {
     /// Its id, and the number of its next record.
     pub(super) sequence: Sequence,
-    /// Whether its last append may be lost, and the caller must learn of that.
-    pub(super) reports_loss: bool,
+    /// Set if its last append may be lost, and the caller must learn of that.
+    pub(super) uncommitted: Option<UncommittedEnd>,
+}
+
+/// The last record of an append that was acknowledged below `quorum`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct UncommittedEnd {
+    pub(super) epoch: Epoch,
+    pub(super) lsn: Lsn,
+}
+
+impl UncommittedEnd {
+    pub(super) fn of(ack: Ack, epoch: Epoch, lsns: &LsnRange) -> Option<UncommittedEnd> {
+        let lsn = Lsn::new(lsns.end.get().saturating_sub(1));
+        (ack < Ack::Quorum).then_some(UncommittedEnd { epoch, lsn })
+    }
 }
 
 impl OwnProducer {
     /// # Errors
     /// The system has no random numbers.
     pub(super) fn create() -> Result<OwnProducer, ClientError> {
-        Ok(OwnProducer { sequence: Producers::create()?, reports_loss: false })
+        Ok(OwnProducer { sequence: Producers::create()?, uncommitted: None })
     }
 }
 
@@ -165,7 +180,6 @@ pub(super) fn write_sequence(bytes: &mut [u8], sequence: Sequence) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Lsn;
     use crate::client::append::AppendHeader;
 
     #[test]

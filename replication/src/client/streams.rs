@@ -22,6 +22,7 @@ use super::error::ClientError;
 use super::handle::Client;
 use super::older_leaders::fill_missing_positions;
 use super::options::{Ack, AppendOptions, Numbering};
+use super::producers::UncommittedEnd;
 use super::retry::Idempotence;
 pub use super::stream_reader::{StreamReadOptions, StreamReader, StreamRecord};
 use crate::protocol::node_id::NodeId;
@@ -64,8 +65,8 @@ pub struct AppendedToStreams {
 }
 
 impl Acknowledgement for AppendedToStreams {
-    fn ack(&self) -> Ack {
-        self.ack
+    fn uncommitted_end(&self) -> Option<UncommittedEnd> {
+        UncommittedEnd::of(self.ack, self.epoch, &self.lsns)
     }
 
     fn set_origin(&mut self, origin: Option<Origin>) {
@@ -272,7 +273,7 @@ impl Client {
         &self,
         append: impl Fn(Sequence) -> F,
     ) -> Result<T, ClientError> {
-        with_own_producer(&self.cluster, SEQUENCES_PER_APPEND, append, |_| false).await
+        with_own_producer(&self.cluster, SEQUENCES_PER_APPEND, append, |_| None).await
     }
 
     /// Forwards an append of a front end to the leader, and requests the time of its records.
@@ -327,7 +328,8 @@ impl Client {
         self.request_about_streams(&JsonRequest::Look { stream: stream.to_owned(), kind }).await
     }
 
-    /// Describes a stream.
+    /// Describes a stream. A degraded leader includes the records that it has acknowledged alone.
+    /// Conditions see them, but readers do not get them yet.
     ///
     /// # Errors
     /// [`ClientError::Stream`] if the stream does not exist. Other errors: no leader was found
@@ -335,6 +337,15 @@ impl Client {
     pub async fn stream_info(&self, stream: &str) -> Result<StreamInfo, ClientError> {
         self.in_log_of_stream(stream, |client| async move {
             client.stream_info_in_this_log(stream).await
+        })
+        .await
+    }
+
+    /// Like [`stream_info`](Self::stream_info), with only the records that readers can get.
+    #[doc(hidden)]
+    pub async fn readable_stream_info(&self, stream: &str) -> Result<StreamInfo, ClientError> {
+        self.in_log_of_stream(stream, |client| async move {
+            client.describe_and_touch_stream(stream, StreamUse::Look).await
         })
         .await
     }

@@ -65,6 +65,8 @@ pub(super) struct World {
     producers: BTreeMap<u128, Producer>,
     /// Producers that the table has forgotten.
     forgotten: BTreeSet<u128>,
+    /// The response to `epochs`, in JSON. `None`: the request is refused.
+    pub(super) epochs: Option<String>,
     /// Faults of the next appends at the leader.
     pub(super) faults: VecDeque<Fault>,
     /// Delay of each append, as over a slow network.
@@ -252,6 +254,9 @@ impl Node {
             }),
             Request::Copy(_) | Request::ChangeMember(_) | Request::AppendToStreams(_) => {
                 failed(Outcome::Final, Reason::Invalid)
+            }
+            Request::Streams(_) if self.fake.read(|world| world.epochs.is_some()) => {
+                Response::Json(self.fake.read(|world| world.epochs.clone().unwrap_or_default()))
             }
             Request::Streams(_) => {
                 let takes = self.fake.read(|world| world.takes);

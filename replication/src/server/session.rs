@@ -325,7 +325,7 @@ async fn serve_json(
         JsonRequest::CommitLsn { uses } => run(sender, log.commit_for_follower(&uses)).await,
         JsonRequest::WatchCommits => watch_commits(log, sender).await,
 
-        JsonRequest::Info { stream } => describe(log, &stream, StreamUse::Look, sender).await,
+        JsonRequest::Info { stream } => run(sender, log.describe_acknowledged(&stream)).await,
         JsonRequest::Look { stream, kind } => describe(log, &stream, kind, sender).await,
         JsonRequest::List { prefix, after, max } => list(log, prefix, after, max, sender).await,
         JsonRequest::ListPage { prefix, after, max } => {

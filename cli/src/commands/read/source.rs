@@ -68,7 +68,9 @@ impl<'a> Source<'a> {
             Source::Directory { reader, .. } => {
                 reader.borrow().info(stream).map_err(ClientError::Stream)
             }
-            Source::Servers { runtime, client } => runtime.block_on(client.stream_info(stream)),
+            Source::Servers { runtime, client } => {
+                runtime.block_on(client.readable_stream_info(stream))
+            }
         };
         match info {
             Ok(info) => Ok(Some(info)),

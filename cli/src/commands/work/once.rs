@@ -47,7 +47,7 @@ impl Leftovers {
         let mut retry_at = Instant::now();
         for (stream, failed) in &self.failures {
             let tried_end = failed.end_offset;
-            let info = match worker.client.stream_info(stream).await {
+            let info = match worker.client.readable_stream_info(stream).await {
                 Ok(info) => info,
                 // The stream is gone, with its records.
                 Err(ClientError::Stream(_)) => continue,

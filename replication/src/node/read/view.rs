@@ -29,12 +29,39 @@ use crate::wire::streams::Committed;
 /// A new leader commits a record of its own within this time.
 const FIRST_COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The records that a description includes. They differ only in degraded mode.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extent {
+    Committed,
+    Acknowledged,
+}
+
 impl Log {
     /// On the leader: describes a stream, and records the use. For [`StreamUse::Append`], the
     /// description includes the records that were acknowledged in degraded mode.
-    #[inline(never)]
     pub(crate) fn describe_stream<'a>(
         self: &'a Arc<Self>,
+        stream: &'a str,
+        kind: StreamUse,
+        consumers: ConsumerFilter,
+    ) -> BoxFuture<'a, Result<StreamInfo, RequestError>> {
+        let extent =
+            if kind == StreamUse::Append { Extent::Acknowledged } else { Extent::Committed };
+        self.describe_up_to(extent, stream, kind, consumers)
+    }
+
+    /// On the leader: describes a stream as a condition or a deletion would find it.
+    pub(crate) fn describe_acknowledged<'a>(
+        self: &'a Arc<Self>,
+        stream: &'a str,
+    ) -> BoxFuture<'a, Result<StreamInfo, RequestError>> {
+        self.describe_up_to(Extent::Acknowledged, stream, StreamUse::Look, ConsumerFilter::All)
+    }
+
+    #[inline(never)]
+    fn describe_up_to<'a>(
+        self: &'a Arc<Self>,
+        extent: Extent,
         stream: &'a str,
         kind: StreamUse,
         consumers: ConsumerFilter,
@@ -54,7 +81,7 @@ impl Log {
                 (info.map(|info| (info, lsn)), lsn)
             });
             let error = match described.await? {
-                Some(Ok((info, lsn))) if kind != StreamUse::Append && self.leaves_out(lsn) => {
+                Some(Ok((info, lsn))) if extent == Extent::Committed && self.leaves_out(lsn) => {
                     return self.committed_part(info).await;
                 }
                 Some(Ok((info, _))) => return Ok(info),

@@ -68,3 +68,21 @@ async fn a_gap_is_not_taken_for_a_forgotten_producer() {
     let error = client.append(&["3"], local()).await.expect_err("one is missing");
     assert_eq!((error.outcome(), error.kind()), (Outcome::Final, ErrorKind::UnknownProducer));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_epochs_tell_whether_a_forgotten_producer_has_lost_records() {
+    for (successor_lsn, is_kept) in [(3, true), (2, false)] {
+        let fake = Fake::new();
+        let client = client(&fake).await;
+        client.append(&["1"], local()).await.expect("it is led");
+        client.append(&["2"], local()).await.expect("it is led");
+        fake.with(|world| {
+            world.forget();
+            world.epochs = Some(format!(
+                r#"[{{"epoch":1,"first_lsn":1,"leader":1}},
+                    {{"epoch":2,"first_lsn":{successor_lsn},"leader":2}}]"#
+            ));
+        });
+        assert_eq!(client.append(&["3"], local()).await.is_ok(), is_kept);
+    }
+}
