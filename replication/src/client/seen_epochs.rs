@@ -25,6 +25,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct SeenEpochs {
     list: EpochList,
+    /// Whether the list may not describe the returned records, because it has replaced an unknown
+    /// one. The comparison of the last record settles that.
+    is_unverified: bool,
     returned: Option<LsnRange>,
     /// The epoch of the last record for which the read was started again.
     checked_epoch: Epoch,
@@ -53,6 +56,7 @@ impl SeenEpochs {
 
     pub(crate) fn note_returned(&mut self, lsn: Lsn) {
         self.returned = Some(self.first_returned_lsn().unwrap_or(lsn)..lsn.next());
+        self.is_unverified = false;
     }
 
     pub(crate) fn first_returned_lsn(&self) -> Option<Lsn> {
@@ -61,7 +65,9 @@ impl SeenEpochs {
 
     /// The LSN from which on a log with these epochs lacks the returned records.
     pub(crate) fn divergence_in(&self, list: &EpochList) -> Option<Lsn> {
-        list.divergence_from(&self.list, self.returned.as_ref()?.end)
+        let returned = self.returned.as_ref()?;
+        let lsn = list.divergence_from(&self.list, returned.end)?;
+        Some(if self.is_unverified { lsn.min(returned.start) } else { lsn })
     }
 
     /// Asks the leader whether the log diverges, as that of the reader's server does at
@@ -103,7 +109,11 @@ impl SeenEpochs {
     /// Continues in a log with these epochs, which has the returned records.
     pub(crate) fn continue_in(&mut self, list: EpochList) {
         self.poll_at = (!list.is_unknown()).then(|| Instant::now() + POLL_INTERVAL);
-        self.list = list;
+        // An empty node has no epochs. The reader needs its own for the next node.
+        if !list.is_unknown() {
+            self.is_unverified |= self.list.is_unknown() && self.returned.is_some();
+            self.list = list;
+        }
     }
 
     /// When a waiting reader asks for the epochs. `None` if its server does not report them.
@@ -115,5 +125,41 @@ impl SeenEpochs {
     pub(crate) fn accepts_polled(&mut self, list: &EpochList) -> bool {
         self.poll_at = Some(Instant::now() + POLL_INTERVAL);
         *list == self.list
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The list of epochs, each with its number and its first LSN.
+    fn list(epochs: &[(u64, u64)]) -> EpochList {
+        let entry = |(epoch, lsn): &(u64, u64)| serde_json::json!({"epoch": epoch, "first_lsn": lsn, "leader": epoch});
+        serde_json::from_value(epochs.iter().map(entry).collect()).expect("it is a list")
+    }
+
+    /// Has returned the records 10 to 50.
+    fn after_reading_in(list: EpochList) -> SeenEpochs {
+        let mut seen = SeenEpochs::default();
+        seen.continue_in(list);
+        (10..=50).for_each(|lsn| seen.note_returned(Lsn::new(lsn)));
+        seen
+    }
+
+    #[test]
+    fn an_empty_node_does_not_make_a_reader_forget_its_epochs() {
+        let mut seen = after_reading_in(list(&[(1, 1)]));
+        seen.continue_in(list(&[]));
+        assert_eq!(seen.divergence_in(&list(&[(1, 1), (2, 30)])), Some(Lsn::new(30)));
+    }
+
+    #[test]
+    fn a_list_tells_where_to_resume_only_after_the_last_record_was_compared() {
+        let mut seen = after_reading_in(EpochList::default());
+        seen.continue_in(list(&[(1, 1), (2, 30)]));
+        let later = list(&[(1, 1), (2, 30), (3, 40)]);
+        assert_eq!(seen.divergence_in(&later), Some(Lsn::new(10)));
+        seen.note_returned(Lsn::new(51));
+        assert_eq!(seen.divergence_in(&later), Some(Lsn::new(40)));
     }
 }
