@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use super::file_names::replaced_name;
-use super::files::{LenientFile, NewFile, copy};
+use super::file_names::{TEMPORARY_SUFFIX, replaced_name};
+use super::files::{LenientFile, NewFile, copy, remove_if_exists};
 use super::lost_blocks::{Patience, Reliable, read_reliably};
 use crate::disk::{Access, Disk, DiskFile};
 use crate::events::event;
@@ -30,6 +30,17 @@ pub(crate) fn keep(disk: &dyn Disk, name: &str) -> io::Result<Option<String>> {
     match kept {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         kept => kept.map(|()| Some(kept_name)),
+    }
+}
+
+/// Whether [`keep`] can keep this file without a copy. Only an attempt tells, so this makes a
+/// temporary link, and removes it.
+pub(crate) fn can_link(disk: &dyn Disk, name: &str) -> io::Result<bool> {
+    let link_name = format!("{}{TEMPORARY_SUFFIX}", unused_copy_name(disk, name)?);
+    match remove_if_exists(disk, &link_name).and_then(|()| disk.link(name, &link_name)) {
+        Ok(()) => disk.remove(&link_name).map(|()| true),
+        Err(error) if is_of_the_medium(&error) => Err(error),
+        Err(_) => Ok(false),
     }
 }
 

@@ -331,8 +331,10 @@ fn run(disk: &dyn Disk, kind: DirectoryKind, mode: Mode<'_>) -> Result<RepairRep
             (None, Patience::Brief)
         }
     };
-    let Reliable { value: (plan, space), lost, disk } =
-        read_reliably(disk, patience, &|| (), |disk| plan_and_measure(disk, kind))?;
+    let Reliable { value: plan, lost, disk } =
+        read_reliably(disk, patience, &|| (), |disk| make_plan(disk, kind))?;
+    let space = Space::measure(&disk, &plan)
+        .map_err(|error| IoFailure::new("measure the space in", &disk.describe(), error))?;
     let mut report = plan.report(&space, lost);
     if !matches!(mode, Mode::CarryOutIf(is_approved) if is_approved(&report)) {
         return Ok(report);
@@ -355,7 +357,7 @@ fn run(disk: &dyn Disk, kind: DirectoryKind, mode: Mode<'_>) -> Result<RepairRep
     Ok(report)
 }
 
-fn plan_and_measure(disk: &dyn Disk, kind: DirectoryKind) -> Result<(Plan, Space), RepairError> {
+fn make_plan(disk: &dyn Disk, kind: DirectoryKind) -> Result<Plan, RepairError> {
     let mut plan = Plan::make(disk)?;
     if kind != DirectoryKind::Original {
         plan.end_before_loss(disk)?;
@@ -370,8 +372,7 @@ fn plan_and_measure(disk: &dyn Disk, kind: DirectoryKind) -> Result<(Plan, Space
     for name in plan.replaced_files() {
         read_whole(disk, &name).map_err(failed)?;
     }
-    let space = Space::measure(disk, &plan).map_err(failed)?;
-    Ok((plan, space))
+    Ok(plan)
 }
 
 /// Fails if a process has the log open for writing.

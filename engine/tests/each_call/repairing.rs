@@ -2,7 +2,7 @@
 
 use std::io;
 
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
 use cairnlog_engine::format::checkpoint::{Kind, file_name as checkpoint_name};
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::{RepairError, RepairStep, repair_on};
@@ -99,6 +99,29 @@ fn on_a_full_disk() {
     let damaged = without_space(damaged);
     assert!(!repair_on(&damaged, false).unwrap().keeps_originals);
     sweep_repair("repair full", &damaged);
+}
+
+/// There is room for the new file of 64 KiB and the margin, but not for a copy of the old one.
+#[test]
+fn a_hard_link_needs_no_space() {
+    let damaged = plain_log(Form::Bare);
+    damaged.flip_bit(&file_name(3), 8 * 5000);
+    damaged.set_free_bytes(Some(160 << 10));
+    damaged.report_space();
+    let before = damaged.fingerprint();
+    assert!(repair_on(&damaged, false).unwrap().keeps_originals);
+    assert_eq!(damaged.fingerprint(), before);
+
+    let disk = copy(&damaged);
+    disk.set_free_bytes(Some(160 << 10));
+    disk.report_space();
+    let report = repair_on(&disk, true).unwrap();
+    assert_eq!(disk.read_file(&report.kept[0]), damaged.read_file(&file_name(3)));
+
+    // The simulated disk counts a link as a rename.
+    damaged.fail_nth(OperationKind::Rename, 1, io::ErrorKind::Unsupported);
+    let report = repair_on(&damaged, true).unwrap();
+    assert!(report.is_done && !report.keeps_originals, "{report:?}");
 }
 
 #[test]

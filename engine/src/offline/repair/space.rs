@@ -1,7 +1,7 @@
 //! Decides whether the disk has room for a repair, before anything is changed.
 //!
-//! A repair usually writes a new, plain file for each damaged segment, and keeps a copy of the old
-//! one. Without room for that, it is *frugal*: it keeps no copies, changes plain files in place,
+//! A repair usually writes a new, plain file for each damaged segment, and keeps the old one.
+//! Without room for that, it is *frugal*: it keeps no old files, changes plain files in place,
 //! writes other sealed segments compressed, and uses the space of the files that hold no records.
 
 use std::io;
@@ -11,6 +11,7 @@ use super::survey::Surveyed;
 use crate::directory::file_names::{Name, classify};
 use crate::directory::files::remove_if_exists;
 use crate::directory::lost_blocks::UnreadableRange;
+use crate::directory::originals::can_link;
 use crate::disk::{Disk, Entry, EntryKind};
 use crate::format::file_name;
 use crate::segment::compacting::EMPTY_FILE_BYTES;
@@ -45,7 +46,17 @@ impl Space {
     pub(super) fn measure(disk: &dyn Disk, plan: &Plan) -> io::Result<Space> {
         let mut space = Space { entries: disk.list()?, ..Space::default() };
         let Some(free_bytes) = disk.space().map(|space| space.free_bytes) else { return Ok(space) };
-        if space.usual_bytes(plan) <= free_bytes {
+        let usual_bytes = space.usual_bytes(plan);
+        let mut originals = plan.replaced_files();
+        originals.retain(|name| space.file_bytes(name) > 0);
+        let copy_bytes: u64 = originals.iter().map(|name| space.file_bytes(name)).sum();
+        if usual_bytes + copy_bytes <= free_bytes {
+            return Ok(space);
+        }
+        if let Some(name) = originals.first()
+            && usual_bytes <= free_bytes
+            && can_link(disk, name)?
+        {
             return Ok(space);
         }
 
@@ -103,18 +114,18 @@ impl Space {
         }
     }
 
-    /// The space for the new files, and for the copies of the old ones.
+    /// The space for the new files.
     fn usual_bytes(&self, plan: &Plan) -> u64 {
         let mut bytes = 0;
         let mut interim_bytes = 0;
         for segment in plan.segments.iter().filter(|segment| segment.needs_rebuild()) {
-            bytes += segment.header.segment_bytes + self.segment_file_bytes(segment);
+            bytes += segment.header.segment_bytes;
             if segment.uses_parity {
                 interim_bytes = interim_bytes.max(segment.header.segment_bytes);
             }
         }
         for file in &plan.repairable_checkpoints {
-            bytes += 2 * self.file_bytes(&file.name);
+            bytes += self.file_bytes(&file.name);
         }
         with_margin(bytes + interim_bytes, plan)
     }
