@@ -53,6 +53,11 @@ impl IoFailure {
     pub(crate) fn is_full(&self) -> bool {
         is_full(&self.source)
     }
+
+    /// The error alone, for a caller that names the operation and the file itself.
+    pub(crate) fn into_source(self) -> io::Error {
+        Arc::try_unwrap(self.source).unwrap_or_else(|shared| io::Error::new(shared.kind(), shared))
+    }
 }
 
 impl From<Fault> for io::Error {

@@ -3,6 +3,7 @@
 
 mod fixture;
 mod opening;
+mod outages;
 mod reading;
 mod repairing;
 mod rewriting;

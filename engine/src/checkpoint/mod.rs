@@ -36,7 +36,7 @@ use crate::{EpochEntry, Lsn};
 
 pub(crate) use parity::Protection;
 pub use reader::CheckpointReader;
-pub(crate) use reader::{check_file, content, newest};
+pub(crate) use reader::{check_file, content, is_corrupt, newest, newest_reliably};
 pub use schedule::CheckpointSchedule;
 pub(crate) use schedule::FULL_DISK_PAUSE_MS_MAX;
 pub(crate) use transfer::{install, open_transfer, remove_transfers, transfer_exists};
@@ -73,26 +73,7 @@ pub(crate) fn newest_table(
 ) -> io::Result<Table> {
     let cut = superblock.cut;
     let log_id = superblock.log_id;
-    let mut table = Table::default();
-    let mut table_lsns = Vec::new();
-    for kind in [Kind::Segments, Kind::State] {
-        for lsn in lsns_of_kind(entries, kind) {
-            // An unreadable or damaged checkpoint proves nothing.
-            let opened = CheckpointReader::open(disk, kind, lsn, log_id).ok();
-            if opened.as_ref().is_some_and(|reader| cut.voids_state(lsn, reader.header.epoch)) {
-                continue;
-            }
-            // A checkpoint that came from another replica with a snapshot proves nothing about this
-            // disk.
-            let was_written_locally = kind != Kind::State || lsn > superblock.beginning.state_lsn;
-            if opened.is_some() && was_written_locally {
-                table.evidence_lsn = table.evidence_lsn.max(lsn);
-            }
-            if kind == Kind::Segments {
-                table_lsns.push(lsn);
-            }
-        }
-    }
+    let (mut table, table_lsns) = read_headers(disk, entries, superblock, Lsn::NONE);
 
     let (reader, notes) = newest(disk, Kind::Segments, &table_lsns, log_id, &|| ());
     table.notes = notes;
@@ -113,6 +94,50 @@ pub(crate) fn newest_table(
         )),
     }
     Ok(table)
+}
+
+/// The highest LSN that a checkpoint after `lsn` proves to have been durable; 0 if there is none.
+pub(crate) fn evidence_after(
+    disk: &dyn Disk,
+    entries: &[Entry],
+    superblock: &Superblock,
+    lsn: Lsn,
+) -> Lsn {
+    let (table, _) = read_headers(disk, entries, superblock, lsn.next());
+    table.evidence_lsn
+}
+
+/// Reads the headers of the checkpoints from `lsn_min` on. Returns a table that has only their
+/// evidence, and the LSNs of the segment tables that are not void.
+fn read_headers(
+    disk: &dyn Disk,
+    entries: &[Entry],
+    superblock: &Superblock,
+    lsn_min: Lsn,
+) -> (Table, Vec<Lsn>) {
+    let cut = superblock.cut;
+    let log_id = superblock.log_id;
+    let mut table = Table::default();
+    let mut table_lsns = Vec::new();
+    for kind in [Kind::Segments, Kind::State] {
+        for lsn in lsns_of_kind(entries, kind).into_iter().filter(|lsn| *lsn >= lsn_min) {
+            // An unreadable or damaged checkpoint proves nothing.
+            let opened = CheckpointReader::open(disk, kind, lsn, log_id).ok();
+            if opened.as_ref().is_some_and(|reader| cut.voids_state(lsn, reader.header.epoch)) {
+                continue;
+            }
+            // A checkpoint that came from another replica with a snapshot proves nothing about this
+            // disk.
+            let was_written_locally = kind != Kind::State || lsn > superblock.beginning.state_lsn;
+            if opened.is_some() && was_written_locally {
+                table.evidence_lsn = table.evidence_lsn.max(lsn);
+            }
+            if kind == Kind::Segments {
+                table_lsns.push(lsn);
+            }
+        }
+    }
+    (table, table_lsns)
 }
 
 /// The LSNs of the checkpoints of a kind in a listing, the newest first.

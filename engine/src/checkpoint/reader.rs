@@ -262,20 +262,14 @@ pub(crate) fn newest(
 ) -> (Option<CheckpointReader>, Vec<String>) {
     let mut notes = Vec::new();
     for lsn in lsns {
-        let open = |disk: &dyn Disk| -> io::Result<CheckpointReader> {
-            let mut reader = CheckpointReader::open(disk, kind, *lsn, log_id)?;
-            reader.check(progress)?;
-            Ok(reader)
-        };
-        let opened = match open(disk) {
-            // A checkpoint is not passed over because of a read that fails for a moment.
-            Err(error) if error.kind() != io::ErrorKind::NotFound && fault_of(&error).is_none() => {
-                let again = |disk: &dyn Disk| Ok::<_, IoFailure>(open(disk));
-                let read = read_reliably(disk, Patience::Brief, progress, again);
-                read.map_or(Err(error), |read| read.value)
-            }
-            opened => opened,
-        };
+        let open = |disk: &dyn Disk| open_verified(disk, kind, *lsn, log_id, progress);
+        // A checkpoint is not passed over because of a read that fails for a moment. That may be a
+        // read of its parity or second copy, whatever the error says.
+        let opened = open(disk).or_else(|error| {
+            let again = |disk: &dyn Disk| Ok::<_, IoFailure>(open(disk));
+            let read = read_reliably(disk, Patience::Brief, progress, again);
+            read.map_or(Err(error), |read| read.value)
+        });
         match opened {
             Ok(mut reader) => {
                 reader.passed_over.clone_from(&notes);
@@ -285,6 +279,43 @@ pub(crate) fn newest(
         }
     }
     (None, notes)
+}
+
+/// Like [`newest`] for checkpoints of the state, but passes over an unreadable one only if the disk
+/// has lost it.
+pub(crate) fn newest_reliably(
+    disk: &dyn Disk,
+    lsns: &[Lsn],
+    log_id: u128,
+) -> Result<Option<CheckpointReader>, IoFailure> {
+    let find = |disk: &dyn Disk| newest(disk, Kind::State, lsns, log_id, &|| ());
+    let (reader, notes) = find(disk);
+    if notes.is_empty() {
+        return Ok(reader);
+    }
+    let again = |disk: &dyn Disk| Ok::<_, IoFailure>(find(disk).0);
+    Ok(read_reliably(disk, Patience::Full, &|| (), again)?.value)
+}
+
+/// Whether a checkpoint of the state is unusable although each read succeeds, also those of its
+/// parity and its second copy.
+pub(crate) fn is_corrupt(disk: &dyn Disk, lsn: Lsn, log_id: u128) -> bool {
+    let read = read_reliably(disk, Patience::Brief, &|| (), |disk| {
+        Ok::<_, IoFailure>(open_verified(disk, Kind::State, lsn, log_id, &|| ()))
+    });
+    read.is_ok_and(|read| read.value.is_err() && read.lost.is_empty())
+}
+
+fn open_verified(
+    disk: &dyn Disk,
+    kind: Kind,
+    lsn: Lsn,
+    log_id: u128,
+    progress: &dyn Fn(),
+) -> io::Result<CheckpointReader> {
+    let mut reader = CheckpointReader::open(disk, kind, lsn, log_id)?;
+    reader.check(progress)?;
+    Ok(reader)
 }
 
 /// Reads all of the content, which must not be longer than `bytes_max`.

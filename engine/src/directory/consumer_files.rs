@@ -14,11 +14,12 @@ use std::sync::Arc;
 
 use crate::directory::file_names::{Name, classify, consumer_name};
 use crate::directory::files::{DirectoryInDoubt, is_all_zeros, read_blocks, remove_if_exists};
-use crate::directory::superblock::read_both;
+use crate::directory::lost_blocks::Patience;
+use crate::directory::superblock::read_both_reliably;
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::format::Truncations;
 use crate::format::consumer::{BLOCK_BYTES, is_torn_first_write};
-use crate::{ConsumerPosition, Fault, Lsn};
+use crate::{ConsumerPosition, Fault, IoFailure, Lsn};
 
 const FILE_BYTES: u64 = 2 * BLOCK_BYTES as u64;
 
@@ -70,7 +71,7 @@ impl PositionFile {
             return Ok(Opened::InUse);
         }
 
-        match read(&*file)? {
+        match read(disk, &name, &*file)? {
             Stored::Position(position) if position.log_id == initial.log_id => {
                 return Ok(Opened::File(PositionFile { file, position }));
             }
@@ -109,8 +110,9 @@ fn sync_directory(disk: &dyn Disk) -> io::Result<()> {
 }
 
 /// The newest valid block, or why there is none.
-fn read(file: &dyn DiskFile) -> io::Result<Stored> {
-    let blocks = read_both(file, BLOCK_BYTES, decode_block)?;
+fn read(disk: &dyn Disk, name: &str, file: &dyn DiskFile) -> io::Result<Stored> {
+    let blocks = read_both_reliably(disk, name, file, BLOCK_BYTES, Patience::Brief, decode_block)
+        .map_err(IoFailure::into_source)?;
     let both_blocks_readable = !blocks.contains(&Err(Fault::Unreadable));
 
     let mut positions = Vec::new();
@@ -151,7 +153,7 @@ fn is_unfinished(file: &dyn DiskFile) -> io::Result<bool> {
 
 /// Reads the consumer file with this file name.
 pub(crate) fn read_file(disk: &dyn Disk, name: &str) -> io::Result<Stored> {
-    read(&*disk.open(name, Access::Read)?)
+    read(disk, name, &*disk.open(name, Access::Read)?)
 }
 
 /// Every position in the directory, with the name of its file.
@@ -230,7 +232,7 @@ pub(crate) fn rewind_after_truncation(
             continue;
         }
         // Read again: a reader may have committed before it released the lock.
-        if let Stored::Position(position) = read(&*file)? {
+        if let Stored::Position(position) = read(disk, &name, &*file)? {
             let next_lsn = resume_lsn(&position, truncations);
             let mut file = PositionFile { file, position: position.clone() };
             file.write(ConsumerPosition { next_lsn, truncations: truncations.count, ..position })?;

@@ -90,10 +90,11 @@ impl SuperblockStore {
     pub(crate) fn open(disk: &dyn Disk) -> Result<SuperblockStore, OpenError> {
         let failed = |error| IoFailure::new("open", FILE_NAME, error);
         let file = disk.open(FILE_NAME, Access::Write).map_err(failed)?;
-        let copies = read_copies_reliably(disk, &*file)?;
-        let current = newest(&copies)?;
-        let requirements = requirements_in(&*file).map_err(failed)?;
-        let compaction = compaction_in(&*file).map_err(failed)?;
+        // One read, so that all parts come from the same copy.
+        let bytes = read_bytes_reliably(disk, &*file, Patience::Brief)?;
+        let current = newest(&decode_both(&bytes, Superblock::decode))?;
+        let requirements = requirements_in(&bytes).map_err(failed)?;
+        let compaction = compaction_in(&bytes).map_err(failed)?;
         Ok(SuperblockStore { file, current, is_second_copy_stale: false, requirements, compaction })
     }
 
@@ -101,7 +102,9 @@ impl SuperblockStore {
     /// return stale content, writes both copies to a new file.
     pub(crate) fn repair_copies(&mut self, disk: &dyn Disk) -> Result<(), OpenError> {
         let failed = |error| IoFailure::new("rewrite", FILE_NAME, error);
-        let copies = read_copies_reliably(disk, &*self.file)?;
+        // An unreadable copy is about to be overwritten.
+        let bytes = read_bytes_reliably(disk, &*self.file, Patience::Full)?;
+        let copies = decode_both(&bytes, Superblock::decode);
         if copies.iter().flatten().any(|copy| copy.sequence > self.current.sequence) {
             let text = "its newer copy was unreadable a moment ago: check the disk, and try again";
             return Err(failed(io::Error::other(text)).into());
@@ -132,27 +135,28 @@ impl SuperblockStore {
     pub(crate) fn read(disk: &dyn Disk) -> Result<Superblock, OpenError> {
         let failed = |error| IoFailure::new("open", FILE_NAME, error);
         let file = disk.open(FILE_NAME, Access::Read).map_err(failed)?;
-        newest(&read_copies_reliably(disk, &*file)?)
+        let bytes = read_bytes_reliably(disk, &*file, Patience::Brief)?;
+        newest(&decode_both(&bytes, Superblock::decode))
     }
 
     /// What an engine must support to read the log in a directory.
     pub(crate) fn read_requirements(disk: &dyn Disk) -> io::Result<Requirements> {
-        requirements_in(&*disk.open(FILE_NAME, Access::Read)?)
+        requirements_in(&read_bytes(disk)?)
     }
 
     /// The horizon of the log in a directory, whose newest superblock is `superblock`; 0 if the log
     /// cannot have compacted batches.
     pub(crate) fn read_horizon_lsn(disk: &dyn Disk, superblock: &Superblock) -> io::Result<Lsn> {
-        let file = disk.open(FILE_NAME, Access::Read)?;
-        if requirements_in(&*file)?.level < LEVEL_COMPACTION {
+        let bytes = read_bytes(disk)?;
+        if requirements_in(&bytes)?.level < LEVEL_COMPACTION {
             return Ok(Lsn::NONE);
         }
-        Ok(compaction_in(&*file)?.effective_horizon_lsn(superblock))
+        Ok(compaction_in(&bytes)?.effective_horizon_lsn(superblock))
     }
 
     /// The state of compaction in a directory.
     pub(crate) fn read_compaction(disk: &dyn Disk) -> io::Result<CompactionState> {
-        compaction_in(&*disk.open(FILE_NAME, Access::Read)?)
+        compaction_in(&read_bytes(disk)?)
     }
 
     pub(crate) fn compaction(&self) -> CompactionState {
@@ -266,18 +270,48 @@ pub(crate) fn read_copies(file: &dyn DiskFile) -> io::Result<Copies> {
     read_both(file, COPY_BYTES, Superblock::decode)
 }
 
-/// Like [`read_copies`], but a copy is unreadable only if the disk has lost it: it may be the newer
-/// one, or the only valid one.
-fn read_copies_reliably(disk: &dyn Disk, file: &dyn DiskFile) -> Result<Copies, IoFailure> {
-    let failed = |error| IoFailure::new("read", FILE_NAME, error);
-    let copies = read_copies(file).map_err(failed)?;
-    if !copies.contains(&Err(Fault::Unreadable)) {
+/// Both copies, before they are decoded.
+type CopyBytes = [Result<Vec<u8>, Fault>; 2];
+
+fn read_bytes(disk: &dyn Disk) -> io::Result<CopyBytes> {
+    read_both(&*disk.open(FILE_NAME, Access::Read)?, COPY_BYTES, |copy| Ok(copy.to_vec()))
+}
+
+fn read_bytes_reliably(
+    disk: &dyn Disk,
+    file: &dyn DiskFile,
+    patience: Patience,
+) -> Result<CopyBytes, IoFailure> {
+    read_both_reliably(disk, FILE_NAME, file, COPY_BYTES, patience, |copy| Ok(copy.to_vec()))
+}
+
+fn decode_both<T>(
+    bytes: &CopyBytes,
+    decode: impl Fn(&[u8]) -> Result<T, Fault>,
+) -> [Result<T, Fault>; 2] {
+    bytes.each_ref().map(|copy| decode(copy.as_deref().map_err(|fault| *fault)?))
+}
+
+/// Like [`read_both`], but a copy is unreadable only if the disk has lost it: it may be the newer
+/// one, or the only valid one. `name` is that of `file`.
+pub(crate) fn read_both_reliably<T>(
+    disk: &dyn Disk,
+    name: &str,
+    file: &dyn DiskFile,
+    bytes: usize,
+    patience: Patience,
+    decode: impl Fn(&[u8]) -> Result<T, Fault>,
+) -> Result<[Result<T, Fault>; 2], IoFailure> {
+    let failed = |error| IoFailure::new("read", name, error);
+    let copies = read_both(file, bytes, &decode).map_err(failed)?;
+    if !copies.iter().any(|copy| matches!(copy, Err(Fault::Unreadable))) {
         return Ok(copies);
     }
     let read_again = |disk: &dyn Disk| {
-        disk.open(FILE_NAME, Access::Read).and_then(|file| read_copies(&*file)).map_err(failed)
+        let file = disk.open(name, Access::Read).map_err(failed)?;
+        read_both(&*file, bytes, &decode).map_err(failed)
     };
-    Ok(read_reliably(disk, Patience::Brief, &|| (), read_again)?.value)
+    Ok(read_reliably(disk, patience, &|| (), read_again)?.value)
 }
 
 /// Like [`read_copies`], for any structure that is stored twice at the start of a file.
@@ -294,9 +328,9 @@ pub(crate) fn read_both<T>(
 }
 
 /// The combined requirements of all valid copies. Fails if there is none.
-fn requirements_in(file: &dyn DiskFile) -> io::Result<Requirements> {
+fn requirements_in(bytes: &CopyBytes) -> io::Result<Requirements> {
     let decode = |copy: &[u8]| Superblock::decode(copy).map(|_| Requirements::of(copy));
-    let stated = read_both(file, COPY_BYTES, decode)?.into_iter().flatten();
+    let stated = decode_both(bytes, decode).into_iter().flatten();
     let combined = stated.reduce(|first, second| Requirements {
         level: first.level.max(second.level),
         packing: first.packing || second.packing,
@@ -305,9 +339,9 @@ fn requirements_in(file: &dyn DiskFile) -> io::Result<Requirements> {
 }
 
 /// The state of compaction in the newest valid copy.
-fn compaction_in(file: &dyn DiskFile) -> io::Result<CompactionState> {
+fn compaction_in(bytes: &CopyBytes) -> io::Result<CompactionState> {
     let decode = |copy: &[u8]| Ok((Superblock::decode(copy)?.sequence, CompactionState::of(copy)?));
-    let copies = read_both(file, COPY_BYTES, decode)?;
+    let copies = decode_both(bytes, decode);
     let newest = copies.into_iter().flatten().max_by_key(|(sequence, _)| *sequence);
     newest.map(|(_, state)| state).ok_or_else(|| Fault::Unreadable.into())
 }

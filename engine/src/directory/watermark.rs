@@ -8,8 +8,8 @@ use std::io;
 use std::sync::Arc;
 
 use crate::directory::files::NewFile;
-use crate::directory::lost_blocks::{Patience, read_reliably};
-use crate::directory::superblock::read_both;
+use crate::directory::lost_blocks::Patience;
+use crate::directory::superblock::{read_both, read_both_reliably};
 use crate::disk::os::{close_until_used, into_reopen_error};
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::events::event;
@@ -79,19 +79,19 @@ impl WatermarkStore {
 
     /// Reads the newest valid block; `None` if there is none.
     pub(crate) fn read(disk: &dyn Disk) -> io::Result<Option<Watermark>> {
-        let read_file = |disk: &dyn Disk| read_blocks(&*disk.open(FILE_NAME, Access::Read)?);
-        match read_file(disk) {
-            // Without the watermark, damage could pass for a torn tail.
-            Ok(blocks) if blocks.contains(&Err(Fault::Unreadable)) => {
-                let read = read_reliably(disk, Patience::Brief, &|| (), |disk| {
-                    read_file(disk).map_err(|error| IoFailure::new("read", FILE_NAME, error))
-                });
-                Ok(newest(read.map_err(io::Error::other)?.value))
-            }
-            Ok(blocks) => Ok(newest(blocks)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        WatermarkStore::read_with(disk, Patience::Brief)
+    }
+
+    /// Like [`WatermarkStore::read`]. Passes over a block only if it stays unreadable for this
+    /// long: without the watermark, damage could pass for a torn tail.
+    pub(crate) fn read_with(disk: &dyn Disk, patience: Patience) -> io::Result<Option<Watermark>> {
+        let file = match disk.open(FILE_NAME, Access::Read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened?,
+        };
+        read_both_reliably(disk, FILE_NAME, &*file, BLOCK_BYTES, patience, Watermark::decode)
+            .map(newest)
+            .map_err(IoFailure::into_source)
     }
 
     /// Writes the next block, and waits until it is durable.

@@ -4,11 +4,10 @@
 use std::path::Path;
 
 use super::{Identity, LogStart, RawReader};
-use crate::checkpoint::{CheckpointReader, newest};
+use crate::checkpoint::{CheckpointReader, newest_reliably};
 use crate::directory::watermark::WatermarkStore;
 use crate::disk::Disk;
 use crate::error::{IoFailure, OpenError, ReadError};
-use crate::format::checkpoint::Kind;
 use crate::read::View;
 use crate::sync::Arc;
 use crate::wal::scan::LogPosition;
@@ -105,27 +104,27 @@ impl DirectoryReader {
     /// The newest undamaged checkpoint of the embedder; `None` if there is none.
     ///
     /// # Errors
-    /// The directory cannot be listed.
+    /// The directory cannot be read. An unreadable checkpoint counts as damaged only if it stays so
+    /// for 10 seconds, while the disk reads other blocks.
     pub fn newest_checkpoint(&self) -> Result<Option<CheckpointReader>, ReadError> {
-        let snapshot = self.reader.snapshot();
-        let disk = &*snapshot.disk;
-        let log_id = snapshot.superblock.log_id;
-        let lsns = self.reader.checkpoints()?;
-        let (checkpoint, _damaged) = newest(disk, Kind::State, &lsns, log_id, &|| ());
-        Ok(checkpoint)
+        self.first_intact(&self.reader.checkpoints()?)
     }
 
     /// The oldest undamaged checkpoint at or after the horizon of compaction.
     ///
     /// # Errors
-    /// The directory cannot be read.
+    /// As for [`DirectoryReader::newest_checkpoint`].
     pub fn horizon_checkpoint(&self) -> Result<Option<CheckpointReader>, ReadError> {
-        let snapshot = self.reader.snapshot();
         let horizon_lsn = self.reader.horizon_lsn()?;
         let mut lsns = self.reader.checkpoints()?;
         lsns.retain(|lsn| *lsn >= horizon_lsn);
         // The first valid one of this list is the oldest.
         lsns.reverse();
-        Ok(newest(&*snapshot.disk, Kind::State, &lsns, snapshot.superblock.log_id, &|| ()).0)
+        self.first_intact(&lsns)
+    }
+
+    fn first_intact(&self, lsns: &[Lsn]) -> Result<Option<CheckpointReader>, ReadError> {
+        let snapshot = self.reader.snapshot();
+        newest_reliably(&*snapshot.disk, lsns, snapshot.superblock.log_id).map_err(ReadError::Io)
     }
 }

@@ -90,7 +90,10 @@ impl LogShared {
                 self.record_damaged_checkpoint(lsn, &format!("{name}: {error}"));
                 // Other errors of the disk may be temporary.
                 let is_lost = fault_of(&error).is_some() || error.kind() == io::ErrorKind::NotFound;
-                return if is_lost { self.remove_if_superseded(lsn) } else { Ok(()) };
+                if is_lost && checkpoint::is_corrupt(&*self.disk, lsn, self.log_id) {
+                    self.remove_if_superseded(lsn)?;
+                }
+                return Ok(());
             }
             Err(error) => return Err(error),
         }

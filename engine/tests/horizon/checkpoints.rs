@@ -103,6 +103,25 @@ fn each_file_of_the_horizon_replaces_the_other() {
 }
 
 #[test]
+fn the_scrub_keeps_a_checkpoint_whose_intact_file_is_unreadable() {
+    let fixture = Fixture::erased(1, 2);
+    let disk = &fixture.disk;
+    let files = horizon_files(disk);
+    let original = disk.read_file(&files[0]);
+    let log = open(disk);
+    log.append("kept/a", &["more"]).unwrap();
+    log.checkpoint().unwrap();
+
+    destroy(disk, &files[0]);
+    disk.make_unreadable_for(&files[1], 0..original.len() as u64, 60_000);
+    log.log().scrub().unwrap();
+    assert!(files.iter().all(|name| disk.files().contains(name)));
+    disk.pass_ms(60_000);
+    log.log().scrub().unwrap();
+    assert!(files.iter().all(|name| disk.read_file(name) == original));
+}
+
+#[test]
 fn the_horizon_outlives_newer_checkpoints() {
     let fixture = Fixture::erased(1, 2);
     let disk = &fixture.disk;

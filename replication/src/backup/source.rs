@@ -19,9 +19,6 @@ use crate::driver::storage::Storage;
 use crate::events::now_ms;
 use crate::protocol::members::is_same_directory;
 
-/// How often a checkpoint is read before a backup does without it.
-const CHECKPOINT_ATTEMPTS_MAX: usize = 3;
-
 /// The identity and the extent of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceState {
@@ -318,23 +315,10 @@ impl Source for DirectorySource {
     }
 
     fn checkpoint(&mut self) -> Result<Option<SourceCheckpoint>, SourceError> {
-        open_checkpoint(|| self.reader.newest_checkpoint())
+        Ok(self.reader.newest_checkpoint()?.map(SourceCheckpoint::from))
     }
 
     fn horizon_checkpoint(&mut self) -> Result<Option<SourceCheckpoint>, SourceError> {
-        open_checkpoint(|| self.reader.horizon_checkpoint())
+        Ok(self.reader.horizon_checkpoint()?.map(SourceCheckpoint::from))
     }
-}
-
-/// Opens a checkpoint with `open`, which passes over an unreadable one as over a damaged one. So
-/// that result counts only if it persists.
-fn open_checkpoint(
-    open: impl Fn() -> Result<Option<CheckpointReader>, ReadError>,
-) -> Result<Option<SourceCheckpoint>, SourceError> {
-    for _ in 1..CHECKPOINT_ATTEMPTS_MAX {
-        if let Some(first_choice) = open()?.filter(|found| found.passed_over().is_empty()) {
-            return Ok(Some(first_choice.into()));
-        }
-    }
-    Ok(open()?.map(SourceCheckpoint::from))
 }

@@ -1,8 +1,11 @@
 //! Recovers a log that is being opened: finds its end, removes everything after that end, and
 //! stores the new epoch. This file orders the steps, and `crate::recovery` implements them.
 
+use std::io;
+
 use super::Opening;
 use crate::directory::file_names::{Name, classify};
+use crate::directory::lost_blocks::{Patience, read_reliably};
 use crate::directory::watermark::{self, WatermarkStore};
 use crate::disk::{Access, Entry, EntryKind};
 use crate::format::{Cut, Restore, Superblock};
@@ -49,6 +52,9 @@ impl Opening {
                 directory: disk.describe(),
                 report: Box::new(report),
             });
+        }
+        if cause == RecoveryCause::Open {
+            self.check_no_evidence_missed(&entries, found.end.lsn)?;
         }
         self.check_split_batch_restorable(found.end.lsn)?;
 
@@ -107,7 +113,7 @@ impl Opening {
             return Err(OpenError::NotAFile(entry.name.clone()));
         }
 
-        let watermark = WatermarkStore::read(disk)
+        let watermark = WatermarkStore::read_with(disk, Patience::Full)
             .map_err(|error| IoFailure::new("read", watermark::FILE_NAME, error))?;
         let current = self.superblock.current();
         let examination = Examination {
@@ -208,6 +214,20 @@ impl Opening {
             lower_watermark(disk, self.superblock.current(), found.end.lsn, self.commit_lsn)?;
         }
         Ok(())
+    }
+
+    /// The examination passes over an unreadable checkpoint. Fails if such a checkpoint becomes
+    /// readable, and proves that records from `end_lsn` on were durable.
+    fn check_no_evidence_missed(&self, entries: &[Entry], end_lsn: Lsn) -> Result<(), IoFailure> {
+        let superblock = self.superblock.current();
+        let read = read_reliably(&*self.disk, Patience::Full, &|| (), |disk| {
+            Ok::<_, IoFailure>(checkpoint::evidence_after(disk, entries, superblock, end_lsn))
+        });
+        if read?.value <= end_lsn {
+            return Ok(());
+        }
+        let text = "it was unreadable a moment ago: check the disk, and try again";
+        Err(IoFailure::new("read", "a checkpoint", io::Error::other(text)))
     }
 
     /// Checks that the kept records of a split batch can be appended again. If not, the open fails
