@@ -250,7 +250,8 @@ fn clear_directory(directory: &Path) -> io::Result<()> {
 }
 
 /// The number of other voting members, according to the directory's newest superblock. Works even
-/// if the log cannot be opened. 0 if the superblock cannot be read.
+/// if the log cannot be opened. 0 if the superblock cannot be read, so 0 does not prove that the
+/// node is alone.
 #[must_use]
 pub fn others_of(directory: &Path) -> usize {
     StoppedLog::at(directory).and_then(|log| log.other_members()).unwrap_or(0)

@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use cairnlog_engine::disk::CONTROL_DIRECTORY;
+use cairnlog_engine::errors::is_of_the_medium;
 use cairnlog_replication::backup::BackupUrl;
 use cairnlog_replication::events::Level;
 use cairnlog_replication::frontend::TrustedNetwork;
 use cairnlog_replication::internals::MEMBERS_MAX;
-use cairnlog_replication::lineage::others_of;
+use cairnlog_replication::lineage::StoppedLog;
 use cairnlog_replication::{CongestionControl, NodeId};
 use clap::{Arg, Args as ClapArgs, ValueEnum, value_parser};
 
@@ -21,6 +22,7 @@ use super::location::{DEFAULT_ADDRESS, parse_address};
 use super::peers::{Peer, PeerList, parse_node, parse_peers};
 use super::units::{milliseconds, parse_bytes, seconds};
 use super::values::{CONGESTION_CONTROLS, Format, LEVELS, Limits, Switch, one_of};
+use crate::exit::{Context, Failure};
 
 /// Run a server, alone or as a node of a cluster.
 ///
@@ -345,25 +347,32 @@ impl ServeArgs {
 
     /// The method of choosing the leader. Two nodes default to `Manual`: if one fails, the other
     /// has no majority.
-    pub(crate) fn coordination(&self) -> Coordination {
+    pub(crate) fn coordination(&self) -> Result<Coordination, Failure> {
         if let Some(coordination) = self.coordination {
-            coordination
+            Ok(coordination)
         } else if !self.etcd_urls.is_empty() {
-            Coordination::Etcd
-        } else if self.peers().count() >= 3 || self.used_quorum_coordination() {
-            Coordination::Quorum
+            Ok(Coordination::Etcd)
+        } else if self.peers().count() >= 3 || self.used_quorum_coordination()? {
+            Ok(Coordination::Quorum)
         } else {
-            Coordination::Manual
+            Ok(Coordination::Manual)
         }
     }
 
     /// Whether the directory belongs to a cluster of three or more nodes that elect their leader.
     /// A node that is gone for good may be missing from --peer, but it stays a member until it is
     /// removed.
-    fn used_quorum_coordination(&self) -> bool {
-        self.dir.as_ref().is_some_and(|directory| {
-            directory.join(CONTROL_DIRECTORY).is_dir() && others_of(directory) > 1
-        })
+    fn used_quorum_coordination(&self) -> Result<bool, Failure> {
+        let Some(directory) = &self.dir else { return Ok(false) };
+        let control = directory.join(CONTROL_DIRECTORY);
+        match control.metadata() {
+            Ok(metadata) if metadata.is_dir() => {}
+            Err(error) if is_of_the_medium(&error) => return Err(error).context(control.display()),
+            // The open of the log reports what is wrong with the path.
+            _ => return Ok(false),
+        }
+        let others = StoppedLog::at(directory).and_then(|log| log.other_members());
+        Ok(others.map_err(|error| Failure::open(directory, &error))? > 1)
     }
 
     /// The address to listen on.
@@ -399,7 +408,7 @@ mod tests {
         assert_eq!(args.members().unwrap(), BTreeMap::new());
         assert_eq!(args.listen(), "127.0.0.1:7400");
         assert_eq!(args.http, "127.0.0.1:7480");
-        assert_eq!(args.coordination(), Coordination::Manual);
+        assert_eq!(args.coordination().unwrap(), Coordination::Manual);
         assert_eq!(serve(&["--listen", "[::1]:1"]).unwrap().listen(), "[::1]:1");
     }
 
@@ -414,13 +423,13 @@ mod tests {
         assert_eq!(args.listen(), "b:1");
         let args = serve(&[&peers[..], &["--listen", "0.0.0.0:7"]].concat()).unwrap();
         assert_eq!(args.listen(), "0.0.0.0:7");
-        assert_eq!(args.coordination(), Coordination::Manual);
+        assert_eq!(args.coordination().unwrap(), Coordination::Manual);
         let three = [&peers[..], &["--peer", "3=d:1"]].concat();
-        assert_eq!(serve(&three).unwrap().coordination(), Coordination::Quorum);
+        assert_eq!(serve(&three).unwrap().coordination().unwrap(), Coordination::Quorum);
         let named = [&three[..], &["--coordination", "manual"]].concat();
-        assert_eq!(serve(&named).unwrap().coordination(), Coordination::Manual);
+        assert_eq!(serve(&named).unwrap().coordination().unwrap(), Coordination::Manual);
         let etcd = serve(&[&three[..], &["--etcd", "http://a:1,http://b:1"]].concat()).unwrap();
-        assert_eq!(etcd.coordination(), Coordination::Etcd);
+        assert_eq!(etcd.coordination().unwrap(), Coordination::Etcd);
         assert_eq!(etcd.etcd_urls, ["http://a:1", "http://b:1"]);
     }
 
@@ -448,10 +457,21 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let mut args = serve(&["--peer", "1=a:1 2=b:1"]).unwrap();
         args.dir = Some(scratch.path().to_owned());
-        assert_eq!(args.coordination(), Coordination::Manual);
+        assert_eq!(args.coordination().unwrap(), Coordination::Manual);
         // The directory of two nodes that once voted, for example with a witness.
         std::fs::create_dir(scratch.path().join(CONTROL_DIRECTORY)).unwrap();
-        assert_eq!(args.coordination(), Coordination::Manual);
+        assert_eq!(args.coordination().unwrap(), Coordination::Manual);
+    }
+
+    #[test]
+    fn unknown_members_are_an_error() {
+        let scratch = tempfile::tempdir().unwrap();
+        let mut args = serve(&["--peer", "1=a:1 2=b:1"]).unwrap();
+        args.dir = Some(scratch.path().to_owned());
+        std::fs::create_dir(scratch.path().join(CONTROL_DIRECTORY)).unwrap();
+        // A directory cannot be read as a file.
+        std::fs::create_dir(scratch.path().join("superblock")).unwrap();
+        assert!(args.coordination().is_err());
     }
 
     #[test]

@@ -13,7 +13,7 @@ use cairnlog_replication::backup::{
     Manifest, Source, SourceError, Store, first_record_ms, logs_in, open_store, prune_logs,
     read_manifest, verify,
 };
-use cairnlog_replication::lineage::others_of;
+use cairnlog_replication::lineage::StoppedLog;
 use serde_json::{Value, json};
 
 use super::lacking::{self, warn_of_lacking_records};
@@ -93,7 +93,8 @@ fn check_paging(location: &Location, url: &BackupUrl) -> Result<(), Failure> {
             }
         }
         Location::Directory(directory) => {
-            if others_of(directory) > 0 {
+            let others = StoppedLog::at(directory).and_then(|log| log.other_members());
+            if others.map_err(|error| Failure::open(directory, &error))? > 0 {
                 let text = format!(
                     "cannot page the manifest at {url} with --dir: the versions of the other nodes \
                      are unknown. Use --server"

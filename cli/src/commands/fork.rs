@@ -9,7 +9,7 @@ use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::OpenError;
 use cairnlog_engine::offline::{ForkError, ForkReader};
 use cairnlog_engine::{LogReader, Lsn};
-use cairnlog_replication::lineage::{self, LineageError, others_of};
+use cairnlog_replication::lineage::{self, LineageError, StoppedLog};
 use serde_json::json;
 
 use super::ownership::switch_to_owner_of;
@@ -133,7 +133,9 @@ fn restore(
     shortfalls: &Shortfalls,
 ) -> Result<(), Failure> {
     switch_to_owner_of(directory);
-    let other_members = others_of(directory);
+    let other_members = StoppedLog::at(directory)
+        .and_then(|log| log.other_members())
+        .map_err(|error| Failure::open(directory, &error))?;
     let undone = lineage::undo(directory, lsn, epoch).map_err(|error| match error {
         LineageError::Open(error) => Failure::open(directory, &error),
         LineageError::Fork(error) => fork_failure(error),

@@ -50,7 +50,7 @@ fn settings_of(args: &ServeArgs) -> Vec<(&'static str, String)> {
     if let Some(compact) = args.kafka_compact {
         settings.push((KAFKA_COMPACT, SharedSettings::switch(compact.is_on())));
     }
-    if args.coordination() == Coordination::Etcd {
+    if matches!(args.coordination(), Ok(Coordination::Etcd)) {
         settings.push(("etcd_key", args.etcd_key.clone()));
     }
     settings

@@ -8,7 +8,7 @@ use super::default_packing::{self, may_pack_by_default};
 use crate::driver::storage::Storage;
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
-use crate::lineage::{compacting_id, founding_id, others_of};
+use crate::lineage::{StoppedLog, compacting_id, founding_id};
 use crate::node::age_limit::AgeLimit;
 use crate::node::config::ServerConfig;
 use crate::node::{ServerError, Site};
@@ -90,7 +90,7 @@ async fn open(
     let opened = tokio::task::spawn_blocking(move || {
         // If there are other members, corrupt records can be discarded and fetched from them again.
         // Configured nodes that are not members yet do not have the records.
-        engine.gives_up_damage = has_other_replicas && others_of(&directory) > 0;
+        engine.gives_up_damage = has_other_replicas && has_other_members(&directory)?;
         engine.is_only_copy = !engine.gives_up_damage;
         engine.packs_by_default &= may_pack_by_default(&directory);
         let packs_by_default = engine.packs_by_default;
@@ -106,6 +106,14 @@ async fn open(
     AgeLimit::await_streams(storage.replica(), &config.engine);
     event_sink.emit(opened_event(&report));
     Ok(storage)
+}
+
+/// False if there is no log yet.
+fn has_other_members(directory: &Path) -> Result<bool, OpenError> {
+    match StoppedLog::at(directory).and_then(|log| log.other_members()) {
+        Err(OpenError::NotFound(_)) => Ok(false),
+        counted => Ok(counted? > 0),
+    }
 }
 
 fn opened_event(report: &RecoveryReport) -> Event {
