@@ -310,7 +310,8 @@ fn run_buffers(cluster: &Cluster<Loopback>, scratch: &Scratch, node: usize, numb
         move || feed(&mut command, format!("{name}-{number}\n").as_bytes())
     };
     std::thread::scope(|scope| {
-        let runs = [run("cron", ""), run("timer", " --stream alone")].map(|run| scope.spawn(run));
+        let runs =
+            [run("cron", ""), run("timer", " --stream alone --create")].map(|run| scope.spawn(run));
         for run in runs {
             assert_code(&run.join().unwrap(), 0);
         }
