@@ -73,6 +73,7 @@ async fn a_gap_is_not_taken_for_a_forgotten_producer() {
 async fn the_epochs_tell_whether_a_forgotten_producer_has_lost_records() {
     for (successor_lsn, is_kept) in [(3, true), (2, false)] {
         let fake = Fake::new();
+        fake.with(|world| world.new = world.up.clone());
         let client = client(&fake).await;
         client.append(&["1"], local()).await.expect("it is led");
         client.append(&["2"], local()).await.expect("it is led");
