@@ -190,10 +190,11 @@ impl DiskFile for LenientFile {
         }
 
         // Retry block by block, so that one bad block does not lose the others.
-        let mut block = Aligned::zeroed(self.block_bytes);
         bytes.fill(0);
-        for start in (0..bytes.len()).step_by(self.block_bytes) {
-            let target = &mut bytes[start..][..self.block_bytes];
+        let starts = (0..).step_by(self.block_bytes);
+        for (start, target) in starts.zip(bytes.chunks_mut(self.block_bytes)) {
+            // A log with small blocks also has reads that are shorter than `block_bytes`.
+            let mut block = Aligned::zeroed(target.len());
             match self.file.read_direct_at(&mut block, offset + to_u64(start)) {
                 Ok(filled) => target[..filled].copy_from_slice(&block[..filled]),
                 Err(error) if is_of_the_medium(&error) => {}
@@ -258,5 +259,16 @@ mod tests {
         disk.set_free_bytes(Some(0));
         write(&disk, 1).expect_err("the disk is full");
         assert_eq!(disk.files(), Vec::<String>::new());
+    }
+
+    #[test]
+    fn a_failed_read_of_less_than_a_block_is_retried() {
+        let disk = SimDisk::new(1);
+        write(&disk, 7).unwrap();
+        let file = LenientFile::new(disk.open(NAME, Access::Read).unwrap(), BYTES);
+        let mut bytes = Aligned::zeroed(BYTES / 2);
+        disk.fail_calls(disk.calls() + 1..disk.calls() + 2);
+        assert_eq!(file.read_direct_at(&mut bytes, 0).unwrap(), BYTES / 2);
+        assert!(bytes.iter().all(|byte| *byte == 7));
     }
 }
