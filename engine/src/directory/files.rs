@@ -214,8 +214,8 @@ impl DiskFile for LenientFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::Aligned;
     use crate::disk::sim::SimDisk;
+    use crate::disk::{Access, Aligned};
 
     const NAME: &str = "superblock";
     const BYTES: usize = 8192;
