@@ -113,7 +113,7 @@ impl Client {
     /// acknowledged below [`Ack::Quorum`] is lost, the next one fails with
     /// [`SequenceGap`](crate::ErrorKind::SequenceGap) or
     /// [`UnknownProducer`](crate::ErrorKind::UnknownProducer). That holds only while calls do not
-    /// overlap, and each gets a response. [`lost_appends`](Self::lost_appends) tells in every case.
+    /// overlap, and each gets a response. [`lost_appends`](Self::lost_appends) needs neither.
     pub async fn append<R: AsRef<[u8]>>(
         &self,
         records: &[R],

@@ -199,8 +199,8 @@ pub(super) async fn offset_after(
     Ok(mark_if_uncommitted(offset, streams, appended))
 }
 
-/// Ties the offset to its append, if a failover may still remove that append. Older nodes would
-/// refuse such an offset.
+/// Ties the offset to its append, if a failover may still remove that append. Does not do that
+/// while the cluster has an older node, which would refuse the offset.
 fn mark_if_uncommitted(
     offset: Offset,
     streams: &NodeStreams,
