@@ -28,9 +28,9 @@ pub use crate::node::rejoin_advice;
 pub use crate::server::predecessor::retry_while_in_use;
 #[doc(inline)]
 pub use crate::status::parsed::{
-    Nullable, ParsedArchive, ParsedBackup, ParsedCertificate, ParsedCompaction, ParsedConsumer,
-    ParsedFollower, ParsedJob, ParsedListeners, ParsedStatus, ParsedStreams, ParsedSurvival,
-    ParsedTokenFile, ParsedTransaction,
+    Nullable, ParsedArchive, ParsedBackup, ParsedBackupGap, ParsedBackupPeriod, ParsedCertificate,
+    ParsedCompaction, ParsedConsumer, ParsedFollower, ParsedJob, ParsedListeners, ParsedStatus,
+    ParsedStreams, ParsedSurvival, ParsedTokenFile, ParsedTransaction,
 };
 #[doc(inline)]
 pub use crate::status::settings::{OtherValue, SettingDifference, SharedSettings};

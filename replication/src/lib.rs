@@ -187,7 +187,8 @@ pub use protocol::node_id::NodeId;
 pub use server::handle::Server;
 #[cfg(feature = "server")]
 pub use status::report::{
-    AtRisk, BackupStatus, FollowerStatus, LogStatus, MismatchStatus, Role, Status,
+    AtRisk, BackupGap, BackupPeriod, BackupStatus, FollowerStatus, LogStatus, MismatchStatus,
+    Restorability, Role, Status,
 };
 pub use transport::{CertificateStatus, CongestionControl, TransportError, certificates_in};
 #[cfg(feature = "server")]

@@ -136,6 +136,12 @@ lenient! {
 
     /// The field `backup`.
     pub struct ParsedBackup {
+        pub url: Option<String>,
+        pub state: Option<String>,
+        pub state_because: Option<String>,
+        pub restorable: Option<ParsedBackupPeriod>,
+        pub gaps: Vec<ParsedBackupGap>,
+        pub interval_ms: Option<u64>,
         pub end_lsn: Option<u64>,
         pub age_ms: Option<u64>,
         pub error: Option<String>,
@@ -147,6 +153,20 @@ lenient! {
         pub listing_only: Option<bool>,
         pub cold_objects: Option<u64>,
         pub damage: Option<String>,
+    }
+
+    /// The field `backup.restorable`.
+    pub struct ParsedBackupPeriod {
+        pub first_lsn: Option<u64>,
+        pub first_ms: Option<u64>,
+        pub end_lsn: Option<u64>,
+        pub last_ms: Option<u64>,
+    }
+
+    /// An entry of `backup.gaps`.
+    pub struct ParsedBackupGap {
+        pub first_lsn: u64,
+        pub end_lsn: u64,
     }
 
     /// The field `streams`.
@@ -242,6 +262,20 @@ lenient! {
 impl ParsedSurvival {
     /// A follower for which appends would wait longer than this is too far behind.
     pub const CATCH_UP_MS_MAX: u64 = 5000;
+}
+
+impl ParsedBackup {
+    /// Whether the node reports that the log cannot be restored from the backup.
+    #[must_use]
+    pub fn is_broken(&self) -> bool {
+        self.state.as_deref() == Some("broken")
+    }
+
+    /// Whether the node reports that the store does not respond.
+    #[must_use]
+    pub fn is_unreachable(&self) -> bool {
+        self.state.as_deref() == Some("unreachable")
+    }
 }
 
 impl ParsedStatus {

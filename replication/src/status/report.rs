@@ -47,12 +47,59 @@ pub struct AtRisk {
     pub ms: u64,
 }
 
+/// Whether the log can be restored from its backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Restorability {
+    /// The log can be restored up to [`BackupStatus::end_lsn`].
+    Restorable,
+    /// The store does not respond. The other fields have the last known values.
+    Unreachable,
+    /// Something that a restore needs is missing or corrupt, or the backup is not this log's.
+    Broken,
+}
+
+/// The points to which a log can be restored from the part of its backup after the last gap.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct BackupPeriod {
+    /// The least end LSN of a restored log.
+    pub first_lsn: u64,
+    /// The time of that point in milliseconds since 1970, or a later one. `None` if unknown.
+    pub first_ms: Option<u64>,
+    /// The greatest end LSN of a restored log.
+    pub end_lsn: u64,
+    /// When the newest record was appended, in milliseconds since 1970. `None` without records.
+    pub last_ms: Option<u64>,
+}
+
+/// Records that the log deleted before they were copied to its backup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct BackupGap {
+    /// The first record that the backup lacks.
+    pub first_lsn: u64,
+    /// The LSN after the last one.
+    pub end_lsn: u64,
+}
+
 /// The backup of a log, as a node knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct BackupStatus {
     /// The address of the backup.
     pub url: String,
+    /// Whether the log can be restored. `None` until this node knows, and before the first copy.
+    pub state: Option<Restorability>,
+    /// Why the backup is unreachable or broken.
+    pub state_because: Option<String>,
+    /// What can be restored. `None` if the backup is broken, or this node has not read it.
+    pub restorable: Option<BackupPeriod>,
+    /// The records that cannot be restored although older ones can, oldest first.
+    pub gaps: Vec<BackupGap>,
+    /// The pause between two copies, in milliseconds.
+    pub interval_ms: u64,
     /// The backup has the records below this LSN.
     pub end_lsn: u64,
     /// When the backup's newest record was appended, in milliseconds since 1970. `None` without

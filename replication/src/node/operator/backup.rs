@@ -396,6 +396,11 @@ impl Log {
         let current_at_ms = if complete_ms > 0 { complete_ms } else { initial_ms };
         Some(BackupStatus {
             url,
+            state: None,
+            state_because: None,
+            restorable: None,
+            gaps: Vec::new(),
+            interval_ms: in_ms(self.site.config.backup_interval),
             end_lsn: end_lsn.get(),
             last_record_ms: (last_ms > 0).then_some(last_ms),
             age_ms: now_ms().saturating_sub(current_at_ms),

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 use super::{Nullable, ParsedStatus};
 use crate::status::report::{
-    BackupStatus, FollowerStatus, LoadedTokens, LogStatus, MismatchStatus, Role, Status,
+    BackupGap, BackupPeriod, BackupStatus, FollowerStatus, LoadedTokens, LogStatus, MismatchStatus,
+    Restorability, Role, Status,
 };
 use crate::status::settings::{OtherValue, SettingDifference};
 use crate::status::survival::Survival;
@@ -73,6 +74,15 @@ fn full_status() -> Status {
         certificates: vec![CertificateStatus::default()],
         archive: Some(archive),
         backup: Some(BackupStatus {
+            state: Some(Restorability::Unreachable),
+            state_because: Some(text()),
+            restorable: Some(BackupPeriod {
+                first_lsn: 5,
+                first_ms: Some(1),
+                end_lsn: 9,
+                last_ms: Some(2),
+            }),
+            gaps: vec![BackupGap { first_lsn: 2, end_lsn: 4 }],
             error: Some(text()),
             verified_ms: Some(1),
             listed_ms: Some(2),
