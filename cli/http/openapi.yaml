@@ -373,6 +373,13 @@ paths:
       tags: [records]
       summary: Get the tail of a stream
       description: Returns the offset that the next record gets, and the timestamp of the last record. Requires the permission `read`.
+      parameters:
+        - name: stable
+          in: query
+          description: |
+            An extension. Returns the position after the last record that precedes all open Kafka transactions. Any value but `false`, `0` and an
+            empty one means true.
+          schema: {type: string, default: "false"}
       responses:
         "200":
           description: The tail.

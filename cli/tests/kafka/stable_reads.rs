@@ -77,6 +77,69 @@ fn check_batches(node: &Node) {
         });
         assert_eq!(found, expected, "{query}");
     }
+    check_other_routes(node);
+}
+
+fn get(node: &Node, path: &str) -> Response {
+    eventually(path, || match exchange(&node.http, &format!("GET /v1/{path}"), "", "").unwrap() {
+        response if response.status == 503 => Err(format!("{response:?}")),
+        response => Ok(response),
+    })
+}
+
+fn next_offset(response: &Response) -> &str {
+    response.head.lines().find_map(|line| line.strip_prefix("stream-next-offset: ")).unwrap()
+}
+
+/// The routes that ignore unknown parameters.
+fn check_other_routes(node: &Node) {
+    let tail = |query: &str| {
+        let body = get(node, &format!("streams/a/records/tail?{query}")).body;
+        let tail = &body.parse::<Value>().unwrap()["tail"];
+        assert!(tail["timestamp"].as_u64() > Some(0), "{tail}");
+        tail["seq_num"].as_u64().unwrap()
+    };
+    assert_eq!(["stable=true&x=1&x=1", "stable=false", ""].map(tail), [3, 10, 10]);
+
+    let all = get(node, "stream/a?stable=false");
+    assert_eq!(all.body, "onetwoopen");
+    let stable = get(node, "stream/a?stable=true&x=1&x=1");
+    assert_eq!(stable.body, "onetwo");
+    assert!(stable.head.contains("stream-up-to-date: true"), "{stable:?}");
+    let end = next_offset(&stable);
+    assert!(end.starts_with("0000000000000003_"), "{end}");
+    for (from, next) in [("now", end), (end, end), (next_offset(&all), next_offset(&all))] {
+        let empty = get(node, &format!("stream/a?stable=true&offset={from}"));
+        assert_eq!((empty.status, &*empty.body, next_offset(&empty)), (200, "", next));
+    }
+    let head = exchange(&node.http, "HEAD /v1/stream/a?stable=true", "", "").unwrap();
+    assert_eq!(next_offset(&head), end);
+}
+
+#[test]
+fn live_reads_of_durable_streams_wait_at_the_stable_end() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut producer = interleave(&node);
+    let poll = |from: &str| get(&node, &format!("stream/a?stable=true&live=long-poll&offset={from}"));
+    let first = poll("-1");
+    assert_eq!(first.body, "onetwo");
+    assert_eq!(poll(next_offset(&first)).status, 204);
+
+    let events = open(&node.http, "GET /v1/stream/a?stable=true&live=sse&offset=-1", "", "");
+    let mut lines = BufReader::new(events.unwrap()).lines().map(Result::unwrap);
+    // The stream has no content type, so the data is in base64.
+    let mut next_data = || {
+        lines.find(|line| line == "event: data").unwrap();
+        lines.next().unwrap()
+    };
+    assert_eq!(next_data(), "data:b25ldHdv", "onetwo");
+
+    producer.abort();
+    producer.send("a", 0, None, "three");
+    producer.commit();
+    assert_eq!(next_data(), "data:dGhyZWU=", "three");
+    assert_eq!(poll(next_offset(&first)).body, "three");
 }
 
 struct Events(BufReader<TcpStream>);

@@ -7,6 +7,7 @@ mod compression;
 mod http_error;
 pub(super) mod request;
 pub(super) mod response;
+pub(super) mod stable;
 
 use axum::body::Body;
 use axum::http::Response;

@@ -90,6 +90,8 @@ pub(super) struct CatchUp {
     pub(super) start: Offset,
     /// Whether the client needs a `Content-Length` to notice a truncated response.
     pub(super) needs_length: bool,
+    /// Whether the read stops before the first record in an open transaction.
+    pub(super) is_stable: bool,
 }
 
 impl CatchUp {
@@ -100,7 +102,8 @@ impl CatchUp {
         context: &Context<'_>,
         request_headers: &HeaderMap,
     ) -> Reply {
-        let end = self.continuation_at(self.choose_end_offset(context.streams).await?);
+        let last = self.last_offset(context.streams).await?;
+        let end = self.continuation_at(self.choose_end_offset(context.streams, last).await?);
         let etag = condition::etag(&self.info, self.start, end);
 
         let mut response = end.into_response(StatusCode::OK);
@@ -121,10 +124,10 @@ impl CatchUp {
             }
             self.set_body(&mut response, body);
         }
-        self.add_state_headers(response.headers_mut(), etag, end);
-        if may_lack_keys {
-            // The client then reads on (STREAMREAD-2).
-            response.headers_mut().remove(UP_TO_DATE);
+        response.headers_mut().insert(ETAG, header_value(etag));
+        // A client that may lack keys reads on (STREAMREAD-2).
+        if end.offset.sequence() == last.sequence() && !may_lack_keys {
+            response.headers_mut().insert(UP_TO_DATE, TRUE);
         }
         Ok(response)
     }
@@ -136,7 +139,8 @@ impl CatchUp {
 
         let mut response = end.into_response(StatusCode::OK);
         self.set_body(&mut response, Body::from(body));
-        self.add_state_headers(response.headers_mut(), etag, end);
+        response.headers_mut().insert(ETAG, header_value(etag));
+        response.headers_mut().insert(UP_TO_DATE, TRUE);
         response
     }
 
@@ -155,17 +159,16 @@ impl CatchUp {
         *response.body_mut() = body;
     }
 
-    fn add_state_headers(&self, headers: &mut HeaderMap, etag: String, end: Continuation) {
-        headers.insert(ETAG, header_value(etag));
-        if self.is_end_of_stream(end.offset) {
-            headers.insert(UP_TO_DATE, TRUE);
-        }
+    /// The offset at which the client is up to date. Its start may lie beyond the stable end.
+    async fn last_offset(&self, streams: &NodeStreams) -> Result<Offset, HttpError> {
+        let end = Offset::end_of_read(streams, &self.info, self.is_stable).await?;
+        Ok(if end.sequence() < self.start.sequence() { self.start } else { end })
     }
 
-    /// The end of the stream, or an earlier offset if records of average length would exceed
+    /// The `last` offset, or an earlier one if records of average length would exceed
     /// [`RESPONSE_BYTES`]. The headers report this offset, so it is fixed before any record is
     /// read. It follows a kept record, because an offset needs the LSN of its previous record.
-    async fn choose_end_offset(&self, streams: &NodeStreams) -> Result<Offset, HttpError> {
+    async fn choose_end_offset(&self, streams: &NodeStreams, last: Offset) -> Result<Offset, HttpError> {
         let info = &self.info;
         let records = info.kept_records();
         // The first two `max(1)` avoid a division by zero. The third allows at least one record.
@@ -174,10 +177,11 @@ impl CatchUp {
 
         let sequence =
             streams.sequence_after_next(info, self.start.sequence(), records_max).await?;
-        if sequence >= info.sequences.end {
-            return Ok(Offset::end_of(streams, info));
+        if sequence >= last.sequence() {
+            return Ok(last);
         }
-        Ok(Offset::before_or_end(streams, info, sequence).await?)
+        let end = Offset::before_or_end(streams, info, sequence).await?;
+        Ok(if end.sequence() < last.sequence() { end } else { last })
     }
 
     /// Builds the body from the records before the sequence number `end`.

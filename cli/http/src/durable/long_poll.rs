@@ -41,7 +41,9 @@ pub(super) async fn respond(
     let from = read.start.sequence();
     let mut reader = context.reader(&read.info, from, BodyFormat::of(&read.info));
     // A reader that is caught up waits for new records. Any other reader returns immediately.
-    reader.set_caught_up(from >= read.info.sequences.end);
+    let end = if read.is_stable { read.info.stable_end() } else { read.info.sequences.end };
+    reader.set_caught_up(from >= end);
+    reader.limits_mut().stable = read.is_stable;
     reader.limits_mut().record_bytes = Some(RECORD_BYTES_MAX);
 
     let request = ChunkRequest::new(MemoryBudget::UNCOUNTED_BYTES_MAX)

@@ -70,7 +70,7 @@ pub(super) async fn respond(context: &Context<'_>, request: Request<Body>) -> Re
     let reply = match *request.method() {
         Method::POST => append::post(context, &name, request).await,
         Method::GET => Box::pin(read::get(context, &name, &request.into_parts().0)).await,
-        Method::HEAD => Box::pin(read::head(context, &name)).await,
+        Method::HEAD => Box::pin(read::head(context, &name, &request.into_parts().0)).await,
         Method::PUT => Box::pin(create::put(context, &name, request)).await,
         Method::DELETE => Box::pin(delete(context, &name, request.headers())).await,
         _ => Err(method_not_allowed()),

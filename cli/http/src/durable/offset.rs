@@ -17,7 +17,7 @@ use std::fmt;
 use cairnlog_replication::frontend::{Chunk, HistoryPosition, NodeStreams};
 use cairnlog_replication::{ClientError, Epoch, Lsn, StreamInfo};
 
-use crate::common::HttpError;
+use crate::common::{HttpError, stable};
 
 /// The number of digits in each half of an offset.
 const DIGITS: usize = 16;
@@ -79,6 +79,22 @@ impl Offset {
     /// The end of a stream.
     pub(super) fn end_of(streams: &NodeStreams, info: &StreamInfo) -> Offset {
         Offset::in_log(streams, info.log, info.sequences.end, info.last_lsn)
+    }
+
+    /// Where a read ends that wants only stable records, or else all of them.
+    pub(super) async fn end_of_read(
+        streams: &NodeStreams,
+        info: &StreamInfo,
+        is_stable: bool,
+    ) -> Result<Offset, HttpError> {
+        if !is_stable || info.stable_sequence.is_none() {
+            return Ok(Offset::end_of(streams, info));
+        }
+        let end = stable::end(streams, info).await?;
+        Ok(match end.last_record {
+            Some(last) => Offset::in_log(streams, info.log, end.sequence, last.lsn),
+            None => Offset::first(info.sequences.start),
+        })
     }
 
     /// Whether this is the end of a stream. It may name any lineage that has the last record:

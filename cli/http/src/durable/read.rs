@@ -22,7 +22,7 @@ use super::{condition, long_poll};
 use crate::access::needs_content_length;
 use crate::common::request::header;
 use crate::common::response::header_value;
-use crate::common::{ATTEMPTS_MAX, Context, HttpError, Reply};
+use crate::common::{ATTEMPTS_MAX, Context, HttpError, Reply, stable};
 
 /// The longest time for which a cache may keep a response without revalidating it.
 const MAX_AGE_SECONDS: u64 = 60;
@@ -33,11 +33,12 @@ const STALE_FACTOR: u64 = 5;
 /// even if it is served stale.
 const TTL_DIVISOR: u64 = 8;
 
-pub(super) async fn head(context: &Context<'_>, name: &str) -> Reply {
+pub(super) async fn head(context: &Context<'_>, name: &str, head: &Parts) -> Reply {
     context.permissions.check(Permission::Read, name)?;
     let info = context.streams.look(name, StreamUse::Look).await?;
-    let start = resolve_start(context.streams, &info, Start::Beginning).await?;
-    let offset = Offset::end_of(context.streams, &info);
+    let is_stable = stable::is_requested(&head.uri);
+    let start = resolve_start(context.streams, &info, Start::Beginning, is_stable).await?;
+    let offset = Offset::end_of_read(context.streams, &info, is_stable).await?;
     let end = Continuation { offset, is_closed: info.is_closed };
 
     let mut response = end.into_response(StatusCode::OK);
@@ -98,9 +99,10 @@ async fn look_up_and_read(
 ) -> Reply {
     let requested_start = requested_start(query, resumed_at);
     let info = context.streams.look(name, StreamUse::Read).await?;
-    let start = resolve_start(context.streams, &info, requested_start).await?;
+    let is_stable = query.is_stable;
+    let start = resolve_start(context.streams, &info, requested_start, is_stable).await?;
     let needs_length = needs_content_length(head.version, &head.headers);
-    let read = CatchUp { info, start, needs_length };
+    let read = CatchUp { info, start, needs_length, is_stable };
 
     match query.live {
         Some(LiveMode::Events) => {
@@ -109,6 +111,7 @@ async fn look_up_and_read(
                 cursor: query.cursor,
                 is_from_beginning: query.start == Some(Start::Beginning),
                 is_reconnect: resumed_at.is_some(),
+                is_stable,
             };
             events::respond(context, &read.info, subscription).await
         }
@@ -144,11 +147,12 @@ async fn resolve_start(
     streams: &NodeStreams,
     info: &StreamInfo,
     start: Start,
+    is_stable: bool,
 ) -> Result<Offset, HttpError> {
     let first = info.sequences.start;
     match start {
         Start::Beginning if !info.sequences.is_empty() => Ok(Offset::first(first)),
-        Start::Beginning | Start::Now => Ok(Offset::end_of(streams, info)),
+        Start::Beginning | Start::Now => Offset::end_of_read(streams, info, is_stable).await,
         Start::At(offset) if offset.sequence() < first => {
             let message = format!(
                 "the records at this offset were deleted, and the stream now begins at record \

@@ -197,7 +197,8 @@ async fn route_streams(context: &Context<'_>, rest: &str, request: Request<Body>
         }
         (["records"], _) => Err(HttpError::method_not_allowed("GET, HEAD, POST")),
         (["records", "tail"], Method::GET) => {
-            read::get_tail(context, &name, request.headers()).await
+            let (head, _body) = request.into_parts();
+            read::get_tail(context, &name, &head).await
         }
         (["records", "tail"], _) => Err(HttpError::method_not_allowed("GET, HEAD")),
         _ => Err(unknown_path(

@@ -54,6 +54,8 @@ pub(super) struct Subscription {
     pub(super) is_from_beginning: bool,
     /// Whether the client is an `EventSource` that has received events before.
     pub(super) is_reconnect: bool,
+    /// Whether the read waits before the first record in an open transaction.
+    pub(super) is_stable: bool,
 }
 
 pub(super) async fn respond(
@@ -63,9 +65,14 @@ pub(super) async fn respond(
 ) -> Reply {
     let from = subscription.start.sequence();
     let jitter = Duration::from_secs(cursor::random_below(JITTER_SECONDS));
+    let open_reader = |encoding: Encoding| {
+        let mut reader = context.reader(info, from, encoding);
+        reader.limits_mut().stable = subscription.is_stable;
+        reader
+    };
     let mut events = EventStream {
         permissions: context.permissions.clone(),
-        reader: context.reader(info, from, Encoding::preferred(info, &subscription)),
+        reader: open_reader(Encoding::preferred(info, &subscription)),
         first_chunk: None,
         offset: subscription.start,
         cursor: cursor::after(subscription.cursor),
@@ -77,7 +84,7 @@ pub(super) async fn respond(
     // whether base64 is needed.
     let mut first_chunk = events.read_first_chunk().await?;
     if first_chunk.as_deref().is_some_and(is_unencodable) {
-        events.reader = context.reader(info, from, Encoding::Base64);
+        events.reader = open_reader(Encoding::Base64);
         first_chunk = events.read_first_chunk().await?;
     }
 

@@ -15,20 +15,20 @@ pub(super) mod query;
 mod session;
 mod tail;
 
+use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, StatusCode};
 use cairnlog_replication::frontend::{MemoryBudget, Operation, StreamUse};
 use serde_json::json;
 
 use self::query::Query;
 use super::BATCH_BYTES_MAX;
 use super::protobuf::RecordEncoder;
-use super::records::Format;
+use super::records::{Format, position};
 use super::request::{is_session, wants_events, wants_protobuf};
 use super::streams::OnDemand;
 use super::whole::RECORD_OVERHEAD_BYTES;
 use crate::common::codec;
-use crate::common::{Context, HttpError, Reply, response};
+use crate::common::{Context, HttpError, Reply, response, stable};
 
 /// The longest record that fits into a batch, with the metered size of its headers.
 const RECORD_BYTES_MAX: usize = BATCH_BYTES_MAX - RECORD_OVERHEAD_BYTES;
@@ -58,10 +58,16 @@ pub(super) async fn get(context: &Context<'_>, name: &str, head: &Parts) -> Repl
 }
 
 /// Responds with the tail of a stream: its next sequence number, and the time of its last record.
-pub(super) async fn get_tail(context: &Context<'_>, name: &str, headers: &HeaderMap) -> Reply {
+pub(super) async fn get_tail(context: &Context<'_>, name: &str, head: &Parts) -> Reply {
     context.permissions.check_operation(Operation::CheckTail, name)?;
-    let info = OnDemand::for_read(headers).look(context, name, StreamUse::Look).await?;
-    let json = json!({"tail": tail::to_json(context.streams, &info).await?});
+    let info = OnDemand::for_read(&head.headers).look(context, name, StreamUse::Look).await?;
+    let tail = if info.stable_sequence.is_some() && stable::is_requested(&head.uri) {
+        let end = stable::end(context.streams, &info).await?;
+        position(end.sequence, end.last_record.map_or(0, |last| last.stream_time_ms))
+    } else {
+        tail::to_json(context.streams, &info).await?
+    };
+    let json = json!({"tail": tail});
     Ok(response::json(StatusCode::OK, json.to_string()))
 }
 

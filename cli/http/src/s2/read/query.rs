@@ -7,7 +7,7 @@ use cairnlog_replication::StreamInfo;
 use cairnlog_replication::frontend::{NodeStreams, now_ms};
 
 use super::tail;
-use crate::common::HttpError;
+use crate::common::{HttpError, stable};
 use crate::s2::request::QueryFields;
 
 /// Where a client wants a read to begin.
@@ -97,21 +97,13 @@ impl Query {
         }
     }
 
-    /// The part of the stream that this read may get. Like a whole stream, it never ends with a
-    /// hole, so a reader that has the last record is at the tail.
+    /// The part of the stream that this read may get.
     pub(super) async fn visible_part<'a>(
         &self,
         streams: &NodeStreams,
         info: &'a StreamInfo,
     ) -> Result<Cow<'a, StreamInfo>, HttpError> {
-        if !self.is_stable || info.stable_sequence.is_none() {
-            return Ok(Cow::Borrowed(info));
-        }
-        let mut part = info.stable_part().into_owned();
-        let last = streams.sequence_before_last(&part, 1).await?;
-        let after_last = streams.sequence_after_next(info, last, 1).await?;
-        part.sequences.end = if after_last <= info.stable_end() { after_last } else { last };
-        Ok(Cow::Owned(part))
+        if self.is_stable { stable::part(streams, info).await } else { Ok(Cow::Borrowed(info)) }
     }
 
     /// Refuses a read that starts at the tail and does not wait. `from` is its first sequence.
