@@ -59,6 +59,8 @@ enum Source {
 struct End {
     partition: i32,
     id: Lsn,
+    /// Version 0.1.4 omits it.
+    created_ms: Option<u64>,
     offset: u64,
 }
 
@@ -85,13 +87,14 @@ pub(super) async fn step(
             let mut parts = Vec::new();
             for (&partition, info) in partitions.iter().zip(&infos) {
                 parts.push(search.begin(partition, info)?);
-                ends.push(End { partition, id: info.id, offset: info.sequences.end });
+                let created_ms = Some(info.created_ms);
+ ends.push(End { partition, id: info.id, created_ms, offset: info.sequences.end });
             }
             Cursor::new(parts, &infos)
         }
     };
     for (part, info) in cursor.parts.iter_mut().zip(&infos) {
-        check_same_stream(info, part.id, part.end)?;
+        check_same_stream(info, part.id, part.created_ms, part.end)?;
         part.start = part.start.max(info.sequences.start).min(part.end);
     }
 
@@ -147,7 +150,7 @@ impl Search {
     fn begin(&self, partition: i32, info: &StreamInfo) -> Result<Unsearched, HttpError> {
         let mut start = info.sequences.start;
         if let Some(earlier) = self.after.iter().find(|end| end.partition == partition) {
-            check_same_stream(info, earlier.id, earlier.offset)?;
+            check_same_stream(info, earlier.id, earlier.created_ms, earlier.offset)?;
             start = start.max(earlier.offset);
         }
         let end = info.sequences.end;
@@ -155,6 +158,7 @@ impl Search {
         Ok(Unsearched {
             partition,
             id: info.id,
+            created_ms: Some(info.created_ms),
             start,
             end,
             needs_times,
@@ -210,9 +214,11 @@ async fn look(
     Ok(looked.into_iter().collect::<Result<_, _>>()?)
 }
 
-/// Fails if an offset from an earlier response refers to other records now.
-fn check_same_stream(info: &StreamInfo, id: Lsn, offset: u64) -> Result<(), HttpError> {
-    if info.id == id && offset <= info.sequences.end {
+/// Fails if an offset from an earlier response refers to other records now. An id is unique only in
+/// one history of one log, so the time of creation must match too.
+fn check_same_stream(info: &StreamInfo, id: Lsn, created_ms: Option<u64>, offset: u64) -> Result<(), HttpError> {
+    let is_same = info.id == id && created_ms.is_none_or(|time_ms| time_ms == info.created_ms);
+    if is_same && offset <= info.sequences.end {
         return Ok(());
     }
     let name = &info.name;
