@@ -148,6 +148,8 @@ pub(crate) struct Storage {
     refused: Mutex<Option<String>>,
     /// The promise under which a flow has last started. Under it, the log has not diverged.
     flow_promise: Mutex<Option<Promise>>,
+    /// The promise under which an offer has last started before committed records.
+    conflict_promise: Mutex<Option<Promise>>,
     /// Counts the callers that are blocked in [`Storage::wait_for_room`]: each holds a clone, so a
     /// reference count above 1 means that some caller is waiting.
     waiting: Arc<()>,
@@ -184,6 +186,7 @@ impl Storage {
             discarded: Mutex::default(),
             refused: Mutex::default(),
             flow_promise: Mutex::new(None),
+            conflict_promise: Mutex::new(None),
             waiting: Arc::default(),
             backup_segment: AtomicU64::new(u64::MAX),
             awaited_peers: Mutex::default(),

@@ -53,7 +53,7 @@ impl Node {
 
     /// Whether the node accepts a flow from this peer. If the node's promise forbids the flow, the
     /// node sends that promise to the peer. If the peer leads a later epoch, the node promises that
-    /// epoch first, and returns false.
+    /// epoch first, and returns false until that promise is durable.
     pub(super) fn accepts_flow(&mut self, from: NodeId, promised: Promise) -> bool {
         if self.is_fenced_off(promised) {
             self.send_fenced(from);
@@ -62,6 +62,10 @@ impl Node {
         if promised.epoch > self.promised().epoch {
             // The leader offers the flow again when it gets the new summary.
             self.start_promise(promised, PromiseReason::Follow(from));
+            return false;
+        }
+        if promised.leader.node == from.get() && self.follow_after_promise(from) {
+            // The offer rests on a summary that may lack records which the promise makes durable.
             return false;
         }
 

@@ -428,6 +428,13 @@ impl Node {
         self.act(Action::Run(Operation::Promise(promise)));
     }
 
+    /// If a promise is being written, returns true, and sends `leader` a summary when that is done.
+    pub(super) fn follow_after_promise(&mut self, leader: NodeId) -> bool {
+        let Some(pending) = &mut self.pending_promise else { return false };
+        pending.reason = PromiseReason::Follow(leader);
+        true
+    }
+
     /// A promise is durable. `own_summary` is the summary after it was written.
     pub fn handle_promised(&mut self, promise: Promise, own_summary: &Summary) {
         self.promised = promise;

@@ -92,6 +92,15 @@ impl Storage {
         *self.flow_promise.lock() == Some(promised)
     }
 
+    /// Notes that an offer starts before committed records. Returns whether it is the first such
+    /// offer of another leader, which may rest on a summary from before the promise. The refusal
+    /// brings that leader a new summary, so only a real conflict comes again.
+    fn note_first_conflict(&self) -> bool {
+        let promised = self.metadata.lock().promised;
+        let earlier = self.conflict_promise.lock().replace(promised);
+        earlier != Some(promised) && promised.leader.incarnation != self.identity.incarnation
+    }
+
     /// Appends a slice of another replica's log.
     fn append(&self, bytes: &[u8]) -> Result<Done, StorageError> {
         match self.replica.append_raw(bytes) {
@@ -215,6 +224,7 @@ impl Storage {
             ChangeError::NoSuchPlace { .. } | ChangeError::OutOfRange { .. } => {}
             // After a reconnection, the sender did not know of the slices that were still queued.
             ChangeError::Committed { .. } if self.has_started_flow() => {}
+            ChangeError::Committed { .. } if self.note_first_conflict() => {}
             _ => *self.refused.lock() = Some(error.to_string()),
         }
         Ok(Outcome::Refused)

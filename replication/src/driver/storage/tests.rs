@@ -50,6 +50,13 @@ fn committed_records_are_not_truncated() {
     run(Operation::Promise(Promise { epoch: Epoch::new(2), leader }));
     assert!(outdated_offer().is_refusal());
     assert!(storage.take_refused().is_some(), "another leader may lack committed records");
+
+    let leader = LeaderId { node: 2, incarnation: !identity.incarnation, nonce: 1 };
+    run(Operation::Promise(Promise { epoch: Epoch::new(3), leader }));
+    assert!(outdated_offer().is_refusal());
+    assert_eq!(storage.take_refused(), None, "its summary may be older than the promise");
+    assert!(outdated_offer().is_refusal());
+    assert!(storage.take_refused().is_some(), "it has had a new summary");
 }
 
 /// The replica knows a `commit_lsn` above its own end, because its log refused the last records.

@@ -210,3 +210,30 @@ fn a_member_with_a_lost_directory_is_not_removed() {
         assert_eq!(wanted.contains_key(&node_id(4)), lost.is_some());
     }
 }
+
+/// A former leader's last writes end together with its promise.
+#[test]
+fn an_offer_during_a_promise_gets_a_new_summary() {
+    let before = summary(22, place(1024));
+    let after = Summary { promised: promise(2), ..summary(22, place(2048)) };
+    let offer = |flow, at| Message::StartFlow { flow, promised: promise(2), at };
+    for first in [Message::RequestVote(promise(2)), offer(1, place(1024))] {
+        let mut node = new_node(2, &before, &[(1, LEADERS), (2, 22)]);
+        node.handle_connected(node_id(1), &before);
+        let hello = Message::Hello { summary: summary(LEADERS, place(2048)), wants_summary: false };
+        node.handle_message(0, node_id(1), hello, &before);
+        node.handle_message(0, node_id(1), first, &before);
+        assert!(actions(&mut node).contains(&Action::Run(Operation::Promise(promise(2)))));
+
+        node.handle_message(0, node_id(1), offer(2, place(1024)), &before);
+        assert_eq!(actions(&mut node), []);
+        node.handle_promised(promise(2), &after);
+        let messages = sent(&actions(&mut node));
+        assert!(
+            matches!(&messages[..], [Message::Hello { summary, .. }] if summary.end == after.end),
+            "{messages:?}"
+        );
+        node.handle_message(0, node_id(1), offer(3, place(2048)), &after);
+        assert!(matches!(actions(&mut node)[..], [Action::Run(Operation::Truncate { .. })]));
+    }
+}
