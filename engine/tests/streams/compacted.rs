@@ -182,7 +182,56 @@ fn a_missing_living_record_is_damage() {
     for name in ["middle", "end"] {
         let found = log.sequence_at_time(name, 0);
         assert!(matches!(found, Err(StreamError::Read(ReadError::Corrupt(_)))), "{found:?}");
+        assert_eq!(read_prefix_until_damage(&log, name, 10), 0);
     }
+}
+
+/// The number of records that a reader of a prefix gets before it is told of corruption.
+fn read_prefix_until_damage(log: &StreamLog, prefix: &str, records_max: usize) -> usize {
+    let streams = ReplicaStreams::of(log.log()).unwrap();
+    let mut from_lsn = Lsn::NONE;
+    let mut count = 0;
+    loop {
+        match streams.read_folder(prefix, from_lsn, (records_max, usize::MAX)) {
+            Ok((records, next_lsn)) => {
+                assert!(next_lsn > from_lsn, "the read of {prefix:?} ends without an error");
+                count += records.len();
+                from_lsn = next_lsn;
+            }
+            Err(StreamError::Read(ReadError::Corrupt(_))) => return count,
+            Err(error) => panic!("{error}"),
+        }
+    }
+}
+
+/// MISSED-2, for a record between two others.
+#[test]
+fn a_reader_of_a_prefix_stops_before_a_missing_record() {
+    let [disk, other_disk] = ["spare", "holed"].map(|deleted| {
+        let disk = SimDisk::new(1);
+        let log = open(&disk);
+        create(&log, &["holed", "spare", "whole"]);
+        for _ in 0..3 {
+            for name in ["holed", "spare", "whole"] {
+                log.append(name, &["a record", "another one"]).unwrap();
+            }
+            erase(&log);
+        }
+        log.delete(deleted).unwrap();
+        erase(&log);
+        log.close().unwrap();
+        disk
+    });
+    let name = disk.files().into_iter().find(|name| parse_file_name(name) == Some(2)).unwrap();
+    disk.write_file(&name, &other_disk.read_file(&name));
+
+    let log = open(&disk);
+    assert_eq!(missing_records(log.log())[0].sequences, 2..4);
+    for records_max in [1, 2, 10] {
+        assert_eq!(read_prefix_until_damage(&log, "ho", records_max), 1);
+    }
+    let streams = ReplicaStreams::of(log.log()).unwrap();
+    assert_eq!(streams.read_folder("wh", Lsn::NONE, (10, usize::MAX)).unwrap().0.len(), 6);
 }
 
 /// The last use of the stream is a record that compaction has removed. Its gap begins much earlier.

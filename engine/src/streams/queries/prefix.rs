@@ -2,6 +2,7 @@
 //! a consumer has not processed, and reading the records of all these streams in log order.
 //! Released names call such a prefix a *folder*.
 
+mod missing;
 mod read;
 
 use std::sync::Arc;
@@ -109,7 +110,7 @@ impl ReplicaStreams {
     /// before the end of the log. The index of streams lets the call skip unrelated batches.
     ///
     /// # Errors
-    /// The log cannot be read.
+    /// The log cannot be read, or compaction has removed a living record of the prefix.
     pub fn read_folder(
         &self,
         prefix: &str,
@@ -129,7 +130,10 @@ impl ReplicaStreams {
 
         let (records_max, bytes_max) = limits;
         let page = Page::new(from_lsn, records_max, bytes_max);
-        PrefixRead::new(&self.streams, prefix, page, end_lsn).finish()
+        let (mut records, next_lsn) = PrefixRead::new(&self.streams, prefix, page, end_lsn).finish()?;
+        let next_lsn = missing::end_of_page(&self.streams, prefix, &(from_lsn..next_lsn), &records)?;
+        records.retain(|(_, record)| record.record.lsn < next_lsn);
+        Ok((records, next_lsn))
     }
 }
 

@@ -61,7 +61,7 @@ impl Streams {
 
     /// Fails if a record lives, but compaction has removed it (MISSED-2). Other reasons why it
     /// cannot be read are left to those who read it.
-    pub(super) fn check_not_missing(
+    pub(in crate::streams) fn check_not_missing(
         self: &Arc<Self>,
         name: &str,
         sequence: u64,
