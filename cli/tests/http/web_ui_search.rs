@@ -107,6 +107,9 @@ fn a_search_crosses_holes_and_reads_all_of_a_long_record() {
     let part = &request["cursor"]["parts"][0];
     doubled["cursor"]["parts"] = json!([part, part]);
     assert_eq!(browser.send("POST", SEARCH, &doubled.to_string()).0, 400);
+    let mut of_another_log = request.clone();
+    of_another_log["cursor"]["parts"][0]["created_ms"] = 1.into();
+    assert_eq!(browser.send("POST", SEARCH, &of_another_log.to_string()).0, 409);
     request["cursor"]["parts"][0]["end"] = u64::MAX.into();
     assert_eq!(browser.send("POST", SEARCH, &request.to_string()).0, 409);
 
