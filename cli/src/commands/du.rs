@@ -68,7 +68,7 @@ fn measure_directory(
 ) -> Result<Report, Failure> {
     let logs = match log {
         Some(number) => vec![ServerLog { number, ..ServerLog::alone(path) }],
-        None => server_logs::all_in(path),
+        None => server_logs::complete_in(path)?,
     };
     let mut report = Report { usage: DiskUsage::default(), commands: Vec::new() };
     for log in &logs {

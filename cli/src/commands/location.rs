@@ -21,7 +21,7 @@ pub(super) fn of_all_logs(location: &Location) -> Result<Vec<LogLocation>, Failu
     let mut logs = Vec::new();
     match location {
         Location::Directory(directory) => {
-            for log in server_logs::all_in(directory) {
+            for log in server_logs::complete_in(directory)? {
                 let location = Location::Directory(log.directory);
                 logs.push(LogLocation { number: log.number, location });
             }

@@ -49,11 +49,21 @@ impl ServerLog {
 }
 
 /// Returns all logs of a directory in numeric order, including those whose disk is missing. The
-/// first is the log in the directory itself.
-pub(super) fn all_in(directory: &Path) -> Vec<ServerLog> {
+/// first is the log in the directory itself. Fails if the disk does not return the list of logs,
+/// because only that list names a log whose disk is missing.
+pub(super) fn complete_in(directory: &Path) -> Result<Vec<ServerLog>, Failure> {
     // If log 1 is damaged, the directories below it still reveal the other logs.
-    let list = StreamReader::logs_in(directory).unwrap_or_default();
-    if is_listed(directory, &list) {
+    let list = open::unless_damaged(directory, StreamReader::logs_in(directory))?;
+    Ok(found_or_listed(directory, &list.unwrap_or_default()))
+}
+
+/// Like [`complete_in`], for a caller that reports an unreadable log 1 by itself.
+pub(super) fn all_in(directory: &Path) -> Vec<ServerLog> {
+    complete_in(directory).unwrap_or_else(|_| found_or_listed(directory, &LogList::default()))
+}
+
+fn found_or_listed(directory: &Path, list: &LogList) -> Vec<ServerLog> {
+    if is_listed(directory, list) {
         // An additional log has no others below it.
         return vec![ServerLog::alone(directory)];
     }

@@ -38,10 +38,14 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<(), Failure> {
         return print_comparison(args.format, &comparison);
     };
 
-    let logs = if args.log.is_given() {
-        vec![ServerLog::alone(directory)]
+    let listed = if args.log.is_given() {
+        Ok(vec![ServerLog::alone(directory)])
     } else {
-        server_logs::all_in(directory)
+        server_logs::complete_in(directory)
+    };
+    let (logs, list_failure) = match listed {
+        Ok(logs) => (logs, None),
+        Err(failure) => (server_logs::all_in(directory), Some(failure)),
     };
     let mut checked = Vec::new();
     for log in &logs {
@@ -58,6 +62,10 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<(), Failure> {
     }
 
     let is_intact = checked.iter().all(CheckedLog::is_intact);
+    if let Some(failure) = list_failure.filter(|_| is_intact) {
+        // A log may have been left out, and no report of damage explains the failed read.
+        return Err(failure);
+    }
     let comparison = match compare(&args.location, &logs, &files, args.since) {
         // The damage may have caused this error, and the damage report matters more.
         Err(failure) if !is_intact => {

@@ -3,7 +3,8 @@
 
 use std::path::Path;
 
-use cairnlog_engine::Lsn;
+use cairnlog_engine::{LogReader, Lsn};
+use cairnlog_engine::streams::{StreamError, StreamReader};
 use cairnlog_engine::offline::{RepairError, SalvagedFromStream, StreamSalvage};
 
 use super::printer::Printer;
@@ -29,8 +30,8 @@ pub(super) fn report_hidden_records(
     if !printer.is_done() && !args.to.is_some_and(has_offset) {
         printer.flush()?;
         open::report_damaged_end(directory, shortfalls);
-        // The read has already reported a log or a stream that cannot be opened.
-        if lacks_last_values(directory, name).unwrap_or(false) {
+        // The read has already reported a log or a stream that is damaged or missing.
+        if open::unless_damaged(directory, lacks_last_values(directory, name))? == Some(true) {
             shortfalls.incomplete(format_args!(
                 "keys of the stream {name:?} are missing in this directory: its node has not \
                  caught up, and lacks the records that replace those which compaction by key has \
@@ -43,15 +44,15 @@ pub(super) fn report_hidden_records(
 
 /// Whether the stream has holes from beyond the end of the log. A node that catches up across
 /// compacted segments has the table of a later checkpoint.
-fn lacks_last_values(directory: &Path, name: &str) -> Result<bool, Failure> {
-    let reader = open::log_reader(directory)?;
+fn lacks_last_values(directory: &Path, name: &str) -> Result<bool, StreamError> {
+    let reader = LogReader::open(directory)?;
     let horizon_lsn = reader.horizon_lsn()?;
     if horizon_lsn <= reader.range().end {
         return Ok(false);
     }
-    let info = open::stream_reader(directory)?.info(name)?;
+    let info = StreamReader::open(directory)?.info(name)?;
     // A running server may have appended and compacted since the first look.
-    let end_lsn = open::log_reader(directory)?.range().end;
+    let end_lsn = LogReader::open(directory)?.range().end;
     Ok(horizon_lsn > end_lsn && info.removed_records > 0 && info.revision >= end_lsn)
 }
 
