@@ -121,7 +121,8 @@ fn live_reads_of_durable_streams_wait_at_the_stable_end() {
     let scratch = Scratch::new();
     let node = start(&scratch, &[]);
     let mut producer = interleave(&node);
-    let poll = |from: &str| get(&node, &format!("stream/a?stable=true&live=long-poll&offset={from}"));
+    let poll =
+        |from: &str| get(&node, &format!("stream/a?stable=true&live=long-poll&offset={from}"));
     let first = poll("-1");
     assert_eq!(first.body, "onetwo");
     assert_eq!(poll(next_offset(&first)).status, 204);

@@ -23,7 +23,7 @@ pub(crate) fn move_logs_back(directory: &Path) -> io::Result<()> {
     let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
     let parked = parked_logs_path(&directory);
     let logs = directory.join(LOGS_DIRECTORY);
-    if parked.exists() && !logs.exists() {
+    if parked.try_exists()? && !logs.try_exists()? {
         std::fs::create_dir_all(&directory)?;
         std::fs::rename(parked, logs)?;
     }
@@ -53,8 +53,11 @@ pub(crate) fn set_aside(directory: &Path, identity: &Identity) -> io::Result<Pat
     let aside_path = PathBuf::from(aside_path);
 
     let logs = directory.join(LOGS_DIRECTORY);
-    let moved =
-        if logs.exists() { std::fs::rename(logs, parked_logs_path(&directory)) } else { Ok(()) };
+    let moved = if logs.try_exists()? {
+        std::fs::rename(logs, parked_logs_path(&directory))
+    } else {
+        Ok(())
+    };
     moved.and_then(|()| std::fs::rename(&directory, &aside_path)).map_err(|error| {
         let from = directory.display();
         let to = aside_path.display();

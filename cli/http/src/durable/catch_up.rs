@@ -168,7 +168,11 @@ impl CatchUp {
     /// The `last` offset, or an earlier one if records of average length would exceed
     /// [`RESPONSE_BYTES`]. The headers report this offset, so it is fixed before any record is
     /// read. It follows a kept record, because an offset needs the LSN of its previous record.
-    async fn choose_end_offset(&self, streams: &NodeStreams, last: Offset) -> Result<Offset, HttpError> {
+    async fn choose_end_offset(
+        &self,
+        streams: &NodeStreams,
+        last: Offset,
+    ) -> Result<Offset, HttpError> {
         let info = &self.info;
         let records = info.kept_records();
         // The first two `max(1)` avoid a division by zero. The third allows at least one record.

@@ -3,9 +3,9 @@
 
 use std::path::Path;
 
-use cairnlog_engine::{LogReader, Lsn};
-use cairnlog_engine::streams::{StreamError, StreamReader};
 use cairnlog_engine::offline::{RepairError, SalvagedFromStream, StreamSalvage};
+use cairnlog_engine::streams::{StreamError, StreamReader};
+use cairnlog_engine::{LogReader, Lsn};
 
 use super::printer::Printer;
 use crate::args::{Location, ReadArgs};

@@ -130,8 +130,10 @@ impl ReplicaStreams {
 
         let (records_max, bytes_max) = limits;
         let page = Page::new(from_lsn, records_max, bytes_max);
-        let (mut records, next_lsn) = PrefixRead::new(&self.streams, prefix, page, end_lsn).finish()?;
-        let next_lsn = missing::end_of_page(&self.streams, prefix, &(from_lsn..next_lsn), &records)?;
+        let (mut records, next_lsn) =
+            PrefixRead::new(&self.streams, prefix, page, end_lsn).finish()?;
+        let next_lsn =
+            missing::end_of_page(&self.streams, prefix, &(from_lsn..next_lsn), &records)?;
         records.retain(|(_, record)| record.record.lsn < next_lsn);
         Ok((records, next_lsn))
     }

@@ -88,7 +88,7 @@ pub(super) async fn step(
             for (&partition, info) in partitions.iter().zip(&infos) {
                 parts.push(search.begin(partition, info)?);
                 let created_ms = Some(info.created_ms);
- ends.push(End { partition, id: info.id, created_ms, offset: info.sequences.end });
+                ends.push(End { partition, id: info.id, created_ms, offset: info.sequences.end });
             }
             Cursor::new(parts, &infos)
         }
@@ -216,7 +216,12 @@ async fn look(
 
 /// Fails if an offset from an earlier response refers to other records now. An id is unique only in
 /// one history of one log, so the time of creation must match too.
-fn check_same_stream(info: &StreamInfo, id: Lsn, created_ms: Option<u64>, offset: u64) -> Result<(), HttpError> {
+fn check_same_stream(
+    info: &StreamInfo,
+    id: Lsn,
+    created_ms: Option<u64>,
+    offset: u64,
+) -> Result<(), HttpError> {
     let is_same = info.id == id && created_ms.is_none_or(|time_ms| time_ms == info.created_ms);
     if is_same && offset <= info.sequences.end {
         return Ok(());
