@@ -6,6 +6,7 @@
 //!  LOCATION-2. A flag without a meaning at this location is refused. The same setting from the
 //!              environment is ignored. Test: `flags_go_with_a_place`.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use cairnlog_engine::disk::LOGS_DIRECTORY;
@@ -23,6 +24,8 @@ pub(crate) const DEFAULT_ADDRESS: &str = "127.0.0.1:7400";
 
 /// The variable for the certificate of clients. `CAIRNLOG_TLS_DIR` also applies to `serve`.
 pub(super) const CLIENT_TLS_VARIABLE: &str = "CAIRNLOG_CLIENT_TLS_DIR";
+
+pub(super) const PROFILE_VARIABLE: &str = "CAIRNLOG_PROFILE";
 
 /// Flags that need `--dir`.
 const DIRECTORY_FLAGS: [&str; 10] = [
@@ -50,6 +53,7 @@ pub(crate) enum Location {
 
 /// Servers of one log.
 #[derive(Clone, Debug, PartialEq, Eq, ClapArgs)]
+#[command(arg = profile_flag())]
 pub(crate) struct Cluster {
     /// Addresses of one or more servers of the cluster. The client finds the leader through them.
     #[arg(long = "server", value_name = "ADDR[,ADDR]", value_delimiter = ',',
@@ -76,6 +80,15 @@ pub(crate) struct Cluster {
     pub(crate) is_guess: bool,
 }
 
+/// The flag `--profile`. It needs no field, because `profile` replaces it with other flags.
+fn profile_flag() -> Arg {
+    let help = "Profile of the cluster, in place of --server and --tls-dir. It is a TOML file with \
+                the keys `server` and `tls_dir`, or the settings of a node. A name without `/` or \
+                `.toml` means NAME.toml in ~/.config/cairnlog, or else in /etc/cairnlog";
+    let arg = Arg::new("profile").long("profile").value_name("NAME").env(PROFILE_VARIABLE);
+    arg.value_parser(value_parser!(OsString)).help(help)
+}
+
 /// The variable that sets the `--tls-dir` of a client. clap supports only one for each flag.
 fn tls_variable() -> &'static str {
     let is_set = std::env::var_os(CLIENT_TLS_VARIABLE).is_some_and(|value| !value.is_empty());
@@ -99,7 +112,7 @@ pub(super) fn servers_of_verify(arg: Arg) -> Arg {
         return arg;
     }
     let arg = arg.env(None::<&'static str>);
-    if std::env::var_os("CAIRNLOG_SERVER").is_some() {
+    if ["CAIRNLOG_SERVER", PROFILE_VARIABLE].iter().any(|name| std::env::var_os(name).is_some()) {
         // The user would take the result for that of those servers.
         return arg;
     }

@@ -23,6 +23,7 @@ mod logs;
 mod moment;
 mod overview;
 mod peers;
+mod profile;
 mod ready;
 mod records;
 mod serve;
@@ -62,6 +63,7 @@ pub(crate) use kafka::{group_permission_name, transaction_permission_name};
 pub(crate) use location::{ChosenLog, Cluster, DEFAULT_ADDRESS, Directory, Location, Servers};
 pub(crate) use logs::{LogCommand, LogLimitArgs};
 pub(crate) use moment::Moment;
+pub(crate) use profile::user_folder;
 pub(crate) use ready::ReadyArgs;
 pub(crate) use records::{AppendArgs, BenchArgs, ReadArgs, WorkArgs};
 pub(crate) use serve::{ConfigArgs, Coordination, ServeArgs};
@@ -232,7 +234,8 @@ pub(crate) fn parse() -> Result<Args, Failure> {
     if short_help::is_requested(std::env::args_os()) {
         root = short_help::shorten(root, "cairnlog");
     }
-    let matches = overview::with_groups(root).try_get_matches();
+    let arguments = profile::expanded_arguments(Args::command)?;
+    let matches = overview::with_groups(root).try_get_matches_from(arguments);
     let args = matches.and_then(|matches| Args::with_warnings(&matches));
     let args = args.unwrap_or_else(|error| usage::exit(error));
     let (name, serve) = match &args.command {

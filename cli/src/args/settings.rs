@@ -191,7 +191,7 @@ fn to_flag_values(arg: &Arg, key: &str, value: Value) -> Result<Vec<OsStr>, Stri
 }
 
 /// Describes a TOML error on one line. The `toml` crate would quote the file over several lines.
-fn describe_toml_error(text: &str, error: &toml::de::Error) -> String {
+pub(super) fn describe_toml_error(text: &str, error: &toml::de::Error) -> String {
     let start = error.span().map_or(0, |span| span.start.min(text.len()));
     let line = text.as_bytes()[..start].iter().filter(|byte| **byte == b'\n').count() + 1;
     let content = text.lines().nth(line - 1).unwrap_or_default();

@@ -6,7 +6,8 @@ use std::ffi::OsString;
 use clap::{Arg, Command};
 
 /// Flags that `-h` omits for every command.
-const RARE_FLAGS: &str = "--backend --level-max --log --parity --round-trip-ms --segment-bytes";
+const RARE_FLAGS: &str = 
+    "--backend --level-max --log --parity --profile --round-trip-ms --segment-bytes";
 
 const RARE_SERVER_FLAGS: &str = "--adopt --backup-interval-seconds \
     --backup-verify-interval-seconds --bandwidth-bytes-per-second --catch-up-bytes-per-second \

@@ -10,6 +10,7 @@ mod demo;
 mod directory;
 mod du;
 mod previews;
+mod profiles;
 mod streams;
 mod terminal;
 mod whole_records;

@@ -1,0 +1,45 @@
+//! `--profile` and `CAIRNLOG_PROFILE`.
+
+use std::fs;
+
+use crate::common::{Scratch, append, assert_code, bare, cairnlog};
+
+/// No certificate exists, so each error shows which one the command has chosen.
+#[test]
+fn a_profile_names_the_cluster() {
+    let scratch = Scratch::new();
+    let folder = scratch.path().join("cairnlog");
+    fs::create_dir(&folder).unwrap();
+    let shop = "\u{feff}server = '127.0.0.1:9'\r\ntls_dir = 'tls-of-shop'\r\n";
+    fs::write(folder.join("shop.toml"), shop).unwrap();
+    let node = "dir = 'log'\npeer = ['1=127.0.0.1:9']\ntls_dir = 'tls-of-node'\n";
+    fs::write(scratch.path().join("serve.toml"), node).unwrap();
+
+    let profile = ("CAIRNLOG_PROFILE", "shop");
+    let server = ("CAIRNLOG_SERVER", "127.0.0.1:9");
+    for (line, variables, expected) in [
+        ("status --profile shop", &[][..], "cairnlog/tls-of-shop"),
+        ("read --profile=serve.toml", &[profile], "tls-of-node"),
+        ("topic list --profile shop", &[server], "tls-of-shop"),
+        ("group list", &[profile], "tls-of-shop"),
+        ("read --tls-dir tls-of-flag", &[profile], "tls-of-flag"),
+        ("read --server 127.0.0.1:9", &[profile], "tls-of-variable"),
+        ("handover --profile shop", &[], "using the profile shop (127.0.0.1:9)"),
+        ("stream delete a", &[profile], "using the profile shop"),
+        ("read", &[profile, server], "both CAIRNLOG_PROFILE and CAIRNLOG_SERVER"),
+        ("read --profile shop --dir log", &[], "both --profile and --dir"),
+        ("read --profile absent", &[], "cairnlog/absent.toml"),
+    ] {
+        let mut words = line.split(' ');
+        let mut command = bare(words.next().unwrap());
+        command.args(words).current_dir(scratch.path()).envs(variables.iter().copied());
+        command.env("XDG_CONFIG_HOME", scratch.path()).env("CAIRNLOG_TLS_DIR", "tls-of-variable");
+        let output = command.output().unwrap();
+        assert_code(&output, 2);
+        assert!(String::from_utf8_lossy(&output.stderr).contains(expected), "{line}: {output:?}");
+    }
+
+    append(&scratch.log(), "one\n");
+    let output = cairnlog("read", &scratch.log()).env("CAIRNLOG_PROFILE", "absent").output();
+    assert_eq!(output.unwrap().stdout, b"one\n");
+}
