@@ -1,6 +1,7 @@
 //! Flags of `backup` and `restore`.
 
 use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
 
 use cairnlog_engine::Lsn;
 use cairnlog_replication::NodeId;
@@ -12,7 +13,7 @@ use clap::{
 };
 
 use super::examples;
-use super::location::{Cluster, Directory, Location};
+use super::location::{Cluster, Location};
 use super::moment::{Moment, parse_moment};
 use super::peers::parse_node;
 use super::units::seconds;
@@ -171,7 +172,7 @@ pub(crate) struct BackupPruneArgs {
 /// other certificates.
 ///
 /// With --topic or --stream, the command reads through the backup, and copies only those records to
-/// running servers. --dir holds them meanwhile, compressed: delete the directory when you are done.
+/// running servers. It holds them meanwhile, compressed, in ~/.cache/cairnlog or in --dir.
 /// If several topics of that name had records, the command prints the --to-time for each.
 #[derive(Debug, ClapArgs)]
 #[command(
@@ -183,7 +184,7 @@ pub(crate) struct RestoreArgs {
     #[command(flatten)]
     pub(crate) backup: Backup,
     #[command(flatten)]
-    pub(crate) directory: Directory,
+    pub(crate) directory: RestoreDirectory,
     /// Restore only this log (2 or greater) on a stopped node that has lost it. --dir is the node's
     /// main directory. Use this only if no node has a copy: a node with a copy would stop that log.
     /// [default: all logs]
@@ -229,7 +230,25 @@ pub(crate) struct RestoreArgs {
     pub(crate) cluster: Option<Cluster>,
 }
 
+/// Where a restore writes, and how it prints its report.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct RestoreDirectory {
+    /// Directory of the log. With --topic or --stream it is optional: a directory for temporary
+    /// files, which you delete afterwards.
+    #[arg(long = "dir", value_name = "DIR", env = "CAIRNLOG_DIR")]
+    #[arg(required_unless_present = "copied")]
+    pub(crate) path: Option<PathBuf>,
+    /// Output format.
+    #[arg(long, value_enum, default_value_t = Format::Text)]
+    pub(crate) format: Format,
+}
+
 impl RestoreArgs {
+    /// The directory of a restore of whole logs.
+    pub(crate) fn log_directory(&self) -> &Path {
+        self.directory.path.as_deref().expect("clap requires --dir without --topic and --stream")
+    }
+
     pub(crate) fn keeps_offsets(&self) -> bool {
         self.keep_offsets || self.topic.is_some()
     }

@@ -226,11 +226,11 @@ pub(super) const RESTORE: &str = r"Examples:
   cairnlog restore --from my-backup --dir restored
 
   # Copy one stream from the backup to a running server, under a new name
-  cairnlog restore --from my-backup --dir scratch \
+  cairnlog restore --from my-backup \
     --stream orders/eu --as recovered/eu --server 127.0.0.1:7400
 
   # Bring a topic back with its offsets and groups. Omit --as if it was deleted
-  cairnlog restore --from my-backup --dir scratch \
+  cairnlog restore --from my-backup \
     --topic orders.eu --as earlier.eu --server 127.0.0.1:7400";
 
 pub(super) const ROLLBACK: &str = "Examples:

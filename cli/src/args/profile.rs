@@ -110,7 +110,8 @@ fn chosen_profile(command: &Command, matches: &ArgMatches) -> Result<Option<Path
     if is_variable && argument("servers", command).and_then(Arg::get_env).is_none() {
         return Ok(None);
     }
-    let others = [("servers", "--server", "CAIRNLOG_SERVER"), ("directory", "--dir", "CAIRNLOG_DIR")];
+    let others =
+        [("servers", "--server", "CAIRNLOG_SERVER"), ("directory", "--dir", "CAIRNLOG_DIR")];
     let has_source = |id: &str, wanted| source_of(id, command, matches) == Some(wanted);
     if is_variable && others.iter().any(|(id, ..)| has_source(id, ValueSource::CommandLine)) {
         return Ok(None);

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use clap::{Arg, Command};
 
 /// Flags that `-h` omits for every command.
-const RARE_FLAGS: &str = 
+const RARE_FLAGS: &str =
     "--backend --level-max --log --parity --profile --round-trip-ms --segment-bytes";
 
 const RARE_SERVER_FLAGS: &str = "--adopt --backup-interval-seconds \

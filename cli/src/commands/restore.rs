@@ -50,7 +50,9 @@ use crate::progress::Progress;
 use crate::shortfall::Shortfalls;
 
 pub(crate) fn run(args: &RestoreArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
-    switch_to_owner_of(&args.directory.path);
+    if let Some(directory) = &args.directory.path {
+        switch_to_owner_of(directory);
+    }
     match &args.cluster {
         Some(cluster) if args.stream.is_some() || args.topic.is_some() => {
             copying::run(args, cluster, shortfalls)
@@ -64,7 +66,7 @@ fn restore_logs(args: &RestoreArgs, shortfalls: &Shortfalls) -> Result<(), Failu
     let backup = open(url)?;
     let log = args.log.unwrap_or(1);
     let store = LogStore::new(&*backup, log);
-    let directory = &directory_of(&args.directory.path, log);
+    let directory = &directory_of(args.log_directory(), log);
     if log > 1 {
         check_single_log_restore(args, log, &store)?;
     }
@@ -249,8 +251,8 @@ fn check_single_log_restore(
     store: &dyn Store,
 ) -> Result<(), Failure> {
     let url = &args.backup.url;
-    let node = args.directory.path.display();
-    let logs = server_logs::all_in(&args.directory.path);
+    let node = args.log_directory().display();
+    let logs = server_logs::all_in(args.log_directory());
     let listed = logs.iter().find(|listed| listed.number == log);
     let Some(lost @ &ServerLog { listed_id: Some(log_id), .. }) = listed else {
         return Err(format!(
@@ -260,7 +262,7 @@ fn check_single_log_restore(
         )
         .into());
     };
-    if reader_if_usable(&args.directory.path)?.is_some_and(|reader| reader.writer_lives()) {
+    if reader_if_usable(args.log_directory())?.is_some_and(|reader| reader.writer_lives()) {
         return Err(format!(
             "cannot restore into {node} while a server is running there: stop it first"
         )
@@ -340,7 +342,7 @@ fn print_next_step(args: &RestoreArgs, log: u32) {
         print_message(format_args!(
             "next, start the restored node with `cairnlog serve --dir {} --node-id {node}`. In a \
              cluster, start each other node with an empty data directory",
-            args.directory.path.display(),
+            args.log_directory().display(),
         ));
     } else {
         print_message(format_args!(

@@ -3,9 +3,12 @@
 //! It holds the `spool` while a command runs. The first run also notes its backup there, and leaves
 //! an empty file that is named after its point in time. The directory may instead have a log that
 //! was restored from the same backup.
+//!
+//! Without `--dir`, the spool is in the user's cache, and nothing is noted.
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use cairnlog_engine::internals::leaves_directory_empty;
@@ -13,7 +16,7 @@ use cairnlog_engine::{LogReader, Lsn};
 use cairnlog_replication::backup::{BackupPlace, RestoreError, Target};
 
 use super::reader_if_usable;
-use crate::args::RestoreArgs;
+use crate::args::{RestoreArgs, user_folder};
 use crate::commands::backup::{backup_failure, local_time};
 use crate::exit::{Context, Failure};
 use crate::output::print_message;
@@ -35,12 +38,12 @@ pub(super) struct Scratch {
 impl Scratch {
     /// Fails if the directory has anything but an earlier restore from the same backup.
     pub(super) fn open(args: &RestoreArgs) -> Result<Scratch, Failure> {
-        let directory = &args.directory.path;
+        let Some(directory) = &args.directory.path else { return Scratch::in_cache() };
         let names = names_in(directory).context(directory.display())?;
         let point = names.iter().find_map(|name| name.strip_prefix(POINT_PREFIX));
         let reader = reader_if_usable(directory)?;
         if reader.is_some() || point.is_some() {
-            check_earlier_restore(args, reader.as_ref())?;
+            check_earlier_restore(directory, args, reader.as_ref())?;
         } else if !names.iter().all(|name| is_leftover(name)) {
             return Err(RestoreError::NotEmpty(directory.clone()).to_string().into());
         }
@@ -49,6 +52,15 @@ impl Scratch {
             has_log: reader.is_some(),
             point: point.map(str::to_owned),
         })
+    }
+
+    fn in_cache() -> Result<Scratch, Failure> {
+        const ADVICE: &str = "name a directory for temporary files with --dir";
+        let directory = user_folder("XDG_CACHE_HOME", ".cache")
+            .ok_or_else(|| format!("this user has no home directory: {ADVICE}"))?;
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory);
+        created.context(directory.display()).map_err(|failure| failure.with_note(ADVICE))?;
+        Ok(Scratch { directory, has_log: false, point: None })
     }
 
     /// The point that the first run has named. Further copies without offsets continue with it, so
@@ -73,7 +85,7 @@ impl Scratch {
 
     /// Creates the directory, and notes the backup and the target if this is the first run.
     pub(super) fn note_source(&self, args: &RestoreArgs, target: Target) -> Result<(), Failure> {
-        if self.has_log || self.point.is_some() {
+        if self.has_log || self.point.is_some() || args.directory.path.is_none() {
             return Ok(());
         }
         fs::create_dir_all(&self.directory).context(self.directory.display())?;
@@ -115,8 +127,11 @@ fn is_leftover(name: &str) -> bool {
 }
 
 /// Checks that the directory belongs to an earlier restore that this run can continue.
-fn check_earlier_restore(args: &RestoreArgs, log: Option<&LogReader>) -> Result<(), Failure> {
-    let directory = &args.directory.path;
+fn check_earlier_restore(
+    directory: &Path,
+    args: &RestoreArgs,
+    log: Option<&LogReader>,
+) -> Result<(), Failure> {
     let url = &args.backup.url;
     let is_from_backup = BackupPlace::restored_from(url)
         .is_known_in(directory)

@@ -1,8 +1,8 @@
 //! Holds the records of the selected streams between the backup and the servers. They arrive in the
 //! order of the log, and leave stream by stream.
 //!
-//! What does not fit into memory is compressed into a subdirectory of `--dir`. Each file is deleted
-//! when it is read, so on a node's own disk the spool shrinks as the copy grows.
+//! What does not fit into memory is compressed into a subdirectory of the scratch directory. Each
+//! file is deleted when it is read, so on a node's own disk the spool shrinks as the copy grows.
 //!
 //! Bounds: memory for twice [`BUFFERED_BYTES_MAX`], and for one file.
 

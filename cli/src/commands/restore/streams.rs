@@ -81,7 +81,7 @@ pub(super) fn print_source_report(search: &Search<'_>, args: &RestoreArgs) -> Re
         reports.push(LogReport { log: backup.log, fields });
     }
     let mut report = combine_reports(reports);
-    report["directory"] = args.directory.path.display().to_string().into();
+    report["directory"] = json!(args.directory.path.as_ref().map(|path| path.to_string_lossy()));
     facts::print(&report, args.directory.format)
 }
 
