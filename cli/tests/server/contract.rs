@@ -82,6 +82,7 @@ fn with_mismatches() -> Value {
     status.refuses_because = Some("full".to_owned());
     status.clients_refused_because = Some("too many".to_owned());
     status.not_ready_because = Some("it waits".to_owned());
+    status.dates_ahead_because = Some("a jump".to_owned());
     status.build_commit = Some("0badc0de".to_owned());
     status.zone = Some("eu-west-1a".to_owned());
     status.damaged_segments = vec![3];

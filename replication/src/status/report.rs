@@ -212,6 +212,8 @@ pub struct Status {
     /// How far the timestamp of the newest record is in the future, in milliseconds. New records
     /// get the same timestamp until the clock catches up.
     pub dates_ahead_ms: u64,
+    /// A sentence for the operator, if that is more than 10 seconds.
+    pub dates_ahead_because: Option<String>,
     /// The total size of the log's segments, in bytes.
     pub log_bytes: u64,
     /// The free space of the log's file system, in bytes. `None` if it is unknown.
@@ -331,6 +333,7 @@ impl Status {
             "not_ready_because": self.not_ready_because,
             "clock_ahead_ms": self.clock_ahead_ms,
             "dates_ahead_ms": self.dates_ahead_ms,
+            "dates_ahead_because": self.dates_ahead_because,
             "log_bytes": self.log_bytes,
             "record_bytes_max": self.record_bytes_max,
             "append_p50_ms": self.append_p50_ms,

@@ -142,6 +142,7 @@ impl Log {
             not_ready_because,
             clock_ahead_ms: self.site.peers.clocks.ahead_ms(),
             dates_ahead_ms: self.dates_ahead_ms(),
+            dates_ahead_because: self.dates_ahead_because(),
             log_bytes: stats.segment_bytes,
             disk_free_bytes: space.map(|space| space.free_bytes),
             disk_total_bytes: space.map(|space| space.total_bytes),

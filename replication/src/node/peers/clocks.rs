@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use crate::driver::clock::Clock;
-use crate::events::{Event, EventKind, now_ms as system_ms};
+use crate::events::{Event, EventKind, now_ms as system_ms, utc};
 use crate::node::{LocalNode, Log, Site};
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
@@ -221,6 +221,17 @@ impl Log {
     /// How far the time of the newest record is ahead of the current time.
     pub(in crate::node) fn dates_ahead_ms(&self) -> u64 {
         self.engine().newest_time_ms().saturating_sub(self.site.peers.clocks.now_ms())
+    }
+
+    pub(in crate::node) fn dates_ahead_because(&self) -> Option<String> {
+        (self.dates_ahead_ms() > DIFFERENCE_MAX_MS).then(|| {
+            format!(
+                "new records are dated {}, because the clock was ahead, or is behind now. Until \
+                 then, a time cannot select them: check the clock, and use LSNs for restores and \
+                 rollbacks",
+                utc(self.engine().newest_time_ms())
+            )
+        })
     }
 }
 

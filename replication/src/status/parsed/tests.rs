@@ -59,6 +59,7 @@ fn full_status() -> Status {
         clients_refused_because: Some(text()),
         not_ready_because: Some(text()),
         clock_ahead_ms: -3,
+        dates_ahead_because: Some(text()),
         log_bytes: u64::MAX,
         disk_free_bytes: Some(1),
         disk_total_bytes: Some(2),
