@@ -19,6 +19,9 @@
 pub use crate::backup::fuzzing::decode_unchecked_manifest;
 #[cfg(feature = "server")]
 #[doc(inline)]
+pub use crate::dates_ahead::{DatesAhead, DoubtfulTime};
+#[cfg(feature = "server")]
+#[doc(inline)]
 pub use crate::driver::storage::StorageError;
 #[cfg(feature = "server")]
 #[doc(inline)]

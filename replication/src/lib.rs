@@ -134,6 +134,8 @@ pub mod client;
 #[cfg(feature = "server")]
 pub mod coordination;
 #[cfg(feature = "server")]
+mod dates_ahead;
+#[cfg(feature = "server")]
 mod driver;
 #[cfg(feature = "server")]
 pub mod events;

@@ -54,6 +54,9 @@ pub use undo::undo;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LineageError {
+    /// Records that are dated ahead may have arrived before the time. The text has the candidates.
+    #[error("{0}")]
+    DoubtfulTime(String),
     /// The log cannot be opened: its server is running, or the log needs a repair.
     #[error(transparent)]
     Open(#[from] OpenError),

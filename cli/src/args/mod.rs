@@ -62,7 +62,7 @@ pub(crate) use groups::GroupCommand;
 pub(crate) use kafka::{group_permission_name, transaction_permission_name};
 pub(crate) use location::{ChosenLog, Cluster, DEFAULT_ADDRESS, Directory, Location, Servers};
 pub(crate) use logs::{LogCommand, LogLimitArgs};
-pub(crate) use moment::Moment;
+pub(crate) use moment::{BY_ARRIVAL, Moment};
 pub(crate) use profile::user_folder;
 pub(crate) use ready::ReadyArgs;
 pub(crate) use records::{AppendArgs, BenchArgs, ReadArgs, WorkArgs};

@@ -36,6 +36,9 @@ impl Moment {
     }
 }
 
+/// Follows the time in the message of a command that ignores the timestamps of producers.
+pub(crate) const BY_ARRIVAL: &str = ", by their arrival and not by their producers' timestamps";
+
 impl fmt::Display for Moment {
     /// RFC 3339 with the zone, for example `2026-12-22T14:03:00+01:00`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -3,7 +3,7 @@
 //! This file reads streams, and logs on servers. `directory` reads a log in a directory, `printer`
 //! selects the records to print, and `format` formats them. `holes` warns of missing keys, and
 //! `salvage` of the damage that hides records of a stream. `merged` reads several streams, and
-//! `last` finds their newest records, both through `source`.
+//! `last` finds their newest records, both through `source`. `period` checks the times.
 //!
 //! Bounds: memory holds one batch, the client's buffer and the output buffer.
 
@@ -12,6 +12,7 @@ pub(super) mod format;
 mod holes;
 mod last;
 mod merged;
+mod period;
 mod printer;
 mod salvage;
 mod source;
@@ -43,7 +44,6 @@ use source::Source;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(args: &ReadArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
-    check_and_print_period(args)?;
     let mut printer = Printer::new(args, shortfalls)?;
     let topic = args.topic.as_deref().map(Selection::Topic);
     let result = match topic.or(args.prefix.as_deref().map(Selection::Prefix)) {
@@ -110,21 +110,6 @@ fn print_stream_or_log(args: &ReadArgs, printer: &mut Printer<'_>) -> Result<(),
             connecting::run_with_network_thread(print_log_from_servers(args, cluster, printer))
         }
     }
-}
-
-/// Prints how `--since` and `--until` were understood, and checks their order.
-fn check_and_print_period(args: &ReadArgs) -> Result<(), Failure> {
-    let period = match (args.since, args.until) {
-        (Some(since), Some(until)) if since > until => {
-            return Err(format!("--until {until} is before --since {since}").into());
-        }
-        (Some(since), Some(until)) => format!("since {since}, until {until}"),
-        (Some(since), None) => format!("since {since}"),
-        (None, Some(until)) => format!("until {until}"),
-        (None, None) => return Ok(()),
-    };
-    print_message(format_args!("reading the records {period}"));
-    Ok(())
 }
 
 fn check_order(from: Lsn, to: Lsn) -> Result<(), Failure> {

@@ -43,7 +43,7 @@ use super::new_history::advise_client_restart;
 use super::ownership::switch_to_owner_of;
 use super::server_logs::{self, ServerLog};
 use super::stream::{EXPIRY_IS_PAUSED, warn_of_lacking_keys};
-use crate::args::{Format, RestoreArgs};
+use crate::args::{BY_ARRIVAL, Format, RestoreArgs};
 use crate::exit::Failure;
 use crate::output::print_message;
 use crate::progress::Progress;
@@ -239,7 +239,7 @@ fn choose_target(args: &RestoreArgs, store: &dyn Store) -> Result<Target, Failur
              record was appended at {first}: specify a later time"
         )));
     }
-    print_message(format_args!("restoring the records before {moment}"));
+    print_message(format_args!("restoring the records before {moment}{BY_ARRIVAL}"));
     Ok(Target::Time(moment.ms()))
 }
 

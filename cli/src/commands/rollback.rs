@@ -24,7 +24,7 @@ use super::ownership::switch_to_owner_of;
 use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::stream::print_paused_expiry;
 use super::{facts, lacking, new_history, open};
-use crate::args::{self, Moment, RollbackArgs};
+use crate::args::{self, BY_ARRIVAL, Moment, RollbackArgs};
 use crate::exit::Failure;
 use crate::output::print_message;
 use crate::shortfall::Shortfalls;
@@ -92,7 +92,7 @@ pub(crate) fn run(args: &RollbackArgs, shortfalls: &Shortfalls) -> Result<(), Fa
 fn target_of(flags: args::RollbackTarget) -> RollbackTarget {
     match flags {
         args::RollbackTarget { to_time: Some(time), .. } => {
-            print_message(format_args!("keeping the records before {time}"));
+            print_message(format_args!("keeping the records before {time}{BY_ARRIVAL}"));
             RollbackTarget::TimeMs(time.ms())
         }
         args::RollbackTarget { to_checkpoint: Some(lsn), .. } => RollbackTarget::Checkpoint(lsn),

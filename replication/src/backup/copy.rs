@@ -49,6 +49,7 @@ use super::manifest::{
 use super::pages::{PageCache, delete_removed};
 use super::source::{Source, SourceError, SourceStart, SourceState};
 use super::store::{Store, StoreError, Version};
+use crate::dates_ahead::DatesAhead;
 use crate::events::now_ms;
 
 /// The target size of an object.
@@ -395,11 +396,7 @@ impl Copier {
                 self.copy_checkpoint(checkpoint, state.first_lsn)?;
             }
             if self.uncovered_horizon().is_none() {
-                // Use the source's `complete_ms` even if it moves backwards, because the previous
-                // value may have come from a wrong clock.
-                let complete_ms = state.complete_ms.unwrap_or(previous.complete_ms);
-                let last_ms = Copied::of(self.manifest()).last_ms;
-                self.manifest().complete_ms = complete_ms.max(last_ms);
+                self.update_times(&state, source.now_ms());
             }
         }
 
@@ -413,6 +410,25 @@ impl Copier {
             }
         }
         Ok(Copied { bytes: copied_bytes, ..Copied::of(self.manifest()) })
+    }
+
+    /// Sets the time until which the backup is complete, and notes records that are dated ahead.
+    fn update_times(&mut self, state: &SourceState, now_ms: u64) {
+        // The clock of a server on another machine may be ahead of this one.
+        let now_ms = now_ms.max(state.complete_ms.unwrap_or(0));
+        let Copied { last_ms, complete_ms: previous_ms, .. } = Copied::of(self.manifest());
+        // Use the source's `complete_ms` even if it moves backwards, because the previous value may
+        // have come from a wrong clock.
+        let complete_ms = state.complete_ms.unwrap_or(previous_ms).max(last_ms);
+        self.manifest().complete_ms = if DatesAhead::of_clock(now_ms).covers(complete_ms) {
+            state.complete_ms.unwrap_or(now_ms)
+        } else {
+            complete_ms
+        };
+        if self.head().dates_ahead.note(last_ms, now_ms) {
+            // This makes a save due.
+            self.saved_at = None;
+        }
     }
 
     fn save_manifest_copy(&mut self) -> Result<(), StoreError> {

@@ -69,6 +69,7 @@ pub(super) fn edit_manifest(
         edited.manifest.removed.extend(removed);
         let mut head = Head::new(edited.manifest.clone(), replaced.format.max(format_min));
         head.lease.clone_from(&replaced.lease);
+        head.dates_ahead.clone_from(&replaced.dates_ahead);
         if head.is_paged() {
             head.generation = generation;
             PageWriter::new(store, &mut cache).reusing(&replaced).shrink(&mut head, now_ms())?;

@@ -27,6 +27,7 @@ use super::fetch::{is_manifest_damaged, read_checkpoint};
 use super::logs::{LogStore, logs_in};
 use super::manifest::{Checkpoint, Manifest, Object};
 use super::omitted::{Listing, load_listing};
+use super::restore::select::check_time;
 use super::source::Source;
 use super::store::Store;
 use super::{BackupError, Progress, RestoreError, Target};
@@ -93,6 +94,14 @@ impl<'a> LogBackup<'a> {
     pub fn end_ms(&self) -> u64 {
         let newest = self.objects().next_back();
         newest.map_or(0, |object| object.last_ms.saturating_add(1)).max(self.manifest.complete_ms)
+    }
+
+    /// Checks that a time can be mapped to a position.
+    ///
+    /// # Errors
+    /// Records that were dated ahead may have arrived before that time, or the store fails.
+    pub fn check_time(&self, time_ms: u64) -> Result<(), RestoreError> {
+        check_time(&self.store, self.log, &self.manifest, time_ms)
     }
 
     /// The uncompressed size of the objects.

@@ -31,7 +31,7 @@ mod directory;
 mod error;
 mod job;
 mod pieces;
-mod select;
+pub(super) mod select;
 #[cfg(feature = "sim")]
 mod simulated;
 mod space;

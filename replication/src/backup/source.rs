@@ -121,6 +121,12 @@ pub trait Source {
     fn horizon_checkpoint(&mut self) -> Result<Option<SourceCheckpoint>, SourceError> {
         Ok(None)
     }
+
+    /// The time of the clock that dates the records, in milliseconds since 1970. By default, that
+    /// of this machine.
+    fn now_ms(&self) -> u64 {
+        now_ms()
+    }
 }
 
 /// Caches a reader between calls, because a read usually continues where the previous one ended.

@@ -7,6 +7,8 @@ use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::{Log, LogReader, Lsn, LsnRange, Verdict};
 
 use super::LineageError;
+use crate::dates_ahead::DatesAhead;
+use crate::events::now_ms;
 
 /// The point to roll back to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,13 +77,16 @@ impl RollbackTarget {
     fn find(
         self,
         lsns: &LsnRange,
-        lsn_at_time: impl FnOnce(u64) -> Result<Lsn, ReadError>,
+        lsn_at_time: impl Fn(u64) -> Result<Lsn, ReadError>,
         checkpoints: impl FnOnce() -> Result<Vec<Lsn>, ReadError>,
     ) -> Result<Lsn, LineageError> {
         let first_lsn = lsns.start;
         let lsn = match self {
             RollbackTarget::Lsn(lsn) => lsn,
             RollbackTarget::TimeMs(ms) => {
+                if let Some(doubt) = DatesAhead::of_clock(now_ms()).doubt(ms, &lsn_at_time)? {
+                    return Err(LineageError::DoubtfulTime(doubt.with_candidates()));
+                }
                 let lsn = lsn_at_time(ms)?;
                 if lsn == first_lsn && lsn > Lsn::FIRST {
                     return Err(TargetError::TimeIsTrimmed { first_lsn }.into());

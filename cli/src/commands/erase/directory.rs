@@ -12,6 +12,7 @@ use cairnlog_engine::internals::KeySearch;
 use cairnlog_engine::streams::{StreamError, StreamLog, StreamReader};
 use cairnlog_replication::backup::{DirectorySource, directories};
 use cairnlog_replication::events::now_ms;
+use cairnlog_replication::internals::DatesAhead;
 use cairnlog_replication::lineage::only_member_of;
 use cairnlog_replication::{
     ClientError, NodeId, Server, ServerConfig, ServerError, make_development_certificates,
@@ -131,6 +132,13 @@ fn prepare(args: &EraseArgs, log: &StreamLog, report: &mut Report) -> Result<(),
         }
         report.set_resumed(1, end_lsn);
         return Ok(());
+    }
+    if let Some(seconds) = args.dead_for.filter(|seconds| *seconds > 0) {
+        let time_ms = now_ms().saturating_sub(seconds.saturating_mul(1000));
+        let lsn_at_time = |ms| log.log().lsn_at_time(ms);
+        if let Some(doubt) = DatesAhead::of_clock(now_ms()).doubt(time_ms, lsn_at_time)? {
+            return Err(format!("{doubt}. Erase all dead records, without an age").into());
+        }
     }
     if let Some(stream) = &args.stream {
         log.delete(stream).map_err(not_deleted)?;

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use cairnlog_replication::events::now_ms;
 
 use super::format::{OutputRecord, RecordWriter};
+use super::period::Period;
 use crate::args::ReadArgs;
 use crate::commands::streams::{HandlerResult, ReadEvent};
 use crate::exit::Failure;
@@ -14,10 +15,7 @@ use crate::shortfall::Shortfalls;
 pub(super) struct Printer<'a> {
     pub(super) shortfalls: &'a Shortfalls,
     writer: RecordWriter,
-    /// The start of the period to print, in milliseconds since 1970. 0 without `--since`.
-    since_ms: u64,
-    /// The exclusive end of the period. `u64::MAX` without `--until`.
-    until_ms: u64,
+    period: Period,
     key: Option<String>,
     /// As Kafka's consumers do, a read of a topic hides commands, such as markers, in each format.
     hides_commands: bool,
@@ -32,9 +30,8 @@ impl<'a> Printer<'a> {
     pub(super) fn new(args: &ReadArgs, shortfalls: &'a Shortfalls) -> Result<Printer<'a>, Failure> {
         Ok(Printer {
             shortfalls,
+            period: Period::of(args)?,
             writer: RecordWriter::new(output::stdout()?, args.format),
-            since_ms: args.since.map_or(0, |since| since.ms()),
-            until_ms: args.until.map_or(u64::MAX, |until| until.ms()),
             key: args.key.clone(),
             hides_commands: args.topic.is_some(),
             has_follow_flag: args.follow,
@@ -66,7 +63,10 @@ impl<'a> Printer<'a> {
 
     /// Prints the record if it is selected.
     pub(super) fn print(&mut self, record: &OutputRecord<'_>) -> Result<(), Failure> {
-        if record.time_ms >= self.until_ms {
+        if !self.is_done() {
+            self.period.check(record)?;
+        }
+        if record.time_ms >= self.period.until_ms {
             // The first record at or after `--until` ends the read.
             self.remaining_records = 0;
         } else if !self.is_done() && self.selects(record) {
@@ -80,7 +80,7 @@ impl<'a> Printer<'a> {
     /// Whether the record is wanted, whatever `--count` says.
     pub(super) fn selects(&self, record: &OutputRecord<'_>) -> bool {
         let is_hidden = self.hides_commands && record.envelope.command().is_some();
-        (self.since_ms..self.until_ms).contains(&record.time_ms)
+        self.period.contains(record.time_ms)
             && self.key.as_ref().is_none_or(|key| record.envelope.key() == Some(key.as_bytes()))
             && !is_hidden
             && !self.writer.skips(record)
@@ -108,7 +108,7 @@ impl<'a> Printer<'a> {
 
     /// Whether to wait for more records at the end of the log.
     pub(super) fn follows(&self) -> bool {
-        self.has_follow_flag && !self.is_done() && self.until_ms > now_ms()
+        self.has_follow_flag && !self.is_done() && self.period.until_ms > now_ms()
     }
 
     /// Whether `--count` or `--until` has been reached.
@@ -117,7 +117,7 @@ impl<'a> Printer<'a> {
     }
 
     pub(super) fn since_ms(&self) -> u64 {
-        self.since_ms
+        self.period.since_ms
     }
 
     pub(super) fn remaining_records(&self) -> u64 {

@@ -183,7 +183,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Fails if no log of the backup reaches the target.
+/// Fails if no log of the backup reaches the target, or if its position is unknown.
 fn check_target(backups: &[LogBackup<'_>], target: Target) -> Result<(), RestoreError> {
     match target {
         Target::Time(time_ms) if backups.iter().all(|backup| backup.end_ms() < time_ms) => {
@@ -193,6 +193,7 @@ fn check_target(backups: &[LogBackup<'_>], target: Target) -> Result<(), Restore
         Target::Lsn(lsn) if backups.iter().all(|backup| backup.end_lsn() < lsn) => {
             Err(RestoreError::Unavailable(format!("the backup ends before LSN {lsn}")))
         }
+        Target::Time(time_ms) => backups.iter().try_for_each(|backup| backup.check_time(time_ms)),
         _ => Ok(()),
     }
 }

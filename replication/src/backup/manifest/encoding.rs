@@ -18,6 +18,7 @@ use super::{
     Lease, Manifest, ManifestError, Object, PageId, Span, SpanPages, digest, digest_with_horizon,
     hex, parse_hex,
 };
+use crate::dates_ahead::NotedDates;
 
 /// The limit for the size of all pages of a manifest, which a reader holds in memory.
 const PAGES_BYTES_MAX: usize = 1 << 30;
@@ -63,6 +64,7 @@ impl Head {
             spans: spans.map(|(index, span)| StoredSpan::of(span, self.pages.get(index))).collect(),
             removed: manifest.removed.clone(),
             lease: self.lease.clone(),
+            dates_ahead: self.dates_ahead.clone(),
         };
         let mut bytes = serde_json::to_vec(&stored).expect("numbers and strings always serialize");
         let digest = digest(&bytes);
@@ -227,6 +229,8 @@ struct StoredManifest {
     removed: Vec<(String, u64)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     lease: Option<Lease>,
+    #[serde(default, skip_serializing_if = "NotedDates::is_empty")]
+    dates_ahead: NotedDates,
 }
 
 impl StoredManifest {
@@ -246,7 +250,7 @@ impl StoredManifest {
             removed: self.removed,
         };
         let generation = self.generation.unwrap_or(0);
-        Some(Head { format: self.format, generation, recent, pages, lease: self.lease })
+        Some(Head { format: self.format, generation, recent, pages, lease: self.lease, dates_ahead: self.dates_ahead })
     }
 }
 

@@ -14,6 +14,7 @@ use cairnlog_engine::Lsn;
 use serde::{Deserialize, Serialize};
 
 use super::{FORMAT_PAGED, Manifest, PAGES, digest};
+use crate::dates_ahead::NotedDates;
 
 /// The end of the name of a page's spare copy.
 const COPY_SUFFIX: &str = "-copy";
@@ -33,6 +34,8 @@ pub(in crate::backup) struct Head {
     pub(in crate::backup) pages: Vec<SpanPages>,
     /// `None` if no server has written the backup, or an older version has replaced the manifest.
     pub(in crate::backup) lease: Option<Lease>,
+    /// An older version ignores these notes, and drops them if it replaces the manifest.
+    pub(in crate::backup) dates_ahead: NotedDates,
 }
 
 /// Names the server that writes a backup.
@@ -71,7 +74,7 @@ pub(in crate::backup) struct PageId {
 impl Head {
     /// A head that has all entries of the manifest.
     pub(in crate::backup) fn new(manifest: Manifest, format: u32) -> Head {
-        Head { format, generation: 0, recent: manifest, pages: Vec::new(), lease: None }
+        Head { format, generation: 0, recent: manifest, pages: Vec::new(), lease: None, dates_ahead: NotedDates::default() }
     }
 
     pub(in crate::backup) fn is_paged(&self) -> bool {

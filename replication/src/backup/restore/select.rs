@@ -12,9 +12,12 @@ use crate::backup::elements::ElementCursor;
 use crate::backup::fetch::{if_usable, read_manifest};
 use crate::backup::history::salvage::{intact_batches, read_damaged};
 use crate::backup::logs::logs_in;
-use crate::backup::manifest::{Manifest, Object};
+use crate::backup::manifest::{MANIFEST, MANIFEST_COPY, Manifest, Object};
 use crate::backup::omitted::{Listing, Omitted, load_listing};
+use crate::backup::pages::read_head;
 use crate::backup::store::{Store, StoreError};
+use crate::dates_ahead::DatesAhead;
+use crate::events::now_ms;
 
 /// A log to restore.
 pub(super) struct SelectedLog {
@@ -60,6 +63,9 @@ pub(super) fn select_logs(
             }
             target => (target, None),
         };
+        if let Target::Time(time_ms) = target {
+            check_time(&store, log, &manifest, time_ms)?;
+        }
         let end_lsn = resolve_end_lsn(&store, &manifest, target, options.salvages)?;
         let omitted =
             omitted.filter(|omitted| target == Target::End || end_lsn > omitted.lsns.start);
@@ -92,18 +98,7 @@ fn resolve_end_lsn(
     };
     // If no batch is as recent as the requested time, all records are restored.
     let Some(object) = manifest.object_at(time_ms) else { return Ok(end_lsn) };
-    let is_listed = |name: &str| -> Result<bool, BackupError> {
-        Ok(if_usable(load_listing(store, true))?.is_some_and(|now| now.manifest.lists(name)))
-    };
-    let batch = match first_batch_since(store, object, time_ms) {
-        // Damaged batches before the first later one count as lost, whatever their time was.
-        Err(RestoreError::Damaged { name, .. }) if salvages && is_listed(&name)? => {
-            let content = read_damaged(store, object).map_err(BackupError::from)?;
-            let intact = intact_batches(&content, object, manifest.log_id);
-            intact.into_iter().map(|(batch, _)| batch).find(|batch| reaches(batch, time_ms))
-        }
-        batch => batch?,
-    };
+    let batch = first_usable_batch_since(store, manifest, object, time_ms, salvages)?;
     let Some(batch) = batch else { return Ok(object.end.lsn) };
 
     if batch.is_compacted() {
@@ -120,6 +115,58 @@ fn resolve_end_lsn(
         )));
     }
     Ok(batch.base_lsn)
+}
+
+/// Like [`first_batch_since`], but may salvage a damaged object.
+fn first_usable_batch_since(
+    store: &dyn Store,
+    manifest: &Manifest,
+    object: &Object,
+    time_ms: u64,
+    salvages: bool,
+) -> Result<Option<BatchHeader>, RestoreError> {
+    let is_listed = |name: &str| -> Result<bool, BackupError> {
+        Ok(if_usable(load_listing(store, true))?.is_some_and(|now| now.manifest.lists(name)))
+    };
+    match first_batch_since(store, object, time_ms) {
+        // Damaged batches before the first later one count as lost, whatever their time was.
+        Err(RestoreError::Damaged { name, .. }) if salvages && is_listed(&name)? => {
+            let content = read_damaged(store, object).map_err(BackupError::from)?;
+            let intact = intact_batches(&content, object, manifest.log_id);
+            Ok(intact.into_iter().map(|(batch, _)| batch).find(|batch| reaches(batch, time_ms)))
+        }
+        batch => batch,
+    }
+}
+
+/// Fails if records that are dated at or after this time may have arrived before it: by the notes
+/// of the copier, or by the present clock.
+pub(in crate::backup) fn check_time(
+    store: &dyn Store,
+    log: u32,
+    manifest: &Manifest,
+    time_ms: u64,
+) -> Result<(), RestoreError> {
+    let head = match if_usable(read_head(store, MANIFEST))? {
+        Some(head) => Some(head),
+        None => if_usable(read_head(store, MANIFEST_COPY))?,
+    };
+    let noted = head.map(|head| head.dates_ahead).unwrap_or_default();
+    let lsn_at_time = |ms: u64| -> Result<Lsn, RestoreError> {
+        let Some(object) = manifest.object_at(ms) else {
+            return Ok(manifest.end_place().map_or(Lsn::FIRST, |end| end.lsn));
+        };
+        // The restore may not need this object, so its damage is no error here.
+        let batch = first_usable_batch_since(store, manifest, object, ms, true)?;
+        Ok(batch.map_or(object.end.lsn, |batch| batch.base_lsn))
+    };
+    for ahead in noted.periods().chain([DatesAhead::of_clock(now_ms())]) {
+        if let Some(doubt) = ahead.doubt(time_ms, lsn_at_time)? {
+            let text = format!("log {log}: {}", doubt.with_candidates());
+            return Err(RestoreError::Unavailable(text));
+        }
+    }
+    Ok(())
 }
 
 /// The end of the last complete copy, if an interrupted copy has since added compacted objects

@@ -21,6 +21,7 @@ use cairnlog_engine::{Epoch, Lsn, OrderedAppender};
 use tokio::task::JoinSet;
 
 use crate::backup::{BackupPlace, StoreError};
+use crate::dates_ahead::DatesAhead;
 use crate::node::append::WAIT_MAX;
 use crate::node::streams::DueAppend;
 use crate::node::{LocalNode, Log, failure};
@@ -67,6 +68,22 @@ impl Log {
         Ok(names.await?.unwrap_or_default())
     }
 
+    /// Fails if records that are dated ahead may have this age.
+    async fn check_age_is_known(self: &Arc<Self>, age: Duration) -> Result<(), Failure> {
+        let now_ms = self.site.peers.clocks.now_ms();
+        let time_ms = now_ms.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+        let search = self.run_blocking(move |log| {
+            DatesAhead::of_clock(now_ms).doubt(time_ms, |ms| log.engine().lsn_at_time(ms))
+        });
+        match search.await?.map_err(|error| self.stream_failure(&error.into()))? {
+            Some(doubt) => {
+                let text = format!("{doubt}. Erase all dead records, without an age");
+                Err(failure(Outcome::Final, Reason::Invalid, text))
+            }
+            None => Ok(()),
+        }
+    }
+
     /// On the leader: appends the operation, and returns its `end_lsn`. That LSN is committed, so
     /// it means the same under later leaders.
     pub(crate) async fn start_erasure(
@@ -82,6 +99,7 @@ impl Log {
             search_error = enforced.search_error;
         }
         if !dead_for.is_zero() {
+            self.check_age_is_known(dead_for).await?;
             let search = self.run_blocking(move |log| log.engine().lsn_at_age(dead_for)).await?;
             let Some(lsn) = search.map_err(|error| self.stream_failure(&error.into()))? else {
                 let text = "cannot tell what has been dead for that long: the leader was down, or \

@@ -50,8 +50,13 @@ impl ServerSource {
 
 impl Source for ServerSource {
     fn state(&mut self) -> Result<SourceState, SourceError> {
-        let now_ms = self.log.upgrade().map_or(0, |log| log.site.peers.clocks.now_ms());
+        let now_ms = self.now_ms();
         Ok(server_source_state(&*self.storage()?, now_ms))
+    }
+
+    fn now_ms(&self) -> u64 {
+        let log = self.log.upgrade();
+        log.map_or_else(crate::events::now_ms, |log| log.site.peers.clocks.now_ms())
     }
 
     fn read(

@@ -1,0 +1,116 @@
+//! The period of `--since` and `--until`. It selects records by their arrival.
+
+use cairnlog_replication::events::{now_ms, utc};
+use cairnlog_replication::internals::{DatesAhead, ParsedStatus};
+
+use super::format::OutputRecord;
+use crate::args::{BY_ARRIVAL, Location, ReadArgs};
+use crate::commands::connecting;
+use crate::exit::Failure;
+use crate::output::print_message;
+
+/// All times are milliseconds since 1970.
+pub(super) struct Period {
+    /// 0 without `--since`.
+    pub(super) since_ms: u64,
+    /// The exclusive end. `u64::MAX` without `--until`.
+    pub(super) until_ms: u64,
+    /// False if the dates need no check. The clock of a client may differ from that of its server.
+    checks_dates: bool,
+    /// The date of the last record that was checked.
+    previous_ms: Option<u64>,
+    /// Whether the user has yet to learn that timestamps do not count.
+    may_mention_timestamps: bool,
+}
+
+impl Period {
+    /// Prints how `--since` and `--until` were understood, and checks their order.
+    pub(super) fn of(args: &ReadArgs) -> Result<Period, Failure> {
+        let mut period = Period {
+            since_ms: args.since.map_or(0, |since| since.ms()),
+            until_ms: args.until.map_or(u64::MAX, |until| until.ms()),
+            checks_dates: false,
+            previous_ms: None,
+            may_mention_timestamps: false,
+        };
+        let text = match (args.since, args.until) {
+            (Some(since), Some(until)) if since > until => {
+                return Err(format!("--until {until} is before --since {since}").into());
+            }
+            (Some(since), Some(until)) => format!("since {since}, until {until}"),
+            (Some(since), None) => format!("since {since}"),
+            (None, Some(until)) => format!("until {until}"),
+            (None, None) => return Ok(period),
+        };
+        // The other commands for topics go by timestamps.
+        let remark = if args.topic.is_some() { BY_ARRIVAL } else { "" };
+        print_message(format_args!("reading the records {text}{remark}"));
+        period.may_mention_timestamps = remark.is_empty();
+        period.checks_dates = may_have_dates_ahead(&args.location)?;
+        Ok(period)
+    }
+
+    pub(super) fn contains(&self, time_ms: u64) -> bool {
+        (self.since_ms..self.until_ms).contains(&time_ms)
+    }
+
+    /// Takes each record in turn. Fails if the period begins or ends at one that is dated ahead.
+    pub(super) fn check(&mut self, record: &OutputRecord<'_>) -> Result<(), Failure> {
+        if self.checks_dates {
+            self.check_date(record)?;
+        }
+        if self.may_mention_timestamps
+            && let Some(timestamp) = record.envelope.timestamp()
+            && self.contains(timestamp) != self.contains(record.time_ms)
+        {
+            self.may_mention_timestamps = false;
+            print_message(format_args!(
+                "the period selects records{BY_ARRIVAL}: LSN {} arrived at {}, and has the \
+                 timestamp {}",
+                record.lsn,
+                utc(record.time_ms),
+                utc(timestamp)
+            ));
+        }
+        Ok(())
+    }
+
+    fn check_date(&mut self, record: &OutputRecord<'_>) -> Result<(), Failure> {
+        let previous_ms = self.previous_ms.replace(record.time_ms);
+        let is_first_since = |time_ms: u64| {
+            record.time_ms >= time_ms && previous_ms.is_none_or(|previous| previous < time_ms)
+        };
+        let begins = self.since_ms > 0 && is_first_since(self.since_ms);
+        if !begins && !is_first_since(self.until_ms) {
+            return Ok(());
+        }
+        let ahead = DatesAhead::of_clock(now_ms());
+        // A period that begins in the future asks for the records with such dates.
+        if !ahead.covers(record.time_ms) || ahead.covers(self.since_ms) {
+            return Ok(());
+        }
+        let offset = record.sequence.map(|offset| format!(" (offset {offset})"));
+        Err(Failure::no(format!(
+            "cannot tell which records arrived before {}: those from LSN {}{} on are dated {} or \
+             later, which is ahead of the clock. Select them with --from and --to instead",
+            utc(if begins { self.since_ms } else { self.until_ms }),
+            record.lsn,
+            offset.unwrap_or_default(),
+            utc(record.time_ms)
+        )))
+    }
+}
+
+/// False if the server finds no record ahead of its own clock.
+fn may_have_dates_ahead(location: &Location) -> Result<bool, Failure> {
+    let Location::Servers(cluster) = location else { return Ok(true) };
+    connecting::run(async {
+        let client = connecting::connect(cluster).await?;
+        let status = client.status().await;
+        client.close().await;
+        let Ok(status) = status else { return Ok(true) };
+        let status = ParsedStatus::from_text(&status);
+        let mut logs = status.logs.iter().chain([&status]);
+        Ok(logs.any(|log| log.dates_ahead_ms.is_none_or(|ms| DatesAhead::of_clock(0).covers(ms))))
+    })
+}

@@ -1,0 +1,201 @@
+//! Decides whether a time can be mapped to a position in a log. No I/O.
+//!
+//! The dates of records never decrease. After a clock was ahead, all records get its last date
+//! until that date has come. They seem to be later than any time in between, whenever they arrived.
+//!
+//! A clock that is behind for a moment looks the same. So a time is doubtful only if it lies in the
+//! gap before the first such record, or if records were seen to be ahead at that time.
+//!
+//! Invariants
+//!  DATES-1. Only times between the last correct date and the last wrong one are refused.
+//!           Test: `only_the_doubtful_period_is_refused`.
+
+use std::fmt;
+
+use cairnlog_engine::Lsn;
+use serde::{Deserialize, Serialize};
+
+use crate::events::utc;
+
+/// The clocks of two machines may differ by this much.
+const SKEW_MS_MAX: u64 = 60_000;
+
+/// Describes the records that were dated ahead of a clock. All times are milliseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DatesAhead {
+    /// The clock when it first saw them.
+    first_seen_ms: u64,
+    /// The clock when it last saw them ahead.
+    last_seen_ms: u64,
+    /// The date of the newest one.
+    dated_ms: u64,
+}
+
+/// A time that cannot be mapped to a position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DoubtfulTime {
+    time_ms: u64,
+    /// The records before this one have arrived before the time.
+    first_lsn: Lsn,
+    /// The end of the records whose arrival is unknown.
+    end_lsn: Lsn,
+}
+
+impl DatesAhead {
+    /// Whatever is dated ahead of a clock that shows this time.
+    #[must_use]
+    pub fn of_clock(now_ms: u64) -> DatesAhead {
+        DatesAhead { first_seen_ms: now_ms, last_seen_ms: now_ms, dated_ms: u64::MAX }
+    }
+
+    /// Whether a record with this date is one of them.
+    #[must_use]
+    pub fn covers(self, date_ms: u64) -> bool {
+        (first_date_ahead(self.first_seen_ms)..=self.dated_ms).contains(&date_ms)
+    }
+
+    /// Whether the first record at or after `time_ms` may have arrived earlier. `lsn_at_time` finds
+    /// the first record with at least a date, or else the end of the log.
+    ///
+    /// # Errors
+    /// Those of `lsn_at_time`.
+    pub fn doubt<E>(
+        self,
+        time_ms: u64,
+        mut lsn_at_time: impl FnMut(u64) -> Result<Lsn, E>,
+    ) -> Result<Option<DoubtfulTime>, E> {
+        if time_ms > self.dated_ms {
+            return Ok(None);
+        }
+        // The end comes first, so that a record that arrives meanwhile does not seem to be ahead.
+        let end_lsn = lsn_at_time(self.dated_ms.saturating_add(1))?;
+        let ahead = lsn_at_time(first_date_ahead(self.first_seen_ms))?..end_lsn;
+        if ahead.is_empty() {
+            return Ok(None);
+        }
+        let first_lsn = lsn_at_time(time_ms)?;
+        let seen_ms = first_date_ahead(self.last_seen_ms);
+        let is_doubtful = ahead.contains(&first_lsn)
+            && (time_ms <= seen_ms || lsn_at_time(seen_ms)? == first_lsn);
+        Ok(is_doubtful.then_some(DoubtfulTime { time_ms, first_lsn, end_lsn }))
+    }
+}
+
+fn first_date_ahead(clock_ms: u64) -> u64 {
+    clock_ms.saturating_add(SKEW_MS_MAX + 1)
+}
+
+/// The periods in which a copier has seen records that were dated ahead, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NotedDates(Vec<DatesAhead>);
+
+impl NotedDates {
+    const PERIODS_MAX: usize = 100;
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn periods(&self) -> impl Iterator<Item = DatesAhead> {
+        self.0.iter().copied()
+    }
+
+    /// Notes the date of the newest record, if it is ahead. Returns whether a new period begins.
+    pub(crate) fn note(&mut self, dated_ms: u64, now_ms: u64) -> bool {
+        if !DatesAhead::of_clock(now_ms).covers(dated_ms) {
+            return false;
+        }
+        if let Some(last) = self.0.last_mut()
+            && last.dated_ms == dated_ms
+            && last.first_seen_ms <= now_ms
+        {
+            last.last_seen_ms = last.last_seen_ms.max(now_ms);
+            return false;
+        }
+        if self.0.len() >= NotedDates::PERIODS_MAX {
+            self.0.remove(0);
+        }
+        self.0.push(DatesAhead { first_seen_ms: now_ms, last_seen_ms: now_ms, dated_ms });
+        true
+    }
+}
+
+impl DoubtfulTime {
+    /// The message for a command that also takes an LSN.
+    pub(crate) fn with_candidates(self) -> String {
+        let DoubtfulTime { first_lsn, end_lsn, .. } = self;
+        format!(
+            "{self}. Use --to-lsn with an LSN from {first_lsn} (keeps none of them) to {end_lsn} \
+             (keeps all). `cairnlog read --from {first_lsn} --format json` prints them"
+        )
+    }
+}
+
+impl fmt::Display for DoubtfulTime {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            formatter,
+            "cannot tell which records arrived before {}: the records {}..{} were dated ahead of \
+             the clock",
+            utc(self.time_ms),
+            self.first_lsn,
+            self.end_lsn
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: u64 = 3_600_000;
+
+    /// The candidates for a time, in a log whose records have these dates.
+    fn candidates(ahead: DatesAhead, dates: &[u64], time_ms: u64) -> Option<(u64, u64)> {
+        let lsn_at_time =
+            |ms| Ok::<_, ()>(Lsn::FIRST.plus(dates.partition_point(|date| *date < ms) as u64));
+        let doubt = ahead.doubt(time_ms, lsn_at_time).unwrap()?;
+        Some((doubt.first_lsn.get(), doubt.end_lsn.get()))
+    }
+
+    /// DATES-1.
+    #[test]
+    fn only_the_doubtful_period_is_refused() {
+        let dates = [HOUR, 2 * HOUR, 50 * HOUR, 50 * HOUR, 50 * HOUR, 60 * HOUR];
+        let mut noted = NotedDates::default();
+        assert!(!noted.note(2 * HOUR, 2 * HOUR));
+        assert!(noted.note(50 * HOUR, 3 * HOUR));
+        assert!(!noted.note(50 * HOUR, 4 * HOUR));
+        let doubtful = Some((3, 6));
+        for (time_ms, expected) in [
+            (0, None),
+            (2 * HOUR, None),
+            (2 * HOUR + 1, doubtful),
+            (30 * HOUR, doubtful),
+            (50 * HOUR, doubtful),
+            (50 * HOUR + 1, None),
+        ] {
+            assert_eq!(candidates(noted.0[0], &dates, time_ms), expected, "{time_ms}");
+            let present = DatesAhead::of_clock(3 * HOUR);
+            assert_eq!(candidates(present, &dates[..5], time_ms), expected, "{time_ms}");
+        }
+    }
+
+    #[test]
+    fn a_small_skew_refuses_nothing() {
+        let present = DatesAhead::of_clock(2 * HOUR);
+        assert_eq!(candidates(present, &[HOUR, 2 * HOUR + 60_000], HOUR + 1), None);
+        assert_eq!(candidates(present, &[HOUR, 2 * HOUR + 60_001], HOUR + 1), Some((2, 3)));
+    }
+
+    #[test]
+    fn a_clock_that_was_behind_does_not_spoil_the_history() {
+        let dates = [HOUR, 2 * HOUR, 3 * HOUR];
+        let mut noted = NotedDates::default();
+        noted.note(3 * HOUR, 0);
+        assert_eq!(candidates(noted.0[0], &dates, HOUR + 1), None);
+        // If it stays behind the dates, it is the corrected one.
+        noted.note(3 * HOUR, 2 * HOUR);
+        assert_eq!(candidates(noted.0[0], &dates, HOUR + 1), Some((2, 4)));
+    }
+}
