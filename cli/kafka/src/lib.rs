@@ -74,4 +74,5 @@ pub use names::{
 };
 pub use partitioner::partition_for_key;
 pub use restoring::RESTORING_TYPE;
+pub use search::{start_for_timestamp, timestamp_of};
 pub use topics::Topic;

@@ -7,7 +7,7 @@
 
 use std::ops::ControlFlow;
 
-use cairnlog_replication::frontend::{ReadCursor, RecordView};
+use cairnlog_replication::frontend::{NodeStreams, ReadCursor, RecordView};
 use cairnlog_replication::{ClientError, StreamError, StreamInfo};
 
 use super::broker::Client;
@@ -28,6 +28,14 @@ const MARGIN_BYTES_MAX: u64 = 1 << 20;
 pub(super) struct Found {
     pub(super) offset: u64,
     pub(super) timestamp: u64,
+    /// Whether the server's clock has set the timestamp, and not the producer.
+    pub(super) is_arrival: bool,
+}
+
+/// The timestamp that Kafka's consumers see.
+#[must_use]
+pub fn timestamp_of(record: &RecordView<'_>) -> u64 {
+    record.envelope.timestamp().unwrap_or_else(|| record.stream_time_ms())
 }
 
 /// What a search has read.
@@ -46,8 +54,9 @@ impl Scan {
         let envelope = record.envelope;
         self.bytes +=
             RECORD_OVERHEAD_BYTES + (envelope.encoded().len() + record.bytes.len()) as u64;
-        let timestamp = envelope.timestamp().unwrap_or_else(|| record.stream_time_ms());
-        let found = Found { offset: record.sequence, timestamp };
+        let timestamp = timestamp_of(record);
+        let is_arrival = envelope.timestamp().is_none();
+        let found = Found { offset: record.sequence, timestamp, is_arrival };
         self.last = Some(found);
         if envelope.command().is_none() && !self.has_seen(timestamp) {
             self.greatest = Some(found);
@@ -112,9 +121,11 @@ pub(super) async fn greatest(client: &Client, info: &StreamInfo) -> Result<Optio
 }
 
 /// The first offset whose record may have this timestamp, or a greater one.
-async fn start_for(client: &Client, info: &StreamInfo, timestamp: u64) -> Result<u64, Refusal> {
-    let earlier_by =
-        |ms| client.streams().sequence_at_timestamp(info, timestamp.saturating_sub(ms));
+///
+/// # Errors
+/// The partition cannot be read.
+pub async fn start_for_timestamp(streams: &NodeStreams, info: &StreamInfo, timestamp: u64) -> Result<u64, ClientError> {
+    let earlier_by = |ms| streams.sequence_at_timestamp(info, timestamp.saturating_sub(ms));
     let start = earlier_by(skew::bound_ms(info)).await?;
     if start <= info.sequences.start {
         return Ok(start);
@@ -138,7 +149,7 @@ async fn scan_around(
         if scan.has_stopped() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
     let mut scan = Scan::default();
-    let mut next = start_for(client, info, timestamp).await?;
+    let mut next = start_for_timestamp(client.streams(), info, timestamp).await?;
     while next < info.sequences.end && !scan.has_stopped() {
         let mut cursor = ReadCursor::at(next);
         cursor.end_before(info.sequences.end);

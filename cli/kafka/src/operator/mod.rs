@@ -24,7 +24,7 @@ use self::groups::{
 };
 use self::request::Call;
 pub use self::request::{OperatorError, OperatorErrorKind, Request};
-use self::topics::{ChangeTopic, DescribeTopic, ListTopics};
+use self::topics::{ChangeTopic, DescribeTopic, ListTopics, PreviewTrim};
 use self::transactions::{AbortTransaction, FindOldest, ListTransactions};
 use crate::broker::{Broker, Client};
 use crate::cluster::Address;
@@ -134,6 +134,9 @@ impl Operator {
             }
             ChangeTopic::NAME => {
                 encode(topics::handlers::change(client, from_value(request)?).await)
+            }
+            PreviewTrim::NAME => {
+                encode(topics::handlers::preview_trim(client, from_value(request)?).await)
             }
             ListClients::NAME => encode(clients::list(self, client, from_value(request)?).await),
             ListOwnClients::NAME => encode(clients::list_own(client, &from_value(request)?)),

@@ -1,8 +1,11 @@
 //! What `topic set`, `topic trim` and `topic delete` remove: in a dry run, and after the change.
 
+use std::collections::BTreeMap;
+
 use cairnlog_kafka::Retention;
+use cairnlog_kafka::operator::Request;
 use cairnlog_kafka::operator::topics::{
-    DescribeTopic, PartitionDescription, TopicChange, TopicDescription, TrimPoint,
+    DescribeTopic, PartitionDescription, PreviewTrim, TopicChange, TopicDescription, TrimPoint,
 };
 
 use crate::args::{Cluster, Location, NamedTopic};
@@ -80,44 +83,58 @@ fn count_beyond_limits(
     })
 }
 
-/// Fails for the same partitions and offsets as the trim itself.
+/// The server finds the offsets, with the function that the trim calls.
 fn count_trimmed(
     cluster: &Cluster,
     topic: &TopicDescription,
-    point: TrimPoint,
+    before: TrimPoint,
     chosen: &[i32],
 ) -> Result<Removal, Failure> {
+    let request =
+        PreviewTrim { topic: topic.summary.name.clone(), before, partitions: chosen.to_vec() };
+    let first_kept = match try_ask(cluster, &request)? {
+        Err(error) if error.text.contains(&format!("`{}`", PreviewTrim::NAME)) => {
+            first_kept_without_search(topic, &request)?
+        }
+        result => result?,
+    };
+    let count = |found: &PartitionDescription| {
+        Stored::from(found).before(first_kept.get(&found.stream).copied().unwrap_or(found.first))
+    };
+    Ok(topic.streams.iter().map(count).sum())
+}
+
+/// For a server of version 0.1.4, which does not know [`PreviewTrim`].
+fn first_kept_without_search(
+    topic: &TopicDescription,
+    request: &PreviewTrim,
+) -> Result<BTreeMap<String, u64>, Failure> {
+    let chosen = &request.partitions;
     let exists = |index: i32| topic.streams.iter().any(|found| found.partition == index);
     if let Some(index) = chosen.iter().find(|index| !exists(**index)) {
         return Err(Failure::no(format!("{} has no partition {index}", subject(topic))));
     }
-    with_streams(cluster, |streams| {
-        let count = |found: &PartitionDescription| {
-            let is_chosen = chosen.is_empty() || chosen.contains(&found.partition);
-            let first = if is_chosen { first_kept(streams, found, point)? } else { found.first };
-            Ok(Stored::from(found).before(first))
+    let mut first_kept = BTreeMap::new();
+    for PartitionDescription { partition, stream, next, .. } in &topic.streams {
+        let first = match request.before {
+            _ if !chosen.is_empty() && !chosen.contains(partition) => continue,
+            TrimPoint::End => *next,
+            TrimPoint::Offset(offset) if offset <= *next => offset,
+            TrimPoint::Offset(offset) => {
+                return Err(Failure::no(format!(
+                    "nothing would be trimmed: partition {partition} ends at offset {next}, \
+                     before {offset}"
+                )));
+            }
+            TrimPoint::TimeMs(_) => {
+                let text = "the server is too old to count what a trim by time deletes: upgrade \
+                            it, or trim before an offset";
+                return Err(text.to_owned().into());
+            }
         };
-        topic.streams.iter().map(count).sum()
-    })
-}
-
-fn first_kept(
-    streams: &Streams<'_>,
-    found: &PartitionDescription,
-    point: TrimPoint,
-) -> Result<u64, Failure> {
-    let PartitionDescription { partition, stream, next, .. } = found;
-    match (point, streams) {
-        (TrimPoint::End, _) => Ok(*next),
-        (TrimPoint::Offset(offset), _) if offset <= *next => Ok(offset),
-        (TrimPoint::Offset(offset), _) => Err(Failure::no(format!(
-            "nothing would be trimmed: partition {partition} ends at offset {next}, before {offset}"
-        ))),
-        (TrimPoint::TimeMs(time_ms), Streams::Servers { runtime, client }) => {
-            Ok(runtime.block_on(client.sequence_at_timestamp(stream, time_ms))?)
-        }
-        (TrimPoint::TimeMs(_), Streams::Directory(_)) => unreachable!("topics are on servers"),
+        first_kept.insert(stream.clone(), first);
     }
+    Ok(first_kept)
 }
 
 fn with_streams(

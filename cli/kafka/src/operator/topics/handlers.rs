@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairnlog_replication::StreamInfo;
+use cairnlog_replication::events::{now_ms, utc};
 use cairnlog_replication::frontend::{Permission, Permissions, StreamUse, TOPIC_NOTE};
+use cairnlog_replication::internals::DatesAhead;
 
 use super::{
-    ChangeTopic, DescribeTopic, ListTopics, PartitionDescription, TopicChange, TopicDescription,
+    ChangeTopic, DescribeTopic, ListTopics, PartitionDescription, PreviewTrim, TopicChange, TopicDescription,
     TopicSummary, TrimPoint,
 };
 use crate::broker::Client;
@@ -15,14 +17,14 @@ use crate::config_names::{
 };
 use crate::configs::{Configs, Edit, Retention};
 use crate::guards::Guards;
-use crate::names::{partition_of_stream, signed, stream_of_topic, topic_of_stream};
+use crate::names::{partition_of_stream, stream_of_topic, topic_of_stream};
 use crate::operator::{OperatorError, transactions};
 use crate::partitions::{Partitions, if_present};
 use crate::refusal::Refusal;
 use crate::remnants::{self, Candidate};
 use crate::topics::{Topic, log_retention, part_for};
 use crate::wire::ErrorCode;
-use crate::{offsets, topics};
+use crate::{search, topics};
 
 /// A list looks up the partitions of this many topics at a time.
 const TOPICS_PER_STEP: usize = 50;
@@ -310,13 +312,23 @@ async fn configure(
     Ok(warnings)
 }
 
-/// Returns the warnings.
-async fn trim(
+pub(in crate::operator) async fn preview_trim(
     client: &Client,
-    topic: &Partitions,
+    request: PreviewTrim,
+) -> Result<BTreeMap<String, u64>, OperatorError> {
+    client.check(Permission::Read, &stream_of_topic(&request.topic)?)?;
+    let topic = Partitions::look(client, &request.topic).await?;
+    let planned = plan_trim(client, &topic, request.before, &request.partitions).await?;
+    Ok(planned.into_iter().map(|(info, first)| (info.name.clone(), first)).collect())
+}
+
+/// Each partition that loses records, with the first offset that stays.
+async fn plan_trim<'a>(
+    client: &Client,
+    topic: &'a Partitions,
     before: TrimPoint,
     chosen: &[i32],
-) -> Result<Vec<String>, Refusal> {
+) -> Result<Vec<(&'a StreamInfo, u64)>, Refusal> {
     topic.check_not_restoring()?;
     let mut by_index: BTreeMap<i32, &StreamInfo> =
         topic.existing().map(|info| (partition_of_stream(&info.name).1, info)).collect();
@@ -326,7 +338,7 @@ async fn trim(
     }
     by_index.retain(|index, _| chosen.is_empty() || chosen.contains(index));
 
-    let mut parts = Vec::new();
+    let mut planned = Vec::new();
     for (index, info) in by_index {
         let end = info.sequences.end;
         let first = match before {
@@ -338,16 +350,46 @@ async fn trim(
                 );
                 return Err(Refusal::new(ErrorCode::OFFSET_OUT_OF_RANGE, text));
             }
-            TrimPoint::TimeMs(time_ms) => {
-                let (offset, _) = offsets::find(client, info, signed(time_ms)).await?;
-                let first_young = u64::try_from(offset).unwrap_or(end);
-                client.streams().trim_point_before(info, first_young).await?
-            }
+            TrimPoint::TimeMs(time_ms) => trim_point_at(client, info, time_ms).await?,
         };
         if first > info.sequences.start {
-            parts.push(part_for(info).trimming(first));
+            planned.push((info, first));
         }
     }
+    Ok(planned)
+}
+
+/// Fails if the first record that stays has no timestamp of its producer, and is dated ahead.
+async fn trim_point_at(client: &Client, info: &StreamInfo, time_ms: u64) -> Result<u64, Refusal> {
+    let found = search::first_at(client, info, time_ms).await?;
+    if let Some(found) = found
+        && found.is_arrival
+        && DatesAhead::of_clock(now_ms()).covers(found.timestamp)
+    {
+        let text = format!(
+            "nothing was trimmed: the records of partition {} from offset {} on are dated {} or \
+             later, which is ahead of the clock. Trim before an offset from there to {} instead",
+            partition_of_stream(&info.name).1,
+            found.offset,
+            utc(found.timestamp),
+            info.sequences.end
+        );
+        return Err(Refusal::new(ErrorCode::POLICY_VIOLATION, text));
+    }
+    let first_young = found.map_or(info.sequences.end, |found| found.offset);
+    Ok(client.streams().trim_point_before(info, first_young).await?)
+}
+
+/// Returns the warnings.
+async fn trim(
+    client: &Client,
+    topic: &Partitions,
+    before: TrimPoint,
+    chosen: &[i32],
+) -> Result<Vec<String>, Refusal> {
+    let planned = plan_trim(client, topic, before, chosen).await?;
+    let parts: Vec<_> =
+        planned.into_iter().map(|(info, first)| part_for(info).trimming(first)).collect();
     if parts.is_empty() {
         return Ok(Vec::new());
     }

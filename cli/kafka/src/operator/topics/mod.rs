@@ -34,6 +34,17 @@ pub struct ChangeTopic {
     pub change: TopicChange,
 }
 
+/// Finds what [`TopicChange::Trim`] would delete from a topic that the client may read.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PreviewTrim {
+    /// Its name.
+    pub topic: String,
+    /// The first record that stays.
+    pub before: TrimPoint,
+    /// Empty for all partitions.
+    pub partitions: Vec<i32>,
+}
+
 /// One atomic change of all partitions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
@@ -156,6 +167,13 @@ impl Request for DescribeTopic {
     const NAME: &'static str = "describe_topic";
     const FOR_LEADER: bool = false;
     type Response = TopicDescription;
+}
+
+impl Request for PreviewTrim {
+    const NAME: &'static str = "preview_trim";
+    const FOR_LEADER: bool = false;
+    /// The first offset that stays, by the stream of each partition that loses records.
+    type Response = BTreeMap<String, u64>;
 }
 
 impl Request for ChangeTopic {
