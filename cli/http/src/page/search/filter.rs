@@ -1,5 +1,8 @@
 //! Decides whether a record matches the key and the text of a search.
 
+use std::ops::{Bound, RangeBounds};
+
+use cairnlog_kafka::timestamp_of;
 use cairnlog_replication::Command;
 use cairnlog_replication::frontend::RecordView;
 
@@ -16,12 +19,14 @@ pub(super) struct Filter {
     keys: Vec<Vec<u8>>,
     /// A record has to contain one of these texts, unless there are none. Their case is folded.
     texts: Vec<String>,
-    pub(super) hides_commands: bool,
+    /// Set for a topic, which is searched as Kafka's consumers see it: by these timestamps, and
+    /// without commands, such as the markers of transactions.
+    pub(super) topic_period: Option<(Bound<u64>, Bound<u64>)>,
 }
 
 impl Filter {
     pub(super) fn new(key: Option<&str>, text: Option<&str>) -> Result<Filter, HttpError> {
-        let mut filter = Filter { keys: Vec::new(), texts: Vec::new(), hides_commands: false };
+        let mut filter = Filter { keys: Vec::new(), texts: Vec::new(), topic_period: None };
         if let Some(key) = key {
             filter.keys.push(key.as_bytes().to_vec());
             // The web UI shows a binary key in this form.
@@ -44,11 +49,18 @@ impl Filter {
 
     pub(super) fn matches(&self, record: &RecordView<'_>) -> bool {
         let envelope = record.envelope;
-        if self.hides_commands && envelope.command().is_some() {
+        if let Some(period) = &self.topic_period
+            && (envelope.command().is_some() || !period.contains(&timestamp_of(record)))
+        {
             return false;
         }
         let has_key = self.keys.iter().any(|key| envelope.key() == Some(key.as_slice()));
         (self.keys.is_empty() || has_key) && (self.texts.is_empty() || self.has_text(record))
+    }
+
+    /// The time that the web UI shows.
+    pub(super) fn time_of(&self, record: &RecordView<'_>) -> u64 {
+        if self.topic_period.is_some() { timestamp_of(record) } else { record.stream_time_ms() }
     }
 
     fn has_text(&self, record: &RecordView<'_>) -> bool {

@@ -7,12 +7,13 @@ mod filter;
 mod rank;
 mod scan;
 
+use std::ops::Bound;
 use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
 use cairnlog_kafka::operator::Operator;
 use cairnlog_kafka::operator::topics::DescribeTopic;
-use cairnlog_kafka::{PARTITIONS_MAX, stream_of_partition, topic_of_stream, topic_stream};
+use cairnlog_kafka::{PARTITIONS_MAX, start_for_timestamp, stream_of_partition, topic_of_stream, topic_stream};
 use cairnlog_replication::frontend::{Permission, StreamUse};
 use cairnlog_replication::{Lsn, StreamInfo};
 use serde::{Deserialize, Serialize};
@@ -37,9 +38,9 @@ pub(super) struct Search {
     key: Option<String>,
     /// A part of the body, the key or a header.
     text: Option<String>,
-    /// The earliest stream time.
+    /// The earliest time: in a topic the timestamp for Kafka's consumers, else the stream time.
     from_ms: Option<u64>,
-    /// The stream time before which the search ends.
+    /// The time before which the search ends.
     until_ms: Option<u64>,
     /// The `ends` of an earlier search, to search only the records that were appended since.
     #[serde(default)]
@@ -75,8 +76,10 @@ pub(super) async fn step(
     };
     context.permissions.check(Permission::Read, &first)?;
     let mut filter = Filter::new(search.key.as_deref(), search.text.as_deref())?;
-    // Kafka's consumers get no commands either, such as the markers of transactions.
-    filter.hides_commands = matches!(search.source, Source::Topic(_));
+    if search.is_of_topic() {
+        let end = search.until_ms.map_or(Bound::Unbounded, Bound::Excluded);
+        filter.topic_period = Some((Bound::Included(search.from_ms.unwrap_or(0)), end));
+    }
 
     let partitions = search.partitions(context, operator).await?;
     let infos = look(context, &first, &partitions).await?;
@@ -117,6 +120,10 @@ pub(super) async fn step(
 }
 
 impl Search {
+    fn is_of_topic(&self) -> bool {
+        matches!(self.source, Source::Topic(_))
+    }
+
     /// The partitions that are left to search. A stream is its own partition 0.
     async fn partitions(
         &self,
@@ -167,7 +174,8 @@ impl Search {
         })
     }
 
-    /// Narrows the offsets to the times of the search, so that no other record is read.
+    /// Narrows the offsets to the times of the search, as far as possible. In a topic, the newest
+    /// record can have the oldest timestamp.
     async fn apply_times(
         &self,
         context: &Context<'_>,
@@ -178,10 +186,14 @@ impl Search {
         for (part, info) in cursor.parts.iter_mut().zip(infos).filter(|(part, _)| part.needs_times)
         {
             if let Some(time_ms) = self.from_ms {
-                let offset = context.streams.sequence_at_timestamp(info, time_ms).await?;
+                let offset = if self.is_of_topic() {
+                    start_for_timestamp(context.streams, info, time_ms).await?
+                } else {
+                    context.streams.sequence_at_timestamp(info, time_ms).await?
+                };
                 part.start = offset.clamp(part.start, part.end);
             }
-            if let Some(time_ms) = self.until_ms {
+            if let Some(time_ms) = self.until_ms.filter(|_| !self.is_of_topic()) {
                 let offset = context.streams.sequence_at_timestamp(info, time_ms).await?;
                 part.end = offset.clamp(part.start, part.end);
             }

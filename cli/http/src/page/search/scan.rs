@@ -131,13 +131,13 @@ pub(super) struct Preview {
 }
 
 impl Preview {
-    fn of(partition: i32, record: &RecordView<'_>) -> Preview {
+    fn of(partition: i32, record: &RecordView<'_>, timestamp: u64) -> Preview {
         let start = |bytes: &[u8]| BASE64_STANDARD.encode(&bytes[..bytes.len().min(PREVIEW_BYTES)]);
         let key = record.envelope.key();
         Preview {
             partition,
             offset: record.sequence,
-            timestamp: record.stream_time_ms(),
+            timestamp,
             label: label_of(record),
             key: key.map(start),
             key_bytes: key.map_or(0, <[u8]>::len),
@@ -184,7 +184,8 @@ impl MergedVisitor for Scan {
         };
         ranks.push(rank);
         if self.filter.matches(&record) {
-            self.matches.insert(rank, Preview::of(*partition, &record));
+            let preview = Preview::of(*partition, &record, self.filter.time_of(&record));
+            self.matches.insert(rank, preview);
             if self.matches.len() > MATCHES_MAX {
                 self.matches.pop_first();
             }
