@@ -1,4 +1,4 @@
-//! Decides whether a time can be mapped to a position in a log. No I/O.
+//! Decides whether a time can be mapped to a position in a log.
 //!
 //! The dates of records never decrease. After a clock was ahead, all records get its last date
 //! until that date has come. They seem to be later than any time in between, whenever they arrived.
@@ -15,7 +15,7 @@ use std::fmt;
 use cairnlog_engine::Lsn;
 use serde::{Deserialize, Serialize};
 
-use crate::events::utc;
+use crate::events::{now_ms, utc};
 
 /// The clocks of two machines may differ by this much.
 const SKEW_MS_MAX: u64 = 60_000;
@@ -79,6 +79,13 @@ impl DatesAhead {
             && (time_ms <= seen_ms || lsn_at_time(seen_ms)? == first_lsn);
         Ok(is_doubtful.then_some(DoubtfulTime { time_ms, first_lsn, end_lsn }))
     }
+}
+
+/// Whether the date of a record, in milliseconds since 1970, is more than a minute ahead of this
+/// machine's clock. The arrival of such a record is unknown.
+#[must_use]
+pub fn is_dated_ahead(date_ms: u64) -> bool {
+    DatesAhead::of_clock(now_ms()).covers(date_ms)
 }
 
 fn first_date_ahead(clock_ms: u64) -> u64 {

@@ -124,7 +124,11 @@ pub(super) async fn greatest(client: &Client, info: &StreamInfo) -> Result<Optio
 ///
 /// # Errors
 /// The partition cannot be read.
-pub async fn start_for_timestamp(streams: &NodeStreams, info: &StreamInfo, timestamp: u64) -> Result<u64, ClientError> {
+pub async fn start_for_timestamp(
+    streams: &NodeStreams,
+    info: &StreamInfo,
+    timestamp: u64,
+) -> Result<u64, ClientError> {
     let earlier_by = |ms| streams.sequence_at_timestamp(info, timestamp.saturating_sub(ms));
     let start = earlier_by(skew::bound_ms(info)).await?;
     if start <= info.sequences.start {

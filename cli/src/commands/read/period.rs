@@ -1,6 +1,7 @@
 //! The period of `--since` and `--until`. It selects records by their arrival.
 
-use cairnlog_replication::events::{now_ms, utc};
+use cairnlog_replication::events::utc;
+use cairnlog_replication::frontend::is_dated_ahead;
 use cairnlog_replication::internals::{DatesAhead, ParsedStatus};
 
 use super::format::OutputRecord;
@@ -84,9 +85,8 @@ impl Period {
         if !begins && !is_first_since(self.until_ms) {
             return Ok(());
         }
-        let ahead = DatesAhead::of_clock(now_ms());
         // A period that begins in the future asks for the records with such dates.
-        if !ahead.covers(record.time_ms) || ahead.covers(self.since_ms) {
+        if !is_dated_ahead(record.time_ms) || is_dated_ahead(self.since_ms) {
             return Ok(());
         }
         let offset = record.sequence.map(|offset| format!(" (offset {offset})"));

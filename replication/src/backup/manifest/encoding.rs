@@ -250,7 +250,14 @@ impl StoredManifest {
             removed: self.removed,
         };
         let generation = self.generation.unwrap_or(0);
-        Some(Head { format: self.format, generation, recent, pages, lease: self.lease, dates_ahead: self.dates_ahead })
+        Some(Head {
+            format: self.format,
+            generation,
+            recent,
+            pages,
+            lease: self.lease,
+            dates_ahead: self.dates_ahead,
+        })
     }
 }
 

@@ -74,7 +74,14 @@ pub(in crate::backup) struct PageId {
 impl Head {
     /// A head that has all entries of the manifest.
     pub(in crate::backup) fn new(manifest: Manifest, format: u32) -> Head {
-        Head { format, generation: 0, recent: manifest, pages: Vec::new(), lease: None, dates_ahead: NotedDates::default() }
+        Head {
+            format,
+            generation: 0,
+            recent: manifest,
+            pages: Vec::new(),
+            lease: None,
+            dates_ahead: NotedDates::default(),
+        }
     }
 
     pub(in crate::backup) fn is_paged(&self) -> bool {

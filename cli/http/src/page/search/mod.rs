@@ -13,7 +13,9 @@ use std::time::{Duration, Instant};
 use axum::http::StatusCode;
 use cairnlog_kafka::operator::Operator;
 use cairnlog_kafka::operator::topics::DescribeTopic;
-use cairnlog_kafka::{PARTITIONS_MAX, start_for_timestamp, stream_of_partition, topic_of_stream, topic_stream};
+use cairnlog_kafka::{
+    PARTITIONS_MAX, start_for_timestamp, stream_of_partition, topic_of_stream, topic_stream,
+};
 use cairnlog_replication::frontend::{Permission, StreamUse};
 use cairnlog_replication::{Lsn, StreamInfo};
 use serde::{Deserialize, Serialize};

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::events::{now_ms, utc};
-use cairnlog_replication::frontend::{Permission, Permissions, StreamUse, TOPIC_NOTE};
-use cairnlog_replication::internals::DatesAhead;
+use cairnlog_replication::frontend::{
+    Permission, Permissions, StreamUse, TOPIC_NOTE, is_dated_ahead,
+};
 
 use super::{
-    ChangeTopic, DescribeTopic, ListTopics, PartitionDescription, PreviewTrim, TopicChange, TopicDescription,
-    TopicSummary, TrimPoint,
+    ChangeTopic, DescribeTopic, ListTopics, PartitionDescription, PreviewTrim, TopicChange,
+    TopicDescription, TopicSummary, TrimPoint,
 };
 use crate::broker::Client;
 use crate::config_names::{
@@ -364,14 +364,13 @@ async fn trim_point_at(client: &Client, info: &StreamInfo, time_ms: u64) -> Resu
     let found = search::first_at(client, info, time_ms).await?;
     if let Some(found) = found
         && found.is_arrival
-        && DatesAhead::of_clock(now_ms()).covers(found.timestamp)
+        && is_dated_ahead(found.timestamp)
     {
         let text = format!(
-            "nothing was trimmed: the records of partition {} from offset {} on are dated {} or \
-             later, which is ahead of the clock. Trim before an offset from there to {} instead",
+            "nothing was trimmed: the records of partition {} from offset {} on are dated ahead \
+             of the clock, so their age is unknown. Trim before an offset from there to {} instead",
             partition_of_stream(&info.name).1,
             found.offset,
-            utc(found.timestamp),
             info.sequences.end
         );
         return Err(Refusal::new(ErrorCode::POLICY_VIOLATION, text));
