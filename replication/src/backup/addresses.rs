@@ -1,7 +1,9 @@
 //! Remembers the URLs to which a log has been backed up, in `backups.json` next to the log. Without
 //! this file, an unmounted backup disk would look like a new, empty destination.
 //!
-//! Each entry pairs a URL with a lineage, because a new lineage needs a backup of its own.
+//! Each entry pairs a URL with a lineage, because a new lineage needs a backup of its own. One
+//! more entry has the [`KnownExtent`] of the present backup. It contains no space, so older versions
+//! do not take it for an address.
 //!
 //! Invariants
 //!  BACKUPADDRESS-1. A backup begins only at a new address, or in a new lineage.
@@ -14,6 +16,16 @@ use super::manifest::{digest, hex};
 use super::store::{BackupUrl, LocalStore, Store, StoreError};
 
 const FILE_NAME: &str = "backups.json";
+const EXTENT_PREFIX: &str = "extent:";
+
+/// What a node last knew of its backup. Times are in milliseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct KnownExtent {
+    pub(crate) end_lsn: u64,
+    pub(crate) last_ms: u64,
+    pub(crate) complete_ms: u64,
+    pub(crate) is_broken: bool,
+}
 
 /// Identifies a backup by the log's lineage and the backup's URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,10 +88,50 @@ impl BackupPlace {
         if !known.insert(self.0.clone()) {
             return Ok(());
         }
-        let json = serde_json::to_vec(&known)
-            .map_err(|error| StoreError::new("write", FILE_NAME, error))?;
-        LocalStore::new(directory).put(FILE_NAME, json)
+        save_known_backups(directory, &known)
     }
+
+    /// The extent that was last noted, if it is intact and is that of this backup.
+    pub(crate) fn extent_in(&self, directory: &Path) -> Option<KnownExtent> {
+        let known = load_known_backups(directory).ok()?;
+        let entry = known.iter().find(|entry| entry.starts_with(EXTENT_PREFIX))?;
+        let mut fields = entry.split(':').skip(1);
+        let extent = KnownExtent {
+            end_lsn: fields.next()?.parse().ok()?,
+            last_ms: fields.next()?.parse().ok()?,
+            complete_ms: fields.next()?.parse().ok()?,
+            is_broken: fields.next()?.parse().ok()?,
+        };
+        (self.extent_entry(extent) == *entry).then_some(extent)
+    }
+
+    /// Replaces the noted extent. Returns `false`, and does nothing, if this backup is not recorded.
+    pub(crate) fn note_extent_in(
+        &self,
+        directory: &Path,
+        extent: KnownExtent,
+    ) -> Result<bool, StoreError> {
+        let mut known = load_known_backups(directory)?;
+        if !known.contains(&self.0) {
+            return Ok(false);
+        }
+        known.retain(|entry| !entry.starts_with(EXTENT_PREFIX));
+        known.insert(self.extent_entry(extent));
+        save_known_backups(directory, &known).map(|()| true)
+    }
+
+    /// The digest at its end covers the values and this place.
+    fn extent_entry(&self, extent: KnownExtent) -> String {
+        let KnownExtent { end_lsn, last_ms, complete_ms, is_broken } = extent;
+        let values = format!("{EXTENT_PREFIX}{end_lsn}:{last_ms}:{complete_ms}:{is_broken}");
+        format!("{values}:{}", digest(format!("{values} {}", self.0).as_bytes()))
+    }
+}
+
+fn save_known_backups(directory: &Path, known: &BTreeSet<String>) -> Result<(), StoreError> {
+    let json =
+        serde_json::to_vec(known).map_err(|error| StoreError::new("write", FILE_NAME, error))?;
+    LocalStore::new(directory).put(FILE_NAME, json)
 }
 
 /// Replaces a corrupt file by one with the entries that can still be read. Returns a warning for
@@ -90,9 +142,7 @@ pub(crate) fn repair_known_backups(directory: &Path) -> Result<Option<String>, S
     let Err(fault) = serde_json::from_slice::<BTreeSet<String>>(&json) else { return Ok(None) };
 
     let intact = intact_entries(&json);
-    let json =
-        serde_json::to_vec(&intact).map_err(|error| StoreError::new("write", FILE_NAME, error))?;
-    store.put(FILE_NAME, json)?;
+    save_known_backups(directory, &intact)?;
     Ok(Some(format!(
         "{} was corrupt ({fault}), and was rewritten with its {} readable entries. This node may \
          have forgotten earlier backups: when you erase records, check those backups yourself",
@@ -123,6 +173,29 @@ fn load_known_backups(directory: &Path) -> Result<BTreeSet<String>, StoreError> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_extent_belongs_to_one_backup_and_is_no_address() {
+        let scratch = tempfile::tempdir().unwrap();
+        let directory = scratch.path();
+        let url = BackupUrl::Directory("/one".into());
+        let place = BackupPlace::new(7, &url);
+        let old = KnownExtent { end_lsn: 5, last_ms: 6, complete_ms: 7, is_broken: false };
+        assert!(!place.note_extent_in(directory, old).unwrap());
+        place.note_in(directory).unwrap();
+        let new = KnownExtent { end_lsn: 81, is_broken: true, ..old };
+        for extent in [old, new] {
+            assert!(place.note_extent_in(directory, extent).unwrap());
+            assert_eq!(place.extent_in(directory), Some(extent));
+        }
+        assert_eq!(BackupPlace::new(8, &url).extent_in(directory), None);
+        assert_eq!(Vec::from_iter(BackupPlace::all_urls_in(directory).unwrap()), ["/one"]);
+
+        let path = directory.join(FILE_NAME);
+        let corrupt = std::fs::read_to_string(&path).unwrap().replace(":81:", ":91:");
+        std::fs::write(path, corrupt).unwrap();
+        assert_eq!(place.extent_in(directory), None);
+    }
 
     #[test]
     fn a_repair_keeps_the_complete_entries() {

@@ -91,7 +91,7 @@ pub struct Copied {
 }
 
 impl Copied {
-    fn of(manifest: &Manifest) -> Copied {
+    pub(super) fn of(manifest: &Manifest) -> Copied {
         let last = manifest.spans.iter().rev().find_map(|span| span.objects.last());
         let end = manifest.end_place().unwrap_or_default();
         Copied {

@@ -40,7 +40,7 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::format::version::Fault;
 
 pub use addresses::BackupPlace;
-pub(crate) use addresses::repair_known_backups;
+pub(crate) use addresses::{KnownExtent, repair_known_backups};
 pub use copy::{Copied, Copier, Progress};
 pub(crate) use copy::{HeadInfo, PeerWriters};
 #[doc(hidden)]
@@ -70,7 +70,9 @@ pub use restore::restore_first_log_on;
 #[cfg(feature = "sim")]
 pub(crate) use restore::restore_on;
 pub use restore::{RestoreError, RestoreOptions, Restored, Target, first_record_ms, restore};
-pub(crate) use scrub::{Reading, Round as ScrubRound, ScrubHost, ScrubSettings, ScrubState};
+#[cfg(test)]
+pub(crate) use scrub::Point;
+pub(crate) use scrub::{Findings, Probe, Reading, Round as ScrubRound, ScrubHost, ScrubSettings, ScrubState};
 pub(crate) use source::{CachedRawReader, server_source_state};
 pub use source::{
     DirectorySource, Source, SourceCheckpoint, SourceError, SourceStart, SourceState,

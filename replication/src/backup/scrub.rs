@@ -5,6 +5,8 @@
 //!   reads back its compacted objects itself.
 //! - A *pass* reads all objects. It may take many rounds.
 //!
+//! Between the rounds, `probe` notices that objects have disappeared.
+//!
 //! Invariants, with their tests in scrub/tests.rs
 //!  BACKUPSCRUB-1. A repair writes only content with the digest that the manifest lists.
 //!      Test: `other_bytes_repair_nothing`.
@@ -20,6 +22,7 @@
 //! Crash: the next leader repeats the round.
 
 mod entry;
+mod probe;
 mod repair;
 mod state;
 #[cfg(test)]
@@ -34,9 +37,12 @@ use cairnlog_engine::replica::LogPosition;
 use super::BackupError;
 use super::fetch::{Fetched, fetch_object};
 use super::manifest::{CHECKPOINTS, MANIFEST, PAGES, SEGMENTS};
-use super::pages::{Cursor, PageCache, read_head};
+use super::pages::{Cursor, PageCache, Tail, read_head};
 use super::store::{Store, Version};
 use entry::{Entry, entries_of};
+#[cfg(test)]
+pub(crate) use probe::Point;
+pub(crate) use probe::{Findings, Probe};
 use state::{Damage, Pass, STATE};
 pub(crate) use state::{ScrubSettings, ScrubState};
 
@@ -167,6 +173,7 @@ impl<'a> Round<'a> {
         self.check_pages()?;
         // The manifest is read first, so each of its objects was stored before the listing.
         let tail = self.pages.tail(self.store, Cursor::default(), Cursor::END)?;
+        self.state.needed_segment = first_needed_segment(&tail);
         let mut present = BTreeSet::new();
         for folder in [CHECKPOINTS, SEGMENTS] {
             present.extend(self.store.list(folder)?.iter().map(|name| format!("{folder}/{name}")));
@@ -278,4 +285,12 @@ impl<'a> Round<'a> {
         self.saved.clone_from(&self.state);
         Ok(())
     }
+}
+
+/// The segment with which a restore to the end begins. Too low if pages cannot be read.
+fn first_needed_segment(tail: &Tail) -> u64 {
+    let Some(newest) = tail.checkpoints.last() else { return 0 };
+    let first_lsn = newest.first_lsn.min(newest.lsn);
+    let first = tail.objects.iter().rfind(|object| object.start.lsn.get() <= first_lsn);
+    first.map_or(0, |first| first.end.segment)
 }

@@ -40,7 +40,8 @@ pub(crate) struct Survival {
     /// The longest pause of appends if that many fail. `None` if none may fail.
     pub(crate) pause_ms: Option<u64>,
     pub(crate) lost_with_leader: u64,
-    pub(crate) lost_with_cluster: u64,
+    /// `None` if the end of the backup is unknown.
+    pub(crate) lost_with_cluster: Option<u64>,
     /// The pause if one node fails, by its ID. `None` if appends would not resume.
     pub(crate) without: BTreeMap<u64, Option<u64>>,
     /// Why the log survives less than it was set up for.
@@ -92,8 +93,8 @@ pub(crate) struct Records {
     pub(crate) acknowledged_lsn: u64,
     /// The end of the records that are not at risk; see `Status::at_risk`.
     pub(crate) safe_lsn: u64,
-    /// The end of the backup; 0 without one.
-    pub(crate) backup_lsn: u64,
+    /// The end of what the backup can restore; 0 without one. `None` if that is unknown.
+    pub(crate) backup_lsn: Option<u64>,
 }
 
 /// The nodes of a log, as its leader sees them.
@@ -128,7 +129,7 @@ impl Cluster<'_> {
             pause_ms,
             // The only voter is its own majority, but nothing outlasts it.
             lost_with_leader: acknowledged_after(if voters > 1 { records.safe_lsn } else { 0 }),
-            lost_with_cluster: acknowledged_after(records.backup_lsn),
+            lost_with_cluster: records.backup_lsn.map(acknowledged_after),
             without: nodes.iter().map(|node| (node.get(), self.pause_ms(&[*node]))).collect(),
             warning: self.warning(),
         }

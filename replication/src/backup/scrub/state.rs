@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::probe::Findings;
+use crate::backup::manifest::{CHECKPOINTS, SEGMENTS, number_in};
 use crate::backup::pages::Cursor;
 use crate::backup::store::{Store, StoreError, Version};
 
@@ -48,6 +50,8 @@ pub(crate) struct ScrubState {
     pub(super) damaged: BTreeMap<String, Damage>,
     /// Whether `damaged` had no room for an object.
     pub(super) has_more_damage: bool,
+    /// At the last listing, a restore to the end needed no segment before this one.
+    pub(super) needed_segment: u64,
 }
 
 /// A pass that has not ended.
@@ -134,6 +138,30 @@ impl ScrubState {
                 self.cold_pages
             )
         })
+    }
+
+    /// Whether another listing would add nothing about this damaged object.
+    pub(crate) fn knows(&self, name: &str) -> bool {
+        self.has_more_damage || self.damaged.contains_key(name)
+    }
+
+    /// Describes damage to something that a restore to the end needs, or may need.
+    pub(crate) fn fatal_damage(&self, findings: &Findings) -> Option<String> {
+        let is_needed = |name: &str| {
+            let first_needed = match (name.split_once('/'), findings.checkpoint) {
+                (Some((SEGMENTS, rest)), Some(_)) => number_in(rest).zip(Some(self.needed_segment)),
+                (Some((CHECKPOINTS, rest)), Some(newest)) => number_in(rest).zip(Some(newest.lsn)),
+                _ => None,
+            };
+            first_needed.is_none_or(|(number, first)| number >= first)
+        };
+        let known = self.damaged.iter().map(|(name, damage)| (name.as_str(), damage.fault.as_str()));
+        let mut all = known.chain(findings.missing.as_deref().map(|name| (name, "missing")));
+        match all.find(|(name, _)| is_needed(name)) {
+            Some((name, fault)) => Some(format!("{name} is {fault}")),
+            None if self.has_more_damage => self.damage(),
+            None => None,
+        }
     }
 
     /// Describes the damage for the operator, if there is any.

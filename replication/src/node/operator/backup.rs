@@ -6,7 +6,8 @@
 //! `verifying` repairs damaged ones, one at a time.
 //!
 //! In each step, a node either copies the new records or reads the manifest. `stalls` notices a
-//! step that hangs, and `stopping` adds a last step to a shutdown.
+//! step that hangs, and `stopping` adds a last step to a shutdown. `watching` probes the backup
+//! between the steps, and `restorability` concludes what it can restore.
 //!
 //! Invariants
 //!  AUTOBACKUP-1. Retention waits for the backup, also after a restart, as long as that retains at
@@ -25,10 +26,12 @@
 mod erasing;
 mod paging;
 mod pruning;
+mod restorability;
 mod source;
 mod stalls;
 mod stopping;
 mod verifying;
+mod watching;
 mod writer_id;
 
 use std::sync::{Arc, Weak};
@@ -39,11 +42,13 @@ use cairnlog_engine::internals::{Job, set_thread_nice};
 
 use self::erasing::Erasure;
 use self::pruning::Pruner;
+use self::restorability::{Assessment, Observations};
 use self::source::ServerSource;
 use self::stalls::{Stalls, WatchedStore};
 pub(crate) use self::stopping::LastCopies;
 use self::stopping::LastCopyRequest;
 use self::verifying::Verifier;
+use self::watching::Watcher;
 use self::writer_id::writer_id;
 use crate::backup::{
     BackupError, BackupPlace, BackupUrl, Copied, Copier, HeadInfo, LogStore, PeerWriters,
@@ -52,7 +57,7 @@ use crate::backup::{
 use crate::events::{Event, EventKind, now_ms};
 use crate::node::Log;
 use crate::node::config::in_ms;
-use crate::status::report::BackupStatus;
+use crate::status::report::{BackupStatus, Restorability};
 
 /// A node that does not lead pauses for this many intervals.
 const FOLLOWER_PAUSE_FACTOR: u32 = 5;
@@ -79,6 +84,11 @@ pub(in crate::node) struct BackupState {
     started_ms: u64,
     /// Until when the backup was complete when this server first read it.
     found_complete_ms: Option<u64>,
+    /// The same, as this node knew it before its start.
+    noted_complete_ms: Option<u64>,
+    /// Whether there is or was a backup at this address.
+    is_expected: bool,
+    observations: Observations,
     /// Names this node in the lease of the backup.
     writer: String,
     /// The error of the last step, or else of the last prune.
@@ -95,6 +105,24 @@ pub(in crate::node) struct BackupState {
     last_copy_request: Option<LastCopyRequest>,
 }
 
+impl BackupState {
+    /// When the backup last had every committed record.
+    fn complete_ms(&self) -> u64 {
+        if self.copied.complete_ms > 0 {
+            return self.copied.complete_ms;
+        }
+        // No step has succeeded yet. If the backup has never been complete, or nothing is known of
+        // it, this is when the server began to back up.
+        let known_ms = self.found_complete_ms.or(self.noted_complete_ms);
+        known_ms.unwrap_or(u64::MAX).min(self.started_ms)
+    }
+
+    fn assess(&self) -> Assessment {
+        let stall = self.stalls.describe(Instant::now());
+        self.observations.assess(self.copied, self.scrub.as_ref(), stall.as_deref())
+    }
+}
+
 /// Starts the backup thread, if a backup is configured.
 pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
     let config = &log.site.config;
@@ -104,6 +132,8 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
     let writer = writer_id(&config.directory)?;
     log.site.peers.announce_backup_writer(&writer);
     log.backup.lock().writer.clone_from(&writer);
+
+    let watcher = Watcher::resume(log, BackupPlace::new(log.storage.identity().lineage_id, &url));
 
     let weak_log = Arc::downgrade(log);
     let interval = config.backup_interval;
@@ -127,6 +157,7 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
             store: None,
             pruner,
             verifier,
+            watcher,
         }
         .run();
     })?;
@@ -152,6 +183,7 @@ struct BackupThread {
     /// `None` if the backup keeps everything.
     pruner: Option<Pruner>,
     verifier: Verifier,
+    watcher: Watcher,
 }
 
 /// What a node knows at the start of a step.
@@ -188,6 +220,8 @@ impl BackupThread {
                 due = due.min(requested_at);
             }
             if Instant::now() < due && !is_new_leader && erase_lsn.is_none() {
+                drop(log);
+                self.probe_if_due();
                 continue;
             }
             led_at_last_step = leads;
@@ -197,6 +231,7 @@ impl BackupThread {
             let result = self.step(StepInput { leads, with_checkpoint: erase_lsn.is_some() });
             let pause = self.pause(leads, &result);
             due = Instant::now() + pause;
+            self.observe_step(leads, &result);
 
             let Some(log) = self.source.open_log() else { return };
             if let Some(end_lsn) = erase_lsn {
@@ -214,6 +249,7 @@ impl BackupThread {
             } else {
                 log.record_backup_result(result, prune_error);
             }
+            self.watcher.note_extent(&log, false);
         }
     }
 
@@ -292,6 +328,10 @@ impl BackupThread {
         let log = self.source.required_log()?;
         if is_announced || self.copier.as_ref().is_some_and(Copier::has_backup) {
             log.remember_backup(&address);
+        }
+        log.backup.lock().is_expected = expects_backup;
+        if result.is_ok() {
+            self.watcher.set_place(address);
         }
         if let Some(copier) = &mut self.copier {
             log.backup.lock().found_complete_ms = copier.found_complete_ms();
@@ -387,23 +427,26 @@ impl Log {
         let paging_supported = self.all_nodes_read_pages();
         let leads = self.leads();
         let settings = self.backup_scrub_settings();
+        let has_leader = self.has_leader();
+        let log_end_lsn = self.engine().end_lsn();
         let state = self.backup.lock();
         let scrub = state.scrub.as_ref();
-        let Copied { end_lsn, last_ms, complete_ms, .. } = state.copied;
-        // Until a step succeeds, the manifest tells the age. If the backup has never been complete,
-        // or cannot be read, measure from when this server began to back up.
-        let initial_ms = state.found_complete_ms.unwrap_or(u64::MAX).min(state.started_ms);
-        let current_at_ms = if complete_ms > 0 { complete_ms } else { initial_ms };
+        let Copied { end_lsn, last_ms, .. } = state.copied;
+        let assessment = state.assess();
+        // Without a leader, nobody dates the manifest, but nobody appends either.
+        let is_complete = !has_leader
+            && end_lsn >= log_end_lsn
+            && assessment.state == Some(Restorability::Restorable);
         Some(BackupStatus {
             url,
-            state: None,
-            state_because: None,
-            restorable: None,
-            gaps: Vec::new(),
+            state: assessment.state,
+            state_because: assessment.because,
+            restorable: assessment.period,
+            gaps: state.observations.gaps(),
             interval_ms: in_ms(self.site.config.backup_interval),
             end_lsn: end_lsn.get(),
             last_record_ms: (last_ms > 0).then_some(last_ms),
-            age_ms: now_ms().saturating_sub(current_at_ms),
+            age_ms: if is_complete { 0 } else { now_ms().saturating_sub(state.complete_ms()) },
             error: state.stalls.describe(Instant::now()).or_else(|| state.error.clone()),
             manifest_bytes: state.head.bytes,
             paged: state.head.is_paged,
@@ -414,6 +457,20 @@ impl Log {
             cold_objects: scrub.map_or(0, |scrub| scrub.cold_objects),
             damage: scrub.filter(|_| leads).and_then(ScrubState::damage),
         })
+    }
+
+    /// The end of what the backup can restore; 0 if nothing. `None` if there was a backup, but this
+    /// node has never read it, and cannot now.
+    pub(super) fn restorable_lsn(&self, backup: &BackupStatus) -> Option<u64> {
+        match backup.state {
+            Some(Restorability::Broken) => Some(0),
+            Some(Restorability::Unreachable) if backup.end_lsn == 0 => {
+                (!self.backup.lock().is_expected).then_some(0)
+            }
+            // It lacks a checkpoint.
+            None if backup.state_because.is_some() => Some(0),
+            _ => Some(backup.end_lsn),
+        }
     }
 
     /// Reports to the other nodes, and records in a file next to the log, that this address has a

@@ -106,6 +106,12 @@ impl BackupThread {
             sleep(RETRY_PAUSE);
             result = self.step(input);
         }
+        if let Some(log) = self.source.open_log() {
+            if let Ok(copied) = &result {
+                log.backup.lock().copied = *copied;
+            }
+            self.watcher.note_extent(&log, true);
+        }
         // The shutdown may have stopped waiting.
         let _ = request.send(result.map_err(|error| self.describe_failure(&error)));
     }

@@ -30,8 +30,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(600);
 pub(super) struct Verifier {
     pause: Duration,
     thread: Option<JoinHandle<Result<Reading, BackupError>>>,
-    /// Whether a round has succeeded since this node began to lead.
+    /// Whether a round has succeeded since this node began to lead, or a probe found damage.
     has_listed: bool,
+    /// Whether a probe has found damage since the last round began.
+    is_listing_requested: bool,
     /// The newest segment of the backup when the last round began. `None` if that has left work.
     segment: Option<u64>,
     failed_at: Option<Instant>,
@@ -45,6 +47,7 @@ impl Verifier {
             pause: backup_interval.saturating_mul(PAUSE_INTERVALS).min(PAUSE_MAX),
             thread: None,
             has_listed: false,
+            is_listing_requested: false,
             segment: None,
             failed_at: None,
             followed_at: None,
@@ -53,6 +56,15 @@ impl Verifier {
 
     pub(super) fn is_running(&self) -> bool {
         self.thread.as_ref().is_some_and(|thread| !thread.is_finished())
+    }
+
+    /// Whether a round runs that has begun with a listing out of turn.
+    pub(super) fn is_listing(&self) -> bool {
+        self.is_running() && !self.has_listed
+    }
+
+    pub(super) fn request_listing(&mut self) {
+        self.is_listing_requested = true;
     }
 
     /// On a follower, reads the leader's results for the status, if that is due.
@@ -110,6 +122,7 @@ impl Verifier {
         let backup = log.backup.lock();
         let (Some(state), Some(segment)) = (&backup.scrub, self.segment) else { return true };
         !self.has_listed
+            || self.is_listing_requested
             || (segment != backup.copied.next_segment && state.interval_ms(settings).is_some())
             || state.is_listing_due(now_ms())
             || state.is_pass_due(settings, now_ms())
@@ -119,6 +132,7 @@ impl Verifier {
         log.jobs().set_pause(Job::BackupVerification, 0);
         self.segment = Some(log.backup.lock().copied.next_segment);
         let settings = log.backup_scrub_settings();
+        self.has_listed &= !std::mem::take(&mut self.is_listing_requested);
         let has_listed = self.has_listed;
         let host = Host { log: Arc::downgrade(log) };
         let thread = std::thread::Builder::new().name("cairnlog-verify".to_owned());

@@ -1,0 +1,182 @@
+//! The *probe*: a quick look at what a backup can restore, between the listings of the scrub.
+//!
+//! It checks that the objects at both ends exist. That notices an emptied folder, and a rule of the
+//! store that deletes by age. It changes nothing: the next listing repairs what it finds.
+//!
+//! Invariants, with their tests in scrub/tests/probing.rs
+//!  BACKUPPROBE-1. A probe lists nothing and downloads no object, and no page that the last probe
+//!      has read. Test: `a_probe_costs_the_same_in_a_large_backup`.
+//!  BACKUPPROBE-2. An object counts as missing only if the manifest still lists it afterwards.
+//!      Test: `an_erasure_during_a_probe_is_no_damage`.
+
+use std::ops::Range;
+
+use crate::backup::manifest::{
+    Checkpoint, Head, MANIFEST, Object, PageId, PageTexts, Span, checkpoint_in, objects_in,
+};
+use crate::backup::pages::{read_head, read_page};
+use crate::backup::store::Store;
+use crate::backup::{BackupError, Copied};
+
+/// A point to which a log can be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Point {
+    pub(crate) lsn: u64,
+    pub(crate) time_ms: Option<u64>,
+}
+
+/// The result of a probe.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Findings {
+    pub(crate) copied: Copied,
+    /// The LSNs between the spans.
+    pub(crate) gaps: Vec<Range<u64>>,
+    /// From here on, each point can be restored. `None` while the last span lacks a checkpoint.
+    pub(crate) first: Option<Point>,
+    /// The newest checkpoint of the last span.
+    pub(crate) checkpoint: Option<Point>,
+    /// An object or a page that the manifest lists, and the store does not have.
+    pub(crate) missing: Option<String>,
+}
+
+/// Probes the backup of one log.
+#[derive(Debug, Default)]
+pub(crate) struct Probe {
+    /// The pages that the last probe has used.
+    pages: PageTexts,
+}
+
+/// Reads the pages for one look at the manifest.
+struct Pages<'a> {
+    store: &'a dyn Store,
+    cached: PageTexts,
+    used: &'a mut PageTexts,
+    lost: Option<String>,
+}
+
+impl Probe {
+    /// Fails with [`BackupError::Busy`] if another process has changed the backup meanwhile.
+    pub(crate) fn run(
+        &mut self,
+        store: &dyn Store,
+        lineage_id: u128,
+    ) -> Result<Findings, BackupError> {
+        let first = self.look(store, lineage_id)?;
+        if first.missing.is_none() {
+            return Ok(first);
+        }
+        let second = self.look(store, lineage_id)?;
+        let is_settled = second.missing.is_none() || second.missing == first.missing;
+        if is_settled { Ok(second) } else { Err(BackupError::Busy) }
+    }
+
+    fn look(&mut self, store: &dyn Store, lineage_id: u128) -> Result<Findings, BackupError> {
+        let head = read_head(store, MANIFEST)?;
+        if head.recent.lineage_id != lineage_id {
+            return Err(BackupError::AnotherLineage);
+        }
+        let spans = &head.recent.spans;
+        let copied = Copied::of(&head.recent);
+        let Some(span) = spans.last() else { return Ok(Findings { copied, ..Findings::default() }) };
+
+        let cached = std::mem::take(&mut self.pages);
+        let mut pages = Pages { store, cached, used: &mut self.pages, lost: None };
+        let paged = head.pages.get(spans.len() - 1).cloned().unwrap_or_default();
+        let oldest = pages.oldest_object(span, &paged.objects)?;
+        let horizon_lsn = head.last_horizon_lsn().get();
+        let first = if span.start.is_none() && horizon_lsn == 0 {
+            let time_ms = oldest.as_ref().map(|oldest| oldest.last_ms).filter(|ms| *ms > 0);
+            Some(Point { lsn: span.start_place().lsn.get().max(1), time_ms })
+        } else {
+            pages.first_checkpoint_from(horizon_lsn, span, &paged.checkpoints)?
+        };
+
+        let missing = match pages.lost {
+            Some(name) => Some(name),
+            None => find_missing(store, span, oldest.as_ref())?,
+        };
+        let checkpoint = span.checkpoints.last().map(Point::of);
+        Ok(Findings { copied, gaps: gaps_in(&head), first, checkpoint, missing })
+    }
+}
+
+impl Point {
+    fn of(checkpoint: &Checkpoint) -> Point {
+        Point { lsn: checkpoint.lsn, time_ms: Some(checkpoint.time_ms) }
+    }
+}
+
+impl Pages<'_> {
+    /// Without the first page, this is the oldest object of the head.
+    fn oldest_object(&mut self, span: &Span, ids: &[PageId]) -> Result<Option<Object>, BackupError> {
+        let text = match ids.first() {
+            Some(id) => self.text(*id)?,
+            None => "",
+        };
+        let paged = text.lines().next().and_then(|line| objects_in(line, span.start_place()));
+        Ok(paged.and_then(|mut objects| objects.pop()).or_else(|| span.objects.first().cloned()))
+    }
+
+    /// The oldest checkpoint at or after `lsn` that can be read, by a binary search in the pages.
+    fn first_checkpoint_from(
+        &mut self,
+        lsn: u64,
+        span: &Span,
+        ids: &[PageId],
+    ) -> Result<Option<Point>, BackupError> {
+        let mut first = span.checkpoints.iter().find(|found| found.lsn >= lsn).map(Point::of);
+        let mut candidates = if lsn == 0 { &ids[..ids.len().min(1)] } else { ids };
+        while !candidates.is_empty() {
+            let middle = candidates.len() / 2;
+            let mut checkpoints = self.text(candidates[middle])?.lines().filter_map(checkpoint_in);
+            match checkpoints.find(|found| found.lsn >= lsn) {
+                Some(found) => {
+                    first = Some(Point::of(&found));
+                    candidates = &candidates[..middle];
+                }
+                None => candidates = &candidates[middle + 1..],
+            }
+        }
+        Ok(first)
+    }
+
+    /// Empty if the page is lost, or in cold storage.
+    fn text(&mut self, id: PageId) -> Result<&str, BackupError> {
+        let text = match self.cached.remove(&id) {
+            Some(text) if self.store.head(&id.name())?.is_some() => text,
+            _ => match read_page(self.store, MANIFEST, id) {
+                Ok(text) => text,
+                Err(BackupError::Damaged { name, .. }) => {
+                    self.lost = Some(name);
+                    return Ok("");
+                }
+                Err(BackupError::Store(error)) if error.is_cold_storage() => return Ok(""),
+                Err(error) => return Err(error),
+            },
+        };
+        Ok(self.used.entry(id).or_insert(text).as_str())
+    }
+}
+
+/// Begins with what every restore to the end needs.
+fn find_missing(
+    store: &dyn Store,
+    span: &Span,
+    oldest: Option<&Object>,
+) -> Result<Option<String>, BackupError> {
+    let newest = span.objects.last();
+    let part = span.checkpoints.last().and_then(|newest| newest.names().next());
+    let oldest = oldest.filter(|oldest| Some(*oldest) != newest);
+    for name in [newest.map(Object::name), part, oldest.map(Object::name)].into_iter().flatten() {
+        if store.head(&name)?.is_none() {
+            return Ok(Some(name));
+        }
+    }
+    Ok(None)
+}
+
+fn gaps_in(head: &Head) -> Vec<Range<u64>> {
+    let pairs = head.recent.spans.windows(2);
+    let gaps = pairs.map(|pair| pair[0].end_place().lsn.get()..pair[1].start_place().lsn.get());
+    gaps.filter(|gap| !gap.is_empty()).collect()
+}

@@ -1,0 +1,154 @@
+//! Decides whether the log can be restored from its backup, from the results of the steps, the
+//! probes and the scrub. No I/O and no clock.
+//!
+//! Invariants
+//!  RESTORABLE-1. A backup is restorable only after a probe, and when the results of the scrub are
+//!      known. Test: `a_backup_is_not_restorable_before_it_is_checked`.
+//!  RESTORABLE-2. An outage does not end a report of a broken backup.
+//!      Test: `a_broken_backup_stays_broken_during_an_outage`.
+
+use crate::backup::{BackupError, Copied, Findings, ManifestError, ScrubState};
+use crate::status::report::{BackupGap, BackupPeriod, Restorability};
+
+/// What this node has observed in the store.
+#[derive(Debug, Default)]
+pub(super) struct Observations {
+    /// The result of the last probe that has succeeded.
+    pub(super) findings: Option<Findings>,
+    /// Why the manifest is of no use, until a probe succeeds.
+    pub(super) broken_because: Option<String>,
+    /// Why the store cannot be read, until a probe succeeds.
+    unreachable_because: Option<String>,
+}
+
+/// The fields of the status that say what can be restored.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Assessment {
+    pub(super) state: Option<Restorability>,
+    pub(super) because: Option<String>,
+    pub(super) period: Option<BackupPeriod>,
+}
+
+/// Whether an error shows that the backup cannot restore this log.
+pub(super) fn proves_broken(error: &BackupError) -> bool {
+    matches!(
+        error,
+        BackupError::Gone
+            | BackupError::Manifest(ManifestError::Damaged(_))
+            | BackupError::AnotherLog(_)
+            | BackupError::AnotherLineage
+            | BackupError::Diverged(_)
+    )
+}
+
+impl Observations {
+    pub(super) fn record_findings(&mut self, findings: Findings) {
+        *self = Observations { findings: Some(findings), ..Observations::default() };
+    }
+
+    /// Takes the error of a probe, or one of a step that no probe follows.
+    pub(super) fn record_error(&mut self, error: &BackupError) {
+        match error {
+            _ if proves_broken(error) => self.broken_because = Some(error.to_string()),
+            BackupError::Store(_) | BackupError::Manifest(_) => {
+                self.unreachable_because = Some(error.to_string());
+            }
+            BackupError::Missing => self.unreachable_because = None,
+            _ => {}
+        }
+    }
+
+    pub(super) fn missing(&self) -> Option<&str> {
+        self.findings.as_ref()?.missing.as_deref()
+    }
+
+    pub(super) fn gaps(&self) -> Vec<BackupGap> {
+        let gaps = self.findings.iter().flat_map(|findings| &findings.gaps);
+        gaps.map(|gap| BackupGap { first_lsn: gap.start, end_lsn: gap.end }).collect()
+    }
+
+    /// `stall` describes a request to the store that hangs.
+    pub(super) fn assess(
+        &self,
+        copied: Copied,
+        scrub: Option<&ScrubState>,
+        stall: Option<&str>,
+    ) -> Assessment {
+        let checked = self.findings.as_ref().zip(scrub);
+        let damage = || checked.and_then(|(findings, scrub)| scrub.fatal_damage(findings));
+        if let Some(because) = self.broken_because.clone().or_else(damage) {
+            let state = Some(Restorability::Broken);
+            return Assessment { state, because: Some(because), period: None };
+        }
+
+        let period = checked.and_then(|(findings, scrub)| period_of(findings, scrub, copied));
+        let (state, because) = match stall.or(self.unreachable_because.as_deref()) {
+            Some(because) => (Some(Restorability::Unreachable), Some(because)),
+            None if period.is_some() => (Some(Restorability::Restorable), None),
+            None => (None, checked.map(|_| "the backup has no checkpoint to restore from yet")),
+        };
+        Assessment { state, because: because.map(str::to_owned), period }
+    }
+}
+
+fn period_of(findings: &Findings, scrub: &ScrubState, copied: Copied) -> Option<BackupPeriod> {
+    let mut first = findings.first?;
+    if findings.missing.is_some() || scrub.damage().is_some() {
+        // The damage is not fatal, so a restore from the newest checkpoint does without it.
+        first = findings.checkpoint?;
+    }
+    let newest = if copied.end_lsn > findings.copied.end_lsn { copied } else { findings.copied };
+    Some(BackupPeriod {
+        first_lsn: first.lsn,
+        first_ms: first.time_ms,
+        end_lsn: newest.end_lsn.get().max(first.lsn),
+        last_ms: (newest.last_ms > 0).then_some(newest.last_ms),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use cairnlog_engine::Lsn;
+
+    use super::*;
+    use crate::backup::{Point, StoreError};
+
+    fn probed() -> Observations {
+        let first = Some(Point { lsn: 1, time_ms: Some(5) });
+        let mut observations = Observations::default();
+        observations.record_findings(Findings { first, ..Findings::default() });
+        observations
+    }
+
+    fn outage() -> BackupError {
+        StoreError { operation: "read", name: "x".to_owned(), reason: "timed out".to_owned() }.into()
+    }
+
+    #[test]
+    fn a_backup_is_not_restorable_before_it_is_checked() {
+        let copied = Copied { end_lsn: Lsn::new(9), last_ms: 7, ..Copied::default() };
+        let scrub = ScrubState::default();
+        assert_eq!(Observations::default().assess(copied, Some(&scrub), None), Assessment::default());
+        assert_eq!(probed().assess(copied, None, None), Assessment::default());
+
+        let period =
+            Some(BackupPeriod { first_lsn: 1, first_ms: Some(5), end_lsn: 9, last_ms: Some(7) });
+        let checked = probed().assess(copied, Some(&scrub), None);
+        assert_eq!((checked.state, checked.period), (Some(Restorability::Restorable), period));
+        let stalled = probed().assess(copied, Some(&scrub), Some("it hangs"));
+        assert_eq!((stalled.state, stalled.period), (Some(Restorability::Unreachable), period));
+    }
+
+    #[test]
+    fn a_broken_backup_stays_broken_during_an_outage() {
+        let mut observations = probed();
+        let mut state_after = |error: BackupError| {
+            observations.record_error(&error);
+            observations.assess(Copied::default(), Some(&ScrubState::default()), None).state
+        };
+        assert_eq!(state_after(BackupError::Busy), Some(Restorability::Restorable));
+        assert_eq!(state_after(outage()), Some(Restorability::Unreachable));
+        assert_eq!(state_after(BackupError::Gone), Some(Restorability::Broken));
+        assert_eq!(state_after(outage()), Some(Restorability::Broken));
+    }
+}

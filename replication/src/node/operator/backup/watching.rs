@@ -1,0 +1,201 @@
+//! Probes the backup between the steps, and notes next to the log how far the backup extends. So a
+//! node that restarts during an outage of the store still knows what the backup lacks.
+//!
+//! Crash: the note is up to [`NOTE_INTERVAL`] old. The status then overstates the age and the loss.
+
+use std::time::{Duration, Instant};
+
+use cairnlog_engine::Lsn;
+
+use super::BackupThread;
+use super::restorability::proves_broken;
+use crate::backup::{
+    BackupError, BackupPlace, Copied, Copier, Findings, KnownExtent, Probe, ScrubState, has_log,
+};
+use crate::node::Log;
+use crate::status::report::Restorability;
+
+/// The pause between two probes, in backup intervals.
+const PROBE_INTERVALS: u32 = 30;
+const PROBE_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Probes are this many times as frequent while the backup is not restorable.
+const HASTE: u32 = 6;
+/// The pause between two notes while the backup works. Each is a synced write.
+const NOTE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Decides when to probe, and when to write the note.
+#[derive(Default)]
+pub(super) struct Watcher {
+    probe: Probe,
+    /// `None` if a probe is due at once.
+    probed_at: Option<Instant>,
+    /// Whether this node led at the last probe that has succeeded.
+    has_led: bool,
+    last_step: Step,
+    /// The backup that the status describes. A new lineage has another one.
+    place: Option<BackupPlace>,
+    noted: Option<KnownExtent>,
+    noted_at: Option<Instant>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Step {
+    /// A probe would tell nothing new: there is no backup, or it is not this log's.
+    #[default]
+    FoundNothing,
+    Failed,
+    Succeeded {
+        leads: bool,
+    },
+}
+
+impl Watcher {
+    /// Gives the status what the note says.
+    pub(super) fn resume(log: &Log, place: BackupPlace) -> Watcher {
+        let noted = place.extent_in(&log.site.config.directory);
+        if let Some(noted) = noted {
+            let mut state = log.backup.lock();
+            state.copied.end_lsn = Lsn::new(noted.end_lsn);
+            state.copied.last_ms = noted.last_ms;
+            state.noted_complete_ms = Some(noted.complete_ms);
+            let because = "it was broken before this node restarted, and has not been read since";
+            state.observations.broken_because = noted.is_broken.then(|| because.to_owned());
+        }
+        Watcher { place: Some(place), noted, noted_at: Some(Instant::now()), ..Watcher::default() }
+    }
+
+    pub(super) fn set_place(&mut self, place: BackupPlace) {
+        self.place = Some(place);
+    }
+
+    /// Writes the note if it is due. A failure or a stop makes it due, because the values are final.
+    pub(super) fn note_extent(&mut self, log: &Log, is_stopping: bool) {
+        let extent = log.known_backup_extent();
+        let is_due = is_stopping
+            || !matches!(self.last_step, Step::Succeeded { .. })
+            || self.noted.is_none_or(|noted| noted.is_broken != extent.is_broken)
+            || self.noted_at.is_none_or(|time| time.elapsed() >= NOTE_INTERVAL);
+        let directory = &log.site.config.directory;
+        if is_due
+            && self.noted != Some(extent)
+            && let Some(place) = &self.place
+            && has_log(directory)
+            // After an error, the next step tries again.
+            && matches!(place.note_extent_in(directory, extent), Ok(true))
+        {
+            self.noted = Some(extent);
+            self.noted_at = Some(Instant::now());
+        }
+    }
+}
+
+impl BackupThread {
+    /// Learns from the result of a step. Only a probe tells a failed write from an outage.
+    pub(super) fn observe_step(&mut self, leads: bool, result: &Result<Copied, BackupError>) {
+        let step = match result {
+            Ok(_) => Step::Succeeded { leads },
+            Err(error)
+                if proves_broken(error)
+                    || matches!(error, BackupError::Missing)
+                    || self.copier.is_none() =>
+            {
+                if let Some(log) = self.source.open_log() {
+                    log.backup.lock().observations.record_error(error);
+                }
+                Step::FoundNothing
+            }
+            Err(_) => Step::Failed,
+        };
+        if std::mem::replace(&mut self.watcher.last_step, step) != step {
+            self.watcher.probed_at = None;
+        }
+        self.probe_if_due();
+    }
+
+    pub(super) fn probe_if_due(&mut self) {
+        let Some(log) = self.source.open_log().filter(|log| self.is_probe_due(log)) else { return };
+        let leads = log.leads();
+        // On a network disk, a follower may see the leader's manifest before its objects.
+        let trusts_absence = leads || !log.has_leader();
+        let lineage_id = log.storage.identity().lineage_id;
+        drop(log);
+        let result = self.probe(lineage_id, leads);
+        self.watcher.probed_at = Some(Instant::now());
+
+        let Some(log) = self.source.open_log() else { return };
+        let has_backup = self.copier.as_ref().is_some_and(Copier::has_backup);
+        match result {
+            Ok(mut findings) => {
+                findings.missing.take_if(|_| !trusts_absence);
+                self.watcher.has_led = leads;
+                self.record_findings(&log, findings);
+            }
+            Err(BackupError::Missing) if has_backup => {
+                log.backup.lock().observations.record_error(&BackupError::Gone);
+            }
+            Err(error) => log.backup.lock().observations.record_error(&error),
+        }
+    }
+
+    fn is_probe_due(&self, log: &Log) -> bool {
+        if self.watcher.last_step == Step::FoundNothing || log.site.is_shutting_down() {
+            return false;
+        }
+        let state = log.backup.lock();
+        // The objects at both ends may be repaired before the others.
+        if state.observations.missing().is_some() && self.verifier.is_listing() {
+            return false;
+        }
+        let Some(probed_at) = self.watcher.probed_at else { return true };
+        let pause = self.interval.saturating_mul(PROBE_INTERVALS).min(PROBE_PAUSE_MAX);
+        let elapsed = probed_at.elapsed();
+        elapsed >= pause
+            || (elapsed >= pause / HASTE && state.assess().state != Some(Restorability::Restorable))
+    }
+
+    fn probe(&mut self, lineage_id: u128, leads: bool) -> Result<Findings, BackupError> {
+        let store = self.copier.as_ref().ok_or(BackupError::Missing)?.store();
+        let findings = self.watcher.probe.run(&*store, lineage_id)?;
+        // A node that leads knows the results of the scrub better than the store.
+        let knows_scrub = self.verifier.is_running() || (leads && self.watcher.has_led);
+        if !knows_scrub {
+            let (scrub, _) = ScrubState::load(&*store)?;
+            self.source.required_log()?.backup.lock().scrub = Some(scrub);
+        }
+        Ok(findings)
+    }
+
+    fn record_findings(&mut self, log: &Log, findings: Findings) {
+        let leads = log.leads();
+        let mut state = log.backup.lock();
+        // A copy that cannot write has still made sure that these records are the log's own.
+        if leads && self.watcher.last_step == Step::Failed && self.copier.as_ref().is_some_and(Copier::may_edit) {
+            state.copied.end_lsn = findings.copied.end_lsn;
+            state.copied.last_ms = findings.copied.last_ms;
+        }
+        let is_news = |name: &str| state.scrub.as_ref().is_none_or(|scrub| !scrub.knows(name));
+        let needs_listing = leads && findings.missing.as_deref().is_some_and(is_news);
+        state.observations.record_findings(findings);
+        drop(state);
+        if needs_listing {
+            self.verifier.request_listing();
+            log.request_backup_step();
+        }
+    }
+}
+
+impl Log {
+    pub(super) fn has_leader(&self) -> bool {
+        self.protocol_status().leader.is_some()
+    }
+
+    fn known_backup_extent(&self) -> KnownExtent {
+        let state = self.backup.lock();
+        KnownExtent {
+            end_lsn: state.copied.end_lsn.get(),
+            last_ms: state.copied.last_ms,
+            complete_ms: state.complete_ms(),
+            is_broken: state.assess().state == Some(Restorability::Broken),
+        }
+    }
+}
