@@ -72,7 +72,9 @@ pub(crate) use restore::restore_on;
 pub use restore::{RestoreError, RestoreOptions, Restored, Target, first_record_ms, restore};
 #[cfg(test)]
 pub(crate) use scrub::Point;
-pub(crate) use scrub::{Findings, Probe, Reading, Round as ScrubRound, ScrubHost, ScrubSettings, ScrubState};
+pub(crate) use scrub::{
+    Findings, Probe, Reading, Round as ScrubRound, ScrubHost, ScrubSettings, ScrubState,
+};
 pub(crate) use source::{CachedRawReader, server_source_state};
 pub use source::{
     DirectorySource, Source, SourceCheckpoint, SourceError, SourceStart, SourceState,

@@ -110,7 +110,11 @@ pub(super) fn find_damaged_pages(
 }
 
 /// Reads a page or its spare copy. Fails with [`BackupError::Busy`] if it has been replaced.
-pub(super) fn read_page(store: &dyn Store, head_name: &str, id: PageId) -> Result<String, BackupError> {
+pub(super) fn read_page(
+    store: &dyn Store,
+    head_name: &str,
+    id: PageId,
+) -> Result<String, BackupError> {
     let [name, copy_name] = id.names();
     let failure = match fetch_page(store, &name, id) {
         Ok(FetchedPage::Intact(text)) => return Ok(text),

@@ -29,8 +29,9 @@ pub struct Prediction {
     pub pause_ms: Option<u64>,
     /// The acknowledged records that would be lost with the leaders.
     pub lost_with_leader: u64,
-    /// The acknowledged records that would be lost with all nodes.
-    pub lost_with_cluster: u64,
+    /// The acknowledged records that would be lost with all nodes. `None` if the end of a backup is
+    /// unknown.
+    pub lost_with_cluster: Option<u64>,
 }
 
 impl Prediction {
@@ -41,7 +42,7 @@ impl Prediction {
             spare_nodes: survival.spare_nodes?,
             pause_ms: survival.pause_ms,
             lost_with_leader: survival.lost_with_leader?,
-            lost_with_cluster: survival.lost_with_cluster?,
+            lost_with_cluster: survival.lost_with_cluster,
         })
     }
 
@@ -51,7 +52,10 @@ impl Prediction {
             spare_nodes: self.spare_nodes.min(other.spare_nodes),
             pause_ms: self.pause_ms.zip(other.pause_ms).map(|(own, other)| own.max(other)),
             lost_with_leader: self.lost_with_leader.saturating_add(other.lost_with_leader),
-            lost_with_cluster: self.lost_with_cluster.saturating_add(other.lost_with_cluster),
+            lost_with_cluster: self
+                .lost_with_cluster
+                .zip(other.lost_with_cluster)
+                .map(|(own, other)| own.saturating_add(other)),
         }
     }
 }
@@ -135,11 +139,13 @@ impl fmt::Display for Prediction {
             None => "could stop".to_owned(),
         };
         let records = if self.lost_with_leader == 1 { "record" } else { "records" };
+        let with_cluster =
+            self.lost_with_cluster.map_or("an unknown number".to_owned(), |lost| lost.to_string());
         write!(
             formatter,
             "{nodes} may fail now: appends {appends}, {} acknowledged {records} would be lost with \
-             the leader, and {} with the whole cluster.",
-            self.lost_with_leader, self.lost_with_cluster
+             the leader, and {with_cluster} with the whole cluster.",
+            self.lost_with_leader
         )
     }
 }
@@ -183,6 +189,14 @@ mod tests {
             "No node may fail now: appends could stop, 7 acknowledged records would be lost with \
              the leader, and 70 with the whole cluster."
         );
+    }
+
+    #[test]
+    fn an_unknown_loss_is_not_left_out() {
+        let mut log_2 = leader(2, 1, Some(390), 0);
+        log_2["survival"]["lost_with_cluster"] = Value::Null;
+        let text = outlook_with(&log_2).to_string();
+        assert!(text.ends_with("and an unknown number with the whole cluster."), "{text}");
     }
 
     #[test]

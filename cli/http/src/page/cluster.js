@@ -2,6 +2,7 @@
 
 /** @import { Archive, Cluster, Compaction, Log, NodeEvent, NodeStatus, Prediction, Replica, Samples } from "./responses.d.ts" */
 
+import { summarizeBackups } from "./backup.js";
 import { Chart, roundBytesMax, roundMax, SAMPLES } from "./chart.js";
 import { byId, element, fact, numberCell, render, setText, timeElement } from "./dom.js";
 import { linkToStreams } from "./fragment.js";
@@ -115,7 +116,6 @@ function factsOf(status, logs, prediction) {
     const free = status.disk_free_bytes;
     const archives = own.flatMap((log) => log.archive ?? []);
     const streams = logs.flatMap((log) => log.streams ?? []);
-    const backups = logs.flatMap((log) => log.backup ?? []);
     /** @param {"streams" | "bytes" | "dead_bytes" | "consumers" | "lag"} field */
     const total = (field) => sum(streams.map((log) => log[field]));
     return [
@@ -126,9 +126,7 @@ function factsOf(status, logs, prediction) {
         typeof free === "number" &&
             tile("Free, this node", element("a", { href: "#disk" }, bytes(free)), `of ${bytes(status.disk_total_bytes ?? 0)}`),
         archives.length > 0 && compressionTile(archives),
-        backups.length > 0
-            ? tile("Backup", duration(highest(backups.map((backup) => backup.age_ms))), "behind the log")
-            : tile("Backup", "none", "no backup is running"),
+        tile("Backup", ...summarizeBackups(logs)),
         ...streams.map((log) => transactionFact(log.oldest_transaction)),
     ];
 }
@@ -152,7 +150,8 @@ function riskTile(prediction) {
     const name = "Records at risk";
     if (!prediction) return tile(name, "unknown", "a leader is missing, or is too old to tell");
     const { lost_with_leader, lost_with_cluster } = prediction;
-    return tile(name, number(lost_with_leader), `with the leader, ${number(lost_with_cluster)} with all nodes`);
+    const withAll = lost_with_cluster === null ? "unknown" : number(lost_with_cluster);
+    return tile(name, number(lost_with_leader), `with the leader, ${withAll} with all nodes`);
 }
 
 /**

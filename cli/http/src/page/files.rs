@@ -25,6 +25,7 @@ macro_rules! files {
 const FILES: &[File] = files![
     "api.js",
     "append.js",
+    "backup.js",
     "change.js",
     "chart.js",
     "clients.js",

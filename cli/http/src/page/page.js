@@ -3,6 +3,7 @@
 /** @import { Cluster } from "./responses.d.ts" */
 
 import { get, isForbidden, messageOf, repeat } from "./api.js";
+import { showBackups } from "./backup.js";
 import { clientsView } from "./clients.js";
 import { hideHealth, showCluster } from "./cluster.js";
 import { closeConsumers, openConsumers } from "./consumers.js";
@@ -35,6 +36,7 @@ const VIEWS = [
     { id: "streams", tab: "to-streams", title: "Streams", open: openStreams, close: closeStreams },
     { id: "consumers", tab: "to-consumers", title: "Consumers", open: openConsumers, close: closeConsumers },
     { id: "disk", tab: "to-disk", title: "Disk", open: openDisk, close: closeDisk },
+    { id: "backup", tab: "to-backup", title: "Backup" },
     { ...topicView, tab: "to-topics" },
     { ...topicsView, tab: "to-topics", title: "Topics" },
     { ...groupView, tab: "to-groups" },
@@ -72,6 +74,8 @@ async function refreshCluster(signal) {
     lastResponse_ms = Date.now();
     setServerTime(cluster.now_ms);
     showCluster(cluster);
+    showBackups(cluster.logs);
+    byId("backup-logs").classList.remove("stale");
     setText(byId("cluster-note"), "");
     setText(byId("connection"), "");
     byId("cluster-state").hidden = false;
@@ -83,6 +87,8 @@ function showFailure(error) {
     hideHealth();
     if (isForbidden(error)) {
         setText(byId("cluster-note"), messageOf(error));
+        setText(byId("backup-note"), messageOf(error));
+        byId("backup-logs").replaceChildren();
         setText(byId("connection"), "");
         byId("cluster-state").hidden = true;
         return;
@@ -90,6 +96,7 @@ function showFailure(error) {
     const since = lastResponse_ms === null ? "" : ` The last update was at ${clock(lastResponse_ms)}.`;
     setText(byId("connection"), `${messageOf(error)}${since} Retrying.`);
     byId("cluster-state").classList.add("stale");
+    byId("backup-logs").classList.add("stale");
 }
 
 byId("skip").addEventListener("click", () => byId("content").focus());

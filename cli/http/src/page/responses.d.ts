@@ -17,7 +17,7 @@ export interface Prediction {
     spare_nodes: number;
     pause_ms: number | null;
     lost_with_leader: number;
-    lost_with_cluster: number;
+    lost_with_cluster: number | null;
 }
 
 export interface LogStatus {
@@ -52,9 +52,23 @@ export interface Log {
     commit_lsn: number | null;
     log_bytes: number | null;
     streams: LogStreams | null;
-    backup: { age_ms: number | null } | null;
+    backup: Backup | null;
     append_p50_ms: number | null;
     append_p99_ms: number | null;
+}
+
+/** Older versions send only some of the fields. */
+export interface Backup {
+    url?: string;
+    state?: "restorable" | "unreachable" | "broken" | null;
+    state_because?: string | null;
+    restorable?: { first_lsn: number; first_ms: number | null; end_lsn: number; last_ms: number | null } | null;
+    gaps?: { first_lsn: number; end_lsn: number }[];
+    age_ms: number | null;
+    error?: string | null;
+    damage?: string | null;
+    verified_ms?: number | null;
+    listed_ms?: number | null;
 }
 
 export interface LogStreams {

@@ -77,7 +77,9 @@ impl Probe {
         }
         let spans = &head.recent.spans;
         let copied = Copied::of(&head.recent);
-        let Some(span) = spans.last() else { return Ok(Findings { copied, ..Findings::default() }) };
+        let Some(span) = spans.last() else {
+            return Ok(Findings { copied, ..Findings::default() });
+        };
 
         let cached = std::mem::take(&mut self.pages);
         let mut pages = Pages { store, cached, used: &mut self.pages, lost: None };
@@ -108,7 +110,11 @@ impl Point {
 
 impl Pages<'_> {
     /// Without the first page, this is the oldest object of the head.
-    fn oldest_object(&mut self, span: &Span, ids: &[PageId]) -> Result<Option<Object>, BackupError> {
+    fn oldest_object(
+        &mut self,
+        span: &Span,
+        ids: &[PageId],
+    ) -> Result<Option<Object>, BackupError> {
         let text = match ids.first() {
             Some(id) => self.text(*id)?,
             None => "",

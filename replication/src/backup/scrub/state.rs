@@ -155,7 +155,8 @@ impl ScrubState {
             };
             first_needed.is_none_or(|(number, first)| number >= first)
         };
-        let known = self.damaged.iter().map(|(name, damage)| (name.as_str(), damage.fault.as_str()));
+        let known =
+            self.damaged.iter().map(|(name, damage)| (name.as_str(), damage.fault.as_str()));
         let mut all = known.chain(findings.missing.as_deref().map(|name| (name, "missing")));
         match all.find(|(name, _)| is_needed(name)) {
             Some((name, fault)) => Some(format!("{name} is {fault}")),

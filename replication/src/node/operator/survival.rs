@@ -18,7 +18,10 @@ impl Log {
             first_lsn: status.first_lsn,
             acknowledged_lsn: acknowledged_lsn.min(status.end_lsn),
             safe_lsn: status.end_lsn.saturating_sub(status.at_risk()?.records),
-            backup_lsn: status.backup.as_ref().map_or(Some(0), |backup| self.restorable_lsn(backup)),
+            backup_lsn: status
+                .backup
+                .as_ref()
+                .map_or(Some(0), |backup| self.restorable_lsn(backup)),
         };
         let store = self.epoch_store(protocol);
         let cuts = self.site.peers.cuts();

@@ -48,6 +48,7 @@ fn full_status() -> Status {
         awaited: vec![3],
         failover_ms: Some(250),
         survival: Some(Survival {
+            lost_with_cluster: Some(4),
             pause_ms: Some(250),
             without: [(1, Some(250))].into(),
             warning: Some(text()),

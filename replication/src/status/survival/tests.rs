@@ -162,8 +162,10 @@ fn only_acknowledged_records_are_lost() {
         let found = cluster.survival(records);
         (found.lost_with_leader, found.lost_with_cluster)
     };
-    let records = Records { first_lsn: 20, acknowledged_lsn: 90, safe_lsn: 85, backup_lsn: 60 };
-    assert_eq!(lost(&[IN_SYNC, IN_SYNC], records), (5, 30));
-    assert_eq!(lost(&[IN_SYNC, IN_SYNC], Records { safe_lsn: 95, ..records }), (0, 30));
-    assert_eq!(lost(&[], Records { backup_lsn: 0, ..records }), (70, 70));
+    let records =
+        Records { first_lsn: 20, acknowledged_lsn: 90, safe_lsn: 85, backup_lsn: Some(60) };
+    assert_eq!(lost(&[IN_SYNC, IN_SYNC], records), (5, Some(30)));
+    assert_eq!(lost(&[IN_SYNC, IN_SYNC], Records { safe_lsn: 95, ..records }), (0, Some(30)));
+    assert_eq!(lost(&[], Records { backup_lsn: Some(0), ..records }), (70, Some(70)));
+    assert_eq!(lost(&[], Records { backup_lsn: None, ..records }), (70, None));
 }

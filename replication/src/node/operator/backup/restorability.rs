@@ -121,14 +121,18 @@ mod tests {
     }
 
     fn outage() -> BackupError {
-        StoreError { operation: "read", name: "x".to_owned(), reason: "timed out".to_owned() }.into()
+        StoreError { operation: "read", name: "x".to_owned(), reason: "timed out".to_owned() }
+            .into()
     }
 
     #[test]
     fn a_backup_is_not_restorable_before_it_is_checked() {
         let copied = Copied { end_lsn: Lsn::new(9), last_ms: 7, ..Copied::default() };
         let scrub = ScrubState::default();
-        assert_eq!(Observations::default().assess(copied, Some(&scrub), None), Assessment::default());
+        assert_eq!(
+            Observations::default().assess(copied, Some(&scrub), None),
+            Assessment::default()
+        );
         assert_eq!(probed().assess(copied, None, None), Assessment::default());
 
         let period =

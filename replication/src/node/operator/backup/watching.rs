@@ -169,7 +169,10 @@ impl BackupThread {
         let leads = log.leads();
         let mut state = log.backup.lock();
         // A copy that cannot write has still made sure that these records are the log's own.
-        if leads && self.watcher.last_step == Step::Failed && self.copier.as_ref().is_some_and(Copier::may_edit) {
+        if leads
+            && self.watcher.last_step == Step::Failed
+            && self.copier.as_ref().is_some_and(Copier::may_edit)
+        {
             state.copied.end_lsn = findings.copied.end_lsn;
             state.copied.last_ms = findings.copied.last_ms;
         }

@@ -1,0 +1,80 @@
+// The backup of each log: whether it can be restored, to which times, and what it lacks.
+
+/** @import { Backup, Log } from "./responses.d.ts" */
+
+import { byId, element, fact, render, setText, timeElement } from "./dom.js";
+import { dateTime, duration, number, plural } from "./format.js";
+import { plainText } from "./text.js";
+
+const TONES = { restorable: "good", unreachable: "bad", broken: "bad", unknown: "" };
+
+/**
+ * The worst of all backups, for the view of the cluster.
+ * @param {Log[]} logs
+ * @returns {[Node, string]} A link to this view, and a remark.
+ */
+export function summarizeBackups(logs) {
+    /** @param {string} text */
+    const link = (text) => element("a", { href: "#backup" }, text);
+    const backups = logs.flatMap((log) => log.backup ?? []);
+    if (backups.length === 0) return [link("none"), "no backup is running"];
+    if (backups.some(({ state }) => state === "broken")) return [link("broken"), "it cannot be restored"];
+    const age_ms = Math.max(...backups.map((backup) => backup.age_ms ?? 0));
+    if (backups.some(({ state }) => state === "unreachable")) return [link("unreachable"), `${duration(age_ms)} behind the log`];
+    return age_ms === 0 ? [link("complete"), "it has every record"] : [link(duration(age_ms)), "behind the log"];
+}
+
+/** @param {Log[]} logs As their leaders report them, or else their longest replicas. */
+export function showBackups(logs) {
+    const panels = logs.flatMap(({ log, backup }) => (backup ? panelOf(log, backup) : []));
+    setText(byId("backup-note"), panels.length > 0 ? "" : "No backup is running. To start one, set backup_to on all nodes.");
+    render(byId("backup-logs"), panels);
+}
+
+/**
+ * @param {number} log
+ * @param {Backup} backup
+ */
+function panelOf(log, backup) {
+    const { url, restorable = null, age_ms, verified_ms, listed_ms } = backup;
+    const state = backup.state ?? "unknown";
+    const facts = [
+        restorable && fact("Restorable from", ...pointOf(restorable.first_ms, restorable.first_lsn)),
+        restorable && fact("Restorable to", ...pointOf(restorable.last_ms, restorable.end_lsn)),
+        state !== "broken" && typeof age_ms === "number" && fact("Behind the log", age_ms ? duration(age_ms) : "no"),
+        fact("Last verified", timeOf(verified_ms, "never")),
+        fact("Last listed", timeOf(listed_ms, "never")),
+        url ? fact("Location", element("span", { class: "name" }, plainText(url))) : null,
+    ];
+    return element(
+        "div",
+        { class: "panel" },
+        element("h3", {}, `Log ${log} `, element("span", { class: `badge ${TONES[state] ?? ""}` }, state)),
+        element("dl", { class: "facts" }, ...facts),
+        ...faultsOf(backup).map((fault) => element("p", { class: "bad" }, plainText(fault))),
+    );
+}
+
+/**
+ * @param {number | null | undefined} ms
+ * @param {string} fallback
+ */
+const timeOf = (ms, fallback) => (ms ? timeElement(ms, dateTime(ms)) : fallback);
+
+/**
+ * @param {number | null} ms
+ * @param {number} lsn
+ */
+const pointOf = (ms, lsn) => [timeOf(ms, "–"), element("small", {}, `LSN ${number(lsn)}`)];
+
+/**
+ * Each reason once, and the gaps.
+ * @param {Backup} backup
+ */
+function faultsOf({ state_because, error, damage, gaps }) {
+    const reasons = new Set([state_because, error, damage].flatMap((reason) => reason || []));
+    const lacking = (gaps ?? []).map(({ first_lsn, end_lsn }) => {
+        return `The backup lacks ${plural(end_lsn - first_lsn, "record")} from LSN ${number(first_lsn)} on, which the log has deleted.`;
+    });
+    return [...reasons, ...lacking];
+}
