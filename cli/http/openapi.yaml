@@ -1587,6 +1587,7 @@ components:
         not_ready_because: {type: [string, "null"]}
         all_logs_ready: {type: boolean}
         problems: {type: array, items: {type: object}, description: What needs an operator's attention on this node.}
+        verdict: {type: object, description: How the cluster is as far as this node knows. It has a `level` and `causes`.}
         version: {type: string}
         role: {type: string, x-extensible-enum: [leader, follower, learner, candidate, witness]}
         leader: {type: [integer, "null"], description: "The node ID of the leader of log 1, if this node knows it."}

@@ -1,8 +1,34 @@
-# Alerting rules for Prometheus: add this file to `rule_files`. The first rule expects the scrape job to be called `cairnlog`.
+# Alerting rules for Prometheus: add this file to `rule_files`. The rule CairnlogDown expects the scrape job to be called `cairnlog`.
 # The annotation `page` is the section of the manual (cli/docs) that explains what to do.
 groups:
   - name: cairnlog
     rules:
+      # The verdict: at most one of these three fires for a cluster. If a job has several clusters, give each the label `cluster`.
+      # A node that is cut off reports `down`, which is wrong as long as the log has a ready leader.
+      - alert: CairnlogHealthDown
+        expr: max by(job, cluster, namespace) (cairnlog_health{level="down"} == 1 unless on(job, cluster, namespace, log) (cairnlog_role{role="leader"} == 1 and on(instance, log) cairnlog_ready == 1))
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: A log accepts no appends. `cairnlog status` has the causes and the next command.
+          page: run/emergencies.md#first-checks
+      - alert: CairnlogHealthAtRisk
+        expr: max by(job, cluster, namespace) (cairnlog_health{level=~"at_risk|down"} == 1) unless on(job, cluster, namespace) ALERTS{alertname="CairnlogHealthDown",alertstate="firing"}
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A further failure could stop appends or lose records. `cairnlog status` has the causes and the next command.
+          page: run/emergencies.md#first-checks
+      - alert: CairnlogHealthAttention
+        expr: max by(job, cluster, namespace) (cairnlog_health{level=~"attention|at_risk|down"} == 1) unless on(job, cluster, namespace) ALERTS{alertname=~"CairnlogHealthDown|CairnlogHealthAtRisk",alertstate="firing"}
+        for: 15m
+        labels:
+          severity: info
+        annotations:
+          summary: Something needs an operator. `cairnlog status` has the causes and the next command.
+          page: reference/status.md#the-verdict
       - alert: CairnlogDown
         expr: up{job="cairnlog"} == 0
         for: 1m
@@ -104,14 +130,15 @@ groups:
           page: run/emergencies.md#a-transaction-is-stuck
       # All kinds of problems that need an operator and have no rule of their own.
       - alert: CairnlogProblem
-        expr: cairnlog_problem{kind!~"not_ready|refuses|degraded|damaged|backup_fails|expiry_paused|certificate|deletion_held_back|disk_low|fragile"} == 1
+        expr: cairnlog_problem{kind!~"not_ready|refuses|degraded|damaged|backup_fails|expiry_paused|certificate|deletion_held_back|disk_low|fragile|backup_old|transaction_stuck|cleaning_behind"} == 1
         for: 15m
         annotations:
           summary: A problem of the kind {{ $labels.kind }} persists. `cairnlog status` has the reason.
           page: reference/status.md#problems
-      # `increase` needs an earlier sample, which an error at the start of a server lacks.
+      # `increase` needs an earlier sample, which an error at the start of a server lacks. After missed scrapes, an unchanged
+      # count is an old error, unless the server was down for 5 minutes.
       - alert: CairnlogError
-        expr: increase(cairnlog_error_events_total[5m]) > 0 or (cairnlog_error_events_total > 0 unless cairnlog_error_events_total offset 5m)
+        expr: increase(cairnlog_error_events_total[5m]) > 0 or (cairnlog_error_events_total > 0 unless (cairnlog_error_events_total == last_over_time(cairnlog_error_events_total[1d] offset 5m) unless on(job, instance) max_over_time(up[5m] offset 5m) == 0))
         annotations:
           summary: The server logged the error event {{ $labels.event }}.
           page: reference/events.md#all-events

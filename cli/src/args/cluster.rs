@@ -18,17 +18,20 @@ use super::values::Format;
 const NEW_TOKEN_FLAGS: [&str; 7] =
     ["read", "append", "manage", "group", "transactions", "issue", "expires"];
 
-/// Show whether a node may fail, and the role, lag and problems of each node.
+/// Show how the cluster is, whether a node may fail, and the role and lag of each node.
 ///
-/// On a terminal, the first sentence says how many nodes may fail now, how long appends would then
+/// The verdict is `ok`, `attention`, `at_risk` or `down`. Each cause has its nodes and the next
+/// command.
+///
+/// On a terminal, the next sentence says how many nodes may fail now, how long appends would then
 /// pause, and how many acknowledged records would be lost with the leader or the whole cluster. One
 /// row for each node follows, including the members that are not in --server. `behind` is the lag
 /// behind the leader in bytes. An unknown value is printed as `-`.
 ///
 /// A pipe gets detailed tables instead, with one row for each log on each node. There, `durable` is
-/// the LSN below which the node has all records on disk.
+/// the LSN below which the node has all records on disk. The verdict comes last.
 ///
-/// The exit code is 2 if a server in --server does not respond.
+/// Without --check, the exit code is 2 if a server in --server does not respond.
 #[derive(Debug, ClapArgs)]
 #[command(verbatim_doc_comment, after_help = examples::STATUS, mut_args(default_to_local_server))]
 pub(crate) struct StatusArgs {
@@ -42,6 +45,10 @@ pub(crate) struct StatusArgs {
     /// tables come first.
     #[arg(long, alias = "long")]
     pub(crate) verbose: bool,
+    /// Print only the verdict, unless the format is `json`. Exit with 1 if the cluster is at risk or
+    /// down, or a leader does not respond, and with 2 if no server responds.
+    #[arg(long, conflicts_with_all = ["watch", "verbose"])]
+    pub(crate) check: bool,
     /// Output format. `json` prints one object for each server in --server.
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub(crate) format: Format,

@@ -149,7 +149,10 @@ pub(super) const STATUS: &str = "Examples:
   cairnlog status
 
   # Show all nodes of a cluster
-  cairnlog status --server 127.0.0.1:7401 --tls-dir tls/client";
+  cairnlog status --server 127.0.0.1:7401 --tls-dir tls/client
+
+  # In a script: fail if the cluster is at risk or down
+  cairnlog status --check";
 
 pub(super) const CLIENTS: &str = "Example:
   cairnlog clients --top 10";

@@ -2,8 +2,8 @@
 //! others.
 //!
 //! A terminal gets an overview, and a pipe the detailed tables. Both have every cluster member,
-//! even if the user specified only one server. The exit code, JSON and the fields of `--verbose`
-//! cover only the given servers.
+//! even if the user specified only one server, and so has the verdict. Otherwise, the exit code,
+//! JSON and the fields of `--verbose` cover only the given servers.
 
 pub(crate) mod can_stop;
 mod catch_up;
@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_SKIPS, LEVEL_TRANSACTIONS};
 use cairnlog_http::health::{
-    ClusterHealth, KnownAddress, NodeHealth, Outlook, or_null, replicas_of,
+    ClusterHealth, KnownAddress, NodeHealth, Outlook, SilentServer, Verdict, or_null, replicas_of,
 };
 use cairnlog_replication::internals::ParsedStatus;
 use futures_util::future::join_all;
@@ -65,16 +65,28 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
     let have_all_responded = responses.iter().all(|response| response.status.is_ok());
     match args.format {
         Format::Json => {
-            for status in statuses(&responses) {
-                output::print_json(&NodeHealth::added_to(status))?;
+            let mut objects: Vec<Value> = statuses(&responses).map(NodeHealth::added_to).collect();
+            query_connected_members(&args.cluster, &mut responses)?;
+            let verdict = verdict_of(&responses).to_json();
+            for object in &mut objects {
+                if let Some(field) = object.get_mut("verdict") {
+                    field.clone_from(&verdict);
+                }
+                output::print_json(object)?;
             }
+        }
+        Format::Text if args.check => {
+            query_connected_members(&args.cluster, &mut responses)?;
+            output::print(&describe_verdict(&responses))?;
         }
         Format::Text if args.verbose => {
             let texts: Vec<String> = statuses(&responses).map(to_verbose_text).collect();
             if output::is_terminal() {
                 query_other_members(&args.cluster, &mut responses)?;
                 let outlook = Outlook::of(&ClusterHealth::of(statuses(&responses)));
-                output::print(&format!("{outlook}\n\n{}\n", to_detailed_text(&responses)))?;
+                let (verdict, tables) =
+                    (describe_verdict(&responses), to_detailed_text(&responses));
+                output::print(&format!("{verdict}\n{outlook}\n\n{tables}\n"))?;
             }
             output::print(&output::escape_controls(&texts.join("\n")))?;
         }
@@ -84,11 +96,35 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
                 output::print(&overview::to_text(&responses))?;
                 output::print(&paging::advice(statuses(&responses)))?;
             } else {
-                output::print(&to_detailed_text(&responses))?;
+                // Scripts expect the table in the first line.
+                let (tables, verdict) =
+                    (to_detailed_text(&responses), describe_verdict(&responses));
+                output::print(&format!("{tables}\n{verdict}"))?;
             }
         }
     }
+    if args.check && statuses(&responses).next().is_some() {
+        return if verdict_of(&responses).is_safe() { Ok(()) } else { Err(Exit::No.into()) };
+    }
     if have_all_responded { Ok(()) } else { Err(Exit::Failed.into()) }
+}
+
+fn verdict_of(responses: &[Response]) -> Verdict {
+    let health = ClusterHealth::of(statuses(responses));
+    let addresses = health.addresses();
+    let mut silent = Vec::new();
+    for Response { server, status } in responses {
+        if let Err(reason) = status {
+            let known = addresses.iter().find(|known| known.address == server);
+            let node_id = known.map(|known| known.node_id);
+            silent.push(SilentServer { node_id, address: server.clone(), reason: reason.clone() });
+        }
+    }
+    Verdict::of(&health.with_silent(silent))
+}
+
+fn describe_verdict(responses: &[Response]) -> String {
+    output::escape_controls(&verdict_of(responses).to_string())
 }
 
 /// The tables of replicas, logs and compaction, and the notes on formats and the backup.
@@ -152,6 +188,7 @@ fn to_verbose_text(node: &ParsedStatus) -> String {
     let mut log_1 = NodeHealth::added_to(node);
     if let Some(fields) = log_1.as_object_mut() {
         fields.remove("logs");
+        fields.remove("verdict");
     }
     let mut paragraphs = vec![facts::to_text(&log_1)];
     for status in &node.logs {
@@ -197,6 +234,22 @@ pub(super) fn query_all_members(cluster: &Cluster) -> Result<(Vec<Reached>, Vec<
 fn query_other_members(cluster: &Cluster, responses: &mut Vec<Response>) -> Result<(), Failure> {
     for _ in 0..2 {
         let others = unqueried_addresses(responses);
+        responses.extend(query_each(cluster, &others, OTHERS_TIMEOUT)?);
+    }
+    Ok(())
+}
+
+/// Like [`query_other_members`], but does not wait for a member that the others have already lost.
+fn query_connected_members(
+    cluster: &Cluster,
+    responses: &mut Vec<Response>,
+) -> Result<(), Failure> {
+    for _ in 0..2 {
+        let health = ClusterHealth::of(statuses(responses));
+        let mut lost = health.addresses();
+        lost.retain(|known| health.is_disconnected(known.node_id));
+        let mut others = unqueried_addresses(responses);
+        others.retain(|address| lost.iter().all(|known| known.address != address));
         responses.extend(query_each(cluster, &others, OTHERS_TIMEOUT)?);
     }
     Ok(())

@@ -70,6 +70,8 @@ pub(crate) struct NodeStatus {
     /// Time since the last heartbeat of the leader, without the pause of an idle log. `None`:
     /// never.
     pub(crate) heard_ms: Option<u64>,
+    /// Time since this node stopped leading. `None` on a leader, and if it has never led.
+    pub(crate) led_ms: Option<u64>,
     /// On the leader: its followers.
     pub(crate) followers: BTreeMap<NodeId, FollowerStatus>,
     /// On a leader: the lag of each connected node that is not a member, by its ID.

@@ -39,6 +39,8 @@ pub(super) struct StatusSource {
     pub(super) silent_from_ms: Option<u64>,
     /// The epoch that this node leads, if it does.
     led: Option<Epoch>,
+    /// When this node last stopped leading.
+    led_until_ms: Option<u64>,
     /// The other members' progress in that epoch.
     progress: BTreeMap<NodeId, Progress>,
     degradation: Degradation,
@@ -121,6 +123,7 @@ impl StatusSource {
         now_ms: u64,
     ) {
         if node.led_epoch() != self.led {
+            self.led_until_ms = node.led_epoch().is_none().then_some(now_ms);
             self.progress.clear();
             self.lags.clear();
             self.led = node.led_epoch();
@@ -290,6 +293,7 @@ impl StatusSource {
             epoch: node.promised().epoch,
             promised_to: node.promised().leader.node,
             heard_ms: self.silent_from_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
+            led_ms: self.led_until_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
             followers,
             learners_behind_bytes,
             learners_catch_up_ms,

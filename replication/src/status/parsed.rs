@@ -57,6 +57,8 @@ lenient! {
         pub epoch: Option<u64>,
         pub members: Option<Vec<u64>>,
         pub awaited: Vec<u64>,
+        pub connected: Option<Vec<u64>>,
+        pub leader_heard_ms: Option<u64>,
         pub failover_ms: Option<u64>,
         pub survival: Option<ParsedSurvival>,
         pub log: Option<u32>,
@@ -121,6 +123,7 @@ lenient! {
         pub lost_with_leader: Option<u64>,
         pub lost_with_cluster: Option<u64>,
         pub without: BTreeMap<u64, Option<u64>>,
+        pub critical_zones: Vec<String>,
         pub warning: Option<String>,
     }
 

@@ -176,6 +176,8 @@ pub struct Status {
     /// milliseconds, for the election and for the followers that have to catch up. `None` on other
     /// nodes, and if too few nodes would remain to continue.
     pub failover_ms: Option<u64>,
+    /// The time since this node last heard another leader, or stopped leading.
+    pub(crate) leader_heard_ms: Option<u64>,
     pub(crate) survival: Option<Survival>,
     pub(crate) second_copy: Option<SecondCopy>,
     /// The id of the log. It changes if the log is wiped and created again.
@@ -357,6 +359,8 @@ impl Status {
         status["compaction_refused_because"] = json!(self.compaction_refused_because);
         status["jobs"] = json!(self.jobs);
         status["clients_refused_because"] = json!(self.clients_refused_because);
+        status["connected"] = self.links.iter().map(|link| link.node_id).collect();
+        status["leader_heard_ms"] = json!(self.leader_heard_ms);
         status["survival"] = json!(self.survival);
         self.add_optional_fields(&mut status);
         status

@@ -44,6 +44,8 @@ pub(crate) struct Survival {
     pub(crate) lost_with_cluster: Option<u64>,
     /// The pause if one node fails, by its ID. `None` if appends would not resume.
     pub(crate) without: BTreeMap<u64, Option<u64>>,
+    /// See [`Cluster::critical_zones`].
+    pub(crate) critical_zones: Vec<String>,
     /// Why the log survives less than it was set up for.
     pub(crate) warning: Option<String>,
 }
@@ -131,8 +133,27 @@ impl Cluster<'_> {
             lost_with_leader: acknowledged_after(if voters > 1 { records.safe_lsn } else { 0 }),
             lost_with_cluster: records.backup_lsn.map(acknowledged_after),
             without: nodes.iter().map(|node| (node.get(), self.pause_ms(&[*node]))).collect(),
+            critical_zones: Vec::new(),
             warning: self.warning(),
         }
+    }
+
+    /// The zones with several voters, without which the others are no majority. Empty unless the
+    /// voters are in several zones. The present state of the voters does not matter here, so that a
+    /// node that is down is not also reported as a fault of the layout.
+    pub(crate) fn critical_zones(&self, zones: &BTreeMap<NodeId, String>) -> Vec<String> {
+        let mut nodes = vec![self.voters.leader];
+        nodes.extend(self.voters.others.keys());
+        nodes.extend(self.witness.map(|witness| witness.node));
+        let mut counts: BTreeMap<&String, usize> = BTreeMap::new();
+        for zone in nodes.iter().filter_map(|node| zones.get(node)) {
+            *counts.entry(zone).or_default() += 1;
+        }
+        if counts.len() < 2 {
+            return Vec::new();
+        }
+        counts.retain(|_, count| *count > 1 && nodes.len() - *count < commit_quorum(nodes.len()));
+        counts.into_keys().cloned().collect()
     }
 
     /// The longest pause if `failed` and any `count` of the `candidates` fail. `None` if appends

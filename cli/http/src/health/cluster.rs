@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use cairnlog_replication::Role;
+
 use super::{Kind, NodeHealth, ParsedStatus, Problem, Replica, replicas_of, settings};
 
 /// A node's replication progress in one log, according to the leader of that log.
@@ -25,16 +27,56 @@ pub struct KnownAddress<'a> {
     pub address: &'a str,
 }
 
+/// A server that was asked for its status, and has not sent it.
+#[derive(Clone, Debug)]
+pub struct SilentServer {
+    /// `None` if no other node knows the address.
+    pub node_id: Option<u64>,
+    /// Where it was asked. Needed only without `node_id`.
+    pub address: String,
+    /// Why the request failed.
+    pub reason: String,
+}
+
 /// The statuses of the nodes that have responded.
 #[derive(Debug)]
 pub struct ClusterHealth<'a> {
     nodes: Vec<&'a ParsedStatus>,
+    silent: Vec<SilentServer>,
 }
 
 impl<'a> ClusterHealth<'a> {
     /// Collects the statuses.
     pub fn of(nodes: impl IntoIterator<Item = &'a ParsedStatus>) -> ClusterHealth<'a> {
-        ClusterHealth { nodes: nodes.into_iter().collect() }
+        ClusterHealth { nodes: nodes.into_iter().collect(), silent: Vec::new() }
+    }
+
+    /// Adds the servers that have not responded.
+    #[must_use]
+    pub fn with_silent(self, silent: Vec<SilentServer>) -> ClusterHealth<'a> {
+        ClusterHealth { silent, ..self }
+    }
+
+    pub(super) fn silent(&self) -> &[SilentServer] {
+        &self.silent
+    }
+
+    /// Whether the node was asked, and has not responded.
+    pub(super) fn is_silent(&self, node_id: u64) -> bool {
+        self.silent.iter().any(|server| server.node_id == Some(node_id))
+    }
+
+    /// Whether a node reports that it has no connection to this one, and no node has one.
+    pub fn is_disconnected(&self, node_id: u64) -> bool {
+        let mut reports = Vec::new();
+        // A standby need not know all nodes.
+        for node in self.nodes.iter().filter(|node| !node.has_role(Role::Learner)) {
+            // Older versions report only the connections of a leader.
+            let follower = node.followers.iter().find(|other| other.node_id == Some(node_id));
+            let listed = node.connected.as_ref().map(|connected| connected.contains(&node_id));
+            reports.extend(listed.or(follower.and_then(|follower| follower.connected)));
+        }
+        !reports.is_empty() && !reports.contains(&true)
     }
 
     /// The status of each node.

@@ -1,18 +1,20 @@
 //! The health report: what is wrong with each log on each node.
 //!
 //! `status`, `log list`, `ready --all-logs`, `/status`, `/metrics` and the web UI all show this
-//! report, so a new kind of problem is added in `problems` alone. The report is derived from the
-//! JSON status, which nodes of every version send. So it also covers a cluster during an upgrade.
+//! report, so a new kind of problem is added in `kinds` and `problems` alone. The report derives
+//! from the JSON status, which nodes of every version send. So it also covers an upgrade.
 //!
 //! `problems` checks one node, `cluster` compares the nodes, and `figures` aggregates numbers
 //! across logs. `settings` words the differences between settings. `outlook` says what the next
-//! failure would do. Nothing here does I/O.
+//! failure would do, and `verdict` how bad the present state is. Nothing here does I/O.
 
 mod cluster;
 mod figures;
+mod kinds;
 mod outlook;
 mod problems;
 mod settings;
+mod verdict;
 
 use serde_json::Value;
 
@@ -20,10 +22,12 @@ pub(crate) use cairnlog_replication::internals::{
     Nullable, ParsedCertificate, ParsedConsumer, ParsedFollower, ParsedJob, ParsedStatus,
     ParsedTransaction, PeerLink,
 };
-pub use cluster::{ClusterHealth, KnownAddress, Progress};
+pub use cluster::{ClusterHealth, KnownAddress, Progress, SilentServer};
 pub use figures::{Growth, highest, sum};
+pub use kinds::{Kind, Level};
 pub use outlook::{Outlook, Prediction, format_estimate};
-pub use problems::{Kind, NodeHealth, Problem};
+pub use problems::{NodeHealth, Problem};
+pub use verdict::Verdict;
 
 /// One log on one node.
 #[derive(Clone, Copy, Debug)]

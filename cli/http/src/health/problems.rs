@@ -3,7 +3,10 @@
 use cairnlog_engine::internals::Job;
 use serde_json::{Value, json};
 
-use super::{ParsedStatus, Replica, or_null, replicas_of, settings};
+use super::{
+    ClusterHealth, Kind, ParsedStatus, Replica, Verdict, format_estimate, or_null, replicas_of,
+    settings,
+};
 
 /// The failures of these jobs have their own kinds of problem.
 const JOBS_WITH_OWN_KIND: [Job; 4] =
@@ -14,122 +17,10 @@ const FREE_PERCENT_MIN: u64 = 25;
 /// With compaction, a disk may level off at a ninth, where the node gives up the undo window.
 const FREE_PERCENT_MIN_COMPACTED: u64 = 5;
 
-/// The category of a problem. The names are used as metric labels, so they must not change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// The log cannot serve clients.
-    NotReady,
-    /// The log rejects appends.
-    Refuses,
-    /// The node has reached its limit of client connections.
-    ClientsRefused,
-    /// Appends are acknowledged at a lower level than requested.
-    Degraded,
-    /// Stored data is damaged.
-    Damaged,
-    /// Segments differ between nodes.
-    Mismatch,
-    /// The backup has errors.
-    BackupFails,
-    /// The backup has objects that the leader cannot repair.
-    BackupDamaged,
-    /// Packing old segments has errors.
-    PackingFails,
-    /// Compaction cannot continue without an operator.
-    CompactionFails,
-    /// The backlog of compaction grows.
-    CompactionBehind,
-    /// A background job is due, but makes no progress.
-    JobOverdue,
-    /// Every round of a background job has errors.
-    JobFails,
-    /// Streams do not expire, for example after a restore.
-    ExpiryPaused,
-    /// The log's retention removes records that a stream's settings would keep.
-    RetentionOverrules,
-    /// Something prevents the deletion of old segments.
-    DeletionHeldBack,
-    /// The disk has little free space.
-    DiskLow,
-    /// A follower is disconnected, lags, or needs a snapshot.
-    Follower,
-    /// A failure that the log was set up to survive would stop appends, or pause them for long.
-    Fragile,
-    /// The log's members differ from those of log 1.
-    MembersDiffer,
-    /// `log add` was interrupted before the log got its folder.
-    Unfinished,
-    /// A certificate needs attention.
-    Certificate,
-    /// Other nodes serve Kafka's clients, but this one does not.
-    WithoutKafka,
-    /// Other nodes have another token file.
-    TokensDiffer,
-    /// Other nodes have another value of a setting that must be the same on all.
-    SettingsDiffer,
-}
-
-impl Kind {
-    /// The kinds that a node can find in its own status.
-    pub const ALL: &[Kind] = &[
-        Kind::NotReady,
-        Kind::Refuses,
-        Kind::ClientsRefused,
-        Kind::Degraded,
-        Kind::Damaged,
-        Kind::Mismatch,
-        Kind::BackupFails,
-        Kind::BackupDamaged,
-        Kind::PackingFails,
-        Kind::CompactionFails,
-        Kind::CompactionBehind,
-        Kind::JobOverdue,
-        Kind::JobFails,
-        Kind::ExpiryPaused,
-        Kind::RetentionOverrules,
-        Kind::DeletionHeldBack,
-        Kind::DiskLow,
-        Kind::Follower,
-        Kind::Fragile,
-        Kind::MembersDiffer,
-        Kind::Unfinished,
-        Kind::Certificate,
-        Kind::WithoutKafka,
-        Kind::TokensDiffer,
-        Kind::SettingsDiffer,
-    ];
-
-    /// The name in JSON and in metrics.
-    pub fn name(self) -> &'static str {
-        match self {
-            Kind::NotReady => "not_ready",
-            Kind::Refuses => "refuses",
-            Kind::ClientsRefused => "clients_refused",
-            Kind::Degraded => "degraded",
-            Kind::Damaged => "damaged",
-            Kind::Mismatch => "mismatch",
-            Kind::BackupFails => "backup_fails",
-            Kind::BackupDamaged => "backup_damaged",
-            Kind::PackingFails => "packing_fails",
-            Kind::CompactionFails => "compaction_fails",
-            Kind::CompactionBehind => "compaction_behind",
-            Kind::JobOverdue => "job_overdue",
-            Kind::JobFails => "job_fails",
-            Kind::ExpiryPaused => "expiry_paused",
-            Kind::RetentionOverrules => "retention_overrules",
-            Kind::DeletionHeldBack => "deletion_held_back",
-            Kind::DiskLow => "disk_low",
-            Kind::Follower => "follower",
-            Kind::Fragile => "fragile",
-            Kind::MembersDiffer => "members_differ",
-            Kind::Unfinished => "unfinished",
-            Kind::Certificate => "certificate",
-            Kind::WithoutKafka => "without_kafka",
-            Kind::TokensDiffer => "tokens_differ",
-            Kind::SettingsDiffer => "settings_differ",
-        }
-    }
-}
+/// A backup is old if it is further behind than this, plus the pause between two copies.
+const BACKUP_AGE_MS_MAX: u64 = 5 * 60_000;
+const TRANSACTION_AGE_MS_MAX: u64 = 15 * 60_000;
+const CLEANING_WAIT_MS_MAX: u64 = 2 * 86_400_000;
 
 /// Something that is wrong with one log on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,6 +33,8 @@ pub struct Problem {
     pub text: String,
     /// Whether another problem has the same cause. Metrics count duplicates, but reports omit them.
     pub(super) is_duplicate: bool,
+    /// Whether a worse problem quotes the same reason. Only the verdict omits such a problem.
+    pub(super) is_implied: bool,
     /// The id of the peer whose certificate is expiring, if that is the problem.
     pub(super) certificate_of: Option<u64>,
 }
@@ -149,7 +42,7 @@ pub struct Problem {
 impl Problem {
     pub(super) fn new(log: u32, kind: Kind, text: &str) -> Problem {
         let text = text.replace('\n', " ");
-        Problem { log, kind, text, is_duplicate: false, certificate_of: None }
+        Problem { log, kind, text, is_duplicate: false, is_implied: false, certificate_of: None }
     }
 
     /// An item of the field `problems` in the status.
@@ -173,12 +66,15 @@ impl NodeHealth {
             let mut checker = Checker { replica, problems: &mut problems };
             checker.check_availability();
             checker.check_storage();
+            checker.check_backup();
             checker.check_compaction();
             checker.check_jobs();
             checker.check_streams();
+            checker.check_delays();
             checker.check_free_space(node);
             checker.check_followers();
             checker.check_survival();
+            checker.check_zones();
             if replica.log == 1 {
                 // All logs of a node use the same certificates.
                 checker.check_certificates();
@@ -200,15 +96,17 @@ impl NodeHealth {
         self.problems.iter().any(|problem| problem.log == log && problem.kind == kind)
     }
 
-    /// Returns the JSON of a node's status, with the fields `all_logs_ready` and `problems` added.
+    /// Returns the JSON of a node's status, and adds `all_logs_ready`, `problems` and `verdict`.
     pub fn added_to(node: &ParsedStatus) -> Value {
         let health = NodeHealth::of(node);
+        let verdict = Verdict::of(&ClusterHealth::of([node]));
         let mut node = node.json.clone();
         if let Some(fields) = node.as_object_mut() {
             let is_ready = health.not_ready().next().is_none();
             fields.insert("all_logs_ready".to_owned(), is_ready.into());
             let problems = health.problems.iter().map(Problem::to_json).collect();
             fields.insert("problems".to_owned(), problems);
+            fields.insert("verdict".to_owned(), verdict.to_json());
         }
         node
     }
@@ -258,20 +156,50 @@ impl Checker<'_> {
         if differing > 0 {
             self.add(Kind::Mismatch, &format!("{differing} segments differ between nodes"));
         }
-        if let Some(backup) = &status.backup
-            && let Some(reason) = &backup.error
-        {
-            self.add(Kind::BackupFails, &format!("the backup is failing: {reason}"));
-        }
-        if let Some(backup) = &status.backup
-            && let Some(damage) = &backup.damage
-        {
-            self.add(Kind::BackupDamaged, &format!("the backup is damaged: {damage}"));
-        }
         if let Some(archive) = &status.archive
             && let Some(reason) = &archive.error
         {
             self.add(Kind::PackingFails, &format!("cannot compress a segment: {reason}"));
+        }
+    }
+
+    fn check_backup(&mut self) {
+        let Some(backup) = &self.replica.status.backup else { return };
+        let reason = backup.state_because.as_deref();
+        let broken_because = backup.is_broken().then(|| reason.unwrap_or("no reason given"));
+        if let Some(reason) = broken_because {
+            self.add(Kind::BackupBroken, &format!("the backup cannot be restored: {reason}"));
+        }
+        let error = backup.error.as_deref().or(reason.filter(|_| backup.is_unreachable()));
+        for (kind, state, reason) in [
+            (Kind::BackupFails, "failing", error),
+            (Kind::BackupDamaged, "damaged", backup.damage.as_deref()),
+        ] {
+            let Some(reason) = reason else { continue };
+            let text = format!("the backup is {state}: {reason}");
+            let is_implied = broken_because.is_some_and(|broken| broken.contains(reason));
+            self.problems
+                .push(Problem { is_implied, ..Problem::new(self.replica.log, kind, &text) });
+        }
+
+        // A follower reads the manifest only now and then.
+        if !self.replica.status.is_leader() {
+            return;
+        }
+        let age_ms_max = BACKUP_AGE_MS_MAX.saturating_add(backup.interval_ms.unwrap_or(0));
+        if let Some(age_ms) = backup.age_ms.filter(|age_ms| *age_ms > age_ms_max) {
+            let text = format!("the backup is {} behind the log", format_estimate(age_ms));
+            self.add(Kind::BackupOld, &text);
+        }
+        if let Some(newest) = backup.gaps.last() {
+            let sizes = backup.gaps.iter().map(|gap| gap.end_lsn.saturating_sub(gap.first_lsn));
+            let text = format!(
+                "the backup has a gap: {} records before LSN {} were deleted before they were \
+                 copied",
+                sizes.fold(0, u64::saturating_add),
+                newest.end_lsn
+            );
+            self.add(Kind::BackupGap, &text);
         }
     }
 
@@ -330,6 +258,25 @@ impl Checker<'_> {
             && let Some(reason) = streams.held_back_because.as_deref()
         {
             self.add(Kind::DeletionHeldBack, reason);
+        }
+    }
+
+    fn check_delays(&mut self) {
+        let status = self.replica.status;
+        let Some(streams) = status.streams.as_ref().filter(|_| status.is_leader()) else { return };
+        let age_ms = streams.oldest_transaction.as_ref().and_then(|oldest| oldest.age_ms);
+        if let Some(age_ms) = age_ms.filter(|age_ms| *age_ms > TRANSACTION_AGE_MS_MAX) {
+            let age = format_estimate(age_ms);
+            let text = format!("a transaction has been open for {age}, and delays its readers");
+            self.add(Kind::TransactionStuck, &text);
+        }
+        if let Some(wait_ms) = streams.cleaning_wait_ms.filter(|ms| *ms > CLEANING_WAIT_MS_MAX) {
+            let text = format!(
+                "streams have waited {} for the removal of superseded records: raise \
+                 `scrub_bytes_per_second`, or spread them over more leaders",
+                format_estimate(wait_ms)
+            );
+            self.add(Kind::CleaningBehind, &text);
         }
     }
 
@@ -393,6 +340,17 @@ impl Checker<'_> {
         self.problems.push(Problem { is_duplicate, ..Problem::new(log, Kind::Fragile, warning) });
     }
 
+    fn check_zones(&mut self) {
+        let Some(survival) = &self.replica.status.survival else { return };
+        for zone in &survival.critical_zones {
+            let text = format!(
+                "appends would stop without the zone {zone}, because the other voters are no \
+                 majority: spread the voters over three zones"
+            );
+            self.add(Kind::Zone, &text);
+        }
+    }
+
     /// Detects an interrupted `log add` or `member` command. `log_1` is the status of log 1.
     fn check_interrupted_changes(&mut self, log_1: &ParsedStatus) {
         let status = self.replica.status;
@@ -437,15 +395,18 @@ mod tests {
         json!({"role": "leader", "ready": false, "not_ready_because": "late", "members": [1, 2],
             "log_bytes": 90, "disk_free_bytes": 1, "disk_total_bytes": 100,
             "refuses_because": "full", "degraded_because": "alone", "damaged_segments": [4],
-            "mismatches": [{"segment": 3}], "backup": {"error": "no bucket", "damage": "x is missing"},
+            "mismatches": [{"segment": 3}],
+            "backup": {"error": "no bucket", "damage": "x is missing", "state": "broken",
+                "age_ms": 300_001, "gaps": [{"first_lsn": 3, "end_lsn": 8}]},
             "archive": {"error": "no space"}, "followers": [{"node_id": 2, "connected": false}],
-            "survival": {"warning": "node 3 has a full disk"},
+            "survival": {"warning": "node 3 has a full disk", "critical_zones": ["east"]},
             "clients_refused_because": "too many",
             "jobs": [{"name": "scrub", "overdue": true}, {"name": "index", "failing": true}],
             "compaction": {"waits_for": "space", "waits_because": "the disk is full",
                 "falls_behind": true},
             "streams": {"expiry_paused_because": "restored", "overruled": ["too short"],
-                "held_back_because": "an old record"}})
+                "held_back_because": "an old record", "cleaning_wait_ms": 172_800_001,
+                "oldest_transaction": {"age_ms": 900_001}}})
     }
 
     #[test]
@@ -459,11 +420,11 @@ mod tests {
             "certificates": [{"certificate": "own", "warning": "it ends"}]});
         let node = ParsedStatus::from(node);
         let health = NodeHealth::of(&node);
-        for kind in Kind::ALL {
-            let concerns_node = *kind == Kind::Certificate || settings::KINDS.contains(kind);
-            assert_eq!(health.has(1, *kind), concerns_node, "{kind:?}");
-            assert!(!health.has(2, *kind), "{kind:?}");
-            assert_eq!(health.has(3, *kind), !concerns_node, "{kind:?}");
+        for kind in Kind::of_nodes() {
+            let concerns_node = kind == Kind::Certificate || settings::KINDS.contains(&kind);
+            assert_eq!(health.has(1, kind), concerns_node, "{kind:?}");
+            assert!(!health.has(2, kind), "{kind:?}");
+            assert_eq!(health.has(3, kind), !concerns_node, "{kind:?}");
         }
         let reported = NodeHealth::added_to(&node);
         assert_eq!(reported["ready"], true);
@@ -491,15 +452,5 @@ mod tests {
             "archive": {"could_save_bytes": 9 << 20}});
         let health = format!("{:?}", NodeHealth::of(&ParsedStatus::from(node)));
         assert!(health.contains("can free about 9 MiB"), "{health}");
-    }
-
-    #[test]
-    fn the_manual_explains_every_kind() {
-        // The published crate lacks the page, and its other tests must still compile.
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/status.md");
-        let page = std::fs::read_to_string(path).expect("the manual");
-        for kind in Kind::ALL {
-            assert!(page.contains(&format!("\n| `{}` | ", kind.name())), "{kind:?}");
-        }
     }
 }

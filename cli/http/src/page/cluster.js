@@ -1,6 +1,6 @@
-// The cluster: its outlook, problems and figures, charts of the last minutes, each log on each node, and recent events.
+// The cluster: its verdict, outlook and figures, charts of the last minutes, each log on each node, and recent events.
 
-/** @import { Archive, Cluster, Compaction, Log, NodeEvent, NodeStatus, Prediction, Replica, Samples } from "./responses.d.ts" */
+/** @import { Archive, Cause, Cluster, Compaction, Log, NodeEvent, NodeStatus, Prediction, Replica, Samples, Verdict } from "./responses.d.ts" */
 
 import { summarizeBackups } from "./backup.js";
 import { Chart, roundBytesMax, roundMax, SAMPLES } from "./chart.js";
@@ -39,12 +39,11 @@ function latencies(samples, field) {
 }
 
 /** @param {Cluster} cluster */
-export function showCluster({ status, outlook, problems, logs, replicas, samples, events }) {
+export function showCluster({ status, outlook, verdict, logs, replicas, samples, events }) {
     const version = status.build_commit ? `${status.version}+${status.build_commit}` : status.version;
     setText(byId("node"), [`Node ${status.node_id}`, logs.length === 1 && status.role, version].filter(Boolean).join(" · "));
-    showHealth(problems.length, outlook.prediction);
+    showVerdict(verdict);
     setText(byId("outlook"), outlook.text);
-    render(byId("problems"), problems.map((problem) => element("li", {}, plainText(problem))));
 
     // A node has no role while it opens its log.
     const isOpen = Boolean(status.role);
@@ -63,29 +62,38 @@ export function showCluster({ status, outlook, problems, logs, replicas, samples
     render(byId("events"), events.toReversed().map(eventItem));
 }
 
-/**
- * A cluster is healthy only if it has no problem, and is known to survive the loss of a node.
- * @param {number} problems
- * @param {Prediction | null} prediction
- */
-function judgeHealth(problems, prediction) {
-    if (problems) return { tone: "bad", text: plural(problems, "problem") };
-    if (!prediction) return { tone: "warn", text: "Health unknown" };
-    if (!prediction.spare_nodes) return { tone: "warn", text: "No node may fail" };
-    return { tone: "good", text: "Healthy" };
-}
+/** How each level of the verdict is shown. */
+const LEVELS = {
+    ok: { tone: "good", name: "Healthy" },
+    unknown: { tone: "warn", name: "Health unknown" },
+    attention: { tone: "warn", name: "Needs attention" },
+    at_risk: { tone: "bad", name: "At risk" },
+    down: { tone: "bad down", name: "Down" },
+};
 
 /**
- * Shows the health in the header, where every view has it.
- * @param {number} problems
- * @param {Prediction | null} prediction
+ * Shows the level in the header, where every view has it, and the causes in this view.
+ * @param {Verdict} verdict
  */
-function showHealth(problems, prediction) {
-    const { tone, text } = judgeHealth(problems, prediction);
+function showVerdict({ level, text, causes }) {
+    const { tone, name } = LEVELS[level];
     const health = byId("health");
     health.hidden = false;
     health.className = `badge ${tone}`;
-    setText(health, text);
+    setText(health, name);
+    setText(byId("verdict"), `${name}. ${text}`);
+    render(byId("problems"), causes.map(causeItem));
+}
+
+/** @param {Cause} cause */
+function causeItem({ kind, level, text, advice, page }) {
+    const { tone, name } = LEVELS[level];
+    return element(
+        "li",
+        { class: "panel", "data-kind": kind },
+        element("span", { class: `badge ${tone}` }, name),
+        element("div", {}, element("div", {}, plainText(text)), element("small", {}, advice), element("small", {}, `Manual: ${page}`)),
+    );
 }
 
 export function hideHealth() {
@@ -175,7 +183,7 @@ function showReplicas(logs, replicas, ownId) {
 }
 
 /** @param {Replica} replica */
-function replicaCell({ node_id, state, ready, problems, behind_bytes, behind_ms, durable_lsn, compaction }) {
+function replicaCell({ node_id, state, ready, behind_bytes, behind_ms, durable_lsn, compaction }) {
     const isLeader = state === "leader";
     const tone = ready ? (isLeader ? "leader" : "") : "bad";
     const progress = [];
@@ -188,7 +196,6 @@ function replicaCell({ node_id, state, ready, problems, behind_bytes, behind_ms,
         element("span", { class: `badge ${tone}` }, state),
         element("small", {}, progress.join(" · ")),
         ...describeCompaction(compaction).map((line) => element("small", {}, plainText(line))),
-        ...problems.map((problem) => element("small", { class: "bad" }, plainText(problem))),
     );
 }
 

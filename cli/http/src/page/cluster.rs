@@ -9,7 +9,7 @@ use cairnlog_replication::EventKind;
 use cairnlog_replication::frontend::{Permission, Permissions, now_ms};
 use serde_json::{Value, json};
 
-use crate::health::{ClusterHealth, Outlook, ParsedStatus, or_null, replicas_of};
+use crate::health::{ClusterHealth, Outlook, ParsedStatus, SilentServer, Verdict, replicas_of};
 use crate::monitoring::Monitor;
 
 /// The timeout for fetching another node's status.
@@ -42,13 +42,18 @@ pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions) -> Va
     }
 
     let statuses: Vec<ParsedStatus> = statuses.into_iter().map(ParsedStatus::from).collect();
-    let health = ClusterHealth::of(&statuses);
+    let silent = unreachable.iter().map(|(node_id, reason)| SilentServer {
+        node_id: Some(*node_id),
+        address: String::new(),
+        reason: reason.clone(),
+    });
+    let health = ClusterHealth::of(&statuses).with_silent(silent.collect());
     let logs: Value = health.logs().into_iter().map(|log| describe_log(&health, log)).collect();
     json!({
         "now_ms": now_ms(),
         "status": statuses[0].json,
         "outlook": Outlook::of(&health).to_json(),
-        "problems": describe_problems(&health, &unreachable),
+        "verdict": Verdict::of(&health).to_json(),
         "logs": logs,
         "replicas": describe_replicas(&health, &unreachable),
         "samples": monitor.history_json(),
@@ -67,23 +72,6 @@ fn describe_events(monitor: &Monitor, permissions: &Permissions) -> Vec<Value> {
         }
     }
     events
-}
-
-/// Returns one sentence for each problem, for display to the operator.
-fn describe_problems(health: &ClusterHealth<'_>, unreachable: &Unreachable) -> Vec<String> {
-    let mut sentences = Vec::new();
-    for (node_id, reason) in unreachable {
-        sentences.push(format!("Node {node_id} is unreachable: {reason}"));
-    }
-
-    let has_one_log = health.logs().len() == 1;
-    for node in health.nodes() {
-        for problem in health.problems(node) {
-            let log = if has_one_log { String::new() } else { format!(", log {}", problem.log) };
-            sentences.push(format!("Node {}{log}: {}", or_null(node.node_id), problem.text));
-        }
-    }
-    sentences
 }
 
 /// Describes a log from its leader's status. Without a leader, uses the status of the longest
@@ -146,10 +134,6 @@ fn describe_replica(health: &ClusterHealth<'_>, node_id: u64, log: u32) -> Value
         _ => None,
     };
 
-    let mut problems = node.map(|node| health.problems(node)).unwrap_or_default();
-    problems.retain(|problem| problem.log == log);
-    let problems: Vec<String> = problems.into_iter().map(|problem| problem.text).collect();
-
     let member = health.addresses().into_iter().find(|member| member.node_id == node_id);
     json!({
         "node_id": node_id,
@@ -157,7 +141,6 @@ fn describe_replica(health: &ClusterHealth<'_>, node_id: u64, log: u32) -> Value
         "address": member.map(|member| member.address),
         "state": state,
         "ready": is_ready,
-        "problems": problems,
         "version": node.map(|node| &node.version),
         "behind_bytes": progress.map(|progress| progress.behind_bytes),
         "behind_ms": progress.map(|progress| progress.behind_ms),

@@ -5,11 +5,28 @@ export interface Cluster {
     now_ms: number;
     status: NodeStatus;
     outlook: { text: string; prediction: Prediction | null };
-    problems: string[];
+    verdict: Verdict;
     logs: Log[];
     replicas: Replica[];
     samples: Samples;
     events: NodeEvent[];
+}
+
+export type Level = "ok" | "unknown" | "attention" | "at_risk" | "down";
+
+/** How the cluster is, and why: see `health/verdict.rs`. */
+export interface Verdict {
+    level: Level;
+    text: string;
+    causes: Cause[];
+}
+
+export interface Cause {
+    kind: string;
+    level: Level;
+    text: string;
+    advice: string;
+    page: string;
 }
 
 /** What the next failure would do to all logs: see `health/outlook.rs`. */
@@ -94,7 +111,6 @@ export interface Replica {
     version: string | null;
     state: string;
     ready: boolean;
-    problems: string[];
     behind_bytes: number | null;
     behind_ms: number | null;
     durable_lsn: number | null;

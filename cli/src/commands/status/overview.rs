@@ -1,5 +1,5 @@
-//! What `status` shows on a terminal: the outlook in one sentence, one row for each node, and below
-//! them whatever needs attention.
+//! What `status` shows on a terminal: the verdict with its causes, the outlook in one sentence,
+//! and one row for each node.
 
 use std::collections::BTreeSet;
 
@@ -7,9 +7,9 @@ use cairnlog_http::health::{ClusterHealth, Outlook, format_log_numbers};
 use cairnlog_replication::Role;
 
 use super::nodes::{Row, rows_of_cluster};
-use super::{Response, catch_up, statuses, transactions};
+use super::{Response, catch_up, describe_verdict, statuses, transactions};
 use crate::output::human::{self, or_dash};
-use crate::output::{escape_controls, table};
+use crate::output::table;
 
 const HEADER: [&str; 7] = ["node", "role", "server", "zone", "version", "behind", "ready"];
 const ZONE_COLUMN: usize = 3;
@@ -26,10 +26,10 @@ pub(super) fn to_text(responses: &[Response]) -> String {
         }
     }
     format!(
-        "{}\n\n{}{}{}{}",
+        "{}\n{}\n\n{}{}{}",
+        describe_verdict(responses),
         Outlook::of(&health),
         table(&lines),
-        describe_problems(&health, &rows),
         catch_up::to_text(&health),
         transactions::to_text(&health)
     )
@@ -61,22 +61,4 @@ fn describe_role(rows: &[Row]) -> String {
     }
     let roles: BTreeSet<&str> = rows.iter().filter_map(|row| row.role.as_deref()).collect();
     if roles.is_empty() { "-".to_owned() } else { Vec::from_iter(roles).join(", ") }
-}
-
-/// A paragraph with a line for each replica that has problems. Empty if none has.
-fn describe_problems(health: &ClusterHealth<'_>, rows: &[Row]) -> String {
-    let has_several_logs = health.logs().len() > 1;
-    let mut lines = Vec::new();
-    for row in rows.iter().filter(|row| !row.problem.is_empty()) {
-        let node = match row.node_id {
-            Some(node_id) => format!("node {node_id}"),
-            None => or_dash(row.server.as_deref()),
-        };
-        let log = match row.log {
-            Some(log) if has_several_logs => format!(", log {log}"),
-            _ => String::new(),
-        };
-        lines.push(format!("{node}{log}: {}\n", escape_controls(&row.problem)));
-    }
-    if lines.is_empty() { String::new() } else { format!("\n{}", lines.concat()) }
 }

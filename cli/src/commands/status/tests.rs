@@ -54,6 +54,8 @@ fn a_terminal_gets_the_outlook_and_one_row_for_each_node() {
     second["logs"] = json!([following(2)]);
     let responses = answers([("a:1", Some(first.clone())), ("b:1", Some(second.clone()))]);
     let expected = "\
+ok: Nothing needs an operator.
+
 1 node may fail now: appends would pause for about 390 ms, 0 acknowledged records would be lost \
 with the leader, and 8 with the whole cluster.
 
@@ -74,14 +76,15 @@ node  role                 server  version  behind    ready
 2     follower             b:1     west  -        3.00 KiB  no
 -     -                    c:1     -     -        -         no
 
-node 2, log 2: the disk is full
-c:1: does not answer
-
 log 1: node 4 is 1.00 MiB behind, and is not gaining on the leader
 log 2: node 2 is 2.00 KiB behind, and has about 48 s left to catch up
 ";
     let text = overview::to_text(&responses);
     assert!(text.ends_with(expected), "{text}");
+    for part in ["at_risk: ", "\n- node 2, log 2: the disk is full\n", "\n- c:1: does not answer\n"]
+    {
+        assert_eq!(text.matches(part).count(), 1, "{text}");
+    }
     assert!(to_detailed_text(&responses).contains("48 s left to catch up"));
 }
 

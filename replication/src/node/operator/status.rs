@@ -127,6 +127,7 @@ impl Log {
             epoch: protocol.epoch.get(),
             members: protocol.joined_members().map(NodeId::get).collect(),
             awaited: self.awaited_voters(protocol),
+            leader_heard_ms: protocol.heard_ms.into_iter().chain(protocol.led_ms).min(),
             second_copy: protocol.second_copy,
             log_id: Some(self.storage.identity().log_id),
             first_lsn: stats.first_lsn.get(),

@@ -25,7 +25,9 @@ impl Log {
         };
         let store = self.epoch_store(protocol);
         let cuts = self.site.peers.cuts();
-        Some(Cluster { voters, store, witness, cuts: &cuts }.survival(records))
+        let cluster = Cluster { voters, store, witness, cuts: &cuts };
+        let critical_zones = cluster.critical_zones(&self.site.peers.zones());
+        Some(Survival { critical_zones, ..cluster.survival(records) })
     }
 
     fn epoch_store(&self, protocol: &NodeStatus) -> EpochStore {

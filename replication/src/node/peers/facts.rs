@@ -23,6 +23,8 @@ pub(super) const BACKUP: &str = "backup";
 pub(super) const BACKUP_WRITER: &str = "backup_writer";
 /// The key for `ServerConfig::leader_priority`. The value is decimal.
 pub(super) const LEADER_PRIORITY: &str = "leader_priority";
+/// The key for `ServerConfig::zone`.
+pub(super) const ZONE: &str = "zone";
 /// The key for the IDs of the replicas in a node's setting `peer`, separated by commas.
 pub(super) const REPLICAS: &str = "replicas";
 /// The key for the IDs of the nodes to which a node is connected, separated by commas.

@@ -109,6 +109,8 @@ struct PeersState {
     versions: BTreeMap<NodeId, u8>,
     /// The [`facts::REPLICAS`] in the last facts of each peer.
     configured_replicas: BTreeMap<NodeId, BTreeSet<NodeId>>,
+    /// The zone of this node, and the [`facts::ZONE`] in the last facts of each peer.
+    zones: BTreeMap<NodeId, String>,
     /// The connections of each connected peer.
     reach: BTreeMap<NodeId, Reach>,
     /// The peers whose last facts included a roster.
@@ -154,6 +156,7 @@ impl Peers {
         let random_process = RandomState::new().hash_one(0).into();
         let identity = ServerIdentity { directory: 0, process: random_process };
         let settings = KnownSettings::of(config, log);
+        let zones = config.zone.iter().map(|zone| (config.node, zone.clone())).collect();
         Arc::new(Peers {
             node: config.node,
             configured: config.peers.keys().copied().collect(),
@@ -164,7 +167,7 @@ impl Peers {
             round_trip: config.round_trip,
             clocks: Clocks::new(),
             event_sink: Arc::clone(event_sink),
-            state: Mutex::new(PeersState { identity, settings, ..PeersState::default() }),
+            state: Mutex::new(PeersState { identity, settings, zones, ..PeersState::default() }),
             roster: watch::Sender::new(Roster::default()),
             priorities: watch::Sender::new(Priorities::from_iter([(
                 config.node,
@@ -289,6 +292,10 @@ impl Peers {
         } else {
             state.configured_replicas.remove(&peer);
         }
+        match value_of(&facts, facts::ZONE) {
+            Some(zone) => state.zones.insert(peer, zone.to_owned()),
+            None => state.zones.remove(&peer),
+        };
         if let Some(writer) = value_of(&facts, BACKUP_WRITER) {
             state.backup_writers.insert(peer, writer.to_owned());
         }
@@ -306,6 +313,11 @@ impl Peers {
     /// The replicas in a peer's setting `peer`. `None` if its version does not report them.
     pub(super) fn replicas_configured_on(&self, peer: NodeId) -> Option<BTreeSet<NodeId>> {
         self.state.lock().configured_replicas.get(&peer).cloned()
+    }
+
+    /// The zones of this node and of the peers that have reported one, including those now down.
+    pub(super) fn zones(&self) -> BTreeMap<NodeId, String> {
+        self.state.lock().zones.clone()
     }
 
     fn is_known_to_have(&self, peer: NodeId, ability: Ability) -> bool {
@@ -396,6 +408,9 @@ impl Peers {
         facts.extend(Ability::facts());
         if let Some(writer) = &state.own_backup_writer {
             facts.push((BACKUP_WRITER.to_owned(), writer.clone()));
+        }
+        if let Some(zone) = state.zones.get(&self.node) {
+            facts.push((facts::ZONE.to_owned(), zone.clone()));
         }
         for digest in state.backups.iter().take(BACKUPS_MAX) {
             facts.push((BACKUP.to_owned(), digest.clone()));

@@ -13,7 +13,7 @@ use crate::status::report::{
 };
 use crate::status::settings::{OtherValue, SettingDifference};
 use crate::status::survival::Survival;
-use crate::transport::CertificateStatus;
+use crate::transport::{CertificateStatus, PeerLink};
 
 /// A status in which each optional field has a value, and each list an entry.
 fn full_status() -> Status {
@@ -46,11 +46,14 @@ fn full_status() -> Status {
         leader_address: Some(text()),
         members: vec![1, 2],
         awaited: vec![3],
+        links: vec![PeerLink::default()],
+        leader_heard_ms: Some(20),
         failover_ms: Some(250),
         survival: Some(Survival {
             lost_with_cluster: Some(4),
             pause_ms: Some(250),
             without: [(1, Some(250))].into(),
+            critical_zones: vec![text()],
             warning: Some(text()),
             ..Survival::default()
         }),

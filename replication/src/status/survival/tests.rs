@@ -59,6 +59,27 @@ fn the_pause_includes_the_follower_that_the_quorum_would_need() {
 }
 
 #[test]
+fn a_zone_is_critical_if_the_others_are_no_majority() {
+    // Each letter is the zone of a node, and `-` stands for none.
+    let critical = |letters: &str, has_witness: bool| {
+        let replicas = letters.len() - usize::from(has_witness);
+        let voters = voters(&vec![Disconnected; replicas - 1]);
+        let witness = has_witness.then(|| Witness { node: node(3), is_connected: true });
+        let mut zones: BTreeMap<_, _> =
+            (1..).map(node).zip(letters.chars().map(String::from)).collect();
+        zones.retain(|_, zone| zone != "-");
+        Cluster { voters: &voters, store: EXTERNAL, witness, cuts: &[] }.critical_zones(&zones)
+    };
+    for letters in ["a", "ab", "aaa", "aa-", "abc", "aabbc"] {
+        assert_eq!(critical(letters, false), [""; 0], "{letters}");
+    }
+    assert_eq!(critical("aab", false), ["a"]);
+    assert_eq!(critical("aabb", false), ["a", "b"]);
+    assert_eq!(critical("abb", true), ["b"]);
+    assert_eq!(critical("abc", true), [""; 0]);
+}
+
+#[test]
 fn an_election_among_distant_nodes_takes_round_trips() {
     let mut distant = voters(&[IN_SYNC, IN_SYNC]);
     distant.others.get_mut(&node(3)).unwrap().round_trip_ms = 80;

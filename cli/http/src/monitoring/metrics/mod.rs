@@ -22,7 +22,8 @@ use self::fields::{
 use super::exposition::{Exposition, Label};
 use super::observed::{Counter, EventCount, LogCounts, NodeSnapshot};
 use crate::health::{
-    Kind, NodeHealth, Nullable, ParsedStatus, ParsedTransaction, PeerLink, or_null, replicas_of,
+    self, ClusterHealth, Kind, NodeHealth, Nullable, ParsedStatus, ParsedTransaction, PeerLink,
+    Verdict, or_null, replicas_of,
 };
 
 const ROLES: [Role; 5] =
@@ -38,13 +39,18 @@ pub(super) fn to_text(observed: &NodeSnapshot) -> String {
 
     let node = observed.parse_status();
     let health = NodeHealth::of(&node);
+    let verdict = Verdict::of(&ClusterHealth::of([&node]));
     for replica in replicas_of(&node) {
         let mut writer = SampleWriter::of_log(&mut exposition, replica.log);
         writer.add_status(replica.status);
-        for kind in Kind::ALL {
+        for kind in Kind::of_nodes() {
             let help = "Whether the log has a problem of this kind on this node.";
-            let has_problem = health.has(replica.log, *kind);
+            let has_problem = health.has(replica.log, kind);
             writer.add("problem", help, &[Label::new("kind", kind.name())], u8::from(has_problem));
+        }
+        // A witness judges only log 1.
+        if replica.log == 1 || !node.is_witness() {
+            writer.add_health(verdict.level_of(replica.log));
         }
     }
 
@@ -96,6 +102,14 @@ impl<'a> SampleWriter<'a> {
             if let Some(value) = metric.value_in(object) {
                 self.add(metric.name, metric.help, labels, value);
             }
+        }
+    }
+
+    fn add_health(&mut self, current: health::Level) {
+        for level in health::Level::ALL {
+            let help = "1 for the level of the verdict on the log, from what this node knows.";
+            let label = Label::new("level", level.name());
+            self.add("health", help, &[label], u8::from(level == current));
         }
     }
 
