@@ -114,8 +114,12 @@ fn progress_of(head: &Head) -> impl Ord + use<> {
 fn was_put_back(store: &dyn Store, stored: &Manifest, last: &Object) -> Result<bool, BackupError> {
     let newest = stored.spans.last().and_then(|span| span.objects.last());
     // A copy sets `complete_ms` only at its end. Until then, it has further uploads in flight.
-    if newest.is_some_and(|newest| stored.complete_ms < newest.last_ms) {
-        return Ok(false);
+    if let Some(newest) = newest.filter(|newest| stored.complete_ms < newest.last_ms) {
+        // A finished copy notes the records that are dated ahead instead.
+        let noted = if_usable(read_head(store, MANIFEST))?.map(|head| head.dates_ahead);
+        if !noted.unwrap_or_default().periods().any(|ahead| ahead.covers(newest.last_ms)) {
+            return Ok(false);
+        }
     }
     let Some(manifest_ms) = store.written_ms(MANIFEST)? else { return Ok(false) };
     let Some(object_ms) = store.written_ms(&last.name())? else { return Ok(false) };

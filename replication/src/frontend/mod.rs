@@ -165,6 +165,7 @@ pub use cairnlog_engine::streams::{
     ConsumerPage, ConsumerQuery, ConsumerRank, RankedConsumer, StreamUse,
 };
 
+#[doc(inline)]
 pub use crate::dates_ahead::is_dated_ahead;
 #[doc(hidden)]
 pub use crate::driver::node_status::IN_SYNC_MS;

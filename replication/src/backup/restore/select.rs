@@ -48,6 +48,7 @@ pub(super) fn select_logs(
     let listings = listings.collect::<Result<Vec<_>, _>>()?;
     let newest_ms = listings.iter().map(|listing| listing.manifest.complete_ms).max().unwrap_or(0);
 
+    let has_several_logs = logs.len() > 1;
     let mut selected = Vec::new();
     for ((log, store), Listing { manifest, omitted, refusal }) in logs.into_iter().zip(listings) {
         // A log whose backup lags is restored to its end, so that it does not hold back the others.
@@ -64,7 +65,15 @@ pub(super) fn select_logs(
             target => (target, None),
         };
         if let Target::Time(time_ms) = target {
-            check_time(&store, log, &manifest, time_ms)?;
+            check_time(&store, log, &manifest, time_ms).map_err(|error| match error {
+                RestoreError::Unavailable(text) if has_several_logs => {
+                    RestoreError::Unavailable(format!(
+                        "{text}. With several logs, restore to the end, and then run `cairnlog \
+                         rollback` for each log"
+                    ))
+                }
+                error => error,
+            })?;
         }
         let end_lsn = resolve_end_lsn(&store, &manifest, target, options.salvages)?;
         let omitted =
