@@ -728,3 +728,56 @@ fn all_logs_are_restored_to_one_time() {
     assert_eq!(folder.path().join("backup").join(named[0]), object);
     assert!(matches!(restore_to("damaged", Target::End), Err(RestoreError::Damaged { .. })));
 }
+
+/// A log whose clock stands at this time.
+struct At(DirectorySource, u64);
+
+impl Source for At {
+    fn state(&mut self) -> Result<SourceState, SourceError> {
+        Ok(SourceState { complete_ms: Some(self.1), ..self.0.state()? })
+    }
+
+    fn read(&mut self, from: LogPosition, max: usize) -> Result<Option<Vec<u8>>, SourceError> {
+        self.0.read(from, max)
+    }
+
+    fn checkpoint(&mut self) -> Result<Option<SourceCheckpoint>, SourceError> {
+        self.0.checkpoint()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.1
+    }
+}
+
+#[test]
+fn a_doubtful_time_is_refused_after_the_wrong_date_has_passed() {
+    let folder = tempfile::tempdir().unwrap();
+    let directory = folder.path().join("log");
+    let store = store_in(folder.path());
+    let start_ms = now_ms() - 100 * 86_400_000;
+    let day = |day: u64| start_ms + day * 86_400_000;
+    // The third record gets a wrong date, which the fourth one inherits.
+    for (dated, copied) in [(1, 1), (2, 2), (33, 33), (4, 4), (40, 41)] {
+        let (log, _) = Log::open(&directory, small()).unwrap();
+        let dated_ms = day(dated);
+        log.set_wall_clock(move || dated_ms);
+        log.append(&[7; 100]).unwrap();
+        log.close().unwrap();
+        let mut source = At(DirectorySource::open(&directory).unwrap(), day(copied));
+        let copy = Copier::new(Arc::clone(&store)).copy(&mut source, true, &mut |_| ()).unwrap();
+        assert_eq!(copy.complete_ms, day(copied));
+    }
+
+    let restore_to = |time_ms: u64| {
+        let options = RestoreOptions::default().with_target(Target::Time(time_ms));
+        let restored = folder.path().join(time_ms.to_string());
+        restore(&*store, &restored, options, &mut |_| ()).map(|restored| restored.end_lsn.get())
+    };
+    assert_eq!(restore_to(day(2)).unwrap(), 2);
+    assert_eq!(restore_to(day(34)).unwrap(), 5);
+    for doubtful in [3, 5, 32] {
+        let text = restore_to(day(doubtful)).unwrap_err().to_string();
+        assert!(text.contains("an LSN from 3 (keeps none of them) to 5 (keeps all)"), "{text}");
+    }
+}

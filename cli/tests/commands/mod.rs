@@ -6,6 +6,7 @@ mod by_time;
 mod can_stop;
 mod connecting;
 mod credentials;
+mod dates_ahead;
 mod demo;
 mod directory;
 mod du;

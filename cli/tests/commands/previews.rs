@@ -61,7 +61,6 @@ fn dry_runs_change_no_topic(node: &Node) {
         ("topic set a --keep-bytes 1B --set cleanup.policy=compact", 0),
         ("topic trim a --before 4", 8),
         ("topic trim a --before end --partition 1", 20),
-        ("topic trim a --before 1970-01-01T00:00:15Z", 25),
         ("topic delete a", 30),
         ("stream trim a~1 --before 7", 7),
         ("stream delete a~1", 20),
@@ -85,6 +84,7 @@ fn a_topic_says_what_it_loses() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
     dry_runs_change_no_topic(&node);
+    assert_eq!(would_delete(node.client("topic trim a --before 1970-01-01T00:00:15Z")), 25);
     let trim = node.client("topic trim a --before 1970-01-01T00:00:15Z");
     assert_says(trim, 0, "deleted 25 of 30 records (about ");
     assert_says(node.client("topic set a --keep-for 1d"), 0, "deletes 0 of 5 records from");
@@ -99,7 +99,27 @@ fn a_topic_says_what_it_loses() {
 fn a_released_server_executes_no_dry_run() {
     let scratch = Scratch::new();
     let serve = cairnlog("serve --listen 127.0.0.1:0 --http 127.0.0.1:0", &scratch.log());
-    dry_runs_change_no_topic(&Node::start_ready(&mut of_program(&release_of_format_8(), &serve)));
+    let node = Node::start_ready(&mut of_program(&release_of_format_8(), &serve));
+    dry_runs_change_no_topic(&node);
+    assert_says(node.client("topic trim a --before 1970-01-02 --dry-run"), 2, "too old");
+}
+
+#[test]
+fn a_dry_run_counts_late_records_as_the_trim_does() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    answer(&mut node.client("topic create a --partitions 1"));
+    // The first record raises the stream time of the others.
+    let lines = [now_ms(), 1000, 2000, now_ms()].map(|ms| json!({"data": "x", "timestamp": ms}));
+    let lines = lines.map(|line| line.to_string()).join("\n");
+    text(feed(&mut node.client("append --input-format json --stream a"), lines.as_bytes()));
+    answer(&mut node.client("topic trim a --before 1"));
+
+    for source in ["--stream", "--topic"] {
+        assert_says(node.client(&format!("read {source} a --until 2001-01-01")), 0, "timestamps");
+    }
+    assert_eq!(would_delete(node.client("topic trim a --before 2001-01-01")), 2);
+    assert_says(node.client("topic trim a --before 2001-01-01"), 0, "deleted 2 of 3 records");
 }
 
 #[test]

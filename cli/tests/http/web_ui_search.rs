@@ -76,6 +76,11 @@ fn a_follower_pages_through_a_topic_in_order() {
     assert_eq!(missing.iter().map(|step| step["searched"].as_u64().unwrap()).sum::<u64>(), 1501);
     browser.append(&json!([{"stream": "shop/orders~3", "records": [{"timestamp": 9}]}]));
     assert_eq!(times(json!({"after": missing[0]["ends"]})), [9]);
+
+    // A late record has the stream time 1500, but Kafka's consumers see its timestamp.
+    browser.append(&json!([{"stream": "shop/orders", "records": [{"timestamp": 300}]}]));
+    assert_eq!(times(json!({"from_ms": 300, "until_ms": 302})), [300, 301, 300]);
+    assert_eq!(times(json!({"from_ms": 1500})), [1500]);
 }
 
 #[test]

@@ -1,0 +1,99 @@
+//! Commands that take a time, in a log whose clock was 30 days ahead.
+
+use std::path::Path;
+use std::process::Command;
+
+use cairnlog_engine::Config;
+use cairnlog_engine::streams::{StreamLog, StreamSettings};
+use cairnlog_replication::events::now_ms;
+use serde_json::Value;
+
+use crate::common::serving::{serve_directory, text};
+use crate::common::{Scratch, answer, assert_code, bare, cairnlog};
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// The stream `a` gets records 4 and 2 hours ago, one during the jump, and one after it.
+fn fill(directory: &Path) {
+    let log = StreamLog::open(directory, Config::with_segment_bytes(1 << 20)).unwrap();
+    let now_ms = now_ms();
+    log.log().set_wall_clock(move || now_ms - 5 * HOUR_MS);
+    log.create("a", StreamSettings::default()).unwrap();
+    for (record, clock_ms) in [
+        ("old", now_ms - 4 * HOUR_MS),
+        ("recent", now_ms - 2 * HOUR_MS),
+        ("jump", now_ms + 720 * HOUR_MS),
+        ("order", now_ms - HOUR_MS),
+    ] {
+        log.log().set_wall_clock(move || clock_ms);
+        log.append("a", &[record]).unwrap();
+    }
+    log.close().unwrap();
+}
+
+#[track_caller]
+fn assert_refused(command: &mut Command, code: i32, expected: &str) {
+    let output = command.output().unwrap();
+    assert_code(&output, code);
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert!(said.contains("ahead of the clock") && said.contains(expected), "{said}");
+}
+
+fn check_reads(command: impl Fn(&str) -> Command) {
+    for source in ["read --stream a", "read --topic a"] {
+        let read = |flag, time| text(command(source).args([flag, time]).output().unwrap());
+        assert_eq!(read("--until", "3h ago"), "old\n");
+        assert_eq!(read("--since", "3h ago"), "recent\njump\norder\n");
+        assert_eq!(read("--until", "2999-01-01"), "old\nrecent\njump\norder\n");
+        for flag in ["--since", "--until"] {
+            assert_refused(command(source).args([flag, "30m ago"]), 1, "(offset 2)");
+        }
+    }
+}
+
+#[test]
+fn a_directory_and_its_backup_refuse_a_doubtful_time() {
+    let scratch = Scratch::new();
+    let log = scratch.log();
+    fill(&log);
+    check_reads(|command| cairnlog(command, &log));
+    let candidates = "from 4 (keeps none of them) to 6 (keeps all)";
+    assert_refused(cairnlog("rollback", &log).args(["--to-time", "30m ago"]), 2, candidates);
+    answer(cairnlog("rollback --dry-run", &log).args(["--to-time", "3h ago"]));
+    assert_refused(&mut cairnlog("stream erase --dead-for 30m --confirm", &log), 2, "4..6");
+
+    let backup = log.with_file_name("backup");
+    answer(cairnlog("backup", &log).arg("--to").arg(&backup));
+    let listed = answer(bare("backup list --format json --from").arg(&backup));
+    let listed: Value = serde_json::from_slice(&listed).unwrap();
+    assert!(listed["complete_until_ms"].as_u64().unwrap() <= now_ms());
+    let restore = |time: &str| {
+        let mut restore = cairnlog("restore", &log.with_file_name("restored"));
+        restore.arg("--from").arg(&backup).args(["--to-time", time]);
+        restore
+    };
+    assert_refused(&mut restore("30m ago"), 1, candidates);
+    answer(&mut restore("3h ago"));
+}
+
+#[test]
+fn a_server_refuses_a_doubtful_time() {
+    let scratch = Scratch::new();
+    let log = scratch.log();
+    fill(&log);
+    let backup = log.with_file_name("backup");
+    answer(cairnlog("backup", &log).arg("--to").arg(&backup));
+    let node = serve_directory(&log, &[]);
+    check_reads(|command| node.client(command));
+    for trim in ["topic trim a", "topic trim a --dry-run"] {
+        assert_refused(node.client(trim).args(["--before", "30m ago"]), 1, "from offset 2 on");
+    }
+    assert_refused(&mut node.client("stream erase --dead-for 30m --confirm"), 2, "4..");
+    let mut restore = node.client("restore --stream a --as b --keep-offsets");
+    restore.arg("--from").arg(&backup).args(["--to-time", "30m ago"]);
+    assert_refused(&mut restore, 1, "from 4 (keeps none of them)");
+
+    let status: Value =
+        serde_json::from_slice(&answer(&mut node.client("status --format json"))).unwrap();
+    assert!(status["dates_ahead_because"].as_str().unwrap().contains("use LSNs"), "{status}");
+}
