@@ -5,6 +5,9 @@
 //!  FORWARD-1. An append keeps the same producer id and sequence number for all its attempts, on
 //!      this node and on any later leader, so it is stored once. Test:
 //!      `every_node_has_what_was_acknowledged` in tests/node_streams.rs.
+//!  FORWARD-2. An append that is bound to an epoch is never forwarded, and is retried only in that
+//!      epoch. Otherwise a batch that its producer has given up could join the next transaction.
+//!      Test: `a_deposed_leader_forwards_no_batch` in cli/tests/kafka/transactions.
 //!
 //! Bounds: if the cluster has several logs, at most `IN_FLIGHT_BYTES_MAX` are in flight to each.
 
@@ -107,6 +110,9 @@ impl LogHandle {
 
         let is_single_node = node.site.config.peers.len() <= 1;
         let appended = async {
+            if let Some(epoch) = appends.iter().find_map(StreamAppend::leader_epoch) {
+                return Box::pin(self.append_in_epoch(&node, epoch, appends, ack)).await;
+            }
             if is_single_node {
                 // No sequence number is needed: only a retry on another leader could store the
                 // append twice, and there is no other node.
@@ -144,6 +150,33 @@ impl LogHandle {
         };
         let timed = log.append(&self.appends.responder(log), append).await;
         appended_from_response(timed.response).map(drop)
+    }
+
+    /// FORWARD-2.
+    async fn append_in_epoch(
+        &self,
+        node: &Arc<LocalNode>,
+        epoch: Epoch,
+        appends: &[StreamAppend<'_>],
+        ack: Ack,
+    ) -> Result<AppendedToStreams, ClientError> {
+        let append = Append {
+            ack: ack.into(),
+            sequence: None,
+            content: Content::Streams(appends),
+            bytes: record_bytes(appends),
+        };
+        let mut retry = LocalRetry::start();
+        while let Some(log) = node.log().filter(|log| log.led() == Some(epoch)) {
+            let responder = self.appends.responder(log);
+            let TimedResponse { response, time_ms } = log.append(&responder, append).await;
+            let attempt = appended_from_response(response)
+                .map(|appended| AppendedToStreams { time_ms, ..appended });
+            if let Some(result) = retry.finish_or_back_off(log, attempt).await {
+                return result;
+            }
+        }
+        Err(node.not_leading().into())
     }
 
     /// Appends, and retries with the same `sequence` until the append has a final result.

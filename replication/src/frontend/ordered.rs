@@ -20,9 +20,9 @@ use std::ops::Range;
 use std::pin::Pin;
 
 use bytes::Bytes;
-use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::InTransaction;
 use cairnlog_engine::streams::{Envelope, ProducerBatch, StreamAppend, StreamError, StreamInfo};
+use cairnlog_engine::{Epoch, Lsn};
 
 use super::{MemoryBudget, MemoryExhausted, NodeStreams, PartReceipt, Reservation, Tail};
 use crate::client::error::{ClientError, ErrorKind};
@@ -46,7 +46,7 @@ pub struct Piece {
     expected_sequence: Option<u64>,
     fencing_token: Option<String>,
     batch: Option<ProducerBatch>,
-    transaction: Option<InTransaction>,
+    transaction: Option<(InTransaction, Epoch)>,
     _reservation: Reservation,
 }
 
@@ -173,10 +173,11 @@ impl Piece {
         Piece { batch, ..self }
     }
 
-    /// With `Some`, the records join this open transaction.
+    /// With `Some`, the records join this open transaction, but only while this node leads that
+    /// epoch.
     #[doc(hidden)]
     #[must_use]
-    pub fn in_transaction(self, transaction: Option<InTransaction>) -> Piece {
+    pub fn in_transaction(self, transaction: Option<(InTransaction, Epoch)>) -> Piece {
         Piece { transaction, ..self }
     }
 
@@ -425,8 +426,8 @@ fn join<'a>(mut append: StreamAppend<'a>, group: &'a [Piece]) -> StreamAppend<'a
     if let Some(token) = &first.fencing_token {
         append = append.with_fencing_token(token);
     }
-    if let Some(transaction) = &first.transaction {
-        append = append.in_transaction(transaction);
+    if let Some((transaction, epoch)) = &first.transaction {
+        append = append.in_transaction(transaction).led_in(*epoch);
     }
     for batch in group.iter().filter_map(|piece| piece.batch) {
         append = append.with_batch(batch);

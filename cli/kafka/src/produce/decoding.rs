@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use cairnlog_replication::frontend::{InTransaction, MemoryBudget, Piece, Reservation, now_ms};
-use cairnlog_replication::{NewRecord, ProducerBatch, StreamAppend};
+use cairnlog_replication::{Epoch, NewRecord, ProducerBatch, StreamAppend};
 
 use crate::broker::Client;
 use crate::guards::{BatchFacts, Timestamps};
@@ -121,11 +121,13 @@ fn new_record(record: Record<'_>) -> NewRecord<'_> {
 }
 
 /// `None` if the batch is in no transaction. `id` is that of its request.
+///
+/// The epoch is the one that this node leads now. If it leads none, no log accepts the batch.
 fn transaction_of(
     client: &Client,
     id: Option<&str>,
     batch: &Batch<'_>,
-) -> Result<Option<InTransaction>, Refusal> {
+) -> Result<Option<(InTransaction, Epoch)>, Refusal> {
     if !batch.is_transactional {
         return Ok(None);
     }
@@ -133,7 +135,8 @@ fn transaction_of(
         let text = "the batch is transactional, but its request has no transactional id".to_owned();
         return Err(client.deny(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, text));
     };
-    permitted_transaction(client, id, batch.producer_id, batch.producer_epoch).map(Some)
+    let transaction = permitted_transaction(client, id, batch.producer_id, batch.producer_epoch)?;
+    Ok(Some((transaction, client.streams().led_epoch().unwrap_or(Epoch::NONE))))
 }
 
 /// `None` if the producer is not idempotent.

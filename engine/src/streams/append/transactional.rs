@@ -77,6 +77,13 @@ impl<'a> StreamAppend<'a> {
         self
     }
 
+    /// The epoch of [`StreamAppend::led_in`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn leader_epoch(&self) -> Option<Epoch> {
+        self.leader_epoch
+    }
+
     pub(super) fn transaction_request(&self) -> Option<&TransactionRequest> {
         self.changes.iter().find_map(|change| match change {
             Change::Transaction(request) => Some(&**request),
