@@ -2,7 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::Lsn;
 use crate::wal::space_use::SpaceUse;
+
+/// The metadata of a pending offset that a later one has overtaken. Version 0.1.4 commits such an
+/// offset, so it has the later position.
+const SUPERSEDED: &str = "__cairnlog/superseded";
 
 /// One instance of a transactional producer. A later epoch fences the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,7 +59,42 @@ pub(crate) struct PendingOffset {
     pub(crate) next: u64,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) metadata: String,
+    #[serde(skip)]
+    pub(crate) sent: SentLsn,
 }
+
+impl PendingOffset {
+    pub(crate) fn new(consumer: &str, next: u64, metadata: &str) -> PendingOffset {
+        PendingOffset {
+            consumer: consumer.to_owned(),
+            next,
+            metadata: metadata.to_owned(),
+            sent: SentLsn(None),
+        }
+    }
+
+    /// Replaces an offset that must no longer take effect, because `next` was committed.
+    pub(crate) fn superseded(consumer: &str, next: u64) -> PendingOffset {
+        PendingOffset::new(consumer, next, SUPERSEDED)
+    }
+
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.metadata == SUPERSEDED
+    }
+}
+
+/// Where the log has a pending offset. Checkpoints do not store that, so it is `None` in a loaded
+/// table, and counts for no comparison of tables.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SentLsn(pub(crate) Option<Lsn>);
+
+impl PartialEq for SentLsn {
+    fn eq(&self, _: &SentLsn) -> bool {
+        true
+    }
+}
+
+impl Eq for SentLsn {}
 
 /// What an operation does to a transactional id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

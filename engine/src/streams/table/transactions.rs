@@ -18,7 +18,7 @@ use crate::Lsn;
 use crate::streams::names::stream_of_transactional_id;
 use crate::streams::operation::settings::StreamSettings;
 use crate::streams::operation::transaction::{
-    LastConnection, Owner, ProducerEpoch, TransactionOutcome, TransactionStep,
+    LastConnection, Owner, PendingOffset, ProducerEpoch, SentLsn, TransactionOutcome, TransactionStep,
 };
 
 /// The memory of a share, besides its texts and its packed ranges.
@@ -209,7 +209,8 @@ impl StreamTable {
                 });
             }
             TransactionStep::Offset { stream, offset } => {
-                self.extend_share(lsn, slot, stream, |share, _| share.set_offset(offset));
+                let offset = PendingOffset { sent: SentLsn(Some(lsn)), ..offset.clone() };
+                self.extend_share(lsn, slot, stream, |share, _| share.set_offset(&offset));
             }
             &TransactionStep::End(outcome) => {
                 if outcome == TransactionOutcome::Abort {

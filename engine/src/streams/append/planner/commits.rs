@@ -1,12 +1,17 @@
 //! Plans the commits of consumer positions.
+//!
+//! Invariant SUPERSEDING-1. Of the offsets of a consumer that are committed, the one that was sent
+//! last wins. Test: `the_offset_that_was_sent_last_wins` in tests/streams/transactions.
 
 use std::ops::Range;
 
 use super::{PartContext, Planner};
+use crate::Lsn;
 use crate::streams::error::StreamError;
+use crate::streams::names::transactional_id_of;
 use crate::streams::operation::Operation;
-use crate::streams::operation::transaction::PendingOffset;
-use crate::streams::table::ProposedCommit;
+use crate::streams::operation::transaction::{PendingOffset, TransactionStep};
+use crate::streams::table::{ProposedCommit, Stream};
 
 impl<'a: 't, 't> Planner<'a, 't> {
     /// Adds a commit that is refused if the consumer is already past `next`.
@@ -84,12 +89,13 @@ impl<'a: 't, 't> Planner<'a, 't> {
         if self.staging.is_some()
             && let Some(next) = next
         {
-            let offset = PendingOffset {
-                consumer: consumer.to_owned(),
-                next,
-                metadata: metadata.to_owned(),
-            };
-            return self.stage_offset(context.name(), offset);
+            return self.stage_offset(context.name(), PendingOffset::new(consumer, next, metadata));
+        }
+        let table = self.table;
+        if table.open_transaction_count() > 0
+            && let Some(stream) = context.stream.and_then(|name| table.find(name).ok())
+        {
+            self.supersede_offsets(stream, consumer, next, None);
         }
         self.add_operation(Operation::Commit {
             consumer: consumer.to_owned(),
@@ -98,6 +104,37 @@ impl<'a: 't, 't> Planner<'a, 't> {
             time_ms: context.commit_time_ms,
             metadata: metadata.to_owned(),
         })
+    }
+
+    /// Voids the pending offsets of `consumer` that were sent before its new position `next`.
+    /// `committing` is the key of the transaction that has that position, if any (SUPERSEDING-1).
+    pub(super) fn supersede_offsets(
+        &mut self,
+        stream: &Stream,
+        consumer: &str,
+        next: Option<u64>,
+        committing: Option<Lsn>,
+    ) {
+        let table = self.table;
+        let mut pending = Vec::new();
+        for (key, share) in stream.shares().iter() {
+            if let Some(offset) = share.offsets.iter().find(|one| one.consumer == consumer)
+                && !offset.is_superseded()
+                && let Some((id_stream, state)) = table.transactional_id_by_key(key)
+            {
+                // Offsets from a checkpoint are the oldest, in the order of their transactions.
+                pending.push(((offset.sent.0, state.since_lsn), id_stream, offset.next));
+            }
+        }
+        pending.sort_by_key(|(order, ..)| *order);
+        for (_, id_stream, old_next) in pending {
+            if Some(id_stream.id) == committing {
+                break;
+            }
+            let offset = PendingOffset::superseded(consumer, next.unwrap_or(old_next));
+            let step = TransactionStep::Offset { stream: stream.name.to_string(), offset };
+            self.add_step(transactional_id_of(&id_stream.name), step);
+        }
     }
 
     /// Commits the positions of idle consumers again, because applying the commit of `consumer`

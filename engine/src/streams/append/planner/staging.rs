@@ -144,7 +144,9 @@ impl<'a: 't, 't> Planner<'a, 't> {
         let id = staging.id;
         let stream = self.table.find(name)?;
         let mut share = stream.shares().get(staging.key).cloned().unwrap_or_default();
-        if share.offsets.contains(&offset) {
+        // Beside the offset of another transaction, a repetition changes which one is the last.
+        let rivals = stream.shares().offsets().filter(|other| other.consumer == offset.consumer);
+        if share.offsets.contains(&offset) && rivals.count() == 1 {
             return Ok(());
         }
         share.set_offset(&offset);

@@ -222,7 +222,8 @@ impl<'a: 't, 't> Planner<'a, 't> {
         for (stream, share) in
             table.shares_of(key).filter(|_| outcome == TransactionOutcome::Commit)
         {
-            for offset in &share.offsets {
+            for offset in share.offsets.iter().filter(|offset| !offset.is_superseded()) {
+                self.supersede_offsets(stream, &offset.consumer, Some(offset.next), Some(key));
                 self.plan.push_operation(Operation::Commit {
                     consumer: offset.consumer.clone(),
                     stream: Some(stream.name.to_string()),

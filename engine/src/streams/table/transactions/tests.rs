@@ -64,7 +64,7 @@ fn apply_choice(table: &mut StreamTable, choice: u8) {
         30..36 => step_of(id, TransactionStep::End(TransactionOutcome::Abort)),
         36..44 => {
             let consumer = format!("c{}", choice % 3);
-            let offset = PendingOffset { consumer, next: end, metadata: lsn.to_string() };
+            let offset = PendingOffset::new(&consumer, end, &lsn.to_string());
             step_of(id, TransactionStep::Offset { stream, offset })
         }
         _ => {
