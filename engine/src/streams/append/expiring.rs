@@ -59,7 +59,8 @@ impl ReplicaStreams {
                 Ok(StreamSubmission::New(..)) => {
                     self.streams.warn(format!(
                         "aborted the transaction of the id {id:?}: it has exceeded its \
-                         transaction.timeout.ms, or began before a restore or rollback"
+                         transaction.timeout.ms, has lost records to a trim or to retention, or \
+                         began before a restore, repair or rollback"
                     ));
                     return Ok(true);
                 }

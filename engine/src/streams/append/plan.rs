@@ -46,6 +46,8 @@ pub(in crate::streams) struct Plan<'a> {
     pub(super) keeper_of_keys: Option<&'a str>,
     /// This many of the last positions belong to markers, and to no part.
     marker_count: usize,
+    /// The transactional id whose open transaction the append commits.
+    pub(super) committed_id: Option<String>,
     /// The id of a transaction that grows, and an upper bound for the length of its end.
     pub(super) transaction_end: Option<(&'a str, u64)>,
 }

@@ -165,6 +165,9 @@ pub(in crate::streams) fn admit_append<'a>(
     if let Some((id, end_bytes)) = plan.transaction_end {
         check_end_fits(shared, id, end_bytes)?;
     }
+    if let Some(id) = &plan.committed_id {
+        check_not_torn(live, shared, id)?;
+    }
     check_level(shared, &plan)?;
     if plan.erase_lsn() > Lsn::NONE {
         shared.end_segment_before(plan.erase_lsn());
@@ -180,6 +183,17 @@ pub(in crate::streams) fn admit_append<'a>(
     plan.remember_times(&mut live.last_times, || shared.progress.durable_lsn());
     let ticket = Ticket::new(shared, (first_lsn, commit), plan.records().len());
     Ok(Some(Admitted::Appended { ticket, positions: plan.into_positions() }))
+}
+
+/// ENDING-6.
+fn check_not_torn(live: &LiveTable, shared: &LogShared, id: &str) -> Result<(), StreamError> {
+    let log_start = shared.segments.first().map_or(Lsn::NONE, |first| first.header.base_lsn);
+    match live.table.transactional_id(id) {
+        Some((stream, state)) if live.table.is_torn(stream.id, state, log_start) => {
+            Err(TransactionFault::Aborted.of(id))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Checks that one append can end a transaction.

@@ -5,7 +5,8 @@
 //! and replicas agree, whatever their clocks show. `scan` finds the operations, `ages` tells what
 //! is old enough, `measurement` what exceeds a new size limit, and `due` checks each operation
 //! again before it is appended. `proposal` lets the cleaner use that check. On a full disk,
-//! `rationing` lets operations wait. `overdue` finds the transactions to abort.
+//! `rationing` lets operations wait. `overdue` finds the transactions to abort, and `sparing`
+//! lets trims wait for the open ones.
 //!
 //! Invariants
 //!  EXPIRY-1. If the clock jumps while the log is open, no record or stream expires more than an
@@ -24,6 +25,7 @@ mod overdue;
 pub(in crate::streams) mod proposal;
 pub(in crate::streams) mod rationing;
 mod scan;
+mod sparing;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -37,6 +39,7 @@ use self::overdue::TransactionTimers;
 use self::rationing::Rationing;
 pub use self::scan::AllDue;
 use self::scan::Round;
+use self::sparing::Sparing;
 use super::StreamRetention;
 use super::clock::{ClockReading, TrustedClock};
 use crate::Lsn;
@@ -75,6 +78,7 @@ pub(in crate::streams) struct ExpiryState {
     /// The operations that wait on a full disk.
     rationing: Rationing,
     transactions: TransactionTimers,
+    sparing: Sparing,
     /// The streams from which a key is being erased.
     erased_ids: Vec<Weak<Lsn>>,
     /// Since when streams wait for the cleaner.
@@ -107,6 +111,7 @@ impl ExpiryState {
     fn enter_timeline(&mut self, timeline: &str) {
         if self.timeline.as_deref() != Some(timeline) {
             self.measurements.clear();
+            self.sparing = Sparing::default();
             self.timeline = Some(timeline.to_owned());
         }
     }

@@ -165,6 +165,15 @@ impl StreamTable {
         streams.filter_map(move |stream| Some((stream, stream.shares().get(key)?)))
     }
 
+    /// Whether a trim has removed records of an open transaction, or the log's retention may have.
+    /// The log begins at `log_start`.
+    pub(in crate::streams) fn is_torn(&self, key: Lsn, state: &IdState, log_start: Lsn) -> bool {
+        self.shares_of(key).filter(|(_, share)| !share.ranges.is_empty()).any(|(stream, share)| {
+            share.ranges.span().start < stream.first_sequence
+                || state.since_lsn.max(stream.first_lsn) < log_start
+        })
+    }
+
     /// The estimated memory of all shares.
     pub(in crate::streams) fn share_bytes(&self) -> u64 {
         self.transactions.share_bytes

@@ -10,6 +10,8 @@
 //!  ENDING-4. Only an unused id gets epoch 0. Flink searches for open transactions by that.
 //!  ENDING-5. A producer of another timeline is fenced, and its successor gets another producer id.
 //!     Otherwise two instances could have the same epoch.
+//!  ENDING-6. A transaction that has lost records to a trim or to the log's retention cannot
+//!     commit. The leader's next scan aborts it.
 
 use super::Planner;
 use crate::Lsn;
@@ -192,7 +194,12 @@ impl<'a: 't, 't> Planner<'a, 't> {
             Phase::Open { connection, .. } if client.number < client.oldest_allowed(connection) => {
                 Err(TransactionFault::OldConnection.of(id))
             }
-            Phase::Open { .. } => self.add_end(id, key, outcome),
+            Phase::Open { .. } => {
+                if outcome == TransactionOutcome::Commit {
+                    self.plan.committed_id = Some(id.to_owned());
+                }
+                self.add_end(id, key, outcome)
+            }
             Phase::Ended(last) if last == outcome => Ok(()),
             Phase::Unused | Phase::Ended(_) => Err(TransactionFault::NotOpen.of(id)),
         }

@@ -31,14 +31,15 @@ pub(super) struct TransactionTimers {
 }
 
 impl TransactionTimers {
-    fn overdue(&mut self, table: &StreamTable, now_ms: u64) -> Vec<Decision> {
+    fn overdue(&mut self, table: &StreamTable, log_start: Lsn, now_ms: u64) -> Vec<Decision> {
         let earlier = std::mem::take(&mut self.seen_ms);
         let mut aborts = Vec::new();
         for (stream, state) in table.open_transactions(Lsn::NONE) {
             let seen_ms = earlier.get(&state.since_lsn).copied().unwrap_or(now_ms);
             self.seen_ms.insert(state.since_lsn, seen_ms);
             let is_overdue = now_ms.saturating_sub(seen_ms) >= u64::from(state.owner.timeout_ms);
-            if is_overdue || state.owner.timeline != table.timeline() {
+            let is_torn = table.is_torn(stream.id, state, log_start);
+            if is_overdue || is_torn || state.owner.timeline != table.timeline() {
                 let id = transactional_id_of(&stream.name).to_owned();
                 aborts.push(Decision::Abort { id, first_lsn: state.since_lsn });
             }
@@ -50,6 +51,7 @@ impl TransactionTimers {
 impl StreamRetention {
     /// The operations that transactions require now, even while expiry is paused.
     pub(in crate::streams) fn due_for_transactions(&self) -> Vec<DueOperation> {
+        let log_start = self.log.first_lsn();
         let live = self.streams.lock();
         if live.table.transactional_id_count() == 0 || live.table.first_lost_lsn().is_some() {
             return Vec::new();
@@ -62,7 +64,7 @@ impl StreamRetention {
             return Vec::new();
         }
         timers.next_check_ms = now_ms + CHECK_INTERVAL_MS;
-        let mut decisions = timers.overdue(&live.table, now_ms);
+        let mut decisions = timers.overdue(&live.table, log_start, now_ms);
         let checks_holes = now_ms >= timers.next_hole_check_ms;
         if checks_holes {
             timers.next_hole_check_ms = now_ms + HOLE_CHECK_INTERVAL_MS;

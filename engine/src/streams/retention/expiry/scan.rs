@@ -126,6 +126,7 @@ impl StreamRetention {
         state.clock.handle_reading(reading);
         state.uses.retain(|id, _| live.table.slot_of(*id).is_some());
         state.enter_timeline(&timeline);
+        state.sparing.expire(reading.elapsed_ms);
         state.measurements.retain(|id, measurement| {
             live.table.find_by_id(*id).is_some_and(|stream| measurement.is_current(stream))
         });
@@ -266,6 +267,18 @@ impl StreamRetention {
         self.trim_to(stream, self.streams.trim_point_before(stream, sequence)?, limit)
     }
 
+    /// Lowers the trim point `wanted` for SPARING-1. A full disk cannot wait: its trim dooms the
+    /// transaction instead (ENDING-6).
+    fn spare_unread(&self, stream: &Stream, wanted: u64) -> Result<u64, StreamError> {
+        let shared = self.log.shared();
+        let now_ms = shared.disk.elapsed_ms();
+        let allowed = self.expiry.lock().sparing.limit(stream, wanted, now_ms);
+        if allowed == wanted || shared.has_only_reserve() {
+            return Ok(wanted);
+        }
+        self.streams.trim_point_before(stream, allowed)
+    }
+
     fn trim_to(
         &self,
         stream: &Stream,
@@ -275,6 +288,7 @@ impl StreamRetention {
         // The number comes from an index file or a checkpoint. If it is too high, the trim must
         // still spare the records in flight (EXPIRY-5).
         let first_sequence = first_sequence.min(stream.next_sequence);
+        let first_sequence = self.spare_unread(stream, first_sequence)?;
         if first_sequence <= stream.first_sequence {
             return Ok(None);
         }
