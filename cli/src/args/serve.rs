@@ -135,6 +135,13 @@ pub(crate) struct ServeArgs {
     /// continued without this node, or all peers deny it. The flag is needed for one start only.
     #[arg(long)]
     pub(crate) adopt: bool,
+    /// Announce that all nodes were restored from disk snapshots. Set it on every node, for one
+    /// start.
+    ///
+    /// The cluster fences all transactional Kafka producers, and aborts their open transactions,
+    /// which may have lost records. Producers that start later are not affected.
+    #[arg(long)]
+    pub(crate) from_snapshot: bool,
     /// How the leader is elected. Use the same value on all nodes. [default: etcd with --etcd;
     /// quorum with three or more nodes, or if the directory used it before; otherwise manual]
     #[arg(long, value_enum, ignore_case = true)]

@@ -13,7 +13,7 @@ const RARE_SERVER_FLAGS: &str = "--adopt --backup-interval-seconds \
     --backup-verify-interval-seconds --bandwidth-bytes-per-second --catch-up-bytes-per-second \
     --client-memory-bytes --compact-new --congestion-control \
     --coordination --degrade-after-ms --etcd --etcd-key --etcd-password-file \
-    --etcd-tls-dir --etcd-user --gso --heartbeat-ms --kafka-no-auto-create \
+    --etcd-tls-dir --etcd-user --from-snapshot --gso --heartbeat-ms --kafka-no-auto-create \
     --kafka-timestamp-after-max --kafka-transaction-timeout-max --pack \
     --retain-for-followers-bytes --reuse-files --scrub-bytes-per-second --scrub-interval-seconds \
     --window-bytes --witness";

@@ -90,6 +90,12 @@ fn configure_and_serve(args: &ServeArgs, event_log: &EventLog) -> Result<(), Fai
              `scrub_bytes_per_second` above 0",
         ));
     }
+    if args.from_snapshot {
+        event_log.announce(warning(
+            "--from-snapshot fences the transactional Kafka producers: remove it before the next \
+             start",
+        ));
+    }
     // `site_config` reports a token file that cannot be read.
     if let Some(Ok(file)) = args.token_file.as_deref().map(Tokens::read) {
         for text in file.tokens.iter().flat_map(token_warnings) {

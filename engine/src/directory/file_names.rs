@@ -56,6 +56,8 @@ const LINEAGES_FILE_NAME: &str = "lineages";
 const ROSTER_FILE_NAME: &str = "roster";
 /// The file with which a server notes that it packs the log by default.
 const PACKING_FILE_NAME: &str = "packing";
+/// The file that makes a server fence the transactional producers.
+pub(super) const FENCE_FILE_NAME: &str = "fence";
 /// The file in which a server records the addresses of its backups.
 const BACKUPS_FILE_NAME: &str = "backups.json";
 const TRANSFER_SUFFIX: &str = ".transfer";
@@ -124,7 +126,7 @@ pub(crate) fn is_unknown(name: &str) -> bool {
     classify(name) == Name::Foreign
         && ![LINEAGES_FILE_NAME, ROSTER_FILE_NAME, PACKING_FILE_NAME].contains(&finished_name)
         && !is_backup_list(name)
-        && name != FINDER_FILE_NAME
+        && ![FENCE_FILE_NAME, FINDER_FILE_NAME].contains(&name)
 }
 
 /// Whether a directory with only this file counts as empty.

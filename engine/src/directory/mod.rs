@@ -3,6 +3,7 @@
 //! Segments are in `segment`, and checkpoints in `checkpoint`.
 
 pub(crate) mod consumer_files;
+pub(crate) mod fence;
 pub(crate) mod file_names;
 pub(crate) mod files;
 mod guarded_disk;

@@ -13,6 +13,9 @@ const SERVER_FOLDERS: [&str; 5] =
 /// Each transactional id has a stream without records, whose name begins with this prefix.
 pub(super) const TRANSACTIONS_PREFIX: &str = "__cairnlog/transactions/";
 
+/// A stream without records. Its creation or last renewal fences the transactional ids before it.
+pub(super) const FENCE_STREAM: &str = "__cairnlog/producers/fence";
+
 pub(super) fn stream_of_transactional_id(id: &str) -> String {
     [TRANSACTIONS_PREFIX, id].concat()
 }

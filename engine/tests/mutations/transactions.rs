@@ -256,7 +256,7 @@ pub(super) const TRANSACTIONS: &[Mutation] = &[
         what: "transactions: a producer of another timeline commits",
         edits: &[(
             "streams/append/planner/transactions.rs",
-            "if owner.timeline != table.timeline() {",
+            "if table.is_restored(state) {",
             "if false {",
         )],
         test: "all::streams::transactions::fencing::a_truncation",
@@ -270,7 +270,7 @@ pub(super) const TRANSACTIONS: &[Mutation] = &[
         what: "transactions: a transaction of another timeline stays open",
         edits: &[(
             "streams/retention/expiry/overdue.rs",
-            "state.owner.timeline != table.timeline()",
+            "table.is_restored(state)",
             "false",
         )],
         test: "all::streams::transactions::fencing::a_truncation",

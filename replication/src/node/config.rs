@@ -56,6 +56,9 @@ pub struct ServerConfig {
     /// [`lineage`](crate::lineage)). In that case the node moves its own directory aside, and
     /// copies the log from the other nodes. Default: false.
     pub adopts: bool,
+    /// Whether the directories of all nodes were restored from snapshots of their disks. The
+    /// cluster then fences Kafka's transactional producers. Default: false.
+    pub is_from_snapshot: bool,
     /// Limits of the log. Default: [`Config::default`].
     pub engine: Config,
     /// The time between two heartbeats of the leader. With automatic coordination a follower
@@ -142,6 +145,7 @@ impl ServerConfig {
             connection_lifetime: Duration::from_secs(24 * 3600),
             witness: None,
             adopts: false,
+            is_from_snapshot: false,
             engine: Config::default(),
             heartbeat_interval: Duration::from_millis(40),
             degrade_after: None,
@@ -183,6 +187,7 @@ impl ServerConfig {
         with_connection_lifetime(connection_lifetime: Duration),
         with_witness(witness: NodeId => Some(witness)),
         with_adopt(adopts: bool),
+        with_from_snapshot(is_from_snapshot: bool),
         with_engine(engine: Config),
         with_heartbeat_interval(heartbeat_interval: Duration),
         with_degrade_after(degrade_after: Duration => Some(degrade_after)),

@@ -40,6 +40,7 @@ pub(super) fn build(args: &ServeArgs) -> Result<ServerConfig, Failure> {
     config.catch_up_bytes_per_second = args.catch_up_bytes_per_second;
     // `--adopt`: set the local log aside, and join a cluster that continued without this node.
     config.adopts = args.adopt;
+    config.is_from_snapshot = args.from_snapshot;
     config.coordination = match args.coordination()? {
         args::Coordination::Manual => Coordination::Manual,
         args::Coordination::Quorum => Coordination::Quorum,

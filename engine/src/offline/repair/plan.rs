@@ -15,7 +15,7 @@ use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
 use crate::disk::Disk;
 use crate::error::fault_of;
-use crate::format::version::LEVEL_COMPACTION;
+use crate::format::version::{LEVEL_COMPACTION, LEVEL_TRANSACTIONS};
 use crate::format::{Cut, CutKind, Superblock, file_name, parity, parse_file_name};
 use crate::recovery::{evidence, observe_idle, segment_files};
 use crate::segment::parity::Parity;
@@ -142,6 +142,14 @@ impl Plan {
     /// Whether the superblock records a data loss that this repair accepts.
     pub(super) fn clears_data_loss(&self) -> bool {
         self.accepts_loss && self.superblock.missing.end_lsn > Lsn::NONE
+    }
+
+    /// Whether a transaction may have lost records that no lost range marks.
+    pub(super) fn needs_fence(&self) -> bool {
+        let may_lack_end = self.early_end.is_some()
+            || self.clears_data_loss()
+            || !matches!(tail_after(self.verdict.as_ref()), Tail::TornAtWorst);
+        may_lack_end && self.level >= LEVEL_TRANSACTIONS
     }
 
     /// Replays a log that may be compacted, to find the checkpoints that compaction would refuse.

@@ -16,6 +16,7 @@ use super::space::Space;
 use super::survey::{Region, Surveyed};
 use super::{RepairError, frugal};
 use crate::checkpoint::{CheckpointReader, Protection};
+use crate::directory::fence;
 use crate::directory::files::{NewFile, copy, remove_if_exists};
 use crate::directory::originals::{keep, rename_aside};
 use crate::directory::superblock::{FILE_NAME, SuperblockStore};
@@ -37,6 +38,9 @@ pub(super) fn carry_out(
     space: &Space,
 ) -> Result<Vec<String>, RepairError> {
     space.remove_borrowed(disk).map_err(|error| IoFailure::new("remove", "the reserve", error))?;
+    if plan.needs_fence() {
+        fence::request(disk)?;
+    }
     let mut kept = Vec::new();
     // Set the unusable files aside first. A damaged segment table may be among them, and
     // `remove_derived_files` would delete it without keeping it (REPAIR-1).

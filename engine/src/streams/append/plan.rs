@@ -176,6 +176,12 @@ impl<'a> Plan<'a> {
 
     /// Adds the record for an operation, and returns the index of that record.
     pub(super) fn push_operation(&mut self, operation: Operation) -> u32 {
+        let space_use = operation.space_use();
+        self.push_operation_as(operation, space_use)
+    }
+
+    /// Like [`Plan::push_operation`], with another right to the reserve of a full disk.
+    pub(super) fn push_operation_as(&mut self, operation: Operation, space_use: SpaceUse) -> u32 {
         let first_record = self.record_count();
         if matches!(operation, Operation::Fence { .. } | Operation::Configure { .. }) {
             self.require_envelopes();
@@ -197,7 +203,7 @@ impl<'a> Plan<'a> {
             self.level = self.level.max(LEVEL_COMPACTION);
             self.erase_lsn = self.erase_lsn.max(Lsn::new(end_lsn));
         }
-        self.note_space_use(operation.space_use());
+        self.note_space_use(space_use);
         self.records.push(WholeRecord::plain(operation.encode()));
         self.runs.push(StreamRun::Operations.over(first_record, 1));
         self.steps.push(Step { first_record, effect: Effect::Operation(operation) });

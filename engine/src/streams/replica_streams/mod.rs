@@ -18,6 +18,7 @@
 
 mod committed;
 mod consumed;
+mod fencing;
 pub(super) mod largest;
 mod removing;
 mod stored_bytes;
@@ -203,6 +204,7 @@ impl ReplicaStreams {
         self.summary.lock().invalidate();
         // This may wait for the disk, so it is done before the table is locked.
         let timeline = timeline_of(self.shared());
+        let must_fence = self.is_fence_requested()?;
 
         let mut live = self.streams.lock();
         live.begin_leading(self.shared(), epoch);
@@ -213,6 +215,7 @@ impl ReplicaStreams {
         }
 
         live.table.set_timeline(&timeline);
+        live.table.set_requested_fence(must_fence);
         let has_other_logs = live.table.logs().is_some() || self.expects_logs.load(Relaxed);
         live.table.require_log_list_on(has_other_logs.then_some(timeline));
 

@@ -70,7 +70,7 @@ pub(super) use self::size_samples::sample_interval_bytes;
 pub(super) use self::stream::Stream;
 pub use self::topics::TOPIC_NOTE;
 use self::transactions::TransactionIndex;
-pub(super) use self::transactions::{IdState, Phase, SHARE_BYTES};
+pub(super) use self::transactions::{IdState, LOST_TIMELINE, Phase, SHARE_BYTES};
 use self::undo::UndoEntry;
 use super::error::StreamError;
 use super::logs::KnownLogs;
@@ -126,6 +126,8 @@ pub(crate) struct StreamTable {
     required_list_timeline: Option<String>,
     /// The timeline of the log. Only a leader sets it.
     timeline: String,
+    /// The ids that have not changed since this LSN are fenced. Only a leader sets it.
+    requested_fence_lsn: Lsn,
     /// The LSN of the newest list of logs or erasure that was applied since the table was loaded.
     logs_or_erase_lsn: Lsn,
     /// See [`StreamTable::removal_lsn`].
@@ -168,6 +170,7 @@ impl StreamTable {
             saving: None,
             required_list_timeline: None,
             timeline: String::new(),
+            requested_fence_lsn: Lsn::NONE,
             logs_or_erase_lsn: Lsn::NONE,
             removal_lsn: Lsn::NONE,
             hole_bytes: 0,

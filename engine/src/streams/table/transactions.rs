@@ -15,7 +15,7 @@ use super::shares::Share;
 use super::undo::Undo;
 use super::{Holes, Stream, StreamTable};
 use crate::Lsn;
-use crate::streams::names::stream_of_transactional_id;
+use crate::streams::names::{FENCE_STREAM, stream_of_transactional_id};
 use crate::streams::operation::settings::StreamSettings;
 use crate::streams::operation::transaction::{
     LastConnection, Owner, PendingOffset, ProducerEpoch, SentLsn, TransactionOutcome, TransactionStep,
@@ -24,7 +24,7 @@ use crate::streams::operation::transaction::{
 /// The memory of a share, besides its texts and its packed ranges.
 pub(in crate::streams) const SHARE_BYTES: u64 = 1024;
 /// No log is ever on this timeline, so an owner that has it is fenced.
-const LOST_TIMELINE: &str = "lost";
+pub(in crate::streams) const LOST_TIMELINE: &str = "lost";
 
 /// The state of a transactional id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -185,6 +185,43 @@ impl StreamTable {
             self.transactional_id_by_key(*key).is_some_and(|(_, state)| state.is_open())
         };
         self.transactions.participants.keys().all(is_open)
+    }
+}
+
+/// The fence: see `replica_streams::fencing`.
+impl StreamTable {
+    /// For a new leader: whether all ids that the table has now are fenced.
+    pub(in crate::streams) fn set_requested_fence(&mut self, is_requested: bool) {
+        let is_needed = is_requested && self.transactional_id_count() > 0;
+        self.requested_fence_lsn = if is_needed { self.end_lsn } else { Lsn::NONE };
+    }
+
+    /// `None` if the log has no fence.
+    pub(in crate::streams) fn stored_fence_lsn(&self) -> Option<Lsn> {
+        Some(self.at(self.slot_to_change(FENCE_STREAM)?).used_lsn())
+    }
+
+    pub(in crate::streams) fn must_store_fence(&self) -> bool {
+        self.stored_fence_lsn().unwrap_or(Lsn::NONE) < self.requested_fence_lsn
+    }
+
+    /// Whether the log may have lost records or epochs of this id, so that its owner is fenced.
+    pub(in crate::streams) fn is_restored(&self, state: &IdState) -> bool {
+        let fence_lsn = self.stored_fence_lsn().unwrap_or(Lsn::NONE).max(self.requested_fence_lsn);
+        state.owner.timeline != self.timeline() || state.since_lsn < fence_lsn
+    }
+
+    /// Whether the leader whose records begin at `start_lsn` has committed the fence, or a step
+    /// that would have followed it. Also true if it has inherited no id.
+    pub(in crate::streams) fn is_past_fence(&self, start_lsn: Lsn) -> bool {
+        if self.settled_lsn < start_lsn {
+            return false;
+        }
+        let steps = (start_lsn, Lsn::NONE)..(self.settled_lsn, Lsn::NONE);
+        self.transactional_id_count() == 0
+            || self.stored_fence_lsn().is_some_and(|lsn| (start_lsn..self.settled_lsn).contains(&lsn))
+            || self.transactions.open.range(steps.clone()).next().is_some()
+            || self.transactions.idle.range(steps).next().is_some()
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use cairnlog_engine::streams::ReplicaStreams;
 use cairnlog_engine::{Config, OpenError, RecoveryReport, Replica, Verdict, internals};
 
 use super::default_packing::{self, may_pack_by_default};
@@ -87,6 +88,7 @@ async fn open(
 ) -> Result<Storage, ServerError> {
     let directory = config.directory.clone();
     let has_other_replicas = config.has_other_replicas();
+    let is_from_snapshot = config.is_from_snapshot;
     let opened = tokio::task::spawn_blocking(move || {
         // If there are other members, corrupt records can be discarded and fetched from them again.
         // Configured nodes that are not members yet do not have the records.
@@ -97,6 +99,9 @@ async fn open(
         let (replica, report) = Replica::open(&directory, engine)?;
         if report.created && packs_by_default {
             default_packing::remember(&directory)?;
+        }
+        if is_from_snapshot && !report.created {
+            ReplicaStreams::request_fence(&replica).map_err(OpenError::Io)?;
         }
         Ok::<_, ServerError>((Storage::new(replica), report))
     });

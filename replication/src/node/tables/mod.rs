@@ -134,6 +134,8 @@ struct Task {
     clock: Clock,
     health: Health,
     age_limit: AgeLimit,
+    /// Whether the directory is known to request no fence for the transactional producers.
+    is_fence_settled: bool,
 }
 
 impl Task {
@@ -143,6 +145,7 @@ impl Task {
             clock: Clock::start(),
             health: Health::default(),
             age_limit: AgeLimit::default(),
+            is_fence_settled: false,
         }
     }
 
@@ -246,8 +249,21 @@ impl Task {
             }
             log.appends.notify_change();
         }
+        if !self.is_fence_settled
+            && let Some(epoch) = epoch_of_running_leader(log)
+        {
+            self.is_fence_settled = streams.settle_fence(epoch)?;
+        }
         Ok(())
     }
+}
+
+/// `None` unless this node leads, or hears a leader. A stored epoch may be that of a snapshot.
+fn epoch_of_running_leader(log: &Log) -> Option<Epoch> {
+    log.led().or_else(|| {
+        let status = log.protocol_status();
+        (status.leader.is_some() && log.site.has_recent_heartbeat(&status)).then_some(status.epoch)
+    })
 }
 
 /// The node as it is now.

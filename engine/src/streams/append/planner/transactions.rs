@@ -8,8 +8,8 @@
 //!  ENDING-3. No request ends a transaction to which a later connection has added. The client has
 //!     given up the earlier connection, so the request was meant for an earlier transaction.
 //!  ENDING-4. Only an unused id gets epoch 0. Flink searches for open transactions by that.
-//!  ENDING-5. A producer of another timeline is fenced, and its successor gets another producer id.
-//!     Otherwise two instances could have the same epoch.
+//!  ENDING-5. A producer of another timeline, or from before the fence, is fenced, and its successor
+//!     gets another producer id. Otherwise two instances could have the same epoch.
 //!  ENDING-6. A transaction that has lost records to a trim or to the log's retention cannot
 //!     commit. The leader's next scan aborts it.
 
@@ -18,13 +18,14 @@ use crate::Lsn;
 use crate::streams::append::conditions::Target;
 use crate::streams::append::{ClientConnection, StreamAppend, TransactionRequest};
 use crate::streams::error::{StreamError, TransactionFault};
-use crate::streams::names::{TRANSACTIONS_PREFIX, stream_of_transactional_id};
+use crate::streams::names::{FENCE_STREAM, TRANSACTIONS_PREFIX, stream_of_transactional_id};
 use crate::streams::operation::Operation;
 use crate::streams::operation::settings::StreamSettings;
 use crate::streams::operation::transaction::{
     LastConnection, Owner, ProducerEpoch, TransactionOutcome, TransactionStep,
 };
-use crate::streams::table::{IdState, Phase, StreamTable};
+use crate::streams::table::{IdState, LOST_TIMELINE, Phase, STREAMS_MAX, StreamTable};
+use crate::wal::space_use::SpaceUse;
 
 const IDS_MAX: usize = 100_000;
 /// No producer gets this epoch, so that the one before it can still be fenced.
@@ -40,7 +41,7 @@ pub(super) fn owned_by<'t>(
         return Err(TransactionFault::UnknownProducer.of(id));
     };
     let owner = &state.owner;
-    let fault = if owner.timeline != table.timeline() {
+    let fault = if table.is_restored(state) {
         TransactionFault::Restored
     } else if owner.previous == Some(producer) {
         TransactionFault::Aborted
@@ -105,10 +106,11 @@ impl<'a: 't, 't> Planner<'a, 't> {
         new_producer: u64,
         known: Option<ProducerEpoch>,
     ) -> Result<Option<ProducerEpoch>, StreamError> {
-        let Some((_, IdState { owner, .. })) = self.table.transactional_id(id) else {
+        let Some((_, state)) = self.table.transactional_id(id) else {
             return Ok(Some(ProducerEpoch { producer: new_producer, epoch: 0 }));
         };
-        let is_restored = owner.timeline != self.table.timeline();
+        let owner = &state.owner;
+        let is_restored = self.table.is_restored(state);
         match known {
             Some(_) if is_restored => return Err(TransactionFault::Restored.of(id)),
             Some(_) if known == owner.previous && owner.current.epoch < LAST_EPOCH => {
@@ -128,6 +130,9 @@ impl<'a: 't, 't> Planner<'a, 't> {
 
     /// ENDING-2.
     fn replace_owner(&mut self, id: &str, owner: Owner) -> Result<(), StreamError> {
+        if self.table.must_store_fence() {
+            self.add_fence()?;
+        }
         match self.table.transactional_id(id) {
             Some((stream, state)) if state.is_open() => {
                 self.add_end(id, stream.id, TransactionOutcome::Abort)?
@@ -139,9 +144,28 @@ impl<'a: 't, 't> Planner<'a, 't> {
         Ok(())
     }
 
+    /// Every other step needs an owner that is not fenced, so none can precede the fence.
+    fn add_fence(&mut self) -> Result<(), StreamError> {
+        let stream = FENCE_STREAM.to_owned();
+        let operation = if self.table.stored_fence_lsn().is_some() {
+            Operation::Renew { stream }
+        } else {
+            self.table.check_new_even_if_reserved(&stream)?;
+            self.created_streams += 1;
+            let settings = StreamSettings::default();
+            Operation::Create { stream, time_ms: self.now_ms, settings, branch: None }
+        };
+        // A full disk must not keep the fenced transactions open.
+        self.plan.push_operation_as(operation, SpaceUse::Positions);
+        Ok(())
+    }
+
     fn create_id(&mut self, id: &str) -> Result<(), StreamError> {
         let stream = stream_of_transactional_id(id);
         self.table.check_new_even_if_reserved(&stream)?;
+        if self.table.len() + self.created_streams >= STREAMS_MAX {
+            return Err(StreamError::TooMany(STREAMS_MAX));
+        }
         if self.table.transactional_id_count() >= IDS_MAX {
             let Some(idlest) = self.table.idlest_transactional_id() else {
                 let text = format!("the limit of {IDS_MAX} open transactions is reached");
@@ -214,6 +238,10 @@ impl<'a: 't, 't> Planner<'a, 't> {
         let mut owner = state.owner.clone();
         owner.previous = Some(owner.current);
         owner.current.epoch = owner.current.epoch.saturating_add(1);
+        if self.table.is_restored(state) {
+            // The abort moves the id past the fence.
+            LOST_TIMELINE.clone_into(&mut owner.timeline);
+        }
         self.replace_owner(id, owner)
     }
 

@@ -39,7 +39,7 @@ impl TransactionTimers {
             self.seen_ms.insert(state.since_lsn, seen_ms);
             let is_overdue = now_ms.saturating_sub(seen_ms) >= u64::from(state.owner.timeout_ms);
             let is_torn = table.is_torn(stream.id, state, log_start);
-            if is_overdue || is_torn || state.owner.timeline != table.timeline() {
+            if is_overdue || is_torn || table.is_restored(state) {
                 let id = transactional_id_of(&stream.name).to_owned();
                 aborts.push(Decision::Abort { id, first_lsn: state.since_lsn });
             }

@@ -1,0 +1,57 @@
+//! Fences the transactional producers of a log that may have lost its end.
+//!
+//! Each node that knows of such a loss has a *request* in its directory. While it leads, all ids
+//! of its table count as fenced, also those in uncommitted records. Its first step of any id stores
+//! the *fence* in the log, where it binds later leaders.
+//!
+//! Invariant FENCING-1. A request stays until the committed log shows that a running leader has
+//! stored the fence, or needs none. Tests: tests/streams/transactions/fencing.rs.
+
+use std::sync::atomic::Ordering;
+
+use super::ReplicaStreams;
+use crate::directory::fence;
+use crate::epoch::Epoch;
+use crate::error::IoFailure;
+use crate::format::version::LEVEL_TRANSACTIONS;
+use crate::replica::Replica;
+use crate::streams::error::StreamError;
+
+impl ReplicaStreams {
+    /// Durably requests the fence. Call it before the replica leads.
+    ///
+    /// # Errors
+    /// The directory cannot be written.
+    #[doc(hidden)]
+    pub fn request_fence(replica: &Replica) -> Result<(), IoFailure> {
+        fence::request(&*replica.log().shared().disk)
+    }
+
+    /// Withdraws the request if it is fulfilled (FENCING-1), and returns whether none is left. The
+    /// leader of `epoch` must have been running since this replica was opened.
+    ///
+    /// # Errors
+    /// The directory cannot be read or written.
+    #[doc(hidden)]
+    pub fn settle_fence(&self, epoch: Epoch) -> Result<bool, StreamError> {
+        let shared = self.shared();
+        if !fence::is_requested(&*shared.disk)? {
+            return Ok(true);
+        }
+        let start_lsn = shared.epochs.lock().find(epoch).map(|entry| entry.lsn);
+        let is_fulfilled =
+            start_lsn.is_some_and(|lsn| self.streams.with_table(|table| table.is_past_fence(lsn)));
+        if is_fulfilled {
+            fence::withdraw(&*shared.disk)?;
+        }
+        Ok(is_fulfilled)
+    }
+
+    /// A standalone log needs no fence: it gets another timeline when it is truncated.
+    pub(super) fn is_fence_requested(&self) -> Result<bool, IoFailure> {
+        let shared = self.shared();
+        let may_have_ids =
+            shared.config.is_replica && shared.level.load(Ordering::Acquire) >= LEVEL_TRANSACTIONS;
+        Ok(may_have_ids && fence::is_requested(&*shared.disk)?)
+    }
+}
