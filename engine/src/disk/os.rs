@@ -321,7 +321,9 @@ impl Disk for OsDisk {
         let file = self.open_file(name, OpenMode::CreateNew)?;
         let writer = file.writer()?;
         choose_copy_on_write(&writer);
-        if bytes > 0 && let Err(error) = system::allocate(&writer, bytes) {
+        if bytes > 0
+            && let Err(error) = system::allocate(&writer, bytes)
+        {
             // Best effort: the file has a temporary name, so opening the log ignores it.
             let _ = self.remove(name);
             return Err(error);

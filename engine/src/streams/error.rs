@@ -401,7 +401,9 @@ pub enum TransactionFault {
     #[error("the producer is fenced, because another instance uses the same id")]
     Fenced,
     /// The producer has the epoch that its last transaction had.
-    #[error("the producer is fenced, because a timeout, a trim, an operator or its client has aborted")]
+    #[error(
+        "the producer is fenced, because a timeout, a trim, an operator or its client has aborted"
+    )]
     Aborted,
     /// The producer is from another timeline.
     #[error("the producer is fenced, because the log was restored or rolled back: start it again")]

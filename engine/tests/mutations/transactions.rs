@@ -268,11 +268,7 @@ pub(super) const TRANSACTIONS: &[Mutation] = &[
     },
     Mutation {
         what: "transactions: a transaction of another timeline stays open",
-        edits: &[(
-            "streams/retention/expiry/overdue.rs",
-            "table.is_restored(state)",
-            "false",
-        )],
+        edits: &[("streams/retention/expiry/overdue.rs", "table.is_restored(state)", "false")],
         test: "all::streams::transactions::fencing::a_truncation",
     },
     Mutation {

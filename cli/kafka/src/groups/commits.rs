@@ -74,7 +74,9 @@ fn position_for<'a>(
 
     let rewrite_ms = if is_evictable { REWRITE_EVICTABLE_MS } else { REWRITE_MS };
     let is_stored = position.is_some_and(|position| {
-        position.next == next
+        // Even the same position overtakes an offset that is pending in a transaction.
+        !partition.info.pending_consumers.contains(&position.name)
+            && position.next == next
             && position.metadata == metadata
             && now_ms().saturating_sub(position.time_ms) < rewrite_ms
     });

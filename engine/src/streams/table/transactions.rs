@@ -18,7 +18,8 @@ use crate::Lsn;
 use crate::streams::names::{FENCE_STREAM, stream_of_transactional_id};
 use crate::streams::operation::settings::StreamSettings;
 use crate::streams::operation::transaction::{
-    LastConnection, Owner, PendingOffset, ProducerEpoch, SentLsn, TransactionOutcome, TransactionStep,
+    LastConnection, Owner, PendingOffset, ProducerEpoch, SentLsn, TransactionOutcome,
+    TransactionStep,
 };
 
 /// The memory of a share, besides its texts and its packed ranges.
@@ -219,7 +220,9 @@ impl StreamTable {
         }
         let steps = (start_lsn, Lsn::NONE)..(self.settled_lsn, Lsn::NONE);
         self.transactional_id_count() == 0
-            || self.stored_fence_lsn().is_some_and(|lsn| (start_lsn..self.settled_lsn).contains(&lsn))
+            || self
+                .stored_fence_lsn()
+                .is_some_and(|lsn| (start_lsn..self.settled_lsn).contains(&lsn))
             || self.transactions.open.range(steps.clone()).next().is_some()
             || self.transactions.idle.range(steps).next().is_some()
     }
