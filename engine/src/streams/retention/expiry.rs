@@ -17,6 +17,8 @@
 //!     expiry. Test: `a_restored_log_keeps_expired_streams`.
 //!  EXPIRY-3. An outage does not count as idle time that deletes a stream.
 //!     Test: `an_outage_is_not_idleness`.
+//!  EXPIRY-8. A use that the log has dropped counts as being as young as the newest record that was
+//!     dropped when the leader first missed it. Test: `a_dropped_use_is_not_older_than_it_was`.
 
 pub(in crate::streams) mod ages;
 mod due;
@@ -32,7 +34,7 @@ use std::sync::{Arc, Weak};
 
 use serde::{Deserialize, Serialize};
 
-use self::ages::{RENEWALS_PER_IDLE_LIMIT, idle_limit_ms, is_past_limit};
+use self::ages::{DroppedUses, RENEWALS_PER_IDLE_LIMIT, idle_limit_ms, is_past_limit};
 pub use self::due::DueOperation;
 use self::measurement::Measurement;
 use self::overdue::TransactionTimers;
@@ -66,6 +68,8 @@ pub(in crate::streams) struct ExpiryState {
     /// The last use of each stream that has an idle limit, keyed by stream id. Covers only the time
     /// since this replica became the leader.
     uses: HashMap<Lsn, LastUse>,
+    /// Carried from round to round, because the start of the log moves on.
+    dropped_uses: DroppedUses,
     /// The streams whose stored records were read for a size limit, keyed by stream id.
     measurements: HashMap<Lsn, Measurement>,
     /// The timeline of the log when the last round of scans began. `None` before the first round.
@@ -112,6 +116,7 @@ impl ExpiryState {
         if self.timeline.as_deref() != Some(timeline) {
             self.measurements.clear();
             self.sparing = Sparing::default();
+            self.dropped_uses.clear();
             self.timeline = Some(timeline.to_owned());
         }
     }

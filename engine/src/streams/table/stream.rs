@@ -335,7 +335,7 @@ impl Stream {
     }
 
     /// [`Stream::used_lsn`], if the stream expires by the age of that record. Its segment has to
-    /// stay even if the stream is empty, because a dropped record counts as older than any limit.
+    /// stay even if the stream is empty, because the exact age of a dropped record is unknown.
     pub(crate) fn needed_use_lsn(&self) -> Option<Lsn> {
         let expires_unused =
             self.expires_when_idle() || self.options().delete_empty_seconds.is_some();

@@ -1,6 +1,6 @@
 //! Decides which records and streams are past their time limits at one moment.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use crate::error::ReadError;
 use crate::read::View;
@@ -29,11 +29,16 @@ pub(in crate::streams) struct Ages {
     /// period. The first period starts with the log, and each forward jump of the clock starts
     /// another.
     old_records: BTreeMap<u64, Vec<LsnRange>>,
+    /// The last uses of streams that the log has dropped.
+    pub(super) dropped_uses: DroppedUses,
 }
+
+/// For the LSN of a dropped use, a time that is not before that use.
+pub(super) type DroppedUses = HashMap<Lsn, u64>;
 
 impl Ages {
     pub(super) fn new(clock: TrustedClock, lsns: LsnRange, counts_reads: bool) -> Ages {
-        Ages { clock, lsns, counts_reads, old_records: BTreeMap::new() }
+        Ages { clock, lsns, counts_reads, old_records: BTreeMap::new(), dropped_uses: HashMap::new() }
     }
 
     /// The limits to look up for a stream.
@@ -91,7 +96,7 @@ impl Ages {
         }
         if stream.needed_lsn_from(self.lsns.start).is_none()
             && let Some(limit_ms) = empty_limit_ms(stream)
-            && self.end_of_old_records(limit_ms, stream.used_lsn()).is_some()
+            && self.is_unused_for(stream, limit_ms)
         {
             return true;
         }
@@ -101,10 +106,21 @@ impl Ages {
         match self.logged_idle_limit_ms(stream) {
             Some(limit_ms) if idle_ms.is_none() => {
                 self.clock.served_ms() >= limit_ms.min(OUTAGE_GRACE_MS)
-                    && self.end_of_old_records(limit_ms, stream.used_lsn()).is_some()
+                    && self.is_unused_for(stream, limit_ms)
             }
             _ => false,
         }
+    }
+
+    /// Whether the last use of a stream that the log records is older than the limit (EXPIRY-8).
+    fn is_unused_for(&self, stream: &Stream, limit_ms: u64) -> bool {
+        let lsn = stream.used_lsn();
+        if lsn >= self.lsns.start {
+            return self.end_of_old_records(limit_ms, lsn).is_some();
+        }
+        // The first period has the earliest of all clocks.
+        let now_ms = self.clock.periods().first().map_or(0, |period| period.now_ms);
+        self.dropped_uses.get(&lsn).is_some_and(|time_ms| *time_ms < now_ms.saturating_sub(limit_ms))
     }
 
     /// If the record at `lsn` is older than the limit, returns the end of the range of old records

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::ages::Ages;
+use super::ages::{Ages, DroppedUses};
 use super::due::{Basis, Decision, DueOperation, Limit};
 use super::measurement::{MeasuredLimit, Measurement, sampled_trim_point};
 use crate::Lsn;
@@ -116,7 +116,8 @@ impl StreamRetention {
         // This may wait for the disk, so it is done before the table is locked.
         let timeline = timeline_of(shared);
         let reading = self.read_clocks();
-        let committed_lsns = self.log.first_lsn()..self.streams.committed_lsn();
+        let first_lsn = self.log.first_lsn();
+        let committed_lsns = first_lsn..self.streams.committed_lsn();
 
         let live = self.streams.lock();
         let epoch = live.leader_epoch();
@@ -130,17 +131,21 @@ impl StreamRetention {
         state.measurements.retain(|id, measurement| {
             live.table.find_by_id(*id).is_some_and(|stream| measurement.is_current(stream))
         });
-        let ages = Ages::new(state.clock.clone(), committed_lsns, shared.config.is_replica);
+        let mut ages = Ages::new(state.clock.clone(), committed_lsns, shared.config.is_replica);
         drop(state);
         drop(live);
 
         let mut first_id = None;
         let mut limits_ms = BTreeSet::new();
+        let mut dropped_lsns = Vec::new();
         self.streams.scan_streams_with_limits(|stream| {
             first_id.get_or_insert(stream.id);
             limits_ms.extend(ages.limits_ms(stream));
+            dropped_lsns.extend(stream.needed_use_lsn().filter(|lsn| *lsn < first_lsn));
             ControlFlow::Continue(())
         });
+
+        ages.dropped_uses = self.date_dropped_uses(dropped_lsns);
 
         let mut error = None;
         let mut ages = (expiry != Expiry::Paused).then_some(ages);
@@ -161,6 +166,16 @@ impl StreamRetention {
         }
         let basis = Arc::new(Basis { epoch, timeline, started_ms: reading.elapsed_ms, ages });
         Round { basis, next_id: first_id, end_id, decisions, error }
+    }
+
+    /// Gives each use that the log has dropped the earliest time that is known not to precede it.
+    fn date_dropped_uses(&self, lsns: Vec<Lsn>) -> DroppedUses {
+        let dropped_ms = self.log.shared().lock_maintenance().superblock.current().beginning.time_ms;
+        let mut state = self.expiry.lock();
+        let known = std::mem::take(&mut state.dropped_uses);
+        let dated = |lsn| (lsn, known.get(&lsn).copied().unwrap_or(dropped_ms));
+        state.dropped_uses = lsns.into_iter().map(dated).collect();
+        state.dropped_uses.clone()
     }
 
     /// Advances a round by up to [`CANDIDATES_MAX`] streams that may need an operation.
