@@ -77,6 +77,13 @@ impl EpochHistory {
         self.entries.iter().rev().find(|entry| entry.epoch == epoch)
     }
 
+    /// Where a lineage begins, if an earlier one has known epochs. [`Lsn::MAX`] if it has no epoch.
+    pub(crate) fn start_after_others(&self, lineage_id: u128) -> Option<Lsn> {
+        self.entries.front().filter(|oldest| oldest.start.lineage_id != lineage_id)?;
+        let first = self.entries.iter().find(|entry| entry.start.lineage_id == lineage_id);
+        Some(first.map_or(Lsn::MAX, |entry| entry.lsn))
+    }
+
     /// Updates the history with the next batch of the log. An epoch start adds an entry. If an
     /// ordinary batch belongs to a newer epoch, the start of that epoch was lost, and the history
     /// is cleared. The epoch of a lost range is ignored, because a repair wrote that batch later.

@@ -27,7 +27,9 @@ impl AgeLimit {
             return;
         }
         let is_decided = streams.has_decided_expiry();
-        let is_paused = is_decided && !streams.expires().0;
+        // Restored records wait for the decision of the leader.
+        let is_paused =
+            if is_decided { !streams.expires().0 } else { streams.lineage_start().is_some() };
         self.is_final = is_decided && !is_paused;
         set_paused(replica, config, is_paused);
     }

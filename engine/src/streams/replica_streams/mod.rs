@@ -205,6 +205,8 @@ impl ReplicaStreams {
         // This may wait for the disk, so it is done before the table is locked.
         let timeline = timeline_of(self.shared());
         let must_fence = self.is_fence_requested()?;
+        let config = &self.shared().config;
+        let restored_end = self.lineage_start().filter(|_| config.is_replica);
 
         let mut live = self.streams.lock();
         live.begin_leading(self.shared(), epoch);
@@ -216,6 +218,8 @@ impl ReplicaStreams {
 
         live.table.set_timeline(&timeline);
         live.table.set_requested_fence(must_fence);
+        let limits_log_age = restored_end.is_some() && config.retain_seconds.is_some();
+        live.table.inherit_limits(restored_end.unwrap_or(Lsn::NONE), limits_log_age);
         let has_other_logs = live.table.logs().is_some() || self.expects_logs.load(Relaxed);
         live.table.require_log_list_on(has_other_logs.then_some(timeline));
 
@@ -390,6 +394,15 @@ impl ReplicaStreams {
     #[must_use]
     pub fn has_decided_expiry(&self) -> bool {
         self.streams.with_table(|table| table.expiry_on(table.timeline()) != Expiry::Undecided)
+    }
+
+    /// The end of the records from before a restore, a rollback or a forced promotion, if the log
+    /// still has any. This may wait for the disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lineage_start(&self) -> Option<Lsn> {
+        let lineage_id = self.shared().lock_maintenance().superblock.current().lineage_id;
+        self.shared().epochs.lock().start_after_others(lineage_id)
     }
 
     /// Number of streams.

@@ -128,6 +128,8 @@ pub(crate) struct StreamTable {
     timeline: String,
     /// The ids that have not changed since this LSN are fenced. Only a leader sets it.
     requested_fence_lsn: Lsn,
+    /// See [`StreamTable::inherit_limits`].
+    has_inherited_limits: bool,
     /// The LSN of the newest list of logs or erasure that was applied since the table was loaded.
     logs_or_erase_lsn: Lsn,
     /// See [`StreamTable::removal_lsn`].
@@ -171,6 +173,7 @@ impl StreamTable {
             required_list_timeline: None,
             timeline: String::new(),
             requested_fence_lsn: Lsn::NONE,
+            has_inherited_limits: false,
             logs_or_erase_lsn: Lsn::NONE,
             removal_lsn: Lsn::NONE,
             hole_bytes: 0,
@@ -253,6 +256,14 @@ impl StreamTable {
 
     pub(super) fn set_timeline(&mut self, timeline: &str) {
         timeline.clone_into(&mut self.timeline);
+    }
+
+    /// Pauses expiry that was never enabled, if a limit by age applies to the restored records
+    /// before `end_lsn`. The restore has then gone back to a time before that limit took effect.
+    pub(super) fn inherit_limits(&mut self, end_lsn: Lsn, limits_log_age: bool) {
+        let ids = self.limited_ids.range(..end_lsn);
+        let limits_streams = ids.filter_map(|id| self.find_by_id(*id)).any(Stream::has_time_limits);
+        self.has_inherited_limits = limits_log_age || limits_streams;
     }
 
     /// Refuses new streams until a list of logs is stored on `timeline`. `None` requires no list.
@@ -448,6 +459,7 @@ impl StreamTable {
         // An age limit in the list of logs holds only on the timeline on which the list was stored.
         match self.logs() {
             Some(logs) if logs.limits_age() && logs.timeline != timeline => Expiry::Paused,
+            _ if self.has_inherited_limits => Expiry::Paused,
             _ => Expiry::Undecided,
         }
     }
