@@ -115,12 +115,13 @@ groups:
         annotations:
           summary: Streams have waited 2 days for the removal of superseded records. Raise scrub_bytes_per_second, or spread them over more leaders.
           page: reference/status.md#background-jobs
-      # Adapt the number of records to your traffic. Without permission to read all streams, Prometheus gets only the total lag.
+      # Adapt the number of records to your traffic. Without permission to read all streams, Prometheus gets no names.
+      # The second half covers consumers of the whole log, and leaders that do not report groups.
       - alert: CairnlogConsumerLag
-        expr: max without(instance, pod) (cairnlog_slow_consumer_lag_records or on(instance, log) cairnlog_consumers_lag_records) > 1000
+        expr: max without(instance, pod) (cairnlog_group_lag_records) > 1000 or max without(instance, pod) ((cairnlog_slow_consumer_lag_records or on(instance, log) cairnlog_consumers_lag_records) unless (cairnlog_slow_consumer_lag_records{consumer!~":.*"} and on(job) cairnlog_group_lag_records)) > 1000
         for: 15m
         annotations:
-          summary: The lag of {{ or $labels.consumer "all consumers" }} is {{ $value | humanize }} records. See `cairnlog group list`.
+          summary: The lag of {{ or $labels.group $labels.consumer "consumers" }} is {{ $value | humanize }} records. See `cairnlog group list`.
           page: run/consumers.md#find-the-stuck-group
       # Set the age above the commit interval of your applications, which for Flink is the checkpoint interval.
       - alert: CairnlogTransactionStuck

@@ -20,6 +20,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use axum::routing::{MethodFilter, MethodRouter, on};
 use cairnlog_kafka::operator::Operator;
+use cairnlog_replication::Role;
 use cairnlog_replication::frontend::{
     AccessPolicy, Caller, ConsumerFilter, Frontend, NodeStreams, Permissions, Requester, Resources,
     TokenFileError, https_settings,
@@ -44,12 +45,15 @@ use super::durable::{self, ProducerRequest};
 use super::issued::IssuedSecret;
 use super::metering::Meter;
 use super::monitoring::probes::{self, Report};
-use super::monitoring::{Monitor, NodeSnapshot};
+use super::monitoring::{GroupLag, Monitor, NodeSnapshot};
 use super::wire::codec::COMPRESSED_BYTES_MIN;
 use super::{cors, page, s2};
 
 /// When the server stops, it waits this long for the responses in flight.
 const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(3);
+/// Some load balancers probe with `HEAD` or `OPTIONS`, so these methods get the same response as
+/// `GET`. axum adds `HEAD` by itself.
+const PROBE_METHODS: MethodFilter = MethodFilter::GET.or(MethodFilter::OPTIONS);
 
 /// The settings of a [`Site`].
 pub struct SiteConfig {
@@ -65,6 +69,7 @@ pub struct SiteConfig {
 pub struct Site {
     config: SiteConfig,
     monitor: Monitor,
+    group_lag: GroupLag,
     /// The TLS configuration that was last loaded successfully from `tls_dir`.
     tls: Mutex<Option<Arc<ServerConfig>>>,
     /// Set when the log is open.
@@ -135,6 +140,7 @@ impl Site {
         let site = Site {
             config,
             monitor: Monitor::new(observe, recent_events),
+            group_lag: GroupLag::default(),
             tls: Mutex::default(),
             streams: OnceLock::new(),
             operator: OnceLock::new(),
@@ -218,10 +224,28 @@ impl Site {
     /// streams (the empty prefix).
     fn observe_for_caller(&self, caller: Caller, head: &Parts) -> NodeSnapshot {
         let mut observed = self.monitor.observe();
-        let permissions = authorize(&self.config.access, caller, &head.uri, &head.headers)
-            .unwrap_or_else(|_| Permissions::none());
-        permissions.redact_status(&mut observed.status);
+        self.permissions_for_probe(caller, head).redact_status(&mut observed.status);
         observed
+    }
+
+    fn permissions_for_probe(&self, caller: Caller, head: &Parts) -> Permissions {
+        authorize(&self.config.access, caller, &head.uri, &head.headers)
+            .unwrap_or_else(|_| Permissions::none())
+    }
+
+    /// The metrics of the node. The leader, which knows the members of groups, adds their lag.
+    async fn metrics(&self, caller: Caller, head: &Parts) -> Report {
+        let observed = self.observe_for_caller(caller, head);
+        let mut report = probes::metrics(&observed);
+        let leads = observed.status["role"] == Role::Leader.name();
+        match self.operator.get().filter(|_| leads) {
+            Some(operator) => {
+                let permissions = self.permissions_for_probe(caller, head);
+                report.append(&self.group_lag.to_text(operator, &permissions).await);
+            }
+            None => self.group_lag.forget(),
+        }
+        report
     }
 
     /// Responds to any request that is not a probe.
@@ -383,18 +407,19 @@ fn router() -> Router {
         .route("/livez", probe_route(probes::livez))
         .route("/readyz", probe_route(probes::readyz))
         .route("/status", probe_route(probes::status))
-        .route("/metrics", probe_route(probes::metrics))
+        .route("/metrics", on(PROBE_METHODS, respond_with_metrics))
         .fallback(async |Extension(state): Extension<RouteState>, request: Request<Body>| {
             state.site.route(state.caller, &state.meter, request).await
         })
         .layer(compression)
 }
 
-/// Builds the route for a probe. Some load balancers probe with `HEAD` or `OPTIONS`, so these
-/// methods get the same response as `GET`. axum adds `HEAD` by itself.
+async fn respond_with_metrics(Extension(state): Extension<RouteState>, head: Parts) -> Report {
+    state.site.metrics(state.caller, &head).await
+}
+
 fn probe_route(report: fn(&NodeSnapshot) -> Report) -> MethodRouter {
-    let methods = MethodFilter::GET.or(MethodFilter::OPTIONS);
-    on(methods, async move |Extension(state): Extension<RouteState>, head: Parts| {
+    on(PROBE_METHODS, async move |Extension(state): Extension<RouteState>, head: Parts| {
         report(&state.site.observe_for_caller(state.caller, &head))
     })
 }

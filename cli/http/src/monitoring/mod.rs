@@ -2,6 +2,7 @@
 //! UI.
 
 mod exposition;
+mod group_lag;
 mod history;
 mod metrics;
 mod observed;
@@ -10,6 +11,7 @@ pub(super) mod probes;
 use serde_json::Value;
 use tokio::time::sleep;
 
+pub(super) use self::group_lag::GroupLag;
 use self::history::History;
 #[cfg(test)]
 pub(super) use self::metrics::tests::leader;

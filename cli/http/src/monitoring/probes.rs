@@ -29,6 +29,10 @@ impl Report {
     fn line(code: StatusCode, text: &str) -> Report {
         Report { code, content_type: TEXT, body: format!("{text}\n") }
     }
+
+    pub(crate) fn append(&mut self, text: &str) {
+        self.body.push_str(text);
+    }
 }
 
 impl IntoResponse for Report {
