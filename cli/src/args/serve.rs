@@ -191,6 +191,12 @@ pub(crate) struct ServeArgs {
     pub(crate) log_level: Level,
     #[command(flatten)]
     pub(crate) limits: Limits,
+    /// Start even if a new or lower limit for the log deletes records that streams would keep.
+    ///
+    /// Without this flag, such a start counts those records, and exits with 2. The flag is needed
+    /// for one start only.
+    #[arg(long)]
+    pub(crate) confirm_retention: bool,
     /// How long deleted and expired records of streams stay on disk, so that `rollback` can bring
     /// them back, for example 7d. --retain-bytes, --retain-disk-bytes, --retain-seconds and a full
     /// disk can remove them earlier.

@@ -11,7 +11,7 @@ const RARE_FLAGS: &str =
 
 const RARE_SERVER_FLAGS: &str = "--adopt --backup-interval-seconds \
     --backup-verify-interval-seconds --bandwidth-bytes-per-second --catch-up-bytes-per-second \
-    --client-memory-bytes --compact-new --congestion-control \
+    --client-memory-bytes --compact-new --confirm-retention --congestion-control \
     --coordination --degrade-after-ms --etcd --etcd-key --etcd-password-file \
     --etcd-tls-dir --etcd-user --from-snapshot --gso --heartbeat-ms --kafka-no-auto-create \
     --kafka-timestamp-after-max --kafka-transaction-timeout-max --pack \

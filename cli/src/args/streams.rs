@@ -136,8 +136,20 @@ pub(crate) enum StreamCommand {
         dry_run: bool,
     },
     /// Resume the expiry of streams and records, which a restore or rollback has paused.
+    ///
+    /// It first counts the records that are past their limits. If there are any, it needs
+    /// --confirm, and otherwise exits with 1.
     #[command(verbatim_doc_comment)]
-    ResumeExpiry(Target),
+    ResumeExpiry {
+        #[command(flatten)]
+        target: Target,
+        /// Resume expiry even if it deletes records now.
+        #[arg(long)]
+        confirm: bool,
+        /// Show how many records this would delete, and change nothing.
+        #[arg(long, conflicts_with = "confirm")]
+        dry_run: bool,
+    },
     /// Make streams usable again after a repair has marked records as lost.
     ///
     /// Streams that were deleted may reappear, and other streams may lack records.
@@ -151,6 +163,7 @@ impl StreamCommand {
             StreamCommand::Set { dry_run, .. }
             | StreamCommand::Trim { dry_run, .. }
             | StreamCommand::Delete { dry_run, .. }
+            | StreamCommand::ResumeExpiry { dry_run, .. }
             | StreamCommand::RemoveConsumer { dry_run, .. } => *dry_run,
             _ => false,
         }
@@ -162,7 +175,7 @@ impl StreamCommand {
             StreamCommand::List { target, .. }
             | StreamCommand::CommitLog { target, .. }
             | StreamCommand::LogConsumers(target)
-            | StreamCommand::ResumeExpiry(target)
+            | StreamCommand::ResumeExpiry { target, .. }
             | StreamCommand::AcceptLoss(target) => (target, None),
             StreamCommand::RemoveConsumer { stream, target, .. } => (target, stream.as_deref()),
             StreamCommand::Erase(args) => (&args.target, args.stream.as_deref()),

@@ -1,4 +1,5 @@
-//! Counts the records that a new limit, a trim or a deletion removes from streams and partitions.
+//! Counts the records that a new or resumed limit, a trim or a deletion removes from streams and
+//! partitions.
 //!
 //! The count needs only descriptions and searches by time. So a dry run sends no change, which a
 //! server that does not know dry runs would execute.
@@ -22,6 +23,9 @@ use crate::output::{print_as, print_message};
 /// The last line of a dry run.
 pub(super) const NOTHING_CHANGED: &str =
     "nothing was changed: to apply this, run the command again without --dry-run";
+
+/// The number of streams that [`Losses`] names.
+const NAMED_STREAMS_MAX: usize = 10;
 
 /// A stream or a partition before the change.
 pub(super) struct Stored<'a> {
@@ -106,7 +110,11 @@ impl Stored<'_> {
     }
 
     /// Retention goes by the time of the append, not by the timestamp that a client has set.
-    fn first_appended_since(&self, time_ms: u64, streams: &Streams<'_>) -> Result<u64, Failure> {
+    pub(super) fn first_appended_since(
+        &self,
+        time_ms: u64,
+        streams: &Streams<'_>,
+    ) -> Result<u64, Failure> {
         match streams {
             Streams::Directory(directory) => {
                 Ok(open::stream_reader(directory)?.sequence_at_time(self.stream, time_ms)?)
@@ -120,7 +128,8 @@ impl Stored<'_> {
     }
 }
 
-fn lowered(present: Option<u64>, new: Option<u64>) -> Option<u64> {
+/// The new limit, if it is lower than the present one.
+pub(super) fn lowered(present: Option<u64>, new: Option<u64>) -> Option<u64> {
     new.filter(|new| present.is_none_or(|present| *new < present))
 }
 
@@ -153,11 +162,26 @@ impl Sum for Removal {
 }
 
 impl Removal {
+    /// The records of a log before an LSN. A log deletes only whole segments, so it may keep some.
+    pub(super) fn of_log(lsns: Range<u64>, end: u64) -> Removal {
+        let records = end.min(lsns.end).saturating_sub(lsns.start);
+        let records_before = lsns.end.saturating_sub(lsns.start);
+        Removal { records, bytes: 0, records_before, is_estimate: false }.estimated()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.records == 0
+    }
+
+    pub(super) fn estimated(self) -> Removal {
+        Removal { is_estimate: self.records > 0, ..self }
+    }
+
     /// `subject` is the stream or topic, such as `the topic orders`.
-    fn describe(&self, subject: &str) -> String {
+    pub(super) fn describe(&self, subject: &str) -> String {
         let Removal { records, records_before, .. } = self;
         let about = if self.is_estimate { "about " } else { "" };
-        let bytes = match records {
+        let bytes = match self.bytes {
             0 => String::new(),
             _ => format!(" (about {})", size(self.bytes)),
         };
@@ -180,6 +204,43 @@ impl Removal {
     /// Tells the user what a trim or a deletion has removed.
     pub(super) fn report_deleted(&self, subject: &str) {
         print_message(format_args!("deleted {}", self.describe(subject)));
+    }
+}
+
+/// What a change removes from many streams.
+#[derive(Default)]
+pub(super) struct Losses {
+    pub(super) total: Removal,
+    /// The streams that lose the most records, in descending order.
+    greatest: Vec<(String, Removal)>,
+    /// The further streams that lose records.
+    unnamed_count: usize,
+}
+
+impl Losses {
+    pub(super) fn add(&mut self, stream: &str, removal: Removal) {
+        self.total = [self.total, removal].into_iter().sum();
+        if removal.is_empty() {
+            return;
+        }
+        let rank = self.greatest.partition_point(|(_, other)| other.records >= removal.records);
+        self.greatest.insert(rank, (stream.to_owned(), removal));
+        if self.greatest.len() > NAMED_STREAMS_MAX {
+            self.greatest.pop();
+            self.unnamed_count += 1;
+        }
+    }
+
+    /// One phrase for each of the streams that lose the most, and one for the others.
+    pub(super) fn describe_greatest(&self) -> Vec<String> {
+        let mut phrases = Vec::new();
+        for (name, removal) in &self.greatest {
+            phrases.push(removal.describe(&format!("the stream {name:?}")));
+        }
+        if self.unnamed_count > 0 {
+            phrases.push(format!("records from {} more streams", self.unnamed_count));
+        }
+        phrases
     }
 }
 

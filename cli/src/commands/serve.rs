@@ -21,6 +21,7 @@ mod address;
 pub(super) mod configuration;
 mod kafka;
 pub(crate) mod log;
+mod new_limits;
 mod shared_settings;
 mod systemd;
 
@@ -41,6 +42,7 @@ use cairnlog_replication::internals::rejoin_advice;
 use cairnlog_replication::{Event, EventKind, NodeId, Server, ServerConfig, ServerError};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle};
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::sleep;
 
 use super::connecting;
@@ -50,6 +52,7 @@ use crate::exit::{Context, Failure};
 use crate::signals::Signals;
 use crate::tcp;
 use log::EventLog;
+use new_limits::Limits;
 
 /// The minimum number of HTTP threads, including the main thread. This is also the number on two
 /// cores, where a third thread would cost more in context switches than it gains.
@@ -204,7 +207,8 @@ async fn serve(
         tokio::spawn(watch_certificates(folder, event_log.sender()));
     }
 
-    let Some(server) = start(config, args.listen(), node_thread, &mut signals).await? else {
+    let Some(server) = check_and_start(config, args, node_thread, &mut signals, event_log).await?
+    else {
         event_log.announce(Event::new(EventKind::Stopped));
         return Ok(());
     };
@@ -262,7 +266,7 @@ async fn report_tokens_regularly(monitor: NodeMonitor, access: Arc<AccessPolicy>
 }
 
 async fn trim_heap_regularly() {
-    while tokio::task::spawn_blocking(trim_heap).await.is_ok() {
+    while spawn_blocking(trim_heap).await.is_ok() {
         sleep(HEAP_TRIM_INTERVAL).await;
     }
 }
@@ -303,6 +307,42 @@ fn status_callback(
     }
 }
 
+/// Like [`start`], unless a new limit for the log needs a confirmation.
+async fn check_and_start(
+    config: ServerConfig,
+    args: &ServeArgs,
+    node_thread: &Handle,
+    signals: &mut Signals,
+    event_log: &EventLog,
+) -> Result<Option<Arc<Server>>, Failure> {
+    let limits = Limits::of(&config.engine);
+    let directory = config.directory.clone();
+    let (checked_directory, is_confirmed) = (directory.clone(), args.confirm_retention);
+    let task = node_thread.spawn_blocking(move || limits.check(&checked_directory, is_confirmed));
+    let Some(checked) = finish_unless_signaled(task, signals).await else { return Ok(None) };
+    if let Some(cost) = checked? {
+        event_log.announce(warning(cost));
+    }
+
+    let server = start(config, args.listen(), node_thread, signals).await?;
+    if let Some(server) = &server {
+        limits.store_when_open(directory, server.monitor(), event_log.sender());
+    }
+    Ok(server)
+}
+
+/// Waits for a step of the start. Returns `None` if a signal arrives first.
+async fn finish_unless_signaled<T>(mut task: JoinHandle<T>, signals: &mut Signals) -> Option<T> {
+    let joined = loop {
+        tokio::select! {
+            joined = &mut task => break joined,
+            () = signals.next() => return None,
+            () = sleep(systemd::EXTEND_INTERVAL) => systemd::extend_timeout(),
+        }
+    };
+    Some(joined.unwrap_or_else(|panic| resume_unwind(panic.into_panic())))
+}
+
 /// Starts the server. Returns `None` if a signal arrives first.
 async fn start(
     config: ServerConfig,
@@ -312,18 +352,12 @@ async fn start(
 ) -> Result<Option<Arc<Server>>, Failure> {
     let settings = config.clone();
     let listen = listen.to_owned();
-    let mut task = node_thread
+    let task = node_thread
         .spawn(async move { Server::start(resolve_listen_address(config, &listen).await).await });
 
-    let joined = loop {
-        tokio::select! {
-            joined = &mut task => break joined,
-            () = signals.next() => return Ok(None),
-            () = sleep(systemd::EXTEND_INTERVAL) => systemd::extend_timeout(),
-        }
-    };
+    let Some(started) = finish_unless_signaled(task, signals).await else { return Ok(None) };
     // Nothing has been acknowledged yet, so even a storage error exits with code 2, not 3.
-    match joined.unwrap_or_else(|panic| resume_unwind(panic.into_panic())) {
+    match started {
         Ok(server) => Ok(Some(Arc::new(server))),
         Err(ServerError::Open(error)) => {
             let failure = Failure::open(&settings.directory, &error);

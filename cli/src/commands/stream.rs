@@ -4,19 +4,18 @@ mod list;
 mod partition;
 mod preview;
 mod printing;
+mod resuming;
 
 use std::ops::ControlFlow;
 use std::path::Path;
 
 use cairnlog_engine::streams::{KeyOptions, StreamReader};
-use cairnlog_http::health::format_log_numbers;
 use cairnlog_replication::backup::directories;
 use cairnlog_replication::{
     ConsumerInfo, OptionsChange, StreamAppend, StreamError, StreamInfo, StreamSettings,
 };
 use serde::de::IgnoredAny;
 
-use super::location::of_all_logs;
 use super::server_logs::{LeftOut, all_in, location_of_stream, report_uncovered_logs};
 use super::status::left_out;
 use super::streams::{Access, ReadEvent, ReadRange, Streams};
@@ -26,6 +25,7 @@ use crate::exit::Failure;
 use crate::output::print_message;
 use crate::shortfall::Shortfalls;
 use printing::{Listing, print_consumers, print_info};
+use resuming::Mode;
 
 /// The maximum number of names listed in the warning about an unknown consumer.
 const LISTED_CONSUMERS_MAX: usize = 100;
@@ -44,6 +44,14 @@ pub(crate) fn run(command: &StreamCommand, shortfalls: &Shortfalls) -> Result<()
     let (target, stream) = command.target_and_stream();
     let location = &target.location;
     report_damaged_ends(command, shortfalls)?;
+    if let StreamCommand::ResumeExpiry { confirm, dry_run, .. } = command {
+        let mode = match (dry_run, confirm) {
+            (true, _) => Mode::DryRun,
+            (false, true) => Mode::Confirmed,
+            (false, false) => Mode::UnlessDue,
+        };
+        return resuming::run(target, mode);
+    }
     if let (StreamCommand::List { prefix, .. }, Location::Servers(cluster)) = (command, location) {
         let mut listing = Listing::new(target.format);
         let print = |page: &[StreamInfo]| listing.print_page(page);
@@ -54,10 +62,6 @@ pub(crate) fn run(command: &StreamCommand, shortfalls: &Shortfalls) -> Result<()
     {
         let mut listing = Listing::new(target.format);
         return list::list_directory(path, prefix, shortfalls, |page| listing.print_page(page));
-    }
-    // A restore pauses expiry in every log, so by default it is resumed in every log.
-    if matches!(command, StreamCommand::ResumeExpiry(_)) && !target.log.is_given() {
-        return run_in_all_logs(command, location);
     }
     if let Some(name) = stream {
         run_at(command, &location_of_stream(location, target.log, name)?)?;
@@ -107,27 +111,6 @@ fn access_of(command: &StreamCommand) -> Access {
         _ if command.is_dry_run() => Access::Read,
         _ => Access::Append,
     }
-}
-
-/// Runs the command in each log of the server. A failure in one log does not stop the others.
-fn run_in_all_logs(command: &StreamCommand, location: &Location) -> Result<(), Failure> {
-    let logs = of_all_logs(location)?;
-    if let [only] = &logs[..] {
-        return run_at(command, &only.location);
-    }
-    let mut failed = Vec::new();
-    for log in &logs {
-        if let Err(failure) = run_at(command, &log.location) {
-            let reason = failure.message.unwrap_or_default();
-            print_message(format_args!("log {}: {reason}", log.number));
-            failed.push(log.number);
-        }
-    }
-    if failed.is_empty() {
-        return Ok(());
-    }
-    Err(format!("the command failed for {}: run it again later", format_log_numbers(&failed))
-        .into())
 }
 
 fn run_at(command: &StreamCommand, location: &Location) -> Result<(), Failure> {
@@ -213,7 +196,9 @@ fn execute(
         StreamCommand::Close(_) => streams.append(append.closing()),
         StreamCommand::Trim { before, .. } => streams.append(append.trimming(*before)),
         StreamCommand::Delete { .. } => streams.append(append.deleting()),
-        StreamCommand::Erase(_) => unreachable!("an erasure covers several logs, so `run` does it"),
+        StreamCommand::Erase(_) | StreamCommand::ResumeExpiry { .. } => {
+            unreachable!("the command covers several logs, so `run` does it")
+        }
         StreamCommand::Commit { consumer, next, forward, .. }
         | StreamCommand::CommitLog { consumer, next, forward, .. } => {
             let known = streams.consumers(name)?;
@@ -238,7 +223,6 @@ fn execute(
             }
             Ok(())
         }
-        StreamCommand::ResumeExpiry(_) => streams.append(append.resuming_expiry()),
         StreamCommand::AcceptLoss(_) => streams.append(append.accepting_loss()),
     }
 }

@@ -100,6 +100,7 @@ fn with_mismatches() -> Value {
     let mut streams = StreamsSummary::default();
     streams.slowest = vec![(None, "archive".to_owned(), 3)];
     streams.expiry_paused = true;
+    streams.log_retain_seconds = Some(60);
     streams.oldest_transaction.get_or_insert_default().age_ms = 7;
     streams.held_back = Some("stream audit keeps the oldest segment".to_owned());
     status.streams = Some(streams);

@@ -58,6 +58,8 @@ const ROSTER_FILE_NAME: &str = "roster";
 const PACKING_FILE_NAME: &str = "packing";
 /// The file that makes a server fence the transactional producers.
 pub(super) const FENCE_FILE_NAME: &str = "fence";
+/// The file in which a server records the retention limits of its last start.
+const LIMITS_FILE_NAME: &str = "limits";
 /// The file in which a server records the addresses of its backups.
 const BACKUPS_FILE_NAME: &str = "backups.json";
 const TRANSFER_SUFFIX: &str = ".transfer";
@@ -124,7 +126,8 @@ pub(crate) fn classify(name: &str) -> Name {
 pub(crate) fn is_unknown(name: &str) -> bool {
     let finished_name = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name);
     classify(name) == Name::Foreign
-        && ![LINEAGES_FILE_NAME, ROSTER_FILE_NAME, PACKING_FILE_NAME].contains(&finished_name)
+        && ![LINEAGES_FILE_NAME, ROSTER_FILE_NAME, PACKING_FILE_NAME, LIMITS_FILE_NAME]
+            .contains(&finished_name)
         && !is_backup_list(name)
         && ![FENCE_FILE_NAME, FINDER_FILE_NAME].contains(&name)
 }

@@ -1,5 +1,6 @@
 //! Reads the streams of a log that another process writes, or that is closed.
 
+use std::collections::HashMap;
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
 use std::sync::Arc;
@@ -11,14 +12,16 @@ use super::reading::timestamp_search::sequence_at_timestamp;
 use super::replay::StoredTable;
 use super::replica_streams::largest::{Largest, UsageQuery};
 use super::replica_streams::usage::LogUsage;
-use super::shared::Streams;
-use super::table::{ConsumerFilter, ConsumerInfo, StreamInfo};
+use super::shared::{Streams, timeline_in};
+use super::table::{ConsumerFilter, ConsumerInfo, Expiry, StreamInfo};
 use crate::checkpoint::newest;
-use crate::disk::Disk;
+use crate::disk::{Disk, EntryKind};
+use crate::error::IoFailure;
 use crate::format::checkpoint::Kind;
+use crate::format::file_name;
 use crate::format::version::{LEVEL_LOGS, LEVEL_STREAMS};
 use crate::read::{LogReader, View};
-use crate::{Lsn, ReadError, Verdict};
+use crate::{Config, Lsn, ReadError, Verdict};
 
 /// How often a table is built while the writer compacts the log.
 const TABLE_ATTEMPTS_MAX: usize = 3;
@@ -249,6 +252,53 @@ impl StreamReader {
             next_id = stream.id.next();
         }
         Ok(names)
+    }
+
+    /// As [`StreamLog::expires`](super::StreamLog::expires).
+    #[must_use]
+    pub fn expires(&self) -> bool {
+        let timeline = timeline_in(&self.reader.snapshot().superblock, self.is_replicated());
+        self.streams.with_table(|table| table.expiry_on(&timeline) != Expiry::Paused)
+    }
+
+    /// Estimates where the log would begin under the retention limits of `config`. The log keeps
+    /// more if it first compresses segments, or if followers need them.
+    ///
+    /// # Errors
+    /// The log or its directory cannot be read.
+    #[doc(hidden)]
+    pub fn first_lsn_within(&self, config: &Config) -> Result<Lsn, StreamError> {
+        let snapshot = self.reader.snapshot();
+        let disk = &snapshot.disk;
+        let failed = |error| ReadError::Io(IoFailure::new("list", &disk.describe(), error));
+        let mut lengths = HashMap::new();
+        for entry in disk.list().map_err(failed)? {
+            if let EntryKind::File(bytes) = entry.kind {
+                lengths.insert(entry.name, bytes);
+            }
+        }
+        let mut young_lsn = Lsn::NONE;
+        if let Some(seconds) = config.retain_seconds {
+            let time_ms = disk.now_ms().saturating_sub(seconds.saturating_mul(1000));
+            young_lsn = self.reader.lsn_at_time(time_ms)?;
+        }
+
+        let segments: Vec<_> = snapshot.segments.iter_from(0).collect();
+        let mut log_bytes: u64 = segments.iter().map(|segment| segment.header.segment_bytes).sum();
+        let mut file_bytes: u64 = lengths.values().sum();
+        let mut first_lsn = self.reader.range().start;
+        for (oldest, next) in segments.iter().zip(segments.iter().skip(1)) {
+            let is_due = next.header.base_lsn <= young_lsn
+                || config.retain_bytes.is_some_and(|limit| log_bytes > limit)
+                || config.retain_disk_bytes.is_some_and(|limit| file_bytes > limit);
+            if !is_due {
+                break;
+            }
+            log_bytes -= oldest.header.segment_bytes;
+            file_bytes -= lengths.remove(&file_name(oldest.number())).unwrap_or(0);
+            first_lsn = next.header.base_lsn;
+        }
+        Ok(first_lsn)
     }
 
     /// Whether the directory belongs to a server.

@@ -129,6 +129,7 @@ lenient! {
 
     /// The field `archive`.
     pub struct ParsedArchive {
+        pub segments: Option<u64>,
         pub packed: Option<u64>,
         pub waiting: Option<u64>,
         pub bytes: Option<u64>,
@@ -184,6 +185,7 @@ lenient! {
         pub overruled: Vec<String>,
         pub held_back_because: Option<String>,
         pub expiry_paused_because: Option<String>,
+        pub log_retain_seconds: Option<u64>,
         pub cleaning_wait_ms: Option<u64>,
         pub open_transactions: Option<u64>,
         pub oldest_transaction: Option<ParsedTransaction>,

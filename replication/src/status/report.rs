@@ -451,6 +451,7 @@ fn streams_to_json(streams: &StreamsSummary) -> Value {
         "slowest_consumers": slowest_consumers,
         "overruled": streams.overruled,
         "expiry_paused_because": streams.expiry_paused.then_some(EXPIRY_PAUSED),
+        "log_retain_seconds": streams.log_retain_seconds,
         "cleaning_wait_ms": streams.cleaning_wait_ms,
         "open_transactions": streams.open_transactions,
         "oldest_transaction": oldest_transaction,

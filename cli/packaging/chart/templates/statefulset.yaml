@@ -88,7 +88,7 @@ spec:
             {{- $flag := printf "--%s" (replace "_" "-" $key) }}
             {{- $text := include "cairnlog.flagValue" $value }}
             {{- /* These flags take no value. */}}
-            {{- if has $key (list "adopt" "from_snapshot" "kafka_no_auto_create") }}
+            {{- if has $key (list "adopt" "confirm_retention" "from_snapshot" "kafka_no_auto_create") }}
             {{- if eq $text "on" }}
             - {{ quote $flag }}
             {{- end }}

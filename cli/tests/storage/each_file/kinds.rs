@@ -48,6 +48,7 @@ const KINDS: &[(&str, Content)] = &[
     ("scrub", Content::Replaceable),
     ("surveyed", Content::Replaceable),
     ("lineages", Content::Replaceable),
+    ("limits", Content::Replaceable),
     ("backups.json", Content::Replaceable),
 ];
 /// The kinds that only the nodes of a cluster need. `control` has the epoch store.

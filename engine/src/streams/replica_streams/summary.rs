@@ -69,6 +69,8 @@ pub struct StreamsSummary {
     /// Whether expiry is paused, as it is after a restore: see
     /// [`StreamLog::expires`](crate::streams::StreamLog::expires).
     pub expiry_paused: bool,
+    /// The [`Config::retain_seconds`] with which the log was opened.
+    pub log_retain_seconds: Option<u64>,
     /// Settings of the log that remove records which a stream would keep, for up to ten streams.
     pub overruled: Vec<String>,
     /// A warning that names what pins the oldest segment. Set only if at least half of the stored
@@ -329,6 +331,7 @@ impl ReplicaStreams {
 
         let (expires, _) = self.expires();
         summary.expiry_paused = !expires;
+        summary.log_retain_seconds = self.log.shared().config.retain_seconds;
         if self.streams.with_table(StreamTable::has_keyed_streams) && self.leads(self.led()) {
             let since_ms = self.retention.expiry.lock().cleaning_due_since_ms;
             summary.cleaning_wait_ms = now_ms.saturating_sub(since_ms.unwrap_or(now_ms));

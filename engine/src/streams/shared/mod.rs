@@ -27,6 +27,7 @@ use super::table::{
 use crate::Lsn;
 use crate::epoch::Epoch;
 use crate::error::IoFailure;
+use crate::format::Superblock;
 use crate::log::shared::LogShared;
 use crate::read::View;
 use crate::replica::RawReader;
@@ -369,10 +370,13 @@ fn committed_lsn(view: &View) -> Lsn {
 /// the log is rewritten: when the log is restored, truncated, or continued without its other
 /// replicas. Stored operations call it `line`.
 pub(super) fn timeline_of(shared: &LogShared) -> String {
-    let maintenance = shared.lock_maintenance();
-    let superblock = maintenance.superblock.current();
+    timeline_in(shared.lock_maintenance().superblock.current(), shared.config.is_replica)
+}
+
+/// The timeline of the log with this superblock.
+pub(super) fn timeline_in(superblock: &Superblock, is_replica: bool) -> String {
     // Replicas routinely truncate uncommitted records after a leader change. That does not rewrite
     // committed history, so it does not start a new timeline.
-    let truncations = if shared.config.is_replica { 0 } else { superblock.truncations.count };
+    let truncations = if is_replica { 0 } else { superblock.truncations.count };
     format!("{:032x}-{truncations}", superblock.lineage_id)
 }

@@ -26,6 +26,7 @@ fn full_status() -> Status {
     streams.overruled = vec![text()];
     streams.held_back = Some(text());
     streams.expiry_paused = true;
+    streams.log_retain_seconds = Some(60);
     streams.oldest_transaction.get_or_insert_default().waiting = vec![text()];
     let mut compaction = CompactionStatus::default();
     compaction.waits_for = Some(CompactionWait::Backup);

@@ -43,10 +43,10 @@ const MUST_AGREE: &[(&str, &str, &str)] = &[
 
 /// The settings that describe one node, its machine or its network.
 const MAY_DIFFER: &str = "adopt backend bandwidth_bytes_per_second catch_up_bytes_per_second
-    client_memory_bytes compact compact_new config congestion_control dir etcd etcd_password_file
-    etcd_tls_dir etcd_user from_snapshot gso http leader_priority listen log_format log_level
-    node_id pack parity peer retain_for_followers_bytes reuse_files scrub_bytes_per_second
-    scrub_interval_seconds tls_dir trust_network window_bytes zone";
+    client_memory_bytes compact compact_new config confirm_retention congestion_control dir etcd
+    etcd_password_file etcd_tls_dir etcd_user from_snapshot gso http leader_priority listen
+    log_format log_level node_id pack parity peer retain_for_followers_bytes reuse_files
+    scrub_bytes_per_second scrub_interval_seconds tls_dir trust_network window_bytes zone";
 
 /// What a node with these flags reports to the others.
 fn reported(flags: &str) -> BTreeMap<&'static str, String> {

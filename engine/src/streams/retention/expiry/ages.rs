@@ -38,7 +38,13 @@ pub(super) type DroppedUses = HashMap<Lsn, u64>;
 
 impl Ages {
     pub(super) fn new(clock: TrustedClock, lsns: LsnRange, counts_reads: bool) -> Ages {
-        Ages { clock, lsns, counts_reads, old_records: BTreeMap::new(), dropped_uses: HashMap::new() }
+        Ages {
+            clock,
+            lsns,
+            counts_reads,
+            old_records: BTreeMap::new(),
+            dropped_uses: HashMap::new(),
+        }
     }
 
     /// The limits to look up for a stream.
@@ -120,7 +126,9 @@ impl Ages {
         }
         // The first period has the earliest of all clocks.
         let now_ms = self.clock.periods().first().map_or(0, |period| period.now_ms);
-        self.dropped_uses.get(&lsn).is_some_and(|time_ms| *time_ms < now_ms.saturating_sub(limit_ms))
+        self.dropped_uses
+            .get(&lsn)
+            .is_some_and(|time_ms| *time_ms < now_ms.saturating_sub(limit_ms))
     }
 
     /// If the record at `lsn` is older than the limit, returns the end of the range of old records

@@ -170,7 +170,8 @@ impl StreamRetention {
 
     /// Gives each use that the log has dropped the earliest time that is known not to precede it.
     fn date_dropped_uses(&self, lsns: Vec<Lsn>) -> DroppedUses {
-        let dropped_ms = self.log.shared().lock_maintenance().superblock.current().beginning.time_ms;
+        let dropped_ms =
+            self.log.shared().lock_maintenance().superblock.current().beginning.time_ms;
         let mut state = self.expiry.lock();
         let known = std::mem::take(&mut state.dropped_uses);
         let dated = |lsn| (lsn, known.get(&lsn).copied().unwrap_or(dropped_ms));

@@ -1,0 +1,213 @@
+//! Counts what a new or lower limit for the log deletes, before the server opens the log.
+//!
+//! The file `limits` has the limits of the last start. Without it no limit counts as new, so an
+//! upgrade, a restored log and a new node never need `--confirm-retention`.
+
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use cairnlog_engine::Config;
+use cairnlog_engine::errors::OpenError;
+use cairnlog_engine::streams::{StreamError, StreamReader};
+use cairnlog_replication::StreamInfo;
+use cairnlog_replication::events::EventSender;
+use cairnlog_replication::frontend::NodeMonitor;
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use super::warning;
+use crate::commands::open;
+use crate::commands::removal::{Losses, Removal, Stored, lowered};
+use crate::commands::streams::{PAGE_STREAMS, for_each_page};
+use crate::exit::Failure;
+
+const FILE_NAME: &str = "limits";
+/// The pause between two checks whether log 1 is open.
+const OPEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The limits of log 1.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Limits {
+    retain_bytes: Option<u64>,
+    retain_disk_bytes: Option<u64>,
+    retain_seconds: Option<u64>,
+}
+
+impl Limits {
+    pub(super) fn of(config: &Config) -> Limits {
+        let Config { retain_bytes, retain_disk_bytes, retain_seconds, .. } = *config;
+        Limits { retain_bytes, retain_disk_bytes, retain_seconds }
+    }
+
+    /// `None` if the file is missing or damaged. The start then writes it again.
+    fn load(directory: &Path) -> Option<Limits> {
+        serde_json::from_slice(&fs::read(directory.join(FILE_NAME)).ok()?).ok()
+    }
+
+    /// Only the limits that are lower than before.
+    fn lowered_from(self, before: Limits) -> Limits {
+        Limits {
+            retain_bytes: lowered(before.retain_bytes, self.retain_bytes),
+            retain_disk_bytes: lowered(before.retain_disk_bytes, self.retain_disk_bytes),
+            retain_seconds: lowered(before.retain_seconds, self.retain_seconds),
+        }
+    }
+
+    /// Refuses new limits that delete records which the settings of a stream keep, unless they are
+    /// confirmed. Otherwise returns what new limits cost, if anything.
+    pub(super) fn check(
+        self,
+        directory: &Path,
+        is_confirmed: bool,
+    ) -> Result<Option<String>, Failure> {
+        let Some(before) = Limits::load(directory) else { return Ok(None) };
+        let new = self.lowered_from(before);
+        if new == Limits::default() {
+            return Ok(None);
+        }
+        let (text, needs_flag) = match new.count(directory) {
+            Ok(cost) => (cost.describe(), cost.overrules_streams()),
+            Err(failure) => {
+                let reason = failure.message.unwrap_or_default();
+                (Some(format!("deletes records that cannot be counted: {reason}")), true)
+            }
+        };
+        let Some(text) = text else { return Ok(None) };
+        if needs_flag && !is_confirmed {
+            return Err(Failure::from(format!(
+                "the new limit for the log {text}. Nothing was deleted. Take the limit back, and \
+                 give each topic a retention of its own. To apply the limit, start once with \
+                 --confirm-retention"
+            )));
+        }
+        Ok(Some(format!("the new limit for the log {text}")))
+    }
+
+    fn count(self, directory: &Path) -> Result<Cost, Failure> {
+        let mut cost = Cost::default();
+        let reader = match StreamReader::open(directory) {
+            Err(StreamError::Open(error)) if matches!(*error, OpenError::NotFound(_)) => {
+                return Ok(cost);
+            }
+            result => result?,
+        };
+        let mut config = Config::default();
+        config.retain_bytes = self.retain_bytes;
+        config.retain_disk_bytes = self.retain_disk_bytes;
+        config.retain_seconds = self.retain_seconds;
+        let first_lsn = reader.first_lsn_within(&config)?;
+        let lsns = open::damaged_log_reader(directory)?.range();
+        cost.log = Removal::of_log(lsns.start.get()..lsns.end.get(), first_lsn.get());
+        let count_page = |page: &[StreamInfo]| -> Result<(), Failure> {
+            for info in page {
+                let mut first = 0;
+                if !cost.log.is_empty() {
+                    first = reader.sequence_at(&info.name, first_lsn)?;
+                }
+                cost.add(info, Stored::from(info).before(first).estimated(), self);
+            }
+            Ok(())
+        };
+        for_each_page(|after| Ok(reader.list("", after, PAGE_STREAMS)?), count_page)?;
+        Ok(cost)
+    }
+
+    /// Whether the stream has a retention of its own, which may keep more than these limits.
+    fn may_overrule(self, info: &StreamInfo) -> bool {
+        let settings = &info.settings;
+        let has_retention = settings.retain_seconds.is_some() || settings.retain_bytes.is_some();
+        let limits_size = self.retain_bytes.is_some() || self.retain_disk_bytes.is_some();
+        let limits_age_more = lowered(settings.retain_seconds, self.retain_seconds).is_some();
+        has_retention && (limits_size || limits_age_more)
+    }
+
+    /// Writes the file once the log is open. A directory without a log must stay empty.
+    pub(super) fn store_when_open(
+        self,
+        directory: PathBuf,
+        monitor: NodeMonitor,
+        events: EventSender,
+    ) {
+        let is_settled = move || match monitor.status() {
+            Some(status) if status.log_id.is_none() => false,
+            Some(_) => {
+                if let Err(error) = self.store(&directory) {
+                    events.send(warning(format!(
+                        "cannot write the file `{FILE_NAME}`, so the next start does not count \
+                         what a new limit deletes: {error}"
+                    )));
+                }
+                true
+            }
+            None => true,
+        };
+        if !is_settled() {
+            tokio::spawn(async move {
+                while !is_settled() {
+                    sleep(OPEN_CHECK_INTERVAL).await;
+                }
+            });
+        }
+    }
+
+    /// A crash leaves a damaged file, which counts as missing.
+    fn store(self, directory: &Path) -> io::Result<()> {
+        if Limits::load(directory) == Some(self) {
+            return Ok(());
+        }
+        let mut file = fs::File::create(directory.join(FILE_NAME))?;
+        file.write_all(&serde_json::to_vec(&self)?)?;
+        file.sync_all()
+    }
+}
+
+/// What new limits delete.
+#[derive(Default)]
+struct Cost {
+    /// All records that are deleted now, including operations.
+    log: Removal,
+    streams: Losses,
+    /// The part of `streams` that their own retention would keep.
+    overruled: Losses,
+    /// All records of the streams that keep the last record of each key forever.
+    compacted: Losses,
+}
+
+impl Cost {
+    fn add(&mut self, info: &StreamInfo, now: Removal, limits: Limits) {
+        self.streams.add(&info.name, now);
+        let settings = &info.settings;
+        let is_unlimited = settings.retain_seconds.is_none() && settings.retain_bytes.is_none();
+        if info.options.keys.is_some() && is_unlimited {
+            self.compacted.add(&info.name, Stored::from(info).all());
+        } else if limits.may_overrule(info) {
+            self.overruled.add(&info.name, now);
+        }
+    }
+
+    fn overrules_streams(&self) -> bool {
+        !self.compacted.total.is_empty() || !self.overruled.total.is_empty()
+    }
+
+    /// A predicate for the limit. `None` if it costs nothing.
+    fn describe(&self) -> Option<String> {
+        let now = if self.streams.total.is_empty() && !self.log.is_empty() {
+            self.log.describe("the log")
+        } else {
+            self.streams.total.describe("the streams")
+        };
+        let mut text = format!("deletes {now} now");
+        if !self.overruled.total.is_empty() {
+            let streams = self.overruled.describe_greatest().join(", ");
+            text += &format!(". It overrules the retention of streams: {streams}");
+        }
+        if !self.compacted.total.is_empty() {
+            let streams = self.compacted.describe_greatest().join(", ");
+            text += &format!(". Now or later, it empties compacted topics and streams: {streams}");
+        }
+        (!self.log.is_empty() || self.overrules_streams()).then_some(text)
+    }
+}

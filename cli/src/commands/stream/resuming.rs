@@ -1,0 +1,297 @@
+//! `stream resume-expiry`: counts the records that are due in each paused log, and resumes expiry.
+//!
+//! Bounds: one search by time for each distinct limit, and one read for each stream whose limit
+//! falls between its records.
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::path::Path;
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::streams::StreamReader;
+use cairnlog_http::health::{format_log_numbers, replicas_of};
+use cairnlog_replication::events::now_ms;
+use cairnlog_replication::{Client, StreamAppend, StreamInfo};
+use tokio::runtime::Runtime;
+
+use crate::args::{Format, Location, Target};
+use crate::commands::location::{LogLocation, of_all_logs};
+use crate::commands::removal::{Losses, Removal, Stored};
+use crate::commands::streams::{Access, PAGE_STREAMS, Streams, for_each_page};
+use crate::commands::{connecting, open};
+use crate::exit::Failure;
+use crate::output::print_message;
+
+/// What the user has asked for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    DryRun,
+    UnlessDue,
+    Confirmed,
+}
+
+/// A restore pauses expiry in every log, so by default it is resumed in every log. A failure in one
+/// log does not stop the others.
+pub(super) fn run(target: &Target, mode: Mode) -> Result<(), Failure> {
+    let logs = if target.log.is_given() {
+        vec![LogLocation { number: 1, location: target.location.clone() }]
+    } else {
+        of_all_logs(&target.location)?
+    };
+    let mut due = Due::default();
+    let mut failures = Vec::new();
+    let mut resumable = Vec::new();
+    for log in &logs {
+        match (due.add_log(&log.location), mode) {
+            (Ok(()), _) => resumable.push(log),
+            (Err(failure), Mode::Confirmed) => {
+                let reason = failure.message.unwrap_or_default();
+                print_message(format_args!("cannot count the records that are due: {reason}"));
+                due.is_incomplete = true;
+                resumable.push(log);
+            }
+            (Err(failure), _) => failures.push((log.number, failure)),
+        }
+    }
+
+    if mode == Mode::DryRun {
+        conclude(failures, logs.len())?;
+        return due.print_preview(target.format);
+    }
+    if mode == Mode::UnlessDue && !due.total().is_empty() {
+        due.print_details();
+        return Err(Failure::no(format!(
+            "expiry stays paused, because it would delete {} now. To keep records, first raise \
+             their limits, for example with `cairnlog stream set`. To delete them, add --confirm",
+            due.total().describe(due.subject())
+        )));
+    }
+    for log in resumable {
+        let append = StreamAppend::to_log().resuming_expiry();
+        let resumed = Streams::with(&log.location, Access::Append, |log| log.append(append));
+        failures.extend(resumed.err().map(|failure| (log.number, failure)));
+    }
+    if due.is_paused && failures.len() < logs.len() {
+        due.print_details();
+        let logs = if due.is_incomplete { "the logs that were counted" } else { due.subject() };
+        print_message(format_args!("expiry deletes {} now", due.total().describe(logs)));
+    }
+    conclude(failures, logs.len())
+}
+
+fn conclude(failures: Vec<(u32, Failure)>, log_count: usize) -> Result<(), Failure> {
+    let mut failed = Vec::new();
+    for (log, failure) in failures {
+        if log_count == 1 {
+            return Err(failure);
+        }
+        print_message(format_args!("log {log}: {}", failure.message.unwrap_or_default()));
+        failed.push(log);
+    }
+    if failed.is_empty() {
+        return Ok(());
+    }
+    Err(format!("the command failed for {}: run it again later", format_log_numbers(&failed))
+        .into())
+}
+
+/// What the paused limits delete.
+#[derive(Default)]
+struct Due {
+    is_paused: bool,
+    is_incomplete: bool,
+    streams: Losses,
+    /// What the `retain_seconds` of logs deletes. It counts operations too.
+    logs: Vec<Removal>,
+    has_keys: bool,
+}
+
+impl Due {
+    fn add_log(&mut self, location: &Location) -> Result<(), Failure> {
+        let number = match location {
+            Location::Servers(cluster) => cluster.log.unwrap_or(1),
+            Location::Directory(_) => 1,
+        };
+        Streams::with(location, Access::Read, |streams| {
+            let Some(mut log) = PausedLog::find(streams, number)? else { return Ok(()) };
+            self.is_paused = true;
+            let mut log_seconds = None;
+            if let Some(AgeLimit { seconds, lsns }) = log.age_limit()? {
+                log_seconds = Some(seconds);
+                self.logs.push(Removal::of_log(lsns, log.end_of_older(seconds)?.get()));
+            }
+            let source = log.source.clone();
+            for_each_page(
+                |after| source.list(number, after),
+                |page| {
+                    for info in page {
+                        self.has_keys |= info.options.keys.is_some();
+                        self.streams.add(&info.name, log.due_in(info, log_seconds)?);
+                    }
+                    Ok(())
+                },
+            )
+        })
+    }
+
+    /// The records of streams, or else those that belong to no stream.
+    fn total(&self) -> Removal {
+        if self.is_outside_streams() { self.logs.iter().copied().sum() } else { self.streams.total }
+    }
+
+    fn subject(&self) -> &'static str {
+        if self.is_outside_streams() { "the log" } else { "the streams" }
+    }
+
+    fn is_outside_streams(&self) -> bool {
+        self.streams.total.is_empty() && self.logs.iter().any(|log| !log.is_empty())
+    }
+
+    fn print_details(&self) {
+        for stream in self.streams.describe_greatest() {
+            print_message(format_args!("due: {stream}"));
+        }
+        for log in self.logs.iter().filter(|log| !log.is_empty()) {
+            print_message(format_args!("due: {}", log.describe("a log with `retain_seconds`")));
+        }
+        if self.has_keys {
+            print_message("the superseded records that compaction by key deletes are not counted");
+        }
+    }
+
+    fn print_preview(&self, format: Format) -> Result<(), Failure> {
+        if !self.is_paused {
+            print_message("expiry is not paused");
+        }
+        self.print_details();
+        self.total().print_preview(self.subject(), format)
+    }
+}
+
+/// The `retain_seconds` of a log, and the LSNs of its records.
+struct AgeLimit {
+    seconds: u64,
+    lsns: Range<u64>,
+}
+
+/// Where a paused log is. A directory is opened only once.
+#[derive(Clone)]
+enum Source<'a> {
+    Directory { path: &'a Path, reader: StreamReader },
+    Servers { runtime: &'a Runtime, client: &'a Client },
+}
+
+impl Source<'_> {
+    fn list(&self, log: u32, after: Option<&str>) -> Result<Vec<StreamInfo>, Failure> {
+        Ok(match self {
+            Source::Directory { reader, .. } => reader.list("", after, PAGE_STREAMS)?,
+            Source::Servers { runtime, client } => {
+                runtime.block_on(client.list_streams_in_log(log, "", after, PAGE_STREAMS))?
+            }
+        })
+    }
+}
+
+struct PausedLog<'a> {
+    streams: &'a Streams<'a>,
+    source: Source<'a>,
+    number: u32,
+    now_ms: u64,
+    /// The results of [`PausedLog::end_of_older`].
+    ends: HashMap<u64, Lsn>,
+}
+
+impl<'a> PausedLog<'a> {
+    /// `None` if expiry is not paused.
+    fn find(streams: &'a Streams<'a>, number: u32) -> Result<Option<PausedLog<'a>>, Failure> {
+        let source = match streams {
+            Streams::Directory(path) => {
+                Source::Directory { path, reader: open::stream_reader(path)? }
+            }
+            Streams::Servers { runtime, client } => Source::Servers { runtime, client },
+        };
+        let expires = match &source {
+            Source::Directory { reader, .. } => reader.expires(),
+            Source::Servers { runtime, client } => runtime.block_on(client.streams_expire())?,
+        };
+        let log = PausedLog { streams, source, number, now_ms: now_ms(), ends: HashMap::new() };
+        Ok((!expires).then_some(log))
+    }
+
+    /// `None` without such a limit, or if the log has only the segment that always stays.
+    fn age_limit(&self) -> Result<Option<AgeLimit>, Failure> {
+        let Source::Servers { runtime, client } = &self.source else { return Ok(None) };
+        let node = connecting::parse_status(&runtime.block_on(client.status())?)?;
+        // The status describes all logs of the node, or only the one that was asked for.
+        let replicas = replicas_of(&node);
+        let own = replicas.iter().find(|replica| replica.log == self.number);
+        let status = own.map_or(&node, |replica| replica.status);
+        let seconds = if self.number == 1 {
+            status.streams.as_ref().and_then(|streams| streams.log_retain_seconds)
+        } else {
+            let list = runtime.block_on(client.fetch_log_list())?;
+            let entry = list.logs.iter().find(|entry| entry.number == self.number);
+            entry.and_then(|entry| entry.retain_seconds)
+        };
+        let segments = status.archive.as_ref().and_then(|archive| archive.segments);
+        let lsns = status.first_lsn.unwrap_or(0)..status.end_lsn.unwrap_or(0);
+        Ok(seconds.filter(|_| segments != Some(1)).map(|seconds| AgeLimit { seconds, lsns }))
+    }
+
+    fn time_before(&self, seconds: u64) -> u64 {
+        self.now_ms.saturating_sub(seconds.saturating_mul(1000))
+    }
+
+    /// The LSN after the records that are older than this.
+    fn end_of_older(&mut self, seconds: u64) -> Result<Lsn, Failure> {
+        if let Some(lsn) = self.ends.get(&seconds) {
+            return Ok(*lsn);
+        }
+        let time_ms = self.time_before(seconds);
+        let lsn = match &self.source {
+            Source::Directory { path, .. } => open::log_reader(path)?.lsn_at_time(time_ms)?,
+            Source::Servers { runtime, client } => runtime.block_on(client.lsn_at_time(time_ms))?,
+        };
+        self.ends.insert(seconds, lsn);
+        Ok(lsn)
+    }
+
+    fn older_than(&mut self, info: &StreamInfo, seconds: u64) -> Result<Removal, Failure> {
+        let stored = Stored::from(info);
+        let end = self.end_of_older(seconds)?;
+        // A branch has records from before its creation.
+        let is_own = info.branch.is_none();
+        if stored.all().is_empty() || (is_own && info.id >= end) {
+            return Ok(stored.before(0));
+        }
+        if is_own && info.last_lsn < end {
+            return Ok(stored.all());
+        }
+        let time_ms = self.time_before(seconds);
+        Ok(stored.before(match &self.source {
+            Source::Directory { reader, .. } => reader.sequence_at_time(&info.name, time_ms)?,
+            Source::Servers { .. } => stored.first_appended_since(time_ms, self.streams)?,
+        }))
+    }
+
+    /// What is due in a stream, by its own limits or by the `retain_seconds` of the log.
+    fn due_in(&mut self, info: &StreamInfo, log_seconds: Option<u64>) -> Result<Removal, Failure> {
+        let stored = Stored::from(info);
+        let settings = &info.settings;
+        if settings.expire_at_ms.is_some_and(|time_ms| time_ms <= self.now_ms) {
+            return Ok(stored.all());
+        }
+        if let Some(seconds) = settings.expire_idle_seconds
+            && info.last_lsn.max(info.id) < self.end_of_older(seconds)?
+        {
+            // Only the leader knows whether a read has renewed the stream.
+            return Ok(stored.all().estimated());
+        }
+        match (settings.retain_seconds, log_seconds) {
+            (Some(own), log) if log.is_none_or(|log| own <= log) => self.older_than(info, own),
+            // The log deletes only whole segments.
+            (_, Some(log)) => Ok(self.older_than(info, log)?.estimated()),
+            (_, None) => Ok(stored.before(0)),
+        }
+    }
+}
