@@ -21,8 +21,8 @@ use std::process::ExitCode;
 use args::{Args, Command};
 use commands::{
     append, backup, bench, cert, clients, compact, completions, config, demo, digest, doctor, du,
-    fork, group, inspect, leading, log, man, member, read, repair, restore, rollback, serve,
-    status, stream, token, topic, transaction, trim, unpack, verify, work,
+    fork, group, inspect, leading, log, man, member, read, recover, repair, restore, rollback,
+    serve, status, stream, token, topic, transaction, trim, unpack, verify, work,
 };
 use exit::{Exit, Failure};
 use shortfall::Shortfalls;
@@ -84,6 +84,7 @@ fn run(shortfalls: &Shortfalls) -> Result<(), Failure> {
         Command::Trim(args) => trim::run(args),
         Command::Compact(args) => compact::run(args),
         Command::Unpack(directory) => unpack::run(directory),
+        Command::Recover(args) => recover::run(args, shortfalls),
         Command::Backup(args) => backup::run(args, shortfalls),
         Command::Restore(args) => restore::run(args, shortfalls),
         Command::Rollback(args) => rollback::run(args, shortfalls),

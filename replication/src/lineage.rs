@@ -10,7 +10,7 @@
 //! run the command again.
 
 mod adoption;
-mod directories;
+pub(crate) mod directories;
 #[cfg(test)]
 mod each_call_tests;
 mod rollback;

@@ -61,7 +61,8 @@ pub(crate) struct StatusArgs {
 /// the server cannot become the leader.
 ///
 /// With --dir and --force, one surviving node becomes a new cluster. Use this only if a majority of
-/// the nodes is permanently lost:
+/// the nodes is permanently lost. `cairnlog recover` does this for all logs, and also uses the
+/// backup. By hand, the steps are:
 ///
 /// 1. Stop the remaining servers, and run the command with --dry-run on each directory. Choose the
 ///    one with the highest `commit_lsn`, and among those the one with the highest `end_lsn`.
@@ -84,6 +85,10 @@ pub(crate) struct PromoteArgs {
     /// same log. This cluster keeps its members, and the other cluster stops accepting appends.
     #[arg(long, requires = "force")]
     pub(crate) keep_members: bool,
+    /// With --force: continue although the backup has records that the directory lacks, or cannot
+    /// be read.
+    #[arg(long, requires = "force")]
+    pub(crate) confirm: bool,
     /// Show the result without promoting. With --dir, this opens and recovers the log.
     #[arg(long)]
     pub(crate) dry_run: bool,

@@ -224,6 +224,11 @@ pub(super) const BACKUP_PRUNE: &str = "Example:
   # Delete what is not needed to restore any time in the last 30 days
   cairnlog backup prune --from my-backup --keep-for 30d --confirm";
 
+pub(super) const RECOVER: &str = "Example:
+  # Print the plan for this stopped node, then carry it out
+  cairnlog recover --config stopped.toml
+  cairnlog recover --config stopped.toml --confirm";
+
 pub(super) const RESTORE: &str = r"Examples:
   # Restore everything into a new directory
   cairnlog restore --from my-backup --dir restored

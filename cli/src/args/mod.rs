@@ -26,6 +26,7 @@ mod peers;
 mod profile;
 mod ready;
 mod records;
+mod recover;
 mod serve;
 mod settings;
 mod short_help;
@@ -38,7 +39,7 @@ mod values;
 mod variables;
 mod wrap;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -66,6 +67,7 @@ pub(crate) use moment::{BY_ARRIVAL, Moment};
 pub(crate) use profile::user_folder;
 pub(crate) use ready::ReadyArgs;
 pub(crate) use records::{AppendArgs, BenchArgs, ReadArgs, WorkArgs};
+pub(crate) use recover::RecoverArgs;
 pub(crate) use serve::{ConfigArgs, Coordination, ServeArgs};
 pub(crate) use settings::{Setting, settings};
 pub(crate) use streams::{StreamCommand, StreamSettingArgs};
@@ -164,6 +166,7 @@ pub(crate) enum Command {
     #[command(subcommand, verbatim_doc_comment)]
     Log(LogCommand),
 
+    Recover(RecoverArgs),
     Backup(BackupArgs),
     Restore(RestoreArgs),
     Rollback(RollbackArgs),
@@ -246,6 +249,14 @@ pub(crate) fn parse() -> Result<Args, Failure> {
     let Some(path) = &serve.config else { return Ok(args) };
     let text = settings::read_file(path)?;
     reparse_with_file(&text, name, std::env::args_os()).context(path.display())
+}
+
+/// The settings with which `serve --config FILE` would run.
+pub(crate) fn serve_args_in(file: &Path) -> Result<Box<ServeArgs>, Failure> {
+    let text = settings::read_file(file)?;
+    let args = reparse_with_file(&text, "serve", ["cairnlog", "serve"]).context(file.display())?;
+    let Command::Serve(serve) = args.command else { unreachable!("the arguments name `serve`") };
+    Ok(serve)
 }
 
 /// Parses the arguments again, using the configuration file `text` as the defaults of the

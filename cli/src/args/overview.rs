@@ -24,7 +24,10 @@ const GROUPS: [Group; 6] = [
         title: "Manage a cluster",
         commands: &["can-stop", "member", "handover", "promote", "log"],
     },
-    Group { title: "Backup and recovery", commands: &["backup", "restore", "rollback", "fork"] },
+    Group {
+        title: "Backup and recovery",
+        commands: &["recover", "backup", "restore", "rollback", "fork"],
+    },
     Group {
         title: "Inspect and repair",
         commands: &["verify", "digest", "inspect", "repair", "trim", "du", "compact", "unpack"],

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::LackingStream;
+use cairnlog_replication::backup::recovery::Folders;
 use cairnlog_replication::backup::{
     BackupError, BackupPlace, BackupUrl, Copied, Copier, DirectorySource, Kept, LogPrune, LogStore,
     Manifest, Source, SourceError, Store, first_record_ms, logs_in, open_store, prune_logs,
@@ -129,7 +130,7 @@ pub(super) fn combine_reports(mut reports: Vec<LogReport>) -> Value {
 
 /// Backs up one log incrementally.
 fn copy_log(args: &BackupArgs, log: &LogLocation, url: &BackupUrl) -> Result<Copied, Failure> {
-    let store = Arc::new(LogStore::new(open(url)?, log.number));
+    let store = Arc::new(LogStore::new(open_newest(url)?, log.number));
     let mut copier = Copier::new(store).with_writes_max(UPLOADS_MAX).with_packing(args.pack);
     if args.paged {
         copier.begin_paging();
@@ -405,13 +406,49 @@ fn first_restorable_lsn(manifest: &Manifest) -> Option<u64> {
     Some(restorable.start.get())
 }
 
+/// Opens the backup to read from: that of the newest lineage which has one.
 pub(super) fn open(url: &BackupUrl) -> Result<Arc<dyn Store>, Failure> {
+    Ok(open_filled(&read_folders(url)?)?.1)
+}
+
+/// Opens the backup to write to: that of the newest lineage.
+pub(super) fn open_newest(url: &BackupUrl) -> Result<Arc<dyn Store>, Failure> {
+    let folders = read_folders(url)?;
+    open_folder(&folders.url_of(folders.count()))
+}
+
+pub(super) fn read_folders(url: &BackupUrl) -> Result<Folders, Failure> {
+    switch_to_owner_of_backup(url);
+    Folders::read(url, RETRY_TIME).map_err(|error| backup_failure(url, &error.into()))
+}
+
+/// Like [`open`], and also returns the URL of the folder.
+pub(super) fn open_filled(folders: &Folders) -> Result<(BackupUrl, Arc<dyn Store>), Failure> {
+    let number = folders.newest_filled().map_err(|error| error.to_string())?;
+    if number < folders.count() {
+        print_message(format_args!(
+            "warning: {} has no whole copy of the recovered cluster yet, so this is the backup \
+             from before that recovery",
+            folders.url_of(folders.count())
+        ));
+    }
+    let url = folders.url_of(number);
+    let store = open_folder(&url)?;
+    Ok((url, store))
+}
+
+/// Opens exactly this URL, whatever was recovered below it.
+pub(super) fn open_folder(url: &BackupUrl) -> Result<Arc<dyn Store>, Failure> {
+    switch_to_owner_of_backup(url);
+    open_store(url, RETRY_TIME).map_err(|error| backup_failure(url, &error.into()))
+}
+
+fn switch_to_owner_of_backup(url: &BackupUrl) {
     if let BackupUrl::Directory(path) = url {
         // Create files as the directory's owner, so that the server can continue the backup later.
         // Also, root may have fewer permissions on NFS.
         switch_to_owner_of(path);
     }
-    open_store(url, RETRY_TIME).map_err(|error| backup_failure(url, &error.into()))
 }
 
 /// Converts a backup error. The exit code is 1 if the backup is damaged, or belongs to another log.

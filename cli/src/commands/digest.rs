@@ -179,7 +179,7 @@ fn new_line(
 fn upload(file: &DigestFile, stream_id: Lsn, url: &BackupUrl) -> Result<(), Failure> {
     let Some(last) = file.lines().last() else { return Ok(()) };
     let name = format!("digests/{stream_id}-{}-{}", last.numbers.end, &last.digest[..NAME_DIGITS]);
-    backup::open(url)?
+    backup::open_folder(url)?
         .replace(&name, file.to_text().into_bytes(), None)
         .map_err(|error| backup_failure(url, &error.into()))?;
     Ok(())

@@ -17,6 +17,7 @@ use cairnlog_replication::lineage::{self, LineageError};
 use cairnlog_replication::{ClientError, Outcome};
 use serde_json::json;
 
+use super::known_backups::{self, Backups};
 use super::ownership::switch_to_owner_of;
 use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::status::{Reached, left_out};
@@ -61,13 +62,33 @@ fn start_new_cluster(directory: &Path, args: &PromoteArgs) -> Result<(), Failure
     switch_to_owner_of(directory);
     let continue_log =
         if args.keep_members { lineage::go_on_with_members } else { lineage::go_on_alone };
-    let survivor = match continue_log(directory, args.node_id, args.dry_run) {
-        Err(LineageError::Open(error)) => return Err(Failure::open(directory, &error)),
+    let run = |dry_run| match continue_log(directory, args.node_id, dry_run) {
+        Err(LineageError::Open(error)) => Err(Failure::open(directory, &error)),
         Err(error @ LineageError::Nameless) => {
-            return Err(format!("{error}: specify its node ID with --node-id").into());
+            Err(format!("{error}: specify its node ID with --node-id").into())
         }
-        survivor => survivor.context(directory.display())?,
+        survivor => survivor.context(directory.display()),
     };
+    let mut survivor = run(true)?;
+    let Backups { reports, objections } = if args.keep_members {
+        Backups::default()
+    } else {
+        known_backups::compare(directory, survivor.end_lsn)?
+    };
+    if !objections.is_empty() && !args.confirm {
+        let text = format!(
+            "{}. `cairnlog recover` continues with the source that has the most. To continue \
+             with this directory anyway, add --confirm",
+            objections.join(". ")
+        );
+        if !args.dry_run {
+            return Err(Failure::no(format!("nothing was changed: {text}")));
+        }
+        print_message(text);
+    }
+    if !args.dry_run {
+        survivor = run(false)?;
+    }
     let warning = if args.keep_members {
         "the split brain is resolved: the nodes of the other cluster reject appends from \
          now on. They keep their records, and can join this cluster with `serve --adopt`"
@@ -91,6 +112,7 @@ fn start_new_cluster(directory: &Path, args: &PromoteArgs) -> Result<(), Failure
         "missing_lsn": survivor.missing_lsn.map(|lsn| lsn.get()),
         "epoch": survivor.epoch.get(),
         "warning": warning,
+        "backups": reports,
     });
     facts::print(&response, args.target.format)?;
     if !args.dry_run {

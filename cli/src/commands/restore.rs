@@ -128,7 +128,7 @@ fn restore_logs(args: &RestoreArgs, shortfalls: &Shortfalls) -> Result<(), Failu
 }
 
 /// The first restored log, followed by the additional logs that were restored with it.
-fn all_logs(restored: &Restored) -> impl Iterator<Item = &Restored> {
+pub(super) fn all_logs(restored: &Restored) -> impl Iterator<Item = &Restored> {
     once(restored).chain(restored.logs.iter().map(|(_, other)| other))
 }
 
@@ -143,7 +143,7 @@ fn print_report(reports: Vec<LogReport>, directory: &Path, format: Format) -> Re
 }
 
 /// Reports what a log lacks because of damage.
-fn report_shortfalls(restored: &Restored, shortfalls: &Shortfalls) {
+pub(super) fn report_shortfalls(restored: &Restored, shortfalls: &Shortfalls) {
     let log = restored.log;
     for Range { start, end } in &restored.lost {
         shortfalls.incomplete(format_args!(
@@ -167,7 +167,7 @@ fn report_shortfalls(restored: &Restored, shortfalls: &Shortfalls) {
 }
 
 /// Reports a log whose backup ends before the restored point, or is missing.
-fn report_early_end(
+pub(super) fn report_early_end(
     restored: &Restored,
     has_backup: bool,
     target: Target,
@@ -200,7 +200,7 @@ fn report_early_end(
 }
 
 /// Tells how a log was restored, if that differs from the usual way.
-fn print_notes(restored: &Restored) {
+pub(super) fn print_notes(restored: &Restored) {
     let note = |text: &str| print_message(format_args!("log {}: {text}", restored.log));
     if let Some(Range { start, end }) = &restored.unlisted {
         note(&format!(
@@ -297,7 +297,7 @@ fn reader_if_usable(directory: &Path) -> Result<Option<LogReader>, Failure> {
     }
 }
 
-fn restore_failure(url: &BackupUrl, error: RestoreError) -> Failure {
+pub(super) fn restore_failure(url: &BackupUrl, error: RestoreError) -> Failure {
     match error {
         RestoreError::Backup(error) => backup_failure(url, &error),
         RestoreError::Damaged { .. } => {

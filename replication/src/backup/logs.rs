@@ -15,7 +15,7 @@ use super::store::{Replaced, Store, StoreError, Version};
 use crate::transport::LOG_MAX;
 
 /// A name that no object has, for probing how the store responds to a missing object.
-const NONEXISTENT_OBJECT: &str = "none";
+pub(super) const NONEXISTENT_OBJECT: &str = "none";
 /// How often [`has_log`] asks a disk that fails.
 const STAT_ATTEMPTS_MAX: usize = 3;
 /// A server packs a log by default if the log's directory has a file of this name.

@@ -20,6 +20,7 @@ mod edit;
 mod elements;
 mod erase;
 mod fetch;
+mod folders;
 mod history;
 mod lacking;
 mod logs;
@@ -28,6 +29,8 @@ mod omitted;
 mod pages;
 mod plan;
 mod prune;
+#[doc(hidden)]
+pub mod recovery;
 mod remote;
 mod restore;
 mod room;
@@ -48,6 +51,7 @@ pub use erase::count_key;
 pub(crate) use erase::erase_copied;
 pub use erase::{BackupErasure, erase};
 pub use fetch::read_manifest;
+pub(crate) use folders::url_of_lineage;
 #[doc(hidden)]
 pub use history::{LogBackup, Replayed};
 #[doc(hidden)]

@@ -29,6 +29,7 @@
 mod build;
 mod directory;
 mod error;
+mod extent;
 mod job;
 mod pieces;
 pub(super) mod select;
@@ -65,6 +66,7 @@ use directory::{
 };
 pub use error::RestoreError;
 use error::{compacted_error, to_log_error, unavailable_error};
+pub use extent::{BackupExtent, backup_extents};
 use job::Job;
 pub use select::first_record_ms;
 use select::{SelectedLog, select_logs};

@@ -41,8 +41,8 @@ impl NodeStatus {
             let nodes = list_of(&absent);
             return format!(
                 "{connected} of {members} members are connected, and {needed} are needed: start \
-                 {nodes}. If the missing members are gone for good, continue with `promote \
-                 --force`"
+                 {nodes}. If the missing members are gone for good, stop this node, and run \
+                 `cairnlog recover --config FILE`"
             );
         }
         let voters = connected - self.lacking.len();
@@ -50,7 +50,8 @@ impl NodeStatus {
             return format!(
                 "only {voters} of {members} members can vote, and {needed} are needed: the data \
                  directories of {} are new or have lost records. Put the old directories back, or \
-                 run `promote --force` on the node with the most records",
+                 stop all nodes, and run `cairnlog recover --config FILE` on the one with the most \
+                 records",
                 list_of(&self.lacking)
             );
         }
@@ -106,11 +107,14 @@ impl NodeStatus {
         older.retain(|node| !self.directories.contains_key(node));
         let step = match absent {
             _ if self.is_manual => {
-                "Run `promote --force` on the node with the most records".to_owned()
+                "Stop all nodes, and run `cairnlog recover --config FILE` on the one with the most \
+                 records"
+                    .to_owned()
             }
             [] => {
                 "No node has all acknowledged records. Restore newer copies of these directories, \
-                 or run `promote --force` on the node with the most records"
+                 or stop all nodes, and run `cairnlog recover --config FILE` on the one with the \
+                 most records"
                     .to_owned()
             }
             absent => format!(
@@ -218,6 +222,6 @@ mod tests {
             "{restored}"
         );
         let lacking = status(&[2, 3], &[3]).explain_missing_leader(node(1), &[]);
-        assert!(lacking.contains("promote --force"), "{lacking}");
+        assert!(lacking.contains("cairnlog recover"), "{lacking}");
     }
 }

@@ -10,8 +10,9 @@ use std::path::{Path, PathBuf};
 use cairnlog_engine::disk::LOGS_DIRECTORY;
 use cairnlog_engine::replica::Identity;
 
-/// The temporary location of the additional logs while [`set_aside`] replaces the directory.
-fn parked_logs_path(directory: &Path) -> PathBuf {
+/// The temporary location of the additional logs while the directory is replaced.
+#[must_use]
+pub fn parked_logs_path(directory: &Path) -> PathBuf {
     let mut parked = directory.as_os_str().to_owned();
     parked.push(".cairnlog-logs");
     PathBuf::from(parked)
@@ -19,7 +20,10 @@ fn parked_logs_path(directory: &Path) -> PathBuf {
 
 /// Moves the additional logs from their temporary location back into `directory`. Does nothing if
 /// no move is pending.
-pub(crate) fn move_logs_back(directory: &Path) -> io::Result<()> {
+///
+/// # Errors
+/// The error of the rename.
+pub fn move_logs_back(directory: &Path) -> io::Result<()> {
     let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
     let parked = parked_logs_path(&directory);
     let logs = directory.join(LOGS_DIRECTORY);

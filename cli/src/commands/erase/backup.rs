@@ -12,7 +12,7 @@ use cairnlog_replication::{ErasureProgress, ErasureState};
 use super::quoted;
 use super::report::Report;
 use crate::args::EraseArgs;
-use crate::commands::backup::{backup_failure, open};
+use crate::commands::backup::{backup_failure, open_newest};
 use crate::exit::Failure;
 use crate::progress::Progress;
 
@@ -76,7 +76,7 @@ pub(super) fn erase(
 
 /// Reports records with the key that an erased backup still has.
 fn check_key(url: &BackupUrl, log: u32, key: &[u8], end_lsn: Lsn, report: &mut Report) {
-    let count = open(url).and_then(|store| {
+    let count = open_newest(url).and_then(|store| {
         backup::count_key(&LogStore::new(store, log), &report.key_streams(), key, end_lsn)
             .map_err(|error| backup_failure(url, &error))
     });
@@ -100,7 +100,7 @@ fn erase_log(
     source: &mut dyn Source,
     end_lsn: Lsn,
 ) -> Result<Option<BackupErasure>, Failure> {
-    let whole = open(url)?;
+    let whole = open_newest(url)?;
     let store = Arc::new(LogStore::new(Arc::clone(&whole), log));
     let mut progress = Progress::of_job("read in the backup");
     let result =

@@ -52,7 +52,7 @@ use self::watching::Watcher;
 use self::writer_id::writer_id;
 use crate::backup::{
     BackupError, BackupPlace, BackupUrl, Copied, Copier, HeadInfo, LogStore, PeerWriters,
-    ScrubState, Store, has_log, open_store, repair_known_backups,
+    ScrubState, Store, has_log, open_store, repair_known_backups, url_of_lineage,
 };
 use crate::events::{Event, EventKind, now_ms};
 use crate::node::Log;
@@ -145,6 +145,7 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
         let source = ServerSource::new(weak_log);
         let verifier = Verifier::new(interval);
         BackupThread {
+            folder: url.clone(),
             url,
             interval,
             log_number,
@@ -166,6 +167,8 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
 
 struct BackupThread {
     url: BackupUrl,
+    /// The same as `url`, or the folder of a recovered lineage below it.
+    folder: BackupUrl,
     interval: Duration,
     log_number: u32,
     /// Whether segments are compressed (packed) in the backup.
@@ -324,6 +327,12 @@ impl BackupThread {
         // assume that it lists this address.
         let expects_backup = is_announced || address.is_known_in(&directory).unwrap_or(true);
         let result = self.copy_or_look(input, expects_backup);
+        // The list of folders may have been on a disk that was not mounted.
+        if matches!(result, Err(BackupError::Gone | BackupError::AnotherLineage))
+            && self.find_folder().is_ok_and(|folder| folder != self.folder)
+        {
+            self.copier = None;
+        }
 
         let log = self.source.required_log()?;
         if is_announced || self.copier.as_ref().is_some_and(Copier::has_backup) {
@@ -376,8 +385,19 @@ impl BackupThread {
         })
     }
 
+    fn find_folder(&self) -> Result<BackupUrl, BackupError> {
+        let first_log = match self.log_number {
+            1 => self.source.required_log()?,
+            _ => self.source.of_first_log().required_log()?,
+        };
+        let lineage_id = first_log.storage.identity().lineage_id;
+        drop(first_log);
+        Ok(url_of_lineage(&self.url, lineage_id, STORE_RETRY_MAX)?)
+    }
+
     fn open_copier(&mut self, expects_backup: bool) -> Result<(), BackupError> {
-        let store = open_store(&self.url, STORE_RETRY_MAX)?;
+        self.folder = self.find_folder()?;
+        let store = open_store(&self.folder, STORE_RETRY_MAX)?;
         let watched = Arc::new(WatchedStore::new(Arc::clone(&store), self.stalls.clone()));
         if self.log_number > 1 {
             // The backup of an additional log is created only next to the backup of log 1. If the

@@ -1,0 +1,40 @@
+//! Flags of `recover`.
+
+use std::path::PathBuf;
+
+use clap::Args as ClapArgs;
+
+use super::examples;
+use super::moment::{Moment, parse_moment};
+use super::values::Format;
+
+/// Bring a cluster back after the loss of its quorum, or of all its nodes.
+///
+/// Run it on one stopped node: the survivor with the most records, or any node if no directory is
+/// left. For each log, the command compares the directory, the other nodes and the backup, and
+/// prints its plan. With --confirm, this node becomes the first node of a new cluster. A directory
+/// that the backup replaces is kept as DIR.replaced-N.
+///
+/// Then start this node, and start the others with empty directories. No setting changes: the new
+/// cluster backs up to a folder below the same `backup_to`.
+///
+/// If the command is interrupted, run it again. The exit code is 1 if it refuses, for example
+/// because a node still leads, or if the backup has lost records.
+#[derive(Debug, ClapArgs)]
+#[command(verbatim_doc_comment, after_help = examples::RECOVER)]
+pub(crate) struct RecoverArgs {
+    /// Configuration file of this node, as for `serve`. Environment variables override it in the
+    /// same way.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: PathBuf,
+    /// Point-in-time recovery: take from the backup the records that were appended before this
+    /// time. Examples are 14:03, "yesterday 14:03" and 2026-12-22T14:03:00Z.
+    #[arg(long, value_name = "TIME", value_parser = parse_moment)]
+    pub(crate) to_time: Option<Moment>,
+    /// Carry out the plan. The old cluster can then never continue.
+    #[arg(long)]
+    pub(crate) confirm: bool,
+    /// Output format.
+    #[arg(long, value_enum, default_value_t = Format::Text)]
+    pub(crate) format: Format,
+}

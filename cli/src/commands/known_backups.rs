@@ -1,0 +1,67 @@
+//! Compares a directory with its backups, before `promote --force` gives up what they have.
+
+use std::path::Path;
+
+use cairnlog_engine::Lsn;
+use cairnlog_replication::backup::recovery::{Relation, Survivor, backup_extents};
+use cairnlog_replication::backup::{BackupPlace, BackupUrl, Target};
+use serde_json::{Value, json};
+
+use super::backup;
+use crate::exit::{Context, Failure};
+
+/// The backups that a directory remembers.
+#[derive(Default)]
+pub(super) struct Backups {
+    /// The end of each backup, or why it is unknown.
+    pub(super) reports: Vec<Value>,
+    /// A sentence for each backup that has, or may have, more than the directory.
+    pub(super) objections: Vec<String>,
+}
+
+/// `end_lsn` is where the log in the directory would continue.
+pub(super) fn compare(directory: &Path, end_lsn: Lsn) -> Result<Backups, Failure> {
+    let survivor = Survivor::open(directory).context(directory.display())?;
+    let mut backups = Backups::default();
+    let urls = match BackupPlace::urls_in(directory, survivor.reader().identity().lineage_id) {
+        Ok(urls) => urls,
+        Err(error) => {
+            backups.objections.push(format!("the backups of this log are unknown: {error}"));
+            return Ok(backups);
+        }
+    };
+    for url in urls {
+        match compare_one(&survivor, &url, end_lsn) {
+            Ok((backup_end_lsn, relation)) => {
+                let has_more = !matches!(relation, Relation::Contained | Relation::OlderLineage);
+                if has_more {
+                    backups.objections.push(format!(
+                        "the backup {url} has records that the directory lacks: it ends at LSN \
+                         {backup_end_lsn}, and the directory at LSN {end_lsn}"
+                    ));
+                }
+                let end_lsn = backup_end_lsn.get();
+                backups.reports.push(json!({"url": url, "end_lsn": end_lsn, "has_more": has_more}));
+            }
+            Err(failure) => {
+                let error = failure.message.unwrap_or_default();
+                backups.objections.push(format!(
+                    "the backup {url} may have more records, and cannot be read: {error}"
+                ));
+                backups.reports.push(json!({"url": url, "end_lsn": null, "error": error}));
+            }
+        }
+    }
+    Ok(backups)
+}
+
+/// The end of the backup, and its relation to the directory.
+fn compare_one(survivor: &Survivor, url: &str, end_lsn: Lsn) -> Result<(Lsn, Relation), Failure> {
+    let store = backup::open(&url.parse::<BackupUrl>()?)?;
+    let extents = backup_extents(&*store, Target::End).map_err(|error| error.to_string())?;
+    let log_id = survivor.reader().identity().log_id;
+    let extent = extents.values().find(|extent| extent.log_id == log_id);
+    let extent = extent.ok_or("it has no records of this log")?;
+    let relation = survivor.relation(extent, end_lsn).map_err(|error| error.to_string())?;
+    Ok((extent.end_lsn, relation))
+}

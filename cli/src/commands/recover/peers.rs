@@ -1,0 +1,91 @@
+//! Asks every configured node for its status. That includes this node, whose server may run
+//! without a log.
+
+use std::collections::BTreeMap;
+
+use cairnlog_http::health::replicas_of;
+use cairnlog_replication::internals::ParsedStatus;
+use cairnlog_replication::{Client, ClientError};
+use futures_util::future::join_all;
+
+use super::plan::{Peer, PeerState};
+use crate::args::{Cluster, ServeArgs};
+use crate::commands::connecting::{self, REQUEST_TIMEOUT};
+use crate::exit::Failure;
+
+/// Part of the reason that a node with an empty directory gives for not being ready.
+const WAITS_FOR_A_LOG: &str = "to form or join the cluster";
+
+pub(super) fn ask(serve: &ServeArgs) -> Result<Vec<Peer>, Failure> {
+    let members = serve.members()?;
+    connecting::run(async {
+        let asked = members.iter().map(|(node, addresses)| async move {
+            let states = join_all(addresses.iter().map(|address| ask_one(serve, address))).await;
+            let answer = states.into_iter().find(|state| *state != PeerState::Silent);
+            Peer { node_id: node.get(), state: answer.unwrap_or(PeerState::Silent) }
+        });
+        Ok(join_all(asked).await)
+    })
+}
+
+async fn ask_one(serve: &ServeArgs, address: &str) -> PeerState {
+    let cluster = Cluster {
+        servers: vec![address.to_owned()],
+        tls_dir: serve.tls_dir.clone(),
+        round_trip_ms: serve.round_trip_ms,
+        log: None,
+        is_guess: false,
+    };
+    let mut config = connecting::config(&cluster).on_slow_connect(|_| ());
+    config.deadline = connecting::deadline_for(&config, REQUEST_TIMEOUT);
+    let client = match Client::connect(config).await {
+        Ok(client) => client,
+        Err(ClientError::Unreachable { is_refused: false, .. }) => return PeerState::Silent,
+        Err(error) => return PeerState::Unreadable(error.to_string()),
+    };
+    let status = client.status_of(address).await;
+    client.close().await;
+    match status {
+        Ok(text) => state_of(&ParsedStatus::from_text(&text)),
+        Err(error) => PeerState::Unreadable(error.to_string()),
+    }
+}
+
+fn state_of(status: &ParsedStatus) -> PeerState {
+    let replicas = replicas_of(status);
+    let mut end_lsns = BTreeMap::new();
+    for replica in &replicas {
+        let own = status.node_id.filter(|_| replica.status.is_leader());
+        if let Some(leader) = own.or(replica.status.leader.value().copied()) {
+            return PeerState::KnowsLeader { log: replica.log, leader };
+        }
+        if replica.is_open() {
+            end_lsns.insert(replica.log, replica.status.end_lsn.unwrap_or(0));
+        }
+    }
+    let reason = status.not_ready_because.as_deref().unwrap_or_default();
+    if end_lsns.is_empty() && reason.contains(WAITS_FOR_A_LOG) {
+        PeerState::Empty
+    } else {
+        PeerState::Leaderless { end_lsns }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_a_node_that_waits_for_a_log_is_empty() {
+        let state = |status: Value| state_of(&status.into());
+        let witness = json!({"node_id": 3, "role": "witness", "log_id": null, "leader": 2});
+        assert_eq!(state(witness), PeerState::KnowsLeader { log: 1, leader: 2 });
+        let follower = json!({"ready": false, "leader": null, "logs": [{"log": 2, "leader": 1}]});
+        assert_eq!(state(follower), PeerState::KnowsLeader { log: 2, leader: 1 });
+        let waiting = |reason: &str| state(json!({"log_id": null, "not_ready_because": reason}));
+        assert_eq!(waiting("the other nodes, to form or join the cluster"), PeerState::Empty);
+        assert_eq!(waiting("a disk fails"), PeerState::Leaderless { end_lsns: BTreeMap::new() });
+    }
+}

@@ -1,0 +1,120 @@
+//! The decisions of `recover`, for each state of the directory, the backup and the peers.
+
+use super::*;
+
+/// Node 1 of three has the records below LSN 100, and the backup those below `backup_end_lsn`.
+fn facts(relation: Relation, backup_end_lsn: u64) -> Facts {
+    let directory = InDirectory {
+        first_lsn: 1,
+        commit_lsn: 90,
+        end_lsn: 100,
+        last_ms: Some(500),
+        relation: Some(relation),
+        is_given_up: false,
+        is_alone: false,
+        has_backup_folder: true,
+    };
+    let backup =
+        InBackup { first_lsn: 1, end_lsn: backup_end_lsn, is_cut: false, complete_ms: 900 };
+    Facts {
+        node_id: 1,
+        peers: (1..=3).map(|node_id| Peer { node_id, state: PeerState::Silent }).collect(),
+        logs: [(1, LogFacts { directory: Some(directory), backup: Some(backup) })].into(),
+        to_time_ms: None,
+    }
+}
+
+fn first_log(facts: &mut Facts) -> &mut LogFacts {
+    facts.logs.get_mut(&1).unwrap()
+}
+
+fn own(facts: &mut Facts) -> &mut InDirectory {
+    first_log(facts).directory.as_mut().unwrap()
+}
+
+fn source(facts: &Facts) -> Source {
+    decide(facts).unwrap().logs[&1]
+}
+
+#[track_caller]
+fn assert_refused(facts: &Facts, expected: &str) {
+    let reason = decide(facts).unwrap_err();
+    assert!(reason.contains(expected), "{reason}");
+}
+
+/// RECOVERPLAN-2
+#[test]
+fn the_history_decides_and_not_the_length() {
+    assert_eq!(source(&facts(Relation::Contained, 80)), Source::Directory);
+    assert_eq!(source(&facts(Relation::Ahead, 120)), Source::Backup);
+    assert_eq!(source(&facts(Relation::Ahead, 95)), Source::Backup, "a newer epoch");
+    assert_eq!(source(&facts(Relation::NewerLineage, 50)), Source::Backup);
+    assert_eq!(source(&facts(Relation::OlderLineage, 120)), Source::Directory);
+    assert_refused(&facts(Relation::Unrelated, 120), "another log");
+
+    let mut given_up = facts(Relation::Contained, 80);
+    own(&mut given_up).is_given_up = true;
+    assert_refused(&given_up, "another node has continued the log");
+}
+
+/// RECOVERPLAN-2
+#[test]
+fn a_pruned_backup_does_not_replace_older_records() {
+    let mut facts = facts(Relation::Ahead, 120);
+    let pruned = InBackup { first_lsn: 60, end_lsn: 120, is_cut: true, complete_ms: 900 };
+    first_log(&mut facts).backup = Some(pruned);
+    assert_refused(&facts, "only the directory has those from LSN 1 to 60");
+    own(&mut facts).first_lsn = 60;
+    assert_eq!(source(&facts), Source::Backup);
+}
+
+/// RECOVERPLAN-1
+#[test]
+fn any_sign_of_the_old_cluster_stops_the_recovery() {
+    let leaderless = |end_lsn| PeerState::Leaderless { end_lsns: [(1, end_lsn)].into() };
+    let mut facts = facts(Relation::Contained, 80);
+    for (state, expected) in [
+        (PeerState::KnowsLeader { log: 2, leader: 3 }, "node 3 leads log 2"),
+        (PeerState::Unreadable("a certificate".to_owned()), "cannot be asked (a certificate)"),
+        (PeerState::Leaderless { end_lsns: BTreeMap::new() }, "a majority"),
+        (leaderless(10), "a majority"),
+    ] {
+        facts.peers[1].state = state;
+        assert_refused(&facts, expected);
+    }
+    first_log(&mut facts).directory = None;
+    assert_refused(&facts, "node 2 runs, and may join");
+    facts.peers[1].state = leaderless(81);
+    assert_refused(&facts, "node 2 has more of log 1, up to LSN 81");
+    facts.peers[1].state = PeerState::Empty;
+    assert_eq!(source(&facts), Source::Backup);
+    facts.peers[0].state = PeerState::Empty;
+    assert_refused(&facts, "which is this node");
+}
+
+#[test]
+fn a_recovery_is_finished_when_each_log_is_alone_and_has_its_folder() {
+    let mut facts = facts(Relation::OlderLineage, 100);
+    for to_time_ms in [None, Some(600)] {
+        facts.to_time_ms = to_time_ms;
+        for (is_alone, has_folder) in [(false, true), (true, false), (true, true)] {
+            own(&mut facts).is_alone = is_alone;
+            own(&mut facts).has_backup_folder = has_folder;
+            assert_eq!(decide(&facts).unwrap().is_finished, is_alone && has_folder);
+        }
+    }
+    facts.to_time_ms = Some(400);
+    assert_eq!(source(&facts), Source::Backup);
+    facts.peers[2].state = PeerState::KnowsLeader { log: 1, leader: 3 };
+    assert_refused(&facts, "empty the directory first");
+}
+
+#[test]
+fn nothing_is_recovered_from_nothing() {
+    let mut facts = facts(Relation::Contained, 1);
+    facts.to_time_ms = Some(5);
+    assert_refused(&facts, "before --to-time");
+    facts.to_time_ms = None;
+    *first_log(&mut facts) = LogFacts { directory: None, backup: None };
+    assert_refused(&facts, "no log, and there is no backup");
+}

@@ -1,0 +1,206 @@
+//! Puts restored logs in the place of those in a node's directory.
+//!
+//! An empty directory is restored into directly. Otherwise the restore goes to `DIR.recovering`,
+//! and each log then moves into place with one rename, log 1 last.
+//!
+//! Crash: a log may be missing, or be outside at `parked_logs_path`. The next run restores the
+//! first, and moves the second back.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf, absolute};
+
+use cairnlog_engine::disk::LOGS_DIRECTORY;
+use cairnlog_engine::internals::sync_directory;
+use cairnlog_replication::NodeId;
+use cairnlog_replication::backup::recovery::{move_logs_back, parked_logs_path};
+use cairnlog_replication::backup::{
+    RestoreOptions, directories, directory_of, has_unfinished_restore, logs_in, restore,
+};
+
+use super::plan::{Plan, Source};
+use super::survey::{Backup, RESTORED};
+use crate::commands::lacking::warn_of_lacking_records;
+use crate::commands::restore::{
+    all_logs, print_notes, report_early_end, report_shortfalls, restore_failure,
+};
+use crate::exit::{Context, Failure};
+use crate::progress::Progress;
+use crate::shortfall::Shortfalls;
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+fn scratch_of(directory: &Path) -> PathBuf {
+    with_suffix(directory, ".recovering")
+}
+
+/// The path without links, so that the directories beside it are on its disk.
+pub(super) fn real_path(directory: &Path) -> Result<PathBuf, Failure> {
+    let path = absolute(directory).context(directory.display())?.components().collect::<PathBuf>();
+    if let Ok(real) = path.canonicalize() {
+        return Ok(real);
+    }
+    // An interrupted run may have moved the target of a link away.
+    let target = fs::read_link(&path).ok().map(|target| path.with_file_name(target));
+    let target = target.map(|target| target.components().collect::<PathBuf>());
+    Ok(target.filter(|target| scratch_of(target).exists()).unwrap_or(path))
+}
+
+pub(super) fn remove_scratch(directory: &Path) -> Result<(), Failure> {
+    let scratch = scratch_of(directory);
+    if !scratch.exists() {
+        return Ok(());
+    }
+    fs::remove_dir_all(&scratch).context(scratch.display())
+}
+
+pub(super) struct Job<'a> {
+    pub(super) directory: &'a Path,
+    pub(super) node: NodeId,
+    pub(super) plan: &'a Plan,
+    pub(super) backup: &'a Backup,
+}
+
+impl Job<'_> {
+    /// Returns the new paths of the replaced directories. `check_peers` runs after the restore.
+    pub(super) fn run(
+        &self,
+        check_peers: &dyn Fn() -> Result<(), Failure>,
+        shortfalls: &Shortfalls,
+    ) -> Result<Vec<PathBuf>, Failure> {
+        let directory = self.directory;
+        let has_logs = directory.join("superblock").exists()
+            || directory.join(LOGS_DIRECTORY).symlink_metadata().is_ok();
+        if !has_logs || directory.join(RESTORED).exists() {
+            self.restore_to(directory, shortfalls)?;
+            let note = "empty the directory of this node before you let it rejoin";
+            check_peers().map_err(|failure| failure.with_note(note))?;
+            return Ok(Vec::new());
+        }
+
+        self.check_movable()?;
+        let scratch = scratch_of(directory);
+        // A finished restore does not tell to which point it went.
+        if !has_unfinished_restore(&scratch) {
+            remove_scratch(directory)?;
+        }
+        fs::create_dir_all(&scratch).context(scratch.display())?;
+        let permissions = directory.metadata().context(directory.display())?.permissions();
+        fs::set_permissions(&scratch, permissions).context(scratch.display())?;
+        self.restore_to(&scratch, shortfalls).map_err(|failure| {
+            failure.with_note(
+                "the directory is unchanged. To continue with it alone, run `cairnlog promote \
+                 --force --confirm --dir DIR`, and then this command without --to-time",
+            )
+        })?;
+        check_peers()?;
+        self.move_into_place(&scratch).context(directory.display())
+    }
+
+    fn source_of(&self, log: u32) -> Source {
+        self.plan.logs.get(&log).copied().unwrap_or(Source::Nothing)
+    }
+
+    fn restored_logs(&self) -> impl Iterator<Item = u32> {
+        self.plan.logs.keys().copied().filter(|log| self.source_of(*log) == Source::Backup)
+    }
+
+    /// Fails before the restore if no rename could replace a log.
+    fn check_movable(&self) -> Result<(), Failure> {
+        let device = |path: &Path| path.symlink_metadata().ok().map(|found| found.dev());
+        let outer = self.directory.parent().and_then(device);
+        let paths = self.restored_logs().map(|log| directory_of(self.directory, log));
+        for path in [self.directory.to_owned()].into_iter().chain(paths) {
+            if device(&path).is_some_and(|inner| Some(inner) != outer) {
+                return Err(Failure::no(format!(
+                    "nothing was changed: {} is a mount point, so it cannot be replaced. Move the \
+                     content of {} elsewhere, and repeat the command to restore all logs",
+                    path.display(),
+                    self.directory.display()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn restore_to(&self, path: &Path, shortfalls: &Shortfalls) -> Result<(), Failure> {
+        let Backup { url, store, target, .. } = self.backup;
+        let store = &**store;
+        let backed_up = logs_in(store).context(url)?;
+        let options = RestoreOptions::default().with_target(*target).with_node(self.node);
+        let mut progress = Progress::of_restore("restored");
+        let result =
+            restore(store, path, options, &mut |p| progress.show(p.done_bytes, p.total_bytes));
+        progress.clear();
+        let restored = result.map_err(|error| restore_failure(url, error))?;
+
+        for one in all_logs(&restored).filter(|one| self.source_of(one.log) != Source::Directory) {
+            let has_backup = backed_up.iter().any(|(log, _)| *log == one.log);
+            report_shortfalls(one, shortfalls);
+            report_early_end(one, has_backup, *target, shortfalls);
+            print_notes(one);
+            if has_backup {
+                let end_lsn = one.unlisted.as_ref().map_or(one.end_lsn, |lsns| lsns.start);
+                warn_of_lacking_records(store, one.log, Some(end_lsn), &|_| true, shortfalls);
+            }
+        }
+        Ok(())
+    }
+
+    fn move_into_place(&self, scratch: &Path) -> io::Result<Vec<PathBuf>> {
+        let mut replaced = Vec::new();
+        let mut logs: Vec<u32> = directories(scratch).into_iter().map(|(log, _)| log).collect();
+        // A log that was added after the requested time has no successor.
+        logs.extend(self.restored_logs());
+        logs.sort_unstable();
+        logs.dedup();
+        let own_logs = self.directory.join(LOGS_DIRECTORY);
+        for log in logs.into_iter().filter(|log| *log > 1) {
+            if self.source_of(log) != Source::Directory {
+                fs::create_dir_all(&own_logs)?;
+                let place = directory_of(self.directory, log);
+                replaced.extend(exchange(&place, &directory_of(scratch, log))?);
+            }
+        }
+        if self.source_of(1) != Source::Backup {
+            return Ok(replaced);
+        }
+
+        if scratch.join(LOGS_DIRECTORY).exists() {
+            fs::remove_dir_all(scratch.join(LOGS_DIRECTORY))?;
+        }
+        if own_logs.exists() {
+            fs::rename(&own_logs, parked_logs_path(self.directory))?;
+        }
+        let exchanged = exchange(self.directory, scratch);
+        move_logs_back(self.directory)?;
+        sync_directory(self.directory)?;
+        replaced.extend(exchanged?);
+        Ok(replaced)
+    }
+}
+
+/// Moves `place` to a free name, which it returns, and `new` to `place`. Either may be missing.
+fn exchange(place: &Path, new: &Path) -> io::Result<Option<PathBuf>> {
+    let is_taken = |path: &Path| path.symlink_metadata().is_ok();
+    let mut names = (1..u32::MAX).map(|number| with_suffix(place, &format!(".replaced-{number}")));
+    let kept = names.find(|name| !is_taken(name)).filter(|_| is_taken(place));
+    if let Some(kept) = &kept {
+        fs::rename(place, kept)?;
+    }
+    if new.try_exists()?
+        && let Err(error) = fs::rename(new, place)
+    {
+        if let Some(kept) = &kept {
+            fs::rename(kept, place)?;
+        }
+        return Err(error);
+    }
+    sync_directory(place.parent().unwrap_or(place))?;
+    Ok(kept)
+}

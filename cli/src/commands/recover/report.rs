@@ -1,0 +1,173 @@
+//! Prints the plan of a recovery and its result. Text has the plan before the work begins, and JSON
+//! is one object at the end.
+
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+
+use super::plan::{Facts, LogFacts, Peer, PeerState, Plan, Source};
+use crate::args::{BY_ARRIVAL, Format, RecoverArgs, ServeArgs};
+use crate::commands::backup::local_time;
+use crate::exit::Failure;
+use crate::output::{self, escape_controls, print_message};
+
+const EXPIRY: &str = "nothing by age until `cairnlog stream resume-expiry`. Limits by size apply \
+                      at once, and so does `retain_seconds` in a log without streams";
+
+pub(super) struct Report {
+    format: Format,
+    text: String,
+    json: Value,
+    uses_etcd: bool,
+    /// Where the replaced directories are now.
+    pub(super) replaced: Vec<PathBuf>,
+    /// Where the new lineage backs up, if this run has added a folder.
+    pub(super) backup_folder: Option<String>,
+}
+
+fn line(key: &str, value: &str) -> String {
+    format!("{key:13} {value}\n")
+}
+
+impl Report {
+    pub(super) fn new(
+        args: &RecoverArgs,
+        serve: &ServeArgs,
+        facts: &Facts,
+        decision: &Result<Plan, String>,
+    ) -> Report {
+        let others = || facts.peers.iter().filter(|peer| peer.node_id != facts.node_id);
+        let mut text = String::new();
+        let mut peers = Vec::new();
+        for Peer { node_id, state } in others() {
+            let (name, words) = describe_peer(state);
+            text += &line(&format!("node {node_id}"), &words);
+            peers.push(json!({"node_id": node_id, "state": name}));
+        }
+        let mut logs = Vec::new();
+        for (number, log) in &facts.logs {
+            let source = decision.as_ref().ok().and_then(|plan| plan.logs.get(number).copied());
+            text += &format!("log {number}\n");
+            logs.push(describe_log(*number, *log, source, facts, &mut text));
+        }
+        if decision.is_ok() {
+            text += &line("expires", EXPIRY);
+            if facts.peers.len() > 1 {
+                text += &line("new voters", "all nodes in `peer`, so take out any standby first");
+            }
+        }
+        let json = json!({
+            "node_id": facts.node_id,
+            "peers": peers,
+            "logs": logs,
+            "expires": EXPIRY,
+            "refused_because": decision.as_ref().err(),
+        });
+        Report {
+            format: args.format,
+            text,
+            json,
+            uses_etcd: !serve.etcd_urls.is_empty(),
+            replaced: Vec::new(),
+            backup_folder: None,
+        }
+    }
+
+    pub(super) fn print_plan(&self) -> Result<(), Failure> {
+        if self.uses_etcd {
+            print_message("a recovered cluster needs a new `etcd_key` on all nodes");
+        }
+        if self.format != Format::Text {
+            return Ok(());
+        }
+        // A closed pipe must not end a recovery with the exit code 0.
+        output::print(&escape_controls(&self.text))
+            .map_err(|_| "nothing was changed, because the plan cannot be printed".into())
+    }
+
+    /// `is_done` tells whether the node can start now.
+    pub(super) fn print_result(mut self, is_done: bool) -> Result<(), Failure> {
+        let replaced: Vec<String> =
+            self.replaced.iter().map(|path| path.display().to_string()).collect();
+        let kept = replaced.iter().map(|path| line("kept", path));
+        let text: String =
+            kept.chain(self.backup_folder.iter().map(|url| line("backs up to", url))).collect();
+        self.json["done"] = is_done.into();
+        self.json["replaced"] = replaced.into();
+        self.json["backup_folder"] = self.backup_folder.into();
+        output::print_as(self.format, &escape_controls(&text), &self.json)
+    }
+}
+
+/// The state as a name for JSON, and in words.
+fn describe_peer(state: &PeerState) -> (&'static str, String) {
+    match state {
+        PeerState::Silent => ("silent", "does not answer, and may have more records".to_owned()),
+        PeerState::Unreadable(reason) => ("unreadable", format!("cannot be asked: {reason}")),
+        PeerState::Empty => ("empty", "runs with an empty directory".to_owned()),
+        PeerState::KnowsLeader { log, leader } => {
+            ("has_leader", format!("reports that node {leader} leads log {log}"))
+        }
+        PeerState::Leaderless { end_lsns } => {
+            let ends = end_lsns.iter().map(|(log, lsn)| format!(", log {log} ends at LSN {lsn}"));
+            ("leaderless", format!("runs without a leader{}", ends.collect::<String>()))
+        }
+    }
+}
+
+/// Adds the lines of a log to `text`, and returns its JSON.
+fn describe_log(
+    number: u32,
+    log: LogFacts,
+    source: Option<Source>,
+    facts: &Facts,
+    text: &mut String,
+) -> Value {
+    let time = |time_ms| local_time(time_ms).unwrap_or_else(|| "-".to_owned());
+    let mut json = json!({"log": number, "directory": null, "backup": null, "source": null});
+    let mut words = "no log".to_owned();
+    if let Some(own) = log.directory {
+        let last = time(own.last_ms.unwrap_or(0));
+        words = format!(
+            "LSNs {}..{}, committed below {}, last record at {last}",
+            own.first_lsn, own.end_lsn, own.commit_lsn
+        );
+        json["directory"] = json!({
+            "first_lsn": own.first_lsn,
+            "commit_lsn": own.commit_lsn,
+            "end_lsn": own.end_lsn,
+            "last_record_ms": own.last_ms,
+        });
+    }
+    *text += &line("  directory", &words);
+    words = "none".to_owned();
+    if let Some(backup) = log.backup {
+        let complete = time(backup.complete_ms);
+        words = format!("LSNs {}..{}, complete until {complete}", backup.first_lsn, backup.end_lsn);
+        json["backup"] = json!({
+            "first_lsn": backup.first_lsn,
+            "end_lsn": backup.end_lsn,
+            "complete_until_ms": backup.complete_ms,
+        });
+    }
+    *text += &line("  backup", &words);
+
+    let (name, lost_from_lsn) = match source {
+        None => return json,
+        Some(Source::Directory) => ("directory", log.directory.map(|own| own.commit_lsn)),
+        Some(Source::Backup) => ("backup", log.backup.map(|backup| backup.end_lsn)),
+        Some(Source::Nothing) => ("none", None),
+    };
+    let lost_from_lsn = lost_from_lsn.unwrap_or(1);
+    words = match facts.to_time_ms {
+        Some(time_ms) => {
+            format!("from LSN {lost_from_lsn} on: all records since {}{BY_ARRIVAL}", time(time_ms))
+        }
+        None => format!("the records from LSN {lost_from_lsn} on that only other nodes have"),
+    };
+    *text += &line("  source", name);
+    *text += &line("  may be lost", &words);
+    json["source"] = name.into();
+    json["lost_from_lsn"] = lost_from_lsn.into();
+    json
+}

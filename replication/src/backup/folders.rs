@@ -1,0 +1,241 @@
+//! The folders of recovered lineages. After `cairnlog recover`, a server keeps its `backup_to`, and
+//! backs up to `recovered/N` below it. `recovered/index.json` lists these folders. The first
+//! backup stays at the URL itself, and `URL/recovered/0` is another name for it.
+//!
+//! Invariants
+//!  FOLDERS-1. A server finds its folder by the lineage of log 1, so all nodes agree on it.
+//!  FOLDERS-2. Readers get the newest folder that has all records with which its lineage began.
+//!             Test of both: `a_lost_cluster_is_recovered_twice` in cli/tests/cluster/recover.rs.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cairnlog_engine::Lsn;
+use serde::{Deserialize, Serialize};
+
+use super::BackupError;
+use super::logs::{LogStore, NONEXISTENT_OBJECT};
+use super::manifest::{MANIFEST, MANIFEST_COPY, hex};
+use super::pages::read_head;
+use super::store::{BackupUrl, Store, StoreError, Version, open_store};
+use crate::lineage::is_founding_id;
+
+const RECOVERED: &str = "recovered";
+const INDEX: &str = "recovered/index.json";
+
+/// How a recovered log begins.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Beginning {
+    lineage_id: String,
+    end_lsn: u64,
+}
+
+impl Beginning {
+    /// The log has the records below `end_lsn` when this lineage begins.
+    #[must_use]
+    pub fn new(lineage_id: u128, end_lsn: Lsn) -> Beginning {
+        Beginning { lineage_id: hex(lineage_id), end_lsn: end_lsn.get() }
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Index {
+    /// The logs of `recovered/1`, `recovered/2` and so on, by their numbers.
+    folders: Vec<BTreeMap<u32, Beginning>>,
+}
+
+/// The backups at one URL.
+#[derive(Debug)]
+pub struct Folders {
+    url: BackupUrl,
+    index: Index,
+    version: Option<Version>,
+    retry_time: Duration,
+}
+
+impl Folders {
+    /// Reads the list of folders.
+    ///
+    /// # Errors
+    /// The list cannot be read, is corrupt, or is missing although there is a folder.
+    pub fn read(url: &BackupUrl, retry_time: Duration) -> Result<Folders, StoreError> {
+        let mut folders =
+            Folders { url: url.clone(), index: Index::default(), version: None, retry_time };
+        if let Some(first) = without_first_folder(url) {
+            return Ok(Folders { url: first, ..folders });
+        }
+        let store = open_store(url, retry_time)?;
+        match store.get(INDEX) {
+            Ok(Some((json, version))) => {
+                folders.index = serde_json::from_slice(&json)
+                    .map_err(|error| StoreError::new("read", INDEX, error))?;
+                folders.version = Some(version);
+            }
+            Ok(None) if store.head(&format!("{RECOVERED}/1/{MANIFEST}"))?.is_some() => {
+                let reason = "it is missing: put it back, or use the URL of a folder beside it";
+                return Err(StoreError::new("read", INDEX, reason));
+            }
+            Ok(None) => {}
+            Err(error) if !error.may_pass() && refuses_any_name(&*store) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(folders)
+    }
+
+    /// The number of recoveries, which is also that of the newest folder.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.index.folders.len()
+    }
+
+    /// A URL that leads to this folder whatever is recovered later.
+    #[must_use]
+    pub fn name_of(&self, number: usize) -> BackupUrl {
+        match &self.url {
+            BackupUrl::Directory(path) => {
+                BackupUrl::Directory(path.join(RECOVERED).join(number.to_string()))
+            }
+            BackupUrl::Bucket(bucket, prefix) => {
+                let prefix = format!("{prefix}/{RECOVERED}/{number}");
+                BackupUrl::Bucket(bucket.clone(), prefix.trim_start_matches('/').to_owned())
+            }
+        }
+    }
+
+    /// Where the objects of a folder are.
+    #[must_use]
+    pub fn url_of(&self, number: usize) -> BackupUrl {
+        if number == 0 { self.url.clone() } else { self.name_of(number) }
+    }
+
+    /// The folder to restore from (FOLDERS-2).
+    ///
+    /// # Errors
+    /// A manifest cannot be read.
+    pub fn newest_filled(&self) -> Result<usize, StoreError> {
+        for (index, logs) in self.index.folders.iter().enumerate().rev() {
+            if is_filled(&*open_store(&self.url_of(index + 1), self.retry_time)?, logs)? {
+                return Ok(index + 1);
+            }
+        }
+        Ok(0)
+    }
+
+    /// Whether the newest folder is for this lineage of this log.
+    #[must_use]
+    pub fn is_newest(&self, log: u32, lineage_id: u128) -> bool {
+        self.index.folders.last().is_some_and(|logs| has_lineage(logs, log, lineage_id))
+    }
+
+    /// Adds a folder for these logs.
+    ///
+    /// # Errors
+    /// The list cannot be written, or has changed since it was read.
+    pub fn add(&mut self, logs: BTreeMap<u32, Beginning>) -> Result<(), StoreError> {
+        self.index.folders.push(logs);
+        let json = serde_json::to_vec(&self.index)
+            .map_err(|error| StoreError::new("write", INDEX, error))?;
+        let store = open_store(&self.url, self.retry_time)?;
+        let changed = || StoreError::new("write", INDEX, "another recovery has changed it");
+        self.version =
+            Some(store.replace(INDEX, json, self.version.as_ref())?.ok_or_else(changed)?);
+        Ok(())
+    }
+}
+
+/// Where a server backs up whose log 1 has this lineage (FOLDERS-1).
+pub(crate) fn url_of_lineage(
+    url: &BackupUrl,
+    lineage_id: u128,
+    retry_time: Duration,
+) -> Result<BackupUrl, StoreError> {
+    if is_founding_id(lineage_id) {
+        return Ok(url.clone());
+    }
+    let folders = Folders::read(url, retry_time)?;
+    let found = folders.index.folders.iter().rposition(|logs| has_lineage(logs, 1, lineage_id));
+    Ok(folders.url_of(found.map_or(0, |index| index + 1)))
+}
+
+fn has_lineage(logs: &BTreeMap<u32, Beginning>, log: u32, lineage_id: u128) -> bool {
+    logs.get(&log).is_some_and(|beginning| beginning.lineage_id == hex(lineage_id))
+}
+
+/// Without the permission to list, S3 refuses a missing object.
+fn refuses_any_name(store: &dyn Store) -> bool {
+    store.head(NONEXISTENT_OBJECT).is_err_and(|error| !error.may_pass())
+}
+
+fn is_filled(store: &dyn Store, logs: &BTreeMap<u32, Beginning>) -> Result<bool, StoreError> {
+    for (log, beginning) in logs {
+        if *log > 1 && beginning.end_lsn <= Lsn::FIRST.get() {
+            continue;
+        }
+        let log_store = LogStore::new(store, *log);
+        let is_behind = match read_head(&log_store, MANIFEST) {
+            Ok(head) => head.recent.end_place().is_none_or(|end| end.lsn.get() < beginning.end_lsn),
+            Err(BackupError::Missing) => log_store.head(MANIFEST_COPY)?.is_none(),
+            Err(BackupError::Store(error)) => return Err(error),
+            // The reader reports the damage, which is no reason to take an older lineage.
+            Err(_) => false,
+        };
+        if is_behind {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// `URL` for `URL/recovered/0`.
+fn without_first_folder(url: &BackupUrl) -> Option<BackupUrl> {
+    let first = format!("{RECOVERED}/0");
+    match url {
+        BackupUrl::Directory(path) if path.ends_with(&first) => {
+            Some(BackupUrl::Directory(path.parent()?.parent()?.to_owned()))
+        }
+        BackupUrl::Directory(_) => None,
+        BackupUrl::Bucket(bucket, prefix) => {
+            let rest = prefix.strip_suffix(&first)?;
+            let rest = if rest.is_empty() { rest } else { rest.strip_suffix('/')? };
+            Some(BackupUrl::Bucket(bucket.clone(), rest.to_owned()))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_backup_has_a_second_name() {
+        for text in ["/srv/b", "s3://b/", "s3://b/logs"] {
+            let url: BackupUrl = text.parse().unwrap();
+            let index = Index::default();
+            let folders = Folders { url, index, version: None, retry_time: Duration::ZERO };
+            assert_eq!(without_first_folder(&folders.name_of(0)), Some(folders.url_of(0)));
+            assert_eq!(without_first_folder(&folders.name_of(10)), None);
+        }
+    }
+
+    #[test]
+    fn a_lineage_finds_its_folder_and_readers_wait_until_it_is_filled() {
+        let scratch = tempfile::tempdir().unwrap();
+        let url = BackupUrl::Directory(scratch.path().to_owned());
+        let read = || Folders::read(&url, Duration::ZERO);
+        let logs = |lineage_id| BTreeMap::from([(1, Beginning::new(lineage_id, Lsn::new(9)))]);
+        let mut outdated = read().unwrap();
+        read().unwrap().add(logs(7)).unwrap();
+        assert!(outdated.add(logs(8)).is_err());
+
+        let folder = scratch.path().join("recovered/1");
+        let url_of = |lineage_id| url_of_lineage(&url, lineage_id, Duration::ZERO).unwrap();
+        assert_eq!(url_of(7), BackupUrl::Directory(folder.clone()));
+        assert_eq!(url_of(8), url);
+        assert_eq!(read().unwrap().newest_filled().unwrap(), 0);
+        std::fs::create_dir(&folder).unwrap();
+        std::fs::write(folder.join(MANIFEST), "corrupt").unwrap();
+        assert_eq!(read().unwrap().newest_filled().unwrap(), 1);
+        std::fs::remove_file(scratch.path().join(INDEX)).unwrap();
+        assert!(read().is_err());
+    }
+}

@@ -1,0 +1,114 @@
+//! What `cairnlog recover` and `promote --force` need besides promotion and restore: the comparison
+//! of a directory with a backup, and the folders of recovered lineages.
+
+use std::path::Path;
+
+use cairnlog_engine::replica::{DirectoryReader, Identity};
+use cairnlog_engine::{Lsn, Verdict};
+
+pub use super::folders::{Beginning, Folders};
+pub use super::restore::{BackupExtent, backup_extents};
+use crate::driver::lineage_file;
+pub use crate::lineage::directories::{move_logs_back, parked_logs_path};
+use crate::lineage::{LineageError, only_member_of};
+use crate::protocol::lineages::Lineages;
+use crate::protocol::node_id::NodeId;
+
+/// How the records in a backup relate to those in a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Relation {
+    /// The directory reaches at least as far, in the same history.
+    Contained,
+    /// The backup has committed records that the directory lacks. The directory may still be
+    /// longer, with records of an older epoch that were never committed.
+    Ahead,
+    /// An operator has given up the lineage of the backup, and continued with this directory's.
+    OlderLineage,
+    /// An operator has given up the lineage of the directory, and continued with the backup's.
+    NewerLineage,
+    /// Another log, or a lineage of which neither side knows.
+    Unrelated,
+}
+
+/// A log that is only read.
+#[derive(Debug)]
+pub struct Survivor {
+    reader: DirectoryReader,
+    /// The content of the lineage file.
+    lineages: Lineages,
+    only_member: Option<NodeId>,
+}
+
+impl Survivor {
+    /// Reads the log in a directory, and changes nothing.
+    ///
+    /// # Errors
+    /// There is no log, or it cannot be read.
+    pub fn open(directory: &Path) -> Result<Survivor, LineageError> {
+        Ok(Survivor {
+            reader: DirectoryReader::open(directory)?,
+            lineages: lineage_file::try_load(directory)?,
+            only_member: only_member_of(directory),
+        })
+    }
+
+    /// The records and the identity.
+    #[must_use]
+    pub fn reader(&self) -> &DirectoryReader {
+        &self.reader
+    }
+
+    /// Set if durable records at the end are damaged or missing.
+    #[must_use]
+    pub fn damage(&self) -> Option<&Verdict> {
+        let verdict = self.reader.records().verdict();
+        matches!(verdict, Verdict::Damaged(_) | Verdict::LostDurable { .. }).then_some(verdict)
+    }
+
+    /// Whether this node can lead the log without any other.
+    #[must_use]
+    pub fn is_only_member(&self, node: NodeId) -> bool {
+        self.only_member == Some(node)
+    }
+
+    /// Whether the last step of a forced promotion has run for this lineage.
+    #[must_use]
+    pub fn has_saved_lineage(&self) -> bool {
+        self.lineages.known.contains_key(&self.reader.identity().lineage_id)
+    }
+
+    /// Whether this node has learned that an operator continued the log without it.
+    #[must_use]
+    pub fn is_given_up(&self) -> bool {
+        self.lineages.is_given_up(self.reader.identity().lineage_id)
+    }
+
+    /// Compares the records below `end_lsn` with a backup.
+    ///
+    /// # Errors
+    /// The log cannot be read.
+    pub fn relation(&self, backup: &BackupExtent, end_lsn: Lsn) -> Result<Relation, LineageError> {
+        let Identity { log_id, lineage_id, .. } = self.reader.identity();
+        // A position has the epoch and the checksum of the batch before it.
+        let has_end = || -> Result<bool, LineageError> {
+            Ok(backup.end_lsn <= end_lsn && self.reader.read_raw(backup.end)?.is_some())
+        };
+        if backup.log_id != log_id {
+            return Ok(Relation::Unrelated);
+        }
+        if backup.lineage_id == lineage_id {
+            let commit_lsn = self.reader.commit_lsn().max(self.reader.records().range().start);
+            let is_contained = backup.end_lsn <= commit_lsn.min(end_lsn) || has_end()?;
+            return Ok(if is_contained { Relation::Contained } else { Relation::Ahead });
+        }
+        Ok(if self.lineages.is_given_up(backup.lineage_id) {
+            Relation::OlderLineage
+        } else if backup.lineages.contains(&lineage_id) {
+            Relation::NewerLineage
+        } else if has_end()? {
+            Relation::Contained
+        } else {
+            Relation::Unrelated
+        })
+    }
+}

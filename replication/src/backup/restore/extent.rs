@@ -1,0 +1,69 @@
+//! What a restore would build, without building it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::replica::LogPosition;
+
+use super::select::{SelectedLog, select_logs};
+use super::{RestoreError, RestoreOptions, Target, unavailable_error};
+use crate::backup::store::Store;
+
+/// The records that a restore gives one log.
+#[derive(Clone, Debug)]
+pub struct BackupExtent {
+    /// The id of the log.
+    pub log_id: u128,
+    /// The lineage that has written the backup.
+    pub lineage_id: u128,
+    /// The oldest record.
+    pub first_lsn: Lsn,
+    /// The LSN of the next record.
+    pub end_lsn: Lsn,
+    /// Whether a prune or a gap may be the cause of `first_lsn`, instead of the log's retention.
+    pub is_cut: bool,
+    /// The backup has every record before this time, in milliseconds since 1970.
+    pub complete_ms: u64,
+    /// The end of the last whole object.
+    pub(in crate::backup) end: LogPosition,
+    /// The lineages of its epochs.
+    pub(in crate::backup) lineages: BTreeSet<u128>,
+}
+
+/// The extent of each log that a restore to `target` would build. Omits empty logs besides log 1.
+///
+/// # Errors
+/// As for a restore, except that the objects are not checked.
+pub fn backup_extents(
+    store: &dyn Store,
+    target: Target,
+) -> Result<BTreeMap<u32, BackupExtent>, RestoreError> {
+    let mut extents = BTreeMap::new();
+    let selected = select_logs(store, RestoreOptions::default().with_target(target))?;
+    for SelectedLog { log, end_lsn, manifest, .. } in selected {
+        let plan = match manifest.plan(end_lsn) {
+            None if end_lsn > Lsn::FIRST => return Err(unavailable_error(&manifest, end_lsn)),
+            plan => plan,
+        };
+        let start = plan.as_ref().and_then(|plan| plan.start);
+        let start_place = start.map_or(LogPosition::START, |start| start.at);
+        let ends = plan.iter().flat_map(|plan| plan.objects).map(|object| object.end);
+        let epochs = manifest
+            .spans
+            .iter()
+            .flat_map(|span| span.start.iter().map(|start| &start.started).chain(&span.epochs));
+        let extent = BackupExtent {
+            log_id: manifest.log_id,
+            lineage_id: manifest.lineage_id,
+            first_lsn: start_place.lsn,
+            end_lsn,
+            // A plan starts later than its span only where the log itself did.
+            is_cut: start.is_some() && manifest.spans.iter().any(|span| span.start == start),
+            complete_ms: manifest.complete_ms,
+            end: ends.take_while(|end| end.lsn <= end_lsn).last().unwrap_or(start_place),
+            lineages: epochs.map(|entry| entry.start.lineage_id).collect(),
+        };
+        extents.insert(log, extent);
+    }
+    Ok(extents)
+}
