@@ -13,6 +13,7 @@ use rustix::process::Signal;
 
 use super::producer::{HOUR_MS, Producer, init_request, read_committed};
 use super::reading::assert_hole_ends_at_stable_end;
+use super::recovery::wait_for_values;
 use super::{READ_COMMITTED, ends, stable_offset};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
@@ -71,9 +72,10 @@ fn a_follower_serves_records_but_does_not_coordinate() {
     let cluster = cluster_with_topic();
     let [leader, follower] = [1, 2].map(|number| &cluster.nodes[&number]);
     let [mut aborted, mut open] = ["aborted", "open"].map(|id| begin(leader, id));
-    assert_eq!([(); 2].map(|()| produce(&mut aborted, follower, "a")), [0; 2]);
-    assert_eq!(produce(&mut open, follower, "a"), 0);
+    assert_eq!([(); 2].map(|()| produce(&mut aborted, leader, "a")), [0; 2]);
+    assert_eq!(produce(&mut open, leader, "a"), 0);
 
+    open.reconnect(follower);
     let listed = open.kafka.call(0, ListTransactionsRequest::default());
     assert!(listed.transaction_states.is_empty());
     let codes = [
@@ -90,7 +92,7 @@ fn a_follower_serves_records_but_does_not_coordinate() {
     assert_eq!(retry(&mut aborted, leader, Producer::try_abort), 0);
     follower.signal(Signal::CONT);
     assert_hole_ends_at_stable_end(follower);
-    assert_eq!(produce(&mut aborted, follower, "a"), Error::InvalidTxnState.code());
+    assert_eq!(produce(&mut aborted, leader, "a"), Error::InvalidTxnState.code());
     assert_eq!(retry(&mut open, leader, Producer::try_commit), 0);
     assert_eq!(read_committed(follower, "a", 0), ["open"]);
 }
@@ -187,6 +189,64 @@ fn the_next_leader_inherits_a_transaction_but_no_late_request() {
     assert_eq!(retry(&mut producer, new, Producer::try_commit), 0);
     assert_eq!(read_committed(new, "a", 0), ["t", "t"]);
     assert_eq!(at_coordinator(&cluster, "the offset", stable_offset), 1);
+}
+
+/// FORWARD-2.
+#[test]
+#[ignore = "slow"]
+fn a_deposed_leader_forwards_no_batch() {
+    let cluster = cluster_with_topic();
+    let [old, new] = [1, 2].map(|number| &cluster.nodes[&number]);
+    let mut producer = begin(old, "t");
+    assert_eq!(produce(&mut producer, old, "a"), 0);
+    let mut at_old = Connection::to(old);
+    at_old.metadata(Some("a"));
+    cluster.wait_until_equal(1);
+    old.signal(Signal::STOP);
+    cluster.promote(2);
+    at_old.send(9, &[producer.produce_request("a", 0, None, "given up")]);
+    assert_eq!(retry(&mut producer, new, Producer::try_abort), 0);
+    assert_eq!(retry(&mut producer, new, |one| one.try_add("a", 0)), 0);
+
+    old.signal(Signal::CONT);
+    assert!(at_old.produced().is_none_or(|(code, _)| is_retried(code)));
+    cluster.wait_until_equal(2);
+    producer.reconnect(&cluster.nodes[&3]);
+    let refused = producer.try_produce("a", 0, None, "at a follower");
+    assert_eq!(refused, Err(Error::NotLeaderOrFollower.code()));
+    assert_eq!(produce(&mut producer, new, "a"), 0);
+    assert_eq!(retry(&mut producer, new, Producer::try_commit), 0);
+    assert_eq!(read_committed(new, "a", 0), ["t"]);
+}
+
+/// FENCING-1.
+#[test]
+#[ignore = "slow"]
+fn a_return_from_snapshots_fences_once_whichever_node_leads() {
+    let mut cluster = cluster_with_topic();
+    let mut old = begin(&cluster.nodes[&1], "old");
+    assert_eq!(produce(&mut old, &cluster.nodes[&1], "a"), 0);
+    cluster.wait_until_equal(1);
+    (1..=3).for_each(|number| cluster.kill(number));
+    (1..=3).for_each(|number| cluster.start_with(number, &["--from-snapshot"]));
+    cluster.promote(2);
+    let fenced = Error::ProducerFenced.code();
+    assert_eq!(retry(&mut old, &cluster.nodes[&2], Producer::try_commit), fenced);
+    let mut new = begin(&cluster.nodes[&2], "new");
+    assert_eq!(produce(&mut new, &cluster.nodes[&2], "a"), 0);
+
+    // The flag is left in the settings of a node that restarts alone.
+    cluster.kill(3);
+    cluster.start_with(3, &["--from-snapshot"]);
+    eventually("the end of all requests", || {
+        let left = (1..=3).find(|number| cluster.directory(*number).join("fence").exists());
+        left.map_or(Ok(()), |number| Err(format!("node {number}")))
+    });
+    cluster.promote(3);
+    let leader = &cluster.nodes[&3];
+    assert_eq!(retry(&mut old, leader, Producer::try_commit), fenced);
+    assert_eq!(retry(&mut new, leader, Producer::try_commit), 0);
+    wait_for_values(leader, &["new"]);
 }
 
 fn greet(node: &Node, software_name: &str) -> Connection {
@@ -286,8 +346,9 @@ fn a_topic_in_another_log_cannot_take_part() {
             let staged = kafka.call(3, producer.stage_request("billing", name, 0, 0));
             expect_code(staged.topics[0].partitions[0].error_code, expected)
         });
-        assert_eq!(produce(&mut producer, node, name), expected);
+        assert_eq!(produce(&mut producer, &cluster.nodes[&cluster.leader()], name), expected);
     }
+    assert_eq!(produce(&mut producer, node, "orders.eu"), invalid);
     node.wait_for_log(&["\"orders/eu\"", "it is in log 2"]);
     at_coordinator(&cluster, "the commit", |kafka| {
         expect_code(kafka.call(3, producer.commit_request()).error_code, 0)

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::producer::{Producer, read_committed};
 use super::{READ_COMMITTED, ends, stable_offset, start_with_topic};
 use crate::common::mounted::Mounted;
-use crate::common::serving::{Node, serve_directory};
+use crate::common::serving::{Node, eventually, serve_directory};
 use crate::common::{NO_PACKING, Scratch};
 use crate::kafka::client::{Connection, fetch_request, record, records_in, topic};
 use crate::kafka::full_disk::takes;
@@ -80,21 +80,24 @@ fn a_deleted_topic_leaves_the_transaction() {
 }
 
 #[test]
-fn trimmed_records_leave_the_transaction() {
+fn a_trim_of_open_records_aborts_their_transaction() {
     let scratch = Scratch::new();
     let node = start_with_topic(&scratch, &[]);
     let mut producer = Producer::init(&node, "t");
     for partition in [0, 0, 1] {
         producer.send("a", partition, None, "open");
     }
-    for (partition, stream) in [(0, "a"), (1, "a~1")] {
+    for partition in [0, 1] {
         assert_eq!(producer.kafka.produce("a", partition, &record("plain")).0, 0);
-        run(&node, "stream trim", &[stream, "--before", "1"]);
     }
+    run(&node, "stream trim", &["a", "--before", "1"]);
+    assert_eq!(producer.try_commit(), Error::ProducerFenced.code());
+    node.wait_for_log(&["aborted the transaction", "to a trim"]);
+    eventually("the abort", || match read_committed(&node, "a", 1) {
+        values if values == ["plain"] => Ok(()),
+        values => Err(format!("{values:?}")),
+    });
     let request = fetch_request("a", &[1, 1], 1 << 20).with_isolation_level(READ_COMMITTED);
-    let found = producer.kafka.fetch(request.clone());
-    assert_eq!([found[0].last_stable_offset, found[1].last_stable_offset], [1, 2]);
-    producer.abort();
     for partition in producer.kafka.fetch(request) {
         assert_eq!(records_in(&partition)[0].value, record("plain").value);
     }

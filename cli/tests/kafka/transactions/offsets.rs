@@ -56,6 +56,21 @@ fn a_pending_offset_is_unstable() {
 }
 
 #[test]
+fn a_plain_commit_overtakes_a_pending_offset() {
+    let scratch = Scratch::new();
+    let node = start_with_topic(&scratch, &[]);
+    let mut producer = Producer::init(&node, "t");
+    // In the second round, the group has that offset already.
+    for _ in 0..2 {
+        producer.send("a", 0, None, "x");
+        producer.stage("billing", "a", 0, 0);
+        assert_eq!(producer.kafka.commit(("", -1), "a", 1), 0);
+        producer.commit();
+        assert_eq!(producer.kafka.committed("a"), Ok((1, "note".to_owned())));
+    }
+}
+
+#[test]
 fn a_stale_member_adds_no_offset() {
     let scratch = Scratch::new();
     let node = start_with_topic(&scratch, &[]);

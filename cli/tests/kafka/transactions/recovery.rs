@@ -317,6 +317,30 @@ fn an_accepted_loss_aborts_the_rest_of_a_transaction() {
 }
 
 #[test]
+fn a_repair_that_drops_the_end_fences_the_producers() {
+    let scratch = Scratch::new();
+    let node = start(&scratch.log(), &[]);
+    let mut producer = write_history(&node);
+    producer.send("a", 1, None, "<gone>");
+    producer.send("a", 1, None, "after it");
+    node.kill();
+    for (path, bytes) in contents(&scratch.log()) {
+        if let Some(at) = bytes.windows(6).position(|window| window == b"<gone>") {
+            let file = std::fs::File::options().write(true).open(path).unwrap();
+            file.write_all_at(b"?", at as u64).unwrap();
+        }
+    }
+    feed(&mut cairnlog("repair --copy --confirm --alone", &scratch.log()), b"");
+    assert!(scratch.log().join("fence").exists());
+    let verified = cairnlog("verify", &scratch.log()).output().unwrap();
+    assert!(!format!("{verified:?}").contains("fence"), "{verified:?}");
+
+    let node = start(&scratch.log(), &[]);
+    assert_fenced(&node, &mut producer, &IF_ABORTED);
+    assert!(read_committed(&node, "a", 1).is_empty());
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_transaction_survives_a_failover_but_not_the_promotion_of_a_standby() {
     let mut cluster = Cluster::manual(Loopback, &KAFKA);

@@ -92,6 +92,30 @@ fn a_late_end_does_not_tear_the_next_transaction() {
     assert_eq!(leader.stable_text("s"), "a|a|");
 }
 
+/// SUPERSEDING-1.
+#[test]
+fn the_offset_that_was_sent_last_wins() {
+    let leader = Leader::new();
+    leader.run([records("s", "abcdefghi")]);
+    let [x, y, z] = ["x", "y", "z"].map(|id| leader.start(id));
+    let position_after = |parts: Vec<StreamAppend<'_>>| {
+        leader.run(parts);
+        leader.run([x.begin(), y.begin(), z.begin()]);
+        leader.info("s").next_of("g")
+    };
+    let sent = |producer: &Producer, next| producer.offset("s", "g", next);
+    let plain = |next| StreamAppend::to("s").committing("g", next);
+
+    assert_eq!(position_after(vec![sent(&x, 1), plain(5), x.commit()]), 5);
+    assert_eq!(position_after(vec![sent(&x, 1), plain(5), sent(&x, 1), x.commit()]), 1);
+    assert_eq!(position_after(vec![sent(&x, 2), sent(&y, 3), y.abort(), x.commit()]), 2);
+    assert_eq!(position_after(vec![sent(&z, 6), sent(&y, 5), sent(&x, 4), y.commit()]), 5);
+    assert_eq!(position_after(vec![z.commit()]), 5);
+    assert_eq!(position_after(vec![x.commit()]), 4);
+    let repeated = vec![sent(&x, 7), sent(&y, 8), sent(&x, 7), x.commit(), y.commit()];
+    assert_eq!(position_after(repeated), 7);
+}
+
 #[test]
 fn a_request_is_bound_to_the_epoch_of_its_coordinator() {
     let leader = Leader::new();

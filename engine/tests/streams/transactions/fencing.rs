@@ -3,7 +3,7 @@
 use cairnlog_engine::Log;
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::format::segment::parse_file_name;
-use cairnlog_engine::internals::{ProducerEpoch, TransactionFault};
+use cairnlog_engine::internals::{ProducerEpoch, ReplicaStreams, TransactionFault};
 use cairnlog_engine::offline::repair_on;
 use cairnlog_engine::streams::{ProducerBatch, StreamLog};
 
@@ -132,4 +132,55 @@ fn an_accepted_loss_fences_the_producer() {
     log.attempt(x.commit()).unwrap_err();
     log.accept_loss().unwrap();
     assert_begins_anew(&disk, &log, &x);
+}
+
+/// FENCING-1.
+#[test]
+fn a_requested_fence_binds_all_earlier_producers_and_all_later_leaders() {
+    let leader = Leader::new();
+    let is_settled = || leader.streams.settle_fence(leader.streams.led()).unwrap();
+    // The second round renews the fence of the first.
+    for [open, idle, uncommitted, later] in [["a", "b", "c", "d"], ["e", "f", "g", "h"]] {
+        let old = [leader.start(open), leader.start(idle), Producer::new(uncommitted, 0)];
+        leader.run([old[0].send("s", "a"), old[1].commit()]);
+        for part in [init(uncommitted, PRODUCER), old[2].begin()] {
+            leader.submit(part).unwrap();
+        }
+        leader.node.log().sync().unwrap();
+        let assert_all_fenced =
+            || old.iter().for_each(|x| assert_fenced(&leader, x, &TransactionFault::Restored));
+
+        ReplicaStreams::request_fence(&leader.node.replica).unwrap();
+        for _ in 0..2 {
+            leader.lead_again();
+            assert_all_fenced();
+            assert!(!is_settled());
+        }
+        leader.submit(init(later, PRODUCER)).unwrap();
+        assert!(!is_settled());
+        let new = Producer::new(later, 0);
+        leader.run([new.begin(), new.send("t", "n")]);
+        assert!(is_settled());
+
+        leader.lead_again();
+        assert_all_fenced();
+        leader.pass_ms(1000);
+        assert_all_fenced();
+        leader.run([new.commit(), init(open, PRODUCER + 1)]);
+        assert_eq!(leader.id(open).producer, SUCCESSOR);
+        assert_eq!(leader.streams.open_transaction_count(), 0);
+    }
+    assert_eq!([leader.stable_text("s"), leader.stable_text("t")], ["||", "n|n|"]);
+}
+
+/// FENCING-1.
+#[test]
+fn a_request_ends_if_the_running_leader_needs_no_fence() {
+    let leader = Leader::new();
+    let x = leader.start("x");
+    ReplicaStreams::request_fence(&leader.node.replica).unwrap();
+    assert!(leader.streams.settle_fence(leader.streams.led()).unwrap());
+    leader.lead_again();
+    leader.run([x.send("s", "a"), x.commit()]);
+    assert_eq!(leader.stable_text("s"), "a|");
 }

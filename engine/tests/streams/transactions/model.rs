@@ -13,6 +13,7 @@ use crate::streams::compacted::missing_records;
 
 pub(super) const IDS: [&str; 3] = ["x", "y", "z"];
 const STREAMS: [&str; 3] = ["s", "t", "u"];
+const CONSUMERS: [&str; 2] = ["g", "h"];
 
 type Name = &'static str;
 
@@ -20,11 +21,11 @@ type Name = &'static str;
 struct Partition {
     sequences: Range<u64>,
     kept: BTreeMap<u64, char>,
-    /// The id of each open record, including trimmed ones.
+    /// The id of each open record.
     open: BTreeMap<u64, Name>,
     positions: BTreeMap<String, u64>,
-    /// By id, and then by consumer.
-    pending: BTreeMap<Name, BTreeMap<String, u64>>,
+    /// The id, consumer and offset, in the order of their arrival. An overtaken offset is `None`.
+    pending: Vec<(Name, Name, Option<u64>)>,
 }
 
 /// What readers find in a stream.
@@ -48,9 +49,16 @@ impl Partition {
     }
 
     fn end(&mut self, id: Name, outcome: TransactionOutcome) {
-        let offsets = self.pending.remove(id).unwrap_or_default();
         match outcome {
-            TransactionOutcome::Commit => self.positions.extend(offsets),
+            TransactionOutcome::Commit => {
+                for index in 0..self.pending.len() {
+                    if let (owner, consumer, Some(next)) = self.pending[index]
+                        && owner == id
+                    {
+                        self.commit(consumer, next, index);
+                    }
+                }
+            }
             TransactionOutcome::Abort => {
                 self.kept.retain(|sequence, _| self.open.get(sequence) != Some(&id))
             }
@@ -59,6 +67,15 @@ impl Partition {
             self.push("|", None);
         }
         self.open.retain(|_, owner| *owner != id);
+        self.pending.retain(|(owner, ..)| *owner != id);
+    }
+
+    /// Commits an offset that was sent after the first `earlier` pending ones.
+    fn commit(&mut self, consumer: Name, next: u64, earlier: usize) {
+        self.positions.insert(consumer.to_owned(), next);
+        for (_, _, offset) in self.pending[..earlier].iter_mut().filter(|one| one.1 == consumer) {
+            *offset = None;
+        }
     }
 
     fn view(&self) -> View {
@@ -69,7 +86,7 @@ impl Partition {
             kept_records: self.kept.len() as u64,
             records: self.kept.clone().into_iter().collect(),
             positions: self.positions.clone(),
-            pending: self.pending.values().flat_map(BTreeMap::keys).cloned().collect(),
+            pending: self.pending.iter().map(|(_, consumer, _)| (*consumer).to_owned()).collect(),
         }
     }
 }
@@ -120,6 +137,8 @@ impl Model {
                 StreamAppend::to(stream).deleting()
             }
             1..3 => {
+                // A trim of open records would doom their transaction.
+                let sequence = sequence.min(partition.view().stable_end);
                 partition.sequences.start = sequence;
                 partition.kept.retain(|kept, _| *kept >= sequence);
                 StreamAppend::to(stream).trimming(sequence)
@@ -131,9 +150,15 @@ impl Model {
                 partition.push(letters, None);
                 records(stream, letters)
             }
-            17..24 => {
-                let consumer = pick(random, &["g", "h"]);
-                partition.pending.entry(id).or_default().insert(consumer.to_owned(), sequence);
+            17..19 => {
+                let consumer = pick(random, &CONSUMERS);
+                partition.commit(consumer, sequence, partition.pending.len());
+                StreamAppend::to(stream).committing(consumer, sequence)
+            }
+            19..26 => {
+                let consumer = pick(random, &CONSUMERS);
+                partition.pending.retain(|one| (one.0, one.1) != (id, consumer));
+                partition.pending.push((id, consumer, Some(sequence)));
                 producer.offset(stream, consumer, sequence)
             }
             _ => {
