@@ -1,6 +1,6 @@
 //! Fences the transactional producers of a log that may have lost its end.
 //!
-//! Each node that knows of such a loss has a *request* in its directory. While it leads, all ids
+//! Each node that knows of such a loss has a request in its directory. While it leads, all ids
 //! of its table count as fenced, also those in uncommitted records. Its first step of any id stores
 //! the *fence* in the log, where it binds later leaders.
 //!

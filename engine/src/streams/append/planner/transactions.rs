@@ -8,8 +8,8 @@
 //!  ENDING-3. No request ends a transaction to which a later connection has added. The client has
 //!     given up the earlier connection, so the request was meant for an earlier transaction.
 //!  ENDING-4. Only an unused id gets epoch 0. Flink searches for open transactions by that.
-//!  ENDING-5. A producer of another timeline, or from before the fence, is fenced, and its successor
-//!     gets another producer id. Otherwise two instances could have the same epoch.
+//!  ENDING-5. A producer of another timeline, or from before the fence, is fenced, and its
+//!     successor gets another producer id. Otherwise two instances could have the same epoch.
 //!  ENDING-6. A transaction that has lost records to a trim or to the log's retention cannot
 //!     commit. The leader's next scan aborts it.
 
