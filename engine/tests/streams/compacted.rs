@@ -182,13 +182,16 @@ fn a_missing_living_record_is_damage() {
     for name in ["middle", "end"] {
         let found = log.sequence_at_time(name, 0);
         assert!(matches!(found, Err(StreamError::Read(ReadError::Corrupt(_)))), "{found:?}");
-        assert_eq!(read_prefix_until_damage(&log, name, 10), 0);
+    }
+    log.close().unwrap();
+    let (_replica, streams) = as_replica(&disk);
+    for name in ["middle", "end"] {
+        assert_eq!(read_prefix_until_damage(&streams, name, 10), 0);
     }
 }
 
 /// The number of records that a reader of a prefix gets before it is told of corruption.
-fn read_prefix_until_damage(log: &StreamLog, prefix: &str, records_max: usize) -> usize {
-    let streams = ReplicaStreams::of(log.log()).unwrap();
+fn read_prefix_until_damage(streams: &ReplicaStreams, prefix: &str, records_max: usize) -> usize {
     let mut from_lsn = Lsn::NONE;
     let mut count = 0;
     loop {
@@ -227,10 +230,11 @@ fn a_reader_of_a_prefix_stops_before_a_missing_record() {
 
     let log = open(&disk);
     assert_eq!(missing_records(log.log())[0].sequences, 2..4);
+    log.close().unwrap();
+    let (_replica, streams) = as_replica(&disk);
     for records_max in [1, 2, 10] {
-        assert_eq!(read_prefix_until_damage(&log, "ho", records_max), 1);
+        assert_eq!(read_prefix_until_damage(&streams, "ho", records_max), 1);
     }
-    let streams = ReplicaStreams::of(log.log()).unwrap();
     assert_eq!(streams.read_folder("wh", Lsn::NONE, (10, usize::MAX)).unwrap().0.len(), 6);
 }
 
