@@ -270,7 +270,8 @@ fn a_restored_log_keeps_its_old_records() {
     let plan = answer(node.client("log set").args(["2", "--retain-seconds", "2"]));
     assert!(text_of(&plan).contains("stream resume-expiry"));
 
-    answer(&mut node.client("stream resume-expiry"));
+    assert_code(&node.client("stream resume-expiry").output().unwrap(), 1);
+    answer(&mut node.client("stream resume-expiry --confirm"));
     eventually("the restored log deletes", || has_deleted(0));
     node.stop();
 }
@@ -304,7 +305,8 @@ fn a_restore_pauses_the_age_limit_of_the_server() {
     eventually("the new log deletes", || exceeds(&node, "/logs/0/first_lsn", 1));
     assert_eq!(records_in(&node, "audit") as u64, RECORDS);
 
-    answer(&mut node.client("stream resume-expiry"));
+    assert_code(&node.client("stream resume-expiry").output().unwrap(), 1);
+    answer(&mut node.client("stream resume-expiry --confirm"));
     eventually("the restored log deletes", || exceeds(&node, "/first_lsn", 1));
     node.stop();
 }

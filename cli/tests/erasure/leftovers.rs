@@ -15,7 +15,7 @@ use super::search::search;
 use super::{ALL, CUSTOMER, MARKER, PATIENT, append_to, assert_erased, printed, read};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve, serve_directory};
-use crate::common::{Scratch, answer, cairnlog};
+use crate::common::{Scratch, answer, assert_code, cairnlog};
 
 /// A log that commands reach through its server, if it has one.
 struct Target {
@@ -283,7 +283,8 @@ fn an_erasure_trims_nothing_by_age_while_expiry_is_paused() {
     answer(cairnlog("stream erase", &restored).args(PATIENT));
     assert_eq!(read(cairnlog("read", &restored), "sessions/7").trim_end(), MARKER);
 
-    answer(&mut cairnlog("stream resume-expiry", &restored));
+    assert_code(&cairnlog("stream resume-expiry", &restored).output().unwrap(), 1);
+    answer(&mut cairnlog("stream resume-expiry --confirm", &restored));
     answer(cairnlog("stream erase", &restored).args(PATIENT));
     assert_erased(&restored);
 }

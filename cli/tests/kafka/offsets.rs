@@ -22,7 +22,7 @@ use super::client::{Connection, record, text, topic};
 use super::groups::{at_coordinator, expect_code};
 use super::{KAFKA, create_topic, json_of, messages, run, start};
 use crate::common::replicas::{Cluster, Loopback};
-use crate::common::serving::serve;
+use crate::common::serving::{eventually, serve};
 use crate::common::{Scratch, bare, feed};
 
 /// Commits in partition 0 without a member, which must succeed.
@@ -218,6 +218,11 @@ fn a_kafka_group_is_moved_unless_it_runs() {
     let member = join(&mut kafka);
     let row = json_of(node.client("group list"))["groups"][0].clone();
     assert_eq!(json!([row["state"], row["members"], row["lag"]]), json!(["Stable", 1, 3]));
+    eventually("the same lag in the metrics", || {
+        let (_, metrics) = node.get("/metrics")?;
+        let has_lag = metrics.contains("\ncairnlog_group_lag_records{group=\"billing\"} 3\n");
+        if has_lag { Ok(()) } else { Err(metrics) }
+    });
     assert_eq!(json_of(node.client("group describe billing"))["offsets"][0]["member"], member);
     for command in ["group seek billing --to end --topic a", "group delete billing"] {
         assert!(messages(node.client(command), 1).contains(&member));

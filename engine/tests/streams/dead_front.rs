@@ -184,6 +184,39 @@ fn a_full_disk_gives_up_the_last_use() {
     assert!(first_lsn(&log) > Lsn::FIRST);
 }
 
+/// EXPIRY-8.
+#[test]
+fn a_dropped_use_is_not_older_than_it_was() {
+    let disk = SimDisk::new(1);
+    let open_limited = || {
+        let mut config = config();
+        config.retain_bytes = Some(3 * config.segment_bytes);
+        StreamLog::open_on(sim(&disk), config).unwrap()
+    };
+    let log = open_limited();
+    create(&log, &["clock", "busy"]);
+    log.create("idle", StreamSettings::default().expire_idle_seconds(24 * 3600)).unwrap();
+    let drop_a_segment = |log: &StreamLog| {
+        let before = first_lsn(log);
+        while first_lsn(log) == before {
+            log.append("busy", &["x".repeat(9000)]).unwrap();
+            log.checkpoint().unwrap();
+        }
+    };
+    drop_a_segment(&log);
+    log.close().unwrap();
+
+    let log = open_limited();
+    // The start of the log moves on, and the stream expires nevertheless.
+    for _ in 0..5 {
+        pass(&disk, &log, 4);
+        assert!(log.info("idle").is_ok());
+        drop_a_segment(&log);
+    }
+    pass(&disk, &log, 5);
+    assert!(log.info("idle").is_err());
+}
+
 #[test]
 fn retention_does_not_wait_for_a_rollback() {
     let disk = SimDisk::new(1);

@@ -47,4 +47,5 @@ has_metric() {
     curl -s http://127.0.0.1:7480/metrics >metrics && grep -qx "$1" metrics
 }
 eventually has_metric 'cairnlog_consumers_lag_records 62'
+eventually has_metric 'cairnlog_group_lag_records{group="billing"} 62'
 run consumer-lag

@@ -32,6 +32,10 @@ has_metric() {
     curl -s http://10.0.0.1:7480/metrics >metrics && grep -qx "$1" metrics
 }
 eventually has_metric 'cairnlog_consumers_lag_records 40'
+leader_has_unnamed_lag() {
+    curl -s http://10.0.0.{1,2,3}:7480/metrics >metrics && grep -qx 'cairnlog_group_lag_records{group=""} 40' metrics
+}
+eventually leader_has_unnamed_lag
 if grep mailer metrics; then fail "a caller without a token sees names"; fi
 
 # `log_bytes` counts the whole first segment, although its records are much smaller.
@@ -45,6 +49,7 @@ returns() {
     jq -en "input.data.result | length > 0 and all(.[].value[1]; $2)" result
 }
 eventually returns 'cairnlog_slow_consumer_lag_records{consumer="orders:mailer",stream="orders",name="mailer"}' '. == "40"'
+eventually returns 'cairnlog_group_lag_records{group="mailer"}' '. == "40"'
 # A latency needs an append between two scrapes.
 eventually returns 'count(cairnlog_connections{frontend="native"})' '. == "3"'
 echo more | cairnlog append --stream other --create

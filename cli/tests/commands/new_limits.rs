@@ -1,0 +1,154 @@
+//! `stream resume-expiry` and a start with a new limit for the log count before they delete.
+
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use crate::common::serving::{ANY_PORTS, Node, eventually, serve_short_segments, text};
+use crate::common::{Scratch, answer, assert_code, cairnlog, feed, lines_of};
+
+/// Fills several short segments.
+const RECORDS: u64 = 30_000;
+
+fn said(mut command: Command, code: i32) -> String {
+    let output = command.output().unwrap();
+    assert_code(&output, code);
+    String::from_utf8(output.stderr).unwrap()
+}
+
+fn fill(node: &Node, stream: &str, records: u64) {
+    let mut append = node.client(&format!("append --create --stream {stream}"));
+    text(feed(&mut append, lines_of(0..records).as_bytes()));
+}
+
+fn first_offset(node: &Node, stream: &str) -> u64 {
+    let info = answer(&mut node.client(&format!("stream info {stream} --format json")));
+    serde_json::from_slice::<Value>(&info).unwrap()["first_sequence"].as_u64().unwrap()
+}
+
+fn wait_for_deletion(node: &Node, stream: &str) {
+    eventually("a deletion", || match first_offset(node, stream) {
+        0 => Err("nothing is deleted".to_owned()),
+        _ => Ok(()),
+    });
+}
+
+/// Waits until the dry run of `resume-expiry` has these values: due, of how many, estimated.
+fn wait_until_due(node: &Node, expected: &Value) {
+    eventually("due records", || {
+        let preview = answer(&mut node.client("stream resume-expiry --dry-run --format json"));
+        let preview: Value = serde_json::from_slice(&preview).unwrap();
+        let found = json!([preview["records"], preview["records_before"], preview["estimated"]]);
+        if found == *expected { Ok(()) } else { Err(preview.to_string()) }
+    });
+}
+
+fn refused_start(directory: &Path, limit: &str) -> String {
+    let mut serve = cairnlog(&format!("serve {limit}"), directory);
+    serve.args(ANY_PORTS);
+    said(serve, 2)
+}
+
+#[test]
+fn resuming_expiry_needs_a_confirmation_if_records_are_due() {
+    let scratch = Scratch::new();
+    let node = serve_short_segments(&scratch.log(), &[]);
+    answer(&mut node.client("stream create young --keep-for 1d"));
+    fill(&node, "young", 7);
+    fill(&node, "old", 50);
+    node.stop();
+    answer(&mut cairnlog("promote --force", &scratch.log()));
+
+    let node = serve_short_segments(&scratch.log(), &[]);
+    wait_until_due(&node, &json!([0, 57, false]));
+    answer(&mut node.client("stream set old --keep-for 1s"));
+    wait_until_due(&node, &json!([50, 57, false]));
+    let refusal = said(node.client("stream resume-expiry"), 1);
+    assert!(refusal.contains("would delete 50 of 57 records"), "{refusal}");
+    assert!(refusal.contains("from the stream \"old\""), "{refusal}");
+    node.wait_for_round("stream_retention");
+    assert_eq!(first_offset(&node, "old"), 0);
+
+    let report = said(node.client("stream resume-expiry --confirm"), 0);
+    assert!(report.contains("expiry deletes 50 of 57 records"), "{report}");
+    wait_for_deletion(&node, "old");
+    assert_eq!(first_offset(&node, "young"), 0);
+    assert_eq!(said(node.client("stream resume-expiry"), 0), "");
+    node.stop();
+}
+
+/// The backup is from before the limit, so it has no operation that enables expiry.
+#[test]
+fn a_restore_to_a_time_before_the_limit_pauses_it() {
+    let scratch = Scratch::new();
+    let [backup, restored] = ["backup", "restored"].map(|name| scratch.path().join(name));
+    let node = serve_short_segments(&scratch.log(), &[]);
+    fill(&node, "audit", RECORDS);
+    node.stop();
+    answer(cairnlog("backup", &scratch.log()).arg("--to").arg(&backup));
+    answer(cairnlog("restore", &restored).arg("--from").arg(&backup));
+
+    let start = || {
+        let node = serve_short_segments(&restored, &["--retain-seconds", "1s"]);
+        node.wait_for_log(&[" warn expiry_paused: "]);
+        wait_until_due(&node, &json!([RECORDS, RECORDS, true]));
+        node
+    };
+    start().stop();
+    let node = start();
+    node.wait_for_round("log_retention");
+    assert_eq!(first_offset(&node, "audit"), 0);
+    said(node.client("stream resume-expiry"), 1);
+    said(node.client("stream resume-expiry --confirm"), 0);
+    wait_for_deletion(&node, "audit");
+    node.stop();
+}
+
+#[test]
+fn a_new_limit_that_empties_a_compacted_stream_needs_a_flag() {
+    let scratch = Scratch::new();
+    let log = scratch.log();
+    let node = serve_short_segments(&log, &[]);
+    answer(&mut node.client("stream create prices --keep-last-per-key"));
+    fill(&node, "prices", 3);
+    node.stop();
+    for limit in ["--retain-seconds 30d", "--retain-bytes 1GB", "--retain-disk-bytes 1GB"] {
+        let refusal = refused_start(&log, limit);
+        assert!(refusal.contains("deletes 0 of 3 records from the streams now"), "{refusal}");
+        assert!(refusal.contains("empties compacted topics and streams: 3 of 3"), "{refusal}");
+    }
+
+    serve_short_segments(&log, &["--retain-seconds", "30d", "--confirm-retention"]).stop();
+    for same_or_higher in ["30d", "31d"] {
+        serve_short_segments(&log, &["--retain-seconds", same_or_higher]).stop();
+    }
+    refused_start(&log, "--retain-seconds 30d");
+    assert!(!text(cairnlog("verify", &log).output().unwrap()).contains("limits"));
+    // An older version has not written the file.
+    std::fs::remove_file(log.join("limits")).unwrap();
+    serve_short_segments(&log, &["--retain-seconds", "30d"]).stop();
+}
+
+#[test]
+fn a_new_limit_says_what_it_deletes() {
+    let scratch = Scratch::new();
+    let log = scratch.log();
+    let node = serve_short_segments(&log, &[]);
+    answer(&mut node.client("stream create orders --keep-for 7d"));
+    fill(&node, "orders", 10);
+    fill(&node, "debug", RECORDS);
+    node.stop();
+    let refusal = refused_start(&log, "--retain-bytes 192KiB");
+    assert!(refusal.contains("retention of streams: about 10 of 10 records"), "{refusal}");
+
+    // The limit is the only retention of the other stream, so the operator has named its records.
+    let node = serve_short_segments(&log, &["--retain-bytes", "1GB"]);
+    assert_eq!(first_offset(&node, "orders"), 0);
+    answer(&mut node.client("stream set orders --keep-for none"));
+    node.stop();
+    let node = serve_short_segments(&log, &["--retain-bytes", "192KiB"]);
+    node.wait_for_log(&["the new limit for the log deletes about ", " of 30010 records"]);
+    wait_for_deletion(&node, "orders");
+    node.stop();
+}
