@@ -105,6 +105,19 @@ fn a_restore_to_a_time_before_the_limit_pauses_it() {
     node.stop();
 }
 
+/// Nothing could resume the expiry of such a log.
+#[test]
+fn a_continued_log_without_streams_applies_its_age_limit() {
+    let scratch = Scratch::new();
+    let node = serve_short_segments(&scratch.log(), &[]);
+    text(feed(&mut node.client("append"), lines_of(0..RECORDS).as_bytes()));
+    node.stop();
+    answer(&mut cairnlog("promote --force", &scratch.log()));
+    let node = serve_short_segments(&scratch.log(), &["--retain-seconds", "1s"]);
+    node.wait_for_log(&["records_dropped"]);
+    node.stop();
+}
+
 #[test]
 fn a_new_limit_that_empties_a_compacted_stream_needs_a_flag() {
     let scratch = Scratch::new();
@@ -125,6 +138,8 @@ fn a_new_limit_that_empties_a_compacted_stream_needs_a_flag() {
     }
     refused_start(&log, "--retain-seconds 30d");
     assert!(!text(cairnlog("verify", &log).output().unwrap()).contains("limits"));
+    std::fs::write(log.join("limits"), "{").unwrap();
+    assert!(refused_start(&log, "--retain-seconds 31d").contains("cannot be read"));
     // An older version has not written the file.
     std::fs::remove_file(log.join("limits")).unwrap();
     serve_short_segments(&log, &["--retain-seconds", "30d"]).stop();

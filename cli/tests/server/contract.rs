@@ -146,8 +146,9 @@ fn every_field_and_metric_is_on_the_page() {
         let leads = status["role"] == "leader" && status["ready"] == true;
         let is_verified =
             status["backup"]["verified_ms"].is_u64() && status["backup"]["listed_ms"].is_u64();
-        let has_streams =
-            status["streams"]["consumers"] == 1 && metrics.contains("slow_consumer_lag_records{") && metrics.contains("group_lag_records{");
+        let has_streams = status["streams"]["consumers"] == 1
+            && metrics.contains("slow_consumer_lag_records{")
+            && metrics.contains("group_lag_records{");
         let is_told = metrics.contains("cairnlog_role{role=\"leader\"} 1");
         let is_known = has_all_estimates(&status, &metrics);
         if leads && is_verified && is_told && is_known && has_streams {

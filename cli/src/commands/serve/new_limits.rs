@@ -42,9 +42,13 @@ impl Limits {
         Limits { retain_bytes, retain_disk_bytes, retain_seconds }
     }
 
-    /// `None` if the file is missing or damaged. The start then writes it again.
-    fn load(directory: &Path) -> Option<Limits> {
-        serde_json::from_slice(&fs::read(directory.join(FILE_NAME)).ok()?).ok()
+    /// `None` if the file is missing.
+    fn load(directory: &Path) -> io::Result<Option<Limits>> {
+        match fs::read(directory.join(FILE_NAME)) {
+            Ok(json) => Ok(Some(serde_json::from_slice(&json)?)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// Only the limits that are lower than before.
@@ -63,7 +67,17 @@ impl Limits {
         directory: &Path,
         is_confirmed: bool,
     ) -> Result<Option<String>, Failure> {
-        let Some(before) = Limits::load(directory) else { return Ok(None) };
+        let (before, subject) = match Limits::load(directory) {
+            Ok(None) => return Ok(None),
+            Ok(Some(before)) => (before, "the new limit for the log".to_owned()),
+            Err(error) => (
+                Limits::default(),
+                format!(
+                    "the limit for the log counts as new, because the file `{FILE_NAME}` cannot be \
+                     read ({error}). It"
+                ),
+            ),
+        };
         let new = self.lowered_from(before);
         if new == Limits::default() {
             return Ok(None);
@@ -78,12 +92,11 @@ impl Limits {
         let Some(text) = text else { return Ok(None) };
         if needs_flag && !is_confirmed {
             return Err(Failure::from(format!(
-                "the new limit for the log {text}. Nothing was deleted. Take the limit back, and \
-                 give each topic a retention of its own. To apply the limit, start once with \
-                 --confirm-retention"
+                "{subject} {text}. Nothing was deleted. Take the limit back, and give each topic a \
+                 retention of its own. To apply the limit, start once with --confirm-retention"
             )));
         }
-        Ok(Some(format!("the new limit for the log {text}")))
+        Ok(Some(format!("{subject} {text}")))
     }
 
     fn count(self, directory: &Path) -> Result<Cost, Failure> {
@@ -153,14 +166,23 @@ impl Limits {
         }
     }
 
-    /// A crash leaves a damaged file, which counts as missing.
     fn store(self, directory: &Path) -> io::Result<()> {
-        if Limits::load(directory) == Some(self) {
+        if Limits::load(directory).is_ok_and(|stored| stored == Some(self)) {
             return Ok(());
         }
-        let mut file = fs::File::create(directory.join(FILE_NAME))?;
-        file.write_all(&serde_json::to_vec(&self)?)?;
-        file.sync_all()
+        let path = directory.join(FILE_NAME);
+        let temporary = path.with_extension("tmp");
+        let replace = || -> io::Result<()> {
+            let mut file = fs::File::create(&temporary)?;
+            file.write_all(&serde_json::to_vec(&self)?)?;
+            file.sync_all()?;
+            fs::rename(&temporary, &path)
+        };
+        replace().inspect_err(|_| {
+            // With outdated limits, a restart with the present ones would need a confirmation.
+            let _ = fs::remove_file(&path);
+            let _ = fs::remove_file(&temporary);
+        })
     }
 }
 

@@ -50,6 +50,8 @@ use crate::{Log, Lsn};
 
 /// A page of a list ends after this many bytes of descriptions.
 const PAGE_BYTES: usize = 2 << 20;
+/// A limit that a lineage gets after this time did not come with its restore.
+const NEW_LINEAGE_MS: u64 = 3600 * 1000;
 
 /// The streams of a replica, as a server uses them.
 ///
@@ -397,12 +399,16 @@ impl ReplicaStreams {
     }
 
     /// The end of the records from before a restore, a rollback or a forced promotion, if the log
-    /// still has any. This may wait for the disk.
+    /// still has any, and has had no record of its own for an hour yet. This may wait for the disk.
     #[doc(hidden)]
     #[must_use]
     pub fn lineage_start(&self) -> Option<Lsn> {
         let lineage_id = self.shared().lock_maintenance().superblock.current().lineage_id;
-        self.shared().epochs.lock().start_after_others(lineage_id)
+        let start_lsn = self.shared().epochs.lock().start_after_others(lineage_id)?;
+        let young_ms = self.shared().now_ms().saturating_sub(NEW_LINEAGE_MS);
+        // A log that cannot be searched counts as new, because that deletes nothing.
+        let is_old = self.streams.view().lsn_at_time(young_ms).is_ok_and(|lsn| lsn > start_lsn);
+        (!is_old).then_some(start_lsn)
     }
 
     /// Number of streams.

@@ -266,6 +266,13 @@ impl StreamTable {
         self.has_inherited_limits = limits_log_age || limits_streams;
     }
 
+    /// The timeline that an operation has to name, so that the log stores the pause of
+    /// [`StreamTable::inherit_limits`]. No log is ever on it.
+    pub(super) fn timeline_for_pause(&self) -> Option<&'static str> {
+        let is_stored = self.metadata.expiring_timeline.is_some();
+        (self.has_inherited_limits && !is_stored).then_some("restored")
+    }
+
     /// Refuses new streams until a list of logs is stored on `timeline`. `None` requires no list.
     pub(super) fn require_log_list_on(&mut self, timeline: Option<String>) {
         self.required_list_timeline = timeline;

@@ -56,7 +56,7 @@ impl Basis {
 pub(super) enum Decision {
     /// An operation of the cleaner, or of the erasure of a key.
     Proposed(Arc<Proposal>),
-    /// Ties expiry to the timeline, so that a later restore pauses it.
+    /// Ties expiry to the timeline, so that a later restore pauses it. Or stores such a pause.
     EnableExpiry,
     /// Aborts the transaction that began at this LSN.
     Abort {
@@ -125,8 +125,11 @@ impl DueOperation {
             Decision::Proposed(ref proposal) => proposal.confirm(live, state),
             // The parts of a bundle are confirmed one by one, and an abort by the planner.
             Decision::Bundle { .. } | Decision::Abort { .. } => None,
-            Decision::EnableExpiry => (expiry == Expiry::Undecided)
-                .then(|| Operation::Expire { timeline: timeline.clone() }),
+            Decision::EnableExpiry => {
+                let current = (expiry == Expiry::Undecided).then_some(timeline.as_str());
+                let timeline = current.or(live.table.timeline_for_pause())?;
+                Some(Operation::Expire { timeline: timeline.to_owned() })
+            }
             Decision::Delete { stream_id } => {
                 let stream = scanned_stream(&live.table, stream_id)?;
                 let is_due = expiry == Expiry::Active && self.basis.has_expired(stream, state);

@@ -123,6 +123,7 @@ impl StreamRetention {
         let epoch = live.leader_epoch();
         let end_id = live.table.end_lsn();
         let expiry = live.table.expiry_on(&timeline);
+        let lacks_pause = live.table.timeline_for_pause().is_some();
         let mut state = self.expiry.lock();
         state.clock.handle_reading(reading);
         state.uses.retain(|id, _| live.table.slot_of(*id).is_some());
@@ -161,7 +162,7 @@ impl StreamRetention {
         let mut decisions = Vec::new();
         // A server pauses the age limit of its whole log together with the limits of its streams.
         let limits_log_age = shared.config.is_replica && shared.config.retain_seconds.is_some();
-        if expiry == Expiry::Undecided && (first_id.is_some() || limits_log_age) {
+        if lacks_pause || (expiry == Expiry::Undecided && (first_id.is_some() || limits_log_age)) {
             decisions.push(Decision::EnableExpiry);
         }
         let basis = Arc::new(Basis { epoch, timeline, started_ms: reading.elapsed_ms, ages });
