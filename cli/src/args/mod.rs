@@ -61,7 +61,9 @@ pub(crate) use directory::{
 };
 pub(crate) use groups::GroupCommand;
 pub(crate) use kafka::{group_permission_name, transaction_permission_name};
-pub(crate) use location::{ChosenLog, Cluster, DEFAULT_ADDRESS, Directory, Location, Servers};
+pub(crate) use location::{
+    ChosenLog, Cluster, DEFAULT_ADDRESS, Directory, Location, Servers, Target,
+};
 pub(crate) use logs::{LogCommand, LogLimitArgs};
 pub(crate) use moment::{BY_ARRIVAL, Moment};
 pub(crate) use profile::user_folder;
