@@ -226,8 +226,8 @@ pub(super) const BACKUP_PRUNE: &str = "Example:
 
 pub(super) const RECOVER: &str = "Example:
   # Print the plan for this stopped node, then carry it out
-  cairnlog recover --config stopped.toml
-  cairnlog recover --config stopped.toml --confirm";
+  cairnlog recover --config serve.toml
+  cairnlog recover --config serve.toml --confirm";
 
 pub(super) const RESTORE: &str = r"Examples:
   # Restore everything into a new directory

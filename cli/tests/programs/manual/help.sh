@@ -201,6 +201,8 @@ prints cairnlog-promote.2 '^done +false$'
 # Files for an installation.
 run cairnlog-config
 grep -q '^dir = "my-log"' serve.toml
+run cairnlog-recover
+prints cairnlog-recover '^  source +directory$'
 run cairnlog-token.1
 cairnlog serve --config serve.toml --token-file tokens.toml 2>serve.log &
 eventually cairnlog ready

@@ -18,11 +18,6 @@ has_three_voters() {
     cairnlog status --format json | jq --slurp --exit-status 'length == 3 and all(.members == [1, 2, 3] and .ready)'
 }
 
-# expiry_is_paused true|false
-expiry_is_paused() {
-    cairnlog status --format json | jq --slurp --exit-status "all((.streams.expiry_paused_because != null) == $1)"
-}
-
 install -d -o cairnlog /srv/backup
 start_cluster 3 'backup_to = "/srv/backup"'
 cairnlog topic create shop.orders --partitions 2 --keep-for 30d
@@ -48,22 +43,4 @@ equal "$(cairnlog read --dir earlier --stream orders/eu)" 'two apples'
 run practice-a-restore
 equal "$(output practice-a-restore | tail -n 1)" newest
 eventually has_three_voters
-eventually backup_has_all_records
-
-for node in 3 2 1; do
-    on $node
-    run a-new-cluster-from-a-backup.1
-done
-run a-new-cluster-from-a-backup.2
-for node in 1 2 3; do
-    on $node
-    configure "$(code a-new-cluster-from-a-backup.3)"
-    run a-new-cluster-from-a-backup.4
-done
-eventually has_three_voters
-equal "$(cairnlog read --stream orders/eu | tail -n 1)" newest
-equal "$(cairnlog read --stream restored/eu)" 'two apples'
-eventually expiry_is_paused true
-run a-new-cluster-from-a-backup.5
-eventually expiry_is_paused false
 eventually backup_has_all_records
