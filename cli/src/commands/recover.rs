@@ -9,7 +9,7 @@
 //!             the remaining steps from the directory and the backup.
 //!             Test: `an_interrupted_recovery_is_finished` in tests/cluster/recover.rs.
 //!  RECOVER-2. A directory is moved only after the restore that replaces it has succeeded.
-//!             Test: `a_lost_quorum_takes_what_the_backup_has` in tests/cluster/recover.rs.
+//!             Test: the same.
 
 mod peers;
 mod plan;

@@ -11,6 +11,7 @@ mod late_node;
 mod lineage;
 mod lost_records;
 mod reading_elsewhere;
+mod recover;
 mod room;
 mod same_disk;
 mod settings;

@@ -1,0 +1,244 @@
+//! `recover` continues with the source that has the most, and the nodes start with their old
+//! settings. A single server stands in for a cluster where no peer matters.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use cairnlog_replication::events::{now_ms, utc};
+use serde_json::{Value, json};
+
+use crate::common::replicas::{Cluster, Loopback, logs_of};
+use crate::common::serving::{Node, eventually, serve_directory, text};
+use crate::common::{Scratch, answer, assert_code, bare, cairnlog, feed};
+
+fn recover(config: &Path, flags: &[&str]) -> Output {
+    let mut command = bare("recover");
+    command.arg("--config").arg(config).args(["--format", "json"]).args(flags).output().unwrap()
+}
+
+fn json_of(output: Output) -> Value {
+    serde_json::from_str(&text(output)).unwrap()
+}
+
+#[track_caller]
+fn assert_fails(output: &Output, code: i32, expected: &str) {
+    assert_code(output, code);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(said.contains(expected), "{said}");
+}
+
+fn sources(report: &Value) -> Vec<&str> {
+    report["logs"].as_array().unwrap().iter().map(|log| log["source"].as_str().unwrap()).collect()
+}
+
+fn wait_for_backup(node: &Node) {
+    eventually("a backup with all records", || {
+        let status: Value = serde_json::from_str(&node.status()).unwrap();
+        let is_whole = logs_of(&status).all(|log| log["backup"]["end_lsn"] == log["end_lsn"]);
+        if is_whole { Ok(()) } else { Err(status.to_string()) }
+    });
+}
+
+/// The names and contents of all files below a directory.
+fn fingerprint(directory: &Path) -> Vec<u8> {
+    let script = "find . -type f -exec cksum {} + | sort";
+    answer(Command::new("sh").args(["-c", script]).current_dir(directory))
+}
+
+fn copy(from: &Path, to: &Path) {
+    answer(Command::new("cp").arg("-r").arg(from).arg(to));
+}
+
+struct Single {
+    scratch: Scratch,
+}
+
+impl Single {
+    fn new() -> Single {
+        let single = Single { scratch: Scratch::new() };
+        let (directory, backup) = (single.scratch.log(), single.path("backup"));
+        let settings = format!("dir = {directory:?}\nbackup_to = {backup:?}\n");
+        fs::write(single.path("serve.toml"), settings).unwrap();
+        single
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.scratch.path().join(name)
+    }
+
+    fn serve(&self) -> Node {
+        let config = self.path("serve.toml").display().to_string();
+        let flags = ["--config", &config, "--backup-interval-seconds", "1"];
+        serve_directory(&self.scratch.log(), &flags)
+    }
+
+    /// Runs the server until the backup has this line in each of the streams.
+    fn append(&self, streams: &[&str], line: &str) {
+        let node = self.serve();
+        for stream in streams {
+            let flags = ["--stream", stream, "--create"];
+            text(feed(node.client("append").args(flags), line.as_bytes()));
+        }
+        wait_for_backup(&node);
+        node.stop();
+    }
+
+    fn recover(&self, flags: &[&str]) -> Output {
+        recover(&self.path("serve.toml"), flags)
+    }
+
+    fn read(&self, stream: &str) -> String {
+        text(cairnlog("read", &self.scratch.log()).args(["--stream", stream]).output().unwrap())
+    }
+
+    /// The stream `s`, as `restore` finds it at this path.
+    fn restored(&self, backup: &str) -> String {
+        let target = Scratch::new();
+        answer(cairnlog("restore", &target.log()).arg("--from").arg(self.path(backup)));
+        text(cairnlog("read", &target.log()).args(["--stream", "s"]).output().unwrap())
+    }
+
+    #[track_caller]
+    fn assert_finished(&self, flags: &[&str]) {
+        let before = fingerprint(self.scratch.path());
+        assert_eq!(json_of(self.recover(flags))["done"], true);
+        assert_eq!(fingerprint(self.scratch.path()), before);
+    }
+}
+
+/// FOLDERS-1, FOLDERS-2
+#[test]
+#[ignore = "slow"]
+fn a_lost_cluster_is_recovered_twice() {
+    let single = Single::new();
+    assert_fails(&single.recover(&["--confirm"]), 1, "no log, and there is no backup");
+    single.append(&["s"], "one\n");
+    fs::remove_dir_all(single.scratch.log()).unwrap();
+    let plan = json_of(single.recover(&[]));
+    assert_eq!((sources(&plan), &plan["done"]), (vec!["backup"], &json!(false)));
+    assert!(!single.scratch.log().exists());
+    let done = json_of(single.recover(&["--confirm"]));
+    assert_eq!(done["backup_folder"], json!(single.path("backup/recovered/1")));
+    single.assert_finished(&["--confirm"]);
+    assert_eq!(single.restored("backup"), "one\n", "the new folder is still empty");
+
+    single.append(&["s"], "two\n");
+    let time = utc(now_ms());
+    single.append(&["s"], "three\n");
+    assert_eq!(single.restored("backup"), "one\ntwo\nthree\n");
+    assert_eq!(single.restored("backup/recovered/0"), "one\n");
+
+    let flags = ["--confirm", "--to-time", &time];
+    assert_eq!(json_of(single.recover(&flags))["replaced"], json!([single.path("log.replaced-1")]));
+    single.assert_finished(&flags);
+    single.append(&["s"], "four\n");
+    assert_eq!(single.restored("backup"), "one\ntwo\nfour\n");
+    assert_eq!(single.restored("backup/recovered/1"), "one\ntwo\nthree\n");
+
+    // The longer directory of an older lineage gives way to the backup.
+    fs::remove_dir_all(single.scratch.log()).unwrap();
+    fs::rename(single.path("log.replaced-1"), single.scratch.log()).unwrap();
+    assert_eq!(sources(&json_of(single.recover(&[]))), ["backup"]);
+}
+
+/// RECOVER-1, RECOVER-2. Each round leaves what a kill would leave.
+#[test]
+#[ignore = "slow"]
+fn an_interrupted_recovery_is_finished() {
+    let single = Single::new();
+    let directory = single.scratch.log();
+    let node = single.serve();
+    answer(node.client("log add").args(["--prefix", "b/", "--confirm", "2"]));
+    assert_fails(&single.recover(&["--confirm"]), 1, "stop it first");
+    node.stop();
+    single.append(&["s", "b/s"], "one\n");
+    copy(&directory, &single.path("older"));
+    single.append(&["s"], "two\n");
+    fs::remove_dir_all(&directory).unwrap();
+    copy(&single.path("older"), &directory);
+
+    fs::rename(single.path("backup"), single.path("away")).unwrap();
+    assert_fails(&single.recover(&["--confirm"]), 2, "has disappeared");
+    let promoted = cairnlog("promote --force", &directory).output().unwrap();
+    assert_fails(&promoted, 1, "cannot be read");
+    fs::rename(single.path("away"), single.path("backup")).unwrap();
+    fs::rename(single.path("backup/segments"), single.path("away")).unwrap();
+    assert_fails(&single.recover(&["--confirm"]), 1, "the directory is unchanged");
+    assert_eq!(single.read("s"), "one\n");
+    fs::rename(single.path("away"), single.path("backup/segments")).unwrap();
+
+    fs::rename(directory.join("logs"), single.path("log.cairnlog-logs")).unwrap();
+    fs::rename(&directory, single.path("log.replaced-1")).unwrap();
+    assert_eq!(sources(&json_of(single.recover(&["--confirm"]))), ["backup", "directory"]);
+    assert!(!single.path("log.recovering").exists());
+
+    fs::remove_dir_all(single.path("backup/recovered")).unwrap();
+    assert_eq!(sources(&json_of(single.recover(&["--confirm"]))), ["directory", "directory"]);
+
+    fs::rename(directory.join("logs/2"), directory.join("logs/2.replaced-1")).unwrap();
+    assert_eq!(sources(&json_of(single.recover(&["--confirm"]))), ["directory", "backup"]);
+    single.assert_finished(&["--confirm"]);
+    single.append(&["s", "b/s"], "three\n");
+    assert_eq!(single.read("b/s"), "one\nthree\n");
+    assert_eq!(single.restored("backup"), "one\ntwo\nthree\n");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_lost_quorum_takes_what_the_backup_has() {
+    let scratch = Scratch::new();
+    let backup = scratch.path().join("backup").display().to_string();
+    let flags = ["--backup-to", &backup, "--backup-interval-seconds", "1"];
+    let mut cluster = Cluster::automatic(Loopback, &flags);
+    let append = |cluster: &Cluster<Loopback>, ack: &str, line: &str| {
+        text(feed(cluster.client("append", &[1, 2]).args(["--ack", ack]), line.as_bytes()));
+        wait_for_backup(&cluster.nodes[&cluster.leader()]);
+    };
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    append(&cluster, "all", "one\n");
+    let directory = cluster.directory(3);
+    eventually("a known backup", || {
+        fs::metadata(directory.join("backups.json")).map_err(|error| error.to_string())
+    });
+    cluster.kill(3);
+    append(&cluster, "quorum", "two\n");
+
+    let config = scratch.path().join("serve.toml");
+    let peers: Vec<String> =
+        (1..).zip(&cluster.addresses).map(|(id, address)| format!("{id}={address}")).collect();
+    let tls = cluster.certificates("node-3");
+    let settings = format!(
+        "dir = {directory:?}\nnode_id = 3\npeer = {peers:?}\ntls_dir = {tls:?}\n\
+         backup_to = {backup:?}\n"
+    );
+    fs::write(&config, settings).unwrap();
+    assert_fails(&recover(&config, &["--confirm"]), 1, "leads log 1");
+
+    for number in [1, 2] {
+        cluster.kill(number);
+        fs::remove_dir_all(cluster.directory(number)).unwrap();
+    }
+    let promote = |flags: &[&str]| cairnlog("promote --force", &directory).args(flags).output();
+    assert_fails(&promote(&[]).unwrap(), 1, "it ends at LSN 3, and the directory at LSN 2");
+    let preview = json_of(promote(&["--dry-run", "--format", "json"]).unwrap());
+    assert_eq!(preview["backups"], json!([{"url": backup, "end_lsn": 3, "has_more": true}]));
+
+    cluster.start(1);
+    let done = json_of(recover(&config, &["--confirm"]));
+    assert_eq!(sources(&done), ["backup"]);
+    let states = json!([{"node_id": 1, "state": "empty"}, {"node_id": 2, "state": "silent"}]);
+    assert_eq!(done["peers"], states);
+    cluster.start(3);
+    cluster.start(2);
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    // The next leader has started empty, and finds the new folder too.
+    eventually("three voters", || match cluster.status(3) {
+        status if status["members"] == json!([1, 2, 3]) => Ok(()),
+        status => Err(status.to_string()),
+    });
+    cluster.promote(1);
+    append(&cluster, "quorum", "three\n");
+    answer(cairnlog("restore", &scratch.log()).args(["--from", &backup]));
+    assert_eq!(answer(&mut cairnlog("read", &scratch.log())), b"one\ntwo\nthree\n");
+}
