@@ -4,6 +4,8 @@
 
 mod clones;
 mod pruning;
+#[cfg(unix)]
+mod restorability;
 mod stopping;
 mod verifying;
 

@@ -8,7 +8,10 @@ use crate::common::{Scratch, answer, assert_code, bare, feed};
 use cairnlog_engine::answers::{Archive, JobStatus};
 use cairnlog_engine::streams::{CompactionStatus, CompactionWait, StreamsSummary};
 use cairnlog_replication::events::EventKind;
-use cairnlog_replication::{BackupStatus, CertificateStatus, MismatchStatus, Role, Status};
+use cairnlog_replication::{
+    BackupGap, BackupPeriod, BackupStatus, CertificateStatus, MismatchStatus, Restorability, Role,
+    Status,
+};
 use serde_json::Value;
 
 const EVENTS: &str = include_str!("../../docs/reference/events.md");
@@ -96,6 +99,8 @@ fn with_mismatches() -> Value {
     let mut backup = BackupStatus::default();
     backup.error = Some("no bucket".to_owned());
     backup.damage = Some("an object is missing".to_owned());
+    backup.state_because = Some("no bucket".to_owned());
+    backup.gaps = vec![BackupGap::default()];
     status.backup = Some(backup);
     let mut streams = StreamsSummary::default();
     streams.slowest = vec![(None, "archive".to_owned(), 3)];
@@ -114,6 +119,19 @@ fn with_mismatches() -> Value {
     status.jobs = vec![job];
     // It has ended long ago.
     status.certificates = vec![CertificateStatus::default()];
+    status.to_json()
+}
+
+/// A status whose backup can be restored, with or without the times.
+fn with_backup_period(time_ms: Option<u64>) -> Value {
+    let mut period = BackupPeriod::default();
+    period.first_ms = time_ms;
+    period.last_ms = time_ms;
+    let mut backup = BackupStatus::default();
+    backup.state = Some(Restorability::Restorable);
+    backup.restorable = Some(period);
+    let mut status = Status::default();
+    status.backup = Some(backup);
     status.to_json()
 }
 
@@ -175,7 +193,13 @@ fn every_field_and_metric_is_on_the_page() {
     });
     fields(&troubled, "", &mut found);
     fields(&with_mismatches(), "", &mut found);
-    fields(&Status::default().to_json(), "", &mut found);
+    for status in
+        [Status::default().to_json(), with_backup_period(None), with_backup_period(Some(1))]
+    {
+        fields(&status, "", &mut found);
+    }
+    // `a_restart_during_an_outage_changes_no_figure` has a server that reports this.
+    fields(&serde_json::json!({"lost_with_cluster": null}), "survival.", &mut found);
     for row in rows(STATUS, "Fields") {
         let types: BTreeSet<&str> = row[1].split(" or ").collect();
         assert_eq!(found.remove(&row[0]), Some(types), "{row:?}");

@@ -2,8 +2,8 @@
 //! this file, an unmounted backup disk would look like a new, empty destination.
 //!
 //! Each entry pairs a URL with a lineage, because a new lineage needs a backup of its own. One
-//! more entry has the [`KnownExtent`] of the present backup. It contains no space, so older versions
-//! do not take it for an address.
+//! more entry has the [`KnownExtent`] of the present backup. It contains no space, so older
+//! versions do not take it for an address.
 //!
 //! Invariants
 //!  BACKUPADDRESS-1. A backup begins only at a new address, or in a new lineage.
@@ -105,7 +105,7 @@ impl BackupPlace {
         (self.extent_entry(extent) == *entry).then_some(extent)
     }
 
-    /// Replaces the noted extent. Returns `false`, and does nothing, if this backup is not recorded.
+    /// Replaces the noted extent. Returns `false` instead if this backup is not recorded.
     pub(crate) fn note_extent_in(
         &self,
         directory: &Path,

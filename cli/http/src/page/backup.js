@@ -8,14 +8,15 @@ import { plainText } from "./text.js";
 
 const TONES = { restorable: "good", unreachable: "bad", broken: "bad", unknown: "" };
 
+/** @param {string} text */
+const link = (text) => element("a", { href: "#backup" }, text);
+
 /**
  * The worst of all backups, for the view of the cluster.
  * @param {Log[]} logs
  * @returns {[Node, string]} A link to this view, and a remark.
  */
 export function summarizeBackups(logs) {
-    /** @param {string} text */
-    const link = (text) => element("a", { href: "#backup" }, text);
     const backups = logs.flatMap((log) => log.backup ?? []);
     if (backups.length === 0) return [link("none"), "no backup is running"];
     if (backups.some(({ state }) => state === "broken")) return [link("broken"), "it cannot be restored"];

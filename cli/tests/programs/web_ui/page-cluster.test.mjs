@@ -153,6 +153,27 @@ await step("each log is shown on each node", async () => {
     await page.getByRole("list", { name: "Problems" }).getByText("Node 3 is unreachable").waitFor();
     await page.getByRole("link", { name: /\d problems/ }).waitFor();
 });
+await step("the backup view has the period that can be restored, and each fault once", async () => {
+    await tab("Backup").click();
+    await page.getByText("No backup is running.").waitFor();
+    const restorable = { first_lsn: 7000, first_ms: 1000, end_lsn: 9000, last_ms: 2000 };
+    const backups = [
+        { state: "restorable", restorable, age_ms: 0, error: "the disk is full", gaps: [{ first_lsn: 5, end_lsn: 25 }] },
+        { state: "broken", state_because: "x is missing", damage: "x is missing", age_ms: 0 },
+    ];
+    await page.route("**/page/api/cluster*", async (route) => {
+        const json = await (await route.fetch()).json();
+        for (const [at, backup] of backups.entries()) json.logs[at].backup = backup;
+        await route.fulfill({ json });
+    });
+    await waitForTexts("#backup .badge", ["restorable", "broken"]);
+    await waitForTexts("#backup dd small", ["LSN 7,000", "LSN 9,000"]);
+    const gap = "The backup lacks 20 records from LSN 5 on, which the log has deleted.";
+    await waitForTexts("#backup p.bad", ["the disk is full", gap, "x is missing"]);
+    await tab("Cluster").click();
+    await page.getByRole("link", { name: "broken", exact: true }).waitFor();
+    await page.unrouteAll({ behavior: "wait" });
+});
 await step("a follower charts the latency of the leaders", async () => {
     const reading = page.getByText(/^p99 [\d.,]+ ms$/);
     const parts = [{ stream: "us/west/orders", records: records(1) }];

@@ -1,4 +1,4 @@
-//! The *probe*: a quick look at what a backup can restore, between the listings of the scrub.
+//! Probes a backup: a quick look at what it can restore, between the listings of the scrub.
 //!
 //! It checks that the objects at both ends exist. That notices an emptied folder, and a rule of the
 //! store that deletes by age. It changes nothing: the next listing repairs what it finds.

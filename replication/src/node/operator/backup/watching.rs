@@ -68,7 +68,7 @@ impl Watcher {
         self.place = Some(place);
     }
 
-    /// Writes the note if it is due. A failure or a stop makes it due, because the values are final.
+    /// Writes the note if it is due. After a failure or a stop, its values are final.
     pub(super) fn note_extent(&mut self, log: &Log, is_stopping: bool) {
         let extent = log.known_backup_extent();
         let is_due = is_stopping

@@ -1,0 +1,118 @@
+//! The probe, and which damage prevents a restore.
+
+use cairnlog_engine::answers::{Epoch, EpochEntry};
+use cairnlog_engine::format::batch::EpochStart;
+use cairnlog_engine::replica::LogStart;
+
+use super::*;
+use crate::backup::manifest::Span;
+use crate::backup::scrub::{Findings, Point, Probe};
+
+fn probe(backup: &Backup) -> Findings {
+    Probe::default().run(backup, 8).unwrap()
+}
+
+fn change_head(backup: &Backup, change: impl FnOnce(&mut Manifest)) {
+    let mut head = read_head(&backup.inner, MANIFEST).unwrap();
+    change(&mut head.recent);
+    PageWriter::new(&backup.inner, &mut PageCache::default()).shrink(&mut head, 0).unwrap();
+    backup.inner.put(MANIFEST, head.encode()).unwrap();
+}
+
+/// Adds a checkpoint, before which the log has deleted the records below `first_lsn`.
+fn add_checkpoint(backup: &Backup, lsn: u64, first_lsn: u64) {
+    let parts = vec![(3, digest(b"one"))];
+    let checkpoint = Checkpoint { lsn, time_ms: 1000 * lsn, first_lsn, parts };
+    backup.inner.put(&checkpoint.names().next().unwrap(), b"one".to_vec()).unwrap();
+    change_head(backup, |manifest| manifest.spans.last_mut().unwrap().checkpoints.push(checkpoint));
+}
+
+#[test]
+fn a_probe_costs_the_same_in_a_large_backup() {
+    let backup = Backup::new(5);
+    let mut probe = Probe::default();
+    let findings = probe.run(&backup, 8).unwrap();
+    assert_eq!(findings.first, Some(Point { lsn: 1, time_ms: Some(DAY_MS) }));
+    assert_eq!((findings.copied.end_lsn.get(), findings.missing), (1001, None));
+    assert_eq!(backup.reads.lock().len(), 2, "the head, and the first page");
+
+    backup.reads.lock().clear();
+    // This counts the requests.
+    *backup.erasure_after.lock() = Some(100);
+    probe.run(&backup, 8).unwrap();
+    assert_eq!(*backup.erasure_after.lock(), Some(95));
+    assert_eq!(*backup.reads.lock(), [MANIFEST]);
+    assert!(matches!(probe.run(&backup, 9), Err(BackupError::AnotherLineage)));
+}
+
+#[test]
+fn a_probe_misses_the_objects_at_both_ends() {
+    let backup = Backup::new(2);
+    let names = backup.names();
+    // The oldest object, the first part of the checkpoint, and the newest object.
+    for name in [&names[0], &names[40], &names[39]] {
+        backup.inner.delete(name).unwrap();
+        assert_eq!(probe(&backup).missing.as_ref(), Some(name));
+    }
+    let page = backup.first_page();
+    for name in &page {
+        backup.inner.delete(name).unwrap();
+    }
+    assert_eq!(probe(&backup).missing.as_ref(), Some(&page[0]));
+}
+
+#[test]
+fn an_erasure_during_a_probe_is_no_damage() {
+    let backup = Backup::new(0);
+    backup.extend(1);
+    // The probe reads the manifest before the erasure, and looks for the object after it.
+    backup.inner.delete(&backup.names()[0]).unwrap();
+    *backup.erasure_after.lock() = Some(1);
+    assert_eq!(probe(&backup).missing, None);
+}
+
+#[test]
+fn only_damage_to_what_the_newest_checkpoint_needs_is_fatal() {
+    let backup = Backup::new(1);
+    // Segment 11 begins at LSN 101.
+    add_checkpoint(&backup, 151, 105);
+    let names = backup.names();
+    let host = Host { has_other_bytes: true.into(), ..Host::default() };
+    for (day, (index, is_fatal)) in (0..).zip([(0, false), (9, false), (10, true)]) {
+        backup.inner.delete(&names[index]).unwrap();
+        host.days.set(day);
+        let expected = is_fatal.then(|| format!("{} is missing", names[index]));
+        assert_eq!(backup.scrub(&host).fatal_damage(&probe(&backup)), expected);
+    }
+}
+
+#[test]
+fn the_period_begins_at_a_checkpoint_after_a_gap_or_a_horizon() {
+    let backup = Backup::new(1);
+    let start = EpochStart { lineage_id: 8, incarnation: 3, nonce: 4 };
+    let started = EpochEntry::new(Epoch::new(1), Lsn::FIRST, (1, 4096), start);
+    let start = LogStart { at: position(30, 8192, 500), time_ms: 3, started };
+    change_head(&backup, |manifest| manifest.spans.push(Span::new(Some(start))));
+    let findings = probe(&backup);
+    assert_eq!(findings.gaps.first(), Some(&(201..500)));
+    assert_eq!((findings.gaps.len(), findings.first), (1, None));
+
+    let extend = |horizon_lsn: u64| {
+        change_head(&backup, |manifest| {
+            let span = &mut manifest.spans[1];
+            let start = span.end_place();
+            let end = position(start.segment + 1, 8192, start.lsn.get() + 100);
+            let object = Object { start, end, last_ms: DAY_MS, bytes: 0, digest: String::new() };
+            span.objects.push(object.with_content(BATCHES, Lsn::new(horizon_lsn)));
+        });
+    };
+    extend(0);
+    (510..560).for_each(|lsn| add_checkpoint(&backup, lsn, 500));
+    assert!(read_head(&backup.inner, MANIFEST).unwrap().pages[1].checkpoints.len() > 2);
+    for (horizon_lsn, lsn) in [(0, 510), (512, 512), (533, 533), (559, 559)] {
+        extend(horizon_lsn);
+        assert_eq!(probe(&backup).first, Some(Point { lsn, time_ms: Some(1000 * lsn) }));
+        let manifest = read_manifest(&backup.inner).unwrap();
+        assert_eq!(manifest.restorable(&manifest.spans[1]).unwrap().start.get(), lsn);
+    }
+}
