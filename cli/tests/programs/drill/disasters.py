@@ -124,10 +124,18 @@ class LostQuorum(NewHistory):
 
 class LostCluster(NewHistory):
     name = "a lost cluster"
+    BURST_RECORDS = 10_000
 
     def cause(self) -> None:
+        if self.setting.backup_hindered_at:
+            # A server also refuses a position if the record before it has got a later LSN. After these lost records, the
+            # new ones have earlier LSNs, and only the history in a position keeps its reader from skipping them.
+            for stream in ("burst", "audit/burst"):
+                run("cairnlog", "append", "--stream", stream, "--create", lines="x\n" * self.BURST_RECORDS)
         # The readers get ahead of the backup.
         self.setting.wait_for_writers()
+        if self.setting.backup_hindered_at:
+            self.setting.wait_for_readers()
         self.explained_from = (self.setting.backup_hindered_at or time.time()) - BACKUP_LAG_SECONDS
         for node in self.cluster.nodes:
             node.send(signal.SIGKILL)
@@ -265,17 +273,21 @@ class FullDisk(Disaster):
 
     name = "full disks"
     is_cured_last = True
-    UNATTENDED_SECONDS = 40
+    # A trim at each scan would use up the reserve after 20 scans. On a busy machine, a scan takes 2 s.
+    UNATTENDED_SECONDS = 70
 
     def cause(self) -> None:
         time.sleep(max(0, self.setting.started_at + (CLICKS.keep_for_seconds or 0) - time.time()))
         change("topic", "create", "dump")
-        refusals = 0
-        while refusals < 2:
-            appended = attempt("cairnlog", "append", "--stream", "dump", "--timeout", 3, lines=junk(MIB // 4))
-            is_full = appended.returncode != 0 and any(log["refuses_because"] for log in self.cluster.all_logs())
-            refusals = refusals + 1 if is_full else 0
-        time.sleep(self.UNATTENDED_SECONDS)
+        size, accepted_at = MIB, time.monotonic()
+        # Packing may free another segment after the first refusals. That has a new reserve, so the night begins again.
+        while time.monotonic() < accepted_at + self.UNATTENDED_SECONDS:
+            if attempt("cairnlog", "append", "--stream", "dump", "--timeout", 5, lines=junk(size)).returncode == 0:
+                accepted_at = time.monotonic()
+            else:
+                size = MIB // 4
+                time.sleep(1)
+        wait_while(lambda: not any(log["refuses_because"] for log in self.cluster.leaders().values()))
 
     def cure(self) -> None:
         # The leader may count on the room of a lost disk until the replaced node has reached it.

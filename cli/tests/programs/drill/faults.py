@@ -28,6 +28,8 @@ class Fault:
     # `statement` runs before this line.
     line: str
     statement: str
+    # Filling the disks takes most of a drill's time.
+    needs_used_disks: bool = False
 
 
 FAULTS = {
@@ -38,6 +40,7 @@ FAULTS = {
         "replication/src/backup/restore/build.rs",
         "        Builder { job, plan: job.plan(), end_lsn: job.end_lsn, packs: layout > Layout::Plain }",
         "return Builder { job, plan: job.plan(), end_lsn: job.end_lsn, packs: false };",
+        needs_used_disks=True,
     ),
     "successor": Fault(
         "a restore takes the successor for the deleted topic",
@@ -78,6 +81,7 @@ FAULTS = {
         "engine/src/streams/retention/expiry/rationing.rs",
         "        let segment = shared.lock_state().writer.durable_end().segment;",
         "return bundle(operations, SpaceUse::Compacts);",
+        needs_used_disks=True,
     ),
 }
 
@@ -111,11 +115,13 @@ def is_noticed(name: str, program: Path) -> bool:
     # A drill that fails leaves its disks behind.
     with tempfile.TemporaryDirectory() as disks:
         command = [sys.executable, "-B", str(FOLDER / "drill.py"), str(program), "--scenarios", fault.scenario]
+        command += [] if fault.needs_used_disks else ["--used-share", "0.2"]
         variables = os.environ | {"PLANTED_FAULT": name, "TMPDIR": disks}
         drill = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
     symptom = re.search(f"^AssertionError: .*{fault.symptom}.*", drill.stderr, re.MULTILINE)
     if drill.returncode == 0 or symptom is None:
-        print(f"{drill.stdout}{drill.stderr}NOT NOTICED: {fault.description}", flush=True)
+        outcome = "has passed" if drill.returncode == 0 else "has failed for another reason"
+        print(f"{drill.stdout}{drill.stderr}NOT NOTICED: {fault.description}. The drill {outcome}.", flush=True)
         return False
     print(f"noticed: {fault.description}\n    {symptom[0][:200]}", flush=True)
     return True

@@ -14,7 +14,7 @@ from writers import Client, HttpWriter, KafkaWriter
 
 PAID = [Stream("orders/paid"), Stream("orders/paid~1")]
 # On a full disk, its retention must go on for longer than the reserve of a small segment lasts.
-CLICKS = Stream("orders/clicks", keep_for_seconds=45)
+CLICKS = Stream("orders/clicks", keep_for_seconds=75)
 STATE = Stream("orders/state", keeps_last_per_key=True)
 EVENTS = Stream("audit/events", log=2)
 STREAMS = [*PAID, CLICKS, STATE, EVENTS]
@@ -115,6 +115,11 @@ class Setting:
             return sum(entry.sent_at > began for entry in self.ledger.acknowledged(stream.name))
 
         wait_while(lambda: [f"{stream.name} gets no records" for stream in STREAMS if new_records(stream) < count])
+
+    def wait_for_readers(self) -> None:
+        """Waits until each reader has the newest record of its stream."""
+        newest = {reader: self.ledger.acknowledged(reader.stream)[-1].record.name for reader in self.readers}
+        wait_while(lambda: [f"{reader.name} lacks {name}" for reader, name in newest.items() if name not in reader.seen])
 
     def check(self, node: Node, *, may_readers_fail: bool) -> int:
         """Returns the number of records that were lost since the last check. Reads the old records at `node`."""

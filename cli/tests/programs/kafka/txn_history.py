@@ -3,6 +3,8 @@
 A proxy delivers the copiers' requests late. In each zone, a `read_committed` consumer observes the
 copies. Each number must be copied once, each transaction must be atomic and have the outcome that
 its copier was told, and the observers must have seen exactly what is committed in the end.
+
+Beside the group, the producers of txn_edges.py meet a paused leader and retention.
 """
 
 import argparse
@@ -21,6 +23,7 @@ import txn_workers
 from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 from history import NODES, PARTITIONS, Worker, say
 from txn_checks import Copies, Ledger, no_copies
+from txn_edges import LateRecords, OutgrownLimit
 from txn_proxy import Proxy
 from txn_workers import INPUT, SESSION_SECONDS, TRANSACTION_SECONDS
 
@@ -29,6 +32,8 @@ COPIERS = 3
 ASSIGNORS = ["range", "cooperative-sticky"]
 # Even the shortest run kills, pauses and cuts off both a leader and a copier.
 TURNS_MIN = 3
+# The topics in which a transaction is open all the time.
+LIMITS = {"brief": "--keep-for=1s", "small": "--keep-bytes=16KiB"}
 
 
 class Clients:
@@ -91,9 +96,17 @@ class Faults:
 
     def __init__(self, cluster: history.Cluster, clients: Clients, seed: int) -> None:
         self.cluster, self.clients, self.chance = cluster, clients, random.Random(seed)
+        self.late_records = LateRecords(cluster)
         self.of_nodes: list[Callable[[int, float], None]]
-        self.of_nodes = [cluster.kill, cluster.pause, self.cut_off_from_peers, cluster.cut_off]
+        self.of_nodes = [cluster.kill, self.pause_node, self.cut_off_from_peers, cluster.cut_off]
         self.of_copiers = [self.pause, self.kill, self.cut_off, self.replace, self.make_zombie]
+
+    def pause_node(self, node: int, seconds: float) -> None:
+        # The first pause always meets a leader, even if it has just changed.
+        if node == history.leader(1) or not self.late_records.committed:
+            self.late_records.pause_leader(seconds)
+        else:
+            self.cluster.pause(node, seconds)
 
     def cut_off_from_peers(self, node: int, seconds: float) -> None:
         self.cluster.cut_off(node, seconds, "ip protocol udp")
@@ -225,6 +238,7 @@ def check(clients: Clients) -> None:
 
 def run(cluster: history.Cluster, clients: Clients, options: argparse.Namespace) -> None:
     counts, proxy = clients.ledger.counts, clients.proxy
+    outgrown = [OutgrownLimit(cluster, topic, limit) for topic, limit in LIMITS.items()]
     clients.wait_for_more("committed", COPIERS)
     clients.wait_for("a read at a follower", lambda: counts["observed at a follower"] > 0)
     proxy.is_faulty = True
@@ -239,6 +253,9 @@ def run(cluster: history.Cluster, clients: Clients, options: argparse.Namespace)
         "an abort and a rebalance", lambda: min(counts["aborted"], counts["revoked"]) > 0
     )
     say(f"the faults end after {turn} turns")
+    faults.late_records.check()
+    for transaction in outgrown:
+        transaction.commit_and_check()
     settle(cluster, clients)
     check(clients)
 
