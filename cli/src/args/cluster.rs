@@ -29,7 +29,8 @@ const NEW_TOKEN_FLAGS: [&str; 7] =
 /// behind the leader in bytes. An unknown value is printed as `-`.
 ///
 /// A pipe gets detailed tables instead, with one row for each log on each node. There, `durable` is
-/// the LSN below which the node has all records on disk. The verdict comes last.
+/// the LSN below which the node has all records on disk. A verdict other than `ok` goes to
+/// standard error.
 ///
 /// Without --check, the exit code is 2 if a server in --server does not respond.
 #[derive(Debug, ClapArgs)]

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_SKIPS, LEVEL_TRANSACTIONS};
 use cairnlog_http::health::{
-    ClusterHealth, KnownAddress, NodeHealth, Outlook, SilentServer, Verdict, or_null, replicas_of,
+    ClusterHealth, KnownAddress, Level, NodeHealth, Outlook, SilentServer, Verdict, or_null, replicas_of,
 };
 use cairnlog_replication::internals::ParsedStatus;
 use futures_util::future::join_all;
@@ -96,10 +96,8 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
                 output::print(&overview::to_text(&responses))?;
                 output::print(&paging::advice(statuses(&responses)))?;
             } else {
-                // Scripts expect the table in the first line.
-                let (tables, verdict) =
-                    (to_detailed_text(&responses), describe_verdict(&responses));
-                output::print(&format!("{tables}\n{verdict}"))?;
+                print_verdict_beside_pipe(&responses);
+                output::print(&to_detailed_text(&responses))?;
             }
         }
     }
@@ -121,6 +119,13 @@ fn verdict_of(responses: &[Response]) -> Verdict {
         }
     }
     Verdict::of(&health.with_silent(silent))
+}
+
+/// Scripts expect only the tables in a pipe, so a verdict other than `ok` goes to standard error.
+fn print_verdict_beside_pipe(responses: &[Response]) {
+    if statuses(responses).next().is_some() && verdict_of(responses).level() != Level::Ok {
+        print_message(format_args!("{}", describe_verdict(responses).trim_end()));
+    }
 }
 
 fn describe_verdict(responses: &[Response]) -> String {

@@ -169,6 +169,8 @@ kinds! {
         "cairnlog member list", "run/nodes.md#add-a-node";
     /// `log add` was interrupted before the log got its folder.
     Unfinished: "unfinished", Attention, Log, "cairnlog log list", "advanced/shards.md#add-a-log";
+    /// The timestamps of new records are in the future.
+    DatesAhead: "dates_ahead", Attention, Log, "timedatectl", "reference/cluster.md#clocks";
     /// A certificate needs attention.
     Certificate: "certificate", Attention, Node,
         "cairnlog cert create --help", "run/access.md#renew-certificates";

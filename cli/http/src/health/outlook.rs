@@ -114,8 +114,8 @@ impl fmt::Display for Outlook {
             Outlook::Known(prediction) => prediction.fmt(formatter),
             Outlook::NoLeader(logs) => write!(
                 formatter,
-                "No node may fail now: no leader of {} responds, so it is unknown when appends \
-                 resume, and what a failure would lose.",
+                "No leader of {} responds, so it is unknown when appends resume, and what a \
+                 further failure would lose.",
                 format_log_numbers(logs)
             ),
             Outlook::OlderLeader(logs) => write!(

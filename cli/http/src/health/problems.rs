@@ -71,6 +71,7 @@ impl NodeHealth {
             checker.check_jobs();
             checker.check_streams();
             checker.check_delays();
+            checker.check_dates();
             checker.check_free_space(node);
             checker.check_followers();
             checker.check_survival();
@@ -280,6 +281,15 @@ impl Checker<'_> {
         }
     }
 
+    fn check_dates(&mut self) {
+        // Every replica has the same timestamps, so only the leader's report is used.
+        if self.replica.status.is_leader()
+            && let Some(reason) = self.replica.status.dates_ahead_because.as_deref()
+        {
+            self.add(Kind::DatesAhead, reason);
+        }
+    }
+
     fn check_free_space(&mut self, node: &ParsedStatus) {
         let status = self.replica.status;
         let Some(free_bytes) = status.disk_free_bytes else { return };
@@ -400,7 +410,7 @@ mod tests {
                 "age_ms": 300_001, "gaps": [{"first_lsn": 3, "end_lsn": 8}]},
             "archive": {"error": "no space"}, "followers": [{"node_id": 2, "connected": false}],
             "survival": {"warning": "node 3 has a full disk", "critical_zones": ["east"]},
-            "clients_refused_because": "too many",
+            "clients_refused_because": "too many", "dates_ahead_because": "a jump",
             "jobs": [{"name": "scrub", "overdue": true}, {"name": "index", "failing": true}],
             "compaction": {"waits_for": "space", "waits_because": "the disk is full",
                 "falls_behind": true},
