@@ -175,7 +175,7 @@ class Cluster:
 
         eventually("all nodes", lambda: all(map(is_ready, NODES)))
 
-    def outlast(self, node, seconds):
+    def outlast(self, node: int, seconds: float) -> None:
         """Waits until the others have leaders without this node, and then some more."""
         for log in self.logs:
             leader(log, [other for other in NODES if other != node])
