@@ -14,7 +14,7 @@ fn the_cures_of_the_manual_work_on_the_same_disks() {
     let drill = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/programs/drill/drill.py");
     let mut python = Command::new(needs::clients().join("venv/bin/python"));
     python.arg("-B").arg(drill).arg(env!("CARGO_BIN_EXE_cairnlog"));
-    python.args(["--scenarios", "node+successor", "cluster"]);
+    python.args(["--scenarios", "node+successor", "cluster+kill"]);
 
     let output = python.stdin(Stdio::null()).output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout);

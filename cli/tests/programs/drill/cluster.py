@@ -83,8 +83,6 @@ class Disk:
 
 
 class Node:
-    """A machine. It keeps its addresses if it gets another node ID."""
-
     def __init__(self, number: int, disk_mib: int) -> None:
         self.node_id = number
         self.address = f"127.0.0.1:{7400 + number}"
@@ -92,6 +90,7 @@ class Node:
         self.kafka_address = f"127.0.0.1:{9090 + number}"
         self.disk = Disk(f"disk-{number}", disk_mib)
         self.directory = self.disk.path / "cluster"
+        self.settings = Path(f"node-{number}.toml")
         self.events = Path(f"node-{number}.log")
         self.process: subprocess.Popen[bytes] | None = None
 
@@ -121,8 +120,10 @@ class Cluster:
         self.tls = ssl.create_default_context(cafile=AUTHORITY)
         self.nodes = [Node(number, disk_mib) for number in (1, 2, 3)]
         self.backup_disk = Disk("backups", BACKUP_DISK_MIB)
-        self.backup = self.backup_disk.path / "1"
+        self.backup = self.backup_disk.path / "backup"
         self.backup.mkdir()
+        for node in self.nodes:
+            node.settings.write_text(self.settings_of(node))
         os.environ["CAIRNLOG_SERVER"] = ",".join(node.address for node in self.nodes)
         os.environ["CAIRNLOG_CLIENT_TLS_DIR"] = "tls/client"
 
@@ -144,15 +145,9 @@ class Cluster:
         return "\n".join([*lines, *(f"{name} = {json.dumps(value)}" for name, value in own.items()), ""])
 
     def start(self, node: Node) -> None:
-        settings = node.events.with_suffix(".toml")
-        settings.write_text(self.settings_of(node))
         variables = {name: value for name, value in os.environ.items() if not name.startswith("CAIRNLOG_")}
         with node.events.open("ab") as events:
-            node.process = subprocess.Popen(["cairnlog", "serve", "--config", settings], stderr=events, env=variables)
-
-    def choose_new_backup(self) -> None:
-        self.backup = self.backup.with_name(str(int(self.backup.name) + 1))
-        self.backup.mkdir()
+            node.process = subprocess.Popen(["cairnlog", "serve", "--config", node.settings], stderr=events, env=variables)
 
     def connect(self, node: Node, seconds: float) -> http.client.HTTPSConnection:
         return http.client.HTTPSConnection("127.0.0.1", node.http_port, timeout=seconds, context=self.tls)
@@ -208,6 +203,10 @@ class Cluster:
             if any(log["role"] not in ("leader", "follower") for log in logs):
                 return f"node {node.node_id} has the roles {[log['role'] for log in logs]}"
         return ""
+
+    def why_at_risk(self) -> str:
+        status = attempt("cairnlog", "status", "--check")
+        return f"status --check exits with {status.returncode}: {status.stderr}" if status.returncode else ""
 
     def wait_for_backup(self, seconds: float = PATIENCE_SECONDS) -> None:
         """Waits until the backup has the records that are committed now."""

@@ -7,10 +7,22 @@ import os
 import re
 import shutil
 import signal
+import subprocess
 import time
+from collections.abc import Callable
 from datetime import UTC, datetime
 
-from cluster import LOGS, MIB, Node, attempt, change, run, wait_while
+from cluster import (
+    LOGS,
+    MIB,
+    PATIENCE_SECONDS,
+    Json,
+    Node,
+    attempt,
+    change,
+    run,
+    wait_while,
+)
 from ledger import Report
 from setting import CLICKS, PAID, STREAMS, Setting
 
@@ -60,31 +72,73 @@ class LostNode(Disaster):
 
 
 class NewHistory(Disaster):
-    """The cluster continues from one node, which may lack records. Its readers are slower to return than its writers."""
+    """`recover` continues the cluster on one node, which may lack records. Its readers are slower to return than its writers."""
 
     invalidates_positions = True
+    # Whether the first `recover --confirm` is killed halfway.
+    is_cure_killed = False
+    # The disaster explains the loss of records that were acknowledged from then on.
+    explained_from: float
 
     def hold_clients(self) -> None:
         for client in [*self.setting.readers, *self.setting.producers]:
             client.hold()
 
-    def report(self, log: int, last_record_ms: int, explained_from: float) -> None:
-        self.setting.ledger.reports.append(Report(log, last_record_ms / 1000, explained_from, time.time()))
+    def recover(self, *flags: str) -> Json:
+        result = attempt("cairnlog", "recover", "--config", self.node.settings, "--format", "json", *flags)
+        assert result.returncode == 0, f"recover exits with {result.returncode}: {result.stderr}"
+        return json.loads(result.stdout)
 
-    def start_anew(self, advice: str) -> None:
-        """`advice` is what the command has printed that made the new history."""
-        self.old_backup = self.cluster.backup
-        self.cluster.choose_new_backup()
+    def note_losses(self, plan: Json) -> None:
+        for log in plan["logs"]:
+            kept_until_ms = log["backup"]["complete_until_ms"] if log["source"] == "backup" else log["directory"]["last_record_ms"]
+            self.setting.ledger.reports.append(Report(log["log"], kept_until_ms / 1000, self.explained_from, time.time()))
+
+    def choose_moment(self) -> Callable[[], bool]:
+        """A moment of the recovery's work. A time would mostly meet it while it waits for the lost nodes."""
+        superblock = self.node.directory_of(self.setting.chance.choice(LOGS)) / "superblock"
+
+        def content() -> bytes | None:
+            with contextlib.suppress(FileNotFoundError):
+                return superblock.read_bytes()
+            return None
+
+        before = content()
+        return lambda: content() != before
+
+    def kill_recovery(self) -> None:
+        has_come = self.choose_moment()
+        command = ["cairnlog", "recover", "--config", str(self.node.settings), "--confirm"]
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        with open("recover.log", "ab") as messages, subprocess.Popen(command, stdout=messages, stderr=messages) as process:
+            while process.poll() is None and not has_come() and time.monotonic() < deadline:
+                time.sleep(0.001)
+            process.kill()
+        assert process.returncode in (0, -signal.SIGKILL), f"recover exits with {process.returncode}: see recover.log"
+        assert has_come(), "recover has not reached the moment of its kill"
+        outcome = "is killed" if process.returncode else "has ended before its kill"
+        print(f"recover {outcome}, on a disk at {self.node.disk.used_share():.0%}")
+
+    def cure(self) -> None:
+        """The steps of "Quorum is lost". No setting changes."""
+        self.prepare_node()
+        self.note_losses(self.recover())
+        if self.is_cure_killed:
+            self.kill_recovery()
+        assert self.recover("--confirm")["done"], "recover has succeeded, but is not done"
         self.cluster.start(self.node)
         for node in self.cluster.nodes:
             if node is not self.node:
                 self.refill(node)
-        if re.search("restart.*Kafka", advice, re.IGNORECASE):
-            self.setting.restart_kafka_clients()
+        self.setting.restart_kafka_clients()
         for producer in self.setting.producers:
             producer.release()
         wait_while(self.cluster.why_not_ready)
-        change("stream", "resume-expiry")
+        change("stream", "resume-expiry", "--dry-run")
+        change("stream", "resume-expiry", "--confirm")
+
+    def prepare_node(self) -> None:
+        raise NotImplementedError
 
     def clean_up(self) -> None:
         def newest_offsets(stream: str) -> tuple[int, int]:
@@ -96,30 +150,26 @@ class NewHistory(Disaster):
         for reader in self.setting.readers:
             wait_while(lambda: (offsets := newest_offsets(reader.stream))[1] <= offsets[0])  # noqa: B023
             reader.release()
-        shutil.rmtree(self.old_backup)
 
 
 class LostQuorum(NewHistory):
     name = "a lost quorum"
 
     def cause(self) -> None:
+        self.explained_from = self.began_at - FOLLOWER_LAG_SECONDS
         for node in self.cluster.nodes:
             if node is not self.node:
                 node.send(signal.SIGKILL)
         self.hold_clients()
         time.sleep(2)
 
-    def cure(self) -> None:
+    def prepare_node(self) -> None:
         self.node.stop()
-        for log in LOGS:
-            promoted = attempt("cairnlog", "promote", "--force", "--dir", self.node.directory, "--log", log, "--format", "json")
-            assert promoted.returncode == 0, promoted.stderr
-            self.report(log, json.loads(promoted.stdout)["last_record_ms"], self.began_at - FOLLOWER_LAG_SECONDS)
-        for node in self.cluster.nodes:
-            if node is not self.node:
-                node.node_id = max(other.node_id for other in self.cluster.nodes) + 1
-        run("cairnlog", "cert", "dev", "--out", "tls", "--nodes", max(node.node_id for node in self.cluster.nodes))
-        self.start_anew(promoted.stderr)
+
+
+class LostQuorumWithKilledCure(LostQuorum):
+    name = "a lost quorum, and `recover` killed"
+    is_cure_killed = True
 
 
 class LostCluster(NewHistory):
@@ -142,17 +192,25 @@ class LostCluster(NewHistory):
         self.began_at = time.time()
         self.hold_clients()
 
-    def cure(self) -> None:
+    def prepare_node(self) -> None:
         for node in self.cluster.nodes:
             node.wait_for_exit()
         self.node.disk.replace()
-        target = ["--dir", self.node.directory, "--node-id", self.node.node_id, "--format", "json"]
-        restored = attempt("cairnlog", "restore", "--from", self.cluster.backup, *target)
-        assert restored.returncode == 0, f"the restore exits with {restored.returncode}: {restored.stderr}"
-        report = json.loads(restored.stdout)
-        for log in [report, *report["logs"]]:
-            self.report(log.get("log", 1), log["last_record_ms"], self.explained_from)
-        self.start_anew(restored.stderr)
+
+
+class LostClusterWithKilledCure(LostCluster):
+    name = "a lost cluster, and `recover` killed"
+    is_cure_killed = True
+
+    def choose_moment(self) -> Callable[[], bool]:
+        """Mostly during the restore, and otherwise while its logs move into place."""
+        chance, disk = self.setting.chance, self.node.disk
+        if chance.random() < 1 / 3:
+            return super().choose_moment()
+        # The archives pack to about a quarter, and never expire.
+        packed_mib = sum(archive.size for archive in self.setting.archives) / 4 / MIB
+        goal = disk.used_share() + chance.uniform(0.1, 0.8) * packed_mib / disk.size_mib
+        return lambda: disk.used_share() > goal
 
 
 class DiscardedCluster(LostCluster):
@@ -168,10 +226,8 @@ class DiscardedCluster(LostCluster):
         self.began_at = time.time()
         self.hold_clients()
 
-    def report(self, log: int, last_record_ms: int, explained_from: float) -> None:
-        """No report excuses a record."""
-
-    explained_from = 0.0
+    def note_losses(self, plan: Json) -> None:
+        """No plan excuses a record."""
 
 
 class TopicDisaster(Disaster):
@@ -395,6 +451,8 @@ SCENARIOS: dict[str, list[type[Disaster]]] = {
     "node": [LostNode],
     "quorum": [LostQuorum],
     "cluster": [LostCluster],
+    "quorum+kill": [LostQuorumWithKilledCure],
+    "cluster+kill": [LostClusterWithKilledCure],
     "stop": [DiscardedCluster],
     "topic": [DeletedTopic],
     "successor": [RecreatedTopic],

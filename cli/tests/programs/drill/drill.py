@@ -5,7 +5,7 @@ Writers and every kind of reader keep running. A seed selects disasters, also tw
 commands of the manual, on the same disks. Afterwards each acknowledged record must be readable, unless a command has
 reported a loss that the disaster explains, and no reader may have skipped a record. The drill prints the lost records
 (RPO) and the time from the first step of the cure until all nodes are ready, accept appends and have a current backup (RTO).
-Each disaster also meets a committed, an aborted and an open transaction.
+Each disaster also meets a committed, an aborted and an open transaction. After each cure, `status --check` must pass.
 
 Needs root and confluent-kafka, and runs in private namespaces. A failure leaves the events and the disks in TMPDIR.
 """
@@ -58,6 +58,7 @@ def survive(setting: Setting, scenario: str) -> Outcome:
     setting.bookings.finish(has_new_history=any(isinstance(disaster, NewHistory) for disaster in disasters))
     may_readers_fail = any(disaster.invalidates_positions for disaster in disasters)
     lost_records = setting.check(disasters[-1].node, may_readers_fail=may_readers_fail)
+    wait_while(cluster.why_at_risk)
     assert all(client.is_alive() for client in setting.clients), "a client has failed"
     return Outcome(" and ".join(disaster.name for disaster in disasters), lost_records, recovery_seconds)
 

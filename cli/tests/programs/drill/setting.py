@@ -29,6 +29,7 @@ class Archive:
         self.stream = stream
         self.chance = chance
         self.digest = hashlib.sha256()
+        self.size = 0
 
     def grow(self, size: int) -> None:
         def order() -> str:
@@ -38,6 +39,7 @@ class Archive:
         lines = "".join(order() for _ in range(size // len(order())))
         run("cairnlog", "append", "--stream", self.stream, "--create", lines=lines)
         self.digest.update(lines.encode())
+        self.size += len(lines)
 
     def check(self, node: Node) -> None:
         lines = run("cairnlog", "read", "--server", node.address, "--stream", self.stream)
