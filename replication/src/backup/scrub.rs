@@ -36,8 +36,8 @@ use cairnlog_engine::replica::LogPosition;
 
 use super::BackupError;
 use super::fetch::{Fetched, fetch_object};
-use super::manifest::{CHECKPOINTS, MANIFEST, PAGES, SEGMENTS};
-use super::pages::{Cursor, PageCache, Tail, read_head};
+use super::manifest::{CHECKPOINTS, Checkpoint, MANIFEST, Object, PAGES, SEGMENTS};
+use super::pages::{Cursor, PageCache, read_head};
 use super::store::{Store, Version};
 use entry::{Entry, entries_of};
 #[cfg(test)]
@@ -119,11 +119,19 @@ impl<'a> Round<'a> {
         let begins_pass =
             self.state.pass.is_none() && self.state.is_pass_due(self.settings, now_ms);
         if begins_pass || self.state.is_listing_due(now_ms) {
-            if begins_pass || !reads {
+            let had_more_damage = self.state.has_more_damage;
+            let unnamed = self.state.unnamed;
+            if begins_pass || !reads || self.state.listing_finds_unnamed() {
                 // What has found this damage finds it again.
                 self.state.has_more_damage = false;
+                self.state.unnamed = None;
             }
-            self.check_listing()?;
+            let listed = self.check_listing();
+            if listed.is_err() && had_more_damage {
+                self.state.has_more_damage = true;
+                self.state.unnamed = unnamed;
+            }
+            listed?;
         }
         if !reads {
             return Ok(Reading::Finished);
@@ -173,7 +181,7 @@ impl<'a> Round<'a> {
         self.check_pages()?;
         // The manifest is read first, so each of its objects was stored before the listing.
         let tail = self.pages.tail(self.store, Cursor::default(), Cursor::END)?;
-        self.state.needed_segment = first_needed_segment(&tail);
+        self.state.needed_segment = first_needed_segment(&tail.objects, tail.checkpoints.last());
         let mut present = BTreeSet::new();
         for folder in [CHECKPOINTS, SEGMENTS] {
             present.extend(self.store.list(folder)?.iter().map(|name| format!("{folder}/{name}")));
@@ -259,7 +267,7 @@ impl<'a> Round<'a> {
 
     fn add_damage(&mut self, name: &str, damage: Damage) {
         if !self.has_room_for(name) {
-            self.state.has_more_damage = true;
+            self.state.add_unnamed(name, &damage.fault);
             return;
         }
         if !self.state.damaged.contains_key(name) {
@@ -287,10 +295,10 @@ impl<'a> Round<'a> {
     }
 }
 
-/// The segment with which a restore to the end begins. Too low if pages cannot be read.
-fn first_needed_segment(tail: &Tail) -> u64 {
-    let Some(newest) = tail.checkpoints.last() else { return 0 };
+/// The segment with which a restore to the end begins. Too low if `objects` are not all.
+fn first_needed_segment(objects: &[Object], newest: Option<&Checkpoint>) -> u64 {
+    let Some(newest) = newest else { return 0 };
     let first_lsn = newest.first_lsn.min(newest.lsn);
-    let first = tail.objects.iter().rfind(|object| object.start.lsn.get() <= first_lsn);
+    let first = objects.iter().rfind(|object| object.start.lsn.get() <= first_lsn);
     first.map_or(0, |first| first.end.segment)
 }

@@ -11,6 +11,7 @@
 
 use std::ops::Range;
 
+use super::first_needed_segment;
 use crate::backup::manifest::{
     Checkpoint, Head, MANIFEST, Object, PageId, PageTexts, Span, checkpoint_in, objects_in,
 };
@@ -35,6 +36,8 @@ pub(crate) struct Findings {
     pub(crate) first: Option<Point>,
     /// The newest checkpoint of the last span.
     pub(crate) checkpoint: Option<Point>,
+    /// A restore to the end needs no segment before this one. A listing may find a later one.
+    pub(crate) needed_segment: u64,
     /// An object or a page that the manifest lists, and the store does not have.
     pub(crate) missing: Option<String>,
 }
@@ -84,10 +87,11 @@ impl Probe {
         let cached = std::mem::take(&mut self.pages);
         let mut pages = Pages { store, cached, used: &mut self.pages, lost: None };
         let paged = head.pages.get(spans.len() - 1).cloned().unwrap_or_default();
-        let oldest = pages.oldest_object(span, &paged.objects)?;
+        let objects = pages.objects_at_both_ends(span, &paged.objects)?;
+        let oldest = objects.first();
         let horizon_lsn = head.last_horizon_lsn().get();
         let first = if span.start.is_none() && horizon_lsn == 0 {
-            let time_ms = oldest.as_ref().map(|oldest| oldest.last_ms).filter(|ms| *ms > 0);
+            let time_ms = oldest.map(|oldest| oldest.last_ms).filter(|ms| *ms > 0);
             Some(Point { lsn: span.start_place().lsn.get().max(1), time_ms })
         } else {
             pages.first_checkpoint_from(horizon_lsn, span, &paged.checkpoints)?
@@ -95,10 +99,11 @@ impl Probe {
 
         let missing = match pages.lost {
             Some(name) => Some(name),
-            None => find_missing(store, span, oldest.as_ref())?,
+            None => find_missing(store, span, oldest)?,
         };
         let checkpoint = span.checkpoints.last().map(Point::of);
-        Ok(Findings { copied, gaps: gaps_in(&head), first, checkpoint, missing })
+        let needed_segment = first_needed_segment(&objects, span.checkpoints.last());
+        Ok(Findings { copied, gaps: gaps_in(&head), first, checkpoint, needed_segment, missing })
     }
 }
 
@@ -109,18 +114,19 @@ impl Point {
 }
 
 impl Pages<'_> {
-    /// Without the first page, this is the oldest object of the head.
-    fn oldest_object(
+    /// The objects of the first page, if that can be read, and those of the head.
+    fn objects_at_both_ends(
         &mut self,
         span: &Span,
         ids: &[PageId],
-    ) -> Result<Option<Object>, BackupError> {
+    ) -> Result<Vec<Object>, BackupError> {
         let text = match ids.first() {
             Some(id) => self.text(*id)?,
             None => "",
         };
-        let paged = text.lines().next().and_then(|line| objects_in(line, span.start_place()));
-        Ok(paged.and_then(|mut objects| objects.pop()).or_else(|| span.objects.first().cloned()))
+        let mut objects = objects_in(text, span.start_place()).unwrap_or_default();
+        objects.extend_from_slice(&span.objects);
+        Ok(objects)
     }
 
     /// The oldest checkpoint at or after `lsn` that can be read, by a binary search in the pages.

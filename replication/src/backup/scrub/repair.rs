@@ -30,7 +30,7 @@ impl Round<'_> {
         let name = &entry.stored.name;
         let content = entry.read_from_log(self.host);
         if content.is_none() && !self.has_room_for(name) {
-            self.state.has_more_damage = true;
+            self.state.add_unnamed(name, &damage.fault);
             return Ok(());
         }
         // This also fails if the whole backup is gone, before anything is written.

@@ -50,6 +50,8 @@ pub(crate) struct ScrubState {
     pub(super) damaged: BTreeMap<String, Damage>,
     /// Whether `damaged` had no room for an object.
     pub(super) has_more_damage: bool,
+    /// Describes those objects. `None` also if an older version has saved the state.
+    pub(super) unnamed: Option<Unnamed>,
     /// At the last listing, a restore to the end needed no segment before this one.
     pub(super) needed_segment: u64,
 }
@@ -67,6 +69,33 @@ pub(super) struct Damage {
     pub(super) fault: String,
     /// The version that has wrong bytes. It is not downloaded again.
     pub(super) version: Option<String>,
+}
+
+/// The damaged objects for which the list of names has no room.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Unnamed {
+    /// None of them is in this segment or a later one.
+    end_segment: u64,
+    /// None of them belongs to a checkpoint at or after this LSN.
+    end_checkpoint_lsn: u64,
+    /// Whether one of them exists, so that a listing does not find its damage again.
+    needs_reading: bool,
+}
+
+impl Unnamed {
+    const UNKNOWN: Unnamed =
+        Unnamed { end_segment: u64::MAX, end_checkpoint_lsn: u64::MAX, needs_reading: true };
+
+    fn of(name: &str, fault: &str) -> Unnamed {
+        let empty = Unnamed { needs_reading: fault != "missing", ..Unnamed::default() };
+        match folder_and_number_in(name) {
+            Some((SEGMENTS, number)) => Unnamed { end_segment: number.saturating_add(1), ..empty },
+            Some((CHECKPOINTS, lsn)) => {
+                Unnamed { end_checkpoint_lsn: lsn.saturating_add(1), ..empty }
+            }
+            _ => Unnamed::UNKNOWN,
+        }
+    }
 }
 
 /// An object whose reads fail with an error that may pass.
@@ -145,24 +174,68 @@ impl ScrubState {
         self.has_more_damage || self.damaged.contains_key(name)
     }
 
+    /// Records damage for which `damaged` has no room.
+    pub(super) fn add_unnamed(&mut self, name: &str, fault: &str) {
+        let old = self.unnamed_damage();
+        let new = Unnamed::of(name, fault);
+        self.has_more_damage = true;
+        self.unnamed = Some(Unnamed {
+            end_segment: old.end_segment.max(new.end_segment),
+            end_checkpoint_lsn: old.end_checkpoint_lsn.max(new.end_checkpoint_lsn),
+            needs_reading: old.needs_reading || new.needs_reading,
+        });
+    }
+
+    fn unnamed_damage(&self) -> Unnamed {
+        if self.has_more_damage {
+            self.unnamed.unwrap_or(Unnamed::UNKNOWN)
+        } else {
+            Unnamed::default()
+        }
+    }
+
+    /// Whether a listing finds all damage again that `damaged` has no room for.
+    pub(super) fn listing_finds_unnamed(&self) -> bool {
+        self.cold_pages == 0 && !self.unnamed_damage().needs_reading
+    }
+
+    /// Whether the log can be restored to each point from [`Findings::first`] on. A restore passes
+    /// over a damaged checkpoint, so only the one at that point matters.
+    pub(crate) fn spares_all_points(&self, findings: &Findings) -> bool {
+        let is_passed_over = |name: &str| match (folder_and_number_in(name), findings.first) {
+            (Some((CHECKPOINTS, lsn)), Some(first)) => lsn != first.lsn,
+            _ => false,
+        };
+        // Until the listing, more may be missing than the probe has found.
+        findings.missing.as_ref().is_none_or(|name| self.damaged.contains_key(name))
+            && !self.has_more_damage
+            && self.damaged.keys().all(|name| is_passed_over(name))
+    }
+
     /// Describes damage to something that a restore to the end needs, or may need.
     pub(crate) fn fatal_damage(&self, findings: &Findings) -> Option<String> {
-        let is_needed = |name: &str| {
-            let first_needed = match (name.split_once('/'), findings.checkpoint) {
-                (Some((SEGMENTS, rest)), Some(_)) => number_in(rest).zip(Some(self.needed_segment)),
-                (Some((CHECKPOINTS, rest)), Some(newest)) => number_in(rest).zip(Some(newest.lsn)),
-                _ => None,
-            };
-            first_needed.is_none_or(|(number, first)| number >= first)
+        if self.spares_all_points(findings) {
+            return None;
+        }
+        let (needed_segment, needed_lsn) = match findings.checkpoint {
+            Some(newest) => (self.needed_segment.max(findings.needed_segment), newest.lsn),
+            None => (0, 0),
+        };
+        let is_needed = |name: &str| match folder_and_number_in(name) {
+            Some((SEGMENTS, segment)) => segment >= needed_segment,
+            Some((CHECKPOINTS, lsn)) => lsn >= needed_lsn,
+            _ => true,
         };
         let known =
             self.damaged.iter().map(|(name, damage)| (name.as_str(), damage.fault.as_str()));
         let mut all = known.chain(findings.missing.as_deref().map(|name| (name, "missing")));
-        match all.find(|(name, _)| is_needed(name)) {
-            Some((name, fault)) => Some(format!("{name} is {fault}")),
-            None if self.has_more_damage => self.damage(),
-            None => None,
+        if let Some((name, fault)) = all.find(|(name, _)| is_needed(name)) {
+            return Some(format!("{name} is {fault}"));
         }
+        let unnamed = self.unnamed_damage();
+        self.damage().filter(|_| {
+            unnamed.end_segment > needed_segment || unnamed.end_checkpoint_lsn > needed_lsn
+        })
     }
 
     /// Describes the damage for the operator, if there is any.
@@ -177,6 +250,12 @@ impl ScrubState {
             others => format!("{name} is {fault} (other damaged objects: {at_least}{others})"),
         })
     }
+}
+
+/// The number is that of a segment, or the LSN of a checkpoint.
+fn folder_and_number_in(name: &str) -> Option<(&str, u64)> {
+    let (folder, rest) = name.split_once('/')?;
+    Some((folder, number_in(rest)?))
 }
 
 /// A time far in the future is from a wrong clock, and must not stop the scrub until then.

@@ -87,6 +87,70 @@ fn only_damage_to_what_the_newest_checkpoint_needs_is_fatal() {
 }
 
 #[test]
+fn the_probe_does_not_wait_for_a_listing_to_call_an_object_old() {
+    let backup = Backup::new(1);
+    let state = backup.scrub(&Host::default());
+    add_checkpoint(&backup, 151, 105);
+    backup.inner.delete(&backup.names()[0]).unwrap();
+    let findings = probe(&backup);
+    assert_eq!(state.fatal_damage(&findings), None);
+    assert!(!state.spares_all_points(&findings));
+}
+
+#[test]
+fn a_lost_checkpoint_is_not_fatal_while_the_older_records_are_intact() {
+    let backup = Backup::new(1);
+    add_checkpoint(&backup, 151, 105);
+    let host = Host { has_other_bytes: true.into(), ..Host::default() };
+    let state = backup.scrub(&host);
+    let names = backup.names();
+    // The store lacks this part, and the log cannot repair it.
+    change_head(&backup, |manifest| {
+        manifest.spans[0].checkpoints.last_mut().unwrap().parts[0].1 = digest(b"six");
+    });
+    assert!(state.fatal_damage(&probe(&backup)).is_some(), "only a listing knows the rest");
+
+    host.days.set(1);
+    let state = backup.scrub(&host);
+    assert!(state.damage().is_some() && state.spares_all_points(&probe(&backup)));
+    assert_eq!(state.fatal_damage(&probe(&backup)), None);
+
+    backup.inner.delete(&names[3]).unwrap();
+    host.days.set(2);
+    assert!(backup.scrub(&host).fatal_damage(&probe(&backup)).is_some());
+}
+
+#[test]
+fn damage_without_a_name_is_fatal_only_while_a_restore_needs_it() {
+    let backup = Backup::new(6);
+    // Segment 111 begins at LSN 1101.
+    add_checkpoint(&backup, 1151, 1105);
+    let names = backup.names();
+    let host = Host { has_other_bytes: true.into(), ..Host::default() };
+    let scrub_next_day = || {
+        host.days.set(host.days.get() + 1);
+        backup.scrub(&host)
+    };
+    let is_fatal = |state: &ScrubState| state.fatal_damage(&probe(&backup)).is_some();
+    for name in &names[..110] {
+        std::fs::remove_file(backup.folder.path().join(name)).unwrap();
+    }
+    let state = scrub_next_day();
+    assert!(state.has_more_damage && !is_fatal(&state));
+    assert!(is_fatal(&ScrubState { unnamed: None, ..state }), "an older version has saved it");
+
+    backup.inner.delete(&names[110]).unwrap();
+    assert!(is_fatal(&scrub_next_day()));
+    host.steps_left.set(Some(20));
+    assert!(is_fatal(&scrub_next_day()), "an interrupted listing proves nothing");
+
+    for name in &names[..111] {
+        std::fs::write(backup.folder.path().join(name), BATCHES).unwrap();
+    }
+    assert_eq!(scrub_next_day().damage(), None);
+}
+
+#[test]
 fn the_period_begins_at_a_checkpoint_after_a_gap_or_a_horizon() {
     let backup = Backup::new(1);
     let start = EpochStart { lineage_id: 8, incarnation: 3, nonce: 4 };

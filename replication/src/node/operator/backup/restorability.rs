@@ -93,7 +93,7 @@ impl Observations {
 
 fn period_of(findings: &Findings, scrub: &ScrubState, copied: Copied) -> Option<BackupPeriod> {
     let mut first = findings.first?;
-    if findings.missing.is_some() || scrub.damage().is_some() {
+    if !scrub.spares_all_points(findings) {
         // The damage is not fatal, so a restore from the newest checkpoint does without it.
         first = findings.checkpoint?;
     }
