@@ -326,6 +326,7 @@ impl BackupThread {
         // A local file lists the addresses that have had a backup. If that file cannot be read,
         // assume that it lists this address.
         let expects_backup = is_announced || address.is_known_in(&directory).unwrap_or(true);
+        self.source.required_log()?.backup.lock().is_expected = expects_backup;
         let result = self.copy_or_look(input, expects_backup);
         // The list of folders may have been on a disk that was not mounted.
         if matches!(result, Err(BackupError::Gone | BackupError::AnotherLineage))
@@ -338,7 +339,6 @@ impl BackupThread {
         if is_announced || self.copier.as_ref().is_some_and(Copier::has_backup) {
             log.remember_backup(&address);
         }
-        log.backup.lock().is_expected = expects_backup;
         if result.is_ok() {
             self.watcher.set_place(address);
         }

@@ -169,10 +169,11 @@ impl BackupThread {
         let leads = log.leads();
         let mut state = log.backup.lock();
         // A copy that cannot write has still made sure that these records are the log's own.
-        if leads
+        let is_own = leads
             && self.watcher.last_step == Step::Failed
-            && self.copier.as_ref().is_some_and(Copier::may_edit)
-        {
+            && self.copier.as_ref().is_some_and(Copier::may_edit);
+        // An older version of the backup may have been put back.
+        if is_own || findings.copied.end_lsn < state.copied.end_lsn {
             state.copied.end_lsn = findings.copied.end_lsn;
             state.copied.last_ms = findings.copied.last_ms;
         }
