@@ -4,7 +4,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::{back_up, backup, object, refusal};
+use super::{back_up, backup, object, refusal, restore};
 use crate::common::moto::{BUCKET, Moto};
 use crate::common::serving::{serve_short_segments, text};
 use crate::common::{Scratch, append, cairnlog, feed, lines_of};
@@ -51,6 +51,33 @@ fn verify_notices_a_move_to_cold_storage() {
     });
     let said = refusal(moto.reached_by(&mut backup("verify", &url)), 2);
     assert!(said.contains("cold/segments/") && said.contains("is in cold storage"), "{said}");
+}
+
+#[test]
+#[ignore = "needs moto"]
+fn a_restore_needs_only_the_permission_to_read_objects() {
+    let moto = Moto::start();
+    let scratch = Scratch::new();
+    let url = format!("s3://{BUCKET}/read");
+    append(&scratch.log(), lines_of(1..6));
+    back_up(moto.reached_by(&mut cairnlog("backup", &scratch.log())), &url);
+    let restored = scratch.path().join("restored");
+    // A listing that fails for another reason may hide records.
+    moto.decide(|head| head.contains("list-type").then_some("SlowDown"));
+    for mut command in [backup("verify", &url), restore(&restored, &url)] {
+        let said = refusal(moto.reached_by(&mut command), 2);
+        assert!(said.contains("cannot list") && said.contains("SlowDown"), "{said}");
+    }
+
+    // Without the permission to list, S3 also refuses the names that have no object.
+    moto.decide(|head| {
+        let reads = head.starts_with("GET") || head.starts_with("HEAD");
+        let folders = ["/read/manifest", "/read/segments/", "/read/checkpoints/"];
+        let exists = folders.iter().any(|name| head.contains(name));
+        (!reads || !exists).then_some("AccessDenied")
+    });
+    object(moto.reached_by(&mut backup("list", &url)), 0);
+    assert_eq!(object(moto.reached_by(&mut restore(&restored, &url)), 0)["end_lsn"], 6);
 }
 
 #[test]

@@ -73,6 +73,24 @@ fn a_bucket_is_repaired_and_cold_storage_is_no_damage() {
 }
 
 #[test]
+#[ignore = "needs moto"]
+fn a_server_that_may_not_read_its_objects_goes_on_copying() {
+    let moto = Moto::start();
+    let scratch = Scratch::new();
+    let url = format!("s3://{BUCKET}/written");
+    let is_read = |head: &str| head.starts_with("GET") || head.starts_with("HEAD");
+    moto.decide(move |head| {
+        (is_read(head.as_str()) && head.contains("/segments/")).then_some("AccessDenied")
+    });
+    let node = serve(&scratch, &moto, &url, &["--backup-verify-interval-seconds", "0"]);
+    wait_for(&node, "a refused probe", |status| status["state"] == "unreachable");
+    text(feed(&mut node.client("append"), lines_of(1..6).as_bytes()));
+    let copied = wait_for(&node, "a copy", |status| status["end_lsn"] == 6);
+    assert!(copied["damage"].is_null() && copied["error"].is_null(), "{copied}");
+    node.stop();
+}
+
+#[test]
 #[ignore = "needs moto and the last release"]
 fn both_versions_verify_a_bucket_of_the_last_release() {
     let released = released();
