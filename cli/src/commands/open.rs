@@ -6,6 +6,7 @@ use cairnlog_engine::errors::{Fault, OpenError, ReadError};
 use cairnlog_engine::streams::{StreamLog, StreamReader};
 use cairnlog_engine::{Config, Log, LogReader, RecoveryReport, Verdict};
 use cairnlog_replication::StreamError;
+use cairnlog_replication::lineage::others_of;
 
 use super::ownership::switch_to_owner_of;
 use super::trim::segment_bytes;
@@ -96,6 +97,18 @@ pub(super) fn config_to_compact(directory: &Path, undo_seconds: u64) -> Config {
 /// if an unreadable block hides the end of the log.
 pub(super) fn stream_reader(directory: &Path) -> Result<StreamReader, Failure> {
     let reader = StreamReader::open(directory).map_err(|error| to_failure(directory, error))?;
+    check_end_is_readable(directory, reader.verdict())?;
+    Ok(reader)
+}
+
+/// Like [`stream_reader`]. A stable reader of a cluster's log gets only what a majority has,
+/// because the next leader may abort a transaction whose commit it lacks.
+pub(super) fn stream_reader_for(directory: &Path, is_stable: bool) -> Result<StreamReader, Failure> {
+    if !is_stable || others_of(directory) == 0 {
+        return stream_reader(directory);
+    }
+    let reader =
+        StreamReader::open_committed(directory).map_err(|error| to_failure(directory, error))?;
     check_end_is_readable(directory, reader.verdict())?;
     Ok(reader)
 }

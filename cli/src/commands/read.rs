@@ -3,7 +3,8 @@
 //! This file reads streams, and logs on servers. `directory` reads a log in a directory, `printer`
 //! selects the records to print, and `format` formats them. `holes` warns of missing keys, and
 //! `salvage` of the damage that hides records of a stream. `merged` reads several streams, and
-//! `last` finds their newest records, both through `source`. `period` checks the times.
+//! `last` finds their newest records, both through `source`. `period` checks the times, and
+//! `stable` what a directory has committed.
 //!
 //! Bounds: memory holds one batch, the client's buffer and the output buffer.
 
@@ -16,6 +17,7 @@ mod period;
 mod printer;
 mod salvage;
 mod source;
+mod stable;
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -74,8 +76,9 @@ fn print_several(
             location.clone()
         }
     };
+    stable::await_commit(args, &location)?;
     let result = Streams::with(&location, Access::Consume, |streams| {
-        merged::print(args, &mut Source::open(streams)?, selection, printer)
+        merged::print(args, &mut Source::open(streams, args.stable)?, selection, printer)
     });
     // If any stream lacks last values in a directory, the one with the newest holes does.
     let with_holes = result.iter().flatten().filter(|info| info.removed_records > 0);
@@ -92,6 +95,7 @@ fn print_stream_or_log(args: &ReadArgs, printer: &mut Printer<'_>) -> Result<(),
                 salvage::print_stream(args, path, name, printer, shortfalls)
             }
             location => {
+                stable::await_commit(args, location)?;
                 let result = Streams::with(location, Access::Consume, |streams| {
                     print_stream(args, streams, name, printer)
                 });
@@ -139,7 +143,7 @@ fn print_stream(
     // For a stream, `--from` and `--to` are sequence numbers, although they are parsed as LSNs.
     let mut from = args.from.map(Lsn::get);
     if let Some(consumer) = &args.consumer {
-        let info = streams.readable_info(name)?;
+        let info = streams.info_for_read(name, args.stable)?;
         if let Some(skipped) = describe_skipped_records(&info, consumer) {
             printer.shortfalls.removed(skipped);
         }
@@ -154,10 +158,10 @@ fn print_stream(
     let mut end = if printer.is_done() { 0 } else { args.to.map_or(u64::MAX, Lsn::get) };
     let mut searched = None;
     if let Some(count) = args.last {
-        let info = streams.readable_info(name)?;
+        let info = streams.info_for_read(name, args.stable)?;
         let present_end = end.min(if args.stable { info.stable_end() } else { info.sequences.end });
         let ranges = [(name, info.sequences.start..present_end)];
-        from = last::first_offsets(&Source::open(streams)?, &ranges, count, printer)?.pop();
+        from = last::first_offsets(&Source::open(streams, args.stable)?, &ranges, count, printer)?.pop();
         if !printer.follows() {
             end = present_end;
             searched = info.options.keys.is_some().then_some(info);
@@ -185,12 +189,12 @@ fn print_stream(
         printer.flush()?;
         let end = if printer.is_done() { received.end() } else { end };
         let describe = || {
-            let info = streams.readable_info(name)?;
+            let info = streams.info_for_read(name, args.stable)?;
             Ok(if args.stable { info.stable_part().into_owned() } else { info })
         };
         received.report_holes(end, describe, printer.shortfalls);
     } else if let Some(before) = searched
-        && holes::may_be_superseded(&before, &streams.readable_info(name)?)
+        && holes::may_be_superseded(&before, &streams.info_for_read(name, args.stable)?)
     {
         holes::report_possible_holes(printer.shortfalls);
     }

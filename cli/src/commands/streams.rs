@@ -105,6 +105,13 @@ impl Streams<'_> {
         self.look_up(stream).map_err(|failure| self.point_to_topic(stream, failure))
     }
 
+    /// The stream as a read with this choice of `is_stable` finds it.
+    pub(super) fn info_for_read(&self, stream: &str, is_stable: bool) -> Result<StreamInfo, Failure> {
+        let Streams::Directory(directory) = self else { return self.readable_info(stream) };
+        let info = open::stream_reader_for(directory, is_stable)?.info(stream);
+        info.map_err(|error| self.point_to_topic(stream, error.into()))
+    }
+
     /// Like `info`, without the records that a degraded leader has not committed.
     pub(super) fn readable_info(&self, stream: &str) -> Result<StreamInfo, Failure> {
         let Streams::Servers { runtime, client } = self else { return self.info(stream) };
@@ -260,7 +267,7 @@ fn read_directory(
     mut handle: impl FnMut(ReadEvent<'_>) -> HandlerResult,
 ) -> Result<(), Failure> {
     let followed = FollowedDirectory::at(directory);
-    let mut reader = open::stream_reader(directory)?;
+    let mut reader = open::stream_reader_for(directory, range.is_stable)?;
     let first = if range.since_ms > 0 {
         let first_since = reader.sequence_at_time(stream, range.since_ms)?;
         first_since.max(range.from.unwrap_or(0))
@@ -280,7 +287,7 @@ fn read_directory(
     let mut refreshed_at = Instant::now();
     while records.next_sequence() < end_in(&info) {
         if refreshed_at.elapsed() >= REFRESH_INTERVAL {
-            refresh(directory, &info, &mut reader, &mut records)?;
+            refresh(directory, range, &info, &mut reader, &mut records)?;
             refreshed_at = Instant::now();
             // The records that supersede those of a new hole may be beyond the earlier end. The
             // reader can also learn of a hole between two refreshes, from a checkpoint.
@@ -294,7 +301,7 @@ fn read_directory(
         records.end_before(end_in(&info).min(stable_end));
         let next = records.next_record();
         if matches!(next, Err(StreamError::Superseded { .. })) {
-            refresh(directory, &info, &mut reader, &mut records)?;
+            refresh(directory, range, &info, &mut reader, &mut records)?;
             let current = reader.info(stream)?;
             if current.id == info.id && current.revision != info.revision {
                 info = current;
@@ -314,7 +321,7 @@ fn read_directory(
         }
         std::thread::sleep(IDLE_INTERVAL);
         followed.check_not_replaced()?;
-        refresh(directory, &info, &mut reader, &mut records)?;
+        refresh(directory, range, &info, &mut reader, &mut records)?;
     }
     Ok(())
 }
@@ -323,6 +330,7 @@ fn read_directory(
 /// only if the stream has kept all records before their position.
 fn refresh(
     directory: &Path,
+    range: ReadRange,
     info: &StreamInfo,
     reader: &mut StreamReader,
     records: &mut StreamRecords,
@@ -331,7 +339,7 @@ fn refresh(
         Err(StreamError::Read(ReadError::Truncated { lsn, .. })) => lsn,
         result => return Ok(result?),
     };
-    *reader = open::stream_reader(directory)?;
+    *reader = open::stream_reader_for(directory, range.is_stable)?;
     let name = &info.name;
     let current = reader.info(name)?;
     let is_same_stream = current.id == info.id && info.id < cut_lsn;

@@ -20,10 +20,12 @@ use super::log_methods::range_of;
 use super::records::Records;
 use super::reverse::ReverseRecords;
 use super::view::View;
+use crate::checkpoint;
 use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
 use crate::disk::{Disk, device_error};
 use crate::error::{IoFailure, OpenError, ReadError};
+use crate::format::checkpoint::Kind;
 use crate::format::{Superblock, file_name};
 use crate::recovery::{
     ATTEMPTS_MAX, DirectoryState, Examined, REFRESH_INTERVAL, observe, open_existing,
@@ -124,6 +126,8 @@ impl KnownEnd {
 pub struct LogReader {
     pub(super) snapshot: Arc<Snapshot>,
     known_end: Arc<KnownEnd>,
+    /// Whether the records that the directory does not show to be committed are left out.
+    stops_at_commit: bool,
 }
 
 impl LogReader {
@@ -161,7 +165,13 @@ impl LogReader {
         }
         let known_end = Arc::new(KnownEnd::default());
         known_end.advance_to(&snapshot);
-        Ok(LogReader { snapshot: Arc::new(snapshot), known_end })
+        Ok(LogReader { snapshot: Arc::new(snapshot), known_end, stops_at_commit: false })
+    }
+
+    /// Leaves out the records from the stored commit LSN on, also after each refresh.
+    pub(crate) fn stop_at_commit(&mut self) -> Result<(), OpenError> {
+        self.stops_at_commit = true;
+        self.refresh()
     }
 
     pub(crate) fn known_end(&self) -> Arc<KnownEnd> {
@@ -177,7 +187,9 @@ impl LogReader {
     /// # Errors
     /// As for [`LogReader::open`].
     pub fn refresh(&mut self) -> Result<(), OpenError> {
-        self.snapshot = Arc::new(take_snapshot(Arc::clone(&self.snapshot.disk))?);
+        let disk = Arc::clone(&self.snapshot.disk);
+        let take = if self.stops_at_commit { take_committed_snapshot } else { take_snapshot };
+        self.snapshot = Arc::new(take(disk)?);
         self.known_end.advance_to(&self.snapshot);
         Ok(())
     }
@@ -338,6 +350,22 @@ fn take_snapshot(disk: Arc<dyn Disk>) -> Result<Snapshot, OpenError> {
         superblock,
         level,
     })
+}
+
+/// Like [`take_snapshot`], without the records that another leader may still replace.
+fn take_committed_snapshot(disk: Arc<dyn Disk>) -> Result<Snapshot, OpenError> {
+    // These are read first: a later value may refer to records that have replaced the snapshot's.
+    let failed = |error| IoFailure::new("read", &disk.describe(), error);
+    let watermark = WatermarkStore::read(&*disk).map_err(failed)?;
+    // A replica checkpoints only committed records, and its watermark can lag behind them.
+    let checkpoint_lsns = checkpoint::list(&*disk, Kind::State).map_err(failed)?;
+
+    let mut snapshot = take_snapshot(disk)?;
+    let own_watermark = watermark.filter(|stored| stored.log_id == snapshot.superblock.log_id);
+    let stored_lsn = own_watermark.map_or(Lsn::NONE, |stored| stored.commit_lsn);
+    let commit_lsn = checkpoint_lsns.into_iter().fold(stored_lsn, Lsn::max);
+    snapshot.end_lsn = snapshot.end_lsn.min(commit_lsn.max(snapshot.superblock.first_lsn));
+    Ok(snapshot)
 }
 
 /// Makes sure that the last records of a log without a writer are on the disk. On a file system

@@ -56,6 +56,18 @@ impl StreamReader {
         StreamReader::from_log_reader(LogReader::open_on(disk)?)
     }
 
+    /// Like [`StreamReader::open`], for one of several replicas: the reader shows the streams at
+    /// the stored commit LSN, which can lag behind the real one.
+    ///
+    /// # Errors
+    /// As for [`StreamReader::open`].
+    #[doc(hidden)]
+    pub fn open_committed(directory: impl AsRef<Path>) -> Result<StreamReader, StreamError> {
+        let mut reader = LogReader::open(directory)?;
+        reader.stop_at_commit()?;
+        StreamReader::from_log_reader(reader)
+    }
+
     /// Whether streams or records of the log in a directory expire, by their settings or by an age
     /// limit in the list of logs. Returns quickly for a log without streams.
     ///

@@ -43,11 +43,11 @@ impl Step {
 }
 
 impl<'a> Source<'a> {
-    pub(super) fn open(streams: &'a Streams<'_>) -> Result<Source<'a>, Failure> {
+    pub(super) fn open(streams: &'a Streams<'_>, is_stable: bool) -> Result<Source<'a>, Failure> {
         Ok(match streams {
             Streams::Directory(path) => Source::Directory {
                 followed: FollowedDirectory::at(path),
-                reader: Box::new(RefCell::new(open::stream_reader(path)?)),
+                reader: Box::new(RefCell::new(open::stream_reader_for(path, is_stable)?)),
             },
             Streams::Servers { runtime, client } => Source::Servers { runtime, client },
         })

@@ -17,7 +17,7 @@ use super::recovery::wait_for_values;
 use super::{READ_COMMITTED, ends, stable_offset};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually};
-use crate::common::{assert_code, feed};
+use crate::common::{assert_code, cairnlog, feed};
 use crate::kafka::client::{Connection, fetch_request, records_in, text};
 use crate::kafka::groups::{PATIENT, at_coordinator, expect_code};
 use crate::kafka::{KAFKA, create_topic};
@@ -217,6 +217,48 @@ fn a_deposed_leader_forwards_no_batch() {
     assert_eq!(produce(&mut producer, new, "a"), 0);
     assert_eq!(retry(&mut producer, new, Producer::try_commit), 0);
     assert_eq!(read_committed(new, "a", 0), ["t"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_stable_read_of_a_directory_gets_no_commit_that_a_majority_lacks() {
+    let mut cluster = cluster_with_topic();
+    let directory = cluster.directory(1);
+    let read = |flags: &str| {
+        let output = feed(&mut cairnlog(&format!("read {flags}"), &directory), b"");
+        assert_code(&output, 0);
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap())
+    };
+    let wait_for = |flags: &str, expected: &str| {
+        eventually(flags, || {
+            let [found, _] = read(flags);
+            if found == expected { Ok(()) } else { Err(found) }
+        });
+    };
+    let [mut first, mut second] = ["first", "second"].map(|id| begin(&cluster.nodes[&1], id));
+    assert_eq!(produce(&mut first, &cluster.nodes[&1], "a"), 0);
+    assert_eq!(retry(&mut first, &cluster.nodes[&1], Producer::try_commit), 0);
+    assert_eq!(produce(&mut second, &cluster.nodes[&1], "a"), 0);
+    wait_for("--stream a --stable", "first\n");
+
+    cluster.kill(2);
+    cluster.kill(3);
+    let request = second.commit_request();
+    second.kafka.send(3, &[request]);
+    eventually("the commit in the directory", || {
+        let [records, _] = read("--stream a --format json");
+        if records.lines().count() == 4 { Ok(()) } else { Err(records) }
+    });
+    cluster.kill(1);
+    for place in ["--stream a", "--stream a --last 1", "--topic a"] {
+        let [records, warning] = read(&format!("{place} --stable"));
+        assert_eq!(records, "first\n", "{place}");
+        assert!(warning.contains("a majority"), "{warning}");
+    }
+
+    cluster.start_all();
+    cluster.promote(1);
+    wait_for("--stream a --stable", "first\nsecond\n");
 }
 
 /// FENCING-1.

@@ -54,6 +54,12 @@ impl LogShared {
         maintenance: &mut Maintenance,
     ) -> Result<bool, IoFailure> {
         let stored = &maintenance.stored_watermark;
+        // A replica can learn of a commit after its watermark has become durable.
+        let lacks_commit = self.commit_lsn().min(stored.lsn) > stored.commit_lsn;
+        if self.has_threads && stored.is_durable && lacks_commit {
+            write_watermark(maintenance, self.current_watermark(), Durability::Lazy)?;
+            return Ok(true);
+        }
         let Some(written_at) = stored.unsynced_write_at.filter(|_| self.has_threads) else {
             return self.store_watermark(maintenance);
         };
