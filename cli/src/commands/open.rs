@@ -103,7 +103,10 @@ pub(super) fn stream_reader(directory: &Path) -> Result<StreamReader, Failure> {
 
 /// Like [`stream_reader`]. A stable reader of a cluster's log gets only what a majority has,
 /// because the next leader may abort a transaction whose commit it lacks.
-pub(super) fn stream_reader_for(directory: &Path, is_stable: bool) -> Result<StreamReader, Failure> {
+pub(super) fn stream_reader_for(
+    directory: &Path,
+    is_stable: bool,
+) -> Result<StreamReader, Failure> {
     if !is_stable || others_of(directory) == 0 {
         return stream_reader(directory);
     }

@@ -161,7 +161,8 @@ fn print_stream(
         let info = streams.info_for_read(name, args.stable)?;
         let present_end = end.min(if args.stable { info.stable_end() } else { info.sequences.end });
         let ranges = [(name, info.sequences.start..present_end)];
-        from = last::first_offsets(&Source::open(streams, args.stable)?, &ranges, count, printer)?.pop();
+        from = last::first_offsets(&Source::open(streams, args.stable)?, &ranges, count, printer)?
+            .pop();
         if !printer.follows() {
             end = present_end;
             searched = info.options.keys.is_some().then_some(info);

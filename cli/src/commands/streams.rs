@@ -106,7 +106,11 @@ impl Streams<'_> {
     }
 
     /// The stream as a read with this choice of `is_stable` finds it.
-    pub(super) fn info_for_read(&self, stream: &str, is_stable: bool) -> Result<StreamInfo, Failure> {
+    pub(super) fn info_for_read(
+        &self,
+        stream: &str,
+        is_stable: bool,
+    ) -> Result<StreamInfo, Failure> {
         let Streams::Directory(directory) = self else { return self.readable_info(stream) };
         let info = open::stream_reader_for(directory, is_stable)?.info(stream);
         info.map_err(|error| self.point_to_topic(stream, error.into()))

@@ -32,7 +32,10 @@ pub(super) fn dry_run(
                 "cannot trim before offset {before}: the stream {name:?} ends at offset {end}"
             )));
         }
-        StreamCommand::Trim { before, .. } => stored.before(*before),
+        StreamCommand::Trim { before, .. } => {
+            warn_of_abort(&info, *before, "would be");
+            stored.before(*before)
+        }
         _ => stored.all(),
     };
     removal.print_preview(&subject(&info), format)
@@ -86,6 +89,16 @@ fn warn_of_expiry(before: &StreamSettings, after: &StreamSettings, verb: &str) {
     }
 }
 
+/// For a trim before the offset `before`. `verb` tells a dry run from a change.
+fn warn_of_abort(info: &StreamInfo, before: u64, verb: &str) {
+    if let Some(offset) = info.stable_sequence.filter(|offset| *offset < before) {
+        print_message(format_args!(
+            "warning: the Kafka transaction that is open from offset {offset} {verb} aborted, \
+             because it loses records"
+        ));
+    }
+}
+
 /// The stream before a command that may remove records.
 pub(super) fn info_before(
     streams: &Streams<'_>,
@@ -120,7 +133,10 @@ pub(super) fn report(streams: &Streams<'_>, command: &StreamCommand, info: &Stre
                 report_retention(stored.beyond(retention, streams), &subject(info));
             }
         }
-        StreamCommand::Trim { before, .. } => stored.before(*before).report_deleted(&subject(info)),
+        StreamCommand::Trim { before, .. } => {
+            stored.before(*before).report_deleted(&subject(info));
+            warn_of_abort(info, *before, "is");
+        }
         _ => stored.all().report_deleted(&subject(info)),
     }
 }

@@ -8,7 +8,7 @@ use super::producer::{Producer, read_committed};
 use super::{READ_COMMITTED, ends, stable_offset, start_with_topic};
 use crate::common::mounted::Mounted;
 use crate::common::serving::{Node, eventually, serve_directory};
-use crate::common::{NO_PACKING, Scratch};
+use crate::common::{NO_PACKING, Scratch, assert_code, feed};
 use crate::kafka::client::{Connection, fetch_request, record, records_in, topic};
 use crate::kafka::full_disk::takes;
 use crate::kafka::{KAFKA, create_topic, run, start};
@@ -90,7 +90,13 @@ fn a_trim_of_open_records_aborts_their_transaction() {
     for partition in [0, 1] {
         assert_eq!(producer.kafka.produce("a", partition, &record("plain")).0, 0);
     }
-    run(&node, "stream trim", &["a", "--before", "1"]);
+    let warning_of = |command: &str| {
+        let output = feed(&mut node.client(command), b"");
+        assert_code(&output, 0);
+        String::from_utf8(output.stderr).unwrap()
+    };
+    assert!(warning_of("stream trim a --before 1 --dry-run").contains("would be aborted"));
+    assert!(warning_of("stream trim a --before 1").contains("is aborted"));
     assert_eq!(producer.try_commit(), Error::ProducerFenced.code());
     node.wait_for_log(&["aborted the transaction", "to a trim"]);
     eventually("the abort", || match read_committed(&node, "a", 1) {
@@ -101,6 +107,12 @@ fn a_trim_of_open_records_aborts_their_transaction() {
     for partition in producer.kafka.fetch(request) {
         assert_eq!(records_in(&partition)[0].value, record("plain").value);
     }
+
+    let mut other = Producer::init(&node, "u");
+    let end = other.send("a", 0, None, "open") + 1;
+    let warning = warning_of(&format!("topic trim a --partition 0 --before {end}"));
+    assert!(warning.contains("is aborted"), "{warning}");
+    assert_eq!(other.try_commit(), Error::ProducerFenced.code());
 }
 
 #[test]

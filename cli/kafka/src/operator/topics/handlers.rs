@@ -387,6 +387,8 @@ async fn trim(
     chosen: &[i32],
 ) -> Result<Vec<String>, Refusal> {
     let planned = plan_trim(client, topic, before, chosen).await?;
+    let removes_open_records =
+        planned.iter().any(|(info, first)| info.stable_sequence.is_some_and(|open| open < *first));
     let parts: Vec<_> =
         planned.into_iter().map(|(info, first)| part_for(info).trimming(first)).collect();
     if parts.is_empty() {
@@ -395,6 +397,9 @@ async fn trim(
     topics::store(client, &topic.stream, &parts).await?;
 
     let mut warnings = Vec::new();
+    if removes_open_records {
+        warnings.push("an open transaction is aborted, because it loses records".to_owned());
+    }
     if topic.configs(&client.broker).keeps_last_values() {
         warnings.push(
             "the topic has cleanup.policy=compact, and the trim has also deleted the last values \
