@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::events::{now_ms, utc};
 
-/// The clocks of two machines may differ by this much.
-const SKEW_MS_MAX: u64 = 60_000;
+/// Two clocks agree if they differ by no more than this.
+pub(crate) const SKEW_MS_MAX: u64 = 10_000;
 
 /// Describes the records that were dated ahead of a clock. All times are milliseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,7 +81,7 @@ impl DatesAhead {
     }
 }
 
-/// Whether the date of a record, in milliseconds since 1970, is more than a minute ahead of this
+/// Whether the date of a record, in milliseconds since 1970, is more than 10 s ahead of this
 /// machine's clock. The arrival of such a record is unknown.
 #[must_use]
 pub fn is_dated_ahead(date_ms: u64) -> bool {
@@ -191,8 +191,8 @@ mod tests {
     #[test]
     fn a_small_skew_refuses_nothing() {
         let present = DatesAhead::of_clock(2 * HOUR);
-        assert_eq!(candidates(present, &[HOUR, 2 * HOUR + 60_000], HOUR + 1), None);
-        assert_eq!(candidates(present, &[HOUR, 2 * HOUR + 60_001], HOUR + 1), Some((2, 3)));
+        assert_eq!(candidates(present, &[HOUR, 2 * HOUR + 10_000], HOUR + 1), None);
+        assert_eq!(candidates(present, &[HOUR, 2 * HOUR + 10_001], HOUR + 1), Some((2, 3)));
     }
 
     #[test]

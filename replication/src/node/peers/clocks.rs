@@ -27,6 +27,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
+use crate::dates_ahead::SKEW_MS_MAX;
 use crate::driver::clock::Clock;
 use crate::events::{Event, EventKind, now_ms as system_ms, utc};
 use crate::node::{LocalNode, Log, Site};
@@ -35,7 +36,7 @@ use crate::protocol::node_id::NodeId;
 
 const SEND_INTERVAL: Duration = Duration::from_secs(5);
 /// Two clocks agree if they differ by no more than this.
-const DIFFERENCE_MAX_MS: u64 = 10_000;
+const DIFFERENCE_MAX_MS: u64 = SKEW_MS_MAX;
 /// A single node follows a jump of its clock after this time.
 const JUMP_DELAY_MS: u64 = 10_000;
 
