@@ -49,6 +49,13 @@ impl Retention {
     }
 }
 
+/// Whether this stream is partition 0 of a topic whose policy is `compact` alone. Such a topic
+/// keeps the last value of each key, even if the server removes no records by key.
+#[must_use]
+pub fn keeps_last_values(info: &StreamInfo) -> bool {
+    info.options.notes.contains_key(NOTE) && Configs::of(info).keeps_last_values()
+}
+
 /// The settings that were given for a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Configs(pub(super) BTreeMap<String, String>);

@@ -67,7 +67,7 @@ pub mod wire;
 
 pub use broker::BrokerConfig;
 pub use cluster::PROTOCOL;
-pub use configs::Retention;
+pub use configs::{Retention, keeps_last_values};
 pub use listener::{Listener, Running};
 pub use names::{
     PARTITIONS_MAX, partition_of_stream, stream_of_partition, topic_of_stream, topic_stream,

@@ -1,6 +1,7 @@
 //! Lists the logs at a location (a directory or servers), for commands that cover all of them.
 
 use cairnlog_http::health::replicas_of;
+use cairnlog_replication::internals::ParsedStatus;
 use tokio::time::timeout;
 
 use super::connecting::{self, REQUEST_TIMEOUT};
@@ -37,6 +38,12 @@ pub(super) fn of_all_logs(location: &Location) -> Result<Vec<LogLocation>, Failu
         }
     }
     Ok(logs)
+}
+
+/// One log in the status of a node. That describes all logs, or only the one that was asked for.
+pub(super) fn status_of_log(node: &ParsedStatus, log: u32) -> &ParsedStatus {
+    let own = replicas_of(node).into_iter().find(|replica| replica.log == log);
+    own.map_or(node, |replica| replica.status)
 }
 
 async fn log_numbers(cluster: &Cluster) -> Result<Vec<u32>, Failure> {

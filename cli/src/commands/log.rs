@@ -6,14 +6,18 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use cairnlog_http::health::{ClusterHealth, Kind, Problem, or_null};
+use cairnlog_replication::events::now_ms;
 use cairnlog_replication::internals::ParsedStatus;
 use cairnlog_replication::{Client, ClientError, LogChange, LogLimits, NewLogs};
 use serde_json::{Value, json};
 
 use super::connecting;
 use super::facts::plain;
+use super::location::status_of_log;
+use super::removal::{Compacted, Removal};
 use super::status::query_cluster;
-use crate::args::{Format, LogCommand, LogLimitArgs, Servers};
+use super::streams::PAGE_STREAMS;
+use crate::args::{Cluster, Format, LogCommand, LogLimitArgs, Servers};
 use crate::exit::{Exit, Failure};
 use crate::output::{self, escape_controls};
 
@@ -45,7 +49,10 @@ pub(crate) fn run(command: &LogCommand) -> Result<(), Failure> {
             let LogLimitArgs { retain_seconds, retain_bytes } = *limits;
             let parameters =
                 LogLimits { log: *log, retain_seconds, retain_bytes, confirm: *confirm };
-            let change = request(servers, async |client| client.set_log(&parameters).await)?;
+            let mut change = request(servers, async |client| client.set_log(&parameters).await)?;
+            if !change.is_done {
+                change.effects.extend(count_losses(&servers.cluster, &parameters));
+            }
             if change.is_done && servers.format == Format::Text {
                 for (subject, effect) in &change.effects {
                     output::print_message(format_args!("log {log} {subject}: {effect}"));
@@ -56,6 +63,50 @@ pub(crate) fn run(command: &LogCommand) -> Result<(), Failure> {
             print_change(&change, &effect_text, "", servers.format)
         }
     }
+}
+
+/// The effects of new limits on the records that the log has now. The plan is of use without them.
+fn count_losses(cluster: &Cluster, limits: &LogLimits) -> Vec<(String, String)> {
+    // 0 removes a limit.
+    let seconds = limits.retain_seconds.filter(|seconds| *seconds > 0);
+    if seconds.is_none() && limits.retain_bytes.is_none_or(|bytes| bytes == 0) {
+        return Vec::new();
+    }
+    let cluster = Cluster { log: Some(limits.log), ..cluster.clone() };
+    connecting::run(try_count_losses(&cluster, limits.log, seconds)).unwrap_or_else(|failure| {
+        let text = format!("cannot be counted: {}", failure.message.unwrap_or_default());
+        vec![("records".to_owned(), text)]
+    })
+}
+
+async fn try_count_losses(
+    cluster: &Cluster,
+    log: u32,
+    seconds: Option<u64>,
+) -> Result<Vec<(String, String)>, Failure> {
+    let client = connecting::connect(cluster).await?;
+    let mut effects = Vec::new();
+    if let Some(seconds) = seconds {
+        let end = client.lsn_at_time(now_ms().saturating_sub(seconds.saturating_mul(1000))).await?;
+        let node = connecting::parse_status(&client.status().await?)?;
+        let status = status_of_log(&node, log);
+        let lsns = status.first_lsn.unwrap_or(0)..status.end_lsn.unwrap_or(0);
+        let old = Removal::of_log(lsns, end.get()).describe("the log");
+        effects.push(("records".to_owned(), format!("{old} are past the age limit now")));
+    }
+
+    let mut compacted = Compacted::default();
+    let mut page = client.list_streams_in_log(log, "", None, PAGE_STREAMS).await?;
+    while let Some(after) = page.last().map(|info| info.name.clone()) {
+        for info in &page {
+            compacted.add(info);
+        }
+        page = client.list_streams_in_log(log, "", Some(after.as_str()), PAGE_STREAMS).await?;
+    }
+    if let Some(compacted) = compacted.describe() {
+        effects.push(("empties".to_owned(), format!("now or later, {compacted}")));
+    }
+    Ok(effects)
 }
 
 fn list(servers: &Servers) -> Result<(), Failure> {

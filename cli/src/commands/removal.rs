@@ -4,11 +4,12 @@
 //! The count needs only descriptions and searches by time. So a dry run sends no change, which a
 //! server that does not know dry runs would execute.
 
+use std::collections::BTreeSet;
 use std::iter::Sum;
 use std::ops::Range;
 
-use cairnlog_kafka::Retention;
 use cairnlog_kafka::operator::topics::PartitionDescription;
+use cairnlog_kafka::{Retention, keeps_last_values, partition_of_stream};
 use cairnlog_replication::events::now_ms;
 use cairnlog_replication::{StreamInfo, StreamReadOptions};
 use serde_json::json;
@@ -241,6 +242,37 @@ impl Losses {
             phrases.push(format!("records from {} more streams", self.unnamed_count));
         }
         phrases
+    }
+}
+
+/// The streams that keep the last record of each key forever. Any limit for their log empties them.
+#[derive(Default)]
+pub(super) struct Compacted {
+    /// Partition 0 of each compacted topic. Only that partition has the policy.
+    topics: BTreeSet<String>,
+    losses: Losses,
+}
+
+impl Compacted {
+    /// Takes the streams in the order of their names. Returns whether this one is compacted.
+    pub(super) fn add(&mut self, info: &StreamInfo) -> bool {
+        if keeps_last_values(info) {
+            self.topics.insert(info.name.clone());
+        }
+        let settings = &info.settings;
+        let is_unlimited = settings.retain_seconds.is_none() && settings.retain_bytes.is_none();
+        let has_policy = self.topics.contains(partition_of_stream(&info.name).0);
+        let is_compacted = is_unlimited && (has_policy || info.options.keys.is_some());
+        if is_compacted {
+            self.losses.add(&info.name, Stored::from(info).all());
+        }
+        is_compacted
+    }
+
+    /// `None` if they have no records.
+    pub(super) fn describe(&self) -> Option<String> {
+        let streams = self.losses.describe_greatest().join(", ");
+        (!streams.is_empty()).then(|| format!("compacted topics and streams: {streams}"))
     }
 }
 

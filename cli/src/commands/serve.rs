@@ -21,7 +21,7 @@ mod address;
 pub(super) mod configuration;
 mod kafka;
 pub(crate) mod log;
-mod new_limits;
+pub(super) mod new_limits;
 mod shared_settings;
 mod systemd;
 

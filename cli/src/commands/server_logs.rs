@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use cairnlog_engine::offline::{Inspected, inspect};
-use cairnlog_engine::streams::{LogList, StreamReader};
+use cairnlog_engine::streams::{LogEntry, LogList, StreamReader};
 use cairnlog_http::health::format_log_numbers;
 use cairnlog_replication::backup::{directories, directory_of};
 
@@ -86,6 +86,13 @@ fn found_or_listed(directory: &Path, list: &LogList) -> Vec<ServerLog> {
 /// Whether the directory holds an additional log of a server, instead of log 1.
 pub(super) fn is_additional_log(directory: &Path) -> bool {
     is_listed(directory, &StreamReader::logs_in(directory).unwrap_or_default())
+}
+
+/// The entry of an additional log in the list of logs. `None` for log 1.
+pub(super) fn entry_of(directory: &Path) -> Result<Option<LogEntry>, Failure> {
+    let log_id = read_log_id(directory);
+    let list = StreamReader::logs_in(directory)?;
+    Ok(list.logs.iter().find(|entry| Some(entry.log_id) == log_id).cloned())
 }
 
 /// Every log has a copy of the list, which names all logs but log 1.

@@ -96,6 +96,8 @@ fn a_restore_to_a_time_before_the_limit_pauses_it() {
         node
     };
     start().stop();
+    let refusal = said(cairnlog("stream resume-expiry", &restored), 1);
+    assert!(refusal.contains("would delete about 30000 of 30000 records"), "{refusal}");
     let node = start();
     node.wait_for_round("log_retention");
     assert_eq!(first_offset(&node, "audit"), 0);
@@ -118,6 +120,39 @@ fn a_continued_log_without_streams_applies_its_age_limit() {
     node.stop();
 }
 
+/// After an upgrade or a restore, the limits of the last start are unknown.
+#[test]
+fn a_limit_that_may_be_unchanged_says_what_it_deletes() {
+    let scratch = Scratch::new();
+    let node = serve_short_segments(&scratch.log(), &[]);
+    answer(&mut node.client("stream create orders --keep-for 7d"));
+    fill(&node, "orders", RECORDS);
+    node.stop();
+    std::fs::remove_file(scratch.log().join("limits")).unwrap();
+    let node = serve_short_segments(&scratch.log(), &["--retain-bytes", "192KiB"]);
+    node.wait_for_log(&["the limit for the log deletes about ", " of 30000 records"]);
+    node.stop();
+}
+
+/// Without `--kafka-compact`, only the policy in partition 0 marks a topic as compacted.
+#[test]
+fn new_limits_name_each_partition_of_a_compacted_topic() {
+    let scratch = Scratch::new();
+    let node = serve_short_segments(&scratch.log(), &[]);
+    answer(&mut node.client("log add --prefix far/ --confirm 2"));
+    for (topic, partition) in [("prices", "prices~1"), ("far.prices", "far/prices~1")] {
+        let create = format!("topic create {topic} --partitions 2 --set cleanup.policy=compact");
+        answer(&mut node.client(&create));
+        text(feed(&mut node.client(&format!("append --stream {partition}")), b"1\n2\n3\n"));
+    }
+    let plan = text(node.client("log set 2 --retain-seconds 30d").output().unwrap());
+    assert!(plan.contains("  records     0 of ") && plan.contains("streams: 3 of 3"), "{plan}");
+    assert!(plan.contains("\"far/prices~1\""), "{plan}");
+    node.stop();
+    let refusal = refused_start(&scratch.log(), "--retain-seconds 30d");
+    assert!(refusal.contains("empties compacted topics and streams: 3 of 3"), "{refusal}");
+}
+
 #[test]
 fn a_new_limit_that_empties_a_compacted_stream_needs_a_flag() {
     let scratch = Scratch::new();
@@ -138,8 +173,11 @@ fn a_new_limit_that_empties_a_compacted_stream_needs_a_flag() {
     }
     refused_start(&log, "--retain-seconds 30d");
     assert!(!text(cairnlog("verify", &log).output().unwrap()).contains("limits"));
+    // A restart with unchanged settings never needs the flag.
     std::fs::write(log.join("limits"), "{").unwrap();
-    assert!(refused_start(&log, "--retain-seconds 31d").contains("cannot be read"));
+    let node = serve_short_segments(&log, &["--retain-seconds", "31d"]);
+    node.wait_for_log(&["warning", "the file `limits` cannot be read"]);
+    node.stop();
     // An older version has not written the file.
     std::fs::remove_file(log.join("limits")).unwrap();
     serve_short_segments(&log, &["--retain-seconds", "30d"]).stop();

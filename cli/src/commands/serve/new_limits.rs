@@ -1,7 +1,7 @@
 //! Counts what a new or lower limit for the log deletes, before the server opens the log.
 //!
-//! The file `limits` has the limits of the last start. Without it no limit counts as new, so an
-//! upgrade, a restored log and a new node never need `--confirm-retention`.
+//! The file `limits` has the limits of the last start. Without it they may be unchanged, so a start
+//! after an upgrade or a restore says what they cost, but never needs `--confirm-retention`.
 
 use std::fs;
 use std::io::{self, Write};
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use cairnlog_engine::Config;
 use cairnlog_engine::errors::OpenError;
+use cairnlog_engine::internals::sync_directory;
 use cairnlog_engine::streams::{StreamError, StreamReader};
 use cairnlog_replication::StreamInfo;
 use cairnlog_replication::events::EventSender;
@@ -19,7 +20,7 @@ use tokio::time::sleep;
 
 use super::warning;
 use crate::commands::open;
-use crate::commands::removal::{Losses, Removal, Stored, lowered};
+use crate::commands::removal::{Compacted, Losses, Removal, Stored, lowered};
 use crate::commands::streams::{PAGE_STREAMS, for_each_page};
 use crate::exit::Failure;
 
@@ -30,10 +31,10 @@ const OPEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The limits of log 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Limits {
+pub(in crate::commands) struct Limits {
     retain_bytes: Option<u64>,
     retain_disk_bytes: Option<u64>,
-    retain_seconds: Option<u64>,
+    pub(in crate::commands) retain_seconds: Option<u64>,
 }
 
 impl Limits {
@@ -43,7 +44,7 @@ impl Limits {
     }
 
     /// `None` if the file is missing.
-    fn load(directory: &Path) -> io::Result<Option<Limits>> {
+    pub(in crate::commands) fn load(directory: &Path) -> io::Result<Option<Limits>> {
         match fs::read(directory.join(FILE_NAME)) {
             Ok(json) => Ok(Some(serde_json::from_slice(&json)?)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -67,16 +68,17 @@ impl Limits {
         directory: &Path,
         is_confirmed: bool,
     ) -> Result<Option<String>, Failure> {
-        let (before, subject) = match Limits::load(directory) {
-            Ok(None) => return Ok(None),
-            Ok(Some(before)) => (before, "the new limit for the log".to_owned()),
-            Err(error) => (
-                Limits::default(),
-                format!(
-                    "the limit for the log counts as new, because the file `{FILE_NAME}` cannot be \
-                     read ({error}). It"
-                ),
-            ),
+        let before = match Limits::load(directory) {
+            Ok(Some(before)) => before,
+            Ok(None) => return Ok(self.describe_cost(directory)),
+            Err(error) => {
+                let damage = format!(
+                    "cannot tell whether a limit for the log is new: the file `{FILE_NAME}` cannot \
+                     be read ({error})"
+                );
+                let cost = self.describe_cost(directory).map(|cost| format!(", and {cost}"));
+                return Ok(Some(format!("{damage}{}", cost.unwrap_or_default())));
+            }
         };
         let new = self.lowered_from(before);
         if new == Limits::default() {
@@ -84,19 +86,36 @@ impl Limits {
         }
         let (text, needs_flag) = match new.count(directory) {
             Ok(cost) => (cost.describe(), cost.overrules_streams()),
-            Err(failure) => {
-                let reason = failure.message.unwrap_or_default();
-                (Some(format!("deletes records that cannot be counted: {reason}")), true)
-            }
+            Err(failure) => (Some(describe_failed_count(failure)), true),
         };
         let Some(text) = text else { return Ok(None) };
         if needs_flag && !is_confirmed {
             return Err(Failure::from(format!(
-                "{subject} {text}. Nothing was deleted. Take the limit back, and give each topic a \
-                 retention of its own. To apply the limit, start once with --confirm-retention"
+                "the new limit for the log {text}. Nothing was deleted. Take the limit back, and \
+                 give each topic a retention of its own. To apply the limit, start once with \
+                 --confirm-retention"
             )));
         }
-        Ok(Some(format!("{subject} {text}")))
+        Ok(Some(format!("the new limit for the log {text}")))
+    }
+
+    /// What limits cost that may be unchanged. `None` if they delete nothing now.
+    fn describe_cost(self, directory: &Path) -> Option<String> {
+        if self == Limits::default() {
+            return None;
+        }
+        let cost = match self.count(directory) {
+            Ok(cost) if cost.log.is_empty() => return None,
+            Ok(cost) => cost,
+            Err(failure) => {
+                return Some(format!("the limit for the log {}", describe_failed_count(failure)));
+            }
+        };
+        // Only the leader decides on the pause of an age limit that is newer than the backup.
+        let may_pause = self.retain_seconds.is_some() && cost.has_streams;
+        let pause =
+            if may_pause { ". After a restore, `retain_seconds` waits instead" } else { "" };
+        cost.describe().map(|text| format!("the limit for the log {text}{pause}"))
     }
 
     fn count(self, directory: &Path) -> Result<Cost, Failure> {
@@ -110,16 +129,20 @@ impl Limits {
         let mut config = Config::default();
         config.retain_bytes = self.retain_bytes;
         config.retain_disk_bytes = self.retain_disk_bytes;
-        config.retain_seconds = self.retain_seconds;
+        // `stream resume-expiry` counts what a paused limit deletes.
+        config.retain_seconds = self.retain_seconds.filter(|_| reader.expires());
         let first_lsn = reader.first_lsn_within(&config)?;
         let lsns = open::damaged_log_reader(directory)?.range();
         cost.log = Removal::of_log(lsns.start.get()..lsns.end.get(), first_lsn.get());
         let count_page = |page: &[StreamInfo]| -> Result<(), Failure> {
             for info in page {
-                let mut first = 0;
-                if !cost.log.is_empty() {
-                    first = reader.sequence_at(&info.name, first_lsn)?;
-                }
+                // A branch has records from before its creation.
+                let is_young = info.branch.is_none() && info.id >= first_lsn;
+                let first = if cost.log.is_empty() || is_young {
+                    0
+                } else {
+                    reader.sequence_at(&info.name, first_lsn)?
+                };
                 cost.add(info, Stored::from(info).before(first).estimated(), self);
             }
             Ok(())
@@ -176,7 +199,8 @@ impl Limits {
             let mut file = fs::File::create(&temporary)?;
             file.write_all(&serde_json::to_vec(&self)?)?;
             file.sync_all()?;
-            fs::rename(&temporary, &path)
+            fs::rename(&temporary, &path)?;
+            sync_directory(directory)
         };
         replace().inspect_err(|_| {
             // With outdated limits, a restart with the present ones would need a confirmation.
@@ -184,6 +208,10 @@ impl Limits {
             let _ = fs::remove_file(&temporary);
         })
     }
+}
+
+fn describe_failed_count(failure: Failure) -> String {
+    format!("may delete records, which cannot be counted: {}", failure.message.unwrap_or_default())
 }
 
 /// What new limits delete.
@@ -194,24 +222,21 @@ struct Cost {
     streams: Losses,
     /// The part of `streams` that their own retention would keep.
     overruled: Losses,
-    /// All records of the streams that keep the last record of each key forever.
-    compacted: Losses,
+    compacted: Compacted,
+    has_streams: bool,
 }
 
 impl Cost {
     fn add(&mut self, info: &StreamInfo, now: Removal, limits: Limits) {
         self.streams.add(&info.name, now);
-        let settings = &info.settings;
-        let is_unlimited = settings.retain_seconds.is_none() && settings.retain_bytes.is_none();
-        if info.options.keys.is_some() && is_unlimited {
-            self.compacted.add(&info.name, Stored::from(info).all());
-        } else if limits.may_overrule(info) {
+        self.has_streams = true;
+        if !self.compacted.add(info) && limits.may_overrule(info) {
             self.overruled.add(&info.name, now);
         }
     }
 
     fn overrules_streams(&self) -> bool {
-        !self.compacted.total.is_empty() || !self.overruled.total.is_empty()
+        self.compacted.describe().is_some() || !self.overruled.total.is_empty()
     }
 
     /// A predicate for the limit. `None` if it costs nothing.
@@ -226,9 +251,8 @@ impl Cost {
             let streams = self.overruled.describe_greatest().join(", ");
             text += &format!(". It overrules the retention of streams: {streams}");
         }
-        if !self.compacted.total.is_empty() {
-            let streams = self.compacted.describe_greatest().join(", ");
-            text += &format!(". Now or later, it empties compacted topics and streams: {streams}");
+        if let Some(compacted) = self.compacted.describe() {
+            text += &format!(". Now or later, it empties {compacted}");
         }
         (!self.log.is_empty() || self.overrules_streams()).then_some(text)
     }

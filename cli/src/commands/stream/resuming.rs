@@ -7,18 +7,19 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::path::Path;
 
-use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::StreamReader;
-use cairnlog_http::health::{format_log_numbers, replicas_of};
+use cairnlog_engine::{Config, Lsn};
+use cairnlog_http::health::format_log_numbers;
 use cairnlog_replication::events::now_ms;
 use cairnlog_replication::{Client, StreamAppend, StreamInfo};
 use tokio::runtime::Runtime;
 
 use crate::args::{Format, Location, Target};
-use crate::commands::location::{LogLocation, of_all_logs};
+use crate::commands::location::{LogLocation, of_all_logs, status_of_log};
 use crate::commands::removal::{Losses, Removal, Stored};
+use crate::commands::serve::new_limits::Limits;
 use crate::commands::streams::{Access, PAGE_STREAMS, Streams, for_each_page};
-use crate::commands::{connecting, open};
+use crate::commands::{connecting, open, server_logs};
 use crate::exit::Failure;
 use crate::output::print_message;
 
@@ -174,6 +175,27 @@ struct AgeLimit {
     lsns: Range<u64>,
 }
 
+impl AgeLimit {
+    /// `None` without such a limit, or if it deletes no segment now.
+    fn in_directory(path: &Path, reader: &StreamReader) -> Result<Option<AgeLimit>, Failure> {
+        let mut config = Config::default();
+        if let Some(entry) = server_logs::entry_of(path)? {
+            config.retain_seconds = entry.retain_seconds;
+        } else if let Ok(Some(limits)) = Limits::load(path) {
+            config.retain_seconds = limits.retain_seconds;
+        } else if reader.is_replicated() {
+            print_message(
+                "the `retain_seconds` of the server is unknown here, and is not counted. To count \
+                 it, start the server, and use --server",
+            );
+        }
+        let Some(seconds) = config.retain_seconds else { return Ok(None) };
+        let lsns = open::log_reader(path)?.range();
+        let is_due = reader.first_lsn_within(&config)? > lsns.start;
+        Ok(is_due.then(|| AgeLimit { seconds, lsns: lsns.start.get()..lsns.end.get() }))
+    }
+}
+
 /// Where a paused log is. A directory is opened only once.
 #[derive(Clone)]
 enum Source<'a> {
@@ -220,12 +242,12 @@ impl<'a> PausedLog<'a> {
 
     /// `None` without such a limit, or if the log has only the segment that always stays.
     fn age_limit(&self) -> Result<Option<AgeLimit>, Failure> {
-        let Source::Servers { runtime, client } = &self.source else { return Ok(None) };
+        let (runtime, client) = match &self.source {
+            Source::Directory { path, reader } => return AgeLimit::in_directory(path, reader),
+            Source::Servers { runtime, client } => (runtime, client),
+        };
         let node = connecting::parse_status(&runtime.block_on(client.status())?)?;
-        // The status describes all logs of the node, or only the one that was asked for.
-        let replicas = replicas_of(&node);
-        let own = replicas.iter().find(|replica| replica.log == self.number);
-        let status = own.map_or(&node, |replica| replica.status);
+        let status = status_of_log(&node, self.number);
         let seconds = if self.number == 1 {
             status.streams.as_ref().and_then(|streams| streams.log_retain_seconds)
         } else {
