@@ -6,7 +6,7 @@ use cairnlog_engine::errors::{Fault, OpenError, ReadError};
 use cairnlog_engine::streams::{StreamLog, StreamReader};
 use cairnlog_engine::{Config, Log, LogReader, RecoveryReport, Verdict};
 use cairnlog_replication::StreamError;
-use cairnlog_replication::lineage::others_of;
+use cairnlog_replication::lineage::StoppedLog;
 
 use super::ownership::switch_to_owner_of;
 use super::trim::segment_bytes;
@@ -107,13 +107,18 @@ pub(super) fn stream_reader_for(
     directory: &Path,
     is_stable: bool,
 ) -> Result<StreamReader, Failure> {
-    if !is_stable || others_of(directory) == 0 {
+    if !is_stable || !has_other_voters(directory)? {
         return stream_reader(directory);
     }
     let reader =
         StreamReader::open_committed(directory).map_err(|error| to_failure(directory, error))?;
     check_end_is_readable(directory, reader.verdict())?;
     Ok(reader)
+}
+
+pub(super) fn has_other_voters(directory: &Path) -> Result<bool, Failure> {
+    let others = StoppedLog::at(directory).and_then(|log| log.other_members());
+    Ok(others.map_err(|error| Failure::open(directory, &error))? > 0)
 }
 
 /// For a look at the streams of a directory that a command can do without: `None` if they are

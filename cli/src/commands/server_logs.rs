@@ -84,8 +84,9 @@ fn found_or_listed(directory: &Path, list: &LogList) -> Vec<ServerLog> {
 }
 
 /// Whether the directory holds an additional log of a server, instead of log 1.
-pub(super) fn is_additional_log(directory: &Path) -> bool {
-    is_listed(directory, &StreamReader::logs_in(directory).unwrap_or_default())
+pub(super) fn is_additional_log(directory: &Path) -> Result<bool, Failure> {
+    let list = open::unless_damaged(directory, StreamReader::logs_in(directory))?;
+    Ok(is_listed(directory, &list.unwrap_or_default()))
 }
 
 /// The entry of an additional log in the list of logs. `None` for log 1.

@@ -224,7 +224,7 @@ fn erase_stopped_server(args: &EraseArgs, root: &Path) -> Result<Report, Failure
 /// one of its logs, or may still do so.
 fn sole_node(root: &Path) -> Result<NodeId, Failure> {
     let refuse = |why: &str| Failure::from(format!("cannot erase in {}: {why}", root.display()));
-    if is_additional_log(root) {
+    if is_additional_log(root)? {
         return Err(refuse("it is one log of a server. Use the server's directory, and --log"));
     }
     let mut nodes = directories(root).into_iter().map(|(_, path)| only_member_of(&path));

@@ -4,9 +4,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::replica::DirectoryReader;
-use cairnlog_replication::lineage::others_of;
 
 use crate::args::{Location, ReadArgs};
+use crate::commands::open;
 use crate::exit::Failure;
 use crate::output::print_message;
 
@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Waits until the directory shows its present records to be committed, or says that it does not.
 pub(super) fn await_commit(args: &ReadArgs, location: &Location) -> Result<(), Failure> {
     let Location::Directory(directory) = location else { return Ok(()) };
-    if !args.stable || others_of(directory) == 0 {
+    if !args.stable || !open::has_other_voters(directory)? {
         return Ok(());
     }
     let failed = |error| Failure::open(directory, &error);
