@@ -15,12 +15,26 @@ use crate::status::settings::{OtherValue, SettingDifference};
 use crate::status::survival::Survival;
 use crate::transport::{CertificateStatus, PeerLink};
 
-/// A status in which each optional field has a value, and each list an entry.
-fn full_status() -> Status {
-    let text = || "text".to_owned();
-    let mut archive = Archive::default();
-    archive.could_save_bytes = Some(1);
-    archive.error = Some(text());
+fn text() -> String {
+    "text".to_owned()
+}
+
+fn full_backup() -> BackupStatus {
+    let period = BackupPeriod { first_lsn: 5, first_ms: Some(1), end_lsn: 9, last_ms: Some(2) };
+    BackupStatus {
+        state: Some(Restorability::Unreachable),
+        state_because: Some(text()),
+        restorable: Some(period),
+        gaps: vec![BackupGap { first_lsn: 2, end_lsn: 4 }],
+        error: Some(text()),
+        verified_ms: Some(1),
+        listed_ms: Some(2),
+        damage: Some(text()),
+        ..BackupStatus::default()
+    }
+}
+
+fn full_streams() -> StreamsSummary {
     let mut streams = StreamsSummary::default();
     streams.slowest = vec![(Some(text()), text(), 2)];
     streams.overruled = vec![text()];
@@ -28,6 +42,14 @@ fn full_status() -> Status {
     streams.expiry_paused = true;
     streams.log_retain_seconds = Some(60);
     streams.oldest_transaction.get_or_insert_default().waiting = vec![text()];
+    streams
+}
+
+/// A status in which each optional field has a value, and each list an entry.
+fn full_status() -> Status {
+    let mut archive = Archive::default();
+    archive.could_save_bytes = Some(1);
+    archive.error = Some(text());
     let mut compaction = CompactionStatus::default();
     compaction.waits_for = Some(CompactionWait::Backup);
     let mut job = JobStatus::default();
@@ -79,23 +101,8 @@ fn full_status() -> Status {
         // It has expired, and so has a warning.
         certificates: vec![CertificateStatus::default()],
         archive: Some(archive),
-        backup: Some(BackupStatus {
-            state: Some(Restorability::Unreachable),
-            state_because: Some(text()),
-            restorable: Some(BackupPeriod {
-                first_lsn: 5,
-                first_ms: Some(1),
-                end_lsn: 9,
-                last_ms: Some(2),
-            }),
-            gaps: vec![BackupGap { first_lsn: 2, end_lsn: 4 }],
-            error: Some(text()),
-            verified_ms: Some(1),
-            listed_ms: Some(2),
-            damage: Some(text()),
-            ..BackupStatus::default()
-        }),
-        streams: Some(streams),
+        backup: Some(full_backup()),
+        streams: Some(full_streams()),
         compaction: Some(compaction),
         compaction_refused_because: Some(text()),
         jobs: vec![job],
