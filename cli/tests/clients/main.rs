@@ -14,6 +14,7 @@ mod kafka;
 mod openapi;
 mod routes;
 mod s2_sdks;
+mod verdict;
 mod visits;
 mod web_ui;
 
