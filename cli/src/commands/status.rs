@@ -24,7 +24,8 @@ use std::time::Duration;
 
 use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_SKIPS, LEVEL_TRANSACTIONS};
 use cairnlog_http::health::{
-    ClusterHealth, KnownAddress, Level, NodeHealth, Outlook, SilentServer, Verdict, or_null, replicas_of,
+    ClusterHealth, KnownAddress, Level, NodeHealth, Outlook, SilentServer, Verdict, or_null,
+    replicas_of,
 };
 use cairnlog_replication::internals::ParsedStatus;
 use futures_util::future::join_all;
@@ -123,7 +124,7 @@ fn verdict_of(responses: &[Response]) -> Verdict {
 
 /// Scripts expect only the tables in a pipe, so a verdict other than `ok` goes to standard error.
 fn print_verdict_beside_pipe(responses: &[Response]) {
-    if statuses(responses).next().is_some() && verdict_of(responses).level() != Level::Ok {
+    if statuses(responses).next().is_some() && verdict_of(responses).level() != Some(Level::Ok) {
         print_message(format_args!("{}", describe_verdict(responses).trim_end()));
     }
 }
@@ -245,14 +246,16 @@ fn query_other_members(cluster: &Cluster, responses: &mut Vec<Response>) -> Resu
 }
 
 /// Like [`query_other_members`], but does not wait for a member that the others have already lost.
+/// Nodes that cannot append may be the ones that are cut off, so their word does not count.
 fn query_connected_members(
     cluster: &Cluster,
     responses: &mut Vec<Response>,
 ) -> Result<(), Failure> {
     for _ in 0..2 {
         let health = ClusterHealth::of(statuses(responses));
+        let is_down = Verdict::of(&health).level() == Some(Level::Down);
         let mut lost = health.addresses();
-        lost.retain(|known| health.is_disconnected(known.node_id));
+        lost.retain(|known| !is_down && health.is_disconnected(known.node_id));
         let mut others = unqueried_addresses(responses);
         others.retain(|address| lost.iter().all(|known| known.address != address));
         responses.extend(query_each(cluster, &others, OTHERS_TIMEOUT)?);

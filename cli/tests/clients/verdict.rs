@@ -206,7 +206,8 @@ fn check_text(bytes: &[u8], row: &Row) -> Result<(), String> {
     let text = String::from_utf8_lossy(bytes);
     // Messages about servers that do not respond may come first.
     let mut lines = text.lines().map(|line| line.trim_start_matches("cairnlog: "));
-    let level = lines.find(|line| !line.starts_with("127.")).and_then(|line| line.split(':').next());
+    let level =
+        lines.find(|line| !line.starts_with("127.")).and_then(|line| line.split(':').next());
     expect(level, Some(row.level), &text)?;
     let counts = ["\n- ", "\n  Next"].map(|start| text.matches(start).count());
     expect(counts, [usize::from(row.cause.is_some()); 2], &text)
@@ -294,7 +295,8 @@ fn check_alerts(stage: &Stage, row: &Row) -> Result<(), String> {
 /// The script waits for the page by itself.
 fn check_web_ui(stage: &Stage, row: &Row) {
     let packages = Scratch::new();
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/web_ui/page-verdict.test.mjs");
+    let script =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/web_ui/page-verdict.test.mjs");
     let mut test = node(&packages, &needs::clients(), script);
     test.env("SERVER_URL", format!("http://{}", stage.asked().http));
     test.env("LEVEL", row.level).env("CAUSE", row.cause.unwrap_or_default());

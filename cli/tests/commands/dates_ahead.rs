@@ -96,4 +96,6 @@ fn a_server_refuses_a_doubtful_time() {
     let status: Value =
         serde_json::from_slice(&answer(&mut node.client("status --format json"))).unwrap();
     assert!(status["dates_ahead_because"].as_str().unwrap().contains("use LSNs"), "{status}");
+    assert_eq!(status["verdict"]["level"], "attention", "{status}");
+    assert_eq!(status["verdict"]["causes"][0]["kind"], "dates_ahead", "{status}");
 }

@@ -638,10 +638,12 @@ fn only_a_terminal_gets_heads_units_and_times() {
         assert!(piped.contains(for_script) && !piped.contains("consumer  "), "{words}: {piped}");
     }
     let (_, overview) = Typing::start(run("status")).end();
-    assert!(overview.starts_with("No node may fail now: appends could stop, "), "{overview}");
-    assert_eq!(overview.lines().count(), 4, "a sentence, a heading and one row: {overview}");
+    let lines: Vec<&str> = overview.lines().collect();
+    assert_eq!(lines.len(), 6, "the verdict, a sentence, a heading and one row: {overview}");
+    assert!(lines[0].starts_with("ok: "), "{overview}");
+    assert!(lines[2].starts_with("No node may fail now: appends could stop, "), "{overview}");
     let verbose = shown(run("status --verbose"));
-    assert!(verbose.starts_with("No node") && verbose.contains(" epoch durable "), "{verbose}");
+    assert!(verbose.starts_with("ok: ") && verbose.contains(" epoch durable "), "{verbose}");
     assert!(answer(&mut run("status")).starts_with(b"node  role"));
     node.stop();
 }

@@ -7,6 +7,7 @@ use crate::common::serving::eventually;
 use crate::common::{Scratch, answer, assert_code, bare, feed};
 use cairnlog_engine::answers::{Archive, JobStatus};
 use cairnlog_engine::streams::{CompactionStatus, CompactionWait, StreamsSummary};
+use cairnlog_http::health::NodeHealth;
 use cairnlog_replication::events::EventKind;
 use cairnlog_replication::{
     BackupGap, BackupPeriod, BackupStatus, CertificateStatus, MismatchStatus, Restorability, Role,
@@ -198,6 +199,8 @@ fn every_field_and_metric_is_on_the_page() {
     {
         fields(&status, "", &mut found);
     }
+    let follower = serde_json::json!({"role": "follower", "ready": true});
+    fields(&NodeHealth::added_to(&follower.into()), "", &mut found);
     // `a_restart_during_an_outage_changes_no_figure` has a server that reports this.
     fields(&serde_json::json!({"lost_with_cluster": null}), "survival.", &mut found);
     for row in rows(STATUS, "Fields") {

@@ -5,8 +5,6 @@
 pub enum Level {
     /// Nothing is wrong.
     Ok,
-    /// Nothing is known to be wrong, but the status of a leader is missing. No kind has this level.
-    Unknown,
     /// An operator should look, but appends and records are safe.
     Attention,
     /// A further failure could stop appends or lose records.
@@ -17,14 +15,12 @@ pub enum Level {
 
 impl Level {
     /// From best to worst.
-    pub const ALL: [Level; 5] =
-        [Level::Ok, Level::Unknown, Level::Attention, Level::AtRisk, Level::Down];
+    pub const ALL: [Level; 4] = [Level::Ok, Level::Attention, Level::AtRisk, Level::Down];
 
     /// The name in JSON and in metrics.
     pub fn name(self) -> &'static str {
         match self {
             Level::Ok => "ok",
-            Level::Unknown => "unknown",
             Level::Attention => "attention",
             Level::AtRisk => "at_risk",
             Level::Down => "down",
@@ -104,10 +100,10 @@ const SETTINGS: &str = "reference/settings.md#settings-that-must-agree";
 
 kinds! {
     /// Too few voters respond for the log to accept appends.
-    NoQuorum: "no_quorum", Down, Log,
+    NoQuorum: "no_quorum", Down, Cluster,
         "cairnlog recover --config FILE", "run/emergencies.md#quorum-is-lost";
     /// A voter or the witness does not respond.
-    Unreachable: "unreachable", AtRisk, Node, START, NODE_DOWN;
+    Unreachable: "unreachable", AtRisk, Cluster, START, NODE_DOWN;
     /// A server does not respond, but no voter is missing.
     NoResponse: "no_response", Attention, Node, "cairnlog member list", FIRST_CHECKS;
     /// The log cannot serve clients.
@@ -124,13 +120,13 @@ kinds! {
     /// Segments differ between nodes.
     Mismatch: "mismatch", AtRisk, Log, DETAILS, CORRUPTION;
     /// The backup has errors.
-    BackupFails: "backup_fails", Attention, Log, DETAILS, BACKUP;
+    BackupFails: "backup_fails", Attention, Cluster, DETAILS, BACKUP;
     /// The backup has objects that the leader cannot repair.
     BackupDamaged: "backup_damaged", AtRisk, Log, VERIFY_BACKUP, BACKUP_CORRUPTION;
     /// The log cannot be restored from the backup.
     BackupBroken: "backup_broken", AtRisk, Log, VERIFY_BACKUP, BACKUP;
     /// The backup lacks records that were committed minutes ago.
-    BackupOld: "backup_old", AtRisk, Log, DETAILS, BACKUP;
+    BackupOld: "backup_old", AtRisk, Cluster, DETAILS, BACKUP;
     /// The log has deleted records before the backup had them.
     BackupGap: "backup_gap", Attention, Log, VERIFY_BACKUP, BACKUP;
     /// Packing old segments has errors.
@@ -187,6 +183,15 @@ impl Kind {
     /// The name in JSON and in metrics.
     pub fn name(self) -> &'static str {
         self.properties().name
+    }
+
+    /// The kinds that cause this one if a log has both, the worst first.
+    pub(super) fn follows_from(self) -> &'static [Kind] {
+        match self {
+            Kind::BackupFails | Kind::BackupDamaged => &[Kind::BackupBroken],
+            Kind::BackupOld => &[Kind::BackupBroken, Kind::BackupFails],
+            _ => &[],
+        }
     }
 
     /// The kinds that a node lists as its `problems`. Only a verdict has the others.

@@ -33,8 +33,6 @@ pub struct Problem {
     pub text: String,
     /// Whether another problem has the same cause. Metrics count duplicates, but reports omit them.
     pub(super) is_duplicate: bool,
-    /// Whether a worse problem quotes the same reason. Only the verdict omits such a problem.
-    pub(super) is_implied: bool,
     /// The id of the peer whose certificate is expiring, if that is the problem.
     pub(super) certificate_of: Option<u64>,
 }
@@ -42,7 +40,7 @@ pub struct Problem {
 impl Problem {
     pub(super) fn new(log: u32, kind: Kind, text: &str) -> Problem {
         let text = text.replace('\n', " ");
-        Problem { log, kind, text, is_duplicate: false, is_implied: false, certificate_of: None }
+        Problem { log, kind, text, is_duplicate: false, certificate_of: None }
     }
 
     /// An item of the field `problems` in the status.
@@ -167,20 +165,16 @@ impl Checker<'_> {
     fn check_backup(&mut self) {
         let Some(backup) = &self.replica.status.backup else { return };
         let reason = backup.state_because.as_deref();
-        let broken_because = backup.is_broken().then(|| reason.unwrap_or("no reason given"));
-        if let Some(reason) = broken_because {
+        if backup.is_broken() {
+            let reason = reason.unwrap_or("no reason given");
             self.add(Kind::BackupBroken, &format!("the backup cannot be restored: {reason}"));
         }
-        let error = backup.error.as_deref().or(reason.filter(|_| backup.is_unreachable()));
-        for (kind, state, reason) in [
-            (Kind::BackupFails, "failing", error),
-            (Kind::BackupDamaged, "damaged", backup.damage.as_deref()),
-        ] {
-            let Some(reason) = reason else { continue };
-            let text = format!("the backup is {state}: {reason}");
-            let is_implied = broken_because.is_some_and(|broken| broken.contains(reason));
-            self.problems
-                .push(Problem { is_implied, ..Problem::new(self.replica.log, kind, &text) });
+        if let Some(error) = backup.error.as_deref().or(reason.filter(|_| backup.is_unreachable()))
+        {
+            self.add(Kind::BackupFails, &format!("the backup is failing: {error}"));
+        }
+        if let Some(damage) = backup.damage.as_deref() {
+            self.add(Kind::BackupDamaged, &format!("the backup is damaged: {damage}"));
         }
 
         // A follower reads the manifest only now and then.

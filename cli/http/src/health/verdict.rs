@@ -36,13 +36,19 @@ pub struct Verdict {
 #[derive(Clone, Debug)]
 struct Cause {
     kind: Kind,
-    /// The level of the kind, or `Down` if the cause stops appends.
+    /// The worst level of the merged reports, or `Down` if the cause stops appends.
     level: Level,
     /// The nodes that are missing, or else those that report the cause.
     nodes: BTreeSet<u64>,
     logs: BTreeSet<u32>,
     /// The different reports.
     texts: Vec<String>,
+}
+
+/// A problem, and the node that reports it.
+struct Report<'a> {
+    node: &'a ParsedStatus,
+    problem: Problem,
 }
 
 /// Whether a log accepts appends.
@@ -65,41 +71,43 @@ impl Verdict {
         let unseen_logs = logs.iter().copied().filter(|log| health.leader(*log).is_none());
         let mut verdict = Verdict { causes: Vec::new(), unseen_logs: unseen_logs.collect() };
 
-        let mut problems = Vec::new();
+        let mut reports = Vec::new();
         for node in health.nodes() {
-            problems.extend(health.problems(node).into_iter().map(|problem| (*node, problem)));
+            let problems = health.problems(node).into_iter();
+            reports.extend(problems.map(|problem| Report { node, problem }));
         }
-        problems.sort_by_key(|(node, _)| node.node_id);
+        reports.sort_by_key(|report| report.node.node_id);
         for log in logs {
-            verdict.judge_log(health, log, &problems);
+            let of_log: Vec<_> = reports.iter().filter(|one| one.problem.log == log).collect();
+            verdict.judge_log(health, log, &of_log);
         }
         verdict.add_other_silent_servers(health);
         verdict.causes.sort_by_key(|cause| std::cmp::Reverse(cause.level));
         verdict
     }
 
-    /// The worst level of all logs.
-    pub fn level(&self) -> Level {
-        let least = if self.unseen_logs.is_empty() { Level::Ok } else { Level::Unknown };
-        self.causes.iter().map(|cause| cause.level).fold(least, Level::max)
+    /// The worst level of all logs. `None` if no cause is known, but a leader may know one.
+    pub fn level(&self) -> Option<Level> {
+        let worst = self.causes.iter().map(|cause| cause.level).max();
+        worst.or(self.unseen_logs.is_empty().then_some(Level::Ok))
     }
 
-    /// The level of one log.
-    pub(crate) fn level_of(&self, log: u32) -> Level {
-        let least = if self.unseen_logs.contains(&log) { Level::Unknown } else { Level::Ok };
+    /// [`Verdict::level`] for one log.
+    pub(crate) fn level_of(&self, log: u32) -> Option<Level> {
         let causes = self.causes.iter().filter(|cause| cause.logs.contains(&log));
-        causes.map(|cause| cause.level).fold(least, Level::max)
+        let worst = causes.map(|cause| cause.level).max();
+        worst.or((!self.unseen_logs.contains(&log)).then_some(Level::Ok))
     }
 
     /// Whether the cluster is known to be neither at risk nor down.
     pub fn is_safe(&self) -> bool {
-        self.unseen_logs.is_empty() && self.level() < Level::AtRisk
+        self.unseen_logs.is_empty() && self.causes.iter().all(|cause| cause.level < Level::AtRisk)
     }
 
     /// The field `verdict` of the status.
     pub fn to_json(&self) -> Value {
         json!({
-            "level": self.level().name(),
+            "level": self.level().map(Level::name),
             "text": self.summary(),
             "complete": self.unseen_logs.is_empty(),
             "causes": self.causes.iter().map(Cause::to_json).collect::<Value>(),
@@ -108,12 +116,14 @@ impl Verdict {
 
     /// What the level means, as one sentence.
     fn summary(&self) -> String {
-        match self.level() {
-            Level::Ok => "Nothing needs an operator.".to_owned(),
-            Level::Unknown => format!(
+        let Some(level) = self.level() else {
+            return format!(
                 "No problem is known, but only the leader of {} knows all of them.",
                 format_log_numbers(&self.unseen_logs)
-            ),
+            );
+        };
+        match level {
+            Level::Ok => "Nothing needs an operator.".to_owned(),
             Level::Attention => "Appends continue, but something needs an operator.".to_owned(),
             Level::AtRisk => "A further failure could stop appends or lose records.".to_owned(),
             Level::Down => {
@@ -127,58 +137,61 @@ impl Verdict {
         }
     }
 
-    /// Adds the causes of one log. `problems` has those of all logs, each with its node.
-    fn judge_log(
-        &mut self,
-        health: &ClusterHealth<'_>,
-        log: u32,
-        problems: &[(&ParsedStatus, Problem)],
-    ) {
+    /// Adds the causes of one log.
+    fn judge_log(&mut self, health: &ClusterHealth<'_>, log: u32, reports: &[&Report<'_>]) {
         let missing = missing_voters(health, log);
         let service = service_of(health, log, &missing);
+        for node_id in &missing {
+            let silent = health.silent().iter().find(|server| server.node_id == Some(*node_id));
+            let text = silent.map_or("not connected", |server| server.reason.as_str());
+            let kind =
+                if service == Service::NoQuorum { Kind::NoQuorum } else { Kind::Unreachable };
+            self.add(Cause::new(kind, Some(*node_id), log, text));
+        }
+
         let leader_id = health.leader(log).map(|leader| leader.node_id);
-        for (node, problem) in problems {
-            if problem.log != log || is_explained(problem, &missing) {
+        for report in reports {
+            let Report { node, problem } = report;
+            let kind = root_kind(report, reports);
+            if is_explained(problem, kind, &missing, reports) {
                 continue;
             }
-            let mut cause = Cause::new(problem.kind, node.node_id, log, &problem.text);
-            if problem.kind == Kind::NotReady {
-                if refuses(node, log) {
-                    cause.kind = Kind::Refuses;
-                } else if service == Service::NoQuorum {
-                    cause.kind = Kind::NoQuorum;
-                }
-                // While there is a leader, the state of its followers is not what stops appends.
-                let decides = leader_id.is_none_or(|leader_id| leader_id == node.node_id);
-                if cause.kind == Kind::NoQuorum || (service != Service::Running && decides) {
-                    cause.level = Level::Down;
-                }
+            if kind == Kind::NotReady && service == Service::NoQuorum {
+                // The cause lists its logs, so the same reason is not repeated for each.
+                let text = problem.text.split(". This concerns log ").next().unwrap_or_default();
+                self.add(Cause::new(Kind::NoQuorum, None, log, text));
+                continue;
+            }
+            let mut cause =
+                Cause { kind, ..Cause::new(problem.kind, node.node_id, log, &problem.text) };
+            // While there is a leader, the state of its followers is not what stops appends.
+            let decides = leader_id.is_none_or(|leader_id| leader_id == node.node_id);
+            if problem.kind == Kind::NotReady && service != Service::Running && decides {
+                cause.level = Level::Down;
             }
             self.add(cause);
         }
-        if service != Service::Running && self.level_of(log) != Level::Down {
+        if service != Service::Running && self.level_of(log) != Some(Level::Down) {
             self.add(unexplained_outage(health, log));
-        }
-        for node_id in missing {
-            let silent = health.silent().iter().find(|server| server.node_id == Some(node_id));
-            let text = silent.map_or("not connected", |server| server.reason.as_str());
-            self.add(Cause::new(Kind::Unreachable, Some(node_id), log, text));
         }
     }
 
     /// Adds the servers that did not respond, and are not known to be voters.
     fn add_other_silent_servers(&mut self, health: &ClusterHealth<'_>) {
-        let unreachable = self.causes.iter().filter(|cause| cause.kind == Kind::Unreachable);
-        let voters: BTreeSet<u64> = unreachable.flat_map(|cause| &cause.nodes).copied().collect();
+        let is_absence = |cause: &&Cause| matches!(cause.kind, Kind::Unreachable | Kind::NoQuorum);
+        let absences: Vec<&Cause> = self.causes.iter().filter(is_absence).collect();
+        let voters: BTreeSet<u64> =
+            absences.iter().flat_map(|cause| &cause.nodes).copied().collect();
+        let absence = absences.first().map(|cause| cause.kind);
         for server in health.silent() {
             let text = match server.node_id {
                 Some(node_id) if voters.contains(&node_id) => continue,
                 Some(_) => server.reason.clone(),
                 None => format!("{}: {}", server.address, server.reason),
             };
-            // An address without a node ID may be that of any missing voter.
-            let may_vote = server.node_id.is_none() && !voters.is_empty();
-            let kind = if may_vote { Kind::Unreachable } else { Kind::NoResponse };
+            // Unless both sides have IDs, the server may be any of the missing voters.
+            let may_vote = server.node_id.is_none() || voters.is_empty();
+            let kind = absence.filter(|_| may_vote).unwrap_or(Kind::NoResponse);
             let cause = Cause::new(kind, server.node_id, 1, &text);
             self.add(Cause { logs: BTreeSet::new(), ..cause });
         }
@@ -204,7 +217,8 @@ impl Verdict {
 /// The level and its sentence, and three lines for each cause.
 impl fmt::Display for Verdict {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(formatter, "{}: {}", self.level().name(), self.summary())?;
+        let level = self.level().map_or("no verdict", Level::name);
+        writeln!(formatter, "{level}: {}", self.summary())?;
         for cause in &self.causes {
             let properties = cause.kind.properties();
             writeln!(formatter, "- {}", cause.to_line())?;
@@ -357,7 +371,7 @@ fn reaches_leader(health: &ClusterHealth<'_>, witness: &ParsedStatus) -> bool {
 /// The cause for a log that accepts no appends, although no node reports why.
 fn unexplained_outage(health: &ClusterHealth<'_>, log: u32) -> Cause {
     let (kind, text) = if health.nodes().is_empty() {
-        (Kind::NotReady, "no server responds")
+        (Kind::Unreachable, "no server responds")
     } else {
         (Kind::NoQuorum, "no leader responds: start the nodes that store the log")
     };
@@ -369,11 +383,44 @@ fn refuses(node: &ParsedStatus, log: u32) -> bool {
     replica.is_some_and(|replica| replica.status.refuses_because.value().is_some())
 }
 
-/// Whether another cause already says what this problem says.
-fn is_explained(problem: &Problem, missing: &BTreeSet<u64>) -> bool {
-    let is_about = |node_id: &u64| {
-        [' ', ','].iter().any(|end| problem.text.contains(&format!("node {node_id}{end}")))
-    };
-    problem.is_implied
-        || (matches!(problem.kind, Kind::Follower | Kind::Fragile) && missing.iter().any(is_about))
+/// The kind of the cause to which a report belongs. `reports` are those of its log.
+fn root_kind(report: &Report<'_>, reports: &[&Report<'_>]) -> Kind {
+    let Report { node, problem } = report;
+    if problem.kind != Kind::NotReady {
+        let is_reported = |kind: &Kind| reports.iter().any(|other| other.problem.kind == *kind);
+        return problem
+            .kind
+            .follows_from()
+            .iter()
+            .copied()
+            .find(is_reported)
+            .unwrap_or(problem.kind);
+    }
+    if refuses(node, problem.log) {
+        return Kind::Refuses;
+    }
+    // Another kind with the same text, such as `certificate`, has the better advice.
+    let mut others = reports.iter().map(|other| &other.problem);
+    let twin = others.find(|other| other.kind != Kind::NotReady && other.text == problem.text);
+    twin.map_or(Kind::NotReady, |twin| twin.kind)
+}
+
+/// Whether another report already says what this problem says. `root` is its [`root_kind`].
+fn is_explained(
+    problem: &Problem,
+    root: Kind,
+    missing: &BTreeSet<u64>,
+    reports: &[&Report<'_>],
+) -> bool {
+    let of_kind = |kind: Kind| reports.iter().filter(move |other| other.problem.kind == kind);
+    if matches!(problem.kind, Kind::Follower | Kind::Fragile) {
+        // A node knows better than its leader why it cannot serve.
+        let unready = of_kind(Kind::NotReady).filter_map(|other| other.node.node_id);
+        return missing.iter().copied().chain(unready).any(|node_id| {
+            [' ', ','].iter().any(|end| problem.text.contains(&format!("node {node_id}{end}")))
+        });
+    }
+    let Some((_, reason)) = problem.text.split_once(": ") else { return false };
+    problem.kind.follows_from().contains(&root)
+        && of_kind(root).any(|other| other.problem.text.contains(reason))
 }

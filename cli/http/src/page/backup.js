@@ -7,6 +7,14 @@ import { dateTime, duration, number, plural } from "./format.js";
 import { plainText } from "./text.js";
 
 const TONES = { restorable: "good", unreachable: "bad", broken: "bad", unknown: "" };
+/** @type {(keyof typeof TONES)[]} */
+const WORST_FIRST = ["broken", "unreachable", "unknown", "restorable"];
+
+/**
+ * A witness, or a node that is opening its log, does not know whether there is a backup.
+ * @param {Log[]} logs
+ */
+const hasLeader = (logs) => logs.some((log) => log.leader !== null);
 
 /** @param {string} text */
 const link = (text) => element("a", { href: "#backup" }, text);
@@ -18,17 +26,19 @@ const link = (text) => element("a", { href: "#backup" }, text);
  */
 export function summarizeBackups(logs) {
     const backups = logs.flatMap((log) => log.backup ?? []);
-    if (backups.length === 0) return [link("none"), "no backup is running"];
-    if (backups.some(({ state }) => state === "broken")) return [link("broken"), "it cannot be restored"];
+    if (backups.length === 0) return hasLeader(logs) ? [link("none"), "no backup is running"] : [link("unknown"), "no leader responds"];
+    const states = backups.map((backup) => backup.state ?? "unknown");
+    const state = WORST_FIRST.find((name) => states.includes(name)) ?? "unknown";
+    if (state === "broken") return [link(state), "it cannot be restored"];
     const age_ms = Math.max(...backups.map((backup) => backup.age_ms ?? 0));
-    if (backups.some(({ state }) => state === "unreachable")) return [link("unreachable"), `${duration(age_ms)} behind the log`];
-    return age_ms === 0 ? [link("complete"), "it has every record"] : [link(duration(age_ms)), "behind the log"];
+    return [link(state), `${duration(age_ms)} behind the log`];
 }
 
 /** @param {Log[]} logs As their leaders report them, or else their longest replicas. */
 export function showBackups(logs) {
     const panels = logs.flatMap(({ log, backup }) => (backup ? panelOf(log, backup) : []));
-    setText(byId("backup-note"), panels.length > 0 ? "" : "No backup is running. To start one, set backup_to on all nodes.");
+    const note = hasLeader(logs) ? "No backup is running. To start one, set backup_to on all nodes." : "No node reports a backup, and no leader responds.";
+    setText(byId("backup-note"), panels.length > 0 ? "" : note);
     render(byId("backup-logs"), panels);
 }
 

@@ -65,7 +65,6 @@ export function showCluster({ status, outlook, verdict, logs, replicas, samples,
 /** How each level of the verdict is shown. */
 const LEVELS = {
     ok: { tone: "good", name: "Healthy" },
-    unknown: { tone: "warn", name: "Health unknown" },
     attention: { tone: "warn", name: "Needs attention" },
     at_risk: { tone: "bad", name: "At risk" },
     down: { tone: "bad down", name: "Down" },
@@ -76,7 +75,7 @@ const LEVELS = {
  * @param {Verdict} verdict
  */
 function showVerdict({ level, text, causes }) {
-    const { tone, name } = LEVELS[level];
+    const { tone, name } = level ? LEVELS[level] : { tone: "", name: "No verdict" };
     const health = byId("health");
     health.hidden = false;
     health.className = `badge ${tone}`;

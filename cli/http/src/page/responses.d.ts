@@ -12,11 +12,12 @@ export interface Cluster {
     events: NodeEvent[];
 }
 
-export type Level = "ok" | "unknown" | "attention" | "at_risk" | "down";
+export type Level = "ok" | "attention" | "at_risk" | "down";
 
 /** How the cluster is, and why: see `health/verdict.rs`. */
 export interface Verdict {
-    level: Level;
+    /** `null` if no problem is known, but a leader is missing. */
+    level: Level | null;
     text: string;
     causes: Cause[];
 }

@@ -147,11 +147,12 @@ await step("each log is shown on each node", async () => {
     await waitForTexts("#replica-rows td:last-child .badge", ["unreachable", "unreachable"]);
     // A busy machine may cause an election, so either node may lead.
     for (const row of await page.locator("#replica-rows tr").all()) {
-        await row.locator('td:has(.badge:text-is("leader")) small.bad', { hasText: "3" }).waitFor();
+        await row.locator('.badge:text-is("leader")').waitFor();
         await row.locator('td:has(.badge:text-is("follower"))', { hasText: /durable LSN [\d,]+ · in sync/ }).waitFor();
     }
-    await page.getByRole("list", { name: "Problems" }).getByText("Node 3 is unreachable").waitFor();
-    await page.getByRole("link", { name: /\d problems/ }).waitFor();
+    await waitForTexts("#problems .badge", ["At risk"]);
+    await page.getByRole("list", { name: "Problems" }).getByText("node 3, logs 1, 2: ").waitFor();
+    await page.getByRole("link", { name: "At risk" }).waitFor();
 });
 await step("the backup view has the period that can be restored, and each fault once", async () => {
     await tab("Backup").click();

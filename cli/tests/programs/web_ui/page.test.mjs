@@ -27,8 +27,8 @@ await step("the cluster has a leader", async () => {
     await page.goto(SERVER_URL);
     await page.getByRole("columnheader", { name: "(this node)" }).waitFor();
 });
-await step("one copy is not healthy, and its records are at risk", async () => {
-    await page.getByRole("link", { name: "No node may fail", exact: true }).waitFor();
+await step("a single server is healthy, but its records are at risk", async () => {
+    await page.getByRole("link", { name: "Healthy", exact: true }).waitFor();
     await page.getByText(/^No node may fail now: appends could stop, [1-9]\d* acknowledged records/).waitFor();
     await page.locator('dt:text-is("Records at risk") + dd strong', { hasText: /^[1-9]/ }).waitFor();
 });

@@ -34,7 +34,7 @@ fn judge(nodes: &[ParsedStatus], silent: &[u64]) -> Verdict {
 /// The level, followed by the kind and the nodes of each cause.
 fn outline(nodes: &[ParsedStatus], silent: &[u64]) -> String {
     let verdict = judge(nodes, silent);
-    let mut parts = vec![verdict.level().name().to_owned()];
+    let mut parts = vec![verdict.level().map_or("none", Level::name).to_owned()];
     for cause in &verdict.causes {
         parts.push(format!("{} {:?}", cause.kind.name(), cause.nodes));
     }
@@ -46,10 +46,10 @@ fn outline(nodes: &[ParsedStatus], silent: &[u64]) -> String {
 fn one_node_says_only_what_it_knows() {
     assert_eq!(outline(&[healthy(1), healthy(2), healthy(3)], &[]), "ok");
     assert_eq!(outline(&[node(1, &json!({"members": [1], "connected": []}))], &[]), "ok");
-    assert_eq!(outline(&[healthy(2)], &[]), "unknown");
+    assert_eq!(outline(&[healthy(2)], &[]), "none");
     assert_eq!(outline(&[node(2, &json!({"connected": [1]}))], &[]), "at_risk; unreachable {3}");
     let standby = node(7, &json!({"role": "learner", "connected": [1]}));
-    assert_eq!(outline(&[standby], &[]), "unknown");
+    assert_eq!(outline(&[standby], &[]), "none");
 
     let failing = || json!({"backup": {"error": "no bucket"}});
     assert!(judge(&[node(1, &failing())], &[]).is_safe());
@@ -57,7 +57,7 @@ fn one_node_says_only_what_it_knows() {
 
     let second = json!({"log": 2, "role": "follower", "ready": true});
     let verdict = judge(&[node(1, &json!({"logs": [second]}))], &[]);
-    assert_eq!([verdict.level_of(1), verdict.level_of(2)], [Level::Ok, Level::Unknown]);
+    assert_eq!([verdict.level_of(1), verdict.level_of(2)], [Some(Level::Ok), None]);
 }
 
 /// VERDICT-2.
@@ -68,9 +68,9 @@ fn a_short_election_is_not_down() {
             "leader_heard_ms": heard_ms, "connected": connected});
         outline(&[node(2, &changes)], &[])
     };
-    assert_eq!(electing(5000, &[3]), "at_risk; not_ready {2}; unreachable {1}");
+    assert_eq!(electing(5000, &[3]), "at_risk; unreachable {1}; not_ready {2}");
     assert_eq!(electing(5001, &[3]), "down; not_ready {2}; unreachable {1}");
-    assert_eq!(electing(400, &[]), "down; no_quorum {2}; unreachable {1, 3}");
+    assert_eq!(electing(400, &[]), "down; no_quorum {1, 3}");
 }
 
 #[test]
@@ -78,11 +78,11 @@ fn a_witness_does_not_hide_the_loss_of_the_replicas() {
     let witness = |connected: &[u64]| {
         node(3, &json!({"role": "witness", "members": [], "connected": connected}))
     };
-    assert_eq!(outline(&[witness(&[1, 2])], &[]), "unknown");
+    assert_eq!(outline(&[witness(&[1, 2])], &[]), "none");
     assert_eq!(outline(&[witness(&[])], &[]), "down; no_quorum {}");
     assert!(outline(&[witness(&[1, 2])], &[1]).starts_with("down"));
     let stuck = node(2, &json!({"ready": false, "members": [1], "leader_heard_ms": null}));
-    assert!(outline(&[stuck, witness(&[2])], &[1]).starts_with("down; no_quorum {2}"));
+    assert_eq!(outline(&[stuck, witness(&[2])], &[1]), "down; no_quorum {1}");
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn a_missing_node_is_one_cause() {
     assert_eq!(outline(&nodes, &[]), "at_risk; unreachable {3}");
     let all = [healthy(1), healthy(2), healthy(3)];
     assert_eq!(outline(&all, &[7]), "attention; no_response {7}");
-    assert_eq!(outline(&[], &[1]), "down; not_ready {}; no_response {1}");
+    assert_eq!(outline(&[], &[1]), "down; unreachable {1}");
 }
 
 #[test]
@@ -111,16 +111,13 @@ fn a_leader_without_followers_is_down_unless_it_may_degrade() {
     let mut alone = json!({"ready": false, "not_ready_because": "only 1", "connected": []});
     let expected = "\
 down: No node that responds can append to log 1.
-- node 1: only 1
+- nodes 2, 3: not connected; only 1
   Next, only if the missing nodes cannot be started: cairnlog recover --config FILE
   Manual: run/emergencies.md#quorum-is-lost
-- nodes 2, 3: not connected
-  Next, on each missing node: systemctl start cairnlog
-  Manual: run/emergencies.md#a-node-is-down-or-has-lost-its-disk
 ";
     assert_eq!(judge(&[node(1, &alone)], &[]).to_string(), expected);
     alone["degraded"] = json!(true);
-    assert_eq!(judge(&[node(1, &alone)], &[]).level(), Level::AtRisk);
+    assert_eq!(judge(&[node(1, &alone)], &[]).level(), Some(Level::AtRisk));
 }
 
 #[test]
@@ -129,11 +126,64 @@ fn each_error_of_the_backup_is_shown_once() {
     let leader = json!({"backup": {"error": "cannot write", "damage": "x is missing",
         "state": "broken", "state_because": "x is missing"}});
     let nodes = [node(1, &leader), node(2, &unreadable), node(3, &unreadable)];
-    assert_eq!(outline(&nodes, &[]), "at_risk; backup_broken {1}; backup_fails {1, 2, 3}");
+    assert_eq!(outline(&nodes, &[]), "at_risk; backup_broken {1, 2, 3}");
     let text = judge(&nodes, &[]).to_string();
     for error in ["cannot read", "cannot write", "x is missing"] {
         assert_eq!(text.matches(error).count(), 1, "{text}");
     }
+}
+
+#[test]
+fn an_outage_of_the_backup_is_one_cause_that_gets_worse() {
+    let failing = |age_ms: u64| {
+        let second = json!({"log": 2, "role": "leader", "ready": true, "folder": "a/",
+            "members": [1, 2, 3], "backup": {"error": "cannot write log 2"}});
+        let changes =
+            json!({"backup": {"error": "cannot write", "age_ms": age_ms}, "logs": [second]});
+        outline(&[node(1, &changes)], &[])
+    };
+    assert_eq!(failing(1000), "attention; backup_fails {1}");
+    assert_eq!(failing(300_001), "at_risk; backup_fails {1}");
+}
+
+#[test]
+fn a_node_that_is_not_ready_is_one_cause() {
+    let leader = json!({"followers": [{"node_id": 2, "in_service": false}],
+        "survival": {"warning": "a failure could stop appends: node 2 has a full disk"}});
+    let full = json!({"ready": false, "not_ready_because": "full", "refuses_because": "full"});
+    assert_eq!(outline(&[node(1, &leader), node(2, &full)], &[]), "at_risk; refuses {2}");
+
+    let expired = json!({"ready": false, "not_ready_because": "it has expired",
+        "certificates": [{"certificate": "own", "warning": "it has expired"}]});
+    assert_eq!(outline(&[healthy(1), node(2, &expired)], &[]), "at_risk; certificate {2}");
+}
+
+#[test]
+fn a_lost_quorum_is_one_cause_for_all_logs() {
+    let alone = |reason: &str| {
+        json!({"log": 2, "role": "follower", "ready": false, "not_ready_because": reason,
+            "members": [1, 2, 3], "connected": []})
+    };
+    let mut changes = alone("no leader");
+    changes["logs"] = json!([alone("no leader. This concerns log 2: pass `--log 2`")]);
+    let text = judge(&[node(2, &changes)], &[]).to_string();
+    let causes: Vec<&str> = text.lines().filter(|line| line.starts_with('-')).collect();
+    assert_eq!(causes, ["- nodes 1, 3, logs 1, 2: not connected; no leader"]);
+}
+
+/// Version 0.1.4 sends neither `connected` nor `leader_heard_ms`.
+#[test]
+fn older_nodes_are_judged_by_what_they_send() {
+    let older = |node_id: u64, mut changes: Value| {
+        changes["connected"] = Value::Null;
+        changes["leader_heard_ms"] = Value::Null;
+        node(node_id, &changes)
+    };
+    assert_eq!(outline(&[older(1, json!({})), older(2, json!({})), healthy(3)], &[]), "ok");
+    let leader = older(1, json!({"followers": [{"node_id": 3, "connected": false}]}));
+    assert_eq!(outline(&[leader], &[]), "at_risk; unreachable {3}");
+    let survivor = older(2, json!({"ready": false, "leader": null}));
+    assert_eq!(outline(&[survivor], &[]), "down; not_ready {2}");
 }
 
 #[test]
@@ -144,5 +194,5 @@ fn a_backup_is_old_five_minutes_after_its_interval() {
     };
     assert_eq!(aged(1, 900_000), "ok");
     assert_eq!(aged(1, 900_001), "at_risk; backup_old {1}");
-    assert_eq!(aged(2, 900_001), "unknown");
+    assert_eq!(aged(2, 900_001), "none");
 }

@@ -105,11 +105,11 @@ impl<'a> SampleWriter<'a> {
         }
     }
 
-    fn add_health(&mut self, current: health::Level) {
+    fn add_health(&mut self, current: Option<health::Level>) {
         for level in health::Level::ALL {
             let help = "1 for the level of the verdict on the log, from what this node knows.";
             let label = Label::new("level", level.name());
-            self.add("health", help, &[label], u8::from(level == current));
+            self.add("health", help, &[label], u8::from(Some(level) == current));
         }
     }
 
