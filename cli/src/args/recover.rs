@@ -31,6 +31,10 @@ pub(crate) struct RecoverArgs {
     /// time. Examples are 14:03, "yesterday 14:03" and 2026-12-22T14:03:00Z.
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     pub(crate) to_time: Option<Moment>,
+    /// Continue with each log that the directory has, even if the backup has more records, has
+    /// another history, or cannot be read.
+    #[arg(long, conflicts_with = "to_time")]
+    pub(crate) from_directory: bool,
     /// Carry out the plan. The old cluster can then never continue.
     #[arg(long)]
     pub(crate) confirm: bool,

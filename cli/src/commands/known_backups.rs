@@ -60,8 +60,10 @@ fn compare_one(survivor: &Survivor, url: &str, end_lsn: Lsn) -> Result<(Lsn, Rel
     let store = backup::open(&url.parse::<BackupUrl>()?)?;
     let extents = backup_extents(&*store, Target::End).map_err(|error| error.to_string())?;
     let log_id = survivor.reader().identity().log_id;
-    let extent = extents.values().find(|extent| extent.log_id == log_id);
-    let extent = extent.ok_or("it has no records of this log")?;
+    let Some(extent) = extents.values().find(|extent| extent.log_id == log_id) else {
+        // It has no record of this log.
+        return Ok((Lsn::FIRST, Relation::Contained));
+    };
     let relation = survivor.relation(extent, end_lsn).map_err(|error| error.to_string())?;
     Ok((extent.end_lsn, relation))
 }

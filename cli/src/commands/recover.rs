@@ -1,8 +1,9 @@
 //! `recover`: makes one stopped node the first node of a new cluster, from its directory or from
 //! the backup.
 //!
-//! `peers` and `survey` collect the facts, `plan` decides without I/O, and `report` prints.
-//! `replace` restores logs. This file promotes them, and gives the new lineage its backup folder.
+//! `survey` collects the facts, with `peers` and `writers`. `plan` decides without I/O, and
+//! `report` prints. `replace` restores logs. This file promotes them, and gives the new lineage its
+//! backup folder and the key in `etcd`.
 //!
 //! Invariants
 //!  RECOVER-1. No run relies on what an earlier one has decided. Each asks the peers, and derives
@@ -10,28 +11,34 @@
 //!             Test: `an_interrupted_recovery_is_finished` in tests/cluster/recover.rs.
 //!  RECOVER-2. A directory is moved only after the restore that replaces it has succeeded.
 //!             Test: the same.
+//!  RECOVER-3. A recovery gives up the lineages of all earlier ones, so only the newest folder of
+//!             the backup can go on. Test: `the_later_of_two_recoveries_wins` in that file.
 
+mod etcd;
 mod peers;
 mod plan;
 mod replace;
 mod report;
 mod survey;
+mod writers;
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
 use std::path::Path;
 
 use cairnlog_replication::NodeId;
-use cairnlog_replication::backup::recovery::{Beginning, Survivor, move_logs_back};
+use cairnlog_replication::backup::recovery::{
+    Beginning, Folders, Survivor, give_up_lineages, move_logs_back,
+};
 use cairnlog_replication::backup::{BackupPlace, directories};
 use cairnlog_replication::lineage::go_on_alone;
 
-use self::plan::{Plan, Source};
+use self::plan::{BACKUP_IS_WRITTEN, Plan, Source};
 use self::report::Report;
-use self::survey::{Backup, Survey};
+use self::survey::{Stored, Survey};
 use super::new_history::advise_client_restart;
 use super::ownership::switch_to_owner_of;
-use crate::args::{RecoverArgs, serve_args_in};
+use crate::args::{RecoverArgs, ServeArgs, serve_args_in};
 use crate::exit::{Context, Failure};
 use crate::output::print_message;
 use crate::shortfall::Shortfalls;
@@ -46,47 +53,68 @@ pub(crate) fn run(args: &RecoverArgs, shortfalls: &Shortfalls) -> Result<(), Fai
     switch_to_owner_of(&directory);
     let _lock = if args.confirm { Some(lock(&args.config)?) } else { None };
 
-    let Survey { facts, backup } = survey::run(args, &serve, &directory)?;
-    let decision = plan::decide(&facts);
-    let mut report = Report::new(args, &serve, &facts, &decision);
+    let survey = survey::run(args, &serve, &directory)?;
+    let decision = plan::decide(&survey.facts);
+    let mut report = Report::new(args, &survey.facts, &decision);
     report.print_plan()?;
     let plan = match decision {
-        Ok(plan) if args.confirm && !plan.is_finished => plan,
-        Ok(plan) => {
-            report.print_result(plan.is_finished)?;
-            print_message(if plan.is_finished {
-                "nothing is left to do: start this node, and the others with empty directories"
-            } else {
-                "nothing was changed: to carry out this plan, run the command again with --confirm"
-            });
-            return Ok(());
-        }
+        Ok(plan) => plan,
         Err(reason) => {
             report.print_result(false)?;
             return Err(Failure::no(format!("nothing was changed: {reason}")));
         }
     };
+    if plan.is_finished {
+        print_message("nothing is left to do");
+    } else if args.confirm {
+        carry_out(&plan, survey, &serve, &directory, &mut report, shortfalls)?;
+    } else {
+        report.print_result(false)?;
+        print_message("nothing was changed: to carry out this plan, add --confirm");
+        return Ok(());
+    }
+    report_lost_logs(&plan, &directory, shortfalls);
+    report.print_result(true)?;
+    print_message("next, start this node, and then any others with empty directories");
+    advise_client_restart();
+    Ok(())
+}
 
-    move_logs_back(&directory).context(directory.display())?;
+fn carry_out(
+    plan: &Plan,
+    survey: Survey,
+    serve: &ServeArgs,
+    directory: &Path,
+    report: &mut Report,
+    shortfalls: &Shortfalls,
+) -> Result<(), Failure> {
+    let Survey { facts, stored, etcd_key } = survey;
+    let node = serve.node_id;
+    move_logs_back(directory).context(directory.display())?;
     let restores = plan.logs.values().any(|source| *source == Source::Backup);
-    if let Some(backup) = backup.as_ref().filter(|_| restores) {
+    if let Some(backup) = stored.backup.as_ref().filter(|_| restores) {
         // A restore can take hours, in which the old cluster may return.
-        let check_peers = || match plan::refusal_by_peers(&peers::ask(&serve)?, &facts) {
-            Some(reason) => Err(Failure::no(format!("the recovery has stopped: {reason}"))),
-            None => Ok(()),
+        let check_peers = || {
+            let refusal = plan::refusal_by_peers(&peers::ask(serve)?, &facts);
+            let mut watched = stored.folders.iter();
+            let is_written = watched.any(|(folders, writers)| writers.have_written(folders));
+            match refusal.or_else(|| is_written.then(|| BACKUP_IS_WRITTEN.to_owned())) {
+                Some(reason) => Err(Failure::no(format!("the recovery has stopped: {reason}"))),
+                None => Ok(()),
+            }
         };
-        let job = replace::Job { directory: &directory, node, plan: &plan, backup };
+        let job = replace::Job { directory, node, plan, backup };
         report.replaced = job.run(&check_peers, shortfalls)?;
     }
-    replace::remove_scratch(&directory)?;
-    let beginnings = promote_all(&directory, node)?;
-    report_lost_logs(&plan, &beginnings, shortfalls);
-    if let Some(backup) = backup {
-        report.backup_folder = Some(add_backup_folder(backup, &directory, beginnings)?);
+    replace::remove_scratch(directory)?;
+    let beginnings = promote_all(directory, node, &stored)?;
+    if let Some((folders, _)) = stored.folders {
+        report.backup_folder = Some(add_backup_folder(folders, directory, beginnings)?);
     }
-    report.print_result(true)?;
-    print_message("next, start this node, and then the others with empty directories");
-    advise_client_restart();
+    if let Some(etcd_key) = etcd_key {
+        let note = "the logs are recovered: correct that, and run the command again";
+        etcd_key.take(directory).map_err(|failure| failure.with_note(note))?;
+    }
     Ok(())
 }
 
@@ -101,17 +129,26 @@ fn lock(config: &Path) -> Result<File, Failure> {
 }
 
 /// Starts a new lineage in every log. A second promotion of a log loses nothing.
-fn promote_all(directory: &Path, node: NodeId) -> Result<BTreeMap<u32, Beginning>, Failure> {
+fn promote_all(
+    directory: &Path,
+    node: NodeId,
+    stored: &Stored,
+) -> Result<BTreeMap<u32, Beginning>, Failure> {
     let mut beginnings = BTreeMap::new();
     for (log, path) in directories(directory) {
         let left = go_on_alone(&path, Some(node), false).context(path.display())?;
+        // RECOVER-3. The directory need not have a record of those lineages.
+        let mut older = Vec::from_iter(stored.extent_of(log).map(|extent| extent.lineage_id));
+        older.extend(stored.folders.iter().flat_map(|(folders, _)| folders.lineages_of(log)));
+        give_up_lineages(&path, &older).context(path.display())?;
         let identity = Survivor::open(&path).context(path.display())?.reader().identity();
         beginnings.insert(log, Beginning::new(identity.lineage_id, left.end_lsn));
     }
     Ok(beginnings)
 }
 
-fn report_lost_logs(plan: &Plan, recovered: &BTreeMap<u32, Beginning>, shortfalls: &Shortfalls) {
+fn report_lost_logs(plan: &Plan, directory: &Path, shortfalls: &Shortfalls) {
+    let recovered: BTreeMap<_, _> = directories(directory).into_iter().collect();
     for (log, source) in &plan.logs {
         if *source == Source::Nothing && !recovered.contains_key(log) {
             shortfalls.incomplete(format_args!(
@@ -124,16 +161,16 @@ fn report_lost_logs(plan: &Plan, recovered: &BTreeMap<u32, Beginning>, shortfall
 
 /// Returns the URL of the new folder.
 fn add_backup_folder(
-    mut backup: Backup,
+    mut folders: Folders,
     directory: &Path,
     beginnings: BTreeMap<u32, Beginning>,
 ) -> Result<String, Failure> {
     // An erasure must know that the older folders still have the records.
-    for number in 0..=backup.folders.count() {
-        let older = BackupPlace::new(backup.lineage_id, &backup.folders.name_of(number));
+    for number in 0..=folders.count() {
+        let older = BackupPlace::before_recovery(&folders.name_of(number));
         older.note_in(directory).context(directory.display())?;
     }
-    let added = backup.folders.add(beginnings);
+    let added = folders.add(beginnings);
     added.context("the logs are recovered, but have no backup until you run the command again")?;
-    Ok(backup.folders.url_of(backup.folders.count()).to_string())
+    Ok(folders.url_of(folders.count()).to_string())
 }

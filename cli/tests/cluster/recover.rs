@@ -4,13 +4,16 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::thread;
 
+use cairnlog_replication::backup::recovery::Survivor;
 use cairnlog_replication::events::{now_ms, utc};
 use serde_json::{Value, json};
 
 use crate::common::replicas::{Cluster, Loopback, logs_of};
 use crate::common::serving::{Node, eventually, serve_directory, text};
 use crate::common::{Scratch, answer, assert_code, bare, cairnlog, feed};
+use crate::etcd::Etcd;
 
 fn recover(config: &Path, flags: &[&str]) -> Output {
     let mut command = bare("recover");
@@ -48,6 +51,28 @@ fn fingerprint(directory: &Path) -> Vec<u8> {
 
 fn copy(from: &Path, to: &Path) {
     answer(Command::new("cp").arg("-r").arg(from).arg(to));
+}
+
+/// Writes the settings of a node of the cluster, with further lines.
+fn settings_of(cluster: &Cluster<Loopback>, number: usize, lines: &str) -> PathBuf {
+    let directory = cluster.directory(number);
+    let peers: Vec<String> =
+        (1..).zip(&cluster.addresses).map(|(id, address)| format!("{id}={address}")).collect();
+    let tls = cluster.certificates(&format!("node-{number}"));
+    let settings = format!(
+        "dir = {directory:?}\nnode_id = {number}\npeer = {peers:?}\ntls_dir = {tls:?}\n{lines}\n"
+    );
+    let config = directory.with_extension("toml");
+    fs::write(&config, settings).unwrap();
+    config
+}
+
+fn wait_for_three_voters(cluster: &Cluster<Loopback>, number: usize) {
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    eventually("three voters", || match cluster.status(number) {
+        status if status["members"] == json!([1, 2, 3]) => Ok(()),
+        status => Err(status.to_string()),
+    });
 }
 
 struct Single {
@@ -204,15 +229,7 @@ fn a_lost_quorum_takes_what_the_backup_has() {
     cluster.kill(3);
     append(&cluster, "quorum", "two\n");
 
-    let config = scratch.path().join("serve.toml");
-    let peers: Vec<String> =
-        (1..).zip(&cluster.addresses).map(|(id, address)| format!("{id}={address}")).collect();
-    let tls = cluster.certificates("node-3");
-    let settings = format!(
-        "dir = {directory:?}\nnode_id = 3\npeer = {peers:?}\ntls_dir = {tls:?}\n\
-         backup_to = {backup:?}\n"
-    );
-    fs::write(&config, settings).unwrap();
+    let config = settings_of(&cluster, 3, &format!("backup_to = {backup:?}"));
     assert_fails(&recover(&config, &["--confirm"]), 1, "leads log 1");
 
     for number in [1, 2] {
@@ -231,14 +248,96 @@ fn a_lost_quorum_takes_what_the_backup_has() {
     assert_eq!(done["peers"], states);
     cluster.start(3);
     cluster.start(2);
-    cluster.nodes.values().for_each(Node::wait_until_ready);
-    // The next leader has started empty, and finds the new folder too.
-    eventually("three voters", || match cluster.status(3) {
-        status if status["members"] == json!([1, 2, 3]) => Ok(()),
-        status => Err(status.to_string()),
-    });
+    wait_for_three_voters(&cluster, 3);
+    // The next leader has started empty, and finds the new folder and the older backup too.
     cluster.promote(1);
     append(&cluster, "quorum", "three\n");
     answer(cairnlog("restore", &scratch.log()).args(["--from", &backup]));
     assert_eq!(answer(&mut cairnlog("read", &scratch.log())), b"one\ntwo\nthree\n");
+    let known = fs::read_to_string(cluster.directory(1).join("backups.json")).unwrap();
+    assert!(known.contains("recovered/0"), "{known}");
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_recovered_cluster_keeps_its_key_in_etcd() {
+    let etcd = Etcd::start();
+    let mut cluster = Cluster::automatic(Loopback, &["--etcd", &etcd.url]);
+    wait_for_three_voters(&cluster, cluster.leader());
+    text(feed(cluster.client("append", &[1, 2, 3]).args(["--ack", "all"]), b"one\n"));
+    for number in [1, 2, 3] {
+        cluster.kill(number);
+    }
+    for number in [1, 2] {
+        fs::remove_dir_all(cluster.directory(number)).unwrap();
+    }
+    let config = settings_of(&cluster, 3, &format!("etcd = [{:?}]", etcd.url));
+    assert_eq!(json_of(recover(&config, &["--confirm"]))["done"], true);
+
+    cluster.start_all();
+    wait_for_three_voters(&cluster, 3);
+    text(feed(cluster.client("append", &[3]).args(["--ack", "all"]), b"two\n"));
+    cluster.kill(3);
+    text(feed(&mut cluster.client("append", &[1, 2]), b"three\n"));
+    assert_eq!(answer(&mut cluster.client("read", &[cluster.leader()])), b"one\ntwo\nthree\n");
+}
+
+/// The second machine shares only the backup with the first.
+#[test]
+#[ignore = "slow"]
+fn a_server_that_is_only_cut_off_is_not_replaced() {
+    let single = Single::new();
+    single.append(&["s"], "one\n");
+    let config = single.path("second.toml");
+    let (directory, backup) = (single.path("second"), single.path("backup"));
+    fs::write(&config, format!("dir = {directory:?}\nbackup_to = {backup:?}\n")).unwrap();
+    let node = single.serve();
+    let append = || text(feed(node.client("append").args(["--stream", "s"]), b"more\n"));
+    append();
+    wait_for_backup(&node);
+    let refused = thread::scope(|scope| {
+        let recovery = scope.spawn(|| recover(&config, &["--confirm"]));
+        while !recovery.is_finished() {
+            append();
+        }
+        recovery.join().unwrap()
+    });
+    assert_fails(&refused, 1, "still writes the backup");
+    assert!(!directory.exists());
+}
+
+/// RECOVER-3
+#[test]
+#[ignore = "slow"]
+fn the_later_of_two_recoveries_wins() {
+    let single = Single::new();
+    single.append(&["s"], "one\n");
+    for name in ["lost", "first"] {
+        fs::rename(single.scratch.log(), single.path(name)).unwrap();
+        assert_eq!(json_of(single.recover(&["--confirm"]))["done"], true);
+    }
+    let first = Survivor::open(&single.path("first")).unwrap().reader().identity().lineage_id;
+    assert!(Survivor::open(&single.scratch.log()).unwrap().is_given_up(first));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_directory_goes_on_without_its_corrupt_backup() {
+    let single = Single::new();
+    single.append(&["s"], "one\n");
+    for name in ["backup/manifest.json", "backup/manifest-copy.json"] {
+        fs::write(single.path(name), "corrupt").unwrap();
+    }
+    assert_fails(&single.recover(&["--confirm"]), 1, "add --from-directory");
+    let flags = ["--confirm", "--from-directory"];
+    assert_eq!(sources(&json_of(single.recover(&flags))), ["directory"]);
+    single.assert_finished(&flags);
+    single.append(&["s"], "two\n");
+    assert_eq!(single.restored("backup"), "one\ntwo\n");
+
+    let node = single.serve();
+    let erased = node.client("stream erase").args(["s", "--confirm"]).output().unwrap();
+    assert_code(&erased, 1);
+    let said = String::from_utf8([erased.stdout, erased.stderr].concat()).unwrap();
+    assert!(said.contains("except `recovered`"), "{said}");
 }

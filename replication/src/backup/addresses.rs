@@ -45,6 +45,13 @@ impl BackupPlace {
         BackupPlace::new(0, url)
     }
 
+    /// Identifies a backup from before a recovery, of which an erasure has to know.
+    #[must_use]
+    pub fn before_recovery(url: &BackupUrl) -> BackupPlace {
+        // 1 stands for any earlier lineage.
+        BackupPlace::new(1, url)
+    }
+
     /// A fixed-length hash of the lineage and the URL, with which nodes announce the backup to each
     /// other.
     pub(crate) fn fingerprint(&self) -> String {

@@ -6,6 +6,8 @@
 //!  FOLDERS-1. A server finds its folder by the lineage of log 1, so all nodes agree on it.
 //!  FOLDERS-2. Readers get the newest folder that has all records with which its lineage began.
 //!             Test of both: `a_lost_cluster_is_recovered_twice` in cli/tests/cluster/recover.rs.
+//!  FOLDERS-3. No server begins a backup at a URL that has folders, because readers would not find
+//!             it. Test: `a_lineage_finds_its_folder_and_readers_wait_until_it_is_filled`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::BackupError;
 use super::logs::{LogStore, NONEXISTENT_OBJECT};
-use super::manifest::{MANIFEST, MANIFEST_COPY, hex};
+use super::manifest::{MANIFEST, MANIFEST_COPY, hex, parse_hex};
 use super::pages::read_head;
 use super::store::{BackupUrl, Store, StoreError, Version, open_store};
 use crate::lineage::is_founding_id;
@@ -36,6 +38,15 @@ impl Beginning {
     pub fn new(lineage_id: u128, end_lsn: Lsn) -> Beginning {
         Beginning { lineage_id: hex(lineage_id), end_lsn: end_lsn.get() }
     }
+}
+
+/// When a server has last saved a manifest. Times are in milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LastWrite {
+    /// By the clock of that server.
+    pub at_ms: u64,
+    /// If the server still runs, it saves again within this time. 0 if it has stopped.
+    pub pause_ms: u64,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -127,6 +138,21 @@ impl Folders {
         self.index.folders.last().is_some_and(|logs| has_lineage(logs, log, lineage_id))
     }
 
+    /// The lineages in which earlier recoveries have continued this log, the newest first.
+    #[must_use]
+    pub fn lineages_of(&self, log: u32) -> Vec<u128> {
+        let beginnings = self.index.folders.iter().rev().filter_map(|logs| logs.get(&log));
+        beginnings.filter_map(|beginning| parse_hex(&beginning.lineage_id)).collect()
+    }
+
+    /// The last write to log 1 of a folder. `None` if no readable manifest names a server.
+    #[must_use]
+    pub fn last_write(&self, number: usize) -> Option<LastWrite> {
+        let store = open_store(&self.url_of(number), self.retry_time).ok()?;
+        let lease = read_head(&*store, MANIFEST).ok()?.lease?;
+        Some(LastWrite { at_ms: lease.renewed_ms, pause_ms: lease.duration_ms })
+    }
+
     /// Adds a folder for these logs.
     ///
     /// # Errors
@@ -143,18 +169,25 @@ impl Folders {
     }
 }
 
-/// Where a server backs up whose log 1 has this lineage (FOLDERS-1).
+/// Where a server backs up whose log 1 has this lineage (FOLDERS-1), and the names of the backups
+/// before that one. `expects_backup` tells whether the lineage has had a backup at this URL.
 pub(crate) fn url_of_lineage(
     url: &BackupUrl,
     lineage_id: u128,
+    expects_backup: bool,
     retry_time: Duration,
-) -> Result<BackupUrl, StoreError> {
-    if is_founding_id(lineage_id) {
-        return Ok(url.clone());
+) -> Result<(BackupUrl, Vec<BackupUrl>), BackupError> {
+    if is_founding_id(lineage_id) && expects_backup {
+        return Ok((url.clone(), Vec::new()));
     }
     let folders = Folders::read(url, retry_time)?;
     let found = folders.index.folders.iter().rposition(|logs| has_lineage(logs, 1, lineage_id));
-    Ok(folders.url_of(found.map_or(0, |index| index + 1)))
+    if found.is_none() && folders.count() > 0 && !expects_backup {
+        // FOLDERS-3
+        return Err(BackupError::AnotherLineage);
+    }
+    let number = found.map_or(0, |index| index + 1);
+    Ok((folders.url_of(number), (0..number).map(|older| folders.name_of(older)).collect()))
 }
 
 fn has_lineage(logs: &BTreeMap<u32, Beginning>, log: u32, lineage_id: u128) -> bool {
@@ -228,9 +261,15 @@ mod tests {
         assert!(outdated.add(logs(8)).is_err());
 
         let folder = scratch.path().join("recovered/1");
-        let url_of = |lineage_id| url_of_lineage(&url, lineage_id, Duration::ZERO).unwrap();
-        assert_eq!(url_of(7), BackupUrl::Directory(folder.clone()));
-        assert_eq!(url_of(8), url);
+        let url_of =
+            |lineage_id, expects| url_of_lineage(&url, lineage_id, expects, Duration::ZERO);
+        let older = vec![BackupUrl::Directory(scratch.path().join("recovered/0"))];
+        assert_eq!(url_of(7, false).unwrap(), (BackupUrl::Directory(folder.clone()), older));
+        for other in [8, crate::lineage::founding_id().unwrap()] {
+            assert_eq!(url_of(other, true).unwrap(), (url.clone(), Vec::new()));
+            assert!(matches!(url_of(other, false), Err(BackupError::AnotherLineage)));
+        }
+        assert_eq!(read().unwrap().lineages_of(1), [7]);
         assert_eq!(read().unwrap().newest_filled().unwrap(), 0);
         std::fs::create_dir(&folder).unwrap();
         std::fs::write(folder.join(MANIFEST), "corrupt").unwrap();

@@ -1,12 +1,13 @@
 //! What `cairnlog recover` and `promote --force` need besides promotion and restore: the comparison
 //! of a directory with a backup, and the folders of recovered lineages.
 
+use std::io;
 use std::path::Path;
 
 use cairnlog_engine::replica::{DirectoryReader, Identity};
 use cairnlog_engine::{Lsn, Verdict};
 
-pub use super::folders::{Beginning, Folders};
+pub use super::folders::{Beginning, Folders, LastWrite};
 pub use super::restore::{BackupExtent, backup_extents};
 use crate::driver::lineage_file;
 pub use crate::lineage::directories::{move_logs_back, parked_logs_path};
@@ -26,8 +27,23 @@ pub enum Relation {
     OlderLineage,
     /// An operator has given up the lineage of the directory, and continued with the backup's.
     NewerLineage,
-    /// Another log, or a lineage of which neither side knows.
+    /// A lineage of which the directory does not know, with other records.
     Unrelated,
+    /// The backup belongs to another log.
+    AnotherLog,
+}
+
+/// Lets a directory that was just promoted give up these lineages too, so that their nodes stop
+/// when they meet it.
+///
+/// # Errors
+/// The lineage file cannot be read or written.
+pub fn give_up_lineages(directory: &Path, lineage_ids: &[u128]) -> io::Result<()> {
+    let mut lineages = lineage_file::try_load(directory)?;
+    for lineage_id in lineage_ids {
+        lineages.give_up(*lineage_id);
+    }
+    lineage_file::save(directory, &lineages)
 }
 
 /// A log that is only read.
@@ -77,10 +93,10 @@ impl Survivor {
         self.lineages.known.contains_key(&self.reader.identity().lineage_id)
     }
 
-    /// Whether this node has learned that an operator continued the log without it.
+    /// Whether this node has learned that an operator continued the log without this lineage.
     #[must_use]
-    pub fn is_given_up(&self) -> bool {
-        self.lineages.is_given_up(self.reader.identity().lineage_id)
+    pub fn is_given_up(&self, lineage_id: u128) -> bool {
+        self.lineages.is_given_up(lineage_id)
     }
 
     /// Compares the records below `end_lsn` with a backup.
@@ -94,7 +110,7 @@ impl Survivor {
             Ok(backup.end_lsn <= end_lsn && self.reader.read_raw(backup.end)?.is_some())
         };
         if backup.log_id != log_id {
-            return Ok(Relation::Unrelated);
+            return Ok(Relation::AnotherLog);
         }
         if backup.lineage_id == lineage_id {
             let commit_lsn = self.reader.commit_lsn().max(self.reader.records().range().start);

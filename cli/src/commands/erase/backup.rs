@@ -31,10 +31,18 @@ pub(super) fn report_remembered(args: &EraseArgs, report: &mut Report) {
         let word = quoted(&url);
         let reason = format!(
             "a server has copied the log there: add --backup {word} to erase it, or --skip-backup \
-             {word} if it is deleted or has to stay"
+             {word} if it is deleted or has to stay{}",
+            explain_first_backup(&url)
         );
         report.set_backup(url, log, ErasureProgress::because(ErasureState::Blocked, reason), None);
     }
+}
+
+/// No folder has the name of the backup from before the first recovery.
+fn explain_first_backup(url: &str) -> String {
+    let root = url.trim_end_matches('/').strip_suffix("/recovered/0");
+    root.map(|root| format!(". That backup is everything in {root} except `recovered`"))
+        .unwrap_or_default()
 }
 
 pub(super) fn is_skipped(args: &EraseArgs, url: &str) -> bool {
@@ -111,8 +119,9 @@ fn erase_log(
         Err(BackupError::Missing) if lacks_log(&*whole, log) => Ok(None),
         Err(BackupError::AnotherLineage) => Err(Failure::no(format!(
             "it was made before the log was restored, rolled back or recovered, and cannot be \
-             erased: delete it, and add --skip-backup {}",
-            quoted(&url.to_string())
+             erased: delete it, and add --skip-backup {}{}",
+            quoted(&url.to_string()),
+            explain_first_backup(&url.to_string())
         ))),
         Err(error) => Err(backup_failure(url, &error)),
     }

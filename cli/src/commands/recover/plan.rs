@@ -2,8 +2,8 @@
 //!
 //! Invariants
 //!  RECOVERPLAN-1. No plan exists while a node answers that has, or may have, a log or a vote.
-//!  RECOVERPLAN-2. Without a time, a source is chosen only if it has all committed records of the
-//!                 other, or if an operator has given up the other's lineage.
+//!  RECOVERPLAN-2. Unless the operator names a time or the directory, a source is chosen only if it
+//!                 has all committed records of the other, or if the other's lineage was given up.
 
 #[cfg(test)]
 mod tests;
@@ -14,9 +14,10 @@ use cairnlog_replication::backup::recovery::Relation;
 
 /// The end of a log without records.
 const EMPTY_LSN: u64 = 1;
-const CHOOSE: &str = "To continue with the backup, move the directory away. To continue with the \
-                      directory, run `cairnlog promote --force --confirm --dir DIR`. Then repeat \
-                      this command";
+const CHOOSE: &str = "To continue with the backup, move the directory of this log away. To \
+                      continue with the directory, add --from-directory";
+pub(super) const BACKUP_IS_WRITTEN: &str = "a server still writes the backup, so a cluster that \
+    does not answer here has a leader. Stop its nodes, or repair the network and start this node";
 
 #[derive(Debug)]
 pub(super) struct Facts {
@@ -25,6 +26,11 @@ pub(super) struct Facts {
     pub(super) peers: Vec<Peer>,
     pub(super) logs: BTreeMap<u32, LogFacts>,
     pub(super) to_time_ms: Option<u64>,
+    pub(super) is_directory_chosen: bool,
+    /// Whether a server has saved a manifest while the command watched.
+    pub(super) is_backup_written: bool,
+    /// Whether the key in etcd belongs to another lineage than that of the directory.
+    pub(super) is_etcd_key_taken: bool,
 }
 
 #[derive(Debug)]
@@ -102,7 +108,13 @@ pub(super) fn decide(facts: &Facts) -> Result<Plan, String> {
     if let Some(reason) = refusal_by_peers(&facts.peers, facts) {
         return Err(reason);
     }
+    if facts.is_backup_written {
+        return Err(BACKUP_IS_WRITTEN.to_owned());
+    }
     let first_log = facts.logs.get(&1);
+    if facts.is_directory_chosen && first_log.is_none_or(|log| log.directory.is_none()) {
+        return Err("--from-directory is set, but the directory has no log".to_owned());
+    }
     let first_backup = first_log.and_then(|log| log.backup);
     if facts.to_time_ms.is_some() && first_backup.is_none_or(|backup| backup.end_lsn <= EMPTY_LSN) {
         return Err("there is no backup with records before --to-time".to_owned());
@@ -113,10 +125,10 @@ pub(super) fn decide(facts: &Facts) -> Result<Plan, String> {
             .to_owned());
     }
 
-    let mut plan = Plan { logs: BTreeMap::new(), is_finished: true };
+    let mut plan = Plan { logs: BTreeMap::new(), is_finished: !facts.is_etcd_key_taken };
     for (number, log) in &facts.logs {
-        let source = choose_source(*log, facts.to_time_ms)
-            .map_err(|reason| format!("log {number}: {reason}"))?;
+        let source =
+            choose_source(*log, facts).map_err(|reason| format!("log {number}: {reason}"))?;
         let is_ready = log.directory.is_none_or(|own| own.is_alone && own.has_backup_folder);
         plan.is_finished &= source != Source::Backup && is_ready;
         plan.logs.insert(*number, source);
@@ -124,11 +136,11 @@ pub(super) fn decide(facts: &Facts) -> Result<Plan, String> {
     Ok(plan)
 }
 
-fn choose_source(log: LogFacts, to_time_ms: Option<u64>) -> Result<Source, String> {
+fn choose_source(log: LogFacts, facts: &Facts) -> Result<Source, String> {
     let Some(own) = log.directory else {
         return Ok(if log.backup.is_some() { Source::Backup } else { Source::Nothing });
     };
-    if let Some(time_ms) = to_time_ms {
+    if let Some(time_ms) = facts.to_time_ms {
         let end_lsn = log.backup.map_or(EMPTY_LSN, |backup| backup.end_lsn);
         let is_restored = own.is_alone
             && own.end_lsn == end_lsn
@@ -139,11 +151,14 @@ fn choose_source(log: LogFacts, to_time_ms: Option<u64>) -> Result<Source, Strin
         }
     }
     match (own.relation, log.backup) {
-        (Some(Relation::Unrelated), _) => Err("the backup has another log than the directory, or \
-             another history of it. To continue with the backup, move the directory away. To \
-             continue with the directory, change `backup_to`"
+        (Some(Relation::AnotherLog), _) => Err("the backup has another log than the directory: \
+             check `dir` and `backup_to`. To continue with the backup, move the directory away"
             .to_owned()),
-        _ if to_time_ms.is_some() => Ok(Source::Backup),
+        _ if facts.is_directory_chosen => Ok(Source::Directory),
+        (Some(Relation::Unrelated), _) => {
+            Err(format!("the backup has another history than the directory. {CHOOSE}"))
+        }
+        _ if facts.to_time_ms.is_some() => Ok(Source::Backup),
         (Some(Relation::NewerLineage), _) => Ok(Source::Backup),
         _ if own.is_given_up => Err(format!(
             "another node has continued the log without this one, and the backup lacks those \
@@ -161,6 +176,16 @@ fn choose_source(log: LogFacts, to_time_ms: Option<u64>) -> Result<Source, Strin
             ))
         }
         (Some(Relation::Ahead), _) => Ok(Source::Backup),
+        // The old cluster may have gone on after an unfinished recovery had begun this lineage.
+        (Some(Relation::OlderLineage), Some(backup))
+            if !own.has_backup_folder && backup.end_lsn > own.end_lsn =>
+        {
+            Err(format!(
+                "the directory was restored, rolled back or promoted, and ends at LSN {}, but the \
+                 backup goes on to LSN {}. {CHOOSE}",
+                own.end_lsn, backup.end_lsn
+            ))
+        }
         (None | Some(Relation::Contained | Relation::OlderLineage), _) => Ok(Source::Directory),
     }
 }

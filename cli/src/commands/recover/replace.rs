@@ -16,7 +16,7 @@ use cairnlog_engine::internals::sync_directory;
 use cairnlog_replication::NodeId;
 use cairnlog_replication::backup::recovery::{move_logs_back, parked_logs_path};
 use cairnlog_replication::backup::{
-    RestoreOptions, directories, directory_of, has_unfinished_restore, logs_in, restore,
+    RestoreOptions, Restored, directories, directory_of, has_unfinished_restore, logs_in, restore,
 };
 
 use super::plan::{Plan, Source};
@@ -77,6 +77,8 @@ impl Job<'_> {
         let has_logs = directory.join("superblock").exists()
             || directory.join(LOGS_DIRECTORY).symlink_metadata().is_ok();
         if !has_logs || directory.join(RESTORED).exists() {
+            self.reclaim_scratch().context(directory.display())?;
+            remove_scratch(directory)?;
             self.restore_to(directory, shortfalls)?;
             let note = "empty the directory of this node before you let it rejoin";
             check_peers().map_err(|failure| failure.with_note(note))?;
@@ -94,12 +96,21 @@ impl Job<'_> {
         fs::set_permissions(&scratch, permissions).context(scratch.display())?;
         self.restore_to(&scratch, shortfalls).map_err(|failure| {
             failure.with_note(
-                "the directory is unchanged. To continue with it alone, run `cairnlog promote \
-                 --force --confirm --dir DIR`, and then this command without --to-time",
+                "the directory is unchanged. To continue with it alone, use --from-directory",
             )
         })?;
         check_peers()?;
         self.move_into_place(&scratch).context(directory.display())
+    }
+
+    /// Creates the directory again, with its permissions, if an interrupted run has moved it away.
+    fn reclaim_scratch(&self) -> io::Result<()> {
+        let scratch = scratch_of(self.directory);
+        if !scratch.try_exists()? || self.directory.try_exists()? {
+            return Ok(());
+        }
+        fs::create_dir(self.directory)?;
+        fs::set_permissions(self.directory, scratch.metadata()?.permissions())
     }
 
     fn source_of(&self, log: u32) -> Source {
@@ -129,7 +140,8 @@ impl Job<'_> {
     }
 
     fn restore_to(&self, path: &Path, shortfalls: &Shortfalls) -> Result<(), Failure> {
-        let Backup { url, store, target, .. } = self.backup;
+        let Backup { url, store, target, extents } = self.backup;
+        let was_built = path.join(RESTORED).exists();
         let store = &**store;
         let backed_up = logs_in(store).context(url)?;
         let options = RestoreOptions::default().with_target(*target).with_node(self.node);
@@ -138,6 +150,14 @@ impl Job<'_> {
             restore(store, path, options, &mut |p| progress.show(p.done_bytes, p.total_bytes));
         progress.clear();
         let restored = result.map_err(|error| restore_failure(url, error))?;
+
+        let differs = |one: &Restored| {
+            extents.get(&one.log).is_some_and(|extent| extent.end_lsn != one.end_lsn)
+        };
+        if was_built && all_logs(&restored).any(differs) {
+            let text = "an interrupted run has restored another point: repeat the command";
+            return Err(Failure::no(text));
+        }
 
         for one in all_logs(&restored).filter(|one| self.source_of(one.log) != Source::Directory) {
             let has_backup = backed_up.iter().any(|(log, _)| *log == one.log);

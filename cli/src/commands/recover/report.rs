@@ -3,13 +3,14 @@
 
 use std::path::PathBuf;
 
+use cairnlog_replication::backup::recovery::Relation;
 use serde_json::{Value, json};
 
-use super::plan::{Facts, LogFacts, Peer, PeerState, Plan, Source};
-use crate::args::{BY_ARRIVAL, Format, RecoverArgs, ServeArgs};
+use super::plan::{Facts, InDirectory, LogFacts, Peer, PeerState, Plan, Source};
+use crate::args::{BY_ARRIVAL, Format, RecoverArgs};
 use crate::commands::backup::local_time;
 use crate::exit::Failure;
-use crate::output::{self, escape_controls, print_message};
+use crate::output::{self, escape_controls};
 
 const EXPIRY: &str = "nothing by age until `cairnlog stream resume-expiry`. Limits by size apply \
                       at once, and so does `retain_seconds` in a log without streams";
@@ -18,7 +19,6 @@ pub(super) struct Report {
     format: Format,
     text: String,
     json: Value,
-    uses_etcd: bool,
     /// Where the replaced directories are now.
     pub(super) replaced: Vec<PathBuf>,
     /// Where the new lineage backs up, if this run has added a folder.
@@ -32,7 +32,6 @@ fn line(key: &str, value: &str) -> String {
 impl Report {
     pub(super) fn new(
         args: &RecoverArgs,
-        serve: &ServeArgs,
         facts: &Facts,
         decision: &Result<Plan, String>,
     ) -> Report {
@@ -63,20 +62,10 @@ impl Report {
             "expires": EXPIRY,
             "refused_because": decision.as_ref().err(),
         });
-        Report {
-            format: args.format,
-            text,
-            json,
-            uses_etcd: !serve.etcd_urls.is_empty(),
-            replaced: Vec::new(),
-            backup_folder: None,
-        }
+        Report { format: args.format, text, json, replaced: Vec::new(), backup_folder: None }
     }
 
     pub(super) fn print_plan(&self) -> Result<(), Failure> {
-        if self.uses_etcd {
-            print_message("a recovered cluster needs a new `etcd_key` on all nodes");
-        }
         if self.format != Format::Text {
             return Ok(());
         }
@@ -163,7 +152,14 @@ fn describe_log(
         Some(time_ms) => {
             format!("from LSN {lost_from_lsn} on: all records since {}{BY_ARRIVAL}", time(time_ms))
         }
-        None => format!("the records from LSN {lost_from_lsn} on that only other nodes have"),
+        None => {
+            let is_given_up = |own: InDirectory| own.relation != Some(Relation::Contained);
+            let has_more = source == Some(Source::Directory)
+                && log.directory.is_some_and(is_given_up)
+                && (log.backup.is_some() || facts.is_directory_chosen);
+            let others = if has_more { "other nodes or the backup" } else { "other nodes" };
+            format!("the records from LSN {lost_from_lsn} on that only {others} have")
+        }
     };
     *text += &line("  source", name);
     *text += &line("  may be lost", &words);

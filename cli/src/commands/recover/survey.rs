@@ -9,43 +9,51 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::LOGS_DIRECTORY;
 use cairnlog_engine::internals::leaves_directory_empty;
 use cairnlog_replication::backup::recovery::{
-    BackupExtent, Folders, Survivor, backup_extents, parked_logs_path,
+    BackupExtent, Folders, Relation, Survivor, backup_extents, parked_logs_path,
 };
 use cairnlog_replication::backup::{
     BackupError, BackupPlace, BackupUrl, RestoreError, Store, Target, directory_of,
 };
 use cairnlog_replication::lineage::go_on_alone;
 
+use super::etcd::EtcdKey;
 use super::peers;
-use super::plan::{Facts, InBackup, InDirectory, LogFacts};
+use super::plan::{Facts, InBackup, InDirectory, LogFacts, refusal_by_peers};
+use super::writers::Writers;
 use crate::args::{RecoverArgs, ServeArgs};
 use crate::commands::backup::{open_filled, read_folders};
 use crate::commands::restore::restore_failure;
 use crate::commands::server_logs;
 use crate::exit::{Context, Failure};
+use crate::output::print_message;
 
 /// The folder from which a restore moves its files into place.
 pub(super) const RESTORED: &str = "restored";
 /// What a directory without a log may contain: other logs, and an unfinished restore.
 const OTHER_NAMES: [&str; 3] = [LOGS_DIRECTORY, "restoring", "discarded"];
 const WITHOUT_BACKUP: &str = "nothing was changed, because the backup may have the newest records. \
-    If it is lost for good, remove `backup_to` from the file, and recover without it";
+    If it is lost for good, add --from-directory";
 
 pub(super) struct Survey {
     pub(super) facts: Facts,
-    /// `None` if the cluster has never had one at its `backup_to`.
+    pub(super) stored: Stored,
+    pub(super) etcd_key: Option<EtcdKey>,
+}
+
+/// What is at `backup_to`. Empty if the cluster has never had a backup there.
+#[derive(Default)]
+pub(super) struct Stored {
+    /// `None` if the new lineage needs no folder, or cannot get one.
+    pub(super) folders: Option<(Folders, Writers)>,
     pub(super) backup: Option<Backup>,
 }
 
+/// The folder that a restore reads.
 pub(super) struct Backup {
-    pub(super) folders: Folders,
-    /// The folder that is read.
     pub(super) url: BackupUrl,
     pub(super) store: Arc<dyn Store>,
     pub(super) target: Target,
-    /// That of log 1.
-    pub(super) lineage_id: u128,
-    extents: BTreeMap<u32, BackupExtent>,
+    pub(super) extents: BTreeMap<u32, BackupExtent>,
 }
 
 pub(super) fn run(
@@ -54,35 +62,62 @@ pub(super) fn run(
     directory: &Path,
 ) -> Result<Survey, Failure> {
     let survivors = open_logs(directory)?;
-    let to_time_ms = args.to_time.map(|moment| moment.ms());
-    let mut backup = None;
-    if let Some(url) = &serve.backup_to {
-        let target = to_time_ms.map_or(Target::End, Target::Time);
-        let found = read_backup(url, target, directory, survivors.get(&1));
-        backup = match found {
-            Err(failure) if to_time_ms.is_none() => return Err(failure.with_note(WITHOUT_BACKUP)),
-            found => found?,
-        };
+    let own_lineage = survivors.get(&1).map(|first| first.reader().identity().lineage_id);
+    let mut stored = Stored::default();
+    if let Some(url) = &serve.backup_to
+        && let Err(failure) = stored.read(url, args, directory, own_lineage)
+    {
+        if !args.from_directory {
+            let has_choice = own_lineage.is_some() && args.to_time.is_none();
+            return Err(if has_choice { failure.with_note(WITHOUT_BACKUP) } else { failure });
+        }
+        print_message(format_args!("warning: {}", failure.message.unwrap_or_default()));
+        if stored.folders.is_none() {
+            print_message("warning: the new cluster will need another `backup_to`");
+        }
     }
-    let peers = peers::ask(serve)?;
+    let etcd_key = EtcdKey::of(serve)?;
+    let etcd_owner = etcd_key.as_ref().map(EtcdKey::owner).transpose()?.flatten();
+    let mut facts = Facts {
+        node_id: serve.node_id.get(),
+        peers: peers::ask(serve)?,
+        logs: describe_logs(args, serve, directory, &survivors, &stored)?,
+        to_time_ms: args.to_time.map(|moment| moment.ms()),
+        is_directory_chosen: args.from_directory,
+        is_backup_written: false,
+        is_etcd_key_taken: etcd_owner.is_some() && etcd_owner != own_lineage,
+    };
+    if let Some((folders, writers)) = &stored.folders
+        && refusal_by_peers(&facts.peers, &facts).is_none()
+    {
+        facts.is_backup_written = writers.await_write(folders);
+    }
+    Ok(Survey { facts, stored, etcd_key })
+}
 
+fn describe_logs(
+    args: &RecoverArgs,
+    serve: &ServeArgs,
+    directory: &Path,
+    survivors: &BTreeMap<u32, Survivor>,
+    stored: &Stored,
+) -> Result<BTreeMap<u32, LogFacts>, Failure> {
     let mut numbers: BTreeSet<u32> = survivors.keys().copied().collect();
     if survivors.contains_key(&1) {
         numbers.extend(server_logs::complete_in(directory)?.iter().map(|log| log.number));
     }
-    numbers.extend(backup.iter().flat_map(|backup| backup.extents.keys().copied()));
+    numbers.extend(stored.backup.iter().flat_map(|backup| backup.extents.keys().copied()));
     let mut logs = BTreeMap::new();
     for log in numbers {
-        let extent = backup.as_ref().and_then(|backup| backup.extents.get(&log));
         let in_directory = match survivors.get(&log) {
             Some(survivor) => {
                 let path = log_path(directory, log);
                 let found = FoundLog { log, path: &path, survivor };
-                Some(found.describe(args, serve, backup.as_ref())?)
+                Some(found.describe(args, serve, stored)?)
             }
             None => None,
         };
-        let in_backup = extent.map(|extent| InBackup {
+        let in_backup = stored.extent_of(log).map(|extent| InBackup {
             first_lsn: extent.first_lsn.get(),
             end_lsn: extent.end_lsn.get(),
             is_cut: extent.is_cut,
@@ -90,8 +125,7 @@ pub(super) fn run(
         });
         logs.insert(log, LogFacts { directory: in_directory, backup: in_backup });
     }
-    let facts = Facts { node_id: serve.node_id.get(), peers, logs, to_time_ms };
-    Ok(Survey { facts, backup })
+    Ok(logs)
 }
 
 /// The directory of a log, also while an interrupted run has left the additional logs outside.
@@ -147,27 +181,41 @@ fn open_logs(directory: &Path) -> Result<BTreeMap<u32, Survivor>, Failure> {
     Ok(survivors)
 }
 
-fn read_backup(
-    url: &BackupUrl,
-    target: Target,
-    directory: &Path,
-    first_log: Option<&Survivor>,
-) -> Result<Option<Backup>, Failure> {
-    let folders = read_folders(url)?;
-    let (folder_url, store) = open_filled(&folders)?;
-    let extents = match backup_extents(&*store, target) {
-        Err(RestoreError::Backup(BackupError::Missing)) if folders.count() == 0 => {
-            let Some(first_log) = first_log else { return Ok(None) };
-            let place = BackupPlace::new(first_log.reader().identity().lineage_id, url);
-            if place.is_known_in(directory).context(directory.display())? {
-                return Err(format!("the backup at {url} has disappeared: mount its disk").into());
+impl Stored {
+    /// After a failure, `self` has what could be read.
+    fn read(
+        &mut self,
+        url: &BackupUrl,
+        args: &RecoverArgs,
+        directory: &Path,
+        own_lineage: Option<u128>,
+    ) -> Result<(), Failure> {
+        let folders = read_folders(url)?;
+        let writers = Writers::look(&folders);
+        let (folders, _) = self.folders.insert((folders, writers));
+        let is_first = folders.count() == 0;
+        let (folder_url, store) = open_filled(folders)?;
+        let target = args.to_time.map_or(Target::End, |moment| Target::Time(moment.ms()));
+        let extents = match backup_extents(&*store, target) {
+            Err(RestoreError::Backup(BackupError::Missing)) if is_first => {
+                if let Some(place) = own_lineage.map(|lineage| BackupPlace::new(lineage, url))
+                    && place.is_known_in(directory).context(directory.display())?
+                {
+                    let text = format!("the backup at {url} has disappeared: mount its disk");
+                    return Err(text.into());
+                }
+                self.folders = None;
+                return Ok(());
             }
-            return Ok(None);
-        }
-        extents => extents.map_err(|error| restore_failure(&folder_url, error))?,
-    };
-    let lineage_id = extents.get(&1).map_or(0, |extent| extent.lineage_id);
-    Ok(Some(Backup { folders, url: folder_url, store, target, lineage_id, extents }))
+            extents => extents.map_err(|error| restore_failure(&folder_url, error))?,
+        };
+        self.backup = Some(Backup { url: folder_url, store, target, extents });
+        Ok(())
+    }
+
+    pub(super) fn extent_of(&self, log: u32) -> Option<&BackupExtent> {
+        self.backup.as_ref()?.extents.get(&log)
+    }
 }
 
 struct FoundLog<'a> {
@@ -181,7 +229,7 @@ impl FoundLog<'_> {
         &self,
         args: &RecoverArgs,
         serve: &ServeArgs,
-        backup: Option<&Backup>,
+        stored: &Stored,
     ) -> Result<InDirectory, Failure> {
         let FoundLog { log, path, survivor } = *self;
         let reader = survivor.reader();
@@ -198,11 +246,15 @@ impl FoundLog<'_> {
         let last = reader.records().iter(last_lsn..).context(path.display())?.next();
 
         let lineage_id = reader.identity().lineage_id;
-        let extent = backup.and_then(|backup| backup.extents.get(&log));
+        let extent = stored.extent_of(log);
         let relation = extent.map(|extent| survivor.relation(extent, end_lsn)).transpose();
-        let has_backup_folder = backup.is_none_or(|backup| {
-            backup.folders.is_newest(log, lineage_id)
-                || extent.is_none_or(|extent| extent.lineage_id == lineage_id)
+        let relation = relation.context(path.display())?;
+        let has_backup_folder = stored.folders.as_ref().is_none_or(|(folders, _)| match extent {
+            Some(extent) if extent.lineage_id == lineage_id => {
+                relation == Some(Relation::Contained)
+            }
+            None if stored.backup.is_some() => true,
+            _ => folders.is_newest(log, lineage_id),
         });
         Ok(InDirectory {
             first_lsn: range.start.get(),
@@ -210,8 +262,8 @@ impl FoundLog<'_> {
             end_lsn: end_lsn.get(),
             // Compaction may have removed the record.
             last_ms: last.and_then(Result::ok).map(|record| record.time_ms),
-            relation: relation.context(path.display())?,
-            is_given_up: survivor.is_given_up(),
+            relation,
+            is_given_up: survivor.is_given_up(lineage_id),
             is_alone,
             has_backup_folder,
         })

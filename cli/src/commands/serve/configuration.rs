@@ -41,11 +41,7 @@ pub(super) fn build(args: &ServeArgs) -> Result<ServerConfig, Failure> {
     // `--adopt`: set the local log aside, and join a cluster that continued without this node.
     config.adopts = args.adopt;
     config.is_from_snapshot = args.from_snapshot;
-    config.coordination = match args.coordination()? {
-        args::Coordination::Manual => Coordination::Manual,
-        args::Coordination::Quorum => Coordination::Quorum,
-        args::Coordination::Etcd => etcd_coordination(args)?,
-    };
+    config.coordination = coordination(args)?;
     config.tls_folder.clone_from(&args.tls_dir);
     config.backup.clone_from(&args.backup_to);
     config.backup_keep_for = args.backup_keep_for.map(Duration::from_secs);
@@ -67,6 +63,14 @@ pub(super) fn build(args: &ServeArgs) -> Result<ServerConfig, Failure> {
     set_if_given(&mut config.gso, args.gso.map(Switch::is_on));
     set_if_given(&mut config.congestion_control, args.congestion_control);
     Ok(config)
+}
+
+pub(in crate::commands) fn coordination(args: &ServeArgs) -> Result<Coordination, Failure> {
+    match args.coordination()? {
+        args::Coordination::Manual => Ok(Coordination::Manual),
+        args::Coordination::Quorum => Ok(Coordination::Quorum),
+        args::Coordination::Etcd => etcd_coordination(args),
+    }
 }
 
 fn check_kafka(args: &ServeArgs) -> Result<(), &'static str> {

@@ -146,6 +146,7 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
         let verifier = Verifier::new(interval);
         BackupThread {
             folder: url.clone(),
+            older_backups: Vec::new(),
             url,
             interval,
             log_number,
@@ -169,6 +170,8 @@ struct BackupThread {
     url: BackupUrl,
     /// The same as `url`, or the folder of a recovered lineage below it.
     folder: BackupUrl,
+    /// The backups from before a recovery that the directory does not remember yet.
+    older_backups: Vec<BackupUrl>,
     interval: Duration,
     log_number: u32,
     /// Whether segments are compressed (packed) in the backup.
@@ -330,7 +333,7 @@ impl BackupThread {
         let result = self.copy_or_look(input, expects_backup);
         // The list of folders may have been on a disk that was not mounted.
         if matches!(result, Err(BackupError::Gone | BackupError::AnotherLineage))
-            && self.find_folder().is_ok_and(|folder| folder != self.folder)
+            && self.find_folder(expects_backup).is_ok_and(|(folder, _)| folder != self.folder)
         {
             self.copier = None;
         }
@@ -339,6 +342,10 @@ impl BackupThread {
         if is_announced || self.copier.as_ref().is_some_and(Copier::has_backup) {
             log.remember_backup(&address);
         }
+        // Each node remembers them, so that an erasure reports them whichever disk is replaced.
+        self.older_backups.retain(|url| {
+            !has_log(&directory) || BackupPlace::before_recovery(url).note_in(&directory).is_err()
+        });
         if result.is_ok() {
             self.watcher.set_place(address);
         }
@@ -385,18 +392,21 @@ impl BackupThread {
         })
     }
 
-    fn find_folder(&self) -> Result<BackupUrl, BackupError> {
+    fn find_folder(
+        &self,
+        expects_backup: bool,
+    ) -> Result<(BackupUrl, Vec<BackupUrl>), BackupError> {
         let first_log = match self.log_number {
             1 => self.source.required_log()?,
             _ => self.source.of_first_log().required_log()?,
         };
         let lineage_id = first_log.storage.identity().lineage_id;
         drop(first_log);
-        Ok(url_of_lineage(&self.url, lineage_id, STORE_RETRY_MAX)?)
+        url_of_lineage(&self.url, lineage_id, expects_backup, STORE_RETRY_MAX)
     }
 
     fn open_copier(&mut self, expects_backup: bool) -> Result<(), BackupError> {
-        self.folder = self.find_folder()?;
+        (self.folder, self.older_backups) = self.find_folder(expects_backup)?;
         let store = open_store(&self.folder, STORE_RETRY_MAX)?;
         let watched = Arc::new(WatchedStore::new(Arc::clone(&store), self.stalls.clone()));
         if self.log_number > 1 {

@@ -21,6 +21,9 @@ fn facts(relation: Relation, backup_end_lsn: u64) -> Facts {
         peers: (1..=3).map(|node_id| Peer { node_id, state: PeerState::Silent }).collect(),
         logs: [(1, LogFacts { directory: Some(directory), backup: Some(backup) })].into(),
         to_time_ms: None,
+        is_directory_chosen: false,
+        is_backup_written: false,
+        is_etcd_key_taken: false,
     }
 }
 
@@ -50,11 +53,27 @@ fn the_history_decides_and_not_the_length() {
     assert_eq!(source(&facts(Relation::Ahead, 95)), Source::Backup, "a newer epoch");
     assert_eq!(source(&facts(Relation::NewerLineage, 50)), Source::Backup);
     assert_eq!(source(&facts(Relation::OlderLineage, 120)), Source::Directory);
-    assert_refused(&facts(Relation::Unrelated, 120), "another log");
+    assert_refused(&facts(Relation::Unrelated, 120), "another history");
+
+    let mut unfinished = facts(Relation::OlderLineage, 120);
+    own(&mut unfinished).has_backup_folder = false;
+    assert_refused(&unfinished, "the backup goes on to LSN 120");
 
     let mut given_up = facts(Relation::Contained, 80);
     own(&mut given_up).is_given_up = true;
     assert_refused(&given_up, "another node has continued the log");
+}
+
+#[test]
+fn the_operator_can_choose_the_directory_of_the_same_log() {
+    let chosen = |relation| Facts { is_directory_chosen: true, ..facts(relation, 120) };
+    for relation in [Relation::Ahead, Relation::NewerLineage, Relation::Unrelated] {
+        assert_eq!(source(&chosen(relation)), Source::Directory);
+    }
+    let mut facts = chosen(Relation::AnotherLog);
+    assert_refused(&facts, "another log");
+    first_log(&mut facts).directory = None;
+    assert_refused(&facts, "the directory has no log");
 }
 
 /// RECOVERPLAN-2
@@ -88,6 +107,8 @@ fn any_sign_of_the_old_cluster_stops_the_recovery() {
     assert_refused(&facts, "node 2 has more of log 1, up to LSN 81");
     facts.peers[1].state = PeerState::Empty;
     assert_eq!(source(&facts), Source::Backup);
+    facts.is_backup_written = true;
+    assert_refused(&facts, "still writes the backup");
     facts.peers[0].state = PeerState::Empty;
     assert_refused(&facts, "which is this node");
 }
@@ -103,6 +124,8 @@ fn a_recovery_is_finished_when_each_log_is_alone_and_has_its_folder() {
             assert_eq!(decide(&facts).unwrap().is_finished, is_alone && has_folder);
         }
     }
+    facts.is_etcd_key_taken = true;
+    assert!(!decide(&facts).unwrap().is_finished);
     facts.to_time_ms = Some(400);
     assert_eq!(source(&facts), Source::Backup);
     facts.peers[2].state = PeerState::KnowsLeader { log: 1, leader: 3 };
