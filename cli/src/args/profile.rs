@@ -26,17 +26,21 @@ use crate::output::print_message;
 const SYSTEM_FOLDER: &str = "/etc/cairnlog";
 
 /// The commands that can delete data or change the cluster, by their last word.
-const DESTRUCTIVE: [&str; 15] = [
+const DESTRUCTIVE: [&str; 19] = [
     "abort",
     "accept-loss",
+    "add",
+    "close",
     "commit",
     "commit-log",
     "compact",
     "delete",
     "erase",
+    "grow",
     "handover",
     "member",
     "promote",
+    "remove-consumer",
     "restore",
     "resume-expiry",
     "seek",
@@ -108,6 +112,11 @@ fn chosen_profile(command: &Command, matches: &ArgMatches) -> Result<Option<Path
     let is_variable = source == ValueSource::EnvVariable;
     // A command that ignores CAIRNLOG_SERVER also ignores CAIRNLOG_PROFILE.
     if is_variable && argument("servers", command).and_then(Arg::get_env).is_none() {
+        return Ok(None);
+    }
+    // Only a copy of a topic or a stream goes to servers.
+    let copies = ["topic", "stream"].iter().any(|id| source_of(id, command, matches).is_some());
+    if is_variable && command.get_name() == "restore" && !copies {
         return Ok(None);
     }
     let others =

@@ -29,6 +29,8 @@ fn a_profile_names_the_cluster() {
         ("read", &[profile, server], "both CAIRNLOG_PROFILE and CAIRNLOG_SERVER"),
         ("read --profile shop --dir log", &[], "both --profile and --dir"),
         ("read --profile absent", &[], "cairnlog/absent.toml"),
+        ("restore --from none --dir new", &[profile, server], "there is no backup"),
+        ("restore --from none --dir new --topic t", &[profile], "using the profile shop"),
     ] {
         let mut words = line.split(' ');
         let mut command = bare(words.next().unwrap());
