@@ -2,6 +2,8 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairnlog_engine::Config;
 use cairnlog_engine::streams::{StreamLog, StreamSettings};
@@ -17,7 +19,9 @@ const HOUR_MS: u64 = 3_600_000;
 fn fill(directory: &Path) {
     let log = StreamLog::open(directory, Config::with_segment_bytes(1 << 20)).unwrap();
     let now_ms = now_ms();
-    log.log().set_wall_clock(move || now_ms - 5 * HOUR_MS);
+    let clock = Arc::new(AtomicU64::new(now_ms - 5 * HOUR_MS));
+    let shared_clock = Arc::clone(&clock);
+    log.log().set_wall_clock(move || shared_clock.load(Ordering::SeqCst));
     log.create("a", StreamSettings::default()).unwrap();
     for (record, clock_ms) in [
         ("old", now_ms - 4 * HOUR_MS),
@@ -25,7 +29,7 @@ fn fill(directory: &Path) {
         ("jump", now_ms + 720 * HOUR_MS),
         ("order", now_ms - HOUR_MS),
     ] {
-        log.log().set_wall_clock(move || clock_ms);
+        clock.store(clock_ms, Ordering::SeqCst);
         log.append("a", &[record]).unwrap();
     }
     log.close().unwrap();
