@@ -166,9 +166,9 @@ async fn a_complete_backup_is_not_behind_without_a_quorum() {
     for server in servers {
         server.shutdown().await.unwrap();
     }
-    until("the age is 0", || {
-        let status = survivor.status();
-        status.leader.is_none() && status.backup.unwrap().age_ms == 0
+    let stopped_ms = now_ms();
+    until("the age is 0 after the last copy", || {
+        now_ms() > stopped_ms && backup_of(&survivor).age_ms == 0
     })
     .await;
     survivor.shutdown().await.unwrap();

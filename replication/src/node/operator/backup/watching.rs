@@ -189,8 +189,9 @@ impl BackupThread {
 }
 
 impl Log {
+    /// A follower goes on naming a leader that has stopped, so only its heartbeats count.
     pub(super) fn has_leader(&self) -> bool {
-        self.protocol_status().leader.is_some()
+        self.leads() || self.site.has_recent_heartbeat(&self.protocol_status())
     }
 
     fn known_backup_extent(&self) -> KnownExtent {
