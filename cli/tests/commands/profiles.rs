@@ -24,7 +24,7 @@ fn a_profile_names_the_cluster() {
         ("group list", &[profile], "tls-of-shop"),
         ("read --tls-dir tls-of-flag", &[profile], "tls-of-flag"),
         ("read --server 127.0.0.1:9", &[profile], "tls-of-variable"),
-        ("handover --profile shop", &[], "using the profile shop (127.0.0.1:9)"),
+        ("stream trim a --before 1 --profile shop", &[], "using the profile shop (127.0.0.1:9)"),
         ("stream delete a", &[profile], "using the profile shop"),
         ("read", &[profile, server], "both CAIRNLOG_PROFILE and CAIRNLOG_SERVER"),
         ("read --profile shop --dir log", &[], "both --profile and --dir"),

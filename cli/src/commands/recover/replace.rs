@@ -53,7 +53,7 @@ pub(super) fn real_path(directory: &Path) -> Result<PathBuf, Failure> {
 
 pub(super) fn remove_scratch(directory: &Path) -> Result<(), Failure> {
     let scratch = scratch_of(directory);
-    if !scratch.exists() {
+    if !scratch.try_exists().context(scratch.display())? {
         return Ok(());
     }
     fs::remove_dir_all(&scratch).context(scratch.display())
@@ -74,9 +74,8 @@ impl Job<'_> {
         shortfalls: &Shortfalls,
     ) -> Result<Vec<PathBuf>, Failure> {
         let directory = self.directory;
-        let has_logs = directory.join("superblock").exists()
-            || directory.join(LOGS_DIRECTORY).symlink_metadata().is_ok();
-        if !has_logs || directory.join(RESTORED).exists() {
+        let has = |name: &str| is_taken(&directory.join(name)).context(directory.display());
+        if !(has("superblock")? || has(LOGS_DIRECTORY)?) || has(RESTORED)? {
             self.reclaim_scratch().context(directory.display())?;
             remove_scratch(directory)?;
             self.restore_to(directory, shortfalls)?;
@@ -141,7 +140,7 @@ impl Job<'_> {
 
     fn restore_to(&self, path: &Path, shortfalls: &Shortfalls) -> Result<(), Failure> {
         let Backup { url, store, target, extents } = self.backup;
-        let was_built = path.join(RESTORED).exists();
+        let was_built = is_taken(&path.join(RESTORED)).context(path.display())?;
         let store = &**store;
         let backed_up = logs_in(store).context(url)?;
         let options = RestoreOptions::default().with_target(*target).with_node(self.node);
@@ -191,10 +190,10 @@ impl Job<'_> {
             return Ok(replaced);
         }
 
-        if scratch.join(LOGS_DIRECTORY).exists() {
+        if is_taken(&scratch.join(LOGS_DIRECTORY))? {
             fs::remove_dir_all(scratch.join(LOGS_DIRECTORY))?;
         }
-        if own_logs.exists() {
+        if is_taken(&own_logs)? {
             fs::rename(&own_logs, parked_logs_path(self.directory))?;
         }
         let exchanged = exchange(self.directory, scratch);
@@ -205,11 +204,22 @@ impl Job<'_> {
     }
 }
 
+/// Whether anything has this name, even a link without a target.
+fn is_taken(path: &Path) -> io::Result<bool> {
+    match path.symlink_metadata() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        found => found.map(|_| true),
+    }
+}
+
 /// Moves `place` to a free name, which it returns, and `new` to `place`. Either may be missing.
 fn exchange(place: &Path, new: &Path) -> io::Result<Option<PathBuf>> {
-    let is_taken = |path: &Path| path.symlink_metadata().is_ok();
-    let mut names = (1..u32::MAX).map(|number| with_suffix(place, &format!(".replaced-{number}")));
-    let kept = names.find(|name| !is_taken(name)).filter(|_| is_taken(place));
+    let name = |number: u64| with_suffix(place, &format!(".replaced-{number}"));
+    let mut number = 1;
+    while is_taken(&name(number))? {
+        number += 1;
+    }
+    let kept = is_taken(place)?.then(|| name(number));
     if let Some(kept) = &kept {
         fs::rename(place, kept)?;
     }

@@ -111,7 +111,7 @@ fn describe_logs(
     for log in numbers {
         let in_directory = match survivors.get(&log) {
             Some(survivor) => {
-                let path = log_path(directory, log);
+                let path = log_path(directory, log)?;
                 let found = FoundLog { log, path: &path, survivor };
                 Some(found.describe(args, serve, stored)?)
             }
@@ -129,12 +129,13 @@ fn describe_logs(
 }
 
 /// The directory of a log, also while an interrupted run has left the additional logs outside.
-fn log_path(directory: &Path, log: u32) -> PathBuf {
+fn log_path(directory: &Path, log: u32) -> Result<PathBuf, Failure> {
     let parked = parked_logs_path(directory);
-    if log > 1 && parked.exists() && !directory.join(LOGS_DIRECTORY).exists() {
-        return parked.join(log.to_string());
+    let exists = |path: &Path| path.try_exists().context(path.display());
+    if log > 1 && exists(&parked)? && !exists(&directory.join(LOGS_DIRECTORY))? {
+        return Ok(parked.join(log.to_string()));
     }
-    directory_of(directory, log)
+    Ok(directory_of(directory, log))
 }
 
 /// The names in a directory; none if it is missing.
@@ -158,7 +159,7 @@ fn open_logs(directory: &Path) -> Result<BTreeMap<u32, Survivor>, Failure> {
     let mut names = names_in(&directory.join(LOGS_DIRECTORY))?;
     names.extend(names_in(&parked_logs_path(directory))?);
     for log in names.iter().filter_map(|name| name.parse::<u32>().ok()).chain([1]) {
-        let path = log_path(directory, log);
+        let path = log_path(directory, log)?;
         let is_harmless =
             |name: &String| leaves_directory_empty(name) || OTHER_NAMES.contains(&name.as_str());
         if names_in(&path)?.iter().all(is_harmless) {
