@@ -103,7 +103,9 @@ fn a_stream_that_retention_has_emptied_is_deleted() {
     while log.log().first_lsn().get() < 20 {
         log.append("clock", &["x".repeat(3000)]).unwrap();
     }
-    assert_eq!(left_after(&disk, &log, 1), [""; 0]);
+    // The age of its last use is unknown now, so the limit begins again (EXPIRY-8).
+    assert_eq!(left_after(&disk, &log, 1), ["a"]);
+    assert_eq!(left_after(&disk, &log, 60), [""; 0]);
 }
 
 #[test]
