@@ -178,6 +178,24 @@ impl Removal {
         Removal { is_estimate: self.records > 0, ..self }
     }
 
+    /// For the records beyond a new retention: says if those past an age limit have to wait.
+    pub(super) fn note_pause(self, streams: &Streams<'_>) -> Removal {
+        // If the look fails, the count stands, which is the worse case.
+        let is_paused = || match streams {
+            Streams::Directory(path) => open::stream_reader(path).is_ok_and(|log| !log.expires()),
+            Streams::Servers { runtime, client } => {
+                runtime.block_on(client.streams_expire()).is_ok_and(|expires| !expires)
+            }
+        };
+        if !self.is_empty() && is_paused() {
+            print_message(
+                "expiry is paused: a limit by age deletes its records only after `cairnlog stream \
+                 resume-expiry`",
+            );
+        }
+        self
+    }
+
     /// `subject` is the stream or topic, such as `the topic orders`.
     pub(super) fn describe(&self, subject: &str) -> String {
         let Removal { records, records_before, .. } = self;

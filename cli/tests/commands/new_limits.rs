@@ -64,6 +64,8 @@ fn resuming_expiry_needs_a_confirmation_if_records_are_due() {
     wait_until_due(&node, &json!([0, 57, false]));
     answer(&mut node.client("stream set old --keep-for 1s"));
     wait_until_due(&node, &json!([50, 57, false]));
+    let preview = said(node.client("stream set young --keep-for 1s --dry-run"), 0);
+    assert!(preview.contains("expiry is paused"), "{preview}");
     let refusal = said(node.client("stream resume-expiry"), 1);
     assert!(refusal.contains("would delete 50 of 57 records"), "{refusal}");
     assert!(refusal.contains("from the stream \"old\""), "{refusal}");
@@ -145,6 +147,8 @@ fn new_limits_name_each_partition_of_a_compacted_topic() {
         answer(&mut node.client(&create));
         text(feed(&mut node.client(&format!("append --stream {partition}")), b"1\n2\n3\n"));
     }
+    let preview = said(node.client("topic trim prices --before end --dry-run"), 0);
+    assert!(preview.contains("would also delete the last values"), "{preview}");
     let plan = text(node.client("log set 2 --retain-seconds 30d").output().unwrap());
     assert!(plan.contains("  records     0 of ") && plan.contains("streams: 3 of 3"), "{plan}");
     assert!(plan.contains("\"far/prices~1\""), "{plan}");

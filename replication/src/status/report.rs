@@ -401,10 +401,10 @@ impl LogStatus {
 }
 
 /// The value of `streams.expiry_paused_because`.
-const EXPIRY_PAUSED: &str = "the log was restored, rolled back, or recovered with `promote \
-                             --force`. Run `cairnlog stream resume-expiry` to let streams and \
-                             their records expire again. This also resumes `retain_seconds`. \
-                             With --dry-run, it counts the records that are due";
+const EXPIRY_PAUSED: &str = "the log was restored, rolled back or recovered. Run `cairnlog stream \
+                             resume-expiry` to let streams and their records expire again. This \
+                             also resumes `retain_seconds`. It first counts the records that are \
+                             due";
 
 fn certificate_to_json(status: &CertificateStatus) -> Value {
     json!({

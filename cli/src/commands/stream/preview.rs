@@ -24,7 +24,7 @@ pub(super) fn dry_run(
     let removal = match command {
         StreamCommand::Set { settings, .. } => {
             check_settings(streams, &info, settings)?;
-            stored.beyond(retention_after(&info, settings), streams)?
+            stored.beyond(retention_after(&info, settings), streams)?.note_pause(streams)
         }
         StreamCommand::Trim { before, .. } if *before > info.sequences.end => {
             let end = info.sequences.end;
@@ -130,7 +130,8 @@ pub(super) fn report(streams: &Streams<'_>, command: &StreamCommand, info: &Stre
             }
             let retention = retention_after(info, settings);
             if stored.is_shortened_by(retention) {
-                report_retention(stored.beyond(retention, streams), &subject(info));
+                let counted = stored.beyond(retention, streams);
+                report_retention(counted.map(|due| due.note_pause(streams)), &subject(info));
             }
         }
         StreamCommand::Trim { before, .. } => {

@@ -79,7 +79,10 @@ fn count_beyond_limits(
     after: &TopicDescription,
 ) -> Result<Removal, Failure> {
     with_streams(cluster, |streams| {
-        pairs(before, after).map(|(stored, now)| stored.beyond(retention_of(now), streams)).sum()
+        let counts =
+            pairs(before, after).map(|(stored, now)| stored.beyond(retention_of(now), streams));
+        let removal = counts.sum::<Result<Removal, Failure>>()?;
+        Ok(removal.note_pause(streams))
     })
 }
 
@@ -96,7 +99,13 @@ fn count_trimmed(
         Err(error) if error.text.contains(&format!("`{}`", PreviewTrim::NAME)) => {
             first_kept_without_search(topic, &request)?
         }
-        result => result?,
+        result => {
+            let preview = result?;
+            for warning in &preview.warnings {
+                print_message(format_args!("warning: {warning}"));
+            }
+            preview.first_kept
+        }
     };
     let count = |found: &PartitionDescription| {
         Stored::from(found).before(first_kept.get(&found.stream).copied().unwrap_or(found.first))

@@ -110,6 +110,8 @@ fn a_trim_of_open_records_aborts_their_transaction() {
 
     let mut other = Producer::init(&node, "u");
     let end = other.send("a", 0, None, "open") + 1;
+    let preview = warning_of(&format!("topic trim a --partition 0 --before {end} --dry-run"));
+    assert!(preview.contains("would be aborted"), "{preview}");
     let warning = warning_of(&format!("topic trim a --partition 0 --before {end}"));
     assert!(warning.contains("is aborted"), "{warning}");
     assert_eq!(other.try_commit(), Error::ProducerFenced.code());

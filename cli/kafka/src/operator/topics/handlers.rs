@@ -9,7 +9,7 @@ use cairnlog_replication::frontend::{
 
 use super::{
     ChangeTopic, DescribeTopic, ListTopics, PartitionDescription, PreviewTrim, TopicChange,
-    TopicDescription, TopicSummary, TrimPoint,
+    TopicDescription, TopicSummary, TrimPoint, TrimPreview,
 };
 use crate::broker::Client;
 use crate::config_names::{
@@ -315,11 +315,27 @@ async fn configure(
 pub(in crate::operator) async fn preview_trim(
     client: &Client,
     request: PreviewTrim,
-) -> Result<BTreeMap<String, u64>, OperatorError> {
+) -> Result<TrimPreview, OperatorError> {
     client.check(Permission::Read, &stream_of_topic(&request.topic)?)?;
     let topic = Partitions::look(client, &request.topic).await?;
     let planned = plan_trim(client, &topic, request.before, &request.partitions).await?;
-    Ok(planned.into_iter().map(|(info, first)| (info.name.clone(), first)).collect())
+    let mut warnings = Vec::new();
+    if removes_open_records(&planned) {
+        warnings.push("an open transaction would be aborted, because it loses records".to_owned());
+    }
+    if !planned.is_empty() && topic.configs(&client.broker).keeps_last_values() {
+        warnings.push(
+            "the topic has cleanup.policy=compact, and the trim would also delete the last values \
+             of keys before that position"
+                .to_owned(),
+        );
+    }
+    let first_kept = planned.into_iter().map(|(info, first)| (info.name.clone(), first)).collect();
+    Ok(TrimPreview { first_kept, warnings })
+}
+
+fn removes_open_records(planned: &[(&StreamInfo, u64)]) -> bool {
+    planned.iter().any(|(info, first)| info.stable_sequence.is_some_and(|open| open < *first))
 }
 
 /// Each partition that loses records, with the first offset that stays.
@@ -387,8 +403,7 @@ async fn trim(
     chosen: &[i32],
 ) -> Result<Vec<String>, Refusal> {
     let planned = plan_trim(client, topic, before, chosen).await?;
-    let removes_open_records =
-        planned.iter().any(|(info, first)| info.stable_sequence.is_some_and(|open| open < *first));
+    let aborts = removes_open_records(&planned);
     let parts: Vec<_> =
         planned.into_iter().map(|(info, first)| part_for(info).trimming(first)).collect();
     if parts.is_empty() {
@@ -397,7 +412,7 @@ async fn trim(
     topics::store(client, &topic.stream, &parts).await?;
 
     let mut warnings = Vec::new();
-    if removes_open_records {
+    if aborts {
         warnings.push("an open transaction is aborted, because it loses records".to_owned());
     }
     if topic.configs(&client.broker).keeps_last_values() {

@@ -45,6 +45,15 @@ pub struct PreviewTrim {
     pub partitions: Vec<i32>,
 }
 
+/// What a trim would do.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct TrimPreview {
+    /// The first offset that stays, by the stream of each partition that loses records.
+    pub first_kept: BTreeMap<String, u64>,
+    /// Its costs besides these records.
+    pub warnings: Vec<String>,
+}
+
 /// One atomic change of all partitions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
@@ -172,8 +181,7 @@ impl Request for DescribeTopic {
 impl Request for PreviewTrim {
     const NAME: &'static str = "preview_trim";
     const FOR_LEADER: bool = false;
-    /// The first offset that stays, by the stream of each partition that loses records.
-    type Response = BTreeMap<String, u64>;
+    type Response = TrimPreview;
 }
 
 impl Request for ChangeTopic {
