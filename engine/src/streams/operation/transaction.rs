@@ -83,8 +83,8 @@ impl PendingOffset {
     }
 }
 
-/// Where the log has a pending offset. Checkpoints do not store that, so it is `None` in a loaded
-/// table, and counts for no comparison of tables.
+/// Where the log has a pending offset. A checkpoint stores only the order of rival offsets, so a
+/// loaded table has a rank or `None`, and the value counts for no comparison of tables.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SentLsn(pub(crate) Option<Lsn>);
 

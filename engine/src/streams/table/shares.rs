@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::{Holes, Stream};
 use crate::Lsn;
 use crate::format::bytes::to_u64;
-use crate::streams::operation::transaction::PendingOffset;
+use crate::streams::operation::transaction::{PendingOffset, SentLsn};
 
 /// An upper bound for a marker with its run.
 const MARKER_BYTES: u64 = 96;
@@ -99,17 +99,56 @@ impl Shares {
         }
         before
     }
+
+    /// One entry for each offset whose consumer also has one in another share, in the order in
+    /// which they were sent. It has only that offset, without its metadata.
+    fn order_of_rivals(&self) -> Vec<(Lsn, Share)> {
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        for offset in self.offsets() {
+            *counts.entry(offset.consumer.as_str()).or_default() += 1;
+        }
+        let mut rivals = Vec::new();
+        for (key, share) in self.iter() {
+            for offset in &share.offsets {
+                if offset.sent.0.is_some() && counts[offset.consumer.as_str()] > 1 {
+                    rivals.push((key, offset));
+                }
+            }
+        }
+        rivals.sort_by_key(|(_, offset)| offset.sent.0);
+
+        let mut entries = Vec::new();
+        for (key, offset) in rivals {
+            let offsets = vec![PendingOffset::new(&offset.consumer, offset.next, "")];
+            entries.push((key, Share { offsets, ..Share::default() }));
+        }
+        entries
+    }
 }
 
+/// The order of rival offsets comes first. Version 0.1.4 keeps only the last entry of each key.
 impl Serialize for Shares {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(self.iter())
+        let order = self.order_of_rivals();
+        serializer.collect_seq(order.iter().map(|(key, share)| (*key, share)).chain(self.iter()))
     }
 }
 
 impl<'de> Deserialize<'de> for Shares {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Shares, D::Error> {
-        let map = BTreeMap::from_iter(Vec::<(Lsn, Share)>::deserialize(deserializer)?);
+        let entries = Vec::<(Lsn, Share)>::deserialize(deserializer)?;
+        let mut map: BTreeMap<Lsn, Share> = BTreeMap::new();
+        for (index, (key, entry)) in entries.into_iter().enumerate().rev() {
+            let Some(share) = map.get_mut(&key) else {
+                map.insert(key, entry);
+                continue;
+            };
+            let consumer = entry.offsets.first().map(|offset| &offset.consumer);
+            for offset in share.offsets.iter_mut().filter(|one| Some(&one.consumer) == consumer) {
+                // Each listed offset has had a record, so later offsets get higher LSNs.
+                offset.sent = SentLsn(Some(Lsn::new(to_u64(index))));
+            }
+        }
         Ok(Shares((!map.is_empty()).then(|| Arc::new(map))))
     }
 }
@@ -159,5 +198,33 @@ impl Stream {
             self.abort(lsn, share);
         }
         self.change_extras(|extras| extras.shares = Shares::default());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_order_of_rival_offsets_is_saved_so_that_version_0_1_4_skips_it() {
+        let mut shares = Shares::default();
+        for (key, sent) in [(1, [("g", 12), ("h", 13)]), (2, [("g", 11), ("h", 14)])] {
+            let mut share = Share::default();
+            for (consumer, lsn) in sent {
+                let sent = SentLsn(Some(Lsn::new(lsn)));
+                share.set_offset(&PendingOffset { sent, ..PendingOffset::new(consumer, 7, "m") });
+            }
+            shares.set(Lsn::new(key), Some(share));
+        }
+        let json = serde_json::to_string(&shares).unwrap();
+
+        let loaded: Shares = serde_json::from_str(&json).unwrap();
+        assert_eq!(loaded, shares);
+        let ranks: Vec<_> = loaded.offsets().map(|offset| offset.sent.0.map(Lsn::get)).collect();
+        assert_eq!(ranks, [1, 2, 0, 3].map(Some));
+        assert_eq!(serde_json::to_string(&loaded).unwrap(), json);
+
+        let entries: Vec<(Lsn, Share)> = serde_json::from_str(&json).unwrap();
+        assert_eq!(Shares(Some(Arc::new(BTreeMap::from_iter(entries)))), shares);
     }
 }

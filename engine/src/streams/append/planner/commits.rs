@@ -122,7 +122,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
                 && !offset.is_superseded()
                 && let Some((id_stream, state)) = table.transactional_id_by_key(key)
             {
-                // Offsets from a checkpoint are the oldest, in the order of their transactions.
+                // A checkpoint of 0.1.4 has no order, so that of the transactions stands in.
                 pending.push(((offset.sent.0, state.since_lsn), id_stream, offset.next));
             }
         }
