@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::common::replicas::{Cluster, Loopback};
 use crate::common::serving::{Node, eventually, serve};
 use crate::common::{Scratch, answer, assert_code, feed, needs, without_variables};
-use crate::{node, take_processors};
+use crate::node;
 
 /// A failure, and what the displays must say.
 struct Row {
@@ -197,6 +197,10 @@ fn check_json(stage: &Stage, row: &Row) -> Result<(), String> {
     let verdict = &status["verdict"];
     expect(verdict["level"].as_str(), Some(row.level), verdict)?;
     let causes = verdict["causes"].as_array().unwrap().iter();
+    for cause in causes.clone() {
+        let command = cause["next"].as_str().unwrap();
+        expect(cause["text"].as_str().unwrap().contains(command), false, cause)?;
+    }
     let kinds: Vec<&str> = causes.map(|cause| cause["kind"].as_str().unwrap()).collect();
     expect(kinds, Vec::from_iter(row.cause), verdict)
 }
@@ -308,7 +312,6 @@ fn check_web_ui(stage: &Stage, row: &Row) {
 fn all_displays_agree_on_each_failure() {
     needs::browser();
     needs::program("script", "bsdutils");
-    let _turn = take_processors();
     let mut stage = Stage::new();
     for row in &TABLE {
         eprintln!("== {}", row.name);

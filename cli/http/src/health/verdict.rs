@@ -141,12 +141,11 @@ impl Verdict {
     fn judge_log(&mut self, health: &ClusterHealth<'_>, log: u32, reports: &[&Report<'_>]) {
         let missing = missing_voters(health, log);
         let service = service_of(health, log, &missing);
+        let absence = if service == Service::NoQuorum { Kind::NoQuorum } else { Kind::Unreachable };
         for node_id in &missing {
             let silent = health.silent().iter().find(|server| server.node_id == Some(*node_id));
             let text = silent.map_or("not connected", |server| server.reason.as_str());
-            let kind =
-                if service == Service::NoQuorum { Kind::NoQuorum } else { Kind::Unreachable };
-            self.add(Cause::new(kind, Some(*node_id), log, text));
+            self.add(Cause::new(absence, Some(*node_id), log, text));
         }
 
         let leader_id = health.leader(log).map(|leader| leader.node_id);
@@ -156,16 +155,20 @@ impl Verdict {
             if is_explained(problem, kind, &missing, reports) {
                 continue;
             }
-            if kind == Kind::NotReady && service == Service::NoQuorum {
-                // The cause lists its logs, so the same reason is not repeated for each.
-                let text = problem.text.split(". This concerns log ").next().unwrap_or_default();
-                self.add(Cause::new(Kind::NoQuorum, None, log, text));
+            let is_leader = leader_id == Some(node.node_id);
+            let follows_absence = match (kind, service) {
+                (Kind::Degraded, _) | (Kind::NotReady, Service::NoQuorum) => true,
+                (Kind::NotReady, Service::Running) => is_leader,
+                _ => false,
+            };
+            if follows_absence && !missing.is_empty() {
+                self.add(Cause::new(absence, None, log, without_advice(&problem.text)));
                 continue;
             }
             let mut cause =
                 Cause { kind, ..Cause::new(problem.kind, node.node_id, log, &problem.text) };
             // While there is a leader, the state of its followers is not what stops appends.
-            let decides = leader_id.is_none_or(|leader_id| leader_id == node.node_id);
+            let decides = is_leader || leader_id.is_none();
             if problem.kind == Kind::NotReady && service != Service::Running && decides {
                 cause.level = Level::Down;
             }
@@ -269,7 +272,7 @@ impl Cause {
     /// The next command, and when or where to run it.
     fn advice(&self) -> String {
         let lead = match self.kind {
-            Kind::NoQuorum => "Next, only if the missing nodes cannot be started",
+            Kind::NoQuorum => "Next, only if they are gone for good, on a stopped survivor",
             Kind::Unreachable => "Next, on each missing node",
             Kind::WithoutKafka | Kind::SettingsDiffer => "Next, after you correct the setting",
             _ => "Next",
@@ -307,9 +310,8 @@ fn members<'a>(health: &ClusterHealth<'a>, log: u32) -> &'a [u64] {
 fn missing_voters(health: &ClusterHealth<'_>, log: u32) -> BTreeSet<u64> {
     let mut voters: BTreeSet<u64> = members(health, log).iter().copied().collect();
     if let Some(leader) = health.leader(log) {
-        // Awaited nodes have never joined, and the problem `degraded` reports them.
-        let counted = leader.survival.iter().flat_map(|survival| survival.without.keys());
-        voters.extend(counted.filter(|node_id| !leader.awaited.contains(node_id)));
+        // These include a node without which the leader has continued.
+        voters.extend(leader.survival.iter().flat_map(|survival| survival.without.keys()));
     }
     voters.retain(|node_id| {
         health.node(*node_id).is_none()
@@ -376,6 +378,14 @@ fn unexplained_outage(health: &ClusterHealth<'_>, log: u32) -> Cause {
         (Kind::NoQuorum, "no leader responds: start the nodes that store the log")
     };
     Cause { level: Level::Down, ..Cause::new(kind, None, log, text) }
+}
+
+/// A node's reason for a missing leader, without what its cause says anyway: the next command, and
+/// the log. So the reasons of several logs are the same.
+fn without_advice(reason: &str) -> &str {
+    let ends = [". If the missing members are gone", ". This concerns log "];
+    let parts = ends.into_iter().find_map(|end| reason.split_once(end));
+    parts.map_or(reason, |(facts, _)| facts)
 }
 
 fn refuses(node: &ParsedStatus, log: u32) -> bool {

@@ -31,7 +31,7 @@ export function summarizeBackups(logs) {
     const state = WORST_FIRST.find((name) => states.includes(name)) ?? "unknown";
     if (state === "broken") return [link(state), "it cannot be restored"];
     const age_ms = Math.max(...backups.map((backup) => backup.age_ms ?? 0));
-    return [link(state), `${duration(age_ms)} behind the log`];
+    return [link(state), state === "restorable" && age_ms === 0 ? "up to date" : `${duration(age_ms)} behind the log`];
 }
 
 /** @param {Log[]} logs As their leaders report them, or else their longest replicas. */

@@ -20,6 +20,8 @@ await step("the cluster view has the level, and the cause once with its command"
     await waitForTexts("#problems .badge", CAUSE ? [NAMES[LEVEL]] : []);
     if (CAUSE) await page.locator(`#problems [data-kind="${CAUSE}"] small`, { hasText: /^Next.*: \w+ / }).waitFor();
     await waitForTexts('#facts a[href="#backup"]', [BACKUP]);
+    // Nobody appends without a quorum, so the backup does not fall behind.
+    if (LEVEL === "down") await page.getByText("up to date", { exact: true }).waitFor();
     await takeScreenshot("cluster");
 });
 await step("the backup view has the state, and a period only if there is one", async () => {

@@ -76,7 +76,9 @@ fn a_short_election_is_not_down() {
 #[test]
 fn a_witness_does_not_hide_the_loss_of_the_replicas() {
     let witness = |connected: &[u64]| {
-        node(3, &json!({"role": "witness", "members": [], "connected": connected}))
+        let changes = json!({"role": "witness", "members": [], "connected": connected,
+            "leader_heard_ms": null});
+        node(3, &changes)
     };
     assert_eq!(outline(&[witness(&[1, 2])], &[]), "none");
     assert_eq!(outline(&[witness(&[])], &[]), "down; no_quorum {}");
@@ -112,12 +114,21 @@ fn a_leader_without_followers_is_down_unless_it_may_degrade() {
     let expected = "\
 down: No node that responds can append to log 1.
 - nodes 2, 3: not connected; only 1
-  Next, only if the missing nodes cannot be started: cairnlog recover --config FILE
+  Next, only if they are gone for good, on a stopped survivor: cairnlog recover --config FILE
   Manual: run/emergencies.md#quorum-is-lost
 ";
     assert_eq!(judge(&[node(1, &alone)], &[]).to_string(), expected);
     alone["degraded"] = json!(true);
-    assert_eq!(judge(&[node(1, &alone)], &[]).level(), Some(Level::AtRisk));
+    assert_eq!(outline(&[node(1, &alone)], &[]), "at_risk; unreachable {2, 3}");
+}
+
+#[test]
+fn one_of_two_nodes_that_continues_alone_names_the_other() {
+    let changes = json!({"members": [1], "awaited": [2], "connected": [3], "degraded": true,
+        "degraded_because": "records are stored on this node only",
+        "survival": {"without": {"1": null, "2": null, "3": null},
+            "warning": "a failure could stop appends: node 2 is not connected"}});
+    assert_eq!(outline(&[node(1, &changes)], &[]), "at_risk; unreachable {2}");
 }
 
 #[test]
