@@ -92,7 +92,10 @@ fn a_server_refuses_a_doubtful_time() {
     for trim in ["topic trim a", "topic trim a --dry-run"] {
         assert_refused(node.client(trim).args(["--before", "30m ago"]), 1, "from offset 2 on");
     }
-    assert_refused(&mut node.client("stream erase --dead-for 30m --confirm"), 2, "4..");
+    let erased = node.client("stream erase --dead-for 30m --confirm").output().unwrap();
+    assert_code(&erased, 1);
+    let report = String::from_utf8(erased.stdout).unwrap();
+    assert!(report.contains("not erased: ") && report.contains("records 4.."), "{report}");
     let mut restore = node.client("restore --stream a --as b --keep-offsets");
     restore.arg("--from").arg(&backup).args(["--to-time", "30m ago"]);
     assert_refused(&mut restore, 1, "from 4 (keeps none of them)");
