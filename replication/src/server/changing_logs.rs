@@ -213,7 +213,7 @@ impl Process {
 
         entry.retain_seconds = changed_limit(entry.retain_seconds, request.retain_seconds);
         entry.retain_bytes = changed_limit(entry.retain_bytes, request.retain_bytes);
-        let effects = dry_run::effects_of_limits(entry, &self.node_of(request.log).status());
+        let effects = dry_run::effects_of_limits(entry, &self.node_of(request.log)).await;
         if request.confirm {
             let change = Change::of_log(Action::SetRetention, request.log).with_limits(&[
                 ("retain_seconds", entry.retain_seconds),

@@ -10,10 +10,9 @@ use cairnlog_engine::disk::LOGS_DIRECTORY;
 use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::streams::{LogEntry, StreamError};
 
-use crate::node::Log;
 use crate::node::opening::free_bytes;
+use crate::node::{LocalNode, Log};
 use crate::server::Process;
-use crate::status::report::Status;
 use crate::wire::request::Failure;
 use crate::wire::streams::NewLogs;
 
@@ -176,8 +175,9 @@ impl Process {
     }
 }
 
-/// Describes what the retention limits in `entry` would delete from a log with this status.
-pub(super) fn effects_of_limits(entry: &LogEntry, status: &Status) -> Vec<(String, String)> {
+/// Describes what the retention limits in `entry` would delete from the log of this node.
+pub(super) async fn effects_of_limits(entry: &LogEntry, node: &LocalNode) -> Vec<(String, String)> {
+    let status = node.status();
     let mut removed = Vec::new();
     if let Some(age) = entry.retain_seconds {
         removed.push(format!("records older than {age} s"));
@@ -192,8 +192,11 @@ pub(super) fn effects_of_limits(entry: &LogEntry, status: &Status) -> Vec<(Strin
     let removed = if removed.is_empty() { "nothing".to_owned() } else { removed.join(", and ") };
     let mut effects = vec![effect("removes", removed)];
 
-    let is_expiry_paused = status.streams.as_ref().is_some_and(|streams| streams.expiry_paused);
-    if entry.retain_seconds.is_some() && is_expiry_paused {
+    // The status lacks the pause in the first seconds after a start.
+    if entry.retain_seconds.is_some()
+        && let Some(log) = node.log().filter(|log| log.has_streams())
+        && log.with_streams(|streams| Ok(!streams.expires().0)).await.unwrap_or(false)
+    {
         let text = "the age limit deletes nothing until you run `cairnlog stream resume-expiry`";
         effects.push(effect("paused", text));
     }
