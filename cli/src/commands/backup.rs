@@ -408,7 +408,12 @@ fn first_restorable_lsn(manifest: &Manifest) -> Option<u64> {
 
 /// Opens the backup to read from: that of the newest lineage which has one.
 pub(super) fn open(url: &BackupUrl) -> Result<Arc<dyn Store>, Failure> {
-    Ok(open_filled(&read_folders(url)?)?.1)
+    open_at(url, None)
+}
+
+/// Like [`open`], for the history that the log had at a time.
+pub(super) fn open_at(url: &BackupUrl, time_ms: Option<u64>) -> Result<Arc<dyn Store>, Failure> {
+    Ok(open_filled(&read_folders(url)?, time_ms)?.1)
 }
 
 /// Opens the backup to write to: that of the newest lineage.
@@ -422,14 +427,19 @@ pub(super) fn read_folders(url: &BackupUrl) -> Result<Folders, Failure> {
     Folders::read(url, RETRY_TIME).map_err(|error| backup_failure(url, &error.into()))
 }
 
-/// Like [`open`], and also returns the URL of the folder.
-pub(super) fn open_filled(folders: &Folders) -> Result<(BackupUrl, Arc<dyn Store>), Failure> {
-    let number = folders.newest_filled().map_err(|error| error.to_string())?;
-    if number < folders.count() {
+/// Like [`open_at`], and also returns the URL of the folder.
+pub(super) fn open_filled(folders: &Folders, time_ms: Option<u64>) -> Result<(BackupUrl, Arc<dyn Store>), Failure> {
+    let number = folders.newest_filled(time_ms).map_err(|error| error.to_string())?;
+    for later in number + 1..=folders.count() {
+        let why = if folders.has_undone(later, time_ms) {
+            "went back to an earlier time"
+        } else {
+            "has no whole backup there"
+        };
         print_message(format_args!(
-            "warning: {} has no whole copy of the recovered cluster yet, so this is the backup \
-             from before that recovery",
-            folders.url_of(folders.count())
+            "warning: the cluster that was recovered to {} {why}, so this is a backup from before \
+             that recovery",
+            folders.url_of(later)
         ));
     }
     let url = folders.url_of(number);

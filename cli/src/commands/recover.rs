@@ -24,13 +24,15 @@ mod writers;
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
+use std::ops::Range;
 use std::path::Path;
 
 use cairnlog_replication::NodeId;
 use cairnlog_replication::backup::recovery::{
-    Beginning, Folders, Survivor, give_up_lineages, move_logs_back,
+    FolderStart, Folders, Survivor, give_up_lineages, move_logs_back,
 };
 use cairnlog_replication::backup::{BackupPlace, directories};
+use cairnlog_replication::events::now_ms;
 use cairnlog_replication::lineage::go_on_alone;
 
 use self::plan::{BACKUP_IS_WRITTEN, Plan, Source};
@@ -109,7 +111,8 @@ fn carry_out(
     replace::remove_scratch(directory)?;
     let beginnings = promote_all(directory, node, &stored)?;
     if let Some((folders, _)) = stored.folders {
-        report.backup_folder = Some(add_backup_folder(folders, directory, beginnings)?);
+        let undone_ms = facts.to_time_ms.map(|time_ms| time_ms..now_ms());
+        report.backup_folder = Some(add_backup_folder(folders, directory, beginnings, undone_ms)?);
     }
     if let Some(etcd_key) = etcd_key {
         let note = "the logs are recovered: correct that, and run the command again";
@@ -133,7 +136,7 @@ fn promote_all(
     directory: &Path,
     node: NodeId,
     stored: &Stored,
-) -> Result<BTreeMap<u32, Beginning>, Failure> {
+) -> Result<BTreeMap<u32, FolderStart>, Failure> {
     let mut beginnings = BTreeMap::new();
     for (log, path) in directories(directory) {
         let left = go_on_alone(&path, Some(node), false).context(path.display())?;
@@ -142,7 +145,7 @@ fn promote_all(
         older.extend(stored.folders.iter().flat_map(|(folders, _)| folders.lineages_of(log)));
         give_up_lineages(&path, &older).context(path.display())?;
         let identity = Survivor::open(&path).context(path.display())?.reader().identity();
-        beginnings.insert(log, Beginning::new(identity.lineage_id, left.end_lsn));
+        beginnings.insert(log, FolderStart::new(identity.lineage_id, left.end_lsn));
     }
     Ok(beginnings)
 }
@@ -163,14 +166,15 @@ fn report_lost_logs(plan: &Plan, directory: &Path, shortfalls: &Shortfalls) {
 fn add_backup_folder(
     mut folders: Folders,
     directory: &Path,
-    beginnings: BTreeMap<u32, Beginning>,
+    beginnings: BTreeMap<u32, FolderStart>,
+    undone_ms: Option<Range<u64>>,
 ) -> Result<String, Failure> {
     // An erasure must know that the older folders still have the records.
     for number in 0..=folders.count() {
         let older = BackupPlace::before_recovery(&folders.name_of(number));
         older.note_in(directory).context(directory.display())?;
     }
-    let added = folders.add(beginnings);
+    let added = folders.add(beginnings, undone_ms);
     added.context("the logs are recovered, but have no backup until you run the command again")?;
     Ok(folders.url_of(folders.count()).to_string())
 }

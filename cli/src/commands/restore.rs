@@ -35,7 +35,7 @@ use serde_json::{Value, json};
 
 use super::backup::{
     LogReport, backup_failure, combine_reports, known_first_record_ms, local_time,
-    note_refused_listing, open,
+    note_refused_listing, open_at,
 };
 use super::facts;
 use super::lacking::{self, warn_of_lacking_records};
@@ -63,7 +63,7 @@ pub(crate) fn run(args: &RestoreArgs, shortfalls: &Shortfalls) -> Result<(), Fai
 
 fn restore_logs(args: &RestoreArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     let url = &args.backup.url;
-    let backup = open(url)?;
+    let backup = open_at(url, args.to_time.map(|moment| moment.ms()))?;
     let log = args.log.unwrap_or(1);
     let store = LogStore::new(&*backup, log);
     let directory = &directory_of(args.log_directory(), log);

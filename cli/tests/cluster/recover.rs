@@ -151,6 +151,8 @@ fn a_lost_cluster_is_recovered_twice() {
     single.append(&["s"], "two\n");
     let time = utc(now_ms());
     single.append(&["s"], "three\n");
+    let later = utc(now_ms());
+    single.append(&["other"], "the backup reaches beyond that time\n");
     assert_eq!(single.restored("backup"), "one\ntwo\nthree\n");
     assert_eq!(single.restored("backup/recovered/0"), "one\n");
 
@@ -160,6 +162,10 @@ fn a_lost_cluster_is_recovered_twice() {
     single.append(&["s"], "four\n");
     assert_eq!(single.restored("backup"), "one\ntwo\nfour\n");
     assert_eq!(single.restored("backup/recovered/1"), "one\ntwo\nthree\n");
+
+    // The recovery went back too far.
+    json_of(single.recover(&["--confirm", "--to-time", &later]));
+    assert_eq!(single.read("s"), "one\ntwo\nthree\n");
 
     // The longer directory of an older lineage gives way to the backup.
     fs::remove_dir_all(single.scratch.log()).unwrap();

@@ -5,11 +5,13 @@
 //! Invariants
 //!  FOLDERS-1. A server finds its folder by the lineage of log 1, so all nodes agree on it.
 //!  FOLDERS-2. Readers get the newest folder that has all records with which its lineage began.
+//!             For a time that a recovery has gone back behind, they get the folder before it.
 //!             Test of both: `a_lost_cluster_is_recovered_twice` in cli/tests/cluster/recover.rs.
 //!  FOLDERS-3. No server begins a backup at a URL that has folders, because readers would not find
 //!             it. Test: `a_lineage_finds_its_folder_and_readers_wait_until_it_is_filled`.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
@@ -17,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::BackupError;
 use super::logs::{LogStore, NONEXISTENT_OBJECT};
-use super::manifest::{MANIFEST, MANIFEST_COPY, hex, parse_hex};
+use super::manifest::{MANIFEST, MANIFEST_COPY, SEGMENTS, hex, parse_hex};
 use super::pages::read_head;
 use super::store::{BackupUrl, Store, StoreError, Version, open_store};
 use crate::lineage::is_founding_id;
@@ -27,16 +29,16 @@ const INDEX: &str = "recovered/index.json";
 
 /// How a recovered log begins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Beginning {
+pub struct FolderStart {
     lineage_id: String,
     end_lsn: u64,
 }
 
-impl Beginning {
+impl FolderStart {
     /// The log has the records below `end_lsn` when this lineage begins.
     #[must_use]
-    pub fn new(lineage_id: u128, end_lsn: Lsn) -> Beginning {
-        Beginning { lineage_id: hex(lineage_id), end_lsn: end_lsn.get() }
+    pub fn new(lineage_id: u128, end_lsn: Lsn) -> FolderStart {
+        FolderStart { lineage_id: hex(lineage_id), end_lsn: end_lsn.get() }
     }
 }
 
@@ -51,8 +53,22 @@ pub struct LastWrite {
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Index {
-    /// The logs of `recovered/1`, `recovered/2` and so on, by their numbers.
-    folders: Vec<BTreeMap<u32, Beginning>>,
+    /// `recovered/1`, `recovered/2` and so on.
+    folders: Vec<Folder>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Folder {
+    /// By their numbers.
+    logs: BTreeMap<u32, FolderStart>,
+    /// The period that a recovery to an earlier time has undone, in milliseconds since 1970.
+    undone_ms: Option<Range<u64>>,
+}
+
+impl Folder {
+    fn has_lineage(&self, log: u32, lineage_id: u128) -> bool {
+        self.logs.get(&log).is_some_and(|start| start.lineage_id == hex(lineage_id))
+    }
 }
 
 /// The backups at one URL.
@@ -119,30 +135,70 @@ impl Folders {
         if number == 0 { self.url.clone() } else { self.name_of(number) }
     }
 
-    /// The folder to restore from (FOLDERS-2).
+    /// The folder to restore from, to its end or to a time (FOLDERS-2).
     ///
     /// # Errors
-    /// A manifest cannot be read.
-    pub fn newest_filled(&self) -> Result<usize, StoreError> {
-        for (index, logs) in self.index.folders.iter().enumerate().rev() {
-            if is_filled(&*open_store(&self.url_of(index + 1), self.retry_time)?, logs)? {
-                return Ok(index + 1);
+    /// A manifest cannot be read, or is lost.
+    pub fn newest_filled(&self, time_ms: Option<u64>) -> Result<usize, StoreError> {
+        for (index, folder) in self.index.folders.iter().enumerate().rev() {
+            let number = index + 1;
+            if !self.has_undone(number, time_ms) && self.is_filled(number, folder)? {
+                return Ok(number);
             }
         }
         Ok(0)
     }
 
+    /// Whether the recovery of this folder has given up records from just before this time.
+    #[must_use]
+    pub fn has_undone(&self, number: usize, time_ms: Option<u64>) -> bool {
+        let folder = number.checked_sub(1).and_then(|index| self.index.folders.get(index));
+        let undone = folder.and_then(|folder| folder.undone_ms.as_ref());
+        undone.zip(time_ms).is_some_and(|(undone, ms)| undone.start < ms && ms <= undone.end)
+    }
+
+    fn is_filled(&self, number: usize, folder: &Folder) -> Result<bool, StoreError> {
+        let store = open_store(&self.url_of(number), self.retry_time)?;
+        for (log, start) in &folder.logs {
+            if *log > 1 && start.end_lsn <= Lsn::FIRST.get() {
+                continue;
+            }
+            let log_store = LogStore::new(&*store, *log);
+            let is_behind = match read_head(&log_store, MANIFEST) {
+                Ok(head) => head.recent.end_place().is_none_or(|end| end.lsn.get() < start.end_lsn),
+                Err(BackupError::Missing) if log_store.head(MANIFEST_COPY)?.is_none() => {
+                    if log_store.list(SEGMENTS)?.is_empty() {
+                        return Ok(false);
+                    }
+                    let reason = format!(
+                        "log {log} has records there, but no manifest. Unless its first copy is \
+                         still running, put the manifest back, or move the folder away to use \
+                         the backup from before that recovery"
+                    );
+                    return Err(StoreError::new("read", &format!("{RECOVERED}/{number}"), reason));
+                }
+                Err(BackupError::Store(error)) => return Err(error),
+                // The reader reports the damage, which is no reason to take an older lineage.
+                Err(_) => false,
+            };
+            if is_behind {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Whether the newest folder is for this lineage of this log.
     #[must_use]
     pub fn is_newest(&self, log: u32, lineage_id: u128) -> bool {
-        self.index.folders.last().is_some_and(|logs| has_lineage(logs, log, lineage_id))
+        self.index.folders.last().is_some_and(|folder| folder.has_lineage(log, lineage_id))
     }
 
     /// The lineages in which earlier recoveries have continued this log, the newest first.
     #[must_use]
     pub fn lineages_of(&self, log: u32) -> Vec<u128> {
-        let beginnings = self.index.folders.iter().rev().filter_map(|logs| logs.get(&log));
-        beginnings.filter_map(|beginning| parse_hex(&beginning.lineage_id)).collect()
+        let starts = self.index.folders.iter().rev().filter_map(|folder| folder.logs.get(&log));
+        starts.filter_map(|start| parse_hex(&start.lineage_id)).collect()
     }
 
     /// The last write to log 1 of a folder. `None` if no readable manifest names a server.
@@ -153,12 +209,12 @@ impl Folders {
         Some(LastWrite { at_ms: lease.renewed_ms, pause_ms: lease.duration_ms })
     }
 
-    /// Adds a folder for these logs.
+    /// Adds a folder for these logs. `undone_ms` is from the time to which they went back until now.
     ///
     /// # Errors
     /// The list cannot be written, or has changed since it was read.
-    pub fn add(&mut self, logs: BTreeMap<u32, Beginning>) -> Result<(), StoreError> {
-        self.index.folders.push(logs);
+    pub fn add(&mut self, logs: BTreeMap<u32, FolderStart>, undone_ms: Option<Range<u64>>) -> Result<(), StoreError> {
+        self.index.folders.push(Folder { logs, undone_ms });
         let json = serde_json::to_vec(&self.index)
             .map_err(|error| StoreError::new("write", INDEX, error))?;
         let store = open_store(&self.url, self.retry_time)?;
@@ -181,7 +237,7 @@ pub(crate) fn url_of_lineage(
         return Ok((url.clone(), Vec::new()));
     }
     let folders = Folders::read(url, retry_time)?;
-    let found = folders.index.folders.iter().rposition(|logs| has_lineage(logs, 1, lineage_id));
+    let found = folders.index.folders.iter().rposition(|folder| folder.has_lineage(1, lineage_id));
     if found.is_none() && folders.count() > 0 && !expects_backup {
         // FOLDERS-3
         return Err(BackupError::AnotherLineage);
@@ -190,33 +246,9 @@ pub(crate) fn url_of_lineage(
     Ok((folders.url_of(number), (0..number).map(|older| folders.name_of(older)).collect()))
 }
 
-fn has_lineage(logs: &BTreeMap<u32, Beginning>, log: u32, lineage_id: u128) -> bool {
-    logs.get(&log).is_some_and(|beginning| beginning.lineage_id == hex(lineage_id))
-}
-
 /// Without the permission to list, S3 refuses a missing object.
 fn refuses_any_name(store: &dyn Store) -> bool {
     store.head(NONEXISTENT_OBJECT).is_err_and(|error| !error.may_pass())
-}
-
-fn is_filled(store: &dyn Store, logs: &BTreeMap<u32, Beginning>) -> Result<bool, StoreError> {
-    for (log, beginning) in logs {
-        if *log > 1 && beginning.end_lsn <= Lsn::FIRST.get() {
-            continue;
-        }
-        let log_store = LogStore::new(store, *log);
-        let is_behind = match read_head(&log_store, MANIFEST) {
-            Ok(head) => head.recent.end_place().is_none_or(|end| end.lsn.get() < beginning.end_lsn),
-            Err(BackupError::Missing) => log_store.head(MANIFEST_COPY)?.is_none(),
-            Err(BackupError::Store(error)) => return Err(error),
-            // The reader reports the damage, which is no reason to take an older lineage.
-            Err(_) => false,
-        };
-        if is_behind {
-            return Ok(false);
-        }
-    }
-    Ok(true)
 }
 
 /// `URL` for `URL/recovered/0`.
@@ -255,10 +287,10 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let url = BackupUrl::Directory(scratch.path().to_owned());
         let read = || Folders::read(&url, Duration::ZERO);
-        let logs = |lineage_id| BTreeMap::from([(1, Beginning::new(lineage_id, Lsn::new(9)))]);
+        let logs = |lineage_id| BTreeMap::from([(1, FolderStart::new(lineage_id, Lsn::new(9)))]);
         let mut outdated = read().unwrap();
-        read().unwrap().add(logs(7)).unwrap();
-        assert!(outdated.add(logs(8)).is_err());
+        read().unwrap().add(logs(7), Some(100..200)).unwrap();
+        assert!(outdated.add(logs(8), None).is_err());
 
         let folder = scratch.path().join("recovered/1");
         let url_of =
@@ -270,10 +302,14 @@ mod tests {
             assert!(matches!(url_of(other, false), Err(BackupError::AnotherLineage)));
         }
         assert_eq!(read().unwrap().lineages_of(1), [7]);
-        assert_eq!(read().unwrap().newest_filled().unwrap(), 0);
-        std::fs::create_dir(&folder).unwrap();
+        assert_eq!(read().unwrap().newest_filled(None).unwrap(), 0);
+        std::fs::create_dir_all(folder.join(SEGMENTS)).unwrap();
+        std::fs::write(folder.join(SEGMENTS).join("object"), "records").unwrap();
+        assert!(read().unwrap().newest_filled(None).is_err(), "the manifest is lost");
         std::fs::write(folder.join(MANIFEST), "corrupt").unwrap();
-        assert_eq!(read().unwrap().newest_filled().unwrap(), 1);
+        let numbers = [None, Some(100), Some(101), Some(200), Some(201)]
+            .map(|time_ms| read().unwrap().newest_filled(time_ms).unwrap());
+        assert_eq!(numbers, [1, 1, 0, 0, 1]);
         std::fs::remove_file(scratch.path().join(INDEX)).unwrap();
         assert!(read().is_err());
     }

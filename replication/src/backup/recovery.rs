@@ -7,7 +7,7 @@ use std::path::Path;
 use cairnlog_engine::replica::{DirectoryReader, Identity};
 use cairnlog_engine::{Lsn, Verdict};
 
-pub use super::folders::{Beginning, Folders, LastWrite};
+pub use super::folders::{FolderStart, Folders, LastWrite};
 pub use super::restore::{BackupExtent, backup_extents};
 use crate::driver::lineage_file;
 pub use crate::lineage::directories::{move_logs_back, parked_logs_path};

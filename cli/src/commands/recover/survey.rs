@@ -195,8 +195,9 @@ impl Stored {
         let writers = Writers::look(&folders);
         let (folders, _) = self.folders.insert((folders, writers));
         let is_first = folders.count() == 0;
-        let (folder_url, store) = open_filled(folders)?;
-        let target = args.to_time.map_or(Target::End, |moment| Target::Time(moment.ms()));
+        let time_ms = args.to_time.map(|moment| moment.ms());
+        let (folder_url, store) = open_filled(folders, time_ms)?;
+        let target = time_ms.map_or(Target::End, Target::Time);
         let extents = match backup_extents(&*store, target) {
             Err(RestoreError::Backup(BackupError::Missing)) if is_first => {
                 if let Some(place) = own_lineage.map(|lineage| BackupPlace::new(lineage, url))
@@ -252,7 +253,9 @@ impl FoundLog<'_> {
         let relation = relation.context(path.display())?;
         let has_backup_folder = stored.folders.as_ref().is_none_or(|(folders, _)| match extent {
             Some(extent) if extent.lineage_id == lineage_id => {
+                let newest = folders.url_of(folders.count());
                 relation == Some(Relation::Contained)
+                    && stored.backup.as_ref().is_some_and(|backup| backup.url == newest)
             }
             None if stored.backup.is_some() => true,
             _ => folders.is_newest(log, lineage_id),

@@ -62,11 +62,16 @@ fn copy_from_backup(
         backlog::wait(args, cluster)?;
     }
     let url = &args.backup.url;
-    let store = backup::open(url)?;
+    let earlier_target = scratch.earlier_target(args);
+    let time_ms = match earlier_target {
+        Some(Target::Time(time_ms)) => Some(time_ms),
+        _ => args.to_time.map(|moment| moment.ms()),
+    };
+    let store = backup::open_at(url, time_ms)?;
     let backups =
         LogBackup::all(&*store, args.salvage).map_err(|error| backup_failure(url, &error))?;
     backup::note_refused_listing(backups[0].refused_listing.as_deref());
-    let target = match scratch.earlier_target(args) {
+    let target = match earlier_target {
         Some(target) => target,
         None => choose_target(args, &*store)?,
     };
