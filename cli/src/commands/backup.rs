@@ -428,7 +428,10 @@ pub(super) fn read_folders(url: &BackupUrl) -> Result<Folders, Failure> {
 }
 
 /// Like [`open_at`], and also returns the URL of the folder.
-pub(super) fn open_filled(folders: &Folders, time_ms: Option<u64>) -> Result<(BackupUrl, Arc<dyn Store>), Failure> {
+pub(super) fn open_filled(
+    folders: &Folders,
+    time_ms: Option<u64>,
+) -> Result<(BackupUrl, Arc<dyn Store>), Failure> {
     let number = folders.newest_filled(time_ms).map_err(|error| error.to_string())?;
     for later in number + 1..=folders.count() {
         let why = if folders.has_undone(later, time_ms) {

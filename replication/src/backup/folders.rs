@@ -213,7 +213,11 @@ impl Folders {
     ///
     /// # Errors
     /// The list cannot be written, or has changed since it was read.
-    pub fn add(&mut self, logs: BTreeMap<u32, FolderStart>, undone_ms: Option<Range<u64>>) -> Result<(), StoreError> {
+    pub fn add(
+        &mut self,
+        logs: BTreeMap<u32, FolderStart>,
+        undone_ms: Option<Range<u64>>,
+    ) -> Result<(), StoreError> {
         self.index.folders.push(Folder { logs, undone_ms });
         let json = serde_json::to_vec(&self.index)
             .map_err(|error| StoreError::new("write", INDEX, error))?;

@@ -34,6 +34,7 @@ run cairnlog-ready
 equal "$(cairnlog read "${server[@]}" --stream greetings)" hello
 run cairnlog-status.1
 prints cairnlog-status.1 '^1 +leader +127.0.0.1:7400 .* yes$'
+run cairnlog-status.3
 
 # Records.
 run cairnlog-append.1
