@@ -83,12 +83,13 @@ class OutgrownLimit:
         # Retention must remove this first transaction, which shows that it is at work.
         self.write()
         self.producer.end(commits=True)
-        self.write()
+        self.open_offset = self.write()
 
-    def write(self) -> None:
+    def write(self) -> int:
+        """Begins a transaction, and returns its first offset."""
         self.producer.begin()
-        for value in self.values:
-            self.producer.send(value)
+        offsets = [self.producer.send(value) for value in self.values]
+        return offsets[0]
 
     def commit_and_check(self) -> None:
         def first_offset() -> int:
@@ -96,9 +97,9 @@ class OutgrownLimit:
                 return consumer.get_watermark_offsets(TopicPartition(self.topic, 0), 10)[0]
             return 0
 
-        with reader_of(self.topic, self.RECORDS) as consumer:
+        with reader_of(self.topic, self.open_offset) as consumer:
             first = history.eventually(f"the retention of {self.topic}", first_offset)
-            assert first <= self.RECORDS, f"retention has torn the transaction in {self.topic}"
+            assert first <= self.open_offset, f"retention has torn the transaction in {self.topic}"
             assert not read_to_end(consumer), f"the open transaction in {self.topic} is visible"
             self.producer.end(commits=True)
             got = read_to_end(consumer)

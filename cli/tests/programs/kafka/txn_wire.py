@@ -119,9 +119,12 @@ class WireProducer:
         all_replicas = struct.pack(">hi", -1, 1000 * REQUEST_SECONDS)
         return all_replicas + first_partition_of(self.topic) + with_length(batch)
 
-    def send(self, value: str) -> None:
-        self.ask(PRODUCE, self.produce_request(value), len(first_partition_of(self.topic)))
+    def send(self, value: str) -> int:
+        """Returns the offset of the record."""
+        code_at = len(first_partition_of(self.topic))
+        response = self.ask(PRODUCE, self.produce_request(value), code_at)
         self.sequence += 1
+        return int.from_bytes(response[code_at + 2 : code_at + 10], "big", signed=True)
 
     def send_and_give_up(self, value: str) -> socket.socket:
         """Returns the connection that has the request. The next request opens another one."""
