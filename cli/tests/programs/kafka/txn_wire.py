@@ -129,4 +129,6 @@ class WireProducer:
     def send_and_give_up(self, value: str) -> socket.socket:
         """Returns the connection that has the request. The next request opens another one."""
         self.write(PRODUCE, self.produce_request(value))
-        return socket.socket(fileno=self.connection.detach())
+        abandoned = self.connection.dup()
+        self.connection.close()
+        return abandoned
