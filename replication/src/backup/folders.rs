@@ -209,7 +209,7 @@ impl Folders {
         Some(LastWrite { at_ms: lease.renewed_ms, pause_ms: lease.duration_ms })
     }
 
-    /// Adds a folder for these logs. `undone_ms` is from the time to which they went back until now.
+    /// Adds a folder for these logs. `undone_ms` runs from their restored time to now.
     ///
     /// # Errors
     /// The list cannot be written, or has changed since it was read.

@@ -29,20 +29,30 @@ pub(super) fn report_remembered(args: &EraseArgs, report: &mut Report) {
             continue;
         }
         let word = quoted(&url);
-        let reason = format!(
-            "a server has copied the log there: add --backup {word} to erase it, or --skip-backup \
-             {word} if it is deleted or has to stay{}",
-            explain_first_backup(&url)
-        );
+        let folder = url.rsplit_once("/recovered/");
+        let reason = if folder.is_some_and(|(_, number)| number.parse::<usize>().is_ok()) {
+            explain_older_backup(&url)
+        } else {
+            format!(
+                "a server has copied the log there: add --backup {word} to erase it, or \
+                 --skip-backup {word} if it is deleted or has to stay"
+            )
+        };
         report.set_backup(url, log, ErasureProgress::because(ErasureState::Blocked, reason), None);
     }
 }
 
-/// No folder has the name of the backup from before the first recovery.
-fn explain_first_backup(url: &str) -> String {
-    let root = url.trim_end_matches('/').strip_suffix("/recovered/0");
-    root.map(|root| format!(". That backup is everything in {root} except `recovered`"))
-        .unwrap_or_default()
+fn explain_older_backup(url: &str) -> String {
+    // No folder has the name of the backup from before the first recovery.
+    let what = match url.trim_end_matches('/').strip_suffix("/recovered/0") {
+        Some(root) => format!("everything in {root} except `recovered`"),
+        None => "it".to_owned(),
+    };
+    format!(
+        "it was made before the log was restored, rolled back or recovered, and cannot be erased: \
+         delete {what}, and add --skip-backup {}",
+        quoted(url)
+    )
 }
 
 pub(super) fn is_skipped(args: &EraseArgs, url: &str) -> bool {
@@ -117,12 +127,9 @@ fn erase_log(
     match result {
         Ok(erasure) => Ok(Some(erasure)),
         Err(BackupError::Missing) if lacks_log(&*whole, log) => Ok(None),
-        Err(BackupError::AnotherLineage) => Err(Failure::no(format!(
-            "it was made before the log was restored, rolled back or recovered, and cannot be \
-             erased: delete it, and add --skip-backup {}{}",
-            quoted(&url.to_string()),
-            explain_first_backup(&url.to_string())
-        ))),
+        Err(BackupError::AnotherLineage) => {
+            Err(Failure::no(explain_older_backup(&url.to_string())))
+        }
         Err(error) => Err(backup_failure(url, &error)),
     }
 }
