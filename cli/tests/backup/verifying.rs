@@ -78,14 +78,20 @@ fn a_server_that_may_not_read_its_objects_goes_on_copying() {
     let moto = Moto::start();
     let scratch = Scratch::new();
     let url = format!("s3://{BUCKET}/written");
+    let only_lists = ["--backup-verify-interval-seconds", "0"];
+    let node = serve(&scratch, &moto, &url, &only_lists);
+    text(feed(&mut node.client("append"), lines_of(1..6).as_bytes()));
+    wait_for(&node, "a first copy", |status| status["end_lsn"] == 6);
+    node.stop();
+
     let is_read = |head: &str| head.starts_with("GET") || head.starts_with("HEAD");
     moto.decide(move |head| {
         (is_read(head.as_str()) && head.contains("/segments/")).then_some("AccessDenied")
     });
-    let node = serve(&scratch, &moto, &url, &["--backup-verify-interval-seconds", "0"]);
+    let node = serve(&scratch, &moto, &url, &only_lists);
     wait_for(&node, "a refused probe", |status| status["state"] == "unreachable");
-    text(feed(&mut node.client("append"), lines_of(1..6).as_bytes()));
-    let copied = wait_for(&node, "a copy", |status| status["end_lsn"] == 6);
+    text(feed(&mut node.client("append"), lines_of(6..11).as_bytes()));
+    let copied = wait_for(&node, "a copy", |status| status["end_lsn"] == 11);
     assert!(copied["damage"].is_null() && copied["error"].is_null(), "{copied}");
     node.stop();
 }
