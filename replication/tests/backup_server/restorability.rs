@@ -1,9 +1,11 @@
 //! What the status says that a backup can restore.
 
 use std::fs;
+use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_replication::backup::{open_store, verify};
+use cairnlog_engine::Config;
+use cairnlog_replication::backup::{Copier, DirectorySource, Kept, open_store, prune, verify};
 use cairnlog_replication::events::now_ms;
 use cairnlog_replication::{BackupStatus, Restorability, Server};
 use serde_json::Value;
@@ -16,6 +18,7 @@ clocked_tests!(
     emptied_folders_are_repaired_or_count_as_lost,
     a_restart_during_an_outage_changes_no_figure,
     corruption_outlasts_a_restart,
+    pruned_records_that_the_log_still_has_count_as_lost,
     a_complete_backup_is_not_behind_without_a_quorum,
 );
 
@@ -147,6 +150,33 @@ async fn corruption_outlasts_a_restart() {
     .await;
     assert!(backup_of(&server).state_because.unwrap().starts_with("segments/"));
     until("all records count", || lost(&server) == 20).await;
+    server.shutdown().await.unwrap();
+}
+
+async fn pruned_records_that_the_log_still_has_count_as_lost() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut config = alone(folder.path());
+    // A prune removes whole segments.
+    config.engine = Config::with_segment_bytes(64 << 10);
+    let store = open_store(&url_of(folder.path()), Duration::ZERO).unwrap();
+    for end_lsn in [101, 201] {
+        let server = start_again(&config).await;
+        let client = client_of(std::slice::from_ref(&server), folder.path()).await;
+        append(&client, 100, 1700).await;
+        until_restorable_to(&server, end_lsn).await;
+        client.close().await;
+        // The server takes a checkpoint when it stops.
+        server.shutdown().await.unwrap();
+        let mut source = DirectorySource::open(&config.directory).unwrap();
+        Copier::new(Arc::clone(&store)).copy(&mut source, true, &mut |_| ()).unwrap();
+    }
+    let pruned = prune(&*store, Kept { checkpoints: 1, time: None }, true, &mut |_| ()).unwrap();
+    let dropped = pruned.manifest.unwrap().spans[0].start_place().lsn.get() - 1;
+    assert!(dropped > 0);
+
+    let server = start_again(&config).await;
+    until_restorable_to(&server, 201).await;
+    until("the pruned records count", || lost(&server) == dropped).await;
     server.shutdown().await.unwrap();
 }
 

@@ -32,6 +32,8 @@ pub(crate) struct Findings {
     pub(crate) copied: Copied,
     /// The LSNs between the spans.
     pub(crate) gaps: Vec<Range<u64>>,
+    /// The oldest record of the last span.
+    pub(crate) start_lsn: u64,
     /// From here on, each point can be restored. `None` while the last span lacks a checkpoint.
     pub(crate) first: Option<Point>,
     /// The newest checkpoint of the last span.
@@ -103,7 +105,9 @@ impl Probe {
         };
         let checkpoint = span.checkpoints.last().map(Point::of);
         let needed_segment = first_needed_segment(&objects, span.checkpoints.last());
-        Ok(Findings { copied, gaps: gaps_in(&head), first, checkpoint, needed_segment, missing })
+        let start_lsn = span.start_place().lsn.get();
+        let gaps = gaps_in(&head);
+        Ok(Findings { copied, gaps, start_lsn, first, checkpoint, needed_segment, missing })
     }
 }
 

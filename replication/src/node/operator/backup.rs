@@ -503,6 +503,11 @@ impl Log {
         }
     }
 
+    /// A restore lacks the records below this LSN. 0 until the first probe.
+    pub(super) fn backup_start_lsn(&self) -> u64 {
+        self.backup.lock().observations.findings.as_ref().map_or(0, |findings| findings.start_lsn)
+    }
+
     /// Reports to the other nodes, and records in a file next to the log, that this address has a
     /// backup.
     fn remember_backup(&self, address: &BackupPlace) {

@@ -27,7 +27,12 @@ impl Log {
         let cuts = self.site.peers.cuts();
         let cluster = Cluster { voters, store, witness, cuts: &cuts };
         let critical_zones = cluster.critical_zones(&self.site.peers.zones());
-        Some(Survival { critical_zones, ..cluster.survival(records) })
+        // A prune can drop records that the log still has.
+        let start_lsn = self.backup_start_lsn().min(records.backup_lsn.unwrap_or(0));
+        let pruned = start_lsn.saturating_sub(status.first_lsn);
+        let survival = cluster.survival(records);
+        let lost_with_cluster = survival.lost_with_cluster.map(|lost| lost.saturating_add(pruned));
+        Some(Survival { critical_zones, lost_with_cluster, ..survival })
     }
 
     fn epoch_store(&self, protocol: &NodeStatus) -> EpochStore {
