@@ -7,7 +7,6 @@ use crate::common::serving::eventually;
 use crate::common::{Scratch, answer, assert_code, bare, feed};
 use cairnlog_engine::answers::{Archive, JobStatus};
 use cairnlog_engine::streams::{CompactionStatus, CompactionWait, StreamsSummary};
-use cairnlog_http::health::NodeHealth;
 use cairnlog_replication::events::EventKind;
 use cairnlog_replication::{
     BackupGap, BackupPeriod, BackupStatus, CertificateStatus, MismatchStatus, Restorability, Role,
@@ -136,6 +135,16 @@ fn with_backup_period(time_ms: Option<u64>) -> Value {
     status.to_json()
 }
 
+/// Adds the fields and types that a running cluster seldom has.
+fn add_rare_fields(found: &mut BTreeMap<String, BTreeSet<&'static str>>) {
+    fields(&with_mismatches(), "", found);
+    fields(&Status::default().to_json(), "", found);
+    fields(&with_backup_period(None), "", found);
+    fields(&with_backup_period(Some(1)), "", found);
+    // `a_restart_during_an_outage_changes_no_figure` has a server that reports this.
+    fields(&serde_json::json!({"lost_with_cluster": null}), "survival.", found);
+}
+
 /// Whether the leader reports what it estimates only while the log survives a failure.
 fn has_all_estimates(status: &Value, metrics: &str) -> bool {
     let names = ["failover_seconds ", "pause_seconds ", "follower_catch_up_seconds{"];
@@ -187,28 +196,30 @@ fn every_field_and_metric_is_on_the_page() {
     fields(&status, "", &mut found);
     assert!(found.contains_key("followers[].retained"), "{found:?}");
     let follower = *cluster.nodes.keys().find(|number| status["node_id"] != **number).unwrap();
+    let following = eventually("a follower that knows no problem", || {
+        let status = cluster.status(follower);
+        if status["verdict"]["level"].is_null() { Ok(status) } else { Err(status.to_string()) }
+    });
+    for name in ["leader_heard_ms", "verdict"] {
+        fields(&serde_json::json!({name: following[name]}), "", &mut found);
+    }
     cluster.kill(follower);
     let troubled = eventually("a problem", || match cluster.status(cluster.leader()) {
         status if status["survival"]["warning"].is_string() => Ok(status),
         status => Err(status.to_string()),
     });
     fields(&troubled, "", &mut found);
-    fields(&with_mismatches(), "", &mut found);
-    for status in
-        [Status::default().to_json(), with_backup_period(None), with_backup_period(Some(1))]
-    {
-        fields(&status, "", &mut found);
-    }
-    let follower = serde_json::json!({"role": "follower", "ready": true});
-    fields(&NodeHealth::added_to(&follower.into()), "", &mut found);
-    // `a_restart_during_an_outage_changes_no_figure` has a server that reports this.
-    fields(&serde_json::json!({"lost_with_cluster": null}), "survival.", &mut found);
+    add_rare_fields(&mut found);
     for row in rows(STATUS, "Fields") {
         let types: BTreeSet<&str> = row[1].split(" or ").collect();
         assert_eq!(found.remove(&row[0]), Some(types), "{row:?}");
     }
     assert!(found.is_empty(), "not on the page: {found:?}");
-    let mut found = metrics(&text);
+    assert_metrics_are_on_the_page(&text);
+}
+
+fn assert_metrics_are_on_the_page(text: &str) {
+    let mut found = metrics(text);
     let known: BTreeSet<&str> = found.keys().map(String::as_str).collect();
     assert_alerts_use_only(&known);
     for row in rows(METRICS, "All metrics") {

@@ -189,8 +189,8 @@ impl Verdict {
         for server in health.silent() {
             let text = match server.node_id {
                 Some(node_id) if voters.contains(&node_id) => continue,
-                Some(_) => server.reason.clone(),
-                None => format!("{}: {}", server.address, server.reason),
+                None if voters.is_empty() => format!("{}: {}", server.address, server.reason),
+                Some(_) | None => server.reason.clone(),
             };
             // Unless both sides have IDs, the server may be any of the missing voters.
             let may_vote = server.node_id.is_none() || voters.is_empty();
@@ -313,10 +313,15 @@ fn missing_voters(health: &ClusterHealth<'_>, log: u32) -> BTreeSet<u64> {
         // These include a node without which the leader has continued.
         voters.extend(leader.survival.iter().flat_map(|survival| survival.without.keys()));
     }
-    voters.retain(|node_id| {
-        health.node(*node_id).is_none()
-            && (health.is_silent(*node_id) || health.is_disconnected(*node_id))
-    });
+    voters.retain(|node_id| health.node(*node_id).is_none());
+
+    // A standby knows few addresses, so the other voters are silent without an ID.
+    let unnamed_count = health.silent().iter().filter(|server| server.node_id.is_none()).count();
+    let is_lost = |node_id: &u64| health.is_silent(*node_id) || health.is_disconnected(*node_id);
+    let other_count = voters.iter().filter(|node_id| !is_lost(node_id)).count();
+    if health.leader(log).is_some() || unnamed_count < other_count {
+        voters.retain(is_lost);
+    }
     voters
 }
 

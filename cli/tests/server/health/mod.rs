@@ -94,7 +94,7 @@ fn a_log_that_is_closed_on_one_node_shows_everywhere() {
         std::io::Write::write_all(&mut stream, request.as_bytes()).unwrap();
         std::io::read_to_string(stream).unwrap()
     };
-    wait_for_text(&["Node 2, log 3: ", "\"state\":\"not open\""], page);
+    wait_for_text(&["node 2, log 3: ", "\"state\":\"not open\""], page);
 
     let handover = cluster.client("handover", &[1, 2, 3]).output().unwrap();
     assert!(stderr(&handover).contains("only log 1, not logs 2, 3"), "{handover:?}");

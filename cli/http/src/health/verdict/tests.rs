@@ -88,6 +88,23 @@ fn a_witness_does_not_hide_the_loss_of_the_replicas() {
 }
 
 #[test]
+fn a_standby_that_survives_alone_reports_the_lost_quorum() {
+    let changes = json!({"role": "learner", "ready": false, "not_ready_because": "no leader",
+        "connected": []});
+    let standby = node(4, &changes);
+    let server = |node_id: Option<u64>| SilentServer {
+        node_id,
+        address: "a:1".to_owned(),
+        reason: "does not answer".to_owned(),
+    };
+    let silent = [Some(1), None, None].map(server).to_vec();
+    let verdict = Verdict::of(&ClusterHealth::of([&standby]).with_silent(silent));
+    let [cause] = &verdict.causes[..] else { panic!("{verdict}") };
+    assert_eq!(cause.kind, Kind::NoQuorum);
+    assert_eq!(cause.to_line(), "nodes 1, 2, 3: does not answer; not connected; no leader");
+}
+
+#[test]
 fn a_missing_node_is_one_cause() {
     let changes = json!({"connected": [2], "followers": [{"node_id": 3, "connected": false}],
         "survival": {"warning": "a failure could stop appends: node 3 is not connected"}});
