@@ -313,12 +313,21 @@ fn missing_voters(health: &ClusterHealth<'_>, log: u32) -> BTreeSet<u64> {
         // These include a node without which the leader has continued.
         voters.extend(leader.survival.iter().flat_map(|survival| survival.without.keys()));
     }
-    voters.retain(|node_id| health.node(*node_id).is_none());
+    let is_connected = |node_id: &u64| {
+        health
+            .nodes()
+            .iter()
+            .filter_map(|node| node.connected.as_ref())
+            .any(|ids| ids.contains(node_id))
+    };
+    voters.retain(|node_id| {
+        health.node(*node_id).is_none() && (health.is_silent(*node_id) || !is_connected(node_id))
+    });
 
     // A standby knows few addresses, so the other voters are silent without an ID.
     let unnamed_count = health.silent().iter().filter(|server| server.node_id.is_none()).count();
     let is_lost = |node_id: &u64| health.is_silent(*node_id) || health.is_disconnected(*node_id);
-    let other_count = voters.iter().filter(|node_id| !is_lost(node_id)).count();
+    let other_count = voters.iter().copied().filter(|node_id| !is_lost(node_id)).count();
     if health.leader(log).is_some() || unnamed_count < other_count {
         voters.retain(is_lost);
     }

@@ -102,6 +102,11 @@ fn a_standby_that_survives_alone_reports_the_lost_quorum() {
     let [cause] = &verdict.causes[..] else { panic!("{verdict}") };
     assert_eq!(cause.kind, Kind::NoQuorum);
     assert_eq!(cause.to_line(), "nodes 1, 2, 3: does not answer; not connected; no leader");
+
+    // A wrong address does not make a connected voter a missing one.
+    let voter = node(2, &json!({"ready": false, "leader_heard_ms": 9000, "connected": [3]}));
+    let verdict = Verdict::of(&ClusterHealth::of([&voter]).with_silent(vec![server(None)]));
+    assert!(verdict.causes.iter().all(|cause| cause.kind != Kind::NoQuorum), "{verdict}");
 }
 
 #[test]
