@@ -1,10 +1,12 @@
 //! What the status says that a backup can restore.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::Config;
+use cairnlog_engine::{Config, Lsn};
+use cairnlog_replication::backup::recovery::{FolderStart, Folders};
 use cairnlog_replication::backup::{Copier, DirectorySource, Kept, open_store, prune, verify};
 use cairnlog_replication::events::now_ms;
 use cairnlog_replication::{BackupStatus, Restorability, Server};
@@ -18,6 +20,7 @@ clocked_tests!(
     emptied_folders_are_repaired_or_count_as_lost,
     a_restart_during_an_outage_changes_no_figure,
     corruption_outlasts_a_restart,
+    a_lost_list_of_folders_is_reported,
     pruned_records_that_the_log_still_has_count_as_lost,
     a_complete_backup_is_not_behind_without_a_quorum,
 );
@@ -177,6 +180,26 @@ async fn pruned_records_that_the_log_still_has_count_as_lost() {
     let server = start_again(&config).await;
     until_restorable_to(&server, 201).await;
     until("the pruned records count", || lost(&server) == dropped).await;
+    server.shutdown().await.unwrap();
+}
+
+async fn a_lost_list_of_folders_is_reported() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut config = alone(folder.path());
+    // The lineage of a recovered cluster.
+    config.engine.lineage_id = Some(7);
+    let mut folders = Folders::read(&url_of(folder.path()), Duration::ZERO).unwrap();
+    folders.add(BTreeMap::from([(1, FolderStart::new(7, Lsn::FIRST))]), None).unwrap();
+    let server = start_again(&config).await;
+    until_state(&server, Restorability::Restorable).await;
+
+    let index = folder.path().join("backup/recovered/index.json");
+    let aside = folder.path().join("aside");
+    fs::rename(&index, &aside).unwrap();
+    until_state(&server, Restorability::Unreachable).await;
+    assert!(backup_of(&server).state_because.unwrap().contains("index.json"));
+    fs::rename(&aside, &index).unwrap();
+    until_state(&server, Restorability::Restorable).await;
     server.shutdown().await.unwrap();
 }
 

@@ -249,6 +249,9 @@ impl BackupThread {
                 log.start_backup_erasure(store, end_lsn);
             }
             let prune_error = self.maintain(&log, leads, &result);
+            if erase_lsn.is_some() || self.is_pruning() {
+                self.watcher.await_edit();
+            }
             log.jobs().set_pause(Job::Backup, in_ms(pause));
             if self.is_waiting(&result) {
                 log.record_backup_wait();

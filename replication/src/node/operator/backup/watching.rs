@@ -32,6 +32,8 @@ pub(super) struct Watcher {
     /// Whether this node led at the last probe that has succeeded.
     has_led: bool,
     last_step: Step,
+    /// Whether a prune or an erasure has begun whose result no probe has seen.
+    awaits_edit: bool,
     /// The backup that the status describes. A new lineage has another one.
     place: Option<BackupPlace>,
     noted: Option<KnownExtent>,
@@ -66,6 +68,11 @@ impl Watcher {
 
     pub(super) fn set_place(&mut self, place: BackupPlace) {
         self.place = Some(place);
+    }
+
+    /// Makes a probe follow the prune or the erasure, which may give up restore points.
+    pub(super) fn await_edit(&mut self) {
+        self.awaits_edit = true;
     }
 
     /// Writes the note if it is due. After a failure or a stop, its values are final.
@@ -113,7 +120,14 @@ impl BackupThread {
     }
 
     pub(super) fn probe_if_due(&mut self) {
-        let Some(log) = self.source.open_log().filter(|log| self.is_probe_due(log)) else { return };
+        let Some(log) = self.source.open_log() else { return };
+        if self.watcher.awaits_edit && !self.is_pruning() && !log.is_erasing_backup() {
+            self.watcher.awaits_edit = false;
+            self.watcher.probed_at = None;
+        }
+        if !self.is_probe_due(&log) {
+            return;
+        }
         let leads = log.leads();
         // On a network disk, a follower may see the leader's manifest before its objects.
         let trusts_absence = leads || !log.has_leader();
@@ -155,6 +169,10 @@ impl BackupThread {
 
     fn probe(&mut self, lineage_id: u128, leads: bool) -> Result<Findings, BackupError> {
         let store = self.copier.as_ref().ok_or(BackupError::Missing)?.store();
+        // A restore finds the folder of a recovered cluster only through the list of folders.
+        if self.folder != self.url && self.find_folder(true)?.0 != self.folder {
+            return Err(BackupError::AnotherLineage);
+        }
         let findings = self.watcher.probe.run(&*store, lineage_id)?;
         // A node that leads knows the results of the scrub better than the store.
         let knows_scrub = self.verifier.is_running() || (leads && self.watcher.has_led);
