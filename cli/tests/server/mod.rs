@@ -440,7 +440,10 @@ fn certificates_warn_before_they_end() {
             .contains("cairnlog_certificate_end_seconds{certificate=\"own\"} ")
     );
     let output = node.client("status").arg("--tls-dir").arg(client).output().unwrap();
-    assert!(complaint(&output).contains("client: the certificate in cert.pem expires in 10 days"));
+    let said = String::from_utf8(output.stderr.clone()).unwrap();
+    let (warning, verdict) = said.split_once('\n').unwrap();
+    assert!(warning.contains("client: the certificate in cert.pem expires in 10 days"), "{said}");
+    assert!(verdict.starts_with("cairnlog: attention: "), "{said}");
     let line = text(output);
     assert!(
         line.ends_with("  the certificate in cert.pem expires in 20 days: replace it\n"),
