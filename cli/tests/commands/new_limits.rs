@@ -73,7 +73,7 @@ fn resuming_expiry_needs_a_confirmation_if_records_are_due() {
     assert_eq!(first_offset(&node, "old"), 0);
 
     let report = said(node.client("stream resume-expiry --confirm"), 0);
-    assert!(report.contains("expiry deletes 50 of 57 records"), "{report}");
+    assert!(report.contains("is resumed, and deletes 50 of 57 records"), "{report}");
     wait_for_deletion(&node, "old");
     assert_eq!(first_offset(&node, "young"), 0);
     assert_eq!(said(node.client("stream resume-expiry"), 0), "");

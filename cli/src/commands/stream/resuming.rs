@@ -75,7 +75,8 @@ pub(super) fn run(target: &Target, mode: Mode) -> Result<(), Failure> {
     if due.is_paused && failures.len() < logs.len() {
         due.print_details();
         let logs = if due.is_incomplete { "the logs that were counted" } else { due.subject() };
-        print_message(format_args!("expiry deletes {} now", due.total().describe(logs)));
+        let records = due.total().describe(logs);
+        print_message(format_args!("expiry is resumed, and deletes {records} now"));
     }
     conclude(failures, logs.len())
 }
