@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::sim::{PowerCut, SimDisk};
+use cairnlog_replication::backup::recovery::backup_extents;
 use cairnlog_replication::backup::{
     BackupError, Kept, LogBackup, RestoreError, RestoreOptions, Restored, Store, Target, prune,
     read_manifest, restore, restore_first_log_on, verify,
@@ -317,7 +318,8 @@ fn a_refused_listing_is_reported() {
     destination.store.listing_error = Some("AccessDenied: no");
     let verified = verify(&destination.store, true, &mut |_| ()).unwrap();
     let restored = destination.restore(RestoreOptions::default()).unwrap();
-    for refusal in [verified.refused_listing, restored.refused_listing] {
+    let extent = backup_extents(&destination.store, Target::End).unwrap().remove(&1).unwrap();
+    for refusal in [verified.refused_listing, restored.refused_listing, extent.refused_listing] {
         assert_eq!(refusal.unwrap(), "cannot list segments: AccessDenied: no");
     }
 }

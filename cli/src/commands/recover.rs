@@ -14,6 +14,7 @@
 //!  RECOVER-3. A recovery gives up the lineages of all earlier ones, so only the newest folder of
 //!             the backup can go on. Test: `the_later_of_two_recoveries_wins` in that file.
 
+mod advice;
 mod etcd;
 mod peers;
 mod plan;

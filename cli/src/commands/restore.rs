@@ -309,7 +309,7 @@ pub(super) fn restore_failure(url: &BackupUrl, error: RestoreError) -> Failure {
         RestoreError::NoSpace { directory, needed_bytes, free_bytes } => format!(
             "not enough disk space in {}: the restore needs about {} ({needed_bytes} bytes), and \
              {} ({free_bytes} bytes) are free. Nothing was written: free some space, or use \
-             another --dir",
+             another disk",
             directory.display(),
             BinaryBytes(needed_bytes),
             BinaryBytes(free_bytes),
@@ -317,7 +317,7 @@ pub(super) fn restore_failure(url: &BackupUrl, error: RestoreError) -> Failure {
         .into(),
         RestoreError::Full(_) => format!(
             "{error}. Free some space or enlarge the disk, and run the command again: it \
-             continues where it stopped. To use another disk, delete the content of --dir"
+             continues where it stopped. To use another disk, first empty the directory"
         )
         .into(),
         RestoreError::Unavailable(_) => {

@@ -347,3 +347,26 @@ fn a_directory_goes_on_without_its_corrupt_backup() {
     let said = String::from_utf8([erased.stdout, erased.stderr].concat()).unwrap();
     assert!(said.contains("except `recovered`"), "{said}");
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_salvaged_backup_is_recovered_as_advised() {
+    let single = Single::new();
+    single.append(&["s"], "one\n");
+    copy(&single.path("backup"), &single.path("early"));
+    single.append(&["s"], "two\n");
+    fs::remove_dir_all(single.scratch.log()).unwrap();
+    for entry in fs::read_dir(single.path("backup/segments")).unwrap() {
+        let entry = entry.unwrap();
+        if !single.path("early/segments").join(entry.file_name()).exists() {
+            fs::remove_file(entry.path()).unwrap();
+        }
+    }
+    assert_fails(&single.recover(&["--confirm"]), 1, "run `cairnlog restore --salvage --from");
+
+    let mut salvage = cairnlog("restore --salvage", &single.scratch.log());
+    assert_code(&salvage.arg("--from").arg(single.path("backup")).output().unwrap(), 1);
+    json_of(single.recover(&["--confirm", "--from-directory"]));
+    single.append(&["s"], "three\n");
+    assert_eq!(single.restored("backup"), "one\nthree\n");
+}

@@ -19,12 +19,11 @@ use cairnlog_replication::backup::{
     RestoreOptions, Restored, directories, directory_of, has_unfinished_restore, logs_in, restore,
 };
 
+use super::advice::recovery_failure;
 use super::plan::{Plan, Source};
 use super::survey::{Backup, RESTORED};
 use crate::commands::lacking::warn_of_lacking_records;
-use crate::commands::restore::{
-    all_logs, print_notes, report_early_end, report_shortfalls, restore_failure,
-};
+use crate::commands::restore::{all_logs, print_notes, report_early_end, report_shortfalls};
 use crate::exit::{Context, Failure};
 use crate::progress::Progress;
 use crate::shortfall::Shortfalls;
@@ -148,7 +147,7 @@ impl Job<'_> {
         let result =
             restore(store, path, options, &mut |p| progress.show(p.done_bytes, p.total_bytes));
         progress.clear();
-        let restored = result.map_err(|error| restore_failure(url, error))?;
+        let restored = result.map_err(|error| recovery_failure(url, error))?;
 
         let differs = |one: &Restored| {
             extents.get(&one.log).is_some_and(|extent| extent.end_lsn != one.end_lsn)

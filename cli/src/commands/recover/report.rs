@@ -26,7 +26,7 @@ pub(super) struct Report {
 }
 
 fn line(key: &str, value: &str) -> String {
-    format!("{key:13} {value}\n")
+    format!("{key:14} {value}\n")
 }
 
 impl Report {

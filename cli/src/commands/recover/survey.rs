@@ -16,13 +16,13 @@ use cairnlog_replication::backup::{
 };
 use cairnlog_replication::lineage::go_on_alone;
 
+use super::advice::recovery_failure;
 use super::etcd::EtcdKey;
 use super::peers;
 use super::plan::{Facts, InBackup, InDirectory, LogFacts, refusal_by_peers};
 use super::writers::Writers;
 use crate::args::{RecoverArgs, ServeArgs};
-use crate::commands::backup::{open_filled, read_folders};
-use crate::commands::restore::restore_failure;
+use crate::commands::backup::{note_refused_listing, open_filled, read_folders};
 use crate::commands::server_logs;
 use crate::exit::{Context, Failure};
 use crate::output::print_message;
@@ -209,8 +209,9 @@ impl Stored {
                 self.folders = None;
                 return Ok(());
             }
-            extents => extents.map_err(|error| restore_failure(&folder_url, error))?,
+            extents => extents.map_err(|error| recovery_failure(&folder_url, error))?,
         };
+        note_refused_listing(extents.values().find_map(|extent| extent.refused_listing.as_deref()));
         self.backup = Some(Backup { url: folder_url, store, target, extents });
         Ok(())
     }
@@ -260,9 +261,11 @@ impl FoundLog<'_> {
             None if stored.backup.is_some() => true,
             _ => folders.is_newest(log, lineage_id),
         });
+        // A sole voter has committed whatever it stores.
+        let commit_lsn = if is_alone { end_lsn } else { reader.commit_lsn() };
         Ok(InDirectory {
             first_lsn: range.start.get(),
-            commit_lsn: reader.commit_lsn().max(range.start).min(end_lsn).get(),
+            commit_lsn: commit_lsn.max(range.start).min(end_lsn).get(),
             end_lsn: end_lsn.get(),
             // Compaction may have removed the record.
             last_ms: last.and_then(Result::ok).map(|record| record.time_ms),

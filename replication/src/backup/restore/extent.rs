@@ -24,6 +24,8 @@ pub struct BackupExtent {
     pub is_cut: bool,
     /// The backup has every record before this time, in milliseconds since 1970.
     pub complete_ms: u64,
+    /// The store's error, if it refuses the listing that finds records behind `end_lsn`.
+    pub refused_listing: Option<String>,
     /// The end of the last whole object.
     pub(in crate::backup) end: LogPosition,
     /// The lineages of its epochs.
@@ -40,7 +42,7 @@ pub fn backup_extents(
 ) -> Result<BTreeMap<u32, BackupExtent>, RestoreError> {
     let mut extents = BTreeMap::new();
     let selected = select_logs(store, RestoreOptions::default().with_target(target))?;
-    for SelectedLog { log, end_lsn, manifest, .. } in selected {
+    for SelectedLog { log, end_lsn, manifest, refusal, .. } in selected {
         let plan = match manifest.plan(end_lsn) {
             None if end_lsn > Lsn::FIRST => return Err(unavailable_error(&manifest, end_lsn)),
             plan => plan,
@@ -60,6 +62,7 @@ pub fn backup_extents(
             // A plan starts later than its span only where the log itself did.
             is_cut: start.is_some() && manifest.spans.iter().any(|span| span.start == start),
             complete_ms: manifest.complete_ms,
+            refused_listing: refusal.as_ref().map(ToString::to_string),
             end: ends.take_while(|end| end.lsn <= end_lsn).last().unwrap_or(start_place),
             lineages: epochs.map(|entry| entry.start.lineage_id).collect(),
         };
