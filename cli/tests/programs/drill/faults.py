@@ -36,7 +36,7 @@ FAULTS = {
     "unpacked": Fault(
         "a restore does not pack",
         "cluster",
-        "recover exits with .*space",
+        "recover exits with (?s:.*)disk space",
         "replication/src/backup/restore/build.rs",
         "        Builder { job, plan: job.plan(), end_lsn: job.end_lsn, packs: layout > Layout::Plain }",
         "return Builder { job, plan: job.plan(), end_lsn: job.end_lsn, packs: false };",
