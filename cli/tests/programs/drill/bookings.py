@@ -81,6 +81,7 @@ class Bookings:
         with contextlib.suppress(KafkaException):
             (found,) = self.group.committed([TopicPartition(TOPIC, 0)], 10)
             if not found.error:
-                assert found.offset == self.committed[-1], f"the offset is {found.offset} after the commits {self.committed}"
+                # The offset that was sent last wins, whatever the order of the commits.
+                assert found.offset == max(self.committed), f"the offset is {found.offset} after the commits {self.committed}"
                 return ""
         return "the offset of the transactions cannot be fetched"
