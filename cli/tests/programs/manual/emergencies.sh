@@ -56,7 +56,7 @@ eventually has_status '.commit_lsn > 1001 and .commit_lsn == .end_lsn'
 kill_nodes 2 3
 on 1
 committed=$(has_status .commit_lsn)
-for node in 2 3; do rm -r "$machines/$node"/lib/*; done
+for node in 2 3; do rm -r "${machines:?}/$node"/lib/*; done
 run quorum-is-lost.1
 grep -q "committed below $committed," <(output quorum-is-lost.1)
 grep -qE '^  source +directory$' <(output quorum-is-lost.1)
