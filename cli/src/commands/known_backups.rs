@@ -64,6 +64,7 @@ fn compare_one(survivor: &Survivor, url: &str, end_lsn: Lsn) -> Result<(Lsn, Rel
         // It has no record of this log.
         return Ok((Lsn::FIRST, Relation::Contained));
     };
+    backup::note_refused_listing(extent.refused_listing.as_deref());
     let relation = survivor.relation(extent, end_lsn).map_err(|error| error.to_string())?;
     Ok((extent.end_lsn, relation))
 }

@@ -317,7 +317,8 @@ async fn check_and_start(
 ) -> Result<Option<Arc<Server>>, Failure> {
     let limits = Limits::of(&config.engine);
     let directory = config.directory.clone();
-    let (checked_directory, is_confirmed) = (directory.clone(), args.confirm_retention);
+    let checked_directory = directory.clone();
+    let is_confirmed = args.confirm_retention;
     let task = node_thread.spawn_blocking(move || limits.check(&checked_directory, is_confirmed));
     let Some(checked) = finish_unless_signaled(task, signals).await else { return Ok(None) };
     if let Some(cost) = checked? {

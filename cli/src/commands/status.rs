@@ -85,8 +85,8 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
             if output::is_terminal() {
                 query_other_members(&args.cluster, &mut responses)?;
                 let outlook = Outlook::of(&ClusterHealth::of(statuses(&responses)));
-                let (verdict, tables) =
-                    (describe_verdict(&responses), to_detailed_text(&responses));
+                let verdict = describe_verdict(&responses);
+                let tables = to_detailed_text(&responses);
                 output::print(&format!("{verdict}\n{outlook}\n\n{tables}\n"))?;
             }
             output::print(&output::escape_controls(&texts.join("\n")))?;
