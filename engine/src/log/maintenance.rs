@@ -133,6 +133,9 @@ impl LogShared {
             while self.pack_next_segment() {}
             self.report_packing();
         }
+        if !self.has_threads {
+            self.estimate_room(&mut room::LastEstimate::default());
+        }
 
         result.unwrap_or(false)
     }
