@@ -11,6 +11,8 @@
 //! | `CAIRNLOG_FAIL_FAST=1` | start no further seed after a failure |
 //! | `CAIRNLOG_SEED` | run only this seed |
 //! | `CAIRNLOG_TRACE=1` | print the events of that run |
+//! | `CAIRNLOG_DISK_KIB` | size of the smallest disk in the runs with fixed disks |
+//! | `CAIRNLOG_NODES` | number of nodes in these runs |
 //! | `CAIRNLOG_OLDER_COPIES=1` | also restore directories from older copies |
 //!
 //! A failure prints its seed and its reason in one line. Each run uses one thread. Several runs
@@ -23,7 +25,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairnlog_replication::sim::{
     AppendReport, Broken, CompactionReport, KeysReport, LossReport, Recovery, Report,
-    RetentionReport, TransactionsReport, World,
+    RetentionReport, SpaceReport, TransactionsReport, World,
 };
 use parking_lot::Mutex;
 
@@ -375,6 +377,38 @@ fn a_few_clusters_report_their_losses() {
     }
     assert!(report.lost_at_local > 0 && report.lost_at_buffered > 0, "{report:?}");
     assert!(report.changed_histories > 0, "{report:?}");
+}
+
+fn run_fillings(seed: u64) -> Result<SpaceReport, Broken> {
+    let usual_nodes = [3, 3, 5, 3, 1][usize::try_from(seed % 5).expect("below 5")];
+    let nodes = variable("CAIRNLOG_NODES").unwrap_or(usual_nodes);
+    let disk_bytes = variable("CAIRNLOG_DISK_KIB").map(|kib| kib << 10);
+    traced_if_requested(World::with_fixed_disks(seed, nodes, disk_bytes)).run_fillings()
+}
+
+/// Disks that never grow again are filled and freed, while nodes crash and change the leader.
+#[test]
+#[ignore = "deep: fails on full disks"]
+fn a_deletion_always_leads_to_free_space() {
+    if let Some(seed) = variable("CAIRNLOG_SEED") {
+        println!("{:?}", run_fillings(seed).unwrap_or_else(|broken| panic!("{broken}")));
+        return;
+    }
+    let seeds = variable("CAIRNLOG_SEEDS").unwrap_or(6);
+    let report = run_all(seeds, run_fillings, SpaceReport::add);
+    println!("{seeds} seeds: {report:?}");
+    let cases = [
+        ("fillings with packed segments", report.fillings_with_packing),
+        ("followers that lagged on a full disk", report.lagging_followers),
+        ("deletions without a node", report.deletions_without_a_node),
+        ("elections", report.epochs.saturating_sub(seeds)),
+        ("compacted segments", report.compacted_segments),
+        ("records that retention removed", report.trimmed_records),
+        ("segments that were compared", report.checked_segments),
+    ];
+    for (case, count) in cases {
+        assert!(count >= seeds / 20, "{seeds} clusters had only {count} {case}");
+    }
 }
 
 /// The short form of the tests above: too few runs to reach their rare cases.

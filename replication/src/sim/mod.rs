@@ -18,9 +18,9 @@ mod transactional;
 pub mod world;
 
 pub use check::Broken;
-#[doc(hidden)]
-pub use report::LossReport;
 pub use report::{
     AppendReport, CompactionReport, KeysReport, Report, RetentionReport, TransactionsReport,
 };
+#[doc(hidden)]
+pub use report::{LossReport, SpaceReport};
 pub use world::{Recovery, World};

@@ -336,3 +336,45 @@ impl LossReport {
         self.linearizable_reads_while_degraded += other.linearizable_reads_while_degraded;
     }
 }
+
+/// Statistics of one or more runs with fixed disks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SpaceReport {
+    /// How often the disks were full.
+    pub fillings: u64,
+    /// Those of them with a packed segment.
+    pub fillings_with_packing: u64,
+    /// Followers that lacked the newest segment then.
+    pub lagging_followers: u64,
+    /// Deletions while a node was down.
+    pub deletions_without_a_node: u64,
+    /// Epochs that had a leader.
+    pub epochs: u64,
+    /// Segments that were compacted.
+    pub compacted_segments: u64,
+    /// Records that retention has removed.
+    pub trimmed_records: u64,
+    /// New segments of a leader that were compared with the files of its followers.
+    pub checked_segments: u64,
+    /// The longest time without faults until a deletion was committed.
+    pub deletion_ms_max: u64,
+    /// The longest time without faults from then until appends had resumed.
+    pub resumption_ms_max: u64,
+}
+
+impl SpaceReport {
+    /// Adds the statistics of another run. The order does not matter.
+    pub fn add(&mut self, other: &SpaceReport) {
+        self.fillings += other.fillings;
+        self.fillings_with_packing += other.fillings_with_packing;
+        self.lagging_followers += other.lagging_followers;
+        self.deletions_without_a_node += other.deletions_without_a_node;
+        self.epochs += other.epochs;
+        self.compacted_segments += other.compacted_segments;
+        self.trimmed_records += other.trimmed_records;
+        self.checked_segments += other.checked_segments;
+        self.deletion_ms_max = self.deletion_ms_max.max(other.deletion_ms_max);
+        self.resumption_ms_max = self.resumption_ms_max.max(other.resumption_ms_max);
+    }
+}

@@ -14,6 +14,7 @@
 //! | `erased_keys` | an operator who erases a key of these streams |
 //! | `transactions`, `transactional_producer`, `stable_reads` | the clients of transactions |
 //! | `losses` | writers and readers that learn what a failover has lost |
+//! | `space` | disks that never grow again, and an operator who frees them |
 //! | `disasters`, `new_cluster` | recovery from a compacted log, and the cluster that follows |
 //! | `responses`, `notices`, `streams`, `recovered` | nothing: these modules check guarantees |
 //!
@@ -49,6 +50,7 @@ mod replays;
 mod request;
 mod responses;
 mod retention;
+mod space;
 mod stable_reads;
 mod streams;
 #[cfg(test)]
@@ -74,6 +76,7 @@ pub use self::new_cluster::Recovery;
 use self::process::Process;
 use self::register::{Register, RegisterRequest};
 use self::request::Request;
+use self::space::SpaceRun;
 use self::transactions::TransactionalRun;
 use super::check::{Broken, Checker};
 use super::network::{Network, Weather};
@@ -251,6 +254,8 @@ pub struct World {
     transactional: TransactionalRun,
     /// See [`World::run_with_losses`].
     losses: LossRun,
+    /// See [`World::with_fixed_disks`].
+    space: Option<Box<SpaceRun>>,
     /// See [`World::with_backup`].
     backup: Option<Backup>,
     /// See [`World::with_disaster`]. `None` once it has happened.
@@ -354,6 +359,7 @@ impl World {
             keyed: KeyedRun::default(),
             transactional: TransactionalRun::default(),
             losses: LossRun::default(),
+            space: None,
             backup: None,
             disaster: None,
             standby: None,
@@ -551,7 +557,7 @@ impl World {
     }
 
     fn is_healed(&self) -> bool {
-        self.now_ms >= FAULTS_END_MS
+        self.now_ms >= self.space.as_ref().map_or(FAULTS_END_MS, |space| space.calm_ms)
     }
 
     fn node_ids(&self) -> Vec<NodeId> {

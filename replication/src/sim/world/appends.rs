@@ -10,6 +10,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::errors::AppendError;
 use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::StreamAppend;
@@ -42,6 +43,11 @@ pub(super) struct NodeView<'a> {
     pub(super) replica: &'a Replica,
     pub(super) streams: Option<&'a ReplicaStreams>,
     pub(super) progress: &'a AckProgress,
+    /// Whether an append that finds no room fails, as in a server. Otherwise it waits until the
+    /// disk grows.
+    pub(super) is_disk_fixed: bool,
+    /// Whether the event loop has found that full followers leave no quorum.
+    pub(super) is_quorum_full: bool,
 }
 
 /// What the node has to do after [`Appends::admit`].
@@ -53,6 +59,8 @@ pub(super) struct Needs {
     pub(super) tables: bool,
     /// A lane has begun to wait until a quorum confirms the leader.
     pub(super) confirmation: bool,
+    /// The log has no space for an append, which may make the node hand over.
+    pub(super) refusal: Option<AppendError>,
 }
 
 /// A request that has passed the admitter, with the details that the checker needs.
@@ -262,7 +270,10 @@ impl Appends {
             Admission::WaitForCapacity => {
                 // A server would wait for the log, which would write its buffered records.
                 needs.write = node.replica.log().durable_lsn() != node.replica.log().end_lsn();
-                None
+                if needs.write || !node.is_disk_fixed {
+                    return None;
+                }
+                refusal_for_lack_of_room(node, needs).map(Decision::failed)
             }
         }
     }
@@ -291,6 +302,17 @@ impl Appends {
             }
         }
     }
+}
+
+/// Why an append that has found no capacity in an idle log fails. `None` if it has to wait.
+fn refusal_for_lack_of_room(node: &NodeView<'_>, needs: &mut Needs) -> Option<Rejection> {
+    if node.replica.is_quorum_room_used_up() {
+        // Any failure will do that stores nothing, and that the client retries.
+        return node.is_quorum_full.then_some(Rejection::NotLeading);
+    }
+    let error = node.replica.log().wait_for_room().err()?;
+    needs.refusal = Some(error.clone());
+    Some(error.into())
 }
 
 /// For a retried stream append, reads from the log where the first attempt stored its records.

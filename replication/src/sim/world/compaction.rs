@@ -72,7 +72,10 @@ impl World {
         self.machine_mut(id).advance_clock(now_ms);
         let replica = self.running(id).storage.replica();
         let is_catching_up = replica.log().durable_lsn() < replica.horizon_lsn();
-        if (is_catching_up && self.is_harsh)
+        if self.space.is_some() {
+            // This runs a round of maintenance, for which a server has a timer.
+            let _ = replica.has_room();
+        } else if (is_catching_up && self.is_harsh)
             || self.due_recovery(id).is_some_and(|recovery| recovery != Recovery::Restore)
             || self.random.per_mille(DISASTER_PER_MILLE)
         {

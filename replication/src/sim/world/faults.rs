@@ -90,6 +90,19 @@ const FAULTS: [(Fault, u64); 13] = [
     (Fault::DamageTail, 1),
 ];
 
+/// The faults that change neither the content nor the size of a disk.
+const TRANSIENT_FAULTS: [(Fault, u64); 7] = [
+    (Fault::Kill, 2),
+    (Fault::CutPower, 3),
+    (Fault::CutAllPower, 1),
+    (Fault::Isolate, 2),
+    (Fault::HealNetwork, 4),
+    (Fault::Pause, 2),
+    (Fault::SlowDisk, 1),
+];
+/// The share of these faults that are promotions instead.
+const TRANSIENT_PROMOTIONS_PER_MILLE: u64 = 400;
+
 impl World {
     /// Injects a fault or lets an operator act, and schedules the next one.
     pub(super) fn inject_fault(&mut self) -> Result<(), Broken> {
@@ -128,6 +141,18 @@ impl World {
         if self.random.per_mille(REGISTER_FAULTS_PER_MILLE) {
             self.disturb_register(id);
         }
+        self.apply_fault(id, fault);
+        Ok(())
+    }
+
+    /// Injects a fault after which the node has its disk as before, or promotes a node.
+    pub(super) fn inject_transient_fault(&mut self) -> Result<(), Broken> {
+        let id = self.random.pick(&self.node_ids());
+        if self.random.per_mille(TRANSIENT_PROMOTIONS_PER_MILLE) {
+            return self.promote(id);
+        }
+        let fault = self.random.pick_weighted(&TRANSIENT_FAULTS);
+        self.trace(id, || format!("has the fault {fault:?}"));
         self.apply_fault(id, fault);
         Ok(())
     }
@@ -234,7 +259,7 @@ impl World {
 
     /// Replaces the directory of a node by an empty one or, if enabled, by an older copy. Does
     /// nothing if too many nodes would lack data.
-    fn lose_directory(&mut self, id: NodeId) {
+    pub(super) fn lose_directory(&mut self, id: NodeId) {
         let permanent_members = self.machines.len() - usize::from(self.removable.is_some());
         let lost_max = (permanent_members - 1) / 2;
         let is_one_too_many = self.lost.len() + usize::from(!self.lost.contains(&id)) > lost_max;
@@ -310,7 +335,7 @@ impl World {
     }
 
     /// Kills the process of a node. Its writes survive.
-    fn kill(&mut self, id: NodeId) {
+    pub(super) fn kill(&mut self, id: NodeId) {
         let machine = self.machine_mut(id);
         machine.update_first_segment();
         if machine.process.is_some() {
@@ -360,21 +385,30 @@ impl World {
         self.schedule(start_ms, Event::Start { node: id });
     }
 
-    /// Ends all faults, starts all nodes, and makes sure that there is a leader. Reschedules
-    /// itself.
-    pub(super) fn heal(&mut self) -> Result<(), Broken> {
+    /// Connects and starts all nodes. Only fixed disks stay full.
+    pub(super) fn end_faults(&mut self) -> Result<(), Broken> {
         self.network.heal();
         if let Some(register) = &mut self.register {
             register.reconnect_all();
         }
         for node in self.node_ids() {
-            self.free_space(node);
+            if self.space.is_none() {
+                self.free_space(node);
+            } else if let Some(process) = self.process_mut(node) {
+                process.disk_slow_until_ms = 0;
+            }
             self.start(node)?;
             for peer in self.node_ids() {
                 let timeout_ms = self.now_ms + 2 * IDLE_TIMEOUT_MS;
                 self.schedule(timeout_ms, Event::CloseIfStale { node, peer });
             }
         }
+        Ok(())
+    }
+
+    /// Ends all faults, and makes sure that there is a leader. Reschedules itself.
+    pub(super) fn heal(&mut self) -> Result<(), Broken> {
+        self.end_faults()?;
 
         // Do not interrupt a candidate: it may need a long time to fetch its missing records.
         let has_leader_or_candidate = self.processes().any(|(_, process)| {

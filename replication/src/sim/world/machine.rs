@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use cairnlog_engine::Config;
+use cairnlog_engine::disk::Disk;
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::replica::Replica;
 
 use super::process::Process;
+use super::space::Layout;
 use crate::protocol::lineages::Lineages;
 use crate::sim::random::Random;
 
@@ -67,6 +69,27 @@ impl Machine {
         *self = Machine { clock_ms: self.clock_ms, ..Machine::with_disk(disk, incarnation) };
     }
 
+    /// Limits the size of the disk for good, and lets the log measure its free space.
+    pub(super) fn fix_capacity(&mut self, bytes: u64) {
+        self.disk.report_space();
+        self.disk.set_free_bytes(Some(0));
+        let used_bytes = self.disk.space().expect("the disk has a limit").total_bytes;
+        self.disk.set_free_bytes(Some(bytes.saturating_sub(used_bytes)));
+    }
+
+    /// The free space and the files, in KiB.
+    pub(super) fn describe_disk(&self) -> String {
+        let mut parts = Vec::new();
+        if let Some(space) = self.disk.space() {
+            parts.push(format!("free {} of {}", space.free_bytes >> 10, space.total_bytes >> 10));
+        }
+        for name in self.disk.files() {
+            let kib = self.disk.read_file(&name).len() >> 10;
+            parts.push(format!("{} {kib}", name.trim_start_matches('0')));
+        }
+        parts.join(", ")
+    }
+
     /// Lets the time since the last call pass on the clocks of the disk.
     pub(super) fn advance_clock(&mut self, now_ms: u64) {
         self.disk.pass_ms(now_ms - std::mem::replace(&mut self.clock_ms, now_ms));
@@ -93,6 +116,8 @@ pub(super) struct LogSettings {
     pub(super) undo_seconds: Option<u64>,
     /// The lineage of new directories.
     pub(super) lineage_id: u128,
+    /// Set in a run with fixed disks, whose logs have the settings of a server.
+    pub(super) layout: Option<Layout>,
 }
 
 impl LogSettings {
@@ -106,6 +131,7 @@ impl LogSettings {
             packs: false,
             undo_seconds: None,
             lineage_id: LOG_ID,
+            layout: None,
         }
     }
 
@@ -115,15 +141,35 @@ impl LogSettings {
         LogSettings { retain_bytes: None, undo_seconds, ..LogSettings::pick(random) }
     }
 
-    pub(super) fn segment_bytes(self) -> u64 {
+    pub(super) fn for_fixed_disks(layout: Layout, random: &mut Random) -> LogSettings {
+        LogSettings {
+            retain_bytes: None,
+            retain_for_followers_bytes: 16 * layout.segment_bytes,
+            has_parity: true,
+            packs: false,
+            undo_seconds: Some(random.pick(&[4, 24 * 3600, 24 * 3600])),
+            lineage_id: LOG_ID,
+            layout: Some(layout),
+        }
+    }
+
+    fn segment_bytes(self) -> u64 {
         if self.undo_seconds.is_some() { COMPACTED_SEGMENT_BYTES } else { SEGMENT_BYTES }
     }
 
     pub(super) fn config(self) -> Config {
-        let mut config = Config::with_segment_bytes(self.segment_bytes());
+        let mut config = self.layout.map_or_else(|| self.small_config(), Layout::config);
         config.undo_seconds = self.undo_seconds;
         config.retain_bytes = self.retain_bytes;
         config.trim_needs_checkpoint = true;
+        config.parity = self.has_parity;
+        config.log_id = Some(LOG_ID);
+        config.lineage_id = Some(self.lineage_id);
+        config
+    }
+
+    fn small_config(self) -> Config {
+        let mut config = Config::with_segment_bytes(self.segment_bytes());
         config.block_bytes = BLOCK_BYTES;
         config.record_bytes_max = 20 << 10;
         config.batch_bytes_max = 4 << 10;
@@ -131,10 +177,7 @@ impl LogSettings {
         config.feed_bytes_max = 32 << 10;
         config.scrub_bytes_per_second = 0;
         config.fork_reserve_bytes = 0;
-        config.parity = self.has_parity;
         config.pack = self.packs;
-        config.log_id = Some(LOG_ID);
-        config.lineage_id = Some(self.lineage_id);
         config
     }
 }

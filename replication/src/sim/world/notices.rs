@@ -84,7 +84,7 @@ impl World {
     fn may_be_too_far_behind(&self, node: NodeId, peer: NodeId) -> bool {
         let was_just_repaired =
             self.last_repair_ms.is_some_and(|repair_ms| self.now_ms <= repair_ms + SLOW_JOB_MS_MAX);
-        self.log_settings.retain_bytes.is_some()
+        self.may_drop_segments()
             || was_just_repaired
             || self.damaged_segments.contains_key(&node)
             || self.damaged_segments.contains_key(&peer)

@@ -107,7 +107,8 @@ impl Process {
 impl World {
     /// Starts a node unless it runs, and connects it to the others.
     pub(super) fn start(&mut self, id: NodeId) -> Result<(), Broken> {
-        if self.process(id).is_some() || self.is_away(id) {
+        let is_absent = self.space.as_ref().is_some_and(|space| space.absent == Some(id));
+        if self.process(id).is_some() || self.is_away(id) || is_absent {
             return Ok(());
         }
         // An operator adds a standby to a cluster that exists.
@@ -127,8 +128,11 @@ impl World {
         let begun = node_loop.begin(&machine.lineages);
         begun.map_err(|error| Broken(format!("node {id}: {error}")))?;
 
-        let scrub_ms = self.now_ms + self.random.below(SCRUB_INTERVAL_MS_MAX);
-        self.schedule_work(id, scrub_ms, Work::Scrub);
+        // A log on a fixed disk computes parity and packs by itself, and is never damaged.
+        if self.space.is_none() {
+            let scrub_ms = self.now_ms + self.random.below(SCRUB_INTERVAL_MS_MAX);
+            self.schedule_work(id, scrub_ms, Work::Scrub);
+        }
         self.schedule_table_update(id);
         self.schedule_upkeep(id);
         self.schedule_retention_scan(id);
@@ -161,7 +165,7 @@ impl World {
             repairer: RepairWorker::default(),
             repair_jobs: VecDeque::new(),
             appends: Appends::new(id),
-            tables: TableTask::new(self.log_settings.segment_bytes()),
+            tables: TableTask::new(self.log_settings),
             checked_lsn: storage.replica().commit_lsn(),
             leads_since_ms: 0,
             epoch_start_lsn: Lsn::NONE,
@@ -236,7 +240,7 @@ impl World {
             storage: Arc::clone(storage),
             directory: PathBuf::new(),
             configured,
-            segment_lengths: SegmentLengths::constant(self.log_settings.segment_bytes()),
+            segment_lengths: SegmentLengths::of(&self.log_settings.config()),
             retain_for_followers_bytes: self.log_settings.retain_for_followers_bytes,
             out_of_service_ms: self.out_of_service_ms,
             degrade_after_ms: self.degrade_after_ms,

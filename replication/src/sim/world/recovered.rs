@@ -45,6 +45,11 @@ impl World {
         self.check_losses_are_known()
     }
 
+    /// In the other runs, records without a stream keep every segment.
+    pub(super) fn may_drop_segments(&self) -> bool {
+        self.log_settings.retain_bytes.is_some() || self.space.is_some()
+    }
+
     /// Checks the logs and tables of all nodes.
     pub(super) fn check_end(&mut self) -> Result<(), Broken> {
         self.check_recovered()?;
@@ -65,7 +70,7 @@ impl World {
             if self.running(id).node().leads() {
                 self.checker.handle_new_leader(id, replica, DiskState::Intact)?;
             }
-            if self.log_settings.retain_bytes.is_none() && replica.log().first_lsn() > Lsn::FIRST {
+            if !self.may_drop_segments() && replica.log().first_lsn() > Lsn::FIRST {
                 return Err(Broken(format!("node {id} has trimmed its log without retention")));
             }
             self.checker.check_final_log(id, replica)?;

@@ -45,14 +45,20 @@ impl World {
     /// Lets a node admit its waiting requests.
     pub(super) fn admit_appends(&mut self, id: NodeId) {
         let now_ms = self.now_ms;
+        let is_disk_fixed = self.space.is_some();
         let Some(process) = self.process_mut(id) else { return };
         let progress = process.progress();
         let replica = process.storage.replica();
         process.appends.collect_ended_writes(replica.log());
 
         let streams = process.tables.streams();
-        let node = NodeView { now_ms, replica, streams, progress: &progress };
+        let is_quorum_full = !process.node_loop.status.lock().full_nodes.is_empty();
+        let progress = &progress;
+        let node = NodeView { now_ms, replica, streams, progress, is_disk_fixed, is_quorum_full };
         let needs = process.appends.admit(&node);
+        if let Some(error) = &needs.refusal {
+            process.storage.record_refusal(error);
+        }
         if needs.write {
             process.node_loop.log_wakeup.wake();
         }

@@ -129,7 +129,7 @@ impl World {
     }
 
     /// Sends a request of a client, if the node takes appends.
-    fn send_change(&mut self, id: NodeId, change: Change) -> Result<(), Broken> {
+    pub(super) fn send_change(&mut self, id: NodeId, change: Change) -> Result<(), Broken> {
         if !self.process(id).is_some_and(Process::is_append_target) {
             return Ok(());
         }

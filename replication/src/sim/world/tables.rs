@@ -11,7 +11,9 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::{Cleaner, CleaningLimits, ReplicaStreams};
 use cairnlog_engine::replica::Replica;
 
+use super::machine::LogSettings;
 use super::process::Process;
+use super::space::Layout;
 use super::{Work, World};
 use crate::producers::{ProducerTable, replayed_table, stored_table};
 use crate::protocol::node_id::NodeId;
@@ -51,10 +53,11 @@ pub(super) struct TableTask {
 }
 
 impl TableTask {
-    pub(super) fn new(segment_bytes: u64) -> TableTask {
+    pub(super) fn new(settings: LogSettings) -> TableTask {
+        let pacing = settings.layout.map_or(PACING, Layout::pacing);
         TableTask {
-            tables: Tables::new(segment_bytes, PACING),
-            earlier_checkpoints: EarlierCheckpoints::new(PACING),
+            tables: Tables::new(settings.config().segment_bytes, pacing),
+            earlier_checkpoints: EarlierCheckpoints::new(pacing),
             streams: None,
             cleaner: None,
             awaited_lsn: None,
