@@ -29,9 +29,9 @@ impl Log {
     ///
     /// If the log cannot write buffered records, for example on a full disk, it drops them. The
     /// next append or sync of each thread, and of each clone of the log, that buffered one of them
-    /// then fails and stores nothing. The call after that works again. So a commit record is never
-    /// acknowledged without the changes before it. After an error, repeat the whole transaction,
-    /// not only its last call:
+    /// then fails and stores nothing. The call after that works again. So a transaction that has a
+    /// thread to itself cannot commit without its changes. After an error, repeat the whole
+    /// transaction, not only its last call:
     ///
     /// ```
     /// # use cairnlog_engine::{AppendError, Log, Lsn};
@@ -43,8 +43,11 @@ impl Log {
     /// ```
     ///
     /// Give each attempt a new ID, because the first records of a failed one may be in the log.
-    /// Transactions that take turns in one thread or task, as in an event loop or `join!`, each
-    /// need their own clone of the log. Otherwise only one of them gets the error.
+    ///
+    /// In an event loop or a thread pool, give each transaction its own clone of the log. Its calls
+    /// may then use further clones of that one, on any thread. If transactions share both their
+    /// threads and the handle that they clone, the log cannot tell them apart, and one of them may
+    /// commit without its changes. Give each an appender from [`Log::in_order`] then.
     ///
     /// Blocks in the same cases as [`Log::submit`]. [`Log::try_append_buffered`] and
     /// [`Log::append_buffered_async`] do not.

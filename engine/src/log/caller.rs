@@ -2,12 +2,20 @@
 //!
 //! A handle may be shared by many threads, a thread may use many handles, and a task moves between
 //! threads. So none of the three identifies a caller alone, and `dropped_records` tracks each.
+//!
+//! A caller may also use a new clone for each call, on any thread of a pool. Then only the origin
+//! of these clones links the calls. The *family* of a handle is that handle, its clones, and all
+//! their clones.
 
 use std::future::poll_fn;
+use std::iter::successors;
 use std::num::NonZeroUsize;
 use std::task::Poll;
 
 use crate::sync::{Arc, Weak};
+
+/// A handle keeps its ancestors in memory, so a chain of clones must not grow without end.
+const ANCESTORS_MAX: usize = 64;
 
 thread_local! {
     static THREAD: Identity = Identity::default();
@@ -15,7 +23,14 @@ thread_local! {
 
 /// The identity of a handle or a thread: the address of a small allocation.
 #[derive(Debug, Default)]
-pub(super) struct Identity(Arc<()>);
+pub(super) struct Identity(Arc<Origin>);
+
+#[derive(Debug, Default)]
+struct Origin {
+    /// The handle that this one was cloned from.
+    parent: Option<Identity>,
+    ancestor_count: usize,
+}
 
 impl Identity {
     /// The same identity, for a handle that stands for the one that has made it.
@@ -23,26 +38,44 @@ impl Identity {
         Identity(Arc::clone(&self.0))
     }
 
+    pub(super) fn parent(&self) -> Option<Identity> {
+        self.0.parent.as_ref().map(Identity::share)
+    }
+
+    /// This handle and its ancestors, nearest first.
+    pub(super) fn lineage(&self) -> impl Iterator<Item = &Identity> {
+        successors(Some(self), |handle| handle.0.parent.as_ref())
+    }
+
+    pub(super) fn family(&self) -> Party {
+        Party::Family(self.address())
+    }
+
     fn address(&self) -> usize {
         Arc::as_ptr(&self.0).addr()
     }
 
-    fn presence(&self) -> Presence {
+    pub(super) fn presence(&self) -> Presence {
         Presence(Some(Arc::downgrade(&self.0)))
     }
 }
 
 impl Clone for Identity {
-    /// The clone of a handle is another handle.
+    /// The clone of a handle is another handle, in the family of this one. At [`ANCESTORS_MAX`], it
+    /// joins only the families of this one's ancestors.
     fn clone(&self) -> Identity {
-        Identity::default()
+        let origin = match self.0.ancestor_count {
+            ANCESTORS_MAX => Origin { parent: self.parent(), ancestor_count: ANCESTORS_MAX },
+            count => Origin { parent: Some(self.share()), ancestor_count: count + 1 },
+        };
+        Identity(Arc::new(origin))
     }
 }
 
 /// Shows whether a [`Party`] still exists, and keeps its address from being reused. A task has
-/// neither: a later task with its address is taken for it.
-#[derive(Debug, Default)]
-pub(super) struct Presence(Option<Weak<()>>);
+/// neither: a later task with its address is taken for it. A handle ends with its whole family.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Presence(Option<Weak<Origin>>);
 
 impl Presence {
     pub(super) fn has_ended(&self) -> bool {
@@ -50,17 +83,27 @@ impl Presence {
     }
 }
 
-/// A handle, a thread or a task, by its address. Handles are ordered before the others.
+/// A handle, its family, a thread or a task, by its address. Threads and tasks are ordered last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Party {
     Handle(usize),
+    Family(usize),
     Thread(usize),
     Task(NonZeroUsize),
 }
 
 impl Party {
+    /// Whether this is a handle, or a family of handles.
     pub(super) fn is_handle(self) -> bool {
-        matches!(self, Party::Handle(_))
+        matches!(self, Party::Handle(_) | Party::Family(_))
+    }
+
+    /// The family of a handle.
+    pub(super) fn family(self) -> Option<Party> {
+        match self {
+            Party::Handle(address) => Some(Party::Family(address)),
+            Party::Family(_) | Party::Thread(_) | Party::Task(_) => None,
+        }
     }
 
     pub(super) fn is_task(self) -> bool {
@@ -119,12 +162,23 @@ impl<'a> Caller<'a> {
         ]
     }
 
+    /// The parties of the call, and all families of its handle.
+    pub(super) fn parties_and_families(self) -> impl Iterator<Item = Party> {
+        let families = self.handle.into_iter().flat_map(Identity::lineage).map(Identity::family);
+        self.parties().into_iter().flatten().chain(families)
+    }
+
+    /// The handle that the caller's handle was cloned from.
+    pub(super) fn parent(self) -> Option<Identity> {
+        self.handle?.parent()
+    }
+
     /// The presence of one of [`Caller::parties`].
     pub(super) fn presence(self, party: Party) -> Presence {
         let presence = match party {
             Party::Handle(_) => self.handle.map(Identity::presence),
             Party::Thread(_) => THREAD.try_with(Identity::presence).ok(),
-            Party::Task(_) => None,
+            Party::Family(_) | Party::Task(_) => None,
         };
         presence.unwrap_or_default()
     }

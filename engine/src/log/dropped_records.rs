@@ -2,7 +2,8 @@
 //!
 //! No caller waits for a buffered record. So the log notes the parties (see `caller`) that have
 //! such records in flight, and marks them if it refuses these records. A *marked* party's next
-//! append or sync fails, and removes the mark.
+//! append or sync fails, and removes the mark. The families of a handle are found only at the
+//! refusal, so they cost an append nothing.
 //!
 //! Invariants, with tests in tests/embedding/dropped.rs
 //!  DROPPED-1. No record of a marked party enters the log. The mark is set and checked under the
@@ -11,14 +12,16 @@
 //!      `each_thread_of_a_shared_handle_gets_the_error`.
 //!  DROPPED-3. While a thread or task has not got its error, the next sync of an uninformed caller
 //!      fails too, or else the close. Test: `a_loss_of_an_ended_thread_is_reported`.
+//!  DROPPED-4. After a loss through a handle, the next call in each of its families fails, even if
+//!      the handle is gone. Test: `a_transaction_gets_the_error_through_any_of_its_clones`.
 //!
-//! Bounds: entries for the parties of the records in flight, for marked handles and threads that
-//! existed at the last refusal, and for [`MARKED_TASKS_MAX`] tasks of earlier refusals.
+//! Bounds: entries for the parties of the records in flight, for marked handles, families and
+//! threads that existed at the last refusal, and for [`MARKED_TASKS_MAX`] tasks of earlier ones.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::caller::{Caller, Parties, Party, Presence};
+use super::caller::{Caller, Identity, Parties, Party, Presence};
 use crate::{AppendError, IoFailure, Lsn};
 
 /// With more marked tasks, the next refusal forgets them. The log cannot see that a task has ended.
@@ -43,6 +46,8 @@ struct InFlight {
     /// An LSN in the last batch that has such a record.
     lsn: Lsn,
     note: Note,
+    /// For a handle or a family: the handle that it was cloned from.
+    parent: Option<Identity>,
 }
 
 /// A loss of which not every thread and task knows, and which no sync has reported (DROPPED-3).
@@ -91,6 +96,7 @@ impl DroppedRecords {
             let entry = self.in_flight.entry(party).or_insert_with(|| InFlight {
                 lsn,
                 note: Note { presence: caller.presence(party), is_ordered },
+                parent: if party.is_handle() { caller.parent() } else { None },
             });
             entry.lsn = lsn;
             entry.note.is_ordered &= is_ordered;
@@ -98,9 +104,34 @@ impl DroppedRecords {
 
         // A program may use a new clone for each record.
         if self.in_flight.len() >= PRUNED_PARTIES_MIN.max(2 * self.pruned_length) {
-            self.in_flight
-                .retain(|party, entry| !(party.is_handle() && entry.note.presence.has_ended()));
+            self.pass_on_records_of_ended_handles();
             self.pruned_length = self.in_flight.len();
+        }
+    }
+
+    /// Replaces the entry of each ended handle by one for its nearest family that has not ended.
+    #[cold]
+    fn pass_on_records_of_ended_handles(&mut self) {
+        let has_ended =
+            |party: Party, entry: &InFlight| party.is_handle() && entry.note.presence.has_ended();
+        loop {
+            let entries = self.in_flight.iter().filter(|(party, entry)| has_ended(**party, entry));
+            let ended: Vec<Party> = entries.map(|(party, _)| *party).collect();
+            if ended.is_empty() {
+                return;
+            }
+            // A removed entry may have kept its parent from ending, which the next pass finds.
+            for party in ended {
+                let removed = self.in_flight.remove(&party);
+                let Some(InFlight { lsn, note, parent: Some(parent) }) = removed else { continue };
+                let heir = self.in_flight.entry(parent.family()).or_insert_with(|| InFlight {
+                    lsn,
+                    note: Note { presence: parent.presence(), is_ordered: true },
+                    parent: parent.parent(),
+                });
+                heir.lsn = heir.lsn.max(lsn);
+                heir.note.is_ordered &= note.is_ordered;
+            }
         }
     }
 
@@ -120,12 +151,27 @@ impl DroppedRecords {
         self.error = Some(report_of(cause));
         for (party, entry) in std::mem::take(&mut self.in_flight) {
             if entry.lsn >= first_lsn {
-                let is_ordered = entry.note.is_ordered;
-                self.marked.entry(party).or_insert(entry.note).is_ordered &= is_ordered;
+                self.mark_with_families(party, entry);
             } else {
                 self.in_flight.insert(party, entry);
             }
         }
+    }
+
+    /// A handle has a mark apart from that of its family, which any of its clones can remove.
+    fn mark_with_families(&mut self, party: Party, entry: InFlight) {
+        let Note { presence, is_ordered } = entry.note;
+        let mut mark = |party: Party, presence: Presence| {
+            let note = self.marked.entry(party).or_insert(Note { presence, is_ordered });
+            note.is_ordered &= is_ordered;
+        };
+        for ancestor in entry.parent.iter().flat_map(Identity::lineage) {
+            mark(ancestor.family(), ancestor.presence());
+        }
+        if let Some(family) = party.family() {
+            mark(family, presence.clone());
+        }
+        mark(party, presence);
     }
 
     /// Removes the marks of handles and threads that have ended, and of too many tasks.
@@ -149,13 +195,11 @@ impl DroppedRecords {
         if self.marked.is_empty() {
             return Ok(());
         }
-        let stops_caller = |party: &Party| {
-            self.marked.get(party).is_some_and(|note| !(note.is_ordered && caller.is_ordered))
+        let stops_caller = |party: Party| {
+            self.marked.get(&party).is_some_and(|note| !(note.is_ordered && caller.is_ordered))
         };
         match &self.error {
-            Some(error) if caller.parties().iter().flatten().any(stops_caller) => {
-                Err(error.clone())
-            }
+            Some(error) if caller.parties_and_families().any(stops_caller) => Err(error.clone()),
             _ => Ok(()),
         }
     }
@@ -165,7 +209,7 @@ impl DroppedRecords {
         if !has_party_of(&self.marked, caller) {
             return None;
         }
-        for party in caller.parties().into_iter().flatten() {
+        for party in caller.parties_and_families() {
             self.marked.remove(&party);
             if let Some(unreported) = &mut self.unreported
                 && !party.is_handle()
@@ -193,8 +237,7 @@ impl DroppedRecords {
 }
 
 fn has_party_of<T>(parties: &BTreeMap<Party, T>, caller: Caller<'_>) -> bool {
-    !parties.is_empty()
-        && caller.parties().iter().flatten().any(|party| parties.contains_key(party))
+    !parties.is_empty() && caller.parties_and_families().any(|party| parties.contains_key(&party))
 }
 
 /// The error for records that were dropped because of `cause`. The call that gets it may come when
@@ -232,7 +275,6 @@ mod tests {
     use std::thread;
 
     use super::*;
-    use crate::log::caller::Identity;
 
     #[test]
     fn ended_handles_and_threads_are_forgotten() {
@@ -249,8 +291,39 @@ mod tests {
             let buffer = || dropped.handle_buffered(Caller::through(&handle), Lsn::FIRST, true);
             thread::scope(|scope| scope.spawn(buffer).join().unwrap());
             dropped.handle_refused(Lsn::FIRST, &AppendError::Closed);
-            assert_eq!(dropped.marked.len(), 2, "the handle and the last thread");
+            assert_eq!(dropped.marked.len(), 3, "the handle, its family and the last thread");
         }
+    }
+
+    #[test]
+    fn ended_clones_leave_their_records_to_their_family() {
+        let mut dropped = DroppedRecords::default();
+        let root = Identity::default();
+        let [early, late] = [root.clone(), root.clone()];
+        dropped.handle_buffered(Caller::through(&early.clone()), Lsn::new(1), true);
+        dropped.handle_buffered(Caller::through(&late.clone().clone()), Lsn::new(2), true);
+        for _ in 0..10_000 {
+            dropped.handle_buffered(Caller::through(&root.clone().clone()), Lsn::new(2), false);
+            assert!(dropped.in_flight.len() <= PRUNED_PARTIES_MIN);
+        }
+        dropped.handle_refused(Lsn::new(2), &AppendError::Closed);
+        assert!(dropped.take_report(Caller::through(&root)).is_some());
+        assert!(dropped.check(Caller::through(&early)).is_ok());
+        assert!(dropped.check(Caller::through(&late)).is_err());
+    }
+
+    #[test]
+    fn a_long_chain_of_clones_is_bounded_and_keeps_its_link() {
+        let mut dropped = DroppedRecords::default();
+        let mut handle = Identity::default();
+        for _ in 0..1000 {
+            handle = handle.clone();
+        }
+        assert!(handle.lineage().count() < 100);
+        let buffer = || dropped.handle_buffered(Caller::through(&handle.clone()), Lsn::FIRST, true);
+        thread::scope(|scope| scope.spawn(buffer).join().unwrap());
+        dropped.handle_refused(Lsn::FIRST, &AppendError::Closed);
+        assert!(dropped.check(Caller::through(&handle.clone())).is_err());
     }
 
     #[test]
@@ -285,11 +358,11 @@ mod tests {
             dropped.handle_buffered(caller, Lsn::FIRST, false);
         }
         dropped.handle_refused(Lsn::FIRST, &AppendError::Closed);
-        assert_eq!(dropped.marked.len(), wakers.len() + 2);
+        assert_eq!(dropped.marked.len(), wakers.len() + 3);
 
         dropped.handle_buffered(Caller::through(&handle), Lsn::FIRST, true);
         dropped.handle_refused(Lsn::FIRST, &AppendError::Closed);
-        assert_eq!(dropped.marked.len(), 2);
+        assert_eq!(dropped.marked.len(), 3);
         assert!(dropped.take_report(Caller::through(&handle)).is_some());
         assert!(dropped.take_report_for_sync(Caller::default()).is_some(), "no task has got it");
     }

@@ -174,6 +174,44 @@ fn each_handle_gets_the_error_on_any_thread() {
     }
 }
 
+/// DROPPED-4. Each call runs on another thread, as in a pool.
+#[test]
+fn a_transaction_gets_the_error_through_any_of_its_clones() {
+    type HandleFor = fn(&Arc<Log>) -> Arc<Log>;
+    let ways: [HandleFor; 3] =
+        [Arc::clone, |own| Arc::new(Log::clone(own)), |own| Arc::new(Log::clone(&Log::clone(own)))];
+    let (disk, log) = new_log();
+    let mut transactions = Vec::new();
+    for (for_change, for_commit) in ways.iter().flat_map(|one| ways.map(|other| (one, other))) {
+        for keeps_clone in [false, true] {
+            let own = Arc::new(log.clone());
+            let handle = for_change(&own);
+            on_new_thread(|| handle.append_buffered(CHANGE)).unwrap();
+            transactions.push((own, for_commit, keeps_clone.then_some(handle)));
+        }
+    }
+    drop_buffered(&disk, &log);
+    for (own, for_commit, _kept_clone) in &transactions {
+        assert_reported(on_new_thread(|| for_commit(own).append(COMMIT)));
+        on_new_thread(|| for_commit(own).append(b"the next attempt")).unwrap();
+    }
+}
+
+/// The transactions have no clone of their own, so only their appenders link their calls.
+#[test]
+fn each_ordered_appender_gets_the_error_through_its_clones() {
+    let (disk, log) = new_log();
+    let appenders = [log.in_order(), log.in_order(), log.in_order()];
+    for appender in &appenders {
+        on_new_thread(|| appender.clone().append_buffered(CHANGE)).unwrap();
+    }
+    drop_buffered(&disk, &log);
+    for appender in &appenders {
+        let commit = on_new_thread(|| appender.clone().submit_batch(&[COMMIT]).map(drop));
+        assert!(matches!(commit, Err(AppendError::Full(_))), "{commit:?}");
+    }
+}
+
 #[test]
 fn a_thread_gets_the_error_through_any_handle() {
     let (disk, log) = new_log();
