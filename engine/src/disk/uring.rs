@@ -13,6 +13,8 @@
 //!      first attempt. Test: `a_write_that_is_submitted_late_completes_once`.
 //!  RING-5. A queue exists only if its ring has completed a request. Test:
 //!      `blocking_calls_replace_a_ring_that_cannot_be_entered`.
+//!  RING-6. If the kernel cannot start a worker for a request, blocking calls make that write and
+//!      all later ones. Test: `blocking_calls_replace_a_missing_worker`.
 //!
 //! One thread uses the queue. The waker, which only writes to an eventfd, works from any thread.
 #![allow(unsafe_code)]
@@ -52,6 +54,10 @@ pub(super) struct UringQueue {
     wake: Arc<EventFd>,
     /// The ring has a poll request for the eventfd.
     wake_is_armed: bool,
+    /// The kernel could not start a worker (RING-6).
+    lacks_workers: bool,
+    /// The writes that `submit` has made with blocking calls, until the next wait reports them.
+    written: Vec<Completion>,
 }
 
 struct InFlight {
@@ -70,6 +76,8 @@ enum Progress {
     Durable,
     /// The rest of the bytes, the sync, or an interrupted request must be submitted.
     NeedsRequest,
+    /// The request did not run. The kernel's workers count towards the limit of threads.
+    NoWorker,
 }
 
 impl InFlight {
@@ -77,11 +85,13 @@ impl InFlight {
     fn advance(&mut self, result: i32) -> io::Result<Progress> {
         // The conversion fails exactly if the result is negative.
         let Ok(written) = usize::try_from(result) else {
-            if -result == Errno::INTR.raw_os_error() {
-                return Ok(Progress::NeedsRequest);
-            }
             let error = io::Error::from_raw_os_error(-result);
-            return Err(if self.syncing { into_fatal_sync_error(error) } else { error });
+            return match Errno::from_io_error(&error) {
+                Some(Errno::INTR) => Ok(Progress::NeedsRequest),
+                Some(Errno::CANCELED | Errno::AGAIN) => Ok(Progress::NoWorker),
+                _ if self.syncing => Err(into_fatal_sync_error(error)),
+                _ => Err(error),
+            };
         };
         if self.syncing {
             return Ok(Progress::Durable);
@@ -162,7 +172,14 @@ impl UringQueue {
     fn with_ring(ring: IoUring) -> io::Result<UringQueue> {
         let eventfd = rustix::event::eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         let writes = (0..DEPTH).map(|_| None).collect();
-        Ok(UringQueue { ring, writes, wake: Arc::new(EventFd(eventfd)), wake_is_armed: false })
+        Ok(UringQueue {
+            ring,
+            writes,
+            wake: Arc::new(EventFd(eventfd)),
+            wake_is_armed: false,
+            lacks_workers: false,
+            written: Vec::new(),
+        })
     }
 
     fn push(&mut self, entry: &io_uring::squeue::Entry) -> io::Result<()> {
@@ -203,6 +220,12 @@ impl UringQueue {
                 Ok(()) => None,
                 Err(error) => self.finish(slot, Err(error)),
             },
+            Ok(Progress::NoWorker) => {
+                // All bytes are written again, so the sync does not rely on an earlier write.
+                let result = write_blocking(&in_flight.write);
+                self.lacks_workers = true;
+                self.finish(slot, result)
+            }
             Err(error) => self.finish(slot, Err(error)),
         }
     }
@@ -266,6 +289,10 @@ fn ignore_transient_error(waited: io::Result<()>) -> io::Result<()> {
     }
 }
 
+fn write_blocking(write: &Write) -> io::Result<()> {
+    write.file.write_durable_at(&write.bytes, write.offset)
+}
+
 fn file_of(write: &Write) -> io::Result<&OsFile> {
     let file = write.file.as_any().downcast_ref();
     file.ok_or_else(|| {
@@ -279,6 +306,10 @@ impl WriteQueue for UringQueue {
     fn submit(&mut self, write: Write) -> io::Result<()> {
         let file = file_of(&write)?;
         let descriptor = file.writer()?;
+        if self.lacks_workers {
+            self.written.push(Completion { id: write.id, result: write_blocking(&write) });
+            return Ok(());
+        }
         let method = file.durable_write();
         let free = self.writes.iter().position(Option::is_none);
         let slot = free.ok_or_else(|| io::Error::other("the write queue is full"))?;
@@ -295,7 +326,7 @@ impl WriteQueue for UringQueue {
 
     /// The kernel moves a write that would block to a worker thread.
     fn submit_waits(&self) -> bool {
-        false
+        self.lacks_workers
     }
 
     fn wait(
@@ -303,6 +334,10 @@ impl WriteQueue for UringQueue {
         completions: &mut Vec<Completion>,
         timeout: Option<Duration>,
     ) -> io::Result<()> {
+        if !self.written.is_empty() {
+            completions.append(&mut self.written);
+            return Ok(());
+        }
         self.arm_wake()?;
         self.enter(timeout)?;
 
@@ -328,6 +363,9 @@ impl WriteQueue for UringQueue {
     }
 
     fn depth(&self) -> usize {
+        if self.lacks_workers {
+            return 1;
+        }
         // The kernel reports a failed write-back to only one sync of the file. With two writes in
         // flight, the error could reach the wrong one.
         let must_be_alone = |in_flight: &InFlight| {

@@ -41,6 +41,40 @@ fn a_write_that_is_submitted_late_completes_once() {
     std::fs::remove_dir_all(&path).unwrap();
 }
 
+/// RING-6. A limit of threads would apply to all tests, so this one plays the kernel's part.
+#[test]
+#[ignore = "needs io_uring"]
+fn blocking_calls_replace_a_missing_worker() {
+    for (errno, syncing) in
+        [(Errno::CANCELED, false), (Errno::CANCELED, true), (Errno::AGAIN, false)]
+    {
+        let path = std::env::temp_dir().join(format!("cairnlog-worker-{}", std::process::id()));
+        let disk = OsDisk::open(&path, true, BackendChoice::Blocking).unwrap();
+        let file = disk.create("file", 8192).unwrap();
+        let [first, second] = [0, 1].map(|id| {
+            let mut buffer = Appendable::alone(4096);
+            buffer.push(&[7; 4096]);
+            Write { id, file: Arc::clone(&file), offset: id * 4096, bytes: buffer.freeze() }
+        });
+        let mut queue = UringQueue::new().expect(NO_RING);
+        let descriptor = file_of(&first).unwrap().writer().unwrap();
+        let method = DurableWrite::WriteThenSync;
+        let written = if syncing { 4096 } else { 0 };
+        queue.writes[0] = Some(InFlight { write: first, descriptor, method, written, syncing });
+        queue.handle_completion(0, -errno.raw_os_error()).unwrap().result.unwrap();
+
+        queue.submit(second).unwrap();
+        assert!(queue.writes.iter().all(Option::is_none), "the ring gets no further write");
+        let mut completions = Vec::new();
+        queue.wait(&mut completions, None).unwrap();
+        assert!(matches!(completions[..], [Completion { id: 1, result: Ok(()) }]));
+        let mut read = Aligned::zeroed(8192);
+        file.read_direct_at(&mut read, 0).unwrap();
+        assert!(read.iter().all(|byte| *byte == 7));
+        std::fs::remove_dir_all(&path).unwrap();
+    }
+}
+
 /// See io_uring_enter(2).
 #[test]
 fn a_kernel_without_memory_is_asked_again() {
