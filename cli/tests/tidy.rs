@@ -133,6 +133,23 @@ fn files_stay_short() {
     }
 }
 
+/// These calls panic at the limit of threads, whereas those of `thread::Builder` return an error.
+#[test]
+fn a_thread_that_cannot_start_causes_no_panic() {
+    for (name, text) in all() {
+        let is_product = name.contains("/src/")
+            && !is_test(&name)
+            && !["benches/", "fuzz/", "engine/src/log/interleavings/"]
+                .iter()
+                .any(|folder| name.starts_with(folder));
+        let product = text.split("\nmod tests {").next().unwrap_or_default();
+        let mut code = product.lines().filter(|line| !line.trim_start().starts_with("//"));
+        let call =
+            code.find(|line| line.contains("thread::spawn(") || line.contains("scope.spawn("));
+        assert!(!is_product || call.is_none(), "{name}: {call:?}");
+    }
+}
+
 /// rustfmt does not wrap comments. The doc comments in `cli/src/args` are help texts, whose lines
 /// users see.
 #[test]

@@ -137,7 +137,8 @@ fn print_result(
 pub(super) fn with_progress<T>(log: &StreamLog, work: impl FnOnce() -> T) -> T {
     let (is_running, ended) = mpsc::channel::<()>();
     std::thread::scope(|scope| {
-        scope.spawn(move || {
+        // Without a thread, the work goes on without a progress bar.
+        let _ = std::thread::Builder::new().spawn_scoped(scope, move || {
             let mut progress = Progress::of_segments();
             while ended.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let status = log.compaction();

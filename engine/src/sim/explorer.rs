@@ -256,7 +256,11 @@ impl Explorer {
 
         let mut tally = Tally::default();
         std::thread::scope(|scope| {
-            let workers: Vec<_> = (0..self.threads).map(|_| scope.spawn(work)).collect();
+            let start = |_| std::thread::Builder::new().spawn_scoped(scope, work).ok();
+            let workers: Vec<_> = (0..self.threads).map_while(start).collect();
+            if workers.is_empty() {
+                tally.add(work());
+            }
             for worker in workers {
                 // A worker does not panic, because `catch_panic` catches the scenario's panics.
                 tally.add(worker.join().unwrap_or_default());

@@ -107,7 +107,8 @@ pub(super) fn read_intact(
 }
 
 /// Runs `work` for each item in other threads, and gives `consume` the results in order. At most
-/// [`READERS`] results wait in memory. `consume` may stop early.
+/// [`READERS`] results wait in memory. `consume` may stop early. The calling thread does the share
+/// of a thread that cannot start.
 pub(super) fn read_ahead<T: Sync, R: Send, X>(
     items: &[T],
     work: &(dyn Fn(&T) -> R + Sync),
@@ -117,17 +118,21 @@ pub(super) fn read_ahead<T: Sync, R: Send, X>(
         let mut receivers = Vec::new();
         for first in 0..READERS.min(items.len()) {
             let (sender, receiver) = sync_channel(0);
-            receivers.push(receiver);
-            scope.spawn(move || {
+            let started = thread::Builder::new().spawn_scoped(scope, move || {
                 for item in items.iter().skip(first).step_by(READERS) {
                     if sender.send(work(item)).is_err() {
                         break;
                     }
                 }
             });
+            receivers.push(started.is_ok().then_some(receiver));
         }
         // A thread that has panicked ends the results, and the scope passes its panic on.
-        let mut results = (0..items.len()).map_while(|nth| receivers[nth % READERS].recv().ok());
+        let mut results =
+            items.iter().enumerate().map_while(|(nth, item)| match &receivers[nth % READERS] {
+                Some(receiver) => receiver.recv().ok(),
+                None => Some(work(item)),
+            });
         consume(&mut results)
     })
 }

@@ -375,8 +375,7 @@ impl<'a> CommitCheck<'a> {
                 sleep(CHECK_INTERVAL).await;
             }
             commits.0.has_stopped_input.store(true, Ordering::SeqCst);
-            // It waits for a submit in progress, which needs this thread for the network.
-            std::thread::spawn(stop_input);
+            stop_input();
         }));
     }
 

@@ -164,8 +164,7 @@ impl Terminal {
         };
         if !has_second_signal {
             self.state.lock().is_stopped = true;
-            // `stop_input` may wait for a disk that does not respond.
-            std::thread::spawn(stop_input);
+            stop_input();
             // The timeout and a second signal both lead to the exit below.
             wait_for_signal(&mut signals, RESPONSES_TIMEOUT);
         }

@@ -98,9 +98,7 @@ impl Transfer<'_> {
                 }
                 Err(failed) => {
                     tally.add_failed(failed);
-                    // Close on another thread: closing waits for a submit in progress, which may in
-                    // turn wait for this thread to receive responses.
-                    thread::spawn(gate.closer());
+                    gate.close();
                 }
             }
         }
@@ -154,14 +152,17 @@ impl Transfer<'_> {
 
 /// Holds the submit function, so that any thread can stop the input by dropping that function.
 /// Clones share the function.
-pub(super) struct Gate<S> {
-    /// `None` after the gate was closed.
-    submit: Arc<Mutex<Option<S>>>,
+pub(super) struct Gate<S>(Arc<Mutex<GateState<S>>>);
+
+struct GateState<S> {
+    /// `None` during a submit, and after the gate was closed.
+    submit: Option<S>,
+    is_closed: bool,
 }
 
 impl<S: Submit> Gate<S> {
     pub(super) fn new(submit: S) -> Gate<S> {
-        Gate { submit: Arc::new(Mutex::new(Some(submit))) }
+        Gate(Arc::new(Mutex::new(GateState { submit: Some(submit), is_closed: false })))
     }
 
     /// Returns a function that closes the gate.
@@ -170,23 +171,30 @@ impl<S: Submit> Gate<S> {
         move || gate.close()
     }
 
-    /// Waits for a submit in progress, and drops the submit function. The iterator of responses
-    /// then ends as soon as no append is in flight.
+    /// Drops the submit function, now or at the end of the submit in progress. The iterator of
+    /// responses then ends as soon as no append is in flight. Does not wait for that submit, which
+    /// may need the caller to receive responses.
     fn close(&self) {
-        drop(self.submit.lock().take());
+        let mut state = self.0.lock();
+        state.is_closed = true;
+        state.submit = None;
     }
 
+    /// Only the input thread calls this.
     fn submit(&self, lines: &[&[u8]], next_line: u64) -> Result<Submitted, Failure> {
-        match &mut *self.submit.lock() {
-            Some(submit) => submit(lines, next_line),
-            None => Ok(Submitted::Stopped),
+        let Some(mut submit) = self.0.lock().submit.take() else { return Ok(Submitted::Stopped) };
+        let result = submit(lines, next_line);
+        let mut state = self.0.lock();
+        if !state.is_closed {
+            state.submit = Some(submit);
         }
+        result
     }
 }
 
 impl<S> Clone for Gate<S> {
     fn clone(&self) -> Gate<S> {
-        Gate { submit: Arc::clone(&self.submit) }
+        Gate(Arc::clone(&self.0))
     }
 }
 
@@ -215,5 +223,31 @@ impl InputThread {
             return Ok(());
         }
         self.0.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::{TryRecvError, channel};
+
+    use super::*;
+
+    #[test]
+    fn a_gate_closes_without_waiting_for_a_submit() {
+        let (began, responses) = channel();
+        let (release, released) = channel();
+        let gate = Gate::new(move |_: &[&[u8]], _: u64| {
+            began.send(()).unwrap();
+            released.recv().unwrap();
+            Ok(Submitted::Accepted)
+        });
+        thread::scope(|scope| {
+            scope.spawn(|| assert!(matches!(gate.submit(&[], 0), Ok(Submitted::Accepted))));
+            responses.recv().unwrap();
+            gate.close();
+            release.send(()).unwrap();
+        });
+        assert_eq!(responses.try_recv(), Err(TryRecvError::Disconnected));
+        assert!(matches!(gate.submit(&[], 0), Ok(Submitted::Stopped)));
     }
 }

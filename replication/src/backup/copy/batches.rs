@@ -26,7 +26,7 @@ use cairnlog_engine::replica::LogPosition;
 use super::{Compression, Copier, OBJECT_BYTES, Progress};
 use crate::backup::BackupError;
 use crate::backup::elements::{committed_prefix, disk_order};
-use crate::backup::manifest::Object;
+use crate::backup::manifest::{Object, SEGMENTS};
 use crate::backup::room;
 use crate::backup::source::{Source, SourceError, SourceState};
 use crate::backup::store::StoreError;
@@ -96,12 +96,15 @@ impl Copier {
                     if horizon_lsn > Lsn::NONE { Compression::On } else { compression };
                 let format = self.format;
                 let (store, name_sender) = (&store, &name_sender);
-                let thread = scope.spawn(move || {
+                let thread = thread::Builder::new().spawn_scoped(scope, move || {
                     let object = object.with_content(&content, horizon_lsn);
                     name_sender.send(object.name()).expect("the receiver outlives the threads");
                     room::upload(&**store, &object.name(), compression.apply(content), format)?;
                     Ok(object)
                 });
+                let thread = thread.map_err(|error| {
+                    StoreError::new("write", SEGMENTS, format!("cannot start a thread: {error}"))
+                })?;
                 uploads.push_back(Upload { new, thread });
                 // The next object is read while the others are written.
                 next = read_object(source, end, state.commit_lsn)?;

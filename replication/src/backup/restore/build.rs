@@ -292,7 +292,11 @@ impl<'a> Builder<'a> {
                     if packs_now {
                         // A segment is sealed only after the header of the next one is durable.
                         wait_for_writes(&mut tickets, 0)?;
-                        packer = Some(scope.spawn(|| replica.pack_sealed_segments()));
+                        let pack = || replica.pack_sealed_segments();
+                        match thread::Builder::new().spawn_scoped(scope, pack) {
+                            Ok(thread) => packer = Some(thread),
+                            Err(_) => pack().map_err(to_log_error)?,
+                        }
                     }
                     meter.add(object.bytes);
                 }
