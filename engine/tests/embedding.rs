@@ -6,6 +6,7 @@ mod dropped;
 mod errors;
 mod managed;
 mod reverse;
+mod small_state;
 
 use std::error::Error;
 use std::io;

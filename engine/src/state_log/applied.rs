@@ -15,8 +15,10 @@ use std::time::Duration;
 
 use super::checkpointer::CheckpointThread;
 use super::checkpoints::Checkpoints;
+use super::options::Interval;
 use super::{CheckpointPolicy, StateError, StateMachine, StateReport};
 use crate::checkpoint::ErrorLatchingWriter;
+use crate::format::to_u64;
 use crate::log::tasks::{READY_IN_A_ROW_MAX, yield_now};
 use crate::read::TaskReader;
 use crate::sync::plain::{Mutex, MutexGuard, RwLock};
@@ -76,6 +78,7 @@ impl Drop for Turn<'_> {
 struct CheckpointWriter<'a, S> {
     shared: &'a Shared<S>,
     out: &'a mut dyn Write,
+    written_bytes: &'a mut u64,
 }
 
 impl<S: StateMachine> Write for CheckpointWriter<'_, S> {
@@ -86,7 +89,7 @@ impl<S: StateMachine> Write for CheckpointWriter<'_, S> {
         self.shared.is_in_save.store(false, Ordering::SeqCst);
         let result = self.out.write(bytes);
         self.shared.is_in_save.store(true, Ordering::SeqCst);
-        result
+        result.inspect(|count| *self.written_bytes += to_u64(*count))
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -178,6 +181,7 @@ impl<S: StateMachine> Shared<S> {
         log: Log,
         recovery: RecoveryReport,
         policy: CheckpointPolicy,
+        interval: Interval,
         mut state: S,
     ) -> Result<(Shared<S>, StateReport), StateError>
     where
@@ -191,8 +195,10 @@ impl<S: StateMachine> Shared<S> {
         };
 
         let mut next = log.first_lsn();
+        let mut state_bytes = 0;
         if let Some(mut checkpoint) = log.newest_checkpoint()? {
             next = checkpoint.lsn();
+            state_bytes = checkpoint.content_bytes();
             report.checkpoint_lsn = Some(next);
             report.passed_over = checkpoint.passed_over().to_vec();
             state
@@ -205,7 +211,7 @@ impl<S: StateMachine> Shared<S> {
         let end = log.durable_lsn();
         report.records_replayed = end.since(next);
         let shared = Shared {
-            checkpoints: Checkpoints::new(&log, policy, next),
+            checkpoints: Checkpoints::new(&log, policy, interval, state_bytes, next),
             thread: CheckpointThread::new(),
             harmless_truncations: AtomicU64::new(log.shared().progress.finished_truncations()),
             log,
@@ -375,12 +381,16 @@ impl<S: StateMachine> Shared<S> {
     /// survive it, and the next checkpoint may succeed.
     fn save_state(&self, state: &S, out: &mut dyn Write) -> io::Result<()> {
         self.is_in_save.store(true, Ordering::SeqCst);
+        let mut state_bytes = 0;
         let result = panic::catch_unwind(AssertUnwindSafe(|| {
-            let mut out = ErrorLatchingWriter::new(CheckpointWriter { shared: self, out });
+            let writer = CheckpointWriter { shared: self, out, written_bytes: &mut state_bytes };
+            let mut out = ErrorLatchingWriter::new(writer);
             let saved = state.save(&mut out);
             out.end(saved)
         }));
         self.is_in_save.store(false, Ordering::SeqCst);
-        result.unwrap_or_else(|_| Err(io::Error::other("the state machine panicked")))
+        result.unwrap_or_else(|_| Err(io::Error::other("the state machine panicked")))?;
+        self.checkpoints.set_state_bytes(state_bytes);
+        Ok(())
     }
 }

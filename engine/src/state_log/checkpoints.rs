@@ -1,14 +1,15 @@
 //! Decides when a [`StateLog`](super::StateLog) takes a checkpoint, and drops the records that its
 //! checkpoints cover. The parent module lists the invariants.
 //!
-//! A checkpoint is due by the policy, sooner on a small disk, and at once if the disk has no space
-//! for the next segment.
+//! A checkpoint is due by the policy, sooner for a small state or on a small disk, and at once if
+//! the disk has no space for the next segment.
 //!
 //! Threads: appenders, the checkpoint thread, and the workers of async appends.
 
 use std::sync::Arc;
 
 use super::applied::Shared;
+use super::options::Interval;
 use super::{CheckpointPolicy, StateError, StateMachine};
 use crate::checkpoint::CheckpointSchedule;
 use crate::error::{AppendError, ChangeError};
@@ -23,10 +24,15 @@ use crate::{Log, Lsn};
 const DISK_SHARE_DIVISOR: u64 = 8;
 /// A small disk does not shorten the interval below this.
 const DISK_SHARE_BYTES_MIN: u64 = 1 << 20;
+/// By default, the log grows by this many times the size of the state between two checkpoints.
+const STATE_FACTOR: u64 = 8;
+/// A small state does not shorten the interval below this, because each checkpoint costs syncs.
+const SMALL_STATE_BYTES_MIN: u64 = 4 << 20;
 
 /// The checkpoints of a state.
 pub(super) struct Checkpoints {
     policy: CheckpointPolicy,
+    interval: Interval,
     /// Held while a checkpoint is written or the disk is freed. It is first in the lock order, so a
     /// thread that waits for it holds no other lock.
     in_progress: Mutex<()>,
@@ -37,6 +43,8 @@ pub(super) struct Checkpoints {
 /// What is due.
 struct Plan {
     schedule: CheckpointSchedule,
+    /// The length of the state when it was last saved or restored.
+    state_bytes: u64,
     /// The disk was found full, and has not been freed since.
     needs_room: bool,
     /// The last active segment whose successor did not fit onto the disk.
@@ -47,7 +55,13 @@ struct Plan {
 
 impl Checkpoints {
     /// The schedule for a state that is restored from the records from `replayed_lsn` on.
-    pub(super) fn new(log: &Log, policy: CheckpointPolicy, replayed_lsn: Lsn) -> Checkpoints {
+    pub(super) fn new(
+        log: &Log,
+        policy: CheckpointPolicy,
+        interval: Interval,
+        state_bytes: u64,
+        replayed_lsn: Lsn,
+    ) -> Checkpoints {
         // The replayed records count toward the next checkpoint, by size and by the age of the
         // oldest record. Otherwise a series of short-lived processes would never take a checkpoint.
         let now_ms = log.shared().now_ms();
@@ -57,15 +71,31 @@ impl Checkpoints {
         // clock, which is harmless because the schedule subtracts with wrapping too.
         let last_checkpoint_ms = log.shared().disk.elapsed_ms().wrapping_sub(age_ms);
         let every_ms = policy.every_seconds.map(|seconds| seconds.saturating_mul(1000));
-        let every_bytes = interval_bytes(log, &policy);
 
         let plan = Plan {
-            schedule: CheckpointSchedule::new(every_bytes, every_ms, last_checkpoint_ms),
+            schedule: CheckpointSchedule::new(None, every_ms, last_checkpoint_ms),
+            state_bytes,
             needs_room: false,
             last_segment_without_successor: None,
             failure: None,
         };
-        Checkpoints { policy, in_progress: Mutex::new(()), plan: Mutex::new(plan) }
+        let checkpoints =
+            Checkpoints { policy, interval, in_progress: Mutex::new(()), plan: Mutex::new(plan) };
+        checkpoints.update_interval(log);
+        checkpoints
+    }
+
+    pub(super) fn set_state_bytes(&self, state_bytes: u64) {
+        self.plan.lock().state_bytes = state_bytes;
+    }
+
+    /// Fits the interval to the present sizes of the state and of the disk.
+    fn update_interval(&self, log: &Log) {
+        let log = log.shared();
+        let usable_bytes = log.free_disk_bytes().saturating_add(log.segment_file_bytes());
+        let mut plan = self.plan.lock();
+        let sizes = Sizes { state_bytes: plan.state_bytes, usable_bytes };
+        plan.schedule.set_bytes(interval_bytes(&self.policy, self.interval, sizes));
     }
 
     pub(super) fn failure(&self) -> Option<String> {
@@ -87,16 +117,28 @@ impl Checkpoints {
     }
 }
 
+#[derive(Clone, Copy)]
+struct Sizes {
+    state_bytes: u64,
+    /// The free disk space and the log's segments together.
+    usable_bytes: u64,
+}
+
 /// The growth of the log after which a checkpoint is due.
-fn interval_bytes(log: &Log, policy: &CheckpointPolicy) -> Option<u64> {
+fn interval_bytes(policy: &CheckpointPolicy, interval: Interval, sizes: Sizes) -> Option<u64> {
     // With 0, a checkpoint would be due even without a new record.
     let every_bytes = policy.every_bytes?.max(1);
     if !policy.trims {
         return Some(every_bytes);
     }
-    let log = log.shared();
-    let usable_bytes = log.free_disk_bytes().saturating_add(log.segment_file_bytes());
-    Some(every_bytes.min(DISK_SHARE_BYTES_MIN.max(usable_bytes / DISK_SHARE_DIVISOR)))
+    let by_disk = DISK_SHARE_BYTES_MIN.max(sizes.usable_bytes / DISK_SHARE_DIVISOR);
+    let by_state = match interval {
+        Interval::FollowsState => {
+            SMALL_STATE_BYTES_MIN.max(sizes.state_bytes.saturating_mul(STATE_FACTOR))
+        }
+        Interval::Chosen => u64::MAX,
+    };
+    Some(every_bytes.min(by_disk).min(by_state))
 }
 
 /// Whether free disk space is all that a refused append lacks. If the error reports buffered
@@ -239,10 +281,9 @@ impl<S: StateMachine> Shared<S> {
             lsn
         };
 
-        let every_bytes = interval_bytes(&self.log, policy);
+        self.checkpoints.update_interval(&self.log);
         let now_ms = self.elapsed_ms();
         let mut plan = self.checkpoints.plan.lock();
-        plan.schedule.set_bytes(every_bytes);
         plan.schedule.note(bytes, now_ms, now_ms, true);
         if needs_room {
             plan.needs_room = false;
@@ -289,6 +330,30 @@ impl<S: StateMachine> Shared<S> {
     fn trim(&self) {
         if self.checkpoints.policy.trims {
             let _ = self.log.trim(self.applied_lsn());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_interval_follows_the_state_and_the_disk() {
+        // All sizes are in MiB.
+        for (trims, interval, state, usable, expected) in [
+            (true, Interval::FollowsState, 0, 10_000, 4),
+            (true, Interval::FollowsState, 3, 10_000, 24),
+            (true, Interval::FollowsState, 100, 10_000, 256),
+            (true, Interval::FollowsState, 100, 80, 10),
+            (true, Interval::FollowsState, 0, 2, 1),
+            (true, Interval::Chosen, 0, 10_000, 256),
+            (true, Interval::Chosen, 0, 80, 10),
+            (false, Interval::FollowsState, 0, 80, 256),
+        ] {
+            let policy = CheckpointPolicy { trims, ..CheckpointPolicy::default() };
+            let sizes = Sizes { state_bytes: state << 20, usable_bytes: usable << 20 };
+            assert_eq!(interval_bytes(&policy, interval, sizes), Some(expected << 20));
         }
     }
 }

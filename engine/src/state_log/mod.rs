@@ -181,8 +181,7 @@ impl<S: StateMachine + 'static> StateLog<S> {
         policy: CheckpointPolicy,
         state: S,
     ) -> Result<(StateLog<S>, StateReport), StateError> {
-        let (log, recovery) = Log::open(directory, config_for_state(config))?;
-        StateLog::start(log, recovery, policy, state)
+        StateLogOptions::from(policy).config(config).open(directory, state)
     }
 
     /// Opens the log on any disk, with the same threads as [`StateLog::open`].
@@ -195,21 +194,14 @@ impl<S: StateMachine + 'static> StateLog<S> {
         policy: CheckpointPolicy,
         state: S,
     ) -> Result<(StateLog<S>, StateReport), StateError> {
-        let (log, recovery) = Log::open_with_threads_on(disk, config_for_state(config))?;
-        StateLog::start(log, recovery, policy, state)
+        StateLogOptions::from(policy).config(config).open_with_threads_on(disk, state)
     }
 
-    fn start(
-        log: Log,
-        recovery: RecoveryReport,
-        policy: CheckpointPolicy,
-        state: S,
-    ) -> Result<(StateLog<S>, StateReport), StateError> {
-        let (shared, report) = Shared::restore(log, recovery, policy, state)?;
+    fn start(shared: Shared<S>) -> StateLog<S> {
         let shared = Arc::new(shared);
         let checkpointer = Arc::new(Checkpointer::start(&shared));
         let log = shared.log.managed_by(Manager::StateLog);
-        Ok((StateLog { shared, checkpointer, log }, report))
+        StateLog { shared, checkpointer, log }
     }
 
     /// Opens the log on any disk, without threads: the append that makes a checkpoint due also
@@ -223,8 +215,7 @@ impl<S: StateMachine + 'static> StateLog<S> {
         policy: CheckpointPolicy,
         state: S,
     ) -> Result<(StateLog<S>, StateReport), StateError> {
-        let (log, recovery) = Log::open_on(disk, config_for_state(config))?;
-        StateLog::start(log, recovery, policy, state)
+        StateLogOptions::from(policy).config(config).open_on(disk, state)
     }
 
     /// Appends a record. It is durable and applied when this returns. If the disk is full, the call
@@ -425,11 +416,6 @@ impl<S: StateMachine + 'static> StateLog<S> {
         let shared = Arc::clone(self.log.shared());
         shared.close_in_task(move || self.close()).await
     }
-}
-
-/// Nothing is trimmed before there are two checkpoints.
-fn config_for_state(config: Config) -> Config {
-    Config { trim_needs_checkpoint: true, ..config }
 }
 
 impl<S> Clone for StateLog<S> {

@@ -3,9 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use super::applied::Shared;
 use super::{StateError, StateLog, StateMachine, StateReport};
-use crate::Config;
 use crate::disk::Disk;
+use crate::{Config, Log, OpenError, RecoveryReport};
+
+const EVERY_BYTES_DEFAULT: u64 = 256 << 20;
 
 /// When to take checkpoints. New settings are added to [`StateLogOptions`](crate::StateLogOptions)
 /// only.
@@ -13,7 +16,8 @@ use crate::disk::Disk;
 pub struct CheckpointPolicy {
     /// Take a checkpoint when this many bytes of batches were appended since the last checkpoint,
     /// by this process or earlier ones; [sooner](StateLogOptions::checkpoint_every_bytes) on a
-    /// small disk. `None`: never for this reason. Default: 256 MiB.
+    /// small disk. `None`: never for this reason. Default: 256 MiB, and with that value sooner for
+    /// a small state.
     pub every_bytes: Option<u64>,
     /// Take a checkpoint when the last one is this many seconds old and records were appended
     /// since. Default: `None`.
@@ -26,7 +30,11 @@ pub struct CheckpointPolicy {
 
 impl Default for CheckpointPolicy {
     fn default() -> CheckpointPolicy {
-        CheckpointPolicy { every_bytes: Some(256 << 20), every_seconds: None, trims: true }
+        CheckpointPolicy {
+            every_bytes: Some(EVERY_BYTES_DEFAULT),
+            every_seconds: None,
+            trims: true,
+        }
     }
 }
 
@@ -56,6 +64,16 @@ impl Default for CheckpointPolicy {
 pub struct StateLogOptions {
     config: Config,
     policy: CheckpointPolicy,
+    interval: Interval,
+}
+
+/// Whether the size of the state affects the interval between its checkpoints.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Interval {
+    #[default]
+    FollowsState,
+    /// The program has chosen the interval.
+    Chosen,
 }
 
 impl StateLogOptions {
@@ -72,7 +90,8 @@ impl StateLogOptions {
     }
 
     /// Takes a checkpoint when this many bytes of batches were appended since the last one, by this
-    /// process or earlier ones. `None`: never for this reason. Default: 256 MiB.
+    /// process or earlier ones. `None`: never for this reason. Default: 8 times the size of the
+    /// last checkpoint, between 4 MiB and 256 MiB, or 256 MiB if the log does not trim.
     ///
     /// A log that [trims](StateLogOptions::trim) takes one sooner if it has grown by 1/8 of the
     /// disk space that it could use, and at once if the disk is full. If this setting and
@@ -80,6 +99,7 @@ impl StateLogOptions {
     /// only [`StateLog::checkpoint`] frees a full disk.
     pub fn checkpoint_every_bytes(mut self, bytes: impl Into<Option<u64>>) -> StateLogOptions {
         self.policy.every_bytes = bytes.into();
+        self.interval = Interval::Chosen;
         self
     }
 
@@ -108,7 +128,7 @@ impl StateLogOptions {
         directory: impl AsRef<Path>,
         state: S,
     ) -> Result<(StateLog<S>, StateReport), StateError> {
-        StateLog::open(directory, self.config, self.policy, state)
+        self.open_with(|config| Log::open(directory, config), state)
     }
 
     /// Opens the log on any disk, with the same threads as [`StateLogOptions::open`].
@@ -120,7 +140,7 @@ impl StateLogOptions {
         disk: Arc<dyn Disk>,
         state: S,
     ) -> Result<(StateLog<S>, StateReport), StateError> {
-        StateLog::open_with_threads_on(disk, self.config, self.policy, state)
+        self.open_with(|config| Log::open_with_threads_on(disk, config), state)
     }
 
     /// Opens the log on any disk, without threads: the append that makes a checkpoint due also
@@ -133,12 +153,25 @@ impl StateLogOptions {
         disk: Arc<dyn Disk>,
         state: S,
     ) -> Result<(StateLog<S>, StateReport), StateError> {
-        StateLog::open_on(disk, self.config, self.policy, state)
+        self.open_with(|config| Log::open_on(disk, config), state)
+    }
+
+    fn open_with<S: StateMachine + 'static>(
+        self,
+        open: impl FnOnce(Config) -> Result<(Log, RecoveryReport), OpenError>,
+        state: S,
+    ) -> Result<(StateLog<S>, StateReport), StateError> {
+        // Nothing is trimmed before there are two checkpoints.
+        let (log, recovery) = open(Config { trim_needs_checkpoint: true, ..self.config })?;
+        let (shared, report) = Shared::restore(log, recovery, self.policy, self.interval, state)?;
+        Ok((StateLog::start(shared), report))
     }
 }
 
 impl From<CheckpointPolicy> for StateLogOptions {
     fn from(policy: CheckpointPolicy) -> StateLogOptions {
-        StateLogOptions { config: Config::default(), policy }
+        let is_default = policy.every_bytes == Some(EVERY_BYTES_DEFAULT);
+        let interval = if is_default { Interval::FollowsState } else { Interval::Chosen };
+        StateLogOptions { config: Config::default(), policy, interval }
     }
 }
