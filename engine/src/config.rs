@@ -115,7 +115,8 @@ pub struct Config {
     /// In a log with [`streams`](crate::streams), drop the oldest segments if all their records
     /// belong to streams and were deleted, expired or trimmed at least this long ago. Until then, a
     /// truncation brings them back. A trim, the settings `retain_*` and a full disk do not wait for
-    /// this period. Default: `None`, drop none for this reason.
+    /// this period. Default: `None`, drop none for this reason. On a node that runs a
+    /// `ReplicatedState`, `None` stands for a day.
     pub undo_seconds: Option<u64>,
     /// Write zeros ahead of the end of the log while its writes are small, so that a durable append
     /// changes no metadata of the file system. This about halves the time of a lone append. Large

@@ -7,9 +7,9 @@ use super::shared::LogShared;
 use crate::directory::superblock::SuperblockStore;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use crate::{Config, Lsn};
+use crate::{Config, Log, Lsn};
 
-/// The undo window of a compacted log whose `undo_seconds` is not set.
+/// The undo window of a log that removes dead records although `undo_seconds` is not set.
 const UNDO_SECONDS_DEFAULT: u64 = 24 * 3600;
 /// A disk is nearly full if its free space is below the size of the log divided by this number. A
 /// round may have to replay the whole log before it frees anything, while appends go on.
@@ -35,6 +35,8 @@ pub struct CompactionHolds {
 pub(crate) struct CompactionControl {
     /// Whether the streams of the log have turned compaction on.
     pub(crate) is_on: AtomicBool,
+    /// See [`Log::use_default_undo_window`].
+    uses_default_undo_window: AtomicBool,
     /// The greatest `end_lsn` of a committed erasure.
     pub(crate) erase_lsn: AtomicU64,
     /// Compaction has had its turn at the segments before this LSN.
@@ -45,10 +47,19 @@ pub(crate) struct CompactionControl {
     pub(crate) holds: Mutex<Option<CompactionHolds>>,
 }
 
+impl Log {
+    /// Until the log is closed, an unset [`Config::undo_seconds`] stands for a day.
+    #[doc(hidden)]
+    pub fn use_default_undo_window(&self) {
+        self.shared.compaction.uses_default_undo_window.store(true, Ordering::Release);
+    }
+}
+
 impl CompactionControl {
     pub(super) fn new(store: &SuperblockStore, awaits_holds: bool) -> CompactionControl {
         CompactionControl {
             is_on: AtomicBool::new(false),
+            uses_default_undo_window: AtomicBool::new(false),
             erase_lsn: AtomicU64::new(0),
             visited_lsn: AtomicU64::new(0),
             erased_lsn: AtomicU64::new(store.compaction().erased_lsn.get()),
@@ -78,7 +89,8 @@ impl CompactionControl {
     pub(crate) fn undo_seconds(&self, config: &Config) -> Option<u64> {
         // A program that pauses compaction may not know the undo window of the log's owner.
         let compacts = self.is_on() && config.compact != Some(false);
-        config.undo_seconds.or(compacts.then_some(UNDO_SECONDS_DEFAULT))
+        let has_default = compacts || self.uses_default_undo_window.load(Ordering::Acquire);
+        config.undo_seconds.or(has_default.then_some(UNDO_SECONDS_DEFAULT))
     }
 
     /// Whether sealed segments are replaced by shorter files, which can free a full disk.

@@ -59,6 +59,28 @@ fn rolled_back(disk: &SimDisk, lsn: Lsn) -> Result<Content, StreamError> {
     content_of(&StreamLog::open_on(sim(disk), config())?)
 }
 
+#[test]
+fn the_default_undo_window_is_a_day_unless_one_is_set() {
+    for (undo_seconds, uses_default, drops) in
+        [(None, true, true), (None, false, false), (Some(u64::MAX), true, false)]
+    {
+        let disk = SimDisk::new(1);
+        let mut config = config();
+        config.undo_seconds = undo_seconds;
+        let log = StreamLog::open_on(sim(&disk), config).unwrap();
+        if uses_default {
+            log.log().use_default_undo_window();
+        }
+        create(&log, &["clock", "old"]);
+        fill(&log, "old", 4);
+        log.delete("old").unwrap();
+        pass(&disk, &log, 20);
+        assert_eq!(first_lsn(&log), Lsn::FIRST);
+        pass(&disk, &log, 8);
+        assert_eq!(first_lsn(&log) > Lsn::FIRST, drops, "{undo_seconds:?} {uses_default}");
+    }
+}
+
 /// RECLAIM-1.
 #[test]
 fn a_rollback_brings_deleted_streams_back() {
