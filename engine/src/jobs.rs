@@ -55,6 +55,8 @@ pub enum Job {
     BackupVerification,
     /// Removes the records that later ones with the same key supersede. Only the leader runs it.
     KeyCleaning,
+    /// Applies records to the replicated states of an embedded node, and takes their checkpoints.
+    ReplicatedState,
 }
 
 impl Job {
@@ -76,6 +78,7 @@ impl Job {
             Job::BackupPruning => "backup_pruning",
             Job::BackupVerification => "backup_verification",
             Job::KeyCleaning => "key_cleaning",
+            Job::ReplicatedState => "replicated_state",
         }
     }
 

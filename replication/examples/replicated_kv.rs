@@ -144,7 +144,8 @@ fn serve_client(
     }
 }
 
-/// Runs a node until it fails. Nodes use the UDP port of their address, and clients the TCP port.
+/// Runs a node until it or its state fails. Nodes use the UDP port of their address, and clients
+/// the TCP port.
 pub(crate) async fn run_node(
     config: ServerConfig,
     checkpoint_every_bytes: u64,
@@ -155,14 +156,18 @@ pub(crate) async fn run_node(
     let store = ReplicatedState::start(streams, "kv", Store::default(), checkpoint_every_bytes);
 
     let runtime = Handle::current();
+    let served_store = store.clone();
     thread::spawn(move || {
         for client in listener.incoming().flatten() {
-            let store = store.clone();
+            let store = served_store.clone();
             let runtime = runtime.clone();
             thread::spawn(move || serve_client(&store, &runtime, &client));
         }
     });
-    Err(server.ended().await.into())
+    tokio::select! {
+        error = server.ended() => Err(error.into()),
+        error = store.failed() => Err(error.into()),
+    }
 }
 
 /// The settings of one node. `addresses` are those of all nodes, from node 1 on.

@@ -85,7 +85,9 @@ impl Process {
                 _ => self.log_statuses(),
             };
             if status.is_ready {
-                status.not_ready_because = self.why_other_log_is_not_ready(&status);
+                let failed_state = self.node.site.states.why_not_ready();
+                status.not_ready_because =
+                    failed_state.or_else(|| self.why_other_log_is_not_ready(&status));
                 status.is_ready = status.not_ready_because.is_none();
             }
         }

@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use cairnlog_engine::answers::JobStatus;
 use cairnlog_engine::{RecordRef, StateMachine};
 use cairnlog_replication::frontend::{NodeStreams, ReplicatedState, StreamUse};
 use cairnlog_replication::{
@@ -14,7 +15,7 @@ use cairnlog_replication::{
 use tokio::time::{sleep, timeout};
 
 use crate::common::clocked::clocked_tests;
-use crate::common::until;
+use crate::common::{electing, settled_leader, start_cluster, until};
 
 clocked_tests!(
     a_late_state_begins_with_a_checkpoint_of_several_parts,
@@ -26,6 +27,9 @@ clocked_tests!(
     a_failed_state_serves_nothing,
     a_failed_checkpoint_is_reported_and_trims_nothing,
     a_state_stays_with_its_stream,
+    a_failed_state_shows_in_the_status,
+    a_follower_takes_the_checkpoint_of_a_failed_leader,
+    a_state_turns_on_the_removal_of_dead_records,
 );
 
 const NAME: &str = "text";
@@ -72,6 +76,27 @@ impl StateMachine for Text {
         }
         Ok(())
     }
+}
+
+/// A state on a node with a fault of its own.
+struct Broken;
+
+impl StateMachine for Broken {
+    fn apply(&mut self, _: &RecordRef<'_>) -> io::Result<()> {
+        Err(io::Error::other("a local fault"))
+    }
+
+    fn save(&self, _: &mut dyn Write) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn job(server: &Server, name: &str) -> Option<JobStatus> {
+    server.status().jobs.into_iter().find(|job| job.name == name)
 }
 
 fn config_in(folder: &Path) -> ServerConfig {
@@ -276,6 +301,9 @@ async fn a_failed_checkpoint_is_reported_and_trims_nothing() {
     let state = start(&streams, 1);
     state.append("unsavable").await.unwrap();
     until("the checkpoint has failed twice", || warnings() >= before + 2).await;
+    let error = job(&server, "replicated_state").unwrap().last_error.unwrap();
+    assert!(error.contains("a bad state"), "{error}");
+    assert!(server.status().is_ready && state.health().is_ok());
 
     state.append("!").await.unwrap();
     assert_eq!(text_of(&state).await.unwrap(), "unsavable!");
@@ -303,5 +331,61 @@ async fn a_state_stays_with_its_stream() {
     let error = text_of(&start(&streams, NEVER)).await.unwrap_err();
     assert!(matches!(error, ClientError::Stream(StreamError::Unknown(_))), "{error}");
     drop(old);
+    server.shutdown().await.unwrap();
+}
+
+async fn a_failed_state_shows_in_the_status() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = start_server(folder.path()).await;
+    let healthy = start(&server.streams(), NEVER);
+    let broken = ReplicatedState::start(server.streams(), NAME, Broken, NEVER);
+    assert_eq!(broken.health(), Ok(()));
+    healthy.append("a").await.unwrap();
+    let error = broken.failed().await;
+    assert!(error.to_string().contains("a local fault"), "{error}");
+    assert_eq!(broken.health(), Err(error));
+    assert_eq!(healthy.health(), Ok(()));
+
+    let status = server.status();
+    assert!(!status.is_ready && status.not_ready_because.unwrap().contains("a local fault"));
+    let last_error = || job(&server, "replicated_state")?.last_error;
+    until("the job has the error", || last_error().is_some_and(|e| e.contains("local fault")))
+        .await;
+
+    drop(broken);
+    until("the node is ready without the state", || server.status().is_ready).await;
+    drop(healthy);
+    until("the job has ended", || job(&server, "replicated_state").is_none()).await;
+    server.shutdown().await.unwrap();
+}
+
+async fn a_follower_takes_the_checkpoint_of_a_failed_leader() {
+    let folder = tempfile::tempdir().unwrap();
+    let servers = start_cluster(&electing(folder.path(), 3)).await;
+    let leader = settled_leader(&servers).await;
+    let broken = ReplicatedState::start(servers[leader].streams(), NAME, Broken, 1);
+    let [first, second] = [1, 2].map(|step| servers[(leader + step) % 3].streams());
+    let followers = [start(&first, 1), start(&second, 1)];
+    for record in ["a", "b", "c"] {
+        followers[0].append(record).await.unwrap();
+    }
+    broken.failed().await;
+
+    only_checkpoint(&first, 3).await;
+    assert_eq!(text_of(&start(&servers[leader].streams(), NEVER)).await.unwrap(), "abc");
+    drop((broken, followers));
+    for server in servers {
+        server.shutdown().await.unwrap();
+    }
+}
+
+async fn a_state_turns_on_the_removal_of_dead_records() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = start_server(folder.path()).await;
+    change(&server.streams(), create(NAME).record("a")).await;
+    assert_eq!(job(&server, "reclaim"), None);
+    let state = start(&server.streams(), NEVER);
+    until("the log looks for dead segments", || job(&server, "reclaim").is_some()).await;
+    drop(state);
     server.shutdown().await.unwrap();
 }

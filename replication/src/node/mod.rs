@@ -31,6 +31,7 @@ pub(crate) mod read;
 pub(crate) mod requests;
 mod site;
 mod space_requests;
+pub(crate) mod states;
 mod streams;
 mod tables;
 pub(crate) mod work;

@@ -14,6 +14,7 @@ use crate::backup::directories;
 use crate::coordination::quorum::QuorumStore;
 use crate::driver::shared_throttle::SharedThrottle;
 use crate::events::queue::EventSink;
+use crate::node::states::States;
 use crate::protocol::node_id::NodeId;
 use crate::transport::Endpoint;
 use crate::wire::request::{Failure, Outcome, Reason};
@@ -52,6 +53,8 @@ pub(crate) struct Site {
     pub(crate) logs: watch::Sender<CommittedLogs>,
     /// Becomes true when the node shuts down.
     pub(crate) ending: watch::Sender<bool>,
+    /// Empty except in log 1.
+    pub(crate) states: States,
     quorum_store: OnceLock<Arc<QuorumStore>>,
     siblings: Siblings,
     cleaning_turn: Arc<Semaphore>,
@@ -76,6 +79,7 @@ impl Site {
             request_permits,
             logs: watch::Sender::new(CommittedLogs::of_single_log()),
             ending: watch::Sender::new(false),
+            states: States::default(),
             quorum_store: OnceLock::new(),
             siblings,
             cleaning_turn: Arc::new(Semaphore::new(1)),

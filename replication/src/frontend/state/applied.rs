@@ -16,7 +16,7 @@
 use std::io;
 use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use cairnlog_engine::streams::{StreamAppend, StreamInfo, StreamSettings, StreamUse};
 use cairnlog_engine::{Lsn, StateMachine};
@@ -28,26 +28,16 @@ use crate::client::error::ClientError;
 use crate::client::options::Ack;
 use crate::frontend::log_handle::shutting_down;
 use crate::frontend::{NodeStreams, ReadCursor, RecordView};
+use crate::node::states::StateHealth;
 use crate::protocol::history::{HistoryPosition, UNKNOWN_LINEAGE};
 
-/// The reason why a state can no longer be used. Appends check it without the lock of the state.
-#[derive(Clone, Default)]
-pub(super) struct Failure(Arc<OnceLock<String>>);
+/// Fails if the state can no longer be used. Appends call this without the lock of the state.
+pub(super) fn check_health(health: &StateHealth) -> Result<(), ClientError> {
+    health.failure().map_or(Ok(()), |reason| Err(failed_state(&reason)))
+}
 
-impl Failure {
-    fn set(&self, reason: String) {
-        // The first reason is the cause.
-        let _ = self.0.set(reason);
-    }
-
-    pub(super) fn check(&self) -> Result<(), ClientError> {
-        match self.0.get() {
-            Some(reason) => {
-                Err(ClientError::permanent(format!("the state of this node has failed: {reason}")))
-            }
-            None => Ok(()),
-        }
-    }
+pub(super) fn failed_state(reason: &str) -> ClientError {
+    ClientError::permanent(format!("the state of this node has failed: {reason}"))
 }
 
 /// A state machine, and how far it has come.
@@ -56,7 +46,7 @@ pub(super) struct Applied<S> {
     next_sequence: u64,
     /// A position after all applied records.
     position: HistoryPosition,
-    failure: Failure,
+    health: Arc<StateHealth>,
 }
 
 type Locked<S> = OwnedMutexGuard<Applied<S>>;
@@ -74,7 +64,7 @@ impl<S: StateMachine> Applied<S> {
             Err(io::Error::other("it was removed by its key, or aborted"))
         };
         if let Err(error) = result {
-            self.failure.set(format!("cannot apply the record at offset {sequence}: {error}"));
+            self.health.fail(format!("cannot apply the record at offset {sequence}: {error}"));
             return ControlFlow::Break(());
         }
         self.next_sequence += 1;
@@ -87,13 +77,13 @@ impl<S: StateMachine> Applied<S> {
         match without_panic(|| self.state.restore(&mut input)) {
             Ok(()) => self.next_sequence = sequence,
             Err(error) => self
-                .failure
-                .set(format!("cannot restore the checkpoint at offset {sequence}: {error}")),
+                .health
+                .fail(format!("cannot restore the checkpoint at offset {sequence}: {error}")),
         }
     }
 
     fn save(&self) -> Result<Checkpoint, ClientError> {
-        self.failure.check()?;
+        check_health(&self.health)?;
         let mut bytes = Vec::<u8>::new();
         without_panic(|| self.state.save(&mut bytes))
             .map_err(|error| ClientError::permanent(format!("cannot save the state: {error}")))?;
@@ -111,7 +101,7 @@ fn without_panic(call: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
 pub(super) struct LocalState<S> {
     pub(super) streams: NodeStreams,
     pub(super) name: String,
-    pub(super) failure: Failure,
+    pub(super) health: Arc<StateHealth>,
     /// The first description of the stream, which identifies it (APPLIED-3).
     stream: OnceCell<StreamInfo>,
     applied: Arc<Mutex<Applied<S>>>,
@@ -119,13 +109,16 @@ pub(super) struct LocalState<S> {
 
 impl<S: StateMachine + 'static> LocalState<S> {
     pub(super) fn new(streams: NodeStreams, name: &str, state: S) -> LocalState<S> {
-        let failure = Failure::default();
+        let health = Arc::new(StateHealth::new(name));
+        if let Ok(process) = streams.process() {
+            process.node.site.states.register(&health);
+        }
         let position = HistoryPosition { lineage: UNKNOWN_LINEAGE, next_lsn: Lsn::NONE };
-        let applied = Applied { state, next_sequence: 0, position, failure: failure.clone() };
+        let applied = Applied { state, next_sequence: 0, position, health: Arc::clone(&health) };
         LocalState {
             streams,
             name: name.to_owned(),
-            failure,
+            health,
             stream: OnceCell::new(),
             applied: Arc::new(Mutex::new(applied)),
         }
@@ -179,7 +172,7 @@ impl<S: StateMachine + 'static> LocalState<S> {
     ) -> Result<Locked<S>, ClientError> {
         let mut applied = Arc::clone(&self.applied).lock_owned().await;
         self.check_history(&mut applied, records).await?;
-        self.failure.check()?;
+        check_health(&self.health)?;
 
         if applied.next_sequence < records.sequences.start.min(end_sequence) {
             let checkpoint = Checkpoints::of(&self.streams, records).read().await?;
@@ -188,7 +181,7 @@ impl<S: StateMachine + 'static> LocalState<S> {
                 applied
             });
             applied = restoring.await.map_err(|_| shutting_down())?;
-            self.failure.check()?;
+            check_health(&self.health)?;
         }
 
         let mut cursor = ReadCursor::at(applied.next_sequence);
@@ -199,7 +192,7 @@ impl<S: StateMachine + 'static> LocalState<S> {
                     locked.apply(record)
                 });
             let (locked, progress) = read.await?;
-            self.failure.check()?;
+            check_health(&self.health)?;
             if progress.last_lsn.is_none() {
                 return Err(not_readable_yet(records));
             }
@@ -216,7 +209,7 @@ impl<S: StateMachine + 'static> LocalState<S> {
     ) -> Result<(), ClientError> {
         let log = self.streams.log(records.log)?;
         if let Some(lsn) = log.divergence(applied.position).await? {
-            self.failure.set(format!(
+            self.health.fail(format!(
                 "a restore, a rollback or a forced promotion has removed the records from LSN \
                  {lsn} on. Restart the program"
             ));

@@ -1,5 +1,6 @@
 //! The task of a replicated state. It applies new records, so that a read has little to catch up
-//! with, and takes the checkpoints while this node leads log 1.
+//! with, takes the checkpoints while this node leads log 1 or the leader does not take them, and
+//! reports each round to the status of the node.
 //!
 //! Bounds: a checkpoint is due only when the records after the last one count as much as that one.
 //! So each record causes at most its own length and one block in checkpoints of a steady state.
@@ -8,11 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_engine::StateMachine;
+use cairnlog_engine::internals::Job;
 use cairnlog_engine::streams::StreamInfo;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::applied::LocalState;
+use super::applied::{LocalState, check_health};
 use super::checkpoints::Checkpoints;
+use super::takeover::Takeover;
 use crate::client::error::ClientError;
 use crate::events::{Event, EventKind};
 use crate::frontend::StreamWatch;
@@ -38,64 +41,123 @@ pub(super) struct Background<S> {
     checkpoint_bytes: u64,
     /// No checkpoint begins before this time.
     next_checkpoint_at: Instant,
+    has_save_failed: bool,
+    takeover: Takeover,
     watch: Option<StreamWatch>,
+}
+
+/// Why a round has ended early.
+enum RoundError {
+    /// There is no leader, for example. The node reports that itself.
+    Unavailable,
+    Apply(ClientError),
+    Checkpoint(ClientError),
+}
+
+impl RoundError {
+    fn of_catch_up(error: ClientError) -> RoundError {
+        match error.outcome() {
+            Outcome::Retryable => RoundError::Unavailable,
+            _ => RoundError::Apply(error),
+        }
+    }
+
+    /// The text for operators. `name` is that of the stream.
+    fn reason(&self, name: &str) -> Option<String> {
+        match self {
+            RoundError::Unavailable => None,
+            RoundError::Apply(error) => Some(format!("cannot apply stream {name:?}: {error}")),
+            RoundError::Checkpoint(error) => {
+                Some(format!("cannot take a checkpoint of stream {name:?}: {error}"))
+            }
+        }
+    }
 }
 
 impl<S: StateMachine + 'static> Background<S> {
     pub(super) fn new(local: Arc<LocalState<S>>, checkpoint_every_bytes: u64) -> Background<S> {
+        let rank = local.streams.process().map_or(0, |process| {
+            let config = &process.node.site.config;
+            config.peers.range(..config.node).count()
+        });
         Background {
             local,
             checkpoint_every_bytes,
             checkpoint_bytes: 0,
             next_checkpoint_at: Instant::now(),
+            has_save_failed: false,
+            takeover: Takeover::new(u32::try_from(rank).unwrap_or(0), SPACING_MAX),
             watch: None,
         }
     }
 
-    /// Runs until the server is gone, or the state has failed.
+    /// Runs until the server is gone.
     pub(super) async fn run(mut self) {
         let mut pause = PAUSE_MIN;
+        let mut has_warned_of_failure = false;
         while self.local.streams.process().is_ok() {
-            if Box::pin(self.round()).await.is_ok() {
+            let Err(error) = Box::pin(self.round()).await else {
                 pause = PAUSE_MIN;
                 continue;
-            }
-            if self.local.failure.check().is_err() {
-                return;
+            };
+            // A failed state keeps reporting its error, so that its job counts as failing.
+            self.report_round(Some(&error));
+            if !has_warned_of_failure && let Some(reason) = error.reason(&self.local.name) {
+                self.warn(reason);
+                has_warned_of_failure = self.local.health.failure().is_some();
             }
             sleep(pause).await;
             pause = PAUSE_MAX.min(2 * pause);
         }
     }
 
-    /// Catches up, takes a checkpoint if one is due, and waits for further records.
-    async fn round(&mut self) -> Result<(), ClientError> {
+    /// Catches up, takes a checkpoint if it is this node's turn, and waits for further records.
+    async fn round(&mut self) -> Result<(), RoundError> {
         let local = Arc::clone(&self.local);
-        let stream = local.stream().await?;
+        check_health(&local.health).map_err(RoundError::Apply)?;
+        let stream = local.stream().await.map_err(RoundError::of_catch_up)?;
         let changed = self.watch.get_or_insert_with(|| local.streams.watch(stream)).changed();
 
-        let records = match self.catch_up().await {
-            Ok(records) => records,
-            // The node reports a missing leader itself.
-            Err(error) if error.outcome() == Outcome::Retryable => return Err(error),
-            Err(error) => {
-                self.warn("cannot apply", &error);
-                return Err(error);
-            }
-        };
-        let spacing_left = self.next_checkpoint_at.saturating_duration_since(Instant::now());
-        if !spacing_left.is_zero() {
-            let _ = timeout(spacing_left, changed).await;
-            return Ok(());
+        let records = self.catch_up().await.map_err(RoundError::of_catch_up)?;
+        let mut wait =
+            self.time_until_checkpoint(&records).await.map_err(RoundError::Checkpoint)?;
+        if wait.is_zero() {
+            self.takeover.reset();
+            self.checkpoint(&records).await.map_err(RoundError::Checkpoint)?;
+            wait = WAIT_MAX;
         }
-        if self.is_checkpoint_due(&records)
-            && let Err(error) = self.checkpoint(&records).await
-        {
-            self.warn("cannot take a checkpoint of", &error);
-            return Err(error);
-        }
-        let _ = timeout(WAIT_MAX, changed).await;
+        self.report_round(None);
+        let _ = timeout(wait.min(WAIT_MAX), changed).await;
         Ok(())
+    }
+
+    /// Zero if this node is to take a checkpoint now.
+    async fn time_until_checkpoint(
+        &mut self,
+        records: &StreamInfo,
+    ) -> Result<Duration, ClientError> {
+        if !self.is_checkpoint_due(records) {
+            self.takeover.reset();
+            return Ok(WAIT_MAX);
+        }
+        let now = Instant::now();
+        let spacing_left = self.next_checkpoint_at.saturating_duration_since(now);
+        if self.leads() {
+            return Ok(spacing_left);
+        }
+        self.takeover.handle_due(records.sequences.start, now);
+        let wait = spacing_left.max(self.takeover.time_left(self.checkpoint_bytes, now));
+        if !wait.is_zero() {
+            return Ok(wait);
+        }
+
+        let survey = Checkpoints::of(&self.local.streams, records).survey().await?;
+        self.checkpoint_bytes = survey.complete_bytes;
+        if !self.is_checkpoint_due(records) {
+            return Ok(WAIT_MAX);
+        }
+        self.takeover.handle_incomplete_parts(survey.incomplete_parts, now);
+        Ok(self.takeover.time_left(self.checkpoint_bytes, now))
     }
 
     async fn catch_up(&self) -> Result<StreamInfo, ClientError> {
@@ -111,23 +173,35 @@ impl<S: StateMachine + 'static> Background<S> {
     fn is_checkpoint_due(&self, records: &StreamInfo) -> bool {
         let count = records.kept_records();
         let bytes = records.bytes.saturating_add(count.saturating_mul(BLOCK_BYTES));
-        count > 0 && bytes >= self.checkpoint_every_bytes.max(self.checkpoint_bytes) && self.leads()
+        count > 0 && bytes >= self.checkpoint_every_bytes.max(self.checkpoint_bytes)
     }
 
     async fn checkpoint(&mut self, records: &StreamInfo) -> Result<(), ClientError> {
         let local = Arc::clone(&self.local);
         let checkpoints = Checkpoints::of(&local.streams, records);
-        // An earlier leader may have left a checkpoint, complete or not.
+        if self.has_save_failed {
+            // The tidy would delete the checkpoint that another node is writing in its place.
+            local.save().await?;
+        }
+        // Another node may have left a checkpoint, complete or not.
         self.checkpoint_bytes = checkpoints.tidy().await?;
-        if !self.is_checkpoint_due(&local.describe().await?) {
+        let tidied_records = local.describe().await?;
+        if !self.is_checkpoint_due(&tidied_records) {
             return Ok(());
         }
 
+        let has_led = self.leads();
         let started = Instant::now();
-        let checkpoint = local.save().await?;
+        let saved = local.save().await;
+        self.has_save_failed = saved.is_err();
+        let checkpoint = saved?;
+        if !has_led && local.describe().await?.sequences.start > tidied_records.sequences.start {
+            // The leader was only slow.
+            return Ok(());
+        }
         let written = checkpoints.write(&checkpoint).await;
-        // An incomplete checkpoint may have filled the disk, so it is deleted at once. A deposed
-        // leader leaves that to its successor, whose own checkpoint it could delete.
+        // An incomplete checkpoint may have filled the disk, so the leader deletes it at once. A
+        // follower leaves that to the next attempt, because it could delete the leader's own.
         if written.is_ok() || self.leads() {
             let tidied = checkpoints.tidy().await;
             self.checkpoint_bytes = written.and(tidied)?;
@@ -138,14 +212,20 @@ impl<S: StateMachine + 'static> Background<S> {
         written
     }
 
-    fn warn(&self, what: &str, error: &ClientError) {
+    fn report_round(&self, error: Option<&RoundError>) {
+        let Ok(process) = self.local.streams.process() else { return };
+        let Some(log) = process.node.log() else { return };
+        if matches!(error, Some(RoundError::Unavailable)) {
+            return log.jobs().record_progress(Job::ReplicatedState);
+        }
+        let reason = error.and_then(|error| error.reason(&self.local.name));
+        process.node.site.states.record_round(log.jobs(), &self.local.health, reason.as_deref());
+    }
+
+    fn warn(&self, reason: String) {
         if let Ok(process) = self.local.streams.process() {
-            let reason = format!("{what} stream {:?}: {error}", self.local.name);
-            process
-                .node
-                .site
-                .event_sink
-                .emit(Event::new(EventKind::Warning).text("reason", reason));
+            let event = Event::new(EventKind::Warning).text("reason", reason);
+            process.node.site.event_sink.emit(event);
         }
     }
 }

@@ -9,7 +9,8 @@
 //!      offset. Test: `the_next_leader_finishes_what_a_crash_has_left` in
 //!      tests/replicated_state.rs.
 //!  STORED-STATE-2. That also holds if several nodes write and delete checkpoints at once, as a
-//!      deposed leader and its successor do. Test: `a_checkpoint_is_either_deleted_or_completed`.
+//!      deposed leader and its successor do, or a slow leader and a follower.
+//!      Test: `a_checkpoint_is_either_deleted_or_completed`.
 //!
 //! Crash: leaves an open checkpoint, a closed one without its trim, or an outdated one.
 //! [`Checkpoints::tidy`] handles each of them.
@@ -38,6 +39,14 @@ pub(super) struct Checkpoint {
 struct Stored {
     sequence: u64,
     info: StreamInfo,
+}
+
+/// What the stored checkpoints show of the work of other nodes.
+pub(super) struct Survey {
+    /// The length of the newest complete checkpoint, or 0 if there is none.
+    pub(super) complete_bytes: u64,
+    /// The parts of all incomplete checkpoints. It changes while a node writes one.
+    pub(super) incomplete_parts: u64,
 }
 
 /// The checkpoints of one stream of records.
@@ -123,6 +132,18 @@ impl<'a> Checkpoints<'a> {
             self.delete(&other.info).await?;
         }
         Ok(newest_bytes)
+    }
+
+    pub(super) async fn survey(&self) -> Result<Survey, ClientError> {
+        let mut survey = Survey { complete_bytes: 0, incomplete_parts: 0 };
+        for Stored { info, .. } in self.list().await? {
+            if info.is_closed {
+                survey.complete_bytes = info.bytes;
+            } else {
+                survey.incomplete_parts += info.sequences.end;
+            }
+        }
+        Ok(survey)
     }
 
     /// The checkpoints, oldest first.

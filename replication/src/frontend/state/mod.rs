@@ -1,7 +1,8 @@
 //! [`ReplicatedState`]: a state machine on every node, which applies the records of one stream.
 //!
 //! `applied` keeps the state of this node up to date, `checkpoints` stores states in streams, and
-//! `background` runs both while no caller does.
+//! `background` runs both while no caller does. `takeover` decides when a follower takes the
+//! checkpoint that the leader owes.
 //!
 //! Invariants
 //!  STATE-READ-1. A read sees every append that was acknowledged before it began, on any node.
@@ -10,6 +11,7 @@
 mod applied;
 mod background;
 mod checkpoints;
+mod takeover;
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,7 +20,7 @@ use cairnlog_engine::StateMachine;
 use cairnlog_engine::streams::StreamAppend;
 use tokio::task::JoinSet;
 
-use self::applied::LocalState;
+use self::applied::{LocalState, check_health, failed_state};
 use self::background::Background;
 use super::NodeStreams;
 use crate::client::error::ClientError;
@@ -33,9 +35,10 @@ use crate::client::options::Ack;
 /// stores its result in the state, where a [`read`](Self::read) finds it.
 ///
 /// The leader saves checkpoints in streams below `NAME/checkpoints/`, and trims the records that
-/// they cover. Nothing else may trim or delete these streams, so do not set retention limits. The
-/// disk space is freed as [`Config::undo_seconds`](cairnlog_engine::Config::undo_seconds) and
-/// [`Config::compact`](cairnlog_engine::Config::compact) specify: by default, never.
+/// they cover. If it does not, another node does. Nothing else may trim or delete these streams, so
+/// do not set retention limits. The disk space of trimmed records is freed after
+/// [`Config::undo_seconds`](cairnlog_engine::Config::undo_seconds), or a day if that is not set. A
+/// full disk frees it at once. That applies to all streams of this node.
 ///
 /// `examples/replicated_kv.rs` is a complete key-value store.
 pub struct ReplicatedState<S> {
@@ -79,7 +82,7 @@ impl<S: StateMachine + 'static> ReplicatedState<S> {
     /// applied. [`ClientError::Final`] if [`StateMachine::check_record`] refuses the record, or if
     /// the state of this node has failed.
     pub async fn append(&self, record: impl AsRef<[u8]>) -> Result<(), ClientError> {
-        self.local.failure.check()?;
+        self.health()?;
         S::check_record(record.as_ref()).map_err(|error| {
             ClientError::invalid(format!("the state machine refuses the record: {error}"))
         })?;
@@ -100,6 +103,21 @@ impl<S: StateMachine + 'static> ReplicatedState<S> {
         let records = self.local.describe().await?;
         let applied = self.local.catch_up(&records).await?;
         Ok(query(applied.state()))
+    }
+
+    /// Checks that the state of this node has not failed. Uses neither the disk nor the network.
+    /// The node is not ready while the program has a failed state.
+    ///
+    /// # Errors
+    /// [`ClientError::Final`] with the cause; see [`read`](Self::read).
+    pub fn health(&self) -> Result<(), ClientError> {
+        check_health(&self.local.health)
+    }
+
+    /// Waits until the state of this node has failed, and returns the error of
+    /// [`health`](Self::health). Await it beside [`Server::ended`](crate::Server::ended).
+    pub async fn failed(&self) -> ClientError {
+        failed_state(&self.local.health.failed().await)
     }
 }
 

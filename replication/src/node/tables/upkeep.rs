@@ -57,6 +57,7 @@ impl Upkeep {
         } else {
             log.jobs().turn_off(Job::StreamRetention);
         }
+        follow_states(log);
         if self.round.as_ref().is_some_and(|round| !round.is_finished()) {
             return;
         }
@@ -88,6 +89,16 @@ impl Upkeep {
                 log.jobs().record_error(Job::StreamRetention, error);
             }
         }));
+    }
+}
+
+/// A replicated state trims its stream in order to free the disk, which needs an undo window.
+fn follow_states(log: &Log) {
+    let first = log.site.sibling(1);
+    let states = first.as_ref().map_or(&log.site.states, |first| &first.site.states);
+    if states.has_had_any() {
+        log.engine().use_default_undo_window();
+        states.end_job_if_none_is_left(log.jobs());
     }
 }
 
