@@ -267,7 +267,7 @@ impl Log {
         // Wait for a trim in progress, which would ignore this consumer, and for the background
         // work that locks positions to move them after a truncation. A timeout is ignored: it
         // poisons the log, which then neither trims nor moves positions.
-        let _maintenance = self.shared.lock_maintenance_with_timeout().ok();
+        let _maintenance = self.shared.maintenance.lock_with_timeout().ok();
         let view = View::Live(Arc::clone(&self.shared));
         Consumer::open(&view, LogProbe::of_open_log(&self.shared), name)
             .inspect_err(|error| self.poison_if_directory_sync_failed(error))
@@ -306,7 +306,7 @@ impl Log {
         if let ConsumerError::Io(failure) = error
             && failure.source.get_ref().is_some_and(|inner| inner.is::<DirectoryInDoubt>())
         {
-            self.shared.fail(failure.clone());
+            self.shared.health.fail(failure.clone());
         }
     }
 }

@@ -25,6 +25,7 @@ mod dropped_records;
 mod duty;
 mod erasing;
 mod flush;
+pub(crate) mod health;
 mod horizon;
 mod idle;
 #[cfg(all(test, shuttle))]
@@ -36,17 +37,18 @@ mod manager;
 mod open;
 mod ordered_appender;
 mod owner;
+pub(crate) mod read_state;
 mod retention;
 mod scheduler;
 pub(crate) mod scrub_state;
 pub(crate) mod shared;
 pub(crate) mod signals;
 pub(crate) mod state;
+mod superblock_cache;
 pub(crate) mod tasks;
 mod ticket;
 pub(crate) mod truncate;
 mod waiting;
-mod watch;
 mod yielding;
 
 use std::io::{self, Write};
@@ -289,13 +291,13 @@ impl Log {
     /// Records below this LSN survive a power cut.
     #[must_use]
     pub fn durable_lsn(&self) -> Lsn {
-        self.shared.progress.durable_lsn()
+        self.shared.reads.progress().durable_lsn()
     }
 
     /// The next LSN to be assigned.
     #[must_use]
     pub fn end_lsn(&self) -> Lsn {
-        self.shared.lock_state().writer.end_lsn()
+        self.shared.state.lock().writer.end_lsn()
     }
 
     /// The durable epochs of the log, oldest first, starting with the epoch of the first record.
@@ -338,7 +340,7 @@ impl Log {
         retain_bytes: Option<u64>,
         retain_seconds: Option<u64>,
     ) -> Result<(), ConfigError> {
-        Config { retain_bytes, retain_seconds, ..self.shared.config.clone() }.check()?;
+        Config { retain_bytes, retain_seconds, ..Config::clone(&self.shared.config) }.check()?;
         self.shared.retention.set_limits(RetentionLimits { retain_bytes, retain_seconds });
         Ok(())
     }
@@ -422,7 +424,7 @@ impl Log {
     /// LSNs of the checkpoints, newest first.
     #[must_use]
     pub fn checkpoints(&self) -> Vec<Lsn> {
-        self.shared.lock_maintenance().checkpoints.clone()
+        self.shared.maintenance.lock().checkpoints.clone()
     }
 
     /// Whether the log has ever contained named streams. The stream metadata is stored in the log's
@@ -430,13 +432,13 @@ impl Log {
     #[doc(hidden)]
     #[must_use]
     pub fn has_streams(&self) -> bool {
-        self.shared.has_streams()
+        self.shared.superblock.has_streams()
     }
 
     /// The user cell: up to 1024 bytes of application data that the log stores durably.
     #[must_use]
     pub fn cell(&self) -> Vec<u8> {
-        self.shared.lock_maintenance().superblock.current().cell.clone()
+        self.shared.maintenance.lock().superblock.current().cell.clone()
     }
 
     /// Replaces the durable user cell. The new content survives a power cut when this returns; a
@@ -448,6 +450,7 @@ impl Log {
     pub fn set_cell(&self, cell: &[u8]) -> Result<(), ChangeError> {
         check_cell(cell)?;
         self.shared
+            .maintenance
             .change_superblock(|store| store.change(|superblock| superblock.cell = cell.to_vec()))
     }
 
@@ -472,7 +475,7 @@ impl Log {
     /// batch gets an earlier timestamp.
     #[must_use]
     pub fn newest_time_ms(&self) -> u64 {
-        self.shared.lock_state().writer.time_ms()
+        self.shared.state.lock().writer.time_ms()
     }
 
     /// Checks that the log is open and has not failed. Does not use the disk. A full disk is not a
@@ -481,7 +484,7 @@ impl Log {
     /// # Errors
     /// [`AppendError::Poisoned`] with the failure, or [`AppendError::Closed`].
     pub fn health(&self) -> Result<(), AppendError> {
-        self.shared.health()
+        self.shared.health.check_open()
     }
 
     /// The current state of the log, and counters since it was opened.
@@ -489,16 +492,16 @@ impl Log {
     pub fn stats(&self) -> Stats {
         // Lock order: `check_health` locks the state, which must not happen while the counters are
         // locked.
-        let is_poisoned = self.shared.check_health().is_err();
+        let is_poisoned = self.shared.health.check().is_err();
         Stats {
             is_poisoned,
             first_lsn: self.first_lsn(),
             durable_lsn: self.durable_lsn(),
             end_lsn: self.end_lsn(),
-            epoch: self.shared.epoch(),
-            segments: self.shared.segments.len() as u64,
-            segment_bytes: self.shared.segments.bytes(),
-            segments_unprotected: self.shared.segments.unprotected_count(),
+            epoch: self.shared.superblock.epoch(),
+            segments: self.shared.reads.segments().len() as u64,
+            segment_bytes: self.shared.reads.segments().bytes(),
+            segments_unprotected: self.shared.reads.segments().unprotected_count(),
             segments_damaged: self.shared.scrub.damage().len() as u64,
             backend: self.shared.disk.backend_name(),
             ..*self.shared.counters.lock()

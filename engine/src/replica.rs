@@ -37,7 +37,6 @@ use crate::log::Truncated;
 use crate::log::maintenance::Maintenance;
 use crate::log::shared::LogShared;
 use crate::sync::Arc;
-use crate::sync::atomic::Ordering;
 use crate::{Config, Log, Lsn, RecoveryReport, layout};
 
 pub use appending::RawError;
@@ -214,19 +213,19 @@ impl Replica {
     #[must_use]
     pub fn identity(&self) -> Identity {
         let shared = self.shared();
-        Identity::of(shared.lock_maintenance().superblock.current(), shared.nonce)
+        Identity::of(shared.maintenance.lock().superblock.current(), shared.nonce)
     }
 
     /// The latest promise.
     #[must_use]
     pub fn promised(&self) -> Promise {
-        stored_promise(&self.shared().lock_maintenance())
+        stored_promise(&self.shared().maintenance.lock())
     }
 
     /// The latest promised epoch. Does not wait for the disk.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
-        self.shared().epoch()
+        self.shared().superblock.epoch()
     }
 
     /// Promises an epoch to a leader, durably. The epoch must be later than all promised ones;
@@ -237,7 +236,7 @@ impl Replica {
     /// [`PromiseError::Promised`] if the current promise does not allow it.
     pub fn promise(&self, promise: Promise) -> Result<(), PromiseError> {
         let shared = self.shared();
-        let maintenance = shared.lock_maintenance_with_timeout().map_err(ChangeError::Poisoned)?;
+        let maintenance = shared.maintenance.lock_with_timeout().map_err(ChangeError::Poisoned)?;
         let current = stored_promise(&maintenance);
         drop(maintenance);
         if promise == current {
@@ -253,7 +252,7 @@ impl Replica {
 
         // Another promise may have been stored during the sync.
         let _turn = shared.take_turn();
-        let mut maintenance = shared.lock_maintenance_for_change()?;
+        let mut maintenance = shared.maintenance.lock_for_change()?;
         let current = stored_promise(&maintenance);
         if promise.epoch <= current.epoch && promise != current {
             return Err(PromiseError::Promised(current));
@@ -262,21 +261,21 @@ impl Replica {
             superblock.promised_epoch = promise.epoch;
             superblock.promised_to = promise.leader;
         });
-        result.map_err(|failure| shared.handle_superblock_failure(failure))?;
-        shared.set_epoch(promise.epoch);
+        result.map_err(|failure| shared.health.handle_superblock_failure(failure))?;
+        shared.superblock.set_epoch(promise.epoch);
         Ok(())
     }
 
     /// Stops accepting records: appends fail with [`AppendError::NotLeading`]. Accepted records are
     /// still written; [`Log::sync`] waits for them.
     pub fn follow(&self) {
-        self.shared().lock_state().writer.stop_leading();
+        self.shared().state.lock().writer.stop_leading();
     }
 
     /// Whether this replica leads.
     #[must_use]
     pub fn leads(&self) -> bool {
-        self.shared().lock_state().writer.leads()
+        self.shared().state.lock().writer.leads()
     }
 
     /// The durable records that this directory has lost, or `None` if there are none. An open with
@@ -285,7 +284,7 @@ impl Replica {
     /// count toward any other quorum, because it may have acknowledged records that it now lacks.
     #[must_use]
     pub fn missing(&self) -> Option<Missing> {
-        let missing = self.shared().lock_maintenance().superblock.current().missing;
+        let missing = self.shared().maintenance.lock().superblock.current().missing;
         (missing.end_lsn > Lsn::NONE).then_some(missing)
     }
 
@@ -296,7 +295,7 @@ impl Replica {
     /// As for [`Log::set_cell`]. The change may or may not be stored.
     pub fn clear_data_loss(&self) -> Result<(), ChangeError> {
         let _turn = self.shared().take_turn();
-        self.shared().change_superblock(|store| {
+        self.shared().maintenance.change_superblock(|store| {
             store.change(|superblock| superblock.missing = Missing::default())
         })
     }
@@ -304,14 +303,14 @@ impl Replica {
     /// The end of the log, durable or not.
     #[must_use]
     pub fn end_place(&self) -> LogPosition {
-        self.shared().lock_state().writer.assigned_end()
+        self.shared().state.lock().writer.assigned_end()
     }
 
     /// The durable end of the log. If a repair marked the last records as lost, the position before
     /// those records, because another replica may still have them.
     #[must_use]
     pub fn durable_place(&self) -> LogPosition {
-        let durable_end = self.shared().lock_state().writer.durable_end();
+        let durable_end = self.shared().state.lock().writer.durable_end();
         match self.shared().before_loss {
             Some((loss_end, before_loss)) if loss_end == durable_end => before_loss,
             _ => durable_end,
@@ -322,37 +321,37 @@ impl Replica {
     /// After an open this is the last stored value, which may be lower than the real one.
     #[must_use]
     pub fn commit_lsn(&self) -> Lsn {
-        self.shared().commit_lsn()
+        self.shared().reads.commit_lsn()
     }
 
     /// Marks the records below this LSN as committed. The new value is persisted later, in the
     /// background. A lower value has no effect.
     pub fn set_commit_lsn(&self, lsn: Lsn) {
         let shared = self.shared();
-        let previous = shared.commit_lsn.fetch_max(lsn.get(), Ordering::AcqRel);
-        if previous < lsn.get() {
-            shared.lock_state().writer.set_commit_lsn(lsn);
-            shared.progress.notify();
+        let previous = shared.reads.raise_commit_lsn(lsn);
+        if previous < lsn {
+            shared.state.lock().writer.set_commit_lsn(lsn);
+            shared.reads.progress().notify();
         }
     }
 
     /// The number of the oldest segment; 0 without one. Does not wait for the disk.
     #[must_use]
     pub fn first_segment(&self) -> u64 {
-        self.shared().segments.first().map_or(0, |first| first.number())
+        self.shared().reads.segments().first().map_or(0, |first| first.number())
     }
 
     /// The LSN with which the newest segment starts; 0 without one. Does not wait for the disk.
     #[must_use]
     pub fn newest_segment_lsn(&self) -> Lsn {
-        self.shared().segments.last().map_or(Lsn::NONE, |last| last.header.base_lsn)
+        self.shared().reads.segments().last().map_or(Lsn::NONE, |last| last.header.base_lsn)
     }
 
     /// The position just before the oldest retained segment. Its epoch is 0 if the log was never
     /// trimmed, or if the epoch is unknown.
     #[must_use]
     pub fn front_place(&self) -> LogPosition {
-        self.shared().front()
+        self.shared().superblock.front()
     }
 
     /// Retains this segment and later ones for lagging replicas. At most `bytes_max` bytes are
@@ -387,7 +386,7 @@ impl Replica {
     /// Does not wait for the disk.
     #[must_use]
     pub fn horizon_lsn(&self) -> Lsn {
-        self.shared().horizon_lsn()
+        self.shared().horizon.lsn()
     }
 
     /// Reads the writes after `from`, a `(segment, offset)` pair, from the in-memory replication
@@ -411,7 +410,7 @@ impl Replica {
             // There is no background thread to retry a failed preparation, so retry it here.
             self.shared().run_maintenance();
         }
-        let state = self.shared().lock_state();
+        let state = self.shared().state.lock();
         state.writer.has_prepared_segment() && !state.writer.is_blocked_by_full_disk()
     }
 
@@ -420,7 +419,7 @@ impl Replica {
     /// # Errors
     /// [`ChangeError::Poisoned`], with the failure.
     pub fn check(&self) -> Result<(), ChangeError> {
-        self.shared().check_changes_allowed()
+        self.shared().health.check_changes_allowed()
     }
 
     /// Whether the durable part of this log contains a position.
@@ -437,9 +436,10 @@ impl Replica {
     #[must_use]
     pub fn digests(&self, from: u64, max: usize) -> Vec<SealedDigest> {
         let shared = self.shared();
-        let commit_lsn = shared.commit_lsn();
+        let commit_lsn = shared.reads.commit_lsn();
         let mut digests = Vec::new();
-        for segment in shared.segments.iter_from(from).filter(|segment| segment.is_sealed()) {
+        for segment in shared.reads.segments().iter_from(from).filter(|segment| segment.is_sealed())
+        {
             let end_lsn = segment.extent().end_lsn;
             if digests.len() == max || end_lsn >= commit_lsn {
                 break;
@@ -464,7 +464,11 @@ impl Replica {
     /// Whether records are known to have been removed from a segment. Does not wait for the disk.
     #[must_use]
     pub fn has_compacted(&self, segment: u64) -> bool {
-        self.shared().segments.get(segment).is_some_and(|segment| segment.extent().is_compacted())
+        self.shared()
+            .reads
+            .segments()
+            .get(segment)
+            .is_some_and(|segment| segment.extent().is_compacted())
     }
 
     /// Damaged sealed segments that this node cannot repair itself, oldest first; see
@@ -519,7 +523,7 @@ fn epoch_boundary(shared: &LogShared, entry: &EpochEntry) -> EpochBoundary {
     } else if segment == 1 {
         // Nothing precedes the first batch of the log.
         (0, 0)
-    } else if let Some(epoch_segment) = shared.segments.get(segment) {
+    } else if let Some(epoch_segment) = shared.reads.segments().get(segment) {
         (segment - 1, epoch_segment.header.prev_end_offset)
     } else {
         // The segment was trimmed.

@@ -84,7 +84,7 @@ impl LogShared {
 
     /// Protects every sealed segment that is not protected yet, as far as that is possible.
     pub(crate) fn protect_sealed_segments(&self) {
-        for segment in self.segments.unprotected() {
+        for segment in self.reads.segments().unprotected() {
             if self.can_protect(&segment) {
                 self.scrub_segment_for(Job::Parity, &segment);
             }
@@ -98,7 +98,7 @@ impl LogShared {
     /// Runs one round: scrubs the checkpoints, and every sealed segment.
     pub(crate) fn scrub_all(&self) {
         self.scrub_checkpoints();
-        for segment in self.segments.all() {
+        for segment in self.reads.segments().all() {
             // A round can take days, so newly sealed segments must not wait for its end.
             self.protect_sealed_segments();
             if self.has_threads {
@@ -138,14 +138,14 @@ impl LogShared {
 
     /// Damage is not an error here, because it is recorded and reported as such.
     fn try_scrub_segment(&self, segment: &Arc<Segment>) -> io::Result<()> {
-        if self.lock_state().writer.is_poisoned() {
+        if self.state.lock().writer.is_poisoned() {
             return Ok(());
         }
         let _turn = self.take_turn_after_others().map_err(io::Error::other)?;
         let outcome = self.check_or_protect(segment);
 
-        let _maintenance = self.lock_maintenance_with_timeout().map_err(io::Error::other)?;
-        if !self.segments.has(segment) {
+        let _maintenance = self.maintenance.lock_with_timeout().map_err(io::Error::other)?;
+        if !self.reads.segments().has(segment) {
             // The segment was dropped or truncated meanwhile.
             return Ok(());
         }
@@ -175,7 +175,7 @@ impl LogShared {
             event!(ERROR, self.disk, "found corruption", damage = corruption);
             self.counters.lock().damage_found += 1;
         }
-        if !self.segments.has(segment) {
+        if !self.reads.segments().has(segment) {
             // The segment was dropped meanwhile, so its damage no longer matters.
             self.scrub.forget(segment.number());
         }
@@ -188,7 +188,7 @@ impl LogShared {
         self.detect_missing_checkpoints(&names);
         let segments_on_disk: BTreeSet<u64> =
             names.iter().filter_map(|name| parse_file_name(name)).collect();
-        for segment in self.segments.all() {
+        for segment in self.reads.segments().all() {
             let number = segment.number();
             if segments_on_disk.contains(&number) || self.scrub.fault_of(number).is_some() {
                 continue;
@@ -203,7 +203,7 @@ impl LogShared {
     fn is_missing(&self, segment: &Arc<Segment>) -> bool {
         let opened = self.disk.open(&file_name(segment.number()), Access::Read);
         let is_gone = opened.is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
-        is_gone && self.segments.has(segment)
+        is_gone && self.reads.segments().has(segment)
     }
 
     fn record_missing_file(&self, segment: &Arc<Segment>) {
@@ -214,23 +214,23 @@ impl LogShared {
     /// segment is already known to be damaged. `lsn` is the record that the reader wanted.
     pub(crate) fn record_read_error(&self, lsn: Lsn, error: &ReadError) {
         let segment = match error {
-            ReadError::Corrupt(corruption) => self.segments.get(corruption.segment),
-            ReadError::Missing { segment, .. } => self.segments.get(*segment),
+            ReadError::Corrupt(corruption) => self.reads.segments().get(corruption.segment),
+            ReadError::Missing { segment, .. } => self.reads.segments().get(*segment),
             ReadError::Io(failure) if is_file_content_error(&failure.source) => {
-                self.segments.find(lsn)
+                self.reads.segments().find(lsn)
             }
             _ => None,
         };
         let Some(segment) = segment else { return };
         if !segment.is_sealed() {
             let is_committed =
-                matches!(error, ReadError::Corrupt(damage) if damage.lsn < self.commit_lsn());
+                matches!(error, ReadError::Corrupt(damage) if damage.lsn < self.reads.commit_lsn());
             // Other records of the active segment may be truncated or rolled back during a read.
             if !(self.config.is_replica && is_committed) {
                 return;
             }
             // Only a sealed segment can be repaired, so a leader seals it with its next batch.
-            self.lock_state().writer.end_segment(segment.number());
+            self.state.lock().writer.end_segment(segment.number());
         }
         if self.scrub.fault_of(segment.number()).is_some() {
             return;
@@ -255,7 +255,7 @@ impl LogShared {
     /// thread that holds the turn is stuck on an unresponsive disk.
     pub(crate) fn take_scrub_turn(&self) -> Result<MutexGuard<'_, ()>, IoFailure> {
         self.scrub.wanted.fetch_add(1, Ordering::SeqCst);
-        let turn = self.lock_with_stall_timeout(&self.scrub.turn, &self.scrub.answered_ms);
+        let turn = self.health.lock_with_stall_timeout(&self.scrub.turn, &self.scrub.answered_ms);
         self.scrub.wanted.fetch_sub(1, Ordering::SeqCst);
         let turn = turn?;
         self.report_scrub_progress();
@@ -268,7 +268,8 @@ impl LogShared {
         if self.has_threads && self.scrub.wanted.load(Ordering::SeqCst) > 0 {
             self.threads.stopping.wait_timeout(YIELD_PAUSE);
         }
-        let turn = self.lock_with_stall_timeout(&self.scrub.turn, &self.scrub.answered_ms)?;
+        let turn =
+            self.health.lock_with_stall_timeout(&self.scrub.turn, &self.scrub.answered_ms)?;
         self.report_scrub_progress();
         Ok(turn)
     }
@@ -298,7 +299,7 @@ impl Log {
     /// # Errors
     /// [`ChangeError::Poisoned`].
     pub fn scrub(&self) -> Result<(), ChangeError> {
-        self.shared.check_health().map_err(ChangeError::Poisoned)?;
+        self.shared.health.check().map_err(ChangeError::Poisoned)?;
         self.shared.scrub_all();
         // A log with threads leaves the packing to its scrub thread.
         while !self.shared.has_threads && self.shared.pack_next_segment() {}

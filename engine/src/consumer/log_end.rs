@@ -56,7 +56,7 @@ impl LogProbe {
     /// The state of the log, for a consumer that has taken `known_truncations` into account.
     pub(super) fn state(&self, known_truncations: u64) -> Result<LogState, IoFailure> {
         match self.open_log.upgrade() {
-            Some(log) if log.process.is_current() && !log.lock_state().closed => {
+            Some(log) if log.process.is_current() && !log.state.lock().closed => {
                 Ok(state_in_memory(&log, known_truncations))
             }
             // The log is closed, or this is a child process after `fork()`. Another writer may have
@@ -124,14 +124,14 @@ impl LogProbe {
 fn state_in_memory(log: &LogShared, known_truncations: u64) -> LogState {
     let known_since_open = known_truncations.saturating_sub(log.truncations_at_open);
     loop {
-        let since_open = log.progress.finished_truncations();
+        let since_open = log.reads.progress().finished_truncations();
         let state = LogState {
             truncations: (log.truncations_at_open + since_open).max(known_truncations),
-            cut_lsn: log.progress.lowest_truncation_since(known_since_open),
-            first_lsn: log.front().lsn,
-            durable_lsn: Some(log.progress.durable_lsn()),
+            cut_lsn: log.reads.progress().lowest_truncation_since(known_since_open),
+            first_lsn: log.superblock.front().lsn,
+            durable_lsn: Some(log.reads.progress().durable_lsn()),
         };
-        if log.progress.finished_truncations() == since_open {
+        if log.reads.progress().finished_truncations() == since_open {
             return state;
         }
     }

@@ -11,7 +11,8 @@
 
 use super::caller::Caller;
 use super::commit_thread::{PIPELINE_BYTES, should_wake_commit_thread};
-use super::shared::{LogShared, PoisonOnPanic};
+use super::health::PoisonOnPanic;
+use super::shared::LogShared;
 use super::state::{State, StateGuard};
 use crate::disk::WriteQueue;
 use crate::format::ProducerRun;
@@ -125,11 +126,11 @@ impl LogShared {
 
     /// Waits until the records of [`LogShared::try_append`] are durable.
     pub(crate) fn wait_for_append(&self, commit: &Arc<Commit>) -> Result<(), AppendError> {
-        let _guard = self.poison_on_panic();
+        let _guard = self.health.poison_on_panic();
         let _turn = self.take_turn();
         match commit.try_result() {
             Some(result) => result,
-            None => self.drive_or_wait(self.lock_state(), commit),
+            None => self.drive_or_wait(self.state.lock(), commit),
         }
     }
 
@@ -196,8 +197,8 @@ impl LogShared {
         records: &[R],
         runs: &[ProducerRun],
     ) -> Result<AppendGuard<'_>, AppendError> {
-        self.check_process().map_err(AppendError::Poisoned)?;
-        let poison_on_panic = self.poison_on_panic();
+        self.health.check_process().map_err(AppendError::Poisoned)?;
+        let poison_on_panic = self.health.poison_on_panic();
         let turn = self.take_turn();
         self.check_sizes(records, runs)?;
         Ok(AppendGuard { _turn: turn, _poison_on_panic: poison_on_panic })
@@ -245,11 +246,11 @@ impl LogShared {
         runs: &[ProducerRun],
         caller: Caller<'_>,
     ) -> Result<(StateGuard<'_>, Lsn), AppendError> {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         loop {
             state.check_accepts_records(caller)?;
             if state.is_paused_by_other_thread() {
-                state.wait(&self.resumed);
+                self.state.wait_for_resume(&mut state);
                 continue;
             }
             if self.must_wait_for_next_segment(&state, records, SpaceUse::Takes) {
@@ -262,7 +263,7 @@ impl LogShared {
                 Push::Full => state = self.close_full_batch(state)?,
                 Push::Backlogged => {
                     self.wait_for_oldest_write(state)?;
-                    state = self.lock_state();
+                    state = self.state.lock();
                 }
             }
         }
@@ -276,7 +277,7 @@ impl LogShared {
         space_use: SpaceUse,
         caller: Caller<'_>,
     ) -> Result<Option<(StateGuard<'_>, Lsn)>, AppendError> {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         loop {
             state.check_accepts_records(caller)?;
             if state.is_paused_by_other_thread()
@@ -295,7 +296,7 @@ impl LogShared {
                 Push::Full => {
                     // `close` fails only if the next segment is not prepared, and preparing would
                     // block.
-                    if state.writer.close(self.now_ms()).is_err() {
+                    if state.writer.close(self.clock.now_ms()).is_err() {
                         return Ok(None);
                     }
                 }
@@ -314,7 +315,7 @@ impl LogShared {
     ) -> bool {
         // A log without streams reserves only election segments. Records that a truncation appends
         // again are exempt, because they were in this segment before.
-        let has_reserve = self.has_streams() || state.writer.is_in_election_segment();
+        let has_reserve = self.superblock.has_streams() || state.writer.is_in_election_segment();
         if !has_reserve || self.clock.is_restoring() {
             return false;
         }
@@ -328,7 +329,7 @@ impl LogShared {
     /// Whether only appends that free space are accepted, because this replica or its quorum has no
     /// room for another segment.
     pub(crate) fn has_only_reserve(&self) -> bool {
-        let state = self.lock_state();
+        let state = self.state.lock();
         let is_full = self.lacks_space.load(Ordering::Acquire) && !state.writer.can_roll();
         (is_full || !state.writer.quorum_can_roll()) && state.writer.has_reached_reserve()
     }
@@ -339,14 +340,14 @@ impl LogShared {
         &'a self,
         mut state: StateGuard<'a>,
     ) -> Result<StateGuard<'a>, AppendError> {
-        if state.writer.close(self.now_ms()).is_err() {
+        if state.writer.close(self.clock.now_ms()).is_err() {
             return self.prepare_segment_without_lock(state);
         }
         // No thread is writing, so let the commit thread start on the batch just closed.
         if !state.has_driver() && self.has_threads {
             drop(state);
             self.commit_waker.wake_if_sleeping();
-            state = self.lock_state();
+            state = self.state.lock();
         }
         Ok(state)
     }
@@ -358,7 +359,7 @@ impl LogShared {
     ) -> Result<StateGuard<'a>, AppendError> {
         drop(state);
         self.prepare_segment().map_err(no_segment_error)?;
-        Ok(self.lock_state())
+        Ok(self.state.lock())
     }
 }
 

@@ -36,7 +36,7 @@ impl LogShared {
             let log = Arc::downgrade(self);
             let work = move |host| {
                 let Some(log) = log.upgrade() else { return };
-                let _guard = log.poison_on_panic();
+                let _guard = log.health.poison_on_panic();
                 work(&log, host);
             };
             let scheduler = Arc::clone(&scheduler);
@@ -45,14 +45,14 @@ impl LogShared {
         let [commit, maintenance, watchdog] = self.duties();
         commit.assign(assignment("cairnlog-commit", |log, host| log.serve_commits(host)));
         maintenance.assign(assignment("cairnlog-background", LogShared::serve_maintenance));
-        let watching = assignment("cairnlog-watch", |log, _| log.check_stall());
+        let watching = assignment("cairnlog-watch", |log, _| log.health.check_stall());
         watchdog.assign(Assignment { uses_disk: false, ..watching });
 
         *self.threads.linger.lock() = (!self.config.is_replica).then_some(LINGER);
         if let Some(interval_ms) = self.config.flush_interval_ms {
             self.threads.buffered.turn_on(commit, Duration::from_millis(interval_ms.into()));
         }
-        if let Some(interval) = self.watch_interval() {
+        if let Some(interval) = self.health.watch_interval() {
             scheduler.visit_periodically(watchdog, interval);
         }
         scheduler.visit_periodically(maintenance, self.idle_pause());
@@ -71,7 +71,7 @@ impl LogShared {
         let Some(scheduler) = self.threads.scheduler.lock().take() else { return Ok(()) };
         let duties = self.duties();
         // After a full disk, the syncs of the close may have left records behind.
-        if self.lock_state().writer.has_pending() {
+        if self.state.lock().writer.has_pending() {
             self.commit_waker.duty.raise();
         }
         for duty in duties {
@@ -83,7 +83,7 @@ impl LogShared {
     }
 
     fn stop_duty(&self, duty: &Duty, requested_ms: u64) -> Result<(), IoFailure> {
-        let timeout = self.stall_check_interval().map(|_| STOP_CHECK_INTERVAL);
+        let timeout = self.health.stall_check_interval().map(|_| STOP_CHECK_INTERVAL);
         while !duty.stop_within(timeout) {
             if timeout.is_some() {
                 self.check_wait_for_thread(requested_ms)?;
@@ -98,7 +98,7 @@ impl LogShared {
     }
 
     fn idle_pause(&self) -> Duration {
-        self.watch_interval().unwrap_or(IDLE_PAUSE_MAX).min(IDLE_PAUSE_MAX)
+        self.health.watch_interval().unwrap_or(IDLE_PAUSE_MAX).min(IDLE_PAUSE_MAX)
     }
 
     fn serve_maintenance(self: &Arc<Self>, host: Host) {

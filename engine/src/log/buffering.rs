@@ -105,8 +105,8 @@ impl Log {
 
     /// Reports the dropped records of a caller that makes no further append or sync.
     pub(super) fn check_none_dropped(&self, caller: Caller<'_>) -> Result<(), AppendError> {
-        self.shared.check_process().map_err(AppendError::Poisoned)?;
-        let report = self.shared.lock_state().dropped.take_report(caller);
+        self.shared.health.check_process().map_err(AppendError::Poisoned)?;
+        let report = self.shared.state.lock().dropped.take_report(caller);
         report.map_or(Ok(()), Err)
     }
 }
@@ -118,11 +118,11 @@ impl LogShared {
     pub(crate) fn report_dropped(&self, caller: Caller<'_>, error: AppendError) -> AppendError {
         match error {
             AppendError::Full(_) | AppendError::NoSegment(_) => {
-                self.lock_state().dropped.take_report(caller).unwrap_or(error)
+                self.state.lock().dropped.take_report(caller).unwrap_or(error)
             }
             AppendError::InDoubt(_) => {
                 // The report must not hide that the record of this call may be stored.
-                self.lock_state().dropped.take_report(caller);
+                self.state.lock().dropped.take_report(caller);
                 error
             }
             _ => error,

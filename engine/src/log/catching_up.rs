@@ -46,17 +46,17 @@ impl CompactionState {
 
 impl Horizon {
     /// Whether the log has yet to reach its horizon, or still keeps its way back (CATCH-UP-2).
-    pub(super) fn is_catching_up(&self, log: &LogShared) -> bool {
-        self.has_way_back() || log.progress.durable_lsn() < self.lsn(log)
+    pub(crate) fn is_catching_up(&self) -> bool {
+        self.has_way_back() || self.reads.progress().durable_lsn() < self.lsn()
     }
 
     /// Makes the finished transfer at `lsn` a checkpoint of this log, and its horizon. The log must
     /// have the format level of compaction.
     pub(crate) fn install_checkpoint(&self, log: &LogShared, lsn: Lsn) -> Result<(), ChangeError> {
-        let _guard = log.poison_on_panic();
+        let _guard = log.health.poison_on_panic();
         let _one_at_a_time = log.checkpoints.turn.lock();
         let _turn = log.take_turn();
-        let mut maintenance = log.lock_maintenance_for_change()?;
+        let mut maintenance = log.maintenance.lock_for_change()?;
         self.install_locked(log, &mut maintenance, lsn)
     }
 
@@ -69,16 +69,16 @@ impl Horizon {
         transfer: NewFile<'_>,
     ) -> Result<(), ChangeError> {
         let _one_at_a_time = log.checkpoints.turn.lock();
-        let mut maintenance = log.lock_maintenance_for_change()?;
+        let mut maintenance = log.maintenance.lock_for_change()?;
         let failed = |error| IoFailure::new("write", &transfer_name(lsn), error);
         transfer.rename().map_err(|error| ChangeError::NotTaken(failed(error)))?;
-        log.sync_directory().map_err(|error| log.poison_with(failed(error)))?;
+        log.health.sync_directory().map_err(|error| log.health.poison_with(failed(error)))?;
         self.install_locked(log, &mut maintenance, lsn)?;
 
         let stored = maintenance.superblock.change_with_compaction(|superblock, state| {
             state.adopt_received(superblock);
         });
-        stored.map_err(|failure| log.handle_superblock_failure(failure))?;
+        stored.map_err(|failure| log.health.handle_superblock_failure(failure))?;
         self.refresh(&maintenance.superblock);
         // The next open removes what stays after an error.
         let _ = remove_state_before(log, &mut maintenance, lsn);
@@ -91,7 +91,7 @@ impl Horizon {
         maintenance: &mut Maintenance,
         lsn: Lsn,
     ) -> Result<(), ChangeError> {
-        let horizon_lsn = self.lsn(log);
+        let horizon_lsn = self.lsn();
         if lsn < horizon_lsn {
             return Err(ChangeError::Outdated { lsn, newest_lsn: horizon_lsn });
         }
@@ -100,7 +100,7 @@ impl Horizon {
             return Err(ChangeError::Trimmed { lsn, first_lsn });
         }
 
-        let end_lsn = log.progress.durable_lsn();
+        let end_lsn = log.reads.progress().durable_lsn();
         let stored = maintenance.superblock.change_with_compaction(|superblock, state| {
             // A replica that is still behind an earlier checkpoint keeps the way back that it has.
             if end_lsn >= horizon_lsn {
@@ -109,8 +109,8 @@ impl Horizon {
             }
             superblock.beginning.state_lsn = lsn;
         });
-        stored.map_err(|failure| log.handle_superblock_failure(failure))?;
-        checkpoint::install(&*log.disk, lsn).map_err(|failure| log.poison_with(failure))?;
+        stored.map_err(|failure| log.health.handle_superblock_failure(failure))?;
+        checkpoint::install(&*log.disk, lsn).map_err(|failure| log.health.poison_with(failure))?;
 
         maintenance.damaged_checkpoints.retain(|damaged| *damaged != lsn);
         maintenance.checkpoints.retain(|known| *known != lsn);
@@ -134,10 +134,10 @@ impl Horizon {
         log: &LogShared,
         maintenance: &mut Maintenance,
     ) -> Result<(), IoFailure> {
-        let lsn = self.lsn(log);
+        let lsn = self.lsn();
         let state = maintenance.superblock.compaction();
         let is_adopted = state.horizon_lsn >= lsn && state.way_back_lsn == Lsn::NONE;
-        if is_adopted || log.progress.durable_lsn() < lsn {
+        if is_adopted || log.reads.progress().durable_lsn() < lsn {
             return Ok(());
         }
         maintenance
@@ -155,12 +155,12 @@ impl Horizon {
     /// # Errors
     /// [`ChangeError::NoWayBack`] if no state can be rebuilt at any LSN of the log.
     pub(crate) fn way_back(&self, log: &LogShared) -> Result<Option<Lsn>, ChangeError> {
-        let end_lsn = log.progress.durable_lsn();
-        let horizon_lsn = self.lsn(log);
+        let end_lsn = log.reads.progress().durable_lsn();
+        let horizon_lsn = self.lsn();
         if end_lsn >= horizon_lsn {
             return Ok(None);
         }
-        let state = log.lock_maintenance().superblock.compaction();
-        way_back_before_horizon(state, &log.segments, end_lsn, horizon_lsn)
+        let state = log.maintenance.lock().superblock.compaction();
+        way_back_before_horizon(state, log.reads.segments(), end_lsn, horizon_lsn)
     }
 }

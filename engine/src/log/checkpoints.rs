@@ -155,7 +155,7 @@ impl Log {
         let shared = &self.shared;
         loop {
             let all_lsns = self.checkpoints();
-            let horizon_lsn = shared.horizon_lsn();
+            let horizon_lsn = shared.horizon.lsn();
             // The records after an earlier checkpoint may lack operations.
             let lsns = &all_lsns[..all_lsns.partition_point(|lsn| *lsn >= horizon_lsn)];
             let (reader, damage_notes) = shared.first_usable_checkpoint(lsns);
@@ -167,7 +167,7 @@ impl Log {
                 if horizon_lsn > Lsn::NONE {
                     return Err(no_checkpoint_since(horizon_lsn, damage_notes));
                 }
-                if !lsns.is_empty() && shared.front().lsn > Lsn::FIRST {
+                if !lsns.is_empty() && shared.superblock.front().lsn > Lsn::FIRST {
                     let error = io::Error::new(io::ErrorKind::InvalidData, damage_notes.join("; "));
                     return Err(ReadError::Io(IoFailure::new("restore", "any checkpoint", error)));
                 }
@@ -197,7 +197,7 @@ impl LogShared {
     /// The start of the active segment of a replica; `None` in other logs. A replica may discard
     /// that whole segment if it is damaged, and then needs a state from before it (CHECKPOINTS-4).
     fn active_segment_lsn(&self) -> Option<Lsn> {
-        let last = self.segments.last()?;
+        let last = self.reads.segments().last()?;
         self.config.is_replica.then_some(last.header.base_lsn)
     }
 
@@ -230,7 +230,7 @@ impl LogShared {
         if self.horizon.has_way_back() {
             return;
         }
-        let needed = self.horizon.needed_checkpoints(self);
+        let needed = self.horizon.needed_checkpoints();
         maintenance.checkpoints.retain(|known| {
             let stays = *known >= lsn || needed.contains(known);
             if !stays {
@@ -247,14 +247,14 @@ impl LogShared {
         placement: Placement,
         save: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
     ) -> Result<(), ChangeError> {
-        self.check_process().map_err(ChangeError::Poisoned)?;
+        self.health.check_process().map_err(ChangeError::Poisoned)?;
         let _one_at_a_time = self.checkpoints.turn.lock();
-        let durable_lsn = self.progress.durable_lsn();
+        let durable_lsn = self.reads.progress().durable_lsn();
         if lsn > durable_lsn || lsn < Lsn::FIRST {
             return Err(ChangeError::OutOfRange { lsn, durable_lsn });
         }
 
-        let maintenance = self.lock_maintenance_for_change()?;
+        let maintenance = self.maintenance.lock_for_change()?;
         if placement != Placement::Earlier
             && let Some(&newest_lsn) = maintenance.checkpoints.first()
         {
@@ -290,7 +290,7 @@ impl LogShared {
         })?;
 
         let mut maintenance =
-            self.lock_maintenance_with_timeout().map_err(ChangeError::Poisoned)?;
+            self.maintenance.lock_with_timeout().map_err(ChangeError::Poisoned)?;
         if placement != Placement::Earlier {
             self.finish_replacement(&maintenance);
         }
@@ -318,13 +318,13 @@ impl LogShared {
         let original = CheckpointReader::open(&*self.disk, Kind::State, lsn, self.log_id)?;
         let protection = self.checkpoint_protection();
         let file = checkpoint::copy_unnamed(&*self.disk, name, original, protection)?;
-        let maintenance = self.lock_maintenance_for_change().map_err(io::Error::other)?;
+        let maintenance = self.maintenance.lock_for_change().map_err(io::Error::other)?;
         if !maintenance.checkpoints.contains(&lsn) {
             // Retention or a truncation has removed the checkpoint, and it must not come back.
             return Ok(());
         }
         file.rename()?;
-        self.sync_directory()
+        self.health.sync_directory()
     }
 
     /// Notes that the newest checkpoint is intact, so that the scrub can remove the damaged ones.
@@ -351,12 +351,13 @@ impl LogShared {
     fn register_and_prune(&self, maintenance: &mut Maintenance, lsn: Lsn) {
         // Damaged checkpoints do not count.
         let kept = self.config.checkpoints_kept + maintenance.damaged_checkpoints.len();
-        let has_undo = self.compaction.undo_seconds(&self.config).is_some() && self.has_streams();
+        let has_undo =
+            self.compaction.undo_seconds(&self.config).is_some() && self.superblock.has_streams();
         // `u64::MAX` selects only the newest known checkpoint, so nothing extra is kept.
         let undo_lsn =
             if has_undo { self.checkpoints.undo_lsn.load(Ordering::SeqCst) } else { u64::MAX };
         let mut pinned = maintenance.checkpoints_for_undo(undo_lsn.into());
-        pinned.extend(self.horizon.needed_checkpoints(self));
+        pinned.extend(self.horizon.needed_checkpoints());
         if undo_lsn == 0 && self.compaction.is_on() {
             // Just after an open, the two for a rollback are not known. They follow the one at the
             // horizon. If each restart lost them, the horizon would never advance.
@@ -390,8 +391,8 @@ impl LogShared {
             kind,
             log_id: self.log_id,
             lsn,
-            epoch: self.epoch(),
-            time_ms: self.now_ms(),
+            epoch: self.superblock.epoch(),
+            time_ms: self.clock.now_ms(),
             content_bytes: 0,
         }
     }
@@ -412,7 +413,7 @@ impl LogShared {
             // attempt, delete the reserve, the spare files, and the checkpoints that are kept only
             // for a rollback.
             let until_ms = self.disk.elapsed_ms() + RESERVE_LOAN_MS;
-            let mut maintenance = self.lock_maintenance();
+            let mut maintenance = self.maintenance.lock();
             let _ = self.lend_reserve(&mut maintenance, until_ms);
             let _ = self.remove_spares(&mut maintenance);
             let needed_lsn = self.first_lsn_for_restore(&maintenance);
@@ -421,7 +422,7 @@ impl LogShared {
 
         // After a failed directory sync it is unknown which entries are durable, so the log must
         // stop.
-        if in_doubt { self.poison_with(failure) } else { ChangeError::NotTaken(failure) }
+        if in_doubt { self.health.poison_with(failure) } else { ChangeError::NotTaken(failure) }
     }
 
     /// Writes the segment table if at least `unlisted_max` sealed segments are missing from it.
@@ -431,14 +432,14 @@ impl LogShared {
         maintenance: &mut Maintenance,
         unlisted_max: u64,
     ) -> Result<(), IoFailure> {
-        let sealed_end = self.segments.sealed_end();
+        let sealed_end = self.reads.segments().sealed_end();
         if sealed_end < maintenance.first_unlisted_segment.saturating_add(unlisted_max) {
             return Ok(());
         }
 
         // Stop at a segment whose damaged header had to be reconstructed. It stays out of the
         // table, so that every open tries to read the real header until the segment is repaired.
-        let segments = self.segments.all();
+        let segments = self.reads.segments().all();
         let entries: Vec<_> = segments
             .iter()
             .take_while(|segment| !segment.header_is_derived)
@@ -465,7 +466,7 @@ impl LogShared {
         match written {
             Ok(_) => {
                 // If pruning fails, the surplus table is removed when the next table is written.
-                let committed_lsn = self.config.is_replica.then(|| self.commit_lsn());
+                let committed_lsn = self.config.is_replica.then(|| self.reads.commit_lsn());
                 let _ =
                     checkpoint::prune(&*self.disk, Kind::Segments, TABLES_KEPT, committed_lsn, &[]);
                 Ok(())

@@ -6,6 +6,7 @@
 use std::sync::OnceLock;
 
 use crate::disk::Disk;
+use crate::sync::Arc;
 use crate::sync::atomic::{AtomicU64, Ordering};
 
 /// Returns milliseconds since 1970.
@@ -15,8 +16,8 @@ type WallClock = Box<dyn Fn() -> u64 + Send + Sync>;
 const NOT_RESTORING: u64 = 0;
 
 /// The source of the time for new batches.
-#[derive(Default)]
-pub(super) struct Clock {
+pub(crate) struct Clock {
+    disk: Arc<dyn Disk>,
     /// The application's clock, which overrides `Disk::now_ms`.
     wall_clock: OnceLock<WallClock>,
     /// The original time of the records that a truncation appends again.
@@ -24,15 +25,19 @@ pub(super) struct Clock {
 }
 
 impl Clock {
+    pub(super) fn new(disk: Arc<dyn Disk>) -> Clock {
+        Clock { disk, wall_clock: OnceLock::new(), restored_ms: AtomicU64::new(NOT_RESTORING) }
+    }
+
     /// Milliseconds since 1970. While records are being restored, returns their original timestamp.
-    pub(super) fn now_ms(&self, disk: &dyn Disk) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         let restored_ms = self.restored_ms.load(Ordering::Relaxed);
         if restored_ms != NOT_RESTORING {
             return restored_ms;
         }
         match self.wall_clock.get() {
             Some(wall_clock) => wall_clock(),
-            None => disk.now_ms(),
+            None => self.disk.now_ms(),
         }
     }
 

@@ -85,7 +85,7 @@ impl LogShared {
     /// Stands in for a commit thread that could not be started. If more batches are pending, the
     /// end of the write raises the duty again (COMMITTER-2).
     fn write_one_batch(&self) {
-        let state = self.lock_state();
+        let state = self.state.lock();
         self.commit_waker.is_sleeping.store(true, Ordering::SeqCst);
         if !state.has_driver() && state.writer.has_pending() && !state.writer.is_poisoned() {
             self.drive_once(state);
@@ -98,7 +98,7 @@ impl LogShared {
         let mut queue =
             self.disk.write_queue().unwrap_or_else(|_| Box::new(BlockingQueue::default()));
         // A panic must poison the log before the drop of the queue waits for the disk.
-        let _guard = self.poison_on_panic();
+        let _guard = self.health.poison_on_panic();
         self.commit_waker.duty.set_waker(queue.waker());
         let mut completions = Vec::new();
         loop {
@@ -116,7 +116,7 @@ impl LogShared {
                 self.wait_for_batches(&mut *queue, &mut completions)
             };
             if !completions.is_empty() {
-                self.reset_append_stall_timer();
+                self.health.reset_append_stall_timer();
             }
             match waited {
                 Ok(Waited::RoundDue) => {
@@ -124,7 +124,7 @@ impl LogShared {
                 }
                 Ok(Waited::InVain) => return,
                 Err(error) => {
-                    return self.fail(IoFailure::new("wait for", "the write queue", error));
+                    return self.health.fail(IoFailure::new("wait for", "the write queue", error));
                 }
             }
         }
@@ -161,7 +161,7 @@ impl LogShared {
             if let Err(error) = queue.wait(&mut completions, None) {
                 // No early return: `fail` poisons the log, so the next round gives up the driver
                 // role and ends the loop.
-                self.fail(IoFailure::new("wait for", "the write queue", error));
+                self.health.fail(IoFailure::new("wait for", "the write queue", error));
             }
         }
 
@@ -173,7 +173,7 @@ impl LogShared {
     /// driver, which means that writes are in flight. The caller waits for completions next.
     fn run_round(&self, queue: &mut dyn WriteQueue, completions: &mut Vec<Completion>) -> bool {
         let mut finished = FinishedCommits::new(&self.replication_buffer, &*self.disk);
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         for completion in completions.drain(..) {
             self.complete(&mut state, completion, &mut finished);
         }
@@ -216,7 +216,7 @@ impl LogShared {
                 break;
             }
 
-            state = match state.writer.poll_write(self.now_ms()) {
+            state = match state.writer.poll_write(self.clock.now_ms()) {
                 Poll::Write(write) => self.submit_write(state, queue, write, finished),
                 // Both wait for the disk, so acknowledge the writes in flight first.
                 Poll::NeedSegment | Poll::AwaitZeros if state.writer.writes_in_flight() > 0 => {
@@ -254,10 +254,10 @@ impl LogShared {
         }
 
         let id = write.id;
-        self.reset_append_stall_timer();
+        self.health.reset_append_stall_timer();
         let submitted = queue.submit(write);
 
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         if let Err(error) = submitted {
             self.complete(&mut state, Completion { id, result: Err(error) }, finished);
         }

@@ -29,7 +29,6 @@ use super::append::no_segment_error;
 use super::shared::LogShared;
 use super::state::{Driver, State, StateGuard};
 use crate::disk::{Completion, Write};
-use crate::events::report_failure;
 use crate::format::BatchHeader;
 use crate::segment::{Extent, Index, Segment};
 use crate::sync::{Arc, Instant, thread};
@@ -39,7 +38,7 @@ use crate::wal::replication_buffer::LogEvent;
 use crate::wal::steps::{Content, Poll};
 use crate::wal::tail_cache::CachedBatch;
 use crate::wal::writer::AssignedWrite;
-use crate::{AppendError, IoFailure, Lsn};
+use crate::{AppendError, Lsn};
 
 /// The driver waits for other threads to join its batch only if it expects at most this many
 /// threads. With more, it is faster not to wait: the threads then form two groups, and the batch of
@@ -97,7 +96,7 @@ impl LogShared {
                     if !commit.claim_write_request() {
                         continue;
                     }
-                    let state = self.lock_state();
+                    let state = self.state.lock();
                     if !state.has_driver() && commit.try_result().is_none() {
                         self.drive(state, commit);
                     }
@@ -143,7 +142,7 @@ impl LogShared {
         mut state: StateGuard<'a>,
         finished: &mut FinishedCommits<'_>,
     ) -> Step<'a> {
-        let state = match state.writer.poll_write(self.now_ms()) {
+        let state = match state.writer.poll_write(self.clock.now_ms()) {
             Poll::Write(write) => self.write_and_complete(state, &write, finished),
             Poll::NeedSegment => self.prepare_segment_or_fail_appends(state, finished),
             Poll::AwaitZeros => self.wait_for_zeros(state, finished),
@@ -167,12 +166,12 @@ impl LogShared {
         }
 
         let start = Instant::now();
-        self.reset_append_stall_timer();
+        self.health.reset_append_stall_timer();
         let result = write.file.write_durable_at(&write.bytes, write.offset);
-        self.reset_append_stall_timer();
+        self.health.reset_append_stall_timer();
         let duration = start.elapsed();
 
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         state.last_write_duration = duration;
         self.complete(&mut state, Completion { id: write.id, result }, finished);
         state
@@ -187,10 +186,10 @@ impl LogShared {
     ) -> StateGuard<'a> {
         drop(state);
         finished.notify_waiters();
-        self.reset_append_stall_timer();
+        self.health.reset_append_stall_timer();
         let prepared = self.prepare_segment();
 
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         if let Err(failure) = prepared
             && let Some(batch) = state.writer.discard_open()
         {
@@ -209,9 +208,9 @@ impl LogShared {
         self.unlock_and_notify_replication(state);
         finished.notify_waiters();
 
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         if state.writer.awaits_zeros() {
-            state.wait(&self.resumed);
+            self.state.wait_for_resume(&mut state);
         }
         state
     }
@@ -223,7 +222,7 @@ impl LogShared {
         if self.config.commit_delay_us > 0 {
             drop(state);
             thread::sleep(Duration::from_micros(u64::from(self.config.commit_delay_us)));
-            return self.lock_state();
+            return self.state.lock();
         }
 
         let expected = state.expected_waiters;
@@ -234,7 +233,7 @@ impl LogShared {
         while state.writer.open_waiters() < expected && Instant::now() < deadline {
             drop(state);
             thread::yield_now();
-            state = self.lock_state();
+            state = self.state.lock();
         }
         state
     }
@@ -260,7 +259,7 @@ impl LogShared {
             for commit in failed_commits {
                 finished.add(commit, Err(poison.clone()));
             }
-            finished.add_wakers(self.progress.notify());
+            finished.add_wakers(self.reads.progress().notify());
             finished.set_event(LogEvent::Failed);
         }
         if let Some(refused) = state.writer.take_refused() {
@@ -283,7 +282,7 @@ impl LogShared {
         if has_advanced {
             state.expected_waiters = waiters + state.writer.open_waiters();
             state.dropped.handle_durable(state.writer.durable_end().lsn);
-            finished.add_wakers(self.progress.advance(state.writer.durable_end().lsn));
+            finished.add_wakers(self.reads.progress().advance(state.writer.durable_end().lsn));
             finished.set_event(LogEvent::Settled);
             self.threads.background.raise();
             if state.writer.take_zeros_due() {
@@ -299,7 +298,7 @@ impl LogShared {
                 let extent = Extent::empty(header);
                 let segment =
                     Segment::unsealed(header.clone(), Arc::clone(file), extent, Index::default());
-                self.segments.add(segment);
+                self.reads.segments().add(segment);
             }
             Content::Batch(batch) => self.publish_batch(write.end.segment, batch),
             Content::Raw(batches) => {
@@ -312,7 +311,8 @@ impl LogShared {
 
     fn publish_batch(&self, segment: u64, batch: &CachedBatch) {
         let header = BatchHeader::decode(&batch.bytes).expect("the writer has checked the batch");
-        self.segments
+        self.reads
+            .segments()
             .get(segment)
             .expect("a segment is published before its batches")
             .note(&header);
@@ -329,21 +329,21 @@ impl LogShared {
         drop(counters);
 
         if header.record_count > 0 {
-            self.tail_cache.push(batch.clone());
+            self.reads.tail_cache().push(batch.clone());
         } else {
             // A batch without records may start an epoch.
             self.epochs.lock().note(&header, &batch.bytes);
         }
         if header.lost.is_some() {
             // Lost or removed records are a gap in the LSNs. The cache must be contiguous.
-            self.tail_cache.truncate(Lsn::NONE);
+            self.reads.tail_cache().truncate(Lsn::NONE);
         }
     }
 
     pub(super) fn start_driving(&self, state: &mut State, driver: Driver) {
         assert_eq!(state.driver, Driver::None, "one thread drives");
         // The disk may have been idle for a long time, which must not count as a stall.
-        self.reset_append_stall_timer();
+        self.health.reset_append_stall_timer();
         state.driver = driver;
     }
 
@@ -366,28 +366,6 @@ impl LogShared {
         finished.notify_waiters();
         if !self.has_threads {
             self.run_maintenance();
-        }
-    }
-
-    /// Poisons the log from outside the write path.
-    pub(crate) fn fail(&self, failure: IoFailure) {
-        let mut state = self.lock_state();
-        let was_poisoned = state.writer.is_poisoned();
-        let failed_commits = state.writer.handle_failure(failure);
-        let Some(poison) = state.writer.poison().cloned() else { return };
-        drop(state);
-
-        for commit in failed_commits {
-            commit.finish(Err(poison.clone()));
-        }
-        // Release a driver that waits for zeros.
-        self.resumed.notify_all();
-        // Release the readers that wait for a truncation or for new records.
-        self.progress.end_truncation();
-        self.progress.notify();
-        self.replication_buffer.send_event(LogEvent::Failed);
-        if !was_poisoned {
-            report_failure(&*self.disk, &poison);
         }
     }
 }

@@ -100,12 +100,6 @@ impl CompactionControl {
 }
 
 impl LogShared {
-    /// The length of all segment files.
-    pub(crate) fn segment_file_bytes(&self) -> u64 {
-        let totals = self.segments.totals();
-        totals.bytes - totals.packed_plain_bytes + totals.packed_file_bytes
-    }
-
     /// `u64::MAX` if the disk does not tell.
     pub(crate) fn free_disk_bytes(&self) -> u64 {
         self.disk.space().map_or(u64::MAX, |space| space.free_bytes)
@@ -116,7 +110,7 @@ impl LogShared {
         if !self.compaction.is_on() || self.config.compact == Some(false) {
             return false;
         }
-        let log_bytes = self.segment_file_bytes();
+        let log_bytes = self.reads.segment_file_bytes();
         let bytes_min = log_bytes.min(NEARLY_FULL_SEGMENTS * self.config.segment_bytes);
         self.free_disk_bytes() < bytes_min.max(log_bytes / NEARLY_FULL_DIVISOR)
     }

@@ -17,7 +17,7 @@ const REPORTS_MAX: usize = 16;
 impl LogShared {
     /// The LSN from which the log has every record. Only a checkpoint has the state before it.
     pub(crate) fn first_replayable_lsn(&self) -> Lsn {
-        self.front().lsn.max(self.horizon_lsn())
+        self.superblock.front().lsn.max(self.horizon.lsn())
     }
 
     /// Whether the state needs a checkpoint, and all that would do are damaged or missing.
@@ -29,7 +29,7 @@ impl LogShared {
     /// Whether checkpoints get parity, and are scrubbed. Any checkpoint of streams or producers
     /// becomes their only source when the segments before it are dropped or compacted.
     pub(crate) fn guards_checkpoints(&self) -> bool {
-        self.has_streams() || self.config.is_replica
+        self.superblock.has_streams() || self.config.is_replica
     }
 
     /// The protection of a new checkpoint. A full disk needs checkpoints to free space, so they are
@@ -61,7 +61,7 @@ impl LogShared {
 
     /// Records that a checkpoint cannot be read, unless the log has removed it meanwhile.
     pub(crate) fn record_damaged_checkpoint(&self, lsn: Lsn, report: &str) {
-        let mut maintenance = self.lock_maintenance();
+        let mut maintenance = self.maintenance.lock();
         if maintenance.intact_checkpoints().any(|known| known == lsn) {
             maintenance.damaged_checkpoints.push(lsn);
             self.request_new_checkpoint();
@@ -72,7 +72,7 @@ impl LogShared {
 
     /// Records that a checkpoint was read. An earlier error of the disk may have been temporary.
     pub(crate) fn record_usable_checkpoint(&self, lsn: Lsn) {
-        self.lock_maintenance().damaged_checkpoints.retain(|damaged| *damaged != lsn);
+        self.maintenance.lock().damaged_checkpoints.retain(|damaged| *damaged != lsn);
     }
 
     /// Asks the application for a checkpoint of its current state.

@@ -31,7 +31,7 @@ impl Log {
     /// jump of the wall clock by at most an hour. A downtime counts as such a jump.
     #[must_use]
     pub fn trusted_time_ms(&self) -> u64 {
-        let maintenance = self.shared().lock_maintenance();
+        let maintenance = self.shared().maintenance.lock();
         maintenance.trusted_clock.now_ms(self.shared(), &maintenance.superblock)
     }
 
@@ -42,7 +42,7 @@ impl Log {
     /// As for [`Log::lsn_at_time`].
     pub fn lsn_at_age(&self, age: Duration) -> Result<Option<Lsn>, ReadError> {
         let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        let now_ms = self.shared().now_ms();
+        let now_ms = self.shared().clock.now_ms();
         let trusted_ms = self.trusted_time_ms();
         let lsn = self.lsn_at_time(now_ms.saturating_sub(age_ms))?;
         let is_trusted =
@@ -55,10 +55,11 @@ impl LogShared {
     /// Ends the active segment if it has records below `end_lsn`, so that it can be compacted. Does
     /// nothing if no next segment is ready, because the log could then take no deletion.
     pub(crate) fn end_segment_before(&self, end_lsn: Lsn) {
-        let Some(last) = self.segments.last().filter(|last| last.header.base_lsn < end_lsn) else {
+        let Some(last) = self.reads.segments().last().filter(|last| last.header.base_lsn < end_lsn)
+        else {
             return;
         };
-        self.lock_state().writer.end_segment(last.number());
+        self.state.lock().writer.end_segment(last.number());
     }
 
     /// Removes what is left of dead records outside the batches of the log, and stores `end_lsn` as
@@ -69,13 +70,14 @@ impl LogShared {
         self.clear_after_end()?;
         self.clear_between_batches()?;
 
-        let mut maintenance = self.lock_maintenance_for_change().map_err(io::Error::other)?;
+        let mut maintenance = self.maintenance.lock_for_change().map_err(io::Error::other)?;
         // ERASING-2. Retention may have deleted files meanwhile.
-        self.sync_directory()?;
+        self.health.sync_directory()?;
         let stored = maintenance.superblock.change_with_compaction(|_, state| {
             state.erased_lsn = state.erased_lsn.max(end_lsn);
         });
-        stored.map_err(|failure| io::Error::other(self.handle_superblock_failure(failure)))?;
+        stored
+            .map_err(|failure| io::Error::other(self.health.handle_superblock_failure(failure)))?;
         self.compaction.refresh(&maintenance.superblock);
         Ok(())
     }
@@ -93,14 +95,14 @@ impl LogShared {
         // With these three locks, no thread is writing a checkpoint, a segment, parity or a fork.
         let _no_checkpoint = self.checkpoints.turn.lock();
         let _no_scrub = self.take_scrub_turn().map_err(io::Error::other)?;
-        let mut maintenance = self.lock_maintenance_for_change().map_err(io::Error::other)?;
-        if self.is_catching_up() {
+        let mut maintenance = self.maintenance.lock_for_change().map_err(io::Error::other)?;
+        if self.horizon.is_catching_up() {
             // The earlier checkpoints are still needed (CATCH-UP-2).
             return Err(io::Error::other("this replica has begun to catch up with another one"));
         }
         let names = self.disk.names()?;
 
-        remove_state_before(self, &mut maintenance, self.horizon_lsn())?;
+        remove_state_before(self, &mut maintenance, self.horizon.lsn())?;
         self.remove_spares(&mut maintenance)?;
         let first_segment = maintenance.superblock.current().first_segment;
         for name in names.iter().filter(|name| self.is_leftover(name, first_segment)) {
@@ -113,7 +115,7 @@ impl LogShared {
     fn is_leftover(&self, name: &str, first_segment: u64) -> bool {
         let final_name = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name);
         match classify(final_name) {
-            Name::Transfer(lsn) => lsn < self.horizon_lsn(),
+            Name::Transfer(lsn) => lsn < self.horizon.lsn(),
             // The index has removed its own leftovers, and another thread may be writing it.
             Name::StreamIndex(..) => false,
             // The file of a repair from another replica counts as a copy instead.
@@ -121,9 +123,11 @@ impl LogShared {
             Name::Spare(_) => true,
             Name::Segment(number) => number < first_segment,
             // Parity can rebuild a part of the file that it was computed from.
-            Name::Parity(number) => {
-                self.segments.get(number).is_none_or(|segment| segment.packed_bytes().is_some())
-            }
+            Name::Parity(number) => self
+                .reads
+                .segments()
+                .get(number)
+                .is_none_or(|segment| segment.packed_bytes().is_some()),
             _ => false,
         }
     }
@@ -163,7 +167,7 @@ impl LogShared {
 
     /// Durably deletes the files of [`LogShared::copies_before`].
     pub(crate) fn delete_copies_before(&self, end_lsn: Lsn) -> io::Result<()> {
-        let maintenance = self.lock_maintenance_for_change().map_err(io::Error::other)?;
+        let maintenance = self.maintenance.lock_for_change().map_err(io::Error::other)?;
         if maintenance.superblock.current().cut.is_pending() {
             return Err(io::Error::other(
                 "a truncation is in progress, and may need its fork file",
@@ -172,6 +176,6 @@ impl LogShared {
         for name in self.copies_before(end_lsn)? {
             remove_if_exists(&*self.disk, &name)?;
         }
-        self.sync_directory()
+        self.health.sync_directory()
     }
 }

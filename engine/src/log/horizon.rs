@@ -15,7 +15,9 @@
 use std::io;
 
 use super::maintenance::Maintenance;
+use super::read_state::ReadState;
 use super::shared::LogShared;
+use super::superblock_cache::SuperblockCache;
 use crate::directory::file_names::{Name, classify, horizon_name};
 use crate::directory::files::remove_if_exists;
 use crate::directory::superblock::SuperblockStore;
@@ -24,8 +26,8 @@ use crate::events::event;
 use crate::format::checkpoint::{Kind, file_name};
 use crate::format::living::LivingRecords;
 use crate::format::version::LEVEL_COMPACTION;
-use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU64, Ordering};
+use crate::sync::{Arc, Mutex};
 use crate::{ChangeError, IoFailure, Lsn};
 
 /// Reads which records are alive in the checkpoint at the horizon.
@@ -40,8 +42,9 @@ struct RepairRequest {
 
 /// The horizon of an open log. It moves only under the lock `LogShared::maintenance`, and is read
 /// without a lock. The parameter `log` of its methods is the log that owns it.
-#[derive(Debug)]
 pub(crate) struct Horizon {
+    superblock: Arc<SuperblockCache>,
+    pub(super) reads: Arc<ReadState>,
     /// Mirrors the superblock; see [`Horizon::accepted_lsn`].
     accepted_lsn: AtomicU64,
     /// Mirrors the superblock; 0 without a way back.
@@ -54,8 +57,14 @@ pub(crate) struct Horizon {
 }
 
 impl Horizon {
-    pub(super) fn new(store: &SuperblockStore) -> Horizon {
+    pub(super) fn new(
+        store: &SuperblockStore,
+        superblock: Arc<SuperblockCache>,
+        reads: Arc<ReadState>,
+    ) -> Horizon {
         let horizon = Horizon {
+            superblock,
+            reads,
             accepted_lsn: AtomicU64::new(0),
             way_back_lsn: AtomicU64::new(0),
             pinned_lsn: AtomicU64::new(0),
@@ -76,8 +85,8 @@ impl Horizon {
 
     /// The horizon; 0 if no record of the log can have been removed. On a replica, the log may not
     /// have reached it yet.
-    pub(super) fn lsn(&self, log: &LogShared) -> Lsn {
-        if log.level.load(Ordering::Acquire) < LEVEL_COMPACTION {
+    pub(crate) fn lsn(&self) -> Lsn {
+        if self.superblock.level() < LEVEL_COMPACTION {
             return Lsn::NONE;
         }
         self.accepted_lsn()
@@ -95,8 +104,8 @@ impl Horizon {
     }
 
     /// The checkpoints that compaction needs, whatever their age (COMPACTION-HORIZON-1).
-    pub(super) fn needed_checkpoints(&self, log: &LogShared) -> [Lsn; 2] {
-        [self.lsn(log), Lsn::new(self.pinned_lsn.load(Ordering::SeqCst))]
+    pub(super) fn needed_checkpoints(&self) -> [Lsn; 2] {
+        [self.lsn(), Lsn::new(self.pinned_lsn.load(Ordering::SeqCst))]
     }
 
     /// Keeps a checkpoint from being pruned, until the next call. 0 keeps none.
@@ -135,14 +144,14 @@ impl Horizon {
         let read_living = *self.read_living.lock();
         let read_living =
             read_living.ok_or_else(|| io::Error::other("the streams of the log are not open"))?;
-        read_living(log).inspect_err(|_| self.request(segment, self.lsn(log)))
+        read_living(log).inspect_err(|_| self.request(segment, self.lsn()))
     }
 
     /// Moves the horizon to the checkpoint at `lsn`, which the caller has checked.
     pub(crate) fn raise(&self, log: &LogShared, lsn: Lsn) -> Result<(), ChangeError> {
         log.raise_level(LEVEL_COMPACTION)?;
         let _one_at_a_time = log.checkpoints.turn.lock();
-        log.check_changes_allowed()?;
+        log.health.check_changes_allowed()?;
         match log.copy_checkpoint(lsn, &horizon_name(lsn)) {
             // Compaction frees the space for the copy, which then follows.
             Err(error) if is_full(&error) => {}
@@ -151,7 +160,7 @@ impl Horizon {
             })?,
         }
 
-        let mut maintenance = log.lock_maintenance_for_change()?;
+        let mut maintenance = log.maintenance.lock_for_change()?;
         if !maintenance.intact_checkpoints().any(|known| known == lsn) {
             // Retention or a truncation has removed the checkpoint meanwhile.
             let first_lsn = maintenance.superblock.current().first_lsn;
@@ -160,7 +169,7 @@ impl Horizon {
         let stored = maintenance.superblock.change_with_compaction(|_, state| {
             state.horizon_lsn = state.horizon_lsn.max(lsn);
         });
-        stored.map_err(|failure| log.handle_superblock_failure(failure))?;
+        stored.map_err(|failure| log.health.handle_superblock_failure(failure))?;
         self.refresh(&maintenance.superblock);
         event!(INFO, log.disk, "advanced the compaction horizon", lsn = lsn);
         // The next open removes what stays after an error.
@@ -171,14 +180,14 @@ impl Horizon {
     /// Writes each file of the checkpoint at the horizon from the other one, if it is missing.
     pub(crate) fn ensure_both_files(&self, log: &LogShared) -> io::Result<()> {
         let _one_at_a_time = log.checkpoints.turn.lock();
-        let lsn = self.lsn(log);
-        if !log.lock_maintenance().intact_checkpoints().any(|known| known == lsn) {
+        let lsn = self.lsn();
+        if !log.maintenance.lock().intact_checkpoints().any(|known| known == lsn) {
             return Ok(());
         }
         let existing = log.disk.names()?;
         for name in [file_name(Kind::State, lsn), horizon_name(lsn)] {
             if !existing.contains(&name) {
-                log.check_changes_allowed().map_err(io::Error::other)?;
+                log.health.check_changes_allowed().map_err(io::Error::other)?;
                 log.copy_checkpoint(lsn, &name)?;
             }
         }

@@ -46,7 +46,7 @@ impl LogShared {
     /// The time since the last write. 0 for a poisoned log, whose files may be gone for good.
     fn idle_ms(&self) -> u64 {
         let now_ms = self.disk.elapsed_ms();
-        let state = self.lock_state();
+        let state = self.state.lock();
         if state.writer.is_poisoned() {
             return 0;
         }
@@ -65,7 +65,7 @@ impl LogShared {
         close_until_used(maintenance.superblock.file(), superblock::FILE_NAME);
         maintenance.watermark.close_until_used(&self.disk);
 
-        let state = self.lock_state();
+        let state = self.state.lock();
         let next_number = state.writer.next_segment_number();
         let segment_files = state.writer.files();
         drop(state);
@@ -78,7 +78,7 @@ impl LogShared {
     }
 
     fn release_buffers(&self) {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         if state.has_driver() || state.writer.has_pending() || state.writer.is_poisoned() {
             return;
         }
@@ -88,7 +88,7 @@ impl LogShared {
         let mut batches = Vec::new();
         if !self.config.is_replica {
             state.writer.return_buffer();
-            batches = self.tail_cache.take_batches();
+            batches = self.reads.tail_cache().take_batches();
         }
         drop(state);
 
@@ -123,19 +123,19 @@ mod tests {
         let shared = &log.shared;
         let record = vec![7; 60 << 10];
         let first_lsn = log.append(&record).unwrap();
-        let position = shared.lock_state().writer.durable_end();
+        let position = shared.state.lock().writer.durable_end();
         let read_buffered =
             || shared.replication_buffer.read((position.segment, position.offset), 1);
         for _ in 0..8 {
             log.append(&record).unwrap();
         }
-        let pool = shared.lock_state().writer.pool().clone();
+        let pool = shared.state.lock().writer.pool().clone();
         drop(pool.appendable(1));
 
         shared.release_if_idle();
         disk.pass_ms(MEMORY_IDLE_MS / 2);
         shared.release_if_idle();
-        assert!(shared.tail_cache.find(first_lsn.plus(8)).is_some());
+        assert!(shared.reads.tail_cache().find(first_lsn.plus(8)).is_some());
         assert_eq!(pool.idle_count(), 1);
         assert!(matches!(read_buffered(), BufferRead::Pieces(_)));
 
@@ -144,7 +144,7 @@ mod tests {
         assert_eq!(pool.idle_count(), 0);
         assert!(matches!(read_buffered(), BufferRead::Gone));
 
-        assert!(shared.tail_cache.find(first_lsn.plus(8)).is_none());
+        assert!(shared.reads.tail_cache().find(first_lsn.plus(8)).is_none());
 
         // A buffered record keeps its buffer, and the log continues to work.
         log.append_buffered(&record).unwrap();

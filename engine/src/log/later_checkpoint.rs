@@ -57,10 +57,10 @@ struct Slot {
 impl LaterCheckpoints {
     /// The LSN that the next checkpoint has to reach; `None` if none is due.
     pub(crate) fn wanted_lsn(&self, log: &LogShared, leader_commit_lsn: Lsn) -> Option<Lsn> {
-        if !log.has_streams() || !log.lacks_space.load(Ordering::Acquire) {
+        if !log.superblock.has_streams() || !log.lacks_space.load(Ordering::Acquire) {
             return None;
         }
-        let lsn_min = log.progress.durable_lsn().next().max(log.horizon_lsn());
+        let lsn_min = log.reads.progress().durable_lsn().next().max(log.horizon.lsn());
         let now_ms = log.disk.elapsed_ms();
         let mut slot = self.0.lock();
         let lsn_min = lsn_min.max(slot.received_lsn.next());
@@ -88,7 +88,7 @@ impl LaterCheckpoints {
     /// The checkpoint by which the log may free space now: only while the disk is full. Forgets one
     /// that the log has reached.
     pub(crate) fn usable(&self, log: &LogShared) -> Option<Arc<LaterCheckpoint>> {
-        let durable_lsn = log.progress.durable_lsn();
+        let durable_lsn = log.reads.progress().durable_lsn();
         let is_full = log.lacks_space.load(Ordering::Acquire);
         let mut slot = self.0.lock();
         slot.newest.take_if(|newest| newest.lsn <= durable_lsn);

@@ -14,7 +14,9 @@
 
 mod demand;
 mod election;
+mod entries;
 mod lending;
+mod lock;
 mod prepare;
 mod reserve;
 pub(super) mod room;
@@ -24,9 +26,8 @@ mod watermark;
 mod zeros;
 
 pub(super) use demand::Demand;
+pub(crate) use lock::MaintenanceLock;
 pub(super) use spares::Spare;
-
-use std::io;
 
 pub(super) use watermark::StoredWatermark;
 
@@ -37,8 +38,6 @@ use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
 use crate::format::superblock::CELL_BYTES_MAX;
 use crate::jobs::Job;
-use crate::sync::MutexGuard;
-use crate::sync::atomic::Ordering;
 use crate::{ChangeError, IoFailure, Lsn};
 
 /// The segment table is rewritten when this many sealed segments are missing from it. Opening the
@@ -102,14 +101,14 @@ pub(crate) struct UnusedSegment {
 impl LogShared {
     /// Runs one round of background work. Returns true if the watermark needs another round soon.
     pub(crate) fn run_maintenance(&self) -> bool {
-        self.segments.cache().release_unused_if_due(self.disk.elapsed_ms());
-        if self.lock_state().writer.is_poisoned() {
+        self.reads.segments().cache().release_unused_if_due(self.disk.elapsed_ms());
+        if self.state.lock().writer.is_poisoned() {
             return false;
         }
         // If either of these two steps fails, the log is already poisoned, and appends report the
         // error.
-        let Ok(mut maintenance) = self.lock_maintenance_with_timeout() else { return false };
-        if self.check_directory_entries(&mut maintenance).is_err() {
+        let Ok(mut maintenance) = self.maintenance.lock_with_timeout() else { return false };
+        if maintenance.check_directory_entries(&*self.disk, &self.state, &self.health).is_err() {
             return false;
         }
 
@@ -120,7 +119,7 @@ impl LogShared {
         if let Err(failure) = &result
             && !failure.is_full()
         {
-            self.fail(failure.clone());
+            self.health.fail(failure.clone());
         }
         drop(maintenance);
 
@@ -169,23 +168,14 @@ impl LogShared {
             retained?;
         }
         sealed?;
-        let unlisted_share = self.segments.totals().segments / SEGMENTS_PER_UNLISTED;
+        let unlisted_share = self.reads.segments().totals().segments / SEGMENTS_PER_UNLISTED;
         self.write_segment_table_if_due(maintenance, UNLISTED_SEGMENTS_MAX.max(unlisted_share))?;
         self.store_watermark_if_due(maintenance)
     }
 
-    /// Syncs the directory. A failure poisons the log: it is unknown which directory entries are
-    /// durable, and a second sync would succeed without making them durable.
-    pub(crate) fn sync_directory(&self) -> io::Result<()> {
-        self.disk.sync_directory().inspect_err(|error| {
-            let error = io::Error::new(error.kind(), error.to_string());
-            self.fail(IoFailure::new("sync", &self.disk.describe(), error));
-        })
-    }
-
     /// The last step of closing the log: writes the files that make the next open faster.
     pub(crate) fn finish_maintenance(&self) -> Result<(), IoFailure> {
-        let mut maintenance = self.lock_maintenance_with_timeout()?;
+        let mut maintenance = self.maintenance.lock_with_timeout()?;
         match self.store_at_close(&mut maintenance) {
             // The next open works without these files.
             Err(failure) if failure.is_full() => Ok(()),
@@ -202,64 +192,26 @@ impl LogShared {
         self.store_watermark_durably(maintenance)
     }
 
-    /// Changes the superblock durably.
-    pub(crate) fn change_superblock<T>(
-        &self,
-        change: impl FnOnce(&mut SuperblockStore) -> Result<T, IoFailure>,
-    ) -> Result<T, ChangeError> {
-        let mut maintenance = self.lock_maintenance_for_change()?;
-        let changed = change(&mut maintenance.superblock);
-        // Poison under the lock: its next holder must not trust a superblock that was not stored.
-        changed.map_err(|failure| self.handle_superblock_failure(failure))
-    }
-
     /// Seals the segments that are complete, without waiting for the maintenance thread.
     pub(crate) fn seal_now(&self) -> Result<(), ChangeError> {
-        let mut maintenance = self.lock_maintenance_for_change()?;
+        let mut maintenance = self.maintenance.lock_for_change()?;
         self.seal_finished_segments(&mut maintenance).map_err(ChangeError::NotTaken)
     }
 
     /// Raises the format level (the version of the on-disk format). New batches use the level only
     /// after it is durable in the superblock.
     pub(crate) fn raise_level(&self, level: u8) -> Result<(), ChangeError> {
-        if self.level.load(Ordering::Acquire) >= level {
+        if self.superblock.level() >= level {
             return Ok(());
         }
 
-        let level = self.change_superblock(|store| {
+        let level = self.maintenance.change_superblock(|store| {
             store.raise_level(level)?;
             Ok(store.level())
         })?;
-        self.lock_state().writer.raise_level(level);
-        self.level.fetch_max(level, Ordering::AcqRel);
+        self.state.lock().writer.raise_level(level);
+        self.superblock.raise_level(level);
         Ok(())
-    }
-
-    /// Locks `maintenance`, and checks that the log may be changed.
-    pub(crate) fn lock_maintenance_for_change(
-        &self,
-    ) -> Result<MutexGuard<'_, Maintenance>, ChangeError> {
-        let maintenance = self.lock_maintenance_with_timeout().map_err(ChangeError::Poisoned)?;
-        self.check_changes_allowed()?;
-        Ok(maintenance)
-    }
-
-    /// Checks that the log is neither poisoned nor closed. The caller must hold `maintenance`:
-    /// shutdown waits for that lock before it unlocks the directory.
-    pub(crate) fn check_changes_allowed(&self) -> Result<(), ChangeError> {
-        self.check_health().map_err(ChangeError::Poisoned)?;
-        if self.lock_state().closed { Err(ChangeError::Closed) } else { Ok(()) }
-    }
-
-    /// Converts a failed superblock write into an error. Poisons the log unless the disk was full.
-    pub(crate) fn handle_superblock_failure(&self, failure: IoFailure) -> ChangeError {
-        if failure.is_full() { ChangeError::Full(failure) } else { self.poison_with(failure) }
-    }
-
-    /// Poisons the log, and returns the error for the change that failed.
-    pub(crate) fn poison_with(&self, failure: IoFailure) -> ChangeError {
-        self.fail(failure.clone());
-        ChangeError::Poisoned(failure)
     }
 }
 

@@ -22,17 +22,18 @@ use super::clock::Clock;
 use super::commit_thread::CommitWaker;
 use super::compaction_control::CompactionControl;
 use super::create::{check_directory, check_identity, create, random_id, take_lock};
+use super::health::{Health, HealthInputs};
 use super::horizon::Horizon;
 use super::later_checkpoint::LaterCheckpoints;
-use super::maintenance::{Demand, Maintenance, StoredWatermark};
+use super::maintenance::{Demand, Maintenance, MaintenanceLock, StoredWatermark};
 use super::owner::Owner;
+use super::read_state::ReadState;
 use super::retention::{Retention, TrustedClock};
 use super::scrub_state::Scrub;
 use super::shared::LogShared;
-use super::signals::ThreadSignals;
-use super::state::State;
+use super::state::StateLock;
+use super::superblock_cache::SuperblockCache;
 use super::tasks::Tasks;
-use super::watch::DiskWatch;
 use super::yielding::Yielding;
 use crate::config::BUFFER_BATCHES;
 use crate::directory::superblock::SuperblockStore;
@@ -43,15 +44,12 @@ use crate::events::event;
 use crate::jobs::Jobs;
 use crate::recovery::Examined;
 use crate::segment::{ReadCache, Segment, Segments};
-use crate::stats::Counters;
-use crate::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
-use crate::sync::{Arc, Condvar, Mutex};
-use crate::wal::progress::Progress;
+use crate::sync::atomic::{AtomicBool, AtomicU64};
+use crate::sync::{Arc, Mutex};
 use crate::wal::raw::ReceiveBuffer;
 use crate::wal::replication_buffer::ReplicationBuffer;
 use crate::wal::scan::LogPosition;
 use crate::wal::steps::{ActiveSegment, Start};
-use crate::wal::tail_cache::TailCache;
 use crate::wal::writer::Writer;
 use crate::{Config, IoFailure, Lsn, OpenError, RecoveryReport};
 
@@ -232,15 +230,14 @@ impl Opening {
     ) -> Result<LogShared, OpenError> {
         // Copy what is needed later: `Opening::maintenance` consumes `self`.
         let disk = Arc::clone(&self.disk);
-        let config = self.config.clone();
-        let current = self.superblock.current();
-        let log_id = current.log_id;
-        let epoch = current.promised_epoch;
-        let truncations_at_open = current.truncations.count;
-        let level = self.superblock.level();
+        let config = Arc::new(self.config.clone());
+        let log_id = self.superblock.current().log_id;
+        let truncations_at_open = self.superblock.current().truncations.count;
         let nonce = self.nonce;
         let commit_lsn = self.commit_lsn;
-        let front = LogPosition::before_first_segment(current);
+        let has_threads = threading == Threading::OwnThreads;
+        let process = Process::current()
+            .map_err(|error| IoFailure::new("set up the detection of", "process forks", error))?;
 
         let replication_buffer =
             Arc::new(ReplicationBuffer::new(config.feed_bytes_max, LogPosition::default()));
@@ -253,49 +250,55 @@ impl Opening {
         let (segments, maintenance) = self.maintenance(found, cleaned)?;
         let segments = build_segment_list(segments, &config, ReadCache::of_writer(&*disk));
 
+        let reads = Arc::new(ReadState::new(&config, segments, durable.lsn, commit_lsn));
+        let state = Arc::new(StateLock::new(writer));
+        let health = Arc::new(Health::new(HealthInputs {
+            disk: Arc::clone(&disk),
+            process,
+            has_threads,
+            stall_deadline_ms: config.stall_deadline_ms,
+            state: Arc::clone(&state),
+            reads: Arc::clone(&reads),
+            replication_buffer: Arc::clone(&replication_buffer),
+        }));
+        let store = &maintenance.superblock;
+        let superblock = Arc::new(SuperblockCache::new(store));
+
         Ok(LogShared {
-            jobs: Jobs::new(Arc::clone(&disk)),
+            jobs: Arc::new(Jobs::new(Arc::clone(&disk))),
+            clock: Arc::new(Clock::new(Arc::clone(&disk))),
             disk,
-            clock: Clock::default(),
             log_id,
-            epoch: AtomicU64::new(epoch.get()),
-            has_threads: threading == Threading::OwnThreads,
-            process: Process::current().map_err(|error| {
-                IoFailure::new("set up the detection of", "process forks", error)
-            })?,
-            state: Mutex::new(State::new(writer)),
-            horizon: Horizon::new(&maintenance.superblock),
+            has_threads,
+            process,
+            state,
+            horizon: Arc::new(Horizon::new(store, Arc::clone(&superblock), Arc::clone(&reads))),
+            superblock,
             later_checkpoints: LaterCheckpoints::default(),
-            compaction: CompactionControl::new(&maintenance.superblock, config.awaits_retain_from),
-            maintenance: Mutex::new(maintenance),
-            segments,
-            epochs: Mutex::new(epochs),
-            front: Mutex::new(front),
-            tail_cache: TailCache::new(config.hot_bytes_max),
+            compaction: Arc::new(CompactionControl::new(store, config.awaits_retain_from)),
+            maintenance: Arc::new(MaintenanceLock::new(maintenance, Arc::clone(&health))),
+            health,
+            reads,
+            epochs: Arc::new(Mutex::new(epochs)),
             replication_buffer,
             receive_buffer: ReceiveBuffer::default(),
             nonce,
             before_loss,
-            commit_lsn: AtomicU64::new(commit_lsn.get()),
-            level: AtomicU8::new(level),
             lacks_space: AtomicBool::new(false),
             affordable_segment: AtomicU64::new(u64::MAX),
             disk_space: Mutex::new(None),
-            retention: Retention::new(&config),
-            progress: Progress::new(durable.lsn),
+            retention: Arc::new(Retention::new(&config)),
             truncations_at_open,
-            counters: Counters::default(),
+            counters: Arc::default(),
             scrub: Scrub::default(),
             checkpoints: CheckpointControl::default(),
-            resumed: Condvar::new(),
-            threads: ThreadSignals::default(),
+            threads: Arc::default(),
             yielding: Yielding::default(),
             commit_waker: CommitWaker::default(),
             tasks: Tasks::default(),
             defers_writes: AtomicBool::new(false),
             inline_queue: Mutex::new(None),
             last_write: Mutex::new(None),
-            watch: DiskWatch::default(),
             config,
             directory_lock: Mutex::new(Some(lock)),
         })

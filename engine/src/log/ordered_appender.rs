@@ -39,7 +39,7 @@ impl Log {
     /// earlier one. To continue, create a new handle and start with the first refused record.
     #[must_use]
     pub fn in_order(&self) -> OrderedAppender {
-        let known_refusals = self.shared.lock_state().refusal_count();
+        let known_refusals = self.shared.state.lock().refusal_count();
         OrderedAppender {
             shared: Arc::clone(&self.shared),
             identity: self.identity.share(),
@@ -144,8 +144,8 @@ impl OrderedAppender {
     /// The error that the next submission would return.
     pub fn check(&self) -> Result<(), AppendError> {
         self.check_no_error()?;
-        self.shared.check_process().map_err(AppendError::Poisoned)?;
-        let state = self.shared.lock_state();
+        self.shared.health.check_process().map_err(AppendError::Poisoned)?;
+        let state = self.shared.state.lock();
         state.check_open()?;
         state.check_refusals(self.known_refusals)
     }
@@ -158,7 +158,7 @@ impl OrderedAppender {
     #[doc(hidden)]
     pub fn check_refusals(&self) -> Result<(), AppendError> {
         self.check_no_error()?;
-        self.shared.lock_state().check_refusals(self.known_refusals)
+        self.shared.state.lock().check_refusals(self.known_refusals)
     }
 
     fn caller(&self) -> Caller<'_> {

@@ -7,7 +7,8 @@
 //!
 //! Threads: any. The shutdown runs only once.
 
-use super::shared::{LogShared, POLL_PAUSE};
+use super::health::POLL_PAUSE;
+use super::shared::LogShared;
 use crate::events::event;
 use crate::segment::Release;
 use crate::sync::atomic::Ordering;
@@ -36,7 +37,7 @@ impl Owner {
 
     /// Shuts the log down. Later calls return the result of the first one.
     pub(super) fn shut_down(&self) -> Result<(), AppendError> {
-        self.shared.check_process().map_err(AppendError::Poisoned)?;
+        self.shared.health.check_process().map_err(AppendError::Poisoned)?;
 
         let mut lifecycle = self.lifecycle.lock();
         if let Lifecycle::Closed(result) = &*lifecycle {
@@ -80,13 +81,13 @@ impl Owner {
         let shared = &*self.shared;
         let synced = self.close_for_appends();
         let joined = self.stop_threads();
-        shared.progress.notify();
+        shared.reads.progress().notify();
 
         // Another clone may be writing a checkpoint. Wait for it, because the directory must stay
         // locked until it is done.
-        let checkpoint_turn = shared.lock_with_stall_timeout(
+        let checkpoint_turn = shared.health.lock_with_stall_timeout(
             &shared.checkpoints.turn,
-            &shared.watch.maintenance_response_ms,
+            shared.health.maintenance_response_ms(),
         );
         // After a failure, the log writes nothing more.
         let result = match (synced, joined) {
@@ -94,7 +95,7 @@ impl Owner {
             (Ok(()), Err(failure)) => Err(AppendError::Poisoned(failure)),
             (Ok(()), Ok(())) => shared.finish_maintenance().map_err(AppendError::Poisoned),
         };
-        shared.segments.cache().release(Release::Forever);
+        shared.reads.segments().cache().release(Release::Forever);
         // If that wait failed, a checkpoint may still be writing, so the directory stays locked.
         if checkpoint_turn.is_ok() {
             shared.unlock_directory();
@@ -104,9 +105,9 @@ impl Owner {
 
     /// Makes all appended records durable, and rejects further appends.
     fn close_for_appends(&self) -> Result<(), AppendError> {
-        self.shared.lock_state().writer.handle_closing();
+        self.shared.state.lock().writer.handle_closing();
         let first_sync = self.shared.sync_at_close();
-        self.shared.lock_state().closed = true;
+        self.shared.state.lock().closed = true;
         // Sync again: other threads may have appended before `closed` was set, and the commit
         // thread, which would write their records, is about to exit.
         let second_sync = self.shared.sync_at_close();
@@ -163,7 +164,7 @@ impl LogShared {
         requested_ms: u64,
         should_detach: impl Fn() -> bool,
     ) -> Result<(), IoFailure> {
-        while self.stall_check_interval().is_some() && !has_ended(&thread) {
+        while self.health.stall_check_interval().is_some() && !has_ended(&thread) {
             if should_detach() {
                 return Ok(());
             }
@@ -179,11 +180,11 @@ impl LogShared {
     /// Fails if the disk has stalled, so that a thread that was asked to exit at `requested_ms` may
     /// never do so.
     pub(super) fn check_wait_for_thread(&self, requested_ms: u64) -> Result<(), IoFailure> {
-        if self.watch.is_stalled.load(Ordering::SeqCst) {
-            return self.check_health();
+        if self.health.is_stalled() {
+            return self.health.check();
         }
-        let maintenance_response_ms = self.watch.maintenance_response_ms.load(Ordering::Relaxed);
-        self.check_stall_deadline(requested_ms.max(maintenance_response_ms))?;
+        let maintenance_response_ms = self.health.maintenance_response_ms().load(Ordering::Relaxed);
+        self.health.check_stall_deadline(requested_ms.max(maintenance_response_ms))?;
         Ok(())
     }
 
@@ -192,8 +193,8 @@ impl LogShared {
     /// kept until the last reference to the shared state is dropped. (The commit thread has ended,
     /// and its queue has waited for its writes.)
     fn unlock_directory(&self) {
-        let has_driver = self.lock_state().has_driver();
-        if !has_driver && !self.watch.is_stalled.load(Ordering::SeqCst) {
+        let has_driver = self.state.lock().has_driver();
+        if !has_driver && !self.health.is_stalled() {
             *self.directory_lock.lock() = None;
         }
     }

@@ -180,9 +180,9 @@ impl Retention {
         let mut disk_excess = self.disk_excess(log, maintenance);
 
         // The level may rise meanwhile. What is due and what is dropped must be counted alike.
-        let level = log.level.load(Ordering::Acquire);
+        let level = log.superblock.level();
         let total_bytes = counted_log_bytes(log, level);
-        let Some(oldest) = log.segments.first().map(|oldest| oldest.number()) else {
+        let Some(oldest) = log.reads.segments().first().map(|oldest| oldest.number()) else {
             return Ok(());
         };
         if self.followers.keeps(oldest, total_bytes) {
@@ -190,12 +190,13 @@ impl Retention {
             return Ok(());
         }
         let excess_bytes = retain_bytes.map_or(0, |limit| total_bytes.saturating_sub(limit));
-        let expired = log.segments.iter_from(oldest).take_while(|segment| expiry.covers(segment));
+        let expired =
+            log.reads.segments().iter_from(oldest).take_while(|segment| expiry.covers(segment));
         let expired_bytes = total_segment_bytes(level, expired);
         // Both limits drop segments from the front of the log, so the larger amount satisfies both.
         let mut due_bytes = excess_bytes.max(expired_bytes);
 
-        while let Some(segment) = log.segments.first() {
+        while let Some(segment) = log.reads.segments().first() {
             if self.limits() != limits {
                 // Each drop waits for the disk. The next round decides by the new limits.
                 break;
@@ -230,14 +231,14 @@ impl Retention {
         lsn: Lsn,
         reason: DropReason,
     ) -> Result<Lsn, ChangeError> {
-        let mut maintenance = log.lock_maintenance_with_timeout().map_err(ChangeError::Poisoned)?;
-        let durable_lsn = log.progress.durable_lsn();
+        let mut maintenance = log.maintenance.lock_with_timeout().map_err(ChangeError::Poisoned)?;
+        let durable_lsn = log.reads.progress().durable_lsn();
         if lsn > durable_lsn {
             return Err(ChangeError::OutOfRange { lsn, durable_lsn });
         }
-        log.check_changes_allowed()?;
+        log.health.check_changes_allowed()?;
 
-        if let Some(oldest) = log.segments.first()
+        if let Some(oldest) = log.reads.segments().first()
             && oldest.is_sealed()
             && oldest.extent().end_lsn > lsn
         {
@@ -257,7 +258,7 @@ impl Retention {
             log.fit_files_to_demand(&mut maintenance);
         }
         // Poison under the lock: its next holder must not trust a superblock that was not stored.
-        trimmed.map_err(|failure| log.handle_superblock_failure(failure))
+        trimmed.map_err(|failure| log.health.handle_superblock_failure(failure))
     }
 
     /// Drops the segments that end at or before `lsn`, unless followers need them. Returns the new
@@ -270,12 +271,12 @@ impl Retention {
         reason: DropReason,
     ) -> Result<Lsn, IoFailure> {
         log.seal_finished_segments(maintenance)?;
-        let segments = log.segments.iter_from(0);
+        let segments = log.reads.segments().iter_from(0);
         let due_segments = segments.take_while(|segment| segment.extent().end_lsn <= lsn);
-        let level = log.level.load(Ordering::Acquire);
+        let level = log.superblock.level();
         let mut due_bytes = total_segment_bytes(level, due_segments);
 
-        while let Some(segment) = log.segments.first() {
+        while let Some(segment) = log.reads.segments().first() {
             let is_retained =
                 reason != DropReason::Dead && self.followers.keeps(segment.number(), due_bytes);
             if segment.extent().end_lsn > lsn || is_retained || !segment.is_sealed() {
@@ -298,7 +299,7 @@ impl Retention {
         reason: DropReason,
     ) -> Result<(), IoFailure> {
         assert_droppable(log, maintenance, segment);
-        log.reset_maintenance_stall_timer();
+        log.health.reset_maintenance_stall_timer();
         let extent = segment.extent();
         let first_lsn = extent.end_lsn;
         let first_segment = segment.number() + 1;
@@ -320,7 +321,7 @@ impl Retention {
 
         log.refresh_front(maintenance);
         log.epochs.lock().trim(first_lsn, first_segment);
-        let removed = log.segments.remove_first();
+        let removed = log.reads.segments().remove_first();
         assert_eq!(removed.map(|removed| removed.number()), Some(segment.number()));
         log.scrub.forget(segment.number());
         self.dropped.add(segment.header.base_lsn, &extent, reason);
@@ -355,8 +356,8 @@ fn reason_for(segment: &Segment, expiry: &Expiry, due_bytes: u64) -> DropReason 
 /// Reads the footers of the plain segments before the horizon that the scrub has not seen since the
 /// log was opened. One that arrived compacted just before would otherwise count at its full length.
 fn find_plain_compacted_segments(log: &LogShared, maintenance: &mut Maintenance) {
-    let horizon_lsn = log.horizon_lsn();
-    for segment in log.segments.iter_from(0) {
+    let horizon_lsn = log.horizon.lsn();
+    for segment in log.reads.segments().iter_from(0) {
         let extent = segment.extent();
         if !segment.is_sealed() || extent.end_lsn > horizon_lsn {
             break;
@@ -368,9 +369,9 @@ fn find_plain_compacted_segments(log: &LogShared, maintenance: &mut Maintenance)
             .and_then(|file| read_summary(&*file, &segment.header, &extent));
         // The scrub reports a footer that cannot be read.
         if let Ok(Some(summary)) = summary {
-            log.segments.handle_summary(&segment, summary);
+            log.reads.segments().handle_summary(&segment, summary);
         }
-        log.reset_maintenance_stall_timer();
+        log.health.reset_maintenance_stall_timer();
         log.prepare_segment_if_missing(maintenance);
     }
 }
@@ -385,7 +386,7 @@ fn trim_limit(log: &LogShared, maintenance: &Maintenance) -> Lsn {
         // Keep the last committed record. Everything before it is committed, including batches
         // without records, and is therefore identical on all replicas. Any point where another
         // replica diverges is therefore in a retained segment.
-        Lsn::new(log.commit_lsn().get().saturating_sub(1))
+        Lsn::new(log.reads.commit_lsn().get().saturating_sub(1))
     } else {
         Lsn::MAX
     };
@@ -393,8 +394,8 @@ fn trim_limit(log: &LogShared, maintenance: &Maintenance) -> Lsn {
     // As long as nothing has been removed, the state can be rebuilt from the records if a
     // checkpoint is damaged. So dropping starts only when there is a second checkpoint to fall
     // back on.
-    let has_all_records = log.horizon_lsn() == Lsn::NONE
-        && log.segments.first().is_none_or(|first| first.header.base_lsn == Lsn::FIRST);
+    let has_all_records = log.horizon.lsn() == Lsn::NONE
+        && log.reads.segments().first().is_none_or(|first| first.header.base_lsn == Lsn::FIRST);
     let needs_fallback = has_all_records && !log.has_copied_checkpoint(maintenance);
     let checkpoints_needed = if needs_fallback { CHECKPOINTS_KEPT_MIN } else { 1 };
     if log.config.trim_needs_checkpoint
@@ -413,13 +414,13 @@ fn trim_limit(log: &LogShared, maintenance: &Maintenance) -> Lsn {
 /// since. No limit checked here can fall under that lock. So only a bug makes an assertion fail,
 /// and never a race or the content of a file.
 fn assert_droppable(log: &LogShared, maintenance: &Maintenance, segment: &Segment) {
-    let oldest = log.segments.first().map(|oldest| oldest.number());
+    let oldest = log.reads.segments().first().map(|oldest| oldest.number());
     assert_eq!(oldest, Some(segment.number()), "RETENTION-1: only the oldest segment is dropped");
     assert!(segment.is_sealed(), "RETENTION-1: the active segment stays");
 
     let end_lsn = segment.extent().end_lsn;
     if log.config.is_replica {
-        assert!(end_lsn < log.commit_lsn(), "RETENTION-2: the last committed record stays");
+        assert!(end_lsn < log.reads.commit_lsn(), "RETENTION-2: the last committed record stays");
     }
     assert!(!log.horizon.has_way_back(), "CATCH-UP-2: the records of the way back stay");
 
@@ -475,13 +476,13 @@ fn total_segment_bytes(level: u8, segments: impl Iterator<Item = Arc<Segment>>) 
 impl LogShared {
     /// The size of the log, as [`Config::retain_bytes`] counts it.
     pub(crate) fn retained_bytes(&self) -> u64 {
-        counted_log_bytes(self, self.level.load(Ordering::Acquire))
+        counted_log_bytes(self, self.superblock.level())
     }
 }
 
 /// The sum of [`counted_bytes`] over all segments.
 fn counted_log_bytes(log: &LogShared, level: u8) -> u64 {
-    let totals = log.segments.totals();
+    let totals = log.reads.segments().totals();
     if counts_unused_space(level) { totals.bytes } else { totals.bytes - totals.unused_bytes }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::caller::Caller;
 use super::dropped_records::DroppedRecords;
 use crate::sync::thread::{self, ThreadId};
-use crate::sync::{Condvar, MutexGuard};
+use crate::sync::{Condvar, Mutex, MutexGuard};
 use crate::wal::finished_commits::FinishedCommits;
 use crate::wal::steps::Refused;
 use crate::wal::writer::{AssignedWrite, Writer};
@@ -28,7 +28,7 @@ pub(crate) struct State {
     pub(crate) writer: Writer,
     pub(super) driver: Driver,
     pub(crate) closed: bool,
-    /// The thread that truncates the log. Other threads that append wait for `LogShared::resumed`.
+    /// The thread that truncates the log. Other threads that append wait until it resumes appends.
     pub(super) paused_by: Option<ThreadId>,
     /// How often the log has refused records that it had accepted before.
     refusal_count: u64,
@@ -51,7 +51,7 @@ pub(crate) struct State {
 }
 
 impl State {
-    pub(super) fn new(writer: Writer) -> State {
+    fn new(writer: Writer) -> State {
         State {
             writer,
             driver: Driver::None,
@@ -151,23 +151,40 @@ impl State {
     }
 }
 
+/// Guards [`State`].
+pub(crate) struct StateLock {
+    state: Mutex<State>,
+    /// Notified when appends may continue: after a truncation, and after zeros were written ahead
+    /// of them.
+    resumed: Condvar,
+}
+
+impl StateLock {
+    pub(super) fn new(writer: Writer) -> StateLock {
+        StateLock { state: Mutex::new(State::new(writer)), resumed: Condvar::new() }
+    }
+
+    #[inline]
+    pub(crate) fn lock(&self) -> StateGuard<'_> {
+        StateGuard { state: self.state.lock(), was_panicking: thread::panicking() }
+    }
+
+    /// Releases the lock until [`StateLock::notify_resumed`] is called.
+    pub(crate) fn wait_for_resume(&self, guard: &mut StateGuard<'_>) {
+        self.resumed.wait(&mut guard.state);
+    }
+
+    pub(crate) fn notify_resumed(&self) {
+        self.resumed.notify_all();
+    }
+}
+
 /// The lock on the writer. A panic while it is held closes the log: the writer's methods assert
 /// before they change anything, and after a failed assertion nothing more must be written.
 pub(crate) struct StateGuard<'a> {
     state: MutexGuard<'a, State>,
     /// A destructor may append while its thread unwinds; that panic does not concern the log.
     was_panicking: bool,
-}
-
-impl<'a> StateGuard<'a> {
-    pub(super) fn new(state: MutexGuard<'a, State>) -> StateGuard<'a> {
-        StateGuard { state, was_panicking: thread::panicking() }
-    }
-
-    /// Releases the lock and waits on `condvar`.
-    pub(crate) fn wait(&mut self, condvar: &Condvar) {
-        condvar.wait(&mut self.state);
-    }
 }
 
 impl Deref for StateGuard<'_> {

@@ -65,7 +65,7 @@ impl Future for Ticket {
     type Output = Result<Lsn, AppendError>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.shared.check_process().map_err(AppendError::Poisoned)?;
+        self.shared.health.check_process().map_err(AppendError::Poisoned)?;
         if !self.shared.has_threads {
             // In a log without threads, the polling thread writes.
             return Poll::Ready(self.shared.wait(&self.commit).map(|()| self.lsns.start));

@@ -176,7 +176,7 @@ impl LogShared {
         let _changes_stopped = self.stop_changes()?;
         self.prepare_cut_segment(lsn)?;
         let maintenance = self.lock_maintenance_when_idle()?;
-        let end_lsn = self.progress.durable_lsn();
+        let end_lsn = self.reads.progress().durable_lsn();
         self.check_truncation(&maintenance, lsn, end_lsn)?;
         if lsn == end_lsn {
             return Ok(Truncated::nothing(lsn));
@@ -206,15 +206,15 @@ impl LogShared {
         kept: LogPosition,
     ) -> Result<Truncated, ChangeError> {
         let _changes_stopped = self.stop_changes()?;
-        self.check_changes_allowed()?;
-        let state = self.lock_state();
+        self.health.check_changes_allowed()?;
+        let state = self.state.lock();
         let end = state.writer.durable_end();
         let leads = state.writer.leads();
         drop(state);
 
         // Even with nothing to remove, a follower does not return early if the last segment is
         // sealed, because it must reopen that segment (TRUNCATE-4).
-        let is_sealed = self.segments.last().is_some_and(|last| last.is_sealed());
+        let is_sealed = self.reads.segments().last().is_some_and(|last| last.is_sealed());
         if kept == end && (leads || !is_sealed) {
             return Ok(Truncated::nothing(kept.lsn));
         }
@@ -223,7 +223,7 @@ impl LogShared {
         let maintenance = self.lock_maintenance_when_idle()?;
         let lsn = kept.lsn.max(Lsn::FIRST);
         self.check_truncation(&maintenance, lsn, end.lsn)?;
-        let commit_lsn = self.commit_lsn();
+        let commit_lsn = self.reads.commit_lsn();
         // Committed records must not be removed. `commit_lsn` can be past the end of a lagging
         // replica, so only the records that this replica stores are considered.
         if lsn < commit_lsn.min(end.lsn) {
@@ -238,7 +238,8 @@ impl LogShared {
         let ends_in_loss = self.before_loss.is_some_and(|(lost_end, _)| lost_end == end);
         // An offline repair writes placeholders for lost records with the epoch after the promised
         // one. The cut needs that epoch to cover them.
-        let epoch = if ends_in_loss { self.epoch().next() } else { self.epoch() };
+        let epoch =
+            if ends_in_loss { self.superblock.epoch().next() } else { self.superblock.epoch() };
         let cut_point = CutPoint::between_batches(
             LogPosition { lsn, ..kept },
             epoch,
@@ -262,10 +263,13 @@ impl LogShared {
     ) -> Result<(), ChangeError> {
         let _changes_stopped = self.stop_changes()?;
         let maintenance = self.lock_maintenance_when_idle()?;
-        let end = self.lock_state().writer.durable_end();
+        let end = self.state.lock().writer.durable_end();
 
-        let cut_point =
-            CutPoint::between_batches(end, self.epoch(), maintenance.superblock.current());
+        let cut_point = CutPoint::between_batches(
+            end,
+            self.superblock.epoch(),
+            maintenance.superblock.current(),
+        );
         self.cut_at(maintenance, &cut_point, end.lsn, LostSectors::Accept, |superblock| {
             superblock.beginning.state_lsn = Lsn::NONE;
             change(superblock);
@@ -277,16 +281,16 @@ impl LogShared {
     /// batch can get that time: no batch may be older than its predecessor. They are epoch starts,
     /// and so need no fork. A replica must not lead.
     pub(crate) fn rewind_time(&self, time_ms: u64) -> Result<(), ChangeError> {
-        if self.lock_state().writer.time_ms() <= time_ms {
+        if self.state.lock().writer.time_ms() <= time_ms {
             return Ok(());
         }
         let _changes_stopped = self.stop_changes()?;
-        let lsn = self.progress.durable_lsn();
+        let lsn = self.reads.progress().durable_lsn();
         self.repair_and_unpack_cut_segment(lsn)?;
         let maintenance = self.lock_maintenance_when_idle()?;
 
         let cut_point = self.find_cut_point(lsn).map_err(ChangeError::Unreadable)?;
-        let end = self.lock_state().writer.durable_end();
+        let end = self.state.lock().writer.durable_end();
         if (cut_point.cut.segment, cut_point.cut.offset) == (end.segment, end.offset) {
             return Ok(());
         }
@@ -304,7 +308,7 @@ impl LogShared {
         lost_sectors: LostSectors,
         change: impl FnOnce(&mut Superblock),
     ) -> Result<Truncated, ChangeError> {
-        let end_lsn = self.progress.durable_lsn();
+        let end_lsn = self.reads.progress().durable_lsn();
         self.check_kept_part_readable(cut_point).map_err(ChangeError::Unreadable)?;
         let truncated = self.write_fork(&maintenance, cut_point, lsn..end_lsn, lost_sectors)?;
         self.record_and_finish_cut(maintenance, cut_point, lsn, change)?;
@@ -320,7 +324,7 @@ impl LogShared {
         lsn: Lsn,
         change: impl FnOnce(&mut Superblock),
     ) -> Result<(), ChangeError> {
-        self.check_changes_allowed()?;
+        self.health.check_changes_allowed()?;
         let recorded = maintenance.superblock.change_with_compaction(|superblock, state| {
             superblock.cut = cut_point.cut;
             superblock.restore = cut_point.restore;
@@ -329,20 +333,20 @@ impl LogShared {
             change(superblock);
             state.handle_cut(superblock, lsn);
         });
-        recorded.map_err(|failure| self.handle_superblock_failure(failure))?;
+        recorded.map_err(|failure| self.health.handle_superblock_failure(failure))?;
 
-        let _truncating = self.progress.begin_truncation();
-        self.tail_cache.truncate(cut_point.cut.lsn);
-        self.progress.truncate(lsn, cut_point.cut.lsn);
-        for segment in self.segments.all() {
+        let _truncating = self.reads.progress().begin_truncation();
+        self.reads.tail_cache().truncate(cut_point.cut.lsn);
+        self.reads.progress().truncate(lsn, cut_point.cut.lsn);
+        for segment in self.reads.segments().all() {
             if segment.number() > cut_point.cut.segment {
                 segment.release();
             }
         }
         // A kept file counts as a reader, for whom the cut would copy the segment.
-        self.segments.cache().release(Release::All);
+        self.reads.segments().cache().release(Release::All);
         // Close the writer's files. `reload_from_disk` replaces the writer.
-        self.lock_state().writer.release();
+        self.state.lock().writer.release();
 
         self.reload_from_disk(&mut maintenance)
             .map_err(|error| self.handle_unfinished_truncation(error))?;
@@ -356,8 +360,8 @@ impl LogShared {
     /// Makes the segment of a truncation at `lsn` writable, unless that LSN is before the horizon:
     /// unpacking a compacted segment would give it its full length again.
     fn prepare_cut_segment(&self, lsn: Lsn) -> Result<(), ChangeError> {
-        let maintenance = self.lock_maintenance_with_timeout().map_err(ChangeError::Poisoned)?;
-        self.reach(&maintenance, self.progress.durable_lsn()).check_horizon(lsn)?;
+        let maintenance = self.maintenance.lock_with_timeout().map_err(ChangeError::Poisoned)?;
+        self.reach(&maintenance, self.reads.progress().durable_lsn()).check_horizon(lsn)?;
         drop(maintenance);
         self.repair_and_unpack_cut_segment(lsn)
     }
@@ -369,7 +373,8 @@ impl LogShared {
         lsn: Lsn,
         durable_lsn: Lsn,
     ) -> Result<(), ChangeError> {
-        self.reach(maintenance, durable_lsn).check(lsn, &|| self.reset_maintenance_stall_timer())
+        self.reach(maintenance, durable_lsn)
+            .check(lsn, &|| self.health.reset_maintenance_stall_timer())
     }
 
     fn reach<'a>(&'a self, maintenance: &'a Maintenance, durable_lsn: Lsn) -> Reach<'a> {
@@ -378,7 +383,7 @@ impl LogShared {
             log_id: self.log_id,
             first_lsn: maintenance.superblock.current().first_lsn,
             durable_lsn,
-            horizon_lsn: self.horizon_lsn(),
+            horizon_lsn: self.horizon.lsn(),
             own_horizon_lsn: maintenance.superblock.compaction().horizon_lsn,
             checkpoints: &maintenance.checkpoints,
         }
@@ -388,9 +393,10 @@ impl LogShared {
     pub(crate) fn reload_from_disk(&self, maintenance: &mut Maintenance) -> Result<(), OpenError> {
         // The log was intact when it was opened: do not discard damage that appeared since then.
         // If a segment has gone missing, readers report that instead.
-        let config = Config { gives_up_damage: false, is_only_copy: false, ..self.config.clone() };
+        let config =
+            Config { gives_up_damage: false, is_only_copy: false, ..Config::clone(&self.config) };
         let superblock = SuperblockStore::open(&*self.disk)?;
-        let commit_lsn = self.commit_lsn().min(self.progress.durable_lsn());
+        let commit_lsn = self.reads.commit_lsn().min(self.reads.progress().durable_lsn());
         let mut opening = Opening {
             disk: Arc::clone(&self.disk),
             config,
@@ -399,7 +405,7 @@ impl LogShared {
             commit_lsn,
         };
         let (found, _) = opening.recover(RecoveryCause::Truncation)?;
-        self.reset_maintenance_stall_timer();
+        self.health.reset_maintenance_stall_timer();
 
         let cleaned = opening.clean_up(&found)?;
         let writer = opening.writer(&found, Arc::clone(&self.replication_buffer));
@@ -415,12 +421,12 @@ impl LogShared {
         };
 
         self.refresh_front(maintenance);
-        self.segments.handle_truncated(segments);
-        self.scrub.clear_damage_from(self.segments.sealed_end());
-        self.set_epoch(epoch);
+        self.reads.segments().handle_truncated(segments);
+        self.scrub.clear_damage_from(self.reads.segments().sealed_end());
+        self.superblock.set_epoch(epoch);
         *self.epochs.lock() = epochs;
 
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         if let Some(AppendError::Poisoned(failure)) = state.writer.poison() {
             // Keep a failure that happened meanwhile: the old writer is about to be replaced.
             return Err(failure.clone().into());
@@ -432,7 +438,7 @@ impl LogShared {
     /// Appends the kept records of a split batch again, and records that the cut is finished. Does
     /// nothing if no cut is pending.
     pub(crate) fn finish_truncation(&self) -> Result<(), OpenError> {
-        let Superblock { cut, restore, .. } = *self.lock_maintenance().superblock.current();
+        let Superblock { cut, restore, .. } = *self.maintenance.lock().superblock.current();
         if !cut.is_pending() {
             return Ok(());
         }
@@ -441,10 +447,10 @@ impl LogShared {
         self.reappend_batch(&header, &bytes, restore.end_lsn)?;
         if self.config.is_replica {
             // The replica acted as a leader only to append these records.
-            self.lock_state().writer.stop_leading();
+            self.state.lock().writer.stop_leading();
         }
 
-        let mut maintenance = self.lock_maintenance();
+        let mut maintenance = self.maintenance.lock();
         maintenance.superblock.change(|superblock| {
             superblock.cut = Cut::default();
             superblock.restore = Restore::default();
@@ -466,7 +472,7 @@ impl LogShared {
         })?;
 
         // An earlier attempt may already have appended some of the records.
-        let start = to_usize(self.lock_state().writer.end_lsn().since(header.base_lsn));
+        let start = to_usize(self.state.lock().writer.end_lsn().since(header.base_lsn));
         let end = to_usize(end_lsn.since(header.base_lsn)).min(places.len());
         if start >= end {
             return Ok(());
@@ -505,6 +511,6 @@ impl LogShared {
     /// Handles a failure after the cut was recorded: poisons the log, so that it rejects all
     /// changes, and returns the error. The next open finishes the truncation.
     pub(crate) fn handle_unfinished_truncation(&self, error: OpenError) -> ChangeError {
-        self.poison_with(error.into_failure("truncate", &self.disk.describe()))
+        self.health.poison_with(error.into_failure("truncate", &self.disk.describe()))
     }
 }

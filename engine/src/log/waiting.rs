@@ -49,11 +49,11 @@ impl LogShared {
 
     /// Waits until everything pushed so far is durable, and returns the LSN after those records.
     pub(super) fn sync_for(&self, caller: Caller<'_>) -> Result<Lsn, AppendError> {
-        self.check_process().map_err(AppendError::Poisoned)?;
-        let _guard = self.poison_on_panic();
+        self.health.check_process().map_err(AppendError::Poisoned)?;
+        let _guard = self.health.poison_on_panic();
         let _turn = self.take_turn();
 
-        let state = self.lock_state();
+        let state = self.state.lock();
         let SyncTarget { end_lsn, commit } = SyncTarget::from_state(&state)?;
         let synced = match commit {
             Some(commit) => self.drive_or_wait(state, &commit),
@@ -68,13 +68,13 @@ impl LogShared {
 
     /// Like [`LogShared::sync_for`], for a task. The commit thread writes what is pending.
     pub(super) async fn sync_in_task(&self, caller: Caller<'_>) -> Result<Lsn, AppendError> {
-        self.check_process().map_err(AppendError::Poisoned)?;
+        self.health.check_process().map_err(AppendError::Poisoned)?;
         self.yield_periodically().await;
         if !self.has_threads {
             return self.sync_for(caller);
         }
 
-        let SyncTarget { end_lsn, commit } = SyncTarget::from_state(&self.lock_state())?;
+        let SyncTarget { end_lsn, commit } = SyncTarget::from_state(&self.state.lock())?;
         let synced = match commit {
             Some(commit) => {
                 self.commit_waker.wake_if_sleeping();
@@ -92,7 +92,7 @@ impl LogShared {
         synced: Result<(), AppendError>,
         caller: Caller<'_>,
     ) -> Result<(), AppendError> {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         if let Some(known_refusals) = caller.known_refusals {
             synced?;
             state.dropped.check(caller)?;
@@ -110,12 +110,12 @@ impl LogShared {
     /// that does not respond delays the caller only until the stall deadline. Used for closing,
     /// where the hop to the commit thread does not matter.
     pub(crate) fn sync_at_close(&self) -> Result<(), AppendError> {
-        self.check_process().map_err(AppendError::Poisoned)?;
+        self.health.check_process().map_err(AppendError::Poisoned)?;
         if !self.has_threads {
             return self.sync(None).map(drop);
         }
         loop {
-            let last_commit = self.lock_state().writer.last_commit().map(Arc::clone);
+            let last_commit = self.state.lock().writer.last_commit().map(Arc::clone);
             match last_commit {
                 Some(commit) => self.wait_for_commit_thread(&commit)?,
                 None => return self.sync(None).map(drop),
@@ -140,8 +140,8 @@ impl LogShared {
 
     /// Waits for the commit of a ticket. In a log without threads, the waiting thread writes.
     pub(crate) fn wait(&self, commit: &Arc<Commit>) -> Result<(), AppendError> {
-        self.check_process().map_err(AppendError::Poisoned)?;
-        let _guard = self.poison_on_panic();
+        self.health.check_process().map_err(AppendError::Poisoned)?;
+        let _guard = self.health.poison_on_panic();
         match commit.try_result() {
             Some(result) => result,
             None if self.has_threads => self.wait_or_become_driver(commit),
@@ -182,15 +182,15 @@ impl LogShared {
     /// Waits until the condition that made [`LogShared::try_submit`] return `None` is resolved: a
     /// truncation, a missing next segment, or too many bytes in flight.
     pub(crate) fn wait_for_room(&self) -> Result<(), AppendError> {
-        self.check_process().map_err(AppendError::Poisoned)?;
-        let _guard = self.poison_on_panic();
+        self.health.check_process().map_err(AppendError::Poisoned)?;
+        let _guard = self.health.poison_on_panic();
         let _turn = self.take_turn();
 
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         state.check_accepts_records(Caller::default())?;
         if state.is_paused_by_other_thread() {
             while state.is_paused_by_other_thread() {
-                state.wait(&self.resumed);
+                self.state.wait_for_resume(&mut state);
             }
             return Ok(());
         }
@@ -209,7 +209,7 @@ impl LogShared {
         if !self.has_threads {
             return self.wait_for_room();
         }
-        self.check_process().map_err(AppendError::Poisoned)?;
+        self.health.check_process().map_err(AppendError::Poisoned)?;
 
         let commit = match self.commit_that_frees_capacity()? {
             Some(commit) => commit,
@@ -221,7 +221,7 @@ impl LogShared {
     /// The oldest pending commit, if its completion is what frees capacity. `None` if there is no
     /// commit, or if the log waits for a segment or a truncation.
     fn commit_that_frees_capacity(&self) -> Result<Option<Arc<Commit>>, AppendError> {
-        let state = self.lock_state();
+        let state = self.state.lock();
         state.check_accepts_records(Caller::default())?;
         let needs_thread = state.is_paused_by_other_thread() || !state.writer.can_roll();
         let oldest = if needs_thread { None } else { state.writer.first_commit().map(Arc::clone) };
@@ -255,7 +255,7 @@ impl LogShared {
         let result = match catch_unwind(AssertUnwindSafe(|| self.wait_for_room())) {
             Ok(result) => result,
             // The panic has poisoned the log, and the tasks must get that error.
-            Err(_) => self.check_health().map_err(AppendError::Poisoned),
+            Err(_) => self.health.check().map_err(AppendError::Poisoned),
         };
         *self.tasks.capacity_wait.lock() = None;
         commit.finish(result);

@@ -42,7 +42,7 @@ impl View {
     /// After a failed read, that means that the segment was repaired.
     pub(crate) fn is_believed_intact(&self, lsn: Lsn) -> bool {
         let View::Live(shared) = self else { return false };
-        shared.segments.find(lsn).is_some_and(|segment| {
+        shared.reads.segments().find(lsn).is_some_and(|segment| {
             segment.is_sealed() && shared.scrub.fault_of(segment.number()).is_none()
         })
     }

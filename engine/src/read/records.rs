@@ -328,7 +328,7 @@ impl Records {
             return Some(batch);
         }
         let View::Live(shared) = &self.view else { return None };
-        let cached = shared.tail_cache.find(self.next)?;
+        let cached = shared.reads.tail_cache().find(self.next)?;
         self.cursor = None;
         let header = BatchHeader::decode(&cached.bytes).expect("a cached batch was verified");
         Some(BatchRecords::new(header, BatchBytes::Hot(cached.bytes)))

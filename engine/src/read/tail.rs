@@ -43,7 +43,7 @@ impl<R: Reader> Waiter<R> {
     pub(crate) fn new(shared: &Arc<LogShared>, records: R) -> Waiter<R> {
         Waiter {
             shared: Arc::clone(shared),
-            id: shared.progress.new_tail_id(),
+            id: shared.reads.progress().new_tail_id(),
             records: TaskReader::new(records),
             ready_in_a_row: 0,
             has_ended: false,
@@ -82,19 +82,19 @@ impl<R: Reader> Waiter<R> {
 
     fn poll_next(&mut self, context: &Context<'_>) -> Poll<Next<R>> {
         self.check_process()?;
-        if !self.shared.progress.is_truncating()
+        if !self.shared.reads.progress().is_truncating()
             && ready!(self.records.poll_next(&self.shared, context))?
         {
             return Poll::Ready(self.records.reader().read());
         }
 
         // Register for a wake-up, then check again, so that no new record is missed.
-        self.shared.progress.register(self.id, context);
+        self.shared.reads.progress().register(self.id, context);
         // Sample the log's health before the last check for a record. Otherwise the tail could
         // report a close or a failure, and miss a record that became durable just before (TAIL-1).
-        let health = self.shared.health();
+        let health = self.shared.health.check_open();
         // A read would block the thread until the truncation ends, so the task waits instead.
-        if self.shared.progress.is_truncating() {
+        if self.shared.reads.progress().is_truncating() {
             return Poll::Pending;
         }
         if ready!(self.records.poll_next(&self.shared, context))? {
@@ -106,7 +106,7 @@ impl<R: Reader> Waiter<R> {
     /// Blocks until there is a next record. Returns `None` at the end, and at the deadline.
     pub(crate) fn wait(&mut self, deadline: Option<Instant>) -> Next<R> {
         let shared = Arc::clone(&self.shared);
-        let next = shared.progress.wait(deadline, || {
+        let next = shared.reads.progress().wait(deadline, || {
             let result = self.try_read();
             self.update_has_ended(&result);
             match result {
@@ -120,9 +120,9 @@ impl<R: Reader> Waiter<R> {
     /// Reads the next record in the calling thread. `Pending` means that the caller has to wait.
     fn try_read(&mut self) -> Poll<Next<R>> {
         // Sample the log's health first, for the same reason as in `poll_next` (TAIL-1).
-        let health = self.shared.health();
+        let health = self.shared.health.check_open();
         self.check_process()?;
-        if self.shared.progress.is_truncating() {
+        if self.shared.reads.progress().is_truncating() {
             return Poll::Pending;
         }
         self.records.wait_for_worker()?;
@@ -155,14 +155,14 @@ impl<R: Reader> Waiter<R> {
     /// Fails in a child process after `fork()`. The log's threads do not exist there, so a waiter
     /// would never be woken.
     fn check_process(&self) -> Result<(), ReadError> {
-        self.shared.check_process().map_err(ReadError::Poisoned)
+        self.shared.health.check_process().map_err(ReadError::Poisoned)
     }
 }
 
 impl<R: Reader> Drop for Waiter<R> {
     fn drop(&mut self) {
         if self.shared.process.is_current() {
-            self.shared.progress.forget(self.id);
+            self.shared.reads.progress().forget(self.id);
         }
     }
 }

@@ -51,7 +51,7 @@ impl TimeMatch {
 impl View {
     pub(crate) fn segments(&self) -> &Segments {
         match self {
-            View::Live(shared) => &shared.segments,
+            View::Live(shared) => shared.reads.segments(),
             View::Snapshot(snapshot) => &snapshot.segments,
         }
     }
@@ -77,7 +77,7 @@ impl View {
     /// The LSN after the last readable record.
     pub(crate) fn end_lsn(&self) -> Lsn {
         match self {
-            View::Live(shared) => shared.progress.durable_lsn(),
+            View::Live(shared) => shared.reads.progress().durable_lsn(),
             View::Snapshot(snapshot) => snapshot.end_lsn,
         }
     }
@@ -111,7 +111,7 @@ impl View {
     /// Number of truncations so far. Waits while one is in progress.
     pub(crate) fn truncations(&self) -> u64 {
         match self {
-            View::Live(shared) => shared.progress.finished_truncations(),
+            View::Live(shared) => shared.reads.progress().finished_truncations(),
             View::Snapshot(snapshot) => snapshot.superblock.truncations.count,
         }
     }
@@ -122,7 +122,7 @@ impl View {
     pub(crate) fn lowest_truncation_since(&self, known_count: u64) -> Lsn {
         match self {
             View::Live(shared) => {
-                shared.progress.lowest_truncation_since(known_count).unwrap_or(Lsn::FIRST)
+                shared.reads.progress().lowest_truncation_since(known_count).unwrap_or(Lsn::FIRST)
             }
             View::Snapshot(snapshot)
                 if snapshot.superblock.truncations.count == known_count + 1 =>
@@ -169,7 +169,7 @@ impl View {
     /// have been. A snapshot reads it from the disk, because the writer may have moved it.
     pub(crate) fn horizon_lsn(&self) -> Result<Lsn, ReadError> {
         match self {
-            View::Live(shared) => Ok(shared.horizon_lsn()),
+            View::Live(shared) => Ok(shared.horizon.lsn()),
             View::Snapshot(snapshot) => {
                 SuperblockStore::read_horizon_lsn(&*snapshot.disk, &snapshot.superblock)
                     .map_err(|error| ReadError::Io(IoFailure::new("read", "the superblock", error)))

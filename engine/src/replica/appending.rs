@@ -72,7 +72,7 @@ impl Replica {
     /// has not reached its horizon.
     pub fn lead(&self) -> Result<Ticket, PromiseError> {
         let shared = self.shared();
-        let maintenance = shared.lock_maintenance();
+        let maintenance = shared.maintenance.lock();
         let start = maintenance.superblock.current().epoch_start(shared.nonce);
         let promise = stored_promise(&maintenance);
         drop(maintenance);
@@ -82,7 +82,7 @@ impl Replica {
             return Err(PromiseError::Promised(promise));
         }
         self.log.sync()?;
-        let (end_lsn, horizon_lsn) = (self.log.durable_lsn(), shared.horizon_lsn());
+        let (end_lsn, horizon_lsn) = (self.log.durable_lsn(), shared.horizon.lsn());
         if end_lsn < horizon_lsn {
             return Err(PromiseError::CatchingUp { end_lsn, horizon_lsn });
         }
@@ -92,22 +92,22 @@ impl Replica {
     /// Appends the batch that starts an epoch. Records may be appended after that batch.
     fn begin_epoch(&self, epoch: Epoch, start: EpochStart) -> Result<Ticket, AppendError> {
         let shared = self.shared();
-        let _guard = shared.poison_on_panic();
+        let _guard = shared.health.poison_on_panic();
         let _turn = shared.take_turn();
         let commit = Arc::new(Commit::default());
         shared.make_room_for_election();
         loop {
-            let mut state = shared.lock_state();
+            let mut state = shared.state.lock();
             while state.is_paused_by_other_thread() {
-                state.wait(&shared.resumed);
+                shared.state.wait_for_resume(&mut state);
             }
             state.check_open()?;
-            if epoch != shared.epoch() || state.writer.has_pending() {
+            if epoch != shared.superblock.epoch() || state.writer.has_pending() {
                 // Since the caller's check, this replica has promised an epoch to another leader,
                 // or has received records from one.
                 return Err(AppendError::NotLeading);
             }
-            if state.writer.begin_epoch(epoch, start, shared.now_ms(), &commit).is_ok() {
+            if state.writer.begin_epoch(epoch, start, shared.clock.now_ms(), &commit).is_ok() {
                 let lsn = state.writer.end_lsn();
                 drop(state);
                 shared.replication_buffer.announce();
@@ -130,7 +130,7 @@ impl Replica {
         let shared = self.shared();
         let _turn = shared.take_turn();
         loop {
-            let close_result = shared.lock_state().writer.close(shared.now_ms());
+            let close_result = shared.state.lock().writer.close(shared.clock.now_ms());
             if close_result.is_ok() {
                 shared.replication_buffer.announce();
                 return Ok(());
@@ -146,10 +146,10 @@ impl Replica {
     pub fn place_if_idle(&self) {
         let shared = self.shared();
         let _turn = shared.take_turn();
-        let mut state = shared.lock_state();
+        let mut state = shared.state.lock();
         if state.writer.writes_in_flight() == 0 && !state.writer.has_ready() {
             // This fails if a new segment is needed. The commit thread then prepares one.
-            let _ = state.writer.close(shared.now_ms());
+            let _ = state.writer.close(shared.clock.now_ms());
         }
         drop(state);
         shared.replication_buffer.take_unannounced();
@@ -173,7 +173,7 @@ impl Replica {
     /// Starts to write all submitted records, without waiting for the disk. While writes are
     /// deferred, records that are submitted after the last call may never become durable.
     pub fn start_write(&self) {
-        if should_wake_commit_thread(&self.shared().lock_state()) {
+        if should_wake_commit_thread(&self.shared().state.lock()) {
             self.shared().commit_waker.wake_if_sleeping();
         }
     }
@@ -186,7 +186,7 @@ impl Replica {
     pub fn append_raw(&self, bytes: &[u8]) -> Result<(), RawError> {
         let shared = self.shared();
         let writes = self.parse_raw(bytes)?;
-        let _guard = shared.poison_on_panic();
+        let _guard = shared.health.poison_on_panic();
         let _turn = shared.take_turn();
         let (state, ticket) = self.push_all(&writes)?;
         Ok(shared.drive_or_wait(state, &ticket.commit)?)
@@ -199,7 +199,7 @@ impl Replica {
     pub fn submit_raw(&self, bytes: &[u8]) -> Result<Ticket, RawError> {
         let shared = self.shared();
         let writes = self.parse_raw(bytes)?;
-        let _guard = shared.poison_on_panic();
+        let _guard = shared.health.poison_on_panic();
         let _turn = shared.take_turn();
         let (state, ticket) = self.push_all(&writes)?;
         // If another thread is already driving writes, it picks up these too.
@@ -220,7 +220,7 @@ impl Replica {
         let writes = writes.map_err(RawError::Refused)?;
 
         let newest_epoch = writes.iter().filter_map(RawWrite::epoch).max().unwrap_or(Epoch::NONE);
-        if newest_epoch > shared.epoch() {
+        if newest_epoch > shared.superblock.epoch() {
             return Err(RawError::Unpromised { epoch: newest_epoch, promised: self.promised() });
         }
 
@@ -230,7 +230,7 @@ impl Replica {
             return Err(RawError::NeedsCheckpoint { horizon_lsn });
         }
 
-        let level = shared.level.load(Ordering::Acquire);
+        let level = shared.superblock.level();
         let needed_level = writes.iter().map(|write| write.level(level)).max();
         // From now on, versions that do not support these writes must not open the log.
         shared.raise_level(needed_level.unwrap_or(level)).map_err(to_raw_error)?;
@@ -243,7 +243,7 @@ impl Replica {
         let start_lsn = state.writer.end_lsn();
         let mut last_commit = None;
         for write in writes {
-            if matches!(write, RawWrite::Segment(..)) && self.shared().is_catching_up() {
+            if matches!(write, RawWrite::Segment(..)) && self.shared().horizon.is_catching_up() {
                 state = self.pack_before_next_segment(state)?;
             }
             let commit = Arc::new(Commit::default());
@@ -328,7 +328,7 @@ impl Replica {
     /// Locks the state for appending writes. Waits while appends are paused, and fails if this
     /// replica leads or the log is closed.
     fn lock_as_follower(&self) -> Result<StateGuard<'_>, RawError> {
-        let mut state = self.shared().lock_state();
+        let mut state = self.shared().state.lock();
         loop {
             state.check_open()?;
             if state.writer.leads() {
@@ -337,7 +337,7 @@ impl Replica {
             if !state.is_paused_by_any_thread() {
                 return Ok(state);
             }
-            state.wait(&self.shared().resumed);
+            self.shared().state.wait_for_resume(&mut state);
         }
     }
 
@@ -366,7 +366,7 @@ impl Replica {
             chain.offset = u64::from(block_bytes);
         }
 
-        chain.epoch = shared.epoch();
+        chain.epoch = shared.superblock.epoch();
         let lost = Lost { end_lsn: to.lsn, end_offset: to.offset, link: to.link };
         bytes.extend(lost_range(&chain, lost).1);
         self.append_raw(&bytes)

@@ -56,12 +56,12 @@ impl Replica {
         let shared = self.shared();
         let start_lsn = shared.first_replayable_lsn();
         let requested_lsn = shared.horizon.requested_lsn(shared);
-        if (start_lsn <= Lsn::FIRST && requested_lsn.is_none()) || shared.is_catching_up() {
+        if (start_lsn <= Lsn::FIRST && requested_lsn.is_none()) || shared.horizon.is_catching_up() {
             return None;
         }
         let maintenance = shared.maintenance.try_lock()?;
         // The first horizon of a log is always a checked one.
-        let needs_first_horizon = requested_lsn.is_some() && shared.horizon_lsn() == Lsn::NONE;
+        let needs_first_horizon = requested_lsn.is_some() && shared.horizon.lsn() == Lsn::NONE;
         let has_lost_all = shared.has_lost_all_checkpoints(&maintenance) && !needs_first_horizon;
         drop(maintenance);
 
@@ -77,7 +77,7 @@ impl Replica {
     #[must_use]
     pub fn has_lost_all_checkpoints(&self) -> bool {
         let shared = self.shared();
-        shared.has_lost_all_checkpoints(&shared.lock_maintenance())
+        shared.has_lost_all_checkpoints(&shared.maintenance.lock())
     }
 
     /// The checkpoint files that were found damaged since the last call, each with its fault.
@@ -91,7 +91,7 @@ impl Replica {
     #[must_use]
     pub fn checkpoint_for(&self, wanted: WantedCheckpoint) -> Option<CheckpointReader> {
         let shared = self.shared();
-        let horizon_lsn = shared.horizon_lsn();
+        let horizon_lsn = shared.horizon.lsn();
         let usable = wanted.lsn_min.max(horizon_lsn)..=wanted.lsn_max;
         let mut lsns = self.log().checkpoints();
         lsns.retain(|lsn| usable.contains(lsn) && (*lsn == horizon_lsn || !wanted.must_be_horizon));
@@ -112,7 +112,7 @@ impl Replica {
     /// [`ChangeError::NotTaken`] if the file cannot be created.
     pub fn repair_checkpoint(&self, lsn: Lsn) -> Result<CheckpointRepair, ChangeError> {
         let shared = self.shared();
-        shared.check_changes_allowed()?;
+        shared.health.check_changes_allowed()?;
         let durable_lsn = committed_lsn(shared);
         if lsn > durable_lsn {
             return Err(ChangeError::OutOfRange { lsn, durable_lsn });
@@ -157,7 +157,7 @@ impl CheckpointRepair {
         shared.checkpoint(lsn, Placement::Earlier, &mut |out| {
             io::copy(&mut received, out).map(drop)
         })?;
-        if shared.horizon_lsn() > Lsn::NONE || shared.horizon.requested_lsn(shared).is_some() {
+        if shared.horizon.lsn() > Lsn::NONE || shared.horizon.requested_lsn(shared).is_some() {
             shared.horizon.raise(shared, lsn)?;
             shared.horizon.forget_request();
         }
@@ -186,14 +186,14 @@ impl Drop for TemporaryFile {
     fn drop(&mut self) {
         // Best effort: the next open removes what is left. The directory of a closed log may belong
         // to another process.
-        if !self.shared.lock_state().closed {
+        if !self.shared.state.lock().closed {
             let _ = remove_if_exists(&*self.shared.disk, &self.name);
         }
     }
 }
 
 fn committed_lsn(shared: &LogShared) -> Lsn {
-    shared.commit_lsn().min(shared.progress.durable_lsn())
+    shared.reads.commit_lsn().min(shared.reads.progress().durable_lsn())
 }
 
 /// The name differs from that of a snapshot's checkpoint, which may arrive at the same time.

@@ -16,7 +16,6 @@ use crate::format::Superblock;
 use crate::log::maintenance::check_cell;
 use crate::log::truncate::{LostSectors, SplitBatch};
 use crate::log::{Placement, Truncated};
-use crate::sync::atomic::Ordering;
 
 /// The new ids of a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,7 +74,7 @@ impl Replica {
             return shared.discard_snapshot_state(change);
         }
         let _turn = shared.take_turn();
-        shared.change_superblock(|store| store.change(change))
+        shared.maintenance.change_superblock(|store| store.change(change))
     }
 
     /// Like [`Replica::begin_lineage`], and removes every record from `lsn` on, committed or not,
@@ -111,7 +110,7 @@ impl Replica {
     ) -> Result<Truncated, ChangeError> {
         let shared = self.shared();
         shared.truncate_at(lsn, SplitBatch::Allow, lost_sectors, |superblock| {
-            shared.commit_lsn.fetch_min(lsn.get(), Ordering::AcqRel);
+            shared.reads.lower_commit_lsn(lsn);
             if superblock.beginning.state_lsn > lsn {
                 // The checkpoint from another replica covers records that are being removed.
                 superblock.beginning.state_lsn = Lsn::NONE;
@@ -128,7 +127,7 @@ impl Replica {
     /// As for [`Log::truncate`](crate::Log::truncate).
     pub fn rewind_time(&self, time_ms: u64) -> Result<(), ChangeError> {
         let shared = self.shared();
-        let leads = shared.lock_state().writer.leads();
+        let leads = shared.state.lock().writer.leads();
         if leads { Ok(()) } else { shared.rewind_time(time_ms) }
     }
 

@@ -137,7 +137,7 @@ impl RawReader {
             // The only valid position in a trimmed segment is the *front*: the end of the last
             // segment that was trimmed.
             let front = match &view {
-                View::Live(shared) => shared.front(),
+                View::Live(shared) => shared.superblock.front(),
                 View::Snapshot(snapshot) => LogPosition::before_first_segment(&snapshot.superblock),
             };
             let is_front = position.epoch > Epoch::NONE && position == front;
@@ -297,7 +297,7 @@ impl Replica {
         to: u64,
         bytes_max: usize,
     ) -> Result<Option<Vec<u8>>, ReadError> {
-        let segment = match self.shared().segments.get(from.segment) {
+        let segment = match self.shared().reads.segments().get(from.segment) {
             Some(segment) if segment.is_sealed() => segment,
             _ => return Ok(None),
         };
@@ -333,8 +333,8 @@ impl Replica {
             let start = LogPosition { offset, ..LogPosition::START };
             return Ok(shared.holds(start)?.then_some(start));
         }
-        let Some(segment) = shared.segments.get(number) else {
-            let front = shared.front();
+        let Some(segment) = shared.reads.segments().get(number) else {
+            let front = shared.superblock.front();
             let is_front =
                 front.epoch > Epoch::NONE && front.segment == number && front.offset == offset;
             return Ok(is_front.then_some(front));
@@ -359,7 +359,7 @@ impl Replica {
     /// # Errors
     /// As for [`Replica::read_raw`].
     pub fn has_gap_at(&self, (number, offset): (u64, u64)) -> Result<bool, ReadError> {
-        let Some(segment) = self.shared().segments.get(number) else { return Ok(false) };
+        let Some(segment) = self.shared().reads.segments().get(number) else { return Ok(false) };
         let found = open_at(&View::Live(Arc::clone(self.shared())), segment, offset)?;
         Ok(matches!(found, Found::Gap(..)))
     }
@@ -374,7 +374,7 @@ impl Replica {
     #[must_use]
     pub fn before_segment_header(&self, mut position: LogPosition) -> LogPosition {
         // A segment may have no batch, so several headers can follow each other.
-        while let Some(segment) = self.shared().segments.get(position.segment)
+        while let Some(segment) = self.shared().reads.segments().get(position.segment)
             && position.offset == u64::from(segment.header.block_bytes)
             && let Ok(Some(previous_end)) =
                 self.place_at((position.segment - 1, segment.header.prev_end_offset))

@@ -21,7 +21,7 @@ impl Replica {
     #[doc(hidden)]
     #[must_use]
     pub fn can_end_segment(&self) -> bool {
-        self.has_room() && self.shared().lock_state().writer.quorum_can_roll()
+        self.has_room() && self.shared().state.lock().writer.quorum_can_roll()
     }
 
     /// Whether the disk has no space for the next segment.
@@ -43,7 +43,7 @@ impl Replica {
     #[doc(hidden)]
     pub fn lend_reserve(&self) {
         let shared = self.shared();
-        if let Ok(mut maintenance) = shared.lock_maintenance_for_change() {
+        if let Ok(mut maintenance) = shared.maintenance.lock_for_change() {
             // After a failure, the caller still lacks space, and asks again.
             let _ = shared.lend_reserve(&mut maintenance, shared.disk.elapsed_ms() + LOAN_MS);
         }
@@ -57,8 +57,8 @@ impl Replica {
             return false;
         }
         let shared = self.shared();
-        let Ok(maintenance) = shared.lock_maintenance_for_change() else { return false };
-        maintenance.awaited_segment(&shared.lock_state().writer).is_some()
+        let Ok(maintenance) = shared.maintenance.lock_for_change() else { return false };
+        maintenance.awaited_segment(&shared.state.lock().writer).is_some()
     }
 
     /// Leaves the space of the next segment to another log on this disk for a few seconds, unless
@@ -66,7 +66,7 @@ impl Replica {
     #[doc(hidden)]
     pub fn lend_next_segment(&self) {
         let shared = self.shared();
-        if let Ok(mut maintenance) = shared.lock_maintenance_for_change() {
+        if let Ok(mut maintenance) = shared.maintenance.lock_for_change() {
             // After a failure, the other log still lacks space, and asks again.
             let _ = shared.lend_next_segment(&mut maintenance, shared.disk.elapsed_ms() + LOAN_MS);
         }
@@ -79,7 +79,7 @@ impl Replica {
     pub fn segments_with_room(&self) -> RangeInclusive<u64> {
         let shared = self.shared();
         let lacks_space = self.is_in_last_segment();
-        let allocated = shared.lock_state().writer.last_allocated_segment();
+        let allocated = shared.state.lock().writer.last_allocated_segment();
         if lacks_space {
             return allocated..=allocated;
         }
@@ -93,7 +93,7 @@ impl Replica {
     /// space. Submissions that never block find no capacity beyond the former.
     #[doc(hidden)]
     pub fn set_quorum_room(&self, allocated_segment: u64, expected_segment: u64) {
-        self.shared().lock_state().writer.set_quorum_room(allocated_segment, expected_segment);
+        self.shared().state.lock().writer.set_quorum_room(allocated_segment, expected_segment);
     }
 
     /// Admits one more segment, for records that must not wait for other replicas. Returns false if
@@ -101,7 +101,7 @@ impl Replica {
     #[doc(hidden)]
     #[must_use]
     pub fn extend_quorum_room(&self) -> bool {
-        self.shared().lock_state().writer.extend_quorum_room()
+        self.shared().state.lock().writer.extend_quorum_room()
     }
 
     /// Whether a submission has found no capacity because of [`Replica::set_quorum_room`], and that
@@ -109,6 +109,6 @@ impl Replica {
     #[doc(hidden)]
     #[must_use]
     pub fn is_quorum_room_used_up(&self) -> bool {
-        self.shared().lock_state().writer.is_quorum_room_used_up()
+        self.shared().state.lock().writer.is_quorum_room_used_up()
     }
 }

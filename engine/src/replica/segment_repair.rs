@@ -139,8 +139,8 @@ impl SegmentRepair {
         shared: &Arc<LogShared>,
         number: u64,
     ) -> Result<SegmentRepair, SegmentRepairError> {
-        shared.check_health()?;
-        let segment = match shared.segments.get(number) {
+        shared.health.check()?;
+        let segment = match shared.reads.segments().get(number) {
             Some(segment) if segment.is_sealed() => segment,
             _ => return Err(SegmentRepairError::NoSuchSegment(number)),
         };
@@ -243,7 +243,13 @@ impl SegmentRepair {
         expected.time_ms = header.time_ms;
         // `prev_end_offset` is reconstructed from the previous segment. The first segment has no
         // predecessor, so any value is accepted there.
-        if self.shared.segments.first().is_none_or(|first| first.number() == expected.segment) {
+        if self
+            .shared
+            .reads
+            .segments()
+            .first()
+            .is_none_or(|first| first.number() == expected.segment)
+        {
             expected.prev_end_offset = header.prev_end_offset;
         }
         if header != expected || self.header.is_some() {
@@ -419,9 +425,9 @@ impl SegmentRepair {
 
         // The scrub must not replace the segment meanwhile.
         let _turn = shared.take_scrub_turn()?;
-        let maintenance = shared.lock_maintenance_with_timeout()?;
+        let maintenance = shared.maintenance.lock_with_timeout()?;
         // The directory of a closed log may belong to another process.
-        if shared.lock_state().closed || !shared.segments.has(&self.segment) {
+        if shared.state.lock().closed || !shared.reads.segments().has(&self.segment) {
             return Err(SegmentRepairError::NoSuchSegment(number));
         }
         if self.segment.extent().is_compacted() {
@@ -429,13 +435,16 @@ impl SegmentRepair {
             return Err(SegmentRepairError::Refused(Fault::Chain));
         }
         shared.disk.rename(&temporary, &name).map_err(map_segment_error("replace", number))?;
-        shared.sync_directory().map_err(map_segment_error("replace", number))?;
+        shared.health.sync_directory().map_err(map_segment_error("replace", number))?;
 
         if self.segment.header_is_derived {
-            shared.segments.replace(&self.segment, entry);
+            shared.reads.segments().replace(&self.segment, entry);
         } else {
             self.segment.handle_replaced();
-            shared.segments.handle_new_file(&self.segment, self.segment.header.segment_bytes);
+            shared
+                .reads
+                .segments()
+                .handle_new_file(&self.segment, self.segment.header.segment_bytes);
         }
         self.handle_published(&maintenance);
         Ok(())
@@ -461,7 +470,7 @@ impl Drop for SegmentRepair {
     fn drop(&mut self) {
         // Best effort: the next open removes what is left. The directory of a closed log may belong
         // to another process.
-        if !self.shared.lock_state().closed {
+        if !self.shared.state.lock().closed {
             let _ = remove_if_exists(&*self.shared.disk, &temporary_name(self.segment.number()));
         }
         self.shared.scrub.is_splicing.store(false, Ordering::SeqCst);
@@ -500,7 +509,8 @@ fn back_up_once(shared: &LogShared, name: &str) -> std::io::Result<()> {
 impl LogShared {
     /// Whether damage may have hidden the starts of older epochs.
     fn may_lack_epochs(&self) -> bool {
-        let first_lsn = self.segments.first().map_or(Lsn::FIRST, |first| first.header.base_lsn);
+        let first_lsn =
+            self.reads.segments().first().map_or(Lsn::FIRST, |first| first.header.base_lsn);
         let epochs = self.epochs.lock();
         // A checkpoint of the engine does not record a gap in its epochs, so both are checked.
         epochs.has_gap() || epochs.may_have_older(first_lsn)
@@ -516,8 +526,8 @@ impl LogShared {
         let first_known_segment = self.epochs.lock().list().first().map(|first| first.segment);
         let first = maintenance.superblock.current().first_epoch;
         let mut history = EpochHistory::of_table(first, Vec::new(), 0..0, Cut::default());
-        let progress = || self.reset_maintenance_stall_timer();
-        for segment in self.segments.all() {
+        let progress = || self.health.reset_maintenance_stall_timer();
+        for segment in self.reads.segments().all() {
             let header = &segment.header;
             let extent = segment.extent();
             match repair.filter(|repair| Arc::ptr_eq(&repair.segment, &segment)) {

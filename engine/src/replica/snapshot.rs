@@ -40,7 +40,6 @@ use crate::log::maintenance::Maintenance;
 use crate::log::shared::LogShared;
 use crate::log::truncate::LostSectors;
 use crate::sync::Arc;
-use crate::sync::atomic::Ordering;
 use crate::wal::scan::LogPosition;
 use crate::{Lsn, layout};
 
@@ -100,14 +99,14 @@ impl Replica {
     /// was never trimmed, or if an older version trimmed it.
     #[must_use]
     pub fn beginning(&self) -> Option<LogStart> {
-        LogStart::of(self.shared().lock_maintenance().superblock.current())
+        LogStart::of(self.shared().maintenance.lock().superblock.current())
     }
 
     /// The LSN of the last checkpoint that came from another replica; 0 without one. The log may
     /// not have reached it yet.
     #[must_use]
     pub fn state_lsn(&self) -> Lsn {
-        self.shared().lock_maintenance().superblock.current().beginning.state_lsn
+        self.shared().maintenance.lock().superblock.current().beginning.state_lsn
     }
 
     /// The oldest intact checkpoint at or after the horizon of compaction. Another replica needs it
@@ -153,10 +152,10 @@ impl Replica {
         self.check_snapshot(&maintenance, beginning, state_lsn)?;
 
         let start_lsn = beginning.at.lsn;
-        let end_lsn = shared.progress.durable_lsn();
+        let end_lsn = shared.reads.progress().durable_lsn();
         let first_lsn = maintenance.superblock.current().first_lsn;
         // The records before the horizon are committed, and no fork can begin in a gap.
-        let kept_lsn = kept_lsn.max(first_lsn).max(shared.horizon_lsn()).min(end_lsn);
+        let kept_lsn = kept_lsn.max(first_lsn).max(shared.horizon.lsn()).min(end_lsn);
         let truncated = if kept_lsn < end_lsn {
             let mut cut_point = shared.find_cut_point(kept_lsn).map_err(ChangeError::Unreadable)?;
             cut_point.restore = Restore::default();
@@ -164,25 +163,25 @@ impl Replica {
         } else {
             Truncated::nothing(end_lsn)
         };
-        shared.check_changes_allowed()?;
+        shared.health.check_changes_allowed()?;
 
-        let epoch = shared.epoch();
+        let epoch = shared.superblock.epoch();
         let result = maintenance.superblock.change_with_compaction(|superblock, state| {
             *state = CompactionState::default();
             reset_to_empty_log(superblock, beginning, epoch, state_lsn);
             let count = superblock.truncations.count + 1;
             superblock.truncations = Truncations { count, last_lsn: kept_lsn };
         });
-        result.map_err(|failure| shared.handle_superblock_failure(failure))?;
-        let _truncating = shared.progress.begin_truncation();
-        shared.tail_cache.truncate(Lsn::NONE);
+        result.map_err(|failure| shared.health.handle_superblock_failure(failure))?;
+        let _truncating = shared.reads.progress().begin_truncation();
+        shared.reads.tail_cache().truncate(Lsn::NONE);
         shared
             .reload_from_disk(&mut maintenance)
             .map_err(|error| shared.handle_unfinished_truncation(error))?;
         drop(maintenance);
-        shared.commit_lsn.fetch_max(start_lsn.get(), Ordering::AcqRel);
+        shared.reads.raise_commit_lsn(start_lsn);
         // This comes last, so that readers of the durable LSN find the new log with its checkpoint.
-        shared.progress.truncate(kept_lsn, start_lsn);
+        shared.reads.progress().truncate(kept_lsn, start_lsn);
         shared.threads.background.raise();
         Ok(truncated)
     }
@@ -199,7 +198,7 @@ impl Replica {
         let no_such_position =
             ChangeError::NoSuchPlace { segment: start.segment, offset: start.offset };
 
-        let state = shared.lock_state();
+        let state = shared.state.lock();
         let durable_lsn = state.writer.durable_end().lsn;
         let leads = state.writer.leads();
         drop(state);
@@ -207,7 +206,7 @@ impl Replica {
         let is_valid_state_lsn =
             state_lsn == Lsn::NONE || (start.lsn..Lsn::new(COUNT_MAX)).contains(&state_lsn);
         let is_valid = beginning.is_valid(shared.config.block_bytes) && is_valid_state_lsn;
-        if leads || !is_valid || start.epoch > shared.epoch() {
+        if leads || !is_valid || start.epoch > shared.superblock.epoch() {
             return Err(no_such_position);
         }
 
@@ -215,7 +214,7 @@ impl Replica {
         if start.lsn < first_lsn {
             return Err(ChangeError::Trimmed { lsn: start.lsn, first_lsn });
         }
-        let commit_lsn = shared.commit_lsn();
+        let commit_lsn = shared.reads.commit_lsn();
         if start.lsn < commit_lsn.min(durable_lsn) {
             return Err(ChangeError::Committed { lsn: start.lsn, commit_lsn });
         }
@@ -277,7 +276,7 @@ pub struct TransferWriter {
 
 impl TransferWriter {
     pub(crate) fn new(shared: &Arc<LogShared>, lsn: Lsn) -> Result<TransferWriter, ChangeError> {
-        shared.check_changes_allowed()?;
+        shared.health.check_changes_allowed()?;
         let header = shared.checkpoint_header(Kind::State, lsn);
         shared
             .horizon
@@ -315,9 +314,9 @@ impl TransferWriter {
             remove_unfinished(shared, lsn);
             return Err(error);
         }
-        shared
-            .sync_directory()
-            .map_err(|error| shared.poison_with(IoFailure::new("sync", &disk.describe(), error)))
+        shared.health.sync_directory().map_err(|error| {
+            shared.health.poison_with(IoFailure::new("sync", &disk.describe(), error))
+        })
     }
 
     /// Gives up the transfer, and removes its file.
@@ -346,7 +345,7 @@ fn temporary_name(lsn: Lsn) -> String {
 /// Best effort: the next transfer or the next open removes what is left.
 fn remove_unfinished(shared: &LogShared, lsn: Lsn) {
     // The directory of a closed log may belong to another process.
-    if shared.check_changes_allowed().is_ok() {
+    if shared.health.check_changes_allowed().is_ok() {
         let _ = remove_if_exists(&*shared.disk, &temporary_name(lsn));
     }
 }
@@ -354,7 +353,7 @@ fn remove_unfinished(shared: &LogShared, lsn: Lsn) {
 /// Makes space for the next attempt at a transfer, whose snapshot may be what frees the disk.
 fn lend_reserve_if_full(shared: &LogShared, error: &io::Error) {
     if is_full(error)
-        && let Ok(mut maintenance) = shared.lock_maintenance_for_change()
+        && let Ok(mut maintenance) = shared.maintenance.lock_for_change()
     {
         // After a failure, the next attempt is refused like this one.
         let _ = shared.lend_reserve(&mut maintenance, shared.disk.elapsed_ms() + RESERVE_LOAN_MS);

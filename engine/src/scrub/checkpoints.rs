@@ -53,7 +53,7 @@ impl LogShared {
         if !self.guards_checkpoints() {
             return;
         }
-        let lsns = self.lock_maintenance().checkpoints.clone();
+        let lsns = self.maintenance.lock().checkpoints.clone();
         for lsn in lsns.into_iter().take_while(|_| !self.threads.is_stopping()) {
             self.scrub_checkpoint(lsn);
         }
@@ -80,7 +80,7 @@ impl LogShared {
 
         // The checkpoint may have been replaced or removed while it was read.
         let _one_at_a_time = self.checkpoints.turn.lock();
-        self.check_changes_allowed().map_err(io::Error::other)?;
+        self.health.check_changes_allowed().map_err(io::Error::other)?;
         let rewrites = self.checkpoint_files_to_replace(lsn, &|| ())?;
         let opened = CheckpointReader::open(&*self.disk, Kind::State, lsn, self.log_id);
         match opened.and_then(|mut reader| reader.check(&|| ())) {
@@ -116,7 +116,7 @@ impl LogShared {
     ) -> io::Result<Vec<Rewrite>> {
         let wants_parity = self.checkpoint_protection() == Protection::Parity;
         let mut names = vec![file_name(Kind::State, lsn)];
-        if lsn == self.horizon_lsn() {
+        if lsn == self.horizon.lsn() {
             names.push(horizon_name(lsn));
         }
         let mut original = None;
@@ -145,7 +145,7 @@ impl LogShared {
 
     /// Removes a damaged checkpoint, if there is an intact one after it.
     fn remove_if_superseded(&self, lsn: Lsn) -> io::Result<()> {
-        let mut maintenance = self.lock_maintenance_for_change().map_err(io::Error::other)?;
+        let mut maintenance = self.maintenance.lock_for_change().map_err(io::Error::other)?;
         if maintenance.intact_checkpoints().any(|known| known > lsn) {
             checkpoint::remove(&*self.disk, Kind::State, lsn)?;
             maintenance.checkpoints.retain(|known| *known != lsn);

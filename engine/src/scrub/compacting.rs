@@ -69,9 +69,9 @@ impl LogShared {
             let source = Arc::clone(&file);
             let (rewritten, digest) =
                 write_compacted(&*self.disk, segment, source, known_digest, living, &progress)?;
-            let mut maintenance = self.lock_maintenance_with_timeout().map_err(io::Error::other)?;
+            let mut maintenance = self.maintenance.lock_with_timeout().map_err(io::Error::other)?;
             // COMPACTING-1.
-            if self.horizon_lsn() < living.horizon_lsn() {
+            if self.horizon.lsn() < living.horizon_lsn() {
                 return Err(interrupted());
             }
             // A received checkpoint has become the horizon during this round (CATCH-UP-2).
@@ -81,9 +81,9 @@ impl LogShared {
             if !self.install_file(&mut maintenance, segment, rewritten)? {
                 return Err(interrupted());
             }
-            self.segments.handle_protected(segment, digest, false);
+            self.reads.segments().handle_protected(segment, digest, false);
             // Readers and other replicas must not get erased records from memory.
-            self.tail_cache.evict_before(segment.extent().end_lsn);
+            self.reads.tail_cache().evict_before(segment.extent().end_lsn);
             self.replication_buffer.evict_through(segment.number());
             Ok(())
         })
@@ -96,7 +96,7 @@ impl LogShared {
         let Some(summary) = read_summary(&*file, &segment.header, &segment.extent())? else {
             return Ok(false);
         };
-        self.segments.handle_summary(segment, summary);
+        self.reads.segments().handle_summary(segment, summary);
         let has_parity = segment.has_parity();
         if let Some(digest) = segment.listed_digest
             && segment.packed_bytes().is_none()
@@ -104,11 +104,11 @@ impl LogShared {
             && (has_parity || !self.config.parity)
         {
             // No repair turns a compacted segment back into such a file, so it has never changed.
-            self.segments.handle_protected(segment, digest, has_parity);
+            self.reads.segments().handle_protected(segment, digest, has_parity);
             return Ok(true);
         }
         let Some(digest) = segment.digest_in_parity(&*self.disk)? else { return Ok(false) };
-        self.segments.handle_protected(segment, digest, segment.packed_bytes().is_none());
+        self.reads.segments().handle_protected(segment, digest, segment.packed_bytes().is_none());
         Ok(true)
     }
 }

@@ -88,8 +88,8 @@ impl PacedFile<'_> {
         let shared = self.pace.shared;
         !shared.threads.is_stopping()
             && !shared.must_hand_over()
-            && shared.segments.has(self.segment)
-            && !shared.lock_state().writer.is_poisoned()
+            && shared.reads.segments().has(self.segment)
+            && !shared.state.lock().writer.is_poisoned()
     }
 }
 
@@ -182,8 +182,9 @@ impl Pace<'_> {
             waiting_for_packing = waiting_for_packing.min(DEFAULT_PACKING_BACKLOG_MAX);
         }
         let waiting_for_compaction = self.shared.scrub.compaction_backlog.lock().segments;
-        let backlog =
-            self.shared.segments.unprotected_count() + waiting_for_packing + waiting_for_compaction;
+        let backlog = self.shared.reads.segments().unprotected_count()
+            + waiting_for_packing
+            + waiting_for_compaction;
         // On a full disk, packing frees space, so it should not be slowed down.
         if !is_busy || self.shared.lacks_space.load(Ordering::Acquire) {
             return full_rate;

@@ -56,7 +56,7 @@ impl Log {
     #[must_use]
     pub fn archive(&self) -> Archive {
         let scrub = &self.shared.scrub;
-        let segments = &self.shared.segments;
+        let segments = &self.shared.reads.segments();
         let waiting = to_u64(self.shared.count_waiting_before(self.shared.packing_end()));
         let estimate = *scrub.estimate.lock();
         let error = self.shared.packing_error();
@@ -86,14 +86,16 @@ impl Log {
     /// [`ChangeError::NotTaken`] if the disk has no free space for a plain segment, if a segment is
     /// damaged, or if the log is compacted.
     pub fn unpack(&self) -> Result<(), ChangeError> {
-        if self.shared.horizon_lsn() > Lsn::NONE {
+        if self.shared.horizon.lsn() > Lsn::NONE {
             let error = io::Error::other("the log is compacted, so no older version can open it");
             return Err(ChangeError::NotTaken(IoFailure::new("unpack", "the segments", error)));
         }
-        for segment in self.shared.segments.all().iter().filter(|s| s.packed_bytes().is_some()) {
+        for segment in
+            self.shared.reads.segments().all().iter().filter(|s| s.packed_bytes().is_some())
+        {
             self.shared.unpack(segment).map_err(ChangeError::NotTaken)?;
         }
-        self.shared.change_superblock(|store| store.set_packing(false))
+        self.shared.maintenance.change_superblock(|store| store.set_packing(false))
     }
 }
 
@@ -115,9 +117,9 @@ impl LogShared {
     /// How many segments with numbers below `end` are ready for packing.
     fn count_waiting_before(&self, end: u64) -> usize {
         if self.is_space_short() {
-            self.segments.count_plain_before(end)
+            self.reads.segments().count_plain_before(end)
         } else {
-            self.segments.count_packable_before(end)
+            self.reads.segments().count_packable_before(end)
         }
     }
 
@@ -128,9 +130,12 @@ impl LogShared {
         }
         let mut segments = self.plain_compacted_segments();
         if self.config.packs() {
-            let end = self.segments.last().map_or(0, |last| last.number().saturating_sub(1));
-            segments.extend(self.segments.unsealed().into_iter().filter(|one| one.number() < end));
-            segments.extend(self.segments.plain_before(end));
+            let end =
+                self.reads.segments().last().map_or(0, |last| last.number().saturating_sub(1));
+            segments.extend(
+                self.reads.segments().unsealed().into_iter().filter(|one| one.number() < end),
+            );
+            segments.extend(self.reads.segments().plain_before(end));
         }
         let now_ms = self.disk.elapsed_ms();
         segments.retain(|segment| !self.is_packing_postponed(segment, now_ms));
@@ -148,7 +153,7 @@ impl LogShared {
     /// Whether a failure still matters. Compaction may have replaced the file since, and optional
     /// packing just waits for space.
     fn is_packing_problem(&self, number: u64, error: &io::Error) -> bool {
-        self.segments.get(number).is_some_and(|segment| {
+        self.reads.segments().get(number).is_some_and(|segment| {
             let waits_for_space = is_full(error) && self.is_packing_optional(&segment);
             segment.packed_bytes().is_none() && !waits_for_space
         })
@@ -176,9 +181,9 @@ impl LogShared {
     /// The number of the first segment that is too new for packing: the newest sealed one, or an
     /// older one that no committed record follows.
     fn packing_end(&self) -> u64 {
-        let committed_lsn = self.commit_lsn();
-        let Some(newest_sealed) = self.segments.newest_sealed() else { return 0 };
-        let too_new = self.segments.first_after(|segment| {
+        let committed_lsn = self.reads.commit_lsn();
+        let Some(newest_sealed) = self.reads.segments().newest_sealed() else { return 0 };
+        let too_new = self.reads.segments().first_after(|segment| {
             segment.number() < newest_sealed.number() && segment.extent().end_lsn < committed_lsn
         });
         too_new.map_or(0, |segment| segment.number())
@@ -201,10 +206,10 @@ impl LogShared {
     /// The sealed segments that came compacted from another replica or a backup, and are still
     /// plain. They are packed even if packing is off: their gaps would take their full length.
     fn plain_compacted_segments(&self) -> Vec<Arc<Segment>> {
-        if self.horizon_lsn() == Lsn::NONE {
+        if self.horizon.lsn() == Lsn::NONE {
             return Vec::new();
         }
-        self.segments.plain_compacted()
+        self.reads.segments().plain_compacted()
     }
 
     /// Seals the complete segments, and packs the compacted ones without pauses.
@@ -216,7 +221,7 @@ impl LogShared {
     /// Seals the complete segments, and packs all sealed ones without pauses, ready or not.
     fn pack_sealed_segments(&self) -> Result<(), ChangeError> {
         self.seal_now()?;
-        self.pack_all_at_once(self.segments.plain_before(u64::MAX).collect())
+        self.pack_all_at_once(self.reads.segments().plain_before(u64::MAX).collect())
     }
 
     fn pack_all_at_once(&self, segments: Vec<Arc<Segment>>) -> Result<(), ChangeError> {
@@ -249,7 +254,7 @@ impl LogShared {
     /// The oldest segment that is ready for packing and not postponed. If packing is off, only a
     /// compacted one.
     pub(super) fn next_segment_to_pack(&self) -> Option<Arc<Segment>> {
-        self.check_health().ok()?;
+        self.health.check().ok()?;
         if self.jobs.is_paused(Job::Packing) {
             return None;
         }
@@ -263,10 +268,11 @@ impl LogShared {
         let end = self.packing_end();
         self.scrub.waiting.store(to_u64(self.count_waiting_before(end)), Ordering::Relaxed);
         if self.is_space_short() {
-            let mut segments = self.segments.plain_before(end);
+            let mut segments = self.reads.segments().plain_before(end);
             return segments.find(|segment| !self.is_packing_postponed(segment, now_ms));
         }
-        self.segments
+        self.reads
+            .segments()
             .packable_before(end)
             .take_while(|segment| !self.awaits_undo_window(segment))
             .filter(|segment| !self.is_left_to_compaction(segment))
@@ -277,7 +283,7 @@ impl LogShared {
     fn awaits_undo_window(&self, segment: &Segment) -> bool {
         let Some(undo_seconds) = self.config.undo_seconds else { return false };
         let extent = segment.extent();
-        let age_ms = self.now_ms().abs_diff(extent.last_time_ms);
+        let age_ms = self.clock.now_ms().abs_diff(extent.last_time_ms);
         self.compaction.is_on()
             && self.config.compact != Some(false)
             && extent.end_lsn.get() > self.compaction.visited_lsn.load(Ordering::SeqCst)
@@ -304,14 +310,14 @@ impl LogShared {
             Ok(()) => errors.remove(&segment.number()),
             Err(error) => errors.insert(segment.number(), (self.disk.elapsed_ms(), error)),
         };
-        errors.retain(|number, _| self.segments.get(*number).is_some());
+        errors.retain(|number, _| self.reads.segments().get(*number).is_some());
         true
     }
 
     /// The newest segment that is ready, unless the current estimate was made from it.
     pub(super) fn segment_to_estimate(&self) -> Option<Arc<Segment>> {
         let estimated = self.scrub.estimate.lock().map(|(number, _)| number);
-        let newest = self.segments.last_packable_before(self.packing_end());
+        let newest = self.reads.segments().last_packable_before(self.packing_end());
         newest.filter(|segment| estimated != Some(segment.number()))
     }
 
@@ -356,7 +362,7 @@ impl LogShared {
         let saves_enough = segment.extent().is_compacted()
             || self.estimate_saved_bytes(segment)? >= segment.header.segment_bytes / 10;
         if !saves_enough {
-            self.segments.exclude_from_packing(segment);
+            self.reads.segments().exclude_from_packing(segment);
         }
         Ok(saves_enough)
     }
@@ -435,11 +441,11 @@ impl LogShared {
         let saves_too_little =
             bytes > segment.header.segment_bytes / 10 * 9 && !segment.extent().is_compacted();
         if is_packed && segment.packed_bytes().is_none() && saves_too_little {
-            self.segments.exclude_from_packing(segment);
+            self.reads.segments().exclude_from_packing(segment);
             return Ok(());
         }
 
-        let mut maintenance = self.lock_maintenance_with_timeout().map_err(io::Error::other)?;
+        let mut maintenance = self.maintenance.lock_with_timeout().map_err(io::Error::other)?;
         self.install_file(&mut maintenance, segment, rewritten).map(drop)
     }
 }
@@ -521,7 +527,7 @@ mod tests {
         let log = packable_log(&SimDisk::new(1));
         log.shared.scrub.pack_errors.lock().insert(1, (0, io::Error::other("it failed")));
         assert!(log.archive().error.is_some());
-        log.shared.pack(&log.shared.segments.get(1).unwrap()).unwrap();
+        log.shared.pack(&log.shared.reads.segments().get(1).unwrap()).unwrap();
         assert_eq!(log.archive().error, None);
     }
 }

@@ -70,7 +70,7 @@ impl LogShared {
     }
 
     fn low_headroom_bytes(&self) -> u64 {
-        let share_bytes = self.segment_file_bytes() / LOW_HEADROOM_DIVISOR;
+        let share_bytes = self.reads.segment_file_bytes() / LOW_HEADROOM_DIVISOR;
         share_bytes.max(FREE_SEGMENTS_MIN * self.config.segment_bytes)
     }
 
@@ -95,7 +95,7 @@ impl LogShared {
     fn must_pack_first(&self) -> bool {
         let is_urgent = self.update_pressure();
         // A truncation pauses appends, and only writes again what the log had before.
-        if !self.is_space_short() || self.lock_state().is_paused_by_any_thread() {
+        if !self.is_space_short() || self.state.lock().is_paused_by_any_thread() {
             return false;
         }
         if self.free_disk_bytes() < FREE_SEGMENTS_MIN * self.config.segment_bytes {
@@ -109,8 +109,8 @@ impl LogShared {
 
     /// Whether a segment is about to be sealed, which lets the one before it be packed.
     fn is_sealing_due(&self) -> bool {
-        let Some(last) = self.segments.last() else { return false };
-        let state = self.lock_state();
+        let Some(last) = self.reads.segments().last() else { return false };
+        let state = self.state.lock();
         // A follower may have queued several segments. A leader's queue may wait for the caller.
         let newest_number = if state.writer.leads() {
             last.number()
@@ -118,7 +118,7 @@ impl LogShared {
             state.writer.next_segment_number().saturating_sub(1)
         };
         drop(state);
-        self.segments.sealed_end() < newest_number
+        self.reads.segments().sealed_end() < newest_number
     }
 
     /// Whether a new segment waits for packing.
@@ -132,7 +132,7 @@ impl LogShared {
         self.threads.background.raise();
         self.threads.stopping.wait_timeout(HOLD_PAUSE);
         // The disk is not stalled: the hold ends if the scrub gets no response.
-        self.reset_append_stall_timer();
+        self.health.reset_append_stall_timer();
     }
 
     /// Records that the writer has its next segment.

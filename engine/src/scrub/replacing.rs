@@ -32,7 +32,7 @@ impl LogShared {
         match replace() {
             Err(error) if is_full(&error) && self.config.fork_reserve_bytes > 0 => {
                 let mut maintenance =
-                    self.lock_maintenance_with_timeout().map_err(io::Error::other)?;
+                    self.maintenance.lock_with_timeout().map_err(io::Error::other)?;
                 let lent = self.lend_reserve(&mut maintenance, u64::MAX);
                 drop(maintenance);
                 let replaced = lent.and_then(|()| replace());
@@ -54,23 +54,24 @@ impl LogShared {
         let Rewritten { file, summary } = rewritten;
         let bytes = file.len()?;
         // The directory of a closed log may belong to another process.
-        if self.lock_state().closed || !self.segments.has(segment) {
+        if self.state.lock().closed || !self.reads.segments().has(segment) {
             return Ok(false);
         }
         // PACKING-1. When unpacking, the flag stays set until `Log::unpack` has finished
         // (PACKING-3).
         let flag_result = maintenance.superblock.set_packing(true);
-        flag_result.map_err(|failure| io::Error::other(self.handle_superblock_failure(failure)))?;
+        flag_result
+            .map_err(|failure| io::Error::other(self.health.handle_superblock_failure(failure)))?;
         // The old file is not recycled, because a program that copies the directory may still read
         // it. If the new file is gone, a truncation has removed it.
         file.rename().map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => io::ErrorKind::Interrupted.into(),
             _ => error,
         })?;
-        self.sync_directory()?;
+        self.health.sync_directory()?;
         segment.set_summary(summary);
         segment.handle_replaced();
-        self.segments.handle_new_file(segment, bytes);
+        self.reads.segments().handle_new_file(segment, bytes);
         if segment.packed_bytes().is_some() {
             remove_if_exists(&*self.disk, &parity::file_name(segment.number()))?;
             segment.set_has_parity(false);

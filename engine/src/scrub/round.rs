@@ -83,7 +83,7 @@ impl LogShared {
         if !position.is_in_round() {
             self.scrub_checkpoints();
             // Later segments are left to the next round. Otherwise a busy log would end none.
-            position.end_segment = self.segments.last().map_or(1, |last| last.number());
+            position.end_segment = self.reads.segments().last().map_or(1, |last| last.number());
         } else if let Some(segment) = self.next_segment_to_scrub(&position) {
             if !self.scrub_segment_for(Job::Scrub, &segment) {
                 position.failed_segment = segment.number();
@@ -103,7 +103,11 @@ impl LogShared {
 
     fn next_segment_to_scrub(&self, position: &ScrubPosition) -> Option<Arc<Segment>> {
         // Retention may have dropped the next segment.
-        let segment = self.segments.get(position.next_segment).or_else(|| self.segments.first())?;
+        let segment = self
+            .reads
+            .segments()
+            .get(position.next_segment)
+            .or_else(|| self.reads.segments().first())?;
         let remaining = position.next_segment..position.end_segment;
         (remaining.contains(&segment.number()) && segment.is_sealed()).then_some(segment)
     }
@@ -120,7 +124,7 @@ impl LogShared {
     }
 
     fn oldest_sealed_segment(&self) -> Option<Arc<Segment>> {
-        self.segments.first().filter(|segment| segment.is_sealed())
+        self.reads.segments().first().filter(|segment| segment.is_sealed())
     }
 
     /// The position of a log that has stored none. Each segment was checked when it was sealed.

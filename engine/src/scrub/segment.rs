@@ -44,7 +44,7 @@ enum Comparison {
 impl LogShared {
     /// Checks a segment against its parity, or protects it if it has no usable parity.
     pub(super) fn check_or_protect(&self, segment: &Arc<Segment>) -> io::Result<Outcome> {
-        let may_be_compacted = segment.extent().end_lsn <= self.horizon_lsn();
+        let may_be_compacted = segment.extent().end_lsn <= self.horizon.lsn();
         // A summary does not prove that known damage is gone.
         if may_be_compacted
             && segment.digest().is_none()
@@ -94,7 +94,7 @@ impl LogShared {
         if !parity.is_intact() {
             return Ok(None);
         }
-        self.segments.handle_protected(segment, parity.header.digest, true);
+        self.reads.segments().handle_protected(segment, parity.header.digest, true);
         Ok(Some(Outcome::Intact))
     }
 
@@ -122,8 +122,8 @@ impl LogShared {
     /// the bytes that were read mean nothing. Takes the maintenance lock, because a truncation
     /// writes to files before it changes the list of segments.
     fn is_still_in_log(&self, segment: &Arc<Segment>) -> io::Result<bool> {
-        let _maintenance = self.lock_maintenance_with_timeout().map_err(io::Error::other)?;
-        Ok(self.segments.has(segment))
+        let _maintenance = self.maintenance.lock_with_timeout().map_err(io::Error::other)?;
+        Ok(self.reads.segments().has(segment))
     }
 
     /// Reads a segment once: verifies its batches, computes its digest, and writes its parity.
@@ -172,15 +172,15 @@ impl LogShared {
             && let Some(parity_file) = parity_file
         {
             writer.finish(&segment.header, segment.extent().end_lsn, digest)?;
-            let _maintenance = self.lock_maintenance_with_timeout().map_err(io::Error::other)?;
-            if !self.segments.has(segment) {
+            let _maintenance = self.maintenance.lock_with_timeout().map_err(io::Error::other)?;
+            if !self.reads.segments().has(segment) {
                 // The segment was dropped or truncated meanwhile.
                 return Ok(Outcome::Interrupted);
             }
             parity_file.rename()?;
-            self.sync_directory()?;
+            self.health.sync_directory()?;
         }
-        self.segments.handle_protected(segment, digest, writes_parity);
+        self.reads.segments().handle_protected(segment, digest, writes_parity);
         self.counters.lock().segments_protected += 1;
         Ok(Outcome::Intact)
     }
@@ -220,7 +220,9 @@ impl LogShared {
         if assembled.extent.is_compacted() {
             // The footer that was known may be from before the compaction.
             let (_, trailer) = footer(&segment.header, &assembled.extent, &assembled.index);
-            self.segments.handle_summary(segment, Summary { trailer, extent: assembled.extent });
+            self.reads
+                .segments()
+                .handle_summary(segment, Summary { trailer, extent: assembled.extent });
         }
         // Only a replica reports a damaged header or footer, because it can fetch them again.
         if self.config.is_replica {
@@ -248,13 +250,13 @@ impl LogShared {
         let bytes = segment.header.segment_bytes;
         let file = NewFile::create_with_suffix(&*self.disk, &name, SCRUB_SUFFIX, bytes)?;
         parity.restore(&**damaged, &**file, &|| self.report_scrub_progress())?;
-        let _maintenance = self.lock_maintenance_with_timeout().map_err(io::Error::other)?;
-        if !self.segments.has(segment) {
+        let _maintenance = self.maintenance.lock_with_timeout().map_err(io::Error::other)?;
+        if !self.reads.segments().has(segment) {
             // The segment was dropped or truncated meanwhile, so discard the rebuilt file.
             return Ok(());
         }
         file.rename()?;
-        self.sync_directory()?;
+        self.health.sync_directory()?;
         segment.handle_replaced();
         Ok(())
     }
@@ -315,7 +317,7 @@ mod tests {
             log.append(&[7; 4000]).unwrap();
         }
         disk.set_free_bytes(Some(0));
-        let segment = log.shared.segments.first().unwrap();
+        let segment = log.shared.reads.segments().first().unwrap();
         for compacts in [false, true] {
             log.shared.compaction.is_on.store(compacts, Ordering::Release);
             assert_eq!(log.shared.digest_of_intact(&segment).is_some(), compacts);

@@ -21,7 +21,7 @@ impl LogShared {
                 continue;
             }
             // The table may have been replaced while it was read.
-            let mut maintenance = self.lock_maintenance_for_change().map_err(io::Error::other)?;
+            let mut maintenance = self.maintenance.lock_for_change().map_err(io::Error::other)?;
             if is_damaged() {
                 checkpoint::remove(&*self.disk, Kind::Segments, lsn)?;
                 maintenance.first_unlisted_segment = maintenance.superblock.current().first_segment;

@@ -63,7 +63,7 @@ impl LogShared {
     pub(crate) fn supervise_scrub(self: &Arc<Self>) {
         let now_ms = self.disk.elapsed_ms();
         if self.is_scrubbing() && now_ms >= self.scrub.next_listing_ms.load(Ordering::Relaxed) {
-            let scaled_ms = LIST_INTERVAL_MS_PER_SEGMENT * to_u64(self.segments.len());
+            let scaled_ms = LIST_INTERVAL_MS_PER_SEGMENT * to_u64(self.reads.segments().len());
             let interval_ms = LIST_INTERVAL_MS.max(scaled_ms);
             self.scrub.next_listing_ms.store(now_ms + interval_ms, Ordering::Relaxed);
             self.detect_missing_files();
@@ -106,7 +106,7 @@ impl LogShared {
 
     /// False once the log is stopping or has failed, or another thread has to take over.
     pub(super) fn can_scrub_continue(&self) -> bool {
-        !self.threads.is_stopping() && self.check_health().is_ok() && !self.must_hand_over()
+        !self.threads.is_stopping() && self.health.check().is_ok() && !self.must_hand_over()
     }
 
     /// A full replica may compact before it has the record that turns compaction on.
@@ -160,7 +160,7 @@ impl LogShared {
         self.scrub.is_estimate_due.load(Ordering::Relaxed)
             || self.is_scrub_round_due()
             || self.is_checkpoint_scrub_due()
-            || self.segments.unprotected().iter().any(|segment| self.can_protect(segment))
+            || self.reads.segments().unprotected().iter().any(|segment| self.can_protect(segment))
             || self.next_segment_to_pack().is_some()
     }
 
@@ -169,7 +169,7 @@ impl LogShared {
     fn advance_parity_round(&self, unprotected: &mut VecDeque<Arc<Segment>>) {
         self.jobs.set_pause(Job::Parity, self.scrub_cycle_ms_max());
         if unprotected.is_empty() {
-            unprotected.extend(self.segments.unprotected());
+            unprotected.extend(self.reads.segments().unprotected());
             unprotected.retain(|segment| self.can_protect(segment));
         }
         let mut protected_count = 0;
@@ -227,7 +227,7 @@ impl LogShared {
         // Packing that nobody has asked for yields to parity and to compaction.
         let packing_yields = !self.config.pack
             && (!unprotected.is_empty() || self.due_job().is_some())
-            && self.segments.plain_compacted().is_empty();
+            && self.reads.segments().plain_compacted().is_empty();
         let has_packed = !packing_yields && self.pack_next_segment();
         self.report_packing();
         has_scrubbed || has_packed || has_packed_urgently || !unprotected.is_empty()
@@ -235,7 +235,7 @@ impl LogShared {
 
     /// The scrub thread. Runs until no work is left, its priority has to change, or the log stops.
     fn run_scrub_thread(&self) {
-        let _guard = self.poison_on_panic();
+        let _guard = self.health.poison_on_panic();
         let has_normal_priority = self.needs_normal_priority();
         HAS_LOWEST_PRIORITY.set(!has_normal_priority);
         if !has_normal_priority {
@@ -271,7 +271,7 @@ mod tests {
         while log.stats().segments < 4 {
             log.append(&[7; 4000]).unwrap();
         }
-        let segment = log.shared.segments.first().unwrap();
+        let segment = log.shared.reads.segments().first().unwrap();
         log.shared.compaction.is_on.store(true, Ordering::Release);
         for has_lowest_priority in [true, false] {
             HAS_LOWEST_PRIORITY.set(has_lowest_priority);

@@ -137,7 +137,7 @@ impl<S> Shared<S> {
 
     /// Stops the state if a truncation has removed records that it contains. Does not wait.
     fn stop_if_truncated(&self) {
-        let progress = &self.log.shared().progress;
+        let progress = &self.log.shared().reads.progress();
         // In this order: records are applied after a truncation only when it was found harmless.
         let applied_lsn = self.applied_lsn();
         let mut harmless = self.harmless_truncations.load(Ordering::SeqCst);
@@ -168,7 +168,7 @@ impl<S> Shared<S> {
         if closing_since_ms == NOT_CLOSING {
             return false;
         }
-        let Some(wait_max) = self.log.shared().stall_check_interval() else {
+        let Some(wait_max) = self.log.shared().health.stall_check_interval() else {
             return false;
         };
         Duration::from_millis(self.elapsed_ms().saturating_sub(closing_since_ms)) > wait_max
@@ -213,7 +213,9 @@ impl<S: StateMachine> Shared<S> {
         let shared = Shared {
             checkpoints: Checkpoints::new(&log, policy, interval, state_bytes, next),
             thread: CheckpointThread::new(),
-            harmless_truncations: AtomicU64::new(log.shared().progress.finished_truncations()),
+            harmless_truncations: AtomicU64::new(
+                log.shared().reads.progress().finished_truncations(),
+            ),
             log,
             turn: Mutex::new(()),
             waiting_tasks: Mutex::default(),

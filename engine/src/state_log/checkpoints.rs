@@ -64,7 +64,7 @@ impl Checkpoints {
     ) -> Checkpoints {
         // The replayed records count toward the next checkpoint, by size and by the age of the
         // oldest record. Otherwise a series of short-lived processes would never take a checkpoint.
-        let now_ms = log.shared().now_ms();
+        let now_ms = log.shared().clock.now_ms();
         let oldest = log.read(replayed_lsn);
         let age_ms = oldest.map_or(0, |record| now_ms.saturating_sub(record.time_ms));
         // Backdate the last checkpoint by that age. This wraps if the age exceeds the monotonic
@@ -92,7 +92,7 @@ impl Checkpoints {
     /// Fits the interval to the present sizes of the state and of the disk.
     fn update_interval(&self, log: &Log) {
         let log = log.shared();
-        let usable_bytes = log.free_disk_bytes().saturating_add(log.segment_file_bytes());
+        let usable_bytes = log.free_disk_bytes().saturating_add(log.reads.segment_file_bytes());
         let mut plan = self.plan.lock();
         let sizes = Sizes { state_bytes: plan.state_bytes, usable_bytes };
         plan.schedule.set_bytes(interval_bytes(&self.policy, self.interval, sizes));
@@ -168,7 +168,7 @@ impl<S> Shared<S> {
         if !self.lacks_next_segment() {
             return;
         }
-        let active = self.log.shared().segments.last().map(|segment| segment.number());
+        let active = self.log.shared().reads.segments().last().map(|segment| segment.number());
         let mut plan = self.checkpoints.plan.lock();
         if plan.last_segment_without_successor != active {
             plan.last_segment_without_successor = active;
@@ -261,7 +261,7 @@ impl<S: StateMachine> Shared<S> {
     /// Takes a checkpoint of everything applied. If the policy trims, also drops the segments that
     /// are no longer needed.
     pub(super) fn checkpoint(&self) -> Result<Lsn, StateError> {
-        self.log.shared().check_process().map_err(ChangeError::Poisoned)?;
+        self.log.shared().health.check_process().map_err(ChangeError::Poisoned)?;
         let _in_progress = self.checkpoints.in_progress.lock();
         // Just after an open, only this shows whether the disk is full. See `lacks_next_segment`.
         let _ = self.log.shared().prepare_segment();

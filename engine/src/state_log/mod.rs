@@ -398,7 +398,7 @@ impl<S: StateMachine + 'static> StateLog<S> {
             // The checkpoint thread still uses the directory. The log is released when that thread
             // exits.
             log.shared().sync_at_close()?;
-            log.shared().lock_state().closed = true;
+            log.shared().state.lock().closed = true;
             return Ok(());
         }
         Ok(log.shut_down()?)

@@ -16,7 +16,6 @@
 use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::ops::{ControlFlow, Range};
-use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
 
@@ -210,7 +209,7 @@ impl KeySearch {
 
     fn remove(mut self, replica: &ReplicaStreams, key: &[u8]) -> Result<KeyStep, StreamError> {
         let shared = replica.log.shared();
-        if shared.level.load(Ordering::Acquire) < LEVEL_SKIPS {
+        if shared.superblock.level() < LEVEL_SKIPS {
             return match shared.config.level_max.filter(|level| *level < LEVEL_SKIPS) {
                 Some(level_max) => Err(StreamError::LevelMax { needed: LEVEL_SKIPS, level_max }),
                 None => Ok(KeyStep::Unprepared(Prerequisite::Level(LEVEL_SKIPS))),

@@ -38,7 +38,7 @@ pub(super) const GUARDING: &[Mutation] = &[
         what: "horizon: its checkpoint is pruned",
         edits: &[(
             "log/checkpoints.rs",
-            "pinned.extend(self.horizon.needed_checkpoints(self));",
+            "pinned.extend(self.horizon.needed_checkpoints());",
             "pinned.clear();",
         )],
         test: "all::horizon::checkpoints::the_horizon_outlives_newer_checkpoints",

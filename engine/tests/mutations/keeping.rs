@@ -320,7 +320,7 @@ pub(super) const KEEPING: &[Mutation] = &[
         edits: &[(
             "log/checkpoints.rs",
             "if lsn > durable_lsn || lsn < Lsn::FIRST {",
-            "if lsn > self.lock_state().writer.end_lsn() || lsn < Lsn::FIRST {",
+            "if lsn > self.state.lock().writer.end_lsn() || lsn < Lsn::FIRST {",
         )],
         test: "all::checkpoints::a_refused_checkpoint_changes_nothing",
     },

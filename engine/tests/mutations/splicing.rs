@@ -93,8 +93,8 @@ pub(super) const SPLICING: &[Mutation] = &[
         what: "segment repair: a dropped segment comes back",
         edits: &[(
             "replica/segment_repair.rs",
-            "if shared.lock_state().closed || !shared.segments.has(&self.segment) {",
-            "if shared.lock_state().closed {",
+            "if shared.state.lock().closed || !shared.segments.has(&self.segment) {",
+            "if shared.state.lock().closed {",
         )],
         test: "all::segment_repair::meanwhile::a_log_works_while_a_segment_is_repaired",
     },

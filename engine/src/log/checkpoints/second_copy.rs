@@ -24,8 +24,9 @@ impl LogShared {
     /// Whether a segment before the active one stays because the checkpoints are too old or too
     /// few. False if the log has failed or is closed.
     pub(crate) fn checkpoints_keep_segments(&self) -> bool {
-        let Ok(maintenance) = self.lock_maintenance_for_change() else { return false };
-        let Some(active) = self.segments.last().filter(|_| self.segments.len() > 1) else {
+        let Ok(maintenance) = self.maintenance.lock_for_change() else { return false };
+        let Some(active) = self.reads.segments().last().filter(|_| self.reads.segments().len() > 1)
+        else {
             return false;
         };
         let has_fallback = maintenance.intact_checkpoints().count() >= CHECKPOINTS_KEPT_MIN
@@ -43,12 +44,12 @@ impl LogShared {
     /// intact. So three checkpoint files are enough to free the disk again.
     pub(crate) fn remove_outdated_copies(&self) {
         let _one_at_a_time = self.checkpoints.turn.lock();
-        let Ok(maintenance) = self.lock_maintenance_for_change() else { return };
+        let Ok(maintenance) = self.maintenance.lock_for_change() else { return };
         let older_lsns: Vec<Lsn> = maintenance.intact_checkpoints().skip(1).collect();
         drop(maintenance);
 
         // The copy at the horizon belongs to compaction.
-        for lsn in older_lsns.into_iter().filter(|lsn| *lsn != self.horizon_lsn()) {
+        for lsn in older_lsns.into_iter().filter(|lsn| *lsn != self.horizon.lsn()) {
             let name = file_name(Kind::State, lsn);
             if checkpoint::check_file(&*self.disk, &name, self.log_id, &|| ()).is_ok() {
                 self.checkpoints.copied_lsn.store(Lsn::NONE.get(), Ordering::SeqCst);
@@ -61,12 +62,12 @@ impl LogShared {
     /// Copies the checkpoint at `lsn`, which verifies it, and removes the older checkpoints.
     pub(crate) fn replace_older_checkpoints(&self, lsn: Lsn) -> Result<(), ChangeError> {
         let _one_at_a_time = self.checkpoints.turn.lock();
-        self.check_changes_allowed()?;
+        self.health.check_changes_allowed()?;
         let name = horizon_name(lsn);
         self.copy_checkpoint(lsn, &name)
             .map_err(|error| self.handle_checkpoint_failure(&name, Placement::Replacing, error))?;
 
-        let mut maintenance = self.lock_maintenance_for_change()?;
+        let mut maintenance = self.maintenance.lock_for_change()?;
         self.end_reserve_loan(&mut maintenance);
         // A truncation may have removed the checkpoint meanwhile.
         if maintenance.intact_checkpoints().any(|known| known == lsn) {

@@ -57,7 +57,7 @@ impl Log {
 impl LogShared {
     /// Remembers a checkpoint that was loaded or written, if it is the newest one.
     pub(super) fn note_checkpoint_size(&self, lsn: Lsn, content_bytes: u64) {
-        let first_segment = self.segments.first().map(|segment| segment.number());
+        let first_segment = self.reads.segments().first().map(|segment| segment.number());
         let mut spacing = self.checkpoints.spacing.lock();
         if lsn > spacing.lsn {
             *spacing = Spacing { lsn, content_bytes, first_segment, growth: None };
@@ -69,7 +69,7 @@ impl LogShared {
         let mut spacing = self.checkpoints.spacing.lock();
         let Spacing { lsn, content_bytes, first_segment, growth } = *spacing;
         // A checkpoint from another replica may be ahead of this log.
-        if content_bytes <= SMALL_CHECKPOINT_BYTES || lsn > self.progress.durable_lsn() {
+        if content_bytes <= SMALL_CHECKPOINT_BYTES || lsn > self.reads.progress().durable_lsn() {
             return None;
         }
         let growth = growth.or_else(|| self.start_of_growth(lsn))?;
@@ -78,15 +78,15 @@ impl LogShared {
         if growth_bytes >= content_bytes.saturating_mul(GROWTH_FACTOR) {
             return None;
         }
-        let has_dropped_segments = self.segments.get(first_segment?).is_none();
+        let has_dropped_segments = self.reads.segments().get(first_segment?).is_none();
         Some(RecentCheckpoint { lsn, content_bytes, growth_bytes, has_dropped_segments })
     }
 
     /// The place of the first batch from `lsn` on that the sparse index of its segment lists, or
     /// else the end of that segment.
     fn start_of_growth(&self, lsn: Lsn) -> Option<Growth> {
-        let segment = self.segments.find(lsn)?;
-        let index = self.segments.index(&segment, &*self.disk).ok().flatten()?;
+        let segment = self.reads.segments().find(lsn)?;
+        let index = self.reads.segments().index(&segment, &*self.disk).ok().flatten()?;
         let entry = index.find_after(Lsn::new(lsn.get().saturating_sub(1)));
         let offset = entry.map_or(segment.extent().end_offset, |entry| entry.offset);
         Some(Growth { bytes: 0, segment: segment.number(), offset })
@@ -95,8 +95,8 @@ impl LogShared {
     /// Counts the bytes up to the end of the log. `None` if a segment is gone.
     fn extend_growth(&self, mut growth: Growth) -> Option<Growth> {
         loop {
-            let is_last = self.segments.get(growth.segment + 1).is_none();
-            let end_offset = self.segments.get(growth.segment)?.extent().end_offset;
+            let is_last = self.reads.segments().get(growth.segment + 1).is_none();
+            let end_offset = self.reads.segments().get(growth.segment)?.extent().end_offset;
             let bytes = growth.bytes + end_offset.saturating_sub(growth.offset);
             if is_last {
                 return Some(Growth { bytes, segment: growth.segment, offset: end_offset });

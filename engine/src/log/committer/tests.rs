@@ -27,7 +27,7 @@ fn a_panic_poisons_the_log_for_all_waiters() {
         let end_lsn = Lsn::new(900);
         let bytes = buffer.freeze();
         // The next batch does not continue this one, so publishing it panics.
-        log.shared.tail_cache.push(CachedBatch { base_lsn, end_lsn, bytes });
+        log.shared.reads.tail_cache().push(CachedBatch { base_lsn, end_lsn, bytes });
         let log = Arc::new(log);
         let (send, receive) = mpsc::channel();
         for _ in 0..4 {
@@ -63,11 +63,11 @@ fn a_segment_is_sealed_after_the_next_header_is_durable() {
     log.append(&record).expect("nothing fails");
     let unsealed = || -> Vec<u64> {
         log.shared.run_maintenance();
-        log.shared.segments.unsealed().iter().map(|segment| segment.number()).collect()
+        log.shared.reads.segments().unsealed().iter().map(|segment| segment.number()).collect()
     };
     let ticket = log.submit(&record).expect("there is room");
     log.shared.prepare_segment().expect("nothing fails");
-    log.shared.lock_state().writer.close(0).expect("there is a segment");
+    log.shared.state.lock().writer.close(0).expect("there is a segment");
     assert_eq!(unsealed(), [1], "the header of the next one is in flight");
     ticket.wait().expect("nothing fails");
     assert_eq!(unsealed(), [2]);
@@ -83,6 +83,6 @@ fn a_prepared_segment_of_another_length_is_kept() {
     for bytes in [1 << 21, 1 << 20, 1 << 21] {
         log.shared.prepare_segment_with_length(bytes).expect("nothing fails");
         log.shared.run_maintenance();
-        assert!(log.shared.lock_state().writer.has_next_segment(bytes));
+        assert!(log.shared.state.lock().writer.has_next_segment(bytes));
     }
 }

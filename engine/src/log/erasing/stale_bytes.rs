@@ -22,7 +22,8 @@ use crate::directory::files::{is_all_zeros, read_blocks, remove_if_exists};
 use crate::disk::{Access, Aligned, DiskFile};
 use crate::error::if_readable;
 use crate::format::{Cut, chunks, file_name, parity, to_u64, to_usize};
-use crate::log::shared::{LogShared, POLL_PAUSE};
+use crate::log::health::POLL_PAUSE;
+use crate::log::shared::LogShared;
 use crate::segment::batches::Window;
 use crate::segment::{Segment, open_segment};
 use crate::sync::{Arc, pause};
@@ -39,8 +40,8 @@ struct HeldWrites<'a>(&'a LogShared);
 
 impl Drop for HeldWrites<'_> {
     fn drop(&mut self) {
-        self.0.lock_state().writer.hold_writes(false);
-        self.0.resumed.notify_all();
+        self.0.state.lock().writer.hold_writes(false);
+        self.0.state.notify_resumed();
     }
 }
 
@@ -48,8 +49,8 @@ impl LogShared {
     /// Clears the reserve, the prepared segment, and the active one after the end of the log.
     pub(super) fn clear_after_end(&self) -> io::Result<()> {
         // This lock keeps the files from being sealed, truncated or replaced.
-        let mut maintenance = self.lock_maintenance_for_change().map_err(io::Error::other)?;
-        let sealed_end = self.segments.sealed_end();
+        let mut maintenance = self.maintenance.lock_for_change().map_err(io::Error::other)?;
+        let sealed_end = self.reads.segments().sealed_end();
         for name in self.disk.names()? {
             match classify(&name) {
                 Name::Reserve => self.clear_unwritten(&name, u64::MAX)?,
@@ -80,7 +81,7 @@ impl LogShared {
         let file_bytes = file.len()?;
         let start = unwritten_offset(end).min(file_bytes);
         for (offset, length) in chunks(start..file_bytes, CHUNK_BYTES) {
-            self.reset_maintenance_stall_timer();
+            self.health.reset_maintenance_stall_timer();
             let chunk = offset..offset + to_u64(length);
             if !is_clear(&*file, &chunk)? {
                 let (_held, end) = self.hold_writes()?;
@@ -92,15 +93,16 @@ impl LogShared {
 
     /// Clears the gaps between the batches of all plain segments, and the rest of the sealed ones.
     pub(super) fn clear_between_batches(&self) -> io::Result<()> {
-        let is_replicated = self.lock_maintenance().superblock.current().is_replicated();
-        let numbers: Vec<u64> = self.segments.all().iter().map(|one| one.number()).collect();
+        let is_replicated = self.maintenance.lock().superblock.current().is_replicated();
+        let numbers: Vec<u64> =
+            self.reads.segments().all().iter().map(|one| one.number()).collect();
         // A repair or a truncation may replace later segments meanwhile.
-        for segment in numbers.into_iter().filter_map(|number| self.segments.get(number)) {
+        for segment in numbers.into_iter().filter_map(|number| self.reads.segments().get(number)) {
             // A replica may have received a lost range into any segment, and that has a gap too.
             let may_have_gaps = is_replicated || segment.extent().is_compacted();
             let cleared = self.clear_segment(&segment, may_have_gaps);
             if let Err(error) = cleared
-                && self.segments.get(segment.number()).is_some()
+                && self.reads.segments().get(segment.number()).is_some()
             {
                 // The segment may have damage that parity can repair.
                 self.scrub_segment(&segment);
@@ -127,8 +129,8 @@ impl LogShared {
         if let Some(fault) = self.scrub.fault_of(segment.number()) {
             return Err(fault.into());
         }
-        let _maintenance = self.lock_maintenance_for_change().map_err(io::Error::other)?;
-        if !self.segments.has(segment) {
+        let _maintenance = self.maintenance.lock_for_change().map_err(io::Error::other)?;
+        if !self.reads.segments().has(segment) {
             return Err(io::Error::other("the segment was replaced during the erasure"));
         }
         if segment.packed_bytes().is_some() {
@@ -137,11 +139,11 @@ impl LogShared {
 
         // STALE-2.
         remove_if_exists(&*self.disk, &parity::file_name(segment.number()))?;
-        self.segments.handle_parity_removed(segment);
-        self.sync_directory()?;
+        self.reads.segments().handle_parity_removed(segment);
+        self.health.sync_directory()?;
         let file = self.disk.open(&file_name(segment.number()), Access::Write)?;
         for chunk in stale {
-            self.reset_maintenance_stall_timer();
+            self.health.reset_maintenance_stall_timer();
             let _held = self.hold_writes()?;
             write_zeros(&*file, chunk)?;
         }
@@ -184,12 +186,12 @@ impl LogShared {
     /// Keeps further writes from starting, and waits for those in flight (STALE-1). Also returns
     /// the end of the log on the disk. The caller holds the lock of maintenance.
     fn hold_writes(&self) -> io::Result<(HeldWrites<'_>, LogPosition)> {
-        self.lock_state().writer.hold_writes(true);
+        self.state.lock().writer.hold_writes(true);
         let held = HeldWrites(self);
         let deadline_ms = self.disk.running_ms() + DRAIN_MS_MAX;
         loop {
-            self.check_changes_allowed().map_err(io::Error::other)?;
-            let state = self.lock_state();
+            self.health.check_changes_allowed().map_err(io::Error::other)?;
+            let state = self.state.lock();
             if let Some(error) = state.writer.disk_full_error() {
                 return Err(io::Error::other(error));
             }

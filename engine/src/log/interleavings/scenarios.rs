@@ -90,7 +90,10 @@ impl TestLog {
     fn wait_until_durable(&self) {
         let end = self.log.end_lsn();
         let shared = &self.log.shared;
-        shared.progress.wait(None, || (shared.progress.durable_lsn() >= end).then_some(()));
+        shared
+            .reads
+            .progress()
+            .wait(None, || (shared.reads.progress().durable_lsn() >= end).then_some(()));
     }
 
     fn close(self: Arc<TestLog>) -> Result<(), AppendError> {
@@ -99,7 +102,7 @@ impl TestLog {
         let end = log.end_lsn();
         let shared = Arc::clone(&log.shared);
         let closed = log.close();
-        assert!(closed.is_err() || shared.progress.durable_lsn() >= end);
+        assert!(closed.is_err() || shared.reads.progress().durable_lsn() >= end);
         closed
     }
 
@@ -294,7 +297,7 @@ fn poison_from_outside() {
     // then succeeds.
     test.spawn(|test| {
         let error = io::Error::other("from outside");
-        test.log.shared.fail(IoFailure::new("write to", "the disk", error));
+        test.log.shared.health.fail(IoFailure::new("write to", "the disk", error));
     });
     test.join_all();
     assert!(test.close().is_err());

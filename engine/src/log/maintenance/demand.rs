@@ -78,7 +78,9 @@ impl LogShared {
     /// Estimates the bytes from `lsn` to the end of the log. It counts all segments but the first
     /// one in full, and takes the records of the first one to be equally long.
     fn bytes_from(&self, lsn: Lsn) -> u64 {
-        let (Some(first), Some(last)) = (self.segments.first(), self.segments.last()) else {
+        let (Some(first), Some(last)) =
+            (self.reads.segments().first(), self.reads.segments().last())
+        else {
             return 0;
         };
         let extent = first.extent();
@@ -86,7 +88,7 @@ impl LogShared {
         let trimmed_count = lsn.since(first.header.base_lsn).min(record_count);
         let trimmed_bytes = extent.end_offset.saturating_mul(trimmed_count) / record_count.max(1);
         let unwritten_bytes = last.header.segment_bytes.saturating_sub(last.extent().end_offset);
-        self.segments.bytes().saturating_sub(trimmed_bytes + unwritten_bytes)
+        self.reads.segments().bytes().saturating_sub(trimmed_bytes + unwritten_bytes)
     }
 
     /// The files that suit the demand. `None` if the log has the lengths of `segment_lengths`.
@@ -97,7 +99,7 @@ impl LogShared {
         let Demand { trim_lsn, peak_bytes } = maintenance.demand;
         let demand_bytes = peak_bytes.max(self.bytes_from(trim_lsn));
 
-        let state = self.lock_state();
+        let state = self.state.lock();
         let writer = &state.writer;
         let bytes_for_load = to_u64(writer.load_bytes()) * WRITES_PER_SEGMENT_MIN;
         let wanted_bytes = bytes_for_load.max(demand_bytes / SEGMENTS_PER_DEMAND);
@@ -119,7 +121,7 @@ impl LogShared {
     }
 
     pub(super) fn has_dropped_segments(&self) -> bool {
-        self.segments.first().is_some_and(|first| first.number() > 1)
+        self.reads.segments().first().is_some_and(|first| first.number() > 1)
     }
 
     /// Whether a sealed segment is likely to be dropped before the scrub could finish its parity.
@@ -127,7 +129,7 @@ impl LogShared {
         self.follows_demand()
             && self.has_dropped_segments()
             && segment.header.segment_bytes < self.config.segment_bytes
-            && self.now_ms().abs_diff(segment.extent().last_time_ms) < SHORT_LIFE_MS
+            && self.clock.now_ms().abs_diff(segment.extent().last_time_ms) < SHORT_LIFE_MS
     }
 
     /// Gives back the space of spares, reserve and prepared segment that exceeds the demand.
@@ -140,7 +142,7 @@ impl LogShared {
         }
         self.fit_reserve(maintenance, plan.demand_bytes);
 
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         let writer = &mut state.writer;
         // The open batch may have grown since the plan was made.
         let bytes_max = plan.segment_bytes.max(writer.next_segment_bytes_min());

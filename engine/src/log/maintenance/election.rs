@@ -18,7 +18,7 @@ impl LogShared {
     /// Before this replica starts an epoch: prepares an election segment, if the active one is
     /// nearly used up, and this replica or its quorum has no space for an ordinary one.
     pub(crate) fn make_room_for_election(&self) {
-        let state = self.lock_state();
+        let state = self.state.lock();
         let Some(bytes) = state.writer.election_segment_bytes() else { return };
         if state.writer.has_room_for_election() {
             return;
@@ -34,8 +34,8 @@ impl LogShared {
     /// Gives the writer a next segment of this length, in place of any other. The disk still counts
     /// as full afterwards.
     pub(crate) fn prepare_election_segment(&self, bytes: u64) -> Result<(), IoFailure> {
-        let mut maintenance = self.lock_maintenance_with_timeout()?;
-        let mut state = self.lock_state();
+        let mut maintenance = self.maintenance.lock_with_timeout()?;
+        let mut state = self.state.lock();
         let number = state.writer.next_segment_number();
         // The rename below replaces the file of a prepared segment, so the writer must not begin
         // it meanwhile. After a failure, maintenance hands it back.
@@ -44,16 +44,16 @@ impl LogShared {
         }
         drop(state);
         let failed = |error| IoFailure::new("prepare", &file_name(number), error);
-        self.check_changes_allowed().map_err(|error| failed(io::Error::other(error)))?;
-        self.reset_stall_timers();
+        self.health.check_changes_allowed().map_err(|error| failed(io::Error::other(error)))?;
+        self.health.reset_stall_timers();
 
         let file = self.allocate_with_reserve(&mut maintenance, number, bytes).map_err(failed)?;
         file.sync().map_err(failed)?;
         maintenance.prepared = None;
         let file = file.rename().map_err(failed)?;
-        self.sync_directory().map_err(failed)?;
+        self.health.sync_directory().map_err(failed)?;
 
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         if state.writer.next_segment_number() == number && !state.writer.has_prepared_segment() {
             // Zeros ahead of the appends could need more space.
             let written_end = bytes;

@@ -24,7 +24,7 @@ impl LogShared {
         maintenance: &mut Maintenance,
         until_ms: u64,
     ) -> io::Result<()> {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         let writer = &mut state.writer;
         let can_free_disk = writer.has_room_for_election() && !writer.is_in_election_segment();
         if !can_free_disk || maintenance.awaited_segment(writer).is_some() {
@@ -82,7 +82,7 @@ mod tests {
 
     fn lend(log: &Log) {
         let until_ms = log.shared.disk.elapsed_ms() + LOAN_MS;
-        let mut maintenance = log.shared.lock_maintenance();
+        let mut maintenance = log.shared.maintenance.lock();
         log.shared.lend_next_segment(&mut maintenance, until_ms).expect("the disk works");
     }
 
@@ -115,7 +115,7 @@ mod tests {
     fn a_log_that_has_only_its_reserve_left_lends() {
         let disk = SimDisk::new(1);
         let log = open_log(&disk);
-        while !log.shared.lock_state().writer.has_reached_reserve() {
+        while !log.shared.state.lock().writer.has_reached_reserve() {
             log.append(b"one block").unwrap();
         }
         lend(&log);
@@ -127,7 +127,7 @@ mod tests {
     fn the_last_room_is_not_lent() {
         let disk = SimDisk::new(1);
         let log = open_log(&disk);
-        while log.shared.lock_state().writer.has_room_for_election() {
+        while log.shared.state.lock().writer.has_room_for_election() {
             log.append(b"one block").unwrap();
         }
         lend(&log);

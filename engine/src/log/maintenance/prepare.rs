@@ -71,7 +71,7 @@ impl LogShared {
 
     fn lock_and_prepare(&self, length: Length) -> Result<(), IoFailure> {
         while let Some(mut maintenance) = self.lock_for_preparing(length)? {
-            let is_prepared = length.is_prepared(&self.lock_state().writer);
+            let is_prepared = length.is_prepared(&self.state.lock().writer);
             if is_prepared || !self.awaits_packing(&maintenance) {
                 return self.prepare(&mut maintenance, length);
             }
@@ -95,24 +95,19 @@ impl LogShared {
             // While the writing thread waits here, only maintenance uses the disk. Count the
             // progress of maintenance as progress of the append path, so that the wait is not
             // mistaken for a stalled disk.
-            let maintenance_response_ms = self.watch.maintenance_response_ms.load(Ordering::SeqCst);
-            self.watch.append_response_ms.fetch_max(maintenance_response_ms, Ordering::SeqCst);
-            length.is_prepared(&self.lock_state().writer)
+            self.health.extend_append_stall_timer();
+            length.is_prepared(&self.state.lock().writer)
         };
-        let guard = self.lock_or_cancel(
-            &self.maintenance,
-            &self.watch.maintenance_response_ms,
-            is_prepared,
-        )?;
+        let guard = self.maintenance.lock_or_cancel(is_prepared)?;
         let Some(maintenance) = guard else { return Ok(None) };
 
-        self.check_health()?;
+        self.health.check()?;
         if self.threads.is_stopping() {
             // The log is closed, so another process may own the directory by now.
             let error = io::Error::other("the log is closed");
             return Err(IoFailure::new("prepare", "a segment", error));
         }
-        self.reset_maintenance_stall_timer();
+        self.health.reset_maintenance_stall_timer();
         Ok(Some(maintenance))
     }
 
@@ -121,7 +116,7 @@ impl LogShared {
     /// append that needs the segment retries, and reports the error. A prepared segment of another
     /// length is kept: it is meant for the data of another replica.
     pub(in crate::log) fn prepare_segment_if_missing(&self, maintenance: &mut Maintenance) {
-        let state = self.lock_state();
+        let state = self.state.lock();
         if state.writer.has_prepared_segment() {
             return;
         }
@@ -142,7 +137,7 @@ impl LogShared {
     fn prepare(&self, maintenance: &mut Maintenance, length: Length) -> Result<(), IoFailure> {
         let plan = self.file_plan(maintenance);
         let wanted = {
-            let mut state = self.lock_state();
+            let mut state = self.state.lock();
             if length.is_prepared(&state.writer) {
                 return Ok(());
             }
@@ -180,7 +175,7 @@ impl LogShared {
         let segment = made?;
         self.end_hold();
 
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         let is_next = state.writer.next_segment_number() == segment.number;
         if is_next && !state.writer.has_prepared_segment() {
             state.writer.handle_prepared(segment);
@@ -226,15 +221,15 @@ impl LogShared {
     /// last segment. These are the only cases: any other log would fill the disk to its end, and
     /// have a last segment with hardly any space for the deletions that free the disk again.
     fn may_shorten_to(&self, bytes: u64) -> bool {
-        let segments = self.segments.all();
+        let segments = self.reads.segments().all();
         let has_short_segment =
             segments.iter().any(|segment| segment.header.segment_bytes < self.config.segment_bytes);
         let has_nothing_to_free =
-            segments.len() == 1 && self.follows_demand() && !self.has_streams();
+            segments.len() == 1 && self.follows_demand() && !self.superblock.has_streams();
         self.has_dropped_segments()
             && (has_short_segment || has_nothing_to_free)
             && !self.is_reserve_in_use()
-            && bytes >= self.lock_state().writer.next_segment_bytes_min()
+            && bytes >= self.state.lock().writer.next_segment_bytes_min()
     }
 
     /// Opens, recycles or creates the file of a segment.
@@ -265,7 +260,7 @@ impl LogShared {
         maintenance.prepared = None;
 
         if std::mem::take(&mut maintenance.self_test_pending) {
-            self.reset_stall_timers();
+            self.health.reset_stall_timers();
             self.disk.self_test(&*segment.file, bytes)?;
         }
         Ok(segment)
@@ -291,7 +286,7 @@ impl LogShared {
         file.write_durable_at(&Aligned::zeroed(cleared_bytes), 0)?;
         file.unlock()?;
         self.disk.rename(spare, &file_name(number))?;
-        self.sync_directory()?;
+        self.health.sync_directory()?;
         self.counters.lock().segments_recycled += 1;
         Ok(PreparedSegment { number, file, bytes, written_end: bytes })
     }
@@ -318,11 +313,11 @@ impl LogShared {
         let file = NewFile::create(&*self.disk, &file_name(number), bytes)?;
         let written_end = self.prewrite_new_segment(maintenance, &**file, bytes)?;
 
-        self.reset_stall_timers();
+        self.health.reset_stall_timers();
         file.sync()?;
-        self.reset_stall_timers();
+        self.health.reset_stall_timers();
         let file = file.rename()?;
-        self.sync_directory()?;
+        self.health.sync_directory()?;
         self.counters.lock().segments_created += 1;
         Ok(PreparedSegment { number, file, bytes, written_end })
     }
@@ -347,7 +342,7 @@ mod tests {
             let shared = Arc::clone(log.shared());
             shared.prepare_segment().unwrap();
 
-            let maintenance = log.shared().lock_maintenance();
+            let maintenance = log.shared().maintenance.lock();
             let waiting = thread::spawn(move || shared.prepare_segment());
             // Polls are counted, so that a paused machine causes no failure.
             for _ in 0..3000 {

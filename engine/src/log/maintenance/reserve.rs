@@ -102,7 +102,7 @@ impl LogShared {
             awaits_compaction || (frees_with_reserve && self.config.fork_reserve_bytes > 0);
         let needs_reserve = self.compaction.shrinks_segments(&self.config)
             && self.config.fork_reserve_bytes > 0
-            && self.segments.len() > NEW_LOG_SEGMENTS_MAX;
+            && self.reads.segments().len() > NEW_LOG_SEGMENTS_MAX;
         if needs_reserve {
             if self.is_reserve_in_use() {
                 // The free space is the released reserve, which a new segment must not consume.
@@ -124,7 +124,9 @@ impl LogShared {
     /// Whether only a checkpoint can free a full disk, as in a [`StateLog`](crate::StateLog). It
     /// may need the reserve too.
     fn is_freed_by_checkpoints(&self) -> bool {
-        self.config.trim_needs_checkpoint && !self.config.is_replica && !self.has_streams()
+        self.config.trim_needs_checkpoint
+            && !self.config.is_replica
+            && !self.superblock.has_streams()
     }
 
     /// Gives back the space that was reserved for compaction (RESERVE-3).
@@ -140,10 +142,10 @@ impl LogShared {
     fn reserves_for_compaction(&self) -> bool {
         // A size limit frees the disk by itself, and may have been chosen to just fit onto it.
         let is_limited = self.config.retain_bytes.is_some() && !self.compaction.is_on();
-        if is_limited || !self.has_streams() || self.config.fork_reserve_bytes == 0 {
+        if is_limited || !self.superblock.has_streams() || self.config.fork_reserve_bytes == 0 {
             return false;
         }
-        self.segment_file_bytes() / 2 >= self.config.segment_bytes
+        self.reads.segment_file_bytes() / 2 >= self.config.segment_bytes
     }
 
     /// Deletes the reserve, and keeps maintenance from using its space until `until_ms`, on the
@@ -165,7 +167,7 @@ impl LogShared {
             return self.config.compaction_reserve_bytes();
         }
         let lengths = SegmentLengths::of(&self.config);
-        let last_bytes = match self.segments.last() {
+        let last_bytes = match self.reads.segments().last() {
             Some(last) if self.follows_demand() => last.header.segment_bytes,
             Some(last) => lengths.bytes(last.number()),
             None => lengths.bytes(1),
@@ -173,7 +175,7 @@ impl LogShared {
         if last_bytes >= self.config.segment_bytes {
             return self.config.fork_reserve_bytes;
         }
-        let log_bytes = self.segments.bytes().max(last_bytes);
+        let log_bytes = self.reads.segments().bytes().max(last_bytes);
         self.config.fork_reserve_bytes.min(log_bytes)
     }
 
@@ -205,7 +207,7 @@ mod tests {
             log.append(&[7; 4000]).unwrap();
         }
         log.shared.raise_level(LEVEL_STREAMS).unwrap();
-        log.shared.lend_reserve(&mut log.shared.lock_maintenance(), u64::MAX).unwrap();
+        log.shared.lend_reserve(&mut log.shared.maintenance.lock(), u64::MAX).unwrap();
         disk.report_space();
         for (free_bytes, fits) in [(300 << 10, false), (500 << 10, true)] {
             disk.set_free_bytes(Some(free_bytes));
@@ -229,7 +231,7 @@ mod tests {
 
         let has_reserve = || disk.files().iter().any(|name| name == RESERVE_FILE_NAME);
         thread::scope(|scope| {
-            let maintenance = log.shared.lock_maintenance();
+            let maintenance = log.shared.maintenance.lock();
             scope.spawn(|| log.shared.pack_next_segment());
             thread::sleep(Duration::from_millis(300));
             assert!(has_reserve(), "a new segment could take its space now");

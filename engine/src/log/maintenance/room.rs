@@ -27,7 +27,7 @@ impl LogShared {
         if !self.config.is_replica {
             return;
         }
-        let allocated_segment = self.lock_state().writer.last_allocated_segment();
+        let allocated_segment = self.state.lock().writer.last_allocated_segment();
         let now_ms = self.disk.elapsed_ms();
         if allocated_segment == last.allocated_segment && now_ms < last.expires_ms {
             return;

@@ -27,11 +27,11 @@ impl LogShared {
         &self,
         maintenance: &mut Maintenance,
     ) -> Result<(), IoFailure> {
-        let unfinished = self.lock_state().writer.first_unfinished_segment();
-        for segment in self.segments.unsealed() {
+        let unfinished = self.state.lock().writer.first_unfinished_segment();
+        for segment in self.reads.segments().unsealed() {
             let number = segment.number();
             // A segment is in the list once its header is durable (SEAL-2).
-            if number < unfinished && self.segments.get(number + 1).is_some() {
+            if number < unfinished && self.reads.segments().get(number + 1).is_some() {
                 let sealed = self.seal(&segment);
                 sealed.map_err(|error| IoFailure::new("seal", &file_name(number), error))?;
                 self.prepare_segment_if_missing(maintenance);
@@ -42,12 +42,12 @@ impl LogShared {
 
     /// Writes the footer of a segment in which everything is durable.
     fn seal(&self, segment: &Segment) -> io::Result<()> {
-        self.reset_maintenance_stall_timer();
+        self.health.reset_maintenance_stall_timer();
         // Only an unsealed segment has a write handle, so `None` means that it is already sealed.
         let Some(file) = segment.writer() else { return Ok(()) };
         let header = &segment.header;
         let extent = segment.extent();
-        let index = self.segments.index(segment, &*self.disk)?.unwrap_or_default();
+        let index = self.reads.segments().index(segment, &*self.disk)?.unwrap_or_default();
         let (footer_bytes, trailer) = footer(header, &extent, &index);
 
         match write_footer(&*file, header, &extent, &footer_bytes) {
@@ -56,16 +56,16 @@ impl LogShared {
             // new file, which uses other sectors, and seal the copy.
             Err(error) if is_of_the_medium(&error) => {
                 let name = file_name(segment.number());
-                let progress = || self.reset_maintenance_stall_timer();
+                let progress = || self.health.reset_maintenance_stall_timer();
                 let copy = renew(&*self.disk, segment, file, &name, OldFile::Discard, &progress)?;
                 write_footer(&*copy, header, &extent, &footer_bytes)?;
                 drop(copy);
-                self.sync_directory()?;
+                self.health.sync_directory()?;
                 segment.handle_replaced();
             }
             Err(error) => return Err(error),
         }
-        self.segments.handle_sealed(segment, trailer);
+        self.reads.segments().handle_sealed(segment, trailer);
         event!(DEBUG, self.disk, "sealed a segment", segment = segment.number());
         Ok(())
     }

@@ -53,7 +53,7 @@ impl LogShared {
             } else {
                 // The next open finds a spare that could not be removed.
                 let _ = remove_if_exists(&*self.disk, &spare_name(spare.number));
-                self.reset_maintenance_stall_timer();
+                self.health.reset_maintenance_stall_timer();
             }
         }
     }

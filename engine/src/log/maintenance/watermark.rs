@@ -55,7 +55,7 @@ impl LogShared {
     ) -> Result<bool, IoFailure> {
         let stored = &maintenance.stored_watermark;
         // A replica can learn of a commit after its watermark has become durable.
-        let lacks_commit = self.commit_lsn().min(stored.lsn) > stored.commit_lsn;
+        let lacks_commit = self.reads.commit_lsn().min(stored.lsn) > stored.commit_lsn;
         if self.has_threads && stored.is_durable && lacks_commit {
             write_watermark(maintenance, self.current_watermark(), Durability::Lazy)?;
             return Ok(true);
@@ -87,7 +87,7 @@ impl LogShared {
     ) -> Result<(), IoFailure> {
         // A replica can learn of a commit after its watermark has become durable.
         let stored = &mut maintenance.stored_watermark;
-        if self.commit_lsn().min(stored.lsn) > stored.commit_lsn {
+        if self.reads.commit_lsn().min(stored.lsn) > stored.commit_lsn {
             stored.is_durable = false;
         }
         loop {
@@ -114,14 +114,14 @@ impl LogShared {
 
     /// The watermark for the durable end of the log.
     fn current_watermark(&self) -> Watermark {
-        let durable_end = self.lock_state().writer.durable_end();
+        let durable_end = self.state.lock().writer.durable_end();
         Watermark {
             // Assigned by the watermark store.
             sequence: 0,
             log_id: self.log_id,
-            epoch: self.epoch(),
+            epoch: self.superblock.epoch(),
             durable_lsn: durable_end.lsn,
-            commit_lsn: self.commit_lsn().min(durable_end.lsn),
+            commit_lsn: self.reads.commit_lsn().min(durable_end.lsn),
             // The checksum of the last durable batch.
             checksum: durable_end.link,
         }

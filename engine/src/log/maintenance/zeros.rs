@@ -22,20 +22,20 @@ impl LogShared {
     /// The zeros are not synced. A sync could consume the error of a concurrent batch, whose own
     /// sync would then succeed.
     pub(super) fn prewrite_active_segment(&self, _locked: &mut Maintenance) {
-        if self.is_catching_up() {
+        if self.horizon.is_catching_up() {
             // Most of a compacted segment is never written.
             return;
         }
         for _ in 0..RANGES_PER_ROUND_MAX {
-            let mut state = self.lock_state();
+            let mut state = self.state.lock();
             // After the log was closed, another process may own the file.
             let prewrite = if state.closed { None } else { state.writer.start_prewrite() };
             drop(state);
             let Some(Prewrite { file, offsets }) = prewrite else { return };
             let result = write_zeros(&*file, offsets, || Ok(()));
-            self.reset_maintenance_stall_timer();
-            self.lock_state().writer.handle_prewritten(&result);
-            self.resumed.notify_all();
+            self.health.reset_maintenance_stall_timer();
+            self.state.lock().writer.handle_prewritten(&result);
+            self.state.notify_resumed();
         }
     }
 
@@ -46,12 +46,12 @@ impl LogShared {
         file: &dyn DiskFile,
         bytes: u64,
     ) -> io::Result<u64> {
-        let end = if self.is_catching_up() {
+        let end = if self.horizon.is_catching_up() {
             0
         } else if self.config.prewrites_segments && !file.is_preallocated() {
             // Only writing claims the space, so that a full disk shows now and not in an append.
             bytes
-        } else if self.lock_state().writer.wants_zeros() {
+        } else if self.state.lock().writer.wants_zeros() {
             let block_bytes = u64::from(self.config.block_bytes);
             self.config.prewrite_bytes.min(bytes).next_multiple_of(block_bytes)
         } else {
@@ -59,10 +59,12 @@ impl LogShared {
         };
 
         write_zeros(file, 0..end, || {
-            self.reset_stall_timers();
+            self.health.reset_stall_timers();
             // Zeroing a large segment takes many seconds, and neither the periodic check for
             // deleted files nor closing the log must wait that long.
-            self.check_directory_entries(maintenance).map_err(io::Error::other)?;
+            maintenance
+                .check_directory_entries(&*self.disk, &self.state, &self.health)
+                .map_err(io::Error::other)?;
             if self.threads.is_stopping() {
                 return Err(io::Error::other("the log is closed"));
             }

@@ -101,7 +101,8 @@ struct Search {
 impl YoungRecords {
     /// The start of the first segment that has not expired, or of the lost records before it.
     fn first_lsn(&self, log: &LogShared, cutoff_ms: u64) -> Lsn {
-        let young = log.segments.first_after(|segment| segment.extent().last_time_ms < cutoff_ms);
+        let young =
+            log.reads.segments().first_after(|segment| segment.extent().last_time_ms < cutoff_ms);
         let Some(header) = young.map(|segment| segment.header.clone()) else { return Lsn::MAX };
         if let Some(search) = &*self.last_search.lock()
             && search.header == header
@@ -109,7 +110,11 @@ impl YoungRecords {
             return search.first_lsn;
         }
 
-        match log.segments.start_of_loss_before(&*log.disk, ReadMode::InProcess, header.base_lsn) {
+        match log.reads.segments().start_of_loss_before(
+            &*log.disk,
+            ReadMode::InProcess,
+            header.base_lsn,
+        ) {
             Ok(first_lsn) => {
                 *self.last_search.lock() = Some(Search { header, first_lsn });
                 first_lsn
@@ -124,7 +129,7 @@ impl Retention {
     /// The time from which the age of records is measured: the trusted time, capped by the leader's
     /// estimated time. Locks `maintenance`.
     pub(crate) fn now_ms(log: &LogShared) -> u64 {
-        let mut maintenance = log.lock_maintenance();
+        let mut maintenance = log.maintenance.lock();
         let trusted_ms = maintenance.trusted_clock.now_ms(log, &maintenance.superblock);
         trusted_ms.min(maintenance.trusted_clock.estimate_leader_time_ms(log))
     }
@@ -140,8 +145,8 @@ impl Retention {
     ) -> Expiry {
         let retain_ms = retain_seconds.saturating_mul(1000);
         let latest_ms = trusted_ms.saturating_add(CLOCK_JUMP_MAX_MS);
-        let sealed_end = log.segments.sealed_end();
-        let first_future_dated = log.segments.first_after(|segment| {
+        let sealed_end = log.reads.segments().sealed_end();
+        let first_future_dated = log.reads.segments().first_after(|segment| {
             segment.number() < sealed_end && segment.extent().last_time_ms <= latest_ms
         });
         let numbers = first_future_dated.map_or(sealed_end, |first| first.number())..sealed_end;

@@ -80,19 +80,20 @@ impl DiskLimit {
             return Excess::default();
         }
         let waiting = log.segments_awaiting_packing();
-        let segments = waiting.iter().filter_map(|number| log.segments.get(*number));
+        let segments = waiting.iter().filter_map(|number| log.reads.segments().get(*number));
         let waiting_bytes = segments.map(|segment| disk_bytes(log, &segment)).sum();
         Excess { bytes: excess_bytes.saturating_sub(waiting_bytes), waiting }
     }
 
     /// The size of the files, with that of the next segment.
     fn used_bytes(&self, log: &LogShared) -> u64 {
-        let parity_bytes = if log.config.parity { log.segments.totals().parity_bytes } else { 0 };
-        let next_number = log.segments.last().map_or(1, |last| last.number() + 1);
+        let parity_bytes =
+            if log.config.parity { log.reads.segments().totals().parity_bytes } else { 0 };
+        let next_number = log.reads.segments().last().map_or(1, |last| last.number() + 1);
         let next_bytes_max = self.next_segment_bytes_max.load(Ordering::Relaxed);
         let next_bytes = SegmentLengths::of(&log.config).bytes(next_number).min(next_bytes_max);
         let other_bytes = self.other_file_bytes.load(Ordering::Relaxed);
-        log.segment_file_bytes() + parity_bytes + next_bytes + other_bytes
+        log.reads.segment_file_bytes() + parity_bytes + next_bytes + other_bytes
     }
 
     /// A file that cannot be measured counts as empty, so an error removes no record.
@@ -101,7 +102,7 @@ impl DiskLimit {
         if now_ms < self.next_listing_ms.load(Ordering::Relaxed) {
             return;
         }
-        let scaled_ms = LIST_INTERVAL_MS_PER_SEGMENT * to_u64(log.segments.len());
+        let scaled_ms = LIST_INTERVAL_MS_PER_SEGMENT * to_u64(log.reads.segments().len());
         self.next_listing_ms.store(now_ms + LIST_INTERVAL_MS.max(scaled_ms), Ordering::Relaxed);
 
         let mut total_bytes = 0;
@@ -109,7 +110,7 @@ impl DiskLimit {
             if is_other_file(classify(&name)) {
                 let file = log.disk.open(&name, Access::Read);
                 total_bytes += file.and_then(|file| file.len()).unwrap_or(0);
-                log.reset_maintenance_stall_timer();
+                log.health.reset_maintenance_stall_timer();
             }
         }
         self.other_file_bytes.store(total_bytes, Ordering::Relaxed);

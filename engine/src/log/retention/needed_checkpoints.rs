@@ -48,11 +48,11 @@ impl Log {
         if !shared.retention.has_due_segment(shared) {
             return None;
         }
-        let maintenance = shared.lock_maintenance();
+        let maintenance = shared.maintenance.lock();
         let lsn = shared.retention.unblocking_checkpoint_lsn(shared, &maintenance)?;
         let has_later = maintenance.intact_checkpoints().any(|known| known > lsn);
         let exists = maintenance.intact_checkpoints().any(|known| known == lsn);
-        (has_later && !exists && lsn >= shared.horizon_lsn()).then_some(lsn)
+        (has_later && !exists && lsn >= shared.horizon.lsn()).then_some(lsn)
     }
 
     /// The newest intact checkpoint at or before an LSN, if the log has all records after it.
@@ -60,7 +60,7 @@ impl Log {
     #[must_use]
     pub fn checkpoint_at_or_before(&self, lsn: Lsn) -> Option<CheckpointReader> {
         let shared = &self.shared;
-        let usable = self.first_lsn().max(shared.horizon_lsn())..=lsn;
+        let usable = self.first_lsn().max(shared.horizon.lsn())..=lsn;
         let mut lsns = self.checkpoints();
         lsns.retain(|known| usable.contains(known));
         let (reader, _) =
@@ -78,7 +78,7 @@ impl LogShared {
         if unsaved_lsn == Lsn::NONE && !self.retention.has_due_segment(self) {
             return false;
         }
-        let maintenance = self.lock_maintenance();
+        let maintenance = self.maintenance.lock();
         let newest_lsn = maintenance.intact_checkpoints().next().unwrap_or(Lsn::FIRST);
         // Records were removed from streams, and no checkpoint covers the removal yet.
         let has_unsaved_removals = newest_lsn < unsaved_lsn.min(committed_end(self));
@@ -91,7 +91,7 @@ impl LogShared {
 
     /// CHECKPOINTS-6. Takes the maintenance lock.
     pub(in crate::log) fn lends_reserve_to_checkpoint(&self) -> bool {
-        let is_replica_with_streams = self.config.is_replica && self.has_streams();
+        let is_replica_with_streams = self.config.is_replica && self.superblock.has_streams();
         !is_replica_with_streams
             || self.lacks_space.load(Ordering::Acquire)
             || self.needs_checkpoint()
@@ -108,7 +108,7 @@ impl Retention {
     /// whose holder may wait for the disk.
     fn has_due_segment(&self, log: &LogShared) -> bool {
         let due_lsn = Lsn::new(self.due_lsn.load(Ordering::Acquire));
-        log.segments.first().is_some_and(|first| first.extent().end_lsn == due_lsn)
+        log.reads.segments().first().is_some_and(|first| first.extent().end_lsn == due_lsn)
     }
 
     /// The LSN at which a checkpoint would release the segment that is due: the start of the newest
@@ -119,12 +119,12 @@ impl Retention {
             return None;
         }
         let last_committed_lsn = Lsn::new(committed_end(log).get().saturating_sub(1));
-        let start_lsn = log.segments.find(last_committed_lsn)?.header.base_lsn;
+        let start_lsn = log.reads.segments().find(last_committed_lsn)?.header.base_lsn;
         (due_lsn <= start_lsn).then_some(start_lsn)
     }
 }
 
 /// The end of the records that are both committed and durable here.
 fn committed_end(log: &LogShared) -> Lsn {
-    log.commit_lsn().min(log.progress.durable_lsn())
+    log.reads.commit_lsn().min(log.reads.progress().durable_lsn())
 }

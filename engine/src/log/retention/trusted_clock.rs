@@ -58,7 +58,7 @@ impl TrustedClock {
             _ => initial_time_ms(log),
         };
         let limit_ms = base_ms.saturating_add(passed_ms.saturating_mul(2));
-        log.now_ms().min(limit_ms.saturating_add(CLOCK_JUMP_MAX_MS))
+        log.clock.now_ms().min(limit_ms.saturating_add(CLOCK_JUMP_MAX_MS))
     }
 
     /// Estimates the current time on the leader's clock: the timestamp of the newest batch, plus
@@ -134,12 +134,12 @@ impl TrustedClock {
 /// Where the clock starts: at the time of the newest batch, or without one at the current time.
 fn initial_time_ms(log: &LogShared) -> u64 {
     match newest_durable_time_ms(log) {
-        0 => log.now_ms(),
+        0 => log.clock.now_ms(),
         time_ms => time_ms,
     }
 }
 
 /// The timestamp of the last batch in the newest segment; 0 if there is none.
 fn newest_durable_time_ms(log: &LogShared) -> u64 {
-    log.segments.last().map_or(0, |segment| segment.extent().last_time_ms)
+    log.reads.segments().last().map_or(0, |segment| segment.extent().last_time_ms)
 }

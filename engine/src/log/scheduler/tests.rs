@@ -114,7 +114,7 @@ fn a_log_works_without_further_threads() {
     for ticket in tickets {
         ticket.wait().unwrap();
     }
-    wait_until("segments are sealed", || log.shared.segments.unsealed().len() == 1);
+    wait_until("segments are sealed", || log.shared.reads.segments().unsealed().len() == 1);
     drop(log.submit(b"for the close").unwrap());
     log.close().unwrap();
 

@@ -45,13 +45,13 @@ impl LogShared {
     /// The cut for a truncation at `lsn`: the end of the batch that contains the last kept record.
     /// If that batch also contains removed records, the cut is at its start.
     pub(crate) fn find_cut_point(&self, lsn: Lsn) -> Result<CutPoint, ReadError> {
-        let epoch = self.epoch();
+        let epoch = self.superblock.epoch();
         // Without the `maintenance` lock, segments may be dropped meanwhile.
-        let range = self.front().lsn..self.progress.durable_lsn();
+        let range = self.superblock.front().lsn..self.reads.progress().durable_lsn();
         let trimmed = || ReadError::OutOfRange { lsn, range: range.clone() };
-        let first = self.segments.first().ok_or_else(trimmed)?;
+        let first = self.reads.segments().first().ok_or_else(trimmed)?;
         let last_kept_lsn = lsn_of_last_kept_record(lsn, first.header.base_lsn);
-        let segment = self.segments.find(last_kept_lsn).ok_or_else(trimmed)?;
+        let segment = self.reads.segments().find(last_kept_lsn).ok_or_else(trimmed)?;
 
         let first_batch_offset = u64::from(segment.header.block_bytes);
         let number = segment.number();
@@ -70,10 +70,10 @@ impl LogShared {
             return Ok(cut_point);
         }
 
-        let index = self
-            .segments
-            .index(&segment, &*self.disk)
-            .map_err(|error| ReadError::Io(IoFailure::new("read", &file_name(number), error)))?;
+        let index =
+            self.reads.segments().index(&segment, &*self.disk).map_err(|error| {
+                ReadError::Io(IoFailure::new("read", &file_name(number), error))
+            })?;
         let mut cursor = Cursor::near(
             &*self.disk,
             &segment,
@@ -113,12 +113,12 @@ impl LogShared {
     /// repair is not reported here: `check_kept_part_readable` detects it later.
     pub(super) fn repair_and_unpack_cut_segment(&self, lsn: Lsn) -> Result<(), ChangeError> {
         // After a snapshot was installed, the log has no segment.
-        let Some(first) = self.segments.first() else { return Ok(()) };
+        let Some(first) = self.reads.segments().first() else { return Ok(()) };
         let first_lsn = first.header.base_lsn;
         let last_kept_lsn = lsn_of_last_kept_record(lsn, first_lsn);
 
-        if (first_lsn..=self.progress.durable_lsn()).contains(&lsn)
-            && let Some(segment) = self.segments.find(last_kept_lsn)
+        if (first_lsn..=self.reads.progress().durable_lsn()).contains(&lsn)
+            && let Some(segment) = self.reads.segments().find(last_kept_lsn)
             && segment.is_sealed()
             && !self
                 .find_cut_point(lsn)
@@ -129,8 +129,11 @@ impl LogShared {
 
         // The log will continue in this segment, so it must not be packed. Unpack it before the
         // truncation begins, so that a full disk leaves the log unchanged.
-        let packed =
-            self.segments.find(last_kept_lsn).filter(|segment| segment.packed_bytes().is_some());
+        let packed = self
+            .reads
+            .segments()
+            .find(last_kept_lsn)
+            .filter(|segment| segment.packed_bytes().is_some());
         let Some(segment) = packed else { return Ok(()) };
         let Err(failure) = self.unpack(&segment) else { return Ok(()) };
         if !failure.is_full() {
@@ -155,7 +158,7 @@ impl LogShared {
         }
 
         let missing = ReadError::Missing { segment: number, lsn: cut_point.cut.lsn };
-        let segment = self.segments.get(number).ok_or(missing)?;
+        let segment = self.reads.segments().get(number).ok_or(missing)?;
         let failed = |error| ReadError::Io(IoFailure::new("read", &file_name(number), error));
         let file = open_segment(&*self.disk, number, Access::Read).map_err(failed)?;
         let mut chain = Chain::at_segment(&segment.header, Cut::default());

@@ -1,8 +1,9 @@
 //! Stops appends, checkpoints and background work while the log is truncated.
 
 use crate::log::append::Turn;
+use crate::log::health::PoisonOnPanic;
 use crate::log::maintenance::Maintenance;
-use crate::log::shared::{LogShared, PoisonOnPanic};
+use crate::log::shared::LogShared;
 use crate::sync::{Arc, MutexGuard, thread};
 use crate::{AppendError, ChangeError};
 
@@ -20,16 +21,16 @@ struct AppendsPaused<'a>(&'a LogShared);
 
 impl Drop for AppendsPaused<'_> {
     fn drop(&mut self) {
-        self.0.lock_state().paused_by = None;
-        self.0.resumed.notify_all();
+        self.0.state.lock().paused_by = None;
+        self.0.state.notify_resumed();
     }
 }
 
 impl LogShared {
     /// Makes appends, checkpoints and other truncations wait until the returned value is dropped.
     pub(crate) fn stop_changes(&self) -> Result<ChangesStopped<'_>, ChangeError> {
-        self.check_process().map_err(ChangeError::Poisoned)?;
-        let poison_on_panic = self.poison_on_panic();
+        self.health.check_process().map_err(ChangeError::Poisoned)?;
+        let poison_on_panic = self.health.poison_on_panic();
         let checkpoint_turn = self.checkpoints.turn.lock();
         let turn = self.take_turn();
         let appends = self.pause_appends()?;
@@ -45,20 +46,20 @@ impl LogShared {
     pub(crate) fn lock_maintenance_when_idle(
         &self,
     ) -> Result<MutexGuard<'_, Maintenance>, ChangeError> {
-        let maintenance = self.lock_maintenance_with_timeout().map_err(ChangeError::Poisoned)?;
-        while self.lock_state().has_driver() {
+        let maintenance = self.maintenance.lock_with_timeout().map_err(ChangeError::Poisoned)?;
+        while self.state.lock().has_driver() {
             thread::yield_now();
         }
-        self.check_changes_allowed()?;
+        self.health.check_changes_allowed()?;
         Ok(maintenance)
     }
 
     /// Makes all appending threads wait, and waits until every appended record is durable or has
     /// failed.
     fn pause_appends(&self) -> Result<AppendsPaused<'_>, ChangeError> {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         while state.is_paused_by_any_thread() {
-            state.wait(&self.resumed);
+            self.state.wait_for_resume(&mut state);
         }
         if state.closed {
             return Err(ChangeError::Closed);
@@ -72,7 +73,7 @@ impl LogShared {
             if let Err(AppendError::Poisoned(failure)) = self.drive_or_wait(state, &commit) {
                 return Err(ChangeError::Poisoned(failure));
             }
-            state = self.lock_state();
+            state = self.state.lock();
         }
         drop(state);
         Ok(paused)

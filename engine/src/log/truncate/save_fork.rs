@@ -53,7 +53,7 @@ impl LogShared {
         removed: LsnRange,
         lost_sectors: LostSectors,
     ) -> Result<Truncated, ChangeError> {
-        let progress = || self.reset_maintenance_stall_timer();
+        let progress = || self.health.reset_maintenance_stall_timer();
         let block_bytes = maintenance.superblock.current().block_bytes;
         let read = read_reliably(&*self.disk, Patience::Full, &progress, |disk| {
             self.read_parts_after(disk, &cut_point.cut, block_bytes)
@@ -75,7 +75,11 @@ impl LogShared {
             // must stop.
             let in_doubt = error.get_ref().is_some_and(|inner| inner.is::<DirectoryInDoubt>());
             let failure = IoFailure::new("write", "a fork file", error);
-            if in_doubt { self.poison_with(failure) } else { ChangeError::NotTruncated(failure) }
+            if in_doubt {
+                self.health.poison_with(failure)
+            } else {
+                ChangeError::NotTruncated(failure)
+            }
         })?;
 
         let refused_loss = lost.first().filter(|_| lost_sectors == LostSectors::Refuse);
@@ -103,7 +107,7 @@ impl LogShared {
         epoch: Epoch,
     ) -> Result<Vec<LsnRange>, IoFailure> {
         let disk = &*self.disk;
-        let progress = || self.reset_maintenance_stall_timer();
+        let progress = || self.health.reset_maintenance_stall_timer();
         let failed = |error| IoFailure::new("read back", "a fork file", error);
         fork::check(disk, self.log_id, lsn, epoch, &progress).map_err(failed)?;
         if cut_point.restore.end_lsn > Lsn::NONE {
@@ -137,7 +141,7 @@ impl LogShared {
             epoch,
             segment: cut_point.cut.segment,
             offset: cut_point.cut.offset,
-            time_ms: self.now_ms(),
+            time_ms: self.clock.now_ms(),
             // `fork::write` fills in the length and the checksum.
             content_bytes: 0,
             content_checksum: 0,
@@ -153,9 +157,9 @@ impl LogShared {
         cut: &Cut,
         block_bytes: u32,
     ) -> Result<Vec<Part>, IoFailure> {
-        let progress = || self.reset_maintenance_stall_timer();
+        let progress = || self.health.reset_maintenance_stall_timer();
         let mut parts = Vec::new();
-        for segment in self.segments.all() {
+        for segment in self.reads.segments().all() {
             let number = segment.number();
             let start = match number.cmp(&cut.segment) {
                 Ordering::Less => continue,
@@ -175,7 +179,7 @@ impl LogShared {
             };
             let extent = segment.extent();
             // The segment table may not know yet that a segment is compacted.
-            let may_have_gaps = segment.header.base_lsn < self.horizon_lsn();
+            let may_have_gaps = segment.header.base_lsn < self.horizon.lsn();
             parts.push(Part::new(file, start..extent.end_offset, may_have_gaps, &progress));
         }
 

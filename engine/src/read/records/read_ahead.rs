@@ -22,7 +22,7 @@ impl Records {
         // Check for a truncation after the lookup. Checking first would miss a truncation in
         // between, and the batch could then hold records that replaced the removed ones.
         let is_untruncated = match &self.view {
-            View::Live(shared) => shared.progress.is_untruncated_since(self.truncations),
+            View::Live(shared) => shared.reads.progress().is_untruncated_since(self.truncations),
             View::Snapshot(_) => true,
         };
         if !is_untruncated {

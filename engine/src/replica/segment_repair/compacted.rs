@@ -29,7 +29,7 @@ impl LogShared {
     /// Whether this replica may have compacted a segment. After an open, that is certain only once
     /// the segment has its digest.
     pub(in crate::replica) fn may_have_compacted(&self, segment: &Segment) -> bool {
-        let is_unknown = segment.digest().is_none() && segment.header.base_lsn < self.horizon_lsn();
+        let is_unknown = segment.digest().is_none() && segment.header.base_lsn < self.horizon.lsn();
         is_unknown || segment.extent().is_compacted()
     }
 }
@@ -42,8 +42,8 @@ impl SegmentRepair {
     /// If not, this attempt fails, and requests a checkpoint from another replica. That checkpoint
     /// raises the horizon (`checkpoint_repair`), so that a later attempt succeeds.
     pub(super) fn require_horizon(&self, lsn: Lsn) -> Result<(), SegmentRepairError> {
-        let horizon_lsn = self.shared.horizon_lsn();
-        if (lsn..=self.shared.progress.durable_lsn()).contains(&horizon_lsn) {
+        let horizon_lsn = self.shared.horizon.lsn();
+        if (lsn..=self.shared.reads.progress().durable_lsn()).contains(&horizon_lsn) {
             return Ok(());
         }
         self.shared.horizon.request(self.segment.number(), lsn);
@@ -76,7 +76,7 @@ impl SegmentRepair {
         let written = self.rewriter.finish(&header, Sealing::Sealed, &|_| ());
         written.map_err(map_segment_error("make a copy of", number))?;
         // COMPACTED-REPAIR-3.
-        self.shared.find_older_epochs(&*self.shared.lock_maintenance_with_timeout()?, Some(self));
+        self.shared.find_older_epochs(&*self.shared.maintenance.lock_with_timeout()?, Some(self));
         self.require_horizon(extent.horizon_lsn)?;
         let (_, trailer) = footer(&header, &extent, &self.rewriter.index);
         let fetched = Segment::sealed(TableEntry { header, trailer, digest: Some(digest) });
@@ -120,19 +120,19 @@ impl SegmentRepair {
         let shared = &*self.shared;
         let number = self.segment.number();
         let summary = rewritten.summary.clone();
-        let mut maintenance = shared.lock_maintenance_with_timeout()?;
+        let mut maintenance = shared.maintenance.lock_with_timeout()?;
         let installed = shared.install_file(&mut maintenance, &self.segment, rewritten);
         if !installed.map_err(map_segment_error("replace", number))? {
             return Err(SegmentRepairError::NoSuchSegment(number));
         }
         if self.segment.header_is_derived {
             let entry = TableEntry { header, trailer: summary.trailer.clone(), digest: None };
-            shared.segments.replace(&self.segment, entry);
+            shared.reads.segments().replace(&self.segment, entry);
         }
-        if let Some(segment) = shared.segments.get(number) {
+        if let Some(segment) = shared.reads.segments().get(number) {
             segment.set_summary(summary);
-            shared.segments.handle_new_file(&segment, self.segment.file_bytes());
-            shared.segments.handle_protected(&segment, digest, false);
+            shared.reads.segments().handle_new_file(&segment, self.segment.file_bytes());
+            shared.reads.segments().handle_protected(&segment, digest, false);
         }
         self.handle_published(&maintenance);
         Ok(())

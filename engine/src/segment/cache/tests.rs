@@ -33,12 +33,12 @@ fn filled(disk: &SimDisk, config: Config, byte: u8) -> Log {
     }
     log.scrub().unwrap();
     assert_eq!(first(&log).packed_bytes().is_some(), is_packed);
-    log.shared().segments.cache().release(Release::All);
+    log.shared().reads.segments().cache().release(Release::All);
     log
 }
 
 fn first(log: &Log) -> Arc<Segment> {
-    log.shared().segments.first().unwrap()
+    log.shared().reads.segments().first().unwrap()
 }
 
 /// Reads one byte from the first record of a segment.
@@ -70,7 +70,7 @@ fn opening_a_segment_reads_few_bytes() {
 fn ten_readers_unpack_a_frame_once() {
     let disk = SimDisk::new(1);
     let log = filled(&disk, packing(), 7);
-    let segments = &log.shared().segments;
+    let segments = &log.shared().reads.segments();
     let read = || {
         for number in [1, 2, 1, 2] {
             assert_eq!(read_byte(&disk, segments, number), 7);

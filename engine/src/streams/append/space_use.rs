@@ -69,6 +69,7 @@ fn by_freed_space(plan: &Plan<'_>, table: &StreamTable, shared: &LogShared) -> S
 
 /// Whether a consumer of the log stops holding a segment when it moves between these LSNs.
 fn leaves_segment(shared: &LogShared, from: u64, to: u64) -> bool {
-    let segment = shared.segments.find(Lsn::new(from)).or_else(|| shared.segments.first());
+    let segment =
+        shared.reads.segments().find(Lsn::new(from)).or_else(|| shared.reads.segments().first());
     segment.is_some_and(|one| one.is_sealed() && one.extent().end_lsn.get() <= to)
 }

@@ -4,7 +4,6 @@
 //! locked. Callers wait for capacity and for the disk without that lock.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use super::plan::Plan;
 use super::space_use::space_use_of;
@@ -144,7 +143,7 @@ pub(in crate::streams) fn admit_append<'a>(
 ) -> Result<Option<Admitted>, StreamError> {
     let build = |live: &LiveTable| {
         let last_time_of = |record| live.last_times.time_of(record, shared);
-        Plan::build(&live.table, parts, shared.now_ms(), &last_time_of)
+        Plan::build(&live.table, parts, shared.clock.now_ms(), &last_time_of)
     };
     let mut plan = build(live)?;
     if plan.is_noop() && live.roll_back_refused(shared) {
@@ -180,14 +179,15 @@ pub(in crate::streams) fn admit_append<'a>(
     };
 
     plan.apply(&mut live.table, first_lsn);
-    plan.remember_times(&mut live.last_times, || shared.progress.durable_lsn());
+    plan.remember_times(&mut live.last_times, || shared.reads.progress().durable_lsn());
     let ticket = Ticket::new(shared, (first_lsn, commit), plan.records().len());
     Ok(Some(Admitted::Appended { ticket, positions: plan.into_positions() }))
 }
 
 /// ENDING-6.
 fn check_not_torn(live: &LiveTable, shared: &LogShared, id: &str) -> Result<(), StreamError> {
-    let log_start = shared.segments.first().map_or(Lsn::NONE, |first| first.header.base_lsn);
+    let log_start =
+        shared.reads.segments().first().map_or(Lsn::NONE, |first| first.header.base_lsn);
     match live.table.transactional_id(id) {
         Some((stream, state)) if live.table.is_torn(stream.id, state, log_start) => {
             Err(TransactionFault::Aborted.of(id))
@@ -233,7 +233,7 @@ fn check_no_retention(live: &LiveTable, shared: &LogShared, name: &str) -> Resul
 /// refused never raises the level.
 fn check_level(shared: &LogShared, plan: &Plan<'_>) -> Result<(), StreamError> {
     let needed = plan.level();
-    if needed <= shared.level.load(Ordering::Acquire) {
+    if needed <= shared.superblock.level() {
         return Ok(());
     }
     shared.check_sizes(plan.records(), plan.runs())?;

@@ -47,7 +47,8 @@ impl ReplicaStreams {
         let first_lsn = replica.log().first_lsn();
         let needed_lsn = StreamTable::needed_lsn(&mut content.as_slice(), first_lsn, true)?;
         // Compacting costs the way back, which is in vain if the living records do not fit.
-        let may_compact = living.is_compaction_on && living.bytes <= shared.segments.bytes();
+        let may_compact =
+            living.is_compaction_on && living.bytes <= shared.reads.segments().bytes();
         shared.later_checkpoints.set(LaterCheckpoint {
             lsn,
             needed_lsn: needed_lsn.min(living.consumed_lsn),

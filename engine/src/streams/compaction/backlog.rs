@@ -45,7 +45,7 @@ impl Compactor {
 
     /// The number of the first segment that a checkpoint at `lsn` cannot judge.
     fn first_segment_beyond(&self, lsn: Lsn) -> u64 {
-        let segments = &self.shared.segments;
+        let segments = &self.shared.reads.segments();
         let first = segments.first_after(|one| one.is_sealed() && one.extent().end_lsn <= lsn);
         first.or_else(|| segments.last()).map_or(0, |segment| segment.number())
     }

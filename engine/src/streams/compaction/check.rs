@@ -31,12 +31,12 @@ impl TableCheck {
         view: &View,
         checkpoint_lsn: Lsn,
     ) -> Result<TableCheck, StreamError> {
-        let start_lsn = view.first_lsn().max(shared.horizon_lsn());
+        let start_lsn = view.first_lsn().max(shared.horizon.lsn());
         let mut checkpoint = None;
         if start_lsn > Lsn::FIRST {
             // A checkpoint that was unreadable once is tried again. Starting at a later one would
             // leave records unchecked.
-            let mut lsns = shared.lock_maintenance().checkpoints.clone();
+            let mut lsns = shared.maintenance.lock().checkpoints.clone();
             lsns.retain(|lsn| (start_lsn..=checkpoint_lsn).contains(lsn));
             lsns.reverse();
             // The first valid one of this list is the oldest.

@@ -27,7 +27,7 @@ impl ConsumerListing {
         if lsn <= self.consumed_lsn {
             return Ok(None);
         }
-        let truncations = shared.lock_maintenance().superblock.current().truncations;
+        let truncations = shared.maintenance.lock().superblock.current().truncations;
         let slowest = consumer_files::slowest(&*shared.disk, shared.log_id, &truncations)?;
         self.consumed_lsn = slowest.as_ref().map_or(Lsn::MAX, |(_, next_lsn)| *next_lsn);
         Ok(match slowest {

@@ -49,11 +49,11 @@ impl Compactor {
         let checkpoint = shared.later_checkpoints.usable(shared)?;
         // No truncation may go before the horizon, so the whole log has to be committed.
         let is_allowed = checkpoint.content.is_some()
-            && checkpoint.lsn >= shared.horizon_lsn()
-            && shared.commit_lsn() >= shared.progress.durable_lsn()
+            && checkpoint.lsn >= shared.horizon.lsn()
+            && shared.reads.commit_lsn() >= shared.reads.progress().durable_lsn()
             && shared.config.compact != Some(false)
-            && shared.check_changes_allowed().is_ok();
-        let end_segment = shared.segments.unsealed().first()?.number();
+            && shared.health.check_changes_allowed().is_ok();
+        let end_segment = shared.reads.segments().unsealed().first()?.number();
         let scope = LaterScope { lsn: checkpoint.lsn, end_segment };
         is_allowed.then_some(LaterRound { checkpoint, scope })
     }
@@ -109,13 +109,13 @@ impl LaterRound {
     pub(super) fn install(&self, compactor: &Compactor) -> Result<(), CompactionWait> {
         let shared = &*compactor.shared;
         let lsn = self.checkpoint.lsn;
-        if shared.horizon_lsn() >= lsn && !shared.horizon.has_way_back() {
+        if shared.horizon.lsn() >= lsn && !shared.horizon.has_way_back() {
             return Ok(());
         }
         // The disk may have got space in another way during the round.
         let is_needed = compactor.possible_later_round().is_some()
-            && shared.progress.durable_lsn() < lsn
-            && shared.horizon_lsn() <= lsn;
+            && shared.reads.progress().durable_lsn() < lsn
+            && shared.horizon.lsn() <= lsn;
         let Some(content) = self.checkpoint.content.as_ref().filter(|_| is_needed) else {
             return Err(CompactionWait::CatchUp);
         };

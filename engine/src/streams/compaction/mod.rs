@@ -131,7 +131,7 @@ impl Compactor {
             status: Mutex::default(),
             for_index: Mutex::default(),
             due_ms: AtomicU64::new(u64::MAX),
-            first_new_segment: shared.segments.last().map_or(0, |last| last.number()) + 1,
+            first_new_segment: shared.reads.segments().last().map_or(0, |last| last.number()) + 1,
         });
         let job: Weak<Compactor> = Arc::downgrade(&compactor);
         *shared.scrub.job.lock() = Some(job);
@@ -165,7 +165,7 @@ impl Compactor {
     }
 
     fn committed_lsn(&self) -> Lsn {
-        self.shared.commit_lsn().min(self.view.end_lsn())
+        self.shared.reads.commit_lsn().min(self.view.end_lsn())
     }
 
     /// The `end_lsn` of the erasure that this directory has not finished, if there is one.
@@ -180,7 +180,7 @@ impl Compactor {
         let erase_lsn = self.inputs.lock().erase_lsn;
         CompactionStatus {
             is_on: erase_lsn.is_some(),
-            horizon_lsn: self.shared.horizon_lsn(),
+            horizon_lsn: self.shared.horizon.lsn(),
             erase_lsn: erase_lsn.unwrap_or(Lsn::NONE),
             erased_lsn: self.shared.compaction.erased_lsn(),
             ..self.status.lock().clone()
@@ -189,14 +189,16 @@ impl Compactor {
 
     /// Plans a round, or does a step of the current one. Returns false if nothing can be done now.
     fn step(&self) -> bool {
-        let _guard = self.shared.poison_on_panic();
+        let _guard = self.shared.health.poison_on_panic();
         let mut work = self.work.lock();
         let inputs = self.inputs.lock().clone();
         self.shared.jobs.set_pause(Job::Compaction, self.shared.scrub_cycle_ms_max());
         let urgency = (inputs.erase_lsn, inputs.is_disk_full);
         let is_own = work.round.as_ref().is_some_and(|round| round.later.is_none());
         let is_routine = work.round.as_ref().is_some_and(|round| round.purpose == Purpose::Routine);
-        if (is_routine && work.planned_for != urgency) || (is_own && self.shared.is_catching_up()) {
+        if (is_routine && work.planned_for != urgency)
+            || (is_own && self.shared.horizon.is_catching_up())
+        {
             work.round = None;
         }
         let result = match work.round.take() {
@@ -234,13 +236,14 @@ impl Compactor {
         if self.plan_later(work)? {
             return Ok(true);
         }
-        if inputs.erase_lsn.is_none() || self.shared.check_changes_allowed().is_err() {
+        if inputs.erase_lsn.is_none() || self.shared.health.check_changes_allowed().is_err() {
             return Ok(false);
         }
         if self.shared.config.compact == Some(false) {
             return Err(CompactionWait::Paused);
         }
-        if self.committed_lsn() < self.shared.horizon_lsn() || self.shared.is_catching_up() {
+        if self.committed_lsn() < self.shared.horizon.lsn() || self.shared.horizon.is_catching_up()
+        {
             return Err(CompactionWait::CatchUp);
         }
         // The copy is missing after a full disk. A failure is repeated with the next round.
@@ -280,7 +283,7 @@ impl Compactor {
     fn checkpoint_limits(&self, inputs: &Inputs) -> CheckpointLimits {
         CheckpointLimits {
             committed_lsn: self.committed_lsn(),
-            undo_lsn: inputs.undo_checkpoint_lsn.max(self.shared.horizon_lsn()),
+            undo_lsn: inputs.undo_checkpoint_lsn.max(self.shared.horizon.lsn()),
         }
     }
 
@@ -304,7 +307,7 @@ impl Compactor {
             self.streams.erase_from_index(&round.living.records).map_err(failure)?;
         }
         // Until the horizon has reached the checkpoint, a rollback can revive its dead records.
-        if round.needs_purge() && round.checkpoint_lsn() <= self.shared.horizon_lsn() {
+        if round.needs_purge() && round.checkpoint_lsn() <= self.shared.horizon.lsn() {
             *self.for_index.lock() = Some(round.living.records);
         }
         if let Some(obstacle) = round.obstacle {

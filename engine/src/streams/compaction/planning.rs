@@ -81,7 +81,7 @@ impl Compactor {
             _ => 0,
         };
         // A checkpoint at the very end of the segment would list the names that were deleted in it.
-        let lsn_min = segments_end.next().max(self.shared.horizon_lsn());
+        let lsn_min = segments_end.next().max(self.shared.horizon.lsn());
         for lsn in self.usable_checkpoints().into_iter().rev().filter(|lsn| *lsn >= lsn_min) {
             if let Some(living) = self.living_at(lsn)? {
                 let segments = self.segments_within(first_segment, segments_end);
@@ -102,7 +102,7 @@ impl Compactor {
 
     /// The end of the segments that an erasure has to compact. `None` until all are sealed.
     pub(super) fn erasure_segments_end(&self, end_lsn: Lsn) -> Option<Lsn> {
-        match self.shared.segments.find(Lsn::new(end_lsn.get().saturating_sub(1))) {
+        match self.shared.reads.segments().find(Lsn::new(end_lsn.get().saturating_sub(1))) {
             Some(segment) => segment.is_sealed().then(|| segment.extent().end_lsn),
             None => Some(self.view.first_lsn()),
         }
@@ -115,7 +115,7 @@ impl Compactor {
         history: &mut History,
         undo_lsn: Lsn,
     ) -> Result<Option<Round>, CompactionWait> {
-        let horizon_lsn = self.shared.horizon_lsn();
+        let horizon_lsn = self.shared.horizon.lsn();
         let usable = horizon_lsn..=undo_lsn.max(horizon_lsn);
         let lsn = self.usable_checkpoints().into_iter().find(|lsn| usable.contains(lsn));
         let requested_lsn = self.pending_request();
@@ -172,7 +172,7 @@ impl Compactor {
                 // The first segments of a resumed round were judged by this checkpoint.
                 let lsn = history.last.map_or(Lsn::NONE, |last| last.checkpoint_lsn);
                 let Some(obstacle) = obstacle else { return lsn };
-                let segment = self.shared.segments.get(obstacle.segment);
+                let segment = self.shared.reads.segments().get(obstacle.segment);
                 segment.map_or(Lsn::NONE, |segment| lsn.min(segment.header.base_lsn))
             }
             (Purpose::FullDisk, None) => round.checkpoint_lsn(),
@@ -182,7 +182,7 @@ impl Compactor {
 
     /// The segment at which a round goes on. Fails if it is still held back.
     fn resume(&self, obstacle: &Obstacle, purpose: Purpose) -> Result<u64, CompactionWait> {
-        let segment = self.shared.segments.get(obstacle.segment);
+        let segment = self.shared.reads.segments().get(obstacle.segment);
         let mut consumers = ConsumerListing::default();
         match segment.and_then(|segment| self.hold_on(&segment, purpose, &mut consumers)) {
             Some(wait) => Err(wait),
@@ -205,13 +205,13 @@ impl Compactor {
     /// The intact checkpoints that have only committed records of this log, newest first.
     pub(super) fn usable_checkpoints(&self) -> Vec<Lsn> {
         let usable = self.view.first_lsn()..=self.committed_lsn();
-        let maintenance = self.shared.lock_maintenance();
+        let maintenance = self.shared.maintenance.lock();
         maintenance.intact_checkpoints().filter(|lsn| usable.contains(lsn)).collect()
     }
 
     /// The sealed segments from number `first_segment` on that end at or before `end_lsn`.
     pub(super) fn segments_within(&self, first_segment: u64, end_lsn: Lsn) -> Vec<Arc<Segment>> {
-        let segments = self.shared.segments.iter_from(first_segment);
+        let segments = self.shared.reads.segments().iter_from(first_segment);
         segments.take_while(|one| one.is_sealed() && one.extent().end_lsn <= end_lsn).collect()
     }
 
@@ -251,7 +251,7 @@ impl Compactor {
             return None;
         }
         // A segment that the log has dropped meanwhile holds nothing back.
-        self.shared.segments.get(number)?;
+        self.shared.reads.segments().get(number)?;
         Some(match self.shared.scrub.fault_of(number) {
             Some(_) => CompactionWait::Damage(number),
             None => failure(format_args!("segment {number} could not be verified")),

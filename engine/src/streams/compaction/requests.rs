@@ -60,8 +60,9 @@ impl Compactor {
     /// of this process count, so that an upgrade alone never ends an undo window.
     pub(in crate::streams) fn is_filling_disk(&self, window_start_lsn: Lsn) -> bool {
         let shared = &*self.shared;
-        let Some(last) = shared.segments.last() else { return false };
-        let window_segment = shared.segments.find(window_start_lsn).map_or(0, |one| one.number());
+        let Some(last) = shared.reads.segments().last() else { return false };
+        let window_segment =
+            shared.reads.segments().find(window_start_lsn).map_or(0, |one| one.number());
         let first_segment = self.first_new_segment.max(window_segment + 1);
         let new_segments = (last.number() + 1).saturating_sub(first_segment);
         let appended_bytes = new_segments.saturating_mul(shared.config.segment_bytes);

@@ -154,7 +154,7 @@ impl Round {
         }
         // An erasure also needs the horizon to remove the earlier checkpoints.
         let needs_horizon = matches!(self.purpose, Purpose::Erasure(_)) || !self.chosen.is_empty();
-        if needs_horizon && shared.horizon_lsn() < self.checkpoint_lsn() {
+        if needs_horizon && shared.horizon.lsn() < self.checkpoint_lsn() {
             self.advance_horizon(compactor)?;
             return Ok(true);
         }
@@ -211,9 +211,9 @@ impl Round {
 
     /// Whether nothing holds a segment back. Otherwise notes the obstacle.
     fn may_compact(&mut self, compactor: &Compactor, segment: &Arc<Segment>) -> bool {
-        if !compactor.shared.segments.has(segment) {
+        if !compactor.shared.reads.segments().has(segment) {
             // It was dropped, or a repair has replaced it.
-            if let Some(current) = compactor.shared.segments.get(segment.number()) {
+            if let Some(current) = compactor.shared.reads.segments().get(segment.number()) {
                 self.unread.push_front(current);
             }
             return false;
@@ -290,7 +290,7 @@ impl Round {
     }
 
     fn handle_error(&mut self, shared: &LogShared, segment: &Arc<Segment>, error: &io::Error) {
-        if shared.segments.get(segment.number()).is_none() {
+        if shared.reads.segments().get(segment.number()).is_none() {
             // The log has dropped the segment.
             return;
         }
@@ -339,7 +339,7 @@ pub(super) fn read_living(shared: &LogShared, lsn: Lsn) -> Result<LivingStreams,
 
 /// The records that are alive in the checkpoint at the horizon, for the repair of a segment.
 pub(super) fn living_at_horizon(shared: &LogShared) -> io::Result<LivingRecords> {
-    let lsn = shared.horizon_lsn();
+    let lsn = shared.horizon.lsn();
     let reader = CheckpointReader::open(&*shared.disk, Kind::State, lsn, shared.log_id)?;
     match LivingStreams::read(&mut BufReader::new(reader))? {
         Some(living) if living.records.horizon_lsn() == lsn => Ok(living.records),

@@ -59,7 +59,7 @@ impl SurveyedSegments {
         let mut entries = self.entries;
         let stored_count = entries.len();
         entries.retain(|number, entry| {
-            let Some(segment) = shared.segments.get(*number) else { return false };
+            let Some(segment) = shared.reads.segments().get(*number) else { return false };
             // An earlier round may have had a later checkpoint, with streams that this one lacks.
             let is_later = segment.extent().end_lsn > living.horizon_lsn();
             entry.fingerprint == fingerprint(&segment)
@@ -92,7 +92,7 @@ impl SurveyedSegments {
     /// the next round only reads more.
     pub(super) fn save(&mut self, shared: &LogShared) {
         let is_full = shared.lacks_space.load(Ordering::Acquire);
-        if self.is_changed && !is_full && shared.check_changes_allowed().is_ok() {
+        if self.is_changed && !is_full && shared.health.check_changes_allowed().is_ok() {
             self.is_changed = write_file(shared, &self.entries).is_err();
             self.unsaved_bytes = 0;
         }
@@ -111,7 +111,7 @@ fn fingerprint(segment: &Segment) -> u32 {
 
 fn read_file(shared: &LogShared) -> Option<SurveyedEntries> {
     let file = shared.disk.open(SURVEYED_FILE_NAME, Access::Read).ok()?;
-    let bytes_max = DROPPED_BYTES_MAX + ENTRY_BYTES_MAX * to_u64(shared.segments.len());
+    let bytes_max = DROPPED_BYTES_MAX + ENTRY_BYTES_MAX * to_u64(shared.reads.segments().len());
     let length = file.len().ok().filter(|length| (1..=bytes_max).contains(length))?;
     let bytes = read_blocks(&*file, 0, round_up(to_usize(length), BLOCK_BYTES)).ok()?;
     decode_file(shared.log_id, &bytes).ok()

@@ -485,7 +485,7 @@ impl Streams {
         let view = self.view();
         let BatchAddress { lsn, offset } = address;
         if let View::Live(shared) = &view
-            && let Some(cached) = shared.tail_cache.find(lsn)
+            && let Some(cached) = shared.reads.tail_cache().find(lsn)
         {
             let header = BatchHeader::decode(&cached.bytes).expect("a cached batch was verified");
             return Ok((header, BatchBytes::Hot(cached.bytes)));

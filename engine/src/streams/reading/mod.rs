@@ -194,7 +194,7 @@ impl StreamRecords {
     /// Locks the table only if the log has grown since the last check.
     fn check_not_removed(&mut self) -> Result<(), StreamError> {
         let committed_lsn = match &self.live_log {
-            Some(shared) => shared.commit_lsn(),
+            Some(shared) => shared.reads.commit_lsn(),
             None => self.streams.committed_lsn(),
         };
         if committed_lsn <= self.checked_lsn {

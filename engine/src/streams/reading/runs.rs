@@ -36,7 +36,7 @@ struct BatchStart {
 
 /// Whether the batch with this LSN is among the newest, which are in memory.
 pub(super) fn is_cached(view: &View, lsn: Lsn) -> bool {
-    matches!(view, View::Live(shared) if shared.tail_cache.find(lsn).is_some())
+    matches!(view, View::Live(shared) if shared.reads.tail_cache().find(lsn).is_some())
 }
 
 /// The records that an entry points to. `None` if the caller has to take them from the whole batch.

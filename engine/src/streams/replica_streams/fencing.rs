@@ -7,8 +7,6 @@
 //! Invariant FENCING-1. A request stays until the committed log shows that a running leader has
 //! stored the fence, or needs none. Tests: tests/streams/transactions/fencing.rs.
 
-use std::sync::atomic::Ordering;
-
 use super::ReplicaStreams;
 use crate::directory::fence;
 use crate::epoch::Epoch;
@@ -51,7 +49,7 @@ impl ReplicaStreams {
     pub(super) fn is_fence_requested(&self) -> Result<bool, IoFailure> {
         let shared = self.shared();
         let may_have_ids =
-            shared.config.is_replica && shared.level.load(Ordering::Acquire) >= LEVEL_TRANSACTIONS;
+            shared.config.is_replica && shared.superblock.level() >= LEVEL_TRANSACTIONS;
         Ok(may_have_ids && fence::is_requested(&*shared.disk)?)
     }
 }

@@ -26,7 +26,7 @@ pub(super) mod summary;
 pub(super) mod usage;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use self::stored_bytes::StoredBytes;
 use self::summary::SummaryState;
@@ -126,13 +126,13 @@ impl ReplicaStreams {
     /// without these can then neither open the log nor follow it.
     #[must_use]
     pub fn have_envelopes(replica: &Replica) -> bool {
-        replica.log().shared().level.load(Ordering::Acquire) >= LEVEL_ENVELOPES
+        replica.log().shared().superblock.level() >= LEVEL_ENVELOPES
     }
 
     /// The format level of the log: which features of the on-disk format it may use.
     #[must_use]
     pub fn format_level(replica: &Replica) -> u8 {
-        replica.log().shared().level.load(Ordering::Acquire)
+        replica.log().shared().superblock.level()
     }
 
     /// Durably enables streams on the log. Versions that do not support streams can no longer open
@@ -187,7 +187,7 @@ impl ReplicaStreams {
         finality: Finality,
     ) -> Result<(), StreamError> {
         let view = self.streams.view();
-        if live.table.end_lsn() < view.first_lsn().max(self.shared().horizon_lsn()) {
+        if live.table.end_lsn() < view.first_lsn().max(self.shared().horizon.lsn()) {
             // Another replica has sent a snapshot or compacted records, so reload the table.
             let checkpoint = self.log.newest_checkpoint()?;
             live.table = StoredTable { checkpoint, has_streams: true }.load(&view)?;
@@ -403,9 +403,9 @@ impl ReplicaStreams {
     #[doc(hidden)]
     #[must_use]
     pub fn lineage_start(&self) -> Option<Lsn> {
-        let lineage_id = self.shared().lock_maintenance().superblock.current().lineage_id;
+        let lineage_id = self.shared().maintenance.lock().superblock.current().lineage_id;
         let start_lsn = self.shared().epochs.lock().start_after_others(lineage_id)?;
-        let young_ms = self.shared().now_ms().saturating_sub(NEW_LINEAGE_MS);
+        let young_ms = self.shared().clock.now_ms().saturating_sub(NEW_LINEAGE_MS);
         // A log that cannot be searched counts as new, because that deletes nothing.
         let is_old = self.streams.view().lsn_at_time(young_ms).is_ok_and(|lsn| lsn > start_lsn);
         (!is_old).then_some(start_lsn)
@@ -519,7 +519,7 @@ impl ReplicaStreams {
     /// # Errors
     /// As for [`ReplicaStreams::read`].
     pub fn sequence_at_timestamp(&self, stream: &str, timestamp: u64) -> Result<u64, StreamError> {
-        if self.shared().level.load(Ordering::Acquire) < LEVEL_ENVELOPES {
+        if self.shared().superblock.level() < LEVEL_ENVELOPES {
             // All records have the time of their arrival, for which there is a faster search.
             return self.sequence_at_time(stream, timestamp);
         }
@@ -550,7 +550,7 @@ impl ReplicaStreams {
 
     /// Adds the newest batches to the index, and writes its entries to a file as `flush` requests.
     pub(super) fn update_index(&self, flush: IndexFlush) -> Result<(), StreamError> {
-        let _guard = self.shared().poison_on_panic();
+        let _guard = self.shared().health.poison_on_panic();
         self.streams.index_new_batches()?;
 
         let _turn = self.index_turn.lock();

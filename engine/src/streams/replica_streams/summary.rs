@@ -309,7 +309,7 @@ impl ReplicaStreams {
 
         let first_lsn = self.log.first_lsn();
         let mut summary = StreamsSummary::default();
-        let wall_clock_ms = self.log.shared().now_ms();
+        let wall_clock_ms = self.log.shared().clock.now_ms();
         self.streams.with_table(|table| {
             let retained = first_lsn.get()..table.end_lsn().get();
             summary.add_consumers(None, table.log_positions(), &retained);
@@ -399,7 +399,7 @@ impl ReplicaStreams {
     /// Finds what pins the oldest segment. `oldest` names the stream with the oldest retained
     /// record, and `oldest_lsn` is the first LSN that this stream needs.
     fn holder(&self, oldest: Option<&str>, oldest_lsn: Lsn) -> Option<Holder> {
-        let segments = &self.log.shared().segments;
+        let segments = &self.log.shared().reads.segments();
         let first = segments.first()?;
         if segments.len() < HELD_SEGMENTS_MIN {
             return None;
@@ -445,8 +445,8 @@ impl ReplicaStreams {
             ));
         }
 
-        let first = shared.segments.first()?;
-        let last = shared.segments.last()?;
+        let first = shared.reads.segments().first()?;
+        let last = shared.reads.segments().last()?;
         // `retain_bytes` can have removed records only if one more segment would exceed it.
         let lengths = SegmentLengths::of(&shared.config);
         let next_bytes = lengths.bytes(last.number() + 1);
@@ -454,7 +454,7 @@ impl ReplicaStreams {
         let is_full = shared.config.retain_bytes.is_some_and(|retain_bytes| bytes > retain_bytes);
         let cutoff =
             SizeCutoff { lsn: first.header.base_lsn, time_ms: first.extent().first_time_ms };
-        let now_ms = shared.now_ms();
+        let now_ms = shared.clock.now_ms();
         describe_overruling_setting(stream, &shared.config, is_full.then_some(cutoff), now_ms)
             .or_else(|| {
                 let limit_bytes = shared.config.retain_disk_bytes?;

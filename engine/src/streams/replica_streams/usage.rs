@@ -236,7 +236,7 @@ impl ReplicaStreams {
         let shared = self.log.shared();
         let compaction = self.compaction();
         let plain_record_lsn = self.retention.reclaim.lock().plain_record_lsn();
-        let first = shared.segments.first();
+        let first = shared.reads.segments().first();
         let removal = Removal {
             is_compaction_on: compaction.is_on,
             waits_for: compaction.waits_for,

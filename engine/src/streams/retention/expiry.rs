@@ -176,9 +176,9 @@ impl StreamRetention {
     pub(in crate::streams) fn read_clocks(&self) -> ClockReading {
         let shared = self.log.shared();
         ClockReading {
-            end_lsn: shared.commit_lsn(),
+            end_lsn: shared.reads.commit_lsn(),
             newest_ms: self.log.newest_time_ms(),
-            wall_ms: shared.now_ms(),
+            wall_ms: shared.clock.now_ms(),
             elapsed_ms: shared.disk.elapsed_ms(),
         }
     }

@@ -160,7 +160,7 @@ impl StreamRetention {
             (undo_ms / CHECKPOINTS_PER_UNDO_WINDOW).max(INTERVAL_MIN_MS)
         };
 
-        let _guard = shared.poison_on_panic();
+        let _guard = shared.health.poison_on_panic();
         let mut state = self.reclaim.lock();
         let now_ms = shared.disk.elapsed_ms();
         if now_ms >= state.space_check_ms {
@@ -202,7 +202,7 @@ impl StreamRetention {
         if checkpoint.has_dropped_segments || shared.lacks_space.load(Ordering::Acquire) {
             return true;
         }
-        let Some(segment) = shared.segments.find(checkpoint.lsn) else { return true };
+        let Some(segment) = shared.reads.segments().find(checkpoint.lsn) else { return true };
         // A checkpoint frees nothing in its own segment, so that needs another one after its end.
         let covered_lsn = if segment.is_sealed() && checkpoint.lsn < segment.extent().end_lsn {
             segment.header.base_lsn
@@ -219,7 +219,7 @@ impl StreamRetention {
         let Some(undo_seconds) = shared.compaction.undo_seconds(&shared.config) else {
             return Ok(Lsn::NONE);
         };
-        let _guard = shared.poison_on_panic();
+        let _guard = shared.health.poison_on_panic();
         let mut state = self.reclaim.lock();
         let pass = Pass {
             undo_ms: undo_seconds.saturating_mul(1000),
@@ -238,11 +238,11 @@ impl StreamRetention {
         let Some(checkpoint_lsn) = checkpoint_lsn else {
             return Ok(());
         };
-        if shared.progress.durable_lsn() < shared.horizon_lsn() {
+        if shared.reads.progress().durable_lsn() < shared.horizon.lsn() {
             // This replica may yet have to go back to its own checkpoints.
             return Ok(());
         }
-        let Some(first_segment) = shared.segments.first() else {
+        let Some(first_segment) = shared.reads.segments().first() else {
             return Ok(());
         };
 
@@ -258,7 +258,7 @@ impl StreamRetention {
         // A consumer of the log may have moved backward since the checkpoint.
         let needed_lsn = state.needed_lsn.min(self.streams.with_table(StreamTable::consumed_lsn));
 
-        let dead_segments = shared.segments.iter_from(0).take_while(|segment| {
+        let dead_segments = shared.reads.segments().iter_from(0).take_while(|segment| {
             segment.is_sealed()
                 && segment.extent().end_lsn <= needed_lsn
                 && (pass.is_disk_full || !shared.retention.followers().keeps_dead_segment(segment))
@@ -289,7 +289,7 @@ impl StreamRetention {
         let shared = self.log.shared();
         let Some(later) = shared.later_checkpoints.usable(shared) else { return Ok(()) };
         let limit_lsn = later.needed_lsn.min(later.lsn).min(self.streams.committed_lsn());
-        let segments = shared.segments.iter_from(0);
+        let segments = shared.reads.segments().iter_from(0);
         let dead = segments.take_while(|one| one.is_sealed() && one.extent().end_lsn <= limit_lsn);
         let Some(last) = dead.last() else { return Ok(()) };
         let dead_lsn = last.extent().end_lsn;
@@ -303,7 +303,7 @@ impl StreamRetention {
     fn drop_before(&self, dead_lsn: Lsn) -> Result<(), StreamError> {
         let shared = self.log.shared();
         shared.retention.trim(shared, dead_lsn, DropReason::Dead)?;
-        if let Some(remaining) = shared.segments.first()
+        if let Some(remaining) = shared.reads.segments().first()
             && remaining.extent().end_lsn <= dead_lsn
         {
             // A dead segment remains, because it cannot be dropped until another checkpoint is
@@ -357,7 +357,7 @@ impl StreamRetention {
         let shared = self.log.shared();
         let view = self.streams.view();
         // Newest first.
-        let checkpoints: Vec<Lsn> = shared.lock_maintenance().intact_checkpoints().collect();
+        let checkpoints: Vec<Lsn> = shared.maintenance.lock().intact_checkpoints().collect();
         let newest_checkpoint = checkpoints.first().copied();
 
         if pass.now_ms - state.sample.time_ms >= pass.undo_ms {
@@ -378,7 +378,7 @@ impl StreamRetention {
         {
             state.irreversible_lsn = state.irreversible_lsn.max(checkpoint_lsn);
         }
-        let undo_lsn = window_start_lsn.max(state.irreversible_lsn).max(shared.horizon_lsn());
+        let undo_lsn = window_start_lsn.max(state.irreversible_lsn).max(shared.horizon.lsn());
         state.undo_lsn = undo_lsn;
         shared.checkpoints.undo_lsn.store(undo_lsn.get(), Ordering::SeqCst);
 

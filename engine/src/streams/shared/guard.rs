@@ -49,7 +49,7 @@ impl Drop for TableGuard<'_> {
             && let View::Live(shared) = self.streams.view()
         {
             let error = io::Error::other("a thread panicked while it held the table of streams");
-            shared.fail(IoFailure::new("run", &shared.disk.describe(), error));
+            shared.health.fail(IoFailure::new("run", &shared.disk.describe(), error));
         }
     }
 }

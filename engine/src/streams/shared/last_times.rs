@@ -45,7 +45,7 @@ impl LastTimes {
             None => return Err(unknown),
         };
 
-        let state = shared.lock_state();
+        let state = shared.state.lock();
         if record.lsn < state.writer.durable_end().lsn {
             // The record may be old, so only its own batch tells its time.
             return Err(unknown);

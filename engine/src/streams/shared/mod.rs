@@ -78,7 +78,7 @@ impl LiveTable {
     /// Makes this the table of the leader of `epoch`. The caller then replays the log to its end.
     pub(super) fn begin_leading(&mut self, shared: &LogShared, epoch: Epoch) {
         self.step_down();
-        let mut state = shared.lock_state();
+        let mut state = shared.state.lock();
         // Discard earlier refusals: they concern records that were never applied to this table.
         state.take_lowest_refused_lsn();
         self.refusals = state.refusal_count();
@@ -97,7 +97,7 @@ impl LiveTable {
     /// Rolls back the records that the log has refused since the last call. Returns whether there
     /// was a refusal.
     pub(super) fn roll_back_refused(&mut self, shared: &LogShared) -> bool {
-        let mut state = shared.lock_state();
+        let mut state = shared.state.lock();
         if state.refusal_count() == self.refusals {
             return false;
         }
@@ -355,13 +355,13 @@ pub(super) fn leads(shared: &LogShared, epoch: Epoch) -> bool {
         // A standalone log has no other writer.
         return true;
     }
-    shared.epoch() == epoch && shared.lock_state().writer.leads()
+    shared.superblock.epoch() == epoch && shared.state.lock().writer.leads()
 }
 
 /// The records of the view below this LSN are never rolled back.
 fn committed_lsn(view: &View) -> Lsn {
     match view {
-        View::Live(shared) => shared.commit_lsn().min(view.end_lsn()),
+        View::Live(shared) => shared.reads.commit_lsn().min(view.end_lsn()),
         View::Snapshot(_) => view.end_lsn(),
     }
 }
@@ -370,7 +370,7 @@ fn committed_lsn(view: &View) -> Lsn {
 /// the log is rewritten: when the log is restored, truncated, or continued without its other
 /// replicas. Stored operations call it `line`.
 pub(super) fn timeline_of(shared: &LogShared) -> String {
-    timeline_in(shared.lock_maintenance().superblock.current(), shared.config.is_replica)
+    timeline_in(shared.maintenance.lock().superblock.current(), shared.config.is_replica)
 }
 
 /// The timeline of the log with this superblock.

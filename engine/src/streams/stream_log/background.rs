@@ -96,7 +96,7 @@ impl Background {
 
     /// Takes a checkpoint now.
     pub(super) fn checkpoint(&self) -> Result<(), StreamError> {
-        self.work.streams.log.shared().check_process().map_err(ChangeError::Poisoned)?;
+        self.work.streams.log.shared().health.check_process().map_err(ChangeError::Poisoned)?;
         self.work.checkpoint(&mut self.work.schedule.lock())
     }
 
@@ -104,12 +104,12 @@ impl Background {
     pub(super) fn checkpoint_for_trim(&self) -> Result<(), StreamError> {
         let log = &self.work.streams.log;
         let last_lsn = Lsn::new(log.durable_lsn().get().saturating_sub(1));
-        let segment = log.shared().segments.find(last_lsn);
+        let segment = log.shared().reads.segments().find(last_lsn);
         let start_lsn = segment.map_or(Lsn::NONE, |segment| segment.header.base_lsn);
         let checkpoints = log.checkpoints();
         let later_count = checkpoints.iter().filter(|lsn| **lsn > start_lsn).count();
         // The earlier one comes first: the other may replace the checkpoint that it is built from.
-        if start_lsn > log.first_lsn().max(log.shared().horizon_lsn())
+        if start_lsn > log.first_lsn().max(log.shared().horizon.lsn())
             && later_count < log.shared().config.checkpoints_kept
             && !checkpoints.contains(&start_lsn)
         {
@@ -184,15 +184,15 @@ impl Work {
     /// log takes no checkpoints by default.
     fn checkpoints_keep_old_segments(&self) -> bool {
         let shared = self.streams.log.shared();
-        let Some(newest) = shared.segments.last() else { return false };
+        let Some(newest) = shared.reads.segments().last() else { return false };
         let checkpoints = self.streams.log.checkpoints();
         let in_newest = checkpoints.iter().filter(|lsn| **lsn >= newest.header.base_lsn).count();
-        shared.segments.len() > 1 && in_newest < shared.config.checkpoints_kept
+        shared.reads.segments().len() > 1 && in_newest < shared.config.checkpoints_kept
     }
 
     /// Does the work that is due. A job that fails reports its error, and does not stop the others.
     fn run_round(&self) {
-        let _guard = self.streams.log.shared().poison_on_panic();
+        let _guard = self.streams.log.shared().health.poison_on_panic();
         self.jobs().record_round(Job::Index, &self.streams.update_index(IndexFlush::WhenDue));
         self.checkpoint_if_due();
         if let Err(error) = self.enforce_stream_limits() {
@@ -285,7 +285,7 @@ impl Work {
     /// refusal. Unlike a plain sync, it leaves the "records discarded" error pending, so that the
     /// user's own sync still reports that error.
     fn refusals(&self) -> u64 {
-        self.streams.log.shared().lock_state().refusal_count()
+        self.streams.log.shared().state.lock().refusal_count()
     }
 
     /// The bytes of all batches that the log has written since it was opened.

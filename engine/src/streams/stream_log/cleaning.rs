@@ -19,7 +19,7 @@ impl StreamLog {
     /// As for [`StreamLog::read`] and [`StreamLog::append`].
     #[doc(hidden)]
     pub fn clean(&self, stream: &str) -> Result<u64, StreamError> {
-        self.log().shared().check_process().map_err(AppendError::Poisoned)?;
+        self.log().shared().health.check_process().map_err(AppendError::Poisoned)?;
         let mut cleaner = self.background.cleaner().lock();
         self.carry_out(&CleaningStep::AwaitCommit)?;
         let before = self.info(stream)?;
@@ -114,7 +114,7 @@ fn carry_out(streams: &ReplicaStreams, step: &CleaningStep) -> Result<(), Stream
 /// Unlike a plain sync, this leaves the error about discarded records to the user's own sync.
 fn commit(streams: &ReplicaStreams) -> Result<(), StreamError> {
     let shared = streams.log.shared();
-    let refusals = shared.lock_state().refusal_count();
+    let refusals = shared.state.lock().refusal_count();
     shared.sync(Some(refusals))?;
     streams.follow()
 }

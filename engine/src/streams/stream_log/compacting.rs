@@ -50,9 +50,9 @@ impl StreamLog {
     /// better one. A log that was not compacted so far keeps only its newest checkpoints.
     fn checkpoint_segments_before(&self, undo_lsn: Lsn) -> Result<(), StreamError> {
         let shared = self.log().shared();
-        let Some(segment) = shared.segments.find(undo_lsn) else { return Ok(()) };
+        let Some(segment) = shared.reads.segments().find(undo_lsn) else { return Ok(()) };
         let lsn = segment.header.base_lsn;
-        let start_lsn = self.log().first_lsn().max(shared.horizon_lsn());
+        let start_lsn = self.log().first_lsn().max(shared.horizon.lsn());
         let checkpoints = self.log().checkpoints();
         let is_needed = !checkpoints.iter().any(|known| (lsn..=undo_lsn).contains(known));
         let can_replay = start_lsn == Lsn::FIRST || checkpoints.iter().any(|known| *known < lsn);
@@ -96,12 +96,12 @@ impl StreamLog {
     /// error of a stream that was left out.
     fn enforce_all_limits(&self) -> Result<Option<StreamError>, StreamError> {
         let shared = self.log().shared();
-        if shared.now_ms() > self.log().newest_time_ms().saturating_add(CLOCK_JUMP_MAX_MS) {
+        if shared.clock.now_ms() > self.log().newest_time_ms().saturating_add(CLOCK_JUMP_MAX_MS) {
             // After a downtime, expiry trusts the clock only from the next record on. Without this
             // empty erasure, records would expire just after the real one.
             self.change(StreamAppend::to_log().erasing(Lsn::FIRST))?;
         }
-        let refusals = shared.lock_state().refusal_count();
+        let refusals = shared.state.lock().refusal_count();
         self.streams.follow()?;
         let AllDue { operations, search_error } = self.streams.all_due();
         for due in operations {

@@ -64,7 +64,7 @@ impl StreamLog {
     #[doc(hidden)]
     pub fn search_key(&self, search: &KeySearch, key: &[u8]) -> Result<KeySearch, StreamError> {
         let shared = self.log().shared();
-        let refusals = shared.lock_state().refusal_count();
+        let refusals = shared.state.lock().refusal_count();
         shared.sync(Some(refusals))?;
         self.streams.follow()?;
         let next = match search.step(&self.streams, key)? {

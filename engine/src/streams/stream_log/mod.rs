@@ -134,7 +134,7 @@ impl StreamLog {
 
     fn start(log: &Log, recovery: RecoveryReport) -> Result<StreamLog, StreamError> {
         let streams = Arc::new(ReplicaStreams::of(log)?);
-        streams.lead(log.shared().epoch())?;
+        streams.lead(log.shared().superblock.epoch())?;
         let background = Background::start(&streams).map_err(OpenError::from)?;
         let log = StreamLog {
             streams,
@@ -280,7 +280,7 @@ impl StreamLog {
         writing: Writing,
     ) -> Result<Admitted, StreamError> {
         let shared = self.log().shared();
-        shared.check_process().map_err(AppendError::Poisoned)?;
+        shared.health.check_process().map_err(AppendError::Poisoned)?;
         if appends.iter().any(StreamAppend::may_begin_streams) {
             shared.raise_level(LEVEL_STREAMS)?;
         }
@@ -295,7 +295,7 @@ impl StreamLog {
         };
         let caller = self.log.caller();
         loop {
-            let refusals = shared.lock_state().refusal_count();
+            let refusals = shared.state.lock().refusal_count();
             let attempt =
                 |live: &mut LiveTable| admit_append(live, shared, &appends, None, caller, enqueue);
             let admitted = match self.retry_until_admitted(attempt) {

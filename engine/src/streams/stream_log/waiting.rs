@@ -100,14 +100,14 @@ impl StreamLog {
         mut attempt: impl FnMut(&mut LiveTable) -> Result<Option<T>, StreamError>,
     ) -> Result<T, StreamError> {
         let shared = self.log().shared();
-        shared.check_process().map_err(AppendError::Poisoned)?;
+        shared.health.check_process().map_err(AppendError::Poisoned)?;
         loop {
             let mut live = self.streams.streams.lock();
             if live.table.unsettled() >= UNSETTLED_MAX {
                 // Read the durable LSN before the rollback. If it were read afterwards, a refusal
                 // in between could let new records reuse the LSNs, and the table would settle
                 // changes that it has to roll back.
-                let durable_lsn = shared.progress.durable_lsn();
+                let durable_lsn = shared.reads.progress().durable_lsn();
                 live.roll_back_refused(shared);
                 live.table.settle(durable_lsn);
             }
@@ -168,10 +168,10 @@ impl StreamLog {
         refusals: u64,
     ) -> Result<bool, StreamError> {
         let shared = self.log().shared();
-        let is_durable = end_lsn <= shared.progress.durable_lsn();
+        let is_durable = end_lsn <= shared.reads.progress().durable_lsn();
         let sync_result = if is_durable { Ok(end_lsn) } else { shared.sync(Some(refusals)) };
         // A refusal also fails the sync. The caller then retries instead of reporting that error.
-        if shared.lock_state().refusal_count() != refusals {
+        if shared.state.lock().refusal_count() != refusals {
             return Ok(false);
         }
         sync_result?;

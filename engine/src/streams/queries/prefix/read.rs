@@ -127,7 +127,7 @@ impl<'a> PrefixRead<'a> {
 
     /// Whether the rest of the log is in memory, so that a scan needs no I/O.
     fn is_next_batch_cached(&self) -> bool {
-        matches!(&self.view, View::Live(shared) if shared.tail_cache.find(self.next_lsn).is_some())
+        matches!(&self.view, View::Live(shared) if shared.reads.tail_cache().find(self.next_lsn).is_some())
     }
 
     /// Finds the next batches of the prefix. `None` if the read has to scan.

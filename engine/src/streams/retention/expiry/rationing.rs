@@ -129,7 +129,7 @@ impl StreamRetention {
         if !shared.has_only_reserve() {
             return operations;
         }
-        let segment = shared.lock_state().writer.durable_end().segment;
+        let segment = shared.state.lock().writer.durable_end().segment;
         if rationing.segment != segment {
             rationing = Rationing { segment, ..Rationing::default() };
         }
@@ -190,7 +190,7 @@ impl StreamRetention {
 
     /// Whether the waiting decisions remove the last living records from the oldest segment.
     fn frees_first_segment(&self, rationing: &Rationing) -> bool {
-        let first = self.log.shared().segments.first();
+        let first = self.log.shared().reads.segments().first();
         let Some(first) = first.filter(|segment| segment.is_sealed()) else { return false };
         let end_lsn = first.extent().end_lsn;
         let mut is_freed = false;

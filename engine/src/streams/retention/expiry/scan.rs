@@ -172,7 +172,7 @@ impl StreamRetention {
     /// Gives each use that the log has dropped the earliest time that is known not to precede it.
     fn date_dropped_uses(&self, lsns: Vec<Lsn>) -> DroppedUses {
         let dropped_ms =
-            self.log.shared().lock_maintenance().superblock.current().beginning.time_ms;
+            self.log.shared().maintenance.lock().superblock.current().beginning.time_ms;
         let mut state = self.expiry.lock();
         let known = std::mem::take(&mut state.dropped_uses);
         let dated = |lsn| (lsn, known.get(&lsn).copied().unwrap_or(dropped_ms));
@@ -182,7 +182,7 @@ impl StreamRetention {
 
     /// Advances a round by up to [`CANDIDATES_MAX`] streams that may need an operation.
     fn scan(&self, round: &mut Round, measuring_ms_max: u64) {
-        let _guard = self.log.shared().poison_on_panic();
+        let _guard = self.log.shared().health.poison_on_panic();
         let Some(first_id) = round.next_id.take() else { return };
         let basis = &*round.basis;
         let mut expired_ids = Vec::new();
