@@ -20,7 +20,7 @@ const PROMISED_HIDDEN_NAMES: usize = 111;
 /// follows a record from `Log::append` to the disk goes down the engine's list once.
 const ENGINE: &str = "setters sync lsn epoch stats disk format config segment_lengths error
     events jobs directory wal record segment checkpoint epoch_history recovery log read consumer
-    state_log replica streams scrub offline engine_error raft_log sim";
+    state_log replica streams offline engine_error raft_log sim";
 const REPLICATION: &str =
     "setters boxed layout text_file ticks protocol wire transport coordination events driver
     producers admission tables traffic status dates_ahead lineage backup

@@ -277,6 +277,11 @@ impl Config {
         self.pack || self.packs_by_default
     }
 
+    /// Whether the scrub is turned on. If not, its thread runs only compaction.
+    pub(crate) fn scrubs(&self) -> bool {
+        self.scrub_bytes_per_second > 0
+    }
+
     /// A configuration in which all segments have this length, from the first one on. The limits
     /// for records and batches, and `fork_reserve_bytes`, are lowered to what fits.
     #[must_use]

@@ -113,7 +113,6 @@ mod lsn;
 mod read;
 mod record;
 mod recovery;
-mod scrub;
 mod segment;
 mod segment_lengths;
 mod setters;
@@ -186,7 +185,7 @@ pub mod internals {
     pub use crate::format::stream_runs::RecordOrigin;
     pub use crate::jobs::{Job, Jobs};
     #[cfg(feature = "sim")]
-    pub use crate::scrub::control::JobControl;
+    pub use crate::log::job_control::JobControl;
     pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
     pub use crate::streams::server::{
         AbsentRecords, AllDue, ChangeMark, Cleaner, CleaningLimits, CleaningStep, ClientConnection,

@@ -10,17 +10,19 @@
 pub(crate) mod append;
 mod async_api;
 mod background;
+mod background_jobs;
 mod buffering;
 pub(crate) mod caller;
 mod catching_up;
+mod checkpointing;
 mod checkpoints;
 mod clock;
 pub(crate) mod commit_thread;
 pub(crate) mod committer;
-mod compaction_control;
+pub(crate) mod compaction_control;
+mod compressor;
 mod create;
 mod damage;
-mod damaged_checkpoints;
 mod dropped_records;
 mod duty;
 mod erasing;
@@ -30,19 +32,30 @@ mod horizon;
 mod idle;
 #[cfg(all(test, shuttle))]
 mod interleavings;
+#[cfg(feature = "sim")]
+pub(crate) mod job_control;
 mod jobs;
+mod known_damage;
 pub(crate) mod later_checkpoint;
 pub(crate) mod maintenance;
 mod manager;
 mod open;
 mod ordered_appender;
 mod owner;
+mod packing_queue;
+mod parts;
+mod rate_limiter;
 pub(crate) mod read_state;
 mod retention;
+mod retention_limits;
 mod scheduler;
-pub(crate) mod scrub_state;
+mod scrub_lock;
+mod scrubber;
+mod scrubbing;
+mod segment_pool;
 pub(crate) mod shared;
 pub(crate) mod signals;
+pub(crate) mod space;
 pub(crate) mod state;
 mod superblock_cache;
 pub(crate) mod tasks;
@@ -58,7 +71,7 @@ use caller::Identity;
 use maintenance::check_cell;
 use open::Threading;
 use owner::Owner;
-use retention::RetentionLimits;
+use retention_limits::RetentionLimits;
 use shared::LogShared;
 use truncate::{LostSectors, SplitBatch};
 
@@ -418,13 +431,13 @@ impl Log {
         mut save: impl FnMut(&mut dyn Write) -> io::Result<()>,
     ) -> Result<(), ChangeError> {
         self.check_may_checkpoint()?;
-        self.shared.checkpoint(lsn, Placement::Replacing, &mut save)
+        self.shared.checkpoints.write(lsn, Placement::Replacing, &mut save)
     }
 
     /// LSNs of the checkpoints, newest first.
     #[must_use]
     pub fn checkpoints(&self) -> Vec<Lsn> {
-        self.shared.maintenance.lock().checkpoints.clone()
+        self.shared.maintenance.lock().checkpoints.all().to_vec()
     }
 
     /// Whether the log has ever contained named streams. The stream metadata is stored in the log's
@@ -460,7 +473,7 @@ impl Log {
     /// and repair the directory.
     #[must_use]
     pub fn damage(&self) -> Vec<Corruption> {
-        self.shared.scrub.damage()
+        self.shared.damage.all()
     }
 
     /// Replaces the system's clock with `now_ms`, which returns milliseconds since 1970. The log
@@ -502,7 +515,7 @@ impl Log {
             segments: self.shared.reads.segments().len() as u64,
             segment_bytes: self.shared.reads.segments().bytes(),
             segments_unprotected: self.shared.reads.segments().unprotected_count(),
-            segments_damaged: self.shared.scrub.damage().len() as u64,
+            segments_damaged: self.shared.damage.all().len() as u64,
             backend: self.shared.disk.backend_name(),
             ..*self.shared.counters.lock()
         }

@@ -21,6 +21,7 @@ mod appending;
 mod checkpoint_repair;
 mod directory_reader;
 mod lineage;
+mod packing;
 mod raw_reader;
 mod room;
 mod segment_repair;
@@ -446,7 +447,7 @@ impl Replica {
             }
             let is_loading = segment.digest().is_none()
                 && shared.may_have_compacted(&segment)
-                && shared.scrub.fault_of(segment.number()).is_none();
+                && shared.damage.fault_of(segment.number()).is_none();
             if is_loading {
                 // A peer would take a hole for a compacted segment, and never compare it.
                 break;
@@ -477,7 +478,7 @@ impl Replica {
     /// while the first batch of an epoch is damaged. Does not wait for the disk.
     #[must_use]
     pub fn damaged_segments(&self) -> Vec<u64> {
-        self.shared().scrub.damage().iter().map(|damage| damage.segment).collect()
+        self.shared().damage.all().iter().map(|damage| damage.segment).collect()
     }
 
     /// Starts the repair of a damaged sealed segment with data of other replicas.

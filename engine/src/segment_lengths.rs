@@ -25,6 +25,13 @@ pub struct SegmentLengths {
     short_segments: u32,
 }
 
+impl Config {
+    /// Whether the lengths of the segments follow the working set, once the log is trimmed.
+    pub(crate) fn follows_demand(&self) -> bool {
+        !self.is_replica && SegmentLengths::of(self).is_short(1)
+    }
+}
+
 impl SegmentLengths {
     /// The lengths in a log with these settings.
     #[must_use]

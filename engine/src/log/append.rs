@@ -330,7 +330,7 @@ impl LogShared {
     /// room for another segment.
     pub(crate) fn has_only_reserve(&self) -> bool {
         let state = self.state.lock();
-        let is_full = self.lacks_space.load(Ordering::Acquire) && !state.writer.can_roll();
+        let is_full = self.space.is_full() && !state.writer.can_roll();
         (is_full || !state.writer.quorum_can_roll()) && state.writer.has_reached_reserve()
     }
 
@@ -358,7 +358,7 @@ impl LogShared {
         state: StateGuard<'a>,
     ) -> Result<StateGuard<'a>, AppendError> {
         drop(state);
-        self.prepare_segment().map_err(no_segment_error)?;
+        self.pool.prepare_segment().map_err(no_segment_error)?;
         Ok(self.state.lock())
     }
 }

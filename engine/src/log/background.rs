@@ -11,9 +11,9 @@
 use std::time::Duration;
 
 use super::duty::{Assignment, Duty, Host};
-use super::maintenance::room::LastEstimate;
 use super::scheduler::Scheduler;
 use super::shared::LogShared;
+use super::space::room::LastEstimate;
 use crate::IoFailure;
 use crate::sync::{Arc, Instant};
 
@@ -117,7 +117,7 @@ impl LogShared {
     /// The maintenance thread. Runs until the log stops, or has not needed it for a while.
     fn run_maintenance_thread(self: &Arc<Self>) {
         let mut last_estimate = LastEstimate::default();
-        self.estimate_room(&mut last_estimate);
+        self.space.estimate_room(&mut last_estimate);
         let mut raised_at = Instant::now();
         let mut has_lingered = false;
         while !self.threads.is_stopping() {
@@ -143,8 +143,8 @@ impl LogShared {
     /// Runs one round. Returns true if another one has to follow soon.
     fn run_background_round(self: &Arc<Self>, last_estimate: &mut LastEstimate) -> bool {
         let needs_another_round = self.run_maintenance();
-        self.estimate_room(last_estimate);
-        self.supervise_scrub();
+        self.space.estimate_room(last_estimate);
+        self.background_jobs.supervise_scrub();
         self.warn_about_jobs();
         needs_another_round
     }

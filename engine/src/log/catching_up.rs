@@ -54,7 +54,7 @@ impl Horizon {
     /// have the format level of compaction.
     pub(crate) fn install_checkpoint(&self, log: &LogShared, lsn: Lsn) -> Result<(), ChangeError> {
         let _guard = log.health.poison_on_panic();
-        let _one_at_a_time = log.checkpoints.turn.lock();
+        let _one_at_a_time = log.checkpoints.lock();
         let _turn = log.take_turn();
         let mut maintenance = log.maintenance.lock_for_change()?;
         self.install_locked(log, &mut maintenance, lsn)
@@ -68,7 +68,7 @@ impl Horizon {
         lsn: Lsn,
         transfer: NewFile<'_>,
     ) -> Result<(), ChangeError> {
-        let _one_at_a_time = log.checkpoints.turn.lock();
+        let _one_at_a_time = log.checkpoints.lock();
         let mut maintenance = log.maintenance.lock_for_change()?;
         let failed = |error| IoFailure::new("write", &transfer_name(lsn), error);
         transfer.rename().map_err(|error| ChangeError::NotTaken(failed(error)))?;
@@ -112,10 +112,7 @@ impl Horizon {
         stored.map_err(|failure| log.health.handle_superblock_failure(failure))?;
         checkpoint::install(&*log.disk, lsn).map_err(|failure| log.health.poison_with(failure))?;
 
-        maintenance.damaged_checkpoints.retain(|damaged| *damaged != lsn);
-        maintenance.checkpoints.retain(|known| *known != lsn);
-        let index = maintenance.checkpoints.partition_point(|known| *known > lsn);
-        maintenance.checkpoints.insert(index, lsn);
+        maintenance.checkpoints.insert(lsn);
         self.refresh(&maintenance.superblock);
         event!(INFO, log.disk, "installed the checkpoint of another replica", lsn = lsn);
         log.threads.background.raise();
@@ -124,7 +121,7 @@ impl Horizon {
 
     /// Removes all transfers, but never one that is being installed.
     pub(crate) fn discard_transfers(&self, log: &LogShared) -> io::Result<()> {
-        let _one_at_a_time = log.checkpoints.turn.lock();
+        let _one_at_a_time = log.checkpoints.lock();
         checkpoint::remove_transfers(&*log.disk)
     }
 

@@ -187,7 +187,7 @@ impl LogShared {
         drop(state);
         finished.notify_waiters();
         self.health.reset_append_stall_timer();
-        let prepared = self.prepare_segment();
+        let prepared = self.pool.prepare_segment();
 
         let mut state = self.state.lock();
         if let Err(failure) = prepared

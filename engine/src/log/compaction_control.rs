@@ -1,21 +1,19 @@
 //! The state that compaction and erasure share with the rest of an open log: whether they are on,
 //! and what they wait for. `streams::compaction` does the work, and `horizon` keeps its checkpoint.
 //!
-//! Threads: any. Only the methods about free space ask the file system.
+//! Threads: any.
 
-use super::shared::LogShared;
+use std::ops::Range;
+
 use crate::directory::superblock::SuperblockStore;
-use crate::sync::Mutex;
+use crate::jobs::{Job, Jobs};
+use crate::segment::Segment;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use crate::sync::{Arc, Mutex, Weak};
 use crate::{Config, Log, Lsn};
 
 /// The undo window of a log that removes dead records although `undo_seconds` is not set.
 const UNDO_SECONDS_DEFAULT: u64 = 24 * 3600;
-/// A disk is nearly full if its free space is below the size of the log divided by this number. A
-/// round may have to replay the whole log before it frees anything, while appends go on.
-const NEARLY_FULL_DIVISOR: u64 = 8;
-/// It is also nearly full with room for fewer segments than this, unless the log is even smaller.
-const NEARLY_FULL_SEGMENTS: u64 = 4;
 
 /// What the replication of a log still needs, so that compaction has to wait.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,8 +28,28 @@ pub struct CompactionHolds {
     pub disputed_segments: Vec<u64>,
 }
 
+/// The work of compaction, which the scrub thread does between its own steps.
+pub(crate) trait CompactionJob: std::fmt::Debug + Send + Sync {
+    /// Whether a step should run now. Does not wait for the disk.
+    fn is_due(&self) -> bool;
+    /// Whether an operator waits for the job, or the disk is about to fill up.
+    fn is_urgent(&self) -> bool;
+    /// Does about one segment's worth of work. Returns false if there was nothing to do.
+    fn run_step(&self) -> bool;
+}
+
+/// The work that compaction can do now.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CompactionBacklog {
+    /// How many segments wait, in the current round or behind it.
+    pub(crate) segments: u64,
+    /// Their numbers lie in this range.
+    pub(crate) numbers: Range<u64>,
+    /// Whether the segments of the next round wait already.
+    pub(crate) is_behind: bool,
+}
+
 /// The state that compaction shares with the rest of an open log.
-#[derive(Debug)]
 pub(crate) struct CompactionControl {
     /// Whether the streams of the log have turned compaction on.
     pub(crate) is_on: AtomicBool,
@@ -45,6 +63,9 @@ pub(crate) struct CompactionControl {
     erased_lsn: AtomicU64,
     /// `None` until the application has said what its replicas need.
     pub(crate) holds: Mutex<Option<CompactionHolds>>,
+    job: Mutex<Option<Weak<dyn CompactionJob>>>,
+    backlog: Mutex<CompactionBacklog>,
+    jobs: Arc<Jobs>,
 }
 
 impl Log {
@@ -56,7 +77,11 @@ impl Log {
 }
 
 impl CompactionControl {
-    pub(super) fn new(store: &SuperblockStore, awaits_holds: bool) -> CompactionControl {
+    pub(super) fn new(
+        store: &SuperblockStore,
+        awaits_holds: bool,
+        jobs: Arc<Jobs>,
+    ) -> CompactionControl {
         CompactionControl {
             is_on: AtomicBool::new(false),
             uses_default_undo_window: AtomicBool::new(false),
@@ -64,6 +89,9 @@ impl CompactionControl {
             visited_lsn: AtomicU64::new(0),
             erased_lsn: AtomicU64::new(store.compaction().erased_lsn.get()),
             holds: Mutex::new((!awaits_holds).then(CompactionHolds::default)),
+            job: Mutex::new(None),
+            backlog: Mutex::default(),
+            jobs,
         }
     }
 
@@ -97,21 +125,28 @@ impl CompactionControl {
     pub(crate) fn shrinks_segments(&self, config: &Config) -> bool {
         config.pack || self.is_on()
     }
-}
 
-impl LogShared {
-    /// `u64::MAX` if the disk does not tell.
-    pub(crate) fn free_disk_bytes(&self) -> u64 {
-        self.disk.space().map_or(u64::MAX, |space| space.free_bytes)
+    pub(crate) fn set_job(&self, job: Weak<dyn CompactionJob>) {
+        *self.job.lock() = Some(job);
     }
 
-    /// Whether compaction is on, and has to begin now if appends are not to be refused.
-    pub(crate) fn is_nearly_full(&self) -> bool {
-        if !self.compaction.is_on() || self.config.compact == Some(false) {
-            return false;
-        }
-        let log_bytes = self.reads.segment_file_bytes();
-        let bytes_min = log_bytes.min(NEARLY_FULL_SEGMENTS * self.config.segment_bytes);
-        self.free_disk_bytes() < bytes_min.max(log_bytes / NEARLY_FULL_DIVISOR)
+    /// The job, if a step should run now.
+    pub(super) fn due_job(&self) -> Option<Arc<dyn CompactionJob>> {
+        let job = self.job.lock().as_ref()?.upgrade()?;
+        (job.is_due() && !self.jobs.is_paused(Job::Compaction)).then_some(job)
+    }
+
+    pub(crate) fn set_backlog(&self, backlog: CompactionBacklog) {
+        *self.backlog.lock() = backlog;
+    }
+
+    pub(super) fn backlog(&self) -> CompactionBacklog {
+        self.backlog.lock().clone()
+    }
+
+    /// Whether compaction is about to look at a segment. Its new file would be packed and have
+    /// parity, so that work would be wasted on the old one.
+    pub(super) fn is_about_to_visit(&self, segment: &Segment) -> bool {
+        self.backlog.lock().numbers.contains(&segment.number())
     }
 }

@@ -15,11 +15,8 @@ use std::io;
 use std::time::Duration;
 
 use super::horizon::remove_state_before;
-use super::maintenance::Maintenance;
 use super::shared::LogShared;
-use crate::directory::file_names::{
-    Name, SEGMENT_REPAIR_SUFFIX, TEMPORARY_SUFFIX, classify, spare_name,
-};
+use crate::directory::file_names::{Name, SEGMENT_REPAIR_SUFFIX, TEMPORARY_SUFFIX, classify};
 use crate::directory::files::remove_if_exists;
 use crate::error::ReadError;
 use crate::segment::fork::{ForkError, ForkReader};
@@ -82,19 +79,11 @@ impl LogShared {
         Ok(())
     }
 
-    /// Deletes the spare files.
-    pub(super) fn remove_spares(&self, maintenance: &mut Maintenance) -> io::Result<()> {
-        while let Some(spare) = maintenance.spares.pop() {
-            remove_if_exists(&*self.disk, &spare_name(spare.number))?;
-        }
-        Ok(())
-    }
-
     /// Deletes the files that the log does not need, and that may have dead records or names.
     fn remove_leftovers(&self) -> io::Result<()> {
         // With these three locks, no thread is writing a checkpoint, a segment, parity or a fork.
-        let _no_checkpoint = self.checkpoints.turn.lock();
-        let _no_scrub = self.take_scrub_turn().map_err(io::Error::other)?;
+        let _no_checkpoint = self.checkpoints.lock();
+        let _no_scrub = self.scrub_lock.lock_first().map_err(io::Error::other)?;
         let mut maintenance = self.maintenance.lock_for_change().map_err(io::Error::other)?;
         if self.horizon.is_catching_up() {
             // The earlier checkpoints are still needed (CATCH-UP-2).
@@ -103,7 +92,7 @@ impl LogShared {
         let names = self.disk.names()?;
 
         remove_state_before(self, &mut maintenance, self.horizon.lsn())?;
-        self.remove_spares(&mut maintenance)?;
+        self.pool.remove_spares(&mut maintenance)?;
         let first_segment = maintenance.superblock.current().first_segment;
         for name in names.iter().filter(|name| self.is_leftover(name, first_segment)) {
             remove_if_exists(&*self.disk, name)?;

@@ -126,7 +126,7 @@ impl Horizon {
     /// The horizon that a repair still needs, if any.
     pub(crate) fn requested_lsn(&self, log: &LogShared) -> Option<Lsn> {
         let RepairRequest { segment, lsn } = (*self.repair_request.lock())?;
-        log.scrub.fault_of(segment).map(|_| lsn)
+        log.damage.fault_of(segment).map(|_| lsn)
     }
 
     /// Sets the function with which [`Horizon::living_records`] decodes the checkpoint.
@@ -150,9 +150,9 @@ impl Horizon {
     /// Moves the horizon to the checkpoint at `lsn`, which the caller has checked.
     pub(crate) fn raise(&self, log: &LogShared, lsn: Lsn) -> Result<(), ChangeError> {
         log.raise_level(LEVEL_COMPACTION)?;
-        let _one_at_a_time = log.checkpoints.turn.lock();
+        let _one_at_a_time = log.checkpoints.lock();
         log.health.check_changes_allowed()?;
-        match log.copy_checkpoint(lsn, &horizon_name(lsn)) {
+        match log.checkpoints.copy_checkpoint(lsn, &horizon_name(lsn)) {
             // Compaction frees the space for the copy, which then follows.
             Err(error) if is_full(&error) => {}
             written => written.map_err(|error| {
@@ -161,7 +161,7 @@ impl Horizon {
         }
 
         let mut maintenance = log.maintenance.lock_for_change()?;
-        if !maintenance.intact_checkpoints().any(|known| known == lsn) {
+        if !maintenance.checkpoints.intact().any(|known| known == lsn) {
             // Retention or a truncation has removed the checkpoint meanwhile.
             let first_lsn = maintenance.superblock.current().first_lsn;
             return Err(ChangeError::Trimmed { lsn, first_lsn });
@@ -179,16 +179,16 @@ impl Horizon {
 
     /// Writes each file of the checkpoint at the horizon from the other one, if it is missing.
     pub(crate) fn ensure_both_files(&self, log: &LogShared) -> io::Result<()> {
-        let _one_at_a_time = log.checkpoints.turn.lock();
+        let _one_at_a_time = log.checkpoints.lock();
         let lsn = self.lsn();
-        if !log.maintenance.lock().intact_checkpoints().any(|known| known == lsn) {
+        if !log.maintenance.lock().checkpoints.intact().any(|known| known == lsn) {
             return Ok(());
         }
         let existing = log.disk.names()?;
         for name in [file_name(Kind::State, lsn), horizon_name(lsn)] {
             if !existing.contains(&name) {
                 log.health.check_changes_allowed().map_err(io::Error::other)?;
-                log.copy_checkpoint(lsn, &name)?;
+                log.checkpoints.copy_checkpoint(lsn, &name)?;
             }
         }
         Ok(())
@@ -205,8 +205,7 @@ pub(super) fn remove_state_before(
     let stored_lsn = store.compaction().effective_horizon_lsn(store.current());
     assert!(lsn <= stored_lsn, "COMPACTION-HORIZON-3: the horizon is stored first");
 
-    maintenance.checkpoints.retain(|known| *known >= lsn);
-    maintenance.damaged_checkpoints.retain(|known| *known >= lsn);
+    maintenance.checkpoints.remove_before(lsn);
     for name in log.disk.names()? {
         if let Name::Checkpoint(Kind::State, known) | Name::Horizon(known) = classify(&name)
             && known < lsn

@@ -13,7 +13,6 @@ use std::fmt;
 use super::shared::LogShared;
 use crate::Lsn;
 use crate::sync::Arc;
-use crate::sync::atomic::Ordering;
 use crate::sync::plain::Mutex;
 
 /// The shortest pause between two later checkpoints. Another replica may have to write each one.
@@ -57,7 +56,7 @@ struct Slot {
 impl LaterCheckpoints {
     /// The LSN that the next checkpoint has to reach; `None` if none is due.
     pub(crate) fn wanted_lsn(&self, log: &LogShared, leader_commit_lsn: Lsn) -> Option<Lsn> {
-        if !log.superblock.has_streams() || !log.lacks_space.load(Ordering::Acquire) {
+        if !log.superblock.has_streams() || !log.space.is_full() {
             return None;
         }
         let lsn_min = log.reads.progress().durable_lsn().next().max(log.horizon.lsn());
@@ -89,7 +88,7 @@ impl LaterCheckpoints {
     /// that the log has reached.
     pub(crate) fn usable(&self, log: &LogShared) -> Option<Arc<LaterCheckpoint>> {
         let durable_lsn = log.reads.progress().durable_lsn();
-        let is_full = log.lacks_space.load(Ordering::Acquire);
+        let is_full = log.space.is_full();
         let mut slot = self.0.lock();
         slot.newest.take_if(|newest| newest.lsn <= durable_lsn);
         if is_full { slot.newest.clone() } else { None }

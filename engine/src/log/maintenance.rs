@@ -12,33 +12,26 @@
 //!
 //! Threads: one at a time, under the lock `LogShared::maintenance`.
 
-mod demand;
-mod election;
 mod entries;
-mod lending;
 mod lock;
-mod prepare;
-mod reserve;
-pub(super) mod room;
 mod seal;
-mod spares;
 mod watermark;
-mod zeros;
 
-pub(super) use demand::Demand;
 pub(crate) use lock::MaintenanceLock;
-pub(super) use spares::Spare;
 
 pub(super) use watermark::StoredWatermark;
 
+use super::checkpoints::CheckpointList;
 use super::retention::TrustedClock;
+use super::segment_pool::PoolState;
 use super::shared::LogShared;
+use super::space::ReserveState;
 use crate::directory::consumer_files;
 use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
 use crate::format::superblock::CELL_BYTES_MAX;
 use crate::jobs::Job;
-use crate::{ChangeError, IoFailure, Lsn};
+use crate::{ChangeError, IoFailure};
 
 /// The segment table is rewritten when this many sealed segments are missing from it. Opening the
 /// log must read the header of each unlisted segment.
@@ -56,20 +49,11 @@ pub(crate) struct Maintenance {
     pub(crate) watermark: WatermarkStore,
     pub(super) stored_watermark: StoredWatermark,
 
-    pub(super) demand: Demand,
-    pub(super) spares: Vec<Spare>,
-    /// A preallocated segment that the writer does not have.
-    pub(crate) prepared: Option<UnusedSegment>,
-    /// The last segment whose length a leader has asked for.
-    pub(crate) leader_segment: Option<UnusedSegment>,
-    /// Until when another log may take the space of the next segment, on the clock of
-    /// `Disk::elapsed_ms`.
-    pub(crate) segment_lent_until_ms: u64,
+    // The state of three owners, which only they change.
+    pub(crate) pool: PoolState,
+    pub(super) reserve: ReserveState,
+    pub(crate) checkpoints: CheckpointList,
 
-    /// LSNs of the application's checkpoints, newest first.
-    pub(crate) checkpoints: Vec<Lsn>,
-    /// Checkpoints that were found damaged and cannot be restored.
-    pub(crate) damaged_checkpoints: Vec<Lsn>,
     /// The first segment that the newest segment table does not list.
     pub(crate) first_unlisted_segment: u64,
 
@@ -78,24 +62,8 @@ pub(crate) struct Maintenance {
     pub(crate) next_entry_check_ms: u64,
     pub(super) trusted_clock: TrustedClock,
 
-    /// The benchmark that chooses between `RWF_DSYNC` and `fdatasync` has not run yet.
-    pub(crate) self_test_pending: bool,
-    /// The reserve still has to be created.
-    pub(crate) reserve_pending: bool,
-    /// The length that the reserve was given; 0 before the first attempt.
-    pub(crate) reserve_bytes: u64,
-    /// When the reserve may be enlarged again after a failure, on the clock of `Disk::elapsed_ms`.
-    pub(crate) next_reserve_growth_ms: u64,
     /// The stored positions of consumers still have to be adjusted to the last truncation.
     pub(crate) consumers_pending: bool,
-}
-
-/// The file of a segment that is preallocated and has its final name, but was never started.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct UnusedSegment {
-    pub(crate) number: u64,
-    /// Length of the file.
-    pub(crate) bytes: u64,
 }
 
 impl LogShared {
@@ -124,16 +92,16 @@ impl LogShared {
         drop(maintenance);
 
         if self.has_threads {
-            self.scrub.signal.raise();
-        } else if result.is_ok() && self.config.scrub_bytes_per_second > 0 {
+            self.background_jobs.wake();
+        } else if result.is_ok() && self.config.scrubs() {
             // There is no scrub thread, so do its work here: protect the sealed segments against
             // damage, and compress segments until none is left.
-            self.protect_sealed_segments();
-            while self.pack_next_segment() {}
-            self.report_packing();
+            self.scrubber.protect_sealed_segments();
+            while self.compressor.pack_next_segment() {}
+            self.compressor.report_packing();
         }
         if !self.has_threads {
-            self.estimate_room(&mut room::LastEstimate::default());
+            self.space.estimate_room(&mut super::space::room::LastEstimate::default());
         }
 
         result.unwrap_or(false)
@@ -141,10 +109,10 @@ impl LogShared {
 
     /// Runs the steps of a round that may fail without harm.
     fn run_optional_steps(&self, maintenance: &mut Maintenance) {
-        self.fit_files_to_demand(maintenance);
-        self.prepare_segment_if_missing(maintenance);
-        self.prewrite_active_segment(maintenance);
-        self.maintain_reserve(maintenance);
+        self.pool.fit_files_to_demand(maintenance);
+        self.pool.prepare_segment_if_missing(maintenance);
+        self.pool.prewrite_active_segment(maintenance);
+        self.space.maintain_reserve(maintenance);
 
         if std::mem::take(&mut maintenance.consumers_pending) {
             let truncations = maintenance.superblock.current().truncations;
@@ -169,7 +137,8 @@ impl LogShared {
         }
         sealed?;
         let unlisted_share = self.reads.segments().totals().segments / SEGMENTS_PER_UNLISTED;
-        self.write_segment_table_if_due(maintenance, UNLISTED_SEGMENTS_MAX.max(unlisted_share))?;
+        self.checkpoints
+            .write_segment_table_if_due(maintenance, UNLISTED_SEGMENTS_MAX.max(unlisted_share))?;
         self.store_watermark_if_due(maintenance)
     }
 
@@ -185,7 +154,7 @@ impl LogShared {
 
     /// Stores the segment table if it is due, the trusted time, and a durable watermark.
     fn store_at_close(&self, maintenance: &mut Maintenance) -> Result<(), IoFailure> {
-        self.write_segment_table_if_due(maintenance, UNLISTED_SEGMENTS_MAX_AT_CLOSE)?;
+        self.checkpoints.write_segment_table_if_due(maintenance, UNLISTED_SEGMENTS_MAX_AT_CLOSE)?;
         if self.retention.depends_on_record_age(&self.config) {
             maintenance.trusted_clock.store(self, &mut maintenance.superblock)?;
         }

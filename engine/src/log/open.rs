@@ -6,49 +6,35 @@
 //! Crash: opening can be interrupted at any point, and the next open finds the same records. If the
 //! superblock was never completely written, the log is created again.
 
+mod assemble;
 mod clean_up;
 mod recover;
 
 pub(super) use recover::RecoveryCause;
 
-use std::any::Any;
 use std::path::Path;
 
 use clean_up::CleanedUp;
 
 use super::Log;
-use super::checkpoints::CheckpointControl;
-use super::clock::Clock;
-use super::commit_thread::CommitWaker;
-use super::compaction_control::CompactionControl;
+use super::checkpoints::CheckpointList;
 use super::create::{check_directory, check_identity, create, random_id, take_lock};
-use super::health::{Health, HealthInputs};
-use super::horizon::Horizon;
-use super::later_checkpoint::LaterCheckpoints;
-use super::maintenance::{Demand, Maintenance, MaintenanceLock, StoredWatermark};
+use super::maintenance::{Maintenance, StoredWatermark};
 use super::owner::Owner;
-use super::read_state::ReadState;
-use super::retention::{Retention, TrustedClock};
-use super::scrub_state::Scrub;
+use super::retention::TrustedClock;
+use super::segment_pool::PoolState;
 use super::shared::LogShared;
-use super::state::StateLock;
-use super::superblock_cache::SuperblockCache;
-use super::tasks::Tasks;
-use super::yielding::Yielding;
+use super::space::ReserveState;
 use crate::config::BUFFER_BATCHES;
 use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::{self, WatermarkStore};
-use crate::disk::{ALIGNMENT, Disk, OsDisk, Pool, Process};
+use crate::disk::{ALIGNMENT, Disk, OsDisk, Pool};
 use crate::error::not_found;
 use crate::events::event;
-use crate::jobs::Jobs;
 use crate::recovery::Examined;
-use crate::segment::{ReadCache, Segment, Segments};
-use crate::sync::atomic::{AtomicBool, AtomicU64};
-use crate::sync::{Arc, Mutex};
-use crate::wal::raw::ReceiveBuffer;
+use crate::segment::Segment;
+use crate::sync::Arc;
 use crate::wal::replication_buffer::ReplicationBuffer;
-use crate::wal::scan::LogPosition;
 use crate::wal::steps::{ActiveSegment, Start};
 use crate::wal::writer::Writer;
 use crate::{Config, IoFailure, Lsn, OpenError, RecoveryReport};
@@ -200,130 +186,17 @@ impl Opening {
         let maintenance = Maintenance {
             superblock: self.superblock,
             watermark,
-            demand: Demand::default(),
-            spares: cleaned.spares,
-            checkpoints: cleaned.checkpoints,
-            damaged_checkpoints: Vec::new(),
+            pool: PoolState::new(&self.config, cleaned.spares, cleaned.prepared),
+            reserve: ReserveState::new(&self.config),
+            checkpoints: CheckpointList::new(cleaned.checkpoints),
             first_unlisted_segment: first_segment + found.segments_listed,
-            prepared: cleaned.prepared,
-            leader_segment: None,
-            segment_lent_until_ms: 0,
             next_entry_check_ms: 0,
             trusted_clock: TrustedClock::new(self.disk.elapsed_ms()),
-            self_test_pending: self.config.durable_write.is_none(),
-            reserve_pending: self.config.fork_reserve_bytes > 0,
-            reserve_bytes: 0,
-            next_reserve_growth_ms: 0,
             consumers_pending: false,
             stored_watermark: StoredWatermark::NONE,
         };
         Ok((found.segments, maintenance))
     }
-
-    /// Builds the shared state of the open log.
-    fn build(
-        self,
-        found: Examined,
-        cleaned: CleanedUp,
-        threading: Threading,
-        lock: Box<dyn Any + Send + Sync>,
-    ) -> Result<LogShared, OpenError> {
-        // Copy what is needed later: `Opening::maintenance` consumes `self`.
-        let disk = Arc::clone(&self.disk);
-        let config = Arc::new(self.config.clone());
-        let log_id = self.superblock.current().log_id;
-        let truncations_at_open = self.superblock.current().truncations.count;
-        let nonce = self.nonce;
-        let commit_lsn = self.commit_lsn;
-        let has_threads = threading == Threading::OwnThreads;
-        let process = Process::current()
-            .map_err(|error| IoFailure::new("set up the detection of", "process forks", error))?;
-
-        let replication_buffer =
-            Arc::new(ReplicationBuffer::new(config.feed_bytes_max, LogPosition::default()));
-        let writer = self.writer(&found, Arc::clone(&replication_buffer));
-        let durable = writer.durable_end();
-        // Set if the log ends in records that an offline repair has marked as lost.
-        let before_loss = found.before_loss.map(|before| (durable, before));
-
-        let epochs = found.epochs.clone();
-        let (segments, maintenance) = self.maintenance(found, cleaned)?;
-        let segments = build_segment_list(segments, &config, ReadCache::of_writer(&*disk));
-
-        let reads = Arc::new(ReadState::new(&config, segments, durable.lsn, commit_lsn));
-        let state = Arc::new(StateLock::new(writer));
-        let health = Arc::new(Health::new(HealthInputs {
-            disk: Arc::clone(&disk),
-            process,
-            has_threads,
-            stall_deadline_ms: config.stall_deadline_ms,
-            state: Arc::clone(&state),
-            reads: Arc::clone(&reads),
-            replication_buffer: Arc::clone(&replication_buffer),
-        }));
-        let store = &maintenance.superblock;
-        let superblock = Arc::new(SuperblockCache::new(store));
-
-        Ok(LogShared {
-            jobs: Arc::new(Jobs::new(Arc::clone(&disk))),
-            clock: Arc::new(Clock::new(Arc::clone(&disk))),
-            disk,
-            log_id,
-            has_threads,
-            process,
-            state,
-            horizon: Arc::new(Horizon::new(store, Arc::clone(&superblock), Arc::clone(&reads))),
-            superblock,
-            later_checkpoints: LaterCheckpoints::default(),
-            compaction: Arc::new(CompactionControl::new(store, config.awaits_retain_from)),
-            maintenance: Arc::new(MaintenanceLock::new(maintenance, Arc::clone(&health))),
-            health,
-            reads,
-            epochs: Arc::new(Mutex::new(epochs)),
-            replication_buffer,
-            receive_buffer: ReceiveBuffer::default(),
-            nonce,
-            before_loss,
-            lacks_space: AtomicBool::new(false),
-            affordable_segment: AtomicU64::new(u64::MAX),
-            disk_space: Mutex::new(None),
-            retention: Arc::new(Retention::new(&config)),
-            truncations_at_open,
-            counters: Arc::default(),
-            scrub: Scrub::default(),
-            checkpoints: CheckpointControl::default(),
-            threads: Arc::default(),
-            yielding: Yielding::default(),
-            commit_waker: CommitWaker::default(),
-            tasks: Tasks::default(),
-            defers_writes: AtomicBool::new(false),
-            inline_queue: Mutex::new(None),
-            last_write: Mutex::new(None),
-            config,
-            directory_lock: Mutex::new(Some(lock)),
-        })
-    }
-}
-
-/// Builds the segment list from the result of recovery. Segments that the scrub has already
-/// processed are marked as protected.
-fn build_segment_list(found: Vec<Segment>, config: &Config, cache: ReadCache) -> Segments {
-    let segments = Segments::with_cache(cache);
-    for segment in found {
-        let digest = segment.table_entry().and_then(|entry| entry.digest);
-        let is_protected = segment.is_protected(config.parity);
-        let number = segment.number();
-        let has_parity = segment.has_parity();
-        segments.add(segment);
-
-        if is_protected
-            && let Some(digest) = digest
-            && let Some(segment) = segments.get(number)
-        {
-            segments.handle_protected(&segment, digest, has_parity);
-        }
-    }
-    segments
 }
 
 /// Starts the threads of the log, if it has any.
@@ -340,7 +213,7 @@ fn start(shared: LogShared) -> Result<Log, OpenError> {
         return Ok(log);
     }
 
-    shared.schedule_first_scrub_round();
+    shared.scrubber.schedule_first_scrub_round();
     shared.start_duties()?;
     Ok(log)
 }

@@ -85,10 +85,7 @@ impl Owner {
 
         // Another clone may be writing a checkpoint. Wait for it, because the directory must stay
         // locked until it is done.
-        let checkpoint_turn = shared.health.lock_with_stall_timeout(
-            &shared.checkpoints.turn,
-            shared.health.maintenance_response_ms(),
-        );
+        let checkpoint_turn = shared.checkpoints.lock_unless_stalled();
         // After a failure, the log writes nothing more.
         let result = match (synced, joined) {
             (Err(error), _) => Err(error),
@@ -117,12 +114,12 @@ impl Owner {
     /// Asks all threads to exit, and waits for them unless the disk stalls.
     fn stop_threads(&self) -> Result<(), IoFailure> {
         self.shared.threads.stop();
-        self.shared.scrub.signal.raise();
+        self.shared.background_jobs.wake();
 
         let requested_ms = self.shared.disk.running_ms();
         self.shared.stop_duties(requested_ms)?;
         // Maintenance has ended, so no further scrub thread starts.
-        let scrub_thread = self.shared.scrub.thread.lock().take();
+        let scrub_thread = self.shared.background_jobs.take_thread();
         scrub_thread.map_or(Ok(()), |thread| {
             self.shared.join_with_stall_timeout(thread, requested_ms, || false)
         })
@@ -130,10 +127,8 @@ impl Owner {
 
     /// Whether the caller is one of the threads that the shutdown waits for.
     fn is_on_log_thread(&self) -> bool {
-        let current_id = thread::current().id();
-        let is_current = |thread: &JoinHandle<()>| thread.thread().id() == current_id;
         self.shared.duties().iter().any(|duty| duty.is_running_here())
-            || self.shared.scrub.thread.lock().iter().any(is_current)
+            || self.shared.background_jobs.is_current_thread()
     }
 }
 

@@ -16,10 +16,8 @@
 //! Threads: any. Only the holder of the lock `LogShared::maintenance` drops segments.
 
 mod age;
-mod disk_limit;
 mod dropped;
 mod followers;
-mod needed_checkpoints;
 mod trusted_clock;
 
 pub use dropped::{DropReason, Dropped};
@@ -28,15 +26,14 @@ pub(super) use trusted_clock::TrustedClock;
 use std::io;
 
 use age::{Expiry, FutureDatedSegments, YoungRecords};
-use disk_limit::{DiskLimit, Excess};
 use dropped::DroppedList;
 use followers::FollowerRetention;
 
-use super::maintenance::{Maintenance, Spare};
+use super::maintenance::Maintenance;
+use super::retention_limits::RetentionLimits;
 use super::shared::LogShared;
-use crate::config::CHECKPOINTS_KEPT_MIN;
+use super::space::Excess;
 use crate::directory::consumer_files;
-use crate::directory::file_names::spare_name;
 use crate::directory::files::remove_if_exists;
 use crate::disk::Access;
 use crate::events::event;
@@ -44,48 +41,37 @@ use crate::format::superblock::StoredLogStart;
 use crate::format::version::LEVEL_COMPACTION;
 use crate::format::{file_name, parity};
 use crate::segment::{Segment, open_segment, read_summary};
-use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::{Arc, Mutex};
 use crate::{ChangeError, Config, IoFailure, Lsn};
-
-/// [`Config::retain_bytes`] and [`Config::retain_seconds`], which can change while the log is open.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct RetentionLimits {
-    pub(super) retain_bytes: Option<u64>,
-    pub(super) retain_seconds: Option<u64>,
-}
 
 /// Decides which segments an open log drops, and drops them. The parameter `log` of its methods is
 /// the log that owns it.
 #[derive(Debug)]
 pub(crate) struct Retention {
-    limits: Mutex<RetentionLimits>,
-    disk_limit: Option<DiskLimit>,
+    limits: Arc<Mutex<RetentionLimits>>,
+    has_disk_limit: bool,
     followers: FollowerRetention,
     future_dated: FutureDatedSegments,
     young_records: YoungRecords,
-    /// The end LSN of a segment that is due, but could not be dropped.
-    due_lsn: AtomicU64,
     dropped: DroppedList,
     /// Whether [`find_plain_compacted_segments`] has run since the log was opened.
     has_read_footers: AtomicBool,
 }
 
 impl Retention {
-    pub(super) fn new(config: &Config) -> Retention {
-        let Config { retain_bytes, retain_seconds, .. } = *config;
+    pub(super) fn new(config: &Config, limits: Arc<Mutex<RetentionLimits>>) -> Retention {
         let followers = if config.awaits_retain_from {
             FollowerRetention::keeping_all()
         } else {
             FollowerRetention::keeping_none()
         };
         Retention {
-            limits: Mutex::new(RetentionLimits { retain_bytes, retain_seconds }),
-            disk_limit: config.retain_disk_bytes.map(DiskLimit::new),
+            limits,
+            has_disk_limit: config.retain_disk_bytes.is_some(),
             followers,
             future_dated: FutureDatedSegments::default(),
             young_records: YoungRecords::default(),
-            due_lsn: AtomicU64::new(0),
             dropped: DroppedList::default(),
             has_read_footers: AtomicBool::new(false),
         }
@@ -95,40 +81,29 @@ impl Retention {
         *self.limits.lock()
     }
 
-    pub(super) fn retain_bytes(&self) -> Option<u64> {
-        self.limits().retain_bytes
-    }
-
     /// Whether the log drops segments by their size or age.
     pub(crate) fn has_limits(&self) -> bool {
         let limits = self.limits();
-        limits.retain_bytes.is_some()
-            || limits.retain_seconds.is_some()
-            || self.disk_limit.is_some()
-    }
-
-    /// How much the files may grow within [`Config::retain_disk_bytes`]; `u64::MAX` without it.
-    pub(crate) fn disk_headroom_bytes(&self, log: &LogShared) -> u64 {
-        self.disk_limit.as_ref().map_or(u64::MAX, |limit| limit.headroom_bytes(log))
+        limits.retain_bytes.is_some() || limits.retain_seconds.is_some() || self.has_disk_limit
     }
 
     /// Frees what [`Config::retain_disk_bytes`] can get without dropping a record, and returns the
     /// excess that remains.
     fn disk_excess(&self, log: &LogShared, maintenance: &mut Maintenance) -> Excess {
-        let Some(limit) = &self.disk_limit else { return Excess::default() };
-        if let Some(plan) = log.file_plan(maintenance) {
+        let Some(limit) = log.space.disk_limit() else { return Excess::default() };
+        if let Some(plan) = log.pool.file_plan(maintenance) {
             limit.set_next_segment_bytes_max(plan.segment_bytes);
         }
-        if limit.headroom_bytes(log) < maintenance.spare_bytes() {
+        if limit.headroom_bytes() < maintenance.pool.spare_bytes() {
             // The next open finds a spare that could not be removed.
-            let _ = log.remove_spares(maintenance);
+            let _ = log.pool.remove_spares(maintenance);
         }
-        let excess = limit.excess(log);
+        let excess = limit.excess(|| log.packing.segments_awaiting_packing());
         if excess.bytes == 0 || self.has_read_footers.swap(true, Ordering::Relaxed) {
             return excess;
         }
         find_plain_compacted_segments(log, maintenance);
-        limit.excess(log)
+        limit.excess(|| log.packing.segments_awaiting_packing())
     }
 
     pub(super) fn set_limits(&self, limits: RetentionLimits) {
@@ -160,7 +135,7 @@ impl Retention {
         let RetentionLimits { retain_bytes, retain_seconds } = limits;
         let clock = &mut maintenance.trusted_clock;
         clock.store_if_due(log, &mut maintenance.superblock)?;
-        if retain_bytes.is_none() && retain_seconds.is_none() && self.disk_limit.is_none() {
+        if retain_bytes.is_none() && retain_seconds.is_none() && !self.has_disk_limit {
             return Ok(());
         }
 
@@ -201,24 +176,24 @@ impl Retention {
                 // Each drop waits for the disk. The next round decides by the new limits.
                 break;
             }
-            let is_needed = segment.extent().end_lsn > trim_limit(log, maintenance);
+            let is_needed = segment.extent().end_lsn > log.checkpoints.trim_limit(maintenance);
             let all_due_bytes = due_bytes.max(disk_excess.bytes);
             let is_retained = self.followers.keeps(segment.number(), all_due_bytes);
             if all_due_bytes == 0 || is_retained || !segment.is_sealed() {
                 break;
             }
             if is_needed {
-                // A newer checkpoint may release the segment; see `needed_checkpoints`.
-                self.record_undroppable_segment(segment.extent().end_lsn);
+                // A newer checkpoint may release the segment; see `checkpoints::needed`.
+                log.checkpoints.record_undroppable_segment(segment.extent().end_lsn);
                 break;
             }
 
             let reason = reason_for(&segment, &expiry, due_bytes);
             due_bytes = due_bytes.saturating_sub(counted_bytes(level, &segment));
-            disk_excess.subtract(log, &segment);
-            log.handle_trim(&mut maintenance.demand, segment.extent().end_lsn);
+            disk_excess.subtract(&log.config, &segment);
+            log.pool.handle_trim(maintenance, segment.extent().end_lsn);
             self.drop_oldest_segment(log, maintenance, &segment, reason)?;
-            log.prepare_segment_if_missing(maintenance);
+            log.pool.prepare_segment_if_missing(maintenance);
         }
         Ok(())
     }
@@ -250,12 +225,12 @@ impl Retention {
         let needed_lsn = consumer_files::oldest_lsn(&*log.disk, log.log_id, &truncations);
         // Keep everything if the positions of the consumers cannot be read.
         let needed_lsn = needed_lsn.unwrap_or(Lsn::FIRST);
-        let lsn = lsn.min(trim_limit(log, &maintenance)).min(needed_lsn);
+        let lsn = lsn.min(log.checkpoints.trim_limit(&maintenance)).min(needed_lsn);
 
-        log.handle_trim(&mut maintenance.demand, lsn);
+        log.pool.handle_trim(&mut maintenance, lsn);
         let trimmed = self.drop_before(log, &mut maintenance, lsn, reason);
         if trimmed.is_ok() {
-            log.fit_files_to_demand(&mut maintenance);
+            log.pool.fit_files_to_demand(&mut maintenance);
         }
         // Poison under the lock: its next holder must not trust a superblock that was not stored.
         trimmed.map_err(|failure| log.health.handle_superblock_failure(failure))
@@ -285,7 +260,7 @@ impl Retention {
             due_bytes = due_bytes.saturating_sub(counted_bytes(level, &segment));
             self.drop_oldest_segment(log, maintenance, &segment, reason)?;
             // Appends may need a new segment meanwhile.
-            log.prepare_segment_if_missing(maintenance);
+            log.pool.prepare_segment_if_missing(maintenance);
         }
         Ok(maintenance.superblock.current().first_lsn)
     }
@@ -303,7 +278,7 @@ impl Retention {
         let extent = segment.extent();
         let first_lsn = extent.end_lsn;
         let first_segment = segment.number() + 1;
-        log.remove_checkpoints_before(maintenance, first_lsn);
+        log.checkpoints.remove_checkpoints_before(maintenance, first_lsn);
 
         let first_epoch = log.epochs.lock().find(extent.last_epoch).copied();
         maintenance.trusted_clock.store_with(log, &mut maintenance.superblock, |superblock| {
@@ -323,7 +298,7 @@ impl Retention {
         log.epochs.lock().trim(first_lsn, first_segment);
         let removed = log.reads.segments().remove_first();
         assert_eq!(removed.map(|removed| removed.number()), Some(segment.number()));
-        log.scrub.forget(segment.number());
+        log.damage.forget(segment.number());
         self.dropped.add(segment.header.base_lsn, &extent, reason);
         event!(
             INFO,
@@ -372,45 +347,13 @@ fn find_plain_compacted_segments(log: &LogShared, maintenance: &mut Maintenance)
             log.reads.segments().handle_summary(&segment, summary);
         }
         log.health.reset_maintenance_stall_timer();
-        log.prepare_segment_if_missing(maintenance);
+        log.pool.prepare_segment_if_missing(maintenance);
     }
-}
-
-/// Segments with records at or after this LSN are not dropped.
-fn trim_limit(log: &LogShared, maintenance: &Maintenance) -> Lsn {
-    if log.horizon.has_way_back() {
-        // The replica may have to go back to its own checkpoints (CATCH-UP-2).
-        return Lsn::NONE;
-    }
-    let committed_lsn = if log.config.is_replica {
-        // Keep the last committed record. Everything before it is committed, including batches
-        // without records, and is therefore identical on all replicas. Any point where another
-        // replica diverges is therefore in a retained segment.
-        Lsn::new(log.reads.commit_lsn().get().saturating_sub(1))
-    } else {
-        Lsn::MAX
-    };
-
-    // As long as nothing has been removed, the state can be rebuilt from the records if a
-    // checkpoint is damaged. So dropping starts only when there is a second checkpoint to fall
-    // back on.
-    let has_all_records = log.horizon.lsn() == Lsn::NONE
-        && log.reads.segments().first().is_none_or(|first| first.header.base_lsn == Lsn::FIRST);
-    let needs_fallback = has_all_records && !log.has_copied_checkpoint(maintenance);
-    let checkpoints_needed = if needs_fallback { CHECKPOINTS_KEPT_MIN } else { 1 };
-    if log.config.trim_needs_checkpoint
-        && maintenance.intact_checkpoints().count() < checkpoints_needed
-    {
-        return Lsn::NONE;
-    }
-
-    let pending_checkpoint_lsn = Lsn::new(log.checkpoints.pending_lsn.load(Ordering::SeqCst));
-    log.first_lsn_for_restore(maintenance).min(pending_checkpoint_lsn).min(committed_lsn)
 }
 
 /// Stops before a segment that is still needed is dropped.
 ///
-/// The caller has chosen the segment by [`trim_limit`], and has held the lock on `maintenance`
+/// The caller has chosen the segment by `Checkpoints::trim_limit`, and has held the lock on `maintenance`
 /// since. No limit checked here can fall under that lock. So only a bug makes an assertion fail,
 /// and never a race or the content of a file.
 fn assert_droppable(log: &LogShared, maintenance: &Maintenance, segment: &Segment) {
@@ -424,8 +367,8 @@ fn assert_droppable(log: &LogShared, maintenance: &Maintenance, segment: &Segmen
     }
     assert!(!log.horizon.has_way_back(), "CATCH-UP-2: the records of the way back stay");
 
-    let pending_lsn = Lsn::new(log.checkpoints.pending_lsn.load(Ordering::SeqCst));
-    let kept_lsns = maintenance.intact_checkpoints().take(log.config.checkpoints_kept);
+    let pending_lsn = log.checkpoints.pending_lsn();
+    let kept_lsns = maintenance.checkpoints.intact().take(log.config.checkpoints_kept);
     for lsn in kept_lsns.chain([pending_lsn]) {
         assert!(end_lsn <= lsn, "CHECKPOINTS-1: the records after the checkpoint at {lsn} stay");
     }
@@ -443,30 +386,7 @@ fn remove_files(
     assert!(segment.number() < stored.first_segment, "RETENTION-1: the trim point is stored first");
     remove_if_exists(&*log.disk, &parity::file_name(segment.number()))?;
 
-    let bytes = segment.header.segment_bytes;
-    let is_wanted = log.wants_spare(maintenance, log.file_plan(maintenance), bytes)
-        && segment.packed_bytes().is_none()
-        && !log.compaction.is_erasure_pending();
-    let has_no_readers = segment.retire();
-    // If the rename fails, the file is removed: a full disk may have no space for a new
-    // directory entry, and dropping a segment must free space.
-    if is_wanted && has_no_readers && try_make_spare(log, name, segment.number()).unwrap_or(false) {
-        maintenance.spares.push(Spare { number: segment.number(), bytes });
-        return Ok(());
-    }
-    log.disk.remove(name)
-}
-
-/// Renames the file of a segment to a spare. Returns false if a reader in another process has
-/// locked the file (PREPARE-2).
-fn try_make_spare(log: &LogShared, name: &str, number: u64) -> io::Result<bool> {
-    let file = log.disk.open(name, Access::Write)?;
-    // The lock is held until `file` is dropped, after the rename.
-    if !file.try_lock_exclusive()? {
-        return Ok(false);
-    }
-    log.disk.rename(name, &spare_name(number))?;
-    Ok(true)
+    log.pool.recycle_or_remove(maintenance, segment, name)
 }
 
 fn total_segment_bytes(level: u8, segments: impl Iterator<Item = Arc<Segment>>) -> u64 {

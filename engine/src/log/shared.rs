@@ -1,43 +1,50 @@
-//! The state that all parts of an open log share, and the methods that lock it.
+//! The parts of an open log, which its handles, readers and threads share.
 //!
 //! The other files of `log` add methods to [`LogShared`]: `append` and `committer` implement the
-//! append path, and `maintenance` implements the background work. [`Retention`] and [`Horizon`]
-//! keep their state to themselves.
+//! append path, `truncate` removes the end of the log, and `maintenance` runs the rounds of
+//! background work. Every other job has an *owner* with private state, which never gets `LogShared`.
 //!
 //! Locks are taken in this order:
-//! 1. `CheckpointControl::turn`, which is held while a checkpoint is written;
-//! 2. `Scrub::turn`, which is held while a segment is scrubbed;
+//! 1. that of `checkpoints`, which is held while a checkpoint is written;
+//! 2. `scrub_lock`, which is held while a segment is scrubbed;
 //! 3. `maintenance`, which is held while segments are prepared, sealed and dropped;
 //! 4. `state`;
 //! 5. the locks inside segments, the tail cache and the progress.
 //!
 //! A thread holds neither `maintenance` nor `state` while it writes a batch.
 
-use std::any::Any;
-
-use super::checkpoints::CheckpointControl;
+use super::background_jobs::BackgroundJobs;
+use super::checkpoints::Checkpoints;
 use super::clock::Clock;
 use super::commit_thread::CommitWaker;
 use super::compaction_control::CompactionControl;
+use super::compressor::Compressor;
 use super::health::Health;
 use super::horizon::Horizon;
 use super::idle::LastWrite;
+use super::known_damage::KnownDamage;
 use super::later_checkpoint::LaterCheckpoints;
 use super::maintenance::{Maintenance, MaintenanceLock};
+use super::packing_queue::PackingQueue;
+use super::parts::DirectoryLock;
+use super::rate_limiter::RateLimiter;
 use super::read_state::ReadState;
 use super::retention::Retention;
-use super::scrub_state::Scrub;
+use super::scrub_lock::ScrubLock;
+use super::scrubber::Scrubber;
+use super::segment_pool::SegmentPool;
 use super::signals::ThreadSignals;
+use super::space::SpaceManager;
 use super::state::StateLock;
 use super::superblock_cache::SuperblockCache;
 use super::tasks::Tasks;
 use super::yielding::Yielding;
 use crate::Config;
-use crate::disk::{Disk, DiskSpace, Process, WriteQueue};
+use crate::disk::{Disk, Process, WriteQueue};
 use crate::epoch_history::EpochHistory;
 use crate::jobs::Jobs;
 use crate::stats::Counters;
-use crate::sync::atomic::{AtomicBool, AtomicU64};
+use crate::sync::atomic::AtomicBool;
 use crate::sync::{Arc, Mutex};
 use crate::wal::raw::ReceiveBuffer;
 use crate::wal::replication_buffer::ReplicationBuffer;
@@ -69,12 +76,6 @@ pub(crate) struct LogShared {
     /// Set by [`Replica::defer_writes`](crate::Replica::defer_writes): `try_submit` then does not
     /// wake the commit thread.
     pub(crate) defers_writes: AtomicBool,
-    /// The last attempt to prepare a segment found the disk full.
-    pub(crate) lacks_space: AtomicBool,
-    /// The last segment that the free space is sure to hold; `u64::MAX` if that is unknown.
-    pub(crate) affordable_segment: AtomicU64,
-    /// On a replica: what the background thread has measured last.
-    pub(crate) disk_space: Mutex<Option<DiskSpace>>,
     /// The worker threads and counters that serve async callers.
     pub(crate) tasks: Tasks,
 
@@ -90,12 +91,22 @@ pub(crate) struct LogShared {
     /// Aligned memory for the bytes that a follower receives from its leader.
     pub(crate) receive_buffer: ReceiveBuffer,
 
-    // Background work.
+    // The owners, lowest first. Each may call only those before it.
+    pub(crate) space: Arc<SpaceManager>,
+    pub(crate) packing: Arc<PackingQueue>,
+    pub(crate) pool: Arc<SegmentPool>,
+    pub(crate) rate_limiter: Arc<RateLimiter>,
+    pub(crate) checkpoints: Arc<Checkpoints>,
+    pub(crate) scrubber: Arc<Scrubber>,
+    pub(crate) compressor: Arc<Compressor>,
+    pub(crate) background_jobs: Arc<BackgroundJobs>,
+
+    // What else the background work shares.
     pub(crate) jobs: Arc<Jobs>,
     pub(crate) maintenance: Arc<MaintenanceLock>,
-    pub(crate) retention: Arc<Retention>,
-    pub(crate) scrub: Scrub,
-    pub(crate) checkpoints: CheckpointControl,
+    pub(crate) retention: Retention,
+    pub(crate) scrub_lock: Arc<ScrubLock>,
+    pub(crate) damage: Arc<KnownDamage>,
     pub(crate) horizon: Arc<Horizon>,
     pub(crate) later_checkpoints: LaterCheckpoints,
     pub(crate) compaction: Arc<CompactionControl>,
@@ -106,7 +117,7 @@ pub(crate) struct LogShared {
     pub(super) inline_queue: Mutex<Option<Box<dyn WriteQueue>>>,
     /// The lock on the directory. Closing the log releases it, even if readers still exist. It is
     /// the last field, so that it is dropped after all files and the write queue.
-    pub(super) directory_lock: Mutex<Option<Box<dyn Any + Send + Sync>>>,
+    pub(super) directory_lock: Arc<DirectoryLock>,
 }
 
 impl LogShared {

@@ -385,7 +385,7 @@ impl LogShared {
             durable_lsn,
             horizon_lsn: self.horizon.lsn(),
             own_horizon_lsn: maintenance.superblock.compaction().horizon_lsn,
-            checkpoints: &maintenance.checkpoints,
+            checkpoints: maintenance.checkpoints.all(),
         }
     }
 
@@ -411,18 +411,16 @@ impl LogShared {
         let writer = opening.writer(&found, Arc::clone(&self.replication_buffer));
         let epoch = opening.superblock.current().promised_epoch;
         let epochs = found.epochs.clone();
-        let (segments, renewed) = opening.maintenance(found, cleaned)?;
+        let (segments, mut renewed) = opening.maintenance(found, cleaned)?;
 
-        *maintenance = Maintenance {
-            trusted_clock: maintenance.trusted_clock.after_truncation(),
-            self_test_pending: maintenance.self_test_pending,
-            damaged_checkpoints: std::mem::take(&mut maintenance.damaged_checkpoints),
-            ..renewed
-        };
+        renewed.trusted_clock = maintenance.trusted_clock.after_truncation();
+        renewed.pool.inherit(&maintenance.pool);
+        renewed.checkpoints.inherit(&maintenance.checkpoints);
+        *maintenance = renewed;
 
         self.refresh_front(maintenance);
         self.reads.segments().handle_truncated(segments);
-        self.scrub.clear_damage_from(self.reads.segments().sealed_end());
+        self.damage.forget_from(self.reads.segments().sealed_end());
         self.superblock.set_epoch(epoch);
         *self.epochs.lock() = epochs;
 

@@ -196,7 +196,7 @@ impl LogShared {
         }
         if !state.writer.can_roll() {
             drop(state);
-            return self.prepare_segment().map_err(no_segment_error);
+            return self.pool.prepare_segment().map_err(no_segment_error);
         }
         match state.writer.first_commit().map(Arc::clone) {
             Some(oldest) => self.drive_or_wait(state, &oldest),

@@ -37,7 +37,6 @@ use crate::format::batch::RECORD_PREFIX_BYTES;
 use crate::log::DropReason;
 use crate::log::shared::LogShared;
 use crate::read::View;
-use crate::sync::atomic::Ordering;
 use crate::sync::plain::Mutex;
 use crate::{Config, Log, Lsn, OrderedAppender, Records, Ticket};
 
@@ -257,7 +256,7 @@ impl Journal {
     }
 
     pub(super) fn lacks_space(&self) -> bool {
-        self.log.shared().lacks_space.load(Ordering::Acquire)
+        self.log.shared().space.is_full()
     }
 
     /// Runs blocking work in a worker thread of the log.

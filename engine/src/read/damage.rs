@@ -43,7 +43,7 @@ impl View {
     pub(crate) fn is_believed_intact(&self, lsn: Lsn) -> bool {
         let View::Live(shared) = self else { return false };
         shared.reads.segments().find(lsn).is_some_and(|segment| {
-            segment.is_sealed() && shared.scrub.fault_of(segment.number()).is_none()
+            segment.is_sealed() && shared.damage.fault_of(segment.number()).is_none()
         })
     }
 }

@@ -294,7 +294,7 @@ impl Records {
             return ReadError::OutOfRange { lsn, range };
         }
         if let View::Live(shared) = &self.view {
-            shared.record_read_error(lsn, &error);
+            shared.scrubber.record_read_error(lsn, &error);
         }
         error
     }

@@ -95,7 +95,7 @@ impl Replica {
         let _guard = shared.health.poison_on_panic();
         let _turn = shared.take_turn();
         let commit = Arc::new(Commit::default());
-        shared.make_room_for_election();
+        shared.pool.make_room_for_election();
         loop {
             let mut state = shared.state.lock();
             while state.is_paused_by_other_thread() {
@@ -116,7 +116,7 @@ impl Replica {
             }
             // The writer needs a new segment first.
             drop(state);
-            shared.prepare_segment().map_err(no_segment_error)?;
+            shared.pool.prepare_segment().map_err(no_segment_error)?;
         }
     }
 
@@ -135,7 +135,7 @@ impl Replica {
                 shared.replication_buffer.announce();
                 return Ok(());
             }
-            shared.prepare_segment().map_err(no_segment_error)?;
+            shared.pool.prepare_segment().map_err(no_segment_error)?;
         }
     }
 
@@ -270,7 +270,7 @@ impl Replica {
         }
         drop(state);
         // A failure only costs space. A full disk shows when the next segment is prepared.
-        let _ = shared.pack_compacted_segments();
+        let _ = shared.seal_now().and_then(|()| shared.compressor.pack_compacted_segments());
         self.lock_as_follower()
     }
 
@@ -281,7 +281,7 @@ impl Replica {
     /// [`ChangeError::NotTaken`] if a segment cannot be rewritten.
     pub fn pack_compacted_segments(&self) -> Result<(), ChangeError> {
         let _turn = self.shared().take_turn();
-        self.shared().pack_compacted_segments()
+        self.shared().compressor.pack_compacted_segments()
     }
 
     /// The LSN of the checkpoint that a replica needs before it accepts these batches of this log;
@@ -313,9 +313,9 @@ impl Replica {
                     drop(state);
                     shared.commit_waker.wake_if_sleeping();
                     let prepared = if is_for_election {
-                        shared.prepare_election_segment(bytes)
+                        shared.pool.prepare_election_segment(bytes)
                     } else {
-                        shared.prepare_segment_with_length(bytes)
+                        shared.pool.prepare_segment_with_length(bytes)
                     };
                     prepared.map_err(no_segment_error)?;
                 }

@@ -54,7 +54,7 @@ impl Replica {
     #[must_use]
     pub fn wanted_checkpoint(&self) -> Option<WantedCheckpoint> {
         let shared = self.shared();
-        let start_lsn = shared.first_replayable_lsn();
+        let start_lsn = shared.checkpoints.first_replayable_lsn();
         let requested_lsn = shared.horizon.requested_lsn(shared);
         if (start_lsn <= Lsn::FIRST && requested_lsn.is_none()) || shared.horizon.is_catching_up() {
             return None;
@@ -62,7 +62,8 @@ impl Replica {
         let maintenance = shared.maintenance.try_lock()?;
         // The first horizon of a log is always a checked one.
         let needs_first_horizon = requested_lsn.is_some() && shared.horizon.lsn() == Lsn::NONE;
-        let has_lost_all = shared.has_lost_all_checkpoints(&maintenance) && !needs_first_horizon;
+        let has_lost_all =
+            shared.checkpoints.has_lost_all_checkpoints(&maintenance) && !needs_first_horizon;
         drop(maintenance);
 
         let lsn_min = if has_lost_all { start_lsn } else { requested_lsn?.max(start_lsn) };
@@ -77,14 +78,14 @@ impl Replica {
     #[must_use]
     pub fn has_lost_all_checkpoints(&self) -> bool {
         let shared = self.shared();
-        shared.has_lost_all_checkpoints(&shared.maintenance.lock())
+        shared.checkpoints.has_lost_all_checkpoints(&shared.maintenance.lock())
     }
 
     /// The checkpoint files that were found damaged since the last call, each with its fault.
     #[doc(hidden)]
     #[must_use]
     pub fn take_checkpoint_damage(&self) -> Vec<String> {
-        std::mem::take(&mut *self.shared().checkpoints.damage_reports.lock())
+        self.shared().checkpoints.take_damage_reports()
     }
 
     /// The oldest intact checkpoint of this replica that another one can use.
@@ -97,10 +98,10 @@ impl Replica {
         lsns.retain(|lsn| usable.contains(lsn) && (*lsn == horizon_lsn || !wanted.must_be_horizon));
         lsns.reverse();
         // The first valid one of this list is the oldest.
-        let (checkpoint, _) = shared.first_usable_checkpoint(&lsns);
+        let (checkpoint, _) = shared.checkpoints.first_usable_checkpoint(&lsns);
         if checkpoint.is_none() && !wanted.must_be_horizon && wanted.lsn_min > Lsn::FIRST {
             // The other replica may have dropped more records than this one. It will ask again.
-            shared.request_new_checkpoint();
+            shared.checkpoints.request_new_checkpoint();
         }
         checkpoint
     }
@@ -121,7 +122,7 @@ impl Replica {
         let file = remove_if_exists(&*shared.disk, &name)
             .and_then(|()| shared.disk.create(&name, to_u64(HEADER_BYTES)))
             .map_err(|error| write_error(lsn, error))?;
-        let header = shared.checkpoint_header(Kind::State, lsn);
+        let header = shared.checkpoints.checkpoint_header(Kind::State, lsn);
         let writer = ChunkWriter::new(file, &header);
         let file = TemporaryFile { shared: Arc::clone(shared), name };
         Ok(CheckpointRepair { file, header, writer })
@@ -154,9 +155,9 @@ impl CheckpointRepair {
                 CheckpointReader::open_file(&*shared.disk, name, Kind::State, lsn, shared.log_id)
             })
             .map_err(|error| write_error(lsn, error))?;
-        shared.checkpoint(lsn, Placement::Earlier, &mut |out| {
-            io::copy(&mut received, out).map(drop)
-        })?;
+        shared
+            .checkpoints
+            .write(lsn, Placement::Earlier, &mut |out| io::copy(&mut received, out).map(drop))?;
         if shared.horizon.lsn() > Lsn::NONE || shared.horizon.requested_lsn(shared).is_some() {
             shared.horizon.raise(shared, lsn)?;
             shared.horizon.forget_request();

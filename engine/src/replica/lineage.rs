@@ -141,7 +141,7 @@ impl Replica {
         lsn: Lsn,
         mut save: impl FnMut(&mut dyn Write) -> io::Result<()>,
     ) -> Result<(), ChangeError> {
-        self.shared().checkpoint(lsn, Placement::Earlier, &mut save)
+        self.shared().checkpoints.write(lsn, Placement::Earlier, &mut save)
     }
 }
 

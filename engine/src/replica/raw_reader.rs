@@ -206,7 +206,7 @@ impl RawReader {
         if let Err(error) = &result
             && let View::Live(shared) = &self.view
         {
-            shared.record_read_error(self.position.lsn, error);
+            shared.scrubber.record_read_error(self.position.lsn, error);
         }
         result
     }

@@ -4,7 +4,6 @@ use std::ops::RangeInclusive;
 
 use super::Replica;
 use crate::disk::DiskSpace;
-use crate::sync::atomic::Ordering;
 
 /// Another log on this disk tries to create its next segment at least twice in this time.
 const LOAN_MS: u64 = 3000;
@@ -14,7 +13,7 @@ impl Replica {
     #[doc(hidden)]
     #[must_use]
     pub fn disk_space(&self) -> Option<DiskSpace> {
-        *self.shared().disk_space.lock()
+        self.shared().space.last_measured()
     }
 
     /// Whether this replica and a quorum have room for the next segment.
@@ -28,7 +27,7 @@ impl Replica {
     #[doc(hidden)]
     #[must_use]
     pub fn is_in_last_segment(&self) -> bool {
-        self.shared().lacks_space.load(Ordering::Acquire) && !self.has_room()
+        self.shared().space.is_full() && !self.has_room()
     }
 
     /// Whether only appends that free space are accepted, because this replica or its quorum has no
@@ -45,7 +44,7 @@ impl Replica {
         let shared = self.shared();
         if let Ok(mut maintenance) = shared.maintenance.lock_for_change() {
             // After a failure, the caller still lacks space, and asks again.
-            let _ = shared.lend_reserve(&mut maintenance, shared.disk.elapsed_ms() + LOAN_MS);
+            let _ = shared.space.lend_reserve(&mut maintenance, shared.disk.elapsed_ms() + LOAN_MS);
         }
     }
 
@@ -58,7 +57,7 @@ impl Replica {
         }
         let shared = self.shared();
         let Ok(maintenance) = shared.maintenance.lock_for_change() else { return false };
-        maintenance.awaited_segment(&shared.state.lock().writer).is_some()
+        maintenance.pool.awaited_segment(&shared.state.lock().writer).is_some()
     }
 
     /// Leaves the space of the next segment to another log on this disk for a few seconds, unless
@@ -68,7 +67,8 @@ impl Replica {
         let shared = self.shared();
         if let Ok(mut maintenance) = shared.maintenance.lock_for_change() {
             // After a failure, the other log still lacks space, and asks again.
-            let _ = shared.lend_next_segment(&mut maintenance, shared.disk.elapsed_ms() + LOAN_MS);
+            let _ =
+                shared.pool.lend_next_segment(&mut maintenance, shared.disk.elapsed_ms() + LOAN_MS);
         }
     }
 
@@ -83,7 +83,7 @@ impl Replica {
         if lacks_space {
             return allocated..=allocated;
         }
-        match shared.affordable_segment.load(Ordering::Acquire) {
+        match shared.space.affordable_segment() {
             u64::MAX => u64::MAX..=u64::MAX,
             affordable => allocated..=allocated.max(affordable),
         }

@@ -27,8 +27,6 @@
 
 mod compacted;
 
-use std::sync::atomic::Ordering;
-
 use crate::Lsn;
 use crate::directory::file_names::{SEGMENT_REPAIR_SUFFIX, is_replaced};
 use crate::directory::files::{LenientFile, remove_if_exists};
@@ -144,14 +142,14 @@ impl SegmentRepair {
             Some(segment) if segment.is_sealed() => segment,
             _ => return Err(SegmentRepairError::NoSuchSegment(number)),
         };
-        if shared.scrub.is_splicing.swap(true, Ordering::SeqCst) {
+        if !shared.scrubber.try_begin_splice() {
             return Err(SegmentRepairError::Busy);
         }
 
         let created = SegmentRepair::new(shared, segment);
         if created.is_err() {
             // Dropping a `SegmentRepair` normally clears the flag, but none was created.
-            shared.scrub.is_splicing.store(false, Ordering::SeqCst);
+            shared.scrubber.end_splice();
         }
         let mut repair = created?;
         repair.copy_local_batches()?;
@@ -295,7 +293,11 @@ impl SegmentRepair {
                 return Ok(());
             };
             self.write_batch(&header, &bytes)?;
-            self.shared.pace_scrub(&self.segment, &self.rewriter.file, to_u64(bytes.len()));
+            self.shared.rate_limiter.pace_scrub(
+                &self.segment,
+                &self.rewriter.file,
+                to_u64(bytes.len()),
+            );
         }
         Ok(())
     }
@@ -381,7 +383,7 @@ impl SegmentRepair {
         }
 
         if self.fetched_bytes == 0 && self.is_old_file_intact()? {
-            self.shared.scrub.forget(self.segment.number());
+            self.shared.damage.forget(self.segment.number());
             return Ok(RepairedSegment::WasWhole);
         }
         let written = self.rewriter.finish(&header, Sealing::Sealed, &|_| ());
@@ -424,7 +426,7 @@ impl SegmentRepair {
         back_up_once(shared, &name).map_err(map_segment_error("keep a copy of", number))?;
 
         // The scrub must not replace the segment meanwhile.
-        let _turn = shared.take_scrub_turn()?;
+        let _lock = shared.scrub_lock.lock_first()?;
         let maintenance = shared.maintenance.lock_with_timeout()?;
         // The directory of a closed log may belong to another process.
         if shared.state.lock().closed || !shared.reads.segments().has(&self.segment) {
@@ -454,7 +456,7 @@ impl SegmentRepair {
     fn handle_published(&self, maintenance: &Maintenance) {
         let shared = &self.shared;
         shared.find_older_epochs(maintenance, None);
-        shared.scrub.forget(self.segment.number());
+        shared.damage.forget(self.segment.number());
         // Other repairs that need a checkpoint say so at their next attempt.
         shared.horizon.forget_request();
 
@@ -473,7 +475,7 @@ impl Drop for SegmentRepair {
         if !self.shared.state.lock().closed {
             let _ = remove_if_exists(&*self.shared.disk, &temporary_name(self.segment.number()));
         }
-        self.shared.scrub.is_splicing.store(false, Ordering::SeqCst);
+        self.shared.scrubber.end_splice();
     }
 }
 
@@ -484,7 +486,7 @@ fn open_local_file(shared: &LogShared, segment: &Segment) -> Option<Arc<dyn Disk
         return None;
     }
     let number = segment.number();
-    if shared.scrub.fault_of(number) == Some(Fault::Digest) {
+    if shared.damage.fault_of(number) == Some(Fault::Digest) {
         return None;
     }
     let file = open_segment(&*shared.disk, number, Access::Read).ok()?;
@@ -546,6 +548,6 @@ impl LogShared {
     /// Marks the segment as damaged because its batches, although valid, differ from the sealed
     /// ones. The next repair then ignores the local file.
     fn mark_digest_mismatch(&self, segment: &Arc<Segment>) {
-        self.record_segment_damage(segment, segment.damage(0, Fault::Digest));
+        self.scrubber.record_segment_damage(segment, segment.damage(0, Fault::Digest));
     }
 }

@@ -277,7 +277,7 @@ pub struct TransferWriter {
 impl TransferWriter {
     pub(crate) fn new(shared: &Arc<LogShared>, lsn: Lsn) -> Result<TransferWriter, ChangeError> {
         shared.health.check_changes_allowed()?;
-        let header = shared.checkpoint_header(Kind::State, lsn);
+        let header = shared.checkpoints.checkpoint_header(Kind::State, lsn);
         shared
             .horizon
             .discard_transfers(shared)
@@ -303,7 +303,7 @@ impl TransferWriter {
         let lsn = header.lsn;
         let name = temporary_name(lsn);
         let finished = writer
-            .finish(&mut header, shared.checkpoint_protection())
+            .finish(&mut header, shared.checkpoints.checkpoint_protection())
             .and_then(|()| {
                 CheckpointReader::open_file(disk, &name, Kind::State, lsn, shared.log_id)
             })
@@ -356,7 +356,8 @@ fn lend_reserve_if_full(shared: &LogShared, error: &io::Error) {
         && let Ok(mut maintenance) = shared.maintenance.lock_for_change()
     {
         // After a failure, the next attempt is refused like this one.
-        let _ = shared.lend_reserve(&mut maintenance, shared.disk.elapsed_ms() + RESERVE_LOAN_MS);
+        let _ =
+            shared.space.lend_reserve(&mut maintenance, shared.disk.elapsed_ms() + RESERVE_LOAN_MS);
     }
 }
 

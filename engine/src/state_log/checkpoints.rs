@@ -14,7 +14,6 @@ use super::{CheckpointPolicy, StateError, StateMachine};
 use crate::checkpoint::CheckpointSchedule;
 use crate::error::{AppendError, ChangeError};
 use crate::jobs::Job;
-use crate::sync::atomic::Ordering;
 use crate::sync::plain::Mutex;
 use crate::{Log, Lsn};
 
@@ -92,7 +91,8 @@ impl Checkpoints {
     /// Fits the interval to the present sizes of the state and of the disk.
     fn update_interval(&self, log: &Log) {
         let log = log.shared();
-        let usable_bytes = log.free_disk_bytes().saturating_add(log.reads.segment_file_bytes());
+        let usable_bytes =
+            log.space.free_disk_bytes().saturating_add(log.reads.segment_file_bytes());
         let mut plan = self.plan.lock();
         let sizes = Sizes { state_bytes: plan.state_bytes, usable_bytes };
         plan.schedule.set_bytes(interval_bytes(&self.policy, self.interval, sizes));
@@ -159,7 +159,7 @@ impl<S> Shared<S> {
     }
 
     fn lacks_next_segment(&self) -> bool {
-        self.log.shared().lacks_space.load(Ordering::Acquire)
+        self.log.shared().space.is_full()
     }
 
     /// Asks for room, once in each segment, if the next one does not fit onto the disk. That is
@@ -229,7 +229,8 @@ impl<S: StateMachine> Shared<S> {
         if self.checkpoint_due_in_ms() != Some(0) {
             return;
         }
-        if !self.is_due_by_schedule() && !self.log.shared().checkpoints_keep_segments() {
+        if !self.is_due_by_schedule() && !self.log.shared().checkpoints.checkpoints_keep_segments()
+        {
             // Only the full disk asks for a checkpoint, and none would release a segment. But a
             // consumer may have moved on.
             self.checkpoints.plan.lock().needs_room = false;
@@ -264,7 +265,7 @@ impl<S: StateMachine> Shared<S> {
         self.log.shared().health.check_process().map_err(ChangeError::Poisoned)?;
         let _in_progress = self.checkpoints.in_progress.lock();
         // Just after an open, only this shows whether the disk is full. See `lacks_next_segment`.
-        let _ = self.log.shared().prepare_segment();
+        let _ = self.log.shared().pool.prepare_segment();
         self.checkpoint_locked()
     }
 
@@ -304,8 +305,8 @@ impl<S: StateMachine> Shared<S> {
 
         let log = self.log.shared();
         let is_still_full = self.log.first_lsn() == first_lsn || self.lacks_next_segment();
-        if is_still_full && log.checkpoints_keep_segments() {
-            self.retry_with_more_space(|| Ok(log.replace_older_checkpoints(lsn)?))?;
+        if is_still_full && log.checkpoints.checkpoints_keep_segments() {
+            self.retry_with_more_space(|| Ok(log.checkpoints.replace_older_checkpoints(lsn)?))?;
             self.trim();
         }
         Ok(lsn)
@@ -318,7 +319,7 @@ impl<S: StateMachine> Shared<S> {
     ) -> Result<T, StateError> {
         match write() {
             Err(StateError::Change(ChangeError::NotTaken(failure))) if failure.is_full() => {
-                self.log.shared().remove_outdated_copies();
+                self.log.shared().checkpoints.remove_outdated_copies();
                 write()
             }
             result => result,

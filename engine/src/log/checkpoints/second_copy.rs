@@ -9,18 +9,17 @@
 //! Invariant SECOND-COPY-1. The older checkpoints are removed only after the copy is durable.
 //! Test: `a_power_cut_while_the_disk_is_freed`.
 
-use super::Placement;
+use super::{Checkpoints, Placement};
 use crate::checkpoint;
 use crate::config::CHECKPOINTS_KEPT_MIN;
 use crate::directory::file_names::horizon_name;
 use crate::directory::files::remove_if_exists;
 use crate::format::checkpoint::{Kind, file_name};
 use crate::log::maintenance::Maintenance;
-use crate::log::shared::LogShared;
 use crate::sync::atomic::Ordering;
 use crate::{ChangeError, Lsn};
 
-impl LogShared {
+impl Checkpoints {
     /// Whether a segment before the active one stays because the checkpoints are too old or too
     /// few. False if the log has failed or is closed.
     pub(crate) fn checkpoints_keep_segments(&self) -> bool {
@@ -29,30 +28,30 @@ impl LogShared {
         else {
             return false;
         };
-        let has_fallback = maintenance.intact_checkpoints().count() >= CHECKPOINTS_KEPT_MIN
+        let has_fallback = maintenance.checkpoints.intact().count() >= CHECKPOINTS_KEPT_MIN
             || self.has_copied_checkpoint(&maintenance);
         !has_fallback || self.first_lsn_for_restore(&maintenance) < active.header.base_lsn
     }
 
     /// Whether an intact checkpoint is known to have a second copy.
     pub(in crate::log) fn has_copied_checkpoint(&self, maintenance: &Maintenance) -> bool {
-        let copied_lsn = Lsn::new(self.checkpoints.copied_lsn.load(Ordering::SeqCst));
-        maintenance.intact_checkpoints().any(|lsn| lsn == copied_lsn)
+        let copied_lsn = Lsn::new(self.copied_lsn.load(Ordering::SeqCst));
+        maintenance.checkpoints.intact().any(|lsn| lsn == copied_lsn)
     }
 
     /// Removes the second copies of the checkpoints before the newest one, if their first files are
     /// intact. So three checkpoint files are enough to free the disk again.
     pub(crate) fn remove_outdated_copies(&self) {
-        let _one_at_a_time = self.checkpoints.turn.lock();
+        let _one_at_a_time = self.lock();
         let Ok(maintenance) = self.maintenance.lock_for_change() else { return };
-        let older_lsns: Vec<Lsn> = maintenance.intact_checkpoints().skip(1).collect();
+        let older_lsns: Vec<Lsn> = maintenance.checkpoints.intact().skip(1).collect();
         drop(maintenance);
 
         // The copy at the horizon belongs to compaction.
         for lsn in older_lsns.into_iter().filter(|lsn| *lsn != self.horizon.lsn()) {
             let name = file_name(Kind::State, lsn);
             if checkpoint::check_file(&*self.disk, &name, self.log_id, &|| ()).is_ok() {
-                self.checkpoints.copied_lsn.store(Lsn::NONE.get(), Ordering::SeqCst);
+                self.copied_lsn.store(Lsn::NONE.get(), Ordering::SeqCst);
                 // If this fails, the caller finds the disk still full.
                 let _ = remove_if_exists(&*self.disk, &horizon_name(lsn));
             }
@@ -61,19 +60,19 @@ impl LogShared {
 
     /// Copies the checkpoint at `lsn`, which verifies it, and removes the older checkpoints.
     pub(crate) fn replace_older_checkpoints(&self, lsn: Lsn) -> Result<(), ChangeError> {
-        let _one_at_a_time = self.checkpoints.turn.lock();
+        let _one_at_a_time = self.lock();
         self.health.check_changes_allowed()?;
         let name = horizon_name(lsn);
         self.copy_checkpoint(lsn, &name)
             .map_err(|error| self.handle_checkpoint_failure(&name, Placement::Replacing, error))?;
 
         let mut maintenance = self.maintenance.lock_for_change()?;
-        self.end_reserve_loan(&mut maintenance);
+        self.space.end_reserve_loan(&mut maintenance);
         // A truncation may have removed the checkpoint meanwhile.
-        if maintenance.intact_checkpoints().any(|known| known == lsn) {
-            self.checkpoints.copied_lsn.store(lsn.get(), Ordering::SeqCst);
+        if maintenance.checkpoints.intact().any(|known| known == lsn) {
+            self.copied_lsn.store(lsn.get(), Ordering::SeqCst);
             self.remove_checkpoints_before(&mut maintenance, lsn);
-            maintenance.damaged_checkpoints.retain(|damaged| *damaged > lsn);
+            maintenance.checkpoints.damaged.retain(|damaged| *damaged > lsn);
         }
         Ok(())
     }

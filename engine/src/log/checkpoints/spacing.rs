@@ -6,9 +6,8 @@
 //!
 //! Bounds: each segment is counted once. A large checkpoint needs the index of one segment.
 
+use super::Checkpoints;
 use crate::Lsn;
-use crate::log::Log;
-use crate::log::shared::LogShared;
 
 /// A checkpoint with at most this much content does not delay the next one.
 const SMALL_CHECKPOINT_BYTES: u64 = 1 << 20;
@@ -44,21 +43,11 @@ pub(crate) struct RecentCheckpoint {
     pub(crate) has_dropped_segments: bool,
 }
 
-impl Log {
-    /// Whether the newest checkpoint is small, or the log has since grown by several times its
-    /// size. Until then, take only the checkpoints that [`Log::needs_checkpoint`] asks for.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn can_afford_checkpoint(&self) -> bool {
-        self.shared.recent_large_checkpoint().is_none()
-    }
-}
-
-impl LogShared {
+impl Checkpoints {
     /// Remembers a checkpoint that was loaded or written, if it is the newest one.
-    pub(super) fn note_checkpoint_size(&self, lsn: Lsn, content_bytes: u64) {
+    pub(in crate::log) fn note_checkpoint_size(&self, lsn: Lsn, content_bytes: u64) {
         let first_segment = self.reads.segments().first().map(|segment| segment.number());
-        let mut spacing = self.checkpoints.spacing.lock();
+        let mut spacing = self.spacing.lock();
         if lsn > spacing.lsn {
             *spacing = Spacing { lsn, content_bytes, first_segment, growth: None };
         }
@@ -66,7 +55,7 @@ impl LogShared {
 
     /// The newest checkpoint, if it delays the next one. In doubt, it does not.
     pub(crate) fn recent_large_checkpoint(&self) -> Option<RecentCheckpoint> {
-        let mut spacing = self.checkpoints.spacing.lock();
+        let mut spacing = self.spacing.lock();
         let Spacing { lsn, content_bytes, first_segment, growth } = *spacing;
         // A checkpoint from another replica may be ahead of this log.
         if content_bytes <= SMALL_CHECKPOINT_BYTES || lsn > self.reads.progress().durable_lsn() {

@@ -66,7 +66,7 @@ fn a_segment_is_sealed_after_the_next_header_is_durable() {
         log.shared.reads.segments().unsealed().iter().map(|segment| segment.number()).collect()
     };
     let ticket = log.submit(&record).expect("there is room");
-    log.shared.prepare_segment().expect("nothing fails");
+    log.shared.pool.prepare_segment().expect("nothing fails");
     log.shared.state.lock().writer.close(0).expect("there is a segment");
     assert_eq!(unsealed(), [1], "the header of the next one is in flight");
     ticket.wait().expect("nothing fails");
@@ -81,7 +81,7 @@ fn a_prepared_segment_of_another_length_is_kept() {
     let (log, _) = Log::open_on(disk, Config::with_segment_bytes(1 << 20)).expect("an empty disk");
     log.append(b"one").expect("nothing fails");
     for bytes in [1 << 21, 1 << 20, 1 << 21] {
-        log.shared.prepare_segment_with_length(bytes).expect("nothing fails");
+        log.shared.pool.prepare_segment_with_length(bytes).expect("nothing fails");
         log.shared.run_maintenance();
         assert!(log.shared.state.lock().writer.has_next_segment(bytes));
     }

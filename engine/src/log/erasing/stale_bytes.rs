@@ -105,10 +105,10 @@ impl LogShared {
                 && self.reads.segments().get(segment.number()).is_some()
             {
                 // The segment may have damage that parity can repair.
-                self.scrub_segment(&segment);
+                self.scrubber.scrub_segment(&segment);
                 return Err(io::Error::other(format!("segment {}: {error}", segment.number())));
             }
-            self.protect_sealed_segments();
+            self.scrubber.protect_sealed_segments();
         }
         Ok(())
     }
@@ -123,10 +123,10 @@ impl LogShared {
         }
         if segment.is_sealed() {
             // The last chance to repair the batches from the old parity.
-            self.scrub_segment(segment);
+            self.scrubber.scrub_segment(segment);
         }
-        let _turn = self.take_scrub_turn().map_err(io::Error::other)?;
-        if let Some(fault) = self.scrub.fault_of(segment.number()) {
+        let _lock = self.scrub_lock.lock_first().map_err(io::Error::other)?;
+        if let Some(fault) = self.damage.fault_of(segment.number()) {
             return Err(fault.into());
         }
         let _maintenance = self.maintenance.lock_for_change().map_err(io::Error::other)?;
@@ -156,7 +156,7 @@ impl LogShared {
         // The extent of a sealed segment is final, so the order of these two lines matters.
         let is_sealed = segment.is_sealed();
         let end_offset = segment.extent().end_offset;
-        let pace = self.pace();
+        let pace = self.rate_limiter.pace();
         let mut stale = Vec::new();
         let mut check = |unused: Range<u64>| {
             for (offset, length) in chunks(unused, CHUNK_BYTES) {

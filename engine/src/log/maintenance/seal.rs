@@ -34,7 +34,7 @@ impl LogShared {
             if number < unfinished && self.reads.segments().get(number + 1).is_some() {
                 let sealed = self.seal(&segment);
                 sealed.map_err(|error| IoFailure::new("seal", &file_name(number), error))?;
-                self.prepare_segment_if_missing(maintenance);
+                self.pool.prepare_segment_if_missing(maintenance);
             }
         }
         Ok(())

@@ -8,7 +8,7 @@ use crate::directory::files::remove_if_exists;
 use crate::disk::Access;
 use crate::format::checkpoint::Kind;
 use crate::log::create::names;
-use crate::log::maintenance::{Spare, UnusedSegment};
+use crate::log::segment_pool::{Spare, UnusedSegment};
 use crate::recovery::Examined;
 use crate::segment::Segment;
 use crate::segment_lengths::SegmentLengths;

@@ -124,7 +124,7 @@ impl LogShared {
                 .find_cut_point(lsn)
                 .is_ok_and(|cut_point| self.check_kept_part_readable(&cut_point).is_ok())
         {
-            self.scrub_segment(&segment);
+            self.scrubber.scrub_segment(&segment);
         }
 
         // The log will continue in this segment, so it must not be packed. Unpack it before the
@@ -135,10 +135,10 @@ impl LogShared {
             .find(last_kept_lsn)
             .filter(|segment| segment.packed_bytes().is_some());
         let Some(segment) = packed else { return Ok(()) };
-        let Err(failure) = self.unpack(&segment) else { return Ok(()) };
+        let Err(failure) = self.compressor.unpack(&segment) else { return Ok(()) };
         if !failure.is_full() {
-            self.scrub_segment(&segment);
-            if self.scrub.fault_of(segment.number()).is_some() {
+            self.scrubber.scrub_segment(&segment);
+            if self.damage.fault_of(segment.number()).is_some() {
                 // The damage may be in the part that is removed. In that case
                 // `check_kept_part_readable` succeeds, and recovery writes only the kept part to an
                 // uncompressed file.

@@ -31,7 +31,7 @@ impl LogShared {
     pub(crate) fn stop_changes(&self) -> Result<ChangesStopped<'_>, ChangeError> {
         self.health.check_process().map_err(ChangeError::Poisoned)?;
         let poison_on_panic = self.health.poison_on_panic();
-        let checkpoint_turn = self.checkpoints.turn.lock();
+        let checkpoint_turn = self.checkpoints.lock();
         let turn = self.take_turn();
         let appends = self.pause_appends()?;
         Ok(ChangesStopped {

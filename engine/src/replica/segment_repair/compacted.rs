@@ -85,7 +85,7 @@ impl SegmentRepair {
         let backup = back_up_once(shared, &file_name(number));
         backup.map_err(map_segment_error("keep a copy of", number))?;
         // Neither the scrub nor compaction replaces the segment meanwhile.
-        let _turn = shared.take_scrub_turn()?;
+        let _lock = shared.scrub_lock.lock_first()?;
         let (rewritten, digest) =
             self.write_packed(&fetched, digest).map_err(map_segment_error("pack", number))?;
         self.install(rewritten, fetched.header, digest)?;
@@ -100,7 +100,7 @@ impl SegmentRepair {
     ) -> io::Result<(Rewritten<'_>, Digest)> {
         let shared = &*self.shared;
         let source = Arc::clone(&self.rewriter.file);
-        let progress = |_| shared.report_rewrite_progress();
+        let progress = |_| shared.scrubber.report_rewrite_progress();
         // COMPACTED-REPAIR-2. An unfinished erasure never returns to a segment that it has passed.
         let is_erased = self.segment.header.base_lsn < shared.compaction.erased_lsn();
         if is_erased || self.segment.extent().is_compacted() {
@@ -121,7 +121,7 @@ impl SegmentRepair {
         let number = self.segment.number();
         let summary = rewritten.summary.clone();
         let mut maintenance = shared.maintenance.lock_with_timeout()?;
-        let installed = shared.install_file(&mut maintenance, &self.segment, rewritten);
+        let installed = shared.scrubber.install_file(&mut maintenance, &self.segment, rewritten);
         if !installed.map_err(map_segment_error("replace", number))? {
             return Err(SegmentRepairError::NoSuchSegment(number));
         }

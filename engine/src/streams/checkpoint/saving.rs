@@ -23,7 +23,9 @@ impl ReplicaStreams {
     /// follow its checkpoint, and a new one would free no space.
     #[must_use]
     pub fn needs_final_checkpoint(&self) -> bool {
-        let Some(checkpoint) = self.log.shared().recent_large_checkpoint() else { return true };
+        let Some(checkpoint) = self.log.shared().checkpoints.recent_large_checkpoint() else {
+            return true;
+        };
         checkpoint.growth_bytes > checkpoint.content_bytes / CHECKPOINT_BYTES_PER_REPLAYED_BYTE
             || self.retention.wants_checkpoints()
             || self.log.needs_checkpoint()

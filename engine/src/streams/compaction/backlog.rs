@@ -3,7 +3,7 @@
 use super::Compactor;
 use super::round::Round;
 use crate::Lsn;
-use crate::log::scrub_state::CompactionBacklog;
+use crate::log::compaction_control::CompactionBacklog;
 
 /// A backlog has grown if it exceeds its lowest value by this many segments.
 const GROWTH_SEGMENTS_MIN: u64 = 16;

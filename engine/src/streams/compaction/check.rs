@@ -36,7 +36,7 @@ impl TableCheck {
         if start_lsn > Lsn::FIRST {
             // A checkpoint that was unreadable once is tried again. Starting at a later one would
             // leave records unchecked.
-            let mut lsns = shared.maintenance.lock().checkpoints.clone();
+            let mut lsns = shared.maintenance.lock().checkpoints.all().to_vec();
             lsns.retain(|lsn| (start_lsn..=checkpoint_lsn).contains(lsn));
             lsns.reverse();
             // The first valid one of this list is the oldest.
@@ -67,7 +67,7 @@ impl TableCheck {
         let segment = view.segments().find(start_lsn);
         let segment_end = segment.map_or(Lsn::MAX, |segment| segment.extent().end_lsn);
         let end_lsn = segment_end.min(self.checkpoint_lsn);
-        let pace = shared.pace();
+        let pace = shared.rate_limiter.pace();
         view.each_batch(start_lsn..end_lsn, |item| {
             match item {
                 LogItem::Batch { header, bytes } => {

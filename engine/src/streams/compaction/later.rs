@@ -121,13 +121,13 @@ impl LaterRound {
         };
         let level = StreamTable::needed_level(&mut content.as_slice()).map_err(failure)?;
         shared.raise_level(level.max(LEVEL_COMPACTION)).map_err(failure)?;
-        let installed = shared.with_reserve_if_full(|| {
+        let installed = shared.space.with_reserve_if_full(|| {
             // The suffix differs from that of a snapshot, which may arrive at the same time.
             let name = transfer_name(lsn);
             let bytes = to_u64(HEADER_BYTES);
             let file =
                 NewFile::create_with_suffix(&*shared.disk, &name, SEGMENT_REPAIR_SUFFIX, bytes)?;
-            let mut header = shared.checkpoint_header(Kind::State, lsn);
+            let mut header = shared.checkpoints.checkpoint_header(Kind::State, lsn);
             let mut writer = ChunkWriter::new(Arc::clone(&file), &header);
             writer.write_all(content)?;
             writer.finish(&mut header, Protection::Checksums)?;

@@ -45,7 +45,7 @@ use crate::Lsn;
 use crate::events::event;
 use crate::format::living::LivingRecords;
 use crate::jobs::Job;
-use crate::log::scrub_state::{CompactionBacklog, ScrubJob};
+use crate::log::compaction_control::{CompactionBacklog, CompactionJob};
 use crate::log::shared::LogShared;
 use crate::read::View;
 use crate::streams::shared::Streams;
@@ -134,7 +134,7 @@ impl Compactor {
             first_new_segment: shared.reads.segments().last().map_or(0, |last| last.number()) + 1,
         });
         let job: Weak<Compactor> = Arc::downgrade(&compactor);
-        *shared.scrub.job.lock() = Some(job);
+        shared.compaction.set_job(job);
         shared.horizon.set_living_reader(round::living_at_horizon);
         compactor
     }
@@ -192,7 +192,7 @@ impl Compactor {
         let _guard = self.shared.health.poison_on_panic();
         let mut work = self.work.lock();
         let inputs = self.inputs.lock().clone();
-        self.shared.jobs.set_pause(Job::Compaction, self.shared.scrub_cycle_ms_max());
+        self.shared.jobs.set_pause(Job::Compaction, self.shared.rate_limiter.scrub_cycle_ms_max());
         let urgency = (inputs.erase_lsn, inputs.is_disk_full);
         let is_own = work.round.as_ref().is_some_and(|round| round.later.is_none());
         let is_routine = work.round.as_ref().is_some_and(|round| round.purpose == Purpose::Routine);
@@ -324,7 +324,7 @@ impl Compactor {
 
     fn publish_backlog(&self, backlog: CompactionBacklog, trend: &mut BacklogTrend) {
         let segments = backlog.segments;
-        *self.shared.scrub.compaction_backlog.lock() = backlog;
+        self.shared.compaction.set_backlog(backlog);
         if segments == 0 || self.pending_request().is_some() || self.pending_erasure().is_some() {
             // What an operator asks for is no sign of too much load.
             *trend = BacklogTrend::default();
@@ -356,7 +356,7 @@ impl Compactor {
             jobs.turn_off(Job::Compaction);
             return;
         }
-        jobs.set_pause(Job::Compaction, pause_ms + self.shared.scrub_cycle_ms_max());
+        jobs.set_pause(Job::Compaction, pause_ms + self.shared.rate_limiter.scrub_cycle_ms_max());
         match wait {
             None | Some(CompactionWait::UndoWindow) => jobs.finish_round(Job::Compaction),
             Some(
@@ -400,7 +400,7 @@ fn pause_ms_for(wait: Option<&CompactionWait>) -> u64 {
     }
 }
 
-impl ScrubJob for Compactor {
+impl CompactionJob for Compactor {
     fn is_due(&self) -> bool {
         self.shared.disk.elapsed_ms() >= self.due_ms.load(Ordering::SeqCst)
     }

@@ -6,8 +6,6 @@
 //! constant share of the appends. It is also due when they reach a quarter of the free space, and
 //! on request.
 
-use std::sync::atomic::Ordering;
-
 use super::consumer_listing::ConsumerListing;
 use super::living::LivingStreams;
 use super::round::{Obstacle, Purpose, Round, read_living};
@@ -119,12 +117,12 @@ impl Compactor {
         let usable = horizon_lsn..=undo_lsn.max(horizon_lsn);
         let lsn = self.usable_checkpoints().into_iter().find(|lsn| usable.contains(lsn));
         let requested_lsn = self.pending_request();
-        if lsn < requested_lsn && !self.shared.lacks_space.load(Ordering::Acquire) {
+        if lsn < requested_lsn && !self.shared.space.is_full() {
             return Err(CompactionWait::Checkpoint);
         }
         let lsn = lsn.ok_or(CompactionWait::UndoWindow)?;
         let read_living = || self.living_at(lsn)?.ok_or(CompactionWait::UndoWindow);
-        if self.shared.lacks_space.load(Ordering::Acquire) {
+        if self.shared.space.is_full() {
             if lsn == history.full_disk_lsn {
                 return Ok(None);
             }
@@ -145,7 +143,7 @@ impl Compactor {
             recent.is_some_and(|last| lsn == last.checkpoint_lsn.max(history.dismissed_lsn));
         if !is_known {
             let living = read_living()?;
-            let due_bytes = (living.bytes / 2).min(self.shared.free_disk_bytes() / 4);
+            let due_bytes = (living.bytes / 2).min(self.shared.space.free_disk_bytes() / 4);
             if recent.is_none_or(|last| self.newly_dead_bytes(last, &living) >= due_bytes) {
                 let living_bytes = living.bytes;
                 history.last =
@@ -206,7 +204,7 @@ impl Compactor {
     pub(super) fn usable_checkpoints(&self) -> Vec<Lsn> {
         let usable = self.view.first_lsn()..=self.committed_lsn();
         let maintenance = self.shared.maintenance.lock();
-        maintenance.intact_checkpoints().filter(|lsn| usable.contains(lsn)).collect()
+        maintenance.checkpoints.intact().filter(|lsn| usable.contains(lsn)).collect()
     }
 
     /// The sealed segments from number `first_segment` on that end at or before `end_lsn`.
@@ -246,13 +244,13 @@ impl Compactor {
         let is_new = number >= self.first_new_segment
             && segment.packed_bytes().is_none()
             && !segment.extent().is_compacted()
-            && self.shared.scrub.fault_of(number).is_none();
-        if is_new || self.shared.digest_of_intact(segment).is_some() {
+            && self.shared.damage.fault_of(number).is_none();
+        if is_new || self.shared.scrubber.digest_of_intact(segment).is_some() {
             return None;
         }
         // A segment that the log has dropped meanwhile holds nothing back.
         self.shared.reads.segments().get(number)?;
-        Some(match self.shared.scrub.fault_of(number) {
+        Some(match self.shared.damage.fault_of(number) {
             Some(_) => CompactionWait::Damage(number),
             None => failure(format_args!("segment {number} could not be verified")),
         })

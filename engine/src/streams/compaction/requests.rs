@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use super::Compactor;
 use crate::Lsn;
-use crate::log::scrub_state::ScrubJob;
+use crate::log::compaction_control::CompactionJob;
 
 /// A nearly full disk keeps its undo window if it has room for the appends of this many windows.
 const FREE_UNDO_WINDOWS_MIN: u64 = 8;
@@ -51,7 +51,7 @@ impl Compactor {
 
     /// Asks the disk whether it is nearly full, and returns that.
     pub(in crate::streams) fn check_nearly_full(&self) -> bool {
-        let is_nearly_full = self.shared.is_nearly_full();
+        let is_nearly_full = self.shared.space.is_nearly_full();
         self.inputs.lock().is_nearly_full = is_nearly_full;
         is_nearly_full
     }
@@ -66,7 +66,7 @@ impl Compactor {
         let first_segment = self.first_new_segment.max(window_segment + 1);
         let new_segments = (last.number() + 1).saturating_sub(first_segment);
         let appended_bytes = new_segments.saturating_mul(shared.config.segment_bytes);
-        shared.free_disk_bytes() / FREE_UNDO_WINDOWS_MIN < appended_bytes
+        shared.space.free_disk_bytes() / FREE_UNDO_WINDOWS_MIN < appended_bytes
     }
 
     /// Tells compaction the newest checkpoint whose deletions can no longer be undone.

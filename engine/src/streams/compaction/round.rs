@@ -181,7 +181,7 @@ impl Round {
             // An interrupted round has compacted it by this checkpoint.
             return;
         }
-        match shared.estimate_compaction(&segment, &self.living.records) {
+        match shared.compressor.estimate_compaction(&segment, &self.living.records) {
             Ok(estimate) if self.is_worthwhile(&estimate) => {
                 let is_longer =
                     |(other, _): &(Estimate, _)| other.new_file_bytes > estimate.new_file_bytes;
@@ -260,7 +260,7 @@ impl Round {
         assert!(self.is_worthwhile(&estimate), "ROUND-2: the new file would gain too little");
         // The horizon can change at any moment, so `compact_segment` checks ROUND-1 under its lock.
         let old_bytes = segment.file_bytes();
-        match shared.compact_segment(segment, &self.living.records, &estimate) {
+        match shared.compressor.compact_segment(segment, &self.living.records, &estimate) {
             Ok(()) => {
                 count(&mut compactor.status.lock(), old_bytes, segment.file_bytes());
                 let number = segment.number();
@@ -271,7 +271,7 @@ impl Round {
                 self.note_surveyed(shared, segment, estimate.watched);
             }
             Err(error) if is_full(&error) => {
-                let reserve_bytes = shared.reserve_bytes();
+                let reserve_bytes = shared.space.reserve_bytes();
                 let missing_bytes = estimate.new_file_bytes.saturating_sub(reserve_bytes);
                 let bytes = if missing_bytes > 0 { missing_bytes } else { estimate.new_file_bytes };
                 let wait = if is_lack_of_inodes(&error) {
@@ -296,9 +296,9 @@ impl Round {
         }
         if error.kind() != io::ErrorKind::Interrupted {
             // The segment may have damage that parity can repair.
-            shared.scrub_segment(segment);
+            shared.scrubber.scrub_segment(segment);
         }
-        let wait = match shared.scrub.fault_of(segment.number()) {
+        let wait = match shared.damage.fault_of(segment.number()) {
             Some(_) => CompactionWait::Damage(segment.number()),
             None => failure(format_args!("segment {}: {error}", segment.number())),
         };
@@ -328,7 +328,7 @@ pub(super) fn read_living(shared: &LogShared, lsn: Lsn) -> Result<LivingStreams,
     let living = CheckpointReader::open(&*shared.disk, Kind::State, lsn, shared.log_id)
         .and_then(|reader| LivingStreams::read(&mut BufReader::new(reader)))
         // If the checkpoint is damaged, the next round has to use another one.
-        .inspect_err(|_| shared.scrub_checkpoint(lsn))
+        .inspect_err(|_| shared.scrubber.scrub_checkpoint(lsn))
         .map_err(|error| failure(format_args!("the checkpoint at LSN {lsn}: {error}")))?;
     let living = living.ok_or(CompactionWait::LostRecords)?;
     if living.records.horizon_lsn() != lsn {

@@ -15,7 +15,6 @@
 //! Crash: leaves an earlier file or none, which only repeats work.
 
 use std::io;
-use std::sync::atomic::Ordering;
 
 use crate::directory::files::{NewFile, read_blocks};
 use crate::disk::{Access, Aligned};
@@ -91,7 +90,7 @@ impl SurveyedSegments {
     /// Writes the file if it is out of date, but takes no space from a full disk. After a failure,
     /// the next round only reads more.
     pub(super) fn save(&mut self, shared: &LogShared) {
-        let is_full = shared.lacks_space.load(Ordering::Acquire);
+        let is_full = shared.space.is_full();
         if self.is_changed && !is_full && shared.health.check_changes_allowed().is_ok() {
             self.is_changed = write_file(shared, &self.entries).is_err();
             self.unsaved_bytes = 0;

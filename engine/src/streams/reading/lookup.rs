@@ -502,7 +502,7 @@ impl Streams {
             && segments.has(&segment)
         {
             // This reports the damage, and starts its repair.
-            shared.record_read_error(lsn, error);
+            shared.scrubber.record_read_error(lsn, error);
         }
         result
     }

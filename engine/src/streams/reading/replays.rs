@@ -4,7 +4,6 @@
 //! Bounds: [`PREFETCH_BYTES`] are requested ahead of a reader.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
 
 use super::runs::is_cached;
 use crate::Lsn;
@@ -50,7 +49,7 @@ impl ReplayMeter {
             return;
         }
         if let View::Live(shared) = &view {
-            shared.scrub.replayed_stretches.fetch_add(1, Ordering::Relaxed);
+            shared.rate_limiter.record_replay();
         }
         if is_dense {
             self.prefetch(&view, entry);

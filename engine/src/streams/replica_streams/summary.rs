@@ -459,7 +459,7 @@ impl ReplicaStreams {
             .or_else(|| {
                 let limit_bytes = shared.config.retain_disk_bytes?;
                 // The files are smallest when a segment has just been packed.
-                let is_reached = shared.retention.disk_headroom_bytes(shared) < 2 * next_bytes;
+                let is_reached = shared.space.limit_headroom_bytes() < 2 * next_bytes;
                 describe_disk_limit(stream, limit_bytes, is_reached.then_some(cutoff)?, now_ms)
             })
     }

@@ -32,7 +32,6 @@
 
 use std::io::{self, BufReader};
 use std::ops::ControlFlow;
-use std::sync::atomic::Ordering;
 
 use super::StreamRetention;
 use crate::checkpoint::{CheckpointReader, FULL_DISK_PAUSE_MS_MAX};
@@ -152,7 +151,7 @@ impl StreamRetention {
     pub(in crate::streams) fn drop_dead(&self, erasure_lsn: Lsn) -> Option<u64> {
         let shared = self.log.shared();
         let undo_ms = shared.compaction.undo_seconds(&shared.config)?.saturating_mul(1000);
-        let is_disk_full = shared.lacks_space.load(Ordering::Acquire);
+        let is_disk_full = shared.space.is_full();
         // On a full disk, checkpoint as soon as possible, because only that can free space.
         let checkpoint_interval_ms = if is_disk_full {
             0
@@ -189,7 +188,7 @@ impl StreamRetention {
         let wants_checkpoints = self.wants_checkpoints();
         let unsaved_lsn = if wants_checkpoints { state.unsaved_lsn } else { Lsn::NONE };
         // The checkpoint for an erasure must not wait for the next pass.
-        shared.checkpoints.unsaved_lsn.store(unsaved_lsn.max(erasure_lsn).get(), Ordering::Release);
+        shared.checkpoints.set_unsaved_lsn(unsaved_lsn.max(erasure_lsn));
         wants_checkpoints.then_some(checkpoint_interval_ms)
     }
 
@@ -197,9 +196,9 @@ impl StreamRetention {
     /// checkpoint may free space.
     pub(in crate::streams) fn wants_checkpoints(&self) -> bool {
         let shared = self.log.shared();
-        let Some(checkpoint) = shared.recent_large_checkpoint() else { return true };
+        let Some(checkpoint) = shared.checkpoints.recent_large_checkpoint() else { return true };
         // A backup can prune dropped segments only when it has a checkpoint from after the drop.
-        if checkpoint.has_dropped_segments || shared.lacks_space.load(Ordering::Acquire) {
+        if checkpoint.has_dropped_segments || shared.space.is_full() {
             return true;
         }
         let Some(segment) = shared.reads.segments().find(checkpoint.lsn) else { return true };
@@ -224,10 +223,10 @@ impl StreamRetention {
         let pass = Pass {
             undo_ms: undo_seconds.saturating_mul(1000),
             now_ms: shared.disk.elapsed_ms(),
-            is_disk_full: shared.lacks_space.load(Ordering::Acquire),
+            is_disk_full: shared.space.is_full(),
         };
         self.run_pass(&mut state, &pass)?;
-        Ok(Lsn::new(shared.checkpoints.undo_lsn.load(Ordering::SeqCst)))
+        Ok(shared.checkpoints.undo_lsn())
     }
 
     fn run_pass(&self, state: &mut ReclaimState, pass: &Pass) -> Result<(), StreamError> {
@@ -251,7 +250,7 @@ impl StreamRetention {
         if state.needed_key != key {
             state.needed_lsn = read_needed_lsn(shared, key)
                 // If the checkpoint is damaged, the next pass has to use another one.
-                .inspect_err(|_| shared.scrub_checkpoint(checkpoint_lsn))
+                .inspect_err(|_| shared.scrubber.scrub_checkpoint(checkpoint_lsn))
                 .map_err(|error| IoFailure::new("read", "the checkpoint of the streams", error))?;
             state.needed_key = key;
         }
@@ -308,7 +307,7 @@ impl StreamRetention {
         {
             // A dead segment remains, because it cannot be dropped until another checkpoint is
             // taken.
-            shared.retention.record_undroppable_segment(remaining.extent().end_lsn);
+            shared.checkpoints.record_undroppable_segment(remaining.extent().end_lsn);
         }
         Ok(())
     }
@@ -357,7 +356,7 @@ impl StreamRetention {
         let shared = self.log.shared();
         let view = self.streams.view();
         // Newest first.
-        let checkpoints: Vec<Lsn> = shared.maintenance.lock().intact_checkpoints().collect();
+        let checkpoints: Vec<Lsn> = shared.maintenance.lock().checkpoints.intact().collect();
         let newest_checkpoint = checkpoints.first().copied();
 
         if pass.now_ms - state.sample.time_ms >= pass.undo_ms {
@@ -380,7 +379,7 @@ impl StreamRetention {
         }
         let undo_lsn = window_start_lsn.max(state.irreversible_lsn).max(shared.horizon.lsn());
         state.undo_lsn = undo_lsn;
-        shared.checkpoints.undo_lsn.store(undo_lsn.get(), Ordering::SeqCst);
+        shared.checkpoints.set_undo_lsn(undo_lsn);
 
         // Request the checkpoint that covers the last deletion. Otherwise an idle log would never
         // take that checkpoint.

@@ -219,7 +219,7 @@ impl Work {
         schedule.set_interval(self.streams.drop_dead());
         let is_affordable = self.streams.log.can_afford_checkpoint();
         schedule.set_bytes(is_affordable.then_some(CHECKPOINT_BYTES));
-        if is_affordable && self.streams.log.shared().lacks_space.load(Ordering::Acquire) {
+        if is_affordable && self.streams.log.shared().space.is_full() {
             schedule.shorten_pause(now_ms);
         }
         if schedule.due_in_ms(bytes, now_ms) == Some(0) {
@@ -261,7 +261,7 @@ impl Work {
     fn checkpoint_earlier(&self, lsn: Lsn) -> Result<(), StreamError> {
         let table = self.streams.table_at(lsn)?;
         let shared = self.streams.log.shared();
-        Ok(shared.checkpoint(lsn, Placement::Earlier, &mut |out| out.write_all(&table))?)
+        Ok(shared.checkpoints.write(lsn, Placement::Earlier, &mut |out| out.write_all(&table))?)
     }
 
     /// Appends the trims and deletions that the settings of streams require. The scan reports its

@@ -58,7 +58,7 @@ impl StreamLog {
         let can_replay = start_lsn == Lsn::FIRST || checkpoints.iter().any(|known| *known < lsn);
         if lsn > start_lsn && is_needed && can_replay {
             let table = self.streams.table_at(lsn)?;
-            shared.checkpoint(lsn, Placement::Earlier, &mut |out| out.write_all(&table))?;
+            shared.checkpoints.write(lsn, Placement::Earlier, &mut |out| out.write_all(&table))?;
         }
         Ok(())
     }
@@ -130,7 +130,7 @@ impl StreamLog {
         let end_lsn = self.lowest_equal_erasure(end_lsn);
         for _ in 0..ERASURE_ATTEMPTS_MAX {
             // Without a next segment, the erasure reports that it waits for the active one.
-            let _ = shared.prepare_segment();
+            let _ = shared.pool.prepare_segment();
             self.change(StreamAppend::to_log().erasing(end_lsn))?;
             shared.seal_now()?;
             self.checkpoint_with_reserve()?;

@@ -1,0 +1,71 @@
+//! Decides how much each job may do in one cycle of the scrub thread. No I/O, clock or lock.
+
+/// One cycle protects this many segments, or one while compaction has work or packing is urgent.
+/// The scrub and packing get one each.
+const PROTECTED_PER_CYCLE: usize = 8;
+/// The steps of compaction in one cycle. A segment takes three: the check, the survey and the
+/// rewrite.
+const JOB_STEPS_PER_CYCLE: usize = 3;
+/// The same while compaction is urgent, or behind.
+const HURRIED_JOB_STEPS_PER_CYCLE: usize = 12;
+
+/// The work that waits.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Needs {
+    pub(super) is_compaction_due: bool,
+    /// Compaction is urgent, or behind.
+    pub(super) is_compaction_hurried: bool,
+    pub(super) is_packing_urgent: bool,
+    /// Nobody has asked for packing, and no compacted segment waits for it.
+    pub(super) is_packing_optional: bool,
+    /// Segments wait for their parity.
+    pub(super) has_unprotected: bool,
+}
+
+/// What each job may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Shares {
+    pub(super) protected_segments: usize,
+    pub(super) compaction_steps: usize,
+    /// Whether a segment is packed, besides those for which that is urgent.
+    pub(super) packs: bool,
+}
+
+pub(super) fn shares(needs: Needs) -> Shares {
+    let parity_yields = needs.is_packing_urgent || needs.is_compaction_due;
+    let packing_yields =
+        needs.is_packing_optional && (needs.has_unprotected || needs.is_compaction_due);
+    Shares {
+        protected_segments: if parity_yields { 1 } else { PROTECTED_PER_CYCLE },
+        compaction_steps: if needs.is_compaction_hurried {
+            HURRIED_JOB_STEPS_PER_CYCLE
+        } else {
+            JOB_STEPS_PER_CYCLE
+        },
+        packs: !packing_yields,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn jobs_that_free_space_go_first() {
+        let quiet = Needs::default();
+        let optional = Needs { is_packing_optional: true, ..quiet };
+        let compacting = Needs { is_compaction_due: true, ..optional };
+        for (needs, protected_segments, compaction_steps, packs) in [
+            (quiet, 8, 3, true),
+            (optional, 8, 3, true),
+            (Needs { has_unprotected: true, ..quiet }, 8, 3, true),
+            (Needs { has_unprotected: true, ..optional }, 8, 3, false),
+            (Needs { is_packing_urgent: true, ..optional }, 1, 3, true),
+            (compacting, 1, 3, false),
+            (Needs { is_compaction_hurried: true, ..compacting }, 1, 12, false),
+        ] {
+            let expected = Shares { protected_segments, compaction_steps, packs };
+            assert_eq!(shares(needs), expected, "{needs:?}");
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Compacts one sealed segment of an open log: replaces its file by one without the dead records.
+//! `streams::compaction` decides which segments, and when.
+//!
+//! Invariants
+//!  COMPACTING-1. The horizon is in the superblock before a record is removed by it. Otherwise a
+//!      rollback could revive a stream without its records.
+//!  COMPACTING-2. A segment with known damage is not compacted.
+//!
+//! Crash: leaves the old or the new file, and possibly files that the next open removes.
+
+use std::io;
+
+use super::Compressor;
+use crate::format::living::LivingRecords;
+use crate::log::rate_limiter::interrupted;
+use crate::segment::Segment;
+use crate::segment::compacting::{Estimate, estimate, write_compacted};
+use crate::sync::Arc;
+
+impl Compressor {
+    /// Predicts what compacting a sealed segment would achieve.
+    pub(crate) fn estimate_compaction(
+        &self,
+        segment: &Arc<Segment>,
+        living: &LivingRecords,
+    ) -> io::Result<Estimate> {
+        let _lock = self.scrub_lock.lock_after_others().map_err(io::Error::other)?;
+        let file = self.scrubber.open_privately(segment)?;
+        let paced = self.rate_limiter.paced(segment, &*file);
+        estimate(segment, Arc::clone(&file), living, &|bytes| paced.report(bytes))
+    }
+
+    /// Removes the dead records of a sealed segment. If the segment has no digest yet, its records
+    /// must have that of `estimate`.
+    ///
+    /// # Errors
+    /// `Interrupted` if the log stops, or has dropped the segment.
+    pub(crate) fn compact_segment(
+        &self,
+        segment: &Arc<Segment>,
+        living: &LivingRecords,
+        estimate: &Estimate,
+    ) -> io::Result<()> {
+        let _lock = self.scrub_lock.lock_after_others().map_err(io::Error::other)?;
+        let is_damaged = self.damage.fault_of(segment.number()).is_some();
+        let known_digest =
+            segment.digest().or(estimate.digest).filter(|_| !is_damaged).ok_or_else(interrupted)?;
+        let file = self.scrubber.open_privately(segment)?;
+        let paced = self.rate_limiter.paced(segment, &*file);
+        let progress = |bytes| paced.report(bytes);
+        self.space.with_reserve_if_full(|| {
+            let source = Arc::clone(&file);
+            let (rewritten, digest) =
+                write_compacted(&*self.disk, segment, source, known_digest, living, &progress)?;
+            let mut maintenance = self.maintenance.lock_with_timeout().map_err(io::Error::other)?;
+            // COMPACTING-1.
+            if self.horizon.lsn() < living.horizon_lsn() {
+                return Err(interrupted());
+            }
+            // A received checkpoint has become the horizon during this round (CATCH-UP-2).
+            if self.horizon.has_way_back() {
+                return Err(interrupted());
+            }
+            if !self.scrubber.install_file(&mut maintenance, segment, rewritten)? {
+                return Err(interrupted());
+            }
+            self.reads.segments().handle_protected(segment, digest, false);
+            // Readers and other replicas must not get erased records from memory.
+            self.reads.tail_cache().evict_before(segment.extent().end_lsn);
+            self.replication_buffer.evict_through(segment.number());
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,388 @@
+//! [`Compressor`] owns the rewriting of sealed segments. It packs them to save disk space, makes
+//! them plain again before a truncation or a downgrade, and removes dead records for compaction
+//! (`compacting`). Packing changes no segment number, LSN or offset.
+//!
+//! `PackingQueue` says which segment is next, and `RateLimiter` how fast it may be read. It may also
+//! call `SpaceManager`, `SegmentPool` and `Scrubber`.
+//!
+//! Invariants
+//!  PACKING-1. The superblock records that there may be packed segments before the first one is
+//!      renamed into place. Test: `a_power_cut_at_every_operation_of_packing`.
+//!  PACKING-2. A new file is renamed into place only after it has been read back, and the old
+//!      file's parity is kept until that rename is durable. Test:
+//!      `a_power_cut_at_every_operation_of_packing`.
+//!  PACKING-3. The superblock keeps its flag for packed segments until no packed segment is left.
+//!      Test: `an_interrupted_unpack_can_be_repeated`.
+//!
+//! Bounds: those of `segment::rewriter`; the pace of the scrub.
+//! Threads: the holder of the scrub lock.
+//! Crash: leaves the old or the new file, and possibly temporary files that the next open removes.
+
+mod compacting;
+
+use std::io;
+
+use super::horizon::Horizon;
+use super::known_damage::KnownDamage;
+use super::maintenance::MaintenanceLock;
+use super::packing_queue::PackingQueue;
+use super::parts::BaseParts;
+use super::rate_limiter::{RateLimiter, interrupted};
+use super::read_state::ReadState;
+use super::scrub_lock::ScrubLock;
+use super::scrubber::Scrubber;
+use super::segment_pool::SegmentPool;
+use super::signals::ThreadSignals;
+use super::space::SpaceManager;
+use crate::disk::{Aligned, Disk, DiskFile};
+use crate::error::{is_full, none_if_missing_or_damaged};
+use crate::format::packed::{FRAME_BYTES, LEVEL};
+use crate::format::{file_name, to_u64};
+use crate::jobs::{Job, Jobs};
+use crate::segment::Segment;
+use crate::segment::parity::rebuilt;
+use crate::segment::rewriter::Storage;
+use crate::sync::atomic::{AtomicBool, Ordering};
+use crate::sync::{Arc, Mutex};
+use crate::wal::replication_buffer::ReplicationBuffer;
+use crate::{Archive, ChangeError, Config, IoFailure};
+
+/// The savings estimate samples one in this many frames (compression blocks of 64 KiB).
+const SAMPLE_INTERVAL_FRAMES: usize = 16;
+
+/// Packs, unpacks and compacts sealed segments.
+pub(crate) struct Compressor {
+    /// What packing saves, from samples of a segment: (segment number, saved bytes).
+    estimate: Mutex<Option<(u64, u64)>>,
+    is_estimate_due: AtomicBool,
+
+    disk: Arc<dyn Disk>,
+    config: Arc<Config>,
+    reads: Arc<ReadState>,
+    replication_buffer: Arc<ReplicationBuffer>,
+    jobs: Arc<Jobs>,
+    maintenance: Arc<MaintenanceLock>,
+    horizon: Arc<Horizon>,
+    threads: Arc<ThreadSignals>,
+    scrub_lock: Arc<ScrubLock>,
+    damage: Arc<KnownDamage>,
+    space: Arc<SpaceManager>,
+    packing: Arc<PackingQueue>,
+    pool: Arc<SegmentPool>,
+    rate_limiter: Arc<RateLimiter>,
+    scrubber: Arc<Scrubber>,
+}
+
+impl Compressor {
+    pub(super) fn new(
+        parts: &BaseParts,
+        space: &Arc<SpaceManager>,
+        packing: &Arc<PackingQueue>,
+        pool: &Arc<SegmentPool>,
+        rate_limiter: &Arc<RateLimiter>,
+        scrubber: &Arc<Scrubber>,
+    ) -> Compressor {
+        Compressor {
+            estimate: Mutex::new(None),
+            is_estimate_due: AtomicBool::new(false),
+            disk: Arc::clone(&parts.disk),
+            config: Arc::clone(&parts.config),
+            reads: Arc::clone(&parts.reads),
+            replication_buffer: Arc::clone(&parts.replication_buffer),
+            jobs: Arc::clone(&parts.jobs),
+            maintenance: Arc::clone(&parts.maintenance),
+            horizon: Arc::clone(&parts.horizon),
+            threads: Arc::clone(&parts.threads),
+            scrub_lock: Arc::clone(&parts.scrub_lock),
+            damage: Arc::clone(&parts.damage),
+            space: Arc::clone(space),
+            packing: Arc::clone(packing),
+            pool: Arc::clone(pool),
+            rate_limiter: Arc::clone(rate_limiter),
+            scrubber: Arc::clone(scrubber),
+        }
+    }
+
+    /// Reports the state of packing, if it is on. A round is complete when no segment waits.
+    pub(crate) fn report_packing(&self) {
+        if !self.config.packs() {
+            return;
+        }
+        self.jobs.set_pause(Job::Packing, self.rate_limiter.scrub_cycle_ms_max());
+        match self.packing.packing_error() {
+            None if self.packing.backlog() > 0 => {
+                self.jobs.record_wait(Job::Packing);
+            }
+            error => self.jobs.record_round(Job::Packing, &error.map_or(Ok(()), Err)),
+        }
+    }
+
+    /// Packs the compacted segments that are sealed, without pauses.
+    pub(crate) fn pack_compacted_segments(&self) -> Result<(), ChangeError> {
+        self.pack_all_at_once(self.packing.plain_compacted_segments())
+    }
+
+    /// Packs all sealed segments without pauses, ready or not.
+    pub(crate) fn pack_sealed_segments(&self) -> Result<(), ChangeError> {
+        self.pack_all_at_once(self.reads.segments().plain_before(u64::MAX).collect())
+    }
+
+    fn pack_all_at_once(&self, segments: Vec<Arc<Segment>>) -> Result<(), ChangeError> {
+        for segment in segments {
+            if self.damage.fault_of(segment.number()).is_some() {
+                continue;
+            }
+            let pack = || {
+                let _lock = self.scrub_lock.lock_first().map_err(io::Error::other)?;
+                self.pack_at_once(&segment)
+            };
+            let failed = |error| IoFailure::new("pack", &file_name(segment.number()), error);
+            pack().map_err(|error| ChangeError::NotTaken(failed(error)))?;
+        }
+        Ok(())
+    }
+
+    /// Packs a segment without pauses, if that is worthwhile. The caller holds the scrub lock.
+    fn pack_at_once(&self, segment: &Arc<Segment>) -> io::Result<()> {
+        if !self.is_worth_packing(segment)? {
+            return Ok(());
+        }
+        let file = self.scrubber.open_privately(segment)?;
+        let progress = |_| self.scrubber.report_rewrite_progress();
+        self.space.with_reserve_if_full(|| {
+            self.scrubber.replace_file(segment, Arc::clone(&file), Storage::Packed, &progress)
+        })
+    }
+
+    /// Packs the oldest segment that is ready. Returns false if there is none, or if it was
+    /// interrupted.
+    pub(crate) fn pack_next_segment(&self) -> bool {
+        let Some(segment) = self.packing.next_segment_to_pack() else { return false };
+
+        let packed = self.pack(&segment);
+        match &packed {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => return false,
+            Err(error) if is_full(error) => self.packing.record_lack_of_room(),
+            // The segment may have damage that parity can repair.
+            Err(_) => self.scrubber.scrub_segment(&segment),
+            Ok(()) => self.pool.record_packed_segment(),
+        }
+        self.packing.record_attempt(segment.number(), packed);
+        true
+    }
+
+    /// The newest segment that is ready, unless the current estimate was made from it.
+    fn segment_to_estimate(&self) -> Option<Arc<Segment>> {
+        let estimated = self.estimate.lock().map(|(number, _)| number);
+        let newest = self.reads.segments().last_packable_before(self.packing.packing_end());
+        newest.filter(|segment| estimated != Some(segment.number()))
+    }
+
+    /// Estimates what packing saves, from the newest segment that is ready. Writes nothing.
+    fn estimate_packing(&self) -> io::Result<()> {
+        let Some(segment) = self.segment_to_estimate() else { return Ok(()) };
+        let saved = self.estimate_saved_bytes(&segment)?;
+        *self.estimate.lock() = Some((segment.number(), saved));
+        Ok(())
+    }
+
+    /// Estimates how many bytes packing saves, by compressing a sample of the segment.
+    fn estimate_saved_bytes(&self, segment: &Arc<Segment>) -> io::Result<u64> {
+        let file = self.scrubber.open_privately(segment)?;
+        let used_bytes = segment.extent().end_offset;
+        let mut compressor = zstd::bulk::Compressor::new(LEVEL)?;
+        let mut packed_bytes = 0;
+        let mut sampled_bytes = 0;
+        let mut plain = Aligned::zeroed(FRAME_BYTES);
+        for offset in (0..used_bytes).step_by(SAMPLE_INTERVAL_FRAMES * FRAME_BYTES) {
+            file.read_direct_at(&mut plain, offset)?;
+            sampled_bytes += to_u64(FRAME_BYTES);
+            packed_bytes += to_u64(compressor.compress(&plain)?.len());
+            self.scrub_lock.report_progress();
+            if self.threads.is_stopping() {
+                return Err(io::ErrorKind::Interrupted.into());
+            }
+        }
+        // `max(1)` avoids a division by zero if nothing was sampled.
+        let estimated_bytes = used_bytes * packed_bytes / sampled_bytes.max(1);
+        Ok(segment.header.segment_bytes.saturating_sub(estimated_bytes))
+    }
+
+    /// False if another thread has packed the segment, or if that would save less than a tenth of
+    /// its length. Such a segment is excluded from packing.
+    fn is_worth_packing(&self, segment: &Arc<Segment>) -> io::Result<bool> {
+        if segment.packed_bytes().is_some() {
+            return Ok(false);
+        }
+        // The exclusion is not persisted. Without the cheap estimate, every restart would compress
+        // the whole segment only to discard the result.
+        let saves_enough = segment.extent().is_compacted()
+            || self.estimate_saved_bytes(segment)? >= segment.header.segment_bytes / 10;
+        if !saves_enough {
+            self.reads.segments().exclude_from_packing(segment);
+        }
+        Ok(saves_enough)
+    }
+
+    /// Packs a segment at the pace of the scrub, if that is worthwhile.
+    fn pack(&self, segment: &Arc<Segment>) -> io::Result<()> {
+        let lacks_digest = || segment.digest().is_none() && !segment.extent().is_compacted();
+        if lacks_digest() {
+            self.scrubber.try_scrub_segment(segment)?;
+        }
+        if lacks_digest() {
+            // The segment is damaged or dropped, or the scrub thread has to end.
+            return Err(interrupted());
+        }
+
+        let _lock = self.scrub_lock.lock_after_others().map_err(io::Error::other)?;
+        if segment.extent().is_compacted() {
+            return self.pack_at_once(segment);
+        }
+        if !self.is_worth_packing(segment)? {
+            return Ok(());
+        }
+
+        let file = self.scrubber.open_privately(segment)?;
+        let paced = self.rate_limiter.paced(segment, &*file);
+        let progress = |bytes| paced.report(bytes);
+        self.space.with_reserve_if_full(|| {
+            self.scrubber.replace_file(segment, Arc::clone(&file), Storage::Packed, &progress)
+        })
+    }
+
+    /// Makes a packed segment plain again.
+    pub(crate) fn unpack(&self, segment: &Arc<Segment>) -> Result<(), IoFailure> {
+        let _lock = self.scrub_lock.lock_first()?;
+        let unpack = || {
+            let mut file = self.scrubber.open_privately(segment)?;
+            if let Some(parity) = none_if_missing_or_damaged(segment.parity(&*self.disk))? {
+                file = rebuilt(file, parity);
+            }
+            self.scrubber.replace_file(segment, file, Storage::Plain, &|_| {
+                self.scrubber.report_rewrite_progress()
+            })
+        };
+        unpack().map_err(|error| IoFailure::new("unpack", &file_name(segment.number()), error))
+    }
+
+    /// See `Log::archive`.
+    pub(super) fn archive(&self) -> Archive {
+        let segments = &self.reads.segments();
+        let waiting = to_u64(self.packing.count_waiting_before(self.packing.packing_end()));
+        let estimate = *self.estimate.lock();
+        let error = self.packing.packing_error();
+        let could_save_bytes = match estimate {
+            Some((_, saved)) => Some(saved * waiting),
+            None => (waiting == 0).then_some(0),
+        };
+
+        let totals = segments.totals();
+        Archive {
+            segments: totals.segments,
+            packed: totals.packed,
+            bytes: totals.packed_file_bytes,
+            plain_bytes: totals.packed_plain_bytes,
+            compacted_saved_bytes: totals.compacted_saved_bytes,
+            waiting,
+            could_save_bytes,
+            error,
+        }
+    }
+
+    /// Decides whether the scrub thread should renew the estimate.
+    pub(super) fn schedule_estimate(&self) {
+        self.is_estimate_due.store(self.segment_to_estimate().is_some(), Ordering::Relaxed);
+    }
+
+    pub(super) fn is_estimate_due(&self) -> bool {
+        self.is_estimate_due.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn renew_estimate_if_due(&self) {
+        if self.is_estimate_due.swap(false, Ordering::Relaxed) {
+            // After an error, the previous estimate stays.
+            let _ = self.estimate_packing();
+        }
+    }
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use super::*;
+    use crate::Config;
+    use crate::Log;
+    use crate::directory::file_names::RESERVE_FILE_NAME;
+    use crate::disk::sim::SimDisk;
+
+    /// A log that packs by default, and whose first segment is ready for it.
+    fn packable_log(disk: &SimDisk) -> Log {
+        let mut config = Config::with_segment_bytes(256 << 10);
+        config.packs_by_default = true;
+        config.undo_seconds = Some(60);
+        config.scrub_bytes_per_second = 0;
+        let (log, _) = Log::open_on(Arc::new(disk.clone()), config).expect("the disk is new");
+        while log.stats().segments < 4 {
+            log.append(&[7; 4000]).expect("the disk has space");
+        }
+        log.shared.background_jobs.scrub_all();
+        log
+    }
+
+    #[test]
+    fn packing_by_default_borrows_the_reserve_of_a_full_disk() {
+        let disk = SimDisk::new(1);
+        let log = packable_log(&disk);
+        disk.set_free_bytes(Some(0));
+        assert!(log.shared.compressor.pack_next_segment());
+        assert_eq!((log.archive().packed, log.archive().error), (1, None));
+        log.shared.run_maintenance();
+        assert!(disk.files().iter().any(|name| name == RESERVE_FILE_NAME));
+    }
+
+    #[test]
+    fn packing_by_default_gives_compaction_a_short_undo_window() {
+        let disk = SimDisk::new(1);
+        let log = packable_log(&disk);
+        assert!(log.shared.packing.next_segment_to_pack().is_some());
+        log.shared.compaction.is_on.store(true, Ordering::Release);
+        assert!(log.shared.packing.next_segment_to_pack().is_none());
+
+        let visited_lsn = &log.shared.compaction.visited_lsn;
+        visited_lsn.store(log.durable_lsn().get(), Ordering::SeqCst);
+        assert!(log.shared.packing.next_segment_to_pack().is_some());
+        visited_lsn.store(0, Ordering::SeqCst);
+        disk.pass_ms(70_000);
+        assert!(log.shared.packing.next_segment_to_pack().is_some());
+    }
+
+    #[test]
+    fn all_sealed_segments_are_packed_on_request() {
+        let disk = SimDisk::new(1);
+        let mut config = Config::with_segment_bytes(256 << 10);
+        config.scrub_bytes_per_second = 0;
+        let (log, _) = Log::open_on(Arc::new(disk.clone()), config.clone()).unwrap();
+        while log.stats().segments < 4 {
+            log.append(&[7; 4000]).unwrap();
+        }
+        let record_count = log.iter(..).unwrap().count();
+        log.shared.seal_now().unwrap();
+        log.shared.compressor.pack_sealed_segments().unwrap();
+        assert_eq!(log.archive().packed, 3);
+        log.close().unwrap();
+
+        let (log, _) = Log::open_on(Arc::new(disk), config).unwrap();
+        log.scrub().unwrap();
+        assert!(log.damage().is_empty());
+        assert_eq!(log.iter(..).unwrap().map(Result::unwrap).count(), record_count);
+    }
+
+    #[test]
+    fn a_failure_ends_when_the_file_is_replaced() {
+        let log = packable_log(&SimDisk::new(1));
+        log.shared.packing.record_attempt(1, Err(io::Error::other("it failed")));
+        assert!(log.archive().error.is_some());
+        log.shared.compressor.pack(&log.shared.reads.segments().get(1).unwrap()).unwrap();
+        assert_eq!(log.archive().error, None);
+    }
+}

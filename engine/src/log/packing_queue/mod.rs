@@ -1,0 +1,255 @@
+//! [`PackingQueue`] knows which sealed segments wait for packing, and which one is next. The
+//! `Compressor` does the work. The queue is apart from it because a new segment may have to wait
+//! for packing, and the rate of packing follows the length of the queue.
+//!
+//! A segment is ready for packing if it is sealed, has its digest, is followed by a committed
+//! record, and is not the newest sealed segment. While space is short, packing computes the digest
+//! itself, and does not wait for compaction.
+//!
+//! It may call `SpaceManager`. Threads: any.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use super::clock::Clock;
+use super::compaction_control::CompactionControl;
+use super::health::Health;
+use super::horizon::Horizon;
+use super::known_damage::KnownDamage;
+use super::parts::BaseParts;
+use super::read_state::ReadState;
+use super::space::SpaceManager;
+use crate::disk::Disk;
+use crate::error::is_full;
+use crate::format::to_u64;
+use crate::jobs::{Job, Jobs};
+use crate::segment::Segment;
+use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use crate::sync::{Arc, Mutex};
+use crate::{Config, Lsn};
+
+/// A segment that could not be packed is retried after this delay.
+const RETRY_DELAY_MS: u64 = 60_000;
+
+/// Packing by default waits for an undo window of at most this length. During a longer one, the
+/// saved space is worth a second rewrite.
+const AWAITED_UNDO_SECONDS_MAX: u64 = 600;
+
+/// After the undo window, it waits at most this long for compaction to take up a segment.
+const COMPACTION_START_SECONDS: u64 = 10;
+
+/// Packing that has found the disk full is retried when an eighth of a segment more is free.
+const RETRY_GROWTH_DIVISOR: u64 = 8;
+
+/// The segments that wait for packing.
+pub(crate) struct PackingQueue {
+    /// The last failure of each segment, keyed by its number: (`Disk::elapsed_ms`, error).
+    errors: Mutex<BTreeMap<u64, (u64, io::Error)>>,
+    /// How many segments waited at the last attempt to pack one.
+    waiting: AtomicU64,
+    is_packing_urgent: AtomicBool,
+    /// Packing has found the disk full, and tries again when it has more space than this.
+    retry_room_bytes: Mutex<Option<u64>>,
+
+    disk: Arc<dyn Disk>,
+    config: Arc<Config>,
+    clock: Arc<Clock>,
+    health: Arc<Health>,
+    reads: Arc<ReadState>,
+    jobs: Arc<Jobs>,
+    horizon: Arc<Horizon>,
+    compaction: Arc<CompactionControl>,
+    damage: Arc<KnownDamage>,
+    space: Arc<SpaceManager>,
+}
+
+impl PackingQueue {
+    pub(super) fn new(parts: &BaseParts, space: &Arc<SpaceManager>) -> PackingQueue {
+        PackingQueue {
+            errors: Mutex::default(),
+            waiting: AtomicU64::new(0),
+            is_packing_urgent: AtomicBool::new(false),
+            retry_room_bytes: Mutex::new(None),
+            disk: Arc::clone(&parts.disk),
+            config: Arc::clone(&parts.config),
+            clock: Arc::clone(&parts.clock),
+            health: Arc::clone(&parts.health),
+            reads: Arc::clone(&parts.reads),
+            jobs: Arc::clone(&parts.jobs),
+            horizon: Arc::clone(&parts.horizon),
+            compaction: Arc::clone(&parts.compaction),
+            damage: Arc::clone(&parts.damage),
+            space: Arc::clone(space),
+        }
+    }
+
+    /// How many segments waited at the last attempt to pack one.
+    pub(super) fn backlog(&self) -> u64 {
+        self.waiting.load(Ordering::Relaxed)
+    }
+
+    /// Records the result of an attempt. A failure postpones the next one.
+    pub(super) fn record_attempt(&self, segment: u64, result: io::Result<()>) {
+        let mut errors = self.errors.lock();
+        match result {
+            Ok(()) => errors.remove(&segment),
+            Err(error) => errors.insert(segment, (self.disk.elapsed_ms(), error)),
+        };
+        errors.retain(|number, _| self.reads.segments().get(*number).is_some());
+    }
+
+    /// How many segments with numbers below `end` are ready for packing.
+    pub(super) fn count_waiting_before(&self, end: u64) -> usize {
+        if self.space.is_space_short() {
+            self.reads.segments().count_plain_before(end)
+        } else {
+            self.reads.segments().count_packable_before(end)
+        }
+    }
+
+    /// The numbers of the segments that will be packed although nothing more is appended.
+    pub(crate) fn segments_awaiting_packing(&self) -> BTreeSet<u64> {
+        if !self.config.scrubs() {
+            return BTreeSet::new();
+        }
+        let mut segments = self.plain_compacted_segments();
+        if self.config.packs() {
+            let end =
+                self.reads.segments().last().map_or(0, |last| last.number().saturating_sub(1));
+            segments.extend(
+                self.reads.segments().unsealed().into_iter().filter(|one| one.number() < end),
+            );
+            segments.extend(self.reads.segments().plain_before(end));
+        }
+        let now_ms = self.disk.elapsed_ms();
+        segments.retain(|segment| !self.is_packing_postponed(segment, now_ms));
+        segments.iter().map(|segment| segment.number()).collect()
+    }
+
+    /// Why the oldest segment that could not be packed has failed.
+    pub(super) fn packing_error(&self) -> Option<String> {
+        let errors = self.errors.lock();
+        let error =
+            errors.iter().find(|(segment, (_, error))| self.is_packing_problem(**segment, error));
+        error.map(|(segment, (_, error))| format!("segment {segment}: {error}"))
+    }
+
+    /// Whether a failure still matters. Compaction may have replaced the file since, and optional
+    /// packing just waits for space.
+    fn is_packing_problem(&self, number: u64, error: &io::Error) -> bool {
+        self.reads.segments().get(number).is_some_and(|segment| {
+            let waits_for_space = is_full(error) && self.is_packing_optional(&segment);
+            segment.packed_bytes().is_none() && !waits_for_space
+        })
+    }
+
+    /// Whether a segment is packed only by default.
+    fn is_packing_optional(&self, segment: &Segment) -> bool {
+        !self.config.pack && !segment.extent().is_compacted()
+    }
+
+    /// The number of the first segment that is too new for packing: the newest sealed one, or an
+    /// older one that no committed record follows.
+    pub(super) fn packing_end(&self) -> u64 {
+        let committed_lsn = self.reads.commit_lsn();
+        let Some(newest_sealed) = self.reads.segments().newest_sealed() else { return 0 };
+        let too_new = self.reads.segments().first_after(|segment| {
+            segment.number() < newest_sealed.number() && segment.extent().end_lsn < committed_lsn
+        });
+        too_new.map_or(0, |segment| segment.number())
+    }
+
+    /// Whether packing a segment has to wait, because of a recent failure or of known damage.
+    fn is_packing_postponed(&self, segment: &Segment, now_ms: u64) -> bool {
+        // A disk-full error postpones all segments, because another attempt would only use up the
+        // space that a checkpoint needs. But a compacted segment may fit where others do not.
+        let is_optional = self.is_packing_optional(segment);
+        let failed_recently = self.errors.lock().iter().any(|(number, (failed_ms, error))| {
+            now_ms.saturating_sub(*failed_ms) < RETRY_DELAY_MS
+                && (*number == segment.number() || is_full(error))
+                && (is_optional || self.is_packing_problem(*number, error))
+        });
+        failed_recently || self.damage.fault_of(segment.number()).is_some()
+    }
+
+    /// The sealed segments that came compacted from another replica or a backup, and are still
+    /// plain. They are packed even if packing is off: their gaps would take their full length.
+    pub(super) fn plain_compacted_segments(&self) -> Vec<Arc<Segment>> {
+        if self.horizon.lsn() == Lsn::NONE {
+            return Vec::new();
+        }
+        self.reads.segments().plain_compacted()
+    }
+
+    /// The oldest segment that is ready for packing and not postponed. If packing is off, only a
+    /// compacted one.
+    pub(super) fn next_segment_to_pack(&self) -> Option<Arc<Segment>> {
+        self.health.check().ok()?;
+        if self.jobs.is_paused(Job::Packing) {
+            return None;
+        }
+        let now_ms = self.disk.elapsed_ms();
+        let mut compacted = self.plain_compacted_segments().into_iter();
+        let next = compacted.find(|segment| !self.is_packing_postponed(segment, now_ms));
+        if next.is_some() || !self.config.packs() {
+            return next;
+        }
+
+        let end = self.packing_end();
+        self.waiting.store(to_u64(self.count_waiting_before(end)), Ordering::Relaxed);
+        if self.space.is_space_short() {
+            let mut segments = self.reads.segments().plain_before(end);
+            return segments.find(|segment| !self.is_packing_postponed(segment, now_ms));
+        }
+        self.reads
+            .segments()
+            .packable_before(end)
+            .take_while(|segment| !self.awaits_undo_window(segment))
+            .filter(|segment| !self.compaction.is_about_to_visit(segment))
+            .find(|segment| !self.is_packing_postponed(segment, now_ms))
+    }
+
+    /// Whether compaction may soon rewrite a segment, so that packing by default would be wasted.
+    fn awaits_undo_window(&self, segment: &Segment) -> bool {
+        let Some(undo_seconds) = self.config.undo_seconds else { return false };
+        let extent = segment.extent();
+        let age_ms = self.clock.now_ms().abs_diff(extent.last_time_ms);
+        self.compaction.is_on()
+            && self.config.compact != Some(false)
+            && extent.end_lsn.get() > self.compaction.visited_lsn.load(Ordering::SeqCst)
+            && self.is_packing_optional(segment)
+            && undo_seconds <= AWAITED_UNDO_SECONDS_MAX
+            && age_ms < (undo_seconds + COMPACTION_START_SECONDS) * 1000
+    }
+
+    /// Measures the headroom. Returns whether packing is urgent.
+    pub(super) fn update_pressure(&self) -> bool {
+        let is_short = self.space.measure();
+        self.forget_lack_of_room_if_outdated();
+
+        let is_urgent = is_short && self.next_segment_to_pack().is_some();
+        self.is_packing_urgent.store(is_urgent, Ordering::Release);
+        is_urgent
+    }
+
+    /// Whether a segment could be packed, too.
+    pub(super) fn is_packing_urgent(&self) -> bool {
+        self.is_packing_urgent.load(Ordering::Acquire)
+    }
+
+    /// Records that a packed file did not fit onto the disk.
+    pub(super) fn record_lack_of_room(&self) {
+        let growth_bytes = self.config.segment_bytes / RETRY_GROWTH_DIVISOR;
+        let wanted_bytes = self.space.room_for_packing_bytes().saturating_add(growth_bytes);
+        *self.retry_room_bytes.lock() = Some(wanted_bytes);
+    }
+
+    /// Lets packing try again once space was freed. Otherwise new segments would take that space.
+    fn forget_lack_of_room_if_outdated(&self) {
+        let Some(wanted_bytes) = *self.retry_room_bytes.lock() else { return };
+        if self.space.room_for_packing_bytes() > wanted_bytes {
+            *self.retry_room_bytes.lock() = None;
+            self.errors.lock().retain(|_, (_, error)| !is_full(error));
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! The methods of [`Log`] for the scrub and for packing.
+
+use std::io;
+
+use super::Log;
+use crate::{Archive, ChangeError, IoFailure, Lsn};
+
+impl Log {
+    /// Reads every sealed segment, repairs damage that parity covers, and returns when it is done.
+    /// It reads at most [`Config::scrub_bytes_per_second`](crate::Config::scrub_bytes_per_second),
+    /// and less while records are appended. If that rate is 0, it does not pause. [`Log::stats`]
+    /// and [`Log::damage`] report the result.
+    ///
+    /// # Errors
+    /// [`ChangeError::Poisoned`].
+    pub fn scrub(&self) -> Result<(), ChangeError> {
+        self.shared.health.check().map_err(ChangeError::Poisoned)?;
+        self.shared.background_jobs.scrub_all();
+        // A log with threads leaves the packing to its scrub thread.
+        while !self.shared.has_threads && self.shared.compressor.pack_next_segment() {}
+        Ok(())
+    }
+
+    /// Statistics on the space that packing saves, or would save; see
+    /// [`Config::pack`](crate::Config::pack).
+    #[must_use]
+    pub fn archive(&self) -> Archive {
+        self.shared.compressor.archive()
+    }
+
+    /// Makes all packed segments plain, so that versions without packing can open the log again.
+    /// The log must have been opened without [`Config::pack`](crate::Config::pack). If the log is
+    /// closed or fails meanwhile, call this again.
+    ///
+    /// # Errors
+    /// [`ChangeError::NotTaken`] if the disk has no free space for a plain segment, if a segment is
+    /// damaged, or if the log is compacted.
+    pub fn unpack(&self) -> Result<(), ChangeError> {
+        if self.shared.horizon.lsn() > Lsn::NONE {
+            let error = io::Error::other("the log is compacted, so no older version can open it");
+            return Err(ChangeError::NotTaken(IoFailure::new("unpack", "the segments", error)));
+        }
+        for segment in
+            self.shared.reads.segments().all().iter().filter(|s| s.packed_bytes().is_some())
+        {
+            self.shared.compressor.unpack(segment).map_err(ChangeError::NotTaken)?;
+        }
+        self.shared.maintenance.change_superblock(|store| store.set_packing(false))
+    }
+}

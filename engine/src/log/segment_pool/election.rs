@@ -1,0 +1,82 @@
+//! Creates the file of an election segment (`wal::writer::election`), with the space of the reserve
+//! if there is no other.
+//!
+//! Crash: may leave an unused segment file, which the next open removes, and no reserve, which
+//! maintenance creates again as soon as it fits.
+
+use std::io;
+
+use super::{SegmentPool, UnusedSegment};
+use crate::IoFailure;
+use crate::directory::files::NewFile;
+use crate::error::is_full;
+use crate::format::file_name;
+use crate::log::maintenance::Maintenance;
+use crate::wal::steps::PreparedSegment;
+
+impl SegmentPool {
+    /// Before this replica starts an epoch: prepares an election segment, if the active one is
+    /// nearly used up, and this replica or its quorum has no space for an ordinary one.
+    pub(crate) fn make_room_for_election(&self) {
+        let state = self.state.lock();
+        let Some(bytes) = state.writer.election_segment_bytes() else { return };
+        if state.writer.has_room_for_election() {
+            return;
+        }
+        let quorum_can_roll = state.writer.quorum_can_roll();
+        drop(state);
+        if !quorum_can_roll || self.prepare_segment().is_err_and(|failure| failure.is_full()) {
+            // After a failure, the epoch start uses the last blocks, or reports the full disk.
+            let _ = self.prepare_election_segment(bytes);
+        }
+    }
+
+    /// Gives the writer a next segment of this length, in place of any other. The disk still counts
+    /// as full afterwards.
+    pub(crate) fn prepare_election_segment(&self, bytes: u64) -> Result<(), IoFailure> {
+        let mut maintenance = self.maintenance.lock_with_timeout()?;
+        let mut state = self.state.lock();
+        let number = state.writer.next_segment_number();
+        // The rename below replaces the file of a prepared segment, so the writer must not begin
+        // it meanwhile. After a failure, maintenance hands it back.
+        if let Some(other) = state.writer.take_prepared() {
+            maintenance.pool.prepared =
+                Some(UnusedSegment { number: other.number, bytes: other.bytes });
+        }
+        drop(state);
+        let failed = |error| IoFailure::new("prepare", &file_name(number), error);
+        self.health.check_changes_allowed().map_err(|error| failed(io::Error::other(error)))?;
+        self.health.reset_stall_timers();
+
+        let file = self.allocate_with_reserve(&mut maintenance, number, bytes).map_err(failed)?;
+        file.sync().map_err(failed)?;
+        maintenance.pool.prepared = None;
+        let file = file.rename().map_err(failed)?;
+        self.health.sync_directory().map_err(failed)?;
+
+        let mut state = self.state.lock();
+        if state.writer.next_segment_number() == number && !state.writer.has_prepared_segment() {
+            // Zeros ahead of the appends could need more space.
+            let written_end = bytes;
+            state.writer.handle_prepared(PreparedSegment { number, file, bytes, written_end });
+        }
+        Ok(())
+    }
+
+    fn allocate_with_reserve(
+        &self,
+        maintenance: &mut Maintenance,
+        number: u64,
+        bytes: u64,
+    ) -> io::Result<NewFile<'_>> {
+        let create = || NewFile::create(&*self.disk, &file_name(number), bytes);
+        match create() {
+            Err(error) if is_full(&error) => {
+                // The loan ends with the lock of maintenance.
+                self.space.lend_reserve(maintenance, 0)?;
+                create()
+            }
+            created => created,
+        }
+    }
+}
