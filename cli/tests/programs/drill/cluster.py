@@ -113,7 +113,8 @@ class Node:
 
 
 class Cluster:
-    def __init__(self, disk_mib: int) -> None:
+    def __init__(self, disk_mib: int, segment_bytes: str = "default") -> None:
+        self.segment_bytes = segment_bytes
         run("cairnlog", "cert", "dev", "--out", "tls", "--nodes", 3)
         rights = ["--append", "", "--read", "", "--manage", "", "--group", "", "--transactions", ""]
         self.token = run("cairnlog", "token", "shop", "--file", "tokens.toml", *rights).strip()
@@ -127,9 +128,9 @@ class Cluster:
         os.environ["CAIRNLOG_SERVER"] = ",".join(node.address for node in self.nodes)
         os.environ["CAIRNLOG_CLIENT_TLS_DIR"] = "tls/client"
 
-    def settings_of(self, node: Node) -> str:
-        """The manual's file, with the addresses and paths of this machine, and with segments as small as the disks."""
-        own = {
+    def places_of(self, node: Node) -> dict[str, object]:
+        """The settings with the addresses and paths of this machine."""
+        return {
             "node_id": node.node_id,
             "peer": [f"{peer.node_id}={peer.address}" for peer in self.nodes],
             "dir": str(node.directory),
@@ -137,9 +138,13 @@ class Cluster:
             "kafka": [node.kafka_address],
             "tls_dir": os.path.abspath(f"tls/node-{node.node_id}"),
             "token_file": os.path.abspath("tokens.toml"),
-            "backup_to": str(self.backup),
-            "segment_bytes": "1MiB",
         }
+
+    def settings_of(self, node: Node) -> str:
+        """The manual's file, for this machine."""
+        own = {**self.places_of(node), "backup_to": str(self.backup)}
+        if self.segment_bytes != "default":
+            own["segment_bytes"] = self.segment_bytes
         manual = MANUAL.read_text().split("```toml\n")[1].split("```")[0].splitlines()
         lines = [line for line in manual if line.split(" = ")[0] not in own]
         return "\n".join([*lines, *(f"{name} = {json.dumps(value)}" for name, value in own.items()), ""])

@@ -24,8 +24,9 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from cluster import run, wait_while
+from cluster import Cluster, run, wait_while
 from disasters import SCENARIOS, NewHistory
+from namespaces import enter_namespaces, run_in_namespaces
 from setting import Setting
 
 
@@ -70,10 +71,9 @@ def scenarios_of(seed: int, count: int) -> list[str]:
 
 
 def drill(options: argparse.Namespace, seed: int) -> None:
-    assert os.getpid() == 1, "only process 1 of a new PID namespace may mount the disks"
-    run("ip", "link", "set", "lo", "up")
+    enter_namespaces()
     began = time.monotonic()
-    setting = Setting(seed, options.disk_mib, options.used_share)
+    setting = Setting(seed, Cluster(options.disk_mib, options.segment_bytes), options.used_share)
     outcomes = []
     try:
         for scenario in options.scenarios or scenarios_of(seed, options.count):
@@ -94,17 +94,7 @@ def drill(options: argparse.Namespace, seed: int) -> None:
 
 def drill_in_namespaces(program: Path, seed: int) -> list[Outcome] | None:
     work = Path(tempfile.mkdtemp(prefix=f"cairnlog-drill-{seed}-"))
-    # A build must not replace the program between two restarts.
-    shutil.copy(program, work / "cairnlog")
-    # The kernel ends all processes and mounts of the namespaces when the drill exits.
-    unshare = ["unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
-    command = [*unshare, sys.executable, "-Bu", os.path.abspath(__file__), *sys.argv[1:], "--in-namespaces", str(seed)]
-    # No variable of the caller may become a setting.
-    variables = {"PATH": f"{work}:{os.environ['PATH']}:/usr/sbin", "RUST_BACKTRACE": "1", "TZ": "UTC"}
-    variables["PLANTED_FAULT"] = os.environ.get("PLANTED_FAULT", "")
-    if subprocess.run(command, cwd=work, env=variables, check=False).returncode != 0:
-        for events in sorted(work.glob("node-*.log")):
-            print(f"\n-- {events.name}", *events.read_text().splitlines()[-10:], sep="\n")
+    if not run_in_namespaces(program, work, "--in-namespaces", str(seed)):
         print(f"\nSeed {seed} has failed. Its events and disks are in {work}")
         return None
     outcomes = [Outcome(**fields) for fields in json.loads((work / "outcomes.json").read_text())]
@@ -131,6 +121,7 @@ def main() -> int:
     parser.add_argument("--count", type=int, default=3, help="scenarios of a seed")
     parser.add_argument("--scenarios", nargs="+", choices=SCENARIOS, help="these instead of those of the seed")
     parser.add_argument("--disk-mib", type=int, default=48)
+    parser.add_argument("--segment-bytes", default="1MiB", help="or `default`, for segments that grow")
     parser.add_argument("--used-share", type=float, default=2 / 3)
     parser.add_argument("--in-namespaces", type=int, help=argparse.SUPPRESS)
     options = parser.parse_args()

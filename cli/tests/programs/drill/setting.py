@@ -47,9 +47,9 @@ class Archive:
 
 
 class Setting:
-    def __init__(self, seed: int, disk_mib: int, used_share: float) -> None:
+    def __init__(self, seed: int, cluster: Cluster, used_share: float) -> None:
         self.chance = random.Random(seed)
-        self.cluster = Cluster(disk_mib)
+        self.cluster = cluster
         self.ledger = Ledger()
         # For a stream, the streams into which its records were restored.
         self.copies: dict[str, list[str]] = {stream.name: [] for stream in STREAMS}
@@ -59,7 +59,7 @@ class Setting:
         self.set_up_cluster()
         self.bookings = Bookings(self.cluster)
 
-        cluster, ledger = self.cluster, self.ledger
+        ledger = self.ledger
         self.payer = KafkaWriter(cluster, ledger, "orders.paid", len(PAID))
         self.auditor = HttpWriter(cluster, ledger, EVENTS.name)
         self.producers = [
