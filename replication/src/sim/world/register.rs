@@ -44,6 +44,8 @@ pub(super) struct Register {
     disconnected: BTreeSet<NodeId>,
     /// Whether each request and response arrives, after 1 ms.
     is_reliable: bool,
+    /// The responses to this many further changes of the members are lost.
+    pub(super) changes_without_response: u64,
 }
 
 /// A request to the register. To acquire an epoch, a node reads the register and then replaces it.
@@ -160,6 +162,10 @@ impl World {
                 }
             }
             RegisterRequest::CompareAndSet { number, content, version } => {
+                let unanswered = &mut self.register_mut().changes_without_response;
+                let is_unanswered = content.sets.members.since == content.epoch && *unanswered > 0;
+                *unanswered -= u64::from(is_unanswered);
+                let is_lost = is_lost || is_unanswered;
                 // If the response is lost, the node has the epoch without knowing it.
                 let grant = self.compare_and_set(node, *content, version);
                 NodeEvent::EpochResponse {

@@ -39,8 +39,9 @@ const FILLINGS: u64 = 3;
 /// The clients and the faults take a turn at this interval.
 const TURN_MS: u64 = 25;
 const STEP_MS_MAX: u64 = 30_000;
-/// The disks count as full when no append was stored for this time.
-const REFUSED_MS: u64 = 1500;
+/// The disks count as full when no append was stored for this time, in which a full leader can hand
+/// over.
+const REFUSED_MS: u64 = 3000;
 /// After the end of the faults, all nodes are connected and have reported their room in this time.
 const SETTLE_MS: u64 = 4000;
 /// The faults of a step last for one of these times.
@@ -180,7 +181,12 @@ impl World {
     /// Elections, retention and clients use the reserved space.
     fn neglect(&mut self) -> Result<(), Broken> {
         self.begin_faults();
-        let end_ms = self.now_ms + self.random.pick(&NEGLECT_DURATIONS_MS);
+        let duration_ms = self.random.pick(&NEGLECT_DURATIONS_MS);
+        self.neglect_for(duration_ms)
+    }
+
+    fn neglect_for(&mut self, duration_ms: u64) -> Result<(), Broken> {
+        let end_ms = self.now_ms + duration_ms;
         while self.now_ms < end_ms {
             self.append_while_full()?;
             self.take_turn()?;

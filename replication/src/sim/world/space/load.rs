@@ -17,7 +17,8 @@ use crate::wire::request::Ack;
 
 pub(super) const LARGEST_STREAM: &str = SCRATCH_STREAMS[0];
 const LASTING_STREAM: &str = SCRATCH_STREAMS[1];
-/// The lasting stream gets this share of the records, until it has 1/16 of the smallest disk.
+/// The lasting stream gets the first records, and then this share, until it has 1/16 of the
+/// smallest disk.
 const LASTING_PER_MILLE: u64 = 100;
 const LASTING_DIVISOR: u64 = 16;
 /// The longest record of a run has one of these lengths. The last one lengthens a first segment.
@@ -50,8 +51,8 @@ enum Compaction {
 #[derive(Debug)]
 pub(super) struct Load {
     compaction: Compaction,
-    pub(super) record_bytes_min: u64,
-    pub(super) record_bytes_max: u64,
+    record_bytes_min: u64,
+    record_bytes_max: u64,
     lasting_bytes_max: u64,
     has_retention: bool,
     /// Whether a client changes a setting again and again while the disks are full.
@@ -79,6 +80,20 @@ impl Load {
         }
     }
 
+    /// Records of this length, between which some stay, in a log that is not compacted yet.
+    #[cfg(test)]
+    pub(super) fn of_equal_records(bytes: u64) -> Load {
+        Load {
+            compaction: Compaction::WhenFull,
+            record_bytes_min: bytes,
+            record_bytes_max: bytes + 1,
+            lasting_bytes_max: 2 * PROBE_BYTES,
+            has_retention: false,
+            repeats_settings: false,
+            requested_lsn: None,
+        }
+    }
+
     pub(super) fn end_filling(&mut self) {
         self.requested_lsn = None;
     }
@@ -100,9 +115,9 @@ impl World {
             let limit = Limit::AgeSeconds(AGE_STEP_SECONDS * (1 + index as u64));
             self.send_change(leader, Change::LimitedStream(LIMITED_STREAMS[index], limit))?;
         }
-        if self.random.per_mille(LASTING_PER_MILLE)
-            && self.living_bytes(LASTING_STREAM) < lasting_bytes_max
-        {
+        let lasting_bytes = self.living_bytes(LASTING_STREAM);
+        let is_lasting_due = lasting_bytes == 0 || self.random.per_mille(LASTING_PER_MILLE);
+        if is_lasting_due && lasting_bytes < lasting_bytes_max {
             return self.append_record(leader, LASTING_STREAM, PROBE_BYTES);
         }
         let Load { record_bytes_min, record_bytes_max, .. } = self.space_run().load;

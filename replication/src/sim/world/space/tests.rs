@@ -1,6 +1,7 @@
 //! Full disks in situations that random runs seldom reach.
 
 use super::disks::{Disks, Layout};
+use super::load::Load;
 use super::{Broken, Random, TURN_MS, World};
 
 /// `CAIRNLOG_SEEDS` and `CAIRNLOG_SEED` choose other seeds, and `CAIRNLOG_TRACE` prints the events.
@@ -29,8 +30,10 @@ fn a_batch_that_fills_the_reserved_end_does_not_block_the_deletion() {
     let segment_bytes = 256 << 10;
     let layout = Layout { segment_bytes, block_bytes: 4096, starts_small: false, packs: false };
     run_seeds(&Disks { layout, capacities: vec![8 * segment_bytes; 3] }, |world| {
+        let record_bytes = world.log_settings.config().record_bytes_max as u64 - 1000;
+        world.space_run_mut().load = Load::of_equal_records(record_bytes);
         for _ in 0..2 {
-            world.fill_with_whole_segments()?;
+            world.fill()?;
             world.free()?;
         }
         Ok(())
@@ -44,24 +47,18 @@ fn five_nodes_settle_with_two_full_and_two_replaced() {
     let capacities = [7, 7, 7, 4, 4].map(|segments| segments * layout.segment_bytes).to_vec();
     run_seeds(&Disks { layout, capacities }, |world| {
         world.fill()?;
+        world.neglect_for(10_000)?;
+        world.fill()?;
+        assert!(world.lagging_nodes() >= 2, "{}", world.describe());
         world.replace_two_large_disks();
-        world.lose_responses_of_the_register(15_000)?;
-        world.expect_no_elections_after(10_000)?;
+        world.register.as_mut().expect("elections are automatic").changes_without_response = 8;
+        world.expect_no_elections_after(20_000)?;
         world.free()
     });
 }
 
 impl World {
-    /// Appends records of which each takes all blocks of a segment, until the disks are full.
-    fn fill_with_whole_segments(&mut self) -> Result<(), Broken> {
-        let config = self.log_settings.config();
-        let load = &mut self.space_run_mut().load;
-        load.record_bytes_min = config.record_bytes_max as u64 - 1000;
-        load.record_bytes_max = config.record_bytes_max as u64;
-        self.fill()
-    }
-
-    /// The leader then has the only complete log.
+    /// The leader then has the only complete log. It restarts, and so needs a first commit.
     fn replace_two_large_disks(&mut self) {
         let leader = self.newest_leader().expect("a leader has refused appends");
         let large_nodes = self.node_ids().into_iter().take(3);
@@ -70,18 +67,7 @@ impl World {
             self.machine_mut(id).fix_capacity(7 * Layout::GROWN.segment_bytes);
         }
         assert_eq!(self.lost.len(), 2);
-    }
-
-    fn lose_responses_of_the_register(&mut self, duration_ms: u64) -> Result<(), Broken> {
-        self.space_run_mut().calm_ms = self.now_ms + duration_ms;
-        self.space_run_mut().faults_per_mille = 0;
-        while !self.is_healed() {
-            if let Some(leader) = self.newest_leader() {
-                self.disturb_register(leader);
-            }
-            self.take_turn()?;
-        }
-        Ok(())
+        self.kill(leader);
     }
 
     fn expect_no_elections_after(&mut self, duration_ms: u64) -> Result<(), Broken> {
