@@ -5,7 +5,7 @@
 
 mod copies;
 mod edges;
-mod frugal;
+mod low_space;
 mod streams;
 
 use std::collections::BTreeMap;

@@ -3,15 +3,15 @@
 //! This file holds the entry points and the report types. `survey` finds the valid parts of a log,
 //! and `salvage` and `stream_salvage` read them. `checkpoints` finds the unusable checkpoints.
 //! `plan` decides what to do, and `rebuild` writes the new files. If `space` finds no room for
-//! those, `frugal` repairs the segments. A torn tail needs no repair: the next open removes it.
+//! those, `low_space` repairs the segments. A torn tail needs no repair: an open removes it.
 //!
 //! Invariants
 //!  REPAIR-1. Planning changes nothing. A repair keeps every file that it replaces,
 //!      in the log's directory, unless its report says that there is no room for that.
 //!      Test: `what_is_replaced_is_kept`.
 //!  REPAIR-2. A repaired segment replaces the damaged one only after it was synced and read back. A
-//!      power cut leaves one of the two. Test: `a_power_cut_during_a_repair`. `frugal` has its own
-//!      rule for the files that it changes in place.
+//!      power cut leaves one of the two. Test: `a_power_cut_during_a_repair`. `low_space` has its
+//!      own rule for the files that it changes in place.
 //!  REPAIR-3. LSNs of lost records are never reused. A lost range marks them, and readers get a
 //!      typed error. Test: `lost_records_are_an_error_and_the_rest_is_served`.
 //!  REPAIR-4. A failed read counts as damage only if the disk has lost the block (`lost_blocks`).
@@ -20,7 +20,7 @@
 //! Crash: running the repair again completes it.
 
 mod checkpoints;
-mod frugal;
+mod low_space;
 mod new_superblock;
 mod plan;
 mod rebuild;

@@ -281,7 +281,7 @@ impl Plan {
             is_done: false,
             kept: Vec::new(),
             are_streams_lost: self.are_streams_lost,
-            keeps_originals: !space.is_frugal,
+            keeps_originals: !space.is_low_space,
             missing_bytes: space.missing_bytes,
             unreadable,
         }

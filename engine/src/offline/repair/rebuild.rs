@@ -14,7 +14,7 @@ use super::checkpoints::RepairableFile;
 use super::plan::{EarlyEnd, Plan};
 use super::space::Space;
 use super::survey::{Region, Surveyed};
-use super::{RepairError, frugal};
+use super::{RepairError, low_space};
 use crate::checkpoint::{CheckpointReader, Protection};
 use crate::directory::fence;
 use crate::directory::files::{NewFile, copy, remove_if_exists};
@@ -56,8 +56,8 @@ pub(super) fn carry_out(
     }
 
     for segment in plan.segments.iter().filter(|segment| segment.needs_rebuild()) {
-        let rebuilt = if space.is_frugal {
-            frugal::rebuild_segment(disk, plan, segment, space.method_for(plan, segment))
+        let rebuilt = if space.is_low_space {
+            low_space::rebuild_segment(disk, plan, segment, space.method_for(plan, segment))
         } else {
             rebuild_segment(disk, plan, segment, &mut kept)
         };
@@ -124,7 +124,7 @@ fn rebuild_checkpoint(
 ) -> io::Result<()> {
     let content = CheckpointReader::open(disk, Kind::State, damaged.lsn, plan.superblock.log_id)?;
     let file = checkpoint::copy_unnamed(disk, &damaged.name, content, Protection::Parity)?;
-    if !space.is_frugal {
+    if !space.is_low_space {
         kept.extend(keep(disk, &damaged.name)?);
     }
     rename_durably(disk, file)

@@ -1,7 +1,7 @@
 //! Decides whether the disk has room for a repair, before anything is changed.
 //!
 //! A repair usually writes a new, plain file for each damaged segment, and keeps the old one.
-//! Without room for that, it is *frugal*: it keeps no old files, changes plain files in place,
+//! Without room for that, it is a *low-space* repair: it keeps no old files, changes plain files in place,
 //! writes other sealed segments compressed, and uses the space of the files that hold no records.
 
 use std::io;
@@ -21,7 +21,7 @@ use crate::segment::rewriter::Sealing;
 /// For a new superblock, and for what the file system needs to store a file.
 const MARGIN_BYTES: u64 = 64 << 10;
 
-/// How a frugal repair writes a segment.
+/// How a low-space repair writes a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Method {
     InPlace,
@@ -32,10 +32,10 @@ pub(super) enum Method {
 /// What the free space means for a plan.
 #[derive(Debug, Default)]
 pub(super) struct Space {
-    pub(super) is_frugal: bool,
-    /// What even a frugal repair lacks.
+    pub(super) is_low_space: bool,
+    /// What even a low-space repair lacks.
     pub(super) missing_bytes: u64,
-    /// The files whose space a frugal repair needs: the reserve, which the next open creates again,
+    /// The files whose space a low-space repair needs: the reserve, which the next open creates again,
     /// spare files, and the unfinished files that the next open would remove.
     borrowed: Vec<String>,
     entries: Vec<Entry>,
@@ -60,8 +60,8 @@ impl Space {
             return Ok(space);
         }
 
-        space.is_frugal = true;
-        space.missing_bytes = space.frugal_bytes(plan).saturating_sub(free_bytes);
+        space.is_low_space = true;
+        space.missing_bytes = space.low_space_bytes(plan).saturating_sub(free_bytes);
         for entry in &space.entries {
             // After an interrupted repair, its unfinished file has the space of the reserve.
             let is_dispensable =
@@ -83,7 +83,7 @@ impl Space {
         disk.sync_directory()
     }
 
-    /// A segment file that a frugal repair would destroy, although none of its blocks is readable.
+    /// A segment file that a low-space repair would destroy, although none of its blocks is readable.
     /// That is more likely a fault of the storage than a loss of sectors.
     pub(super) fn unkept_unreadable_file<'a>(
         &self,
@@ -94,7 +94,7 @@ impl Space {
                 && offsets.start == 0
                 && offsets.end >= self.file_bytes(name)
         };
-        let file = unreadable.iter().find(is_whole_segment).filter(|_| self.is_frugal)?;
+        let file = unreadable.iter().find(is_whole_segment).filter(|_| self.is_low_space)?;
         Some(&file.name)
     }
 
@@ -131,7 +131,7 @@ impl Space {
     }
 
     /// The growth of all files, and the space that one of them takes twice until it is renamed.
-    fn frugal_bytes(&self, plan: &Plan) -> u64 {
+    fn low_space_bytes(&self, plan: &Plan) -> u64 {
         let mut growth_bytes = 0;
         let mut twice_bytes = 0;
         for segment in plan.segments.iter().filter(|segment| segment.needs_rebuild()) {

@@ -76,9 +76,9 @@ fn cut_and_repair_again(damaged: &SimDisk, stride: usize, check: impl Fn(&SimDis
     }
 }
 
-/// FRUGAL-1.
+/// LOWSPACE-1.
 #[test]
-fn a_power_cut_during_a_frugal_repair() {
+fn a_power_cut_during_a_low_space_repair() {
     let (damaged, end) = damaged_thrice();
     let usual = copy(&damaged);
     let lost = repaired(&usual).lost();
@@ -89,10 +89,10 @@ fn a_power_cut_during_a_frugal_repair() {
     });
 }
 
-/// FRUGAL-1, where the loss includes what tells the ends of a segment.
+/// LOWSPACE-1, where the loss includes what tells the ends of a segment.
 #[test]
 #[ignore = "slow"]
-fn a_power_cut_during_a_frugal_repair_of_headers_and_footers() {
+fn a_power_cut_during_a_low_space_repair_of_headers_and_footers() {
     let damages = [
         vec![(2, 0..20_000)],
         vec![(2, 30_000..SEGMENT_BYTES)],

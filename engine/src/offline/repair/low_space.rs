@@ -1,8 +1,8 @@
 //! Repairs a segment on a disk that has no room for a plain copy of it; see `space`.
 //!
-//! Invariant FRUGAL-1. In place, a byte of an intact batch is only ever overwritten with itself,
+//! Invariant LOWSPACE-1. In place, a byte of an intact batch is only ever overwritten with itself,
 //! and what proves a loss is overwritten only after the lost range is durable. So a repair that was
-//! interrupted can run again. Test: `a_power_cut_during_a_frugal_repair`.
+//! interrupted can run again. Test: `a_power_cut_during_a_low_space_repair`.
 
 use std::io;
 use std::ops::Range;
