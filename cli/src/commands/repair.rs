@@ -23,6 +23,9 @@ use crate::args::RepairArgs;
 use crate::exit::{Context, Exit, Failure, may_be_copy};
 use crate::output;
 
+const SHARED_BLOCKS: &str = "A reflink (`cp` on XFS or btrfs) or a snapshot of the directory shares \
+                             its blocks, so that even overwriting a file needs space";
+
 pub(crate) fn run(args: &RepairArgs) -> Result<(), Failure> {
     let directory = &args.directory.path;
     switch_to_owner_of(directory);
@@ -54,7 +57,8 @@ pub(crate) fn run(args: &RepairArgs) -> Result<(), Failure> {
         let error = RepairError::NoSpace { missing_bytes: report.missing_bytes };
         return Err(format!(
             "{error}, and has changed nothing. Free that space, for example by moving the files \
-             `*.fork` and `*.replaced-*`, or copy the directory to a larger disk"
+             `*.fork` and `*.replaced-*`, or copy the directory to a larger disk. \
+             {SHARED_BLOCKS}"
         )
         .into());
     }
@@ -103,6 +107,12 @@ fn run_repair(
         (true, true) => repair_if(directory, DirectoryKind::CopyOfStandaloneLog, &is_approved),
     };
     match result {
+        // Not every file system tells the plan which blocks are shared.
+        Err(RepairError::Open(error @ OpenError::Full(_))) => Err(format!(
+            "{error}. {SHARED_BLOCKS}. Free about the size of the corrupt files, and run the \
+             command again: it continues where it stopped"
+        )
+        .into()),
         Err(RepairError::Open(error)) => Err(Failure::open(directory, &error)),
         result => result.context(directory.display()),
     }

@@ -1,12 +1,17 @@
 //! The command on a full ext4, XFS or btrfs, mounted from an image file.
 
+use std::fs::File;
 use std::io::Write;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::process::Output;
+use std::process::{Command, Output};
+
+use rustix::fs::FallocateFlags;
+use serde_json::{Value, json};
 
 use crate::common::mounted::{Mirrored, Mounted, free_bytes};
 use crate::common::serving::{eventually, serve_directory};
-use crate::common::{Random, Scratch, answer, assert_code, cairnlog, complaint, feed};
+use crate::common::{Random, Scratch, answer, assert_code, cairnlog, complaint, contents, feed};
 
 /// Free bytes that are left for the log.
 const LEFT_BYTES: u64 = 24 << 20;
@@ -21,7 +26,7 @@ fn appends_resume_in(folder: &Path, kind: &str) {
     let filler = folder.join("filler");
     let bytes = usize::try_from(free_bytes(folder) - LEFT_BYTES).unwrap();
     std::fs::write(&filler, vec![7; bytes]).unwrap();
-    std::fs::File::open(&filler).unwrap().sync_all().unwrap();
+    File::open(&filler).unwrap().sync_all().unwrap();
 
     let log = folder.join("log");
     let append = |input: &str| {
@@ -83,7 +88,7 @@ fn compaction_frees(kind: &str) {
     for stream in streams.by_ref().take(60) {
         assert_code(&append(stream, "60"), 0);
     }
-    let mut filler = std::fs::File::create(mounted.folder().join("filler")).unwrap();
+    let mut filler = File::create(mounted.folder().join("filler")).unwrap();
     let chunk = vec![7; 64 << 10];
     while filler.write_all(&chunk).is_ok() {}
     let is_refused = |stream| stored(&append(stream, "2")).is_err_and(|said| said.contains("full"));
@@ -120,6 +125,70 @@ fn compaction_frees_a_full_xfs() {
 #[ignore = "needs root"]
 fn compaction_frees_a_full_btrfs() {
     compaction_frees("btrfs");
+}
+
+/// The operator has saved a corrupt log with `save`, which shares its blocks, and the disk is full.
+fn a_repair_counts_shared_blocks(kind: &str, save: impl Fn(&Path, &Path)) {
+    let scratch = Scratch::new();
+    let mounted = Mounted::new(scratch.path(), kind);
+    let folder = mounted.folder();
+    let log = folder.join("log");
+    // A plain segment is repaired in place, and without a reserve no file can make up for it.
+    for _ in 0..3 {
+        let mut append = cairnlog("append", &log);
+        append.args(["--segment-bytes", "8MiB"]);
+        assert_code(&feed(&mut append, format!("{}\n", "x".repeat(999)).repeat(500).as_bytes()), 0);
+    }
+    std::fs::remove_file(log.join("fork.reserve")).unwrap();
+    let segment = File::options().write(true).open(log.join("00000000000000000001.seg")).unwrap();
+    segment.write_all_at(b"damage", 700_000).unwrap();
+    let sync = || rustix::fs::syncfs(&segment).unwrap();
+    let plan = || -> Value {
+        let output = cairnlog("repair", &log).args(["--format", "json"]).output().unwrap();
+        serde_json::from_slice(&output.stdout).unwrap()
+    };
+
+    let filler = File::create(folder.join("filler")).unwrap();
+    sync();
+    let filler_bytes = free_bytes(folder) - (1 << 20);
+    rustix::fs::fallocate(&filler, FallocateFlags::empty(), 0, filler_bytes).unwrap();
+    sync();
+    assert_eq!(plan()["missing_bytes"], 0, "{kind}");
+
+    save(folder, &folder.join("saved"));
+    sync();
+    let missing_bytes = plan()["missing_bytes"].as_u64().unwrap();
+    assert!(missing_bytes > 0, "{kind}");
+    let before = contents(&log);
+    let refused = cairnlog("repair", &log).arg("--confirm").output().unwrap();
+    assert_code(&refused, 2);
+    let said = String::from_utf8_lossy(&refused.stderr);
+    assert!(said.contains("has changed nothing") && said.contains("reflink"), "{kind}: {said}");
+    assert!(contents(&log) == before, "{kind}");
+
+    filler.set_len(filler_bytes - missing_bytes).unwrap();
+    sync();
+    answer(cairnlog("repair", &log).arg("--confirm"));
+    assert_eq!(plan()["steps"], json!([]), "{kind}");
+}
+
+fn copy_with_reflinks(folder: &Path, copy: &Path) {
+    answer(Command::new("cp").args(["-a", "--reflink=always"]).arg(folder.join("log")).arg(copy));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_repair_counts_reflinks() {
+    a_repair_counts_shared_blocks("xfs", copy_with_reflinks);
+    a_repair_counts_shared_blocks("btrfs", copy_with_reflinks);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_repair_counts_a_snapshot() {
+    a_repair_counts_shared_blocks("btrfs", |folder, copy| {
+        answer(Command::new("btrfs").args(["subvolume", "snapshot"]).arg(folder).arg(copy));
+    });
 }
 
 /// With several devices, btrfs needs free space for each write, also inside a prepared segment.

@@ -18,7 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::directory::file_names::{Name, classify};
-use crate::disk::{ALIGNMENT, Access, Aligned, Disk, DiskFile, DiskSpace, Entry, WriteQueue};
+use crate::disk::{
+    ALIGNMENT, Access, Aligned, Disk, DiskFile, DiskSpace, Entry, Sharing, WriteQueue,
+};
 use crate::format::to_u64;
 use crate::sync::plain::Mutex;
 use crate::{IoFailure, is_of_the_medium};
@@ -192,6 +194,10 @@ impl Disk for GuardedDisk<'_> {
 
     fn space(&self) -> Option<DiskSpace> {
         self.disk.space()
+    }
+
+    fn sharing(&self, name: &str) -> Sharing {
+        self.disk.sharing(name)
     }
 
     /// A queue would write past the guard.

@@ -33,6 +33,6 @@ pub use os::{CONTROL_DIRECTORY, DurableWrite, LOGS_DIRECTORY, OsDisk, Probe};
 pub(crate) use process::Process;
 pub(crate) use thread_context::ThreadContext;
 pub use traits::{
-    Access, Completion, Disk, DiskFile, DiskSpace, Entry, EntryKind, Mapping, Waker, Write,
-    WriteQueue,
+    Access, Completion, Disk, DiskFile, DiskSpace, Entry, EntryKind, Mapping, Sharing, Waker,
+    Write, WriteQueue,
 };

@@ -54,9 +54,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use super::backend::{Backend, BackendChoice, BlockingQueue, choose_backend, new_uring_queue};
-use super::filesystem::choose_copy_on_write;
+use super::filesystem::{choose_copy_on_write, shared_bytes};
 use super::running::running_ms;
-use super::{ALIGNMENT, Access, Aligned, Disk, DiskFile, DiskSpace, Entry, EntryKind, WriteQueue};
+use super::{
+    ALIGNMENT, Access, Aligned, Disk, DiskFile, DiskSpace, Entry, EntryKind, Sharing, WriteQueue,
+};
 use system::Directory;
 
 /// A subdirectory for the application, which the engine ignores. Servers keep their coordination
@@ -364,6 +366,16 @@ impl Disk for OsDisk {
     fn space(&self) -> Option<DiskSpace> {
         // Some FUSE file systems report only zeros.
         disk_space(&self.path).ok().filter(|space| space.total_bytes > 0)
+    }
+
+    fn sharing(&self, name: &str) -> Sharing {
+        let Ok(file) = self.directory.open_file(name, OpenMode::Read) else {
+            return Sharing::default();
+        };
+        Sharing {
+            shared_bytes: shared_bytes(&file).unwrap_or(0),
+            has_other_name: system::link_count(&file).is_ok_and(|count| count > 1),
+        }
     }
 
     fn is_in_place(&self) -> bool {

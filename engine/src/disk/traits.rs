@@ -58,6 +58,16 @@ pub struct DiskSpace {
     pub total_bytes: u64,
 }
 
+/// What a file has in common with other files.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Sharing {
+    /// The size of the blocks that a reflink or a snapshot also has.
+    pub shared_bytes: u64,
+    /// Whether the file has another hard link.
+    pub has_other_name: bool,
+}
+
 /// One directory on one disk, with the clocks and the random source of its machine.
 pub trait Disk: fmt::Debug + Send + Sync {
     /// Takes the lock that allows one writer per directory. It is held until the returned value is
@@ -162,6 +172,12 @@ pub trait Disk: fmt::Debug + Send + Sync {
     #[doc(hidden)]
     fn space(&self) -> Option<DiskSpace> {
         None
+    }
+
+    /// What a file is known to share. Nothing if the file system does not tell.
+    #[doc(hidden)]
+    fn sharing(&self, _name: &str) -> Sharing {
+        Sharing::default()
     }
 
     /// Whether `name` still refers to `file`, which was opened through this disk under that name.

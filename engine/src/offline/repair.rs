@@ -32,7 +32,8 @@ mod survey;
 use std::path::Path;
 
 use plan::Plan;
-use space::Space;
+use rebuild::Originals;
+use space::{Files, RepairMode};
 
 use crate::directory::lost_blocks::{Patience, Reliable, UnreadableRange, read_reliably};
 use crate::directory::originals::read_whole;
@@ -333,23 +334,31 @@ fn run(disk: &dyn Disk, kind: DirectoryKind, mode: Mode<'_>) -> Result<RepairRep
     };
     let Reliable { value: plan, lost, disk } =
         read_reliably(disk, patience, &|| (), |disk| make_plan(disk, kind))?;
-    let space = Space::measure(&disk, &plan)
-        .map_err(|error| IoFailure::new("measure the space in", &disk.describe(), error))?;
-    let mut report = plan.report(&space, lost);
+    let failed = |error| IoFailure::new("measure the space in", &disk.describe(), error);
+    let files = Files::measure(&disk, &plan).map_err(failed)?;
+    let repair_mode = RepairMode::choose(&disk, &plan, &files).map_err(failed)?;
+    let mut report = plan.report(&repair_mode, lost);
     if !matches!(mode, Mode::CarryOutIf(is_approved) if is_approved(&report)) {
         return Ok(report);
     }
 
-    if space.missing_bytes > 0 {
-        return Err(RepairError::NoSpace { missing_bytes: space.missing_bytes });
-    }
-    if let Some(name) = space.unkept_unreadable_file(&report.unreadable) {
-        return Err(RepairError::Impossible(format!(
-            "no block of {name} can be read, and the disk has no room to keep that file. Check the \
-             disk, or free some space"
-        )));
-    }
-    let kept = rebuild::carry_out(&disk, &plan, &space);
+    let originals = match repair_mode {
+        RepairMode::KeepOriginals => Originals::Keep,
+        RepairMode::LowSpace { delete_first } => {
+            if let Some(name) = files.wholly_unreadable_file(&report.unreadable) {
+                return Err(RepairError::Impossible(format!(
+                    "no block of {name} can be read, and the disk has no room to keep that file. \
+                     Check the disk, or free some space"
+                )));
+            }
+            rebuild::free_space(&disk, &delete_first)?;
+            Originals::Overwrite(&files)
+        }
+        RepairMode::NoSpace { missing_bytes } => {
+            return Err(RepairError::NoSpace { missing_bytes });
+        }
+    };
+    let kept = rebuild::carry_out(&disk, &plan, originals);
     // A failed read is the cause of whatever has failed after it.
     disk.check()?;
     report.kept = kept?;

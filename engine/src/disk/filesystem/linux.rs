@@ -138,6 +138,75 @@ fn btrfs_device_count(file: &File) -> Option<u64> {
     result.ok().map(|()| info.num_devices)
 }
 
+/// `fiemap` of linux/fiemap.h, without its extents.
+#[repr(C)]
+#[derive(Default)]
+struct ExtentQuery {
+    start: u64,
+    length: u64,
+    flags: u32,
+    mapped_extents: u32,
+    extent_count: u32,
+    reserved: u32,
+}
+
+/// `fiemap_extent` of linux/fiemap.h.
+#[repr(C)]
+#[derive(Clone, Copy, Default)]
+struct Extent {
+    logical: u64,
+    physical: u64,
+    length: u64,
+    reserved64: [u64; 2],
+    flags: u32,
+    reserved: [u32; 3],
+}
+
+#[repr(C)]
+#[derive(Default)]
+struct ExtentMap {
+    query: ExtentQuery,
+    extents: [Extent; EXTENTS_PER_CALL as usize],
+}
+
+const EXTENTS_PER_CALL: u32 = 32;
+/// `FS_IOC_FIEMAP` of linux/fs.h.
+const FIEMAP: Opcode = opcode::read_write::<ExtentQuery>(b'f', 11);
+const FIEMAP_EXTENT_SHARED: u32 = 0x2000;
+
+/// The size of the blocks of a file that a reflink or a snapshot also has. `None` if the file
+/// system does not map extents, as ZFS and NFS.
+pub(in crate::disk) fn shared_bytes(file: &File) -> Option<u64> {
+    let file_bytes = file.metadata().ok()?.len();
+    let mut shared_bytes = 0;
+    let mut start = 0;
+    while start < file_bytes {
+        let length = file_bytes - start;
+        let query =
+            ExtentQuery { start, length, extent_count: EXTENTS_PER_CALL, ..ExtentQuery::default() };
+        let mut map = ExtentMap { query, ..ExtentMap::default() };
+        // SAFETY: the kernel reads the query, and writes it and at most `extent_count` extents
+        // directly after it.
+        unsafe { ioctl(file, Updater::<FIEMAP, ExtentMap>::new(&mut map)) }.ok()?;
+
+        let mut end = start;
+        for extent in map.extents.iter().take(map.query.mapped_extents as usize) {
+            // An extent can reach beyond both ends of the query.
+            let extent_start = extent.logical.max(end);
+            end = extent.logical.saturating_add(extent.length).clamp(end, file_bytes);
+            if extent.flags & FIEMAP_EXTENT_SHARED != 0 {
+                shared_bytes += end.saturating_sub(extent_start);
+            }
+        }
+        if end == start {
+            // The rest is a hole.
+            break;
+        }
+        start = end;
+    }
+    Some(shared_bytes)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

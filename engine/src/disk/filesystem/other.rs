@@ -30,3 +30,8 @@ pub(in crate::disk) fn choose_copy_on_write(_file: &File) {}
 pub(in crate::disk) fn may_read_old_copies(_file: &File) -> bool {
     false
 }
+
+/// `None`, because these systems do not report the blocks that clones share.
+pub(in crate::disk) fn shared_bytes(_file: &File) -> Option<u64> {
+    None
+}

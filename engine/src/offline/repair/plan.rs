@@ -6,7 +6,7 @@
 //! cut before the first missing record.
 
 use super::checkpoints::RepairableFile;
-use super::space::Space;
+use super::space::RepairMode;
 use super::survey::{Survey, Surveyed, Tail};
 use super::{RepairError, RepairReport, RepairStep, checkpoints, new_superblock};
 
@@ -144,6 +144,11 @@ impl Plan {
         self.accepts_loss && self.superblock.missing.end_lsn > Lsn::NONE
     }
 
+    /// Whether the repair writes to a superblock that is intact.
+    pub(super) fn changes_superblock(&self) -> bool {
+        !self.has_new_superblock() && (self.early_end.is_some() || self.clears_data_loss())
+    }
+
     /// Whether a transaction may have lost records that no lost range marks.
     pub(super) fn needs_fence(&self) -> bool {
         let may_lack_end = self.early_end.is_some()
@@ -238,7 +243,11 @@ impl Plan {
     }
 
     /// A report that lists the planned steps, with `is_done` set to false.
-    pub(super) fn report(&self, space: &Space, unreadable: Vec<UnreadableRange>) -> RepairReport {
+    pub(super) fn report(
+        &self,
+        mode: &RepairMode,
+        unreadable: Vec<UnreadableRange>,
+    ) -> RepairReport {
         let mut steps = Vec::new();
         if self.has_new_superblock() {
             steps.push(RepairStep::RebuildSuperblock);
@@ -281,8 +290,11 @@ impl Plan {
             is_done: false,
             kept: Vec::new(),
             are_streams_lost: self.are_streams_lost,
-            keeps_originals: !space.is_low_space,
-            missing_bytes: space.missing_bytes,
+            keeps_originals: *mode == RepairMode::KeepOriginals,
+            missing_bytes: match mode {
+                RepairMode::NoSpace { missing_bytes } => *missing_bytes,
+                RepairMode::KeepOriginals | RepairMode::LowSpace { .. } => 0,
+            },
             unreadable,
         }
     }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use super::checkpoints::RepairableFile;
 use super::plan::{EarlyEnd, Plan};
-use super::space::Space;
+use super::space::Files;
 use super::survey::{Region, Surveyed};
 use super::{RepairError, low_space};
 use crate::checkpoint::{CheckpointReader, Protection};
@@ -31,13 +31,31 @@ use crate::segment::rewriter::{Rewriter, lost_range};
 use crate::wal::scan::Chain;
 use crate::{IoFailure, checkpoint};
 
+/// What becomes of the files that a repair replaces.
+#[derive(Clone, Copy)]
+pub(super) enum Originals<'a> {
+    Keep,
+    Overwrite(&'a Files),
+}
+
+/// Deletes files whose space the repair needs.
+pub(super) fn free_space(disk: &dyn Disk, names: &[String]) -> Result<(), IoFailure> {
+    if names.is_empty() {
+        return Ok(());
+    }
+    for name in names {
+        remove_if_exists(disk, name).map_err(|error| IoFailure::new("remove", name, error))?;
+    }
+    // Some file systems reuse space only after its release is durable.
+    disk.sync_directory().map_err(|error| IoFailure::new("sync", &disk.describe(), error))
+}
+
 /// Carries out a plan. Returns the names under which the replaced files are kept.
 pub(super) fn carry_out(
     disk: &dyn Disk,
     plan: &Plan,
-    space: &Space,
+    originals: Originals<'_>,
 ) -> Result<Vec<String>, RepairError> {
-    space.remove_borrowed(disk).map_err(|error| IoFailure::new("remove", "the reserve", error))?;
     if plan.needs_fence() {
         fence::request(disk)?;
     }
@@ -51,15 +69,16 @@ pub(super) fn carry_out(
     }
 
     for file in &plan.repairable_checkpoints {
-        rebuild_checkpoint(disk, plan, space, file, &mut kept)
+        rebuild_checkpoint(disk, plan, originals, file, &mut kept)
             .map_err(|error| IoFailure::new("repair", &file.name, error))?;
     }
 
     for segment in plan.segments.iter().filter(|segment| segment.needs_rebuild()) {
-        let rebuilt = if space.is_low_space {
-            low_space::rebuild_segment(disk, plan, segment, space.method_for(plan, segment))
-        } else {
-            rebuild_segment(disk, plan, segment, &mut kept)
+        let rebuilt = match originals {
+            Originals::Keep => rebuild_segment(disk, plan, segment, &mut kept),
+            Originals::Overwrite(files) => {
+                low_space::rebuild_segment(disk, plan, segment, files.method_for(plan, segment))
+            }
         };
         let name = file_name(segment.header.segment);
         rebuilt.map_err(|error| IoFailure::new("repair", &name, error))?;
@@ -67,7 +86,7 @@ pub(super) fn carry_out(
 
     if plan.has_new_superblock() {
         replace_superblock(disk, plan, &mut kept)?;
-    } else if plan.early_end.is_some() || plan.clears_data_loss() {
+    } else if plan.changes_superblock() {
         let mut superblock = SuperblockStore::open(disk)?;
         superblock.repair_copies(disk)?;
         superblock.change(|superblock| apply_to_superblock(plan, superblock))?;
@@ -118,13 +137,13 @@ fn apply_to_superblock(plan: &Plan, superblock: &mut Superblock) {
 fn rebuild_checkpoint(
     disk: &dyn Disk,
     plan: &Plan,
-    space: &Space,
+    originals: Originals<'_>,
     damaged: &RepairableFile,
     kept: &mut Vec<String>,
 ) -> io::Result<()> {
     let content = CheckpointReader::open(disk, Kind::State, damaged.lsn, plan.superblock.log_id)?;
     let file = checkpoint::copy_unnamed(disk, &damaged.name, content, Protection::Parity)?;
-    if !space.is_low_space {
+    if matches!(originals, Originals::Keep) {
         kept.extend(keep(disk, &damaged.name)?);
     }
     rename_durably(disk, file)

@@ -1,18 +1,22 @@
 //! Decides whether the disk has room for a repair, before anything is changed.
 //!
 //! A repair usually writes a new, plain file for each damaged segment, and keeps the old one.
-//! Without room for that, it is a *low-space* repair: it keeps no old files, changes plain files in place,
-//! writes other sealed segments compressed, and uses the space of the files that hold no records.
+//! Without space for that, it is a *low-space* repair: it keeps no old files, changes plain files
+//! in place, writes other sealed segments compressed, and deletes the files that hold no records.
+//!
+//! A reflink or a snapshot can share the blocks of a file. Overwriting such a block takes a new
+//! one, and deleting the file does not free it.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use super::plan::Plan;
 use super::survey::Surveyed;
 use crate::directory::file_names::{Name, classify};
-use crate::directory::files::remove_if_exists;
 use crate::directory::lost_blocks::UnreadableRange;
 use crate::directory::originals::can_link;
-use crate::disk::{Disk, Entry, EntryKind};
+use crate::directory::superblock;
+use crate::disk::{Disk, EntryKind, Sharing};
 use crate::format::file_name;
 use crate::segment::compacting::EMPTY_FILE_BYTES;
 use crate::segment::packed::PackedFile;
@@ -30,62 +34,97 @@ pub(super) enum Method {
 }
 
 /// What the free space means for a plan.
-#[derive(Debug, Default)]
-pub(super) struct Space {
-    pub(super) is_low_space: bool,
-    /// What even a low-space repair lacks.
-    pub(super) missing_bytes: u64,
-    /// The files whose space a low-space repair needs: the reserve, which the next open creates again,
-    /// spare files, and the unfinished files that the next open would remove.
-    borrowed: Vec<String>,
-    entries: Vec<Entry>,
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum RepairMode {
+    KeepOriginals,
+    LowSpace {
+        /// The files whose space the repair needs: the reserve, which the next open creates again,
+        /// spare files, and the unfinished files that the next open would remove.
+        delete_first: Vec<String>,
+    },
+    NoSpace {
+        /// What even a low-space repair lacks.
+        missing_bytes: u64,
+    },
 }
 
-impl Space {
+impl RepairMode {
     /// Assumes enough space if the disk does not report it.
-    pub(super) fn measure(disk: &dyn Disk, plan: &Plan) -> io::Result<Space> {
-        let mut space = Space { entries: disk.list()?, ..Space::default() };
-        let Some(free_bytes) = disk.space().map(|space| space.free_bytes) else { return Ok(space) };
-        let usual_bytes = space.usual_bytes(plan);
+    pub(super) fn choose(disk: &dyn Disk, plan: &Plan, files: &Files) -> io::Result<RepairMode> {
+        let Some(space) = disk.space() else { return Ok(RepairMode::KeepOriginals) };
+        let usual_bytes = files.usual_bytes(plan);
         let mut originals = plan.replaced_files();
-        originals.retain(|name| space.file_bytes(name) > 0);
-        let copy_bytes: u64 = originals.iter().map(|name| space.file_bytes(name)).sum();
-        if usual_bytes + copy_bytes <= free_bytes {
-            return Ok(space);
+        originals.retain(|name| files.file_bytes(name) > 0);
+        let copy_bytes: u64 = originals.iter().map(|name| files.file_bytes(name)).sum();
+        if usual_bytes + copy_bytes <= space.free_bytes {
+            return Ok(RepairMode::KeepOriginals);
         }
         if let Some(name) = originals.first()
-            && usual_bytes <= free_bytes
+            && usual_bytes <= space.free_bytes
             && can_link(disk, name)?
         {
-            return Ok(space);
+            return Ok(RepairMode::KeepOriginals);
         }
+        Ok(files.mode_lacking(files.low_space_bytes(plan).saturating_sub(space.free_bytes)))
+    }
+}
 
-        space.is_low_space = true;
-        space.missing_bytes = space.low_space_bytes(plan).saturating_sub(free_bytes);
-        for entry in &space.entries {
-            // After an interrupted repair, its unfinished file has the space of the reserve.
-            let is_dispensable =
-                matches!(classify(&entry.name), Name::Reserve | Name::Spare(_) | Name::Temporary);
-            if is_dispensable && space.missing_bytes > 0 {
-                space.missing_bytes = space.missing_bytes.saturating_sub(bytes_of(entry));
-                space.borrowed.push(entry.name.clone());
+/// The files that a repair may change or delete.
+#[derive(Debug)]
+pub(super) struct Files(BTreeMap<String, File>);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct File {
+    bytes: u64,
+    sharing: Sharing,
+}
+
+impl File {
+    /// The space that its deletion frees.
+    fn freed_bytes(self) -> u64 {
+        if self.sharing.has_other_name {
+            return 0;
+        }
+        self.bytes.saturating_sub(self.sharing.shared_bytes)
+    }
+}
+
+impl Files {
+    pub(super) fn measure(disk: &dyn Disk, plan: &Plan) -> io::Result<Files> {
+        let replaced = plan.replaced_files();
+        let mut files = BTreeMap::new();
+        for entry in disk.list()? {
+            let name = entry.name;
+            if let EntryKind::File(bytes) = entry.kind
+                && (replaced.contains(&name)
+                    || is_dispensable(&name)
+                    || name == superblock::FILE_NAME)
+            {
+                let sharing = disk.sharing(&name);
+                files.insert(name, File { bytes, sharing });
             }
         }
-        Ok(space)
+        Ok(Files(files))
     }
 
-    pub(super) fn remove_borrowed(&self, disk: &dyn Disk) -> io::Result<()> {
-        if self.borrowed.is_empty() {
-            return Ok(());
+    /// The mode of a low-space repair for which the free space is too small by `missing_bytes`.
+    fn mode_lacking(&self, mut missing_bytes: u64) -> RepairMode {
+        let mut delete_first = Vec::new();
+        for (name, file) in self.0.iter().filter(|(name, _)| is_dispensable(name)) {
+            if missing_bytes > 0 && file.freed_bytes() > 0 {
+                missing_bytes = missing_bytes.saturating_sub(file.freed_bytes());
+                delete_first.push(name.clone());
+            }
         }
-        self.borrowed.iter().try_for_each(|name| remove_if_exists(disk, name))?;
-        // Some file systems reuse space only after its release is durable.
-        disk.sync_directory()
+        match missing_bytes {
+            0 => RepairMode::LowSpace { delete_first },
+            _ => RepairMode::NoSpace { missing_bytes },
+        }
     }
 
-    /// A segment file that a low-space repair would destroy, although none of its blocks is readable.
-    /// That is more likely a fault of the storage than a loss of sectors.
-    pub(super) fn unkept_unreadable_file<'a>(
+    /// A segment file that a low-space repair would destroy, although none of its blocks is
+    /// readable. That is more likely a fault of the storage than a loss of sectors.
+    pub(super) fn wholly_unreadable_file<'a>(
         &self,
         unreadable: &'a [UnreadableRange],
     ) -> Option<&'a str> {
@@ -94,7 +133,7 @@ impl Space {
                 && offsets.start == 0
                 && offsets.end >= self.file_bytes(name)
         };
-        let file = unreadable.iter().find(is_whole_segment).filter(|_| self.is_low_space)?;
+        let file = unreadable.iter().find(is_whole_segment)?;
         Some(&file.name)
     }
 
@@ -104,7 +143,7 @@ impl Space {
         let is_last = plan.segments.last().is_some_and(|last| last.header == segment.header);
         let has_whole_file = segment.source.is_some()
             && !segment.is_packed()
-            && self.segment_file_bytes(segment) == segment.header.segment_bytes;
+            && self.of_segment(segment).bytes == segment.header.segment_bytes;
         if has_whole_file && !(is_sealed && is_last) {
             Method::InPlace
         } else if is_sealed && (segment.is_packed() || !plan.has_new_superblock()) {
@@ -127,7 +166,7 @@ impl Space {
         for file in &plan.repairable_checkpoints {
             bytes += self.file_bytes(&file.name);
         }
-        with_margin(bytes + interim_bytes, plan)
+        self.with_superblock(bytes + interim_bytes, plan)
     }
 
     /// The growth of all files, and the space that one of them takes twice until it is renamed.
@@ -135,30 +174,48 @@ impl Space {
         let mut growth_bytes = 0;
         let mut twice_bytes = 0;
         for segment in plan.segments.iter().filter(|segment| segment.needs_rebuild()) {
-            let old_bytes = self.segment_file_bytes(segment);
+            let old = self.of_segment(segment);
             let new_bytes = match self.method_for(plan, segment) {
-                Method::InPlace => continue,
-                Method::Packed if segment.is_packed() => old_bytes,
+                Method::InPlace => {
+                    // The intact batches are written again too.
+                    growth_bytes += old.sharing.shared_bytes;
+                    continue;
+                }
+                Method::Packed if segment.is_packed() => old.bytes,
                 // The records may not compress at all, and get parity.
-                Method::Packed => old_bytes + old_bytes / 8 + EMPTY_FILE_BYTES,
+                Method::Packed => old.bytes + old.bytes / 8 + EMPTY_FILE_BYTES,
                 Method::Plain => segment.header.segment_bytes,
             };
-            growth_bytes += new_bytes.saturating_sub(old_bytes);
-            twice_bytes = twice_bytes.max(new_bytes.min(old_bytes));
+            growth_bytes += new_bytes.saturating_sub(old.freed_bytes());
+            twice_bytes = twice_bytes.max(new_bytes.min(old.freed_bytes()));
         }
-        for file in &plan.repairable_checkpoints {
-            twice_bytes = twice_bytes.max(self.file_bytes(&file.name));
+        for checkpoint in &plan.repairable_checkpoints {
+            let old = self.get(&checkpoint.name);
+            growth_bytes += old.bytes - old.freed_bytes();
+            twice_bytes = twice_bytes.max(old.freed_bytes());
         }
-        with_margin(growth_bytes + twice_bytes, plan)
+        self.with_superblock(growth_bytes + twice_bytes, plan)
     }
 
-    fn segment_file_bytes(&self, segment: &Surveyed) -> u64 {
-        self.file_bytes(&file_name(segment.header.segment))
+    /// Adds the space for a change of the superblock, and the margin if anything needs space.
+    fn with_superblock(&self, mut bytes: u64, plan: &Plan) -> u64 {
+        if plan.changes_superblock() {
+            bytes += self.get(superblock::FILE_NAME).sharing.shared_bytes;
+        }
+        if bytes > 0 || plan.has_new_superblock() { bytes + MARGIN_BYTES } else { 0 }
     }
 
-    /// 0 if there is no such file.
+    fn of_segment(&self, segment: &Surveyed) -> File {
+        self.get(&file_name(segment.header.segment))
+    }
+
     fn file_bytes(&self, name: &str) -> u64 {
-        self.entries.iter().find(|entry| entry.name == name).map_or(0, bytes_of)
+        self.get(name).bytes
+    }
+
+    /// A missing file counts as empty.
+    fn get(&self, name: &str) -> File {
+        self.0.get(name).copied().unwrap_or_default()
     }
 }
 
@@ -172,13 +229,34 @@ impl Surveyed {
     }
 }
 
-fn with_margin(bytes: u64, plan: &Plan) -> u64 {
-    if bytes > 0 || plan.has_new_superblock() { bytes + MARGIN_BYTES } else { 0 }
+/// After an interrupted repair, its unfinished file has the space of the reserve.
+fn is_dispensable(name: &str) -> bool {
+    matches!(classify(name), Name::Reserve | Name::Spare(_) | Name::Temporary)
 }
 
-fn bytes_of(entry: &Entry) -> u64 {
-    match entry.kind {
-        EntryKind::File(bytes) => bytes,
-        EntryKind::Other => 0,
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::directory::file_names::RESERVE_FILE_NAME;
+
+    #[test]
+    fn only_the_own_blocks_of_the_reserve_count() {
+        let deleting = |names: &[&str]| RepairMode::LowSpace {
+            delete_first: names.iter().map(|&name| name.to_owned()).collect(),
+        };
+        for (missing_bytes, shared_bytes, has_other_name, expected) in [
+            (0, 0, false, deleting(&[])),
+            (100, 0, false, deleting(&[RESERVE_FILE_NAME])),
+            (101, 0, false, RepairMode::NoSpace { missing_bytes: 1 }),
+            (60, 40, false, deleting(&[RESERVE_FILE_NAME])),
+            (100, 40, false, RepairMode::NoSpace { missing_bytes: 40 }),
+            (100, 100, false, RepairMode::NoSpace { missing_bytes: 100 }),
+            (100, 0, true, RepairMode::NoSpace { missing_bytes: 100 }),
+        ] {
+            let reserve = File { bytes: 100, sharing: Sharing { shared_bytes, has_other_name } };
+            let segment = File { bytes: 1000, ..File::default() };
+            let files = [(RESERVE_FILE_NAME.to_owned(), reserve), (file_name(1), segment)];
+            assert_eq!(Files(files.into()).mode_lacking(missing_bytes), expected, "{reserve:?}");
+        }
     }
 }
