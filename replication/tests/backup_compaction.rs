@@ -10,6 +10,7 @@ mod keys;
 mod lacking;
 mod outdated;
 mod pruning;
+mod quota;
 mod restoring;
 mod surveying;
 mod tight;

@@ -47,6 +47,7 @@ use super::manifest::{
     FORMAT_COMPRESSED, FORMAT_PAGED, FORMAT_UNCOMPRESSED, Head, MANIFEST_COPY, Manifest, Span,
 };
 use super::pages::{PageCache, delete_removed};
+use super::room::Uploader;
 use super::source::{Source, SourceError, SourceStart, SourceState};
 use super::store::{Store, StoreError, Version};
 use crate::dates_ahead::DatesAhead;
@@ -137,6 +138,7 @@ pub struct Copier {
     checkpoint_interval: Duration,
     /// The objects whose upload the current attempt has begun.
     uploaded: Vec<String>,
+    uploader: Arc<Uploader>,
     /// Whether a backup exists or has existed at this address. If so, a missing manifest is an
     /// error, and the copier never starts a new backup.
     has_backup: bool,
@@ -213,6 +215,7 @@ impl Copier {
             manifest_copy_saved_at: None,
             checkpoint_interval: checkpoints::CHECKPOINT_INTERVAL_MAX,
             uploaded: Vec::new(),
+            uploader: Arc::default(),
             has_backup: false,
             last_deletion_failed: false,
             last_paging_failed: false,

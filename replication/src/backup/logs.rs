@@ -51,6 +51,10 @@ impl<S: Deref<Target: Store> + Send + Sync + fmt::Debug> Store for LogStore<S> {
         self.store.get_content(&self.path(name))
     }
 
+    fn may_have_quota(&self) -> bool {
+        self.store.may_have_quota()
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         self.store.free_bytes()
     }

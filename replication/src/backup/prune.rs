@@ -97,6 +97,9 @@ impl fmt::Display for Unfinished {
             None => write!(f, "the old objects cannot be compacted")?,
         }
         let cure = match &self.cause {
+            BackupError::Store(error) if error.is_full_bucket() => {
+                "A shorter period may also free enough"
+            }
             BackupError::Store(error) if error.is_full() => {
                 "Free that much space, or keep a shorter period, and prune again"
             }
@@ -115,7 +118,7 @@ impl fmt::Display for Unfinished {
 /// Finds the objects that `kept` does not require, and deletes them if `is_confirmed`. If
 /// compaction is on in the oldest checkpoint that stays, a confirmed prune also removes records
 /// that are dead in that checkpoint. Covers every log of a server. The returned manifest is that of
-/// log 1. A prune also works if the disk of the backup is full.
+/// log 1. A prune also works if the disk or the bucket of the backup is full.
 ///
 /// # Errors
 /// [`BackupError`]. The next prune or copy deletes what is left. If an object is damaged or in cold
@@ -156,11 +159,22 @@ pub fn prune_logs(
         .map(|time| now_ms().saturating_sub(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)));
     let mut policy = Policy { checkpoints: kept.checkpoints.max(1), since_ms };
     let mut reports: Vec<LogPrune> = Vec::new();
-    for (log, store) in logs_in(store)? {
-        let mut report = prune_log(&store, policy, mode, &mut |current| {
+    let mut full_error = None;
+    let logs = logs_in(store)?;
+    let has_several_logs = logs.len() > 1;
+    for (log, store) in logs {
+        let observer = &mut |current| {
             progress(current);
             Ok(())
-        })?;
+        };
+        let mut report = match prune_log(&store, policy, mode, observer) {
+            // The other logs may have the space to free. Their policy needs this log's plan.
+            Err(BackupError::Store(error)) if error.is_full() && has_several_logs => {
+                full_error.get_or_insert(error);
+                prune_log(&store, policy, Mode::DryRun, observer)?
+            }
+            pruned => pruned?,
+        };
         for (name, _) in &mut report.pruned.objects {
             *name = store.path(name);
         }
@@ -174,7 +188,7 @@ pub fn prune_logs(
             policy = Policy { checkpoints: 1, since_ms: Some(since_ms) };
         }
     }
-    Ok(reports)
+    full_error.map_or(Ok(reports), |error| Err(error.into()))
 }
 
 /// Prunes the backup of one log, so that it can still be restored to any time from `since_ms` on.

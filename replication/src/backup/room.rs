@@ -1,13 +1,17 @@
-//! Lets a prune or an erasure work in a backup whose disk is full.
+//! Lets a prune or an erasure work in a backup whose disk or bucket is full.
 //!
 //! Both have to write before they free anything: a manifest, and the compacted form of an object.
-//! So a copier keeps a reserve beside its objects ([`upload`]). If a write finds no space, a
+//! So a copier keeps a reserve beside its objects ([`Uploader`]). If a write finds no space, a
 //! [`Room`] deletes what can go without a write, in this order:
 //!
 //! 1. the reserve;
 //! 2. what failed uploads have left, and replaced objects that wait for their deletion;
-//! 3. for the write of a manifest, its spare copy;
+//! 3. for the write of a manifest on a disk, its spare copy;
 //! 4. the objects that the cut removes, although the manifest still lists them.
+//!
+//! A bucket may count its usage late, or keep deleted objects as versions. The write then fails
+//! after all these steps, and a later prune completes the work. So a bucket keeps its spare
+//! manifest, which could not be written again until then.
 //!
 //! Invariants, with their tests in tests/backup_compaction/full.rs
 //!  BACKUPROOM-1. No object is deleted that a manifest lists and that the cut keeps.
@@ -17,6 +21,8 @@
 //!
 //! Crash: up to step 3, the backup stays whole. After step 4, the manifest lists missing objects
 //! before the cut. The next prune removes their entries.
+
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
@@ -39,32 +45,95 @@ const RESERVED_OBJECT_BYTES_MIN: usize = 32 << 10;
 const SLACK_BYTES: u64 = 16 << 10;
 /// With less free space, a round of compaction frees each old object at once.
 const AMPLE_BYTES: u64 = 8 * OBJECT_BYTES as u64;
+/// A copier looks this often whether a bucket still has its reserve, because requests cost money.
+const RESERVE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// Follows the error of a bucket that is full although a [`Room`] has deleted what it can.
+const STILL_FULL: &str = "What can go without a write is deleted. If the store counts its usage \
+                          late, try again in a few minutes. If it keeps versions, delete the \
+                          noncurrent ones. Otherwise raise the quota";
 
-/// Writes an object of a copier, whose manifest has this format (BACKUPROOM-2).
-pub(super) fn upload(
-    store: &dyn Store,
-    name: &str,
-    bytes: Vec<u8>,
-    format: u32,
-) -> Result<(), StoreError> {
-    // The space is measured first. Otherwise it could be that of a reserve which a prune has just
-    // deleted.
-    let Some(free_bytes) = store.free_bytes() else { return store.put(name, bytes) };
-    let mut reserve_bytes = 0;
-    if format >= FORMAT_COMPACTED && bytes.len() >= RESERVED_OBJECT_BYTES_MIN {
-        let wanted_bytes = bytes.len().next_multiple_of(RESERVE_STEP_BYTES) + RESERVE_STEP_BYTES;
-        if store.head(RESERVE)?.is_none_or(|(present, _)| present < wanted_bytes as u64) {
-            reserve_bytes = wanted_bytes;
+/// Writes the objects of a copier, and keeps the reserve beside them (BACKUPROOM-2).
+#[derive(Debug, Default)]
+pub(super) struct Uploader {
+    bucket_reserve: Mutex<BucketReserve>,
+}
+
+/// What a copier knows about the reserve in a bucket.
+#[derive(Debug, Default)]
+struct BucketReserve {
+    bytes: usize,
+    /// `None` after the bucket was full, because a prune then deletes the reserve.
+    seen_at: Option<Instant>,
+}
+
+impl Uploader {
+    /// `format` is that of the copier's manifest.
+    pub(super) fn upload(
+        &self,
+        store: &dyn Store,
+        name: &str,
+        bytes: Vec<u8>,
+        format: u32,
+    ) -> Result<(), StoreError> {
+        let needs_reserve = format >= FORMAT_COMPACTED && bytes.len() >= RESERVED_OBJECT_BYTES_MIN;
+        // The space is measured first. Otherwise it could be that of a reserve which a prune has
+        // just deleted.
+        if let Some(free_bytes) = store.free_bytes() {
+            let wanted_bytes =
+                bytes.len().next_multiple_of(RESERVE_STEP_BYTES) + RESERVE_STEP_BYTES;
+            if needs_reserve && !has_reserve(store, wanted_bytes)? {
+                check_fits(store, name, bytes.len() + wanted_bytes, free_bytes)?;
+                put_reserve(store, name, wanted_bytes)?;
+            } else {
+                check_fits(store, name, bytes.len(), free_bytes)?;
+            }
+        } else if needs_reserve && store.may_have_quota() {
+            self.keep_bucket_reserve(store, name, bytes.len())?;
         }
+        let result = store.put(name, bytes);
+        if result.as_ref().is_err_and(StoreError::is_full) {
+            self.bucket_reserve.lock().seen_at = None;
+        }
+        result
     }
-    check_fits(store, name, bytes.len() + reserve_bytes, free_bytes)?;
-    if reserve_bytes > 0 {
-        // A file system may compress zeros.
-        let mut filler = vec![0; reserve_bytes];
-        blake3::Hasher::new().update(name.as_bytes()).finalize_xof().fill(&mut filler);
-        store.put(RESERVE, filler)?;
+
+    fn keep_bucket_reserve(
+        &self,
+        store: &dyn Store,
+        name: &str,
+        object_bytes: usize,
+    ) -> Result<(), StoreError> {
+        // It doubles, because a bucket may keep each of its versions.
+        let wanted_bytes = object_bytes.next_power_of_two().min(OBJECT_BYTES) + RESERVE_STEP_BYTES;
+        let mut reserve = self.bucket_reserve.lock();
+        let is_recent = reserve.seen_at.is_some_and(|at| at.elapsed() < RESERVE_CHECK_INTERVAL);
+        if is_recent && wanted_bytes <= reserve.bytes {
+            return Ok(());
+        }
+        let bytes = wanted_bytes.max(reserve.bytes);
+        *reserve = BucketReserve { bytes, seen_at: None };
+        let kept = match has_reserve(store, bytes) {
+            Ok(false) => put_reserve(store, name, bytes),
+            found => found.map(drop),
+        };
+        match kept {
+            Err(error) if error.may_pass() || error.is_full() => return Err(error),
+            // The backup must go on if a policy allows only its own folders.
+            Ok(()) | Err(_) => reserve.seen_at = Some(Instant::now()),
+        }
+        Ok(())
     }
-    store.put(name, bytes)
+}
+
+fn has_reserve(store: &dyn Store, bytes: usize) -> Result<bool, StoreError> {
+    Ok(store.head(RESERVE)?.is_some_and(|(present, _)| present >= bytes as u64))
+}
+
+fn put_reserve(store: &dyn Store, seed: &str, bytes: usize) -> Result<(), StoreError> {
+    // A store may compress zeros.
+    let mut filler = vec![0; bytes];
+    blake3::Hasher::new().update(seed.as_bytes()).finalize_xof().fill(&mut filler);
+    store.put(RESERVE, filler)
 }
 
 /// Fails unless `bytes` leave space for the manifests that are going to list them.
@@ -135,14 +204,18 @@ impl<'a> Room<'a> {
         loop {
             match write() {
                 // If a deletion fails too, the lack of space is the error to report.
-                Err(error) if error.is_full() && self.make_room(name).unwrap_or(false) => {}
+                Err(error) if error.is_full() && self.make_room(name, &error).unwrap_or(false) => {}
+                Err(error) if error.is_full_bucket() => {
+                    let reason = format!("{}. {STILL_FULL}", error.reason.trim_end_matches('.'));
+                    return Err(StoreError { reason, ..error });
+                }
                 result => return result,
             }
         }
     }
 
     /// Takes the next step that deletes something. Returns false if none is left.
-    fn make_room(&self, name: &str) -> Result<bool, BackupError> {
+    fn make_room(&self, name: &str, error: &StoreError) -> Result<bool, BackupError> {
         let mut state = self.state.lock();
         state.was_full = true;
         if delete_reserve(self.store)? {
@@ -153,23 +226,30 @@ impl<'a> Room<'a> {
         {
             return Ok(true);
         }
-        if [MANIFEST, MANIFEST_COPY].contains(&name) && delete_spare_manifest(self.store)? {
+        let may_take_spare = [MANIFEST, MANIFEST_COPY].contains(&name) && !error.is_full_bucket();
+        if may_take_spare && delete_spare_manifest(self.store)? {
             return Ok(true);
         }
         Ok(self.delete_expired(&mut state.expired_count)?)
     }
 
-    /// Deletes the next object that the cut removes, batches before checkpoints.
+    /// Deletes the next objects that the cut removes, batches before checkpoints. Their number
+    /// doubles with each call, because a store can take seconds to refuse a write.
     fn delete_expired(&self, deleted_count: &mut usize) -> Result<bool, StoreError> {
         let deleter = Deleter::new(self.store, &self.planned.manifest);
+        let wanted_count = 2 * *deleted_count;
+        let mut has_deleted = false;
         for (name, _) in self.planned.unlisted.iter().skip(*deleted_count) {
+            if has_deleted && *deleted_count >= wanted_count {
+                break;
+            }
             *deleted_count += 1;
             if self.store.head(name)?.is_some() {
                 deleter.delete(name)?;
-                return Ok(true);
+                has_deleted = true;
             }
         }
-        Ok(false)
+        Ok(has_deleted)
     }
 
     fn put_once(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {

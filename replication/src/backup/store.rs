@@ -33,6 +33,8 @@ const LOCK: &str = "lock";
 /// The [`StoreError::reason`] for an object that has to be retrieved before it can be read.
 pub(super) const COLD_STORAGE: &str =
     "the object is in cold storage: restore it (`aws s3api restore-object`), and try again";
+/// Begins the [`StoreError::reason`] of a bucket that has reached its quota, or has no space.
+const FULL_BUCKET: &str = "the bucket is full";
 /// The [`StoreError::reason`] of a store that does not implement [`Store::list`].
 const NO_LISTING: &str = "this store cannot list its objects";
 /// The size limit for reading an object. Valid objects are much smaller.
@@ -128,7 +130,12 @@ impl StoreError {
             self.os_error_kind(),
             Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
         );
-        is_full_disk || self.reason.starts_with("No space left on device")
+        is_full_disk || self.reason.starts_with("No space left on device") || self.is_full_bucket()
+    }
+
+    /// Unlike a disk, a bucket may stay full after a deletion.
+    pub(super) fn is_full_bucket(&self) -> bool {
+        self.reason.starts_with(FULL_BUCKET)
     }
 
     /// Whether the store has refused this object for a reason that waiting does not change. Any
@@ -246,6 +253,12 @@ pub trait Store: Send + Sync + fmt::Debug {
     #[doc(hidden)]
     fn free_bytes(&self) -> Option<u64> {
         None
+    }
+
+    /// Whether the store may have a quota that only a refused write reveals, as a bucket.
+    #[doc(hidden)]
+    fn may_have_quota(&self) -> bool {
+        false
     }
 }
 

@@ -46,7 +46,7 @@ impl Limited {
     }
 }
 
-fn used_bytes(folder: &Path) -> u64 {
+pub(super) fn used_bytes(folder: &Path) -> u64 {
     let paths = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let file_bytes = |path: &Path| path.metadata().unwrap().len().next_multiple_of(BLOCK_BYTES);
     paths.map(|path| if path.is_dir() { used_bytes(&path) } else { file_bytes(&path) }).sum()
@@ -91,7 +91,7 @@ impl Store for Limited {
 }
 
 /// A backup whose first segments the log has dropped, and whose later ones have dead records.
-fn with_dropped_front(is_compaction_on: bool) -> Fixture {
+pub(super) fn with_dropped_front(is_compaction_on: bool) -> Fixture {
     let fixture = Fixture::paused();
     if is_compaction_on {
         fixture.turn_compaction_on();

@@ -27,7 +27,6 @@ use super::{Compression, Copier, OBJECT_BYTES, Progress};
 use crate::backup::BackupError;
 use crate::backup::elements::{committed_prefix, disk_order};
 use crate::backup::manifest::{Object, SEGMENTS};
-use crate::backup::room;
 use crate::backup::source::{Source, SourceError, SourceState};
 use crate::backup::store::StoreError;
 use crate::events::now_ms;
@@ -73,6 +72,7 @@ impl Copier {
         progress: &mut dyn FnMut(Progress),
     ) -> Result<u64, BackupError> {
         let store = Arc::clone(&self.store);
+        let uploader = Arc::clone(&self.uploader);
         let compression = self.compression;
         let start = self.manifest().end_place().unwrap_or_default();
         let mut next = self.read_first_object(source, start, state.commit_lsn)?;
@@ -95,11 +95,12 @@ impl Copier {
                 let compression =
                     if horizon_lsn > Lsn::NONE { Compression::On } else { compression };
                 let format = self.format;
-                let (store, name_sender) = (&store, &name_sender);
+                let (store, uploader, name_sender) = (&store, &uploader, &name_sender);
                 let thread = thread::Builder::new().spawn_scoped(scope, move || {
                     let object = object.with_content(&content, horizon_lsn);
                     name_sender.send(object.name()).expect("the receiver outlives the threads");
-                    room::upload(&**store, &object.name(), compression.apply(content), format)?;
+                    let stored = compression.apply(content);
+                    uploader.upload(&**store, &object.name(), stored, format)?;
                     Ok(object)
                 });
                 let thread = thread.map_err(|error| {

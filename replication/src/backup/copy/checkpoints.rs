@@ -8,7 +8,6 @@ use cairnlog_engine::Lsn;
 use super::{Copier, OBJECT_BYTES};
 use crate::backup::BackupError;
 use crate::backup::manifest::{Checkpoint, MANIFEST, digest};
-use crate::backup::room;
 use crate::backup::source::{Source, SourceCheckpoint};
 use crate::events::now_ms;
 
@@ -113,7 +112,8 @@ impl Copier {
             checkpoint.parts.push((content.len() as u64, digest(&content)));
             let name = checkpoint.names().last().expect("a part was added");
             self.uploaded.push(name.clone());
-            room::upload(&*self.store, &name, self.compression.apply(content), self.format)?;
+            let stored = self.compression.apply(content);
+            self.uploader.upload(&*self.store, &name, stored, self.format)?;
         }
         self.add_checkpoint(checkpoint);
         Ok(())

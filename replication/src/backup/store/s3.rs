@@ -21,7 +21,9 @@ use object_store::{
 };
 use tokio::runtime::{Builder, Runtime};
 
-use super::{COLD_STORAGE, LOCK, OBJECT_BYTES_MAX, Replaced, Store, StoreError, Version};
+use super::{
+    COLD_STORAGE, FULL_BUCKET, LOCK, OBJECT_BYTES_MAX, Replaced, Store, StoreError, Version,
+};
 
 /// The request timeout, unless `AWS_TIMEOUT` is set. Enough for an 8 MiB object at 0.6 Mbit/s.
 const REQUEST_TIMEOUT: &str = "120s";
@@ -145,11 +147,16 @@ fn describe_error(error: &Error) -> String {
         text = error.to_string();
         cause = error.source();
     }
+    describe_response(&text)
+}
+
+/// `text` has the status and the body of the response, if there was one.
+fn describe_response(text: &str) -> String {
     let xml_element = |name: &str| {
         let (_, rest) = text.split_once(&format!("<{name}>"))?;
         rest.split_once(&format!("</{name}>")).map(|(found, _)| found.to_owned())
     };
-    match (xml_element("Code"), xml_element("Message")) {
+    let description = match (xml_element("Code"), xml_element("Message")) {
         (Some(code), _) if code == "InvalidObjectState" => COLD_STORAGE.to_owned(),
         (Some(code), Some(message)) => format!("{code}: {message}"),
         (Some(code), None) => code,
@@ -157,7 +164,20 @@ fn describe_error(error: &Error) -> String {
             "{text}: install the system's CA certificates, or set SSL_CERT_FILE to the store's CA"
         ),
         _ => text.split_whitespace().collect::<Vec<_>>().join(" "),
+    };
+    if reports_full_bucket(text) { format!("{FULL_BUCKET}: {description}") } else { description }
+}
+
+/// S3 itself has no quotas, so each store has its own words for them.
+fn reports_full_bucket(text: &str) -> bool {
+    let has_status = |status: &str| text.contains(&format!("status code: {status}"));
+    // These statuses are for a quota of requests.
+    if has_status("429") || has_status("503") {
+        return false;
     }
+    let words =
+        ["QuotaExceeded</Code>", "StorageFull</Code>", "quota is reached", "storage cap exceeded"];
+    has_status("507") || words.iter().any(|words| text.contains(words))
 }
 
 impl Store for S3Store {
@@ -243,5 +263,36 @@ impl Store for S3Store {
         let objects = listed.map_err(self.error("list", folder))?.objects;
         let names = objects.iter().filter_map(|object| object.location.filename());
         Ok(names.map(str::to_owned).collect())
+    }
+
+    fn may_have_quota(&self) -> bool {
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_bucket_is_told_from_other_refusals() {
+        for (status, code, message, is_full) in [
+            ("403 Forbidden", "QuotaExceeded", "", true),
+            ("400 Bad Request", "XMinioAdminBucketQuotaExceeded", "Bucket quota exceeded", true),
+            ("403 Forbidden", "ObjectQuotaExceeded", "", true),
+            ("403 Forbidden", "AccessDenied", "Cannot upload files, storage cap exceeded", true),
+            ("507 Insufficient Storage", "XMinioStorageFull", "", true),
+            ("507 Insufficient Storage", "Unknown", "", true),
+            ("403 Forbidden", "AccessDenied", "Access Denied", false),
+            ("429 Too Many Requests", "QuotaExceeded", "", false),
+            ("503 Service Unavailable", "SlowDown", "", false),
+        ] {
+            let reason = describe_response(&format!(
+                "Server returned non-2xx status code: {status}: \
+                 <Error><Code>{code}</Code><Message>{message}</Message></Error>"
+            ));
+            assert!(reason.contains(code), "{reason}");
+            assert_eq!(StoreError::new("write", "x", reason).is_full(), is_full, "{status} {code}");
+        }
     }
 }

@@ -97,6 +97,10 @@ impl Store for WatchedStore {
         self.stalls.watch("list", folder, 0, || self.store.list(folder))
     }
 
+    fn may_have_quota(&self) -> bool {
+        self.store.may_have_quota()
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         self.stalls.watch("measure", "the free space", 0, || self.store.free_bytes())
     }
