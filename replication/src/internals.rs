@@ -25,7 +25,7 @@ pub use crate::dates_ahead::{DatesAhead, DoubtfulTime};
 pub use crate::driver::storage::StorageError;
 #[cfg(feature = "server")]
 #[doc(inline)]
-pub use crate::node::rejoin_advice;
+pub use crate::node::{disk_id, rejoin_advice};
 #[cfg(feature = "server")]
 #[doc(inline)]
 pub use crate::server::predecessor::retry_while_in_use;

@@ -16,6 +16,8 @@ mod restored_log;
 mod scratch;
 mod search;
 mod selection;
+mod space;
+mod space_watch;
 mod spool;
 mod streams;
 

@@ -8,6 +8,7 @@ mod several_logs;
 mod single_streams;
 #[cfg(target_os = "linux")]
 mod space;
+mod space_of_voters;
 mod stores;
 mod verifying;
 

@@ -11,13 +11,13 @@ use crate::common::{Random, Scratch, answer, assert_code, cairnlog, feed};
 const SEGMENTS: [&str; 2] = ["--segment-bytes", "256KiB"];
 
 /// Lines of about 1,000 bytes that compress to about half.
-fn noise(lines: usize) -> String {
+pub(super) fn noise(lines: usize) -> String {
     let mut random = Random::of(7);
     let mut line = || (0..62).map(|_| format!("{:016x}", random.next())).collect::<String>() + "\n";
     (0..lines).map(|_| line()).collect()
 }
 
-fn append_to(node: &Node, stream: &str, lines: &str) {
+pub(super) fn append_to(node: &Node, stream: &str, lines: &str) {
     let mut append = node.client("append");
     assert_code(&feed(append.args(["--stream", stream, "--create"]), lines.as_bytes()), 0);
 }

@@ -50,6 +50,8 @@ use crate::wire::request::{Failure, Outcome, Reason};
 pub(crate) struct Log {
     pub(crate) site: Arc<Site>,
     pub(super) storage: Arc<Storage>,
+    /// Read at the start, because a status must not wait for the disk.
+    pub(super) disk_id: Option<String>,
     /// Sends events to the event loop, and reads its published state.
     pub(super) handle: Handle,
     pub(super) appends: Appends,
@@ -88,6 +90,7 @@ impl Log {
         let log = Arc::new(Log {
             site: Arc::clone(site),
             storage,
+            disk_id: super::disk_id(&site.config.directory),
             handle,
             appends,
             streams: OnceLock::new(),

@@ -20,6 +20,7 @@
 mod age_limit;
 pub(crate) mod append;
 pub(crate) mod config;
+mod disk_id;
 pub(crate) mod error;
 mod local_node;
 mod log;
@@ -36,6 +37,7 @@ mod streams;
 mod tables;
 pub(crate) mod work;
 
+pub use disk_id::disk_id;
 pub(crate) use error::failure;
 pub use error::{ServerError, rejoin_advice};
 pub(crate) use local_node::{Host, LocalNode, UNKNOWN_BYTES};

@@ -84,6 +84,8 @@ lenient! {
         pub clock_ahead_ms: Option<i64>,
         pub dates_ahead_ms: Option<u64>,
         pub dates_ahead_because: Option<String>,
+        pub segment_bytes: Option<u64>,
+        pub disk_id: Option<String>,
         pub log_bytes: Option<u64>,
         pub disk_free_bytes: Option<u64>,
         pub disk_total_bytes: Option<u64>,

@@ -216,6 +216,10 @@ pub struct Status {
     pub dates_ahead_ms: u64,
     /// A sentence for the operator, if that is more than 10 seconds.
     pub dates_ahead_because: Option<String>,
+    /// The length of a full segment.
+    pub(crate) segment_bytes: Option<u64>,
+    /// Identifies the log's file system.
+    pub(crate) disk_id: Option<String>,
     /// The total size of the log's segments, in bytes.
     pub log_bytes: u64,
     /// The free space of the log's file system, in bytes. `None` if it is unknown.
@@ -351,6 +355,8 @@ impl Status {
         });
         status["build_commit"] = json!(self.build_commit);
         status["zone"] = json!(self.zone);
+        status["segment_bytes"] = json!(self.segment_bytes);
+        status["disk_id"] = json!(self.disk_id);
         status["leader_priority"] = json!(self.leader_priority);
         status["disk_free_bytes"] = json!(self.disk_free_bytes);
         status["disk_total_bytes"] = json!(self.disk_total_bytes);

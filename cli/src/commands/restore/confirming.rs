@@ -8,50 +8,70 @@ use cairnlog_replication::{Client, StreamInfo};
 use indicatif::BinaryBytes;
 
 use super::selection::Selected;
+use super::space::{CopySize, disks_of};
+use super::space_watch::SpaceWatch;
 use super::spool::Spool;
-use crate::args::RestoreArgs;
+use crate::args::{Cluster, RestoreArgs};
 use crate::commands::connecting;
+use crate::commands::status::{Reached, query_all_members};
 use crate::exit::{Context, Failure};
+use crate::output::print_message;
 
 /// Smaller copies fit into the space that a log has prepared.
 const UNCHECKED_BYTES_MAX: u64 = 64 << 10;
 
-/// Fails if the records cannot fit on the disk of the server that answers, even compressed.
-pub(super) async fn check_space(
-    client: &Client,
+/// The nodes for [`check_space`]. Warns of those that do not respond: a cluster that has lost a
+/// node must still be able to restore.
+pub(super) fn ask_nodes(cluster: &Cluster, spool: &Spool) -> Result<Vec<Reached>, Failure> {
+    if spool.record_bytes() <= UNCHECKED_BYTES_MAX {
+        return Ok(Vec::new());
+    }
+    let (nodes, failures) = query_all_members(&Cluster { log: None, ..cluster.clone() })?;
+    for failure in failures {
+        print_message(format_args!("warning: the space of a node is not checked: {failure}"));
+    }
+    Ok(nodes)
+}
+
+/// Fails unless the records fit on the disk of every voter. Returns the watch for the copy.
+pub(super) async fn check_space<'a>(
+    client: &'a Client,
+    nodes: Vec<Reached>,
     streams: &[Selected],
     spool: &Spool,
-) -> Result<(), Failure> {
-    let sizes = streams.iter().map(|stream| spool.packed_bytes_of(stream.index));
-    let sizes = sizes.collect::<Result<Vec<u64>, _>>().context("--dir")?;
-    if sizes.iter().sum::<u64>() <= UNCHECKED_BYTES_MAX {
-        return Ok(());
+) -> Result<SpaceWatch<'a>, Failure> {
+    if nodes.is_empty() {
+        return Ok(SpaceWatch::new(client, nodes, Vec::new()));
     }
-    let logs = client.fetch_log_list().await?;
-    let mut bytes_by_log = BTreeMap::<u32, u64>::new();
-    for (stream, bytes) in streams.iter().zip(sizes) {
-        *bytes_by_log.entry(logs.log_of(&stream.new_name)).or_default() += bytes;
+    let list = client.fetch_log_list().await?;
+    let logs: Vec<u32> = streams.iter().map(|stream| list.log_of(&stream.new_name)).collect();
+    let mut sizes = BTreeMap::<u32, CopySize>::new();
+    for (stream, log) in streams.iter().zip(&logs) {
+        let CopySize { plain_bytes, packed_bytes } =
+            spool.size_of(stream.index).context("--dir")?;
+        let size = sizes.entry(*log).or_default();
+        size.plain_bytes += plain_bytes;
+        size.packed_bytes += packed_bytes;
     }
 
-    let status = connecting::parse_status(&client.status().await?)?;
-    for replica in replicas_of(&status) {
-        let needed_bytes = bytes_by_log.get(&replica.log).copied().unwrap_or(0);
-        let Some(free_bytes) = replica.status.disk_free_bytes else { continue };
-        // A full disk gives up its dead records, and the spool may be on the same disk.
-        let dead_bytes = replica.status.streams.as_ref().and_then(|streams| streams.dead_bytes);
-        let freed_bytes = dead_bytes.unwrap_or(0).saturating_add(spool.file_bytes());
-        if needed_bytes > free_bytes.saturating_add(freed_bytes) {
+    for disk in disks_of(nodes.iter().map(|node| &node.status)) {
+        // The spool shrinks as the copy grows.
+        let spool_bytes = if spool.is_on(&disk) { spool.file_bytes() } else { 0 };
+        let usable_bytes = disk.usable_bytes.saturating_add(spool_bytes);
+        let needed_bytes = disk.bytes_for_copy(&sizes);
+        if needed_bytes > usable_bytes {
             return Err(format!(
-                "nothing was copied: the copy needs at least {} of space in log {}, and the \
-                 server's disk has {} free. Free some space, and delete any unfinished copy",
+                "nothing was copied: the copy needs about {} on {}, with a margin for other \
+                 streams, and {} are left for records. {}",
                 BinaryBytes(needed_bytes),
-                replica.log,
-                BinaryBytes(free_bytes)
+                disk.describe(),
+                BinaryBytes(usable_bytes),
+                disk.advice()
             )
             .into());
         }
     }
-    Ok(())
+    Ok(SpaceWatch::new(client, nodes, logs))
 }
 
 /// Fails with a list of the effects, if there are any.

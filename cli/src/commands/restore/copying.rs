@@ -3,6 +3,7 @@
 //! A `search` replays the table of streams, and `generations` chooses among the streams that have
 //! had the name. Their records are read into a `spool`, and copied from there: by `exact` with
 //! their offsets, and by `streams` without. So the servers change only when all `losses` are known.
+//! `space` decides whether the voters can hold the copy, and `space_watch` asks them during it.
 //!
 //! Tests: cli/tests/backup/single_streams.rs and cli/tests/kafka/restoring.rs.
 
@@ -118,7 +119,7 @@ fn copy_from_backup(
         drop(search);
     }
 
-    let mut spool = Spool::new(scratch, &selected)?;
+    let mut spool = Spool::new(scratch, &selected, cluster)?;
     extract(&backups, &choice, &mut selected, &mut spool, args, losses)?;
     losses.check(args)?;
     if args.keeps_offsets() {

@@ -22,11 +22,13 @@ use cairnlog_replication::{
 };
 use serde_json::json;
 
-use super::confirming::{check_space, refuse_unconfirmed, rise_of_level};
+use super::confirming::{ask_nodes, check_space, refuse_unconfirmed, rise_of_level};
 use super::records::{change_to, copy_in_batches, send, settings_for_copy, without_keys};
 use super::selection::Selected;
+use super::space_watch::SpaceWatch;
 use super::spool::{Spool, SpooledRecord};
 use crate::args::{Cluster, RestoreArgs};
+use crate::commands::status::Reached;
 use crate::commands::{connecting, facts};
 use crate::exit::Failure;
 use crate::output::print_message;
@@ -67,9 +69,10 @@ pub(super) fn copy(
     args: &RestoreArgs,
     cluster: &Cluster,
 ) -> Result<(), Failure> {
+    let nodes = ask_nodes(cluster, spool)?;
     connecting::run(async {
         let destination = Destination { client: connecting::connect(cluster).await?, args };
-        destination.copy(streams, spool).await?;
+        destination.copy(nodes, streams, spool).await?;
         destination.client.close().await;
         Ok(())
     })?;
@@ -102,14 +105,19 @@ impl Destination<'_> {
         if self.args.topic.is_some() { streams.len() } else { 1 }
     }
 
-    async fn copy(&self, streams: &[Selected], spool: &mut Spool) -> Result<(), Failure> {
+    async fn copy(
+        &self,
+        nodes: Vec<Reached>,
+        streams: &[Selected],
+        spool: &mut Spool,
+    ) -> Result<(), Failure> {
         let bundle_length = self.bundle_length(streams);
         if let Some(remaining) = self.left_to_complete(streams).await? {
             print_message("an interrupted run has copied all records: completing its streams");
             return self.complete(remaining, bundle_length).await;
         }
         self.check(streams, bundle_length).await?;
-        check_space(&self.client, streams, spool).await?;
+        let mut watch = check_space(&self.client, nodes, streams, spool).await?;
 
         // The servers refuse an option before any record is copied.
         for (index, bundle) in streams.chunks(bundle_length).enumerate() {
@@ -119,10 +127,10 @@ impl Destination<'_> {
         for bundle in streams.chunks(bundle_length) {
             let is_topic = bundle[0].info.options.notes.contains_key(TOPIC_NOTE);
             for stream in bundle {
-                Filling::new(&self.client, stream, is_topic)
-                    .run(spool)
-                    .await
-                    .map_err(unfinished)?;
+                let filling = Filling::new(&self.client, stream, is_topic);
+                if let Err(failure) = filling.run(spool, &mut watch).await {
+                    return Err(self.give_up(streams, &mut watch, failure).await);
+                }
             }
         }
         // Until now, a repeated run can replace every bundle. From now on, it completes the rest.
@@ -136,6 +144,24 @@ impl Destination<'_> {
             send(&self.client, &parts).await.map_err(|error| unfinished(error.into()))?;
         }
         self.complete(streams, bundle_length).await
+    }
+
+    /// Deletes the unfinished streams if they take space that other streams need.
+    async fn give_up(
+        &self,
+        streams: &[Selected],
+        watch: &mut SpaceWatch<'_>,
+        failure: Failure,
+    ) -> Failure {
+        if !watch.lacks_space().await {
+            return unfinished(failure);
+        }
+        for bundle in streams.chunks(self.bundle_length(streams)) {
+            if self.clear(bundle).await.is_err() {
+                return unfinished(failure);
+            }
+        }
+        failure.with_note("the unfinished copy was deleted")
     }
 
     /// The unfinished streams, if an earlier run has filled all streams, and completed some.
@@ -333,13 +359,13 @@ impl<'a> Filling<'a> {
         Filling { client, stream, consumers, next_sequence, dates_records }
     }
 
-    async fn run(mut self, spool: &mut Spool) -> Result<(), Failure> {
+    async fn run(mut self, spool: &mut Spool, watch: &mut SpaceWatch<'_>) -> Result<(), Failure> {
         let Selected { index, info, lacks_newest, .. } = self.stream;
         if info.options.keys.is_some() {
             let part = part_for(self.stream).setting(unfinished_settings(info, self.next_sequence));
             send(self.client, &[without_keys(part)]).await?;
         }
-        copy_in_batches(spool.read(*index), async |batch| self.append(batch).await).await?;
+        copy_in_batches(spool.read(*index), watch, async |batch| self.append(batch).await).await?;
         if *lacks_newest {
             self.append_marker().await?;
         }

@@ -8,6 +8,7 @@ use cairnlog_replication::{
     StreamOptions, StreamSettings,
 };
 
+use super::space_watch::SpaceWatch;
 use super::spool::{SpoolReader, SpooledRecord};
 use crate::exit::Failure;
 
@@ -15,8 +16,6 @@ use crate::exit::Failure;
 const RECORDS_MAX: usize = 4096;
 /// The maximum size of one append.
 const BYTES_MAX: usize = 1 << 20;
-/// The size of the length prefix that a batch stores for each record.
-const LENGTH_BYTES: usize = 4;
 
 pub(super) async fn send(client: &Client, parts: &[StreamAppend<'_>]) -> Result<(), ClientError> {
     client.append_to_streams(parts, AppendOptions::default()).await.map(drop)
@@ -25,6 +24,7 @@ pub(super) async fn send(client: &Client, parts: &[StreamAppend<'_>]) -> Result<
 /// Passes all records of a stream to `append`, in batches that are not empty.
 pub(super) async fn copy_in_batches(
     mut records: SpoolReader<'_>,
+    watch: &mut SpaceWatch<'_>,
     mut append: impl AsyncFnMut(&[SpooledRecord]) -> Result<(), ClientError>,
 ) -> Result<(), Failure> {
     let mut pending = Vec::new();
@@ -35,7 +35,7 @@ pub(super) async fn copy_in_batches(
             && pending_bytes <= batch_bytes_max
             && let Some(record) = records.next_record()?
         {
-            pending_bytes += bytes_in_batch(&record);
+            pending_bytes += record.stored_bytes();
             pending.push(record);
         }
         if pending.is_empty() {
@@ -43,10 +43,12 @@ pub(super) async fn copy_in_batches(
         }
 
         let count = count_fitting_records(&pending, batch_bytes_max);
-        let bytes: usize = pending[..count].iter().map(bytes_in_batch).sum();
+        let bytes: usize = pending[..count].iter().map(SpooledRecord::stored_bytes).sum();
+        watch.wait_for_space(records.index(), bytes as u64).await?;
         let result = append(&pending[..count]).await;
         match result {
             Ok(()) => {
+                watch.record_sent(records.index(), bytes as u64);
                 pending.drain(..count);
                 pending_bytes -= bytes;
                 records.show_progress();
@@ -64,16 +66,12 @@ pub(super) async fn copy_in_batches(
 fn count_fitting_records(records: &[SpooledRecord], bytes_max: usize) -> usize {
     let mut bytes = 0;
     for (index, record) in records.iter().enumerate() {
-        bytes += bytes_in_batch(record);
+        bytes += record.stored_bytes();
         if bytes > bytes_max {
             return index.max(1);
         }
     }
     records.len()
-}
-
-fn bytes_in_batch(record: &SpooledRecord) -> usize {
-    record.stored_bytes() + LENGTH_BYTES
 }
 
 /// The settings without an expiry time that has passed, which would delete the copy immediately.

@@ -51,7 +51,7 @@ pub(super) fn copy(
 
     let infos = found.iter().map(|(_, info)| info.clone()).enumerate();
     let selected: Vec<_> = infos.map(|(index, info)| wanted.select(index, info)).collect();
-    let mut spool = Spool::new(scratch, &selected)?;
+    let mut spool = Spool::new(scratch, &selected, cluster)?;
     for ((reader, _), stream) in found.iter().zip(&selected) {
         let open = reader.open_sequences(&stream.info.name)?;
         let open_records = open.iter().map(|range| range.end - range.start).sum();

@@ -3,9 +3,11 @@
 //!
 //! What does not fit into memory is compressed into a subdirectory of the scratch directory. Each
 //! file is deleted when it is read, so on a node's own disk the spool shrinks as the copy grows.
+//! It leaves such a node the space that it needs to go on.
 //!
 //! Bounds: memory for twice [`BUFFERED_BYTES_MAX`], and for one file.
 
+use std::cell::OnceCell;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::mem::take;
@@ -15,11 +17,15 @@ use std::path::{Path, PathBuf};
 use cairnlog_engine::format::packed::{pack_object, unpack_object, unpacked_bytes};
 use cairnlog_engine::internals::free_bytes;
 use cairnlog_engine::streams::{Envelope, StreamRecord};
+use cairnlog_replication::internals::disk_id;
 use indicatif::BinaryBytes;
 use tempfile::TempDir;
 
 use super::scratch::{SPOOL_PREFIX, Scratch, names_in};
 use super::selection::Selected;
+use super::space::{CopySize, VoterDisk, disks_of};
+use crate::args::Cluster;
+use crate::commands::status::query_all_members;
 use crate::exit::{Context, Failure};
 use crate::progress::Progress;
 
@@ -27,6 +33,10 @@ use crate::progress::Progress;
 const BUFFERED_BYTES_MAX: usize = 8 << 20;
 /// A stream gets a new file when its last one has this size.
 const FILE_BYTES: u64 = 4 << 20;
+/// The size of the length prefix that a batch stores for each record.
+const LENGTH_BYTES: usize = 4;
+/// The appends that create and complete a stream take a block of the log each.
+const STREAM_OVERHEAD_BYTES: u64 = 12 << 10;
 /// The file that the running command keeps locked.
 const LOCK: &str = "lock";
 
@@ -43,8 +53,9 @@ impl SpooledRecord {
         Envelope::of_valid(&self.envelope)
     }
 
+    /// Its size in a batch.
     pub(super) fn stored_bytes(&self) -> usize {
-        self.envelope.len() + self.body.len()
+        self.envelope.len() + self.body.len() + LENGTH_BYTES
     }
 }
 
@@ -52,6 +63,10 @@ pub(super) struct Spool {
     // The lock is declared first, so that it is closed before its directory is removed.
     _lock: File,
     folder: TempDir,
+    disk_id: Option<String>,
+    cluster: Cluster,
+    /// The free space that belongs to voters on the same disk. Known from the first write on.
+    reserved_bytes: OnceCell<u64>,
     streams: Vec<SpooledStream>,
     buffered_bytes: usize,
     /// The size of all records that were pushed, and of those that were read again.
@@ -66,6 +81,8 @@ pub(super) struct Spool {
 struct SpooledStream {
     /// The records after those in the files.
     buffer: Vec<u8>,
+    /// The size of its records in the batches of a log.
+    record_bytes: u64,
     /// The numbers of its files, and the size of the last one.
     files: Range<u64>,
     last_file_bytes: u64,
@@ -85,7 +102,11 @@ pub(super) struct SpoolReader<'a> {
 
 impl Spool {
     /// Also removes the spools of commands that were killed.
-    pub(super) fn new(scratch: &Scratch, selected: &[Selected]) -> Result<Spool, Failure> {
+    pub(super) fn new(
+        scratch: &Scratch,
+        selected: &[Selected],
+        cluster: &Cluster,
+    ) -> Result<Spool, Failure> {
         let directory = &scratch.directory;
         remove_abandoned(directory).context(directory.display())?;
         let folder = TempDir::with_prefix_in(SPOOL_PREFIX, directory);
@@ -104,7 +125,10 @@ impl Spool {
         });
         Ok(Spool {
             _lock: lock,
+            disk_id: disk_id(folder.path()),
             folder,
+            cluster: Cluster { log: None, ..cluster.clone() },
+            reserved_bytes: OnceCell::new(),
             streams: streams.collect(),
             buffered_bytes: 0,
             plain_bytes: 0,
@@ -120,8 +144,11 @@ impl Spool {
         let old_bytes = stream.buffer.len();
         stream.buffer.extend(record.sequence.to_le_bytes());
         stream.buffer.extend(record.record.stream_time_ms().to_le_bytes());
-        put_with_length(record.record.envelope().encoded(), &mut stream.buffer);
-        put_with_length(record.record.bytes(), &mut stream.buffer);
+        let envelope = record.record.envelope().encoded();
+        let body = record.record.bytes();
+        put_with_length(envelope, &mut stream.buffer);
+        put_with_length(body, &mut stream.buffer);
+        stream.record_bytes += (envelope.len() + body.len() + LENGTH_BYTES) as u64;
         stream.awaited.start = record.sequence + 1;
 
         let added_bytes = stream.buffer.len() - old_bytes;
@@ -169,6 +196,8 @@ impl Spool {
         let folder = self.folder.path();
         // Some file systems do not report their size.
         let Ok(free_bytes) = free_bytes(folder) else { return Ok(()) };
+        let reserved_bytes = *self.reserved_bytes.get_or_init(|| self.ask_reserved_bytes());
+        let free_bytes = free_bytes.saturating_sub(reserved_bytes);
         let awaited_bytes = self.streams.iter().map(|stream| {
             let count = stream.awaited.end.saturating_sub(stream.awaited.start);
             u128::from(count) * u128::from(stream.bytes_per_sequence)
@@ -179,9 +208,11 @@ impl Spool {
         if needed_bytes <= free_bytes {
             return Ok(());
         }
+        let beside =
+            if reserved_bytes > 0 { " beside what the server on that disk needs" } else { "" };
         Err(format!(
-            "nothing was copied: the records need about {} of space in {}, and {} are free. Free \
-             some space, or use a --dir on another disk",
+            "nothing was copied: the records need about {} of space in {}, and {} are \
+             free{beside}. Free some space, or use a --dir on another disk",
             BinaryBytes(needed_bytes.saturating_add(self.file_bytes)),
             folder.parent().unwrap_or(folder).display(),
             BinaryBytes(free_bytes.saturating_add(self.file_bytes))
@@ -189,19 +220,36 @@ impl Spool {
         .into())
     }
 
+    /// 0 if the servers do not respond, which the copy reports.
+    fn ask_reserved_bytes(&self) -> u64 {
+        let Ok((nodes, _)) = query_all_members(&self.cluster) else { return 0 };
+        let disks = disks_of(nodes.iter().map(|node| &node.status));
+        disks.iter().find(|disk| self.is_on(disk)).map_or(0, VoterDisk::reserved_bytes)
+    }
+
+    /// Whether the files are known to be on this disk.
+    pub(super) fn is_on(&self, disk: &VoterDisk) -> bool {
+        self.disk_id.is_some() && self.disk_id == disk.id
+    }
+
+    /// The size of all records in the batches of a log.
+    pub(super) fn record_bytes(&self) -> u64 {
+        self.streams.iter().map(|stream| stream.record_bytes).sum()
+    }
+
     /// The compressed size of the files.
     pub(super) fn file_bytes(&self) -> u64 {
         self.file_bytes
     }
 
-    /// The compressed size of the records of a stream. Call it before the stream is read.
-    pub(super) fn packed_bytes_of(&self, index: usize) -> io::Result<u64> {
+    /// The size of the records of a stream. Call it before the stream is read.
+    pub(super) fn size_of(&self, index: usize) -> io::Result<CopySize> {
         let stream = &self.streams[index];
-        let mut bytes = pack_object(&stream.buffer)?.len() as u64;
+        let mut packed_bytes = pack_object(&stream.buffer)?.len() as u64;
         for number in stream.files.clone() {
-            bytes += fs::metadata(file_path(self.folder.path(), index, number))?.len();
+            packed_bytes += fs::metadata(file_path(self.folder.path(), index, number))?.len();
         }
-        Ok(bytes)
+        Ok(CopySize { plain_bytes: stream.record_bytes + STREAM_OVERHEAD_BYTES, packed_bytes })
     }
 
     /// Each stream can be read once.
@@ -223,6 +271,11 @@ impl Drop for Spool {
 }
 
 impl SpoolReader<'_> {
+    /// The index of the stream.
+    pub(super) fn index(&self) -> usize {
+        self.index
+    }
+
     pub(super) fn next_record(&mut self) -> Result<Option<SpooledRecord>, Failure> {
         self.read_record().context(self.spool.folder.path().display())
     }

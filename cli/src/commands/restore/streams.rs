@@ -12,10 +12,11 @@ use cairnlog_replication::{
 };
 use serde_json::json;
 
-use super::confirming::{check_space, refuse_unconfirmed, rise_of_level};
+use super::confirming::{ask_nodes, check_space, refuse_unconfirmed, rise_of_level};
 use super::records::{change_to, copy_in_batches, send, settings_for_copy, without_keys};
 use super::search::{Search, SearchedLog};
 use super::selection::Selected;
+use super::space_watch::SpaceWatch;
 use super::spool::{Spool, SpoolReader, SpooledRecord};
 use crate::args::{Cluster, Format, RestoreArgs};
 use crate::commands::backup::{LogReport, combine_reports, local_time};
@@ -29,16 +30,17 @@ pub(super) fn copy(
     args: &RestoreArgs,
     cluster: &Cluster,
 ) -> Result<(), Failure> {
+    let nodes = ask_nodes(cluster, spool)?;
     let records = connecting::run(async {
         let client = connecting::connect(cluster).await?;
         if !args.confirm {
             refuse_unconfirmed(rise_of_level(&client, streams, args).await?.as_slice())?;
         }
-        check_space(&client, streams, spool).await?;
+        let mut watch = check_space(&client, nodes, streams, spool).await?;
         let mut records = 0;
         for (copied, stream) in streams.iter().enumerate() {
             let reader = spool.read(stream.index);
-            match copy_one(&client, reader, &stream.info, &stream.new_name).await {
+            match copy_one(&client, &mut watch, reader, &stream.info, &stream.new_name).await {
                 Ok(count) => records += count,
                 Err(failure) if copied == 0 => return Err(failure),
                 Err(failure) => {
@@ -110,6 +112,7 @@ fn print_left_out(streams: &[Selected]) {
 /// Copies one stream to a new stream `name`, and returns the number of its records.
 async fn copy_one(
     client: &Client,
+    watch: &mut SpaceWatch<'_>,
     reader: SpoolReader<'_>,
     info: &StreamInfo,
     name: &str,
@@ -126,7 +129,7 @@ async fn copy_one(
         _ => Failure::from(error),
     })?;
     let mut copy = NewStream { client, name, records: 0 };
-    let Err(failure) = copy.fill(reader, info).await else { return Ok(copy.records) };
+    let Err(failure) = copy.fill(reader, watch, info).await else { return Ok(copy.records) };
     // Delete the incomplete copy: it could be mistaken for the full stream, and would block a
     // rerun. The delete is conditional, in case another client has appended in the meantime.
     let delete = StreamAppend::to(name).expecting(copy.records).deleting();
@@ -149,7 +152,12 @@ struct NewStream<'a> {
 }
 
 impl NewStream<'_> {
-    async fn fill(&mut self, reader: SpoolReader<'_>, info: &StreamInfo) -> Result<(), Failure> {
+    async fn fill(
+        &mut self,
+        reader: SpoolReader<'_>,
+        watch: &mut SpaceWatch<'_>,
+        info: &StreamInfo,
+    ) -> Result<(), Failure> {
         // The servers refuse this option before any record is copied.
         if let Some(keys) = info.options.keys {
             let change = OptionsChange::default().keys(keys);
@@ -161,7 +169,7 @@ impl NewStream<'_> {
             let change = OptionsChange::default().uncapped(true);
             self.send(StreamAppend::to(self.name).configuring(change)).await?;
         }
-        copy_in_batches(reader, async |batch| self.append(batch).await).await?;
+        copy_in_batches(reader, watch, async |batch| self.append(batch).await).await?;
         // The other options are set last. The records may be older than the timestamp mode, which
         // would then refuse them, or drop their timestamps.
         if !info.options.is_default() {

@@ -89,6 +89,8 @@ impl Log {
     pub(in crate::node) fn status(&self) -> Status {
         let protocol = self.protocol_status();
         let mut status = self.status_without_survival(&protocol);
+        status.segment_bytes = Some(self.site.config.engine.segment_bytes);
+        status.disk_id.clone_from(&self.disk_id);
         status.survival = self.survival(&protocol, &status);
         if let Some(survival) = &status.survival {
             status.failover_ms = survival.without.get(&status.node_id).copied().flatten();

@@ -87,6 +87,8 @@ fn full_status() -> Status {
         not_ready_because: Some(text()),
         clock_ahead_ms: -3,
         dates_ahead_because: Some(text()),
+        segment_bytes: Some(3),
+        disk_id: Some(text()),
         log_bytes: u64::MAX,
         disk_free_bytes: Some(1),
         disk_total_bytes: Some(2),
