@@ -1,4 +1,4 @@
-//! Returns the descriptors and the memory of an idle log to the system.
+//! Returns the descriptors, the memory and the spare files of an idle log to the system.
 //!
 //! The log keeps its directory, its locks and the active segment open, so an append needs no new
 //! descriptor. A replica keeps all its descriptors, because it must be able to store a promise when
@@ -17,7 +17,7 @@ use crate::wal::scan::LogPosition;
 
 /// A log closes files after this time without a write.
 const FILES_IDLE_MS: u64 = 1000;
-/// A log releases its memory after this time without a write.
+/// A log releases its memory and its spare files after this time without a write.
 const MEMORY_IDLE_MS: u64 = 5000;
 
 /// The last write that maintenance has noticed.
@@ -40,6 +40,14 @@ impl LogShared {
         }
         if idle_ms >= MEMORY_IDLE_MS {
             self.release_buffers();
+            self.lower_demand();
+        }
+    }
+
+    fn lower_demand(&self) {
+        let end = self.last_write.lock().as_ref().map(|last| last.end);
+        if let (Some(end), Some(mut maintenance)) = (end, self.maintenance.try_lock()) {
+            self.pool.handle_idle(&mut maintenance, end);
         }
     }
 
@@ -111,6 +119,39 @@ mod tests {
     use crate::sync::Arc;
     use crate::wal::replication_buffer::BufferRead;
     use crate::{Config, Log};
+
+    #[test]
+    fn an_idle_log_shrinks_to_what_it_holds() {
+        let disk = SimDisk::new(1);
+        let (log, _) = Log::open_on(Arc::new(disk.clone()), Config::default()).unwrap();
+        let shared = &log.shared;
+        let record = vec![7; 200 << 10];
+        let pass_without_appends = |idle_ms| {
+            shared.release_if_idle();
+            disk.pass_ms(idle_ms);
+            shared.release_if_idle();
+            shared.run_maintenance();
+        };
+        let spare_bytes = || shared.maintenance.lock().pool.spare_bytes();
+        let next_segment_bytes = || shared.state.lock().writer.next_segment_bytes();
+
+        // The second burst shows that the files grow again.
+        for _ in 0..2 {
+            for _ in 0..4 {
+                for _ in 0..40 {
+                    log.append(&record).unwrap();
+                }
+                log.trim(log.durable_lsn()).unwrap();
+            }
+            pass_without_appends(MEMORY_IDLE_MS / 2);
+            let busy_segment_bytes = next_segment_bytes();
+            assert!(spare_bytes() > 0);
+
+            pass_without_appends(MEMORY_IDLE_MS);
+            assert_eq!(spare_bytes(), 0);
+            assert!(next_segment_bytes() < busy_segment_bytes);
+        }
+    }
 
     #[test]
     fn only_an_idle_log_releases_its_buffers() {

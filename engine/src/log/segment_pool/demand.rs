@@ -2,7 +2,8 @@
 //! before its last trim. Retention counts as a trim.
 //!
 //! A log that is trimmed often therefore cycles through a few short files. It takes little space,
-//! and overwrites blocks that need no zeros first. If the trims stop, the segments grow again.
+//! and overwrites blocks that need no zeros first. If the trims stop, the segments grow again. The
+//! demand of an idle log is only what it holds, and it keeps no spares.
 //!
 //! Replicas keep the lengths of `segment_lengths`, on which all nodes of a cluster agree. So does a
 //! log whose segments have a chosen length.
@@ -18,6 +19,7 @@ use crate::format::to_u64;
 use crate::log::maintenance::Maintenance;
 use crate::segment::Segment;
 use crate::segment_lengths::SegmentLengths;
+use crate::wal::scan::LogPosition;
 
 /// The demand fills at least this many segments, because only whole segments are dropped.
 const SEGMENTS_PER_DEMAND: u64 = 2;
@@ -34,6 +36,8 @@ pub(crate) struct Demand {
     trim_lsn: Lsn,
     /// The bytes that were needed just before the last trim.
     peak_bytes: u64,
+    /// The end of the log when it was last found idle. It is idle for as long as it ends there.
+    idle_end: Option<LogPosition>,
 }
 
 /// The files that suit a trimmed log.
@@ -45,6 +49,7 @@ pub(in crate::log) struct FilePlan {
     /// files again and again.
     reused_bytes_min: u64,
     pub(super) demand_bytes: u64,
+    pub(super) keeps_spares: bool,
 }
 
 impl FilePlan {
@@ -67,8 +72,15 @@ impl SegmentPool {
     pub(in crate::log) fn handle_trim(&self, maintenance: &mut Maintenance, lsn: Lsn) {
         let demand = &mut maintenance.pool.demand;
         if self.config.follows_demand() && lsn > demand.trim_lsn {
-            *demand = Demand { trim_lsn: lsn, peak_bytes: self.bytes_from(demand.trim_lsn) };
+            demand.peak_bytes = self.bytes_from(demand.trim_lsn);
+            demand.trim_lsn = lsn;
         }
+    }
+
+    /// Records that nothing was written for some seconds. The next round shrinks the files.
+    pub(in crate::log) fn handle_idle(&self, maintenance: &mut Maintenance, end: LogPosition) {
+        maintenance.pool.demand.peak_bytes = 0;
+        maintenance.pool.demand.idle_end = Some(end);
     }
 
     /// Estimates the bytes from `lsn` to the end of the log. It counts all segments but the first
@@ -92,12 +104,14 @@ impl SegmentPool {
         if !self.config.follows_demand() || !self.is_trimmed(&maintenance.pool.demand) {
             return None;
         }
-        let Demand { trim_lsn, peak_bytes } = maintenance.pool.demand;
+        let Demand { trim_lsn, peak_bytes, idle_end } = maintenance.pool.demand;
         let demand_bytes = peak_bytes.max(self.bytes_from(trim_lsn));
 
         let state = self.state.lock();
         let writer = &state.writer;
-        let bytes_for_load = to_u64(writer.load_bytes()) * WRITES_PER_SEGMENT_MIN;
+        let is_idle = idle_end == Some(writer.durable_end()) && !writer.has_pending();
+        let load_bytes = if is_idle { 0 } else { to_u64(writer.load_bytes()) };
+        let bytes_for_load = load_bytes * WRITES_PER_SEGMENT_MIN;
         let wanted_bytes = bytes_for_load.max(demand_bytes / SEGMENTS_PER_DEMAND);
         let lengths = SegmentLengths::of(&self.config);
         let planned_bytes = lengths.longest_within(writer.next_segment_number(), wanted_bytes);
@@ -106,6 +120,7 @@ impl SegmentPool {
             segment_bytes: planned_bytes.max(bytes_min),
             reused_bytes_min: (planned_bytes / 2).max(bytes_min),
             demand_bytes,
+            keeps_spares: !is_idle,
         })
     }
 

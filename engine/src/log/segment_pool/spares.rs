@@ -44,7 +44,8 @@ impl SegmentPool {
         // One trim can drop many short segments, and the log fills as many before the next trim.
         let spare_bytes = maintenance.pool.spare_bytes();
         let bytes_max = to_u64(count_max).saturating_mul(self.config.segment_bytes);
-        plan.suits(bytes)
+        plan.keeps_spares
+            && plan.suits(bytes)
             && (is_within_count || spare_bytes < plan.demand_bytes)
             && spare_bytes + bytes <= bytes_max
     }
