@@ -19,7 +19,7 @@ use crate::format::ProducerRun;
 use crate::sync::{Arc, thread};
 use crate::wal::commit::{Commit, Wake};
 use crate::wal::space_use::SpaceUse;
-use crate::{AppendError, IoFailure, Lsn};
+use crate::{AppendError, Lsn};
 
 /// What a sync waits for.
 struct SyncTarget {
@@ -213,7 +213,7 @@ impl LogShared {
 
         let commit = match self.commit_that_frees_capacity()? {
             Some(commit) => commit,
-            None => self.start_capacity_wait()?,
+            None => self.start_capacity_wait(),
         };
         poll_fn(|context| commit.poll(context)).await
     }
@@ -233,10 +233,10 @@ impl LogShared {
 
     /// Starts a thread that waits for capacity, unless one is already running. The returned commit
     /// receives the result of that wait.
-    fn start_capacity_wait(self: &Arc<Self>) -> Result<Arc<Commit>, AppendError> {
+    fn start_capacity_wait(self: &Arc<Self>) -> Arc<Commit> {
         let mut capacity_wait = self.tasks.capacity_wait.lock();
         if let Some(commit) = &*capacity_wait {
-            return Ok(Arc::clone(commit));
+            return Arc::clone(commit);
         }
 
         let commit = Arc::new(Commit::default());
@@ -245,9 +245,13 @@ impl LogShared {
             let commit = Arc::clone(&commit);
             move || shared.run_capacity_wait(&commit)
         });
-        spawned.map_err(|error| no_segment_error(IoFailure::new("start", "a thread", error)))?;
         *capacity_wait = Some(Arc::clone(&commit));
-        Ok(commit)
+        drop(capacity_wait);
+        if spawned.is_err() {
+            // Blocking the executor is better than failing an append to a healthy log.
+            self.run_capacity_wait(&commit);
+        }
+        commit
     }
 
     /// The thread that waits for capacity on behalf of tasks.
