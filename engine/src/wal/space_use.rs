@@ -4,6 +4,8 @@
 //! repeats one of them never blocks a stronger remedy (FULL-3 in `writer::disk_full`). All leave
 //! room for the start of an epoch; see `writer::election`.
 //!
+//! The ends of the open transactions have room of their own, in addition to that of the kinds.
+//!
 //! The caller of an append states its kind. The WAL does not look into records.
 
 use crate::format::segment_bytes_are_possible;
@@ -30,12 +32,11 @@ const ELECTION_SEGMENT_BYTES: u64 = 132 << 10;
 pub(crate) enum SpaceUse {
     /// Consumes space: records, operations that free nothing, and routine retention.
     Takes,
-    /// Like [`SpaceUse::Positions`], while transactions are open. It leaves half of that room to
-    /// their ends, for which readers wait.
-    PositionsBesideTransactions,
     /// Commits of consumer positions. These positions show an operator what may be trimmed. Also
     /// removals that nobody has asked for, and that may free little.
     Positions,
+    /// Commits or aborts a transaction, in the room that is kept for that.
+    EndsTransaction,
     /// May shorten retention: the settings and options of a stream, or the limits of logs.
     Configures,
     /// Trims on request, and retention that frees a segment.
@@ -62,22 +63,30 @@ pub(crate) struct Reserve {
     pub(crate) block_bytes: u64,
     /// All of an election segment is reserved.
     pub(crate) is_election_segment: bool,
+    /// The part of the segment that no batch has yet.
+    pub(crate) unused_bytes: u64,
+    /// What the ends of all open transactions can take.
+    pub(crate) transaction_bytes: u64,
 }
 
 impl Reserve {
     /// The space at the end of the segment that this kind of append may not use.
     pub(crate) fn denied_bytes(self, space_use: SpaceUse) -> u64 {
-        let Reserve { segment_bytes, is_election_segment, .. } = self;
-        if is_election_segment && space_use < SpaceUse::Frees {
-            return segment_bytes;
+        if self.is_election_segment && space_use < SpaceUse::Frees {
+            return self.segment_bytes;
         }
+        self.bytes_for_later_kinds(space_use) + self.bytes_for_transactions(space_use)
+    }
+
+    fn bytes_for_later_kinds(self, space_use: SpaceUse) -> u64 {
+        let segment_bytes = self.segment_bytes;
         let share_bytes = self.share_bytes();
         match space_use {
             SpaceUse::Takes => segment_bytes / POSITION_RESERVE_DIVISOR,
-            SpaceUse::PositionsBesideTransactions => {
-                self.denied_bytes(SpaceUse::Takes).midpoint(self.denied_bytes(SpaceUse::Positions))
-            }
             SpaceUse::Positions => SHARES * share_bytes,
+            // The ends take only their own room, even if other appends have used the shares.
+            SpaceUse::EndsTransaction if self.holds_all_ends() => self.bytes_after_election(),
+            SpaceUse::EndsTransaction => SHARES * share_bytes,
             SpaceUse::Configures => 12 * share_bytes,
             SpaceUse::Trims => 9 * share_bytes,
             SpaceUse::Deletes => 6 * share_bytes,
@@ -86,13 +95,28 @@ impl Reserve {
         }
     }
 
+    /// If the segment cannot hold all ends, they have to wait for free space. They must then not
+    /// block the appends that free it.
+    fn bytes_for_transactions(self, space_use: SpaceUse) -> u64 {
+        let leaves_room = match space_use {
+            SpaceUse::Takes | SpaceUse::Positions => true,
+            SpaceUse::Configures | SpaceUse::Trims | SpaceUse::Deletes => self.holds_all_ends(),
+            SpaceUse::EndsTransaction | SpaceUse::Frees | SpaceUse::Compacts => false,
+        };
+        if leaves_room { self.transaction_bytes } else { 0 }
+    }
+
+    fn holds_all_ends(self) -> bool {
+        self.unused_bytes >= self.transaction_bytes + self.bytes_after_election()
+    }
+
     /// The space that an epoch start should leave, so that its leader can still free the disk.
     pub(crate) fn bytes_after_election(self) -> u64 {
         SHARES_AFTER_ELECTION * self.share_bytes()
     }
 
     fn share_bytes(self) -> u64 {
-        let Reserve { segment_bytes, block_bytes, is_election_segment } = self;
+        let Reserve { segment_bytes, block_bytes, is_election_segment, .. } = self;
         let usual_bytes = FREEING_RESERVE_BYTES_MAX.min(segment_bytes / FREEING_RESERVE_DIVISOR);
         let reserved_bytes = if is_election_segment {
             segment_bytes
@@ -106,17 +130,38 @@ impl Reserve {
 #[cfg(test)]
 mod tests {
     use super::SpaceUse::{
-        Compacts, Configures, Deletes, Frees, Positions, PositionsBesideTransactions, Takes, Trims,
+        Compacts, Configures, Deletes, EndsTransaction, Frees, Positions, Takes, Trims,
     };
     use super::*;
+
+    fn unused_segment(segment_bytes: u64) -> Reserve {
+        Reserve {
+            segment_bytes,
+            block_bytes: 4096,
+            is_election_segment: false,
+            unused_bytes: segment_bytes,
+            transaction_bytes: 0,
+        }
+    }
+
+    #[test]
+    fn transactions_block_no_remedy_unless_all_can_end() {
+        let reserve = Reserve { transaction_bytes: 500 << 10, ..unused_segment(1 << 20) };
+        let kinds = [Takes, Positions, EndsTransaction, Configures, Trims, Deletes, Frees, Compacts];
+        for (unused_kib, expected_kib) in
+            [(516, [628, 564, 16, 548, 536, 524, 8, 4]), (512, [628, 564, 64, 48, 36, 24, 8, 4])]
+        {
+            let reserve = Reserve { unused_bytes: unused_kib << 10, ..reserve };
+            assert_eq!(kinds.map(|kind| reserve.denied_bytes(kind) >> 10), expected_kib);
+        }
+    }
 
     #[test]
     fn each_kind_has_a_block_of_its_own_and_leaves_one() {
         for segment_bytes in [1 << 20, 4 << 20, 64 << 20, 1 << 30] {
-            let reserve = Reserve { segment_bytes, block_bytes: 4096, is_election_segment: false };
+            let reserve = unused_segment(segment_bytes);
             let kinds = [
                 Takes,
-                PositionsBesideTransactions,
                 Positions,
                 Configures,
                 Trims,

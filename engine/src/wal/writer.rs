@@ -362,6 +362,7 @@ impl Writer {
     /// Stops accepting records. Records that were already accepted are still written.
     pub(crate) fn stop_leading(&mut self) {
         self.leads = false;
+        self.reserve_for_transactions(0);
         self.epoch_start = None;
         if self.in_flight.is_empty() && !self.has_pending() {
             // The next leader's batches may have earlier timestamps than this writer's clock.

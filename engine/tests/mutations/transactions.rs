@@ -69,11 +69,20 @@ pub(super) const TRANSACTIONS: &[Mutation] = &[
     Mutation {
         what: "transactions: plain commits take the room of the end",
         edits: &[(
+            "wal/space_use.rs",
+            "SpaceUse::Takes | SpaceUse::Positions => true,",
+            "SpaceUse::Takes | SpaceUse::Positions => space_use == SpaceUse::Takes,",
+        )],
+        test: "all::streams::transactions::storage::each_transaction_that",
+    },
+    Mutation {
+        what: "transactions: an end may not use the room that is kept for it",
+        edits: &[(
             "streams/append/space_use.rs",
-            "return SpaceUse::PositionsBesideTransactions;",
+            "return SpaceUse::EndsTransaction;",
             "return space_use;",
         )],
-        test: "all::streams::transactions::storage::plain_commits",
+        test: "all::streams::transactions::storage::each_transaction_that",
     },
     Mutation {
         what: "transactions: a deposed leader trusts its end",

@@ -17,7 +17,7 @@ use crate::format::version::{
 };
 use crate::streams::operation::Operation;
 use crate::streams::shared::last_times::LastTimes;
-use crate::streams::table::{Stream, StreamTable};
+use crate::streams::table::{PendingEnds, Stream, StreamTable};
 use crate::wal::payload::{Payload, WholeRecord};
 use crate::wal::space_use::SpaceUse;
 
@@ -50,6 +50,8 @@ pub(in crate::streams) struct Plan<'a> {
     pub(super) committed_id: Option<String>,
     /// The id of a transaction that grows, and an upper bound for the length of its end.
     pub(super) transaction_end: Option<(&'a str, u64)>,
+    /// What the append adds to the ends of the open transactions.
+    pub(super) added_ends: PendingEnds,
 }
 
 /// The stream time of the last record of a part.

@@ -1,6 +1,6 @@
 //! Decides how far a client's append may use the reserve of a full disk, by what it frees in the
-//! present table. So many small deletions never use up the room for a large one, and commits of
-//! offsets never use up the room for the ends of transactions.
+//! present table. So many small deletions never use up the room for a large one. The end of a
+//! transaction has room of its own.
 
 use super::plan::Plan;
 use crate::Lsn;
@@ -19,11 +19,8 @@ pub(super) fn space_use_of(plan: &Plan<'_>, table: &StreamTable, shared: &LogSha
     let ends_transaction = |operation: &Operation| {
         matches!(operation, Operation::Transaction { step: TransactionStep::End(_), .. })
     };
-    if space_use == SpaceUse::Positions
-        && table.open_transaction_count() > 0
-        && !plan.operations().any(ends_transaction)
-    {
-        return SpaceUse::PositionsBesideTransactions;
+    if space_use == SpaceUse::Positions && plan.operations().any(ends_transaction) {
+        return SpaceUse::EndsTransaction;
     }
     space_use
 }

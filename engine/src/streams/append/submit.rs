@@ -19,6 +19,7 @@ use crate::streams::operation::Operation;
 use crate::streams::replica_streams::ReplicaStreams;
 use crate::streams::retention::expiry::StreamUse;
 use crate::streams::shared::LiveTable;
+use crate::streams::table::PendingEnds;
 use crate::wal::commit::Commit;
 use crate::wal::payload::WholeRecord;
 use crate::wal::space_use::SpaceUse;
@@ -172,13 +173,15 @@ pub(in crate::streams) fn admit_append<'a>(
         shared.end_segment_before(plan.erase_lsn());
     }
     let space_use = space_use_of(&plan, &live.table, shared);
-    let Some((first_lsn, commit)) =
-        enqueue(shared, plan.records(), plan.runs(), space_use, caller.knowing(live.refusals()))?
-    else {
-        return Ok(None);
-    };
+    live.reserve_for_ends(shared, plan.added_ends);
+    let enqueued =
+        enqueue(shared, plan.records(), plan.runs(), space_use, caller.knowing(live.refusals()));
+    if let Ok(Some((first_lsn, _))) = &enqueued {
+        plan.apply(&mut live.table, *first_lsn);
+    }
+    live.reserve_for_ends(shared, PendingEnds::default());
+    let Some((first_lsn, commit)) = enqueued? else { return Ok(None) };
 
-    plan.apply(&mut live.table, first_lsn);
     plan.remember_times(&mut live.last_times, || shared.reads.progress().durable_lsn());
     let ticket = Ticket::new(shared, (first_lsn, commit), plan.records().len());
     Ok(Some(Admitted::Appended { ticket, positions: plan.into_positions() }))
@@ -260,5 +263,6 @@ pub(super) fn admit_operation(
         return Ok(false);
     };
     plan.apply(&mut live.table, first_lsn);
+    live.reserve_for_ends(shared, PendingEnds::default());
     Ok(true)
 }

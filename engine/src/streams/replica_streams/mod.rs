@@ -38,7 +38,7 @@ use super::reading::timestamp_search::sequence_at_timestamp;
 use super::replay::{Finality, StoredTable, replay};
 use super::retention::StreamRetention;
 use super::shared::{LiveTable, Streams, TableGuard, leads, timeline_of};
-use super::table::{ConsumerFilter, ConsumerInfo, Expiry, StreamInfo, StreamPage};
+use super::table::{ConsumerFilter, ConsumerInfo, Expiry, PendingEnds, StreamInfo, StreamPage};
 use crate::epoch::Epoch;
 use crate::error::{AppendError, ChangeError, IoFailure};
 use crate::format::version::{LEVEL_ENVELOPES, LEVEL_STREAMS};
@@ -218,6 +218,7 @@ impl ReplicaStreams {
             result = self.catch_up(&mut live, self.log.durable_lsn(), Finality::Uncommitted);
         }
 
+        live.reserve_for_ends(self.shared(), PendingEnds::default());
         live.table.set_timeline(&timeline);
         live.table.set_requested_fence(must_fence);
         let limits_log_age = restored_end.is_some() && config.retain_seconds.is_some();

@@ -22,6 +22,7 @@ use super::error::StreamError;
 use super::index::{Index, Purge};
 use super::replay::{Finality, StoredTable, check_log_reaches_table, replay};
 use super::table::{
+    PendingEnds,
     ConsumerFilter, ConsumerInfo, Removed, Stream, StreamInfo, StreamPage, StreamTable,
 };
 use crate::Lsn;
@@ -62,6 +63,8 @@ pub(super) struct LiveTable {
     /// On a leader, whose table includes uncommitted records, the epoch that it leads.
     /// [`Epoch::NONE`] on a follower, whose table reflects only committed records.
     leader_epoch: Epoch,
+    /// What the writer keeps for the ends of transactions.
+    reserved_bytes: u64,
 }
 
 impl LiveTable {
@@ -83,6 +86,21 @@ impl LiveTable {
         state.take_lowest_refused_lsn();
         self.refusals = state.refusal_count();
         self.leader_epoch = epoch;
+        self.reserved_bytes = 0;
+        state.writer.reserve_for_transactions(0);
+    }
+
+    /// Makes the writer keep room for the ends of the open transactions, and for `added` (FULL-4).
+    /// Takes the writer's lock only if that room changes.
+    #[inline]
+    pub(super) fn reserve_for_ends(&mut self, shared: &LogShared, added: PendingEnds) {
+        let block_bytes = shared.config.block_bytes;
+        let bytes =
+            self.table.pending_ends().padded_bytes(block_bytes) + added.padded_bytes(block_bytes);
+        if bytes != self.reserved_bytes {
+            self.reserved_bytes = bytes;
+            shared.state.lock().writer.reserve_for_transactions(bytes);
+        }
     }
 
     /// Rolls back the uncommitted records, because this replica no longer leads.
@@ -107,6 +125,7 @@ impl LiveTable {
 
         self.table.roll_back(refused_lsn);
         self.last_times.roll_back(refused_lsn);
+        self.reserve_for_ends(shared, PendingEnds::default());
         true
     }
 }
@@ -138,6 +157,7 @@ impl Streams {
             view: Mutex::new(view),
             log_id,
             live: Mutex::new(LiveTable {
+                reserved_bytes: 0,
                 table,
                 last_times: LastTimes::default(),
                 refusals: 0,

@@ -70,7 +70,7 @@ pub(super) use self::size_samples::sample_interval_bytes;
 pub(super) use self::stream::Stream;
 pub use self::topics::TOPIC_NOTE;
 use self::transactions::TransactionIndex;
-pub(super) use self::transactions::{IdState, LOST_TIMELINE, Phase, SHARE_BYTES};
+pub(super) use self::transactions::{IdState, LOST_TIMELINE, PendingEnds, Phase, SHARE_BYTES};
 use self::undo::UndoEntry;
 use super::error::StreamError;
 use super::logs::KnownLogs;

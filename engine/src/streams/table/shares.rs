@@ -46,7 +46,8 @@ impl Share {
                 + json_bytes(&offset.consumer)
                 + json_bytes(&offset.metadata)
         };
-        MARKER_BYTES + self.offsets.iter().map(commit_bytes).sum::<u64>()
+        let committed = self.offsets.iter().filter(|offset| !offset.is_superseded());
+        MARKER_BYTES + committed.map(commit_bytes).sum::<u64>()
     }
 
     /// Its first record that the stream still has.
@@ -56,7 +57,7 @@ impl Share {
 }
 
 /// An upper bound for the length of a text in JSON.
-fn json_bytes(text: &str) -> u64 {
+pub(super) fn json_bytes(text: &str) -> u64 {
     let escaped = text.bytes().filter(|byte| matches!(byte, ..b' ' | b'"' | b'\\')).count();
     to_u64(text.len() + 5 * escaped)
 }

@@ -11,10 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::shares::Share;
+use super::shares::{Share, json_bytes};
 use super::undo::Undo;
 use super::{Holes, Stream, StreamTable};
 use crate::Lsn;
+use crate::format::to_u64;
 use crate::streams::names::{FENCE_STREAM, stream_of_transactional_id};
 use crate::streams::operation::settings::StreamSettings;
 use crate::streams::operation::transaction::{
@@ -24,6 +25,9 @@ use crate::streams::operation::transaction::{
 
 /// The memory of a share, besides its texts and its packed ranges.
 pub(in crate::streams) const SHARE_BYTES: u64 = 1024;
+/// An upper bound for the header of a batch, the end of a transaction, the next epoch of its id and
+/// the fence, without the id.
+const END_STEPS_BYTES: u64 = 768;
 /// No log is ever on this timeline, so an owner that has it is fenced.
 pub(in crate::streams) const LOST_TIMELINE: &str = "lost";
 
@@ -60,6 +64,26 @@ pub(in crate::streams) struct Participants {
     pub(in crate::streams) end_bytes: u64,
 }
 
+/// What the ends of some open transactions are going to append.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::streams) struct PendingEnds {
+    pub(in crate::streams) count: u64,
+    /// An upper bound, without padding.
+    pub(in crate::streams) bytes: u64,
+}
+
+impl PendingEnds {
+    /// The end of a transaction without shares. `name` is the stream of its id.
+    pub(in crate::streams) fn of_beginning(name: &str) -> PendingEnds {
+        PendingEnds { count: 1, bytes: END_STEPS_BYTES + 2 * json_bytes(name) }
+    }
+
+    /// Their length in a segment, if each is a batch of its own.
+    pub(in crate::streams) fn padded_bytes(self, block_bytes: u32) -> u64 {
+        self.bytes + self.count * u64::from(block_bytes)
+    }
+}
+
 /// Finds ids and shares without a scan. It is derived from the streams, and is not saved.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct TransactionIndex {
@@ -69,21 +93,37 @@ pub(super) struct TransactionIndex {
     idle: BTreeSet<(Lsn, Lsn)>,
     participants: BTreeMap<Lsn, Participants>,
     share_bytes: u64,
+    /// [`PendingEnds::bytes`] of all open transactions.
+    end_bytes: u64,
 }
 
 impl TransactionIndex {
     /// Adds a stream from a checkpoint.
     pub(super) fn add_stream(&mut self, stream: &Stream) {
         if let Some(state) = stream.id_state() {
-            self.set_for(state).insert((state.since_lsn, stream.id));
+            self.add_id(stream, state);
         }
         for (key, share) in stream.shares().iter() {
             self.add_share(key, stream, share);
         }
     }
 
-    fn set_for(&mut self, state: &IdState) -> &mut BTreeSet<(Lsn, Lsn)> {
-        if state.is_open() { &mut self.open } else { &mut self.idle }
+    fn add_id(&mut self, stream: &Stream, state: &IdState) {
+        if state.is_open() {
+            self.open.insert((state.since_lsn, stream.id));
+            self.end_bytes += PendingEnds::of_beginning(&stream.name).bytes;
+        } else {
+            self.idle.insert((state.since_lsn, stream.id));
+        }
+    }
+
+    fn remove_id(&mut self, stream: &Stream, state: &IdState) {
+        if state.is_open() {
+            self.open.remove(&(state.since_lsn, stream.id));
+            self.end_bytes -= PendingEnds::of_beginning(&stream.name).bytes;
+        } else {
+            self.idle.remove(&(state.since_lsn, stream.id));
+        }
     }
 
     fn add_share(&mut self, key: Lsn, stream: &Stream, share: &Share) {
@@ -92,6 +132,7 @@ impl TransactionIndex {
         participants.stream_ids.insert(stream.id);
         participants.end_bytes += end_bytes;
         self.share_bytes += SHARE_BYTES + end_bytes;
+        self.end_bytes += end_bytes;
     }
 
     fn remove_share(&mut self, key: Lsn, stream: &Stream, share: &Share) {
@@ -103,6 +144,7 @@ impl TransactionIndex {
             self.participants.remove(&key);
         }
         self.share_bytes -= SHARE_BYTES + end_bytes;
+        self.end_bytes -= end_bytes;
     }
 }
 
@@ -135,6 +177,12 @@ impl StreamTable {
 
     pub(in crate::streams) fn open_transaction_count(&self) -> usize {
         self.transactions.open.len()
+    }
+
+    /// The ends of all open transactions.
+    pub(in crate::streams) fn pending_ends(&self) -> PendingEnds {
+        let count = to_u64(self.open_transaction_count());
+        PendingEnds { count, bytes: self.transactions.end_bytes }
     }
 
     /// The ids whose open transactions began at or after `first_lsn`, oldest first.
@@ -379,10 +427,10 @@ impl StreamTable {
             .change_extras(|extras| std::mem::replace(&mut extras.transactional_id, state));
         let stream = &self.streams[slot as usize];
         if let Some(before) = &before {
-            self.transactions.set_for(before).remove(&(before.since_lsn, stream.id));
+            self.transactions.remove_id(stream, before);
         }
         if let Some(state) = stream.id_state() {
-            self.transactions.set_for(state).insert((state.since_lsn, stream.id));
+            self.transactions.add_id(stream, state);
         }
         before
     }

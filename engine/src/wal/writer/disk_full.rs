@@ -18,6 +18,8 @@
 //!      for operations that free space. Test: `a_full_disk_takes_deletions`. A second reserve, just
 //!      before the first, is for consumer positions, so that they never use the space that a trim
 //!      needs. Test: `a_backlog_is_worked_off_on_a_full_disk`.
+//!  FULL-4. That segment also keeps room for the end of each open transaction, and takes no
+//!      beginning without it. Test: `each_transaction_that_has_begun_ends`.
 //!
 //! Crash: a write that failed with a full disk is at most partly stored, so recovery finds a torn
 //! batch there.
@@ -46,6 +48,8 @@ pub(super) struct DiskFullState {
     durable_time_ms: u64,
     /// The log is being closed, so no write is retried.
     is_closing: bool,
+    /// What the ends of all open transactions can take (FULL-4). 0 on a follower.
+    pub(super) transaction_bytes: u64,
 }
 
 impl DiskFullState {
@@ -56,6 +60,7 @@ impl DiskFullState {
             durable_segment: start.segment.clone(),
             durable_time_ms: start.time_ms,
             is_closing: false,
+            transaction_bytes: 0,
         }
     }
 
@@ -109,6 +114,11 @@ impl Writer {
         let reserved_bytes = self.reserve_of(active).denied_bytes(space_use);
         let needed_bytes = to_u64(self.buffer.open_bytes() + payload_bytes) + reserved_bytes;
         !self.can_roll() && !active.has_space_for(needed_bytes)
+    }
+
+    /// Keeps this much of the last segment for the ends of transactions (FULL-4).
+    pub(crate) fn reserve_for_transactions(&mut self, bytes: u64) {
+        self.disk_full.transaction_bytes = bytes;
     }
 
     /// Whether the active segment is too full for an ordinary append of a few KiB, unless the next

@@ -26,6 +26,8 @@ impl Writer {
             segment_bytes: active.bytes,
             block_bytes: self.config.block_bytes.into(),
             is_election_segment: self.election_segment_bytes() == Some(active.bytes),
+            unused_bytes: active.data_end.saturating_sub(active.offset),
+            transaction_bytes: self.disk_full.transaction_bytes,
         }
     }
 

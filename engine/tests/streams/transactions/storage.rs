@@ -2,7 +2,7 @@
 
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::internals::TransactionFault;
-use cairnlog_engine::streams::{StreamAppend, StreamError, StreamLog, StreamReader};
+use cairnlog_engine::streams::{StreamAppend, StreamError, StreamLog, StreamReader, StreamSettings};
 
 use super::fixture::{Leader, PRODUCER, Producer, Writer, init, letters, records};
 use crate::common::{config, config_of, sim};
@@ -32,15 +32,20 @@ fn only_the_first_id_raises_the_level() {
     assert_eq!(level_of(&disk), 9);
 }
 
+/// Leaves no free space, and appends to `t` until that is refused.
+fn fill(leader: &Leader) {
+    leader.node.disk.set_free_bytes(Some(0));
+    for bytes in [16_000, 1] {
+        while leader.attempt(StreamAppend::to("t").record(&vec![7_u8; bytes])).is_ok() {}
+    }
+}
+
 #[test]
 fn a_full_disk_lets_each_transaction_end() {
     let leader = Leader::with(config_of(1 << 20));
     let [w, x, y, z] = ["w", "x", "y", "z"].map(|id| leader.start(id));
     leader.run([w.send("s", "a"), x.send("s", "b"), y.send("s", "c"), z.send("s", "d")]);
-    leader.node.disk.set_free_bytes(Some(0));
-    for bytes in [16_000, 1] {
-        while leader.attempt(StreamAppend::to("t").record(&vec![7_u8; bytes])).is_ok() {}
-    }
+    fill(&leader);
 
     leader.attempt(w.send("s", "e")).unwrap_err();
     leader.run([w.offset("t", "g", 1), w.commit(), x.abort(), init("y", PRODUCER)]);
@@ -50,21 +55,88 @@ fn a_full_disk_lets_each_transaction_end() {
     assert_eq!((leader.info("t").next_of("g"), leader.streams.open_transaction_count()), (1, 0));
 }
 
-#[test]
-fn plain_commits_leave_room_for_the_end_on_a_full_disk() {
-    let leader = Leader::with(config_of(1 << 20));
-    let x = leader.start("x");
-    leader.run([x.send("s", "a")]);
-    leader.node.disk.set_free_bytes(Some(0));
-    for bytes in [16_000, 1] {
-        while leader.attempt(StreamAppend::to("t").record(&vec![7_u8; bytes])).is_ok() {}
-    }
-    let commit = |next| StreamAppend::to("t").committing("g", next);
-    let refused = (1..).find(|next| leader.attempt(commit(*next)).is_err()).unwrap();
-    assert!(refused > 1);
+/// Begins a transaction with a record in `s` for each of `count` new ids.
+fn begin_many(leader: &Leader, count: usize) -> Vec<Producer> {
+    let producers: Vec<_> = (0..count).map(|n| Producer::new(&format!("p{n}"), 0)).collect();
+    leader.run_many(producers.iter().flat_map(|producer| {
+        [init(&producer.transaction.id, PRODUCER), producer.begin(), producer.send("s", "a")]
+    }));
+    producers
+}
 
-    leader.run([x.commit(), commit(refused)]);
-    assert_eq!(leader.stable_text("s"), "a|");
+/// FULL-4.
+#[test]
+fn each_transaction_that_has_begun_ends() {
+    for has_failover in [false, true] {
+        let leader = Leader::with(config_of(1 << 20));
+        let producers = begin_many(&leader, 120);
+        if has_failover {
+            leader.lead_again();
+        }
+        // Records of no stream bypass the table.
+        leader.node.disk.set_free_bytes(Some(0));
+        while leader.node.log().append(&[7; 16_000]).is_ok() {}
+        fill(&leader);
+        let commit = |next: u64| StreamAppend::to("t").committing("g", next % 2);
+        assert!((1_u64..).find(|next| leader.attempt(commit(*next)).is_err()) > Some(1));
+        let set = |seconds| StreamAppend::to("t").setting(keep_for(seconds));
+        assert!((1000..).find(|seconds| leader.attempt(set(*seconds)).is_err()) > Some(1000));
+        if has_failover {
+            leader.lead_again();
+        }
+
+        for (number, producer) in producers[..110].iter().enumerate() {
+            leader.run([match number % 3 {
+                0 => producer.commit(),
+                1 => producer.abort(),
+                _ => init(&producer.transaction.id, PRODUCER),
+            }]);
+        }
+        leader.time_out();
+        assert_eq!(leader.streams.open_transaction_count(), 0);
+        assert_eq!(leader.stable_text("s"), "a".repeat(37) + &"|".repeat(120));
+        leader.run([StreamAppend::to("s").deleting()]);
+    }
+}
+
+#[test]
+fn no_transaction_begins_or_grows_without_room_for_its_end() {
+    let leader = Leader::with(config_of(1 << 20));
+    let producers = begin_many(&leader, 300);
+    leader.run_many(producers.iter().map(Producer::abort));
+    leader.node.disk.set_free_bytes(Some(0));
+    while !leader.node.replica.is_in_last_segment() {
+        leader.run([StreamAppend::to("t").record(&[7_u8; 16_000])]);
+    }
+
+    let begun = producers.iter().take_while(|one| leader.attempt(one.begin()).is_ok()).count();
+    assert!((50..300).contains(&begun), "{begun}");
+    let metadata = "m".repeat(1000);
+    let groups: Vec<String> = (0..100).map(|number| format!("g{number}")).collect();
+    let offsets = groups.iter().map(|g| producers[0].send("t", "").committing_with(g, 1, &metadata));
+    let staged = offsets.take_while(|offset| leader.attempt(offset.clone()).is_ok()).count();
+    assert!((1..100).contains(&staged), "{staged}");
+
+    leader.run(producers[..begun].iter().map(Producer::commit));
+    assert_eq!(leader.info("t").consumers.len(), staged);
+}
+
+#[test]
+fn more_transactions_than_the_last_segment_can_end_block_no_trim() {
+    let leader = Leader::with(config_of(1 << 20));
+    let producers = begin_many(&leader, 600);
+    leader.run([records("t", "ab")]);
+    leader.node.disk.set_free_bytes(Some(0));
+    let ended = producers.iter().take_while(|one| leader.attempt(one.commit()).is_ok()).count();
+    assert!((100..600).contains(&ended), "{ended}");
+
+    leader.run([StreamAppend::to("t").trimming(1)]);
+    leader.node.disk.set_free_bytes(None);
+    leader.run_many(producers[ended..].iter().map(Producer::commit));
+}
+
+fn keep_for(seconds: u64) -> StreamSettings {
+    StreamSettings::default().retain_seconds(seconds)
 }
 
 #[test]

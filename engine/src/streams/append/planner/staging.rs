@@ -63,8 +63,9 @@ impl<'a> Staging<'a> {
         }))
     }
 
-    /// Accounts for the share that `stream` has after the append.
-    fn grow_to(&mut self, stream: &Stream, share: &Share) -> Result<(), StreamError> {
+    /// Accounts for the share that `stream` has after the append. Returns how much the end of the
+    /// transaction grows.
+    fn grow_to(&mut self, stream: &Stream, share: &Share) -> Result<u64, StreamError> {
         let before = stream.shares().get(self.key);
         let bytes_before = before.map_or(0, |before| before.end_bytes(&stream.name));
         let added_bytes = share.end_bytes(&stream.name).saturating_sub(bytes_before);
@@ -83,7 +84,7 @@ impl<'a> Staging<'a> {
         } else if self.share_bytes > SHARE_BYTES_MAX {
             format!("the open transactions exceed their limit of {} MiB", SHARE_BYTES_MAX >> 20)
         } else {
-            return Ok(());
+            return Ok(added_bytes);
         };
         Err(TransactionFault::Limit(text).of(self.id))
     }
@@ -124,7 +125,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
         let id = staging.id;
         let stream = self.table.find(name)?;
         if stream.shares().get(staging.key).is_none() {
-            staging.grow_to(stream, &Share::default())?;
+            self.plan.added_ends.bytes += staging.grow_to(stream, &Share::default())?;
             self.plan.transaction_end = Some((id, staging.end_bytes));
         }
         let bytes = self.plan.last_bytes(count);
@@ -151,7 +152,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
         }
         share.set_offset(&offset);
         staging.check_offsets(stream, &share)?;
-        staging.grow_to(stream, &share)?;
+        self.plan.added_ends.bytes += staging.grow_to(stream, &share)?;
         self.plan.transaction_end = Some((id, staging.end_bytes));
         self.add_step(id, TransactionStep::Offset { stream: name.to_owned(), offset });
         Ok(())

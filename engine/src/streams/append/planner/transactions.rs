@@ -24,7 +24,7 @@ use crate::streams::operation::settings::StreamSettings;
 use crate::streams::operation::transaction::{
     LastConnection, Owner, ProducerEpoch, TransactionOutcome, TransactionStep,
 };
-use crate::streams::table::{IdState, LOST_TIMELINE, Phase, STREAMS_MAX, StreamTable};
+use crate::streams::table::{IdState, LOST_TIMELINE, PendingEnds, Phase, STREAMS_MAX, StreamTable};
 use crate::wal::space_use::SpaceUse;
 
 const IDS_MAX: usize = 100_000;
@@ -200,7 +200,8 @@ impl<'a: 't, 't> Planner<'a, 't> {
                 if client.number <= client.oldest_allowed(last) => {}
             Phase::Open { .. } => self.add_step(id, TransactionStep::Reconnect(connection)),
             Phase::Unused | Phase::Ended(_) => {
-                self.add_step(id, TransactionStep::Begin { time_ms: self.now_ms, connection })
+                self.plan.added_ends = PendingEnds::of_beginning(&stream_of_transactional_id(id));
+                self.add_step(id, TransactionStep::Begin { time_ms: self.now_ms, connection });
             }
         }
         Ok(())
