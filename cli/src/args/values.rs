@@ -193,7 +193,8 @@ pub(crate) struct Limits {
     retain_bytes: Option<u64>,
     /// Retention by disk space: delete the oldest segments while the files of the log are larger
     /// than this, for example 8GB. Unlike with --retain-bytes, compressed segments count with the
-    /// size of their files. The newest segment is never deleted. [default: keep everything]
+    /// size of their files. The newest segment is never deleted. On a server with several logs, it
+    /// limits only log 1. [default: keep everything]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     #[arg(env = "CAIRNLOG_RETAIN_DISK_BYTES")]
     retain_disk_bytes: Option<u64>,

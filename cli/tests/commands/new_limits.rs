@@ -209,3 +209,20 @@ fn a_new_limit_says_what_it_deletes() {
     wait_for_deletion(&node, "orders");
     node.stop();
 }
+
+#[test]
+fn a_server_with_several_logs_says_that_the_disk_limit_covers_only_the_first() {
+    let warning = "retain_disk_bytes (1000000000) limits only log 1";
+    let count = |node: &Node| node.log_lines().iter().filter(|line| line.contains(warning)).count();
+    let scratch = Scratch::new();
+    let start = || serve_short_segments(&scratch.log(), &["--retain-disk-bytes", "1GB"]);
+    let node = start();
+    fill(&node, "orders", 1);
+    assert_eq!(count(&node), 0);
+    answer(&mut node.client("log add --prefix far/ --confirm 2"));
+    node.wait_for_log(&[warning]);
+    fill(&node, "far/orders", 1);
+    assert_eq!(count(&node), 1);
+    node.stop();
+    start().wait_for_log(&[warning]);
+}

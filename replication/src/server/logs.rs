@@ -36,6 +36,7 @@ use super::spreading::{Goal, Spreading};
 use super::{Process, ServerError};
 use crate::backup::has_log;
 use crate::events::queue::EventSink;
+use crate::events::{Event, EventKind};
 use crate::node::config::Coordination;
 use crate::node::opening::{FailureReporter, NodeTask, Opening, open_or_create_if_alone};
 use crate::node::{CommittedLogs, Host, LocalNode, Log, UNKNOWN_BYTES};
@@ -222,10 +223,16 @@ pub(super) async fn manage_logs(
     }
 
     let mut opened = BTreeSet::new();
+    let mut known_count = 0;
     while let Some(process) = upgrade_if_running(&weak_process) {
         let logs = &process.logs;
         let list = logs.list();
         logs.late.lock().retain(|log| list.logs.iter().any(|entry| entry.number == *log));
+
+        if list.logs.len() > known_count {
+            known_count = list.logs.len();
+            process.warn_about_disk_limit();
+        }
 
         let has_newer_list =
             |node: &Arc<LocalNode>| node.site.logs.borrow().list.version > list.version;
@@ -437,6 +444,18 @@ impl Process {
         let slot = NodeSlot { node: Arc::new(node), task: NodeTask::default() };
         slots.insert(number, slot.clone());
         slot
+    }
+
+    /// An operator who sets `retain_disk_bytes` expects it to keep the disk from filling.
+    fn warn_about_disk_limit(&self) {
+        let site = &self.node.site;
+        let Some(limit_bytes) = site.config.engine.retain_disk_bytes else { return };
+        let warning = format!(
+            "retain_disk_bytes ({limit_bytes}) limits only log 1, so the other logs can still fill \
+             the disk. Limit each with `cairnlog log set LOG --retain-bytes SIZE`, unless its \
+             streams have a retention"
+        );
+        site.event_sink.emit(Event::new(EventKind::Warning).text("reason", warning));
     }
 
     /// Starts to open the logs in the list that are not in `opened` yet.
