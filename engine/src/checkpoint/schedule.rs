@@ -11,9 +11,11 @@ const RETRY_MS_MIN: u64 = 1000;
 const RETRY_MS_MAX: u64 = 600_000;
 /// The longest pause after an attempt, which a stall of the disk or the machine may have prolonged.
 const PAUSE_MS_MAX: u64 = 600_000;
-/// The longest pause between the steps that free a full disk: a small checkpoint, and a pass over
-/// the dead records. A file system that fills up can stall either of them for seconds.
+/// The longest pause between the steps that free a full disk: a checkpoint, and a pass over the
+/// dead records. A file system that fills up can stall either of them for seconds.
 pub(crate) const FULL_DISK_PAUSE_MS_MAX: u64 = 2000;
+/// The longest pause after a failed checkpoint that would free a full disk.
+const FULL_DISK_RETRY_MS_MAX: u64 = 60_000;
 
 /// Decides when the next checkpoint is due, from the growth of the log and from the time.
 #[derive(Clone, Debug, Default)]
@@ -99,12 +101,12 @@ impl CheckpointSchedule {
         remaining_pause_ms.max(remaining_interval_ms)
     }
 
-    /// Ends the current pause within 2 s, except for the pause before a retry. Call it on a full
-    /// disk, unless the last checkpoint was large: that one is slow even without a stall.
+    /// Ends the current pause within 2 s, or within a minute after repeated failures. Call it on a
+    /// full disk, unless the next checkpoint is large and frees nothing.
     #[doc(hidden)]
     pub fn shorten_pause(&mut self, now_ms: u64) {
-        let until_ms_max = now_ms.saturating_add(FULL_DISK_PAUSE_MS_MAX.max(self.retry_ms));
-        self.paused_until_ms = self.paused_until_ms.min(until_ms_max);
+        let pause_ms_max = self.retry_ms.clamp(FULL_DISK_PAUSE_MS_MAX, FULL_DISK_RETRY_MS_MAX);
+        self.paused_until_ms = self.paused_until_ms.min(now_ms.saturating_add(pause_ms_max));
     }
 
     /// Records an attempt that began at `started_ms`, when the log was `bytes` long. A failed
@@ -125,6 +127,16 @@ impl CheckpointSchedule {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn retries_on_a_full_disk_slow_down_to_one_in_a_minute() {
+        let mut schedule = CheckpointSchedule::by_bytes(10, 20);
+        for seconds in [2, 2, 4, 8, 16, 32, 60, 60] {
+            schedule.note(0, 0, 5000, false);
+            schedule.shorten_pause(5000);
+            assert_eq!(schedule.due_in_ms(100, 5000), Some(seconds * 1000));
+        }
+    }
 
     #[test]
     fn a_stalled_checkpoint_delays_the_next_one_by_ten_minutes() {

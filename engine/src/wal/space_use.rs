@@ -147,7 +147,8 @@ mod tests {
     #[test]
     fn transactions_block_no_remedy_unless_all_can_end() {
         let reserve = Reserve { transaction_bytes: 500 << 10, ..unused_segment(1 << 20) };
-        let kinds = [Takes, Positions, EndsTransaction, Configures, Trims, Deletes, Frees, Compacts];
+        let kinds =
+            [Takes, Positions, EndsTransaction, Configures, Trims, Deletes, Frees, Compacts];
         for (unused_kib, expected_kib) in
             [(516, [628, 564, 16, 548, 536, 524, 8, 4]), (512, [628, 564, 64, 48, 36, 24, 8, 4])]
         {
@@ -160,15 +161,7 @@ mod tests {
     fn each_kind_has_a_block_of_its_own_and_leaves_one() {
         for segment_bytes in [1 << 20, 4 << 20, 64 << 20, 1 << 30] {
             let reserve = unused_segment(segment_bytes);
-            let kinds = [
-                Takes,
-                Positions,
-                Configures,
-                Trims,
-                Deletes,
-                Frees,
-                Compacts,
-            ];
+            let kinds = [Takes, Positions, Configures, Trims, Deletes, Frees, Compacts];
             let denied = kinds.map(|kind| reserve.denied_bytes(kind));
             assert!(denied.windows(2).all(|pair| pair[0] >= pair[1] + 4096), "{denied:?}");
             assert!(reserve.denied_bytes(Compacts) >= 4096);

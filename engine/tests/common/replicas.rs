@@ -71,6 +71,14 @@ impl Node {
         self.log().append(&record).expect("it leads");
     }
 
+    /// Leaves no free space, and appends until the log has begun its last segment.
+    pub(crate) fn fill_up_to_last_segment(&self) {
+        self.disk.set_free_bytes(Some(0));
+        while !self.replica.is_in_last_segment() {
+            self.append(16_000);
+        }
+    }
+
     pub(crate) fn append_some(&self, random: &mut Random) {
         for _ in 0..20 {
             let bytes = [0, 1, 90, 600, 5000, 13_000];

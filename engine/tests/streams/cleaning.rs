@@ -21,7 +21,7 @@ use cairnlog_engine::streams::{
 
 use super::{open, remove_checkpoints_and_index};
 use crate::common::replicas::{LOG, Node, replica_config};
-use crate::common::{config, sim, within};
+use crate::common::{config, config_of, sim, within};
 
 const DAY_SECONDS: u64 = 24 * 3600;
 
@@ -409,6 +409,34 @@ fn daily_passes_keep_their_rate_and_their_share_of_the_time() {
     leader.node.disk.pass_ms(spent_ms);
     assert!(leader.run());
     assert_eq!(leader.kept("t"), [1]);
+}
+
+/// TURNS-5.
+#[test]
+fn a_full_disk_ends_the_pauses_between_passes() {
+    let mut config = config_of(1 << 20);
+    config.log_id = Some(LOG);
+    config.lineage_id = Some(LOG + 1);
+    config.scrub_bytes_per_second = 1 << 20;
+    let mut leader = Leader::on(Node::open_with(1, SimDisk::new(1), config), "aa");
+    leader.cleaner = Cleaner::new(CleaningLimits { due_records_min: 1000, ..small_limits() });
+    for name in ["t", "u"] {
+        leader.append(new_stream(name, "aa"));
+    }
+    for name in ["s", "t", "u"] {
+        leader.append(StreamAppend::to(name).records(&[[7_u8; 10_000]; 6]));
+    }
+    assert!(!leader.run());
+    leader.streams.keep_index().unwrap();
+    leader.pass_seconds(DAY_SECONDS + 1);
+    assert!(leader.run() && !leader.run());
+
+    leader.node.fill_up_to_last_segment();
+    leader.commit();
+    assert!(leader.run() && leader.run());
+    assert_eq!(leader.kept("u")[0], 1);
+    assert!(!leader.run());
+    assert!(leader.cleaner.idle_ms(&leader.streams) > 0);
 }
 
 /// PASS-4.

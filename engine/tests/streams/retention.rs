@@ -2,8 +2,10 @@
 
 use std::ops::Range;
 
+use cairnlog_engine::Config;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::Disk as _;
+use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::internals::{DueOperation, ReplicaStreams, StreamSubmission, StreamUse};
 use cairnlog_engine::streams::{StreamAppend, StreamSettings};
 
@@ -18,7 +20,10 @@ struct Leader {
 impl Leader {
     /// The stream `a` has these settings, and three committed records of 10 bytes each.
     fn with(settings: StreamSettings) -> Leader {
-        let node = Node::new(1, LOG);
+        Leader::on(Node::new(1, LOG), settings)
+    }
+
+    fn on(node: Node, settings: StreamSettings) -> Leader {
         node.lead(1);
         ReplicaStreams::switch_on(&node.replica).unwrap();
         let streams = ReplicaStreams::open(&node.replica).unwrap();
@@ -226,6 +231,34 @@ fn retention_reaches_the_streams_after_many_busy_ones() {
     for name in &names {
         assert!(leader.streams.info(name).0.unwrap().sequences.start > 0, "{name}");
     }
+}
+
+/// EXPIRY-9.
+#[test]
+fn a_full_disk_gets_a_whole_round_without_pauses() {
+    let node = Node::open_with(1, SimDisk::new(1), long_segments());
+    node.disk.stop_clocks();
+    let leader = Leader::on(node, StreamSettings::default());
+    for number in 0..1200 {
+        leader.submit(StreamAppend::to(&format!("s{number}")).creating(keep_for(10)).record("x"));
+        if number % 100 == 99 {
+            leader.commit();
+        }
+    }
+    leader.pass_seconds(20);
+    assert_eq!([leader.scan().len(), leader.scan().len()], [1000, 200]);
+
+    leader.node.fill_up_to_last_segment();
+    leader.commit();
+    leader.pass_seconds(1);
+    assert_eq!([leader.scan().len(), leader.scan().len()], [1200, 0]);
+}
+
+fn long_segments() -> Config {
+    let mut config = Config::with_segment_bytes(1 << 20);
+    config.log_id = Some(LOG);
+    config.lineage_id = Some(LOG + 1);
+    config
 }
 
 #[test]

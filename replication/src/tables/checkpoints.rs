@@ -16,8 +16,8 @@
 //! records that a checkpoint calls dead. See `Tables::save_once_committed`. Test:
 //! `a_deposed_leader_does_not_save_its_uncommitted_deletion`, and SIM-TABLES-2.
 //!
-//! Invariant SAVED-TABLES-2. A small checkpoint that has stalled does not delay the one that frees
-//! a full disk. Test: `a_stalled_checkpoint_does_not_delay_the_one_that_frees_the_disk`.
+//! Invariant SAVED-TABLES-2. No slow checkpoint delays the one that frees a full disk. A large one
+//! that frees nothing keeps its pause. Tests: `tests/full_disk.rs`.
 //!
 //! Bounds: the table of producers occupies at most about 20 MiB. Checkpoints take at most
 //! 1/[`Pacing::pause_factor`] of the time, unless the disk is full.
@@ -154,7 +154,11 @@ impl Tables {
         checkpoints.is_affordable = log.can_afford_checkpoint();
         checkpoints.schedule.set_bytes(checkpoints.is_affordable.then_some(pacing.every_bytes));
         // SAVED-TABLES-2.
-        if checkpoints.is_affordable && node.replica.is_in_last_segment() {
+        let is_worthwhile = || match node.streams {
+            Some(streams) => streams.is_checkpoint_worthwhile(),
+            None => checkpoints.is_affordable || checkpoints.is_requested,
+        };
+        if node.replica.is_in_last_segment() && is_worthwhile() {
             checkpoints.schedule.shorten_pause(node.now_ms);
         }
 

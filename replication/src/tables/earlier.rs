@@ -28,6 +28,9 @@ impl EarlierCheckpoints {
         node: &NodeState<'_>,
         ended_ms: impl FnOnce() -> u64,
     ) -> Option<Lsn> {
+        if node.replica.is_in_last_segment() {
+            self.schedule.shorten_pause(node.now_ms);
+        }
         if self.schedule.pause_ms(self.pause_ms_min, node.now_ms) > 0 {
             return None;
         }

@@ -50,7 +50,7 @@ impl Checkpoints {
 
     /// Whether the oldest segment is due and could not be dropped. Does not lock `maintenance`,
     /// whose holder may wait for the disk.
-    fn has_due_segment(&self) -> bool {
+    pub(crate) fn has_due_segment(&self) -> bool {
         let due_lsn = Lsn::new(self.due_lsn.load(Ordering::Acquire));
         self.reads.segments().first().is_some_and(|first| first.extent().end_lsn == due_lsn)
     }

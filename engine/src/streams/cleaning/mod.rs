@@ -151,6 +151,7 @@ impl Cleaner {
     /// other streams.
     pub fn step(&mut self, streams: &ReplicaStreams) -> Result<CleaningStep, StreamError> {
         let Some(running) = &mut self.running else {
+            self.schedule.end_pauses_if_full(streams);
             if !self.limits.is_scheduled || self.idle_ms(streams) > 0 {
                 return Ok(CleaningStep::Idle);
             }

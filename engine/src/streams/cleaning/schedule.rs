@@ -12,6 +12,8 @@
 //!  TURNS-4. A new leader begins with the small streams, so that frequent restarts do not starve
 //!     them behind a pass that never ends. Its first round takes those that it can read in a
 //!     second, and each further round doubles that size.
+//!  TURNS-5. All pauses end when the disk becomes full, and none follows a successful pass then.
+//!     Failed passes and rounds without work keep theirs, so a disk that stays full causes no load.
 //!
 //! Bounds: an id and a time for each stream that has failed, and an id for each one that awaits a
 //! further pass. A new leader knows none of them. Times come from `Disk::elapsed_ms`.
@@ -88,6 +90,8 @@ pub(super) struct Schedule {
     retries_ms: BTreeMap<Lsn, u64>,
     /// The newest failure, until its stream recovers.
     failure: Option<Failure>,
+    /// Whether the disk was full before the last step between two passes (TURNS-5).
+    was_disk_full: bool,
 }
 
 #[derive(Debug)]
@@ -227,6 +231,16 @@ impl Schedule {
         self.doubled.next_ms.min(self.daily.next_ms)
     }
 
+    /// TURNS-5.
+    pub(super) fn end_pauses_if_full(&mut self, streams: &ReplicaStreams) {
+        let is_full = is_disk_full(streams);
+        if is_full && !self.was_disk_full {
+            self.doubled.next_ms = 0;
+            self.daily.next_ms = 0;
+        }
+        self.was_disk_full = is_full;
+    }
+
     /// Examines up to [`STREAMS_PER_STEP`] streams, and returns the first one that is due.
     pub(super) fn advance(&mut self, streams: &ReplicaStreams, records_min: u64) -> Option<Turn> {
         let jobs = &streams.log.shared().jobs;
@@ -236,7 +250,7 @@ impl Schedule {
             turn = self.find_due(streams, records_min);
         } else {
             jobs.turn_off(Job::KeyCleaning);
-            *self = Schedule::default();
+            *self = Schedule { was_disk_full: self.was_disk_full, ..Schedule::default() };
             let now_ms = elapsed_ms(streams);
             self.doubled.end(now_ms);
             self.daily.end(now_ms);
@@ -260,6 +274,10 @@ impl Schedule {
             round.refill(streams);
         }
         if round.candidates.is_empty() {
+            if round.due_since_ms.is_some() && is_disk_full(streams) {
+                // Its passes may have left work for the next round.
+                round.pause_us = 0;
+            }
             round.end(now_ms);
             if !is_daily {
                 self.report_round(streams);
@@ -319,7 +337,8 @@ impl Schedule {
         let id = turn.id;
         let now_ms = elapsed_ms(streams);
         let pause_ms = spent_ms.saturating_mul(PAUSE_FACTOR).min(PASS_PAUSE_MS_MAX);
-        if matches!(turn.urgency, Urgency::Daily | Urgency::AfterBurst) {
+        let is_hurried = matches!(outcome, Outcome::Done { .. }) && is_disk_full(streams);
+        if matches!(turn.urgency, Urgency::Daily | Urgency::AfterBurst) && !is_hurried {
             self.daily.next_ms = now_ms.saturating_add(pause_ms);
         }
         // What the rounds have noted about this stream is outdated.
@@ -365,6 +384,10 @@ impl Schedule {
         }
         streams.log.shared().jobs.finish_round(Job::KeyCleaning);
     }
+}
+
+fn is_disk_full(streams: &ReplicaStreams) -> bool {
+    streams.log.shared().space.is_full()
 }
 
 fn can_clean(streams: &ReplicaStreams) -> bool {

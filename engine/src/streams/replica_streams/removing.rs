@@ -31,6 +31,14 @@ impl ReplicaStreams {
         AllDue { operations: bundle(operations, SpaceUse::Trims), search_error }
     }
 
+    /// Whether a full disk should shorten the pause before the next checkpoint: it is small, or may
+    /// free space.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_checkpoint_worthwhile(&self) -> bool {
+        self.retention.is_checkpoint_worthwhile()
+    }
+
     /// Drops the oldest segments if all their records were removed from their streams at least
     /// [`Config::undo_seconds`](crate::Config::undo_seconds) ago, and keeps compaction going. Call
     /// it often.

@@ -77,6 +77,8 @@ pub(in crate::streams) struct ExpiryState {
     /// The round that the next scan continues, unless the last scan has finished it.
     round: Option<Round>,
     next_scan_ms: u64,
+    /// Until then, rounds keep their pauses even on a full disk (EXPIRY-9).
+    next_hurry_ms: u64,
     /// The operations of the last scan for which the log had no capacity. They go first.
     deferred: Vec<DueOperation>,
     /// The operations that wait on a full disk.

@@ -198,15 +198,27 @@ impl StreamRetention {
         let shared = self.log.shared();
         let Some(checkpoint) = shared.checkpoints.recent_large_checkpoint() else { return true };
         // A backup can prune dropped segments only when it has a checkpoint from after the drop.
-        if checkpoint.has_dropped_segments || shared.space.is_full() {
-            return true;
-        }
-        let Some(segment) = shared.reads.segments().find(checkpoint.lsn) else { return true };
+        checkpoint.has_dropped_segments
+            || shared.space.is_full()
+            || self.has_removals_after(checkpoint.lsn)
+    }
+
+    /// Whether the next checkpoint of a full disk is small, or may free space. A large one for mere
+    /// commits of offsets would only take the space that compaction needs.
+    pub(in crate::streams) fn is_checkpoint_worthwhile(&self) -> bool {
+        let shared = self.log.shared();
+        let Some(checkpoint) = shared.checkpoints.recent_large_checkpoint() else { return true };
+        self.has_removals_after(checkpoint.lsn) || shared.checkpoints.has_due_segment()
+    }
+
+    /// Whether records were removed whose space the checkpoint at `lsn` may not free.
+    fn has_removals_after(&self, lsn: Lsn) -> bool {
+        let Some(segment) = self.log.shared().reads.segments().find(lsn) else { return true };
         // A checkpoint frees nothing in its own segment, so that needs another one after its end.
-        let covered_lsn = if segment.is_sealed() && checkpoint.lsn < segment.extent().end_lsn {
+        let covered_lsn = if segment.is_sealed() && lsn < segment.extent().end_lsn {
             segment.header.base_lsn
         } else {
-            checkpoint.lsn
+            lsn
         };
         self.streams.with_table(StreamTable::removal_lsn) >= covered_lsn
     }

@@ -22,8 +22,7 @@ use super::error::StreamError;
 use super::index::{Index, Purge};
 use super::replay::{Finality, StoredTable, check_log_reaches_table, replay};
 use super::table::{
-    PendingEnds,
-    ConsumerFilter, ConsumerInfo, Removed, Stream, StreamInfo, StreamPage, StreamTable,
+    ConsumerFilter, ConsumerInfo, PendingEnds, Removed, Stream, StreamInfo, StreamPage, StreamTable,
 };
 use crate::Lsn;
 use crate::epoch::Epoch;

@@ -157,6 +157,10 @@ impl Work {
         self.streams.log.shared().has_threads
     }
 
+    fn is_disk_full(&self) -> bool {
+        self.streams.log.shared().space.is_full()
+    }
+
     fn jobs(&self) -> &Jobs {
         &self.streams.log.shared().jobs
     }
@@ -219,7 +223,7 @@ impl Work {
         schedule.set_interval(self.streams.drop_dead());
         let is_affordable = self.streams.log.can_afford_checkpoint();
         schedule.set_bytes(is_affordable.then_some(CHECKPOINT_BYTES));
-        if is_affordable && self.streams.log.shared().space.is_full() {
+        if self.is_disk_full() && self.streams.is_checkpoint_worthwhile() {
             schedule.shorten_pause(now_ms);
         }
         if schedule.due_in_ms(bytes, now_ms) == Some(0) {
@@ -245,6 +249,9 @@ impl Work {
         let shared = self.streams.log.shared();
         let started_ms = shared.disk.elapsed_ms();
         let mut earlier_schedule = self.earlier_schedule.lock();
+        if self.is_disk_full() {
+            earlier_schedule.shorten_pause(started_ms);
+        }
         if earlier_schedule.pause_ms(EXTRA_CHECKPOINT_PAUSE_MS, started_ms) > 0 {
             return;
         }

@@ -2,7 +2,9 @@
 
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::internals::TransactionFault;
-use cairnlog_engine::streams::{StreamAppend, StreamError, StreamLog, StreamReader, StreamSettings};
+use cairnlog_engine::streams::{
+    StreamAppend, StreamError, StreamLog, StreamReader, StreamSettings,
+};
 
 use super::fixture::{Leader, PRODUCER, Producer, Writer, init, letters, records};
 use crate::common::{config, config_of, sim};
@@ -104,16 +106,14 @@ fn no_transaction_begins_or_grows_without_room_for_its_end() {
     let leader = Leader::with(config_of(1 << 20));
     let producers = begin_many(&leader, 300);
     leader.run_many(producers.iter().map(Producer::abort));
-    leader.node.disk.set_free_bytes(Some(0));
-    while !leader.node.replica.is_in_last_segment() {
-        leader.run([StreamAppend::to("t").record(&[7_u8; 16_000])]);
-    }
+    leader.node.fill_up_to_last_segment();
 
     let begun = producers.iter().take_while(|one| leader.attempt(one.begin()).is_ok()).count();
     assert!((50..300).contains(&begun), "{begun}");
     let metadata = "m".repeat(1000);
     let groups: Vec<String> = (0..100).map(|number| format!("g{number}")).collect();
-    let offsets = groups.iter().map(|g| producers[0].send("t", "").committing_with(g, 1, &metadata));
+    let offsets =
+        groups.iter().map(|g| producers[0].send("t", "").committing_with(g, 1, &metadata));
     let staged = offsets.take_while(|offset| leader.attempt(offset.clone()).is_ok()).count();
     assert!((1..100).contains(&staged), "{staged}");
 

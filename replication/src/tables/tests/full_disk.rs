@@ -1,6 +1,7 @@
 //! Checkpoints on a disk that another program has filled.
 
 use cairnlog_engine::answers::JobStatus;
+use cairnlog_engine::internals::Prerequisite;
 
 use super::*;
 
@@ -97,4 +98,26 @@ fn a_stalled_checkpoint_does_not_delay_the_one_that_frees_the_disk() {
     leader.now_ms += 2000;
     update(&mut leader, &mut tables, 0);
     assert_eq!(leader.checkpoints()[0], leader.replica.log().end_lsn());
+}
+
+/// SAVED-TABLES-2.
+#[test]
+fn a_large_checkpoint_pauses_on_a_full_disk_unless_it_frees_space() {
+    let (mut leader, mut tables) = leader();
+    leader.streams.as_ref().unwrap().fulfill(Prerequisite::Level(7)).unwrap();
+    let metadata = "m".repeat(4000);
+    for number in 0..300 {
+        let name = format!("s{number}");
+        leader.append(StreamAppend::to(&name).creating(StreamSettings::default()));
+        leader.append(StreamAppend::to(&name).committing_with("g", 0, &metadata));
+    }
+    update(&mut leader, &mut tables, 5000);
+    assert!(!leader.replica.log().can_afford_checkpoint());
+
+    // A full disk makes any growth due.
+    reach_last_segment(&leader);
+    tables.set_checkpoint_interval(Some(0));
+    assert_eq!(update(&mut leader, &mut tables, 0), Some(100_000));
+    leader.append(StreamAppend::to("orders").deleting());
+    assert_eq!(update(&mut leader, &mut tables, 0), Some(2000));
 }

@@ -87,6 +87,10 @@ impl Measurement {
         MeasuredLimit::of(stream) == Some(self.limit)
     }
 
+    pub(super) fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
     /// Whether there is nothing to read, and nothing to trim.
     pub(super) fn is_idle(&self, stream: &Stream) -> bool {
         self.is_complete && self.is_current(stream) && self.trim_point(stream).is_none()

@@ -5,6 +5,8 @@
 //!  EXPIRY-5. A trim covers only records that were committed when it was computed, and only
 //!     committed records count for a size limit.
 //!  EXPIRY-6. Each round reaches every stream, however many others are due or cannot be read.
+//!  EXPIRY-9. On a full disk, a round runs without pauses. If the disk stays full, such rounds take
+//!     at most a fifth of the time, unless they measure a stream. The others keep their pauses.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -26,6 +28,8 @@ const ROUND_INTERVAL_MS: u64 = 1000;
 const PAUSE_FACTOR: u64 = 4;
 /// One scan ends after this many streams that may need an operation.
 const CANDIDATES_MAX: usize = 1000;
+/// A round without pauses returns its operations when it has this many.
+const HURRIED_DECISIONS_MAX: usize = 1 << 16;
 /// After this time, a scan reads only one more batch for each [`Measurement`].
 const MEASURING_MS_MAX: u64 = ROUND_INTERVAL_MS / (1 + PAUSE_FACTOR);
 /// The number of streams that are cloned while the table stays locked.
@@ -52,6 +56,8 @@ pub(super) struct Round {
     decisions: Vec<Decision>,
     /// The last failure that made the round leave out a stream.
     error: Option<StreamError>,
+    /// The time of its scans on a full disk (EXPIRY-9).
+    hurried_ms: u64,
 }
 
 impl Round {
@@ -78,13 +84,18 @@ impl StreamRetention {
         // Keeps other threads from scanning at the same time.
         state.next_scan_ms = reading.elapsed_ms + ROUND_INTERVAL_MS;
         let unfinished = state.round.take().filter(|round| round.basis.epoch == epoch);
+        let shared = self.log.shared();
+        let is_hurried = shared.space.is_full() && reading.elapsed_ms >= state.next_hurry_ms;
         drop(state);
 
         let mut round = unfinished.unwrap_or_else(|| self.begin_round());
-        self.scan(&mut round, MEASURING_MS_MAX);
+        if is_hurried {
+            self.scan_without_pauses(&mut round, reading.elapsed_ms);
+        } else {
+            self.scan(&mut round, MEASURING_MS_MAX);
+        }
         let operations = round.take_operations();
 
-        let shared = self.log.shared();
         if let Some(error) = round.error.take() {
             shared.jobs.record_error(Job::StreamRetention, error);
         }
@@ -93,12 +104,34 @@ impl StreamRetention {
         } else {
             shared.jobs.record_progress(Job::StreamRetention);
             let ended_ms = shared.disk.elapsed_ms();
-            let pause_ms = PAUSE_FACTOR * (ended_ms - reading.elapsed_ms);
+            let pause_factor = if is_hurried { 0 } else { PAUSE_FACTOR };
+            let pause_ms = pause_factor * (ended_ms - reading.elapsed_ms);
             let mut state = self.expiry.lock();
             state.next_scan_ms = ended_ms + pause_ms.min(ROUND_INTERVAL_MS);
             state.round = Some(round);
         }
         operations
+    }
+
+    /// EXPIRY-9. Returns after a second, so that the aborts of transactions do not wait.
+    fn scan_without_pauses(&self, round: &mut Round, started_ms: u64) {
+        let disk = &self.log.shared().disk;
+        let deadline_ms = started_ms + ROUND_INTERVAL_MS;
+        let mut now_ms = disk.elapsed_ms();
+        loop {
+            self.scan(round, deadline_ms.saturating_sub(now_ms));
+            now_ms = disk.elapsed_ms();
+            let has_enough = round.decisions.len() >= HURRIED_DECISIONS_MAX;
+            if round.next_id.is_none() || has_enough || now_ms >= deadline_ms {
+                break;
+            }
+        }
+        round.hurried_ms += now_ms - started_ms;
+
+        let mut state = self.expiry.lock();
+        if round.next_id.is_none() && state.measurements.values().all(Measurement::is_complete) {
+            state.next_hurry_ms = now_ms + PAUSE_FACTOR * round.hurried_ms;
+        }
     }
 
     /// Runs a whole round now.
@@ -166,7 +199,7 @@ impl StreamRetention {
             decisions.push(Decision::EnableExpiry);
         }
         let basis = Arc::new(Basis { epoch, timeline, started_ms: reading.elapsed_ms, ages });
-        Round { basis, next_id: first_id, end_id, decisions, error }
+        Round { basis, next_id: first_id, end_id, decisions, error, hurried_ms: 0 }
     }
 
     /// Gives each use that the log has dropped the earliest time that is known not to precede it.
