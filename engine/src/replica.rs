@@ -54,6 +54,8 @@ pub use crate::replica::segment_repair::{
 };
 pub use crate::wal::replication_buffer::{BufferRead, BufferedPiece, LogEvent};
 pub use crate::wal::scan::LogPosition;
+#[doc(hidden)]
+pub use crate::wal::writer::{LeaderPlan, NextSegment};
 
 /// A log that is one of several replicas. Use its [`Log`](Replica::log) to read, checkpoint and
 /// trim, and to append while this replica is the leader.
@@ -264,6 +266,7 @@ impl Replica {
         });
         result.map_err(|failure| shared.health.handle_superblock_failure(failure))?;
         shared.superblock.set_epoch(promise.epoch);
+        maintenance.pool.forget_leader();
         Ok(())
     }
 

@@ -22,6 +22,7 @@ mod divergence;
 mod full;
 mod gaps;
 mod keeping;
+mod lengths;
 mod logs;
 mod rollback;
 mod room;

@@ -285,7 +285,7 @@ impl LogShared {
             {
                 return Ok(None);
             }
-            if !state.writer.quorum_can_roll()
+            if state.writer.is_near_quorum_limit()
                 && !state.writer.check_quorum_room(payload_bytes(records), space_use)
             {
                 return Ok(None);

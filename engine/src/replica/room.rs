@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::Replica;
+use super::{LeaderPlan, NextSegment, Replica};
 use crate::disk::DiskSpace;
 
 /// Another log on this disk tries to create its next segment at least twice in this time.
@@ -89,11 +89,49 @@ impl Replica {
         }
     }
 
-    /// Sets the last segment that a quorum has allocated, and the last one for which it has free
-    /// space. Submissions that never block find no capacity beyond the former.
+    /// Describes the next segment. Does not wait for the disk.
     #[doc(hidden)]
-    pub fn set_quorum_room(&self, allocated_segment: u64, expected_segment: u64) {
-        self.shared().state.lock().writer.set_quorum_room(allocated_segment, expected_segment);
+    #[must_use]
+    pub fn next_segment(&self) -> NextSegment {
+        let shared = self.shared();
+        shared.state.lock().writer.describe_next_segment(shared.space.is_full())
+    }
+
+    /// Makes a follower prepare its next segment as its leader plans it.
+    #[doc(hidden)]
+    pub fn follow_next_segment(&self, plan: LeaderPlan) {
+        let has_changed = self.shared().state.lock().writer.set_leader_plan(plan);
+        if has_changed && plan != LeaderPlan::default() {
+            self.start_preparing();
+        }
+    }
+
+    /// Tells a leader that no quorum can hold more than `bytes_max` bytes of the segment `number`.
+    /// If records wait for a longer one, it takes effect only with the second call.
+    #[doc(hidden)]
+    pub fn shorten_next_segment(&self, number: u64, bytes_max: u64) {
+        let is_shorter = self.shared().state.lock().writer.shorten_next_segment(number, bytes_max);
+        if is_shorter {
+            self.start_preparing();
+        }
+    }
+
+    fn start_preparing(&self) {
+        let shared = self.shared();
+        if shared.has_threads {
+            shared.threads.background.raise();
+        } else {
+            shared.run_maintenance();
+        }
+    }
+
+    /// Sets the last segment that a quorum has allocated, and the last one for which it has free
+    /// space. Submissions that never block find no capacity beyond the former. `next_bytes` is the
+    /// length of this replica's next segment for which both were counted.
+    #[doc(hidden)]
+    pub fn set_quorum_room(&self, allocated_segment: u64, expected_segment: u64, next_bytes: u64) {
+        let mut state = self.shared().state.lock();
+        state.writer.set_quorum_room(allocated_segment, expected_segment, next_bytes);
     }
 
     /// Admits one more segment, for records that must not wait for other replicas. Returns false if

@@ -10,7 +10,7 @@
 //! is then *in flight* until it and all earlier writes have completed. A follower adds ready writes
 //! directly (`replicated`). `disk_full` handles writes that fail because the disk is full.
 //! `election` keeps room for epoch starts on a full disk. `prewrite` plans the zeros that are
-//! written ahead of the batches.
+//! written ahead of the batches. `next_length` chooses the length of the next segment.
 //!
 //! Invariants
 //!  WRITER-1. LSNs are dense: a batch starts where its predecessor ended. Asserted in
@@ -35,11 +35,13 @@
 mod assign;
 mod disk_full;
 mod election;
+mod next_length;
 mod open_batch;
 mod prewrite;
 mod quorum_room;
 mod replicated;
 
+pub use next_length::{LeaderPlan, NextSegment};
 pub(crate) use open_batch::payload_bytes;
 pub(crate) use prewrite::ZERO_CHUNK_BYTES;
 pub(crate) use replicated::RawPush;
@@ -49,6 +51,7 @@ use std::io;
 use std::sync::Arc;
 
 use disk_full::DiskFullState;
+use next_length::LengthBounds;
 use open_batch::OpenBatch;
 use prewrite::{Prewriting, load_of};
 use quorum_room::QuorumRoom;
@@ -136,6 +139,8 @@ pub(crate) struct Writer {
     disk_full: DiskFullState,
     prewriting: Prewriting,
     quorum_room: QuorumRoom,
+    length_bounds: LengthBounds,
+    leader_plan: LeaderPlan,
 }
 
 impl Writer {
@@ -153,6 +158,8 @@ impl Writer {
             disk_full: DiskFullState::new(&start),
             prewriting: Prewriting::default(),
             quorum_room: QuorumRoom::UNLIMITED,
+            length_bounds: LengthBounds::default(),
+            leader_plan: LeaderPlan::default(),
             log_id: start.log_id,
             level: LEVEL_MIN,
             epoch: start.epoch,
@@ -331,6 +338,7 @@ impl Writer {
         assert_eq!(segment.number, self.next_segment_number(), "segments are dense");
         assert!(!self.has_prepared_segment(), "one segment is prepared ahead");
         self.next_segment = Some(segment);
+        self.length_bounds.offered_bytes = 0;
     }
 
     /// Starts an epoch. The epoch start is queued immediately, and records may follow. `commit`
@@ -363,6 +371,7 @@ impl Writer {
     pub(crate) fn stop_leading(&mut self) {
         self.leads = false;
         self.reserve_for_transactions(0);
+        self.length_bounds = LengthBounds::default();
         self.epoch_start = None;
         if self.in_flight.is_empty() && !self.has_pending() {
             // The next leader's batches may have earlier timestamps than this writer's clock.

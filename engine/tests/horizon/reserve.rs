@@ -225,7 +225,7 @@ fn a_full_follower_stores_the_elections_of_a_leader_with_space() {
         disk.restart_losing_all();
         let leader = Node::open_with(1, disk.clone(), config());
         let last_segment = follower.place().segment;
-        leader.replica.set_quorum_room(last_segment, last_segment);
+        leader.replica.set_quorum_room(last_segment, last_segment, 1 << 20);
         leader.lead(epoch);
         follower.promise_to(&leader);
         follower.catch_up(&leader, &mut random);

@@ -40,6 +40,14 @@ impl Leader {
         }
     }
 
+    /// The quorum holds files of the length that this leader has chosen.
+    fn set_quorum_room(&self, allocated_segment: u64, expected_segment: u64) {
+        let replica = &self.node.replica;
+        assert!(replica.has_room());
+        let bytes = replica.next_segment().chosen_bytes.expect("it is prepared");
+        replica.set_quorum_room(allocated_segment, expected_segment, bytes);
+    }
+
     fn accepts_record(&self) -> bool {
         self.accepts(StreamAppend::to("a").record("a pear"))
     }
@@ -50,7 +58,7 @@ impl Leader {
 fn a_leader_stays_within_the_room_of_its_quorum() {
     let leader = Leader::new();
     let replica = &leader.node.replica;
-    replica.set_quorum_room(2, 2);
+    leader.set_quorum_room(2, 2);
     while leader.accepts_record() {
         assert!(replica.end_place().segment <= 2);
     }
@@ -58,13 +66,13 @@ fn a_leader_stays_within_the_room_of_its_quorum() {
     assert!(leader.accepts(StreamAppend::to("b").deleting()));
     assert_eq!(replica.end_place().segment, 2);
 
-    replica.set_quorum_room(3, 3);
+    leader.set_quorum_room(3, 3);
     assert!(!replica.is_quorum_room_used_up() && leader.accepts_record());
 
-    replica.set_quorum_room(1, 1);
+    leader.set_quorum_room(1, 1);
     assert!(!leader.accepts_record(), "the leader is ahead already");
     assert!(!leader.accepts(StreamAppend::to("a").deleting()), "no quorum could store it");
-    replica.set_quorum_room(3, 3);
+    leader.set_quorum_room(3, 3);
     assert!(leader.accepts(StreamAppend::to("a").deleting()));
 }
 
@@ -75,12 +83,12 @@ fn free_space_of_the_quorum_counts_only_on_request() {
     let replica = &leader.node.replica;
     for segment in 1..=3 {
         // A repeated report keeps the extension.
-        replica.set_quorum_room(1, 3);
+        leader.set_quorum_room(1, 3);
         while leader.accepts_record() {}
         assert_eq!(replica.end_place().segment, segment);
         assert_eq!(replica.extend_quorum_room(), segment < 3);
     }
-    replica.set_quorum_room(1, 1);
+    leader.set_quorum_room(1, 1);
     assert!(!leader.accepts(StreamAppend::to("b").deleting()), "the free space is gone");
 }
 

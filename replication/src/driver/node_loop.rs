@@ -361,8 +361,8 @@ impl NodeLoop {
     /// Passes a message to the state machine that handles it.
     fn handle_message(&mut self, peer: NodeId, message: Message) -> Result<(), StorageError> {
         let now_ms = self.now_ms;
-        if let Message::Room(room) = message {
-            self.room.peers.handle_report(peer, room);
+        if let Some(report) = message.room_report() {
+            self.room.peers.handle_report(peer, report);
             return Ok(());
         }
         if message.is_for_anti_entropy() {

@@ -17,7 +17,7 @@ use super::lease::LeaderLease;
 use super::lineages::Lineages;
 use super::members::MEMBERS_MAX;
 use super::node_id::NodeId;
-use super::room::Room;
+use super::room::{Room, RoomReport};
 use super::segment_offset::SegmentOffset;
 use super::snapshot_install::Offer;
 use crate::layout::{CheckedRest, Rest, Text, UpTo, layout};
@@ -326,9 +326,11 @@ layout! {
         ///
         /// Durable before: the checkpoint. Its content is committed.
         37 => Checkpoint(CheckpointPart),
+        /// Takes the place of [`Message::RoomReport`] before protocol version 17.
+        40 => Room(Room),
         /// How far the sender can store the log. It is sent before [`Message::Hello`], and after
         /// each change. The event loop handles it, not the node.
-        40 => Room(Room),
+        41 => RoomReport(RoomReport),
     }
 }
 
@@ -353,6 +355,15 @@ impl Message {
     pub(crate) fn is_datagram(&self) -> bool {
         use Message::{Heard, Heartbeat, Pause, Paused};
         matches!(self, Heartbeat { .. } | Heard { .. } | Pause { .. } | Paused { .. })
+    }
+
+    /// The report in either message about the room of the sender.
+    pub(crate) fn room_report(&self) -> Option<RoomReport> {
+        match self {
+            Message::Room(room) => Some((*room).into()),
+            Message::RoomReport(report) => Some(*report),
+            _ => None,
+        }
     }
 
     /// Whether [`Failover`](super::failover::Failover) handles this message.

@@ -8,8 +8,7 @@
 //! - NODE-1. The node sends a promise only after it is durable. From the moment when the promise is
 //!   requested, the node accepts nothing from an earlier epoch. Tests:
 //!   `a_vote_follows_a_durable_promise`, `nothing_of_an_earlier_epoch_is_accepted`.
-//! - NODE-2. The node accepts records only from the leader that its newest promise names or, as a
-//!   candidate, from one of its voters.
+//! - NODE-2. Records come only from the leader of the newest promise, or from a candidate's voter.
 //! - NODE-3. `commit_lsn` never decreases. `commit` asserts it.
 //! - NODE-4. Nodes with another log or lineage have no influence. Test:
 //!   `nodes_of_other_logs_are_ignored`.
@@ -338,6 +337,7 @@ impl Node {
             | Message::PreVoteAnswer { .. }
             | Message::HandOver
             | Message::Room(_)
+            | Message::RoomReport(_)
             | Message::Lineages { .. }
             | Message::ControlRequest { .. }
             | Message::ControlResponse { .. }

@@ -8,6 +8,10 @@
 //! - ROOM-1. Records are refused only because of full disks. For a follower that lags, they wait.
 //!   Test: `only_full_followers_cause_a_refusal`.
 //! - ROOM-2. A node that has not reported sets no limit. Test: `old_reports_do_not_count`.
+//! - ROOM-3. A follower has allocated the leader's next segment only if both files have the same
+//!   length. Test: `a_file_of_another_length_does_not_count`.
+//! - ROOM-4. That segment is shortened only if no quorum can hold it. Test:
+//!   `a_segment_is_shortened_to_what_a_quorum_can_hold`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +33,69 @@ layout! {
     }
 }
 
+layout! {
+    /// The room of a replica, with the lengths of the files.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub struct RoomReport {
+        /// All that a peer before protocol version 17 reports and understands.
+        pub room: Room,
+        /// The length of the file of `room.allocated_segment`; 0 if that segment is in use. `None`
+        /// from an older peer, and without a limit.
+        pub allocated_bytes: Option<u64>,
+        /// If the disk is full: the longest file that it may still hold for the following segment.
+        pub next_bytes_max: u64,
+        /// Set by a leader, while a peer reports a limit.
+        pub announcement: Option<Announcement>,
+    }
+}
+
+layout! {
+    /// The next segment of a leader.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct Announcement {
+        /// The number of the segment.
+        pub segment: u64,
+        /// The length of its file. `None` while the leader has none.
+        pub bytes: Option<u64>,
+    }
+}
+
+impl From<Room> for RoomReport {
+    fn from(room: Room) -> RoomReport {
+        RoomReport { room, ..RoomReport::default() }
+    }
+}
+
+impl RoomReport {
+    /// The room that this replica has for a leader with this next segment (ROOM-3).
+    fn room_for(&self, next: Announcement) -> Room {
+        let room = self.room;
+        let Some(bytes) = next.bytes else { return room };
+        let has_other_length = self.allocated_bytes.is_some_and(|held_bytes| held_bytes != bytes);
+        if room.allocated_segment == next.segment && has_other_length {
+            let allocated_segment = next.segment.saturating_sub(1);
+            let last_segment = room.last_segment.saturating_sub(1);
+            return Room { allocated_segment, last_segment, is_full: false };
+        }
+        // It may have failed to allocate a longer file, and not have tried this one yet.
+        let may_hold = self.is_before(next) && bytes <= self.next_bytes_max;
+        Room { is_full: room.is_full && !may_hold, ..room }
+    }
+
+    /// The longest file that this replica may hold for the leader's next segment.
+    fn bytes_max_for(&self, next: Announcement) -> u64 {
+        if !self.room.is_full || self.room.allocated_segment >= next.segment {
+            return u64::MAX;
+        }
+        if self.is_before(next) { self.next_bytes_max } else { 0 }
+    }
+
+    /// Whether the leader's next segment is the first one that this replica lacks.
+    fn is_before(&self, next: Announcement) -> bool {
+        self.room.allocated_segment.checked_add(1) == Some(next.segment)
+    }
+}
+
 impl Default for Room {
     /// No known limit.
     fn default() -> Room {
@@ -43,6 +110,8 @@ pub(crate) struct RoomLimit {
     pub(crate) allocated_segment: u64,
     /// The last segment for which enough followers have room.
     pub(crate) last_segment: u64,
+    /// The longest file that enough followers may hold for the next segment (ROOM-4).
+    pub(crate) next_bytes_max: u64,
     /// The nodes whose full disks keep the limit from rising. Empty if it rises by itself.
     pub(crate) full_nodes: Vec<NodeId>,
     /// Whether so many followers are full that the others are no quorum without the leader.
@@ -53,6 +122,7 @@ impl RoomLimit {
     pub(crate) const NONE: RoomLimit = RoomLimit {
         allocated_segment: u64::MAX,
         last_segment: u64::MAX,
+        next_bytes_max: u64::MAX,
         full_nodes: Vec::new(),
         needs_leader: false,
     };
@@ -62,45 +132,66 @@ impl RoomLimit {
 #[derive(Debug, Default)]
 pub(crate) struct Rooms {
     /// The reports on the current connections.
-    current: BTreeMap<NodeId, Room>,
+    current: BTreeMap<NodeId, RoomReport>,
     /// The nodes that were full when their connection ended.
-    earlier: BTreeMap<NodeId, Room>,
+    earlier: BTreeMap<NodeId, RoomReport>,
 }
 
 impl Rooms {
-    pub(crate) fn handle_report(&mut self, peer: NodeId, room: Room) {
-        self.current.insert(peer, room);
+    pub(crate) fn handle_report(&mut self, peer: NodeId, report: RoomReport) {
+        self.current.insert(peer, report);
     }
 
     pub(crate) fn handle_disconnected(&mut self, peer: NodeId) {
         self.earlier.remove(&peer);
-        if let Some(room) = self.current.remove(&peer).filter(|room| room.is_full) {
-            self.earlier.insert(peer, room);
+        if let Some(report) = self.current.remove(&peer).filter(|report| report.room.is_full) {
+            self.earlier.insert(peer, report);
         }
     }
 
     /// Whether a connected peer has reported that its disk is full.
     pub(crate) fn is_full(&self, peer: NodeId) -> bool {
-        self.current.get(&peer).is_some_and(|room| room.is_full)
+        self.current.get(&peer).is_some_and(|report| report.room.is_full)
     }
 
-    /// The limit for a leader whose other members are `followers`. Those that are not among the
-    /// `connected` voters count only if there is no quorum without them.
-    pub(crate) fn limit(&self, followers: &[NodeId], connected: &BTreeSet<NodeId>) -> RoomLimit {
+    /// Whether a connected peer has reported a limit.
+    pub(crate) fn has_limit(&self) -> bool {
+        self.current.values().any(|report| report.room != Room::default())
+    }
+
+    /// What a connected leader has announced.
+    pub(crate) fn announcement_of(&self, leader: NodeId) -> Option<Announcement> {
+        self.current.get(&leader)?.announcement
+    }
+
+    /// The limit for a leader with this `next` segment, whose other members are `followers`. Those
+    /// that are not among the `connected` voters count only if there is no quorum without them.
+    pub(crate) fn limit(
+        &self,
+        next: Announcement,
+        followers: &[NodeId],
+        connected: &BTreeSet<NodeId>,
+    ) -> RoomLimit {
         let needed = commit_quorum(followers.len() + 1) - 1;
         if needed == 0 {
             return RoomLimit::NONE;
         }
         let has_quorum = followers.iter().filter(|node| connected.contains(node)).count() >= needed;
-        let mut rooms = Vec::new();
+        let mut reports = Vec::new();
         for node in followers {
             let report = self.current.get(node);
             if connected.contains(node) {
-                rooms.push((*node, report.copied().unwrap_or_default()));
+                reports.push((*node, report.copied().unwrap_or_default()));
             } else if !has_quorum {
-                rooms.push((*node, report.or(self.earlier.get(node)).copied().unwrap_or_default()));
+                let report = report.or(self.earlier.get(node));
+                reports.push((*node, report.copied().unwrap_or_default()));
             }
         }
+        reports.sort_by_key(|(_, report)| Reverse(report.bytes_max_for(next)));
+        let next_bytes_max = reports[needed - 1].1.bytes_max_for(next);
+
+        let mut rooms: Vec<(NodeId, Room)> =
+            reports.iter().map(|(node, report)| (*node, report.room_for(next))).collect();
         rooms.sort_by_key(|(_, room)| Reverse(room.allocated_segment));
         let allocated_segment = rooms[needed - 1].1.allocated_segment;
         rooms.sort_by_key(|(_, room)| Reverse(room.last_segment));
@@ -115,83 +206,9 @@ impl Rooms {
         }
         full_nodes.sort_unstable();
         let needs_leader = full_count > 0 && rooms.len() - full_count <= needed;
-        RoomLimit { allocated_segment, last_segment, full_nodes, needs_leader }
+        RoomLimit { allocated_segment, last_segment, next_bytes_max, full_nodes, needs_leader }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn node(number: u64) -> NodeId {
-        NodeId::new(number).expect("not 0")
-    }
-
-    fn full(last_segment: u64) -> Room {
-        Room { allocated_segment: last_segment, last_segment, is_full: true }
-    }
-
-    fn limit(rooms: &Rooms, connected: &[u64]) -> RoomLimit {
-        rooms.limit(&[node(2), node(3)], &connected.iter().copied().map(node).collect())
-    }
-
-    #[test]
-    fn only_full_followers_cause_a_refusal() {
-        let mut rooms = Rooms::default();
-        rooms
-            .handle_report(node(2), Room { allocated_segment: 3, last_segment: 4, is_full: false });
-        rooms
-            .handle_report(node(3), Room { allocated_segment: 2, last_segment: 7, is_full: false });
-        assert_eq!(
-            limit(&rooms, &[2, 3]),
-            RoomLimit { allocated_segment: 3, last_segment: 7, ..RoomLimit::NONE }
-        );
-
-        rooms.handle_report(node(3), full(7));
-        let waiting = RoomLimit {
-            allocated_segment: 7,
-            last_segment: 7,
-            full_nodes: Vec::new(),
-            needs_leader: true,
-        };
-        assert_eq!(limit(&rooms, &[2, 3]), waiting, "node 2 may get further");
-        assert_eq!(limit(&rooms, &[3]).full_nodes, [node(3)], "node 2 is down");
-
-        rooms.handle_report(node(2), full(5));
-        let refusing = RoomLimit { full_nodes: vec![node(2), node(3)], ..waiting };
-        assert_eq!(limit(&rooms, &[2, 3]), refusing);
-        assert_eq!(rooms.limit(&[], &BTreeSet::new()), RoomLimit::NONE, "learners do not count");
-    }
-
-    #[test]
-    fn followers_that_are_down_set_no_limit_unless_they_were_full() {
-        let mut rooms = Rooms::default();
-        for peer in [node(2), node(3)] {
-            rooms.handle_report(
-                peer,
-                Room { allocated_segment: 3, last_segment: 4, is_full: false },
-            );
-            rooms.handle_disconnected(peer);
-        }
-        assert_eq!(limit(&rooms, &[]), RoomLimit::NONE);
-    }
-
-    #[test]
-    fn a_follower_without_a_report_makes_up_for_a_full_one() {
-        let mut rooms = Rooms::default();
-        rooms.handle_report(node(2), full(5));
-        assert_eq!(limit(&rooms, &[2, 3]), RoomLimit { needs_leader: true, ..RoomLimit::NONE });
-    }
-
-    #[test]
-    fn old_reports_do_not_count() {
-        let mut rooms = Rooms::default();
-        assert_eq!(limit(&rooms, &[2, 3]), RoomLimit::NONE);
-        for peer in [node(2), node(3)] {
-            rooms.handle_report(peer, full(5));
-            rooms.handle_disconnected(peer);
-        }
-        assert_eq!(limit(&rooms, &[]).last_segment, 5, "a restart frees no space");
-        assert_eq!(limit(&rooms, &[2]), RoomLimit::NONE, "it runs an older version now");
-    }
-}
+mod tests;

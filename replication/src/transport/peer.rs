@@ -65,6 +65,8 @@ pub(crate) const COMPACT_NOW_VERSION: u8 = 14;
 pub(crate) const SKIPS_VERSION: u8 = 15;
 /// The first version that supports transactions, and so format level 9.
 pub(crate) const TRANSACTIONS_VERSION: u8 = 16;
+/// The first version that supports [`Message::RoomReport`].
+const ROOM_REPORT_VERSION: u8 = 17;
 
 /// Error code for closing a connection without a fault.
 const CLOSED: VarInt = VarInt::from_u32(0);
@@ -183,6 +185,9 @@ impl PeerConnection {
             Message::Pause { .. } if self.inner.version < PAUSE_VERSION => {}
             Message::AskCheckpoint(_) if self.inner.version < COMPACTION_VERSION => {}
             Message::Room(_) if self.inner.version < ROOM_VERSION => {}
+            Message::RoomReport(report) if self.inner.version < ROOM_REPORT_VERSION => {
+                self.send(Message::Room(report.room));
+            }
             _ if message.is_datagram() => self.send_datagram(&message),
             _ => self.inner.control.send(ONLY_FLOW, vec![frame::encode(&message).into()]),
         }

@@ -23,12 +23,21 @@ impl SegmentPool {
         if state.writer.has_room_for_election() {
             return;
         }
-        let quorum_can_roll = state.writer.quorum_can_roll();
         drop(state);
-        if !quorum_can_roll || self.prepare_segment().is_err_and(|failure| failure.is_full()) {
+        if !self.prepare_ordinary_segment() {
             // After a failure, the epoch start uses the last blocks, or reports the full disk.
             let _ = self.prepare_election_segment(bytes);
         }
+    }
+
+    /// Returns whether both this replica and its quorum have room for an ordinary segment.
+    fn prepare_ordinary_segment(&self) -> bool {
+        let quorum_can_roll = || self.state.lock().writer.quorum_can_roll();
+        if !quorum_can_roll() || self.prepare_segment().is_err_and(|failure| failure.is_full()) {
+            return false;
+        }
+        // A new file may have another length than those of the quorum.
+        quorum_can_roll()
     }
 
     /// Gives the writer a next segment of this length, in place of any other. The disk still counts

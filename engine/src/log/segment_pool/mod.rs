@@ -2,6 +2,7 @@
 //! spare files. It decides how long a new segment is, and when its file is created.
 //!
 //! - `prepare` gives the writer its next segment, and `election` a short one for elections.
+//! - `following` makes the files whose length the leader chooses.
 //! - `hold` makes a new file wait for packing.
 //! - `spares` keeps files for reuse, and `demand` fits all files to a trimmed log.
 //! - `zeros` writes zeros ahead of the appends.
@@ -13,6 +14,7 @@
 
 mod demand;
 mod election;
+mod following;
 mod hold;
 mod lending;
 mod prepare;

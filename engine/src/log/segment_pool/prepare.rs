@@ -30,7 +30,9 @@ const HEADER_BLOCK_MAX: usize = 64 << 10;
 enum Length {
     /// The writer of this log.
     Own,
-    /// The leader, whose segment has this many bytes.
+    /// The leader, which has announced a segment of this many bytes.
+    Announced(u64),
+    /// The leader, which has begun a segment of this many bytes.
     OfLeader(u64),
 }
 
@@ -38,7 +40,7 @@ impl Length {
     fn bytes(self, writer: &Writer) -> u64 {
         match self {
             Length::Own => writer.next_segment_bytes(),
-            Length::OfLeader(bytes) => bytes,
+            Length::Announced(bytes) | Length::OfLeader(bytes) => bytes,
         }
     }
 
@@ -52,6 +54,11 @@ impl PoolState {
     pub(crate) fn awaited_segment(&self, writer: &Writer) -> Option<UnusedSegment> {
         self.leader_segment
             .filter(|segment| segment.number == writer.next_segment_number() && !writer.leads())
+    }
+
+    /// The next leader may begin that segment with another length.
+    pub(crate) fn forget_leader(&mut self) {
+        self.leader_segment = None;
     }
 }
 
@@ -112,25 +119,32 @@ impl SegmentPool {
         Ok(Some(maintenance))
     }
 
-    /// Prepares the next segment if the writer has none. Long maintenance work calls this between
-    /// its steps, so that appends wait for at most one step. Errors are ignored here: the next
-    /// append that needs the segment retries, and reports the error. A prepared segment of another
-    /// length is kept: it is meant for the data of another replica.
+    /// Prepares the next segment if the writer has none, or one that its cluster cannot use. Long
+    /// maintenance work calls this between its steps, so that appends wait for at most one step.
+    /// Errors are ignored here: the next append that needs the segment retries, and reports the
+    /// error.
     pub(in crate::log) fn prepare_segment_if_missing(&self, maintenance: &mut Maintenance) {
-        let state = self.state.lock();
-        if state.writer.has_prepared_segment() {
-            return;
-        }
-        let length = match maintenance.pool.awaited_segment(&state.writer) {
-            // A file of another length would make the follower report space that it cannot use.
-            Some(segment) => Length::OfLeader(segment.bytes),
-            None if self.is_segment_lent(maintenance) => return,
-            None => Length::Own,
-        };
-        drop(state);
-        if !self.awaits_packing(maintenance) {
+        let length = self.missing_length(maintenance, &self.state.lock().writer);
+        if let Some(length) = length
+            && !self.awaits_packing(maintenance)
+        {
             let _ = self.prepare(maintenance, length);
         }
+    }
+
+    fn missing_length(&self, maintenance: &Maintenance, writer: &Writer) -> Option<Length> {
+        if let Some(segment) = maintenance.pool.awaited_segment(writer) {
+            // A file of another length would make the follower report space that it cannot use.
+            return (!writer.has_prepared_segment()).then_some(Length::OfLeader(segment.bytes));
+        }
+        if self.is_segment_lent(maintenance) {
+            return None;
+        }
+        if let Some(bytes) = writer.announced_bytes() {
+            return (!writer.has_next_segment(bytes)).then_some(Length::Announced(bytes));
+        }
+        // Any other prepared segment is kept: it may be meant for the data of another replica.
+        (!writer.has_prepared_segment() || writer.awaits_shorter_segment()).then_some(Length::Own)
     }
 
     /// Gives the writer a next segment of this length. Replaces a prepared segment of another
@@ -158,14 +172,16 @@ impl SegmentPool {
 
         let made = match length {
             Length::Own => self.make_segment_or_shorter(maintenance, wanted),
-            Length::OfLeader(_) => {
-                maintenance.pool.leader_segment = Some(wanted);
-                self.make_segment(maintenance, wanted)
-            }
+            Length::Announced(_) => self.make_announced_segment(maintenance, wanted),
+            Length::OfLeader(_) => self.make_begun_segment(maintenance, wanted),
         };
         let made =
             made.map_err(|error| IoFailure::new("prepare", &file_name(wanted.number), error));
         let lacks_space = made.as_ref().is_err_and(IoFailure::is_full);
+        if made.is_err() {
+            let offered_bytes = if lacks_space { self.offer_instead_of(wanted) } else { 0 };
+            self.state.lock().writer.handle_not_prepared(offered_bytes);
+        }
         match (self.space.set_full(lacks_space), &made) {
             (false, Err(failure)) if lacks_space => {
                 event!(WARN, self.disk, "the disk has no space for a new segment", error = failure);
@@ -195,7 +211,7 @@ impl SegmentPool {
         mut wanted: UnusedSegment,
     ) -> io::Result<PreparedSegment> {
         loop {
-            match self.make_segment(maintenance, wanted) {
+            match self.make_segment_in_place_of_spares(maintenance, wanted) {
                 Err(error) if is_full(&error) && self.has_too_long_file(maintenance, wanted) => {
                     maintenance.pool.prepared = None;
                     remove_if_exists(&*self.disk, &file_name(wanted.number))?;
@@ -208,26 +224,43 @@ impl SegmentPool {
         }
     }
 
-    /// Whether the segment has a file that exceeds the demand, and whose space would suffice.
+    /// Like `make_segment`. A full disk gives up the spares, which have another length.
+    pub(super) fn make_segment_in_place_of_spares(
+        &self,
+        maintenance: &mut Maintenance,
+        wanted: UnusedSegment,
+    ) -> io::Result<PreparedSegment> {
+        match self.make_segment(maintenance, wanted) {
+            Err(error) if is_full(&error) && !maintenance.pool.spares.is_empty() => {
+                self.remove_spares(maintenance)?;
+                self.make_segment(maintenance, wanted)
+            }
+            result => result,
+        }
+    }
+
+    /// Whether the segment has a file that is longer than it has to be, so that its space suffices.
     fn has_too_long_file(&self, maintenance: &Maintenance, wanted: UnusedSegment) -> bool {
         let is_longer =
             |unused: UnusedSegment| unused.number == wanted.number && unused.bytes > wanted.bytes;
-        self.config.follows_demand() && maintenance.pool.prepared.is_some_and(is_longer)
+        maintenance.pool.prepared.is_some_and(is_longer)
     }
 
     /// Whether a segment of this length may stand in for a longer one that finds the disk full.
     ///
-    /// Dropping short segments frees less space than the next segment needs, so a log whose
-    /// retention suits its disk could still be full forever. So could a log that was trimmed to its
-    /// last segment. These are the only cases: any other log would fill the disk to its end, and
-    /// have a last segment with hardly any space for the deletions that free the disk again.
-    fn may_shorten_to(&self, bytes: u64) -> bool {
+    /// Dropping or compacting short segments frees less space than the next segment needs, so a log
+    /// whose retention suits its disk could still be full forever. So could a log that was trimmed
+    /// to its last segment. These are the only cases: any other log would fill the disk to its end,
+    /// and have a last segment with hardly any space for the deletions that free the disk again.
+    pub(super) fn may_shorten_to(&self, bytes: u64) -> bool {
         let segments = self.reads.segments().all();
         let has_short_segment =
             segments.iter().any(|segment| segment.header.segment_bytes < self.config.segment_bytes);
         let has_nothing_to_free =
             segments.len() == 1 && self.config.follows_demand() && !self.superblock.has_streams();
-        self.has_dropped_segments()
+        let has_freed_segments = self.has_dropped_segments()
+            || segments.iter().any(|segment| segment.extent().is_compacted());
+        has_freed_segments
             && (has_short_segment || has_nothing_to_free)
             && !self.space.is_reserve_in_use()
             && bytes >= self.state.lock().writer.next_segment_bytes_min()
@@ -311,6 +344,15 @@ impl SegmentPool {
         wanted: UnusedSegment,
     ) -> io::Result<PreparedSegment> {
         self.space.make_reserve_for_packing()?;
+        self.allocate_segment(maintenance, wanted)
+    }
+
+    /// Like `create_segment`, but does not create the reserve first.
+    pub(super) fn allocate_segment(
+        &self,
+        maintenance: &mut Maintenance,
+        wanted: UnusedSegment,
+    ) -> io::Result<PreparedSegment> {
         let UnusedSegment { number, bytes } = wanted;
         let file = NewFile::create(&*self.disk, &file_name(number), bytes)?;
         let written_end = self.prewrite_new_segment(maintenance, &**file, bytes)?;

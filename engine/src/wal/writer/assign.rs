@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use super::next_length::LengthBounds;
 use super::{AssignedWrite, WriteStatus, Writer};
 use crate::disk::{Appendable, Shared, Write};
 use crate::format::{BatchHeader, SegmentHeader, to_u64, to_usize};
@@ -44,30 +45,6 @@ impl Writer {
         let target = segment.clone();
         segment.offset += to_u64(length);
         Ok(target)
-    }
-
-    /// The length of the next segment, if this writer starts it: the planned length, or more if the
-    /// open batch needs that. A prepared segment is used as it is, if its length is acceptable.
-    pub(crate) fn next_segment_bytes(&self) -> u64 {
-        let acceptable = self.next_segment_bytes_min()..=self.config.segment_bytes;
-        match &self.next_segment {
-            Some(next) if acceptable.contains(&next.bytes) => next.bytes,
-            _ => self.segment_lengths.bytes(self.next_segment_number()).max(*acceptable.start()),
-        }
-    }
-
-    /// The shortest length that this writer accepts for the next segment: that of the log's first
-    /// segment, or more if the open batch needs that.
-    pub(crate) fn next_segment_bytes_min(&self) -> u64 {
-        let block_bytes = u64::from(self.config.block_bytes);
-        // One more block may be needed for an epoch start.
-        let batch_bytes = to_u64(self.open_batch_bytes()) + block_bytes;
-        let fits_into_active =
-            self.segment.as_ref().is_some_and(|active| active.has_space_for(batch_bytes));
-
-        // The batches follow the block of the segment header.
-        let end_offset = block_bytes + if fits_into_active { 0 } else { batch_bytes };
-        self.segment_lengths.shortest_reaching(end_offset, self.config.block_bytes)
     }
 
     /// Makes the next batch begin a new segment, if `number` is the active one and the next one is
@@ -119,6 +96,7 @@ impl Writer {
             data_end: header.data_end(),
         };
         self.prewriting.handle_roll(&next);
+        self.length_bounds = LengthBounds::default();
         let end = LogPosition { segment: next.number, offset: to_u64(block_bytes), ..self.end };
         self.segment = Some(ActiveSegment { offset: end.offset, ..target.clone() });
         self.queue_write(&target, buffer.freeze(), end, Content::Segment(header, next.file));

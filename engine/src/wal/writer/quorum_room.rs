@@ -1,13 +1,17 @@
 //! Keeps a leader from writing further than a quorum of replicas can follow.
 //!
 //! Replicas store the same bytes in the same segments, and preallocate each segment. So their room
-//! is the number of a segment, and all bytes in flight count by their position.
+//! is the number of a segment, and all bytes in flight count by their position. The length of the
+//! next segment is chosen in `next_length`.
 //!
 //! Invariants
 //!  QUORUM-ROOM-1. The last segment of the quorum has the same reserves as the last one of a full
 //!      disk (FULL-3). Test: `a_leader_stays_within_the_room_of_its_quorum`.
 //!  QUORUM-ROOM-2. Free space counts only on request, because another program can take it at any
 //!      time. Test: `free_space_of_the_quorum_counts_only_on_request`.
+//!  QUORUM-ROOM-3. The last segment of the quorum begins only with the length that the quorum
+//!      holds. Tests: `a_segment_begins_with_the_length_of_the_quorum`,
+//!      `a_large_batch_waits_for_a_longer_segment_of_the_quorum`.
 
 use super::Writer;
 use crate::format::to_u64;
@@ -22,7 +26,9 @@ pub(super) struct QuorumRoom {
     expected_segment: u64,
     /// The last segment to which the limit was extended.
     extended_segment: u64,
-    /// Whether records were turned away since `last_segment` has changed.
+    /// The length of the next segment for which the quorum was counted.
+    next_bytes: u64,
+    /// Whether records were turned away since `last_segment` or `next_bytes` has changed.
     is_used_up: bool,
 }
 
@@ -31,6 +37,7 @@ impl QuorumRoom {
         last_segment: u64::MAX,
         expected_segment: u64::MAX,
         extended_segment: 0,
+        next_bytes: 0,
         is_used_up: false,
     };
 
@@ -43,8 +50,15 @@ impl QuorumRoom {
 }
 
 impl Writer {
-    pub(crate) fn set_quorum_room(&mut self, allocated_segment: u64, expected_segment: u64) {
+    pub(crate) fn set_quorum_room(
+        &mut self,
+        allocated_segment: u64,
+        expected_segment: u64,
+        next_bytes: u64,
+    ) {
         let room = &mut self.quorum_room;
+        room.is_used_up &= room.next_bytes == next_bytes;
+        room.next_bytes = next_bytes;
         room.expected_segment = expected_segment;
         room.set_limit(room.extended_segment.min(expected_segment).max(allocated_segment));
     }
@@ -62,9 +76,25 @@ impl Writer {
     }
 
     /// Whether a quorum has room for the segment after the active one.
-    #[inline]
     pub(crate) fn quorum_can_roll(&self) -> bool {
+        let counted_bytes = self.quorum_room.next_bytes;
+        let has_other_length =
+            self.next_segment.as_ref().is_some_and(|next| next.bytes != counted_bytes);
         self.end.segment < self.quorum_room.last_segment
+            && !(has_other_length && self.relies_on_files_of_quorum())
+    }
+
+    /// Whether records have to pass [`Writer::check_quorum_room`].
+    #[inline]
+    pub(crate) fn is_near_quorum_limit(&self) -> bool {
+        self.next_segment_number() >= self.quorum_room.last_segment
+    }
+
+    /// Whether the quorum has room for the next segment only in the files that it has allocated.
+    fn relies_on_files_of_quorum(&self) -> bool {
+        let room = &self.quorum_room;
+        let number = self.next_segment_number();
+        number == room.last_segment && room.extended_segment < number
     }
 
     /// Whether records were turned away, and the room of the quorum has not changed since.
@@ -72,15 +102,33 @@ impl Writer {
         self.quorum_room.is_used_up
     }
 
-    /// Whether a quorum that cannot roll still takes these records. Remembers if it does not.
+    /// Whether the quorum takes these records. If it lacks room, that is remembered. Otherwise they
+    /// wait for a longer file of this replica, or for the open batch to close.
     pub(crate) fn check_quorum_room(&mut self, payload_bytes: usize, space_use: SpaceUse) -> bool {
         let Some(active) = &self.segment else { return true };
         let bytes = to_u64(self.buffer.open_bytes() + payload_bytes);
         // Beyond the last segment, even a deletion would wait for ever for its commit.
-        let fits = active.number <= self.quorum_room.last_segment
-            && active.has_space_for(bytes + self.reserve_of(active).denied_bytes(space_use));
-        self.quorum_room.is_used_up |= !fits;
-        fits
+        if active.number <= self.quorum_room.last_segment
+            && active.has_space_for(bytes + self.reserve_of(active).denied_bytes(space_use))
+        {
+            return true;
+        }
+
+        let needed_bytes = self.segment_bytes_holding(to_u64(payload_bytes), space_use);
+        if !self.quorum_can_roll() {
+            self.quorum_room.is_used_up = true;
+            // A quorum that lacks this file has no use for the announcement of a longer one.
+            if needed_bytes <= self.next_segment_bytes() {
+                self.need_next_segment_bytes(needed_bytes);
+            }
+            return false;
+        }
+        self.quorum_room.is_used_up = false;
+        if !self.relies_on_files_of_quorum() {
+            return true;
+        }
+        self.need_next_segment_bytes(needed_bytes);
+        self.can_roll() && self.segment_bytes_holding(bytes, space_use) <= self.next_segment_bytes()
     }
 
     /// The last segment whose file exists.

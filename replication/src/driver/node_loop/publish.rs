@@ -126,6 +126,7 @@ impl NodeLoop {
         self.status_source.measure_lags(&self.node, end, now_ms);
         let mut status = self.status_source.status(&self.node, now_ms, end);
         status.mismatches = self.anti_entropy.mismatches();
+        self.agree_on_next_segment(now_ms);
         self.report_room();
         self.apply_room_limit(end.segment, &mut status);
         if let Some(register) = &self.outputs.register {

@@ -1,57 +1,127 @@
 //! Reports the room of this replica to its peers, and limits its log to the room of a quorum.
+//! Also passes the length of the next segment between the leader's log and those of its followers.
 //!
 //! Followers keep the limit up to date too, so that it holds from the start of their epoch.
+
+use cairnlog_engine::replica::LeaderPlan;
 
 use super::NodeLoop;
 use crate::driver::node_status::NodeStatus;
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
-use crate::protocol::room::{Room, RoomLimit, Rooms};
+use crate::protocol::room::{Announcement, Room, RoomLimit, RoomReport, Rooms};
+
+/// A full follower is needed for a quorum if the leader commits nothing without it for this long.
+const NEEDED_AFTER_MS: u64 = 1000;
 
 /// What this node and its peers have told each other about their room.
 #[derive(Debug)]
 pub(super) struct RoomReports {
     pub(super) peers: Rooms,
     /// The last report of this node.
-    own: Room,
+    own: RoomReport,
     /// Whether the operator lets a leader acknowledge records that no quorum stores.
     may_degrade: bool,
+    /// Since when this follower refuses the first records that are not committed.
+    refuses_commit_since_ms: Option<u64>,
 }
 
 impl RoomReports {
     pub(super) fn new(degrade_after_ms: Option<u64>) -> RoomReports {
-        let may_degrade = degrade_after_ms.is_some();
-        RoomReports { peers: Rooms::default(), own: Room::default(), may_degrade }
+        RoomReports {
+            peers: Rooms::default(),
+            own: RoomReport::default(),
+            may_degrade: degrade_after_ms.is_some(),
+            refuses_commit_since_ms: None,
+        }
     }
 }
 
 impl NodeLoop {
     /// Repeats the last report on a new connection.
     pub(super) fn introduce_room(&self, peer: NodeId) {
-        if self.room.own != Room::default() && self.node.lineage_conflict().is_none() {
-            self.send(peer, Message::Room(self.room.own));
+        if self.room.own != RoomReport::default() && self.node.lineage_conflict().is_none() {
+            self.send(peer, Message::RoomReport(self.room.own));
         }
     }
 
-    /// Reports the room of this replica if it has changed.
-    pub(super) fn report_room(&mut self) {
+    /// A follower adopts the length that its leader has announced. A leader shortens its next
+    /// segment if no quorum can hold it.
+    pub(super) fn agree_on_next_segment(&mut self, now_ms: u64) {
+        let announced = self.node.leader().and_then(|node| self.room.peers.announcement_of(node));
+        let is_needed = self.is_needed_for_commit(announced, now_ms);
         let replica = self.storage.replica();
-        let is_full = replica.is_in_last_segment();
-        let (allocated_segment, last_segment) = replica.segments_with_room().into_inner();
-        let room = Room { allocated_segment, last_segment, is_full };
-        if room != self.room.own && self.node.lineage_conflict().is_none() {
-            self.room.own = room;
-            for connection in self.links.values() {
-                connection.link.send(Message::Room(room));
+        replica.follow_next_segment(LeaderPlan {
+            segment: announced.map_or(0, |announced| announced.segment),
+            bytes: announced.and_then(|announced| announced.bytes),
+            needs_this_replica: is_needed,
+        });
+
+        if self.node.leads() && self.room.peers.has_limit() {
+            let next = self.own_next_segment();
+            let bytes_max = self.room_limit(next).next_bytes_max;
+            if next.bytes.is_some_and(|bytes| bytes > bytes_max) {
+                replica.shorten_next_segment(next.segment, bytes_max);
             }
         }
     }
 
+    /// Whether the leader can commit its records only if this full follower stores them, and one
+    /// more segment may suffice for that.
+    fn is_needed_for_commit(&mut self, announced: Option<Announcement>, now_ms: u64) -> bool {
+        let refuses_commit = self.refusal_pause.is_waiting()
+            && self.node.leader().is_some()
+            && self.node.leader_commit_lsn.is_some_and(|lsn| lsn <= self.durable.lsn);
+        if !refuses_commit {
+            self.room.refuses_commit_since_ms = None;
+            return false;
+        }
+        let since_ms = *self.room.refuses_commit_since_ms.get_or_insert(now_ms);
+        let lacks_more = announced.is_some_and(|next| next.segment > self.durable.segment + 2);
+        now_ms >= since_ms + NEEDED_AFTER_MS && !lacks_more
+    }
+
+    /// The next segment that this replica begins, if it leads.
+    fn own_next_segment(&self) -> Announcement {
+        let next = self.storage.replica().next_segment();
+        Announcement { segment: next.number, bytes: next.chosen_bytes }
+    }
+
+    /// Reports the room of this replica if it has changed.
+    pub(super) fn report_room(&mut self) {
+        let report = self.measure_room();
+        if report != self.room.own && self.node.lineage_conflict().is_none() {
+            self.room.own = report;
+            for connection in self.links.values() {
+                connection.link.send(Message::RoomReport(report));
+            }
+        }
+    }
+
+    fn measure_room(&self) -> RoomReport {
+        let replica = self.storage.replica();
+        let is_full = replica.is_in_last_segment();
+        let (allocated_segment, last_segment) = replica.segments_with_room().into_inner();
+        let mut report = RoomReport::from(Room { allocated_segment, last_segment, is_full });
+        if report.room != Room::default() {
+            let next = replica.next_segment();
+            let file_bytes = next.file_bytes.filter(|_| next.number == allocated_segment);
+            report.allocated_bytes = Some(file_bytes.unwrap_or(0));
+            report.next_bytes_max = if is_full { next.offered_bytes } else { 0 };
+        }
+        if self.node.leads() && self.room.peers.has_limit() {
+            report.announcement = Some(self.own_next_segment());
+        }
+        report
+    }
+
     /// Passes the room of the quorum to the log, the failover logic and the status.
     pub(super) fn apply_room_limit(&mut self, end_segment: u64, status: &mut NodeStatus) {
-        let limit = self.room_limit();
+        let next = self.own_next_segment();
+        let limit = self.room_limit(next);
         let replica = self.storage.replica();
-        replica.set_quorum_room(limit.allocated_segment, limit.last_segment);
+        let next_bytes = next.bytes.unwrap_or(0);
+        replica.set_quorum_room(limit.allocated_segment, limit.last_segment, next_bytes);
         self.failover.handover.are_followers_full = limit.needs_leader;
         status.are_followers_full = limit.needs_leader;
         if self.node.leads() && !limit.full_nodes.is_empty() {
@@ -63,7 +133,7 @@ impl NodeLoop {
         self.failover.is_ahead_of_room = status.is_ahead_of_room;
     }
 
-    fn room_limit(&self) -> RoomLimit {
+    fn room_limit(&self, next: Announcement) -> RoomLimit {
         let own = self.node.own();
         let followers: Vec<NodeId> = self.node.members().filter(|node| *node != own).collect();
         let may_continue_alone = self.node.settings.partner.is_some() && followers.len() == 1;
@@ -71,6 +141,6 @@ impl NodeLoop {
             // Such a leader goes on without full followers, once they have failed to store records.
             return RoomLimit::NONE;
         }
-        self.room.peers.limit(&followers, &self.node.voters().connected)
+        self.room.peers.limit(next, &followers, &self.node.voters().connected)
     }
 }

@@ -341,6 +341,8 @@ impl Log {
             let text = "the followers have little free space, and must catch up first. Try again";
             return Err(failure(Outcome::Retryable, Reason::Busy, text));
         }
+        // The loop announces the next segment, and counts the followers that hold it.
+        self.handle.notify_appended();
         sleep(ROOM_PAUSE).await;
         Ok(())
     }

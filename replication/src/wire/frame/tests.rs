@@ -12,7 +12,7 @@ use crate::protocol::lineages::Lineages;
 use crate::protocol::members::Members;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::rollback_detection::MemberHistory;
-use crate::protocol::room::Room;
+use crate::protocol::room::{Announcement, Room, RoomReport};
 use crate::protocol::snapshot_install::Offer;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::{Epoch, EpochEntry};
@@ -162,10 +162,17 @@ fn messages_about_gaps() -> impl Iterator<Item = Message> {
     let wanted =
         WantedCheckpoint { lsn_min: Lsn::new(4), lsn_max: Lsn::new(9), must_be_horizon: true };
     let part = CheckpointPart { number: 2, lsn: Lsn::new(5), total: 7, bytes: b"table".to_vec() };
+    let room = Room { allocated_segment: 8, last_segment: 9, is_full: true };
     messages.map(Message::Gap).into_iter().chain([
         Message::AskCheckpoint(CheckpointRequest { number: 2, wanted, offset: 3 }),
         Message::Checkpoint(part),
-        Message::Room(Room { allocated_segment: 8, last_segment: 9, is_full: true }),
+        Message::Room(room),
+        Message::RoomReport(RoomReport {
+            room,
+            allocated_bytes: Some(2),
+            next_bytes_max: 3,
+            announcement: Some(Announcement { segment: 4, bytes: Some(5) }),
+        }),
     ])
 }
 

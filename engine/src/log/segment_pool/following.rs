@@ -1,0 +1,78 @@
+//! Makes the file of a follower's next segment, whose length the leader chooses.
+//!
+//! Invariants
+//!  FOLLOWING-1. A file of another length is deleted first. Test:
+//!      `a_file_of_another_length_makes_room_for_that_of_the_leader`.
+//!  FOLLOWING-2. A segment takes space of the reserve only if the leader cannot commit without it.
+//!      Half of the reserve stays, for the checkpoint and the rewrite that free the disk. Test:
+//!      `a_follower_that_the_leader_needs_uses_half_of_its_reserve`.
+//!
+//! Crash: may leave no file for the next segment, and a short reserve or none. Maintenance creates
+//! both as soon as they fit.
+
+use std::io;
+
+use super::{SegmentPool, UnusedSegment};
+use crate::directory::files::remove_if_exists;
+use crate::error::is_full;
+use crate::format::file_name;
+use crate::log::maintenance::Maintenance;
+use crate::segment::fork;
+use crate::segment_lengths::SegmentLengths;
+use crate::wal::steps::PreparedSegment;
+
+impl SegmentPool {
+    /// Makes the file of a segment that the leader has announced (FOLLOWING-1).
+    pub(super) fn make_announced_segment(
+        &self,
+        maintenance: &mut Maintenance,
+        wanted: UnusedSegment,
+    ) -> io::Result<PreparedSegment> {
+        let is_useless = |unused: &mut UnusedSegment| {
+            unused.number == wanted.number && unused.bytes != wanted.bytes
+        };
+        if maintenance.pool.prepared.take_if(is_useless).is_some() {
+            remove_if_exists(&*self.disk, &file_name(wanted.number))?;
+        }
+        self.make_segment_in_place_of_spares(maintenance, wanted)
+    }
+
+    /// Makes the file of a segment that the leader has begun (FOLLOWING-2).
+    pub(super) fn make_begun_segment(
+        &self,
+        maintenance: &mut Maintenance,
+        wanted: UnusedSegment,
+    ) -> io::Result<PreparedSegment> {
+        maintenance.pool.leader_segment = Some(wanted);
+        let made = self.make_announced_segment(maintenance, wanted);
+        if !made.as_ref().is_err_and(is_full) || !self.may_use_reserve_for(wanted) {
+            return made;
+        }
+        let kept_bytes = self.space.reserve_bytes() / 2;
+        // The loan ends with the lock of maintenance.
+        self.space.lend_reserve(maintenance, 0)?;
+        fork::ensure_reserve(&*self.disk, kept_bytes)?;
+        self.allocate_segment(maintenance, wanted)
+    }
+
+    fn may_use_reserve_for(&self, wanted: UnusedSegment) -> bool {
+        let is_needed = self.state.lock().writer.is_needed_by_leader();
+        is_needed
+            && self.config.fork_reserve_bytes > 0
+            && !self.space.is_reserve_in_use()
+            && self.disk.space().is_some()
+            && self.space.room_for_packing_bytes() >= wanted.bytes + self.space.reserve_bytes() / 2
+    }
+
+    /// The longest file that a replica may hold in place of one that has found the disk full, or 0.
+    pub(super) fn offer_instead_of(&self, wanted: UnusedSegment) -> u64 {
+        if !self.config.is_replica {
+            return 0;
+        }
+        let lengths = SegmentLengths::of(&self.config);
+        let bytes_max = self.space.free_disk_bytes().min(wanted.bytes - 1);
+        let bytes = lengths.longest_within(wanted.number, bytes_max);
+        let is_allowed = || bytes == lengths.bytes(wanted.number) || self.may_shorten_to(bytes);
+        if bytes <= bytes_max && is_allowed() { bytes } else { 0 }
+    }
+}
