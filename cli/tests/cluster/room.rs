@@ -1,5 +1,5 @@
 //! A leader with free space, whose followers are both full, and a leader that is full itself. Also
-//! a replaced node, whose disk is just large enough.
+//! a replaced node, whose disk is just large enough, and disks that fill again and again.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -12,9 +12,10 @@ use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
 use crate::common::mounted::{Mounted, free_bytes};
+use crate::common::releases::released;
 use crate::common::replicas::{Cluster, Loopback, newest_batches};
 use crate::common::serving::{Node, eventually, serve_directory};
-use crate::common::{Running, Scratch, answer, assert_code, feed};
+use crate::common::{Random, Running, Scratch, answer, assert_code, feed};
 
 const REFUSAL: &str = "the disk is full: no quorum can store records without space on nodes 2, 3";
 /// For appends that wait for the followers on a busy machine.
@@ -295,4 +296,64 @@ fn a_deletion_that_frees_nothing_leaves_a_full_leader_unready() {
     assert_eq!(code, 503, "{body}");
     answer(&mut node.client("stream delete big"));
     node.wait_until_ready();
+}
+
+/// Appends records that hardly compress to a new stream, until a node refuses them.
+fn fill_stream(cluster: &Cluster<Loopback>, name: &str) {
+    let mut random = Random::of(1);
+    let is_full = || (1..=3).any(|number| cluster.status(number)["refuses_because"].is_string());
+    answer(cluster.client("stream create", &[1, 2, 3]).arg(name).args(PATIENT));
+    let config =
+        ClientConfig::new(&cluster.addresses).with_tls_folder(cluster.certificates("client"));
+    Runtime::new().unwrap().block_on(async {
+        let client = Client::connect(config).await.unwrap();
+        loop {
+            let record: Vec<u8> = (0..25_000).flat_map(|_| random.next().to_le_bytes()).collect();
+            let parts = [StreamAppend::to(name).record(&record[..])];
+            let appending = client.append_to_streams(&parts, AppendOptions::default());
+            let is_stored = matches!(timeout(Duration::from_secs(1), appending).await, Ok(Ok(_)));
+            if !is_stored && is_full() {
+                return;
+            }
+        }
+    });
+}
+
+/// Fills and frees disks of these sizes three times, with the default segments. Node 1 leads first,
+/// and the nodes `older` run the last release.
+fn fill_and_free(disk_mib: [u64; 3], older: &[usize]) {
+    let scratches = [Scratch::new(), Scratch::new(), Scratch::new()];
+    let disks = [0, 1, 2].map(|at| Mounted::in_memory(scratches[at].path(), disk_mib[at] << 20));
+    let mut cluster = Cluster::prepared(Loopback, &["--compact", "on"]);
+    for (number, disk) in (1..).zip(&disks) {
+        fs::create_dir(disk.folder().join("log")).unwrap();
+        symlink(disk.folder().join("log"), cluster.directory(number)).unwrap();
+    }
+    cluster.programs.extend(older.iter().map(|number| (*number, released())));
+    cluster.start_all();
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    cluster.promote(1);
+
+    for name in ["first", "second", "third"] {
+        fill_stream(&cluster, name);
+        answer(cluster.client("stream delete", &[1, 2, 3]).arg(name).args(["--timeout", "60"]));
+        answer(cluster.client("compact", &[1, 2, 3]).arg("--confirm").args(PATIENT));
+    }
+    let mut command = cluster.client("append", &[1, 2, 3]);
+    command.args(["--stream", "last", "--create"]).args(PATIENT);
+    assert_code(&feed(&mut command, b"a pear\n"), 0);
+}
+
+/// After the first deletion, the leader has room for a longer segment than its followers.
+#[test]
+#[ignore = "needs root"]
+fn full_disks_take_deletions_with_default_segments() {
+    fill_and_free([24, 19, 19], &[]);
+}
+
+#[test]
+#[ignore = "needs root and the last release"]
+fn full_disks_take_deletions_beside_the_last_release() {
+    fill_and_free([24, 19, 19], &[1]);
+    fill_and_free([24, 19, 19], &[2, 3]);
 }

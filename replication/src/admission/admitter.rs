@@ -28,6 +28,7 @@ use super::acknowledger::FinishedWrite;
 use super::append::{Append, Basis, Content, Effect, PendingAppend, Write};
 use super::level::AckTarget;
 use super::rejection::Rejection;
+use crate::driver::weak_acks::WeakAcks;
 use crate::producers::{Admitted, Deduplicator, ProducerTable, Run, Verdict};
 use crate::wire::request::{Ack, Sequence};
 
@@ -43,6 +44,7 @@ pub(crate) struct LeaderLog<'a> {
     /// The handle through which one client appends. It fails once the log has refused records, so
     /// that later appends of the client cannot overtake the refused ones.
     pub(crate) lane: &'a OrderedAppender,
+    pub(crate) weak_acks: &'a WeakAcks,
 }
 
 /// The result of [`Admitter::admit`], and what the driver does with it.
@@ -69,6 +71,20 @@ pub(crate) enum Admission {
     /// The table of streams needs something from the disk, or a higher format level. Retry after
     /// [`ReplicaStreams::fulfill`].
     Unprepared(Prerequisite),
+}
+
+impl Admission {
+    /// The end of the records on which a successful response rests. The records of an append share
+    /// one batch, so its first one stands for all.
+    fn acknowledged_end_lsn(&self) -> Option<Lsn> {
+        match self {
+            Admission::Appended(pending)
+            | Admission::Duplicate(pending)
+            | Admission::Unchanged(pending, _) => Some(pending.target.lsns.end),
+            Admission::DuplicateInStreams { first_lsn } => Some(first_lsn.plus(1)),
+            _ => None,
+        }
+    }
 }
 
 /// Whether a quorum must confirm that this node still leads, before it responds.
@@ -181,7 +197,14 @@ impl Admitter {
     /// Adds the records of an append to the log, unless they are duplicates or a condition fails.
     pub(crate) fn admit(&mut self, log: &LeaderLog<'_>, append: &Append<'_>) -> Admission {
         let mut rejection = match self.try_admit(log, append) {
-            Ok(admission) => return admission,
+            Ok(admission) => {
+                if append.ack < Ack::Quorum
+                    && let Some(end_lsn) = admission.acknowledged_end_lsn()
+                {
+                    log.weak_acks.extend_to(end_lsn);
+                }
+                return admission;
+            }
             Err(rejection) => rejection,
         };
         if !rejection.depends_on_log() {

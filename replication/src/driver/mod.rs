@@ -7,6 +7,7 @@
 //!   inputs are in `event`.
 //! - `storage` is the log. Three threads do its blocking I/O: `disk_thread` changes the log,
 //!   `catch_up` reads it for replicas that catch up, and `anti_entropy` repairs segments.
+//! - `weak_acks` tells the loop which uncommitted records clients may rely on.
 //! - `throttle` and `catch_up_window` make a catch-up give way to appends.
 //! - `register_client` sends the requests of `protocol::failover` to the register that grants
 //!   epochs.
@@ -43,3 +44,4 @@ pub(crate) mod storage;
 mod throttle;
 pub(crate) mod voters;
 mod watcher;
+pub(crate) mod weak_acks;

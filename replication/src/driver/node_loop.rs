@@ -373,6 +373,10 @@ impl NodeLoop {
             // Ignore the request to take over leadership: a node without free space cannot lead.
             return Ok(());
         }
+        if matches!(message, Message::RequestVote(_)) && self.failover.resignation.abstains(now_ms)
+        {
+            return Ok(());
+        }
         self.failover.measure_lateness(now_ms, &message);
         if message.is_for_failover() {
             self.failover.handle_message(now_ms, peer, &message, &self.node);

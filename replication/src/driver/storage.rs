@@ -19,6 +19,7 @@ use cairnlog_engine::{Lsn, LsnRange};
 use parking_lot::Mutex;
 
 use self::reading::Reader;
+use super::weak_acks::WeakAcks;
 use crate::protocol::action::Outcome;
 use crate::protocol::divergence::{EPOCHS_MAX, Summary};
 use crate::protocol::node_id::NodeId;
@@ -157,6 +158,7 @@ pub(crate) struct Storage {
     backup_segment: AtomicU64,
     /// The peers whose flows a quorum waits for.
     awaited_peers: Mutex<Vec<NodeId>>,
+    pub(crate) weak_acks: WeakAcks,
 }
 
 /// What the superblock contains.
@@ -190,6 +192,7 @@ impl Storage {
             waiting: Arc::default(),
             backup_segment: AtomicU64::new(u64::MAX),
             awaited_peers: Mutex::default(),
+            weak_acks: WeakAcks::default(),
         }
     }
 

@@ -6,7 +6,8 @@
 //! requests a new epoch.
 //!
 //! `election` collects the votes, `coordination` stores the register, `handover` replaces a leader
-//! whose disk is full or slow, and `timeouts` decides how long each step may take.
+//! whose disk is full or slow, `resignation` one that is ahead of full followers, and `timeouts`
+//! decides how long each step may take.
 //!
 //! Invariants
 //!
@@ -44,6 +45,7 @@ use super::members::Sets;
 use super::message::Message;
 use super::node::{Node, Role};
 use super::node_id::NodeId;
+use super::resignation::Resignation;
 use super::timeouts::Timeouts;
 use super::view::{PeerView, RoleKind};
 
@@ -138,6 +140,7 @@ pub(crate) struct Failover {
     /// epoch exclusive.
     pub(crate) manual: Option<ManualElection>,
     pub(crate) handover: Handover,
+    pub(crate) resignation: Resignation,
     /// Whether this node waits one heartbeat interval longer before it campaigns, so that another
     /// node probably wins. Set on the node that hosts the register: if that node also led the log,
     /// both would fail together. A preferred node does not wait, and gives the register away later.
@@ -243,7 +246,8 @@ impl Failover {
     fn prevote_at_ms(&self, node: &Node) -> u64 {
         let yields = self.yields && !self.handover.priorities.prefers_to_any(node.own());
         let extra_wait_ms = if yields { self.interval_ms } else { 0 };
-        (self.election_timeout_at_ms(node) + extra_wait_ms).max(self.next_attempt_ms)
+        let earliest_ms = self.next_attempt_ms.max(self.resignation.abstains_until_ms());
+        (self.election_timeout_at_ms(node) + extra_wait_ms).max(earliest_ms)
     }
 
     fn has_timed_out(&self, now_ms: u64, node: &Node) -> bool {
@@ -272,6 +276,11 @@ impl Failover {
         self.update_timeouts(now_ms, node);
         self.observe_promise(now_ms, node);
         self.observe_leader(now_ms, node);
+        if self.resignation.check(now_ms, self.is_ahead_of_room, node) {
+            self.step = Step::Idle;
+            self.tasks.push_back(ElectionTask::StepDown);
+            return;
+        }
         self.advance_step(now_ms, random, node);
     }
 

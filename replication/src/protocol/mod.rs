@@ -45,6 +45,7 @@ pub(crate) mod priorities;
 pub(crate) mod quorum;
 mod reconfiguration;
 pub mod register;
+mod resignation;
 pub mod rollback_detection;
 pub mod room;
 pub mod segment_offset;

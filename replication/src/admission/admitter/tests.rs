@@ -8,6 +8,7 @@ use cairnlog_engine::replica::Replica;
 use cairnlog_engine::{Config, Lsn};
 
 use super::{Admission, Admitter, Append, Content, LeaderLog, Rejection};
+use crate::driver::weak_acks::WeakAcks;
 use crate::producers::{Limits, ProducerTable};
 use crate::wire::request::{Ack, Sequence};
 
@@ -30,8 +31,15 @@ fn a_degraded_leader_reports_no_gap() {
         bytes: records[0].len(),
     };
     let lane = replica.log().in_order();
-    let mut log =
-        LeaderLog { epoch, is_degraded: false, replica: &replica, streams: None, lane: &lane };
+    let weak_acks = &WeakAcks::default();
+    let mut log = LeaderLog {
+        epoch,
+        is_degraded: false,
+        replica: &replica,
+        streams: None,
+        lane: &lane,
+        weak_acks,
+    };
     let admission = admitter.admit(&log, &append);
     assert!(
         matches!(admission, Admission::Rejected(Rejection::SequenceGap(0), _)),

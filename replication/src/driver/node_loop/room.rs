@@ -131,6 +131,7 @@ impl NodeLoop {
             }
         }
         self.failover.is_ahead_of_room = status.is_ahead_of_room;
+        self.failover.resignation.weak_ack_end_lsn = self.storage.weak_acks.end_lsn();
     }
 
     fn room_limit(&self, next: Announcement) -> RoomLimit {

@@ -361,7 +361,9 @@ impl Log {
         };
         let replica = self.replica();
         let streams = self.streams.get();
-        Ok(admitter.admit(&LeaderLog { epoch, is_degraded, replica, streams, lane }, append))
+        let weak_acks = &self.storage.weak_acks;
+        let log = LeaderLog { epoch, is_degraded, replica, streams, lane, weak_acks };
+        Ok(admitter.admit(&log, append))
     }
 
     /// If an append is refused because this log lacks a stream, directs it to the log that has the

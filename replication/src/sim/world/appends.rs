@@ -23,6 +23,7 @@ use crate::admission::{
     PendingAppend, Rejection, Reply,
 };
 use crate::driver::ack_progress::AckProgress;
+use crate::driver::weak_acks::WeakAcks;
 use crate::protocol::node_id::NodeId;
 
 /// A lane that has waited this long is closed without a response.
@@ -48,6 +49,7 @@ pub(super) struct NodeView<'a> {
     pub(super) is_disk_fixed: bool,
     /// Whether the event loop has found that full followers leave no quorum.
     pub(super) is_quorum_full: bool,
+    pub(super) weak_acks: &'a WeakAcks,
 }
 
 /// What the node has to do after [`Appends::admit`].
@@ -235,6 +237,7 @@ impl Appends {
             replica: node.replica,
             streams: node.streams,
             lane,
+            weak_acks: node.weak_acks,
         };
         match self.admitter.admit(&log, &append) {
             Admission::Rejected(rejection, confirmation) => {

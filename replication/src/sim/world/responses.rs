@@ -54,7 +54,16 @@ impl World {
         let streams = process.tables.streams();
         let is_quorum_full = !process.node_loop.status.lock().full_nodes.is_empty();
         let progress = &progress;
-        let node = NodeView { now_ms, replica, streams, progress, is_disk_fixed, is_quorum_full };
+        let weak_acks = &process.storage.weak_acks;
+        let node = NodeView {
+            now_ms,
+            replica,
+            streams,
+            progress,
+            is_disk_fixed,
+            is_quorum_full,
+            weak_acks,
+        };
         let needs = process.appends.admit(&node);
         if let Some(error) = &needs.refusal {
             process.storage.record_refusal(error);
