@@ -29,7 +29,6 @@ clocked_tests!(
     a_state_stays_with_its_stream,
     a_failed_state_shows_in_the_status,
     a_follower_takes_the_checkpoint_of_a_failed_leader,
-    a_state_turns_on_the_removal_of_dead_records,
 );
 
 const NAME: &str = "text";
@@ -377,15 +376,4 @@ async fn a_follower_takes_the_checkpoint_of_a_failed_leader() {
     for server in servers {
         server.shutdown().await.unwrap();
     }
-}
-
-async fn a_state_turns_on_the_removal_of_dead_records() {
-    let folder = tempfile::tempdir().unwrap();
-    let server = start_server(folder.path()).await;
-    change(&server.streams(), create(NAME).record("a")).await;
-    assert_eq!(job(&server, "reclaim"), None);
-    let state = start(&server.streams(), NEVER);
-    until("the log looks for dead segments", || job(&server, "reclaim").is_some()).await;
-    drop(state);
-    server.shutdown().await.unwrap();
 }

@@ -128,6 +128,11 @@ impl Log {
         self.replica().log()
     }
 
+    #[cfg(test)]
+    pub(crate) fn removes_dead_records(&self) -> bool {
+        self.streams.get().and_then(ReplicaStreams::drop_dead).is_some()
+    }
+
     pub(crate) fn jobs(&self) -> &Jobs {
         Jobs::of(self.engine())
     }

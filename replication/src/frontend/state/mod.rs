@@ -132,3 +132,55 @@ impl<S> fmt::Debug for ReplicatedState<S> {
         f.debug_struct("ReplicatedState").field("name", &self.local.name).finish_non_exhaustive()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::{self, Read, Write};
+    use std::time::Duration;
+
+    use cairnlog_engine::RecordRef;
+    use cairnlog_engine::streams::StreamSettings;
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+    use crate::{Server, ServerConfig};
+
+    struct Nothing;
+
+    impl StateMachine for Nothing {
+        fn apply(&mut self, _: &RecordRef<'_>) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn save(&self, _: &mut dyn Write) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_state_turns_on_the_removal_of_dead_records() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut config = ServerConfig::new(folder.path().join("log"));
+        config.listen = "127.0.0.1:0".parse().unwrap();
+        let server = Server::start(config).await.unwrap();
+        let streams = server.streams();
+        let create = StreamAppend::to("a").creating(StreamSettings::default());
+        streams.append(&[create], Ack::Quorum).await.unwrap();
+        let removes_dead_records =
+            || streams.process().unwrap().node.log().unwrap().removes_dead_records();
+        assert!(!removes_dead_records());
+
+        let state = ReplicatedState::start(streams.clone(), "a", Nothing, 1);
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while !removes_dead_records() {
+            assert!(Instant::now() < deadline);
+            sleep(Duration::from_millis(10)).await;
+        }
+        drop(state);
+        server.shutdown().await.unwrap();
+    }
+}
