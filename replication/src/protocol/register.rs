@@ -96,7 +96,9 @@ impl Register {
         }
         sets.adopt_losses(&request.members);
         let may_change = counts(&sets.members, leader) && sets.earlier.len() < EARLIER_SETS_MAX;
-        if may_change && let Some(directories) = request.wanted.clone() {
+        // A request is repeated if its response is lost. That must not use up the earlier sets.
+        let wanted = request.wanted.clone().filter(|wanted| *wanted != sets.members.directories);
+        if may_change && let Some(directories) = wanted {
             let mut members = Members { since: epoch, directories, ..Members::default() };
             members.adopt_losses(&sets.members);
             let older = std::mem::replace(&mut sets.members, members);

@@ -48,6 +48,18 @@ fn unfinished_changes_of_members_are_limited() {
 }
 
 #[test]
+fn a_repeated_change_counts_once() {
+    let known = members(13);
+    let mut register = Register::default().taken(7, leader(1), &claim(&known, None));
+    for _ in 0..20 {
+        register = register.taken(7, leader(1), &claim(&known, Some(23)));
+    }
+    assert_eq!(register.sets.earlier, std::slice::from_ref(&known));
+    let next = register.taken(7, leader(1), &claim(&known, Some(33)));
+    assert!(next.sets.members.counts(node(3), 33));
+}
+
+#[test]
 fn a_request_reports_lost_directories() {
     let known = Members { lost: [node(2)].into(), ..members(13) };
     let register = Register::default().taken(7, leader(1), &claim(&members(13), None)).activated();
