@@ -59,7 +59,9 @@ fn by_freed_space(plan: &Plan<'_>, table: &StreamTable, shared: &LogShared) -> S
     }
 
     let config = &shared.config;
-    let frees_much = freed.bytes >= config.segment_bytes / 2
+    // A small disk is full before its log has half a segment of the full length.
+    let large_bytes = (config.segment_bytes / 2).min(shared.reads.segment_file_bytes() / 4);
+    let frees_much = freed.bytes >= large_bytes.max(1)
         || freed.padded_bytes(config.block_bytes) >= PADDED_SEGMENTS_MIN * config.segment_bytes;
     if frees_much || removes_hold { space_use.max(SpaceUse::Frees) } else { space_use }
 }
