@@ -280,14 +280,13 @@ impl LogShared {
         let mut state = self.state.lock();
         loop {
             state.check_accepts_records(caller)?;
-            if state.is_paused_by_other_thread()
-                || self.must_wait_for_next_segment(&state, records, space_use)
-            {
+            if state.is_paused_by_other_thread() {
                 return Ok(None);
             }
-            if state.writer.is_near_quorum_limit()
-                && !state.writer.check_quorum_room(payload_bytes(records), space_use)
-            {
+            let lacks_room = self.must_wait_for_next_segment(&state, records, space_use)
+                || (state.writer.is_near_quorum_limit()
+                    && !state.writer.check_quorum_room(payload_bytes(records), space_use));
+            if lacks_room && !state.writer.roll_for_remedy(space_use, self.clock.now_ms()) {
                 return Ok(None);
             }
 

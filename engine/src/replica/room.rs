@@ -38,6 +38,20 @@ impl Replica {
         self.shared().has_only_reserve()
     }
 
+    /// After an append that frees much has found no capacity: prepares a short segment for it, with
+    /// the space of the reserve if there is no other. Returns whether the append should be repeated.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn make_room_for_remedy(&self) -> bool {
+        let shared = self.shared();
+        if !shared.state.lock().writer.take_refused_remedy() {
+            return false;
+        }
+        let _guard = shared.health.poison_on_panic();
+        shared.pool.make_room_for_election();
+        shared.state.lock().writer.has_election_segment()
+    }
+
     /// Leaves the space of the reserve to other files on this disk for a few seconds.
     #[doc(hidden)]
     pub fn lend_reserve(&self) {

@@ -141,6 +141,8 @@ pub(crate) struct Writer {
     quorum_room: QuorumRoom,
     length_bounds: LengthBounds,
     leader_plan: LeaderPlan,
+    /// See [`Writer::take_refused_remedy`].
+    has_refused_remedy: bool,
 }
 
 impl Writer {
@@ -160,6 +162,7 @@ impl Writer {
             quorum_room: QuorumRoom::UNLIMITED,
             length_bounds: LengthBounds::default(),
             leader_plan: LeaderPlan::default(),
+            has_refused_remedy: false,
             log_id: start.log_id,
             level: LEVEL_MIN,
             epoch: start.epoch,

@@ -2,13 +2,15 @@
 //!
 //! Each election appends an epoch start, and a log that cannot store one has no leader. If the last
 //! segment is nearly used up, the new leader begins an *election segment*: a short one, for which
-//! every replica gives up a part of its reserve file (`log::maintenance::election`).
+//! every replica gives up a part of its reserve file (`log::segment_pool::election`). A
+//! leader also begins one for a *remedy*, an append that frees most, if a large batch has left no
+//! room for that.
 //!
 //! Invariant ELECTION-ROOM-1. Until the next ordinary segment is available, an election segment
 //! takes only epoch starts and the appends that free most. Test: `elections_outlast_the_reserve`.
 
 use super::Writer;
-use crate::wal::space_use::{Reserve, election_segment_bytes};
+use crate::wal::space_use::{Reserve, SpaceUse, election_segment_bytes};
 use crate::wal::steps::ActiveSegment;
 
 impl Writer {
@@ -39,6 +41,33 @@ impl Writer {
         };
         let reserve = self.reserve_of(active);
         active.has_space_for(reserve.block_bytes + reserve.bytes_after_election())
+    }
+
+    /// Handles an append for which the active segment has no room. Returns whether it is a remedy,
+    /// and has begun an election segment.
+    #[cold]
+    pub(crate) fn roll_for_remedy(&mut self, space_use: SpaceUse, now_ms: u64) -> bool {
+        let may_roll = space_use >= SpaceUse::Frees
+            && self.buffer.open_bytes() == 0
+            && !self.has_room_for_election()
+            && !self.is_ahead_of_quorum();
+        if !may_roll {
+            return false;
+        }
+        let segment = self.end.segment;
+        self.roll_for_election(now_ms);
+        self.has_refused_remedy = self.end.segment == segment;
+        !self.has_refused_remedy
+    }
+
+    /// Whether a remedy has lacked an election segment since the last call.
+    pub(crate) fn take_refused_remedy(&mut self) -> bool {
+        std::mem::take(&mut self.has_refused_remedy)
+    }
+
+    /// Whether the next segment is prepared, and is an election segment.
+    pub(crate) fn has_election_segment(&self) -> bool {
+        self.election_segment_bytes().is_some_and(|bytes| self.has_next_segment(bytes))
     }
 
     /// Begins the prepared segment, if it is an election segment.

@@ -84,6 +84,11 @@ impl Writer {
             && !(has_other_length && self.relies_on_files_of_quorum())
     }
 
+    /// Whether no quorum has room for the active segment.
+    pub(super) fn is_ahead_of_quorum(&self) -> bool {
+        self.end.segment > self.quorum_room.last_segment
+    }
+
     /// Whether records have to pass [`Writer::check_quorum_room`].
     #[inline]
     pub(crate) fn is_near_quorum_limit(&self) -> bool {

@@ -1,4 +1,7 @@
-//! Names the way out when a full disk refuses a change that was meant to free it.
+//! Makes room for a change that is meant to free a full disk, or else names the way out.
+
+use std::sync::Arc;
+use std::time::Instant;
 
 use crate::admission::{Append, Content};
 use crate::node::{Log, failure};
@@ -10,15 +13,33 @@ const WAY_OUT: &str = "the disk is full, and the room that is reserved for this 
                        restart the leader, or free other space on the disk";
 
 impl Log {
-    /// Makes the refusal of such a change final, unless another leader could accept it. A client
-    /// would otherwise repeat it until its timeout.
-    pub(super) fn with_way_out(&self, refusal: Failure, append: &Append<'_>) -> Failure {
-        let Content::Streams(parts) = append.content else { return refusal };
+    /// Handles the refusal of an append that has found no room. Returns `Ok` if it frees much, and
+    /// has room now.
+    pub(super) async fn make_room_or_fail(
+        self: &Arc<Self>,
+        refusal: Failure,
+        append: &Append<'_>,
+        deadline: Instant,
+    ) -> Result<(), Failure> {
+        let Content::Streams(parts) = append.content else { return Err(refusal) };
         let frees_space = parts.iter().any(|part| part.frees_space())
             && parts.iter().all(|part| part.record_bytes().is_empty());
+        if !frees_space || refusal.reason != Reason::Storage {
+            return Err(refusal);
+        }
+        if Instant::now() < deadline
+            && self.run_blocking(|log| log.replica().make_room_for_remedy()).await?
+        {
+            return Ok(());
+        }
+        Err(self.with_way_out(refusal))
+    }
+
+    /// Makes the refusal final, unless another leader could accept the change. A client would
+    /// otherwise repeat it until its timeout.
+    fn with_way_out(&self, refusal: Failure) -> Failure {
         let has_no_successor = !self.handle.has_successor_with_room();
-        let is_used_up = refusal.reason == Reason::Storage && self.replica().has_only_reserve();
-        if frees_space && has_no_successor && is_used_up && !self.handle.is_ahead_of_room() {
+        if has_no_successor && self.replica().has_only_reserve() && !self.handle.is_ahead_of_room() {
             return failure(Outcome::Final, Reason::Storage, WAY_OUT);
         }
         refusal

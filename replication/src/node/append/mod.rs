@@ -318,15 +318,19 @@ impl Log {
                     let awaits_followers = matches!(append.ack, Ack::Quorum | Ack::All);
                     if awaits_followers || !self.replica().extend_quorum_room() {
                         let waited = Box::pin(self.wait_for_quorum_room(deadline)).await;
-                        waited.map_err(|failure| self.with_way_out(failure, &append))?;
+                        if let Err(refusal) = waited {
+                            Box::pin(self.make_room_or_fail(refusal, &append, deadline)).await?;
+                        }
                     }
                 }
                 Admission::WaitForCapacity => {
-                    let waited = self.storage.wait_for_room().await;
-                    let waited = waited.map_err(|error| self.failure_of(&error.into()));
-                    waited.map_err(|failure| self.with_way_out(failure, &append))?;
-                    // Time spent waiting for capacity does not count toward the timeout.
-                    deadline = Instant::now() + WAIT_MAX;
+                    if let Err(error) = self.storage.wait_for_room().await {
+                        let refusal = self.failure_of(&error.into());
+                        Box::pin(self.make_room_or_fail(refusal, &append, deadline)).await?;
+                    } else {
+                        // Time spent waiting for capacity does not count toward the timeout.
+                        deadline = Instant::now() + WAIT_MAX;
+                    }
                 }
             }
         }

@@ -276,7 +276,11 @@ impl Appends {
                 if needs.write || !node.is_disk_fixed {
                     return None;
                 }
-                refusal_for_lack_of_room(node, needs).map(Decision::failed)
+                let rejection = refusal_for_lack_of_room(node, needs)?;
+                if node.replica.make_room_for_remedy() {
+                    return self.decide(request, lane, epoch, node, needs);
+                }
+                Some(Decision::failed(rejection))
             }
         }
     }
