@@ -36,6 +36,7 @@ mod quorums;
 mod retention;
 mod rollback;
 mod sessions;
+mod space;
 mod survival;
 mod tokens;
 mod transactions_kafka;
@@ -69,6 +70,7 @@ static REPLICATION: Subject = Subject {
         losses::LOSSES,
         producers::PRODUCERS,
         retention::RETENTION,
+        space::SPACE,
         survival::SURVIVAL,
         keys_clusters::KEYS_CLUSTERS,
         keys_backup::KEYS_BACKUP,

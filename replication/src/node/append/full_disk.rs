@@ -39,7 +39,8 @@ impl Log {
     /// otherwise repeat it until its timeout.
     fn with_way_out(&self, refusal: Failure) -> Failure {
         let has_no_successor = !self.handle.has_successor_with_room();
-        if has_no_successor && self.replica().has_only_reserve() && !self.handle.is_ahead_of_room() {
+        if has_no_successor && self.replica().has_only_reserve() && !self.handle.is_ahead_of_room()
+        {
             return failure(Outcome::Final, Reason::Storage, WAY_OUT);
         }
         refusal
