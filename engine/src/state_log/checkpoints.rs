@@ -26,7 +26,7 @@ const DISK_SHARE_BYTES_MIN: u64 = 1 << 20;
 /// By default, the log grows by this many times the size of the state between two checkpoints.
 const STATE_FACTOR: u64 = 8;
 /// A small state does not shorten the interval below this, because each checkpoint costs syncs.
-const SMALL_STATE_BYTES_MIN: u64 = 4 << 20;
+const SMALL_STATE_BYTES_MIN: u64 = 2 << 20;
 
 /// The checkpoints of a state.
 pub(super) struct Checkpoints {
@@ -343,7 +343,7 @@ mod tests {
     fn the_interval_follows_the_state_and_the_disk() {
         // All sizes are in MiB.
         for (trims, interval, state, usable, expected) in [
-            (true, Interval::FollowsState, 0, 10_000, 4),
+            (true, Interval::FollowsState, 0, 10_000, 2),
             (true, Interval::FollowsState, 3, 10_000, 24),
             (true, Interval::FollowsState, 100, 10_000, 256),
             (true, Interval::FollowsState, 100, 80, 10),

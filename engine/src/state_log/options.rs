@@ -91,7 +91,7 @@ impl StateLogOptions {
 
     /// Takes a checkpoint when this many bytes of batches were appended since the last one, by this
     /// process or earlier ones. `None`: never for this reason. Default: 8 times the size of the
-    /// last checkpoint, between 4 MiB and 256 MiB, or 256 MiB if the log does not trim.
+    /// last checkpoint, between 2 MiB and 256 MiB, or 256 MiB if the log does not trim.
     ///
     /// A log that [trims](StateLogOptions::trim) takes one sooner if it has grown by 1/8 of the
     /// disk space that it could use, and at once if the disk is full. If this setting and

@@ -44,14 +44,14 @@ fn checkpoints_during(store: &StateLog<Zeros>, mib: usize) -> usize {
 #[test]
 fn a_larger_state_is_saved_less_often() {
     let small = open(&SimDisk::new(1), StateLogOptions::new(), 8);
-    assert_eq!(checkpoints_during(&small, 9), 2);
+    assert_eq!(checkpoints_during(&small, 5), 2);
 
     let disk = SimDisk::new(1);
     let large = open(&disk, StateLogOptions::new(), MIB);
-    assert_eq!(checkpoints_during(&large, 9), 1, "after 4 MiB, when its size is not known yet");
+    assert_eq!(checkpoints_during(&large, 8), 1, "after 2 MiB, when its size is not known yet");
     large.close().unwrap();
     let large = open(&disk, StateLogOptions::new(), 0);
-    assert_eq!(checkpoints_during(&large, 2), 0);
+    assert_eq!(checkpoints_during(&large, 1), 0);
     assert_eq!(checkpoints_during(&large, 2), 1);
 }
 
