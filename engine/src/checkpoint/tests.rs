@@ -5,6 +5,7 @@ use std::io::Write;
 
 use super::*;
 use crate::Epoch;
+use crate::directory::files::Target;
 use crate::disk::sim::{OperationKind, SimDisk};
 use crate::format::CheckpointHeader;
 use crate::format::checkpoint::{PIECE_BYTES, PIECE_CONTENT_BYTES};
@@ -25,7 +26,7 @@ fn content_of(lsn: u64, bytes: usize) -> Vec<u8> {
 }
 
 fn write_one(disk: &SimDisk, lsn: u64, bytes: usize) -> io::Result<()> {
-    write(disk, header(lsn), Protection::Checksums, &mut |out| {
+    write(Target::free_space(disk), header(lsn), Protection::Checksums, &mut |out| {
         out.write_all(&content_of(lsn, bytes))
     })?;
     Ok(())
@@ -56,7 +57,7 @@ fn an_error_that_nobody_heard_counts() {
     let disk = SimDisk::new(1);
     disk.fail_nth(OperationKind::Write, 1, io::ErrorKind::Other);
     let content = content_of(5, PIECE_CONTENT_BYTES + 1);
-    let written = write(&disk, header(5), Protection::Checksums, &mut |out| {
+    let written = write(Target::free_space(&disk), header(5), Protection::Checksums, &mut |out| {
         io::BufWriter::with_capacity(2 * PIECE_BYTES, out).write_all(&content)
     });
     written.expect_err("a part is missing");

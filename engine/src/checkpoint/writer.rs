@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 use super::CheckpointReader;
 use super::parity::{self, Protection};
+use crate::directory::file_names::TEMPORARY_SUFFIX;
+use crate::directory::files::Target;
 use crate::directory::files::{DirectoryInDoubt, NewFile};
 use crate::disk::{Aligned, Disk, DiskFile};
 use crate::error::is_full;
@@ -26,40 +28,40 @@ use crate::format::{CheckpointHeader, to_u64};
 /// If `save` or the disk fails. At most a temporary file is left behind. After a failed sync of the
 /// directory, marked by [`DirectoryInDoubt`], the checkpoint may or may not exist.
 pub(crate) fn write(
-    disk: &dyn Disk,
+    target: Target<'_>,
     mut header: CheckpointHeader,
     protection: Protection,
     save: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
 ) -> io::Result<u64> {
     let name = file_name(header.kind, header.lsn);
-    let file = write_unnamed(disk, &name, &mut header, protection, save)?;
+    let file = write_unnamed(target, &name, &mut header, protection, save)?;
     file.rename()?;
-    disk.sync_directory().map_err(|error| io::Error::other(DirectoryInDoubt(error)))?;
+    target.disk.sync_directory().map_err(|error| io::Error::other(DirectoryInDoubt(error)))?;
     Ok(header.content_bytes)
 }
 
 /// Like [`write_unnamed`], with the header and the content of an existing checkpoint.
 pub(crate) fn copy_unnamed<'a>(
-    disk: &'a dyn Disk,
+    target: Target<'a>,
     name: &str,
     mut original: CheckpointReader,
     protection: Protection,
 ) -> io::Result<NewFile<'a>> {
     let mut header = original.header.clone();
-    write_unnamed(disk, name, &mut header, protection, &mut |out| {
+    write_unnamed(target, name, &mut header, protection, &mut |out| {
         io::copy(&mut original, out).map(drop)
     })
 }
 
 /// Writes and syncs a checkpoint file. The caller renames it to `name`, and syncs the directory.
 fn write_unnamed<'a>(
-    disk: &'a dyn Disk,
+    target: Target<'a>,
     name: &str,
     header: &mut CheckpointHeader,
     protection: Protection,
     save: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
 ) -> io::Result<NewFile<'a>> {
-    let file = NewFile::create(disk, name, to_u64(HEADER_BYTES))?;
+    let file = target.create(name, TEMPORARY_SUFFIX, to_u64(HEADER_BYTES))?;
     let mut writer = ChunkWriter::new(Arc::clone(&file), header);
     let mut out = ErrorLatchingWriter::new(&mut writer);
     let saved = save(&mut out);

@@ -46,6 +46,35 @@ pub(crate) fn is_all_zeros(bytes: &[u8]) -> bool {
     bytes.iter().all(|byte| *byte == 0)
 }
 
+/// Creates files with space that a plain [`Disk::create`] would not get.
+pub(crate) trait Allocator {
+    /// Like [`Disk::create`], for a file that may grow.
+    fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>>;
+}
+
+/// Where a new file is written, and who provides its space.
+#[derive(Clone, Copy)]
+pub(crate) struct Target<'a> {
+    pub(crate) disk: &'a dyn Disk,
+    /// `None` if the file may use only free space.
+    pub(crate) allocator: Option<&'a dyn Allocator>,
+}
+
+impl<'a> Target<'a> {
+    /// The free space of a disk.
+    pub(crate) fn free_space(disk: &'a dyn Disk) -> Target<'a> {
+        Target { disk, allocator: None }
+    }
+
+    /// Like [`NewFile::create_with_suffix`].
+    pub(crate) fn create(self, name: &str, suffix: &str, bytes: u64) -> io::Result<NewFile<'a>> {
+        NewFile::create_by(self.disk, name, suffix, |temporary_name| match self.allocator {
+            Some(allocator) => allocator.create(temporary_name, bytes),
+            None => self.disk.create(temporary_name, bytes),
+        })
+    }
+}
+
 /// A file that has a temporary name until it is complete; dropping it earlier removes it.
 #[derive(Debug)]
 pub(crate) struct NewFile<'a> {
@@ -70,9 +99,19 @@ impl<'a> NewFile<'a> {
         suffix: &str,
         bytes: u64,
     ) -> io::Result<NewFile<'a>> {
+        Target::free_space(disk).create(name, suffix, bytes)
+    }
+
+    /// Lets `create` make the file, with the temporary name that it gets.
+    pub(crate) fn create_by(
+        disk: &'a dyn Disk,
+        name: &str,
+        suffix: &str,
+        create: impl FnOnce(&str) -> io::Result<Arc<dyn DiskFile>>,
+    ) -> io::Result<NewFile<'a>> {
         let temporary_name = format!("{name}{suffix}");
         remove_if_exists(disk, &temporary_name)?;
-        let file = disk.create(&temporary_name, bytes).inspect_err(|_| {
+        let file = create(&temporary_name).inspect_err(|_| {
             // A full disk may leave a partial file. Remove it, but report the original error.
             let _ = remove_if_exists(disk, &temporary_name);
         })?;

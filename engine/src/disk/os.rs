@@ -378,6 +378,10 @@ impl Disk for OsDisk {
         }
     }
 
+    fn file_system_id(&self) -> Option<u64> {
+        self.directory.device()
+    }
+
     fn is_in_place(&self) -> bool {
         self.directory.is_at(&self.given_path)
     }

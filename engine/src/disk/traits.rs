@@ -180,6 +180,12 @@ pub trait Disk: fmt::Debug + Send + Sync {
         Sharing::default()
     }
 
+    /// Identifies the file system on this machine. Logs with the same ID share its free space.
+    #[doc(hidden)]
+    fn file_system_id(&self) -> Option<u64> {
+        None
+    }
+
     /// Whether `name` still refers to `file`, which was opened through this disk under that name.
     /// Also true if the check is not possible.
     fn has_file(&self, _name: &str, _file: &dyn DiskFile) -> bool {
@@ -316,6 +322,15 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// # Errors
     /// Any error is final: the sync must not be retried.
     fn sync(&self) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Shortens the file, or lengthens it and allocates the space. The next sync makes that durable.
+    ///
+    /// # Errors
+    /// `StorageFull`, after which the file may have grown in part, or another I/O error.
+    #[doc(hidden)]
+    fn resize(&self, _bytes: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
 

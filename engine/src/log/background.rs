@@ -13,7 +13,6 @@ use std::time::Duration;
 use super::duty::{Assignment, Duty, Host};
 use super::scheduler::Scheduler;
 use super::shared::LogShared;
-use super::space::room::LastEstimate;
 use crate::IoFailure;
 use crate::sync::{Arc, Instant};
 
@@ -107,7 +106,7 @@ impl LogShared {
         }
         if host == Host::OwnThread {
             self.run_maintenance_thread();
-        } else if self.run_background_round(&mut LastEstimate::default()) {
+        } else if self.run_background_round() {
             self.threads.background.raise_after(ROUND_PAUSE);
         } else {
             self.release_if_idle();
@@ -116,12 +115,11 @@ impl LogShared {
 
     /// The maintenance thread. Runs until the log stops, or has not needed it for a while.
     fn run_maintenance_thread(self: &Arc<Self>) {
-        let mut last_estimate = LastEstimate::default();
-        self.space.estimate_room(&mut last_estimate);
+        self.space.measure_if_outdated();
         let mut raised_at = Instant::now();
         let mut has_lingered = false;
         while !self.threads.is_stopping() {
-            if self.run_background_round(&mut last_estimate) {
+            if self.run_background_round() {
                 self.threads.round_due.wait_and_clear(ROUND_PAUSE);
                 continue;
             }
@@ -141,9 +139,8 @@ impl LogShared {
     }
 
     /// Runs one round. Returns true if another one has to follow soon.
-    fn run_background_round(self: &Arc<Self>, last_estimate: &mut LastEstimate) -> bool {
+    fn run_background_round(self: &Arc<Self>) -> bool {
         let needs_another_round = self.run_maintenance();
-        self.space.estimate_room(last_estimate);
         self.background_jobs.supervise_scrub();
         self.warn_about_jobs();
         needs_another_round

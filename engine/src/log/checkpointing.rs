@@ -83,7 +83,7 @@ impl Log {
     #[doc(hidden)]
     #[must_use]
     pub fn keeps_reserve_despite(&self, failure: &IoFailure) -> bool {
-        failure.is_full() && !self.shared.checkpoints.lends_reserve_to_checkpoint()
+        failure.is_full() && !self.shared.checkpoints.may_use_reserve()
     }
 
     /// Returns the LSN at which a checkpoint older than the newest one is needed before segments

@@ -121,11 +121,6 @@ impl CompactionControl {
         config.undo_seconds.or(has_default.then_some(UNDO_SECONDS_DEFAULT))
     }
 
-    /// Whether sealed segments are replaced by shorter files, which can free a full disk.
-    pub(crate) fn shrinks_segments(&self, config: &Config) -> bool {
-        config.pack || self.is_on()
-    }
-
     pub(crate) fn set_job(&self, job: Weak<dyn CompactionJob>) {
         *self.job.lock() = Some(job);
     }

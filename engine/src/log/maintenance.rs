@@ -25,7 +25,6 @@ use super::checkpoints::CheckpointList;
 use super::retention::TrustedClock;
 use super::segment_pool::PoolState;
 use super::shared::LogShared;
-use super::space::ReserveState;
 use crate::directory::consumer_files;
 use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
@@ -49,9 +48,8 @@ pub(crate) struct Maintenance {
     pub(crate) watermark: WatermarkStore,
     pub(super) stored_watermark: StoredWatermark,
 
-    // The state of three owners, which only they change.
+    // The state of two owners, which only they change.
     pub(crate) pool: PoolState,
-    pub(super) reserve: ReserveState,
     pub(crate) checkpoints: CheckpointList,
 
     /// The first segment that the newest segment table does not list.
@@ -100,9 +98,7 @@ impl LogShared {
             while self.compressor.pack_next_segment() {}
             self.compressor.report_packing();
         }
-        if !self.has_threads {
-            self.space.estimate_room(&mut super::space::room::LastEstimate::default());
-        }
+        self.space.measure_if_outdated();
 
         result.unwrap_or(false)
     }
@@ -110,9 +106,10 @@ impl LogShared {
     /// Runs the steps of a round that may fail without harm.
     fn run_optional_steps(&self, maintenance: &mut Maintenance) {
         self.pool.fit_files_to_demand(maintenance);
+        self.pool.yield_next_segment_if_claimed(maintenance);
         self.pool.prepare_segment_if_missing(maintenance);
         self.pool.prewrite_active_segment(maintenance);
-        self.space.maintain_reserve(maintenance);
+        self.space.maintain_reserve();
 
         if std::mem::take(&mut maintenance.consumers_pending) {
             let truncations = maintenance.superblock.current().truncations;

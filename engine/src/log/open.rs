@@ -24,7 +24,6 @@ use super::owner::Owner;
 use super::retention::TrustedClock;
 use super::segment_pool::PoolState;
 use super::shared::LogShared;
-use super::space::ReserveState;
 use crate::config::BUFFER_BATCHES;
 use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::{self, WatermarkStore};
@@ -187,7 +186,6 @@ impl Opening {
             superblock: self.superblock,
             watermark,
             pool: PoolState::new(&self.config, cleaned.spares, cleaned.prepared),
-            reserve: ReserveState::new(&self.config),
             checkpoints: CheckpointList::new(cleaned.checkpoints),
             first_unlisted_segment: first_segment + found.segments_listed,
             next_entry_check_ms: 0,

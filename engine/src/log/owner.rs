@@ -82,6 +82,7 @@ impl Owner {
         let synced = self.close_for_appends();
         let joined = self.stop_threads();
         shared.reads.progress().notify();
+        shared.space.end_standing_claims();
 
         // Another clone may be writing a checkpoint. Wait for it, because the directory must stay
         // locked until it is done.
@@ -190,6 +191,8 @@ impl LogShared {
     fn unlock_directory(&self) {
         let has_driver = self.state.lock().has_driver();
         if !has_driver && !self.health.is_stalled() {
+            // Another log may be taking space from the reserve for an election.
+            drop(self.space.lock_reserve());
             *self.directory_lock.lock() = None;
         }
     }

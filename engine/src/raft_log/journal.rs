@@ -255,8 +255,8 @@ impl Journal {
         memory.take_due_trim(self.log.durable_lsn())
     }
 
-    pub(super) fn lacks_space(&self) -> bool {
-        self.log.shared().space.is_full()
+    pub(super) fn hold_votes(&self) {
+        self.log.shared().space.hold_votes();
     }
 
     /// Runs blocking work in a worker thread of the log.

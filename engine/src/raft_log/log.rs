@@ -65,11 +65,11 @@ impl<C, K: Codec> Debug for RaftLog<C, K> {
 }
 
 impl<C, K: Codec> RaftLog<C, K> {
-    /// Whether the disk has no space for the next segment. The log tries again every second.
+    /// On a full disk, lets this log take the space of its segments from the reserves of the replicas
+    /// on its file system. Without votes, they could elect no leader to free the disk.
     #[doc(hidden)]
-    #[must_use]
-    pub fn lacks_space(&self) -> bool {
-        self.shared.journal.lacks_space()
+    pub fn share_reserves(&self) {
+        self.shared.journal.hold_votes();
     }
 
     /// Opens or creates the log in a directory. Leave retention and checkpoints in the [`Config`]

@@ -5,15 +5,34 @@ use std::ops::RangeInclusive;
 use super::{LeaderPlan, NextSegment, Replica};
 use crate::disk::DiskSpace;
 
-/// Another log on this disk tries to create its next segment at least twice in this time.
-const LOAN_MS: u64 = 3000;
-
 impl Replica {
     /// The space of the file system, about a second ago at most. Does not wait for the disk.
     #[doc(hidden)]
     #[must_use]
     pub fn disk_space(&self) -> Option<DiskSpace> {
-        self.shared().space.last_measured()
+        self.shared().space.last_measurement().disk
+    }
+
+    /// The free space that new segments may use: what the reserves, checkpoints and rewrites of all
+    /// logs on the file system leave. As old as [`Replica::disk_space`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn headroom_bytes(&self) -> Option<u64> {
+        let last = self.shared().space.last_measurement();
+        last.disk.map(|_| last.headroom_bytes)
+    }
+
+    /// If `is_wanted`, and this disk has no space for a segment that the leader has begun, makes the
+    /// other logs on the file system give up their next segments. That lasts until the next call.
+    #[doc(hidden)]
+    pub fn claim_missing_segment(&self, is_wanted: bool) {
+        let shared = self.shared();
+        let missing = || {
+            let maintenance = shared.maintenance.lock_for_change().ok()?;
+            maintenance.pool.awaited_segment(&shared.state.lock().writer)
+        };
+        let segment = if is_wanted && self.is_in_last_segment() { missing() } else { None };
+        shared.space.set_missing_segment_bytes(segment.map_or(0, |segment| segment.bytes));
     }
 
     /// Whether this replica and a quorum have room for the next segment.
@@ -50,40 +69,6 @@ impl Replica {
         let _guard = shared.health.poison_on_panic();
         shared.pool.make_room_for_election();
         shared.state.lock().writer.has_election_segment()
-    }
-
-    /// Leaves the space of the reserve to other files on this disk for a few seconds.
-    #[doc(hidden)]
-    pub fn lend_reserve(&self) {
-        let shared = self.shared();
-        if let Ok(mut maintenance) = shared.maintenance.lock_for_change() {
-            // After a failure, the caller still lacks space, and asks again.
-            let _ = shared.space.lend_reserve(&mut maintenance, shared.disk.elapsed_ms() + LOAN_MS);
-        }
-    }
-
-    /// Whether the leader has begun a segment for which this disk has no space.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn lacks_segment_of_leader(&self) -> bool {
-        if !self.is_in_last_segment() {
-            return false;
-        }
-        let shared = self.shared();
-        let Ok(maintenance) = shared.maintenance.lock_for_change() else { return false };
-        maintenance.pool.awaited_segment(&shared.state.lock().writer).is_some()
-    }
-
-    /// Leaves the space of the next segment to another log on this disk for a few seconds, unless
-    /// this replica needs that segment.
-    #[doc(hidden)]
-    pub fn lend_next_segment(&self) {
-        let shared = self.shared();
-        if let Ok(mut maintenance) = shared.maintenance.lock_for_change() {
-            // After a failure, the other log still lacks space, and asks again.
-            let _ =
-                shared.pool.lend_next_segment(&mut maintenance, shared.disk.elapsed_ms() + LOAN_MS);
-        }
     }
 
     /// From the last segment that this replica has allocated, to the last one that it expects to

@@ -25,9 +25,9 @@ use std::io::{self, Write};
 use super::{Replica, WantedCheckpoint};
 use crate::checkpoint::{self, CheckpointReader, ChunkWriter};
 use crate::directory::file_names::{TEMPORARY_SUFFIX, transfer_name};
-use crate::directory::files::remove_if_exists;
+use crate::directory::files::{Allocator, remove_if_exists};
 use crate::epoch::Epoch;
-use crate::error::{ChangeError, IoFailure, is_full};
+use crate::error::{ChangeError, IoFailure};
 use crate::format::checkpoint::{HEADER_BYTES, Kind};
 use crate::format::epoch::EpochEntry;
 use crate::format::superblock::StoredLogStart;
@@ -38,13 +38,11 @@ use crate::format::{
 use crate::log::Truncated;
 use crate::log::maintenance::Maintenance;
 use crate::log::shared::LogShared;
+use crate::log::space::Purpose;
 use crate::log::truncate::LostSectors;
 use crate::sync::Arc;
 use crate::wal::scan::LogPosition;
 use crate::{Lsn, layout};
-
-/// How long the space of the reserve is left to a transfer that has found the disk full.
-const RESERVE_LOAN_MS: u64 = 10_000;
 
 layout! {
     /// Where a trimmed log starts. Another replica needs this to install the log as a snapshot.
@@ -278,14 +276,12 @@ impl TransferWriter {
     pub(crate) fn new(shared: &Arc<LogShared>, lsn: Lsn) -> Result<TransferWriter, ChangeError> {
         shared.health.check_changes_allowed()?;
         let header = shared.checkpoints.checkpoint_header(Kind::State, lsn);
-        shared
-            .horizon
-            .discard_transfers(shared)
-            .map_err(|error| handle_write_error(shared, lsn, error))?;
-        let file = shared
-            .disk
+        shared.horizon.discard_transfers(shared).map_err(|error| write_error(lsn, error))?;
+        // The snapshot may be what frees the disk. Its length is not known yet.
+        let claim = shared.space.claim(Purpose::Checkpoint, 0);
+        let file = claim
             .create(&temporary_name(lsn), to_u64(HEADER_BYTES))
-            .map_err(|error| handle_write_error(shared, lsn, error))?;
+            .map_err(|error| write_error(lsn, error))?;
         let writer = ChunkWriter::new(file, &header);
         Ok(TransferWriter { shared: Arc::clone(shared), header, writer })
     }
@@ -310,7 +306,7 @@ impl TransferWriter {
             .and_then(|mut written| written.check(&|| ()))
             .and_then(|()| disk.rename(&name, &transfer_name(lsn)));
         if let Err(error) = finished {
-            let error = handle_write_error(shared, lsn, error);
+            let error = write_error(lsn, error);
             remove_unfinished(shared, lsn);
             return Err(error);
         }
@@ -330,7 +326,7 @@ impl TransferWriter {
 
 impl Write for TransferWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.writer.write(bytes).inspect_err(|error| lend_reserve_if_full(&self.shared, error))
+        self.writer.write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -350,18 +346,6 @@ fn remove_unfinished(shared: &LogShared, lsn: Lsn) {
     }
 }
 
-/// Makes space for the next attempt at a transfer, whose snapshot may be what frees the disk.
-fn lend_reserve_if_full(shared: &LogShared, error: &io::Error) {
-    if is_full(error)
-        && let Ok(mut maintenance) = shared.maintenance.lock_for_change()
-    {
-        // After a failure, the next attempt is refused like this one.
-        let _ =
-            shared.space.lend_reserve(&mut maintenance, shared.disk.elapsed_ms() + RESERVE_LOAN_MS);
-    }
-}
-
-fn handle_write_error(shared: &LogShared, lsn: Lsn, error: io::Error) -> ChangeError {
-    lend_reserve_if_full(shared, &error);
+fn write_error(lsn: Lsn, error: io::Error) -> ChangeError {
     ChangeError::NotTaken(IoFailure::new("write", &transfer_name(lsn), error))
 }

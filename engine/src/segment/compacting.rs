@@ -15,6 +15,7 @@ use super::batches::Window;
 use super::packed::PackedFile;
 use super::rewriter::{Rewritten, Storage, begin_rewrite, finish_rewrite};
 use crate::Fault;
+use crate::directory::files::Target;
 use crate::disk::{Disk, DiskFile};
 use crate::format::batch::HEADER_BYTES;
 use crate::format::compacted::{BatchCompactor, LivingDigest, OwnedBatch, sample_living};
@@ -93,14 +94,14 @@ fn used_bytes(header: &BatchHeader) -> u64 {
 /// # Errors
 /// [`Fault::Digest`] if the records in `source` do not have `known_digest`.
 pub(crate) fn write_compacted<'a>(
-    disk: &'a dyn Disk,
+    target: Target<'a>,
     segment: &Segment,
     source: Arc<dyn DiskFile>,
     known_digest: Digest,
     living: &LivingRecords,
     progress: Progress<'_>,
 ) -> io::Result<(Rewritten<'a>, Digest)> {
-    let (file, mut rewriter) = begin_rewrite(disk, &segment.header, Storage::Packed, None)?;
+    let (file, mut rewriter) = begin_rewrite(target, &segment.header, Storage::Packed, None)?;
     let mut compactor = BatchCompactor::new(living, segment.header.block_bytes);
     let mut put = |batch: Option<OwnedBatch>| match batch {
         Some(batch) => rewriter.put(&batch.header, &batch.bytes),

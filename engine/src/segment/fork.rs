@@ -23,9 +23,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::directory::file_names::RESERVE_FILE_NAME;
-use crate::directory::files::{
-    DirectoryInDoubt, LenientFile, NewFile, read_blocks, remove_if_exists,
-};
+use crate::directory::files::{DirectoryInDoubt, LenientFile, NewFile, read_blocks};
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::error::is_full;
 use crate::format::fork::{ForkHeader, HEADER_BYTES, file_name};
@@ -233,24 +231,4 @@ pub(crate) fn check(
         checksum.update(chunk[..filled].get(..length).ok_or(Fault::Short)?);
     }
     if checksum.finalize() == header.content_checksum { Ok(()) } else { Err(Fault::Body.into()) }
-}
-
-/// Creates the reserve if it is missing, and replaces it if it is shorter than `bytes`. Its disk
-/// space is allocated at once. If that fails, an existing reserve stays.
-pub(crate) fn ensure_reserve(disk: &dyn Disk, bytes: u64) -> io::Result<()> {
-    match disk.create(RESERVE_FILE_NAME, bytes) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            if disk.open(RESERVE_FILE_NAME, Access::Read)?.len()? < bytes {
-                // The reserve has no content, so it needs no sync.
-                NewFile::create(disk, RESERVE_FILE_NAME, bytes)?.rename()?;
-            }
-            Ok(())
-        }
-        Err(error) => {
-            // A partial reserve is useless.
-            remove_if_exists(disk, RESERVE_FILE_NAME)?;
-            Err(error)
-        }
-        Ok(_) => Ok(()),
-    }
 }

@@ -18,6 +18,7 @@ use std::io;
 use self::packer::Packer;
 use crate::directory::file_names::SCRUB_SUFFIX;
 use crate::directory::files::NewFile;
+use crate::directory::files::Target;
 use crate::disk::{Aligned, Disk, DiskFile};
 use crate::format::batch::{Kind, Lost, finish};
 use crate::format::packed::{FRAME_BYTES, HEADER_BYTES};
@@ -71,13 +72,13 @@ pub(crate) struct Rewritten<'a> {
 /// Copies a sealed segment from `source` to a new file. Calls `progress` with the length of each
 /// batch, when it is written and when it is read back.
 pub(crate) fn rewrite<'a>(
-    disk: &'a dyn Disk,
+    target: Target<'a>,
     segment: &Segment,
     source: Arc<dyn DiskFile>,
     storage: Storage,
     progress: &dyn Fn(u64) -> io::Result<()>,
 ) -> io::Result<Rewritten<'a>> {
-    let (file, mut rewriter) = begin_rewrite(disk, &segment.header, storage, segment.digest())?;
+    let (file, mut rewriter) = begin_rewrite(target, &segment.header, storage, segment.digest())?;
     rewriter.copy(&mut Window::direct(source), segment.extent().end_offset, progress)?;
     finish_rewrite(file, rewriter, segment, progress)
 }
@@ -85,7 +86,7 @@ pub(crate) fn rewrite<'a>(
 /// Creates the new file of a sealed segment. A packed one is finished only if its records have
 /// `expected_digest`.
 pub(crate) fn begin_rewrite<'a>(
-    disk: &'a dyn Disk,
+    target: Target<'a>,
     header: &SegmentHeader,
     storage: Storage,
     expected_digest: Option<Digest>,
@@ -96,7 +97,7 @@ pub(crate) fn begin_rewrite<'a>(
         Storage::Packed => to_u64(HEADER_BYTES),
     };
     let name = file_name(header.segment);
-    let file = NewFile::create_with_suffix(disk, &name, SCRUB_SUFFIX, initial_bytes)?;
+    let file = target.create(&name, SCRUB_SUFFIX, initial_bytes)?;
     let mut rewriter = Rewriter::new(Arc::clone(&file), header, Cut::default());
     if storage == Storage::Packed {
         rewriter.packer = Some(Packer::new(expected_digest)?);

@@ -92,7 +92,7 @@ impl Checkpoints {
     fn update_interval(&self, log: &Log) {
         let log = log.shared();
         let usable_bytes =
-            log.space.free_disk_bytes().saturating_add(log.reads.segment_file_bytes());
+            log.space.measure().headroom_bytes.saturating_add(log.reads.segment_file_bytes());
         let mut plan = self.plan.lock();
         let sizes = Sizes { state_bytes: plan.state_bytes, usable_bytes };
         plan.schedule.set_bytes(interval_bytes(&self.policy, self.interval, sizes));

@@ -31,7 +31,6 @@ pub(crate) mod peers;
 pub(crate) mod read;
 pub(crate) mod requests;
 mod site;
-mod space_requests;
 pub(crate) mod states;
 mod streams;
 mod tables;

@@ -8,7 +8,6 @@ use tokio::sync::{Semaphore, watch};
 
 use super::config::ServerConfig;
 use super::peers::Peers;
-use super::space_requests::SpaceRequests;
 use super::{LocalNode, failure};
 use crate::backup::directories;
 use crate::coordination::quorum::QuorumStore;
@@ -59,7 +58,6 @@ pub(crate) struct Site {
     siblings: Siblings,
     cleaning_turn: Arc<Semaphore>,
     catch_up_throttle: Arc<SharedThrottle>,
-    space_requests: Arc<SpaceRequests>,
 }
 
 impl Site {
@@ -83,7 +81,6 @@ impl Site {
             quorum_store: OnceLock::new(),
             siblings,
             cleaning_turn: Arc::new(Semaphore::new(1)),
-            space_requests: Arc::default(),
         }
     }
 
@@ -119,12 +116,6 @@ impl Site {
     pub(super) fn catch_up_throttle(&self) -> Arc<SharedThrottle> {
         let Some(first) = self.sibling(1) else { return Arc::clone(&self.catch_up_throttle) };
         Arc::clone(&first.site.catch_up_throttle)
-    }
-
-    /// All logs of the process use the requests of log 1.
-    pub(super) fn space_requests(&self) -> Arc<SpaceRequests> {
-        let Some(first) = self.sibling(1) else { return Arc::clone(&self.space_requests) };
-        Arc::clone(&first.site.space_requests)
     }
 
     /// This node's voter for the register. `None` before it has started, and without

@@ -242,6 +242,15 @@ impl DiskFile for OsFile {
         system::sync(&*self.writer()?, self.mode)
     }
 
+    fn resize(&self, bytes: u64) -> io::Result<()> {
+        let file = self.writer()?;
+        if bytes > file.metadata()?.len() {
+            system::allocate(&file, bytes)
+        } else {
+            file.set_len(bytes)
+        }
+    }
+
     fn prefetch(&self, offset: u64, bytes: u64) {
         if let Some(cached) = self.cached() {
             direct::prefetch(&cached, offset, bytes);

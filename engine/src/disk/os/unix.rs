@@ -179,6 +179,11 @@ impl Directory {
         self.root != root_id() || is_same_file(stat(path), &self.file)
     }
 
+    /// The device of the file system.
+    pub(super) fn device(&self) -> Option<u64> {
+        self.file.metadata().ok().map(|metadata| metadata.dev())
+    }
+
     /// Whether `name` refers to `file`. True if that cannot be checked.
     pub(super) fn has_file(&self, name: &str, file: &File) -> bool {
         is_same_file(statat(&self.file, name, AtFlags::SYMLINK_NOFOLLOW), file)

@@ -150,6 +150,11 @@ impl Directory {
         may_match(open_for_metadata(path, FILE_FLAG_BACKUP_SEMANTICS), |found| found == self.id)
     }
 
+    /// The serial number of the volume.
+    pub(super) fn device(&self) -> Option<u64> {
+        Some(self.id.volume.into())
+    }
+
     /// Whether `name` refers to `file`. True if that cannot be checked.
     pub(super) fn has_file(&self, name: &str, file: &File) -> bool {
         let Ok(id) = FileId::of(file) else { return true };

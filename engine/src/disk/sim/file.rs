@@ -275,6 +275,20 @@ impl DiskFile for SimFile {
         step.result()
     }
 
+    fn resize(&self, bytes: u64) -> io::Result<()> {
+        if self.access == Access::Read || bytes > FILE_BYTES_MAX {
+            return Err(invalid_call_error(io::ErrorKind::InvalidInput, "cannot be resized"));
+        }
+        let end = usize::try_from(bytes).expect("usize is 64 bits wide");
+        let (mut state, step) = self.begin(OperationKind::Create)?;
+        state.trace.add_number(bytes);
+        let growth = end.saturating_sub(self.inode.image().len());
+        let step = state.apply_space_limit(step, growth as u64);
+        step.check_takes_effect()?;
+        self.inode.image().resize(end);
+        step.result()
+    }
+
     fn lock_shared(&self) -> io::Result<()> {
         self.shared.state().check_handle(self.generation)?;
         let is_locked = self.inode.lock(FileLock { handle: self.handle, exclusive: false });

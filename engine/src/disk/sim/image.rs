@@ -4,8 +4,9 @@
 //! This module decides which versions become durable and which are lost.
 //!
 //! Invariants
-//!  IMAGE-1. `durable` changes only by a completed durable write, by a sync, or when a test
-//!           modifies the file directly. Test: `a_durable_write_covers_only_itself`.
+//!  IMAGE-1. `durable` changes only by a completed durable write, by a sync, by a resize, or when
+//!           a test modifies the file directly.
+//!           Test: `a_durable_write_covers_only_itself`.
 //!  IMAGE-2. A sync does not cover writes in flight. Test:
 //!      `a_sync_does_not_cover_writes_in_flight`.
 //!  IMAGE-3. After a failed sync, a later sync makes the affected bytes durable only if a direct
@@ -205,6 +206,16 @@ impl Image {
         self.grow_durable(end);
         self.len = self.len.max(end);
         self.durable[offset..end].copy_from_slice(bytes);
+    }
+
+    /// Sets the length. What lies beyond it is gone at once, also from the medium.
+    pub(super) fn resize(&mut self, len: usize) {
+        let sector_count = len.div_ceil(SECTOR_BYTES);
+        self.len = len;
+        self.durable.truncate(len);
+        self.unsynced.split_off(&sector_count);
+        self.unreadable.split_off(&sector_count);
+        self.broken.split_off(&sector_count);
     }
 
     /// Makes the length and all dirty versions durable.

@@ -18,9 +18,9 @@
 //!      `streams::retention` from dropping segments. Trims and retention still drop those segments,
 //!      and then remove the two checkpoints as well. Test:
 //!      `a_rollback_brings_deleted_streams_back`.
-//!  CHECKPOINTS-6. A replica with streams does not delete its reserve for a routine checkpoint,
-//!      unless it lacks space for a segment. Otherwise a program that is filling the disk could
-//!      take the space that compaction needs. Test, in the replication crate:
+//!  CHECKPOINTS-6. A replica with streams does not use its reserve for a routine checkpoint,
+//!      unless it lacks space for a segment. Otherwise checkpoints could use up the space
+//!      that compaction needs. Test, in the replication crate:
 //!      `the_reserve_is_kept_until_the_log_needs_space`.
 //!
 //! Crash: a checkpoint is intact or does not exist.
@@ -52,18 +52,18 @@ use super::space::SpaceManager;
 use super::superblock_cache::SuperblockCache;
 use crate::checkpoint::{self};
 use crate::directory::files::DirectoryInDoubt;
+use crate::directory::files::Target;
 use crate::disk::Disk;
 use crate::epoch_history::EpochHistory;
 use crate::format::CheckpointHeader;
 use crate::format::checkpoint::{Kind, file_name};
+use crate::log::space::Claim;
+use crate::log::space::Purpose;
 use crate::stats::Counters;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::sync::{Arc, Mutex, MutexGuard};
 use crate::{ChangeError, CheckpointReader, Config, IoFailure, Lsn};
 
-/// If the reserve was deleted so that the retry of a checkpoint has space, it is recreated after
-/// this time, or once a checkpoint succeeds.
-const RESERVE_LOAN_MS: u64 = 60_000;
 /// The value of `Checkpoints::pending_lsn` while no checkpoint is being written.
 const NO_PENDING_CHECKPOINT: u64 = u64::MAX;
 
@@ -267,9 +267,12 @@ impl Checkpoints {
         if replaces {
             header.time_ms = header.time_ms.max(self.earliest_replacement_time_ms(lsn));
         }
-        let written = checkpoint::write(&*self.disk, header, self.checkpoint_protection(), save);
+        // The claim ends after older checkpoints are removed, so that the reserve gets their space.
+        let claim = self.claim_space(placement);
+        let target = claim.as_ref().map_or(Target::free_space(&*self.disk), Claim::target);
+        let written = checkpoint::write(target, header, self.checkpoint_protection(), save);
         let content_bytes = written.map_err(|error| {
-            self.handle_checkpoint_failure(&file_name(Kind::State, lsn), placement, error)
+            self.handle_checkpoint_failure(&file_name(Kind::State, lsn), claim.is_some(), error)
         })?;
 
         let mut maintenance =
@@ -278,7 +281,6 @@ impl Checkpoints {
             self.finish_replacement(&maintenance);
         }
         maintenance.checkpoints.damaged.retain(|damaged| *damaged != lsn);
-        self.space.end_reserve_loan(&mut maintenance);
         // A replica that catches up keeps its own checkpoints (CATCH-UP-2).
         if placement == Placement::Earlier || self.horizon.has_way_back() {
             maintenance.checkpoints.insert(lsn);
@@ -293,12 +295,22 @@ impl Checkpoints {
         Ok(())
     }
 
+    /// The claim for a new checkpoint. `None` if it may use only free space (CHECKPOINTS-6).
+    fn claim_space(&self, placement: Placement) -> Option<Claim> {
+        let is_needed = placement == Placement::Earlier || self.may_use_reserve();
+        is_needed.then(|| self.space.claim(Purpose::Checkpoint, self.newest_content_bytes()))
+    }
+
     /// Writes the checkpoint at `lsn` to one of its two files. The caller holds the lock of
     /// checkpoints.
     pub(crate) fn copy_checkpoint(&self, lsn: Lsn, name: &str) -> io::Result<()> {
+        self.copy_checkpoint_to(Target::free_space(&*self.disk), lsn, name)
+    }
+
+    fn copy_checkpoint_to(&self, target: Target<'_>, lsn: Lsn, name: &str) -> io::Result<()> {
         let original = CheckpointReader::open(&*self.disk, Kind::State, lsn, self.log_id)?;
         let protection = self.checkpoint_protection();
-        let file = checkpoint::copy_unnamed(&*self.disk, name, original, protection)?;
+        let file = checkpoint::copy_unnamed(target, name, original, protection)?;
         let maintenance = self.maintenance.lock_for_change().map_err(io::Error::other)?;
         if !maintenance.checkpoints.lsns.contains(&lsn) {
             // Retention or a truncation has removed the checkpoint, and it must not come back.
@@ -366,23 +378,19 @@ impl Checkpoints {
     }
 
     /// Handles a failed write of a checkpoint, and returns the error for the caller. Frees space if
-    /// the disk was full, except as CHECKPOINTS-6 says.
+    /// the disk was full, and the checkpoint is needed.
     fn handle_checkpoint_failure(
         &self,
         name: &str,
-        placement: Placement,
+        is_needed: bool,
         error: io::Error,
     ) -> ChangeError {
         let in_doubt = error.get_ref().is_some_and(|inner| inner.is::<DirectoryInDoubt>());
         let failure = IoFailure::new("write", name, error);
-        let is_needed = || placement == Placement::Earlier || self.lends_reserve_to_checkpoint();
-        if failure.is_full() && is_needed() {
+        if failure.is_full() && is_needed {
             // Segments cannot be dropped until a checkpoint succeeds. To make space for the next
-            // attempt, delete the reserve, the spare files, and the checkpoints that are kept only
-            // for a rollback.
-            let until_ms = self.disk.elapsed_ms() + RESERVE_LOAN_MS;
+            // attempt, delete the spare files, and the checkpoints that are kept only for a rollback.
             let mut maintenance = self.maintenance.lock();
-            let _ = self.space.lend_reserve(&mut maintenance, until_ms);
             let _ = self.pool.remove_spares(&mut maintenance);
             let needed_lsn = self.first_lsn_for_restore(&maintenance);
             self.remove_spare_checkpoints(&mut maintenance, needed_lsn);

@@ -38,7 +38,7 @@ impl Checkpoints {
     }
 
     /// CHECKPOINTS-6. Takes the maintenance lock.
-    pub(in crate::log) fn lends_reserve_to_checkpoint(&self) -> bool {
+    pub(in crate::log) fn may_use_reserve(&self) -> bool {
         let is_replica_with_streams = self.config.is_replica && self.superblock.has_streams();
         !is_replica_with_streams || self.space.is_full() || self.needs_checkpoint()
     }

@@ -9,13 +9,14 @@
 //! Invariant SECOND-COPY-1. The older checkpoints are removed only after the copy is durable.
 //! Test: `a_power_cut_while_the_disk_is_freed`.
 
-use super::{Checkpoints, Placement};
+use super::Checkpoints;
 use crate::checkpoint;
 use crate::config::CHECKPOINTS_KEPT_MIN;
 use crate::directory::file_names::horizon_name;
 use crate::directory::files::remove_if_exists;
 use crate::format::checkpoint::{Kind, file_name};
 use crate::log::maintenance::Maintenance;
+use crate::log::space::Purpose;
 use crate::sync::atomic::Ordering;
 use crate::{ChangeError, Lsn};
 
@@ -63,11 +64,11 @@ impl Checkpoints {
         let _one_at_a_time = self.lock();
         self.health.check_changes_allowed()?;
         let name = horizon_name(lsn);
-        self.copy_checkpoint(lsn, &name)
-            .map_err(|error| self.handle_checkpoint_failure(&name, Placement::Replacing, error))?;
+        let claim = self.space.claim(Purpose::Checkpoint, self.newest_content_bytes());
+        self.copy_checkpoint_to(claim.target(), lsn, &name)
+            .map_err(|error| self.handle_checkpoint_failure(&name, true, error))?;
 
         let mut maintenance = self.maintenance.lock_for_change()?;
-        self.space.end_reserve_loan(&mut maintenance);
         // A truncation may have removed the checkpoint meanwhile.
         if maintenance.checkpoints.intact().any(|known| known == lsn) {
             self.copied_lsn.store(lsn.get(), Ordering::SeqCst);

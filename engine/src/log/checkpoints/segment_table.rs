@@ -5,6 +5,7 @@ use crate::IoFailure;
 use crate::checkpoint::{self, Protection};
 use crate::config::CHECKPOINTS_KEPT_MIN;
 use crate::directory::files::DirectoryInDoubt;
+use crate::directory::files::Target;
 use crate::format::checkpoint::{Kind, file_name};
 use crate::format::table;
 use crate::log::maintenance::Maintenance;
@@ -44,9 +45,12 @@ impl Checkpoints {
         epochs.retain(|started| started.segment < first_unlisted_segment);
         let content = table::encode(&entries, &epochs);
         let header = self.checkpoint_header(Kind::Segments, lsn);
-        let written = checkpoint::write(&*self.disk, header, Protection::Checksums, &mut |out| {
-            out.write_all(&content)
-        });
+        let written = checkpoint::write(
+            Target::free_space(&*self.disk),
+            header,
+            Protection::Checksums,
+            &mut |out| out.write_all(&content),
+        );
 
         // Advance even if the write failed: the only cost is that the next open reads more files,
         // and the table is written again after more segments are sealed.

@@ -50,7 +50,14 @@ impl Checkpoints {
         let mut spacing = self.spacing.lock();
         if lsn > spacing.lsn {
             *spacing = Spacing { lsn, content_bytes, first_segment, growth: None };
+            drop(spacing);
+            self.space.record_checkpoint(content_bytes);
         }
+    }
+
+    /// The size of the newest checkpoint that was loaded or written; 0 if there was none.
+    pub(super) fn newest_content_bytes(&self) -> u64 {
+        self.spacing.lock().content_bytes
     }
 
     /// The newest checkpoint, if it delays the next one. In doubt, it does not.

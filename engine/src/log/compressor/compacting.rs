@@ -13,6 +13,7 @@ use std::io;
 use super::Compressor;
 use crate::format::living::LivingRecords;
 use crate::log::rate_limiter::interrupted;
+use crate::log::space::Purpose;
 use crate::segment::Segment;
 use crate::segment::compacting::{Estimate, estimate, write_compacted};
 use crate::sync::Arc;
@@ -45,30 +46,30 @@ impl Compressor {
         let is_damaged = self.damage.fault_of(segment.number()).is_some();
         let known_digest =
             segment.digest().or(estimate.digest).filter(|_| !is_damaged).ok_or_else(interrupted)?;
+        // The claim ends after `file` is closed, so that the reserve gets the space of that file.
+        let claim = self.space.claim(Purpose::Rewrite, estimate.new_file_bytes);
         let file = self.scrubber.open_privately(segment)?;
         let paced = self.rate_limiter.paced(segment, &*file);
         let progress = |bytes| paced.report(bytes);
-        self.space.with_reserve_if_full(|| {
-            let source = Arc::clone(&file);
-            let (rewritten, digest) =
-                write_compacted(&*self.disk, segment, source, known_digest, living, &progress)?;
-            let mut maintenance = self.maintenance.lock_with_timeout().map_err(io::Error::other)?;
-            // COMPACTING-1.
-            if self.horizon.lsn() < living.horizon_lsn() {
-                return Err(interrupted());
-            }
-            // A received checkpoint has become the horizon during this round (CATCH-UP-2).
-            if self.horizon.has_way_back() {
-                return Err(interrupted());
-            }
-            if !self.scrubber.install_file(&mut maintenance, segment, rewritten)? {
-                return Err(interrupted());
-            }
-            self.reads.segments().handle_protected(segment, digest, false);
-            // Readers and other replicas must not get erased records from memory.
-            self.reads.tail_cache().evict_before(segment.extent().end_lsn);
-            self.replication_buffer.evict_through(segment.number());
-            Ok(())
-        })
+        let source = Arc::clone(&file);
+        let (rewritten, digest) =
+            write_compacted(claim.target(), segment, source, known_digest, living, &progress)?;
+        let mut maintenance = self.maintenance.lock_with_timeout().map_err(io::Error::other)?;
+        // COMPACTING-1.
+        if self.horizon.lsn() < living.horizon_lsn() {
+            return Err(interrupted());
+        }
+        // A received checkpoint has become the horizon during this round (CATCH-UP-2).
+        if self.horizon.has_way_back() {
+            return Err(interrupted());
+        }
+        if !self.scrubber.install_file(&mut maintenance, segment, rewritten)? {
+            return Err(interrupted());
+        }
+        self.reads.segments().handle_protected(segment, digest, false);
+        // Readers and other replicas must not get erased records from memory.
+        self.reads.tail_cache().evict_before(segment.extent().end_lsn);
+        self.replication_buffer.evict_through(segment.number());
+        Ok(())
     }
 }

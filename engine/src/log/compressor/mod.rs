@@ -34,11 +34,14 @@ use super::scrubber::Scrubber;
 use super::segment_pool::SegmentPool;
 use super::signals::ThreadSignals;
 use super::space::SpaceManager;
+use crate::directory::files::Target;
 use crate::disk::{Aligned, Disk, DiskFile};
 use crate::error::{is_full, none_if_missing_or_damaged};
 use crate::format::packed::{FRAME_BYTES, LEVEL};
 use crate::format::{file_name, to_u64};
 use crate::jobs::{Job, Jobs};
+use crate::log::space::Claim;
+use crate::log::space::Purpose;
 use crate::segment::Segment;
 use crate::segment::parity::rebuilt;
 use crate::segment::rewriter::Storage;
@@ -144,14 +147,16 @@ impl Compressor {
 
     /// Packs a segment without pauses, if that is worthwhile. The caller holds the scrub lock.
     fn pack_at_once(&self, segment: &Arc<Segment>) -> io::Result<()> {
-        if !self.is_worth_packing(segment)? {
-            return Ok(());
-        }
+        let Some(claim) = self.claim_if_worthwhile(segment)? else { return Ok(()) };
         let file = self.scrubber.open_privately(segment)?;
         let progress = |_| self.scrubber.report_rewrite_progress();
-        self.space.with_reserve_if_full(|| {
-            self.scrubber.replace_file(segment, Arc::clone(&file), Storage::Packed, &progress)
-        })
+        self.scrubber.replace_file(
+            claim.target(),
+            segment,
+            Arc::clone(&file),
+            Storage::Packed,
+            &progress,
+        )
     }
 
     /// Packs the oldest segment that is ready. Returns false if there is none, or if it was
@@ -208,20 +213,26 @@ impl Compressor {
         Ok(segment.header.segment_bytes.saturating_sub(estimated_bytes))
     }
 
-    /// False if another thread has packed the segment, or if that would save less than a tenth of
-    /// its length. Such a segment is excluded from packing.
-    fn is_worth_packing(&self, segment: &Arc<Segment>) -> io::Result<bool> {
+    /// Claims the space of the packed file. `None` if another thread has packed the segment, or if
+    /// that would save less than a tenth of its length. Such a segment is excluded from packing.
+    fn claim_if_worthwhile(&self, segment: &Arc<Segment>) -> io::Result<Option<Claim>> {
         if segment.packed_bytes().is_some() {
-            return Ok(false);
+            return Ok(None);
         }
-        // The exclusion is not persisted. Without the cheap estimate, every restart would compress
-        // the whole segment only to discard the result.
-        let saves_enough = segment.extent().is_compacted()
-            || self.estimate_saved_bytes(segment)? >= segment.header.segment_bytes / 10;
-        if !saves_enough {
-            self.reads.segments().exclude_from_packing(segment);
-        }
-        Ok(saves_enough)
+        let plain_bytes = segment.header.segment_bytes;
+        let expected_bytes = if segment.extent().is_compacted() {
+            plain_bytes - segment.unused_bytes()
+        } else {
+            // The exclusion is not persisted. Without the cheap estimate, every restart would
+            // compress the whole segment only to discard the result.
+            let saved_bytes = self.estimate_saved_bytes(segment)?;
+            if !saves_enough(plain_bytes, saved_bytes) {
+                self.reads.segments().exclude_from_packing(segment);
+                return Ok(None);
+            }
+            plain_bytes - saved_bytes
+        };
+        Ok(Some(self.space.claim(Purpose::Rewrite, expected_bytes)))
     }
 
     /// Packs a segment at the pace of the scrub, if that is worthwhile.
@@ -239,16 +250,17 @@ impl Compressor {
         if segment.extent().is_compacted() {
             return self.pack_at_once(segment);
         }
-        if !self.is_worth_packing(segment)? {
-            return Ok(());
-        }
-
+        let Some(claim) = self.claim_if_worthwhile(segment)? else { return Ok(()) };
         let file = self.scrubber.open_privately(segment)?;
         let paced = self.rate_limiter.paced(segment, &*file);
         let progress = |bytes| paced.report(bytes);
-        self.space.with_reserve_if_full(|| {
-            self.scrubber.replace_file(segment, Arc::clone(&file), Storage::Packed, &progress)
-        })
+        self.scrubber.replace_file(
+            claim.target(),
+            segment,
+            Arc::clone(&file),
+            Storage::Packed,
+            &progress,
+        )
     }
 
     /// Makes a packed segment plain again.
@@ -259,9 +271,13 @@ impl Compressor {
             if let Some(parity) = none_if_missing_or_damaged(segment.parity(&*self.disk))? {
                 file = rebuilt(file, parity);
             }
-            self.scrubber.replace_file(segment, file, Storage::Plain, &|_| {
-                self.scrubber.report_rewrite_progress()
-            })
+            self.scrubber.replace_file(
+                Target::free_space(&*self.disk),
+                segment,
+                file,
+                Storage::Plain,
+                &|_| self.scrubber.report_rewrite_progress(),
+            )
         };
         unpack().map_err(|error| IoFailure::new("unpack", &file_name(segment.number()), error))
     }
@@ -305,6 +321,11 @@ impl Compressor {
             let _ = self.estimate_packing();
         }
     }
+}
+
+/// Whether packing is worth a rewrite, and the slower reads afterwards.
+fn saves_enough(plain_bytes: u64, saved_bytes: u64) -> bool {
+    saved_bytes >= plain_bytes / 10
 }
 
 #[cfg(all(test, not(shuttle)))]
@@ -354,6 +375,13 @@ mod tests {
         visited_lsn.store(0, Ordering::SeqCst);
         disk.pass_ms(70_000);
         assert!(log.shared.packing.next_segment_to_pack().is_some());
+    }
+
+    #[test]
+    fn packing_has_to_save_a_tenth() {
+        for (saved_bytes, expected) in [(0, false), (99, false), (100, true), (1000, true)] {
+            assert_eq!(saves_enough(1000, saved_bytes), expected, "{saved_bytes}");
+        }
     }
 
     #[test]

@@ -2,8 +2,8 @@
 //! its footer. They come from the dropped segment that used the file before, or from torn and
 //! refused writes.
 //!
-//! The reserve can have them too: a truncation renames it and fills it with the discarded records,
-//! and a power cut may keep those records and lose the rename.
+//! The reserve can have them too: a job renames it and fills it with records, and a power cut may
+//! keep those records and lose the rename.
 //!
 //! Invariants
 //!  STALE-1. Zeros never overwrite a batch: no write is in flight or starts while they are written.
@@ -51,6 +51,7 @@ impl LogShared {
         // This lock keeps the files from being sealed, truncated or replaced.
         let mut maintenance = self.maintenance.lock_for_change().map_err(io::Error::other)?;
         let sealed_end = self.reads.segments().sealed_end();
+        let reserve = self.space.lock_reserve();
         for name in self.disk.names()? {
             match classify(&name) {
                 Name::Reserve => self.clear_unwritten(&name, u64::MAX)?,
@@ -60,6 +61,7 @@ impl LogShared {
                 _ => {}
             }
         }
+        drop(reserve);
         // Sealing clears the rest of the segments that the log has left meanwhile.
         self.seal_finished_segments(&mut maintenance).map_err(io::Error::other)
     }

@@ -90,12 +90,9 @@ impl Opening {
                 cleaned.checkpoints.push(lsn)
             }
             Name::Reserve => {
-                // Maintenance creates a missing reserve, and replaces one that is too short.
-                let lengths = 1..=self.config.fork_reserve_bytes;
-                let enlarged_bytes = self.config.compaction_reserve_bytes();
-                let is_kept =
-                    |bytes: u64| lengths.contains(&bytes) || (bytes > 0 && bytes == enlarged_bytes);
-                if !self.reusable_bytes(name).is_some_and(is_kept) {
+                // Maintenance creates a missing reserve, and enlarges one that is too short.
+                let lengths = 1..=self.config.compaction_reserve_bytes();
+                if !self.reusable_bytes(name).is_some_and(|bytes| lengths.contains(&bytes)) {
                     disk.remove(name)?;
                 }
             }

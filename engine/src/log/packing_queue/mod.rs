@@ -23,6 +23,7 @@ use crate::disk::Disk;
 use crate::error::is_full;
 use crate::format::to_u64;
 use crate::jobs::{Job, Jobs};
+use crate::log::space::Level;
 use crate::segment::Segment;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::sync::{Arc, Mutex};
@@ -100,7 +101,7 @@ impl PackingQueue {
 
     /// How many segments with numbers below `end` are ready for packing.
     pub(super) fn count_waiting_before(&self, end: u64) -> usize {
-        if self.space.is_space_short() {
+        if self.is_space_short() {
             self.reads.segments().count_plain_before(end)
         } else {
             self.reads.segments().count_packable_before(end)
@@ -197,7 +198,7 @@ impl PackingQueue {
 
         let end = self.packing_end();
         self.waiting.store(to_u64(self.count_waiting_before(end)), Ordering::Relaxed);
-        if self.space.is_space_short() {
+        if self.is_space_short() {
             let mut segments = self.reads.segments().plain_before(end);
             return segments.find(|segment| !self.is_packing_postponed(segment, now_ms));
         }
@@ -224,12 +225,19 @@ impl PackingQueue {
 
     /// Measures the headroom. Returns whether packing is urgent.
     pub(super) fn update_pressure(&self) -> bool {
-        let is_short = self.space.measure();
+        if self.config.packs() {
+            self.space.measure();
+        }
         self.forget_lack_of_room_if_outdated();
 
-        let is_urgent = is_short && self.next_segment_to_pack().is_some();
+        let is_urgent = self.is_space_short() && self.next_segment_to_pack().is_some();
         self.is_packing_urgent.store(is_urgent, Ordering::Release);
         is_urgent
+    }
+
+    /// Whether the log packs, and had little headroom when that was last measured.
+    pub(super) fn is_space_short(&self) -> bool {
+        self.config.packs() && self.config.scrubs() && self.space.level() >= Level::Short
     }
 
     /// Whether a segment could be packed, too.
@@ -240,14 +248,14 @@ impl PackingQueue {
     /// Records that a packed file did not fit onto the disk.
     pub(super) fn record_lack_of_room(&self) {
         let growth_bytes = self.config.segment_bytes / RETRY_GROWTH_DIVISOR;
-        let wanted_bytes = self.space.room_for_packing_bytes().saturating_add(growth_bytes);
+        let wanted_bytes = self.space.bytes_for_rewrite().saturating_add(growth_bytes);
         *self.retry_room_bytes.lock() = Some(wanted_bytes);
     }
 
     /// Lets packing try again once space was freed. Otherwise new segments would take that space.
     fn forget_lack_of_room_if_outdated(&self) {
         let Some(wanted_bytes) = *self.retry_room_bytes.lock() else { return };
-        if self.space.room_for_packing_bytes() > wanted_bytes {
+        if self.space.bytes_for_rewrite() > wanted_bytes {
             *self.retry_room_bytes.lock() = None;
             self.errors.lock().retain(|_, (_, error)| !is_full(error));
         }

@@ -29,7 +29,7 @@ impl RateLimiter {
     /// A full replica may compact before it has the record that turns compaction on.
     pub(in crate::log) fn needs_normal_priority(&self) -> bool {
         self.compaction.is_on()
-            || self.space.is_space_short()
+            || self.packing.is_space_short()
             || self.compaction.due_job().is_some()
             || self.jobs.are_awaited()
     }

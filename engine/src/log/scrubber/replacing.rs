@@ -7,6 +7,7 @@
 use std::io;
 
 use super::{Outcome, Scrubber};
+use crate::directory::files::Target;
 use crate::directory::files::remove_if_exists;
 use crate::disk::DiskFile;
 use crate::format::parity;
@@ -60,7 +61,13 @@ impl Scrubber {
         damaged_units: u64,
     ) -> io::Result<Outcome> {
         self.counters.lock().units_damaged += damaged_units;
-        self.replace_file(segment, rebuilt, Storage::Packed, &|_| self.report_rewrite_progress())?;
+        self.replace_file(
+            Target::free_space(&*self.disk),
+            segment,
+            rebuilt,
+            Storage::Packed,
+            &|_| self.report_rewrite_progress(),
+        )?;
         self.counters.lock().units_mended += damaged_units;
         Ok(Outcome::Intact)
     }
@@ -75,13 +82,14 @@ impl Scrubber {
     /// Does nothing if the log drops the segment meanwhile. The caller holds the scrub lock.
     pub(in crate::log) fn replace_file(
         &self,
+        target: Target<'_>,
         segment: &Arc<Segment>,
         source: Arc<dyn DiskFile>,
         storage: Storage,
         progress: &dyn Fn(u64) -> io::Result<()>,
     ) -> io::Result<()> {
         let is_packed = storage == Storage::Packed;
-        let rewritten = rewrite(&*self.disk, segment, source, storage, progress)?;
+        let rewritten = rewrite(target, segment, source, storage, progress)?;
         let bytes = rewritten.file.len()?;
         let saves_too_little =
             bytes > segment.header.segment_bytes / 10 * 9 && !segment.extent().is_compacted();

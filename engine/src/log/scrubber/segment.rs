@@ -14,6 +14,7 @@ use crate::events::event;
 use crate::format::parity::{self, Layout, UNIT_BYTES};
 use crate::format::{Digest, chunks, file_name, to_u64};
 use crate::log::rate_limiter::{CHUNK_BYTES, PacedFile};
+use crate::log::space::Purpose;
 use crate::segment::batches::Assembler;
 use crate::segment::parity::{Parity, ParityWriter, SLAB_BYTES, rebuilt};
 use crate::segment::{Segment, Summary, check_header_and_footer, footer, read_summary};
@@ -136,7 +137,9 @@ impl Scrubber {
         let will_shrink = self.needs_digests_to_shrink() || self.compaction.due_job().is_some();
         let parity_file = if self.config.parity && !is_packed && has_free_space {
             let name = parity::file_name(segment.number());
-            match NewFile::create(&*self.disk, &name, Layout::of(bytes).file_bytes()) {
+            let parity_bytes = Layout::of(bytes).file_bytes();
+            let claimed = self.space.try_claim(Purpose::Parity, parity_bytes);
+            match claimed.and_then(|_| NewFile::create(&*self.disk, &name, parity_bytes)) {
                 // The disk can be full although the next segment is prepared.
                 Err(error) if is_full(&error) && will_shrink && segment.digest().is_none() => None,
                 created => Some(created?),

@@ -155,7 +155,7 @@ impl SegmentPool {
             // No file can be created meanwhile.
             return;
         }
-        self.space.fit_reserve(maintenance, plan.demand_bytes);
+        self.space.fit_reserve(plan.demand_bytes);
 
         let mut state = self.state.lock();
         let writer = &mut state.writer;

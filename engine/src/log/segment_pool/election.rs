@@ -1,17 +1,15 @@
 //! Creates the file of an election segment (`wal::writer::election`), with the space of the reserve
 //! if there is no other.
 //!
-//! Crash: may leave an unused segment file, which the next open removes, and no reserve, which
-//! maintenance creates again as soon as it fits.
+//! Crash: may leave an unused segment file, which the next open removes, and a short reserve,
+//! which maintenance restores as soon as it fits.
 
 use std::io;
 
 use super::{SegmentPool, UnusedSegment};
 use crate::IoFailure;
-use crate::directory::files::NewFile;
-use crate::error::is_full;
 use crate::format::file_name;
-use crate::log::maintenance::Maintenance;
+use crate::log::space::Purpose;
 use crate::wal::steps::PreparedSegment;
 
 impl SegmentPool {
@@ -57,7 +55,8 @@ impl SegmentPool {
         self.health.check_changes_allowed().map_err(|error| failed(io::Error::other(error)))?;
         self.health.reset_stall_timers();
 
-        let file = self.allocate_with_reserve(&mut maintenance, number, bytes).map_err(failed)?;
+        let claim = self.space.claim(Purpose::Election, bytes);
+        let file = claim.create_whole(&file_name(number)).map_err(failed)?;
         file.sync().map_err(failed)?;
         maintenance.pool.prepared = None;
         let file = file.rename().map_err(failed)?;
@@ -70,22 +69,5 @@ impl SegmentPool {
             state.writer.handle_prepared(PreparedSegment { number, file, bytes, written_end });
         }
         Ok(())
-    }
-
-    fn allocate_with_reserve(
-        &self,
-        maintenance: &mut Maintenance,
-        number: u64,
-        bytes: u64,
-    ) -> io::Result<NewFile<'_>> {
-        let create = || NewFile::create(&*self.disk, &file_name(number), bytes);
-        match create() {
-            Err(error) if is_full(&error) => {
-                // The loan ends with the lock of maintenance.
-                self.space.lend_reserve(maintenance, 0)?;
-                create()
-            }
-            created => created,
-        }
     }
 }

@@ -7,7 +7,7 @@
 //!      Half of the reserve stays, for the checkpoint and the rewrite that free the disk. Test:
 //!      `a_follower_that_the_leader_needs_uses_half_of_its_reserve`.
 //!
-//! Crash: may leave no file for the next segment, and a short reserve or none. Maintenance creates
+//! Crash: may leave no file for the next segment, and a short reserve. Maintenance creates
 //! both as soon as they fit.
 
 use std::io;
@@ -17,7 +17,7 @@ use crate::directory::files::remove_if_exists;
 use crate::error::is_full;
 use crate::format::file_name;
 use crate::log::maintenance::Maintenance;
-use crate::segment::fork;
+use crate::log::space::Purpose;
 use crate::segment_lengths::SegmentLengths;
 use crate::wal::steps::PreparedSegment;
 
@@ -45,23 +45,10 @@ impl SegmentPool {
     ) -> io::Result<PreparedSegment> {
         maintenance.pool.leader_segment = Some(wanted);
         let made = self.make_announced_segment(maintenance, wanted);
-        if !made.as_ref().is_err_and(is_full) || !self.may_use_reserve_for(wanted) {
-            return made;
+        if made.as_ref().is_err_and(is_full) && self.state.lock().writer.is_needed_by_leader() {
+            return self.allocate_segment(maintenance, wanted, Purpose::Deletion);
         }
-        let kept_bytes = self.space.reserve_bytes() / 2;
-        // The loan ends with the lock of maintenance.
-        self.space.lend_reserve(maintenance, 0)?;
-        fork::ensure_reserve(&*self.disk, kept_bytes)?;
-        self.allocate_segment(maintenance, wanted)
-    }
-
-    fn may_use_reserve_for(&self, wanted: UnusedSegment) -> bool {
-        let is_needed = self.state.lock().writer.is_needed_by_leader();
-        is_needed
-            && self.config.fork_reserve_bytes > 0
-            && !self.space.is_reserve_in_use()
-            && self.disk.space().is_some()
-            && self.space.room_for_packing_bytes() >= wanted.bytes + self.space.reserve_bytes() / 2
+        made
     }
 
     /// The longest file that a replica may hold in place of one that has found the disk full, or 0.
@@ -70,7 +57,7 @@ impl SegmentPool {
             return 0;
         }
         let lengths = SegmentLengths::of(&self.config);
-        let bytes_max = self.space.free_disk_bytes().min(wanted.bytes - 1);
+        let bytes_max = self.space.measure().headroom_bytes.min(wanted.bytes - 1);
         let bytes = lengths.longest_within(wanted.number, bytes_max);
         let is_allowed = || bytes == lengths.bytes(wanted.number) || self.may_shorten_to(bytes);
         if bytes <= bytes_max && is_allowed() { bytes } else { 0 }

@@ -1,10 +1,8 @@
 //! Gives packing priority when space runs short, so that a log needs no more space than its packed
 //! segments, however fast it is written or copied from another replica.
 //!
-//! The *headroom* of a log is the free space of its disk, or what `retain_disk_bytes` leaves if
-//! that is less. As it shrinks, packing first becomes *urgent*: it runs without pauses, at the
-//! normal priority, and before other jobs. Then new segments are *held*: their files are created
-//! only after older segments were packed, so appends wait instead of filling the disk.
+//! From [`Level::Low`] on, new segments are *held*: their files are created only after older
+//! segments were packed, so appends wait instead of filling the disk.
 //!
 //! Invariants
 //!  PRESSURE-1. No new segment takes the last free space while another one can be packed. Test:
@@ -17,7 +15,7 @@
 use std::time::Duration;
 
 use super::SegmentPool;
-use crate::log::space::FREE_SEGMENTS_MIN;
+use crate::log::space::Level;
 use crate::sync::atomic::Ordering;
 
 /// With low headroom, a new segment waits for this many others. So a long backlog shrinks, but does
@@ -27,6 +25,28 @@ const PACKED_PER_NEW_SEGMENT: u64 = 2;
 const SILENCE_MS_MAX: u64 = 5000;
 /// How often a thread that needs a held segment asks again.
 const HOLD_PAUSE: Duration = Duration::from_millis(5);
+
+/// What packing could do before the next segment is created.
+#[derive(Clone, Copy, Debug)]
+struct Packing {
+    /// A segment can be packed now.
+    is_urgent: bool,
+    /// A segment can be packed as soon as another one is sealed.
+    is_sealing_due: bool,
+    /// The number of segments that were packed since the last new one.
+    packed_count: u64,
+}
+
+/// Whether a new segment has to wait for packing.
+fn must_wait(level: Level, packing: Packing) -> bool {
+    match level {
+        Level::Ample | Level::Short => false,
+        Level::Low | Level::NearlyFull => {
+            packing.is_urgent && packing.packed_count < PACKED_PER_NEW_SEGMENT
+        }
+        Level::Critical | Level::Full => packing.is_urgent || packing.is_sealing_due,
+    }
+}
 
 impl SegmentPool {
     /// Whether the file of a new segment has to wait for packing. Begins or ends the hold.
@@ -48,18 +68,22 @@ impl SegmentPool {
     }
 
     fn must_pack_first(&self) -> bool {
-        let is_urgent = self.packing.update_pressure();
+        let is_packing_urgent = self.packing.update_pressure();
         // A truncation pauses appends, and only writes again what the log had before.
-        if !self.space.is_space_short() || self.state.lock().is_paused_by_any_thread() {
+        if !self.packing.is_space_short() || self.state.lock().is_paused_by_any_thread() {
             return false;
         }
-        if self.space.free_disk_bytes() < FREE_SEGMENTS_MIN * self.config.segment_bytes {
-            return is_urgent || self.is_sealing_due();
-        }
+        // Not `Level::Full`, which only the segment that waits here can end.
+        let level = self.space.last_measurement().level;
         let packed_count = self.packed_since_new_segment.load(Ordering::Relaxed);
-        is_urgent
-            && packed_count < PACKED_PER_NEW_SEGMENT
-            && self.space.headroom_bytes() < self.space.low_headroom_bytes()
+        must_wait(
+            level,
+            Packing {
+                is_urgent: is_packing_urgent,
+                is_sealing_due: self.is_sealing_due(),
+                packed_count,
+            },
+        )
     }
 
     /// Whether a segment is about to be sealed, which lets the one before it be packed.
@@ -99,7 +123,7 @@ impl SegmentPool {
     /// Records that a segment no longer waits for packing.
     pub(in crate::log) fn record_packed_segment(&self) {
         self.packed_since_new_segment.fetch_add(1, Ordering::Relaxed);
-        if self.space.is_space_short() {
+        if self.packing.is_space_short() {
             // The next segment may fit now.
             self.threads.background.raise();
         }
@@ -132,6 +156,24 @@ mod tests {
         assert_eq!(log.archive().waiting, 6);
         disk.report_space();
         log
+    }
+
+    #[test]
+    fn the_level_decides_how_long_a_segment_waits() {
+        let due = Packing { is_urgent: true, is_sealing_due: false, packed_count: 0 };
+        let after_two = Packing { packed_count: 2, ..due };
+        let sealing = Packing { is_urgent: false, is_sealing_due: true, ..due };
+        for (level, packing, expected) in [
+            (Level::Short, due, false),
+            (Level::Low, due, true),
+            (Level::NearlyFull, after_two, false),
+            (Level::NearlyFull, sealing, false),
+            (Level::Critical, after_two, true),
+            (Level::Critical, sealing, true),
+            (Level::Critical, Packing { is_urgent: false, ..due }, false),
+        ] {
+            assert_eq!(must_wait(level, packing), expected, "{level:?} {packing:?}");
+        }
     }
 
     #[test]
@@ -180,6 +222,8 @@ mod tests {
         let log = log_with_backlog(&disk);
         log.shared.disk.remove(RESERVE_FILE_NAME).unwrap();
         disk.set_free_bytes(Some(0));
+        drop(log.shared.space.lock_reserve());
+        log.shared.space.maintain_reserve();
         assert!(log.shared.compressor.pack_next_segment());
         assert_eq!((log.archive().packed, log.archive().error), (0, None));
         assert!(!log.shared.packing.update_pressure(), "the next attempt waits");

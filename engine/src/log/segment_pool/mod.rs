@@ -6,7 +6,7 @@
 //! - `hold` makes a new file wait for packing.
 //! - `spares` keeps files for reuse, and `demand` fits all files to a trimmed log.
 //! - `zeros` writes zeros ahead of the appends.
-//! - `lending` gives the space of the next segment to another log.
+//! - `yielding` gives the space of the next segment to another log.
 //!
 //! It may call `SpaceManager` and `PackingQueue`.
 //!
@@ -16,9 +16,9 @@ mod demand;
 mod election;
 mod following;
 mod hold;
-mod lending;
 mod prepare;
 mod spares;
+mod yielding;
 mod zeros;
 
 pub(super) use spares::Spare;
@@ -62,9 +62,6 @@ pub(crate) struct PoolState {
     prepared: Option<UnusedSegment>,
     /// The last segment whose length a leader has asked for.
     leader_segment: Option<UnusedSegment>,
-    /// Until when another log may take the space of the next segment, on the clock of
-    /// `Disk::elapsed_ms`.
-    segment_lent_until_ms: u64,
     /// The benchmark that chooses between `RWF_DSYNC` and `fdatasync` has not run yet.
     self_test_pending: bool,
 }
@@ -81,7 +78,7 @@ impl PoolState {
             spares,
             prepared,
             leader_segment: None,
-            segment_lent_until_ms: 0,
+
             self_test_pending: config.durable_write.is_none(),
         }
     }

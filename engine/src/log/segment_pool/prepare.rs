@@ -11,12 +11,12 @@ use std::io;
 use super::{PoolState, SegmentPool, Spare, UnusedSegment};
 use crate::IoFailure;
 use crate::directory::file_names::spare_name;
-use crate::directory::files::{NewFile, remove_if_exists};
+use crate::directory::files::remove_if_exists;
 use crate::disk::{ALIGNMENT, Access, Aligned};
 use crate::error::is_full;
-use crate::events::event;
 use crate::format::{file_name, to_usize};
 use crate::log::maintenance::Maintenance;
+use crate::log::space::Purpose;
 use crate::sync::MutexGuard;
 use crate::wal::steps::PreparedSegment;
 use crate::wal::writer::Writer;
@@ -137,7 +137,7 @@ impl SegmentPool {
             // A file of another length would make the follower report space that it cannot use.
             return (!writer.has_prepared_segment()).then_some(Length::OfLeader(segment.bytes));
         }
-        if self.is_segment_lent(maintenance) {
+        if self.space.must_yield_next_segment() {
             return None;
         }
         if let Some(bytes) = writer.announced_bytes() {
@@ -182,13 +182,7 @@ impl SegmentPool {
             let offered_bytes = if lacks_space { self.offer_instead_of(wanted) } else { 0 };
             self.state.lock().writer.handle_not_prepared(offered_bytes);
         }
-        match (self.space.set_full(lacks_space), &made) {
-            (false, Err(failure)) if lacks_space => {
-                event!(WARN, self.disk, "the disk has no space for a new segment", error = failure);
-            }
-            (true, Ok(_)) => event!(INFO, self.disk, "the disk has free space again"),
-            _ => {}
-        }
+        self.space.record_preparation(made.as_ref().err());
         let segment = made?;
         self.end_hold();
 
@@ -343,18 +337,21 @@ impl SegmentPool {
         maintenance: &mut Maintenance,
         wanted: UnusedSegment,
     ) -> io::Result<PreparedSegment> {
-        self.space.make_reserve_for_packing()?;
-        self.allocate_segment(maintenance, wanted)
+        let is_begun = maintenance.pool.leader_segment == Some(wanted);
+        let purpose = if is_begun { Purpose::CatchUp } else { Purpose::Segment };
+        self.allocate_segment(maintenance, wanted, purpose)
     }
 
-    /// Like `create_segment`, but does not create the reserve first.
+    /// Like `create_segment`, with the space that this purpose gets.
     pub(super) fn allocate_segment(
         &self,
         maintenance: &mut Maintenance,
         wanted: UnusedSegment,
+        purpose: Purpose,
     ) -> io::Result<PreparedSegment> {
         let UnusedSegment { number, bytes } = wanted;
-        let file = NewFile::create(&*self.disk, &file_name(number), bytes)?;
+        let claim = self.space.try_claim(purpose, bytes)?;
+        let file = claim.create_whole(&file_name(number))?;
         let written_end = self.prewrite_new_segment(maintenance, &**file, bytes)?;
 
         self.health.reset_stall_timers();

@@ -1,103 +1,189 @@
-//! [`SpaceManager`] owns the free space of an open log: it measures the disk, knows whether it is
-//! full, and keeps the reserve. It calls no other owner.
+//! [`SpaceManager`] owns the free space. It alone measures the disk, and decides whether the disk is
+//! full, and which job gets the space that is left.
 //!
-//! Threads: any. Only the holder of the maintenance lock changes the reserve.
+//! - `level` turns a measurement into one [`Level`] of scarcity, which all other parts follow.
+//! - `budget` has the claims of all logs on a file system, ranked by their [`Purpose`].
+//! - `claim` gives a job its files, with the space of the `reserve` if there is no other.
+//! - `disk_limit` measures the files against `Config::retain_disk_bytes`.
+//!
+//! The *headroom* is the free space that nothing more important than new records has claimed. The
+//! disk is *full* when the next segment does not fit into it. Other programs write too, so a claim
+//! is no guarantee, and each job also handles a full disk.
+//!
+//! It calls no other owner. Threads: any.
 
+mod budget;
+mod claim;
 mod disk_limit;
+mod level;
 mod reserve;
-pub(super) mod room;
+mod reserve_length;
+#[cfg(all(test, not(shuttle)))]
+mod tests;
 
+pub(crate) use budget::Purpose;
+pub(crate) use claim::Claim;
 pub(super) use disk_limit::{DiskLimit, Excess};
-pub(super) use reserve::ReserveState;
+pub(crate) use level::Level;
+
+use std::io;
+
+use budget::{Budget, Entry};
+use level::Sample;
+use reserve::Reserve;
+use reserve_length::{LogShape, Need};
 
 use super::compaction_control::CompactionControl;
-use super::maintenance::MaintenanceLock;
 use super::parts::BaseParts;
 use super::read_state::ReadState;
 use super::state::StateLock;
 use super::superblock_cache::SuperblockCache;
 use crate::Config;
-use crate::directory::file_names::RESERVE_FILE_NAME;
-use crate::disk::{Access, Disk, DiskSpace};
+use crate::IoFailure;
+use crate::disk::{Disk, DiskSpace};
+use crate::events::event;
+use crate::segment_lengths::SegmentLengths;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use crate::sync::{Arc, Mutex};
+use crate::sync::plain::Mutex;
+use crate::sync::{Arc, MutexGuard};
 
-/// With less free space than this many segments, all waiting segments are packed before a new one
-/// is created. That leaves room for a packed file, for checkpoints, and for other logs.
-pub(super) const FREE_SEGMENTS_MIN: u64 = 4;
-/// The headroom is low below the size of the log divided by this number. That is before the disk
-/// is nearly full for compaction, which would give up the undo window.
-const LOW_HEADROOM_DIVISOR: u64 = 6;
-/// Packing is urgent below this multiple of the low headroom.
-const URGENCY_FACTOR: u64 = 2;
-/// A disk is nearly full if its free space is below the size of the log divided by this number. A
-/// round may have to replay the whole log before it frees anything, while appends go on.
-const NEARLY_FULL_DIVISOR: u64 = 8;
-/// It is also nearly full with room for fewer segments than this, unless the log is even smaller.
-const NEARLY_FULL_SEGMENTS: u64 = 4;
+/// The shortest time between two routine measurements, unless a segment was allocated.
+const MEASURE_INTERVAL_MS: u64 = 250;
+/// The pause after an attempt to enlarge the reserve has failed.
+const GROWTH_RETRY_MS: u64 = 1000;
+/// A reserve stays while it is at most this many times as long as the log needs.
+const EXCESS_FACTOR_MAX: u64 = 3;
 
-/// The free space of the disk, as one log sees it.
+/// The result of a measurement.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Measurement {
+    /// `None` if the disk does not tell. It then counts as endless.
+    pub(crate) disk: Option<DiskSpace>,
+    pub(crate) headroom_bytes: u64,
+    /// Never [`Level::Full`].
+    pub(crate) level: Level,
+    allocated_segment: u64,
+    /// On the clock of `Disk::elapsed_ms`.
+    expires_ms: u64,
+}
+
+/// The free space of a file system, as one log sees it.
 pub(crate) struct SpaceManager {
-    /// The last attempt to prepare a segment found the disk full.
     is_full: AtomicBool,
-    is_space_short: AtomicBool,
-    /// The last segment that the free space is sure to hold; `u64::MAX` if that is unknown.
-    affordable_segment: AtomicU64,
-    /// On a replica: what the background thread has measured last.
-    disk_space: Mutex<Option<DiskSpace>>,
-    /// Until when the space of the reserve is in use, on the clock of `Disk::elapsed_ms`.
-    reserve_in_use_until_ms: AtomicU64,
+    last: Mutex<Measurement>,
+    budget: Arc<Budget>,
+    reserve: Arc<Reserve>,
+    /// When the reserve may be enlarged again, on the clock of `Disk::elapsed_ms`.
+    next_growth_ms: AtomicU64,
+    /// What the next checkpoint needs beyond the reserve.
+    next_checkpoint: Entry,
+    /// The segment that this replica lacks to catch up.
+    missing_segment: Entry,
+    /// The log holds votes, so all its segments are needed for elections.
+    holds_votes: AtomicBool,
     disk_limit: Option<DiskLimit>,
 
     disk: Arc<dyn Disk>,
     config: Arc<Config>,
+    has_threads: bool,
     state: Arc<StateLock>,
     reads: Arc<ReadState>,
     superblock: Arc<SuperblockCache>,
-    maintenance: Arc<MaintenanceLock>,
     compaction: Arc<CompactionControl>,
 }
 
+// What the log knows about its space.
 impl SpaceManager {
     pub(super) fn new(parts: &BaseParts) -> SpaceManager {
+        let budget = Budget::of(&*parts.disk);
+        let has_reserve = parts.config.fork_reserve_bytes > 0;
+        let reserve = Arc::new(Reserve::new(
+            Arc::clone(&parts.disk),
+            Arc::clone(&parts.health),
+            &budget,
+            has_reserve,
+        ));
+        if parts.config.is_replica {
+            budget.share_reserve(&reserve);
+        }
         SpaceManager {
             is_full: AtomicBool::new(false),
-            is_space_short: AtomicBool::new(false),
-            affordable_segment: AtomicU64::new(u64::MAX),
-            disk_space: Mutex::new(None),
-            reserve_in_use_until_ms: AtomicU64::new(0),
+            last: Mutex::new(Measurement {
+                disk: None,
+                headroom_bytes: u64::MAX,
+                level: Level::Ample,
+                allocated_segment: 0,
+                expires_ms: 0,
+            }),
+            reserve,
+            next_growth_ms: AtomicU64::new(0),
+            next_checkpoint: Entry::new(&budget, Purpose::Checkpoint),
+            missing_segment: Entry::new(&budget, Purpose::CatchUp),
+            budget,
+            holds_votes: AtomicBool::new(false),
             disk_limit: parts.config.retain_disk_bytes.map(|bytes| DiskLimit::new(parts, bytes)),
             disk: Arc::clone(&parts.disk),
             config: Arc::clone(&parts.config),
+            has_threads: parts.has_threads,
             state: Arc::clone(&parts.state),
             reads: Arc::clone(&parts.reads),
             superblock: Arc::clone(&parts.superblock),
-            maintenance: Arc::clone(&parts.maintenance),
             compaction: Arc::clone(&parts.compaction),
         }
     }
 
-    /// Whether the last attempt to prepare a segment has found the disk full.
+    /// Whether the level is [`Level::Full`]. Takes no lock.
     #[inline]
     pub(crate) fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Acquire)
     }
 
-    /// Returns whether the disk was full before.
-    pub(super) fn set_full(&self, is_full: bool) -> bool {
-        self.is_full.swap(is_full, Ordering::AcqRel)
+    /// Does not wait for the disk.
+    pub(crate) fn level(&self) -> Level {
+        if self.is_full() { Level::Full } else { self.last_measurement().level }
     }
 
-    pub(crate) fn last_measured(&self) -> Option<DiskSpace> {
-        *self.disk_space.lock()
+    /// About a second old at most. Does not wait for the disk.
+    pub(crate) fn last_measurement(&self) -> Measurement {
+        *self.last.lock()
     }
 
+    /// Asks the file system.
+    pub(crate) fn measure(&self) -> Measurement {
+        let allocated_segment = self.state.lock().writer.last_allocated_segment();
+        let disk = self.disk.space();
+        let headroom_bytes = disk.map_or(u64::MAX, |space| {
+            self.budget.available_bytes(Purpose::Segment, space.free_bytes)
+        });
+        let level = level::level(Sample {
+            headroom_bytes,
+            limit_headroom_bytes: self.limit_headroom_bytes(),
+            log_bytes: self.reads.segment_file_bytes(),
+            segment_bytes: self.config.segment_bytes,
+        });
+        let expires_ms = self.disk.elapsed_ms() + MEASURE_INTERVAL_MS;
+        let measurement =
+            Measurement { disk, headroom_bytes, level, allocated_segment, expires_ms };
+        *self.last.lock() = measurement;
+        measurement
+    }
+
+    pub(super) fn measure_if_outdated(&self) {
+        let last = self.last_measurement();
+        let allocated_segment = self.state.lock().writer.last_allocated_segment();
+        let is_outdated = allocated_segment != last.allocated_segment
+            || self.disk.elapsed_ms() >= last.expires_ms;
+        if is_outdated || !self.has_threads {
+            self.measure();
+        }
+    }
+
+    /// The last segment that the headroom is sure to hold; `u64::MAX` if no limit is known.
     pub(crate) fn affordable_segment(&self) -> u64 {
-        self.affordable_segment.load(Ordering::Acquire)
-    }
-
-    pub(super) fn disk_limit(&self) -> Option<&DiskLimit> {
-        self.disk_limit.as_ref()
+        let last = self.last_measurement();
+        // The reserve may have to grow.
+        let bytes = last.headroom_bytes.saturating_sub(self.config.fork_reserve_bytes);
+        level::affordable_segment(last.allocated_segment, bytes, self.config.segment_bytes)
     }
 
     /// How much the files may grow within `Config::retain_disk_bytes`; `u64::MAX` without it.
@@ -105,49 +191,197 @@ impl SpaceManager {
         self.disk_limit.as_ref().map_or(u64::MAX, DiskLimit::headroom_bytes)
     }
 
-    /// Measures the headroom. Returns whether the log packs, and has little of it.
-    pub(super) fn measure(&self) -> bool {
-        let is_short = self.config.packs()
-            && self.config.scrubs()
-            && (self.is_full()
-                || self.headroom_bytes() < URGENCY_FACTOR * self.low_headroom_bytes());
-        self.is_space_short.store(is_short, Ordering::Release);
-        is_short
+    pub(super) fn disk_limit(&self) -> Option<&DiskLimit> {
+        self.disk_limit.as_ref()
     }
 
-    /// Whether the log packs, and had little headroom when that was last measured.
-    pub(super) fn is_space_short(&self) -> bool {
-        self.is_space_short.load(Ordering::Acquire)
+    /// The longest file that a rewrite could write now. Asks the file system.
+    pub(super) fn bytes_for_rewrite(&self) -> u64 {
+        let free_bytes = self.disk.space().map_or(u64::MAX, |space| space.free_bytes);
+        free_bytes.saturating_add(self.reserve.held_bytes())
     }
 
-    pub(super) fn headroom_bytes(&self) -> u64 {
-        self.free_disk_bytes().min(self.limit_headroom_bytes())
-    }
-
-    pub(super) fn low_headroom_bytes(&self) -> u64 {
-        let share_bytes = self.reads.segment_file_bytes() / LOW_HEADROOM_DIVISOR;
-        share_bytes.max(FREE_SEGMENTS_MIN * self.config.segment_bytes)
-    }
-
-    /// The free space and the reserve. Their sum does not change when the reserve is lent.
-    pub(super) fn room_for_packing_bytes(&self) -> u64 {
-        let Some(space) = self.disk.space() else { return u64::MAX };
-        let reserve = self.disk.open(RESERVE_FILE_NAME, Access::Read);
-        space.free_bytes + reserve.and_then(|file| file.len()).unwrap_or(0)
-    }
-
-    /// `u64::MAX` if the disk does not tell.
-    pub(crate) fn free_disk_bytes(&self) -> u64 {
-        self.disk.space().map_or(u64::MAX, |space| space.free_bytes)
-    }
-
-    /// Whether compaction is on, and has to begin now if appends are not to be refused.
-    pub(crate) fn is_nearly_full(&self) -> bool {
-        if !self.compaction.is_on() || self.config.compact == Some(false) {
-            return false;
+    /// Decides by an attempt to prepare the next segment whether the disk is full.
+    pub(super) fn record_preparation(&self, failure: Option<&IoFailure>) {
+        let is_full = failure.is_some_and(IoFailure::is_full);
+        match (self.is_full.swap(is_full, Ordering::AcqRel), failure) {
+            (false, Some(failure)) if is_full => {
+                event!(WARN, self.disk, "the disk has no space for a new segment", error = failure);
+            }
+            (true, None) => event!(INFO, self.disk, "the disk has free space again"),
+            _ => {}
         }
-        let log_bytes = self.reads.segment_file_bytes();
-        let bytes_min = log_bytes.min(NEARLY_FULL_SEGMENTS * self.config.segment_bytes);
-        self.free_disk_bytes() < bytes_min.max(log_bytes / NEARLY_FULL_DIVISOR)
+    }
+
+    /// The log has given up its next segment for another log, so the disk counts as full.
+    pub(super) fn record_yielded_segment(&self) {
+        self.is_full.store(true, Ordering::Release);
+    }
+}
+
+// Who gets the space.
+impl SpaceManager {
+    /// Claims space for a job that frees the disk. It is never refused: the job has to try.
+    pub(crate) fn claim(&self, purpose: Purpose, expected_bytes: u64) -> Claim {
+        Claim::new(purpose, expected_bytes, &self.disk, &self.reserve, &self.budget)
+    }
+
+    /// Claims space for a new segment, or for parity.
+    ///
+    /// # Errors
+    /// `StorageFull` if more important purposes need the space.
+    pub(super) fn try_claim(&self, purpose: Purpose, bytes: u64) -> io::Result<Claim> {
+        let purpose = if self.holds_votes.load(Ordering::Relaxed) && purpose == Purpose::Segment {
+            Purpose::Election
+        } else {
+            purpose
+        };
+        if matches!(purpose, Purpose::CatchUp | Purpose::Segment) {
+            self.make_reserve_before_segment()?;
+        }
+        let fits = match self.disk.space() {
+            // Without a claim, the file system itself decides. Its figure may be an estimate.
+            Some(DiskSpace { free_bytes, .. }) => {
+                let available_bytes = self.budget.available_bytes(purpose, free_bytes);
+                available_bytes == free_bytes || bytes <= available_bytes
+            }
+            None => !self.reserve.is_in_use(),
+        };
+        if fits || purpose <= Purpose::Rewrite {
+            Ok(self.claim(purpose, bytes))
+        } else {
+            Err(io::ErrorKind::StorageFull.into())
+        }
+    }
+
+    /// Keeps space for a checkpoint like the last one, if the log needs one to free its disk.
+    pub(super) fn record_checkpoint(&self, content_bytes: u64) {
+        if self.config.trim_needs_checkpoint {
+            // The state may grow, and the file has checksums.
+            let bytes = content_bytes.saturating_add(content_bytes / 8);
+            self.next_checkpoint.set(bytes.saturating_sub(self.reserve_bytes()));
+        }
+    }
+
+    /// Claims the space of a segment that this replica lacks to catch up, until the next call.
+    pub(crate) fn set_missing_segment_bytes(&self, bytes: u64) {
+        self.missing_segment.set(bytes);
+    }
+
+    /// The log is closed, although readers may keep it in memory.
+    pub(super) fn end_standing_claims(&self) {
+        self.next_checkpoint.set(0);
+        self.missing_segment.set(0);
+        self.reserve.end_claim();
+    }
+
+    /// Whether a replica on this file system lacks the space of this log's next segment. Only a log
+    /// with streams yields, because only it keeps space for deletions in its active segment.
+    pub(super) fn must_yield_next_segment(&self) -> bool {
+        self.superblock.has_streams()
+            && self.missing_segment.bytes() == 0
+            && self.budget.claimed_bytes(Purpose::CatchUp) > 0
+    }
+
+    /// Stands in for another log that lacks a segment, until the result is dropped.
+    #[cfg(all(test, not(shuttle)))]
+    pub(super) fn claim_for_other_log(&self, bytes: u64) -> impl Sized + use<> {
+        let entry = Entry::new(&self.budget, Purpose::CatchUp);
+        entry.set(bytes);
+        entry
+    }
+
+    /// From now on, the segments of this log have [`Purpose::Election`].
+    #[cfg(any(feature = "openraft", feature = "openraft-0-10"))]
+    pub(crate) fn hold_votes(&self) {
+        self.holds_votes.store(true, Ordering::Relaxed);
+    }
+}
+
+// The length of the reserve.
+impl SpaceManager {
+    /// The length that the reserve should have.
+    pub(crate) fn reserve_bytes(&self) -> u64 {
+        reserve_length::reserve_bytes(&self.config, self.log_shape())
+    }
+
+    fn log_shape(&self) -> LogShape {
+        let segments = self.reads.segments();
+        let lengths = SegmentLengths::of(&self.config);
+        LogShape {
+            has_streams: self.superblock.has_streams(),
+            is_compaction_on: self.compaction.is_on(),
+            segment_count: segments.len(),
+            last_segment_bytes: match segments.last() {
+                Some(last) if self.config.follows_demand() => last.header.segment_bytes,
+                Some(last) => lengths.bytes(last.number()),
+                None => lengths.bytes(1),
+            },
+            plain_bytes: segments.bytes(),
+            file_bytes: self.reads.segment_file_bytes(),
+        }
+    }
+
+    /// Restores the reserve after a use, and enlarges it if the log has outgrown it. A failure is
+    /// tolerable: a job that would use the reserve then needs free space.
+    pub(super) fn maintain_reserve(&self) {
+        self.reserve.restore();
+        let (bytes, goal_bytes) = (self.reserve_bytes(), self.reserve.goal_bytes());
+        let now_ms = self.disk.elapsed_ms();
+        // Space that is freed on a full disk is for the next segment first.
+        let may_grow = (goal_bytes == 0 || !self.is_full())
+            && now_ms >= self.next_growth_ms.load(Ordering::Relaxed);
+        if bytes > goal_bytes && may_grow && self.reserve.set_goal(bytes).is_err() {
+            self.next_growth_ms.store(now_ms + GROWTH_RETRY_MS, Ordering::Relaxed);
+        }
+    }
+
+    /// Shortens a reserve that is much longer than a trimmed log needs.
+    pub(super) fn fit_reserve(&self, working_set_bytes: u64) {
+        let bytes = self.reserve_bytes();
+        if self.reserve.goal_bytes()
+            > bytes.max(working_set_bytes).saturating_mul(EXCESS_FACTOR_MAX)
+        {
+            // The next round tries again.
+            let _ = self.reserve.set_goal(bytes);
+        }
+    }
+
+    /// Gives the reserve its length before a new segment can use up that space.
+    fn make_reserve_before_segment(&self) -> io::Result<()> {
+        let log = self.log_shape();
+        let bytes = reserve_length::reserve_bytes(&self.config, log);
+        let goal_bytes = self.reserve.goal_bytes();
+        let is_reserve_spent = self.reserve.held_bytes() < goal_bytes;
+        if bytes < goal_bytes
+            && self.is_full()
+            && (goal_bytes > self.config.fork_reserve_bytes || is_reserve_spent)
+        {
+            // RESERVE-3. After a failure, the disk stays full, and the next attempt repeats this.
+            let _ = self.reserve.set_goal(bytes);
+        }
+
+        let need = reserve_length::need(&self.config, log);
+        if need == Need::Optional {
+            return Ok(());
+        }
+        // The file is measured again, because another program may have removed it.
+        drop(self.reserve.lock());
+        self.reserve.restore();
+        if bytes <= self.reserve.goal_bytes() {
+            return Ok(());
+        }
+        let enlarged = self.reserve.set_goal(bytes);
+        if need == Need::Required { enlarged } else { Ok(()) }
+    }
+
+    /// Whether a job has taken space from the reserve, and is not finished.
+    pub(super) fn is_reserve_in_use(&self) -> bool {
+        self.reserve.is_in_use()
+    }
+
+    /// Keeps all others from the file of the reserve, for a caller that opens it (RESERVE-4).
+    pub(super) fn lock_reserve(&self) -> MutexGuard<'_, reserve::State> {
+        self.reserve.lock()
     }
 }

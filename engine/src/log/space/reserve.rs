@@ -1,295 +1,239 @@
-//! Creates the reserve, and lends its space when the disk is full.
+//! The reserve: a file without content, which holds space for the jobs that free a full disk.
 //!
-//! A truncation saves the records that it removes in the reserve. Rewriting a segment and writing a
-//! checkpoint delete the reserve, to use its space for a while.
+//! Another program could take any space that is free, so the reserve is never deleted for use. A
+//! short file gets only the bytes that it writes, cut off the end of the reserve. A long file is
+//! written into the reserve itself. Afterwards the reserve grows back to its *goal*.
 //!
 //! Invariants
-//!  RESERVE-1. The reserve is deleted under the maintenance lock. Otherwise a segment that is being
-//!      prepared could take its space, and packing could never free the disk. Test:
-//!      `the_reserve_is_not_lent_during_maintenance`.
-//!  RESERVE-2. A log with streams reserves enough to compact a segment of which half lives, even
-//!      before compaction is on. Test: `half_living_segments_are_compacted_on_a_full_disk`.
-//!  RESERVE-3. That larger reserve never keeps a log of less than two segments from getting its
-//!      next one. Test: `a_short_log_gives_up_the_larger_reserve`.
+//!  RESERVE-1. What the reserve lacks of its goal is claimed in the budget, so no new segment takes
+//!      it. Test: `the_reserve_comes_before_a_segment`.
+//!  RESERVE-4. Only the holder of the lock opens, renames or resizes the file, and only while the
+//!      log may be changed.
+//!
+//! Crash: the file may have any length, and the content of a file that was written into it.
+//! Threads: any. The lock comes after the maintenance lock.
 
 use std::io;
+use std::sync::Arc;
 
-use super::SpaceManager;
-use crate::Config;
+use super::budget::{Budget, Entry, Purpose};
 use crate::directory::file_names::RESERVE_FILE_NAME;
 use crate::directory::files::remove_if_exists;
-use crate::disk::Access;
-use crate::error::is_full;
-use crate::log::maintenance::Maintenance;
-use crate::segment::fork;
-use crate::segment_lengths::SegmentLengths;
-use crate::sync::atomic::Ordering;
+use crate::disk::{ALIGNMENT, Access, Disk, DiskFile};
+use crate::log::health::Health;
+use crate::sync::{Mutex, MutexGuard};
 
-/// A log with at most this many segments has nothing to pack.
-const NEW_LOG_SEGMENTS_MAX: usize = 2;
-/// The pause after an attempt to enlarge the reserve has failed.
-const GROWTH_RETRY_MS: u64 = 1000;
-/// A reserve stays while it is at most this many times as long as the log needs.
-const EXCESS_FACTOR_MAX: u64 = 3;
+/// The least that is cut off at a time. A reserve that cannot reach its goal also leaves this much
+/// free, for directory entries and the superblock.
+pub(super) const STEP_BYTES: u64 = 128 << 10;
 
-/// What the holder of the maintenance lock knows about the reserve.
-#[derive(Debug)]
-pub(crate) struct ReserveState {
-    /// The reserve still has to be created.
-    is_pending: bool,
-    /// The length that the reserve was given; 0 before the first attempt.
-    bytes: u64,
-    /// When the reserve may be enlarged again after a failure, on the clock of `Disk::elapsed_ms`.
-    next_growth_ms: u64,
+/// The reserve of one log.
+pub(super) struct Reserve {
+    state: Mutex<State>,
+    /// What the file lacks of its goal.
+    deficit: Entry,
+    disk: Arc<dyn Disk>,
+    health: Arc<Health>,
 }
 
-impl ReserveState {
-    pub(in crate::log) fn new(config: &Config) -> ReserveState {
-        ReserveState { is_pending: config.fork_reserve_bytes > 0, bytes: 0, next_growth_ms: 0 }
-    }
+#[derive(Default)]
+pub(in crate::log) struct State {
+    /// The length that the file had before any use.
+    goal_bytes: u64,
+    /// Whether the file may have changed since the deficit was computed.
+    is_unknown: bool,
+    /// The number of unfinished jobs that have taken space. The file does not grow meanwhile.
+    user_count: usize,
 }
 
-impl Config {
-    /// The reserve that holds the living half of a segment, with its index and parity.
-    pub(in crate::log) fn compaction_reserve_bytes(&self) -> u64 {
-        match self.fork_reserve_bytes {
-            0 => 0,
-            bytes => bytes.max(self.segment_bytes / 8 * 5),
-        }
-    }
-}
-
-impl SpaceManager {
-    /// Creates the reserve if it may be missing, and enlarges it if the log has outgrown it.
-    pub(in crate::log) fn maintain_reserve(&self, maintenance: &mut Maintenance) {
-        if self.is_reserve_in_use() {
-            return;
-        }
-        let bytes = self.reserve_bytes();
-        // A failure is tolerable. Without the reserve, a later truncation needs free disk space to
-        // save the records that it removes.
-        if std::mem::take(&mut maintenance.reserve.is_pending) {
-            let _ = fork::ensure_reserve(&*self.disk, bytes);
-            maintenance.reserve.bytes = bytes;
-            if self.config.follows_demand() {
-                // It may be left from a time when the log was longer.
-                maintenance.reserve.bytes = bytes.max(self.present_reserve_bytes().unwrap_or(0));
-            }
-            return;
-        }
-
-        // Space that is freed on a full disk is for the next segment first.
-        let may_grow =
-            !self.is_full() && self.disk.elapsed_ms() >= maintenance.reserve.next_growth_ms;
-        if bytes > maintenance.reserve.bytes && may_grow {
-            match fork::ensure_reserve(&*self.disk, bytes) {
-                Ok(()) => maintenance.reserve.bytes = bytes,
-                Err(_) => {
-                    maintenance.reserve.next_growth_ms = self.disk.elapsed_ms() + GROWTH_RETRY_MS;
-                }
-            }
-        }
+impl Reserve {
+    pub(super) fn new(
+        disk: Arc<dyn Disk>,
+        health: Arc<Health>,
+        budget: &Arc<Budget>,
+        is_wanted: bool,
+    ) -> Reserve {
+        let state = Mutex::new(State { is_unknown: is_wanted, ..State::default() });
+        Reserve { state, deficit: Entry::new(budget, Purpose::Rewrite), disk, health }
     }
 
-    /// Replaces a reserve that is much longer than a trimmed log needs.
-    pub(in crate::log) fn fit_reserve(&self, maintenance: &mut Maintenance, demand_bytes: u64) {
-        let bytes_max = self.reserve_bytes().max(demand_bytes).saturating_mul(EXCESS_FACTOR_MAX);
-        if maintenance.reserve.bytes > bytes_max
-            && remove_if_exists(&*self.disk, RESERVE_FILE_NAME).is_ok()
-        {
-            maintenance.reserve.is_pending = true;
-            self.maintain_reserve(maintenance);
-        }
+    /// Locks the file for a caller that uses it directly.
+    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock();
+        state.is_unknown = true;
+        state
     }
 
-    fn present_reserve_bytes(&self) -> io::Result<u64> {
-        self.disk.open(RESERVE_FILE_NAME, Access::Read)?.len()
+    pub(super) fn goal_bytes(&self) -> u64 {
+        self.state.lock().goal_bytes
     }
 
-    /// Creates the reserve before a new segment can use up its space. On a full disk, packing frees
-    /// space, but needs the reserve to do so.
-    pub(in crate::log) fn make_reserve_for_packing(&self) -> io::Result<()> {
-        let awaits_compaction = self.reserves_for_compaction();
-        if !awaits_compaction && self.is_full() {
-            // Without a reserve, there is nothing to shorten.
-            let _ = self.shorten_reserve();
-        }
+    /// The present length, as far as it is known.
+    pub(super) fn held_bytes(&self) -> u64 {
+        self.goal_bytes().saturating_sub(self.deficit.bytes())
+    }
 
-        let frees_with_reserve = self.config.packs() || self.is_freed_by_checkpoints();
-        let wants_reserve =
-            awaits_compaction || (frees_with_reserve && self.config.fork_reserve_bytes > 0);
-        let needs_reserve = self.compaction.shrinks_segments(&self.config)
-            && self.config.fork_reserve_bytes > 0
-            && self.reads.segments().len() > NEW_LOG_SEGMENTS_MAX;
-        if needs_reserve {
-            if self.is_reserve_in_use() {
-                // The free space is the released reserve, which a new segment must not consume.
-                return Err(io::ErrorKind::StorageFull.into());
-            }
-            fork::ensure_reserve(&*self.disk, self.reserve_bytes())?;
-        } else if wants_reserve && self.is_reserve_in_use() {
-            // RESERVE-2. The reserve has to fit again when its loan ends.
-            if self.free_disk_bytes() < self.reserve_bytes() + self.config.segment_bytes {
-                return Err(io::ErrorKind::StorageFull.into());
-            }
-        } else if wants_reserve {
-            // A shorter segment may still fit after a failure.
-            let _ = fork::ensure_reserve(&*self.disk, self.reserve_bytes());
+    /// A closed log does not restore its reserve.
+    pub(super) fn end_claim(&self) {
+        self.deficit.set(0);
+    }
+
+    pub(super) fn is_in_use(&self) -> bool {
+        self.state.lock().user_count > 0
+    }
+
+    /// Keeps the file from growing until [`Reserve::end_use`].
+    pub(super) fn begin_use(&self) {
+        self.state.lock().user_count += 1;
+    }
+
+    pub(super) fn end_use(&self) {
+        self.state.lock().user_count -= 1;
+        self.restore();
+    }
+
+    /// Gives the file this length, which becomes its goal. After an error, the old goal stays.
+    pub(super) fn set_goal(&self, bytes: u64) -> io::Result<()> {
+        let mut state = self.state.lock();
+        if state.user_count > 0 {
+            return Err(io::ErrorKind::StorageFull.into());
         }
+        let present_bytes = self.present_bytes(&mut state)?;
+        self.resize(&mut state, present_bytes, bytes)?;
+        state.goal_bytes = bytes;
+        self.deficit.set(0);
         Ok(())
     }
 
-    /// Whether only a checkpoint can free a full disk, as in a [`StateLog`](crate::StateLog). It
-    /// may need the reserve too.
-    fn is_freed_by_checkpoints(&self) -> bool {
-        self.config.trim_needs_checkpoint
-            && !self.config.is_replica
-            && !self.superblock.has_streams()
-    }
-
-    /// Gives back the space that was reserved for compaction (RESERVE-3).
-    fn shorten_reserve(&self) -> io::Result<()> {
-        if self.present_reserve_bytes()? <= self.config.fork_reserve_bytes {
-            return Ok(());
+    /// Lets the file grow back as far as it fits, unless a job uses its space.
+    pub(super) fn restore(&self) {
+        let mut state = self.state.lock();
+        if state.user_count == 0 && (state.is_unknown || self.deficit.bytes() > 0) {
+            // The next round of maintenance tries again.
+            let _ = self.grow_back(&mut state);
         }
-        self.disk.remove(RESERVE_FILE_NAME)?;
-        fork::ensure_reserve(&*self.disk, self.reserve_bytes())
     }
 
-    /// Whether compaction may be the only way to free this disk once it is full (RESERVE-2).
-    fn reserves_for_compaction(&self) -> bool {
-        // A size limit frees the disk by itself, and may have been chosen to just fit onto it.
-        let is_limited = self.config.retain_bytes.is_some() && !self.compaction.is_on();
-        if is_limited || !self.superblock.has_streams() || self.config.fork_reserve_bytes == 0 {
+    /// Shortens a file from [`Reserve::take_file`], and at once moves the freed space to a new
+    /// reserve.
+    pub(super) fn take_back_rest(&self, file: &dyn DiskFile, bytes: u64) -> io::Result<()> {
+        let mut state = self.state.lock();
+        file.resize(bytes)?;
+        // Some file systems hand out freed blocks only after a sync.
+        file.sync()?;
+        let _ = self.grow_back(&mut state);
+        Ok(())
+    }
+
+    /// Frees up to `bytes`, but leaves `kept_bytes` in the file. Returns whether it has freed any.
+    pub(super) fn release(&self, bytes: u64, kept_bytes: u64) -> bool {
+        let mut state = self.state.lock();
+        if state.goal_bytes == 0 && !state.is_unknown {
             return false;
         }
-        self.reads.segment_file_bytes() / 2 >= self.config.segment_bytes
+        let Ok(present_bytes) = self.present_bytes(&mut state) else { return false };
+        let rest_bytes = whole_blocks(present_bytes.saturating_sub(bytes)).max(kept_bytes);
+        rest_bytes < present_bytes && self.resize(&mut state, present_bytes, rest_bytes).is_ok()
     }
 
-    /// Deletes the reserve, and keeps maintenance from using its space until `until_ms`, on the
-    /// clock of `Disk::elapsed_ms`.
-    pub(crate) fn lend_reserve(
-        &self,
-        maintenance: &mut Maintenance,
-        until_ms: u64,
-    ) -> io::Result<()> {
-        self.reserve_in_use_until_ms.fetch_max(until_ms, Ordering::SeqCst);
-        maintenance.reserve.is_pending = self.config.fork_reserve_bytes > 0;
-        remove_if_exists(&*self.disk, RESERVE_FILE_NAME)
+    /// Renames the file, which needs no space and no inode. The caller overwrites it.
+    pub(super) fn take_file(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
+        let mut state = self.state.lock();
+        let present_bytes = self.present_bytes(&mut state)?;
+        let file = self.disk.open(RESERVE_FILE_NAME, Access::Write)?;
+        // The caller has to shorten the file, which not every `Disk` can.
+        file.resize(whole_blocks(present_bytes))?;
+        self.disk.rename(RESERVE_FILE_NAME, name)?;
+        self.deficit.set(state.goal_bytes);
+        Ok(file)
     }
 
-    /// The length that the reserve should have. While the segments are short, the length of the log
-    /// suffices: a truncation cannot remove more, and no segment to pack is longer.
-    pub(crate) fn reserve_bytes(&self) -> u64 {
-        if self.reserves_for_compaction() {
-            return self.config.compaction_reserve_bytes();
-        }
-        let lengths = SegmentLengths::of(&self.config);
-        let last_bytes = match self.reads.segments().last() {
-            Some(last) if self.config.follows_demand() => last.header.segment_bytes,
-            Some(last) => lengths.bytes(last.number()),
-            None => lengths.bytes(1),
+    fn grow_back(&self, state: &mut State) -> io::Result<()> {
+        let present_bytes = self.present_bytes(state)?;
+        let free_bytes = self.disk.space().map_or(u64::MAX, |space| space.free_bytes);
+        let bytes = restored_bytes(present_bytes, state.goal_bytes, free_bytes);
+        self.resize(state, present_bytes, bytes)
+    }
+
+    /// Measures the file (RESERVE-4). One that was found longer than the goal raises the goal.
+    fn present_bytes(&self, state: &mut State) -> io::Result<u64> {
+        self.health.check_changes_allowed().map_err(io::Error::other)?;
+        let bytes = match self.disk.open(RESERVE_FILE_NAME, Access::Read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
+            opened => opened?.len()?,
         };
-        if last_bytes >= self.config.segment_bytes {
-            return self.config.fork_reserve_bytes;
+        state.is_unknown = false;
+        state.goal_bytes = state.goal_bytes.max(bytes);
+        self.deficit.set(state.goal_bytes - bytes);
+        Ok(bytes)
+    }
+
+    /// The file has no content, so it needs no sync.
+    fn resize(&self, state: &mut State, present_bytes: u64, bytes: u64) -> io::Result<()> {
+        if bytes == present_bytes {
+            return Ok(());
         }
-        let log_bytes = self.reads.segments().bytes().max(last_bytes);
-        self.config.fork_reserve_bytes.min(log_bytes)
+        // A failed attempt would take the last free space from others for a moment.
+        if self.disk.space().is_some_and(|space| bytes > present_bytes + space.free_bytes) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        state.is_unknown = true;
+        match self.disk.open(RESERVE_FILE_NAME, Access::Write) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.create(bytes)?,
+            opened => self.resize_in_place(opened?, present_bytes, bytes)?,
+        }
+        state.is_unknown = false;
+        self.deficit.set(state.goal_bytes.saturating_sub(bytes));
+        Ok(())
     }
 
-    /// Whether the reserve was released to make space for packing a segment or writing a
-    /// checkpoint. It must not be recreated meanwhile.
-    pub(in crate::log) fn is_reserve_in_use(&self) -> bool {
-        self.disk.elapsed_ms() < self.reserve_in_use_until_ms.load(Ordering::SeqCst)
-    }
-
-    /// Runs a replacement that frees space, but first needs some for the new file. If the disk is
-    /// full, deletes the reserve and tries again. Maintenance recreates the reserve from the space
-    /// that the old file frees.
-    pub(crate) fn with_reserve_if_full(
+    fn resize_in_place(
         &self,
-        replace: impl Fn() -> io::Result<()>,
+        file: Arc<dyn DiskFile>,
+        present_bytes: u64,
+        bytes: u64,
     ) -> io::Result<()> {
-        match replace() {
-            Err(error) if is_full(&error) && self.config.fork_reserve_bytes > 0 => {
-                let mut maintenance =
-                    self.maintenance.lock_with_timeout().map_err(io::Error::other)?;
-                let lent = self.lend_reserve(&mut maintenance, u64::MAX);
-                drop(maintenance);
-                let replaced = lent.and_then(|()| replace());
-                self.reserve_in_use_until_ms.store(0, Ordering::SeqCst);
-                replaced
+        match file.resize(bytes) {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                drop(file);
+                self.disk.remove(RESERVE_FILE_NAME)?;
+                self.create(bytes).inspect_err(|_| drop(self.create(present_bytes)))
             }
-            replaced => replaced,
+            // The file must not keep a part of what did not fit.
+            resized => resized.inspect_err(|_| drop(file.resize(present_bytes))),
         }
     }
 
-    /// Lets maintenance recreate the reserve, which a failed checkpoint may have deleted.
-    pub(in crate::log) fn end_reserve_loan(&self, maintenance: &mut Maintenance) {
-        maintenance.reserve.is_pending = self.config.fork_reserve_bytes > 0;
-        let _ = self.reserve_in_use_until_ms.fetch_update(
-            Ordering::SeqCst,
-            Ordering::SeqCst,
-            // `u64::MAX` means that a segment is being compressed in that space. Leave that value
-            // unchanged.
-            |until_ms| (until_ms < u64::MAX).then_some(0),
-        );
+    fn create(&self, bytes: u64) -> io::Result<()> {
+        let created = self.disk.create(RESERVE_FILE_NAME, bytes);
+        created.map(drop).inspect_err(|_| drop(remove_if_exists(&*self.disk, RESERVE_FILE_NAME)))
     }
 }
 
-#[cfg(all(test, not(shuttle)))]
-mod tests {
-    use std::thread;
-    use std::time::Duration;
-
-    use super::*;
-    use crate::disk::sim::SimDisk;
-    use crate::format::version::LEVEL_STREAMS;
-    use crate::sync::Arc;
-    use crate::{Config, Log};
-
-    /// RESERVE-2.
-    #[test]
-    fn no_segment_takes_the_lent_reserve_before_compaction_is_on() {
-        let disk = SimDisk::new(1);
-        let config = Config::with_segment_bytes(256 << 10);
-        let (log, _) = Log::open_on(Arc::new(disk.clone()), config).unwrap();
-        while log.stats().segments < 4 {
-            log.append(&[7; 4000]).unwrap();
-        }
-        log.shared.raise_level(LEVEL_STREAMS).unwrap();
-        log.shared.space.lend_reserve(&mut log.shared.maintenance.lock(), u64::MAX).unwrap();
-        disk.report_space();
-        for (free_bytes, fits) in [(300 << 10, false), (500 << 10, true)] {
-            disk.set_free_bytes(Some(free_bytes));
-            assert_eq!(log.shared.space.make_reserve_for_packing().is_ok(), fits, "{free_bytes}");
-        }
+/// How far a reserve that was used grows back.
+fn restored_bytes(present_bytes: u64, goal_bytes: u64, free_bytes: u64) -> u64 {
+    let reachable_bytes = present_bytes.saturating_add(free_bytes);
+    if reachable_bytes >= goal_bytes {
+        return goal_bytes;
     }
+    whole_blocks(reachable_bytes.saturating_sub(STEP_BYTES)).max(present_bytes)
+}
 
-    /// RESERVE-1.
+fn whole_blocks(bytes: u64) -> u64 {
+    bytes - bytes % ALIGNMENT as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
     #[test]
-    fn the_reserve_is_not_lent_during_maintenance() {
-        let disk = SimDisk::new(1);
-        let mut config = Config::with_segment_bytes(256 << 10);
-        config.pack = true;
-        config.scrub_bytes_per_second = 0;
-        let (log, _) = Log::open_on(Arc::new(disk.clone()), config).unwrap();
-        while log.stats().segments < 4 {
-            log.append(&[7; 4000]).unwrap();
+    fn a_used_reserve_takes_what_becomes_free() {
+        for (present_kib, free_kib, restored_kib) in
+            [(0, 5000, 1024), (24, 1000, 1024), (24, 999, 892), (0, 128, 0), (512, 100, 512)]
+        {
+            let restored = restored_bytes(present_kib << 10, 1024 << 10, free_kib << 10);
+            assert_eq!(restored, restored_kib << 10, "{present_kib} {free_kib}");
         }
-        log.shared.background_jobs.scrub_all();
-        disk.set_free_bytes(Some(0));
-
-        let has_reserve = || disk.files().iter().any(|name| name == RESERVE_FILE_NAME);
-        thread::scope(|scope| {
-            let maintenance = log.shared.maintenance.lock();
-            scope.spawn(|| log.shared.compressor.pack_next_segment());
-            thread::sleep(Duration::from_millis(300));
-            assert!(has_reserve(), "a new segment could take its space now");
-            drop(maintenance);
-        });
-        assert_eq!(log.archive().packed, 1, "{:?}", log.archive());
-        log.shared.run_maintenance();
-        assert!(has_reserve());
     }
 }

@@ -70,7 +70,10 @@ impl LogShared {
 
         let header = self.fork_header(maintenance, cut_point, &removed)?;
         let epoch = header.epoch;
-        let name = fork::write(&disk, header, &parts, &progress).map_err(|error| {
+        let reserve = self.space.lock_reserve();
+        let written = fork::write(&disk, header, &parts, &progress);
+        drop(reserve);
+        let name = written.map_err(|error| {
             // After a failed directory sync it is unknown which entries are durable, so the log
             // must stop.
             let in_doubt = error.get_ref().is_some_and(|inner| inner.is::<DirectoryInDoubt>());

@@ -14,6 +14,7 @@ use super::rebuild::{
 };
 use super::space::Method;
 use super::survey::Surveyed;
+use crate::directory::files::Target;
 use crate::directory::files::{copy, remove_if_exists};
 use crate::directory::superblock::SuperblockStore;
 use crate::disk::{Access, Aligned, Disk, DiskFile};
@@ -70,7 +71,7 @@ fn change_in_place(disk: &dyn Disk, plan: &Plan, segment: &Surveyed) -> io::Resu
 /// Writes a new file, and renames it over the old one.
 fn replace(disk: &dyn Disk, plan: &Plan, segment: &Surveyed, storage: Storage) -> io::Result<()> {
     let header = &segment.header;
-    let (file, mut rewriter) = begin_rewrite(disk, header, storage, None)?;
+    let (file, mut rewriter) = begin_rewrite(Target::free_space(disk), header, storage, None)?;
     rewriter.chain = Chain::at_segment(header, plan.superblock.cut);
     put_regions(plan, segment, &mut rewriter)?;
     rewriter.finish(header, segment.sealing, &|_| ())?;

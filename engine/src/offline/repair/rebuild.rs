@@ -17,6 +17,7 @@ use super::survey::{Region, Surveyed};
 use super::{RepairError, low_space};
 use crate::checkpoint::{CheckpointReader, Protection};
 use crate::directory::fence;
+use crate::directory::files::Target;
 use crate::directory::files::{NewFile, copy, remove_if_exists};
 use crate::directory::originals::{keep, rename_aside};
 use crate::directory::superblock::{FILE_NAME, SuperblockStore};
@@ -142,7 +143,12 @@ fn rebuild_checkpoint(
     kept: &mut Vec<String>,
 ) -> io::Result<()> {
     let content = CheckpointReader::open(disk, Kind::State, damaged.lsn, plan.superblock.log_id)?;
-    let file = checkpoint::copy_unnamed(disk, &damaged.name, content, Protection::Parity)?;
+    let file = checkpoint::copy_unnamed(
+        Target::free_space(disk),
+        &damaged.name,
+        content,
+        Protection::Parity,
+    )?;
     if matches!(originals, Originals::Keep) {
         kept.extend(keep(disk, &damaged.name)?);
     }

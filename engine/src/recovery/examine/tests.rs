@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::directory::files::Target;
 use crate::directory::superblock::SuperblockStore;
 use crate::disk::sim::SimDisk;
 use crate::format::checkpoint::Kind;
@@ -102,9 +103,12 @@ fn a_table_that_lacks_the_first_segment_is_not_used() {
         content_bytes: 0,
     };
     let content = table::encode(&listed, &[]);
-    checkpoint::write(&disk, header, checkpoint::Protection::Checksums, &mut |out| {
-        out.write_all(&content)
-    })
+    checkpoint::write(
+        Target::free_space(&disk),
+        header,
+        checkpoint::Protection::Checksums,
+        &mut |out| out.write_all(&content),
+    )
     .unwrap();
     let forged = Superblock { first_lsn: listed[0].header.base_lsn, ..superblock };
 

@@ -17,6 +17,7 @@ use std::io;
 
 use super::{RepairedSegment, SegmentRepair, SegmentRepairError, back_up_once, map_segment_error};
 use crate::Lsn;
+use crate::directory::files::Target;
 use crate::format::version::Fault;
 use crate::format::{Cut, Digest, DigestWriter, SegmentHeader, TableEntry, file_name};
 use crate::log::shared::LogShared;
@@ -105,9 +106,25 @@ impl SegmentRepair {
         let is_erased = self.segment.header.base_lsn < shared.compaction.erased_lsn();
         if is_erased || self.segment.extent().is_compacted() {
             let living = shared.horizon.living_records(shared, self.segment.number())?;
-            return write_compacted(&*shared.disk, fetched, source, digest, &living, &progress);
+            return write_compacted(
+                Target::free_space(&*shared.disk),
+                fetched,
+                source,
+                digest,
+                &living,
+                &progress,
+            );
         }
-        Ok((rewrite(&*shared.disk, fetched, source, Storage::Packed, &progress)?, digest))
+        Ok((
+            rewrite(
+                Target::free_space(&*shared.disk),
+                fetched,
+                source,
+                Storage::Packed,
+                &progress,
+            )?,
+            digest,
+        ))
     }
 
     /// Renames the packed file over the old one, and updates the open log.

@@ -20,11 +20,11 @@ use super::{Compactor, Work, failure};
 use crate::Lsn;
 use crate::checkpoint::{ChunkWriter, Protection};
 use crate::directory::file_names::{SEGMENT_REPAIR_SUFFIX, transfer_name};
-use crate::directory::files::NewFile;
 use crate::format::checkpoint::{HEADER_BYTES, Kind};
 use crate::format::to_u64;
 use crate::format::version::LEVEL_COMPACTION;
 use crate::log::later_checkpoint::LaterCheckpoint;
+use crate::log::space;
 use crate::streams::table::StreamTable;
 use crate::sync::Arc;
 
@@ -121,19 +121,19 @@ impl LaterRound {
         };
         let level = StreamTable::needed_level(&mut content.as_slice()).map_err(failure)?;
         shared.raise_level(level.max(LEVEL_COMPACTION)).map_err(failure)?;
-        let installed = shared.space.with_reserve_if_full(|| {
+        let claim = shared.space.claim(space::Purpose::Checkpoint, to_u64(content.len()));
+        let install = || {
             // The suffix differs from that of a snapshot, which may arrive at the same time.
             let name = transfer_name(lsn);
             let bytes = to_u64(HEADER_BYTES);
-            let file =
-                NewFile::create_with_suffix(&*shared.disk, &name, SEGMENT_REPAIR_SUFFIX, bytes)?;
+            let file = claim.target().create(&name, SEGMENT_REPAIR_SUFFIX, bytes)?;
             let mut header = shared.checkpoints.checkpoint_header(Kind::State, lsn);
             let mut writer = ChunkWriter::new(Arc::clone(&file), &header);
             writer.write_all(content)?;
             writer.finish(&mut header, Protection::Checksums)?;
             shared.horizon.install_without_way_back(shared, lsn, file).map_err(io::Error::other)
-        });
-        installed.map_err(failure)
+        };
+        install().map_err(failure)
     }
 
     /// Notes the end of `round`. After an obstacle, the next round has the same segments.

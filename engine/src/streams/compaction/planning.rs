@@ -143,7 +143,7 @@ impl Compactor {
             recent.is_some_and(|last| lsn == last.checkpoint_lsn.max(history.dismissed_lsn));
         if !is_known {
             let living = read_living()?;
-            let due_bytes = (living.bytes / 2).min(self.shared.space.free_disk_bytes() / 4);
+            let due_bytes = (living.bytes / 2).min(self.shared.space.measure().headroom_bytes / 4);
             if recent.is_none_or(|last| self.newly_dead_bytes(last, &living) >= due_bytes) {
                 let living_bytes = living.bytes;
                 history.last =

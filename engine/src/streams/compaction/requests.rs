@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use super::Compactor;
 use crate::Lsn;
 use crate::log::compaction_control::CompactionJob;
+use crate::log::space::Level;
 
 /// A nearly full disk keeps its undo window if it has room for the appends of this many windows.
 const FREE_UNDO_WINDOWS_MIN: u64 = 8;
@@ -51,7 +52,9 @@ impl Compactor {
 
     /// Asks the disk whether it is nearly full, and returns that.
     pub(in crate::streams) fn check_nearly_full(&self) -> bool {
-        let is_nearly_full = self.shared.space.is_nearly_full();
+        let shared = &*self.shared;
+        let compacts = shared.compaction.is_on() && shared.config.compact != Some(false);
+        let is_nearly_full = compacts && shared.space.measure().level >= Level::NearlyFull;
         self.inputs.lock().is_nearly_full = is_nearly_full;
         is_nearly_full
     }
@@ -66,7 +69,7 @@ impl Compactor {
         let first_segment = self.first_new_segment.max(window_segment + 1);
         let new_segments = (last.number() + 1).saturating_sub(first_segment);
         let appended_bytes = new_segments.saturating_mul(shared.config.segment_bytes);
-        shared.space.free_disk_bytes() / FREE_UNDO_WINDOWS_MIN < appended_bytes
+        shared.space.measure().headroom_bytes / FREE_UNDO_WINDOWS_MIN < appended_bytes
     }
 
     /// Tells compaction the newest checkpoint whose deletions can no longer be undone.

@@ -86,8 +86,6 @@ struct Shared {
     members: watch::Sender<Members>,
     /// Whether this node leads the log.
     leads_log: AtomicBool,
-    /// Whether the disk has no space for the next segment of the voter's log.
-    lacks_space: AtomicBool,
 }
 
 impl QuorumStore {
@@ -101,7 +99,6 @@ impl QuorumStore {
             voter: watch::Sender::new(None),
             members: watch::Sender::new(Members::default()),
             leads_log: AtomicBool::new(false),
-            lacks_space: AtomicBool::new(false),
         });
         let voter_task = tokio::spawn(Arc::clone(&shared).run_voter()).abort_handle();
         QuorumStore { shared, voter_task }
@@ -160,12 +157,6 @@ impl QuorumStore {
     pub fn heard(&self) -> Option<Register> {
         let held = self.shared.voter.borrow().as_ref()?.machine.register_value();
         Register::from_json(&held.register).ok()
-    }
-
-    /// Whether the disk has no space for the next segment of the voter's log. The present segment
-    /// lasts for at most a dozen elections.
-    pub(crate) fn lacks_space(&self) -> bool {
-        self.shared.lacks_space.load(Ordering::Relaxed)
     }
 
     /// Stops the voter. Then its directory can be opened again.

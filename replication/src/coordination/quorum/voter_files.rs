@@ -143,6 +143,7 @@ pub(super) fn open(voter_config: &VoterConfig) -> Result<VoterFiles, OpenFailure
     let log = log.map_err(|error| classify_log_error(&error));
     let fault = match (log, machine) {
         (Ok((log, _)), Ok(machine)) => {
+            log.share_reserves();
             return Ok(VoterFiles { voter_id: voter_id.number, log, machine });
         }
         (Err(fault), _) => fault,

@@ -132,21 +132,12 @@ impl CompactionWarnings {
     }
 }
 
-/// On a full disk, lends space that this log holds in advance, or asks the other logs for theirs.
+/// On a full disk, asks the other logs of the node for the space of their next segments.
+///
+/// On a new disk, the logs that are copied first could take space that this one needs for its
+/// records. Only a learner asks, because the others withdraw space that they have reported.
 fn share_disk_space(log: &Log) {
-    // Without room for votes, no leader could be elected to free the disk.
-    if log.site.quorum_store().is_some_and(|store| store.lacks_space()) {
-        log.replica().lend_reserve();
-    }
-
-    let requests = log.site.space_requests();
-    let directory = &log.site.config.directory;
-    // Only a learner asks, because a loan withdraws room that another log has reported.
-    if log.replica().lacks_segment_of_leader() && log.protocol_status().role == RoleKind::Learner {
-        requests.request(directory);
-    } else if requests.is_requested(directory) {
-        log.replica().lend_next_segment();
-    }
+    log.replica().claim_missing_segment(log.protocol_status().role == RoleKind::Learner);
 }
 
 /// Updates the index of streams. After a restore, that reads the whole log.

@@ -100,7 +100,7 @@ impl Shared {
     /// Publishes the voter, maintains it until it must stop, and shuts it down.
     async fn run_until_stopped(&self, voter: &Voter, log: RaftLog<Types>) -> StopReason {
         self.voter.send_replace(Some(voter.clone()));
-        let end = self.maintain(voter, &log).await;
+        let end = self.maintain(voter).await;
         self.voter.send_replace(None);
 
         // This fails only if the voter's task has panicked, and then it has stopped too.
@@ -133,7 +133,7 @@ impl Shared {
     }
 
     /// Runs maintenance rounds until the voter must stop, and returns the reason.
-    async fn maintain(&self, voter: &Voter, log: &RaftLog<Types>) -> StopReason {
+    async fn maintain(&self, voter: &Voter) -> StopReason {
         let mut timing = Timing::new(Instant::now());
         let mut members = self.members.subscribe();
         let mut next_handover_at = Instant::now();
@@ -146,8 +146,6 @@ impl Shared {
                     break;
                 }
             }
-
-            self.lacks_space.store(log.lacks_space(), Ordering::Relaxed);
 
             // React to new members at once, and check everything else periodically.
             let _ = timeout_at(ticks::next(MAINTENANCE_INTERVAL), members.changed()).await;

@@ -1,0 +1,136 @@
+//! The account of one file system, which all logs of the process on it share. A job claims bytes
+//! for a purpose, and less important purposes must leave these bytes free.
+//!
+//! Threads: any. No lock is held during I/O.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use super::reserve::Reserve;
+use crate::disk::Disk;
+use crate::sync::plain::Mutex;
+
+/// What space is needed for, the most important first. The order is that of the steps which free a
+/// full disk: a leader is elected, a deletion is stored, a checkpoint saves it, and a rewritten
+/// segment drops its records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Purpose {
+    /// A segment for votes, or for the start of an epoch. It may use the reserves of all logs.
+    Election,
+    /// A segment that the leader has begun, and cannot commit without this replica. It may use half
+    /// of the reserve.
+    Deletion,
+    /// A checkpoint that lets the log drop or compact segments. It may use the reserve.
+    Checkpoint,
+    /// A packed or compacted segment, which may use the reserve, or the reserve itself.
+    Rewrite,
+    /// Any other segment that the leader has begun.
+    CatchUp,
+    /// A segment for records that do not exist yet.
+    Segment,
+    Parity,
+}
+
+const PURPOSE_COUNT: usize = Purpose::Parity as usize + 1;
+
+/// The budgets of the file systems on which logs are open, by [`Disk::file_system_id`].
+static BUDGETS: Mutex<BTreeMap<u64, Weak<Budget>>> = Mutex::new(BTreeMap::new());
+
+/// The claims on one file system.
+#[derive(Default)]
+pub(super) struct Budget {
+    claimed_bytes: [AtomicU64; PURPOSE_COUNT],
+    /// The reserves of the replicas, which serve the elections of their server.
+    reserves: Mutex<Vec<Weak<Reserve>>>,
+}
+
+impl Budget {
+    /// The budget of the file system of a disk. A disk without an ID gets its own.
+    pub(super) fn of(disk: &dyn Disk) -> Arc<Budget> {
+        let Some(id) = disk.file_system_id() else { return Arc::default() };
+        let mut budgets = BUDGETS.lock();
+        budgets.retain(|_, budget| budget.strong_count() > 0);
+        let budget = budgets.get(&id).and_then(Weak::upgrade).unwrap_or_default();
+        budgets.insert(id, Arc::downgrade(&budget));
+        budget
+    }
+
+    pub(super) fn claimed_bytes(&self, purpose: Purpose) -> u64 {
+        self.claimed_bytes[purpose as usize].load(Ordering::SeqCst)
+    }
+
+    /// What more important purposes leave of the free space.
+    pub(super) fn available_bytes(&self, purpose: Purpose, free_bytes: u64) -> u64 {
+        let before = self.claimed_bytes[..purpose as usize].iter();
+        free_bytes.saturating_sub(before.map(|bytes| bytes.load(Ordering::SeqCst)).sum())
+    }
+
+    pub(super) fn share_reserve(&self, reserve: &Arc<Reserve>) {
+        let mut reserves = self.reserves.lock();
+        reserves.retain(|reserve| reserve.strong_count() > 0);
+        reserves.push(Arc::downgrade(reserve));
+    }
+
+    pub(super) fn shared_reserves(&self) -> Vec<Arc<Reserve>> {
+        self.reserves.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+}
+
+/// Bytes in a budget. They return when this is dropped.
+pub(super) struct Entry {
+    budget: Arc<Budget>,
+    purpose: Purpose,
+    bytes: Mutex<u64>,
+}
+
+impl Entry {
+    /// An entry of 0 bytes.
+    pub(super) fn new(budget: &Arc<Budget>, purpose: Purpose) -> Entry {
+        Entry { budget: Arc::clone(budget), purpose, bytes: Mutex::new(0) }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        *self.bytes.lock()
+    }
+
+    pub(super) fn set(&self, bytes: u64) {
+        let mut current = self.bytes.lock();
+        // The addition wraps around if the entry shrinks.
+        let change = bytes.wrapping_sub(*current);
+        self.budget.claimed_bytes[self.purpose as usize].fetch_add(change, Ordering::SeqCst);
+        *current = bytes;
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_purpose_leaves_what_more_important_ones_claim() {
+        let budget = Arc::default();
+        let checkpoint = Entry::new(&budget, Purpose::Checkpoint);
+        checkpoint.set(50);
+        checkpoint.set(10);
+        let catch_up = Entry::new(&budget, Purpose::CatchUp);
+        catch_up.set(200);
+        for (purpose, available_bytes) in [
+            (Purpose::Deletion, 100),
+            (Purpose::Checkpoint, 100),
+            (Purpose::Rewrite, 90),
+            (Purpose::CatchUp, 90),
+            (Purpose::Segment, 0),
+        ] {
+            assert_eq!(budget.available_bytes(purpose, 100), available_bytes, "{purpose:?}");
+        }
+        drop(catch_up);
+        assert_eq!(budget.available_bytes(Purpose::Parity, 100), 90);
+    }
+}

@@ -1,0 +1,120 @@
+//! Decides how long the reserve of a log should be. No I/O, clock or lock.
+//!
+//! Invariants
+//!  RESERVE-2. A log with streams reserves enough to compact a segment of which half is live, even
+//!      before compaction is on. Test: `half_living_segments_are_compacted_on_a_full_disk`.
+//!  RESERVE-3. That larger reserve never keeps a log of less than two segments from getting its
+//!      next one. Test: `a_short_log_gives_up_the_larger_reserve`.
+
+use crate::Config;
+
+/// A log with at most this many segments has nothing to pack.
+const NEW_LOG_SEGMENTS_MAX: usize = 2;
+
+/// What the reserve depends on, besides the settings.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LogShape {
+    pub(super) has_streams: bool,
+    pub(super) is_compaction_on: bool,
+    pub(super) segment_count: usize,
+    /// The length of the newest segment.
+    pub(super) last_segment_bytes: u64,
+    /// The length of all segments before packing.
+    pub(super) plain_bytes: u64,
+    /// The length of all segment files.
+    pub(super) file_bytes: u64,
+}
+
+/// How much a full disk would need the reserve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Need {
+    /// Only for a truncation. A new segment comes first.
+    Optional,
+    /// It may free the disk. The reserve grows first, but a segment may be created if that fails.
+    Wanted,
+    /// Segments are being replaced by shorter files. No segment is created without the reserve.
+    Required,
+}
+
+impl Config {
+    /// The reserve that holds the live half of a segment, with its index and parity.
+    pub(in crate::log) fn compaction_reserve_bytes(&self) -> u64 {
+        match self.fork_reserve_bytes {
+            0 => 0,
+            bytes => bytes.max(self.segment_bytes / 8 * 5),
+        }
+    }
+}
+
+/// While the segments are short, the length of the log suffices: a truncation cannot remove more,
+/// and no segment to pack is longer.
+pub(super) fn reserve_bytes(config: &Config, log: LogShape) -> u64 {
+    if reserves_for_compaction(config, log) {
+        config.compaction_reserve_bytes()
+    } else if log.last_segment_bytes >= config.segment_bytes {
+        config.fork_reserve_bytes
+    } else {
+        config.fork_reserve_bytes.min(log.plain_bytes.max(log.last_segment_bytes))
+    }
+}
+
+pub(super) fn need(config: &Config, log: LogShape) -> Need {
+    // As in a `StateLog`.
+    let is_freed_by_checkpoints =
+        config.trim_needs_checkpoint && !config.is_replica && !log.has_streams;
+    if config.fork_reserve_bytes == 0 {
+        Need::Optional
+    } else if (config.pack || log.is_compaction_on) && log.segment_count > NEW_LOG_SEGMENTS_MAX {
+        Need::Required
+    } else if reserves_for_compaction(config, log) || config.packs() || is_freed_by_checkpoints {
+        Need::Wanted
+    } else {
+        Need::Optional
+    }
+}
+
+/// Whether compaction may be the only way to free this disk once it is full (RESERVE-2).
+fn reserves_for_compaction(config: &Config, log: LogShape) -> bool {
+    // A size limit frees the disk by itself, and may have been chosen to just fit onto it.
+    let is_limited = config.retain_bytes.is_some() && !log.is_compaction_on;
+    log.has_streams && !is_limited && log.file_bytes / 2 >= config.segment_bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn the_reserve_follows_the_log() {
+        let short = LogShape {
+            has_streams: true,
+            is_compaction_on: false,
+            segment_count: 3,
+            last_segment_bytes: 4 * MIB,
+            plain_bytes: 7 * MIB,
+            file_bytes: 7 * MIB,
+        };
+        let full = LogShape {
+            segment_count: 7,
+            last_segment_bytes: 64 * MIB,
+            plain_bytes: 127 * MIB,
+            file_bytes: 127 * MIB,
+            ..short
+        };
+        let long = LogShape { plain_bytes: 191 * MIB, file_bytes: 191 * MIB, ..full };
+        for (log, reserve_mib, expected_need) in [
+            (short, 7, Need::Optional),
+            (LogShape { is_compaction_on: true, ..short }, 7, Need::Required),
+            (full, 16, Need::Optional),
+            (long, 40, Need::Wanted),
+            (LogShape { has_streams: false, ..long }, 16, Need::Optional),
+            (LogShape { is_compaction_on: true, ..long }, 40, Need::Required),
+        ] {
+            let config = Config::default();
+            assert_eq!(reserve_bytes(&config, log), reserve_mib * MIB, "{log:?}");
+            assert_eq!(need(&config, log), expected_need, "{log:?}");
+        }
+    }
+}

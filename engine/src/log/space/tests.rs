@@ -1,0 +1,134 @@
+//! The reserve and the budget of a log on a simulated disk.
+
+use std::io::Write;
+
+use super::*;
+use crate::Log;
+use crate::directory::file_names::RESERVE_FILE_NAME;
+use crate::disk::Aligned;
+use crate::disk::sim::SimDisk;
+use crate::format::to_usize;
+
+const SEGMENT_BYTES: u64 = 4 << 20;
+const RESERVE_BYTES: u64 = SEGMENT_BYTES / 4;
+
+/// A log with its reserve and its next segment, on a disk that another program has filled.
+fn full_log() -> (SimDisk, Log) {
+    let disk = SimDisk::new(1);
+    let mut config = Config::with_segment_bytes(SEGMENT_BYTES);
+    config.trim_needs_checkpoint = true;
+    let (log, _) = Log::open_on(Arc::new(disk.clone()), config).expect("the disk is new");
+    log.append(b"first").expect("the disk has space");
+    disk.report_space();
+    disk.set_free_bytes(Some(0));
+    assert_eq!(reserve_bytes(&disk), RESERVE_BYTES);
+    (disk, log)
+}
+
+fn reserve_bytes(disk: &SimDisk) -> u64 {
+    disk.open(RESERVE_FILE_NAME, crate::disk::Access::Read).and_then(|file| file.len()).unwrap_or(0)
+}
+
+fn free_bytes(disk: &SimDisk) -> u64 {
+    disk.space().expect("the disk reports its space").free_bytes
+}
+
+#[test]
+fn a_short_file_takes_only_its_own_space() {
+    let (disk, log) = full_log();
+    let saved = log.checkpoint(log.end_lsn(), |out: &mut dyn Write| {
+        assert!(free_bytes(&disk) <= reserve::STEP_BYTES, "another program could take that");
+        out.write_all(&[7; 10_000])
+    });
+    saved.unwrap();
+    assert!(free_bytes(&disk) <= reserve::STEP_BYTES);
+    assert!(reserve_bytes(&disk) > RESERVE_BYTES / 4 * 3);
+
+    disk.set_free_bytes(Some(RESERVE_BYTES));
+    log.shared.run_maintenance();
+    assert_eq!(reserve_bytes(&disk), RESERVE_BYTES);
+}
+
+#[test]
+fn a_long_file_is_written_into_the_reserve() {
+    let (disk, log) = full_log();
+    // What a power cut can leave in it.
+    disk.write_file(RESERVE_FILE_NAME, &vec![9; to_usize(RESERVE_BYTES)]);
+    let claim = log.shared.space.claim(Purpose::Rewrite, RESERVE_BYTES / 2);
+    let file = claim.target().create("long", ".tmp", 4096).unwrap();
+    let mut block = Aligned::zeroed(4096);
+    block.fill(7);
+    file.write_at(&block, RESERVE_BYTES / 2 - 4096).unwrap();
+    assert_eq!(free_bytes(&disk), 0, "another program could take that");
+    assert_eq!(file.len().unwrap(), RESERVE_BYTES / 2);
+    drop(file.publish().unwrap());
+
+    let mut expected = vec![0; to_usize(RESERVE_BYTES) / 2 - 4096];
+    expected.extend_from_slice(&block);
+    assert!(disk.read_file("long") == expected);
+    assert_eq!(reserve_bytes(&disk), RESERVE_BYTES / 2 - reserve::STEP_BYTES);
+
+    disk.remove("long").unwrap();
+    drop(claim);
+    assert_eq!(reserve_bytes(&disk), RESERVE_BYTES);
+}
+
+#[test]
+fn a_job_that_does_not_fit_returns_the_reserve() {
+    let (disk, log) = full_log();
+    let state = vec![7; 2 * to_usize(RESERVE_BYTES)];
+    log.checkpoint(log.end_lsn(), |out: &mut dyn Write| out.write_all(&state)).unwrap_err();
+    assert_eq!(reserve_bytes(&disk), RESERVE_BYTES);
+}
+
+/// RESERVE-1.
+#[test]
+fn the_reserve_comes_before_a_segment() {
+    let (disk, log) = full_log();
+    let space = &log.shared.space;
+    let claim = space.claim(Purpose::Rewrite, RESERVE_BYTES);
+    let _file = claim.target().create("long", ".tmp", 4096).unwrap();
+    for (free_bytes, fits) in [(SEGMENT_BYTES, false), (SEGMENT_BYTES + 2 * RESERVE_BYTES, true)] {
+        disk.set_free_bytes(Some(free_bytes));
+        assert_eq!(space.try_claim(Purpose::Segment, SEGMENT_BYTES).is_ok(), fits, "{free_bytes}");
+    }
+}
+
+#[test]
+fn each_purpose_gets_its_share_of_the_reserve() {
+    for (purpose, bytes, fits) in [
+        (Purpose::Election, RESERVE_BYTES, true),
+        (Purpose::Deletion, RESERVE_BYTES / 2, true),
+        (Purpose::Deletion, RESERVE_BYTES / 2 + 4096, false),
+        (Purpose::CatchUp, 4096, false),
+        (Purpose::Segment, 4096, false),
+        (Purpose::Parity, 4096, false),
+    ] {
+        let (disk, log) = full_log();
+        let claim = log.shared.space.try_claim(purpose, bytes);
+        let created = claim.and_then(|claim| claim.create_whole("file")?.rename().map(drop));
+        assert_eq!(created.is_ok(), fits, "{purpose:?} {bytes}");
+        assert_eq!(reserve_bytes(&disk), RESERVE_BYTES - if fits { bytes } else { 0 });
+    }
+}
+
+#[test]
+fn a_large_checkpoint_keeps_its_space() {
+    let (disk, log) = full_log();
+    disk.set_free_bytes(Some(100 << 20));
+    log.checkpoint(log.end_lsn(), |out: &mut dyn Write| out.write_all(&vec![7; 8 << 20])).unwrap();
+    disk.set_free_bytes(Some(11 << 20));
+    let space = &log.shared.space;
+    assert_eq!(space.measure().headroom_bytes, 3 << 20);
+    assert!(space.try_claim(Purpose::Segment, SEGMENT_BYTES).is_err());
+}
+
+#[test]
+fn logs_on_one_file_system_share_a_budget() {
+    let root = std::env::temp_dir().join(format!("cairnlog-budget-{}", std::process::id()));
+    let open = |name| Log::open(root.join(name), Config::with_segment_bytes(256 << 10)).unwrap().0;
+    let (first, second) = (open("first"), open("second"));
+    assert!(Arc::ptr_eq(&first.shared.space.budget, &second.shared.space.budget));
+    drop((first, second));
+    std::fs::remove_dir_all(root).unwrap();
+}
