@@ -23,7 +23,7 @@ use crate::args::RepairArgs;
 use crate::exit::{Context, Exit, Failure, may_be_copy};
 use crate::output;
 
-const SHARED_BLOCKS: &str = "A reflink (`cp` on XFS or btrfs) or a snapshot of the directory shares \
+const SHARED_BLOCKS: &str = "A reflink (as from `cp` on XFS) or a snapshot of the directory shares \
                              its blocks, so that even overwriting a file needs space";
 
 pub(crate) fn run(args: &RepairArgs) -> Result<(), Failure> {

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use rustix::fs::FallocateFlags;
+use rustix::fs::{FallocateFlags, fallocate};
 use serde_json::{Value, json};
 
 use crate::common::mounted::{Mirrored, Mounted, free_bytes};
@@ -137,9 +137,9 @@ fn a_repair_counts_shared_blocks(kind: &str, save: impl Fn(&Path, &Path)) {
     for _ in 0..3 {
         let mut append = cairnlog("append", &log);
         append.args(["--segment-bytes", "8MiB"]);
-        assert_code(&feed(&mut append, format!("{}\n", "x".repeat(999)).repeat(500).as_bytes()), 0);
+        assert_code(&feed(&mut append, format!("{}\n", "x".repeat(999)).repeat(1500).as_bytes()), 0);
     }
-    std::fs::remove_file(log.join("fork.reserve")).unwrap();
+    std::fs::rename(log.join("fork.reserve"), folder.join("reserve")).unwrap();
     let segment = File::options().write(true).open(log.join("00000000000000000001.seg")).unwrap();
     segment.write_all_at(b"damage", 700_000).unwrap();
     let sync = || rustix::fs::syncfs(&segment).unwrap();
@@ -148,15 +148,18 @@ fn a_repair_counts_shared_blocks(kind: &str, save: impl Fn(&Path, &Path)) {
         serde_json::from_slice(&output.stdout).unwrap()
     };
 
-    let filler = File::create(folder.join("filler")).unwrap();
-    sync();
-    let filler_bytes = free_bytes(folder) - (1 << 20);
-    rustix::fs::fallocate(&filler, FallocateFlags::empty(), 0, filler_bytes).unwrap();
-    sync();
-    assert_eq!(plan()["missing_bytes"], 0, "{kind}");
+    let leave_free = |name: &str, bytes: u64| {
+        let filler = File::create(folder.join(name)).unwrap();
+        sync();
+        fallocate(&filler, FallocateFlags::empty(), 0, free_bytes(folder) - bytes).unwrap();
+        sync();
+    };
 
-    save(folder, &folder.join("saved"));
     sync();
+    save(folder, &folder.join("saved"));
+    // btrfs frees only whole extents, so a second file takes the space that is given back.
+    leave_free("filler", 17 << 20);
+    leave_free("rest", 1 << 20);
     let missing_bytes = plan()["missing_bytes"].as_u64().unwrap();
     assert!(missing_bytes > 0, "{kind}");
     let before = contents(&log);
@@ -166,21 +169,19 @@ fn a_repair_counts_shared_blocks(kind: &str, save: impl Fn(&Path, &Path)) {
     assert!(said.contains("has changed nothing") && said.contains("reflink"), "{kind}: {said}");
     assert!(contents(&log) == before, "{kind}");
 
-    filler.set_len(filler_bytes - missing_bytes).unwrap();
-    sync();
+    leave_free("rest", (1 << 20) + missing_bytes + (64 << 10));
     answer(cairnlog("repair", &log).arg("--confirm"));
     assert_eq!(plan()["steps"], json!([]), "{kind}");
 }
 
-fn copy_with_reflinks(folder: &Path, copy: &Path) {
-    answer(Command::new("cp").args(["-a", "--reflink=always"]).arg(folder.join("log")).arg(copy));
-}
-
+/// On btrfs, `cp` cannot share the blocks of files that are written in place.
 #[test]
 #[ignore = "needs root"]
 fn a_repair_counts_reflinks() {
-    a_repair_counts_shared_blocks("xfs", copy_with_reflinks);
-    a_repair_counts_shared_blocks("btrfs", copy_with_reflinks);
+    a_repair_counts_shared_blocks("xfs", |folder, copy| {
+        let mut cp = Command::new("cp");
+        answer(cp.args(["-a", "--reflink=always"]).arg(folder.join("log")).arg(copy));
+    });
 }
 
 #[test]
