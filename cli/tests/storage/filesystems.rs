@@ -137,7 +137,10 @@ fn a_repair_counts_shared_blocks(kind: &str, save: impl Fn(&Path, &Path)) {
     for _ in 0..3 {
         let mut append = cairnlog("append", &log);
         append.args(["--segment-bytes", "8MiB"]);
-        assert_code(&feed(&mut append, format!("{}\n", "x".repeat(999)).repeat(1500).as_bytes()), 0);
+        assert_code(
+            &feed(&mut append, format!("{}\n", "x".repeat(999)).repeat(1500).as_bytes()),
+            0,
+        );
     }
     std::fs::rename(log.join("fork.reserve"), folder.join("reserve")).unwrap();
     let segment = File::options().write(true).open(log.join("00000000000000000001.seg")).unwrap();

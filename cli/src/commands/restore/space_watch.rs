@@ -1,7 +1,7 @@
 //! Watches the disks of the voters during a copy, and stops it before one of them is full.
 //!
 //! A status shows the free space of a moment ago. So the records that were sent since shortly
-//! before that moment are *pending*: they need space in addition.
+//! before that moment need space in addition.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
