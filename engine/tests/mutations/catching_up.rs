@@ -29,7 +29,7 @@ pub(super) const CATCHING_UP: &[Mutation] = &[
     Mutation {
         what: "catching up: the replica prunes its own checkpoints",
         edits: &[(
-            "log/checkpoints.rs",
+            "log/checkpoints/mod.rs",
             "if placement == Placement::Earlier || self.horizon.has_way_back() {",
             "if placement == Placement::Earlier {",
         )],
@@ -61,7 +61,7 @@ pub(super) const CATCHING_UP: &[Mutation] = &[
     },
     Mutation {
         what: "catching up: received segments stay plain",
-        edits: &[("replica/appending.rs", "let _ = shared.pack_compacted_segments();", "")],
+        edits: &[("replica/appending.rs", "let _ = shared.seal_now().and_then(|()| shared.compressor.pack_compacted_segments());", "let _ = shared.seal_now();")],
         test: "all::replica::gaps::received_segments_are_packed_at_once",
     },
     Mutation {
@@ -76,7 +76,7 @@ pub(super) const CATCHING_UP: &[Mutation] = &[
     Mutation {
         what: "catching up: retention drops the segments of the way back",
         edits: &[
-            ("log/retention.rs", "if log.horizon.has_way_back() {", "if false {"),
+            ("log/checkpoints/needed.rs", "if self.horizon.has_way_back() {", "if false {"),
             ("log/retention.rs", "assert_droppable(log, maintenance, segment);", ""),
         ],
         test: WAY_BACK,
@@ -84,7 +84,7 @@ pub(super) const CATCHING_UP: &[Mutation] = &[
     Mutation {
         what: "catching up: erased records are sent from memory",
         edits: &[(
-            "scrub/compacting.rs",
+            "log/compressor/compacting.rs",
             "self.replication_buffer.evict_through(segment.number());",
             "",
         )],

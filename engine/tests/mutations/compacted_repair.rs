@@ -16,8 +16,8 @@ pub(super) const COMPACTED_REPAIR: &[Mutation] = &[
         what: "compacted repair: the horizon stays behind that of the batches",
         edits: &[(
             "replica/segment_repair/compacted.rs",
-            "if (lsn..=self.shared.progress.durable_lsn()).contains(&horizon_lsn) {",
-            "if horizon_lsn <= self.shared.progress.durable_lsn() {",
+            "if (lsn..=self.shared.reads.progress().durable_lsn()).contains(&horizon_lsn) {",
+            "if horizon_lsn <= self.shared.reads.progress().durable_lsn() {",
         )],
         test: "all::segment_repair::compacted::the_horizon_rises",
     },
@@ -34,16 +34,16 @@ pub(super) const COMPACTED_REPAIR: &[Mutation] = &[
         what: "compacted repair: a checkpoint of uncommitted records becomes the horizon",
         edits: &[(
             "replica/checkpoint_repair.rs",
-            "shared.commit_lsn().min(shared.progress.durable_lsn())",
-            "shared.progress.durable_lsn()",
+            "shared.reads.commit_lsn().min(shared.reads.progress().durable_lsn())",
+            "shared.reads.progress().durable_lsn()",
         )],
         test: "all::segment_repair::compacted::a_checkpoint_ahead_of_the_committed",
     },
     Mutation {
         what: "compacted repair: a replica without a checkpoint asks for none",
         edits: &[(
-            "log/damaged_checkpoints.rs",
-            "maintenance.intact_checkpoints().all(|lsn| lsn < start_lsn)",
+            "log/checkpoints/damaged.rs",
+            "maintenance.checkpoints.intact().all(|lsn| lsn < start_lsn)",
             "false",
         )],
         test: "all::segment_repair::compacted::a_replica_that_has_lost_all_checkpoints",

@@ -116,7 +116,7 @@ pub(super) const GAPS: &[Mutation] = &[
         what: "gaps: the index keeps its dead entries",
         edits: &[(
             "streams/compaction/mod.rs",
-            "if round.needs_purge() && round.checkpoint_lsn() <= self.shared.horizon_lsn() {",
+            "if round.needs_purge() && round.checkpoint_lsn() <= self.shared.horizon.lsn() {",
             "if false {",
         )],
         test: "all::streams::compacted::the_index_loses_its_dead_entries",

@@ -9,10 +9,10 @@ pub(super) const GUARDING: &[Mutation] = &[
         edits: &[
             (
                 "streams/compaction/round.rs",
-                "needs_horizon && shared.horizon_lsn() < self.checkpoint_lsn()",
+                "needs_horizon && shared.horizon.lsn() < self.checkpoint_lsn()",
                 "needs_horizon && false",
             ),
-            ("scrub/compacting.rs", "self.horizon_lsn() < living.horizon_lsn()", "false"),
+            ("log/compressor/compacting.rs", "self.horizon.lsn() < living.horizon_lsn()", "false"),
         ],
         test: "all::horizon::crashes::a_power_cut_at_every_operation_of_a_compaction",
     },
@@ -37,7 +37,7 @@ pub(super) const GUARDING: &[Mutation] = &[
     Mutation {
         what: "horizon: its checkpoint is pruned",
         edits: &[(
-            "log/checkpoints.rs",
+            "log/checkpoints/mod.rs",
             "pinned.extend(self.horizon.needed_checkpoints());",
             "pinned.clear();",
         )],
@@ -50,13 +50,13 @@ pub(super) const GUARDING: &[Mutation] = &[
     },
     Mutation {
         what: "horizon: the scrub reads no checkpoints",
-        edits: &[("scrub.rs", "self.scrub_checkpoints();", "")],
+        edits: &[("log/scrubber/round.rs", "self.scrub_checkpoints();", "")],
         test: "all::horizon::checkpoints::the_scrub_has_a_damaged_checkpoint_replaced",
     },
     Mutation {
         what: "horizon: without a checkpoint, the state is rebuilt from the first record",
         edits: &[(
-            "log/checkpoints.rs",
+            "log/checkpointing.rs",
             "return Err(no_checkpoint_since(horizon_lsn, damage_notes));",
             "return Ok(None);",
         )],
@@ -130,7 +130,11 @@ pub(super) const GUARDING: &[Mutation] = &[
     },
     Mutation {
         what: "erasure: a spare file is reused meanwhile",
-        edits: &[("log/maintenance/prepare.rs", "self.remove_spares(maintenance)?;", "")],
+        edits: &[(
+            "log/segment_pool/prepare.rs",
+            "if self.compaction.is_erasure_pending() ||",
+            "if false ||",
+        )],
         test: "all::horizon::erasure::no_file_is_reused_while_an_erasure_waits",
     },
     Mutation {
@@ -147,7 +151,7 @@ pub(super) const GUARDING: &[Mutation] = &[
         edits: &[
             (
                 "log/horizon.rs",
-                "match log.copy_checkpoint(lsn, &horizon_name(lsn)) {",
+                "match log.checkpoints.copy_checkpoint(lsn, &horizon_name(lsn)) {",
                 "match io::Result::Ok(()) {",
             ),
             (
@@ -193,7 +197,7 @@ pub(super) const GUARDING: &[Mutation] = &[
     },
     Mutation {
         what: "compaction: the scrub forgets known damage when it loads a summary",
-        edits: &[("scrub/segment.rs", "&& self.scrub.fault_of(segment.number()).is_none()", "")],
+        edits: &[("log/scrubber/segment.rs", "&& self.damage.fault_of(segment.number()).is_none()", "")],
         test: "all::horizon::segments::a_scrub_keeps_the_damage",
     },
 ];

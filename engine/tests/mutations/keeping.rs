@@ -29,9 +29,9 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "parity: the file is renamed before it is complete",
         edits: &[(
-            "scrub/segment.rs",
-            "NewFile::create(&*self.disk, &name, Layout::of(bytes).file_bytes())",
-            "NewFile::create_with_suffix(&*self.disk, &name, \"\", Layout::of(bytes).file_bytes())",
+            "log/scrubber/segment.rs",
+            "NewFile::create(&*self.disk, &name, parity_bytes)",
+            "NewFile::create_with_suffix(&*self.disk, &name, \"\", parity_bytes)",
         )],
         test: "all::parity::a_power_cut_while_parity_is_written",
     },
@@ -96,7 +96,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "scrub: a segment is repaired in place",
         edits: &[(
-            "scrub/segment.rs",
+            "log/scrubber/segment.rs",
             "NewFile::create_with_suffix(&*self.disk, &name, SCRUB_SUFFIX, bytes)?;",
             "NewFile::create_with_suffix(&*self.disk, &name, {_ = SCRUB_SUFFIX; \"\"}, bytes)?;",
         )],
@@ -104,7 +104,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     },
     Mutation {
         what: "scrub: readers do not switch to the repaired file",
-        edits: &[("scrub/segment.rs", "        segment.handle_replaced();\n", "")],
+        edits: &[("log/scrubber/segment.rs", "        segment.handle_replaced();\n", "")],
         test: "all::parity::readers_switch",
     },
     Mutation {
@@ -124,7 +124,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "scrub: damage that cannot be repaired is not reported",
         edits: &[(
-            "scrub.rs",
+            "log/scrubber/mod.rs",
             "Ok(Outcome::Damaged(corruption)) => self.record_segment_damage(segment, corruption),",
             "Ok(Outcome::Damaged(corruption)) => drop(corruption),",
         )],
@@ -133,7 +133,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "scrub: damaged parity is not repaired",
         edits: &[(
-            "scrub/segment.rs",
+            "log/scrubber/segment.rs",
             "if !parity.is_intact() {",
             "if !parity.is_intact() && false {",
         )],
@@ -142,7 +142,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "scrub: the digest is not compared",
         edits: &[(
-            "scrub/segment.rs",
+            "log/scrubber/segment.rs",
             "Scan::Intact(digest) if digest == parity.header.digest => None,",
             "Scan::Intact(digest) if digest == parity.header.digest || true => None,",
         )],
@@ -151,8 +151,8 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "scrub: two threads scrub at once",
         edits: &[(
-            "scrub.rs",
-            "let _turn = self.take_turn_after_others().map_err(io::Error::other)?;",
+            "log/scrubber/mod.rs",
+            "let _lock = self.scrub_lock.lock_after_others().map_err(io::Error::other)?;",
             "",
         )],
         test: "all::parity::a_power_cut_while_two_scrub",
@@ -318,16 +318,16 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "checkpoints: one is taken of records that are not durable",
         edits: &[(
-            "log/checkpoints.rs",
+            "log/checkpoints/mod.rs",
             "if lsn > durable_lsn || lsn < Lsn::FIRST {",
-            "if lsn > self.state.lock().writer.end_lsn() || lsn < Lsn::FIRST {",
+            "if lsn < Lsn::FIRST {",
         )],
         test: "all::checkpoints::a_refused_checkpoint_changes_nothing",
     },
     Mutation {
         what: "checkpoints: an older one replaces a newer one",
         edits: &[(
-            "log/checkpoints.rs",
+            "log/checkpoints/mod.rs",
             "if lsn < newest_lsn && newest_lsn <= durable_lsn {",
             "if lsn < newest_lsn && false {",
         )],
@@ -336,9 +336,9 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "checkpoints: records without a checkpoint are trimmed",
         edits: &[(
-            "log/retention.rs",
-            "if log.config.trim_needs_checkpoint && maintenance.intact_checkpoints().count() < checkpoints_needed {",
-            "if false && maintenance.intact_checkpoints().count() < checkpoints_needed {",
+            "log/checkpoints/needed.rs",
+            "if self.config.trim_needs_checkpoint && maintenance.checkpoints.intact().count() < checkpoints_needed {",
+            "if false && maintenance.checkpoints.intact().count() < checkpoints_needed {",
         )],
         test: "all::checkpoints::nothing_is_trimmed",
     },
@@ -346,7 +346,7 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "checkpoints: a trim passes the one that is being taken",
         edits: &[
             (
-                "log/retention.rs",
+                "log/checkpoints/needed.rs",
                 "first_lsn_for_restore(maintenance).min(pending_checkpoint_lsn)",
                 "first_lsn_for_restore(maintenance)",
             ),
@@ -359,7 +359,7 @@ pub(super) const KEEPING: &[Mutation] = &[
         edits: &[
             (
                 "log/retention.rs",
-                "let lsn = lsn.min(trim_limit(log, &maintenance)).min(needed_lsn);",
+                "let lsn = lsn.min(log.checkpoints.trim_limit(&maintenance)).min(needed_lsn);",
                 "let lsn = lsn.min(needed_lsn);",
             ),
             ("log/retention.rs", "assert_droppable(log, maintenance, segment);", ""),
@@ -370,7 +370,7 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "checkpoints: a trim goes up to the newest one",
         edits: &[
             (
-                "log/checkpoints.rs",
+                "log/checkpoints/list.rs",
                 "chain(before_active_segment).min()",
                 "chain(before_active_segment).max()",
             ),
@@ -383,7 +383,7 @@ pub(super) const KEEPING: &[Mutation] = &[
         edits: &[
             (
                 "log/retention.rs",
-                "let is_needed = segment.extent().end_lsn > trim_limit(log, maintenance);",
+                "let is_needed = segment.extent().end_lsn > log.checkpoints.trim_limit(maintenance);",
                 "let is_needed = false;",
             ),
             ("log/retention.rs", "assert_droppable(log, maintenance, segment);", ""),
@@ -394,8 +394,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "consumers: a trim does not wait for them",
         edits: &[(
             "log/retention.rs",
-            "let lsn = lsn.min(trim_limit(log, &maintenance)).min(needed_lsn);",
-            "let lsn = lsn.min(trim_limit(log, &maintenance));",
+            "let lsn = lsn.min(log.checkpoints.trim_limit(&maintenance)).min(needed_lsn);",
+            "let lsn = lsn.min(log.checkpoints.trim_limit(&maintenance));",
         )],
         test: "all::consumers::a_trim_waits_for_consumers",
     },
@@ -429,8 +429,8 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "checkpoints: damaged ones are counted",
         edits: &[(
-            "log/checkpoints.rs",
-            "let kept = self.config.checkpoints_kept + maintenance.damaged_checkpoints.len();",
+            "log/checkpoints/mod.rs",
+            "let kept = self.config.checkpoints_kept + maintenance.checkpoints.damaged.len();",
             "let kept = self.config.checkpoints_kept;",
         )],
         test: "all::checkpoints::a_damaged_checkpoint_is_not_counted",
@@ -488,23 +488,23 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "deadline: the answers of the disk are not recorded",
         edits: &[(
-            "log/watch.rs",
-            "self.watch.append_response_ms.store(self.disk.running_ms(), Ordering::Relaxed);",
+            "log/health/stall.rs",
+            "self.timers.append_response_ms.store(self.disk.running_ms(), Ordering::Relaxed);",
             "let _ = self.disk.elapsed_ms();",
         )],
         test: "all::regression::an_idle_disk_is_not_stalled",
     },
     Mutation {
         what: "deadline: it never expires",
-        edits: &[("log/watch.rs", "        if is_waiting {", "        if is_waiting && false {")],
+        edits: &[("log/health/stall.rs", "        if is_waiting {", "        if is_waiting && false {")],
         test: "all::io_faults::hangs::d19_each_operation_hangs",
     },
     Mutation {
         what: "deadline: it does not apply to awaited tickets",
         edits: &[(
             "log/background.rs",
-            "|log, _| log.check_stall()",
-            "|_, _| _ = LogShared::check_stall",
+            "|log, _| log.health.check_stall()",
+            "|_, _| _ = super::health::Health::check_stall",
         )],
         test: "all::io_faults::hangs::the_deadline_applies_to_awaited",
     },
@@ -529,7 +529,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "deadline: it does not apply to threads that wait for the background work",
         edits: &[(
-            "log/shared.rs",
+            "log/health/stall.rs",
             "self.check_stall_deadline(started_ms.max(response_ms))?;",
             "let _ = (started_ms, response_ms);",
         )],
@@ -539,7 +539,7 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "deadline: it does not apply to a close",
         edits: &[(
             "log/owner.rs",
-            "self.check_stall_deadline(requested_ms.max(maintenance_response_ms))?;",
+            "self.health.check_stall_deadline(requested_ms.max(maintenance_response_ms))?;",
             "let _ = (requested_ms, maintenance_response_ms);",
         )],
         test: "all::io_faults::hangs::d19_a_log_whose_background",
@@ -548,8 +548,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "a durable batch is acknowledged only after the next segment is ready",
         edits: &[(
             "log/committer.rs",
-            "finished.notify_waiters(); self.reset_append_stall_timer(); let prepared",
-            "self.reset_append_stall_timer(); let prepared",
+            "finished.notify_waiters(); self.health.reset_append_stall_timer(); let prepared",
+            "self.health.reset_append_stall_timer(); let prepared",
         )],
         test: "all::io_faults::hangs::a_durable_record",
     },

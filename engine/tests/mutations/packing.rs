@@ -5,7 +5,7 @@ use super::Mutation;
 pub(super) const PACKING: &[Mutation] = &[
     Mutation {
         what: "packing: the superblock says that no file is packed before the plain ones have their names",
-        edits: &[("scrub/replacing.rs", "        self.sync_directory()?;\n", "")],
+        edits: &[("log/scrubber/replacing.rs", "        self.health.sync_directory()?;\n", "")],
         test: "all::packing::an_interrupted_unpack_can_be_repeated",
     },
     Mutation {
@@ -21,17 +21,17 @@ pub(super) const PACKING: &[Mutation] = &[
         what: "packing: the superblock tells of it after the new file has its name",
         edits: &[
             (
-                "scrub/replacing.rs",
+                "log/scrubber/replacing.rs",
                 "        let flag_result = maintenance.superblock.set_packing(true);\n",
                 "",
             ),
             (
-                "scrub/replacing.rs",
-                "        flag_result.map_err(|failure| io::Error::other(self.handle_superblock_failure(failure)))?;\n",
+                "log/scrubber/replacing.rs",
+                "        flag_result.map_err(|failure| io::Error::other(self.health.handle_superblock_failure(failure)))?;\n",
                 "",
             ),
             (
-                "scrub/replacing.rs",
+                "log/scrubber/replacing.rs",
                 "        segment.handle_replaced();\n",
                 "        segment.handle_replaced();\n        let _ = maintenance.superblock.set_packing(true);\n",
             ),
@@ -43,7 +43,7 @@ pub(super) const PACKING: &[Mutation] = &[
         edits: &[(
             "log/retention.rs",
             "let total_bytes = counted_log_bytes(log, level);",
-            "let total_bytes: u64 = log.segments.iter_from(0).map(|one| one.file_bytes()).sum();",
+            "let total_bytes: u64 = log.reads.segments().iter_from(0).map(|one| one.file_bytes()).sum();",
         )],
         test: "all::packing::retention_keeps_the_same_records",
     },
@@ -68,8 +68,8 @@ pub(super) const PACKING: &[Mutation] = &[
     Mutation {
         what: "packing: a new segment takes the room of the reserve",
         edits: &[(
-            "log/maintenance/reserve.rs",
-            "fork::ensure_reserve(&*self.disk, self.reserve_bytes())?;",
+            "log/space/mod.rs",
+            "self.make_reserve_before_segment()?;",
             "",
         )],
         test: "all::packing::packing_goes_on_beside_appends",

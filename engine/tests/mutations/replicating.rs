@@ -16,7 +16,7 @@ pub(super) const REPLICATING: &[Mutation] = &[
         what: "replica: a promise is answered before it is durable",
         edits: &[(
             "replica.rs",
-            "result.map_err(|failure| shared.handle_superblock_failure(failure))?;",
+            "result.map_err(|failure| shared.health.handle_superblock_failure(failure))?;",
             "let _ = result;",
         )],
         test: "all::replica::a_promise_survives_a_power_cut",
@@ -59,7 +59,7 @@ pub(super) const REPLICATING: &[Mutation] = &[
     },
     Mutation {
         what: "replica: batches of an epoch that was not promised are appended",
-        edits: &[("replica/appending.rs", "if newest_epoch > shared.epoch() {", "if false {")],
+        edits: &[("replica/appending.rs", "if newest_epoch > shared.superblock.epoch() {", "if false {")],
         test: "all::replica::a_follower_accepts_only_the_promised_epoch",
     },
     Mutation {
@@ -75,8 +75,8 @@ pub(super) const REPLICATING: &[Mutation] = &[
         what: "replica: uncommitted records are trimmed",
         edits: &[
             (
-                "log/retention.rs",
-                "let committed_lsn = if log.config.is_replica {",
+                "log/checkpoints/needed.rs",
+                "let committed_lsn = if self.config.is_replica {",
                 "let committed_lsn = if false {",
             ),
             ("log/retention.rs", "assert_droppable(log, maintenance, segment);", ""),
@@ -87,9 +87,9 @@ pub(super) const REPLICATING: &[Mutation] = &[
         what: "replica: the last committed record is trimmed",
         edits: &[
             (
-                "log/retention.rs",
-                "Lsn::new(log.commit_lsn().get().saturating_sub(1))",
-                "log.commit_lsn()",
+                "log/checkpoints/needed.rs",
+                "Lsn::new(self.reads.commit_lsn().get().saturating_sub(1))",
+                "self.reads.commit_lsn()",
             ),
             ("log/retention.rs", "assert_droppable(log, maintenance, segment);", ""),
         ],

@@ -17,7 +17,7 @@ pub(super) const ROUNDS: &[Mutation] = &[
         edits: &[(
             "streams/compaction/planning.rs",
             "let usable = self.view.first_lsn()..=self.committed_lsn();",
-            "let active_lsn = self.shared.segments.last().unwrap().header.base_lsn; let usable = self.view.first_lsn()..=self.committed_lsn().min(active_lsn);",
+            "let active_lsn = self.shared.reads.segments().last().unwrap().header.base_lsn; let usable = self.view.first_lsn()..=self.committed_lsn().min(active_lsn);",
         )],
         test: "all::horizon::full_disk::a_replica_takes_appends_again",
     },
@@ -114,7 +114,7 @@ pub(super) const ROUNDS: &[Mutation] = &[
     Mutation {
         what: "rounds: a restart loses the checkpoints of the undo window",
         edits: &[(
-            "log/checkpoints.rs",
+            "log/checkpoints/mod.rs",
             "if undo_lsn == 0 && self.compaction.is_on() {",
             "if false {",
         )],
@@ -124,7 +124,7 @@ pub(super) const ROUNDS: &[Mutation] = &[
         what: "rounds: the index is purged before the horizon moves",
         edits: &[(
             "streams/compaction/mod.rs",
-            "if round.needs_purge() && round.checkpoint_lsn() <= self.shared.horizon_lsn() {",
+            "if round.needs_purge() && round.checkpoint_lsn() <= self.shared.horizon.lsn() {",
             "if true {",
         )],
         test: "all::streams::compacted::the_index_keeps_dead_entries",

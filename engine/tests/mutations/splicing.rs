@@ -41,8 +41,8 @@ pub(super) const SPLICING: &[Mutation] = &[
         what: "segment repair: a segment with a wrong digest is accepted the next time",
         edits: &[(
             "replica/segment_repair.rs",
-            "if shared.scrub.fault_of(number) == Some(Fault::Digest) {",
-            "if false && shared.scrub.fault_of(number) == Some(Fault::Digest) {",
+            "if shared.damage.fault_of(number) == Some(Fault::Digest) {",
+            "if false && shared.damage.fault_of(number) == Some(Fault::Digest) {",
         )],
         test: "all::segment_repair::sealed::d12_damage_with_a_valid_checksum_is_repaired",
     },
@@ -93,7 +93,7 @@ pub(super) const SPLICING: &[Mutation] = &[
         what: "segment repair: a dropped segment comes back",
         edits: &[(
             "replica/segment_repair.rs",
-            "if shared.state.lock().closed || !shared.segments.has(&self.segment) {",
+            "if shared.state.lock().closed || !shared.reads.segments().has(&self.segment) {",
             "if shared.state.lock().closed {",
         )],
         test: "all::segment_repair::meanwhile::a_log_works_while_a_segment_is_repaired",
@@ -101,9 +101,9 @@ pub(super) const SPLICING: &[Mutation] = &[
     Mutation {
         what: "segment repair: two segments are repaired at once",
         edits: &[(
-            "replica/segment_repair.rs",
-            "if shared.scrub.is_splicing.swap(true, Ordering::SeqCst) {",
-            "if shared.scrub.is_splicing.swap(false, Ordering::SeqCst) {",
+            "log/scrubber/mod.rs",
+            "!self.is_splicing.swap(true, Ordering::SeqCst)",
+            "!self.is_splicing.swap(false, Ordering::SeqCst)",
         )],
         test: "all::segment_repair::meanwhile::one_segment",
     },
@@ -146,7 +146,7 @@ pub(super) const SPLICING: &[Mutation] = &[
     Mutation {
         what: "scrub: changed records get a new digest",
         edits: &[(
-            "scrub/segment.rs",
+            "log/scrubber/segment.rs",
             "if segment.digest().is_some_and(|known| known != digest) {",
             "if false {",
         )],
@@ -155,7 +155,7 @@ pub(super) const SPLICING: &[Mutation] = &[
     Mutation {
         what: "scrub: only the batches of a segment are checked",
         edits: &[(
-            "scrub/segment.rs",
+            "log/scrubber/segment.rs",
             "if self.config.is_replica {",
             "if !self.config.is_replica {",
         )],
@@ -164,16 +164,16 @@ pub(super) const SPLICING: &[Mutation] = &[
     Mutation {
         what: "scrub: a missing file is not reported",
         edits: &[(
-            "scrub.rs",
-            "is_gone && self.segments.has(segment)",
-            "is_gone && !self.segments.has(segment)",
+            "log/scrubber/mod.rs",
+            "is_gone && self.reads.segments().has(segment)",
+            "is_gone && !self.reads.segments().has(segment)",
         )],
         test: "all::segment_repair::damage::d15_a_missing_segment_is_fetched",
     },
     Mutation {
         what: "scrub: a file that is removed during a read is not reported",
         edits: &[(
-            "scrub.rs",
+            "log/scrubber/mod.rs",
             "                if self.is_missing(segment) {\n",
             "                if false && self.is_missing(segment) {\n",
         )],

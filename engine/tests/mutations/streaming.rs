@@ -78,9 +78,9 @@ pub(super) const STREAMING: &[Mutation] = &[
     Mutation {
         what: "dead front: retention waits for the checkpoint of a rollback",
         edits: &[(
-            "log/checkpoints.rs",
-            "intact_checkpoints().take(self.config.checkpoints_kept)",
-            "intact_checkpoints().take(usize::MAX)",
+            "log/checkpoints/list.rs",
+            "self.intact().take(kept_count)",
+            "self.intact().take(usize::MAX)",
         )],
         test: "all::streams::dead_front::retention_does_not_wait_for_a_rollback",
     },

@@ -26,10 +26,10 @@ pub(super) const TRUNCATING: &[Mutation] = &[
             ),
             (
                 "log/truncate.rs",
-                "self.tail_cache.truncate(cut_point.cut.lsn);",
-                "self.write_fork(&maintenance, cut_point, lsn..self.progress.durable_lsn(), \
+                "self.reads.tail_cache().truncate(cut_point.cut.lsn);",
+                "self.write_fork(&maintenance, cut_point, lsn..self.reads.progress().durable_lsn(), \
                  LostSectors::Accept)?; \
-                 self.tail_cache.truncate(cut_point.cut.lsn);",
+                 self.reads.tail_cache().truncate(cut_point.cut.lsn);",
             ),
         ],
         test: "all::truncate::a_power_cut",

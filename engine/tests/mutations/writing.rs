@@ -6,7 +6,7 @@ pub(super) const WRITING: &[Mutation] = &[
     Mutation {
         what: "a segment is used before the directory is synced",
         edits: &[(
-            "log/maintenance.rs",
+            "log/health/mod.rs",
             "self.disk.sync_directory().inspect_err(",
             "Ok::<(), io::Error>(()).inspect_err(",
         )],
@@ -14,7 +14,7 @@ pub(super) const WRITING: &[Mutation] = &[
     },
     Mutation {
         what: "a new segment is renamed before it is synced",
-        edits: &[("log/maintenance/prepare.rs", "file.sync()?;", "")],
+        edits: &[("log/segment_pool/prepare.rs", "file.sync()?;", "")],
         test: "all::explorer::",
     },
     Mutation {
@@ -34,7 +34,7 @@ pub(super) const WRITING: &[Mutation] = &[
     Mutation {
         what: "a recycled file keeps its old header",
         edits: &[(
-            "log/maintenance/prepare.rs",
+            "log/segment_pool/prepare.rs",
             "file.write_durable_at(&Aligned::zeroed(cleared_bytes), 0)?;",
             "let _ = cleared_bytes;",
         )],
@@ -62,7 +62,7 @@ pub(super) const WRITING: &[Mutation] = &[
         what: "a segment is sealed while it is written",
         edits: &[(
             "log/maintenance/seal.rs",
-            "if number < unfinished && self.segments.get(number + 1).is_some() {",
+            "if number < unfinished && self.reads.segments().get(number + 1).is_some() {",
             "if number <= unfinished {",
         )],
         test: "all::explorer::",
@@ -213,7 +213,7 @@ pub(super) const WRITING: &[Mutation] = &[
     Mutation {
         what: "a failed sync of the directory is retried",
         edits: &[(
-            "log/maintenance.rs",
+            "log/health/mod.rs",
             "self.disk.sync_directory().inspect_err(",
             "self.disk.sync_directory().or_else(|_| self.disk.sync_directory()).inspect_err(",
         )],
@@ -255,7 +255,7 @@ pub(super) const WRITING: &[Mutation] = &[
         what: "a checkpoint is acknowledged before its name is durable",
         edits: &[(
             "checkpoint/writer.rs",
-            "disk.sync_directory().map_err(",
+            "target.disk.sync_directory().map_err(",
             "Ok::<(), std::io::Error>(()).map_err(",
         )],
         test: "all::explorer::",

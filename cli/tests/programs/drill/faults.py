@@ -79,7 +79,7 @@ FAULTS = {
         "disks",
         "'set', 'dump'.* exited with",
         "engine/src/streams/retention/expiry/rationing.rs",
-        "        let segment = shared.lock_state().writer.durable_end().segment;",
+        "        let segment = shared.state.lock().writer.durable_end().segment;",
         "return bundle(operations, SpaceUse::Compacts);",
         needs_used_disks=True,
     ),
