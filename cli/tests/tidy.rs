@@ -14,7 +14,12 @@ const COLUMNS_MAX: usize = 100;
 /// Names of the libraries that are hidden or in `internals`, and must keep working. Only a name
 /// that a page offers, or that a release has promised, raises this number. A name that is spelled
 /// like an exception of another type is not counted.
-const PROMISED_HIDDEN_NAMES: usize = 111;
+const PROMISED_HIDDEN_NAMES: usize = 110;
+/// The methods of `LogShared`. This number may only fall: a new job belongs to an owner.
+const LOG_SHARED_METHODS_MAX: usize = 135;
+/// The folders of the owners in `engine/src/log`, lowest first.
+const OWNERS: &str = "read_state health space packing_queue segment_pool rate_limiter checkpoints
+    scrubber compressor background_jobs";
 
 /// Modules of a folder, lowest first: a module imports only from those before it. A reader who
 /// follows a record from `Log::append` to the disk goes down the engine's list once.
@@ -332,6 +337,43 @@ fn imports_point_downward() {
             }
         }
         assert!(edges > 100, "the imports of {folder} were found");
+    }
+}
+
+#[test]
+fn log_shared_does_not_grow() {
+    let mut count = 0;
+    for (_, text) in all().iter().filter(|(name, _)| !is_test(name)) {
+        for rest in text.split("\nimpl LogShared {\n").skip(1) {
+            let block = rest.split("\n}").next().unwrap_or_default();
+            count += names_after(block, " fn ").len();
+        }
+    }
+    assert!(count > 50, "the methods were found");
+    assert!(count <= LOG_SHARED_METHODS_MAX, "`LogShared` has {count} methods; use an owner");
+}
+
+/// Through `LogShared`, an owner could reach the state of all others.
+#[test]
+fn owners_use_only_lower_owners() {
+    let files = all();
+    let owners: Vec<&str> = OWNERS.split_whitespace().collect();
+    for (rank, owner) in owners.iter().enumerate() {
+        let folder = format!("engine/src/log/{owner}/");
+        assert!(root().join(&folder).is_dir(), "{folder} is not there");
+        for (name, text) in &files {
+            if !name.starts_with(&folder) || is_test(name) {
+                continue;
+            }
+            let product = text.split("\nmod tests {").next().unwrap_or_default();
+            assert!(!product.contains("LogShared"), "{name} names `LogShared`");
+
+            let path = name.trim_start_matches("engine/src/log/");
+            let mut imports = names_after(product, "crate::log::");
+            imports.extend(names_after(product, &up_to_folder(path)));
+            let higher = imports.iter().find(|one| owners[rank + 1..].contains(&one.as_str()));
+            assert!(higher.is_none(), "{name} imports {higher:?}, which is above `{owner}`");
+        }
     }
 }
 
