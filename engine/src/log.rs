@@ -1,7 +1,9 @@
 //! [`Log`], the handle through which an application uses an open log.
 //!
 //! Opens and closes a log and owns its threads. Appending is in `append` and `committer`, reading
-//! in `read`, and background work in `maintenance`.
+//! in `read`, and the rounds of background work in `maintenance`. `shared` lists the parts of an
+//! open log, among them the owners of free space, segment files, checkpoints, the scrub and
+//! packing.
 //!
 //! Threads: any number of threads use a [`Log`]. Unless it was opened with `open_on`, the log
 //! starts threads on demand, which write submitted batches, and maintain and scrub segments. Two

@@ -55,7 +55,9 @@ pub use crate::replica::segment_repair::{
 pub use crate::wal::replication_buffer::{BufferRead, BufferedPiece, LogEvent};
 pub use crate::wal::scan::LogPosition;
 #[doc(hidden)]
-pub use crate::wal::writer::{LeaderPlan, NextSegment};
+pub use crate::wal::writer::LeaderPlan;
+#[doc(hidden)]
+pub use crate::wal::writer::NextSegment;
 
 /// A log that is one of several replicas. Use its [`Log`](Replica::log) to read, checkpoint and
 /// trim, and to append while this replica is the leader.

@@ -325,7 +325,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Shortens the file, or lengthens it and allocates the space. The next sync makes that durable.
+    /// Shortens the file, or lengthens it and allocates the space. The next sync makes that
+    /// durable.
     ///
     /// # Errors
     /// `StorageFull`, after which the file may have grown in part, or another I/O error.

@@ -1,5 +1,6 @@
 //! The three duties of a log with threads, their start and their end: the commit thread
-//! (`commit_thread`), the rounds of maintenance, and the check for a stalled disk (`watch`).
+//! (`commit_thread`), the rounds of maintenance, and the check for a stalled disk
+//! (`health::stall`).
 //!
 //! Maintenance is raised by each durable write, and visited every second: records expire, files may
 //! be removed, and space may be freed on a full disk. The check for a stall has only visits.

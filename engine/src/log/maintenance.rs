@@ -1,8 +1,8 @@
-//! Background maintenance of an open log. It runs in rounds. Each round preallocates the next
-//! segment (`prepare`), writes zeros ahead of the appends (`zeros`), maintains the reserve
-//! (`reserve`), seals full segments (`seal`), drops old ones (`retention`), writes the segment
-//! table if it is due, and updates the watermark. In a log without threads, a round also computes
-//! parity and compresses segments.
+//! Background maintenance of an open log. It runs in rounds. In each, `SegmentPool` preallocates
+//! the next segment and writes zeros ahead of the appends, and `SpaceManager` maintains the
+//! reserve. Then the round seals full segments (`seal`), drops old ones (`retention`), has
+//! `Checkpoints` write the segment table if it is due, and updates the `watermark`. In a log
+//! without threads, a round also computes parity and packs segments.
 //!
 //! Maintenance owns all files except the segment that is being appended to. There it writes only
 //! zeros, to a range that the writer has given to it.
@@ -48,7 +48,7 @@ pub(crate) struct Maintenance {
     pub(crate) watermark: WatermarkStore,
     pub(super) stored_watermark: StoredWatermark,
 
-    // The state of two owners, which only they change.
+    // The state of two owners that this lock guards.
     pub(crate) pool: PoolState,
     pub(crate) checkpoints: CheckpointList,
 

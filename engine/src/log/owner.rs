@@ -86,7 +86,7 @@ impl Owner {
 
         // Another clone may be writing a checkpoint. Wait for it, because the directory must stay
         // locked until it is done.
-        let checkpoint_turn = shared.checkpoints.lock_unless_stalled();
+        let checkpoint_lock = shared.checkpoints.lock_unless_stalled();
         // After a failure, the log writes nothing more.
         let result = match (synced, joined) {
             (Err(error), _) => Err(error),
@@ -95,7 +95,7 @@ impl Owner {
         };
         shared.reads.segments().cache().release(Release::Forever);
         // If that wait failed, a checkpoint may still be writing, so the directory stays locked.
-        if checkpoint_turn.is_ok() {
+        if checkpoint_lock.is_ok() {
             shared.unlock_directory();
         }
         result

@@ -353,9 +353,9 @@ fn find_plain_compacted_segments(log: &LogShared, maintenance: &mut Maintenance)
 
 /// Stops before a segment that is still needed is dropped.
 ///
-/// The caller has chosen the segment by `Checkpoints::trim_limit`, and has held the lock on `maintenance`
-/// since. No limit checked here can fall under that lock. So only a bug makes an assertion fail,
-/// and never a race or the content of a file.
+/// The caller has chosen the segment by `Checkpoints::trim_limit`, and has held the lock on
+/// `maintenance` since. No limit checked here can fall under that lock. So only a bug makes an
+/// assertion fail, and never a race or the content of a file.
 fn assert_droppable(log: &LogShared, maintenance: &Maintenance, segment: &Segment) {
     let oldest = log.reads.segments().first().map(|oldest| oldest.number());
     assert_eq!(oldest, Some(segment.number()), "RETENTION-1: only the oldest segment is dropped");

@@ -2,7 +2,8 @@
 //!
 //! The other files of `log` add methods to [`LogShared`]: `append` and `committer` implement the
 //! append path, `truncate` removes the end of the log, and `maintenance` runs the rounds of
-//! background work. Every other job has an *owner* with private state, which never gets `LogShared`.
+//! background work. Every other job has an *owner* with private state, which never gets
+//! `LogShared`.
 //!
 //! Locks are taken in this order:
 //! 1. that of `checkpoints`, which is held while a checkpoint is written;

@@ -65,8 +65,8 @@ impl<C, K: Codec> Debug for RaftLog<C, K> {
 }
 
 impl<C, K: Codec> RaftLog<C, K> {
-    /// On a full disk, lets this log take the space of its segments from the reserves of the replicas
-    /// on its file system. Without votes, they could elect no leader to free the disk.
+    /// On a full disk, lets this log take the space of its segments from the reserves of the
+    /// replicas on its file system. Without votes, they could elect no leader to free the disk.
     #[doc(hidden)]
     pub fn share_reserves(&self) {
         self.shared.journal.hold_votes();

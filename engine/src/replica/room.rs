@@ -22,8 +22,9 @@ impl Replica {
         last.disk.map(|_| last.headroom_bytes)
     }
 
-    /// If `is_wanted`, and this disk has no space for a segment that the leader has begun, makes the
-    /// other logs on the file system give up their next segments. That lasts until the next call.
+    /// If `is_wanted`, and this disk has no space for a segment that the leader has begun, makes
+    /// the other logs on the file system give up their next segments. That lasts until the next
+    /// call.
     #[doc(hidden)]
     pub fn claim_missing_segment(&self, is_wanted: bool) {
         let shared = self.shared();
@@ -58,7 +59,8 @@ impl Replica {
     }
 
     /// After an append that frees much has found no capacity: prepares a short segment for it, with
-    /// the space of the reserve if there is no other. Returns whether the append should be repeated.
+    /// the space of the reserve if there is no other. Returns whether the append should be
+    /// repeated.
     #[doc(hidden)]
     #[must_use]
     pub fn make_room_for_remedy(&self) -> bool {

@@ -2,9 +2,9 @@
 //!
 //! [`SegmentRepair`] writes a new file for one segment. It copies the intact local batches, and
 //! fills the gaps with batches from other replicas. It does not use the network: the caller fetches
-//! the range that [`SegmentRepair::wanted`] returns. Two other modules also repair: `scrub` fixes
-//! the damage that parity can rebuild, and `offline::repair` works on logs that no process has
-//! open. `compacted` has what differs if a replica has compacted the segment.
+//! the range that [`SegmentRepair::wanted`] returns. Two other modules also repair: `log::scrubber`
+//! fixes the damage that parity can rebuild, and `offline::repair` works on logs that no process
+//! has open. `compacted` has what differs if a replica has compacted the segment.
 //!
 //! Invariants
 //!  SEGMENT-REPAIR-1. A batch from another replica is accepted only if it continues this log, by

@@ -1,8 +1,8 @@
 //! Parity of sealed segments: loads it, checks a segment against it, and rebuilds damaged units.
 //!
 //! A plain segment has a separate parity file (`format::parity`), whereas a packed segment embeds
-//! its parity. `writer` computes it, and `rebuilt_file` rebuilds units during reads. `scrub`
-//! decides when parity is written, and replaces damaged segments.
+//! its parity. `writer` computes it, and `rebuilt_file` rebuilds units during reads.
+//! `log::scrubber` decides when parity is written, and replaces damaged segments.
 //!
 //! Invariants
 //!  PARITY-1. A rebuilt unit matches the checksum that was computed when the segment was intact.

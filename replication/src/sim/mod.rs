@@ -22,5 +22,7 @@ pub use report::{
     AppendReport, CompactionReport, KeysReport, Report, RetentionReport, TransactionsReport,
 };
 #[doc(hidden)]
-pub use report::{LossReport, SpaceReport};
+pub use report::LossReport;
+#[doc(hidden)]
+pub use report::SpaceReport;
 pub use world::{Recovery, World};

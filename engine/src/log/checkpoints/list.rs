@@ -58,8 +58,8 @@ impl CheckpointList {
         self.lsns[start..end].to_vec()
     }
 
-    /// The first LSN that is needed to restore from the `kept_count` newest checkpoints, or from the
-    /// one before `active_lsn` (CHECKPOINTS-4). `Lsn::MAX` if there are no checkpoints.
+    /// The first LSN that is needed to restore from the `kept_count` newest checkpoints, or from
+    /// the one before `active_lsn` (CHECKPOINTS-4). `Lsn::MAX` if there are no checkpoints.
     pub(super) fn first_needed_lsn(&self, kept_count: usize, active_lsn: Option<Lsn>) -> Lsn {
         let newest = self.intact().take(kept_count);
         let before_active_segment =

@@ -389,7 +389,8 @@ impl Checkpoints {
         let failure = IoFailure::new("write", name, error);
         if failure.is_full() && is_needed {
             // Segments cannot be dropped until a checkpoint succeeds. To make space for the next
-            // attempt, delete the spare files, and the checkpoints that are kept only for a rollback.
+            // attempt, delete the spare files, and the checkpoints that are kept only for a
+            // rollback.
             let mut maintenance = self.maintenance.lock();
             let _ = self.pool.remove_spares(&mut maintenance);
             let needed_lsn = self.first_lsn_for_restore(&maintenance);

@@ -79,8 +79,8 @@ impl Checkpoints {
         (has_later && !exists && lsn >= self.horizon.lsn()).then_some(lsn)
     }
 
-    /// Records that streams have lost records below `lsn`, whose space a checkpoint would free. 0 if
-    /// the newest checkpoint covers all removals.
+    /// Records that streams have lost records below `lsn`, whose space a checkpoint would free. 0
+    /// if the newest checkpoint covers all removals.
     pub(crate) fn set_unsaved_lsn(&self, lsn: Lsn) {
         self.unsaved_lsn.store(lsn.get(), Ordering::Release);
     }

@@ -2,8 +2,8 @@
 //! them plain again before a truncation or a downgrade, and removes dead records for compaction
 //! (`compacting`). Packing changes no segment number, LSN or offset.
 //!
-//! `PackingQueue` says which segment is next, and `RateLimiter` how fast it may be read. It may also
-//! call `SpaceManager`, `SegmentPool` and `Scrubber`.
+//! `PackingQueue` says which segment is next, and `RateLimiter` how fast it may be read. It may
+//! also call `SpaceManager`, `SegmentPool` and `Scrubber`.
 //!
 //! Invariants
 //!  PACKING-1. The superblock records that there may be packed segments before the first one is

@@ -240,7 +240,7 @@ impl PackingQueue {
         self.config.packs() && self.config.scrubs() && self.space.level() >= Level::Short
     }
 
-    /// Whether a segment could be packed, too.
+    /// Whether space was short, and a segment ready, at the last [`Self::update_pressure`].
     pub(super) fn is_packing_urgent(&self) -> bool {
         self.is_packing_urgent.load(Ordering::Acquire)
     }

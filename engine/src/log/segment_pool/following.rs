@@ -1,10 +1,10 @@
 //! Makes the file of a follower's next segment, whose length the leader chooses.
 //!
 //! Invariants
-//!  FOLLOWING-1. A file of another length is deleted first. Test:
+//!  LEADER-FILE-1. A file of another length is deleted first. Test:
 //!      `a_file_of_another_length_makes_room_for_that_of_the_leader`.
-//!  FOLLOWING-2. A segment takes space of the reserve only if the leader cannot commit without it.
-//!      Half of the reserve stays, for the checkpoint and the rewrite that free the disk. Test:
+//!  LEADER-FILE-2. A segment takes space of the reserve only if the leader cannot commit without
+//!      it. Half of the reserve stays, for the checkpoint and the rewrite that free the disk. Test:
 //!      `a_follower_that_the_leader_needs_uses_half_of_its_reserve`.
 //!
 //! Crash: may leave no file for the next segment, and a short reserve. Maintenance creates
@@ -22,7 +22,7 @@ use crate::segment_lengths::SegmentLengths;
 use crate::wal::steps::PreparedSegment;
 
 impl SegmentPool {
-    /// Makes the file of a segment that the leader has announced (FOLLOWING-1).
+    /// Makes the file of a segment that the leader has announced (LEADER-FILE-1).
     pub(super) fn make_announced_segment(
         &self,
         maintenance: &mut Maintenance,
@@ -37,7 +37,7 @@ impl SegmentPool {
         self.make_segment_in_place_of_spares(maintenance, wanted)
     }
 
-    /// Makes the file of a segment that the leader has begun (FOLLOWING-2).
+    /// Makes the file of a segment that the leader has begun (LEADER-FILE-2).
     pub(super) fn make_begun_segment(
         &self,
         maintenance: &mut Maintenance,

@@ -3,8 +3,8 @@
 //! A prepared segment has no records. On a full disk, it must not keep another log from storing
 //! records that already exist.
 //!
-//! Invariant YIELDING-1. A log gives up its prepared segment only while its active one has room for an
-//!     election and a deletion. Test: `the_last_space_is_kept`.
+//! Invariant YIELDING-1. A log gives up its prepared segment only while its active one has room for
+//!     an election and a deletion. Test: `the_last_space_is_kept`.
 //!
 //! Crash: the file may or may not be removed. Both states are those of an unused segment.
 

@@ -106,7 +106,8 @@ impl Space {
     }
 
     fn record_length(&self, bytes: u64) {
-        // Other files are allocated at once, and the space of the next checkpoint is always claimed.
+        // Other files are allocated at once, and the space of the next checkpoint is always
+        // claimed.
         if self.purpose == Purpose::Rewrite {
             self.entry.set(self.expected_bytes.saturating_sub(bytes));
         }
@@ -173,8 +174,8 @@ impl Drop for Space {
     }
 }
 
-/// A file that takes space from the reserve when a write finds the disk full. If it was the reserve,
-/// it hides what lies beyond the written bytes, and gives that back at its first sync.
+/// A file that takes space from the reserve when a write finds the disk full. If it was the
+/// reserve, it hides what lies beyond the written bytes, and gives that back at its first sync.
 struct GrowingFile {
     file: Arc<dyn DiskFile>,
     /// The end of the written bytes.

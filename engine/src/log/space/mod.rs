@@ -1,5 +1,5 @@
-//! [`SpaceManager`] owns the free space. It alone measures the disk, and decides whether the disk is
-//! full, and which job gets the space that is left.
+//! [`SpaceManager`] owns the free space. It alone measures the disk, and decides whether the disk
+//! is full, and which job gets the space that is left.
 //!
 //! - `level` turns a measurement into one [`Level`] of scarcity, which all other parts follow.
 //! - `budget` has the claims of all logs on a file system, ranked by their [`Purpose`].

@@ -12,7 +12,7 @@ use crate::{AppendError, ChangeError};
 pub(crate) struct ChangesStopped<'a> {
     _appends: AppendsPaused<'a>,
     _turn: Turn<'a>,
-    _checkpoint_turn: MutexGuard<'a, ()>,
+    _checkpoint_lock: MutexGuard<'a, ()>,
     _poison_on_panic: PoisonOnPanic<'a>,
 }
 
@@ -31,13 +31,13 @@ impl LogShared {
     pub(crate) fn stop_changes(&self) -> Result<ChangesStopped<'_>, ChangeError> {
         self.health.check_process().map_err(ChangeError::Poisoned)?;
         let poison_on_panic = self.health.poison_on_panic();
-        let checkpoint_turn = self.checkpoints.lock();
+        let checkpoint_lock = self.checkpoints.lock();
         let turn = self.take_turn();
         let appends = self.pause_appends()?;
         Ok(ChangesStopped {
             _appends: appends,
             _turn: turn,
-            _checkpoint_turn: checkpoint_turn,
+            _checkpoint_lock: checkpoint_lock,
             _poison_on_panic: poison_on_panic,
         })
     }
