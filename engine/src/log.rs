@@ -80,10 +80,8 @@ use truncate::{LostSectors, SplitBatch};
 use crate::disk::Disk;
 use crate::format::ProducerRun;
 use crate::format::stream_runs::is_reserved;
-
 use crate::sync::Arc;
 use crate::wal::payload::Vectored;
-
 use crate::{
     AppendError, ChangeError, Config, ConfigError, Corruption, EpochEntry, Lsn, LsnRange,
     OpenError, RecoveryReport, Stats,

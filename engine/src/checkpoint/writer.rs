@@ -11,8 +11,7 @@ use std::sync::Arc;
 use super::CheckpointReader;
 use super::parity::{self, Protection};
 use crate::directory::file_names::TEMPORARY_SUFFIX;
-use crate::directory::files::Target;
-use crate::directory::files::{DirectoryInDoubt, NewFile};
+use crate::directory::files::{DirectoryInDoubt, NewFile, Target};
 use crate::disk::{Aligned, Disk, DiskFile};
 use crate::error::is_full;
 use crate::format::checkpoint::{

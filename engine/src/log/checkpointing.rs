@@ -42,7 +42,7 @@ impl Log {
             let horizon_lsn = shared.horizon.lsn();
             // The records after an earlier checkpoint may lack operations.
             let lsns = &all_lsns[..all_lsns.partition_point(|lsn| *lsn >= horizon_lsn)];
-            let (reader, damage_notes) = shared.checkpoints.first_usable_checkpoint(lsns);
+            let (reader, damage_notes) = shared.checkpoints.first_usable(lsns);
             if reader.is_none() {
                 if self.checkpoints() != all_lsns {
                     // Newer checkpoints have replaced these meanwhile.
@@ -57,7 +57,7 @@ impl Log {
                 }
             }
             if let Some(reader) = &reader {
-                shared.checkpoints.note_checkpoint_size(reader.lsn(), reader.content_bytes());
+                shared.checkpoints.record_size(reader.lsn(), reader.content_bytes());
             }
             return Ok(reader);
         }

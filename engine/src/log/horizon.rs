@@ -152,7 +152,7 @@ impl Horizon {
         log.raise_level(LEVEL_COMPACTION)?;
         let _one_at_a_time = log.checkpoints.lock();
         log.health.check_changes_allowed()?;
-        match log.checkpoints.copy_checkpoint(lsn, &horizon_name(lsn)) {
+        match log.checkpoints.copy(lsn, &horizon_name(lsn)) {
             // Compaction frees the space for the copy, which then follows.
             Err(error) if is_full(&error) => {}
             written => written.map_err(|error| {
@@ -188,7 +188,7 @@ impl Horizon {
         for name in [file_name(Kind::State, lsn), horizon_name(lsn)] {
             if !existing.contains(&name) {
                 log.health.check_changes_allowed().map_err(io::Error::other)?;
-                log.checkpoints.copy_checkpoint(lsn, &name)?;
+                log.checkpoints.copy(lsn, &name)?;
             }
         }
         Ok(())

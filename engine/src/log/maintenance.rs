@@ -18,7 +18,6 @@ mod seal;
 mod watermark;
 
 pub(crate) use lock::MaintenanceLock;
-
 pub(super) use watermark::StoredWatermark;
 
 use super::checkpoints::CheckpointList;

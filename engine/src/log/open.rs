@@ -211,7 +211,7 @@ fn start(shared: LogShared) -> Result<Log, OpenError> {
         return Ok(log);
     }
 
-    shared.scrubber.schedule_first_scrub_round();
+    shared.scrubber.schedule_first_round();
     shared.start_duties()?;
     Ok(log)
 }

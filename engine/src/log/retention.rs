@@ -98,12 +98,12 @@ impl Retention {
             // The next open finds a spare that could not be removed.
             let _ = log.pool.remove_spares(maintenance);
         }
-        let excess = limit.excess(|| log.packing.segments_awaiting_packing());
+        let excess = limit.excess(|| log.packing.waiting_segments());
         if excess.bytes == 0 || self.has_read_footers.swap(true, Ordering::Relaxed) {
             return excess;
         }
         find_plain_compacted_segments(log, maintenance);
-        limit.excess(|| log.packing.segments_awaiting_packing())
+        limit.excess(|| log.packing.waiting_segments())
     }
 
     pub(super) fn set_limits(&self, limits: RetentionLimits) {
@@ -278,7 +278,7 @@ impl Retention {
         let extent = segment.extent();
         let first_lsn = extent.end_lsn;
         let first_segment = segment.number() + 1;
-        log.checkpoints.remove_checkpoints_before(maintenance, first_lsn);
+        log.checkpoints.remove_before(maintenance, first_lsn);
 
         let first_epoch = log.epochs.lock().find(extent.last_epoch).copied();
         maintenance.trusted_clock.store_with(log, &mut maintenance.superblock, |superblock| {

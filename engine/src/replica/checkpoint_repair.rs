@@ -62,8 +62,7 @@ impl Replica {
         let maintenance = shared.maintenance.try_lock()?;
         // The first horizon of a log is always a checked one.
         let needs_first_horizon = requested_lsn.is_some() && shared.horizon.lsn() == Lsn::NONE;
-        let has_lost_all =
-            shared.checkpoints.has_lost_all_checkpoints(&maintenance) && !needs_first_horizon;
+        let has_lost_all = shared.checkpoints.are_all_lost(&maintenance) && !needs_first_horizon;
         drop(maintenance);
 
         let lsn_min = if has_lost_all { start_lsn } else { requested_lsn?.max(start_lsn) };
@@ -78,7 +77,7 @@ impl Replica {
     #[must_use]
     pub fn has_lost_all_checkpoints(&self) -> bool {
         let shared = self.shared();
-        shared.checkpoints.has_lost_all_checkpoints(&shared.maintenance.lock())
+        shared.checkpoints.are_all_lost(&shared.maintenance.lock())
     }
 
     /// The checkpoint files that were found damaged since the last call, each with its fault.
@@ -98,7 +97,7 @@ impl Replica {
         lsns.retain(|lsn| usable.contains(lsn) && (*lsn == horizon_lsn || !wanted.must_be_horizon));
         lsns.reverse();
         // The first valid one of this list is the oldest.
-        let (checkpoint, _) = shared.checkpoints.first_usable_checkpoint(&lsns);
+        let (checkpoint, _) = shared.checkpoints.first_usable(&lsns);
         if checkpoint.is_none() && !wanted.must_be_horizon && wanted.lsn_min > Lsn::FIRST {
             // The other replica may have dropped more records than this one. It will ask again.
             shared.checkpoints.request_new_checkpoint();
@@ -122,7 +121,7 @@ impl Replica {
         let file = remove_if_exists(&*shared.disk, &name)
             .and_then(|()| shared.disk.create(&name, to_u64(HEADER_BYTES)))
             .map_err(|error| write_error(lsn, error))?;
-        let header = shared.checkpoints.checkpoint_header(Kind::State, lsn);
+        let header = shared.checkpoints.new_header(Kind::State, lsn);
         let writer = ChunkWriter::new(file, &header);
         let file = TemporaryFile { shared: Arc::clone(shared), name };
         Ok(CheckpointRepair { file, header, writer })

@@ -275,7 +275,7 @@ pub struct TransferWriter {
 impl TransferWriter {
     pub(crate) fn new(shared: &Arc<LogShared>, lsn: Lsn) -> Result<TransferWriter, ChangeError> {
         shared.health.check_changes_allowed()?;
-        let header = shared.checkpoints.checkpoint_header(Kind::State, lsn);
+        let header = shared.checkpoints.new_header(Kind::State, lsn);
         shared.horizon.discard_transfers(shared).map_err(|error| write_error(lsn, error))?;
         // The snapshot may be what frees the disk. Its length is not known yet.
         let claim = shared.space.claim(Purpose::Checkpoint, 0);
@@ -299,7 +299,7 @@ impl TransferWriter {
         let lsn = header.lsn;
         let name = temporary_name(lsn);
         let finished = writer
-            .finish(&mut header, shared.checkpoints.checkpoint_protection())
+            .finish(&mut header, shared.checkpoints.protection())
             .and_then(|()| {
                 CheckpointReader::open_file(disk, &name, Kind::State, lsn, shared.log_id)
             })

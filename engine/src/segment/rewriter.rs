@@ -17,8 +17,7 @@ use std::io;
 
 use self::packer::Packer;
 use crate::directory::file_names::SCRUB_SUFFIX;
-use crate::directory::files::NewFile;
-use crate::directory::files::Target;
+use crate::directory::files::{NewFile, Target};
 use crate::disk::{Aligned, Disk, DiskFile};
 use crate::format::batch::{Kind, Lost, finish};
 use crate::format::packed::{FRAME_BYTES, HEADER_BYTES};

@@ -229,8 +229,7 @@ impl<S: StateMachine> Shared<S> {
         if self.checkpoint_due_in_ms() != Some(0) {
             return;
         }
-        if !self.is_due_by_schedule() && !self.log.shared().checkpoints.checkpoints_keep_segments()
-        {
+        if !self.is_due_by_schedule() && !self.log.shared().checkpoints.keep_segments() {
             // Only the full disk asks for a checkpoint, and none would release a segment. But a
             // consumer may have moved on.
             self.checkpoints.plan.lock().needs_room = false;
@@ -305,8 +304,8 @@ impl<S: StateMachine> Shared<S> {
 
         let log = self.log.shared();
         let is_still_full = self.log.first_lsn() == first_lsn || self.lacks_next_segment();
-        if is_still_full && log.checkpoints.checkpoints_keep_segments() {
-            self.retry_with_more_space(|| Ok(log.checkpoints.replace_older_checkpoints(lsn)?))?;
+        if is_still_full && log.checkpoints.keep_segments() {
+            self.retry_with_more_space(|| Ok(log.checkpoints.replace_older(lsn)?))?;
             self.trim();
         }
         Ok(lsn)

@@ -43,7 +43,6 @@ use checkpoints::lacks_only_room;
 
 use crate::disk::Disk;
 use crate::log::Manager;
-
 use crate::{AppendError, Config, Log, Lsn, LsnRange, RecordRef, RecoveryReport};
 
 pub use error::StateError;

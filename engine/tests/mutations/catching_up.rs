@@ -61,7 +61,11 @@ pub(super) const CATCHING_UP: &[Mutation] = &[
     },
     Mutation {
         what: "catching up: received segments stay plain",
-        edits: &[("replica/appending.rs", "let _ = shared.seal_now().and_then(|()| shared.compressor.pack_compacted_segments());", "let _ = shared.seal_now();")],
+        edits: &[(
+            "replica/appending.rs",
+            "let _ = shared.seal_now().and_then(|()| shared.compressor.pack_compacted_segments());",
+            "let _ = shared.seal_now();",
+        )],
         test: "all::replica::gaps::received_segments_are_packed_at_once",
     },
     Mutation {

@@ -151,7 +151,7 @@ pub(super) const GUARDING: &[Mutation] = &[
         edits: &[
             (
                 "log/horizon.rs",
-                "match log.checkpoints.copy_checkpoint(lsn, &horizon_name(lsn)) {",
+                "match log.checkpoints.copy(lsn, &horizon_name(lsn)) {",
                 "match io::Result::Ok(()) {",
             ),
             (
@@ -197,7 +197,11 @@ pub(super) const GUARDING: &[Mutation] = &[
     },
     Mutation {
         what: "compaction: the scrub forgets known damage when it loads a summary",
-        edits: &[("log/scrubber/segment.rs", "&& self.damage.fault_of(segment.number()).is_none()", "")],
+        edits: &[(
+            "log/scrubber/segment.rs",
+            "&& self.damage.fault_of(segment.number()).is_none()",
+            "",
+        )],
         test: "all::horizon::segments::a_scrub_keeps_the_damage",
     },
 ];

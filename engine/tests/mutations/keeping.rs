@@ -496,7 +496,11 @@ pub(super) const KEEPING: &[Mutation] = &[
     },
     Mutation {
         what: "deadline: it never expires",
-        edits: &[("log/health/stall.rs", "        if is_waiting {", "        if is_waiting && false {")],
+        edits: &[(
+            "log/health/stall.rs",
+            "        if is_waiting {",
+            "        if is_waiting && false {",
+        )],
         test: "all::io_faults::hangs::d19_each_operation_hangs",
     },
     Mutation {

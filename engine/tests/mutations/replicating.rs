@@ -59,7 +59,11 @@ pub(super) const REPLICATING: &[Mutation] = &[
     },
     Mutation {
         what: "replica: batches of an epoch that was not promised are appended",
-        edits: &[("replica/appending.rs", "if newest_epoch > shared.superblock.epoch() {", "if false {")],
+        edits: &[(
+            "replica/appending.rs",
+            "if newest_epoch > shared.superblock.epoch() {",
+            "if false {",
+        )],
         test: "all::replica::a_follower_accepts_only_the_promised_epoch",
     },
     Mutation {

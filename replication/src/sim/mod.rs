@@ -18,11 +18,11 @@ mod transactional;
 pub mod world;
 
 pub use check::Broken;
-pub use report::{
-    AppendReport, CompactionReport, KeysReport, Report, RetentionReport, TransactionsReport,
-};
 #[doc(hidden)]
 pub use report::LossReport;
 #[doc(hidden)]
 pub use report::SpaceReport;
+pub use report::{
+    AppendReport, CompactionReport, KeysReport, Report, RetentionReport, TransactionsReport,
+};
 pub use world::{Recovery, World};

@@ -107,7 +107,7 @@ impl BackgroundJobs {
 
     /// Checks for missing files if that is due, and starts the scrub thread if it has work. The
     /// maintenance thread calls this after each of its rounds.
-    pub(crate) fn supervise_scrub(self: &Arc<Self>) {
+    pub(super) fn supervise_scrub(self: &Arc<Self>) {
         let now_ms = self.disk.elapsed_ms();
         if self.config.scrubs() && now_ms >= self.next_listing_ms.load(Ordering::Relaxed) {
             let scaled_ms = LIST_INTERVAL_MS_PER_SEGMENT * to_u64(self.reads.segments().len());
@@ -146,7 +146,7 @@ impl BackgroundJobs {
     }
 
     /// Runs a step of the job, if one is due. Returns whether it has done anything.
-    pub(super) fn run_job_step(&self) -> bool {
+    fn run_job_step(&self) -> bool {
         self.compaction.due_job().is_some_and(|job| job.run_step())
     }
 
@@ -170,7 +170,7 @@ impl BackgroundJobs {
 
     fn has_segment_work(&self) -> bool {
         self.compressor.is_estimate_due()
-            || self.scrubber.is_scrub_round_due()
+            || self.scrubber.is_round_due()
             || self.scrubber.is_checkpoint_scrub_due()
             || self
                 .reads
@@ -178,7 +178,7 @@ impl BackgroundJobs {
                 .unprotected()
                 .iter()
                 .any(|segment| self.scrubber.can_protect(segment))
-            || self.packing.next_segment_to_pack().is_some()
+            || self.packing.next_segment().is_some()
     }
 
     /// Protects the next segments. `unprotected` has the rest of the current round, so a segment
@@ -236,7 +236,7 @@ impl BackgroundJobs {
         }
         self.advance_parity_round(unprotected);
         self.compressor.renew_estimate_if_due();
-        let has_scrubbed = self.scrubber.advance_scrub_round();
+        let has_scrubbed = self.scrubber.advance_round();
         let needs = Needs { has_unprotected: !unprotected.is_empty(), ..self.needs() };
         let has_packed = shares(needs).packs && self.compressor.pack_next_segment();
         self.compressor.report_packing();
@@ -265,7 +265,7 @@ impl BackgroundJobs {
     }
 
     /// Runs one round: scrubs the checkpoints, and every sealed segment.
-    pub(crate) fn scrub_all(&self) {
+    pub(super) fn scrub_all(&self) {
         self.scrubber.scrub_checkpoints();
         for segment in self.reads.segments().all() {
             // A round can take days, so newly sealed segments must not wait for its end.
@@ -310,7 +310,7 @@ impl BackgroundJobs {
             is_compaction_due: compaction.is_some(),
             is_compaction_hurried: compaction
                 .is_some_and(|job| self.compaction.backlog().is_behind || job.is_urgent()),
-            is_packing_urgent: self.packing.is_packing_urgent(),
+            is_packing_urgent: self.packing.is_urgent(),
             is_packing_optional: !self.config.pack
                 && self.reads.segments().plain_compacted().is_empty(),
             has_unprotected: false,

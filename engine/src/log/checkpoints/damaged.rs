@@ -21,21 +21,21 @@ impl Checkpoints {
     }
 
     /// Whether the state needs a checkpoint, and all that would do are damaged or missing.
-    pub(crate) fn has_lost_all_checkpoints(&self, maintenance: &Maintenance) -> bool {
+    pub(crate) fn are_all_lost(&self, maintenance: &Maintenance) -> bool {
         let start_lsn = self.first_replayable_lsn();
         start_lsn > Lsn::FIRST && maintenance.checkpoints.intact().all(|lsn| lsn < start_lsn)
     }
 
     /// Whether checkpoints get parity, and are scrubbed. Any checkpoint of streams or producers
     /// becomes their only source when the segments before it are dropped or compacted.
-    pub(crate) fn guards_checkpoints(&self) -> bool {
+    pub(crate) fn are_guarded(&self) -> bool {
         self.superblock.has_streams() || self.config.is_replica
     }
 
     /// The protection of a new checkpoint. A full disk needs checkpoints to free space, so they are
     /// as short as possible there, and the scrub adds the parity later.
-    pub(crate) fn checkpoint_protection(&self) -> Protection {
-        if self.guards_checkpoints() && !self.space.is_full() {
+    pub(crate) fn protection(&self) -> Protection {
+        if self.are_guarded() && !self.space.is_full() {
             Protection::Parity
         } else {
             Protection::Checksums
@@ -44,34 +44,31 @@ impl Checkpoints {
 
     /// Opens the first usable checkpoint of `lsns`, and records the damage of those before it. Also
     /// returns what is wrong with each of those.
-    pub(crate) fn first_usable_checkpoint(
-        &self,
-        lsns: &[Lsn],
-    ) -> (Option<CheckpointReader>, Vec<String>) {
+    pub(crate) fn first_usable(&self, lsns: &[Lsn]) -> (Option<CheckpointReader>, Vec<String>) {
         let (reader, notes) =
             checkpoint::newest(&*self.disk, Kind::State, lsns, self.log_id, &|| ());
         for (lsn, note) in lsns.iter().zip(&notes) {
-            self.record_damaged_checkpoint(*lsn, note);
+            self.record_damaged(*lsn, note);
         }
         if let Some(reader) = &reader {
-            self.record_usable_checkpoint(reader.lsn());
+            self.record_usable(reader.lsn());
         }
         (reader, notes)
     }
 
     /// Records that a checkpoint cannot be read, unless the log has removed it meanwhile.
-    pub(crate) fn record_damaged_checkpoint(&self, lsn: Lsn, report: &str) {
+    pub(crate) fn record_damaged(&self, lsn: Lsn, report: &str) {
         let mut maintenance = self.maintenance.lock();
         if maintenance.checkpoints.intact().any(|known| known == lsn) {
             maintenance.checkpoints.damaged.push(lsn);
             self.request_new_checkpoint();
             self.counters.lock().damage_found += 1;
-            self.report_checkpoint_damage(report);
+            self.report_damage(report);
         }
     }
 
     /// Records that a checkpoint was read. An earlier error of the disk may have been temporary.
-    pub(crate) fn record_usable_checkpoint(&self, lsn: Lsn) {
+    pub(crate) fn record_usable(&self, lsn: Lsn) {
         self.maintenance.lock().checkpoints.damaged.retain(|damaged| *damaged != lsn);
     }
 
@@ -81,7 +78,7 @@ impl Checkpoints {
     }
 
     /// Reports a file and its fault to the operator.
-    pub(crate) fn report_checkpoint_damage(&self, report: &str) {
+    pub(crate) fn report_damage(&self, report: &str) {
         event!(ERROR, self.disk, "found a corrupt checkpoint", error = report);
         let mut reports = self.damage_reports.lock();
         if reports.len() < REPORTS_MAX {

@@ -48,17 +48,14 @@ use super::parts::BaseParts;
 use super::read_state::ReadState;
 use super::segment_pool::SegmentPool;
 use super::signals::ThreadSignals;
-use super::space::SpaceManager;
+use super::space::{Claim, Purpose, SpaceManager};
 use super::superblock_cache::SuperblockCache;
-use crate::checkpoint::{self};
-use crate::directory::files::DirectoryInDoubt;
-use crate::directory::files::Target;
+use crate::checkpoint;
+use crate::directory::files::{DirectoryInDoubt, Target};
 use crate::disk::Disk;
 use crate::epoch_history::EpochHistory;
 use crate::format::CheckpointHeader;
 use crate::format::checkpoint::{Kind, file_name};
-use crate::log::space::Claim;
-use crate::log::space::Purpose;
 use crate::stats::Counters;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::sync::{Arc, Mutex, MutexGuard};
@@ -201,14 +198,14 @@ impl Checkpoints {
     }
 
     /// Removes the checkpoints that need records before this LSN.
-    pub(super) fn remove_checkpoints_before(&self, maintenance: &mut Maintenance, lsn: Lsn) {
+    pub(super) fn remove_before(&self, maintenance: &mut Maintenance, lsn: Lsn) {
         while let Some(oldest) = maintenance.checkpoints.lsns.pop_if(|oldest| *oldest < lsn) {
             // If this fails, the file is removed when the next checkpoint is written.
             let _ = checkpoint::remove(&*self.disk, Kind::State, oldest);
         }
     }
 
-    /// Like [`Checkpoints::remove_checkpoints_before`], but keeps those that compaction needs.
+    /// Like [`Checkpoints::remove_before`], but keeps those that compaction needs.
     fn remove_spare_checkpoints(&self, maintenance: &mut Maintenance, lsn: Lsn) {
         if self.horizon.has_way_back() {
             return;
@@ -263,14 +260,14 @@ impl Checkpoints {
         let replaces = maintenance.checkpoints.lsns.contains(&lsn);
         drop(maintenance);
 
-        let mut header = self.checkpoint_header(Kind::State, lsn);
+        let mut header = self.new_header(Kind::State, lsn);
         if replaces {
             header.time_ms = header.time_ms.max(self.earliest_replacement_time_ms(lsn));
         }
         // The claim ends after older checkpoints are removed, so that the reserve gets their space.
         let claim = self.claim_space(placement);
         let target = claim.as_ref().map_or(Target::free_space(&*self.disk), Claim::target);
-        let written = checkpoint::write(target, header, self.checkpoint_protection(), save);
+        let written = checkpoint::write(target, header, self.protection(), save);
         let content_bytes = written.map_err(|error| {
             self.handle_checkpoint_failure(&file_name(Kind::State, lsn), claim.is_some(), error)
         })?;
@@ -289,7 +286,7 @@ impl Checkpoints {
         }
         drop(maintenance);
 
-        self.note_checkpoint_size(lsn, content_bytes);
+        self.record_size(lsn, content_bytes);
         // Segments that older checkpoints needed can be dropped now.
         self.threads.background.raise();
         Ok(())
@@ -303,13 +300,13 @@ impl Checkpoints {
 
     /// Writes the checkpoint at `lsn` to one of its two files. The caller holds the lock of
     /// checkpoints.
-    pub(crate) fn copy_checkpoint(&self, lsn: Lsn, name: &str) -> io::Result<()> {
-        self.copy_checkpoint_to(Target::free_space(&*self.disk), lsn, name)
+    pub(crate) fn copy(&self, lsn: Lsn, name: &str) -> io::Result<()> {
+        self.copy_to(Target::free_space(&*self.disk), lsn, name)
     }
 
-    fn copy_checkpoint_to(&self, target: Target<'_>, lsn: Lsn, name: &str) -> io::Result<()> {
+    fn copy_to(&self, target: Target<'_>, lsn: Lsn, name: &str) -> io::Result<()> {
         let original = CheckpointReader::open(&*self.disk, Kind::State, lsn, self.log_id)?;
-        let protection = self.checkpoint_protection();
+        let protection = self.protection();
         let file = checkpoint::copy_unnamed(target, name, original, protection)?;
         let maintenance = self.maintenance.lock_for_change().map_err(io::Error::other)?;
         if !maintenance.checkpoints.lsns.contains(&lsn) {
@@ -366,7 +363,7 @@ impl Checkpoints {
         replaced.map_or(0, |replaced| replaced.time_ms().saturating_add(1))
     }
 
-    pub(crate) fn checkpoint_header(&self, kind: Kind, lsn: Lsn) -> CheckpointHeader {
+    pub(crate) fn new_header(&self, kind: Kind, lsn: Lsn) -> CheckpointHeader {
         CheckpointHeader {
             kind,
             log_id: self.log_id,

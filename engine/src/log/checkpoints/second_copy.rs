@@ -23,7 +23,7 @@ use crate::{ChangeError, Lsn};
 impl Checkpoints {
     /// Whether a segment before the active one stays because the checkpoints are too old or too
     /// few. False if the log has failed or is closed.
-    pub(crate) fn checkpoints_keep_segments(&self) -> bool {
+    pub(crate) fn keep_segments(&self) -> bool {
         let Ok(maintenance) = self.maintenance.lock_for_change() else { return false };
         let Some(active) = self.reads.segments().last().filter(|_| self.reads.segments().len() > 1)
         else {
@@ -35,7 +35,7 @@ impl Checkpoints {
     }
 
     /// Whether an intact checkpoint is known to have a second copy.
-    pub(in crate::log) fn has_copied_checkpoint(&self, maintenance: &Maintenance) -> bool {
+    pub(super) fn has_copied_checkpoint(&self, maintenance: &Maintenance) -> bool {
         let copied_lsn = Lsn::new(self.copied_lsn.load(Ordering::SeqCst));
         maintenance.checkpoints.intact().any(|lsn| lsn == copied_lsn)
     }
@@ -60,19 +60,19 @@ impl Checkpoints {
     }
 
     /// Copies the checkpoint at `lsn`, which verifies it, and removes the older checkpoints.
-    pub(crate) fn replace_older_checkpoints(&self, lsn: Lsn) -> Result<(), ChangeError> {
+    pub(crate) fn replace_older(&self, lsn: Lsn) -> Result<(), ChangeError> {
         let _one_at_a_time = self.lock();
         self.health.check_changes_allowed()?;
         let name = horizon_name(lsn);
         let claim = self.space.claim(Purpose::Checkpoint, self.newest_content_bytes());
-        self.copy_checkpoint_to(claim.target(), lsn, &name)
+        self.copy_to(claim.target(), lsn, &name)
             .map_err(|error| self.handle_checkpoint_failure(&name, true, error))?;
 
         let mut maintenance = self.maintenance.lock_for_change()?;
         // A truncation may have removed the checkpoint meanwhile.
         if maintenance.checkpoints.intact().any(|known| known == lsn) {
             self.copied_lsn.store(lsn.get(), Ordering::SeqCst);
-            self.remove_checkpoints_before(&mut maintenance, lsn);
+            self.remove_before(&mut maintenance, lsn);
             maintenance.checkpoints.damaged.retain(|damaged| *damaged > lsn);
         }
         Ok(())

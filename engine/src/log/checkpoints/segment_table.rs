@@ -4,8 +4,7 @@ use super::Checkpoints;
 use crate::IoFailure;
 use crate::checkpoint::{self, Protection};
 use crate::config::CHECKPOINTS_KEPT_MIN;
-use crate::directory::files::DirectoryInDoubt;
-use crate::directory::files::Target;
+use crate::directory::files::{DirectoryInDoubt, Target};
 use crate::format::checkpoint::{Kind, file_name};
 use crate::format::table;
 use crate::log::maintenance::Maintenance;
@@ -44,7 +43,7 @@ impl Checkpoints {
         let mut epochs = self.epochs.lock().list();
         epochs.retain(|started| started.segment < first_unlisted_segment);
         let content = table::encode(&entries, &epochs);
-        let header = self.checkpoint_header(Kind::Segments, lsn);
+        let header = self.new_header(Kind::Segments, lsn);
         let written = checkpoint::write(
             Target::free_space(&*self.disk),
             header,

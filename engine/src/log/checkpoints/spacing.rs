@@ -45,7 +45,7 @@ pub(crate) struct RecentCheckpoint {
 
 impl Checkpoints {
     /// Remembers a checkpoint that was loaded or written, if it is the newest one.
-    pub(in crate::log) fn note_checkpoint_size(&self, lsn: Lsn, content_bytes: u64) {
+    pub(in crate::log) fn record_size(&self, lsn: Lsn, content_bytes: u64) {
         let first_segment = self.reads.segments().first().map(|segment| segment.number());
         let mut spacing = self.spacing.lock();
         if lsn > spacing.lsn {

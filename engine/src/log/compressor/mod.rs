@@ -33,15 +33,13 @@ use super::scrub_lock::ScrubLock;
 use super::scrubber::Scrubber;
 use super::segment_pool::SegmentPool;
 use super::signals::ThreadSignals;
-use super::space::SpaceManager;
+use super::space::{Claim, Purpose, SpaceManager};
 use crate::directory::files::Target;
 use crate::disk::{Aligned, Disk, DiskFile};
 use crate::error::{is_full, none_if_missing_or_damaged};
 use crate::format::packed::{FRAME_BYTES, LEVEL};
 use crate::format::{file_name, to_u64};
 use crate::jobs::{Job, Jobs};
-use crate::log::space::Claim;
-use crate::log::space::Purpose;
 use crate::segment::Segment;
 use crate::segment::parity::rebuilt;
 use crate::segment::rewriter::Storage;
@@ -107,12 +105,12 @@ impl Compressor {
     }
 
     /// Reports the state of packing, if it is on. A round is complete when no segment waits.
-    pub(crate) fn report_packing(&self) {
+    pub(super) fn report_packing(&self) {
         if !self.config.packs() {
             return;
         }
         self.jobs.set_pause(Job::Packing, self.rate_limiter.scrub_cycle_ms_max());
-        match self.packing.packing_error() {
+        match self.packing.oldest_error() {
             None if self.packing.backlog() > 0 => {
                 self.jobs.record_wait(Job::Packing);
             }
@@ -161,8 +159,8 @@ impl Compressor {
 
     /// Packs the oldest segment that is ready. Returns false if there is none, or if it was
     /// interrupted.
-    pub(crate) fn pack_next_segment(&self) -> bool {
-        let Some(segment) = self.packing.next_segment_to_pack() else { return false };
+    pub(super) fn pack_next_segment(&self) -> bool {
+        let Some(segment) = self.packing.next_segment() else { return false };
 
         let packed = self.pack(&segment);
         match &packed {
@@ -179,7 +177,7 @@ impl Compressor {
     /// The newest segment that is ready, unless the current estimate was made from it.
     fn segment_to_estimate(&self) -> Option<Arc<Segment>> {
         let estimated = self.estimate.lock().map(|(number, _)| number);
-        let newest = self.reads.segments().last_packable_before(self.packing.packing_end());
+        let newest = self.reads.segments().last_packable_before(self.packing.ready_end());
         newest.filter(|segment| estimated != Some(segment.number()))
     }
 
@@ -285,9 +283,9 @@ impl Compressor {
     /// See `Log::archive`.
     pub(super) fn archive(&self) -> Archive {
         let segments = &self.reads.segments();
-        let waiting = to_u64(self.packing.count_waiting_before(self.packing.packing_end()));
+        let waiting = to_u64(self.packing.count_waiting_before(self.packing.ready_end()));
         let estimate = *self.estimate.lock();
-        let error = self.packing.packing_error();
+        let error = self.packing.oldest_error();
         let could_save_bytes = match estimate {
             Some((_, saved)) => Some(saved * waiting),
             None => (waiting == 0).then_some(0),
@@ -365,16 +363,16 @@ mod tests {
     fn packing_by_default_gives_compaction_a_short_undo_window() {
         let disk = SimDisk::new(1);
         let log = packable_log(&disk);
-        assert!(log.shared.packing.next_segment_to_pack().is_some());
+        assert!(log.shared.packing.next_segment().is_some());
         log.shared.compaction.is_on.store(true, Ordering::Release);
-        assert!(log.shared.packing.next_segment_to_pack().is_none());
+        assert!(log.shared.packing.next_segment().is_none());
 
         let visited_lsn = &log.shared.compaction.visited_lsn;
         visited_lsn.store(log.durable_lsn().get(), Ordering::SeqCst);
-        assert!(log.shared.packing.next_segment_to_pack().is_some());
+        assert!(log.shared.packing.next_segment().is_some());
         visited_lsn.store(0, Ordering::SeqCst);
         disk.pass_ms(70_000);
-        assert!(log.shared.packing.next_segment_to_pack().is_some());
+        assert!(log.shared.packing.next_segment().is_some());
     }
 
     #[test]

@@ -18,12 +18,11 @@ use super::horizon::Horizon;
 use super::known_damage::KnownDamage;
 use super::parts::BaseParts;
 use super::read_state::ReadState;
-use super::space::SpaceManager;
+use super::space::{Level, SpaceManager};
 use crate::disk::Disk;
 use crate::error::is_full;
 use crate::format::to_u64;
 use crate::jobs::{Job, Jobs};
-use crate::log::space::Level;
 use crate::segment::Segment;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::sync::{Arc, Mutex};
@@ -48,7 +47,7 @@ pub(crate) struct PackingQueue {
     errors: Mutex<BTreeMap<u64, (u64, io::Error)>>,
     /// How many segments waited at the last attempt to pack one.
     waiting: AtomicU64,
-    is_packing_urgent: AtomicBool,
+    is_urgent: AtomicBool,
     /// Packing has found the disk full, and tries again when it has more space than this.
     retry_room_bytes: Mutex<Option<u64>>,
 
@@ -69,7 +68,7 @@ impl PackingQueue {
         PackingQueue {
             errors: Mutex::default(),
             waiting: AtomicU64::new(0),
-            is_packing_urgent: AtomicBool::new(false),
+            is_urgent: AtomicBool::new(false),
             retry_room_bytes: Mutex::new(None),
             disk: Arc::clone(&parts.disk),
             config: Arc::clone(&parts.config),
@@ -109,7 +108,7 @@ impl PackingQueue {
     }
 
     /// The numbers of the segments that will be packed although nothing more is appended.
-    pub(crate) fn segments_awaiting_packing(&self) -> BTreeSet<u64> {
+    pub(super) fn waiting_segments(&self) -> BTreeSet<u64> {
         if !self.config.scrubs() {
             return BTreeSet::new();
         }
@@ -123,35 +122,34 @@ impl PackingQueue {
             segments.extend(self.reads.segments().plain_before(end));
         }
         let now_ms = self.disk.elapsed_ms();
-        segments.retain(|segment| !self.is_packing_postponed(segment, now_ms));
+        segments.retain(|segment| !self.is_postponed(segment, now_ms));
         segments.iter().map(|segment| segment.number()).collect()
     }
 
     /// Why the oldest segment that could not be packed has failed.
-    pub(super) fn packing_error(&self) -> Option<String> {
+    pub(super) fn oldest_error(&self) -> Option<String> {
         let errors = self.errors.lock();
-        let error =
-            errors.iter().find(|(segment, (_, error))| self.is_packing_problem(**segment, error));
+        let error = errors.iter().find(|(segment, (_, error))| self.is_problem(**segment, error));
         error.map(|(segment, (_, error))| format!("segment {segment}: {error}"))
     }
 
     /// Whether a failure still matters. Compaction may have replaced the file since, and optional
     /// packing just waits for space.
-    fn is_packing_problem(&self, number: u64, error: &io::Error) -> bool {
+    fn is_problem(&self, number: u64, error: &io::Error) -> bool {
         self.reads.segments().get(number).is_some_and(|segment| {
-            let waits_for_space = is_full(error) && self.is_packing_optional(&segment);
+            let waits_for_space = is_full(error) && self.is_optional(&segment);
             segment.packed_bytes().is_none() && !waits_for_space
         })
     }
 
     /// Whether a segment is packed only by default.
-    fn is_packing_optional(&self, segment: &Segment) -> bool {
+    fn is_optional(&self, segment: &Segment) -> bool {
         !self.config.pack && !segment.extent().is_compacted()
     }
 
     /// The number of the first segment that is too new for packing: the newest sealed one, or an
     /// older one that no committed record follows.
-    pub(super) fn packing_end(&self) -> u64 {
+    pub(super) fn ready_end(&self) -> u64 {
         let committed_lsn = self.reads.commit_lsn();
         let Some(newest_sealed) = self.reads.segments().newest_sealed() else { return 0 };
         let too_new = self.reads.segments().first_after(|segment| {
@@ -161,14 +159,14 @@ impl PackingQueue {
     }
 
     /// Whether packing a segment has to wait, because of a recent failure or of known damage.
-    fn is_packing_postponed(&self, segment: &Segment, now_ms: u64) -> bool {
+    fn is_postponed(&self, segment: &Segment, now_ms: u64) -> bool {
         // A disk-full error postpones all segments, because another attempt would only use up the
         // space that a checkpoint needs. But a compacted segment may fit where others do not.
-        let is_optional = self.is_packing_optional(segment);
+        let is_optional = self.is_optional(segment);
         let failed_recently = self.errors.lock().iter().any(|(number, (failed_ms, error))| {
             now_ms.saturating_sub(*failed_ms) < RETRY_DELAY_MS
                 && (*number == segment.number() || is_full(error))
-                && (is_optional || self.is_packing_problem(*number, error))
+                && (is_optional || self.is_problem(*number, error))
         });
         failed_recently || self.damage.fault_of(segment.number()).is_some()
     }
@@ -184,30 +182,30 @@ impl PackingQueue {
 
     /// The oldest segment that is ready for packing and not postponed. If packing is off, only a
     /// compacted one.
-    pub(super) fn next_segment_to_pack(&self) -> Option<Arc<Segment>> {
+    pub(super) fn next_segment(&self) -> Option<Arc<Segment>> {
         self.health.check().ok()?;
         if self.jobs.is_paused(Job::Packing) {
             return None;
         }
         let now_ms = self.disk.elapsed_ms();
         let mut compacted = self.plain_compacted_segments().into_iter();
-        let next = compacted.find(|segment| !self.is_packing_postponed(segment, now_ms));
+        let next = compacted.find(|segment| !self.is_postponed(segment, now_ms));
         if next.is_some() || !self.config.packs() {
             return next;
         }
 
-        let end = self.packing_end();
+        let end = self.ready_end();
         self.waiting.store(to_u64(self.count_waiting_before(end)), Ordering::Relaxed);
         if self.is_space_short() {
             let mut segments = self.reads.segments().plain_before(end);
-            return segments.find(|segment| !self.is_packing_postponed(segment, now_ms));
+            return segments.find(|segment| !self.is_postponed(segment, now_ms));
         }
         self.reads
             .segments()
             .packable_before(end)
             .take_while(|segment| !self.awaits_undo_window(segment))
             .filter(|segment| !self.compaction.is_about_to_visit(segment))
-            .find(|segment| !self.is_packing_postponed(segment, now_ms))
+            .find(|segment| !self.is_postponed(segment, now_ms))
     }
 
     /// Whether compaction may soon rewrite a segment, so that packing by default would be wasted.
@@ -218,7 +216,7 @@ impl PackingQueue {
         self.compaction.is_on()
             && self.config.compact != Some(false)
             && extent.end_lsn.get() > self.compaction.visited_lsn.load(Ordering::SeqCst)
-            && self.is_packing_optional(segment)
+            && self.is_optional(segment)
             && undo_seconds <= AWAITED_UNDO_SECONDS_MAX
             && age_ms < (undo_seconds + COMPACTION_START_SECONDS) * 1000
     }
@@ -230,8 +228,8 @@ impl PackingQueue {
         }
         self.forget_lack_of_room_if_outdated();
 
-        let is_urgent = self.is_space_short() && self.next_segment_to_pack().is_some();
-        self.is_packing_urgent.store(is_urgent, Ordering::Release);
+        let is_urgent = self.is_space_short() && self.next_segment().is_some();
+        self.is_urgent.store(is_urgent, Ordering::Release);
         is_urgent
     }
 
@@ -241,8 +239,8 @@ impl PackingQueue {
     }
 
     /// Whether space was short, and a segment ready, at the last [`Self::update_pressure`].
-    pub(super) fn is_packing_urgent(&self) -> bool {
-        self.is_packing_urgent.load(Ordering::Acquire)
+    pub(super) fn is_urgent(&self) -> bool {
+        self.is_urgent.load(Ordering::Acquire)
     }
 
     /// Records that a packed file did not fit onto the disk.

@@ -161,7 +161,7 @@ impl Pace<'_> {
     /// Whether packing or compaction cannot afford the usual pause for these bytes. That also holds
     /// for the other jobs of their thread, which they wait for.
     fn hurries(&self, read_bytes: u64) -> bool {
-        if self.limiter.packing.is_packing_urgent() {
+        if self.limiter.packing.is_urgent() {
             return true;
         }
         self.limiter

@@ -30,7 +30,7 @@ impl Scrubber {
     pub(in crate::log) fn is_checkpoint_scrub_due(&self) -> bool {
         self.checkpoints.is_scrub_due()
             && !self.jobs.is_paused(Job::Scrub)
-            && self.checkpoints.guards_checkpoints()
+            && self.checkpoints.are_guarded()
             && self.checkpoints.first_replayable_lsn() > Lsn::FIRST
     }
 
@@ -49,7 +49,7 @@ impl Scrubber {
             self.counters.lock().scrub_failures += 1;
         }
         self.checkpoints.set_scrub_due(false);
-        if !self.checkpoints.guards_checkpoints() {
+        if !self.checkpoints.are_guarded() {
             return;
         }
         let lsns = self.maintenance.lock().checkpoints.all().to_vec();
@@ -63,7 +63,7 @@ impl Scrubber {
         let Err(error) = self.check_and_repair_checkpoint(lsn) else { return };
         self.counters.lock().scrub_failures += 1;
         // Between two rounds, another job has asked for the check, and reports its own failure.
-        if self.is_scrub_round_due() {
+        if self.is_round_due() {
             self.jobs.record_error(Job::Scrub, format_args!("checkpoint at LSN {lsn}: {error}"));
         }
     }
@@ -73,7 +73,7 @@ impl Scrubber {
         // If the log is stopping, the pace no longer pauses.
         let progress = || drop(pace.report(to_u64(PIECE_BYTES)));
         if self.checkpoint_files_to_replace(lsn, &progress)?.is_empty() {
-            self.checkpoints.record_usable_checkpoint(lsn);
+            self.checkpoints.record_usable(lsn);
             return Ok(());
         }
 
@@ -86,7 +86,7 @@ impl Scrubber {
             Ok(()) => {}
             Err(error) if is_file_content_error(&error) => {
                 let name = file_name(Kind::State, lsn);
-                self.checkpoints.record_damaged_checkpoint(lsn, &format!("{name}: {error}"));
+                self.checkpoints.record_damaged(lsn, &format!("{name}: {error}"));
                 // Other errors of the disk may be temporary.
                 let is_lost = fault_of(&error).is_some() || error.kind() == io::ErrorKind::NotFound;
                 if is_lost && checkpoint::is_corrupt(&*self.disk, lsn, self.log_id) {
@@ -97,12 +97,12 @@ impl Scrubber {
             Err(error) => return Err(error),
         }
         for Rewrite { name, damage } in rewrites {
-            self.checkpoints.copy_checkpoint(lsn, &name)?;
+            self.checkpoints.copy(lsn, &name)?;
             if let Some(damage) = damage {
-                self.checkpoints.report_checkpoint_damage(&format!("{name}: {damage}; repaired"));
+                self.checkpoints.report_damage(&format!("{name}: {damage}; repaired"));
             }
         }
-        self.checkpoints.record_usable_checkpoint(lsn);
+        self.checkpoints.record_usable(lsn);
         Ok(())
     }
 
@@ -113,7 +113,7 @@ impl Scrubber {
         lsn: Lsn,
         progress: &dyn Fn(),
     ) -> io::Result<Vec<Rewrite>> {
-        let wants_parity = self.checkpoints.checkpoint_protection() == Protection::Parity;
+        let wants_parity = self.checkpoints.protection() == Protection::Parity;
         let mut names = vec![file_name(Kind::State, lsn)];
         if lsn == self.horizon.lsn() {
             names.push(horizon_name(lsn));

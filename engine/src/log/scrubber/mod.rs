@@ -161,7 +161,7 @@ impl Scrubber {
     }
 
     /// Protects every sealed segment that is not protected yet, as far as that is possible.
-    pub(crate) fn protect_sealed_segments(&self) {
+    pub(super) fn protect_sealed_segments(&self) {
         for segment in self.reads.segments().unprotected() {
             if self.can_protect(&segment) {
                 self.scrub_segment_for(Job::Parity, &segment);
@@ -310,7 +310,7 @@ impl Scrubber {
     ///
     /// The scrub is slow, and the log may drop the segment meanwhile. If the scrub blocked
     /// recycling, the log would need a new file, whose first writes are slower.
-    pub(crate) fn open_privately(&self, segment: &Segment) -> io::Result<Arc<dyn DiskFile>> {
+    pub(super) fn open_privately(&self, segment: &Segment) -> io::Result<Arc<dyn DiskFile>> {
         open_segment(&*self.disk, segment.number(), Access::Read)
     }
 

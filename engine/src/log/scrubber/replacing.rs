@@ -7,8 +7,7 @@
 use std::io;
 
 use super::{Outcome, Scrubber};
-use crate::directory::files::Target;
-use crate::directory::files::remove_if_exists;
+use crate::directory::files::{Target, remove_if_exists};
 use crate::disk::DiskFile;
 use crate::format::parity;
 use crate::log::maintenance::Maintenance;

@@ -29,7 +29,7 @@ const SAVE_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Scrubber {
     /// Loads the position, and schedules the first round.
-    pub(crate) fn schedule_first_scrub_round(&self) {
+    pub(crate) fn schedule_first_round(&self) {
         if !self.config.scrubs() {
             return;
         }
@@ -67,15 +67,15 @@ impl Scrubber {
     }
 
     /// Whether a round has to begin, or is unfinished.
-    pub(in crate::log) fn is_scrub_round_due(&self) -> bool {
+    pub(in crate::log) fn is_round_due(&self) -> bool {
         let due_ms = *self.next_round_ms.lock();
         due_ms.is_some_and(|due_ms| self.disk.elapsed_ms() >= due_ms)
             && !self.jobs.is_paused(Job::Scrub)
     }
 
     /// Begins a round, checks its next segment, or ends it. Returns whether the round continues.
-    pub(in crate::log) fn advance_scrub_round(&self) -> bool {
-        if !self.is_scrub_round_due() {
+    pub(in crate::log) fn advance_round(&self) -> bool {
+        if !self.is_round_due() {
             return false;
         }
         self.jobs.set_pause(Job::Scrub, self.rate_limiter.scrub_cycle_ms_max());

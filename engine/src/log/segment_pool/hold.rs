@@ -50,7 +50,7 @@ fn must_wait(level: Level, packing: Packing) -> bool {
 
 impl SegmentPool {
     /// Whether the file of a new segment has to wait for packing. Begins or ends the hold.
-    pub(crate) fn holds_new_segment(&self) -> bool {
+    pub(super) fn holds_new_segment(&self) -> bool {
         self.has_threads && self.continues_hold()
     }
 
@@ -106,7 +106,7 @@ impl SegmentPool {
     }
 
     /// Pauses a thread that needs a held segment. The caller holds no lock.
-    pub(crate) fn pause_for_packing(&self) {
+    pub(super) fn pause_for_packing(&self) {
         // Maintenance seals segments, and starts the scrub thread.
         self.threads.background.raise();
         self.threads.stopping.wait_timeout(HOLD_PAUSE);
@@ -115,7 +115,7 @@ impl SegmentPool {
     }
 
     /// Records that the writer has its next segment.
-    pub(crate) fn end_hold(&self) {
+    pub(super) fn end_hold(&self) {
         *self.held_since_ms.lock() = None;
         self.packed_since_new_segment.store(0, Ordering::Relaxed);
     }
@@ -185,7 +185,7 @@ mod tests {
         {
             disk.set_free_bytes(Some(free_segments * SEGMENT_BYTES));
             assert_eq!(log.shared.pool.must_pack_first(), is_held, "{free_segments}");
-            assert_eq!(log.shared.packing.is_packing_urgent(), is_urgent, "{free_segments}");
+            assert_eq!(log.shared.packing.is_urgent(), is_urgent, "{free_segments}");
         }
     }
 

@@ -31,12 +31,7 @@ impl PoolState {
 
 impl SegmentPool {
     /// Whether a file of this length should join the spares.
-    pub(in crate::log) fn wants_spare(
-        &self,
-        maintenance: &Maintenance,
-        plan: Option<FilePlan>,
-        bytes: u64,
-    ) -> bool {
+    fn wants_spare(&self, maintenance: &Maintenance, plan: Option<FilePlan>, bytes: u64) -> bool {
         let count_max = self.config.spare_segments_max;
         let is_within_count = maintenance.pool.spares.len() < count_max;
         let Some(plan) = plan else { return is_within_count && bytes == self.config.segment_bytes };

@@ -14,8 +14,7 @@ use super::rebuild::{
 };
 use super::space::Method;
 use super::survey::Surveyed;
-use crate::directory::files::Target;
-use crate::directory::files::{copy, remove_if_exists};
+use crate::directory::files::{Target, copy, remove_if_exists};
 use crate::directory::superblock::SuperblockStore;
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::format::{chunks, file_name, parity};

@@ -127,7 +127,7 @@ impl LaterRound {
             let name = transfer_name(lsn);
             let bytes = to_u64(HEADER_BYTES);
             let file = claim.target().create(&name, SEGMENT_REPAIR_SUFFIX, bytes)?;
-            let mut header = shared.checkpoints.checkpoint_header(Kind::State, lsn);
+            let mut header = shared.checkpoints.new_header(Kind::State, lsn);
             let mut writer = ChunkWriter::new(Arc::clone(&file), &header);
             writer.write_all(content)?;
             writer.finish(&mut header, Protection::Checksums)?;
