@@ -12,7 +12,7 @@ use super::CheckpointReader;
 use super::parity::{self, Protection};
 use crate::directory::file_names::TEMPORARY_SUFFIX;
 use crate::directory::files::{DirectoryInDoubt, NewFile, Target};
-use crate::disk::{Aligned, Disk, DiskFile};
+use crate::disk::{Aligned, DiskFile};
 use crate::error::is_full;
 use crate::format::checkpoint::{
     HEADER_BYTES, PIECE_BYTES, PIECE_CONTENT_BYTES, chunk_bytes, chunk_offset, file_name,

@@ -16,7 +16,7 @@ use super::packed::PackedFile;
 use super::rewriter::{Rewritten, Storage, begin_rewrite, finish_rewrite};
 use crate::Fault;
 use crate::directory::files::Target;
-use crate::disk::{Disk, DiskFile};
+use crate::disk::DiskFile;
 use crate::format::batch::HEADER_BYTES;
 use crate::format::compacted::{BatchCompactor, LivingDigest, OwnedBatch, sample_living};
 use crate::format::living::LivingRecords;

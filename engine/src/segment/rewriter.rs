@@ -18,7 +18,7 @@ use std::io;
 use self::packer::Packer;
 use crate::directory::file_names::SCRUB_SUFFIX;
 use crate::directory::files::{NewFile, Target};
-use crate::disk::{Aligned, Disk, DiskFile};
+use crate::disk::{Aligned, DiskFile};
 use crate::format::batch::{Kind, Lost, finish};
 use crate::format::packed::{FRAME_BYTES, HEADER_BYTES};
 use crate::format::sparse_frame::without_padding;

@@ -14,7 +14,7 @@ mod shares;
 use std::collections::VecDeque;
 
 use self::shares::{Needs, shares};
-use super::compaction_control::{CompactionControl, CompactionJob};
+use super::compaction_control::CompactionControl;
 use super::compressor::Compressor;
 use super::health::Health;
 use super::packing_queue::PackingQueue;

@@ -35,7 +35,7 @@ use super::segment_pool::SegmentPool;
 use super::signals::ThreadSignals;
 use super::space::{Claim, Purpose, SpaceManager};
 use crate::directory::files::Target;
-use crate::disk::{Aligned, Disk, DiskFile};
+use crate::disk::{Aligned, Disk};
 use crate::error::{is_full, none_if_missing_or_damaged};
 use crate::format::packed::{FRAME_BYTES, LEVEL};
 use crate::format::{file_name, to_u64};
