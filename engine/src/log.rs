@@ -26,7 +26,6 @@ mod compressor;
 mod create;
 mod damage;
 mod dropped_records;
-mod duty;
 mod erasing;
 mod flush;
 pub(crate) mod health;
@@ -64,6 +63,7 @@ pub(crate) mod tasks;
 mod ticket;
 pub(crate) mod truncate;
 mod waiting;
+mod worker;
 mod yielding;
 
 use std::io::{self, Write};

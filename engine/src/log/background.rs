@@ -1,9 +1,9 @@
-//! The three duties of a log with threads, their start and their end: the commit thread
+//! The three workers of a log with threads, their start and their end: the commit thread
 //! (`commit_thread`), the rounds of maintenance, and the check for a stalled disk
 //! (`health::stall`).
 //!
-//! Maintenance is raised by each durable write, and visited every second: records expire, files may
-//! be removed, and space may be freed on a full disk. The check for a stall has only visits.
+//! Maintenance is woken by each durable write, and polled every second: records expire, files may
+//! be removed, and space may be freed on a full disk. The check for a stall has only polls.
 //!
 //! A replica keeps its threads, because the next message of its cluster must not wait for one.
 //!
@@ -11,25 +11,25 @@
 
 use std::time::Duration;
 
-use super::duty::{Assignment, Duty, Host};
 use super::scheduler::Scheduler;
 use super::shared::LogShared;
+use super::worker::{Assignment, Host, Worker};
 use crate::IoFailure;
 use crate::sync::{Arc, Instant};
 
-/// The thread of a duty exits after this time without work.
+/// The thread of a worker exits after this time without work.
 const LINGER: Duration = Duration::from_secs(1);
 /// Pause between two rounds while appends continue. The pause ends early when the writer starts a
 /// new segment or needs zeros.
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
 /// Longest pause between two rounds while nothing is appended.
 const IDLE_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// How often a close that waits for a duty checks the stall deadline.
+/// How often a close that waits for a worker checks the stall deadline.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 impl LogShared {
-    /// Hands the duties to a scheduler, and starts the first round of maintenance.
-    pub(super) fn start_duties(self: &Arc<Self>) -> Result<(), IoFailure> {
+    /// Hands the workers to a scheduler, and starts the first round of maintenance.
+    pub(super) fn start_workers(self: &Arc<Self>) -> Result<(), IoFailure> {
         let scheduler = Scheduler::join(self.process)
             .map_err(|error| IoFailure::new("start", "a thread", error))?;
         let assignment = |thread_name, work: fn(&Arc<LogShared>, Host)| {
@@ -42,7 +42,7 @@ impl LogShared {
             let scheduler = Arc::clone(&scheduler);
             Assignment { thread_name, uses_disk: true, work: Box::new(work), scheduler }
         };
-        let [commit, maintenance, watchdog] = self.duties();
+        let [commit, maintenance, watchdog] = self.workers();
         commit.assign(assignment("cairnlog-commit", |log, host| log.serve_commits(host)));
         maintenance.assign(assignment("cairnlog-background", LogShared::serve_maintenance));
         let watching = assignment("cairnlog-watch", |log, _| log.health.check_stall());
@@ -53,38 +53,39 @@ impl LogShared {
             self.threads.buffered.turn_on(commit, Duration::from_millis(interval_ms.into()));
         }
         if let Some(interval) = self.health.watch_interval() {
-            scheduler.visit_periodically(watchdog, interval);
+            scheduler.poll_periodically(watchdog, interval);
         }
-        scheduler.visit_periodically(maintenance, self.idle_pause());
+        scheduler.poll_periodically(maintenance, self.idle_pause());
         *self.threads.scheduler.lock() = Some(scheduler);
 
-        maintenance.raise();
+        maintenance.wake();
         if self.config.is_replica {
-            commit.raise();
+            commit.wake();
         }
         Ok(())
     }
 
-    /// Waits until the duties of a stopping log have ended, unless the disk stalls. They were asked
-    /// for that at `requested_ms`.
-    pub(super) fn stop_duties(&self, requested_ms: u64) -> Result<(), IoFailure> {
+    /// Waits until the workers of a stopping log have ended, unless the disk stalls. They were
+    /// asked for that at `requested_ms`.
+    pub(super) fn stop_workers(&self, requested_ms: u64) -> Result<(), IoFailure> {
         let Some(scheduler) = self.threads.scheduler.lock().take() else { return Ok(()) };
-        let duties = self.duties();
+        let workers = self.workers();
         // After a full disk, the syncs of the close may have left records behind.
         if self.state.lock().writer.has_pending() {
-            self.commit_waker.duty.raise();
+            self.commit_waker.worker.wake();
         }
-        for duty in duties {
-            duty.interrupt();
+        for worker in workers {
+            worker.interrupt();
         }
-        let stopped = duties.into_iter().try_for_each(|duty| self.stop_duty(duty, requested_ms));
-        scheduler.leave(&duties);
+        let stopped =
+            workers.into_iter().try_for_each(|worker| self.stop_worker(worker, requested_ms));
+        scheduler.leave(&workers);
         stopped
     }
 
-    fn stop_duty(&self, duty: &Duty, requested_ms: u64) -> Result<(), IoFailure> {
+    fn stop_worker(&self, worker: &Worker, requested_ms: u64) -> Result<(), IoFailure> {
         let timeout = self.health.stall_check_interval().map(|_| STOP_CHECK_INTERVAL);
-        while !duty.stop_within(timeout) {
+        while !worker.stop_within(timeout) {
             if timeout.is_some() {
                 self.check_wait_for_thread(requested_ms)?;
             }
@@ -93,8 +94,8 @@ impl LogShared {
     }
 
     /// The commit thread, maintenance and the watchdog, in the order in which they are stopped.
-    pub(super) fn duties(&self) -> [&Arc<Duty>; 3] {
-        [&self.commit_waker.duty, &self.threads.background, &self.threads.watchdog]
+    pub(super) fn workers(&self) -> [&Arc<Worker>; 3] {
+        [&self.commit_waker.worker, &self.threads.background, &self.threads.watchdog]
     }
 
     fn idle_pause(&self) -> Duration {
@@ -108,7 +109,7 @@ impl LogShared {
         if host == Host::OwnThread {
             self.run_maintenance_thread();
         } else if self.run_background_round() {
-            self.threads.background.raise_after(ROUND_PAUSE);
+            self.threads.background.wake_after(ROUND_PAUSE);
         } else {
             self.release_if_idle();
         }
@@ -117,7 +118,7 @@ impl LogShared {
     /// The maintenance thread. Runs until the log stops, or has not needed it for a while.
     fn run_maintenance_thread(self: &Arc<Self>) {
         self.space.measure_if_outdated();
-        let mut raised_at = Instant::now();
+        let mut woken_at = Instant::now();
         let mut has_lingered = false;
         while !self.threads.is_stopping() {
             if self.run_background_round() {
@@ -131,11 +132,11 @@ impl LogShared {
 
             let linger = self.threads.linger.lock().unwrap_or(Duration::MAX);
             if self.threads.background.wait(self.idle_pause().min(linger)) {
-                raised_at = Instant::now();
+                woken_at = Instant::now();
             }
-            has_lingered = raised_at.elapsed() >= linger;
+            has_lingered = woken_at.elapsed() >= linger;
         }
-        // The log stops, so a duty that is still raised needs no further thread.
+        // The log stops, so a worker that is still woken needs no further thread.
         self.threads.background.take();
     }
 

@@ -115,7 +115,7 @@ impl Horizon {
         maintenance.checkpoints.insert(lsn);
         self.refresh(&maintenance.superblock);
         event!(INFO, log.disk, "installed the checkpoint of another replica", lsn = lsn);
-        log.threads.background.raise();
+        log.threads.background.wake();
         Ok(())
     }
 

@@ -5,7 +5,7 @@
 //! background threads are disabled, the caller that waits for a ticket runs this loop instead.
 //! The module `committer` chooses the driver, and the invariants listed there also apply here.
 //!
-//! The thread and its queue exist only while the log needs them (see `duty`). The kernel cancels
+//! The thread and its queue exist only while the log needs them (see `worker`). The kernel cancels
 //! the io_uring requests of a thread that exits, so the thread drops its queue first, which waits
 //! for the writes in flight.
 //!
@@ -14,9 +14,9 @@
 use std::io;
 
 use super::committer::DISK_FULL_PAUSE;
-use super::duty::{Duty, Host};
 use super::shared::LogShared;
 use super::state::{Driver, State, StateGuard};
+use super::worker::{Host, Worker};
 use crate::disk::{BlockingQueue, Completion, Write, WriteQueue};
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::{Arc, Instant};
@@ -34,14 +34,14 @@ const DOUBLINGS_MAX: usize = 4;
 
 /// Wakes the commit thread from its wait for completions, or starts it.
 pub(crate) struct CommitWaker {
-    pub(super) duty: Arc<Duty>,
+    pub(super) worker: Arc<Worker>,
     /// Set under `LogShared::state` before the thread waits or exits, so that no wake-up is lost.
     is_sleeping: AtomicBool,
 }
 
 impl Default for CommitWaker {
     fn default() -> CommitWaker {
-        CommitWaker { duty: Arc::default(), is_sleeping: AtomicBool::new(true) }
+        CommitWaker { worker: Arc::default(), is_sleeping: AtomicBool::new(true) }
     }
 }
 
@@ -51,7 +51,7 @@ impl CommitWaker {
     pub(crate) fn wake_if_sleeping(&self) {
         if self.is_sleeping.load(Ordering::SeqCst) && self.is_sleeping.swap(false, Ordering::SeqCst)
         {
-            self.duty.raise();
+            self.worker.wake();
         }
     }
 }
@@ -83,7 +83,7 @@ impl LogShared {
     }
 
     /// Stands in for a commit thread that could not be started. If more batches are pending, the
-    /// end of the write raises the duty again (COMMITTER-2).
+    /// end of the write wakes the worker again (COMMITTER-2).
     fn write_one_batch(&self) {
         let state = self.state.lock();
         self.commit_waker.is_sleeping.store(true, Ordering::SeqCst);
@@ -99,10 +99,10 @@ impl LogShared {
             self.disk.write_queue().unwrap_or_else(|_| Box::new(BlockingQueue::default()));
         // A panic must poison the log before the drop of the queue waits for the disk.
         let _guard = self.health.poison_on_panic();
-        self.commit_waker.duty.set_waker(queue.waker());
+        self.commit_waker.worker.set_waker(queue.waker());
         let mut completions = Vec::new();
         loop {
-            self.commit_waker.duty.take();
+            self.commit_waker.worker.take();
             // Read before the round, so that a last round runs after the request to stop.
             let is_stopping = self.threads.is_stopping();
             let is_driving = self.run_round(&mut *queue, &mut completions);
@@ -144,7 +144,7 @@ impl LogShared {
                 return Ok(Waited::InVain);
             }
             queue.wait(completions, timeout)?;
-            if self.commit_waker.duty.is_raised() || !completions.is_empty() {
+            if self.commit_waker.worker.is_woken() || !completions.is_empty() {
                 return Ok(Waited::RoundDue);
             }
         }

@@ -284,7 +284,7 @@ impl LogShared {
             state.dropped.handle_durable(state.writer.durable_end().lsn);
             finished.add_wakers(self.reads.progress().advance(state.writer.durable_end().lsn));
             finished.set_event(LogEvent::Settled);
-            self.threads.background.raise();
+            self.threads.background.wake();
             if state.writer.take_zeros_due() {
                 self.threads.round_due.raise();
             }

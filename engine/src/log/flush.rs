@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::duty::Duty;
+use super::worker::Worker;
 use crate::sync::{Arc, OnceLock};
 
 /// The timer for buffered records. It does nothing until it is turned on.
@@ -16,19 +16,19 @@ use crate::sync::{Arc, OnceLock};
 pub(crate) struct FlushTimer(OnceLock<Setting>);
 
 struct Setting {
-    commit: Arc<Duty>,
+    commit: Arc<Worker>,
     interval: Duration,
 }
 
 impl FlushTimer {
-    pub(super) fn turn_on(&self, commit: &Arc<Duty>, interval: Duration) {
+    pub(super) fn turn_on(&self, commit: &Arc<Worker>, interval: Duration) {
         self.0.get_or_init(|| Setting { commit: Arc::clone(commit), interval });
     }
 
     /// A batch has got its first buffered record.
     pub(crate) fn raise(&self) {
         if let Some(Setting { commit, interval }) = self.0.get() {
-            commit.raise_after(*interval);
+            commit.wake_after(*interval);
         }
     }
 }

@@ -50,7 +50,7 @@ impl<'a> JobControl<'a> {
     pub fn resume(&self, job: Job) {
         let was_paused = self.log.shared.jobs.overrides().paused.remove(&job);
         assert!(was_paused, "{job:?} is not paused");
-        self.log.shared.threads.background.raise();
+        self.log.shared.threads.background.wake();
     }
 
     /// Lets a paused job do all the work that is due, and pauses it again.
@@ -90,7 +90,7 @@ fn poll_idle(shared: &Arc<LogShared>) -> bool {
     let needs_another_round = shared.run_maintenance();
     if was_scrub_busy || is_scrub_busy() {
         // Only the maintenance thread starts the scrub thread.
-        shared.threads.background.raise();
+        shared.threads.background.wake();
         return false;
     }
     !needs_another_round

@@ -212,6 +212,6 @@ fn start(shared: LogShared) -> Result<Log, OpenError> {
     }
 
     shared.scrubber.schedule_first_round();
-    shared.start_duties()?;
+    shared.start_workers()?;
     Ok(log)
 }

@@ -118,7 +118,7 @@ impl Owner {
         self.shared.background_jobs.wake();
 
         let requested_ms = self.shared.disk.running_ms();
-        self.shared.stop_duties(requested_ms)?;
+        self.shared.stop_workers(requested_ms)?;
         // Maintenance has ended, so no further scrub thread starts.
         let scrub_thread = self.shared.background_jobs.take_thread();
         scrub_thread.map_or(Ok(()), |thread| {
@@ -128,7 +128,7 @@ impl Owner {
 
     /// Whether the caller is one of the threads that the shutdown waits for.
     fn is_on_log_thread(&self) -> bool {
-        self.shared.duties().iter().any(|duty| duty.is_running_here())
+        self.shared.workers().iter().any(|worker| worker.is_running_here())
             || self.shared.background_jobs.is_current_thread()
     }
 }

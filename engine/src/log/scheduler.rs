@@ -1,35 +1,35 @@
-//! The two threads that the logs of a process share: a timer, and a visitor.
+//! The two threads that the logs of a process share: a timer, and a poller.
 //!
-//! The timer starts the threads of duties, raises duties after a delay, and queues their periodic
-//! visits. These fall on multiples of their period, so one wake-up serves all logs. The visitor
-//! makes the visits, one after the other. Both exit when the last log is closed.
+//! The timer starts the threads of workers, wakes workers after a delay, and queues their periodic
+//! polls. These fall on multiples of their period, so one wake-up serves all logs. The poller
+//! makes the polls, one after the other. Both exit when the last log is closed.
 //!
 //! A thread inherits its [`ThreadContext`], such as its priority, from its creator. So only the
 //! timer starts threads, and only logs that were opened in the same context share a scheduler.
 //!
 //! Invariants
-//!  SCHEDULER-1. The timer never uses a disk. If visits are slow or stuck, it adds visitors, so a
-//!      stalled disk delays only its own logs. Test: `stuck_visits_delay_no_others`.
-//!  SCHEDULER-2. If no further thread can be started, visits do the work of all duties, and a write
+//!  SCHEDULER-1. The timer never uses a disk. If polls are slow or stuck, it adds pollers, so a
+//!      stalled disk delays only its own logs. Test: `stuck_polls_delay_no_others`.
+//!  SCHEDULER-2. If no further thread can be started, polls do the work of all workers, and a write
 //!      that stalls is still detected. Test: `a_log_works_without_further_threads`.
 //!
-//! Bounds: one queued visit and two alarms for each duty.
+//! Bounds: one queued poll and two alarms for each worker.
 //! Threads: any. The lock of a scheduler is never held while another one is taken.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::time::Duration;
 
-use super::duty::{Duty, Host};
+use super::worker::{Host, Worker};
 use crate::disk::{Process, ThreadContext};
 use crate::sync::atomic::Ordering;
 use crate::sync::plain::Mutex as PlainMutex;
 use crate::sync::{Arc, Condvar, Instant, Mutex, Weak, thread};
 
-/// While visits are queued, the timer checks their progress this often.
+/// While polls are queued, the timer checks their progress this often.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// Visitors are added if fewer visits have begun between two checks.
-const VISITS_PER_CHECK_MIN: usize = 8;
+/// Pollers are added if fewer polls have begun between two checks.
+const POLLS_PER_CHECK_MIN: usize = 8;
 /// The child of a fork may inherit [`SHARED`] locked. After this time, a log does without it.
 const SHARED_WAIT_MAX: Duration = Duration::from_millis(200);
 
@@ -48,12 +48,12 @@ struct SharedScheduler {
     scheduler: Weak<Scheduler>,
 }
 
-/// Runs the duties of some logs. Its times count from `started_at`.
+/// Runs the workers of some logs. Its times count from `started_at`.
 pub(super) struct Scheduler {
     started_at: Instant,
     state: Mutex<State>,
     wakes_timer: Condvar,
-    wakes_visitor: Condvar,
+    wakes_poller: Condvar,
 }
 
 #[derive(Default)]
@@ -61,30 +61,30 @@ struct State {
     /// Once this is 0, it stays 0, and the threads exit.
     log_count: usize,
     alarms: BTreeMap<Duration, Vec<Alarm>>,
-    /// The duties that wait for a thread of their own.
-    starts: Vec<Arc<Duty>>,
-    visits: VecDeque<Arc<Duty>>,
-    /// The visitors that are not in a visit, including those that are still starting.
-    free_visitors: usize,
-    /// Set while visits are queued.
+    /// The workers that wait for a thread of their own.
+    starts: Vec<Arc<Worker>>,
+    polls: VecDeque<Arc<Worker>>,
+    /// The pollers that are not in a poll, including those that are still starting.
+    free_pollers: usize,
+    /// Set while polls are queued.
     backlog: Option<Backlog>,
     #[cfg(test)]
     refuses_threads: bool,
 }
 
 struct Alarm {
-    duty: Arc<Duty>,
-    /// The time between two visits. `None` raises the duty once.
+    worker: Arc<Worker>,
+    /// The time between two polls. `None` wakes the worker once.
     period: Option<Duration>,
 }
 
-/// The progress of the queued visits.
+/// The progress of the queued polls.
 struct Backlog {
     check_at: Duration,
-    /// How many visits have begun since the last check.
-    visit_count: usize,
-    /// How many visitors the last check has added.
-    added_visitors: usize,
+    /// How many polls have begun since the last check.
+    poll_count: usize,
+    /// How many pollers the last check has added.
+    added_pollers: usize,
 }
 
 impl State {
@@ -92,70 +92,68 @@ impl State {
         self.alarms.entry(at).or_default().push(alarm);
     }
 
-    fn add_periodic_alarm(&mut self, duty: Arc<Duty>, period: Duration, now: Duration) {
+    fn add_periodic_alarm(&mut self, worker: Arc<Worker>, period: Duration, now: Duration) {
         let past_ns = u64::try_from(now.as_nanos() % period.as_nanos()).expect("periods are short");
         let at = now + period - Duration::from_nanos(past_ns);
-        self.add_alarm(at, Alarm { duty, period: Some(period) });
+        self.add_alarm(at, Alarm { worker, period: Some(period) });
     }
 
-    /// Queues the visits that are due, and returns the duties that have to be raised.
-    fn take_due_alarms(&mut self, now: Duration) -> Vec<Arc<Duty>> {
-        let mut to_raise = Vec::new();
+    /// Queues the polls that are due, and returns the workers that have to be woken.
+    fn take_due_alarms(&mut self, now: Duration) -> Vec<Arc<Worker>> {
+        let mut to_wake = Vec::new();
         while let Some(first) = self.alarms.first_entry().filter(|first| *first.key() <= now) {
-            for Alarm { duty, period } in first.remove() {
+            for Alarm { worker, period } in first.remove() {
                 match period {
                     Some(period) => {
-                        self.queue_visit(&duty);
-                        self.add_periodic_alarm(duty, period, now);
+                        self.queue_poll(&worker);
+                        self.add_periodic_alarm(worker, period, now);
                     }
-                    None => to_raise.push(duty),
+                    None => to_wake.push(worker),
                 }
             }
         }
-        to_raise
+        to_wake
     }
 
-    /// A visit that cannot get stuck in the disk goes first.
-    fn queue_visit(&mut self, duty: &Arc<Duty>) {
-        if duty.is_queued.swap(true, Ordering::SeqCst) {
+    /// A poll that cannot get stuck in the disk goes first.
+    fn queue_poll(&mut self, worker: &Arc<Worker>) {
+        if worker.is_queued.swap(true, Ordering::SeqCst) {
             return;
         }
-        if duty.assignment().uses_disk {
-            self.visits.push_back(Arc::clone(duty));
+        if worker.assignment().uses_disk {
+            self.polls.push_back(Arc::clone(worker));
         } else {
-            self.visits.push_front(Arc::clone(duty));
+            self.polls.push_front(Arc::clone(worker));
         }
     }
 
-    fn take_visit(&mut self) -> Option<Arc<Duty>> {
-        let duty = self.visits.pop_front()?;
-        duty.is_queued.store(false, Ordering::SeqCst);
-        Some(duty)
+    fn take_poll(&mut self) -> Option<Arc<Worker>> {
+        let worker = self.polls.pop_front()?;
+        worker.is_queued.store(false, Ordering::SeqCst);
+        Some(worker)
     }
 
-    fn take_visit_without_disk(&mut self) -> Option<Arc<Duty>> {
-        if self.visits.front()?.assignment().uses_disk { None } else { self.take_visit() }
+    fn take_poll_without_disk(&mut self) -> Option<Arc<Worker>> {
+        if self.polls.front()?.assignment().uses_disk { None } else { self.take_poll() }
     }
 
-    /// How many visitors have to be added. The number doubles while that does not help, because
+    /// How many pollers have to be added. The number doubles while that does not help, because
     /// one stalled disk may have hundreds of logs.
     fn check_backlog(&mut self, now: Duration) -> usize {
-        if self.visits.is_empty() {
+        if self.polls.is_empty() {
             self.backlog = None;
             return 0;
         }
-        let added_visitors = match &self.backlog {
+        let added_pollers = match &self.backlog {
             Some(backlog) if now < backlog.check_at => return 0,
-            Some(backlog)
-                if self.free_visitors == 0 && backlog.visit_count < VISITS_PER_CHECK_MIN =>
-            {
-                (2 * backlog.added_visitors).clamp(1, self.visits.len())
+            Some(backlog) if self.free_pollers == 0 && backlog.poll_count < POLLS_PER_CHECK_MIN => {
+                (2 * backlog.added_pollers).clamp(1, self.polls.len())
             }
             _ => 0,
         };
         let check_at = now + CHECK_INTERVAL;
-        self.backlog = Some(Backlog { check_at, visit_count: 0, added_visitors });
-        added_visitors
+        self.backlog = Some(Backlog { check_at, poll_count: 0, added_pollers });
+        added_pollers
     }
 
     /// When the timer has to wake up.
@@ -198,12 +196,12 @@ impl Scheduler {
             started_at: Instant::now(),
             state: Mutex::new(State { log_count: 1, ..State::default() }),
             wakes_timer: Condvar::new(),
-            wakes_visitor: Condvar::new(),
+            wakes_poller: Condvar::new(),
         });
         let timer = Arc::clone(&scheduler);
         scheduler
             .spawn("cairnlog-timer", move || timer.run_timer())
-            .and_then(|()| scheduler.add_visitor())
+            .and_then(|()| scheduler.add_poller())
             .inspect_err(|_| scheduler.leave(&[]))?;
         Ok(scheduler)
     }
@@ -218,40 +216,40 @@ impl Scheduler {
         is_running
     }
 
-    /// Removes a log, which has these duties.
-    pub(super) fn leave(&self, duties: &[&Arc<Duty>]) {
+    /// Removes a log, which has these workers.
+    pub(super) fn leave(&self, workers: &[&Arc<Worker>]) {
         let mut state = self.state.lock();
         state.alarms.retain(|_, alarms| {
-            alarms.retain(|alarm| !duties.iter().any(|duty| Arc::ptr_eq(duty, &alarm.duty)));
+            alarms.retain(|alarm| !workers.iter().any(|worker| Arc::ptr_eq(worker, &alarm.worker)));
             !alarms.is_empty()
         });
         state.log_count -= 1;
         if state.log_count > 0 {
             return;
         }
-        // Duties refer to their scheduler, so it must not keep any.
+        // Workers refer to their scheduler, so it must not keep any.
         state.alarms.clear();
         state.starts.clear();
-        state.visits.clear();
+        state.polls.clear();
         drop(state);
         self.wakes_timer.notify_one();
-        self.wakes_visitor.notify_all();
+        self.wakes_poller.notify_all();
     }
 
-    pub(super) fn visit_periodically(&self, duty: &Arc<Duty>, period: Duration) {
+    pub(super) fn poll_periodically(&self, worker: &Arc<Worker>, period: Duration) {
         let now = self.started_at.elapsed();
-        self.change_plan(|state| state.add_periodic_alarm(Arc::clone(duty), period, now));
+        self.change_plan(|state| state.add_periodic_alarm(Arc::clone(worker), period, now));
     }
 
-    /// Calls [`Duty::handle_alarm`] after `delay`.
-    pub(super) fn set_alarm(&self, duty: &Arc<Duty>, delay: Duration) {
+    /// Calls [`Worker::handle_alarm`] after `delay`.
+    pub(super) fn set_alarm(&self, worker: &Arc<Worker>, delay: Duration) {
         let at = self.started_at.elapsed() + delay;
-        let alarm = Alarm { duty: Arc::clone(duty), period: None };
+        let alarm = Alarm { worker: Arc::clone(worker), period: None };
         self.change_plan(|state| state.add_alarm(at, alarm));
     }
 
-    pub(super) fn request_thread(&self, duty: &Arc<Duty>) {
-        self.change_plan(|state| state.starts.push(Arc::clone(duty)));
+    pub(super) fn request_thread(&self, worker: &Arc<Worker>) {
+        self.change_plan(|state| state.starts.push(Arc::clone(worker)));
     }
 
     /// Gives the timer more to do, and wakes it if it would sleep too long.
@@ -273,14 +271,14 @@ impl Scheduler {
         let mut state = self.state.lock();
         while state.log_count > 0 {
             let now = self.started_at.elapsed();
-            let to_raise = state.take_due_alarms(now);
+            let to_wake = state.take_due_alarms(now);
             let to_start = std::mem::take(&mut state.starts);
-            let missing_visitors = state.check_backlog(now);
-            if !state.visits.is_empty() {
-                self.wakes_visitor.notify_one();
+            let missing_pollers = state.check_backlog(now);
+            if !state.polls.is_empty() {
+                self.wakes_poller.notify_one();
             }
 
-            if to_raise.is_empty() && to_start.is_empty() && missing_visitors == 0 {
+            if to_wake.is_empty() && to_start.is_empty() && missing_pollers == 0 {
                 match state.next_deadline() {
                     Some(at) => self.wakes_timer.wait_for(&mut state, at.saturating_sub(now)),
                     None => self.wakes_timer.wait(&mut state),
@@ -289,65 +287,65 @@ impl Scheduler {
             }
 
             drop(state);
-            for duty in to_start {
-                self.start_thread(&duty);
+            for worker in to_start {
+                self.start_thread(&worker);
             }
-            for duty in to_raise {
-                duty.handle_alarm();
+            for worker in to_wake {
+                worker.handle_alarm();
             }
-            if (0..missing_visitors).any(|_| self.add_visitor().is_err()) {
-                self.visit_duties_without_disk();
+            if (0..missing_pollers).any(|_| self.add_poller().is_err()) {
+                self.poll_workers_without_disk();
             }
             state = self.state.lock();
         }
     }
 
-    fn start_thread(&self, duty: &Arc<Duty>) {
-        let own = Arc::clone(duty);
-        if self.spawn(duty.assignment().thread_name, move || own.run(Host::OwnThread)).is_err() {
-            duty.handle_failed_start();
-            self.change_plan(|state| state.queue_visit(duty));
+    fn start_thread(&self, worker: &Arc<Worker>) {
+        let own = Arc::clone(worker);
+        if self.spawn(worker.assignment().thread_name, move || own.run(Host::OwnThread)).is_err() {
+            worker.handle_failed_start();
+            self.change_plan(|state| state.queue_poll(worker));
         }
     }
 
-    /// Makes the visits that detect a stall on the timer, because all visitors may be stuck.
-    fn visit_duties_without_disk(&self) {
+    /// Makes the polls that detect a stall on the timer, because all pollers may be stuck.
+    fn poll_workers_without_disk(&self) {
         loop {
-            let Some(duty) = self.state.lock().take_visit_without_disk() else { return };
-            duty.run(Host::SharedThread);
+            let Some(worker) = self.state.lock().take_poll_without_disk() else { return };
+            worker.run(Host::SharedThread);
         }
     }
 
-    fn add_visitor(self: &Arc<Self>) -> io::Result<()> {
-        self.state.lock().free_visitors += 1;
-        let visitor = Arc::clone(self);
-        let spawned = self.spawn("cairnlog-idle", move || visitor.run_visitor());
-        spawned.inspect_err(|_| self.state.lock().free_visitors -= 1)
+    fn add_poller(self: &Arc<Self>) -> io::Result<()> {
+        self.state.lock().free_pollers += 1;
+        let poller = Arc::clone(self);
+        let spawned = self.spawn("cairnlog-idle", move || poller.run_poller());
+        spawned.inspect_err(|_| self.state.lock().free_pollers -= 1)
     }
 
-    /// Makes visits. Exits if there are none, unless no other visitor is free.
-    fn run_visitor(&self) {
+    /// Makes polls. Exits if there are none, unless no other poller is free.
+    fn run_poller(&self) {
         let mut state = self.state.lock();
         while state.log_count > 0 {
-            if let Some(duty) = state.take_visit() {
+            if let Some(worker) = state.take_poll() {
                 if let Some(backlog) = &mut state.backlog {
-                    backlog.visit_count += 1;
+                    backlog.poll_count += 1;
                 }
-                state.free_visitors -= 1;
+                state.free_pollers -= 1;
                 drop(state);
-                duty.run(Host::SharedThread);
+                worker.run(Host::SharedThread);
                 state = self.state.lock();
-                state.free_visitors += 1;
-            } else if state.free_visitors > 1 {
+                state.free_pollers += 1;
+            } else if state.free_pollers > 1 {
                 break;
             } else {
-                self.wakes_visitor.wait(&mut state);
+                self.wakes_poller.wait(&mut state);
             }
         }
-        state.free_visitors -= 1;
+        state.free_pollers -= 1;
     }
 
-    /// Starts a thread that nobody joins. A log waits for its duties instead (DUTY-3).
+    /// Starts a thread that nobody joins. A log waits for its workers instead (WORKER-3).
     fn spawn(&self, name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
         #[cfg(test)]
         if self.state.lock().refuses_threads {

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::duty::Duty;
 use super::flush::FlushTimer;
 use super::scheduler::Scheduler;
+use super::worker::Worker;
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::{Arc, Condvar, Mutex};
 
@@ -12,10 +12,10 @@ use crate::sync::{Arc, Condvar, Mutex};
 #[derive(Default)]
 pub(crate) struct ThreadSignals {
     is_stopping: AtomicBool,
-    /// Raised when maintenance has something to do.
-    pub(crate) background: Arc<Duty>,
+    /// Woken when maintenance has something to do.
+    pub(crate) background: Arc<Worker>,
     /// Checks for a stalled disk.
-    pub(super) watchdog: Arc<Duty>,
+    pub(super) watchdog: Arc<Worker>,
     /// Raised when the writer starts a new segment or needs zeros, and when the log stops.
     /// Interrupts the pause between two rounds of maintenance.
     pub(crate) round_due: Signal,
@@ -23,14 +23,14 @@ pub(crate) struct ThreadSignals {
     pub(crate) buffered: FlushTimer,
     /// Raised when the log stops. Interrupts the pauses of the background threads.
     pub(crate) stopping: Signal,
-    /// Set while the duties of the log are served.
+    /// Set while the workers of the log are served.
     pub(super) scheduler: Mutex<Option<Arc<Scheduler>>>,
-    /// How long the thread of a duty waits for more work. `None`: until the log stops.
+    /// How long the thread of a worker waits for more work. `None`: until the log stops.
     pub(super) linger: Mutex<Option<Duration>>,
 }
 
 impl ThreadSignals {
-    /// Asks every background thread to exit. `LogShared::stop_duties` wakes those of the duties.
+    /// Asks every background thread to exit. `LogShared::stop_workers` wakes those of the workers.
     pub(crate) fn stop(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
         self.round_due.raise();

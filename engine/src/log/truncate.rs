@@ -353,7 +353,7 @@ impl LogShared {
         maintenance.consumers_pending = true;
         drop(maintenance);
         self.finish_truncation().map_err(|error| self.handle_unfinished_truncation(error))?;
-        self.threads.background.raise();
+        self.threads.background.wake();
         Ok(())
     }
 

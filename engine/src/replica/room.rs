@@ -120,7 +120,7 @@ impl Replica {
     fn start_preparing(&self) {
         let shared = self.shared();
         if shared.has_threads {
-            shared.threads.background.raise();
+            shared.threads.background.wake();
         } else {
             shared.run_maintenance();
         }

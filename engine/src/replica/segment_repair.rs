@@ -464,7 +464,7 @@ impl SegmentRepair {
         counters.segments_spliced += 1;
         counters.spliced_bytes += self.fetched_bytes;
         drop(counters);
-        shared.threads.background.raise();
+        shared.threads.background.wake();
     }
 }
 

@@ -180,7 +180,7 @@ impl Replica {
         shared.reads.raise_commit_lsn(start_lsn);
         // This comes last, so that readers of the durable LSN find the new log with its checkpoint.
         shared.reads.progress().truncate(kept_lsn, start_lsn);
-        shared.threads.background.raise();
+        shared.threads.background.wake();
         Ok(truncated)
     }
 

@@ -113,8 +113,8 @@ pub(super) const HANDING: &[Mutation] = &[
         test: INTERLEAVINGS,
     },
     Mutation {
-        what: "a thread exits although its duty was raised meanwhile",
-        edits: &[("log/duty.rs", "if self.is_raised() {", "if self.is_raised() && false {")],
+        what: "a thread exits although its worker was woken meanwhile",
+        edits: &[("log/worker.rs", "if self.is_woken() {", "if self.is_woken() && false {")],
         test: INTERLEAVINGS,
     },
     Mutation {

@@ -288,7 +288,7 @@ impl Checkpoints {
 
         self.record_size(lsn, content_bytes);
         // Segments that older checkpoints needed can be dropped now.
-        self.threads.background.raise();
+        self.threads.background.wake();
         Ok(())
     }
 

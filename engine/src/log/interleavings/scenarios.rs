@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use shuttle::future::block_on;
 
-use super::super::duty::Host;
+use super::super::worker::Host;
 use super::super::{Log, Ticket};
 use super::bounded::Cost;
 use super::{check_all, sample, sample_slow};
@@ -177,7 +177,7 @@ fn a_dropped_ticket_with_one_departure() {
     check_all("a dropped ticket beside an append", Cost::Departure, 1, ticket_beside_append);
 }
 
-/// The threads of the log exit as soon as they have no work, and visits come at any time.
+/// The threads of the log exit as soon as they have no work, and polls come at any time.
 fn tickets_beside_exiting_threads(test: Arc<TestLog>) {
     *test.log.shared.threads.linger.lock() = Some(Duration::ZERO);
     test.spawn(|test| {
@@ -196,7 +196,7 @@ fn tickets_beside_exiting_threads(test: Arc<TestLog>) {
     test.end();
 }
 
-/// DUTY-2.
+/// WORKER-2.
 #[test]
 fn no_ticket_is_lost_when_threads_exit() {
     sample("threads that exit", || tickets_beside_exiting_threads(TestLog::new(config())));

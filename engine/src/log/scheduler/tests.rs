@@ -1,11 +1,11 @@
-//! Tests of duties and their scheduler: threads that exit, get stuck, or cannot be started.
+//! Tests of workers and their scheduler: threads that exit, get stuck, or cannot be started.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Barrier, Once};
 
 use super::*;
 use crate::disk::sim::{OperationKind, SimDisk};
-use crate::log::duty::Assignment;
+use crate::log::worker::Assignment;
 use crate::sync::RwLock;
 use crate::{AppendError, Config, Log, Lsn};
 
@@ -21,15 +21,15 @@ fn wait_until(what: &str, mut is_true: impl FnMut() -> bool) {
     }
 }
 
-fn periodic_duty(scheduler: &Arc<Scheduler>, work: impl Fn(Host) + Send + Sync + 'static) {
-    let duty = Arc::new(Duty::default());
-    duty.assign(Assignment {
+fn periodic_worker(scheduler: &Arc<Scheduler>, work: impl Fn(Host) + Send + Sync + 'static) {
+    let worker = Arc::new(Worker::default());
+    worker.assign(Assignment {
         thread_name: "test",
         uses_disk: true,
         work: Box::new(work),
         scheduler: Arc::clone(scheduler),
     });
-    scheduler.visit_periodically(&duty, Duration::from_millis(5));
+    scheduler.poll_periodically(&worker, Duration::from_millis(5));
 }
 
 /// A log with a scheduler of its own.
@@ -51,7 +51,7 @@ fn scheduler_of(log: &Log) -> Arc<Scheduler> {
 
 /// SCHEDULER-1.
 #[test]
-fn stuck_visits_delay_no_others() {
+fn stuck_polls_delay_no_others() {
     const STUCK: usize = 40;
     let scheduler = Scheduler::start().unwrap();
     let disk = Arc::new(RwLock::new(()));
@@ -60,26 +60,26 @@ fn stuck_visits_delay_no_others() {
     for _ in 0..STUCK {
         let disk = Arc::clone(&disk);
         let stuck_count = Arc::clone(&stuck_count);
-        periodic_duty(&scheduler, move |_| {
+        periodic_worker(&scheduler, move |_| {
             stuck_count.fetch_add(1, Ordering::SeqCst);
             drop(disk.read());
         });
     }
-    let visit_count = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&visit_count);
-    periodic_duty(&scheduler, move |_| _ = counted.fetch_add(1, Ordering::SeqCst));
+    let poll_count = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&poll_count);
+    periodic_worker(&scheduler, move |_| _ = counted.fetch_add(1, Ordering::SeqCst));
 
-    wait_until("all visits begin", || stuck_count.load(Ordering::SeqCst) >= STUCK);
-    let count_before = visit_count.load(Ordering::SeqCst);
-    wait_until("visits continue", || visit_count.load(Ordering::SeqCst) > count_before + 3);
-    assert_eq!(stuck_count.load(Ordering::SeqCst), STUCK, "DUTY-1");
+    wait_until("all polls begin", || stuck_count.load(Ordering::SeqCst) >= STUCK);
+    let count_before = poll_count.load(Ordering::SeqCst);
+    wait_until("polls continue", || poll_count.load(Ordering::SeqCst) > count_before + 3);
+    assert_eq!(stuck_count.load(Ordering::SeqCst), STUCK, "WORKER-1");
 
     drop(stall);
     scheduler.leave(&[]);
     wait_until("all threads exit", || Arc::strong_count(&scheduler) == 1);
 }
 
-/// DUTY-2 and DUTY-3.
+/// WORKER-2 and WORKER-3.
 #[test]
 fn threads_that_exit_at_once_lose_no_record() {
     let log = open_alone(&SimDisk::new(1), PATIENT_DEADLINE_MS);
@@ -118,22 +118,24 @@ fn a_log_works_without_further_threads() {
     drop(log.submit(b"for the close").unwrap());
     log.close().unwrap();
 
-    // The only visitor is stuck, and then an append hangs in the disk.
+    // The only poller is stuck, and then an append hangs in the disk.
     let log = open_alone(&disk, DEADLINE_MS);
     assert_eq!(log.durable_lsn(), Lsn::FIRST.plus(101));
     scheduler_of(&log).refuse_threads();
     let barrier = Arc::new(Barrier::new(2));
-    let of_visitor = Arc::clone(&barrier);
+    let of_poller = Arc::clone(&barrier);
     let once = Once::new();
-    periodic_duty(&scheduler_of(&log), move |_| {
+    periodic_worker(&scheduler_of(&log), move |_| {
         once.call_once(|| {
-            of_visitor.wait();
-            of_visitor.wait();
+            of_poller.wait();
+            of_poller.wait();
         });
     });
     barrier.wait();
     // The first round of maintenance may write, and must not be the one that hangs.
-    wait_until("all duties are idle", || log.shared.duties().iter().all(|duty| duty.is_idle()));
+    wait_until("all workers are idle", || {
+        log.shared.workers().iter().all(|worker| worker.is_idle())
+    });
     disk.hang_nth(OperationKind::Write, 1);
     let appender = log.clone();
     let appending = thread::spawn(move || appender.append(b"never written"));

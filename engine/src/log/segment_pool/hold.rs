@@ -108,7 +108,7 @@ impl SegmentPool {
     /// Pauses a thread that needs a held segment. The caller holds no lock.
     pub(super) fn pause_for_packing(&self) {
         // Maintenance seals segments, and starts the scrub thread.
-        self.threads.background.raise();
+        self.threads.background.wake();
         self.threads.stopping.wait_timeout(HOLD_PAUSE);
         // The disk is not stalled: the hold ends if the scrub gets no response.
         self.health.reset_append_stall_timer();
@@ -125,7 +125,7 @@ impl SegmentPool {
         self.packed_since_new_segment.fetch_add(1, Ordering::Relaxed);
         if self.packing.is_space_short() {
             // The next segment may fit now.
-            self.threads.background.raise();
+            self.threads.background.wake();
         }
     }
 }

@@ -64,7 +64,7 @@ impl Compactor {
         let before = std::mem::replace(&mut self.inputs.lock().later_scope, scope);
         if scope.is_some() && scope != before {
             self.due_ms.store(0, Ordering::SeqCst);
-            self.shared.threads.background.raise();
+            self.shared.threads.background.wake();
         }
     }
 

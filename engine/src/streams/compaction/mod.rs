@@ -155,7 +155,7 @@ impl Compactor {
         let is_changed = before != triggers(&inputs);
         if is_changed && inputs.erase_lsn.is_some() {
             self.due_ms.store(0, Ordering::SeqCst);
-            self.shared.threads.background.raise();
+            self.shared.threads.background.wake();
         }
     }
 

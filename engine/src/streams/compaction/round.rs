@@ -266,7 +266,7 @@ impl Round {
                 let number = segment.number();
                 event!(DEBUG, shared.disk, "compacted a segment", segment = number);
                 // A log that was full can prepare its next segment now.
-                shared.threads.background.raise();
+                shared.threads.background.wake();
                 self.has_rewritten = true;
                 self.note_surveyed(shared, segment, estimate.watched);
             }

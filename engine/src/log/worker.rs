@@ -1,17 +1,18 @@
 //! Background work that has a thread only while it is busy.
 //!
-//! A *duty* is one kind of background work of one log. Raising it starts a thread for it, unless it
-//! has one. That thread exits when it has waited in vain for a while. A *visit* is one short step
-//! of a duty on a thread that many logs share. Visits do the periodic work of idle logs, and stand
-//! in for a thread that cannot be started. `scheduler` starts the threads and makes the visits.
+//! A *worker* does one kind of background work of one log. Waking it starts a thread for it, unless
+//! it has one. That thread exits when it has waited in vain for a while. A *poll* is one short step
+//! of a worker on a thread that many logs share. Polls do the periodic work of idle logs, and stand
+//! in for a thread that cannot be started. `scheduler` starts the threads and makes the polls.
 //!
 //! Invariants
-//!  DUTY-1. At most one thread at a time does the work of a duty.
-//!  DUTY-2. After each `raise`, the work begins again, or its thread sees the flag. Tests:
+//!  WORKER-1. At most one thread at a time does the work of a worker.
+//!  WORKER-2. After each `wake`, the work begins again, or its thread sees the flag. Tests:
 //!      `threads_that_exit_at_once_lose_no_record`, and the model checker in `interleavings`.
-//!  DUTY-3. Once a duty is stopped, its work never runs again, and holds no reference to the log.
+//!  WORKER-3. Once a worker is stopped, its work never runs again, and holds no reference to the
+//!      log.
 //!
-//! Threads: any. No method takes another lock while it holds that of the duty.
+//! Threads: any. No method takes another lock while it holds that of the worker.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -22,16 +23,16 @@ use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::thread::{self, ThreadId};
 use crate::sync::{Arc, Condvar, Mutex, OnceLock};
 
-/// Where the work of a duty runs.
+/// Where the work of a worker runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Host {
     /// On a thread of its own, where it may wait for more work.
     OwnThread,
-    /// In a visit. Other logs wait meanwhile, so the work must return after one step.
+    /// In a poll. Other logs wait meanwhile, so the work must return after one step.
     SharedThread,
 }
 
-/// What a duty does, and who runs it.
+/// What a worker does, and who runs it.
 pub(super) struct Assignment {
     pub(super) thread_name: &'static str,
     pub(super) uses_disk: bool,
@@ -39,26 +40,26 @@ pub(super) struct Assignment {
     pub(super) scheduler: Arc<Scheduler>,
 }
 
-/// One kind of background work of a log.
+/// Does one kind of background work of a log. The threads of `tasks` serve async callers instead.
 #[derive(Default)]
-pub(crate) struct Duty {
-    /// A log without threads has none, and raising its duties does nothing.
+pub(crate) struct Worker {
+    /// A log without threads has none, and waking its workers does nothing.
     assignment: OnceLock<Assignment>,
-    /// Set without the lock, so that raising the duty again is cheap.
-    is_raised: AtomicBool,
-    /// The scheduler is going to raise the duty.
+    /// Set without the lock, so that waking the worker again is cheap.
+    is_woken: AtomicBool,
+    /// The scheduler is going to wake the worker.
     has_alarm: AtomicBool,
-    /// The duty waits for a visit. Only the scheduler uses this flag.
+    /// The worker waits for a poll. Only the scheduler uses this flag.
     pub(super) is_queued: AtomicBool,
     state: Mutex<State>,
-    /// Notified when the duty is raised, and when its work returns.
+    /// Notified when the worker is woken, and when its work returns.
     changed: Condvar,
 }
 
 #[derive(Default)]
 struct State {
     phase: Phase,
-    /// Ends the wait of a thread that does not sleep in [`Duty::wait`].
+    /// Ends the wait of a thread that does not sleep in [`Worker::wait`].
     waker: Option<Arc<dyn Waker>>,
 }
 
@@ -72,20 +73,20 @@ enum Phase {
     Stopped,
 }
 
-impl Duty {
+impl Worker {
     pub(super) fn assign(&self, assignment: Assignment) {
-        assert!(self.assignment.set(assignment).is_ok(), "a duty is assigned once");
+        assert!(self.assignment.set(assignment).is_ok(), "a worker is assigned once");
     }
 
     /// Has the work done. Never waits for the disk, or for a new thread.
-    pub(crate) fn raise(self: &Arc<Self>) {
-        if !self.is_raised.swap(true, Ordering::SeqCst) {
+    pub(crate) fn wake(self: &Arc<Self>) {
+        if !self.is_woken.swap(true, Ordering::SeqCst) {
             self.wake_or_start();
         }
     }
 
-    /// Raises the duty after `delay`, unless an earlier call is still going to do that.
-    pub(super) fn raise_after(self: &Arc<Self>, delay: Duration) {
+    /// Wakes the worker after `delay`, unless an earlier call is still going to do that.
+    pub(super) fn wake_after(self: &Arc<Self>, delay: Duration) {
         if let Some(assignment) = self.assignment.get()
             && !self.has_alarm.swap(true, Ordering::SeqCst)
         {
@@ -93,32 +94,32 @@ impl Duty {
         }
     }
 
-    /// The delay of [`Duty::raise_after`] has passed.
+    /// The delay of [`Worker::wake_after`] has passed.
     pub(super) fn handle_alarm(self: &Arc<Self>) {
         self.has_alarm.store(false, Ordering::SeqCst);
-        self.raise();
+        self.wake();
     }
 
-    pub(super) fn is_raised(&self) -> bool {
-        self.is_raised.load(Ordering::SeqCst)
+    pub(super) fn is_woken(&self) -> bool {
+        self.is_woken.load(Ordering::SeqCst)
     }
 
     /// Clears the flag, and returns whether it was set. Call it before looking for work.
     pub(super) fn take(&self) -> bool {
-        self.is_raised.swap(false, Ordering::SeqCst)
+        self.is_woken.swap(false, Ordering::SeqCst)
     }
 
-    /// For the duty's own thread: waits at most `timeout`, and then acts like [`Duty::take`].
+    /// For the worker's own thread: waits at most `timeout`, and then acts like [`Worker::take`].
     pub(super) fn wait(&self, timeout: Duration) -> bool {
         let mut state = self.state.lock();
-        if !self.is_raised() && !timeout.is_zero() {
+        if !self.is_woken() && !timeout.is_zero() {
             self.changed.wait_for(&mut state, timeout);
         }
         drop(state);
         self.take()
     }
 
-    /// For the duty's own thread: until the work returns, raising the duty calls `waker`.
+    /// For the worker's own thread: until the work returns, waking the worker calls `waker`.
     pub(super) fn set_waker(&self, waker: Arc<dyn Waker>) {
         self.state.lock().waker = Some(waker);
     }
@@ -144,13 +145,13 @@ impl Duty {
         }
     }
 
-    /// The scheduler could not start a thread, and makes a visit instead.
+    /// The scheduler could not start a thread, and makes a poll instead.
     pub(super) fn handle_failed_start(&self) {
         self.state.lock().phase = Phase::Idle;
         self.changed.notify_all();
     }
 
-    /// Does the work in the calling thread, unless another one is responsible for it (DUTY-1).
+    /// Does the work in the calling thread, unless another one is responsible for it (WORKER-1).
     pub(super) fn run(self: &Arc<Self>, host: Host) {
         let expected = if host == Host::OwnThread { Phase::Starting } else { Phase::Idle };
         let mut state = self.state.lock();
@@ -166,25 +167,25 @@ impl Duty {
 
         *self.state.lock() = State::default();
         self.changed.notify_all();
-        // A caller that found the duty running has started no thread (DUTY-2).
-        if self.is_raised() {
+        // A caller that found the worker running has started no thread (WORKER-2).
+        if self.is_woken() {
             self.wake_or_start();
         }
     }
 
-    /// Ends the wait of the duty's thread, without starting one.
+    /// Ends the wait of the worker's thread, without starting one.
     pub(super) fn interrupt(self: &Arc<Self>) {
         let is_running = matches!(self.state.lock().phase, Phase::Running(_));
         if is_running {
-            self.raise();
+            self.wake();
         }
     }
 
-    /// Stops the duty if no work is running or due, and returns whether it is stopped. Otherwise
+    /// Stops the worker if no work is running or due, and returns whether it is stopped. Otherwise
     /// waits for a change first, but at most for `timeout`.
     pub(super) fn stop_within(&self, timeout: Option<Duration>) -> bool {
         let mut state = self.state.lock();
-        if state.phase == Phase::Idle && !self.is_raised() {
+        if state.phase == Phase::Idle && !self.is_woken() {
             state.phase = Phase::Stopped;
         }
         if state.phase == Phase::Stopped {
@@ -203,12 +204,12 @@ impl Duty {
         self.state.lock().phase == Phase::Idle
     }
 
-    /// Whether the calling thread is inside the work of this duty.
+    /// Whether the calling thread is inside the work of this worker.
     pub(super) fn is_running_here(&self) -> bool {
         self.state.lock().phase == Phase::Running(thread::current().id())
     }
 
     pub(super) fn assignment(&self) -> &Assignment {
-        self.assignment.get().expect("the scheduler has only assigned duties")
+        self.assignment.get().expect("the scheduler has only assigned workers")
     }
 }
