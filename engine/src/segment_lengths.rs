@@ -4,7 +4,7 @@
 //! following segment is twice as long, up to [`Config::segment_bytes`]. The length depends only on
 //! the number of the segment, so a follower prepares the file that its leader is going to need.
 //! A log without replicas chooses among these lengths once it is trimmed; see
-//! `log::segment_pool::demand`.
+//! `log::segment_pool::working_set`.
 //!
 //! The format does not rely on this rule: each segment states its own length. A segment is longer
 //! than planned if its first batch needs that, and may be shorter on a nearly full disk. It may

@@ -474,7 +474,7 @@ fn recycled_files_at_every_operation() {
     explore(&explorer.seeds(1..3).cut_every(stride(12)), &Recycled);
 }
 
-/// A log whose trims keep its segments short, and whose demand rises and falls.
+/// A log whose trims keep its segments short, and whose working set grows and shrinks.
 struct ShortFiles;
 
 impl ShortFiles {
@@ -536,7 +536,7 @@ impl Scenario for ShortFiles {
     }
 }
 
-/// C11, DEMAND-1.
+/// C11, WORKING-SET-1.
 #[test]
 #[ignore = "slow"]
 fn short_reused_files_with_a_cut_at_each_operation() {

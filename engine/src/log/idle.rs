@@ -40,11 +40,11 @@ impl LogShared {
         }
         if idle_ms >= MEMORY_IDLE_MS {
             self.release_buffers();
-            self.lower_demand();
+            self.shrink_working_set();
         }
     }
 
-    fn lower_demand(&self) {
+    fn shrink_working_set(&self) {
         let end = self.last_write.lock().as_ref().map(|last| last.end);
         if let (Some(end), Some(mut maintenance)) = (end, self.maintenance.try_lock()) {
             self.pool.handle_idle(&mut maintenance, end);

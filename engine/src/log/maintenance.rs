@@ -104,7 +104,7 @@ impl LogShared {
 
     /// Runs the steps of a round that may fail without harm.
     fn run_optional_steps(&self, maintenance: &mut Maintenance) {
-        self.pool.fit_files_to_demand(maintenance);
+        self.pool.fit_files_to_working_set(maintenance);
         self.pool.yield_next_segment_if_claimed(maintenance);
         self.pool.prepare_segment_if_missing(maintenance);
         self.pool.prewrite_active_segment(maintenance);

@@ -230,7 +230,7 @@ impl Retention {
         log.pool.handle_trim(&mut maintenance, lsn);
         let trimmed = self.drop_before(log, &mut maintenance, lsn, reason);
         if trimmed.is_ok() {
-            log.pool.fit_files_to_demand(&mut maintenance);
+            log.pool.fit_files_to_working_set(&mut maintenance);
         }
         // Poison under the lock: its next holder must not trust a superblock that was not stored.
         trimmed.map_err(|failure| log.health.handle_superblock_failure(failure))

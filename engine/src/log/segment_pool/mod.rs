@@ -4,7 +4,7 @@
 //! - `prepare` gives the writer its next segment, and `election` a short one for elections.
 //! - `following` makes the files whose length the leader chooses.
 //! - `hold` makes a new file wait for packing.
-//! - `spares` keeps files for reuse, and `demand` fits all files to a trimmed log.
+//! - `spares` keeps files for reuse, and `working_set` fits all files to a trimmed log.
 //! - `zeros` writes zeros ahead of the appends.
 //! - `yielding` gives the space of the next segment to another log.
 //!
@@ -12,18 +12,18 @@
 //!
 //! Threads: the holder of the maintenance lock, which guards [`PoolState`].
 
-mod demand;
 mod election;
 mod following;
 mod hold;
 mod prepare;
 mod spares;
+mod working_set;
 mod yielding;
 mod zeros;
 
 pub(super) use spares::Spare;
 
-use demand::Demand;
+use working_set::WorkingSet;
 
 use super::clock::Clock;
 use super::compaction_control::CompactionControl;
@@ -56,7 +56,7 @@ pub(crate) struct UnusedSegment {
 /// The files of the pool. They change only under the maintenance lock.
 #[derive(Debug)]
 pub(crate) struct PoolState {
-    demand: Demand,
+    working_set: WorkingSet,
     spares: Vec<Spare>,
     /// A preallocated segment that the writer does not have.
     prepared: Option<UnusedSegment>,
@@ -74,7 +74,7 @@ impl PoolState {
         prepared: Option<UnusedSegment>,
     ) -> PoolState {
         PoolState {
-            demand: Demand::default(),
+            working_set: WorkingSet::default(),
             spares,
             prepared,
             leader_segment: None,

@@ -4,7 +4,7 @@
 
 use std::io;
 
-use super::demand::FilePlan;
+use super::working_set::FilePlan;
 use super::{PoolState, SegmentPool};
 use crate::directory::file_names::spare_name;
 use crate::directory::files::remove_if_exists;
@@ -41,7 +41,7 @@ impl SegmentPool {
         let bytes_max = to_u64(count_max).saturating_mul(self.config.segment_bytes);
         plan.keeps_spares
             && plan.suits(bytes)
-            && (is_within_count || spare_bytes < plan.demand_bytes)
+            && (is_within_count || spare_bytes < plan.working_set_bytes)
             && spare_bytes + bytes <= bytes_max
     }
 

@@ -1,17 +1,17 @@
-//! Fits the files of a trimmed log to its demand: the most bytes that it has needed since just
+//! Fits the files of a trimmed log to its working set: the most bytes that it has needed since just
 //! before its last trim. Retention counts as a trim.
 //!
 //! A log that is trimmed often therefore cycles through a few short files. It takes little space,
 //! and overwrites blocks that need no zeros first. If the trims stop, the segments grow again. The
-//! demand of an idle log is only what it holds, and it keeps no spares.
+//! working set of an idle log is only what it holds, and it keeps no spares.
 //!
 //! Replicas keep the lengths of `segment_lengths`, on which all nodes of a cluster agree. So does a
 //! log whose segments have a chosen length.
 //!
-//! Invariant DEMAND-1. The demand decides only the lengths of files that hold no records. Test:
-//!     `short_reused_files_with_a_cut_at_each_operation`.
+//! Invariant WORKING-SET-1. The working set decides only the lengths of files that hold no records.
+//!     Test: `short_reused_files_with_a_cut_at_each_operation`.
 //!
-//! Crash: the demand is not stored. After an open, it is the length of the log.
+//! Crash: the working set is not stored. After an open, it is the length of the log.
 
 use super::{SegmentPool, UnusedSegment};
 use crate::Lsn;
@@ -21,8 +21,8 @@ use crate::segment::Segment;
 use crate::segment_lengths::SegmentLengths;
 use crate::wal::scan::LogPosition;
 
-/// The demand fills at least this many segments, because only whole segments are dropped.
-const SEGMENTS_PER_DEMAND: u64 = 2;
+/// The working set fills at least this many segments, because only whole segments are dropped.
+const SEGMENTS_PER_WORKING_SET: u64 = 2;
 /// A segment is planned for this many writes or more, because each segment costs several syncs, and
 /// the space after its last batch is lost.
 const WRITES_PER_SEGMENT_MIN: u64 = 16;
@@ -31,7 +31,7 @@ const SHORT_LIFE_MS: u64 = 1000;
 
 /// What the trims since the open have shown.
 #[derive(Debug, Default)]
-pub(crate) struct Demand {
+pub(crate) struct WorkingSet {
     /// The records before this LSN are not needed, even if their segment stays.
     trim_lsn: Lsn,
     /// The bytes that were needed just before the last trim.
@@ -45,10 +45,10 @@ pub(crate) struct Demand {
 pub(in crate::log) struct FilePlan {
     /// The length of a new segment.
     pub(in crate::log) segment_bytes: u64,
-    /// The shortest file that is reused. The margin keeps a demand that wavers from replacing the
-    /// files again and again.
+    /// The shortest file that is reused. The margin keeps a working set that wavers from replacing
+    /// the files again and again.
     reused_bytes_min: u64,
-    pub(super) demand_bytes: u64,
+    pub(super) working_set_bytes: u64,
     pub(super) keeps_spares: bool,
 }
 
@@ -70,17 +70,17 @@ impl SegmentPool {
     /// Records that the log needs no record before `lsn`. Call it before their segments are
     /// dropped.
     pub(in crate::log) fn handle_trim(&self, maintenance: &mut Maintenance, lsn: Lsn) {
-        let demand = &mut maintenance.pool.demand;
-        if self.config.follows_demand() && lsn > demand.trim_lsn {
-            demand.peak_bytes = self.bytes_from(demand.trim_lsn);
-            demand.trim_lsn = lsn;
+        let working_set = &mut maintenance.pool.working_set;
+        if self.config.follows_demand() && lsn > working_set.trim_lsn {
+            working_set.peak_bytes = self.bytes_from(working_set.trim_lsn);
+            working_set.trim_lsn = lsn;
         }
     }
 
     /// Records that nothing was written for some seconds. The next round shrinks the files.
     pub(in crate::log) fn handle_idle(&self, maintenance: &mut Maintenance, end: LogPosition) {
-        maintenance.pool.demand.peak_bytes = 0;
-        maintenance.pool.demand.idle_end = Some(end);
+        maintenance.pool.working_set.peak_bytes = 0;
+        maintenance.pool.working_set.idle_end = Some(end);
     }
 
     /// Estimates the bytes from `lsn` to the end of the log. It counts all segments but the first
@@ -99,34 +99,34 @@ impl SegmentPool {
         self.reads.segments().bytes().saturating_sub(trimmed_bytes + unwritten_bytes)
     }
 
-    /// The files that suit the demand. `None` if the log has the lengths of `segment_lengths`.
+    /// The files that suit the working set. `None` if the log has the lengths of `segment_lengths`.
     pub(in crate::log) fn file_plan(&self, maintenance: &Maintenance) -> Option<FilePlan> {
-        if !self.config.follows_demand() || !self.is_trimmed(&maintenance.pool.demand) {
+        if !self.config.follows_demand() || !self.is_trimmed(&maintenance.pool.working_set) {
             return None;
         }
-        let Demand { trim_lsn, peak_bytes, idle_end } = maintenance.pool.demand;
-        let demand_bytes = peak_bytes.max(self.bytes_from(trim_lsn));
+        let WorkingSet { trim_lsn, peak_bytes, idle_end } = maintenance.pool.working_set;
+        let working_set_bytes = peak_bytes.max(self.bytes_from(trim_lsn));
 
         let state = self.state.lock();
         let writer = &state.writer;
         let is_idle = idle_end == Some(writer.durable_end()) && !writer.has_pending();
         let load_bytes = if is_idle { 0 } else { to_u64(writer.load_bytes()) };
         let bytes_for_load = load_bytes * WRITES_PER_SEGMENT_MIN;
-        let wanted_bytes = bytes_for_load.max(demand_bytes / SEGMENTS_PER_DEMAND);
+        let wanted_bytes = bytes_for_load.max(working_set_bytes / SEGMENTS_PER_WORKING_SET);
         let lengths = SegmentLengths::of(&self.config);
         let planned_bytes = lengths.longest_within(writer.next_segment_number(), wanted_bytes);
         let bytes_min = writer.next_segment_bytes_min();
         Some(FilePlan {
             segment_bytes: planned_bytes.max(bytes_min),
             reused_bytes_min: (planned_bytes / 2).max(bytes_min),
-            demand_bytes,
+            working_set_bytes,
             keeps_spares: !is_idle,
         })
     }
 
     /// Whether the log was trimmed, or retention is going to drop its first few segments.
-    fn is_trimmed(&self, demand: &Demand) -> bool {
-        demand.trim_lsn > Lsn::FIRST
+    fn is_trimmed(&self, working_set: &WorkingSet) -> bool {
+        working_set.trim_lsn > Lsn::FIRST
             || self.has_dropped_segments()
             || self
                 .retention_limits
@@ -147,15 +147,15 @@ impl SegmentPool {
             && self.clock.now_ms().abs_diff(segment.extent().last_time_ms) < SHORT_LIFE_MS
     }
 
-    /// Gives back the space of spares, reserve and prepared segment that exceeds the demand.
-    pub(in crate::log) fn fit_files_to_demand(&self, maintenance: &mut Maintenance) {
+    /// Gives back the space of spares, reserve and prepared segment that exceeds the working set.
+    pub(in crate::log) fn fit_files_to_working_set(&self, maintenance: &mut Maintenance) {
         let Some(plan) = self.file_plan(maintenance) else { return };
         self.remove_needless_spares(maintenance, plan);
         if self.space.is_reserve_in_use() {
             // No file can be created meanwhile.
             return;
         }
-        self.space.fit_reserve(plan.demand_bytes);
+        self.space.fit_reserve(plan.working_set_bytes);
 
         let mut state = self.state.lock();
         let writer = &mut state.writer;
