@@ -7,7 +7,7 @@ use super::{Broken, Random, TURN_MS, World};
 /// `CAIRNLOG_SEEDS` and `CAIRNLOG_SEED` choose other seeds, and `CAIRNLOG_TRACE` prints the events.
 fn run_seeds(disks: &Disks, scenario: fn(&mut World) -> Result<(), Broken>) {
     let variable = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let all_seeds = 1..=variable("CAIRNLOG_SEEDS").unwrap_or(1);
+    let all_seeds = 1..=variable("CAIRNLOG_SEEDS").unwrap_or(2);
     let mut failed = Vec::new();
     for seed in variable("CAIRNLOG_SEED").map_or(all_seeds, |seed| seed..=seed) {
         let mut world = World::with_disks(seed, disks, Random::new(seed));
