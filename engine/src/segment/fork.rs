@@ -128,6 +128,8 @@ fn create_or_use_reserve<'a>(
     match NewFile::create(disk, name, bytes) {
         Err(full) if is_full(&full) => match disk.open(RESERVE_FILE_NAME, Access::Write) {
             Ok(reserve) if reserve.len()? >= bytes => {
+                // The rest is for the next reserve. After a failure, the fork is only longer.
+                let _ = reserve.resize(bytes);
                 NewFile::reuse(disk, RESERVE_FILE_NAME, reserve, name)
             }
             _ => Err(full),
