@@ -57,7 +57,7 @@ impl SegmentPool {
             return 0;
         }
         let lengths = SegmentLengths::of(&self.config);
-        let bytes_max = self.space.measure().headroom_bytes.min(wanted.bytes - 1);
+        let bytes_max = self.space.bytes_for_short_segment().min(wanted.bytes - 1);
         let bytes = lengths.longest_within(wanted.number, bytes_max);
         let is_allowed = || bytes == lengths.bytes(wanted.number) || self.may_shorten_to(bytes);
         if bytes <= bytes_max && is_allowed() { bytes } else { 0 }

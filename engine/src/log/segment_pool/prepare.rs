@@ -250,8 +250,12 @@ impl SegmentPool {
         let segments = self.reads.segments().all();
         let has_short_segment =
             segments.iter().any(|segment| segment.header.segment_bytes < self.config.segment_bytes);
-        let has_nothing_to_free =
-            segments.len() == 1 && self.config.follows_demand() && !self.superblock.has_streams();
+        let has_nothing_to_free = if self.superblock.has_streams() {
+            let file_bytes = self.reads.segment_file_bytes();
+            self.config.is_replica && file_bytes / 2 < self.config.segment_bytes
+        } else {
+            segments.len() == 1 && self.config.follows_demand()
+        };
         let has_freed_segments = self.has_dropped_segments()
             || segments.iter().any(|segment| segment.extent().is_compacted());
         has_freed_segments

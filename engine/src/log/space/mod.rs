@@ -237,7 +237,7 @@ impl SpaceManager {
             purpose
         };
         if matches!(purpose, Purpose::CatchUp | Purpose::Segment) {
-            self.make_reserve_before_segment()?;
+            self.make_reserve_before_segment(purpose, bytes)?;
         }
         let fits = match self.disk.space() {
             // Without a claim, the file system itself decides. Its figure may be an estimate.
@@ -312,12 +312,9 @@ impl SpaceManager {
             has_streams: self.superblock.has_streams(),
             is_compaction_on: self.compaction.is_on(),
             segment_count: segments.len(),
-            last_segment_bytes: match segments.last() {
-                Some(last) if self.config.follows_demand() => last.header.segment_bytes,
-                Some(last) => lengths.bytes(last.number()),
-                None => lengths.bytes(1),
-            },
-            plain_bytes: segments.bytes(),
+            last_segment_bytes: segments
+                .last()
+                .map_or(lengths.bytes(1), |last| last.header.segment_bytes),
             file_bytes: self.reads.segment_file_bytes(),
         }
     }
@@ -348,9 +345,21 @@ impl SpaceManager {
     }
 
     /// Gives the reserve its length before a new segment can use up that space.
-    fn make_reserve_before_segment(&self) -> io::Result<()> {
+    fn make_reserve_before_segment(&self, purpose: Purpose, segment_bytes: u64) -> io::Result<()> {
         let log = self.log_shape();
+        let need = reserve_length::need(&self.config, log);
         let bytes = reserve_length::reserve_bytes(&self.config, log);
+        if let Some(least_bytes) = self.least_reserve_bytes(purpose, segment_bytes) {
+            let total_bytes = self.bytes_for_rewrite();
+            if total_bytes < segment_bytes + least_bytes {
+                if need != Need::Optional {
+                    return Err(io::ErrorKind::StorageFull.into());
+                }
+            } else if total_bytes < segment_bytes + bytes.max(self.reserve.goal_bytes()) {
+                return self.reserve.set_goal(least_bytes);
+            }
+        }
+
         let goal_bytes = self.reserve.goal_bytes();
         let is_reserve_spent = self.reserve.held_bytes() < goal_bytes;
         if bytes < goal_bytes
@@ -361,7 +370,6 @@ impl SpaceManager {
             let _ = self.reserve.set_goal(bytes);
         }
 
-        let need = reserve_length::need(&self.config, log);
         if need == Need::Optional {
             return Ok(());
         }
@@ -373,6 +381,31 @@ impl SpaceManager {
         }
         let enlarged = self.reserve.set_goal(bytes);
         if need == Need::Required { enlarged } else { Ok(()) }
+    }
+
+    /// See [`reserve_length::least_bytes`]. A follower does not choose the length of a segment that
+    /// the leader has begun, so it only keeps what it has.
+    fn least_reserve_bytes(&self, purpose: Purpose, segment_bytes: u64) -> Option<u64> {
+        if !reserve_length::may_shrink(&self.config, self.log_shape()) {
+            return None;
+        }
+        // After an open or a truncation, this measures the file.
+        self.reserve.restore();
+        let segments = self.reads.segments().all();
+        let longest_bytes = segments.iter().map(|segment| segment.file_bytes()).max()?;
+        let least = |bytes| reserve_length::least_bytes(&self.config, longest_bytes, bytes);
+        Some(match purpose {
+            Purpose::CatchUp => least(0).min(self.reserve.goal_bytes()),
+            _ => least(segment_bytes),
+        })
+    }
+
+    /// The space that a short segment could get, also from the reserve. Asks the file system.
+    pub(super) fn bytes_for_short_segment(&self) -> u64 {
+        let headroom_bytes = self.measure().headroom_bytes;
+        let least_bytes = self.least_reserve_bytes(Purpose::Segment, 0);
+        let with_reserve = least_bytes.map(|bytes| self.bytes_for_rewrite().saturating_sub(bytes));
+        headroom_bytes.max(with_reserve.unwrap_or(0))
     }
 
     /// Whether a job has taken space from the reserve, and is not finished.

@@ -5,8 +5,12 @@
 //!      before compaction is on. Test: `half_living_segments_are_compacted_on_a_full_disk`.
 //!  RESERVE-3. That larger reserve never keeps a log of less than two segments from getting its
 //!      next one. Test: `a_short_log_gives_up_the_larger_reserve`.
+//!  RESERVE-5. A short log gives up a part of its reserve for the segment that ends a long one, and
+//!      for which that long one has left room. Test: `a_deletion_always_leads_to_free_space`.
 
 use crate::Config;
+use crate::disk::ALIGNMENT;
+use crate::segment_lengths::SegmentLengths;
 
 /// A log with at most this many segments has nothing to pack.
 const NEW_LOG_SEGMENTS_MAX: usize = 2;
@@ -19,9 +23,7 @@ pub(super) struct LogShape {
     pub(super) segment_count: usize,
     /// The length of the newest segment.
     pub(super) last_segment_bytes: u64,
-    /// The length of all segments before packing.
-    pub(super) plain_bytes: u64,
-    /// The length of all segment files.
+    /// The length of all segment files, some of which may be packed or compacted.
     pub(super) file_bytes: u64,
 }
 
@@ -46,16 +48,32 @@ impl Config {
     }
 }
 
-/// While the segments are short, the length of the log suffices: a truncation cannot remove more,
-/// and no segment to pack is longer.
+/// While the segments are short, the length of their files suffices: a truncation cannot remove
+/// more, and no segment to rewrite is longer.
 pub(super) fn reserve_bytes(config: &Config, log: LogShape) -> u64 {
     if reserves_for_compaction(config, log) {
         config.compaction_reserve_bytes()
     } else if log.last_segment_bytes >= config.segment_bytes {
         config.fork_reserve_bytes
     } else {
-        config.fork_reserve_bytes.min(log.plain_bytes.max(log.last_segment_bytes))
+        config.fork_reserve_bytes.min(log.file_bytes.max(log.last_segment_bytes))
     }
+}
+
+/// Whether the log may give up a part of its reserve for a segment (RESERVE-5).
+pub(super) fn may_shrink(config: &Config, log: LogShape) -> bool {
+    let grows = SegmentLengths::of(config).is_short(1);
+    grows && config.is_replica && log.has_streams && !reserves_for_compaction(config, log)
+}
+
+/// The space that such a log keeps for its reserve beside a new segment of `segment_bytes`.
+///
+/// Only a sealed segment can be freed, which takes a next one. So a new segment leaves as much as
+/// it takes, and 3/8 of that are for its successor.
+pub(super) fn least_bytes(config: &Config, longest_file_bytes: u64, segment_bytes: u64) -> u64 {
+    let for_rewrite_bytes = config.fork_reserve_bytes.min(longest_file_bytes) / 8 * 5;
+    let bytes = for_rewrite_bytes.max(config.fork_reserve_bytes.min(segment_bytes));
+    bytes - bytes % ALIGNMENT as u64
 }
 
 pub(super) fn need(config: &Config, log: LogShape) -> Need {
@@ -93,17 +111,15 @@ mod tests {
             is_compaction_on: false,
             segment_count: 3,
             last_segment_bytes: 4 * MIB,
-            plain_bytes: 7 * MIB,
             file_bytes: 7 * MIB,
         };
         let full = LogShape {
             segment_count: 7,
             last_segment_bytes: 64 * MIB,
-            plain_bytes: 127 * MIB,
             file_bytes: 127 * MIB,
             ..short
         };
-        let long = LogShape { plain_bytes: 191 * MIB, file_bytes: 191 * MIB, ..full };
+        let long = LogShape { file_bytes: 191 * MIB, ..full };
         for (log, reserve_mib, expected_need) in [
             (short, 7, Need::Optional),
             (LogShape { is_compaction_on: true, ..short }, 7, Need::Required),
@@ -115,6 +131,16 @@ mod tests {
             let config = Config::default();
             assert_eq!(reserve_bytes(&config, log), reserve_mib * MIB, "{log:?}");
             assert_eq!(need(&config, log), expected_need, "{log:?}");
+        }
+    }
+
+    #[test]
+    fn a_segment_leaves_room_for_its_successor() {
+        for (longest_mib, segment_mib, least_kib) in
+            [(4, 8, 8192), (8, 1, 5120), (32, 64, 16_384), (64, 1, 10_240)]
+        {
+            let bytes = least_bytes(&Config::default(), longest_mib * MIB, segment_mib * MIB);
+            assert_eq!(bytes >> 10, least_kib, "{longest_mib} {segment_mib}");
         }
     }
 }
