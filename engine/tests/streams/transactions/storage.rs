@@ -1,5 +1,6 @@
 //! Transactions and the disk: the format level, a full disk, erasure and packing.
 
+use cairnlog_engine::Config;
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::internals::TransactionFault;
 use cairnlog_engine::streams::{
@@ -34,6 +35,11 @@ fn only_the_first_id_raises_the_level() {
     assert_eq!(level_of(&disk), 9);
 }
 
+/// Each append takes 4 KiB of a segment of 1 MiB.
+fn leader_with_default_blocks() -> Leader {
+    Leader::with(Config::with_segment_bytes(1 << 20))
+}
+
 /// Leaves no free space, and appends to `t` until that is refused.
 fn fill(leader: &Leader) {
     leader.node.disk.set_free_bytes(Some(0));
@@ -44,7 +50,7 @@ fn fill(leader: &Leader) {
 
 #[test]
 fn a_full_disk_lets_each_transaction_end() {
-    let leader = Leader::with(config_of(1 << 20));
+    let leader = leader_with_default_blocks();
     let [w, x, y, z] = ["w", "x", "y", "z"].map(|id| leader.start(id));
     leader.run([w.send("s", "a"), x.send("s", "b"), y.send("s", "c"), z.send("s", "d")]);
     fill(&leader);
@@ -103,7 +109,7 @@ fn each_transaction_that_has_begun_ends() {
 
 #[test]
 fn no_transaction_begins_or_grows_without_room_for_its_end() {
-    let leader = Leader::with(config_of(1 << 20));
+    let leader = leader_with_default_blocks();
     let producers = begin_many(&leader, 300);
     leader.run_many(producers.iter().map(Producer::abort));
     leader.node.fill_up_to_last_segment();
@@ -113,7 +119,7 @@ fn no_transaction_begins_or_grows_without_room_for_its_end() {
     let metadata = "m".repeat(1000);
     let groups: Vec<String> = (0..100).map(|number| format!("g{number}")).collect();
     let offsets =
-        groups.iter().map(|g| producers[0].send("t", "").committing_with(g, 1, &metadata));
+        groups.iter().map(|g| producers[0].send("t", "").committing_with(g, 0, &metadata));
     let staged = offsets.take_while(|offset| leader.attempt(offset.clone()).is_ok()).count();
     assert!((1..100).contains(&staged), "{staged}");
 
@@ -123,7 +129,7 @@ fn no_transaction_begins_or_grows_without_room_for_its_end() {
 
 #[test]
 fn more_transactions_than_the_last_segment_can_end_block_no_trim() {
-    let leader = Leader::with(config_of(1 << 20));
+    let leader = leader_with_default_blocks();
     let producers = begin_many(&leader, 600);
     leader.run([records("t", "ab")]);
     leader.node.disk.set_free_bytes(Some(0));
@@ -132,6 +138,7 @@ fn more_transactions_than_the_last_segment_can_end_block_no_trim() {
 
     leader.run([StreamAppend::to("t").trimming(1)]);
     leader.node.disk.set_free_bytes(None);
+    leader.node.disk.pass_ms(5000);
     leader.run_many(producers[ended..].iter().map(Producer::commit));
 }
 
