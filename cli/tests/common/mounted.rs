@@ -94,9 +94,17 @@ impl Mounted {
 
     /// A file system in memory with exactly this size.
     pub(crate) fn in_memory(scratch: &Path, bytes: u64) -> Mounted {
+        Mounted::tmpfs(scratch, &format!("size={bytes}"))
+    }
+
+    /// Like [`Mounted::in_memory`], for at most this many files and folders.
+    pub(crate) fn with_inodes(scratch: &Path, bytes: u64, inodes: u64) -> Mounted {
+        Mounted::tmpfs(scratch, &format!("size={bytes},nr_inodes={inodes}"))
+    }
+
+    fn tmpfs(scratch: &Path, options: &str) -> Mounted {
         let folder = make_mount_point(scratch);
-        let size = format!("size={bytes}");
-        run(Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(&folder));
+        run(Command::new("mount").args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(&folder));
         Mounted(folder)
     }
 

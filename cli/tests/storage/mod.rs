@@ -5,3 +5,4 @@ mod defaults;
 mod each_file;
 mod filesystems;
 mod kill;
+mod reserve;
