@@ -22,6 +22,14 @@ impl Replica {
         last.disk.map(|_| last.headroom_bytes)
     }
 
+    /// Advice for the operator, if the disk is too small to be freed once it is full. Waits for
+    /// the disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn small_disk_warning(&self) -> Option<String> {
+        self.shared().space.small_disk().map(|disk| disk.to_string())
+    }
+
     /// If `is_wanted`, and this disk has no space for a segment that the leader has begun, makes
     /// the other logs on the file system give up their next segments. That lasts until the next
     /// call.

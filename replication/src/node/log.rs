@@ -41,6 +41,7 @@ use crate::driver::event::Event;
 use crate::driver::handle::Handle;
 use crate::driver::node_status::NodeStatus;
 use crate::driver::storage::Storage;
+use crate::events::{self, EventKind};
 use crate::protocol::history::History;
 use crate::protocol::lineages::Lineages;
 use crate::protocol::node_id::NodeId;
@@ -106,6 +107,9 @@ impl Log {
             newest_member_request: AtomicU64::new(0),
             promoted_epoch: AtomicU64::new(0),
         });
+        if let Some(reason) = log.replica().small_disk_warning() {
+            site.event_sink.emit(events::Event::new(EventKind::Warning).text("reason", reason));
+        }
         let responding = tokio::spawn(responder_task.run(Arc::downgrade(&log)));
         (log, responding)
     }

@@ -5,6 +5,7 @@
 //! - `budget` has the claims of all logs on a file system, ranked by their [`Purpose`].
 //! - `claim` gives a job its files, with the space of the `reserve` if there is no other.
 //! - `disk_limit` measures the files against `Config::retain_disk_bytes`.
+//! - `small_disk` finds a disk that is too small to be freed.
 //!
 //! The *headroom* is the free space that nothing more important than new records has claimed. The
 //! disk is *full* when the next segment does not fit into it. Other programs write too, so a claim
@@ -18,6 +19,7 @@ mod disk_limit;
 mod level;
 mod reserve;
 mod reserve_length;
+mod small_disk;
 #[cfg(all(test, not(shuttle)))]
 mod tests;
 
