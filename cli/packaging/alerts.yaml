@@ -47,7 +47,7 @@ groups:
           summary: Records cannot be stored. Usually the disk is full.
           page: run/disk-space.md#the-disk-is-full
       - alert: CairnlogDiskLow
-        expr: cairnlog_disk_free_bytes / cairnlog_disk_total_bytes < 0.1 or on(instance, log) cairnlog_problem{kind="disk_low"} == 1
+        expr: (cairnlog_headroom_bytes or cairnlog_disk_free_bytes) / cairnlog_disk_total_bytes < 0.1 or on(instance, log) cairnlog_problem{kind="disk_low"} == 1
         for: 5m
         annotations:
           summary: The disk is filling up. `cairnlog du` shows with what, and `cairnlog compact --server ADDR` frees deleted records.

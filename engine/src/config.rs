@@ -23,7 +23,7 @@ pub struct Config {
     pub segment_bytes: u64,
     /// Start the log with a segment of as little as 1/64 of `segment_bytes`, and double the length
     /// with each segment. Once a log without replicas is trimmed, the length follows the records
-    /// that it needs. The fork reserve follows the log too. A record that needs a longer segment
+    /// that it needs. The reserve follows the log too. A record that needs a longer segment
     /// gets one. Default: `None`, which means true unless `segment_bytes` was changed.
     pub starts_small: Option<bool>,
     /// Alignment of batches: a power of two from 512 to 65536, at least the atomic write unit of
@@ -77,9 +77,9 @@ pub struct Config {
     /// The maximum size of the batches that a truncation may remove. The batches are first copied
     /// to a file beside the log. Default: 1 GiB.
     pub fork_bytes_max: u64,
-    /// Space that is reserved on the disk, so that a truncation of up to this many bytes works on a
-    /// full disk. A log with streams may raise it to 5/8 of a segment, for compaction. 0: none.
-    /// Default: 16 MiB.
+    /// The length of the reserve: a file that holds space for a truncation, an election, a
+    /// checkpoint or a rewritten segment on a full disk. A log with streams may raise it to 5/8 of
+    /// a segment, for compaction. 0: none. Default: 16 MiB.
     pub fork_reserve_bytes: u64,
     /// Number of the embedder's checkpoints to keep, at least 2: if the newest one is damaged, the
     /// one before it is used. Default: 2.

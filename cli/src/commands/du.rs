@@ -178,8 +178,8 @@ fn largest_table(largest: &Largest) -> String {
 
 fn replica_table(replicas: &[ReplicaUsage]) -> String {
     let unknown = || "-".to_owned();
-    let mut rows =
-        vec![["node", "log", "live", "dead", "files", "free", "disk"].map(str::to_owned)];
+    let titles = ["node", "log", "live", "dead", "files", "free", "disk", "headroom"];
+    let mut rows = vec![titles.map(str::to_owned)];
     for ReplicaUsage { node_id, log, usage } in replicas {
         rows.push([
             node_id.map_or_else(unknown, |node_id| node_id.to_string()),
@@ -189,6 +189,7 @@ fn replica_table(replicas: &[ReplicaUsage]) -> String {
             size(usage.file_bytes),
             usage.free_bytes.map_or_else(unknown, size),
             usage.total_bytes.map_or_else(unknown, size),
+            usage.headroom_bytes.map_or_else(unknown, size),
         ]);
     }
     table(&rows)

@@ -43,6 +43,7 @@ fn a_deletion_shows_at_once_with_its_holder_and_the_cure() {
     assert_eq!(replica["dead_bytes"], 300_000);
     assert_eq!(replica["hold"]["name"], "audit");
     assert!(replica["free_bytes"].as_u64().unwrap() < replica["total_bytes"].as_u64().unwrap());
+    assert!(replica["headroom_bytes"].as_u64().unwrap() <= replica["free_bytes"].as_u64().unwrap());
     let printed = text(node.client("du").output().unwrap());
     assert!(
         printed.ends_with(&format!(": cairnlog compact --server {}\n", node.quic)),
@@ -135,5 +136,6 @@ fn a_filling_disk_is_a_problem_while_appends_still_work() {
     let (_, metrics) = node.get("/metrics").unwrap();
     assert!(metrics.contains("\ncairnlog_problem{kind=\"disk_low\"} 1\n"), "{metrics}");
     assert!(metrics.contains("\ncairnlog_disk_total_bytes 33554432\n"), "{metrics}");
+    assert!(metrics.contains("\ncairnlog_headroom_bytes "), "{metrics}");
     node.stop();
 }

@@ -89,6 +89,7 @@ lenient! {
         pub log_bytes: Option<u64>,
         pub disk_free_bytes: Option<u64>,
         pub disk_total_bytes: Option<u64>,
+        pub headroom_bytes: Option<u64>,
         pub format_level: Option<u64>,
         pub record_bytes_max: Option<usize>,
         pub append_p50_ms: Option<f64>,

@@ -226,6 +226,8 @@ pub struct Status {
     pub disk_free_bytes: Option<u64>,
     /// The size of that file system, in bytes.
     pub disk_total_bytes: Option<u64>,
+    /// The part of the free space that new segments may use.
+    pub(crate) headroom_bytes: Option<u64>,
     /// The format level of the log. From level 5 on, versions that do not support keys and headers
     /// can neither open the log nor join its cluster. From level 6 on, the same holds for versions
     /// without compaction. `None` while the node has no open log.
@@ -360,6 +362,7 @@ impl Status {
         status["leader_priority"] = json!(self.leader_priority);
         status["disk_free_bytes"] = json!(self.disk_free_bytes);
         status["disk_total_bytes"] = json!(self.disk_total_bytes);
+        status["headroom_bytes"] = json!(self.headroom_bytes);
         status["format_level"] = json!(self.format_level);
         status["compaction"] = json!(self.compaction.as_ref().map(compaction_to_json));
         status["compaction_refused_because"] = json!(self.compaction_refused_because);

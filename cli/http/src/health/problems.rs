@@ -286,7 +286,8 @@ impl Checker<'_> {
 
     fn check_free_space(&mut self, node: &ParsedStatus) {
         let status = self.replica.status;
-        let Some(free_bytes) = status.disk_free_bytes else { return };
+        // Nodes before 0.1.5 report no headroom.
+        let Some(free_bytes) = status.headroom_bytes.or(status.disk_free_bytes) else { return };
         let total_bytes = status.disk_total_bytes.unwrap_or(0);
         let Some(percent) = free_bytes.saturating_mul(100).checked_div(total_bytes) else { return };
         let compacts = status.compaction.as_ref().is_some_and(|state| state.on == Some(true));
@@ -306,7 +307,8 @@ impl Checker<'_> {
             "retain_bytes limits the log"
         };
         let mut text = format!(
-            "only {percent} % of the disk is free: `cairnlog du` shows what fills it, and {advice}"
+            "only {percent} % of the disk is free for new records: `cairnlog du` shows what fills \
+             it, and {advice}"
         );
         let archives = replicas.iter().filter_map(|replica| replica.status.archive.as_ref());
         let savings = archives.filter_map(|archive| archive.could_save_bytes);
@@ -448,6 +450,15 @@ mod tests {
         assert!(!is_low(24, 1, false));
         assert!(!is_low(5, 70, true));
         assert!(is_low(4, 70, true));
+    }
+
+    #[test]
+    fn claimed_space_is_not_free() {
+        for (headroom_bytes, is_low) in [(24, true), (25, false)] {
+            let node = json!({"disk_free_bytes": 30, "headroom_bytes": headroom_bytes,
+                "disk_total_bytes": 100, "log_bytes": 70});
+            assert_eq!(NodeHealth::of(&ParsedStatus::from(node)).has(1, Kind::DiskLow), is_low);
+        }
     }
 
     #[test]

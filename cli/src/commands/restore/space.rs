@@ -89,7 +89,6 @@ impl VoterDisk {
         }
         let node_id = node.node_id?;
         let free_bytes = status.disk_free_bytes?;
-        let headroom_bytes = status.json["headroom_bytes"].as_u64();
         let packs = status.jobs.iter().any(|job| job.name.as_deref() == Some("packing"));
         let waiting_segments = status.archive.as_ref().and_then(|archive| archive.waiting);
         let replica = ReplicaSpace {
@@ -99,7 +98,7 @@ impl VoterDisk {
             segment_bytes: status.segment_bytes.unwrap_or(Config::default().segment_bytes).max(1),
             packs,
             has_segments_to_pack: packs && waiting_segments > Some(0),
-            reports_headroom: headroom_bytes.is_some(),
+            reports_headroom: status.headroom_bytes.is_some(),
             behind_bytes: health.progress(node_id, log).map_or(0, |progress| progress.behind_bytes),
             dead_bytes: status.streams.as_ref().and_then(|streams| streams.dead_bytes).unwrap_or(0),
         };
@@ -107,7 +106,7 @@ impl VoterDisk {
             id: status.disk_id.clone(),
             total_bytes: status.disk_total_bytes,
             free_bytes,
-            usable_bytes: headroom_bytes.unwrap_or(free_bytes),
+            usable_bytes: status.headroom_bytes.unwrap_or(free_bytes),
             replicas: vec![replica],
         })
     }

@@ -28,7 +28,7 @@ fill app/audit 512
 fill app/debug 2048
 fill app/import 1024
 fill clicks 6144
-VARIES='[0-9.]+ [MG]iB +[0-9.]+ [MG]iB +[0-9.]+ [MG]iB *$' run what-fills-the-disk
+VARIES='( +[0-9.]+ [MG]iB){4} *$' run what-fills-the-disk
 
 run change-retention
 eventually stream_has app/debug '.first_sequence > 0'

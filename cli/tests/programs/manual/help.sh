@@ -81,7 +81,7 @@ prints cairnlog-stream-erase.2 '^dir +erased$'
 run cairnlog-clients
 prints cairnlog-clients '^1 +native +- +127.0.0.1 '
 run cairnlog-du
-prints cairnlog-du '^node +log +live +dead +files +free +disk$'
+prints cairnlog-du '^node +log +live +dead +files +free +disk +headroom$'
 run cairnlog-compact
 prints cairnlog-compact '^rewrote 0 segments'
 run cairnlog-stream-delete

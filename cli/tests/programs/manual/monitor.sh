@@ -13,6 +13,7 @@ promtool check config prometheus.yml
 promtool test rules "$CLONE/cli/tests/programs/manual/lag-alert.yaml"
 promtool test rules "$CLONE/cli/tests/programs/manual/backup-alerts.yaml"
 promtool test rules "$CLONE/cli/tests/programs/manual/transaction-alert.yaml"
+promtool test rules "$CLONE/cli/tests/programs/manual/disk-alert.yaml"
 
 start_production
 run check-the-nodes

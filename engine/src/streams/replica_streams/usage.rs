@@ -15,6 +15,7 @@ use super::summary::Holder;
 use crate::directory::file_names::{Name, classify};
 use crate::disk::{Disk, EntryKind};
 use crate::error::IoFailure;
+use crate::log::shared::LogShared;
 use crate::streams::compaction::CompactionWait;
 use crate::streams::error::StreamError;
 use crate::streams::shared::Streams;
@@ -32,6 +33,9 @@ pub struct LogUsage {
     pub free_bytes: Option<u64>,
     /// The size of the file system, if it is known.
     pub total_bytes: Option<u64>,
+    /// The part of the free space that new segments may use. Only the log's writer knows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub headroom_bytes: Option<u64>,
     /// The length of the living records of streams, before compression.
     pub living_bytes: u64,
     /// The length of the dead records that are still stored, before compression.
@@ -119,7 +123,17 @@ impl LogUsage {
     /// # Errors
     /// The directory cannot be listed.
     pub fn without_streams(log: &Log) -> Result<LogUsage, StreamError> {
-        LogUsage::of_files(&*log.shared().disk)
+        Ok(LogUsage::of_files(&*log.shared().disk)?.with_space_of(log.shared()))
+    }
+
+    /// Takes the free space and the headroom from one measurement.
+    fn with_space_of(self, shared: &LogShared) -> LogUsage {
+        let measured = shared.space.measure();
+        LogUsage {
+            free_bytes: measured.disk.map(|space| space.free_bytes),
+            headroom_bytes: measured.disk.map(|_| measured.headroom_bytes),
+            ..self
+        }
     }
 
     fn of_files(disk: &dyn Disk) -> Result<LogUsage, StreamError> {
@@ -249,7 +263,7 @@ impl ReplicaStreams {
         };
         let stored_bytes = self.stored_bytes.lock().count(&self.streams);
         let usage = LogUsage::of_streams(&self.streams, stored_bytes, removal)?;
-        Ok((usage, Largest::of(&self.streams, query)))
+        Ok((usage.with_space_of(shared), Largest::of(&self.streams, query)))
     }
 }
 

@@ -91,6 +91,7 @@ impl Log {
         let mut status = self.status_without_survival(&protocol);
         status.segment_bytes = Some(self.site.config.engine.segment_bytes);
         status.disk_id.clone_from(&self.disk_id);
+        status.headroom_bytes = self.replica().headroom_bytes();
         status.survival = self.survival(&protocol, &status);
         if let Some(survival) = &status.survival {
             status.failover_ms = survival.without.get(&status.node_id).copied().flatten();

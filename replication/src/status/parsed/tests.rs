@@ -92,6 +92,7 @@ fn full_status() -> Status {
         log_bytes: u64::MAX,
         disk_free_bytes: Some(1),
         disk_total_bytes: Some(2),
+        headroom_bytes: Some(0),
         format_level: Some(6),
         record_bytes_max: Some(4096),
         append_p50_ms: Some(0.5),

@@ -103,6 +103,11 @@ pub(super) const LOG_METRICS: &[Metric<ParsedStatus>] = &[
         help: "Size of the log's file system.",
     },
     Metric {
+        name: "headroom_bytes",
+        source: Number(|log| log.headroom_bytes),
+        help: "Free space that new segments may use.",
+    },
+    Metric {
         name: "archive_packed_segments",
         source: Number(|log| log.archive.as_ref()?.packed),
         help: "Number of compressed segments.",
