@@ -302,7 +302,7 @@ fn a_deletion_that_frees_nothing_leaves_a_full_leader_unready() {
 fn fill_stream(cluster: &Cluster<Loopback>, name: &str) {
     let mut random = Random::of(1);
     let is_full = || (1..=3).any(|number| cluster.status(number)["refuses_because"].is_string());
-    answer(cluster.client("stream create", &[1, 2, 3]).arg(name).args(PATIENT));
+    answer(cluster.client("stream create", &[1, 2, 3]).arg(name));
     let config =
         ClientConfig::new(&cluster.addresses).with_tls_folder(cluster.certificates("client"));
     Runtime::new().unwrap().block_on(async {
@@ -336,7 +336,7 @@ fn fill_and_free(disk_mib: [u64; 3], older: &[usize]) {
 
     for name in ["first", "second", "third"] {
         fill_stream(&cluster, name);
-        answer(cluster.client("stream delete", &[1, 2, 3]).arg(name).args(["--timeout", "60"]));
+        answer(cluster.client("stream delete", &[1, 2, 3]).arg(name));
         answer(cluster.client("compact", &[1, 2, 3]).arg("--confirm").args(PATIENT));
     }
     let mut command = cluster.client("append", &[1, 2, 3]);
