@@ -265,11 +265,11 @@ impl Checkpoints {
             header.time_ms = header.time_ms.max(self.earliest_replacement_time_ms(lsn));
         }
         // The claim ends after older checkpoints are removed, so that the reserve gets their space.
-        let claim = self.claim_space(placement);
-        let target = claim.as_ref().map_or(Target::free_space(&*self.disk), Claim::target);
-        let written = checkpoint::write(target, header, self.protection(), save);
+        let is_needed = placement == Placement::Earlier || self.may_use_reserve();
+        let claim = self.space.claim_next_checkpoint(self.newest_content_bytes(), is_needed);
+        let written = checkpoint::write(claim.target(), header, self.protection(), save);
         let content_bytes = written.map_err(|error| {
-            self.handle_checkpoint_failure(&file_name(Kind::State, lsn), claim.is_some(), error)
+            self.handle_checkpoint_failure(&file_name(Kind::State, lsn), is_needed, error)
         })?;
 
         let mut maintenance =
@@ -290,12 +290,6 @@ impl Checkpoints {
         // Segments that older checkpoints needed can be dropped now.
         self.threads.background.wake();
         Ok(())
-    }
-
-    /// The claim for a new checkpoint. `None` if it may use only free space (CHECKPOINTS-6).
-    fn claim_space(&self, placement: Placement) -> Option<Claim> {
-        let is_needed = placement == Placement::Earlier || self.may_use_reserve();
-        is_needed.then(|| self.space.claim(Purpose::Checkpoint, self.newest_content_bytes()))
     }
 
     /// Writes the checkpoint at `lsn` to one of its two files. The caller holds the lock of

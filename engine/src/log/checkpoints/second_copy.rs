@@ -64,7 +64,7 @@ impl Checkpoints {
         let _one_at_a_time = self.lock();
         self.health.check_changes_allowed()?;
         let name = horizon_name(lsn);
-        let claim = self.space.claim(Purpose::Checkpoint, self.newest_content_bytes());
+        let claim = self.space.claim_next_checkpoint(self.newest_content_bytes(), true);
         self.copy_to(claim.target(), lsn, &name)
             .map_err(|error| self.handle_checkpoint_failure(&name, true, error))?;
 

@@ -41,6 +41,9 @@ static BUDGETS: Mutex<BTreeMap<u64, Weak<Budget>>> = Mutex::new(BTreeMap::new())
 #[derive(Default)]
 pub(super) struct Budget {
     claimed_bytes: [AtomicU64; PURPOSE_COUNT],
+    /// The number of unfinished jobs that have taken space from a reserve. No reserve grows back
+    /// meanwhile, because it could take that space.
+    pub(super) reserve_user_count: AtomicU64,
     /// The reserves of the replicas, which serve the elections of their server.
     reserves: Mutex<Vec<Weak<Reserve>>>,
 }
@@ -81,25 +84,47 @@ impl Budget {
 pub(super) struct Entry {
     budget: Arc<Budget>,
     purpose: Purpose,
-    bytes: Mutex<u64>,
+    amounts: Mutex<Amounts>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Amounts {
+    wanted_bytes: u64,
+    /// The part that a file has got, and that the file system therefore counts itself.
+    written_bytes: u64,
+}
+
+impl Amounts {
+    fn claimed_bytes(self) -> u64 {
+        self.wanted_bytes.saturating_sub(self.written_bytes)
+    }
 }
 
 impl Entry {
     /// An entry of 0 bytes.
     pub(super) fn new(budget: &Arc<Budget>, purpose: Purpose) -> Entry {
-        Entry { budget: Arc::clone(budget), purpose, bytes: Mutex::new(0) }
+        Entry { budget: Arc::clone(budget), purpose, amounts: Mutex::new(Amounts::default()) }
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        *self.bytes.lock()
+        self.amounts.lock().claimed_bytes()
     }
 
     pub(super) fn set(&self, bytes: u64) {
-        let mut current = self.bytes.lock();
+        self.change(|amounts| amounts.wanted_bytes = bytes);
+    }
+
+    pub(super) fn set_written(&self, bytes: u64) {
+        self.change(|amounts| amounts.written_bytes = bytes);
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Amounts)) {
+        let mut amounts = self.amounts.lock();
+        let old_bytes = amounts.claimed_bytes();
+        change(&mut amounts);
         // The addition wraps around if the entry shrinks.
-        let change = bytes.wrapping_sub(*current);
-        self.budget.claimed_bytes[self.purpose as usize].fetch_add(change, Ordering::SeqCst);
-        *current = bytes;
+        let growth_bytes = amounts.claimed_bytes().wrapping_sub(old_bytes);
+        self.budget.claimed_bytes[self.purpose as usize].fetch_add(growth_bytes, Ordering::SeqCst);
     }
 }
 

@@ -16,6 +16,7 @@
 mod budget;
 mod claim;
 mod disk_limit;
+mod growing_file;
 mod level;
 mod reserve;
 mod reserve_length;
@@ -31,9 +32,10 @@ pub(crate) use level::Level;
 use std::io;
 
 use budget::{Budget, Entry};
+use claim::Request;
 use level::Sample;
 use reserve::Reserve;
-use reserve_length::{LogShape, Need};
+use reserve_length::{LogShape, Need, Present};
 
 use super::compaction_control::CompactionControl;
 use super::parts::BaseParts;
@@ -78,7 +80,7 @@ pub(crate) struct SpaceManager {
     /// When the reserve may be enlarged again, on the clock of `Disk::elapsed_ms`.
     next_growth_ms: AtomicU64,
     /// What the next checkpoint needs beyond the reserve.
-    next_checkpoint: Entry,
+    next_checkpoint: Arc<Entry>,
     /// The segment that this replica lacks to catch up.
     missing_segment: Entry,
     /// The log holds votes, so all its segments are needed for elections.
@@ -119,7 +121,7 @@ impl SpaceManager {
             }),
             reserve,
             next_growth_ms: AtomicU64::new(0),
-            next_checkpoint: Entry::new(&budget, Purpose::Checkpoint),
+            next_checkpoint: Arc::new(Entry::new(&budget, Purpose::Checkpoint)),
             missing_segment: Entry::new(&budget, Purpose::CatchUp),
             budget,
             holds_votes: AtomicBool::new(false),
@@ -225,7 +227,27 @@ impl SpaceManager {
 impl SpaceManager {
     /// Claims space for a job that frees the disk. It is never refused: the job has to try.
     pub(crate) fn claim(&self, purpose: Purpose, expected_bytes: u64) -> Claim {
-        Claim::new(purpose, expected_bytes, &self.disk, &self.reserve, &self.budget)
+        let entry = Arc::new(Entry::new(&self.budget, purpose));
+        // Other files are allocated at once, or are short.
+        if purpose == Purpose::Rewrite {
+            entry.set(expected_bytes);
+        }
+        self.grant(Request { purpose, expected_bytes, entry, may_use_reserve: true })
+    }
+
+    /// Claims the space that [`SpaceManager::record_checkpoint`] has kept, for the one checkpoint
+    /// that the log writes at a time.
+    pub(super) fn claim_next_checkpoint(
+        &self,
+        expected_bytes: u64,
+        may_use_reserve: bool,
+    ) -> Claim {
+        let entry = Arc::clone(&self.next_checkpoint);
+        self.grant(Request { purpose: Purpose::Checkpoint, expected_bytes, entry, may_use_reserve })
+    }
+
+    fn grant(&self, request: Request) -> Claim {
+        Claim::new(request, &self.disk, &self.reserve, &self.budget)
     }
 
     /// Claims space for a new segment, or for parity.
@@ -362,27 +384,28 @@ impl SpaceManager {
             }
         }
 
-        let goal_bytes = self.reserve.goal_bytes();
-        let is_reserve_spent = self.reserve.held_bytes() < goal_bytes;
-        if bytes < goal_bytes
-            && self.is_full()
-            && (goal_bytes > self.config.fork_reserve_bytes || is_reserve_spent)
-        {
-            // RESERVE-3. After a failure, the disk stays full, and the next attempt repeats this.
-            let _ = self.reserve.set_goal(bytes);
+        if need != Need::Optional {
+            // The file is measured again, because another program may have removed it.
+            drop(self.reserve.lock());
+            self.reserve.restore();
         }
 
-        if need == Need::Optional {
-            return Ok(());
+        let present = Present {
+            goal_bytes: self.reserve.goal_bytes(),
+            held_bytes: self.reserve.held_bytes(),
+        };
+        let lower_goal =
+            reserve_length::goal_on_full_disk(&self.config, log, present, segment_bytes);
+        // After a failure, the next attempt repeats this.
+        if let Some(goal_bytes) = lower_goal.filter(|_| self.is_full()) {
+            let _ = self.reserve.set_goal(goal_bytes);
+        } else if need != Need::Optional && bytes > present.goal_bytes {
+            let _ = self.reserve.set_goal(bytes);
         }
-        // The file is measured again, because another program may have removed it.
-        drop(self.reserve.lock());
-        self.reserve.restore();
-        if bytes <= self.reserve.goal_bytes() {
-            return Ok(());
+        if need == Need::Required && self.reserve.held_bytes() < bytes {
+            return Err(io::ErrorKind::StorageFull.into());
         }
-        let enlarged = self.reserve.set_goal(bytes);
-        if need == Need::Required { enlarged } else { Ok(()) }
+        Ok(())
     }
 
     /// See [`reserve_length::least_bytes`]. A follower does not choose the length of a segment that

@@ -15,11 +15,13 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::budget::{Budget, Entry, Purpose};
 use crate::directory::file_names::RESERVE_FILE_NAME;
 use crate::directory::files::remove_if_exists;
 use crate::disk::{ALIGNMENT, Access, Disk, DiskFile};
+use crate::error::is_full;
 use crate::log::health::Health;
 use crate::sync::{Mutex, MutexGuard};
 
@@ -32,6 +34,9 @@ pub(super) struct Reserve {
     state: Mutex<State>,
     /// What the file lacks of its goal.
     deficit: Entry,
+    /// A sync has found the disk full, although no write had.
+    had_full_sync: AtomicBool,
+    budget: Arc<Budget>,
     disk: Arc<dyn Disk>,
     health: Arc<Health>,
 }
@@ -54,7 +59,14 @@ impl Reserve {
         is_wanted: bool,
     ) -> Reserve {
         let state = Mutex::new(State { is_unknown: is_wanted, ..State::default() });
-        Reserve { state, deficit: Entry::new(budget, Purpose::Rewrite), disk, health }
+        Reserve {
+            state,
+            deficit: Entry::new(budget, Purpose::Rewrite),
+            had_full_sync: AtomicBool::new(false),
+            budget: Arc::clone(budget),
+            disk,
+            health,
+        }
     }
 
     /// Locks the file for a caller that uses it directly.
@@ -85,11 +97,22 @@ impl Reserve {
     /// Keeps the file from growing until [`Reserve::end_use`].
     pub(super) fn begin_use(&self) {
         self.state.lock().user_count += 1;
+        self.budget.reserve_user_count.fetch_add(1, Ordering::SeqCst);
     }
 
     pub(super) fn end_use(&self) {
         self.state.lock().user_count -= 1;
+        self.budget.reserve_user_count.fetch_sub(1, Ordering::SeqCst);
         self.restore();
+    }
+
+    pub(super) fn record_full_sync(&self) {
+        self.had_full_sync.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a sync has found the disk full since the last call.
+    pub(super) fn take_full_sync(&self) -> bool {
+        self.had_full_sync.swap(false, Ordering::Relaxed)
     }
 
     /// Gives the file this length, which becomes its goal. After an error, the old goal stays.
@@ -105,10 +128,11 @@ impl Reserve {
         Ok(())
     }
 
-    /// Lets the file grow back as far as it fits, unless a job uses its space.
+    /// Lets the file grow back as far as it fits, unless a job uses the space of any reserve.
     pub(super) fn restore(&self) {
         let mut state = self.state.lock();
-        if state.user_count == 0 && (state.is_unknown || self.deficit.bytes() > 0) {
+        let is_any_in_use = self.budget.reserve_user_count.load(Ordering::SeqCst) > 0;
+        if !is_any_in_use && (state.is_unknown || self.deficit.bytes() > 0) {
             // The next round of maintenance tries again.
             let _ = self.grow_back(&mut state);
         }
@@ -151,8 +175,17 @@ impl Reserve {
     fn grow_back(&self, state: &mut State) -> io::Result<()> {
         let present_bytes = self.present_bytes(state)?;
         let free_bytes = self.disk.space().map_or(u64::MAX, |space| space.free_bytes);
-        let bytes = restored_bytes(present_bytes, state.goal_bytes, free_bytes);
-        self.resize(state, present_bytes, bytes)
+        let mut growth_bytes =
+            restored_bytes(present_bytes, state.goal_bytes, free_bytes) - present_bytes;
+        loop {
+            match self.resize(state, present_bytes, present_bytes + growth_bytes) {
+                // The free space is unknown, or a quota is below it.
+                Err(error) if is_full(&error) && growth_bytes >= 2 * STEP_BYTES => {
+                    growth_bytes = whole_blocks(growth_bytes / 2);
+                }
+                resized => return resized,
+            }
+        }
     }
 
     /// Measures the file (RESERVE-4). One that was found longer than the goal raises the goal.
@@ -168,7 +201,6 @@ impl Reserve {
         Ok(bytes)
     }
 
-    /// The file has no content, so it needs no sync.
     fn resize(&self, state: &mut State, present_bytes: u64, bytes: u64) -> io::Result<()> {
         if bytes == present_bytes {
             return Ok(());
@@ -198,6 +230,11 @@ impl Reserve {
                 drop(file);
                 self.disk.remove(RESERVE_FILE_NAME)?;
                 self.create(bytes).inspect_err(|_| drop(self.create(present_bytes)))
+            }
+            Ok(()) if bytes < present_bytes => {
+                // Some file systems hand out freed blocks only after a sync. No content is at stake.
+                let _ = file.sync();
+                Ok(())
             }
             // The file must not keep a part of what did not fit.
             resized => resized.inspect_err(|_| drop(file.resize(present_bytes))),

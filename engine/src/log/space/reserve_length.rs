@@ -91,6 +91,36 @@ pub(super) fn need(config: &Config, log: LogShape) -> Need {
     }
 }
 
+/// The reserve as it is.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Present {
+    pub(super) goal_bytes: u64,
+    /// Less than the goal if a job has used it, and it could not grow back.
+    pub(super) held_bytes: u64,
+}
+
+/// A lower goal, if the reserve should leave space to a segment that finds the disk full.
+pub(super) fn goal_on_full_disk(
+    config: &Config,
+    log: LogShape,
+    present: Present,
+    segment_bytes: u64,
+) -> Option<u64> {
+    let bytes = reserve_bytes(config, log);
+    let is_spent = present.held_bytes < present.goal_bytes;
+    // RESERVE-3.
+    if bytes < present.goal_bytes
+        && bytes <= present.held_bytes
+        && (present.goal_bytes > config.fork_reserve_bytes || is_spent)
+    {
+        return Some(bytes);
+    }
+    // Such a log may have nothing left to free. Its reserve would then take all free space for good.
+    let rest_bytes = present.held_bytes.saturating_sub(segment_bytes);
+    (is_spent && need(config, log) != Need::Required && rest_bytes >= bytes / 2)
+        .then_some(rest_bytes)
+}
+
 /// Whether compaction may be the only way to free this disk once it is full (RESERVE-2).
 fn reserves_for_compaction(config: &Config, log: LogShape) -> bool {
     // A size limit frees the disk by itself, and may have been chosen to just fit onto it.
@@ -103,6 +133,31 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn a_spent_reserve_leaves_space_for_a_short_segment() {
+        let log = LogShape {
+            has_streams: false,
+            is_compaction_on: false,
+            segment_count: 3,
+            last_segment_bytes: 4 * MIB,
+            file_bytes: 8 * MIB,
+        };
+        let compacted = LogShape { has_streams: true, is_compaction_on: true, ..log };
+        for (log, goal_mib, held_mib, segment_mib, expected_mib) in [
+            (log, 8, 8, 1, None),
+            (log, 8, 6, 4, None),
+            (log, 8, 6, 2, Some(4)),
+            (compacted, 8, 6, 2, None),
+            (compacted, 16, 16, 2, None),
+            (compacted, 16, 12, 2, Some(8)),
+            (compacted, 40, 40, 2, Some(8)),
+        ] {
+            let present = Present { goal_bytes: goal_mib * MIB, held_bytes: held_mib * MIB };
+            let goal = goal_on_full_disk(&Config::default(), log, present, segment_mib * MIB);
+            assert_eq!(goal, expected_mib.map(|mib| mib * MIB), "{present:?} {segment_mib}");
+        }
+    }
 
     #[test]
     fn the_reserve_follows_the_log() {

@@ -124,6 +124,34 @@ fn a_large_checkpoint_keeps_its_space() {
 }
 
 #[test]
+fn a_running_checkpoint_is_counted_once() {
+    let (disk, log) = full_log();
+    let state = vec![7; 8 << 20];
+    disk.set_free_bytes(Some(100 << 20));
+    log.checkpoint(log.end_lsn(), |out: &mut dyn Write| out.write_all(&state)).unwrap();
+    disk.set_free_bytes(Some(14 << 20));
+    let saved = log.checkpoint(log.end_lsn(), |out: &mut dyn Write| {
+        out.write_all(&state)?;
+        assert!(log.shared.space.try_claim(Purpose::Segment, SEGMENT_BYTES).is_ok());
+        Ok(())
+    });
+    saved.unwrap();
+}
+
+#[test]
+fn the_reserve_grows_back_in_part_under_a_quota() {
+    let disk = SimDisk::new(1);
+    let config = Config::with_segment_bytes(SEGMENT_BYTES);
+    let (log, _) = Log::open_on(Arc::new(disk.clone()), config).unwrap();
+    disk.set_free_bytes(Some(0));
+    let claim = log.shared.space.claim(Purpose::Election, RESERVE_BYTES);
+    claim.create_whole("file").unwrap().rename().unwrap();
+    disk.set_free_bytes(Some(RESERVE_BYTES / 2));
+    drop(claim);
+    assert_eq!(reserve_bytes(&disk), RESERVE_BYTES / 2);
+}
+
+#[test]
 fn logs_on_one_file_system_share_a_budget() {
     let root = std::env::temp_dir().join(format!("cairnlog-budget-{}", std::process::id()));
     let open = |name| Log::open(root.join(name), Config::with_segment_bytes(256 << 10)).unwrap().0;
