@@ -48,7 +48,7 @@ use super::parts::BaseParts;
 use super::read_state::ReadState;
 use super::segment_pool::SegmentPool;
 use super::signals::ThreadSignals;
-use super::space::{Claim, Purpose, SpaceManager};
+use super::space::SpaceManager;
 use super::superblock_cache::SuperblockCache;
 use crate::checkpoint;
 use crate::directory::files::{DirectoryInDoubt, Target};

@@ -16,7 +16,6 @@ use crate::directory::file_names::horizon_name;
 use crate::directory::files::remove_if_exists;
 use crate::format::checkpoint::{Kind, file_name};
 use crate::log::maintenance::Maintenance;
-use crate::log::space::Purpose;
 use crate::sync::atomic::Ordering;
 use crate::{ChangeError, Lsn};
 

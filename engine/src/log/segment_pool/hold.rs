@@ -145,6 +145,7 @@ mod tests {
         let mut config = Config::with_segment_bytes(SEGMENT_BYTES);
         config.packs_by_default = true;
         let (log, _) = Log::open_on(Arc::new(disk.clone()), config).expect("the disk is new");
+        log.append(b"first").expect("the disk has space");
         // A recent failure on a full disk postpones all packing.
         let failure = std::io::ErrorKind::StorageFull.into();
         log.shared.packing.record_attempt(1, Err(failure));

@@ -3,19 +3,17 @@
 //!
 //! Crash: leaves a temporary file, which the next open removes.
 
-use std::any::Any;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::budget::{Budget, Entry, Purpose};
 use super::growing_file::{GrowingFile, write_zeros};
 use super::reserve::{Reserve, STEP_BYTES};
 use crate::directory::file_names::TEMPORARY_SUFFIX;
 use crate::directory::files::{Allocator, NewFile, Target, remove_if_exists};
-use crate::disk::{Aligned, Disk, DiskFile, is_lack_of_inodes};
+use crate::disk::{Disk, DiskFile, is_lack_of_inodes};
 use crate::error::is_full;
-use crate::format::{chunks, to_u64, to_usize};
 
 /// A file is written into the reserve if it needs at least the reserve divided by this number.
 const LONG_FILE_DIVISOR: u64 = 4;
