@@ -27,7 +27,7 @@ pub struct SegmentLengths {
 
 impl Config {
     /// Whether the lengths of the segments follow the working set, once the log is trimmed.
-    pub(crate) fn follows_demand(&self) -> bool {
+    pub(crate) fn follows_working_set(&self) -> bool {
         !self.is_replica && SegmentLengths::of(self).is_short(1)
     }
 }

@@ -177,9 +177,10 @@ fn a_follower_with_space_ignores_its_later_checkpoint() {
 fn a_transfer_to_a_full_follower_gets_the_reserve() {
     let (leader, follower) = cluster(0, Vec::new());
     follower.disk.set_free_bytes(Some(0));
-    let transfer = || follower.replica.take_transfer(leader.replica.commit_lsn())?.finish();
-    assert!(transfer().is_err());
-    transfer().unwrap();
+    let reserve_bytes = || follower.disk.read_file("fork.reserve").len();
+    let whole_bytes = reserve_bytes();
+    follower.replica.take_transfer(leader.replica.commit_lsn()).unwrap().finish().unwrap();
+    assert!(reserve_bytes() < whole_bytes);
 }
 
 #[test]

@@ -254,7 +254,7 @@ impl SegmentPool {
             let file_bytes = self.reads.segment_file_bytes();
             self.config.is_replica && file_bytes / 2 < self.config.segment_bytes
         } else {
-            segments.len() == 1 && self.config.follows_demand()
+            segments.len() == 1 && self.config.follows_working_set()
         };
         let has_freed_segments = self.has_dropped_segments()
             || segments.iter().any(|segment| segment.extent().is_compacted());
@@ -275,7 +275,8 @@ impl SegmentPool {
         let needs_new_file = maintenance.pool.prepared != Some(wanted)
             && find_spare(&maintenance.pool.spares).is_none();
         // ERASING-1 forbids their reuse. In both cases, the new file may need their space.
-        if self.compaction.is_erasure_pending() || (needs_new_file && self.config.follows_demand())
+        if self.compaction.is_erasure_pending()
+            || (needs_new_file && self.config.follows_working_set())
         {
             self.remove_spares(maintenance)?;
         }

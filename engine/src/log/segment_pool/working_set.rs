@@ -71,7 +71,7 @@ impl SegmentPool {
     /// dropped.
     pub(in crate::log) fn handle_trim(&self, maintenance: &mut Maintenance, lsn: Lsn) {
         let working_set = &mut maintenance.pool.working_set;
-        if self.config.follows_demand() && lsn > working_set.trim_lsn {
+        if self.config.follows_working_set() && lsn > working_set.trim_lsn {
             working_set.peak_bytes = self.bytes_from(working_set.trim_lsn);
             working_set.trim_lsn = lsn;
         }
@@ -101,7 +101,7 @@ impl SegmentPool {
 
     /// The files that suit the working set. `None` if the log has the lengths of `segment_lengths`.
     pub(in crate::log) fn file_plan(&self, maintenance: &Maintenance) -> Option<FilePlan> {
-        if !self.config.follows_demand() || !self.is_trimmed(&maintenance.pool.working_set) {
+        if !self.config.follows_working_set() || !self.is_trimmed(&maintenance.pool.working_set) {
             return None;
         }
         let WorkingSet { trim_lsn, peak_bytes, idle_end } = maintenance.pool.working_set;
@@ -141,7 +141,7 @@ impl SegmentPool {
 
     /// Whether a sealed segment is likely to be dropped before the scrub could finish its parity.
     pub(crate) fn may_be_dropped_soon(&self, segment: &Segment) -> bool {
-        self.config.follows_demand()
+        self.config.follows_working_set()
             && self.has_dropped_segments()
             && segment.header.segment_bytes < self.config.segment_bytes
             && self.clock.now_ms().abs_diff(segment.extent().last_time_ms) < SHORT_LIFE_MS

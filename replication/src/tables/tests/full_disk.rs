@@ -17,6 +17,10 @@ fn leader() -> (Node, Tables) {
     (leader, tables)
 }
 
+fn reserve_bytes(node: &Node) -> usize {
+    node.disk.read_file("fork.reserve").len()
+}
+
 fn has_reserve(node: &Node) -> bool {
     node.disk.files().iter().any(|name| name == "fork.reserve")
 }
@@ -55,18 +59,19 @@ fn reach_last_segment(node: &Node) {
 #[test]
 fn the_reserve_is_kept_until_the_log_needs_space() {
     let (mut leader, mut tables) = leader();
+    let whole_bytes = reserve_bytes(&leader);
     leader.disk.set_free_bytes(Some(0));
     for _ in 0..5 {
         leader.append(StreamAppend::to("orders").record("more"));
         update(&mut leader, &mut tables, 0);
-        assert!(has_reserve(&leader), "the other program could take its space");
+        assert_eq!(reserve_bytes(&leader), whole_bytes, "compaction needs its space");
     }
     assert_eq!(leader.checkpoints(), []);
 
-    // The earlier failures do not delay this attempt or its retry.
+    // The earlier failures do not delay this attempt.
     reach_last_segment(&leader);
-    assert_eq!(update(&mut leader, &mut tables, 0), Some(1000));
-    assert!(!has_reserve(&leader));
+    update(&mut leader, &mut tables, 0);
+    assert_eq!(leader.checkpoints(), [leader.replica.log().end_lsn()]);
 }
 
 #[test]
