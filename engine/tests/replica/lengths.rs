@@ -14,6 +14,7 @@ fn node(number: u64) -> Node {
     let mut config = config_of(1024 * KIB);
     config.starts_small = Some(true);
     config.record_bytes_max = 400 << 10;
+    config.inflight_bytes_max = 1 << 20;
     config.fork_reserve_bytes = RESERVE_BYTES;
     config.log_id = Some(LOG);
     config.lineage_id = Some(LOG + 1);
