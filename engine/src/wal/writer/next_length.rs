@@ -125,8 +125,9 @@ impl Writer {
     }
 
     /// Whether this leader has shortened the next segment, and has no file for that length yet.
+    /// An election segment stands in for it.
     pub(crate) fn awaits_shorter_segment(&self) -> bool {
-        self.length_bounds.bytes_max.is_some() && !self.can_roll()
+        self.length_bounds.bytes_max.is_some() && !self.can_roll() && !self.has_election_segment()
     }
 
     /// Handles that the file of the next segment could not be made. Records that need a long one
