@@ -23,8 +23,8 @@ fn serve(directory: &Path) -> Node {
 }
 
 fn append(node: &Node, stream: &str, lines: &str) {
-    let mut command = node.client("append --create --stream");
-    assert_code(&feed(command.arg(stream).args(PATIENT), lines.as_bytes()), 0);
+    let mut command = node.client("append --create");
+    assert_code(&feed(command.args(["--stream", stream]).args(PATIENT), lines.as_bytes()), 0);
 }
 
 fn megabytes(count: usize) -> String {
