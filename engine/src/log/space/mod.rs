@@ -7,7 +7,7 @@
 //! - `disk_limit` measures the files against `Config::retain_disk_bytes`.
 //! - `small_disk` finds a disk that is too small to be freed.
 //!
-//! The *headroom* is the free space that nothing more important than new records has claimed. The
+//! The headroom is the free space that nothing more important than new records has claimed. The
 //! disk is *full* when the next segment does not fit into it. Other programs write too, so a claim
 //! is no guarantee, and each job also handles a full disk.
 //!
