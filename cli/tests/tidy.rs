@@ -16,7 +16,7 @@ const COLUMNS_MAX: usize = 100;
 /// like an exception of another type is not counted.
 const PROMISED_HIDDEN_NAMES: usize = 110;
 /// The methods of `LogShared`. This number may only fall: a new job belongs to an owner.
-const LOG_SHARED_METHODS_MAX: usize = 135;
+const LOG_SHARED_METHODS_MAX: usize = 133;
 /// The folders of the owners in `engine/src/log`, lowest first.
 const OWNERS: &str = "read_state health space packing_queue segment_pool rate_limiter checkpoints
     scrubber compressor background_jobs";

@@ -106,6 +106,11 @@ impl Retention {
         limit.excess(|| log.packing.waiting_segments())
     }
 
+    /// The size of the log, as [`Config::retain_bytes`] counts it.
+    pub(crate) fn retained_bytes(&self, log: &LogShared) -> u64 {
+        counted_log_bytes(log, log.superblock.level())
+    }
+
     pub(super) fn set_limits(&self, limits: RetentionLimits) {
         *self.limits.lock() = limits;
     }
@@ -146,7 +151,7 @@ impl Retention {
             None => Expiry::default(),
         };
 
-        if retain_bytes.is_some_and(|limit| log.retained_bytes() > limit)
+        if retain_bytes.is_some_and(|limit| self.retained_bytes(log) > limit)
             && !self.has_read_footers.swap(true, Ordering::Relaxed)
         {
             find_plain_compacted_segments(log, maintenance);
@@ -391,13 +396,6 @@ fn remove_files(
 
 fn total_segment_bytes(level: u8, segments: impl Iterator<Item = Arc<Segment>>) -> u64 {
     segments.map(|segment| counted_bytes(level, &segment)).sum()
-}
-
-impl LogShared {
-    /// The size of the log, as [`Config::retain_bytes`] counts it.
-    pub(crate) fn retained_bytes(&self) -> u64 {
-        counted_log_bytes(self, self.superblock.level())
-    }
 }
 
 /// The sum of [`counted_bytes`] over all segments.

@@ -339,7 +339,7 @@ impl SegmentRepair {
     /// the wanted range, which suggests that the local batches before that range are wrong. The
     /// next repair of the segment fetches everything from other replicas.
     pub fn ignore_local_copy(self) {
-        self.shared.mark_digest_mismatch(&self.segment);
+        self.shared.scrubber.record_digest_mismatch(&self.segment);
     }
 
     #[doc(hidden)]
@@ -378,7 +378,7 @@ impl SegmentRepair {
             None
         };
         if let Some(fault) = fault {
-            self.shared.mark_digest_mismatch(&self.segment);
+            self.shared.scrubber.record_digest_mismatch(&self.segment);
             return Err(SegmentRepairError::Refused(fault));
         }
 
@@ -543,11 +543,5 @@ impl LogShared {
             }
         }
         self.epochs.lock().complete(history);
-    }
-
-    /// Marks the segment as damaged because its batches, although valid, differ from the sealed
-    /// ones. The next repair then ignores the local file.
-    fn mark_digest_mismatch(&self, segment: &Arc<Segment>) {
-        self.scrubber.record_segment_damage(segment, segment.damage(0, Fault::Digest));
     }
 }

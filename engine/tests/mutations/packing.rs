@@ -67,7 +67,7 @@ pub(super) const PACKING: &[Mutation] = &[
     },
     Mutation {
         what: "packing: a new segment takes the room of the reserve",
-        edits: &[("log/space/mod.rs", "self.make_reserve_before_segment()?;", "")],
+        edits: &[("log/space/mod.rs", "self.make_reserve_before_segment(purpose, bytes)?;", "")],
         test: "all::packing::packing_goes_on_beside_appends",
     },
 ];

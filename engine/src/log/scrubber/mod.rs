@@ -260,6 +260,12 @@ impl Scrubber {
         is_gone && self.reads.segments().has(segment)
     }
 
+    /// Marks a segment as damaged because its batches, although valid, differ from the sealed
+    /// ones. The next repair then ignores the local file.
+    pub(crate) fn record_digest_mismatch(&self, segment: &Arc<Segment>) {
+        self.record_segment_damage(segment, segment.damage(0, Fault::Digest));
+    }
+
     fn record_missing_file(&self, segment: &Arc<Segment>) {
         self.record_segment_damage(segment, segment.damage(0, Fault::Missing));
     }

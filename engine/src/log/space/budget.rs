@@ -16,7 +16,7 @@ use crate::sync::plain::Mutex;
 /// segment drops its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Purpose {
-    /// A segment for votes, or for the start of an epoch. It may use the reserves of all logs.
+    /// A segment for votes, or for the start of an epoch. It may use the reserves of all replicas.
     Election,
     /// A segment that the leader has begun, and cannot commit without this replica. It may use half
     /// of the reserve.

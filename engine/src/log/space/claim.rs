@@ -24,7 +24,6 @@ pub(super) struct Request {
     pub(super) expected_bytes: u64,
     /// Where the budget has these bytes.
     pub(super) entry: Arc<Entry>,
-    /// False keeps the job from a reserve that its purpose would allow.
     pub(super) may_use_reserve: bool,
 }
 
@@ -74,7 +73,8 @@ impl Claim {
         let bytes = space.expected_bytes;
         NewFile::create_by(&*space.disk, name, TEMPORARY_SUFFIX, |name| {
             let file = match space.create_in_free_space(name, bytes) {
-                Err(error) if space.may_take_reserve_after(&error) => {
+                // Only the reserve itself can become the file.
+                Err(error) if is_lack_of_inodes(&error) => {
                     let file = space.take_reserve(name).map_err(|_| error)?;
                     write_zeros(&*file, 0, bytes)?;
                     space.reserve.take_back_rest(&*file, bytes)?;
@@ -103,7 +103,7 @@ impl Allocator for Claim {
             return GrowingFile::in_reserve(file, bytes, &self.0);
         }
         match space.create_in_free_space(name, bytes) {
-            Err(error) if space.may_take_reserve_after(&error) => GrowingFile::in_reserve(
+            Err(error) if is_lack_of_inodes(&error) => GrowingFile::in_reserve(
                 space.take_reserve(name).map_err(|_| error)?,
                 bytes,
                 &self.0,
@@ -163,15 +163,8 @@ impl Space {
         }
     }
 
-    /// Without a free inode, only the reserve itself can become the file.
-    fn may_take_reserve_after(&self, error: &io::Error) -> bool {
-        let may_use_all =
-            matches!(self.purpose, Purpose::Election | Purpose::Checkpoint | Purpose::Rewrite);
-        may_use_all && is_lack_of_inodes(error)
-    }
-
     fn take_reserve(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        if !self.may_use_reserve {
+        if !self.may_use_reserve || self.purpose == Purpose::Deletion {
             return Err(io::ErrorKind::StorageFull.into());
         }
         self.begin_use_of_reserve();

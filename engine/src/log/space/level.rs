@@ -49,7 +49,7 @@ pub(super) struct Sample {
 }
 
 /// Never [`Level::Full`]: only the attempt to create a segment proves that. The limit of retention
-/// only hurries packing, because retention frees that space by itself.
+/// reaches only the levels of packing, because retention frees that space by itself.
 pub(super) fn level(sample: Sample) -> Level {
     let Sample { headroom_bytes, limit_headroom_bytes, log_bytes, segment_bytes } = sample;
     let few_segments_bytes = FREE_SEGMENTS_MIN * segment_bytes;

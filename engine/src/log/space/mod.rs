@@ -4,14 +4,16 @@
 //! - `level` turns a measurement into one [`Level`] of scarcity, which all other parts follow.
 //! - `budget` has the claims of all logs on a file system, ranked by their [`Purpose`].
 //! - `claim` gives a job its files, with the space of the `reserve` if there is no other.
+//! - `reserve_length` decides how long the reserve is, and `upkeep` gives it that length.
 //! - `disk_limit` measures the files against `Config::retain_disk_bytes`.
 //! - `small_disk` finds a disk that is too small to be freed.
 //!
 //! The headroom is the free space that nothing more important than new records has claimed. The
-//! disk is *full* when the next segment does not fit into it. Other programs write too, so a claim
-//! is no guarantee, and each job also handles a full disk.
+//! disk is *full* from the moment when the next segment gets no space, until one does: see
+//! [`SpaceManager::record_preparation`]. Other programs write too, so a claim is no guarantee, and
+//! each job also handles a full disk.
 //!
-//! It calls no other owner. Threads: any.
+//! It may call `Health` and `ReadState`. Threads: any.
 
 mod budget;
 mod claim;
@@ -23,6 +25,7 @@ mod reserve_length;
 mod small_disk;
 #[cfg(all(test, not(shuttle)))]
 mod tests;
+mod upkeep;
 
 pub(crate) use budget::Purpose;
 pub(crate) use claim::Claim;
@@ -35,7 +38,6 @@ use budget::{Budget, Entry};
 use claim::Request;
 use level::Sample;
 use reserve::Reserve;
-use reserve_length::{LogShape, Need, Present};
 
 use super::compaction_control::CompactionControl;
 use super::parts::BaseParts;
@@ -46,17 +48,12 @@ use crate::Config;
 use crate::IoFailure;
 use crate::disk::{Disk, DiskSpace};
 use crate::events::event;
-use crate::segment_lengths::SegmentLengths;
+use crate::sync::Arc;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::sync::plain::Mutex;
-use crate::sync::{Arc, MutexGuard};
 
 /// The shortest time between two routine measurements, unless a segment was allocated.
 const MEASURE_INTERVAL_MS: u64 = 250;
-/// The pause after an attempt to enlarge the reserve has failed.
-const GROWTH_RETRY_MS: u64 = 1000;
-/// A reserve stays while it is at most this many times as long as the log needs.
-const EXCESS_FACTOR_MAX: u64 = 3;
 
 /// The result of a measurement.
 #[derive(Clone, Copy, Debug)]
@@ -232,7 +229,8 @@ impl SpaceManager {
         if purpose == Purpose::Rewrite {
             entry.set(expected_bytes);
         }
-        self.grant(Request { purpose, expected_bytes, entry, may_use_reserve: true })
+        let may_use_reserve = purpose <= Purpose::Rewrite;
+        self.grant(Request { purpose, expected_bytes, entry, may_use_reserve })
     }
 
     /// Claims the space that [`SpaceManager::record_checkpoint`] has kept, for the one checkpoint
@@ -250,7 +248,8 @@ impl SpaceManager {
         Claim::new(request, &self.disk, &self.reserve, &self.budget)
     }
 
-    /// Claims space for a new segment, or for parity.
+    /// Admits a new segment, or parity. These are allocated at once, so the budget does not list
+    /// them: if two logs count on the same bytes, the file system refuses one.
     ///
     /// # Errors
     /// `StorageFull` if more important purposes need the space.
@@ -319,127 +318,5 @@ impl SpaceManager {
     #[cfg(any(feature = "openraft", feature = "openraft-0-10"))]
     pub(crate) fn hold_votes(&self) {
         self.holds_votes.store(true, Ordering::Relaxed);
-    }
-}
-
-// The length of the reserve.
-impl SpaceManager {
-    /// The length that the reserve should have.
-    pub(crate) fn reserve_bytes(&self) -> u64 {
-        reserve_length::reserve_bytes(&self.config, self.log_shape())
-    }
-
-    fn log_shape(&self) -> LogShape {
-        let segments = self.reads.segments();
-        let lengths = SegmentLengths::of(&self.config);
-        LogShape {
-            has_streams: self.superblock.has_streams(),
-            is_compaction_on: self.compaction.is_on(),
-            segment_count: segments.len(),
-            last_segment_bytes: segments
-                .last()
-                .map_or(lengths.bytes(1), |last| last.header.segment_bytes),
-            file_bytes: self.reads.segment_file_bytes(),
-        }
-    }
-
-    /// Restores the reserve after a use, and enlarges it if the log has outgrown it. A failure is
-    /// tolerable: a job that would use the reserve then needs free space.
-    pub(super) fn maintain_reserve(&self) {
-        self.reserve.restore();
-        let (bytes, goal_bytes) = (self.reserve_bytes(), self.reserve.goal_bytes());
-        let now_ms = self.disk.elapsed_ms();
-        // Space that is freed on a full disk is for the next segment first.
-        let may_grow = (goal_bytes == 0 || !self.is_full())
-            && now_ms >= self.next_growth_ms.load(Ordering::Relaxed);
-        if bytes > goal_bytes && may_grow && self.reserve.set_goal(bytes).is_err() {
-            self.next_growth_ms.store(now_ms + GROWTH_RETRY_MS, Ordering::Relaxed);
-        }
-    }
-
-    /// Shortens a reserve that is much longer than a trimmed log needs.
-    pub(super) fn fit_reserve(&self, working_set_bytes: u64) {
-        let bytes = self.reserve_bytes();
-        if self.reserve.goal_bytes()
-            > bytes.max(working_set_bytes).saturating_mul(EXCESS_FACTOR_MAX)
-        {
-            // The next round tries again.
-            let _ = self.reserve.set_goal(bytes);
-        }
-    }
-
-    /// Gives the reserve its length before a new segment can use up that space.
-    fn make_reserve_before_segment(&self, purpose: Purpose, segment_bytes: u64) -> io::Result<()> {
-        let log = self.log_shape();
-        let need = reserve_length::need(&self.config, log);
-        let bytes = reserve_length::reserve_bytes(&self.config, log);
-        if let Some(least_bytes) = self.least_reserve_bytes(purpose, segment_bytes) {
-            let total_bytes = self.bytes_for_rewrite();
-            if total_bytes < segment_bytes + least_bytes {
-                if need != Need::Optional {
-                    return Err(io::ErrorKind::StorageFull.into());
-                }
-            } else if total_bytes < segment_bytes + bytes.max(self.reserve.goal_bytes()) {
-                return self.reserve.set_goal(least_bytes);
-            }
-        }
-
-        if need != Need::Optional {
-            // The file is measured again, because another program may have removed it.
-            drop(self.reserve.lock());
-            self.reserve.restore();
-        }
-
-        let present = Present {
-            goal_bytes: self.reserve.goal_bytes(),
-            held_bytes: self.reserve.held_bytes(),
-        };
-        let lower_goal =
-            reserve_length::goal_on_full_disk(&self.config, log, present, segment_bytes);
-        // After a failure, the next attempt repeats this.
-        if let Some(goal_bytes) = lower_goal.filter(|_| self.is_full()) {
-            let _ = self.reserve.set_goal(goal_bytes);
-        } else if need != Need::Optional && bytes > present.goal_bytes {
-            let _ = self.reserve.set_goal(bytes);
-        }
-        if need == Need::Required && self.reserve.held_bytes() < bytes {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-        Ok(())
-    }
-
-    /// See [`reserve_length::least_bytes`]. A follower does not choose the length of a segment that
-    /// the leader has begun, so it only keeps what it has.
-    fn least_reserve_bytes(&self, purpose: Purpose, segment_bytes: u64) -> Option<u64> {
-        if !reserve_length::may_shrink(&self.config, self.log_shape()) {
-            return None;
-        }
-        // After an open or a truncation, this measures the file.
-        self.reserve.restore();
-        let segments = self.reads.segments().all();
-        let longest_bytes = segments.iter().map(|segment| segment.file_bytes()).max()?;
-        let least = |bytes| reserve_length::least_bytes(&self.config, longest_bytes, bytes);
-        Some(match purpose {
-            Purpose::CatchUp => least(0).min(self.reserve.goal_bytes()),
-            _ => least(segment_bytes),
-        })
-    }
-
-    /// The space that a short segment could get, also from the reserve. Asks the file system.
-    pub(super) fn bytes_for_short_segment(&self) -> u64 {
-        let headroom_bytes = self.measure().headroom_bytes;
-        let least_bytes = self.least_reserve_bytes(Purpose::Segment, 0);
-        let with_reserve = least_bytes.map(|bytes| self.bytes_for_rewrite().saturating_sub(bytes));
-        headroom_bytes.max(with_reserve.unwrap_or(0))
-    }
-
-    /// Whether a job has taken space from the reserve, and is not finished.
-    pub(super) fn is_reserve_in_use(&self) -> bool {
-        self.reserve.is_in_use()
-    }
-
-    /// Keeps all others from the file of the reserve, for a caller that opens it (RESERVE-4).
-    pub(super) fn lock_reserve(&self) -> MutexGuard<'_, reserve::State> {
-        self.reserve.lock()
     }
 }

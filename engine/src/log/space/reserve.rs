@@ -69,11 +69,16 @@ impl Reserve {
         }
     }
 
-    /// Locks the file for a caller that uses it directly.
+    /// Locks the file for a caller that uses it directly. It is measured again afterwards.
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock();
         state.is_unknown = true;
         state
+    }
+
+    /// Makes the next [`Reserve::restore`] measure the file.
+    pub(super) fn forget_length(&self) {
+        self.state.lock().is_unknown = true;
     }
 
     pub(super) fn goal_bytes(&self) -> u64 {
@@ -232,7 +237,7 @@ impl Reserve {
                 self.create(bytes).inspect_err(|_| drop(self.create(present_bytes)))
             }
             Ok(()) if bytes < present_bytes => {
-                // Some file systems hand out freed blocks only after a sync. No content is at stake.
+                // Some file systems hand out freed blocks only after a sync.
                 let _ = file.sync();
                 Ok(())
             }

@@ -115,7 +115,7 @@ pub(super) fn goal_on_full_disk(
     {
         return Some(bytes);
     }
-    // Such a log may have nothing left to free. Its reserve would then take all free space for good.
+    // Such a log may have nothing left to free. Its reserve would then take all space for good.
     let rest_bytes = present.held_bytes.saturating_sub(segment_bytes);
     (is_spent && need(config, log) != Need::Required && rest_bytes >= bytes / 2)
         .then_some(rest_bytes)

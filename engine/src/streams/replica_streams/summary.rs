@@ -450,7 +450,7 @@ impl ReplicaStreams {
         // `retain_bytes` can have removed records only if one more segment would exceed it.
         let lengths = SegmentLengths::of(&shared.config);
         let next_bytes = lengths.bytes(last.number() + 1);
-        let bytes = shared.retained_bytes() + next_bytes;
+        let bytes = shared.retention.retained_bytes(shared) + next_bytes;
         let is_full = shared.config.retain_bytes.is_some_and(|retain_bytes| bytes > retain_bytes);
         let cutoff =
             SizeCutoff { lsn: first.header.base_lsn, time_ms: first.extent().first_time_ms };
