@@ -49,6 +49,9 @@ fn five_nodes_settle_with_two_full_and_two_replaced() {
         world.fill()?;
         world.neglect_for(10_000)?;
         world.fill()?;
+        while !world.is_settled() {
+            world.neglect_for(TURN_MS)?;
+        }
         assert!(world.lagging_nodes() >= 2, "{}", world.describe());
         world.replace_two_large_disks();
         world.register.as_mut().expect("elections are automatic").changes_without_response = 8;
