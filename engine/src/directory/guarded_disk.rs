@@ -301,6 +301,11 @@ impl DiskFile for GuardedFile {
         self.file.sync()
     }
 
+    fn resize(&self, bytes: u64) -> io::Result<()> {
+        self.record.lock().check_changes_allowed()?;
+        self.file.resize(bytes)
+    }
+
     fn prefetch(&self, offset: u64, bytes: u64) {
         self.file.prefetch(offset, bytes);
     }

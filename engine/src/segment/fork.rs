@@ -119,23 +119,25 @@ pub(crate) fn write(
     Ok(name)
 }
 
-/// Creates the file. If the disk is full, uses the reserve instead, if that is long enough.
+/// Creates the file. If the disk is full, gives the reserve its length, and uses that.
 fn create_or_use_reserve<'a>(
     disk: &'a dyn Disk,
     name: &str,
     bytes: u64,
 ) -> io::Result<NewFile<'a>> {
-    match NewFile::create(disk, name, bytes) {
-        Err(full) if is_full(&full) => match disk.open(RESERVE_FILE_NAME, Access::Write) {
-            Ok(reserve) if reserve.len()? >= bytes => {
-                // The rest is for the next reserve. After a failure, the fork is only longer.
-                let _ = reserve.resize(bytes);
-                NewFile::reuse(disk, RESERVE_FILE_NAME, reserve, name)
-            }
-            _ => Err(full),
-        },
-        other => other,
+    let full = match NewFile::create(disk, name, bytes) {
+        Err(full) if is_full(&full) => full,
+        other => return other,
+    };
+    let Ok(reserve) = disk.open(RESERVE_FILE_NAME, Access::Write) else { return Err(full) };
+    let reserve_bytes = reserve.len()?;
+    // A longer reserve leaves its rest to the next one. If that fails, the fork is only longer.
+    if reserve.resize(bytes).is_err() && reserve_bytes < bytes {
+        // The reserve must not keep a part of what did not fit.
+        let _ = reserve.resize(reserve_bytes);
+        return Err(full);
     }
+    NewFile::reuse(disk, RESERVE_FILE_NAME, reserve, name)
 }
 
 /// Copies the parts to the file, writes the header with their checksum, and syncs the file.
