@@ -229,9 +229,11 @@ fn zero_after_cut(
     if examined.end.cut.kind == CutKind::Damage {
         return renew_last(disk, examined, OldFile::Keep);
     }
+    // On a full disk, a reader may get an error. Otherwise the log would fail.
+    let has_space = disk.space().is_none_or(|space| space.free_bytes >= last.header.segment_bytes);
     if PackedFile::of(&*file).is_some()
         || examined.has_unreadable_blocks(number)
-        || is_sealed_and_being_read(&*file, &last.header).map_err(failed)?
+        || (has_space && is_sealed_and_being_read(&*file, &last.header).map_err(failed)?)
     {
         return renew_last(disk, examined, OldFile::Discard);
     }
