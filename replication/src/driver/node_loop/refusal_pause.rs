@@ -106,6 +106,11 @@ impl RefusalPause {
 
     /// Removes and returns the waiting refusal, if it may be sent now.
     pub(super) fn poll(&mut self, now_ms: u64, free_space: FreeSpace) -> Option<Refusal> {
+        if free_space == FreeSpace::Exhausted && self.repeats > 1 {
+            // The full disk explains these refusals, of which each election causes one.
+            self.repeats = 1;
+            self.due_ms = now_ms + PAUSE_MS_MIN;
+        }
         // The first refusal is sent even if the log is full (PAUSE-1).
         let may_send = free_space == FreeSpace::Available || self.repeats == 0;
         if may_send && self.due_ms <= now_ms { self.waiting.take() } else { None }
@@ -142,6 +147,16 @@ mod tests {
             Some(refusal(3)),
             "records were stored meanwhile"
         );
+    }
+
+    #[test]
+    fn refusals_of_a_full_disk_do_not_lengthen_the_pause() {
+        let mut pause = RefusalPause::default();
+        for flow in 0..20 {
+            pause.handle_refusal(0, end(5), refusal(flow));
+        }
+        assert_eq!(pause.poll(0, FreeSpace::Exhausted), None);
+        assert_eq!(pause.poll(PAUSE_MS_MIN, FreeSpace::Available), Some(refusal(19)));
     }
 
     #[test]
