@@ -108,7 +108,8 @@ impl SpaceManager {
     }
 
     /// See [`reserve_length::least_bytes`]. A follower does not choose the length of a segment that
-    /// the leader has begun, so it only keeps what it has.
+    /// the leader has begun, and cannot free its active one without it. So it keeps only enough for
+    /// the sealed ones, and an eighth of the active one.
     fn least_reserve_bytes(&self, purpose: Purpose, segment_bytes: u64) -> Option<u64> {
         if !reserve_length::may_shrink(&self.config, self.log_shape()) {
             return None;
@@ -116,11 +117,16 @@ impl SpaceManager {
         // After an open or a truncation, this measures the file.
         self.reserve.restore();
         let segments = self.reads.segments().all();
-        let longest_bytes = segments.iter().map(|segment| segment.file_bytes()).max()?;
-        let least = |bytes| reserve_length::least_bytes(&self.config, longest_bytes, bytes);
+        let (active, sealed) = segments.split_last()?;
+        let sealed_bytes = sealed.iter().map(|segment| segment.file_bytes()).max().unwrap_or(0);
+        let active_bytes = active.file_bytes();
+        let least = |longest, bytes| reserve_length::least_bytes(&self.config, longest, bytes);
         Some(match purpose {
-            Purpose::CatchUp => least(0).min(self.reserve.goal_bytes()),
-            _ => least(segment_bytes),
+            Purpose::CatchUp => {
+                let for_active_bytes = active_bytes.min(self.config.fork_reserve_bytes) / 8;
+                least(sealed_bytes, for_active_bytes).min(self.reserve.goal_bytes())
+            }
+            _ => least(sealed_bytes.max(active_bytes), segment_bytes),
         })
     }
 
