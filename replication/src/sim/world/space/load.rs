@@ -31,8 +31,9 @@ const LIMITED_PER_MILLE: u64 = 400;
 const AGE_STEP_SECONDS: u64 = 2;
 /// A refused client tries again at this interval, and a leader looks for due trims.
 const RETRY_MS: u64 = 8 * TURN_MS;
-/// A writer waits while this many records are not committed.
-const UNCOMMITTED_MAX: u64 = 24;
+/// The writers keep their uncommitted records below this size. A former leader has to save those in
+/// a fork before it follows again, for which a full disk has only its reserve.
+const UNCOMMITTED_BYTES_MAX: u64 = 256 << 10;
 
 /// When compaction is turned on, and who asks for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -217,10 +218,11 @@ impl World {
     }
 
     fn leader_that_keeps_up(&self) -> Option<NodeId> {
+        let uncommitted_max = UNCOMMITTED_BYTES_MAX / self.space_run().load.record_bytes_max;
         self.newest_leader().filter(|leader| {
             let process = self.running(*leader);
             let end_lsn = process.storage.replica().log().end_lsn();
-            end_lsn.since(process.progress().commit_lsn) < UNCOMMITTED_MAX
+            end_lsn.since(process.progress().commit_lsn) < uncommitted_max
                 && process.appends.waiting_lanes() < 2
                 && process.paused_until_ms <= self.now_ms
         })
