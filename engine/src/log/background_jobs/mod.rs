@@ -172,6 +172,7 @@ impl BackgroundJobs {
         self.compressor.is_estimate_due()
             || self.scrubber.is_round_due()
             || self.scrubber.is_checkpoint_scrub_due()
+            || self.scrubber.is_rereading_due()
             || self
                 .reads
                 .segments()
@@ -234,6 +235,7 @@ impl BackgroundJobs {
         if self.scrubber.is_checkpoint_scrub_due() {
             self.scrubber.scrub_checkpoints();
         }
+        self.scrubber.reread_if_due();
         self.advance_parity_round(unprotected);
         self.compressor.renew_estimate_if_due();
         let has_scrubbed = self.scrubber.advance_round();

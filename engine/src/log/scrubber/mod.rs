@@ -27,6 +27,7 @@
 
 mod checkpoints;
 mod replacing;
+mod rereading;
 mod round;
 mod rules;
 mod segment;
@@ -36,6 +37,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
+use self::rereading::Rereading;
 use self::rules::{Candidate, may_protect};
 use super::checkpoints::Checkpoints;
 use super::compaction_control::CompactionControl;
@@ -75,6 +77,8 @@ pub(crate) struct Scrubber {
     saved_at: Mutex<Option<Instant>>,
     /// A segment is being repaired with data from other replicas.
     is_splicing: AtomicBool,
+    /// `None` while no segment is unreadable.
+    rereading: Mutex<Option<Rereading>>,
 
     disk: Arc<dyn Disk>,
     config: Arc<Config>,
@@ -111,6 +115,7 @@ impl Scrubber {
             position: Mutex::default(),
             saved_at: Mutex::new(None),
             is_splicing: AtomicBool::new(false),
+            rereading: Mutex::new(None),
             disk: Arc::clone(&parts.disk),
             config: Arc::clone(&parts.config),
             log_id: parts.log_id,
@@ -228,6 +233,9 @@ impl Scrubber {
         if self.damage.insert(segment.number(), corruption.clone()) {
             event!(ERROR, self.disk, "found corruption", damage = corruption);
             self.counters.lock().damage_found += 1;
+            if corruption.fault == Fault::Unreadable {
+                self.schedule_rereading();
+            }
         }
         if !self.reads.segments().has(segment) {
             // The segment was dropped meanwhile, so its damage no longer matters.
