@@ -18,8 +18,8 @@ impl Replica {
     #[doc(hidden)]
     #[must_use]
     pub fn headroom_bytes(&self) -> Option<u64> {
-        let last = self.shared().space.last_measurement();
-        last.disk.map(|_| last.headroom_bytes)
+        let space = &self.shared().space;
+        space.usable_bytes(space.last_measurement())
     }
 
     /// Advice for the operator, if the disk is too small to be freed once it is full. Waits for

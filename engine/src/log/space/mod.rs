@@ -169,6 +169,12 @@ impl SpaceManager {
         measurement
     }
 
+    /// The headroom that operators see. A full disk has none: the rest is too small for the next
+    /// segment, or for the reserve that it needs.
+    pub(crate) fn usable_bytes(&self, measurement: Measurement) -> Option<u64> {
+        measurement.disk.map(|_| if self.is_full() { 0 } else { measurement.headroom_bytes })
+    }
+
     pub(super) fn measure_if_outdated(&self) {
         let last = self.last_measurement();
         let allocated_segment = self.state.lock().writer.last_allocated_segment();

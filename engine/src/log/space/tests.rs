@@ -152,6 +152,17 @@ fn the_reserve_grows_back_in_part_under_a_quota() {
 }
 
 #[test]
+fn a_full_disk_shows_no_headroom() {
+    let (disk, log) = full_log();
+    let space = &log.shared.space;
+    disk.set_free_bytes(Some(SEGMENT_BYTES / 2));
+    assert_eq!(space.usable_bytes(space.measure()), Some(SEGMENT_BYTES / 2));
+    while log.append(&vec![7; 100_000]).is_ok() {}
+    assert!(free_bytes(&disk) > 0);
+    assert_eq!(space.usable_bytes(space.measure()), Some(0));
+}
+
+#[test]
 fn logs_on_one_file_system_share_a_budget() {
     let root = std::env::temp_dir().join(format!("cairnlog-budget-{}", std::process::id()));
     let open = |name| Log::open(root.join(name), Config::with_segment_bytes(256 << 10)).unwrap().0;

@@ -131,7 +131,7 @@ impl LogUsage {
         let measured = shared.space.measure();
         LogUsage {
             free_bytes: measured.disk.map(|space| space.free_bytes),
-            headroom_bytes: measured.disk.map(|_| measured.headroom_bytes),
+            headroom_bytes: shared.space.usable_bytes(measured),
             ..self
         }
     }
