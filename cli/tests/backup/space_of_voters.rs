@@ -114,11 +114,12 @@ fn temporary_files_leave_space_to_the_server_on_their_disk() {
 fn a_copy_stops_before_other_streams_suffer() {
     let scratch = Scratch::new();
     let url = backup_of_orders(&scratch);
-    // On a busy machine, the copy can end before the test has paused it.
-    assert!((0..5).any(|_| lose_space_during_copy(&url)), "the copy was never paused");
+    // The test cannot choose where the copy pauses.
+    assert!((0..5).any(|_| lose_space_during_copy(&url)), "no pause came before a check");
 }
 
-/// Returns false if the copy was too fast for that.
+/// Returns false if the pause came too late: the copy had ended, or had checked the space for an
+/// append that it had not sent yet.
 fn lose_space_during_copy(url: &Path) -> bool {
     let scratch = Scratch::new();
     let disk = Mounted::in_memory(scratch.path(), 64 << 20);
@@ -148,8 +149,10 @@ fn lose_space_during_copy(url: &Path) -> bool {
     let output = child.wait_with_output().unwrap();
     assert_code(&output, 2);
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains("stopped before it fills") && said.contains("was deleted"), "{said}");
+    assert!(said.contains("was deleted"), "{said}");
     assert!(!streams_of(node.client("stream list")).contains("orders"));
     append_to(&node, "other", &noise(100));
-    true
+    let has_stopped_itself = said.contains("stopped before it fills");
+    assert!(has_stopped_itself || said.contains("the disk is full"), "{said}");
+    has_stopped_itself
 }

@@ -1,5 +1,5 @@
 //! Keeps the reserve as long as `reserve_length` wants it. The reserve has three lengths: the one
-//! that the log *should* have now, its *goal*, which is what it was last given, and what it *holds*
+//! that the log *should* have now, its goal, which is what it was last given, and what it *holds*
 //! after a job has used it.
 //!
 //! Threads: the holder of the maintenance lock changes the goal.
