@@ -24,6 +24,8 @@ use crate::segment::rewriter::Sealing;
 
 /// For a new superblock, and for what the file system needs to store a file.
 const MARGIN_BYTES: u64 = 64 << 10;
+/// XFS copies shared blocks in larger pieces than are written, and holds space for its own trees.
+const UNSHARING_MARGIN_BYTES: u64 = 2 << 20;
 
 /// How a low-space repair writes a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,7 +180,9 @@ impl Files {
             let new_bytes = match self.method_for(plan, segment) {
                 Method::InPlace => {
                     // The intact batches are written again too.
-                    growth_bytes += old.sharing.shared_bytes;
+                    if old.sharing.shared_bytes > 0 {
+                        growth_bytes += old.sharing.shared_bytes + UNSHARING_MARGIN_BYTES;
+                    }
                     continue;
                 }
                 Method::Packed if segment.is_packed() => old.bytes,
