@@ -159,3 +159,24 @@ fn a_large_batch_that_no_quorum_can_hold_leaves_room_for_small_ones() {
         assert!(admits(&leader, 10_000));
     }
 }
+
+#[test]
+fn a_batch_of_many_records_leaves_the_end_of_the_last_segment_free() {
+    let mut config = config_of(1024 * KIB);
+    config.batch_bytes_max = 990 << 10;
+    config.inflight_bytes_max = 4 << 20;
+    config.log_id = Some(LOG);
+    config.lineage_id = Some(LOG + 1);
+    let leader = Node::open_with(1, SimDisk::new(1), config);
+    leader.lead(1);
+    for _ in 0..20 {
+        leader.append(10_000);
+    }
+    assert!(leader.replica.has_room());
+    leader.replica.set_quorum_room(2, 2, 1024 * KIB);
+
+    let appender = leader.log().in_order();
+    let submit = || appender.try_submit_batch(&[[7; 10_000]]).expect("it leads");
+    let tickets: Vec<_> = std::iter::from_fn(submit).take(200).collect();
+    assert!((85..=91).contains(&tickets.len()), "{}", tickets.len());
+}

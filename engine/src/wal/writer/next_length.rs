@@ -4,6 +4,7 @@
 //! leader shortens it if no quorum can hold it, and a follower takes the length from its leader.
 
 use super::Writer;
+use crate::format::segment::data_end;
 use crate::format::to_u64;
 use crate::wal::space_use::{Reserve, SpaceUse};
 
@@ -85,14 +86,31 @@ impl Writer {
             self.segment_lengths.shortest_reaching(end_offset, self.config.block_bytes)
         };
         let segment_bytes = shortest(payload_bytes);
+        shortest(payload_bytes + self.reserved_end_bytes(segment_bytes, space_use))
+    }
+
+    /// Whether a first batch with this payload leaves the reserved end of the next segment free. No
+    /// segment is longer than the full length, so [`Writer::segment_bytes_holding`] may not.
+    pub(super) fn keeps_end_of_next_segment(
+        &self,
+        payload_bytes: u64,
+        space_use: SpaceUse,
+    ) -> bool {
+        let segment_bytes = self.next_segment_bytes();
+        let end_offset = 3 * u64::from(self.config.block_bytes) + payload_bytes;
+        end_offset + self.reserved_end_bytes(segment_bytes, space_use)
+            <= data_end(segment_bytes, self.config.block_bytes)
+    }
+
+    fn reserved_end_bytes(&self, segment_bytes: u64, space_use: SpaceUse) -> u64 {
         let reserve = Reserve {
             segment_bytes,
-            block_bytes,
+            block_bytes: self.config.block_bytes.into(),
             is_election_segment: false,
             unused_bytes: segment_bytes,
             transaction_bytes: self.disk_full.transaction_bytes,
         };
-        shortest(payload_bytes + reserve.denied_bytes(space_use))
+        reserve.denied_bytes(space_use)
     }
 
     /// Makes the next segment at least this long, for records that are not admitted yet.

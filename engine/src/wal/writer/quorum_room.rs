@@ -133,7 +133,11 @@ impl Writer {
             return true;
         }
         self.need_next_segment_bytes(needed_bytes);
-        self.can_roll() && self.segment_bytes_holding(bytes, space_use) <= self.next_segment_bytes()
+        // Only records that are alone in their batch may be too long for the reserved end.
+        let is_alone = self.buffer.open_bytes() == 0;
+        self.can_roll()
+            && self.segment_bytes_holding(bytes, space_use) <= self.next_segment_bytes()
+            && (is_alone || self.keeps_end_of_next_segment(bytes, space_use))
     }
 
     /// The last segment whose file exists.
