@@ -87,7 +87,8 @@ impl Mounted {
         make_image(&image);
         let bytes = sector_bytes.to_string();
         let device = LoopDevice::attach(&image, &["--sector-size", &bytes]);
-        run(mkfs("ext4").args(["-qF", "-b", &bytes, &device.0]));
+        // Before Linux 6.19, ext4 has no blocks that are larger than a page.
+        run(mkfs("xfs").args(["-qf", "-b", &format!("size={bytes}"), &device.0]));
         run(Command::new("mount").arg(&device.0).arg(&folder));
         Mounted(folder)
     }
