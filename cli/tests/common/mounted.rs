@@ -80,14 +80,13 @@ impl Mounted {
         Mounted(folder)
     }
 
-    /// An ext4 on a device with sectors of this length. Lengths above 4 KiB need a recent kernel.
+    /// An XFS on a device with sectors of this length. Lengths above 4 KiB need a recent kernel.
     pub(crate) fn with_sectors(scratch: &Path, sector_bytes: u32) -> Mounted {
         let folder = make_mount_point(scratch);
         let image = scratch.join("image");
         make_image(&image);
         let bytes = sector_bytes.to_string();
         let device = LoopDevice::attach(&image, &["--sector-size", &bytes]);
-        // Before Linux 6.19, ext4 has no blocks that are larger than a page.
         run(mkfs("xfs").args(["-qf", "-b", &format!("size={bytes}"), &device.0]));
         run(Command::new("mount").arg(&device.0).arg(&folder));
         Mounted(folder)

@@ -180,17 +180,21 @@ impl Reserve {
     fn grow_back(&self, state: &mut State) -> io::Result<()> {
         let present_bytes = self.present_bytes(state)?;
         let free_bytes = self.disk.space().map_or(u64::MAX, |space| space.free_bytes);
-        let mut growth_bytes =
-            restored_bytes(present_bytes, state.goal_bytes, free_bytes) - present_bytes;
-        loop {
-            match self.resize(state, present_bytes, present_bytes + growth_bytes) {
-                // The free space is unknown, or a quota is below it.
-                Err(error) if is_full(&error) && growth_bytes >= 2 * STEP_BYTES => {
-                    growth_bytes = whole_blocks(growth_bytes / 2);
-                }
-                resized => return resized,
+        let measured_bytes = restored_bytes(present_bytes, state.goal_bytes, free_bytes);
+        let mut growth_bytes = measured_bytes - present_bytes;
+        while let Err(error) = self.resize(state, present_bytes, present_bytes + growth_bytes) {
+            if !is_full(&error) || growth_bytes < 2 * STEP_BYTES {
+                return Err(error);
             }
+            // The free space is unknown, or a quota is below it.
+            growth_bytes = whole_blocks(growth_bytes / 2);
         }
+        if measured_bytes == state.goal_bytes {
+            return Ok(());
+        }
+        // Root can use more than the free space that the disk reports.
+        let goal_bytes = state.goal_bytes;
+        self.resize(state, present_bytes + growth_bytes, goal_bytes)
     }
 
     /// Measures the file (RESERVE-4). One that was found longer than the goal raises the goal.
@@ -209,10 +213,6 @@ impl Reserve {
     fn resize(&self, state: &mut State, present_bytes: u64, bytes: u64) -> io::Result<()> {
         if bytes == present_bytes {
             return Ok(());
-        }
-        // A failed attempt would take the last free space from others for a moment.
-        if self.disk.space().is_some_and(|space| bytes > present_bytes + space.free_bytes) {
-            return Err(io::ErrorKind::StorageFull.into());
         }
         state.is_unknown = true;
         match self.disk.open(RESERVE_FILE_NAME, Access::Write) {

@@ -75,7 +75,9 @@ impl SpaceManager {
         if let Some(least_bytes) = self.least_reserve_bytes(purpose, segment_bytes) {
             let total_bytes = self.bytes_for_rewrite();
             if total_bytes < segment_bytes + least_bytes {
-                if need != Need::Optional {
+                // A disk reports no free space while root uses the blocks that are kept for it.
+                let is_certain = total_bytes > self.reserve.held_bytes();
+                if need != Need::Optional && is_certain {
                     return Err(io::ErrorKind::StorageFull.into());
                 }
             } else if total_bytes < segment_bytes + bytes.max(self.reserve.goal_bytes()) {
