@@ -286,11 +286,13 @@ impl LogShared {
             let lacks_room = self.must_wait_for_next_segment(&state, records, space_use)
                 || (state.writer.is_near_quorum_limit()
                     && !state.writer.check_quorum_room(payload_bytes(records), space_use));
-            if lacks_room {
-                if state.writer.roll_for_remedy(space_use, self.clock.now_ms()) {
-                    // The new segment may be too short as well.
-                    continue;
-                }
+            if lacks_room
+                && !state.writer.roll_for_remedy(
+                    payload_bytes(records),
+                    space_use,
+                    self.clock.now_ms(),
+                )
+            {
                 return Ok(None);
             }
 

@@ -10,6 +10,7 @@
 //! takes only epoch starts and the appends that free most. Test: `elections_outlast_the_reserve`.
 
 use super::Writer;
+use crate::format::to_u64;
 use crate::wal::space_use::{Reserve, SpaceUse, election_segment_bytes};
 use crate::wal::steps::ActiveSegment;
 
@@ -44,10 +45,19 @@ impl Writer {
     }
 
     /// Handles an append for which the active segment has no room. Returns whether it is a remedy,
-    /// and has begun an election segment.
+    /// and has begun an election segment. The caller must then push it: the header of a segment is
+    /// written only with its first batch.
     #[cold]
-    pub(crate) fn roll_for_remedy(&mut self, space_use: SpaceUse, now_ms: u64) -> bool {
+    pub(crate) fn roll_for_remedy(
+        &mut self,
+        payload_bytes: usize,
+        space_use: SpaceUse,
+        now_ms: u64,
+    ) -> bool {
+        let fits =
+            self.election_segment_bytes().is_some_and(|bytes| to_u64(payload_bytes) <= bytes / 2);
         let may_roll = space_use >= SpaceUse::Frees
+            && fits
             && self.buffer.open_bytes() == 0
             && !self.has_room_for_election()
             && !self.is_ahead_of_quorum();
