@@ -132,9 +132,12 @@ impl Writer {
         if !self.relies_on_files_of_quorum() {
             return true;
         }
-        self.need_next_segment_bytes(needed_bytes);
-        // Only records that are alone in their batch may be too long for the reserved end.
         let is_alone = self.buffer.open_bytes() == 0;
+        // The open batch was admitted for the files that the quorum has, and may begin them.
+        if is_alone {
+            self.need_next_segment_bytes(needed_bytes);
+        }
+        // Only records that are alone in their batch may be too long for the reserved end.
         self.can_roll()
             && self.segment_bytes_holding(bytes, space_use) <= self.next_segment_bytes()
             && (is_alone || self.keeps_end_of_next_segment(bytes, space_use))
