@@ -264,13 +264,19 @@ impl Compressor {
     /// Makes a packed segment plain again.
     pub(crate) fn unpack(&self, segment: &Arc<Segment>) -> Result<(), IoFailure> {
         let _lock = self.scrub_lock.lock_first()?;
+        // A replica may compact a segment before the next one is committed. It must be able to
+        // continue that segment, also on a full disk.
+        let claim = segment
+            .extent()
+            .is_compacted()
+            .then(|| self.space.claim(Purpose::Rewrite, segment.header.segment_bytes));
         let unpack = || {
             let mut file = self.scrubber.open_privately(segment)?;
             if let Some(parity) = none_if_missing_or_damaged(segment.parity(&*self.disk))? {
                 file = rebuilt(file, parity);
             }
             self.scrubber.replace_file(
-                Target::free_space(&*self.disk),
+                claim.as_ref().map_or_else(|| Target::free_space(&*self.disk), Claim::target),
                 segment,
                 file,
                 Storage::Plain,
