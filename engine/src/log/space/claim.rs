@@ -150,6 +150,9 @@ impl Space {
     }
 
     fn create_in_free_space(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
+        if self.purpose > Purpose::Rewrite {
+            return self.reserve.create_beside(name, bytes);
+        }
         loop {
             let error = match self.disk.create(name, bytes) {
                 Err(error) if is_full(&error) && !is_lack_of_inodes(&error) => error,

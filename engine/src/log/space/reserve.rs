@@ -154,6 +154,18 @@ impl Reserve {
         Ok(())
     }
 
+    /// Creates a file that must not get the space of the reserve (RESERVE-1). The lock keeps a job
+    /// from releasing that space between the check and the allocation.
+    pub(super) fn create_beside(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
+        let state = self.state.lock();
+        let needed_bytes = bytes.saturating_add(self.deficit.bytes());
+        let fits = || self.disk.space().is_some_and(|space| space.free_bytes >= needed_bytes);
+        if state.user_count > 0 && !fits() {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        self.disk.create(name, bytes)
+    }
+
     /// Frees up to `bytes`, but leaves `kept_bytes` in the file. Returns whether it has freed any.
     pub(super) fn release(&self, bytes: u64, kept_bytes: u64) -> bool {
         let mut state = self.state.lock();
