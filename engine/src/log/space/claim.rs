@@ -136,13 +136,13 @@ impl Space {
             Purpose::Deletion => self.reserve.goal_bytes() / 2,
             Purpose::CatchUp | Purpose::Segment | Purpose::Parity => return false,
         };
-        let bytes = bytes + STEP_BYTES;
         // A follower tries again and again, and must not expose its reserve in vain.
         if self.purpose == Purpose::Deletion
-            && bytes - STEP_BYTES > self.reserve.held_bytes().saturating_sub(kept_bytes)
+            && bytes > self.reserve.held_bytes().saturating_sub(kept_bytes)
         {
             return false;
         }
+        let bytes = bytes + STEP_BYTES;
         self.begin_use_of_reserve();
         self.reserve.release(bytes, kept_bytes)
             || (self.purpose == Purpose::Election

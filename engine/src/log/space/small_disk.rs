@@ -105,7 +105,8 @@ mod tests {
             // The file system does not tell its size.
             (&fixed, 0, 0, None),
         ] {
-            let (total_bytes, checkpoint_bytes) = (total_mib * MIB, checkpoint_mib * MIB);
+            let total_bytes = total_mib * MIB;
+            let checkpoint_bytes = checkpoint_mib * MIB;
             let found = SmallDisk::find(config, total_bytes, checkpoint_bytes);
             let advised_bytes = found.map(|disk| disk.advised_segment_bytes().unwrap());
             assert_eq!(advised_bytes, advised_mib.map(|mib| mib * MIB), "{total_mib} {found:?}");

@@ -166,7 +166,8 @@ fn a_full_disk_shows_no_headroom() {
 fn logs_on_one_file_system_share_a_budget() {
     let root = std::env::temp_dir().join(format!("cairnlog-budget-{}", std::process::id()));
     let open = |name| Log::open(root.join(name), Config::with_segment_bytes(256 << 10)).unwrap().0;
-    let (first, second) = (open("first"), open("second"));
+    let first = open("first");
+    let second = open("second");
     assert!(Arc::ptr_eq(&first.shared.space.budget, &second.shared.space.budget));
     drop((first, second));
     std::fs::remove_dir_all(root).unwrap();

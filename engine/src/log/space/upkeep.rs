@@ -41,7 +41,8 @@ impl SpaceManager {
     /// tolerable: a job that would use the reserve then needs free space.
     pub(in crate::log) fn maintain_reserve(&self) {
         self.reserve.restore();
-        let (bytes, goal_bytes) = (self.reserve_bytes(), self.reserve.goal_bytes());
+        let bytes = self.reserve_bytes();
+        let goal_bytes = self.reserve.goal_bytes();
         let now_ms = self.disk.elapsed_ms();
         // Space that is freed on a full disk is for the next segment first.
         let may_grow = (goal_bytes == 0 || !self.is_full())
