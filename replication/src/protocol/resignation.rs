@@ -6,8 +6,8 @@
 //!
 //! Invariants
 //!
-//! - RESIGNATION-1. A leader resigns only if every record that it may have acknowledged is
-//!   committed. Test: `acknowledged_records_keep_a_leader`.
+//! - RESIGNATION-1. A leader resigns only if every record that it may have acknowledged since its
+//!   start is committed. Test: `acknowledged_records_keep_a_leader`.
 //! - RESIGNATION-2. It abstains only while the connected voters can elect a leader without it, and
 //!   for at most [`ABSTENTION_MS`]. Test: `a_leader_ahead_of_a_full_quorum_resigns`.
 //!
@@ -19,6 +19,9 @@ use super::node::Node;
 
 /// The followers get this long to find space for the leader's records.
 const PATIENCE_MS: u64 = 3000;
+/// The same before a leader's first commit, when its records may have been acknowledged below
+/// quorum by an earlier leader. Its own election could already have discarded those.
+const NEW_LEADER_PATIENCE_MS: u64 = 10_000;
 /// The others get this long to elect a successor.
 const ABSTENTION_MS: u64 = 15_000;
 
@@ -40,16 +43,15 @@ impl Resignation {
             self.abstains_until_ms = 0;
         }
 
-        // Before its first commit, a leader has records that an earlier one may have acknowledged.
         let is_stuck = is_ahead_of_room
-            && node.has_committed()
             && self.weak_ack_end_lsn.is_none_or(|lsn| lsn <= node.commit_lsn())
             && has_successors();
         if !is_stuck {
             self.stuck_since_ms = None;
             return false;
         }
-        if now_ms < *self.stuck_since_ms.get_or_insert(now_ms) + PATIENCE_MS {
+        let patience_ms = if node.has_committed() { PATIENCE_MS } else { NEW_LEADER_PATIENCE_MS };
+        if now_ms < *self.stuck_since_ms.get_or_insert(now_ms) + patience_ms {
             return false;
         }
         self.stuck_since_ms = None;
@@ -121,13 +123,20 @@ mod tests {
 
     #[test]
     fn acknowledged_records_keep_a_leader() {
-        assert!(!resigns(&mut Resignation::default(), &new_leader_of_three()), "no commit yet");
         let node = leader_with_commit();
         for (lsn, is_committed) in [(node.commit_lsn(), true), (node.commit_lsn().plus(1), false)] {
             let mut resignation =
                 Resignation { weak_ack_end_lsn: Some(lsn), ..Resignation::default() };
             assert_eq!(resigns(&mut resignation, &node), is_committed);
         }
+    }
+
+    #[test]
+    fn a_leader_without_a_commit_resigns_later() {
+        let node = new_leader_of_three();
+        let mut resignation = Resignation::default();
+        assert!(!resigns(&mut resignation, &node));
+        assert!(resignation.check(NEW_LEADER_PATIENCE_MS, true, &node));
     }
 
     #[test]
