@@ -556,8 +556,10 @@ impl Packing {
     fn run_process(model: &mut Model, disk: &SimDisk, random: &mut Random) -> Result<(), Stopped> {
         let mut config = config();
         config.pack = random.below(4) > 0;
-        // Only packing may need space: appends would be refused.
-        disk.set_free_bytes((random.below(3) == 0).then(|| random.below(90) << 10));
+        // Only packing may need space: appends would be refused, and so would a new log.
+        let free_bytes = (random.below(3) == 0).then(|| random.below(90) << 10);
+        let has_log = disk.files().iter().any(|name| name == "watermark");
+        disk.set_free_bytes(free_bytes.filter(|_| has_log));
         let opened = model.open(disk, &config);
         disk.set_free_bytes(None);
         let log = opened?;
