@@ -357,3 +357,29 @@ fn full_disks_take_deletions_beside_the_last_release() {
     fill_and_free([24, 19, 19], &[1]);
     fill_and_free([24, 19, 19], &[2, 3]);
 }
+
+/// The other logs have freed nothing themselves, and their next segments are too long by now.
+#[test]
+#[ignore = "needs root"]
+fn a_deletion_in_one_log_lets_the_others_go_on() {
+    let scratch = Scratch::new();
+    let disk = Mounted::in_memory(scratch.path(), 64 << 20);
+    let node = serve_directory(&disk.folder().join("log"), &["--compact", "on"]);
+    answer(&mut node.client("log add --prefix a/ --confirm 2"));
+    answer(&mut node.client("log add --prefix b/ --confirm 3"));
+    let mut random = Random::of(1);
+    let mut stores = |stream: &str, seconds: &str| {
+        let line: String = (0..12_500).map(|_| format!("{:016x}", random.next())).collect();
+        let mut command = node.client("append --create --timeout");
+        feed(command.args([seconds, "--stream", stream]), line.as_bytes()).status.success()
+    };
+    for stream in ["a/dump", "b/keep", "keep"] {
+        while stores(stream, "2") {}
+    }
+
+    answer(&mut node.client("stream delete a/dump"));
+    answer(node.client("compact --confirm").args(PATIENT));
+    for stream in ["a/more", "b/more", "more"] {
+        assert!(stores(stream, "60"), "{stream}");
+    }
+}

@@ -19,6 +19,8 @@ pub(crate) struct Totals {
     pub(crate) bytes: u64,
     /// See [`Segment::unused_bytes`].
     pub(crate) unused_bytes: u64,
+    /// The number of compacted segments.
+    pub(crate) compacted: u64,
     /// The number of packed segments.
     pub(crate) packed: u64,
     /// The length of the packed files.
@@ -49,6 +51,7 @@ struct Share {
     bytes: u64,
     unused_bytes: u64,
     packed_bytes: Option<u64>,
+    is_compacted: bool,
     compacted_saved_bytes: u64,
     parity_bytes: u64,
 }
@@ -62,12 +65,14 @@ impl Census {
             bytes: segment.header.segment_bytes,
             unused_bytes: segment.unused_bytes(),
             packed_bytes: segment.packed_bytes(),
+            is_compacted: segment.extent().is_compacted(),
             compacted_saved_bytes: segment.compacted_saved_bytes(),
             parity_bytes: segment.parity_file_bytes(),
         };
         self.totals.parity_bytes += share.parity_bytes;
         self.totals.compacted_saved_bytes += share.compacted_saved_bytes;
         self.totals.segments += 1;
+        self.totals.compacted += u64::from(share.is_compacted);
         self.totals.bytes += share.bytes;
         self.totals.unused_bytes += share.unused_bytes;
         if let Some(packed_bytes) = share.packed_bytes {
@@ -93,6 +98,7 @@ impl Census {
         self.totals.compacted_saved_bytes -= share.compacted_saved_bytes;
         self.totals.parity_bytes -= share.parity_bytes;
         self.totals.segments -= 1;
+        self.totals.compacted -= u64::from(share.is_compacted);
         self.totals.bytes -= share.bytes;
         self.totals.unused_bytes -= share.unused_bytes;
         if let Some(packed_bytes) = share.packed_bytes {

@@ -76,6 +76,11 @@ impl Segments {
         }
     }
 
+    /// Whether the log has dropped or compacted a segment.
+    pub(crate) fn has_freed_any(&self) -> bool {
+        self.first().is_some_and(|first| first.number() > 1) || self.totals().compacted > 0
+    }
+
     /// The segments without a footer, oldest first.
     pub(crate) fn unsealed(&self) -> Vec<Arc<Segment>> {
         let numbers = self.unsealed.lock().clone();

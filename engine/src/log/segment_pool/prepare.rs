@@ -244,21 +244,18 @@ impl SegmentPool {
     ///
     /// Dropping or compacting short segments frees less space than the next segment needs, so a log
     /// whose retention suits its disk could still be full forever. So could a log that was trimmed
-    /// to its last segment. These are the only cases: any other log would fill the disk to its end,
+    /// to its last segment, or one beside such logs. These are the only cases: any other log would fill the disk to its end,
     /// and have a last segment with hardly any space for the deletions that free the disk again.
     pub(super) fn may_shorten_to(&self, bytes: u64) -> bool {
-        let segments = self.reads.segments().all();
-        let has_short_segment =
-            segments.iter().any(|segment| segment.header.segment_bytes < self.config.segment_bytes);
+        let totals = self.reads.segments().totals();
+        let has_short_segment = totals.bytes < totals.segments * self.config.segment_bytes;
         let has_nothing_to_free = if self.superblock.has_streams() {
             let file_bytes = self.reads.segment_file_bytes();
             self.config.is_replica && file_bytes / 2 < self.config.segment_bytes
         } else {
-            segments.len() == 1 && self.config.follows_working_set()
+            totals.segments == 1 && self.config.follows_working_set()
         };
-        let has_freed_segments = self.has_dropped_segments()
-            || segments.iter().any(|segment| segment.extent().is_compacted());
-        has_freed_segments
+        self.space.has_freed_segments()
             && (has_short_segment || has_nothing_to_free)
             && !self.space.is_reserve_in_use()
             && bytes >= self.state.lock().writer.next_segment_bytes_min()

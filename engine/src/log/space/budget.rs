@@ -4,7 +4,7 @@
 //! Threads: any. No lock is held during I/O.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use super::reserve::Reserve;
@@ -44,6 +44,8 @@ pub(super) struct Budget {
     /// The number of unfinished jobs that have taken space from a reserve. No reserve grows back
     /// meanwhile, because it could take that space.
     pub(super) reserve_user_count: AtomicU64,
+    /// Whether one of the logs has dropped or compacted a segment.
+    pub(super) has_freed_segments: AtomicBool,
     /// The reserves of the replicas, which serve the elections of their server.
     reserves: Mutex<Vec<Weak<Reserve>>>,
 }

@@ -162,11 +162,24 @@ impl SpaceManager {
             log_bytes: self.reads.segment_file_bytes(),
             segment_bytes: self.config.segment_bytes,
         });
+        if level > Level::Ample {
+            // Tells the other logs.
+            self.has_freed_segments();
+        }
         let expires_ms = self.disk.elapsed_ms() + MEASURE_INTERVAL_MS;
         let measurement =
             Measurement { disk, headroom_bytes, level, allocated_segment, expires_ms };
         *self.last.lock() = measurement;
         measurement
+    }
+
+    /// Whether a log on this file system has dropped or compacted a segment.
+    pub(super) fn has_freed_segments(&self) -> bool {
+        let has_freed = &self.budget.has_freed_segments;
+        if !has_freed.load(Ordering::Relaxed) && self.reads.segments().has_freed_any() {
+            has_freed.store(true, Ordering::Relaxed);
+        }
+        has_freed.load(Ordering::Relaxed)
     }
 
     /// The headroom that operators see. A full disk has none: the rest is too small for the next
