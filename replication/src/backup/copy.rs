@@ -5,7 +5,8 @@
 //! backup, which the next copy continues, from any node.
 //!
 //! This file has the steps of a copy. `head` loads and saves the head of the manifest, `batches`
-//! copies the batches of the log, and `checkpoints` its checkpoints. `lease` keeps clones out.
+//! copies the batches of the log, and `checkpoints` its checkpoints. `lease` keeps clones out,
+//! and `slots` limits the uploads that run at the same time.
 //!
 //! Invariants, with their tests in tests/backup.rs
 //!  COPY-1. A backup never holds batches of two logs or lineages: the manifest is replaced only if
@@ -30,7 +31,9 @@ mod batches;
 mod checkpoints;
 mod head;
 mod lease;
+mod slots;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -40,13 +43,17 @@ use cairnlog_engine::format::packed::pack_object;
 use self::head::SaveTimes;
 use self::lease::Leaseholder;
 pub(crate) use self::lease::PeerWriters;
+use self::slots::UploadLimit;
+pub(crate) use self::slots::UploadSlots;
 use super::BackupError;
 use super::compact::delete_late_uploads;
 use super::elements::disk_order;
 use super::manifest::{
-    FORMAT_COMPRESSED, FORMAT_PAGED, FORMAT_UNCOMPRESSED, Head, MANIFEST_COPY, Manifest, Span,
+    FORMAT_COMPRESSED, FORMAT_PAGED, FORMAT_UNCOMPRESSED, Head, MANIFEST_COPY, Manifest, PageId,
+    Span,
 };
 use super::pages::{PageCache, delete_removed};
+use super::parallel::try_each;
 use super::room::Uploader;
 use super::source::{Source, SourceError, SourceStart, SourceState};
 use super::store::{Store, StoreError, Version};
@@ -110,8 +117,9 @@ impl Copied {
 #[derive(Debug)]
 pub struct Copier {
     store: Arc<dyn Store>,
-    /// The maximum number of concurrent uploads.
-    writes_max: usize,
+    upload_limit: UploadLimit,
+    /// The nice value of an upload that is all that the backup lacks. `None` to leave it alone.
+    unhurried_nice: Option<i32>,
     compression: Compression,
     /// The format version in which the manifest is saved. It never decreases.
     format: u32,
@@ -199,7 +207,8 @@ impl Copier {
     pub fn new(store: Arc<dyn Store>) -> Copier {
         Copier {
             store,
-            writes_max: 1,
+            upload_limit: UploadLimit::new(UploadSlots::new(1)),
+            unhurried_nice: None,
             compression: Compression::Off,
             format: FORMAT_UNCOMPRESSED,
             raised_format: FORMAT_UNCOMPRESSED,
@@ -271,7 +280,17 @@ impl Copier {
     /// more. Default: 1.
     #[must_use]
     pub fn with_writes_max(self, writes_max: usize) -> Copier {
-        Copier { writes_max: writes_max.max(1), ..self }
+        self.with_upload_slots(UploadSlots::new(writes_max))
+    }
+
+    /// Shares the limit for concurrent uploads with the other copiers that have these slots.
+    pub(crate) fn with_upload_slots(self, slots: UploadSlots) -> Copier {
+        Copier { upload_limit: UploadLimit::new(slots), ..self }
+    }
+
+    /// Lowers the priority of the uploads while the backup lacks only one object.
+    pub(crate) fn with_unhurried_nice(self, nice: i32) -> Copier {
+        Copier { unhurried_nice: Some(nice), ..self }
     }
 
     /// Compresses new objects. Older versions of Cairnlog can then no longer read the backup.
@@ -508,22 +527,31 @@ impl Copier {
         let mut removed = std::mem::take(&mut head.recent.removed);
         assert!(removed.len() <= *stored_removed_count, "COPY-2: a removal is not stored yet");
 
+        let age_ms = |removed_ms: u64| now_ms.saturating_sub(removed_ms);
+        let due = removed.iter().filter(|(_, removed_ms)| age_ms(*removed_ms) > REMOVED_MS);
+        let due: Vec<&str> = due.map(|(name, _)| name.as_str()).collect();
+        // A removal list fills all requests by itself.
+        let is_single = |name: &str| PageId::of_removal_list(name).is_none();
+        let runs = due.chunk_by(|one, next| is_single(one) && is_single(next));
+
         let start = Instant::now();
+        let is_in_a_hurry = extras == ExtrasPolicy::WhenDue;
+        let mut deleted = BTreeSet::new();
         let mut error = None;
-        removed.retain(|(name, removed_ms)| {
-            let is_in_a_hurry = extras == ExtrasPolicy::WhenDue && error.is_none();
+        for names in runs.flat_map(|run| run.chunks(store.requests_max().max(1))) {
             if is_in_a_hurry && start.elapsed() > DELETION_TIME_MAX {
-                return true;
+                break;
             }
-            let age_ms = now_ms.saturating_sub(*removed_ms);
-            if age_ms > REMOVED_MS && error.is_none() {
-                match delete_removed(&*store, head, name) {
-                    Ok(()) => return false,
-                    Err(delete_error) => error = Some(delete_error),
-                }
+            error = try_each(&*store, names, &|name| delete_removed(&*store, head, name)).err();
+            if error.is_some() {
+                break;
             }
-            // Keep the entry for a later attempt, unless it is time to give up.
-            age_ms <= ABANDON_DELETION_MS
+            deleted.extend(names.iter().map(|name| (*name).to_owned()));
+        }
+        // An entry stays for a later attempt, unless it is time to give up.
+        removed.retain(|(name, removed_ms)| {
+            let is_done = age_ms(*removed_ms) > REMOVED_MS && deleted.contains(name);
+            !is_done && (error.is_none() || age_ms(*removed_ms) <= ABANDON_DELETION_MS)
         });
         head.recent.removed = removed;
 

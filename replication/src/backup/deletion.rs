@@ -12,6 +12,7 @@
 //! the LSNs of the checkpoints, or the ids of the pages in the head.
 
 use super::manifest::{CHECKPOINTS, Head, MANIFEST_COPY, Manifest, PAGES, SEGMENTS};
+use super::parallel::try_each;
 use super::store::{Store, StoreError, list_if_allowed};
 
 /// A file that only takes space, until a prune needs it.
@@ -67,6 +68,11 @@ impl<'a> Deleter<'a> {
         );
         assert!(!self.is_listed(name), "BACKUPDELETE-1: the manifest lists {name}");
         self.store.delete(name)
+    }
+
+    /// Like [`Deleter::delete`], for several objects at the same time.
+    pub(super) fn delete_all(self, names: &[String]) -> Result<(), StoreError> {
+        try_each(self.store, names, &|name| self.delete(name))
     }
 
     /// Deletes an object that stored bytes declare as removed. Fails if the manifest lists the

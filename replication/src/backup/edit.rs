@@ -14,6 +14,7 @@ use super::copy::REMOVED_MS;
 use super::deletion::Deleter;
 use super::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest, PageId};
 use super::pages::{Loaded, PageCache, PageWriter, delete_unlisted_pages, fold_unlisted};
+use super::parallel::in_order;
 use super::store::{Store, StoreError, Version};
 use super::{BackupError, Progress};
 use crate::events::now_ms;
@@ -81,16 +82,18 @@ pub(super) fn edit_manifest(
 
         let total_bytes = edited.unlisted.iter().map(|(_, bytes)| bytes).sum();
         let mut done_bytes = 0;
-        for (name, bytes) in &edited.unlisted {
-            deleter.delete(name)?;
-            done_bytes += bytes;
-            progress(Progress { done_bytes, total_bytes });
-        }
+        let delete = |(name, bytes): &(String, u64)| deleter.delete(name).map(|()| *bytes);
+        in_order(store.requests_max(), &edited.unlisted, &delete, |deleted| {
+            for bytes in deleted {
+                done_bytes += bytes?;
+                progress(Progress { done_bytes, total_bytes });
+            }
+            Ok::<_, StoreError>(())
+        })?;
         if head.is_paged() {
             // Without the lists, a copier does not repeat these deletions.
-            for name in names.iter().filter(|name| PageId::of_removal_list(name).is_some()) {
-                deleter.delete(name)?;
-            }
+            names.retain(|name| PageId::of_removal_list(name).is_some());
+            deleter.delete_all(&names)?;
             delete_unlisted_pages(store, deleter, &replaced, &head)?;
         }
         return Ok(edited);

@@ -1,18 +1,14 @@
 //! Reads the objects and the manifest of a backup, and verifies their checksums.
 
 use std::io::{self, Cursor, Read};
-use std::sync::mpsc::sync_channel;
-use std::thread;
 
 use cairnlog_engine::format::packed::{unpack_object, unpacked_bytes};
 
 use super::BackupError;
 use super::manifest::{Checkpoint, MANIFEST, MANIFEST_COPY, Manifest, ObjectRef, digest};
 use super::pages::{PageCache, salvage_pages};
+use super::parallel::{READERS_MAX, in_order};
 use super::store::{OBJECT_BYTES_MAX, Store, StoreError};
-
-/// The number of threads of [`read_ahead`].
-const READERS: usize = 3;
 
 /// Reads the manifest of a backup.
 ///
@@ -106,35 +102,13 @@ pub(super) fn read_intact(
     }
 }
 
-/// Runs `work` for each item in other threads, and gives `consume` the results in order. At most
-/// [`READERS`] results wait in memory. `consume` may stop early. The calling thread does the share
-/// of a thread that cannot start.
+/// Reads objects ahead of `consume`, in any kind of store: see [`in_order`].
 pub(super) fn read_ahead<T: Sync, R: Send, X>(
     items: &[T],
     work: &(dyn Fn(&T) -> R + Sync),
     consume: impl FnOnce(&mut dyn Iterator<Item = R>) -> X,
 ) -> X {
-    thread::scope(|scope| {
-        let mut receivers = Vec::new();
-        for first in 0..READERS.min(items.len()) {
-            let (sender, receiver) = sync_channel(0);
-            let started = thread::Builder::new().spawn_scoped(scope, move || {
-                for item in items.iter().skip(first).step_by(READERS) {
-                    if sender.send(work(item)).is_err() {
-                        break;
-                    }
-                }
-            });
-            receivers.push(started.is_ok().then_some(receiver));
-        }
-        // A thread that has panicked ends the results, and the scope passes its panic on.
-        let mut results =
-            items.iter().enumerate().map_while(|(nth, item)| match &receivers[nth % READERS] {
-                Some(receiver) => receiver.recv().ok(),
-                None => Some(work(item)),
-            });
-        consume(&mut results)
-    })
+    in_order(READERS_MAX, items, work, consume)
 }
 
 /// Passes the content of a checkpoint to `read`, with one part in memory at a time.

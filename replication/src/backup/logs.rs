@@ -55,6 +55,10 @@ impl<S: Deref<Target: Store> + Send + Sync + fmt::Debug> Store for LogStore<S> {
         self.store.may_have_quota()
     }
 
+    fn requests_max(&self) -> usize {
+        self.store.requests_max()
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         self.store.free_bytes()
     }

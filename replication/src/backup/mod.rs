@@ -27,6 +27,7 @@ mod logs;
 mod manifest;
 mod omitted;
 mod pages;
+mod parallel;
 mod plan;
 mod prune;
 #[doc(hidden)]
@@ -45,7 +46,7 @@ use cairnlog_engine::format::version::Fault;
 pub use addresses::BackupPlace;
 pub(crate) use addresses::{KnownExtent, repair_known_backups};
 pub use copy::{Copied, Copier, Progress};
-pub(crate) use copy::{HeadInfo, PeerWriters};
+pub(crate) use copy::{HeadInfo, PeerWriters, UploadSlots};
 #[doc(hidden)]
 pub use erase::count_key;
 pub(crate) use erase::erase_copied;

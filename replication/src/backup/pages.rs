@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::BackupError;
 use super::manifest::{Head, Manifest, PageId, PageTexts};
+use super::parallel::in_order;
 use super::store::{Store, StoreError, Version};
 pub(super) use removal::{delete_removed, delete_unlisted_pages, fold_removed, fold_unlisted};
 pub(super) use salvage::{describe_object, salvage_pages};
@@ -58,14 +59,29 @@ impl PageCache {
         for _ in 0..ATTEMPTS_MAX {
             let (bytes, version) = store.get(name)?.ok_or(BackupError::Missing)?;
             let head = Head::decode(&bytes)?;
-            let read = head.page_ids().try_for_each(|id| self.read(store, name, id).map(|_| ()));
-            match read {
+            match self.read_all(store, name, head.page_ids()) {
                 Ok(()) => return Ok(Loaded { manifest: head.join(&self.texts)?, head, version }),
                 Err(BackupError::Busy) => {}
                 Err(error) => return Err(error),
             }
         }
         Err(BackupError::Busy)
+    }
+
+    /// Reads those of the pages that it does not have yet.
+    fn read_all(
+        &mut self,
+        store: &dyn Store,
+        head_name: &str,
+        ids: impl Iterator<Item = PageId>,
+    ) -> Result<(), BackupError> {
+        let ids: Vec<_> = ids.filter(|id| !self.texts.contains_key(id)).collect();
+        in_order(store.requests_max(), &ids, &|id| read_page(store, head_name, *id), |texts| {
+            for (id, text) in ids.iter().zip(texts) {
+                self.texts.insert(*id, text?);
+            }
+            Ok(())
+        })
     }
 
     fn read(
@@ -94,13 +110,16 @@ pub(super) fn find_damaged_pages(
 ) -> Result<BTreeMap<String, &'static str>, BackupError> {
     let mut damaged = BTreeMap::new();
     let head = read_head(store, head_name)?;
-    for id in head.page_ids() {
-        for name in id.names() {
-            if let FetchedPage::Damaged { fault } = fetch_page(store, &name, id)? {
-                damaged.insert(name, fault);
+    let copies: Vec<_> = head.page_ids().flat_map(|id| id.names().map(|name| (name, id))).collect();
+    let fetch = |(name, id): &(String, PageId)| fetch_page(store, name, *id);
+    in_order(store.requests_max(), &copies, &fetch, |pages| {
+        for ((name, _), page) in copies.iter().zip(pages) {
+            if let FetchedPage::Damaged { fault } = page? {
+                damaged.insert(name.clone(), fault);
             }
         }
-    }
+        Ok::<_, StoreError>(())
+    })?;
     if !damaged.is_empty() {
         let current = read_head(store, head_name)?;
         let listed: BTreeSet<_> = current.page_ids().flat_map(PageId::names).collect();

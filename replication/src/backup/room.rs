@@ -155,6 +155,13 @@ fn check_fits(
     Err(StoreError::new("write", name, reason))
 }
 
+/// Whether uploads may run side by side. Each one checks the free space only for itself.
+pub(super) fn has_room_for_uploads(store: &dyn Store, count: usize) -> bool {
+    // Each may write a reserve too.
+    let needed_bytes = AMPLE_BYTES + (2 * count * OBJECT_BYTES) as u64;
+    store.free_bytes().is_none_or(|free_bytes| free_bytes >= needed_bytes)
+}
+
 /// If a copier may find no space, deletes the unlisted objects that no process is writing.
 pub(super) fn sweep_if_full(store: &dyn Store) -> Result<(), BackupError> {
     if store.free_bytes().is_some_and(|bytes| bytes < OBJECT_BYTES as u64) {
@@ -175,6 +182,8 @@ pub(super) struct Room<'a> {
 #[derive(Debug, Default)]
 struct State {
     was_full: bool,
+    /// The number of steps that have deleted something.
+    steps: u64,
     /// Whether the leftovers were deleted since the manifests last changed.
     is_swept: bool,
     /// This many of the objects that the cut removes are deleted.
@@ -202,9 +211,11 @@ impl<'a> Room<'a> {
         write: impl Fn() -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         loop {
+            let steps = self.state.lock().steps;
             match write() {
                 // If a deletion fails too, the lack of space is the error to report.
-                Err(error) if error.is_full() && self.make_room(name, &error).unwrap_or(false) => {}
+                Err(error)
+                    if error.is_full() && self.make_room(name, &error, steps).unwrap_or(false) => {}
                 Err(error) if error.is_full_bucket() => {
                     let reason = format!("{}. {STILL_FULL}", error.reason.trim_end_matches('.'));
                     return Err(StoreError { reason, ..error });
@@ -214,10 +225,24 @@ impl<'a> Room<'a> {
         }
     }
 
-    /// Takes the next step that deletes something. Returns false if none is left.
-    fn make_room(&self, name: &str, error: &StoreError) -> Result<bool, BackupError> {
+    /// Returns whether to repeat a write that began after this many `steps`.
+    fn make_room(&self, name: &str, error: &StoreError, steps: u64) -> Result<bool, BackupError> {
         let mut state = self.state.lock();
         state.was_full = true;
+        // Writes that fail together take one step.
+        if state.steps == steps && self.take_step(name, error, &mut state)? {
+            state.steps += 1;
+        }
+        Ok(state.steps > steps)
+    }
+
+    /// Takes the next step that deletes something. Returns false if none is left.
+    fn take_step(
+        &self,
+        name: &str,
+        error: &StoreError,
+        state: &mut State,
+    ) -> Result<bool, BackupError> {
         if delete_reserve(self.store)? {
             return Ok(true);
         }
@@ -308,6 +333,10 @@ impl Store for Room<'_> {
         self.store.list(folder)
     }
 
+    fn requests_max(&self) -> usize {
+        self.store.requests_max()
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         self.store.free_bytes()
     }
@@ -339,7 +368,7 @@ fn delete_leftovers(store: &dyn Store, uploads: RunningUploads) -> Result<bool, 
         names.retain(|name| !spare.manifest.lists(name) || is_cut_off(&manifest, name));
     }
     let deleter = Deleter::new(store, &manifest);
-    names.iter().try_for_each(|name| deleter.delete(name))?;
+    deleter.delete_all(&names)?;
     Ok(!names.is_empty())
 }
 

@@ -260,6 +260,12 @@ pub trait Store: Send + Sync + fmt::Debug {
     fn may_have_quota(&self) -> bool {
         false
     }
+
+    /// How many small requests are worth sending at the same time.
+    #[doc(hidden)]
+    fn requests_max(&self) -> usize {
+        1
+    }
 }
 
 /// Lists a folder, for work that can do without. Empty if the store does not allow listing.

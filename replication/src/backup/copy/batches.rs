@@ -17,16 +17,18 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::thread::{self, ScopedJoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::EpochEntry;
+use cairnlog_engine::internals::set_thread_nice;
 use cairnlog_engine::replica::LogPosition;
 
 use super::{Compression, Copier, OBJECT_BYTES, Progress};
 use crate::backup::BackupError;
 use crate::backup::elements::{committed_prefix, disk_order};
 use crate::backup::manifest::{Object, SEGMENTS};
+use crate::backup::room::has_room_for_uploads;
 use crate::backup::source::{Source, SourceError, SourceState};
 use crate::backup::store::StoreError;
 use crate::events::now_ms;
@@ -56,10 +58,16 @@ struct ObjectToUpload {
     content: Vec<u8>,
 }
 
-/// An object that is being written. Its thread returns the object with its digest.
+/// An object that is being written.
 struct Upload<'scope> {
     new: ObjectMetadata,
-    thread: ScopedJoinHandle<'scope, Result<Object, StoreError>>,
+    thread: ScopedJoinHandle<'scope, Result<Uploaded, StoreError>>,
+}
+
+struct Uploaded {
+    /// The object with its digest.
+    object: Object,
+    time: Duration,
 }
 
 impl Copier {
@@ -82,10 +90,12 @@ impl Copier {
             let mut copied_bytes = 0;
             let mut uploads = VecDeque::new();
             while let Some(ObjectToUpload { new, content }) = next {
-                // Leave one slot for the upload that starts below.
-                self.finish_uploads(&mut uploads, self.writes_max - 1)?;
+                self.take_upload_slot(&mut uploads)?;
                 self.lock_out_programs_before(new.format)?;
                 let end = new.object.end;
+                // A thread cannot raise its priority again, so each upload gets its own.
+                let is_only_object = copied_bytes == 0 && end.lsn >= state.commit_lsn;
+                let nice = self.unhurried_nice.filter(|_| is_only_object);
                 copied_bytes += new.object.bytes;
                 progress(estimate_progress(copied_bytes, start.lsn, end.lsn, state.commit_lsn));
 
@@ -97,11 +107,15 @@ impl Copier {
                 let format = self.format;
                 let (store, uploader, name_sender) = (&store, &uploader, &name_sender);
                 let thread = thread::Builder::new().spawn_scoped(scope, move || {
+                    if let Some(nice) = nice {
+                        set_thread_nice(nice);
+                    }
                     let object = object.with_content(&content, horizon_lsn);
                     name_sender.send(object.name()).expect("the receiver outlives the threads");
                     let stored = compression.apply(content);
+                    let start = Instant::now();
                     uploader.upload(&**store, &object.name(), stored, format)?;
-                    Ok(object)
+                    Ok(Uploaded { object, time: start.elapsed() })
                 });
                 let thread = thread.map_err(|error| {
                     StoreError::new("write", SEGMENTS, format!("cannot start a thread: {error}"))
@@ -113,8 +127,21 @@ impl Copier {
             self.finish_uploads(&mut uploads, 0)?;
             Ok(copied_bytes)
         });
+        self.upload_limit.release_all();
         self.uploaded.extend(names.try_iter());
         result
+    }
+
+    /// Waits for the oldest uploads until another one may start.
+    fn take_upload_slot(&mut self, uploads: &mut VecDeque<Upload<'_>>) -> Result<(), BackupError> {
+        if !uploads.is_empty() && !has_room_for_uploads(&*self.store, uploads.len() + 1) {
+            self.finish_uploads(uploads, 0)?;
+        }
+        while !self.upload_limit.try_start() {
+            // UPLOADSLOT-1: at least one upload is running.
+            self.finish_uploads(uploads, uploads.len() - 1)?;
+        }
+        Ok(())
     }
 
     /// Waits for the oldest uploads until at most `remaining` are left, and adds their objects to
@@ -127,7 +154,11 @@ impl Copier {
         while uploads.len() > remaining
             && let Some(Upload { mut new, thread }) = uploads.pop_front()
         {
-            new.object = thread.join().unwrap_or_else(|panic| resume_unwind(panic))?;
+            let result = thread.join().unwrap_or_else(|panic| resume_unwind(panic));
+            let Uploaded { object, time } =
+                result.inspect_err(|_| self.upload_limit.handle_failure())?;
+            self.upload_limit.handle_success(time);
+            new.object = object;
             self.add_object(new);
             if self.saved_at.is_none_or(|saved_at| saved_at.elapsed() > SAVE_INTERVAL) {
                 self.save()?;

@@ -16,6 +16,7 @@ use super::{FetchedPage, PageCache, fetch_page};
 use crate::backup::copy::REMOVED_MS;
 use crate::backup::deletion::Deleter;
 use crate::backup::manifest::{CHECKPOINTS, Head, PAGES, PageId, is_object_name};
+use crate::backup::parallel::try_each;
 use crate::backup::store::{Store, StoreError, list_if_allowed};
 
 /// The number of names in a removal list.
@@ -60,20 +61,22 @@ pub(in crate::backup) fn fold_unlisted(
     generation: u64,
     names: &[String],
 ) -> Result<Vec<String>, StoreError> {
+    let (listed, rest) = names.split_at(names.len() - names.len() % EDIT_LIST_NAMES);
     let mut folded = Vec::new();
-    for chunk in names.chunks(EDIT_LIST_NAMES) {
-        if chunk.len() < EDIT_LIST_NAMES {
-            folded.extend_from_slice(chunk);
-            break;
-        }
+    let mut unwritten = Vec::new();
+    for chunk in listed.chunks(EDIT_LIST_NAMES) {
         let text = chunk.join("\n") + "\n";
         let id = PageId::of(generation, text.as_bytes());
         if !cache.written.contains(&id) {
-            store.put(&id.removal_list_name(), text.into_bytes())?;
-            cache.written.insert(id);
+            unwritten.push((id, text));
         }
         folded.push(id.removal_list_name());
     }
+    try_each(store, &unwritten, &|(id, text)| {
+        store.put(&id.removal_list_name(), text.clone().into_bytes())
+    })?;
+    cache.written.extend(unwritten.iter().map(|(id, _)| *id));
+    folded.extend_from_slice(rest);
     Ok(folded)
 }
 
@@ -88,9 +91,8 @@ pub(in crate::backup) fn delete_removed(
     if let Some(id) = PageId::of_removal_list(name)
         && let FetchedPage::Intact(text) = fetch_page(store, name, id)?
     {
-        for listed in text.lines().filter(|listed| is_object_name(listed)) {
-            delete_with_copy(deleter, listed)?;
-        }
+        let listed: Vec<_> = text.lines().filter(|listed| is_object_name(listed)).collect();
+        try_each(store, &listed, &|listed| delete_with_copy(deleter, listed))?;
     }
     delete_with_copy(deleter, name)
 }
@@ -123,7 +125,7 @@ pub(in crate::backup) fn delete_unlisted_pages(
             names.remove(name);
         }
     }
-    names.iter().try_for_each(|name| deleter.delete(name))
+    deleter.delete_all(&Vec::from_iter(names))
 }
 
 /// Whether a file in the folder of pages is from before this generation. A temporary file stays for

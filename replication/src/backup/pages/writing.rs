@@ -13,6 +13,7 @@ use crate::backup::copy::OBJECT_BYTES;
 use crate::backup::manifest::{
     Head, MANIFEST, Object, PageId, Span, SpanPages, checkpoint_lines, epoch_lines, object_lines,
 };
+use crate::backup::parallel::try_each;
 use crate::backup::store::Store;
 
 /// The finished entries of a list leave the head when they have this size.
@@ -152,9 +153,8 @@ impl<'a> PageWriter<'a> {
         let content = &text.as_bytes()[..end];
         let id = PageId::of(self.generation, content);
         if !self.cache.written.contains(&id) {
-            for name in id.names() {
-                self.store.put(&name, content.to_vec())?;
-            }
+            let store = self.store;
+            try_each(store, &id.names(), &|name| store.put(name, content.to_vec()))?;
             self.cache.written.insert(id);
         }
         Ok(id)

@@ -29,6 +29,8 @@ use super::{
 const REQUEST_TIMEOUT: &str = "120s";
 /// The maximum number of retries for a request. Retries use exponential backoff.
 const RETRIES_MAX: usize = 1000;
+/// With a latency of 100 ms, this deletes the objects of a day at 100 MB/s in under two hours.
+const REQUESTS_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct S3Store {
@@ -58,7 +60,7 @@ impl S3Store {
         let mut builder = AmazonS3Builder::from_env()
             .with_bucket_name(bucket)
             .with_checksum_algorithm(Checksum::SHA256)
-            // Objects are deleted one at a time, and not every store supports `DeleteObjects`.
+            // Not every store supports `DeleteObjects`.
             .with_disable_bulk_delete(true)
             .with_retry(retry);
         if std::env::var_os("AWS_TIMEOUT").is_none() {
@@ -267,6 +269,10 @@ impl Store for S3Store {
 
     fn may_have_quota(&self) -> bool {
         true
+    }
+
+    fn requests_max(&self) -> usize {
+        REQUESTS_MAX
     }
 }
 

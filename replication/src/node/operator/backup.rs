@@ -20,8 +20,8 @@
 //!  AUTOBACKUP-4. The backup of an additional log begins only while no foreign server has the lease
 //!      of log 1. Test: `a_clone_begins_no_backup_of_a_new_log` in tests/backup_server/clones.rs.
 //!
-//! Threads: one dedicated thread with a low priority, which may wait for the disk and the store. It
-//! ends with the server, and does not keep the log open while it waits for the store.
+//! Threads: one dedicated thread, which may wait for the disk and the store, and one for each
+//! upload. They end with the server, and do not keep the log open while they wait for the store.
 
 mod erasing;
 mod paging;
@@ -38,7 +38,7 @@ use std::sync::{Arc, Weak};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::internals::{Job, set_thread_nice};
+use cairnlog_engine::internals::Job;
 
 use self::erasing::Erasure;
 use self::pruning::Pruner;
@@ -52,7 +52,7 @@ use self::watching::Watcher;
 use self::writer_id::writer_id;
 use crate::backup::{
     BackupError, BackupPlace, BackupUrl, Copied, Copier, HeadInfo, LogStore, PeerWriters,
-    ScrubState, Store, has_log, open_store, repair_known_backups, url_of_lineage,
+    ScrubState, Store, UploadSlots, has_log, open_store, repair_known_backups, url_of_lineage,
 };
 use crate::events::{Event, EventKind, now_ms};
 use crate::node::Log;
@@ -72,8 +72,10 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(100);
 const STORE_RETRY_MAX: Duration = Duration::from_secs(2);
 /// The shortest pause before a step that was requested.
 const REQUESTED_PAUSE: Duration = Duration::from_millis(500);
-/// The nice value of the thread: other work comes first.
+/// The nice value of the work that can wait. That includes an upload, unless the backup lags.
 const NICE: i32 = 10;
+/// The number of uploads that all logs of a server share.
+const UPLOADS_MAX: usize = 8;
 
 /// What this node knows of the backup.
 #[derive(Debug, Default)]
@@ -100,6 +102,8 @@ pub(in crate::node) struct BackupState {
     /// The results of verification. `None` until this node has read them.
     scrub: Option<ScrubState>,
     stalls: Stalls,
+    /// Those of log 1 serve all logs. `None` until the first copier is opened.
+    upload_slots: Option<UploadSlots>,
     /// Whether a shutdown keeps the log readable for a last copy.
     is_stop_planned: bool,
     last_copy_request: Option<LastCopyRequest>,
@@ -184,7 +188,8 @@ struct BackupThread {
     stalls: Stalls,
     /// `None` until the store has been opened.
     copier: Option<Copier>,
-    /// The copier's store for prunes, erasures and verification, whose requests are not watched.
+    /// The store for prunes, erasures and verification, whose requests are not watched. It has its
+    /// own connections, so that no upload depends on a thread with a low priority.
     store: Option<Arc<dyn Store>>,
     /// `None` if the backup keeps everything.
     pruner: Option<Pruner>,
@@ -202,8 +207,6 @@ struct StepInput {
 
 impl BackupThread {
     fn run(mut self) {
-        // Lower the priority, so that copying does not slow down appends on a busy machine.
-        set_thread_nice(NICE);
         let mut due = Instant::now();
         let mut led_at_last_step = false;
         loop {
@@ -395,23 +398,25 @@ impl BackupThread {
         })
     }
 
+    fn first_log(&self) -> Result<Arc<Log>, BackupError> {
+        match self.log_number {
+            1 => Ok(self.source.required_log()?),
+            _ => Ok(self.source.of_first_log().required_log()?),
+        }
+    }
+
     fn find_folder(
         &self,
         expects_backup: bool,
     ) -> Result<(BackupUrl, Vec<BackupUrl>), BackupError> {
-        let first_log = match self.log_number {
-            1 => self.source.required_log()?,
-            _ => self.source.of_first_log().required_log()?,
-        };
-        let lineage_id = first_log.storage.identity().lineage_id;
-        drop(first_log);
+        let lineage_id = self.first_log()?.storage.identity().lineage_id;
         url_of_lineage(&self.url, lineage_id, expects_backup, STORE_RETRY_MAX)
     }
 
     fn open_copier(&mut self, expects_backup: bool) -> Result<(), BackupError> {
         (self.folder, self.older_backups) = self.find_folder(expects_backup)?;
         let store = open_store(&self.folder, STORE_RETRY_MAX)?;
-        let watched = Arc::new(WatchedStore::new(Arc::clone(&store), self.stalls.clone()));
+        let watched = Arc::new(WatchedStore::new(store, self.stalls.clone()));
         if self.log_number > 1 {
             // The backup of an additional log is created only next to the backup of log 1. If the
             // backup of log 1 is missing, the disk of the store may not be mounted.
@@ -435,7 +440,10 @@ impl BackupThread {
         let copier = Copier::new(Arc::new(LogStore::new(watched, self.log_number)))
             .with_checkpoint_interval(checkpoint_interval)
             .with_packing(self.is_packed)
+            .with_upload_slots(self.first_log()?.upload_slots())
+            .with_unhurried_nice(NICE)
             .with_lease(self.writer.clone(), self.interval);
+        let store = open_store(&self.folder, STORE_RETRY_MAX)?;
         self.copier = Some(copier);
         self.store = Some(Arc::new(LogStore::new(store, self.log_number)));
         Ok(())
@@ -524,6 +532,10 @@ impl Log {
             }
             let _ = address.note_in(directory);
         }
+    }
+
+    fn upload_slots(&self) -> UploadSlots {
+        self.backup.lock().upload_slots.get_or_insert_with(|| UploadSlots::new(UPLOADS_MAX)).clone()
     }
 
     fn peer_writers(&self) -> PeerWriters {

@@ -13,10 +13,11 @@ const STALLED_AFTER: Duration = Duration::from_secs(10);
 /// A write gets one more second for this many bytes.
 const BYTES_PER_SECOND_MIN: usize = 256 << 10;
 
-/// The request for which the copier of one log is waiting. It sends one at a time.
+/// The requests for which the copier of one log is waiting.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stalls {
-    pending: Arc<Mutex<Option<Request>>>,
+    /// Oldest first.
+    pending: Arc<Mutex<Vec<Arc<Request>>>>,
 }
 
 #[derive(Debug)]
@@ -27,17 +28,22 @@ struct Request {
     sent_at: Instant,
 }
 
-impl Stalls {
-    /// Describes the pending request, if it is stalled.
-    pub(super) fn describe(&self, now: Instant) -> Option<String> {
-        let pending = self.pending.lock();
-        let Request { operation, name, bytes, sent_at } = pending.as_ref()?;
+impl Request {
+    fn describe_stall(&self, now: Instant) -> Option<String> {
+        let Request { operation, name, bytes, sent_at } = self;
         let waited = now.saturating_duration_since(*sent_at);
         let transfer_time = Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64);
         (waited >= STALLED_AFTER + transfer_time).then(|| {
             let seconds = waited.as_secs();
             format!("the store is stalled: a request to {operation} {name} has waited {seconds} s")
         })
+    }
+}
+
+impl Stalls {
+    /// Describes the oldest request that is stalled.
+    pub(super) fn describe(&self, now: Instant) -> Option<String> {
+        self.pending.lock().iter().find_map(|request| request.describe_stall(now))
     }
 
     fn watch<T>(
@@ -48,9 +54,10 @@ impl Stalls {
         send: impl FnOnce() -> T,
     ) -> T {
         let request = Request { operation, name: name.to_owned(), bytes, sent_at: Instant::now() };
-        *self.pending.lock() = Some(request);
+        let request = Arc::new(request);
+        self.pending.lock().push(Arc::clone(&request));
         let response = send();
-        *self.pending.lock() = None;
+        self.pending.lock().retain(|other| !Arc::ptr_eq(other, &request));
         response
     }
 }
@@ -101,6 +108,10 @@ impl Store for WatchedStore {
         self.store.may_have_quota()
     }
 
+    fn requests_max(&self) -> usize {
+        self.store.requests_max()
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         self.stalls.watch("measure", "the free space", 0, || self.store.free_bytes())
     }
@@ -114,7 +125,9 @@ mod tests {
     fn a_request_is_reported_while_it_hangs() {
         let stalls = Stalls::default();
         stalls.watch("write", "segments/1", 8 << 20, || {
-            let sent_at = stalls.pending.lock().as_ref().unwrap().sent_at;
+            // A request that ends meanwhile does not hide it.
+            stalls.watch("write", "segments/2", 8 << 20, || ());
+            let sent_at = stalls.pending.lock()[0].sent_at;
             let after = |seconds| stalls.describe(sent_at + Duration::from_secs(seconds));
             assert_eq!(after(41), None);
             let expected = "the store is stalled: a request to write segments/1 has waited 42 s";
