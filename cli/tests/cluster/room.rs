@@ -370,8 +370,9 @@ fn a_deletion_in_one_log_lets_the_others_go_on() {
     let mut random = Random::of(1);
     let mut stores = |stream: &str, seconds: &str| {
         let line: String = (0..12_500).map(|_| format!("{:016x}", random.next())).collect();
-        let mut command = node.client("append --create --timeout");
-        feed(command.args([seconds, "--stream", stream]), line.as_bytes()).status.success()
+        let mut command = node.client("append --create");
+        command.args(["--stream", stream, "--timeout", seconds]);
+        feed(&mut command, line.as_bytes()).status.success()
     };
     for stream in ["a/dump", "b/keep", "keep"] {
         while stores(stream, "2") {}
