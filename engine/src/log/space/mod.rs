@@ -74,7 +74,8 @@ pub(crate) struct SpaceManager {
     last: Mutex<Measurement>,
     budget: Arc<Budget>,
     reserve: Arc<Reserve>,
-    /// When the reserve may be enlarged again, on the clock of `Disk::elapsed_ms`.
+    /// When the reserve may be enlarged again, on the clock of `Disk::elapsed_ms`. 0 unless the
+    /// last attempt has failed.
     next_growth_ms: AtomicU64,
     /// What the next checkpoint needs beyond the reserve.
     next_checkpoint: Arc<Entry>,
@@ -280,6 +281,10 @@ impl SpaceManager {
         };
         if matches!(purpose, Purpose::CatchUp | Purpose::Segment) {
             self.make_reserve_before_segment(purpose, bytes)?;
+        }
+        if purpose == Purpose::Parity && self.lacks_required_reserve() {
+            // The first rewrite may need these bytes beside the short reserve.
+            return Err(io::ErrorKind::StorageFull.into());
         }
         let fits = match self.disk.space() {
             // Without a claim, the file system itself decides. Its figure may be an estimate.

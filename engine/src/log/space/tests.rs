@@ -172,3 +172,25 @@ fn logs_on_one_file_system_share_a_budget() {
     drop((first, second));
     std::fs::remove_dir_all(root).unwrap();
 }
+
+#[test]
+fn parity_leaves_the_last_space_to_a_reserve_that_has_to_grow() {
+    let disk = SimDisk::new(1);
+    let mut config = Config::with_segment_bytes(256 << 10);
+    config.fork_reserve_bytes = 64 << 10;
+    config.scrub_bytes_per_second = 0;
+    let (log, _) = Log::open_on(Arc::new(disk.clone()), config.clone()).unwrap();
+    while log.stats().segments < 4 {
+        log.append(&[7; 4000]).unwrap();
+    }
+    log.close().unwrap();
+
+    config.pack = true;
+    disk.set_free_bytes(Some(64 << 10));
+    let (log, _) = Log::open_on(Arc::new(disk.clone()), config).unwrap();
+    assert!(log.shared.space.try_claim(Purpose::Parity, 32 << 10).is_err());
+    disk.set_free_bytes(None);
+    disk.pass_ms(1000);
+    log.shared.run_maintenance();
+    assert!(log.shared.space.try_claim(Purpose::Parity, 32 << 10).is_ok());
+}

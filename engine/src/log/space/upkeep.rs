@@ -47,9 +47,19 @@ impl SpaceManager {
         // Space that is freed on a full disk is for the next segment first.
         let may_grow = (goal_bytes == 0 || !self.is_full())
             && now_ms >= self.next_growth_ms.load(Ordering::Relaxed);
-        if bytes > goal_bytes && may_grow && self.reserve.set_goal(bytes).is_err() {
+        if bytes <= goal_bytes {
+            self.next_growth_ms.store(0, Ordering::Relaxed);
+        } else if may_grow && self.reserve.set_goal(bytes).is_err() {
             self.next_growth_ms.store(now_ms + GROWTH_RETRY_MS, Ordering::Relaxed);
         }
+    }
+
+    /// Whether rewrites need a longer reserve, for which the disk had no space.
+    pub(super) fn lacks_required_reserve(&self) -> bool {
+        let has_failed_to_grow = self.next_growth_ms.load(Ordering::Relaxed) > 0;
+        has_failed_to_grow
+            && reserve_length::need(&self.config, self.log_shape()) == Need::Required
+            && self.reserve.goal_bytes() < self.reserve_bytes()
     }
 
     /// Shortens a reserve that is much longer than a trimmed log needs.
