@@ -35,9 +35,6 @@ const MAGIC: [u8; 8] = *b"CLstrm\0\x01";
 const SIGNATURE_BYTES: usize = MAGIC.len() - 1;
 /// Terminates the list of streams. It takes the place of a stream id, and no stream has the id 0.
 const END_MARKER: [u8; 8] = [0; 8];
-/// The size limit for a JSON section. The metadata is the largest section, because it lists the
-/// names of deleted streams.
-const JSON_BYTES_MAX: u32 = 8 << 20;
 /// Set in `extras_bytes` if the extras are followed by the length of the holes, and the holes.
 const HAS_HOLES: u32 = 1 << 31;
 /// Set there if the entry ends with the length of its shares, and the shares as JSON.
@@ -489,11 +486,8 @@ fn read_head(input: &mut dyn Read) -> io::Result<(Lsn, Vec<u8>)> {
     Ok((header.end_lsn, read_bytes(input, header.metadata_bytes)?))
 }
 
-/// Reads a name or a JSON section of `count` bytes.
+/// Reads a name or a JSON section of `count` bytes. It has no limit, because the writer has none.
 fn read_bytes(input: &mut dyn Read, count: u32) -> io::Result<Vec<u8>> {
-    if count > JSON_BYTES_MAX {
-        return Err(invalid("a length field exceeds the maximum size of an entry"));
-    }
     read_exactly(input, count.into())
 }
 
