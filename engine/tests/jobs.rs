@@ -116,7 +116,8 @@ fn a_scrub_continues_after_a_crash() {
 
     let stats = open_and_scrub(&disk).stats();
     assert_eq!(stats.units_mended, 1);
-    assert!(stats.scrubbed_bytes <= (SEALED_SEGMENTS - 3) * SEGMENT_BYTES, "{stats:?}");
+    // One segment is begun twice if the wait for the scrub raises the priority of its thread.
+    assert!(stats.scrubbed_bytes <= (SEALED_SEGMENTS - 3 + 1) * SEGMENT_BYTES, "{stats:?}");
 }
 
 /// SCRUB-6.
