@@ -142,6 +142,33 @@ fn a_producer_continues_in_the_successor_of_a_deleted_stream() {
 }
 
 #[test]
+fn the_batches_of_several_streams_are_one_append() {
+    let log = open(&SimDisk::new(1));
+    create(&log, &["a", "b"]);
+    let send_both = |producer, numbers: [u32; 2]| {
+        let part = |name, number| {
+            StreamAppend::to(name)
+                .record("x")
+                .with_batch(ProducerBatch::new(producer, 0, number, 1))
+        };
+        log.append_all(&[part("a", numbers[0]), part("b", numbers[1])])
+    };
+    assert_eq!(send_both(1, [0, 0]), Ok(vec![0..1, 0..1]));
+    assert!(matches!(send_both(1, [1, 0]), Err(StreamError::Setting { .. })), "b has its batch");
+    assert!(matches!(send_both(1, [1, 2]), Err(StreamError::Number { expected: 1, .. })));
+    assert_eq!(send_both(1, [1, 1]), Ok(vec![1..2, 1..2]));
+
+    // Both streams evict, also into the same overflow stream.
+    for producer in 2..1200 {
+        send_both(producer, [0, 0]).unwrap();
+    }
+    for name in ["a", "b"] {
+        let retry = StreamAppend::to(name).record("x").with_batch(ProducerBatch::new(1, 0, 1, 1));
+        assert_eq!(log.append_all(&[retry]).unwrap()[0], 1..2, "{name}");
+    }
+}
+
+#[test]
 fn batches_cover_their_part_and_obey_level_max() {
     let mut config = config();
     config.level_max = Some(6);

@@ -11,11 +11,11 @@ use crate::streams::table::{BatchProducers, StreamTable};
 
 impl<'a> StreamAppend<'a> {
     /// Declares that the next `batch.records` records of this part are a batch of an idempotent
-    /// producer. The batches of a part cover all its records, and the part is the whole append.
+    /// producer. The batches of a part cover all its records.
     ///
-    /// A batch is stored only if it continues its producer's previous one. If the part has one
+    /// A batch is stored only if it continues its producer's previous one. If the append is one
     /// batch, and that is among the producer's last five, nothing is written, and the result has
-    /// the sequence numbers of the first attempt. If it has several, a repeated one is refused.
+    /// the sequence numbers of the first attempt. In any other append, a repeated one is refused.
     ///
     /// The first batch raises the log to format level 7, which older versions cannot open.
     pub fn with_batch(self, batch: ProducerBatch) -> StreamAppend<'a> {
@@ -40,20 +40,31 @@ pub(super) fn find_duplicate_batch(
     parts: &[StreamAppend<'_>],
     now_ms: u64,
 ) -> Result<Option<StreamPlace>, StreamError> {
-    let Some(part) = parts.iter().find(|part| part.batches().next().is_some()) else {
-        return Ok(None);
-    };
-    let covered: u64 = part.batches().map(|batch| u64::from(batch.records)).sum();
-    let is_valid = parts.len() == 1
-        && part.request().is_none()
-        && covered == part.records.len() as u64
-        && part.batches().all(|batch| batch.records > 0);
-    if !is_valid {
-        let reason = "the batches must cover all records of an append to one stream, and none of \
-                      them may be empty";
-        return Err(StreamError::setting("with_batch", reason));
+    let has_request = parts.iter().any(|part| part.request().is_some());
+    for part in parts.iter().filter(|part| part.batches().next().is_some()) {
+        let covered: u64 = part.batches().map(|batch| u64::from(batch.records)).sum();
+        let is_valid = !has_request
+            && covered == part.records.len() as u64
+            && part.batches().all(|batch| batch.records > 0);
+        if !is_valid {
+            let reason = "the batches must cover all records of their part, none of them may be \
+                          empty, and the append may have no named producer";
+            return Err(StreamError::setting("with_batch", reason));
+        }
+        if let Some(position) = check_part(table, part, parts.len() == 1, now_ms)? {
+            return Ok(Some(position));
+        }
     }
+    Ok(None)
+}
 
+/// Like [`find_duplicate_batch`], for one part. Only a part that `is_alone` can be a retry.
+fn check_part(
+    table: &StreamTable,
+    part: &StreamAppend<'_>,
+    is_alone: bool,
+    now_ms: u64,
+) -> Result<Option<StreamPlace>, StreamError> {
     let name = part.stream_name().unwrap_or_default();
     let stream = match table.find(name) {
         Ok(stream) if part.stream_id.is_none_or(|id| id == stream.id) => Some(stream),
@@ -79,6 +90,10 @@ pub(super) fn find_duplicate_batch(
     if let (Some(batch), None, Some(stream)) = (batches.next(), batches.next(), stream)
         && let Some(sequences) = producers.find(batch).or_else(|| find_in_overflow(batch))
     {
+        if !is_alone {
+            let reason = "a repeated batch must be alone in its append";
+            return Err(StreamError::setting("with_batch", reason));
+        }
         let is_newest = sequences.end == stream.next_sequence;
         let last_lsn = if is_newest { stream.last_lsn } else { Lsn::NONE };
         return Ok(Some(StreamPlace::new(sequences, last_lsn, None)));

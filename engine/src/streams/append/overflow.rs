@@ -13,7 +13,7 @@
 //!
 //! Bounds: [`OVERFLOW_STREAMS`] in a log, each with [`BATCH_PRODUCERS_MAX`] producers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::StreamAppend;
@@ -69,7 +69,7 @@ impl<'t> OverflowEntry<'t> {
 
     /// Whether the producer is so old that it can have sent a batch, and have been forgotten.
     pub(super) fn may_be_forgotten(&self) -> bool {
-        age_ms_max(self.producer, self.now_ms) > self.kept_ms()
+        age_ms_max(self.producer, self.now_ms) > self.kept_ms(0)
     }
 
     /// An idle entry may be out of date: its producer may have returned to the stream, and have
@@ -79,12 +79,20 @@ impl<'t> OverflowEntry<'t> {
         self.producers.filter(|_| self.now_ms.saturating_sub(active_ms) <= IDLE_MS)
     }
 
-    /// For how long the overflow stream keeps a producer at present.
-    fn kept_ms(&self) -> u64 {
-        let oldest = self.producers.and_then(|producers| producers.evicted_by(self.key));
+    /// For how long the overflow stream keeps a producer, after it has got `added_count` others.
+    fn kept_ms(&self, added_count: usize) -> u64 {
+        let oldest_ms =
+            self.producers.and_then(|producers| producers.evicted_ms_after(added_count, self.key));
         // Entries from a clock that was far ahead must not lock producers out.
-        oldest.map_or(IDLE_MS, |oldest| self.now_ms.abs_diff(oldest.time_ms).min(IDLE_MS))
+        oldest_ms.map_or(IDLE_MS, |oldest_ms| self.now_ms.abs_diff(oldest_ms).min(IDLE_MS))
     }
+}
+
+/// What the earlier parts of an append have added to the overflow streams, by their names.
+#[derive(Default)]
+pub(super) struct Saved {
+    created: BTreeSet<String>,
+    producer_counts: BTreeMap<String, usize>,
 }
 
 /// The operations that save the producers which the batches of `part` evict from the stream `name`.
@@ -95,6 +103,7 @@ pub(super) fn save_evicted(
     table: &StreamTable,
     name: &str,
     part: &StreamAppend<'_>,
+    saved: &mut Saved,
     now_ms: u64,
 ) -> Result<Vec<Operation>, StreamError> {
     let mut operations = Vec::new();
@@ -102,11 +111,12 @@ pub(super) fn save_evicted(
     let Some(stream) = stream else { return Ok(operations) };
     let Some(producers) = stream.batch_producers() else { return Ok(operations) };
 
-    let mut created = BTreeSet::new();
+    let Saved { created, producer_counts } = saved;
     for evicted in producers.evicted_by_all(part.batches(), stream.next_sequence, now_ms) {
         let Some((oldest, _)) = evicted.batches.first() else { continue };
         let entry = OverflowEntry::of(table, stream.id, oldest.producer, now_ms);
-        let kept_ms = entry.kept_ms();
+        let added_count = producer_counts.entry(entry.name.clone()).or_default();
+        let kept_ms = entry.kept_ms(*added_count);
         if now_ms.saturating_sub(evicted.time_ms) > kept_ms.max(KEPT_MS_MIN) {
             // The evicted producer is idle, or saving it would evict a more recent one.
             continue;
@@ -122,6 +132,7 @@ pub(super) fn save_evicted(
         if kept_ms < KEPT_MS_MIN || table.len() + created.len() > STREAMS_MAX {
             return Err(StreamError::TooManyBatchProducers(BATCH_PRODUCERS_MAX));
         }
+        *added_count += 1;
         for (batch, first_sequence) in evicted.batches {
             operations.push(Operation::ProduceBatch {
                 stream: entry.name.clone(),

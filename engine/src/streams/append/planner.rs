@@ -17,7 +17,7 @@ use super::conditions::{
     with_branch_name_hint,
 };
 use super::duplicates::find_duplicate;
-use super::overflow::save_evicted;
+use super::overflow::{Saved, save_evicted};
 use super::plan::{Plan, StreamRef};
 use super::stamping::{Stamped, Stamping};
 use super::{Change, PreparedLsn, StreamAppend, StreamPlace};
@@ -68,6 +68,7 @@ impl<'a> Plan<'a> {
             plan: Plan::default(),
             created_streams: 0,
             has_keyed_stream: false,
+            saved_producers: Saved::default(),
             staging,
         };
         if let [part] = parts
@@ -108,6 +109,7 @@ struct Planner<'a, 't> {
     created_streams: usize,
     /// Whether the stream of some part has the option `keys`, or gets it.
     has_keyed_stream: bool,
+    saved_producers: Saved,
     /// Set if the parts belong to a transaction.
     staging: Option<Staging<'a>>,
 }
@@ -248,7 +250,9 @@ impl<'a: 't, 't> Planner<'a, 't> {
         part: &StreamAppend<'_>,
         mut first_sequence: u64,
     ) -> Result<(), StreamError> {
-        for operation in save_evicted(self.table, name, part, self.now_ms)? {
+        for operation in
+            save_evicted(self.table, name, part, &mut self.saved_producers, self.now_ms)?
+        {
             self.plan.push_operation(operation);
         }
         for batch in part.batches() {

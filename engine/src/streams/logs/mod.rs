@@ -166,6 +166,13 @@ impl LogList {
         Ok(log)
     }
 
+    /// The shard key that the streams of one append to this log must share, if there is one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shard_key_in<'a>(&self, log: u32, stream: &'a str) -> Option<&'a str> {
+        self.logs.iter().find(|entry| entry.number == log && entry.count > 1)?.shard_key(stream)
+    }
+
     /// Checks that streams are not in the same log by chance (LOGS-3). If the group of the log has
     /// several logs, all streams need the same shard key.
     pub(super) fn check_same_shard_key(
@@ -173,16 +180,12 @@ impl LogList {
         log: u32,
         streams: &[&str],
     ) -> Result<(), StreamError> {
-        let Some(entry) = self.logs.iter().find(|entry| entry.number == log && entry.count > 1)
-        else {
-            return Ok(());
-        };
         let Some(first) = streams.first() else {
             return Ok(());
         };
 
-        let key = entry.shard_key(first);
-        if let Some(other) = streams.iter().find(|stream| entry.shard_key(stream) != key) {
+        let key = self.shard_key_in(log, first);
+        if let Some(other) = streams.iter().find(|stream| self.shard_key_in(log, stream) != key) {
             let example = format!("{first}/NAME");
             let reason = format!(
                 "{other:?} and {first:?} have different shard keys, so they may be assigned to \

@@ -180,8 +180,20 @@ impl BatchProducers {
         evicted
     }
 
+    /// The time of the newest batch of the producer that `newcomer` would evict, if `earlier_count`
+    /// other new producers came first.
+    pub(in crate::streams) fn evicted_ms_after(
+        &self,
+        earlier_count: usize,
+        newcomer: u64,
+    ) -> Option<u64> {
+        let evicted_before = (self.len() + earlier_count).checked_sub(PRODUCERS_MAX)?;
+        let by_time = &self.0.as_ref().filter(|_| self.get(newcomer).is_none())?.by_time;
+        by_time.iter().nth(evicted_before).or(by_time.last()).map(|(time_ms, _)| *time_ms)
+    }
+
     /// The producer that a batch of `newcomer` would evict.
-    pub(in crate::streams) fn evicted_by(&self, newcomer: u64) -> Option<Evicted> {
+    fn evicted_by(&self, newcomer: u64) -> Option<Evicted> {
         let producer = self.id_evicted_by(newcomer)?;
         let recent = self.get(producer)?;
         let batches = recent.batches.iter().map(|stored| {
