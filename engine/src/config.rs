@@ -60,14 +60,14 @@ pub struct Config {
     /// true.
     pub parity: bool,
     /// The maximum read rate of the scrub, the background task that verifies segments and writes
-    /// parity. While records are being appended, the scrub reads at 1/32 of this rate, or faster if
-    /// many sealed segments are waiting for parity or compression. 0 turns the scrub and parity
+    /// parity. While records are being appended, the scrub reads at 1/32 of this rate, and as much
+    /// faster as parity and compression need to keep up. 0 turns the scrub and parity
     /// off. Default: 64 MiB.
     ///
     /// Compaction exceeds the default rate if it has to, but no other one.
     pub scrub_bytes_per_second: u64,
-    /// `scrub_bytes_per_second` limits compaction even if it has the default value. A server sets
-    /// this if its operator has chosen the rate.
+    /// `scrub_bytes_per_second` limits background work even if it has the default value. A server
+    /// sets this if its operator has chosen the rate.
     #[doc(hidden)]
     pub is_scrub_rate_chosen: bool,
     /// Time between two scrubs of all sealed segments. It also counts while the log is closed, and

@@ -187,6 +187,7 @@ pub mod internals {
     #[cfg(feature = "sim")]
     pub use crate::log::job_control::JobControl;
     pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
+    pub use crate::stats::{Backlogs, JobBacklog};
     pub use crate::streams::server::{
         AbsentRecords, AllDue, ChangeMark, Cleaner, CleaningLimits, CleaningStep, ClientConnection,
         ConsumerFilter, DueOperation, Extraction, Fate, FolderRecord, Generation, Hold,

@@ -68,6 +68,30 @@ pub struct Stats {
     pub backend: &'static str,
 }
 
+/// How far the jobs on sealed segments are behind the appends.
+#[derive(Clone, Copy, Debug)]
+pub struct Backlogs {
+    /// What this process has written to the log.
+    pub appended_bytes: u64,
+    /// Segments without a digest or parity.
+    pub parity: JobBacklog,
+    /// Segments that could be packed now.
+    pub packing: JobBacklog,
+    /// Whether the log needs packing to keep its disk from filling.
+    pub is_space_short: bool,
+    /// Whether the operator has limited the rate of these jobs.
+    pub is_rate_chosen: bool,
+}
+
+/// The work of one job. Each segment counts with the full length.
+#[derive(Clone, Copy, Debug)]
+pub struct JobBacklog {
+    /// What the job has yet to do.
+    pub waiting_bytes: u64,
+    /// What it has done in this process.
+    pub done_bytes: u64,
+}
+
 /// Compression statistics for old segments: how much space [`Config::pack`](crate::Config::pack)
 /// saves, or would save.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]

@@ -3,6 +3,7 @@
 use std::io;
 
 use super::Log;
+use crate::stats::Backlogs;
 use crate::{Archive, ChangeError, IoFailure, Lsn};
 
 impl Log {
@@ -26,6 +27,13 @@ impl Log {
     #[must_use]
     pub fn archive(&self) -> Archive {
         self.shared.compressor.archive()
+    }
+
+    /// The work that parity and packing have yet to do. Does not wait for the disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn backlogs(&self) -> Backlogs {
+        self.shared.background_jobs.backlogs()
     }
 
     /// Makes all packed segments plain, so that versions without packing can open the log again.

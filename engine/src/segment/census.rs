@@ -38,8 +38,6 @@ pub(super) struct Census {
     pub(super) totals: Totals,
     /// The sealed plain segments that are not known to compress poorly.
     pub(super) plain: BTreeSet<u64>,
-    /// Those of them that have their digest.
-    pub(super) packable: BTreeSet<u64>,
     /// The sealed segments that are compacted but not packed.
     pub(super) plain_compacted: BTreeSet<u64>,
     shares: BTreeMap<u64, Share>,
@@ -82,9 +80,6 @@ impl Census {
         } else if segment.is_sealed() {
             if !segment.stays_plain() {
                 self.plain.insert(number);
-                if segment.digest().is_some() {
-                    self.packable.insert(number);
-                }
             }
             if segment.extent().is_compacted() {
                 self.plain_compacted.insert(number);
@@ -107,7 +102,6 @@ impl Census {
             self.totals.packed_plain_bytes -= share.bytes;
         }
         self.plain.remove(&number);
-        self.packable.remove(&number);
         self.plain_compacted.remove(&number);
     }
 }
@@ -184,8 +178,7 @@ mod tests {
             fresh.count(&segment);
         }
         assert_eq!(segments.totals(), fresh.totals);
-        assert_eq!(segments.count_packable_before(u64::MAX), fresh.packable.len());
-        assert!(segments.packable_before(u64::MAX).map(|one| one.number()).eq(fresh.packable));
+        assert_eq!(segments.count_plain_before(u64::MAX), fresh.plain.len());
         assert!(segments.plain_before(u64::MAX).map(|one| one.number()).eq(fresh.plain));
         assert_eq!(segments.plain_compacted().len(), fresh.plain_compacted.len());
     }
@@ -210,7 +203,7 @@ mod tests {
         segments.handle_new_file(&all[3], 8192);
         segments.replace(&all[3], all[3].table_entry().unwrap());
         assert_current(&segments);
-        assert_eq!(segments.count_packable_before(6), 3);
+        assert_eq!(segments.count_plain_before(6), 3);
 
         segments.remove_first();
         segments.handle_truncated(vec![unsealed(5)]);

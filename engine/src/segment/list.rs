@@ -81,6 +81,20 @@ impl Segments {
         self.first().is_some_and(|first| first.number() > 1) || self.totals().compacted > 0
     }
 
+    /// Whether more than about `bytes` of the log follow this record.
+    pub(crate) fn has_more_after(&self, lsn: Lsn, bytes: u64) -> bool {
+        let Some(own) = self.find(lsn) else { return false };
+        let extent = own.extent();
+        let records = extent.end_lsn.since(own.header.base_lsn).max(1);
+        let mut found_bytes = extent.end_offset * extent.end_lsn.since(lsn) / records;
+        let mut later = self.iter_from(own.number() + 1);
+        while found_bytes <= bytes {
+            let Some(segment) = later.next() else { return false };
+            found_bytes += segment.extent().end_offset;
+        }
+        true
+    }
+
     /// The segments without a footer, oldest first.
     pub(crate) fn unsealed(&self) -> Vec<Arc<Segment>> {
         let numbers = self.unsealed.lock().clone();
@@ -262,9 +276,12 @@ impl Segments {
         self.table.read().values().rfind(|segment| segment.is_sealed()).cloned()
     }
 
-    /// The plain segments with numbers below `end`, oldest first; see [`Census::plain`].
+    /// The plain segments with numbers below `end`, oldest first; see [`Census::plain`]. The set
+    /// is not copied, and may change between two steps.
     pub(crate) fn plain_before(&self, end: u64) -> impl Iterator<Item = Arc<Segment>> {
-        self.listed_before(|census| &census.plain, end)
+        let first_from = move |from: u64| self.census.lock().plain.range(from..end).next().copied();
+        std::iter::successors(first_from(0), move |number| first_from(number + 1))
+            .filter_map(move |number| self.get(number))
     }
 
     pub(crate) fn count_plain_before(&self, end: u64) -> usize {
@@ -272,33 +289,9 @@ impl Segments {
         census.plain.len() - census.plain.range(end..).count()
     }
 
-    /// The packable segments with numbers below `end`, oldest first; see [`Census::packable`].
-    pub(crate) fn packable_before(&self, end: u64) -> impl Iterator<Item = Arc<Segment>> {
-        self.listed_before(|census| &census.packable, end)
-    }
-
-    /// Visits a set of the census without copying it. The set may change between two steps.
-    fn listed_before(
-        &self,
-        numbers_of: fn(&Census) -> &BTreeSet<u64>,
-        end: u64,
-    ) -> impl Iterator<Item = Arc<Segment>> {
-        let first_from = move |from: u64| {
-            let census = self.census.lock();
-            numbers_of(&census).range(from..end).next().copied()
-        };
-        std::iter::successors(first_from(0), move |number| first_from(number + 1))
-            .filter_map(move |number| self.get(number))
-    }
-
-    pub(crate) fn last_packable_before(&self, end: u64) -> Option<Arc<Segment>> {
-        let number = self.census.lock().packable.range(..end).next_back().copied()?;
+    pub(crate) fn last_plain_before(&self, end: u64) -> Option<Arc<Segment>> {
+        let number = self.census.lock().plain.range(..end).next_back().copied()?;
         self.get(number)
-    }
-
-    pub(crate) fn count_packable_before(&self, end: u64) -> usize {
-        let census = self.census.lock();
-        census.packable.len() - census.packable.range(end..).count()
     }
 
     /// The sealed segments that are compacted but not packed, oldest first.

@@ -30,7 +30,7 @@ use crate::disk::Disk;
 use crate::format::to_u64;
 use crate::jobs::{Job, Jobs};
 use crate::segment::Segment;
-use crate::stats::Counters;
+use crate::stats::{Backlogs, Counters, JobBacklog};
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::sync::thread::JoinHandle;
 use crate::sync::{Arc, Mutex, has_ended, thread};
@@ -178,8 +178,12 @@ impl BackgroundJobs {
                 .segments()
                 .unprotected()
                 .iter()
-                .any(|segment| self.scrubber.can_protect(segment))
+                .any(|segment| self.needs_parity_file(segment))
             || self.packing.next_segment().is_some()
+    }
+
+    fn needs_parity_file(&self, segment: &Segment) -> bool {
+        self.scrubber.can_protect(segment) && !self.packing.will_pack_soon(segment)
     }
 
     /// Protects the next segments. `unprotected` has the rest of the current round, so a segment
@@ -188,13 +192,13 @@ impl BackgroundJobs {
         self.jobs.set_pause(Job::Parity, self.rate_limiter.scrub_cycle_ms_max());
         if unprotected.is_empty() {
             unprotected.extend(self.reads.segments().unprotected());
-            unprotected.retain(|segment| self.scrubber.can_protect(segment));
+            unprotected.retain(|segment| self.needs_parity_file(segment));
         }
         let mut protected_count = 0;
         while self.rate_limiter.can_scrub_continue()
             && let Some(segment) = unprotected.pop_front()
         {
-            if !self.scrubber.can_protect(&segment) || self.compaction.is_about_to_visit(&segment) {
+            if !self.needs_parity_file(&segment) || self.compaction.is_about_to_visit(&segment) {
                 continue;
             }
             self.scrubber.scrub_segment_for(Job::Parity, &segment);
@@ -209,7 +213,8 @@ impl BackgroundJobs {
     }
 
     fn finish_parity_round(&self) {
-        if self.space.is_full() {
+        let unprotected = self.reads.segments().unprotected();
+        if self.space.is_full() || unprotected.iter().any(|one| self.packing.will_pack_soon(one)) {
             self.jobs.record_wait(Job::Parity);
         } else {
             self.jobs.finish_round(Job::Parity);
@@ -287,6 +292,25 @@ impl BackgroundJobs {
         if !self.config.scrubs() {
             // This round was requested, and no other will follow.
             self.jobs.turn_off(Job::Parity);
+        }
+    }
+
+    /// See `Log::backlogs`.
+    pub(super) fn backlogs(&self) -> Backlogs {
+        let (appended_bytes, protected_count) = {
+            let counters = self.counters.lock();
+            (counters.batch_bytes, counters.segments_protected)
+        };
+        let in_bytes = |waiting: u64, done: u64| JobBacklog {
+            waiting_bytes: waiting * self.config.segment_bytes,
+            done_bytes: done * self.config.segment_bytes,
+        };
+        Backlogs {
+            appended_bytes,
+            parity: in_bytes(self.reads.segments().unprotected_count(), protected_count),
+            packing: in_bytes(self.packing.due_count(), self.packing.finished_count()),
+            is_space_short: self.packing.is_space_short(),
+            is_rate_chosen: self.rate_limiter.chosen_rate().is_some(),
         }
     }
 

@@ -33,8 +33,7 @@ pub(super) struct Shares {
 
 pub(super) fn shares(needs: Needs) -> Shares {
     let parity_yields = needs.is_packing_urgent || needs.is_compaction_due;
-    let packing_yields =
-        needs.is_packing_optional && (needs.has_unprotected || needs.is_compaction_due);
+    let packing_yields = needs.is_packing_optional && needs.has_unprotected;
     Shares {
         protected_segments: if parity_yields { 1 } else { PROTECTED_PER_CYCLE },
         compaction_steps: if needs.is_compaction_hurried {
@@ -61,8 +60,8 @@ mod tests {
             (Needs { has_unprotected: true, ..quiet }, 8, 3, true),
             (Needs { has_unprotected: true, ..optional }, 8, 3, false),
             (Needs { is_packing_urgent: true, ..optional }, 1, 3, true),
-            (compacting, 1, 3, false),
-            (Needs { is_compaction_hurried: true, ..compacting }, 1, 12, false),
+            (compacting, 1, 3, true),
+            (Needs { is_compaction_hurried: true, ..compacting }, 1, 12, true),
         ] {
             let expected = Shares { protected_segments, compaction_steps, packs };
             assert_eq!(shares(needs), expected, "{needs:?}");

@@ -51,6 +51,14 @@ use crate::{Archive, ChangeError, Config, IoFailure};
 /// The savings estimate samples one in this many frames (compression blocks of 64 KiB).
 const SAMPLE_INTERVAL_FRAMES: usize = 16;
 
+/// How fast a segment is rewritten.
+#[derive(Clone, Copy)]
+enum Speed {
+    Paced,
+    /// Without pauses, and without an interruption.
+    Full,
+}
+
 /// Packs, unpacks and compacts sealed segments.
 pub(crate) struct Compressor {
     /// What packing saves, from samples of a segment: (segment number, saved bytes).
@@ -135,26 +143,12 @@ impl Compressor {
             }
             let pack = || {
                 let _lock = self.scrub_lock.lock_first().map_err(io::Error::other)?;
-                self.pack_at_once(&segment)
+                self.pack_if_worthwhile(&segment, Speed::Full)
             };
             let failed = |error| IoFailure::new("pack", &file_name(segment.number()), error);
             pack().map_err(|error| ChangeError::NotTaken(failed(error)))?;
         }
         Ok(())
-    }
-
-    /// Packs a segment without pauses, if that is worthwhile. The caller holds the scrub lock.
-    fn pack_at_once(&self, segment: &Arc<Segment>) -> io::Result<()> {
-        let Some(claim) = self.claim_if_worthwhile(segment)? else { return Ok(()) };
-        let file = self.scrubber.open_privately(segment)?;
-        let progress = |_| self.scrubber.report_rewrite_progress();
-        self.scrubber.replace_file(
-            claim.target(),
-            segment,
-            Arc::clone(&file),
-            Storage::Packed,
-            &progress,
-        )
     }
 
     /// Packs the oldest segment that is ready. Returns false if there is none, or if it was
@@ -170,14 +164,17 @@ impl Compressor {
             Err(_) => self.scrubber.scrub_segment(&segment),
             Ok(()) => self.pool.record_packed_segment(),
         }
-        self.packing.record_attempt(segment.number(), packed);
+        // Damage is reported as such.
+        if self.damage.fault_of(segment.number()).is_none() {
+            self.packing.record_attempt(segment.number(), packed);
+        }
         true
     }
 
     /// The newest segment that is ready, unless the current estimate was made from it.
     fn segment_to_estimate(&self) -> Option<Arc<Segment>> {
         let estimated = self.estimate.lock().map(|(number, _)| number);
-        let newest = self.reads.segments().last_packable_before(self.packing.ready_end());
+        let newest = self.reads.segments().last_plain_before(self.packing.ready_end());
         newest.filter(|segment| estimated != Some(segment.number()))
     }
 
@@ -235,30 +232,34 @@ impl Compressor {
 
     /// Packs a segment at the pace of the scrub, if that is worthwhile.
     fn pack(&self, segment: &Arc<Segment>) -> io::Result<()> {
-        let lacks_digest = || segment.digest().is_none() && !segment.extent().is_compacted();
-        if lacks_digest() {
+        let is_compacted = || segment.extent().is_compacted();
+        let lacks_digest = || segment.digest().is_none() && !is_compacted();
+        if lacks_digest() && !self.packing.can_protect_by_packing(segment) {
             self.scrubber.try_scrub_segment(segment)?;
+            if lacks_digest() {
+                // The segment is damaged or dropped, or the scrub thread has to end.
+                return Err(interrupted());
+            }
         }
-        if lacks_digest() {
-            // The segment is damaged or dropped, or the scrub thread has to end.
-            return Err(interrupted());
-        }
-
         let _lock = self.scrub_lock.lock_after_others().map_err(io::Error::other)?;
-        if segment.extent().is_compacted() {
-            return self.pack_at_once(segment);
+        self.pack_if_worthwhile(segment, if is_compacted() { Speed::Full } else { Speed::Paced })?;
+        if lacks_digest() {
+            self.scrubber.adopt_packed_digest(segment)?;
         }
+        Ok(())
+    }
+
+    /// The caller holds the scrub lock.
+    fn pack_if_worthwhile(&self, segment: &Arc<Segment>, speed: Speed) -> io::Result<()> {
         let Some(claim) = self.claim_if_worthwhile(segment)? else { return Ok(()) };
         let file = self.scrubber.open_privately(segment)?;
         let paced = self.rate_limiter.paced(segment, &*file);
-        let progress = |bytes| paced.report(bytes);
-        self.scrubber.replace_file(
-            claim.target(),
-            segment,
-            Arc::clone(&file),
-            Storage::Packed,
-            &progress,
-        )
+        let progress = |bytes| match speed {
+            Speed::Paced => paced.report(bytes),
+            Speed::Full => self.scrubber.report_rewrite_progress(),
+        };
+        let source = Arc::clone(&file);
+        self.scrubber.replace_file(claim.target(), segment, source, Storage::Packed, &progress)
     }
 
     /// Makes a packed segment plain again.
@@ -289,7 +290,7 @@ impl Compressor {
     /// See `Log::archive`.
     pub(super) fn archive(&self) -> Archive {
         let segments = &self.reads.segments();
-        let waiting = to_u64(self.packing.count_waiting_before(self.packing.ready_end()));
+        let waiting = to_u64(segments.count_plain_before(self.packing.ready_end()));
         let estimate = *self.estimate.lock();
         let error = self.packing.oldest_error();
         let could_save_bytes = match estimate {
@@ -379,6 +380,36 @@ mod tests {
         visited_lsn.store(0, Ordering::SeqCst);
         disk.pass_ms(70_000);
         assert!(log.shared.packing.next_segment().is_some());
+    }
+
+    #[test]
+    fn a_segment_is_read_once_for_its_parity_and_for_packing() {
+        let disk = SimDisk::new(1);
+        let mut config = Config::with_segment_bytes(256 << 10);
+        config.packs_by_default = true;
+        config.scrub_bytes_per_second = 0;
+        let (log, _) = Log::open_on(Arc::new(disk.clone()), config).unwrap();
+        while log.stats().segments < 8 {
+            log.append(&[7; 4000]).unwrap();
+        }
+        log.shared.seal_now().unwrap();
+        let segments = log.shared.reads.segments().all();
+        let is_left_to_packing = |index: usize| log.shared.packing.will_pack_soon(&segments[index]);
+        assert!(is_left_to_packing(0) && !is_left_to_packing(4));
+
+        assert!(log.shared.compressor.pack_next_segment());
+        assert!(segments[0].packed_bytes().is_some() && segments[0].digest().is_some());
+        assert!(log.stats().scrubbed_bytes < 3 * (256 << 10), "one read, and the reading back");
+        assert_eq!(log.shared.reads.segments().unprotected_count(), 6);
+
+        for _ in 0..5 {
+            assert!(log.shared.compressor.pack_next_segment());
+        }
+        assert!(is_left_to_packing(6), "the next segment will make it ready");
+        disk.pass_ms(1000);
+        assert!(!is_left_to_packing(6), "the appends have ended");
+        log.scrub().unwrap();
+        assert!(log.damage().is_empty());
     }
 
     #[test]

@@ -2,9 +2,11 @@
 //! `Compressor` does the work. The queue is apart from it because a new segment may have to wait
 //! for packing, and the rate of packing follows the length of the queue.
 //!
-//! A segment is ready for packing if it is sealed, has its digest, is followed by a committed
-//! record, and is not the newest sealed segment. While space is short, packing computes the digest
-//! itself, and does not wait for compaction.
+//! A segment is ready for packing if it is sealed, is followed by a committed record, and is not
+//! the newest sealed segment. While space is short, packing does not wait for compaction.
+//!
+//! A packed file has its own parity. So a segment that will be packed soon gets no parity file, and
+//! is read only once.
 //!
 //! It may call `SpaceManager`. Threads: any.
 
@@ -41,12 +43,21 @@ const COMPACTION_START_SECONDS: u64 = 10;
 /// Packing that has found the disk full is retried when an eighth of a segment more is free.
 const RETRY_GROWTH_DIVISOR: u64 = 8;
 
+/// Parity waits for the packing of this many segments at most.
+const ONE_PASS_SEGMENTS_MAX: usize = 4;
+/// It waits this long for a segment to become ready.
+const ONE_PASS_WAIT_MS: u64 = 30_000;
+/// A log without an append for this time will not make a segment ready soon.
+const QUIET_MS: u64 = 1000;
+
 /// The segments that wait for packing.
 pub(crate) struct PackingQueue {
     /// The last failure of each segment, keyed by its number: (`Disk::elapsed_ms`, error).
     errors: Mutex<BTreeMap<u64, (u64, io::Error)>>,
-    /// How many segments waited at the last attempt to pack one.
+    /// How many segments were due at the last attempt to pack one.
     waiting: AtomicU64,
+    /// How many segments were packed, or found not to be worth it.
+    finished_count: AtomicU64,
     is_urgent: AtomicBool,
     /// Packing has found the disk full, and tries again when it has more space than this.
     retry_room_bytes: Mutex<Option<u64>>,
@@ -68,6 +79,7 @@ impl PackingQueue {
         PackingQueue {
             errors: Mutex::default(),
             waiting: AtomicU64::new(0),
+            finished_count: AtomicU64::new(0),
             is_urgent: AtomicBool::new(false),
             retry_room_bytes: Mutex::new(None),
             disk: Arc::clone(&parts.disk),
@@ -83,28 +95,58 @@ impl PackingQueue {
         }
     }
 
-    /// How many segments waited at the last attempt to pack one.
+    /// How many segments were due at the last attempt to pack one.
     pub(super) fn backlog(&self) -> u64 {
         self.waiting.load(Ordering::Relaxed)
     }
 
+    /// How many segments could be packed now.
+    pub(super) fn due_count(&self) -> u64 {
+        if !self.config.packs() {
+            return 0;
+        }
+        to_u64(self.reads.segments().count_plain_before(self.due_end()))
+    }
+
+    pub(super) fn finished_count(&self) -> u64 {
+        self.finished_count.load(Ordering::Relaxed)
+    }
+
+    /// Whether a segment is expected to be packed so soon that a parity file would be wasted.
+    pub(super) fn will_pack_soon(&self, segment: &Segment) -> bool {
+        let now_ms = self.clock.now_ms();
+        let age_ms = |segment: &Segment| now_ms.abs_diff(segment.extent().last_time_ms);
+        let is_busy = self.reads.segments().last().is_some_and(|last| age_ms(&last) < QUIET_MS);
+        let mut next = self.reads.segments().plain_before(u64::MAX).take(ONE_PASS_SEGMENTS_MAX);
+        self.config.packs()
+            && !self.jobs.is_paused(Job::Packing)
+            && !self.jobs.are_awaited()
+            && self.can_protect_by_packing(segment)
+            && next.any(|next| next.number() == segment.number())
+            && !self.awaits_undo_window(segment)
+            && !self.is_postponed(segment, self.disk.elapsed_ms())
+            && (segment.number() < self.ready_end()
+                || (is_busy && age_ms(segment) < ONE_PASS_WAIT_MS))
+    }
+
+    /// Whether a segment has never had a digest, with which its records would have to be compared.
+    pub(super) fn can_protect_by_packing(&self, segment: &Segment) -> bool {
+        segment.digest().is_none()
+            && segment.listed_digest.is_none()
+            && !segment.has_parity()
+            && !segment.header_is_derived
+            && segment.extent().end_lsn > self.horizon.lsn()
+    }
+
     /// Records the result of an attempt. A failure postpones the next one.
     pub(super) fn record_attempt(&self, segment: u64, result: io::Result<()>) {
+        self.finished_count.fetch_add(u64::from(result.is_ok()), Ordering::Relaxed);
         let mut errors = self.errors.lock();
         match result {
             Ok(()) => errors.remove(&segment),
             Err(error) => errors.insert(segment, (self.disk.elapsed_ms(), error)),
         };
         errors.retain(|number, _| self.reads.segments().get(*number).is_some());
-    }
-
-    /// How many segments with numbers below `end` are ready for packing.
-    pub(super) fn count_waiting_before(&self, end: u64) -> usize {
-        if self.is_space_short() {
-            self.reads.segments().count_plain_before(end)
-        } else {
-            self.reads.segments().count_packable_before(end)
-        }
     }
 
     /// The numbers of the segments that will be packed although nothing more is appended.
@@ -158,6 +200,16 @@ impl PackingQueue {
         too_new.map_or(0, |segment| segment.number())
     }
 
+    /// Like [`PackingQueue::ready_end`], without the segments that wait for the undo window.
+    fn due_end(&self) -> u64 {
+        let end = self.ready_end();
+        if self.is_space_short() {
+            return end;
+        }
+        let first_awaiting = self.reads.segments().first_after(|one| !self.awaits_undo_window(one));
+        first_awaiting.map_or(end, |segment| end.min(segment.number()))
+    }
+
     /// Whether packing a segment has to wait, because of a recent failure or of known damage.
     fn is_postponed(&self, segment: &Segment, now_ms: u64) -> bool {
         // A disk-full error postpones all segments, because another attempt would only use up the
@@ -194,17 +246,14 @@ impl PackingQueue {
             return next;
         }
 
-        let end = self.ready_end();
-        self.waiting.store(to_u64(self.count_waiting_before(end)), Ordering::Relaxed);
-        if self.is_space_short() {
-            let mut segments = self.reads.segments().plain_before(end);
-            return segments.find(|segment| !self.is_postponed(segment, now_ms));
-        }
+        let end = self.due_end();
+        let count = self.reads.segments().count_plain_before(end);
+        self.waiting.store(to_u64(count), Ordering::Relaxed);
+        let is_space_short = self.is_space_short();
         self.reads
             .segments()
-            .packable_before(end)
-            .take_while(|segment| !self.awaits_undo_window(segment))
-            .filter(|segment| !self.compaction.is_about_to_visit(segment))
+            .plain_before(end)
+            .filter(|segment| is_space_short || !self.compaction.is_about_to_visit(segment))
             .find(|segment| !self.is_postponed(segment, now_ms))
     }
 

@@ -5,10 +5,10 @@
 //! The rate is `Config::scrub_bytes_per_second` while the log is idle. While records are appended
 //! or replayed, the rate is lower, and grows with the number of segments that wait for the scrub.
 //!
-//! Compaction has to keep up with appends of any rate. So each appended byte earns *credit*, and
-//! while compaction has work, the thread does not pause for the bytes that the credit covers.
-//! Urgent compaction and urgent packing do not pause at all. A rate that the operator has chosen
-//! limits all of these, unless appends have to wait for packing.
+//! The jobs have to keep up with appends of any rate. So each appended byte earns *credit*, and
+//! while there is a backlog, the thread does not pause for the bytes that the credit covers. Urgent
+//! compaction and urgent packing do not pause at all. A rate that the operator has chosen limits
+//! all of these, unless appends have to wait for packing.
 
 mod priority;
 mod rules;
@@ -17,7 +17,7 @@ use std::cell::Cell;
 use std::io;
 use std::time::{Duration, Instant};
 
-use self::rules::{BUSY_DIVISOR, Load, credit_after, read_rate};
+use self::rules::{BUSY_DIVISOR, Load, credit_after, read_rate, reads_per_appended_byte};
 use super::compaction_control::CompactionControl;
 use super::health::Health;
 use super::packing_queue::PackingQueue;
@@ -141,7 +141,7 @@ impl Pace<'_> {
         let now = Instant::now();
         // The next read is never due in the past, so that idle time does not allow a burst.
         let next_read_at = if self.hurries(read_bytes) {
-            let Some(rate_max) = self.chosen_rate() else { return };
+            let Some(rate_max) = self.limiter.chosen_rate() else { return };
             // The time of the read counts too, so that the rate is reached.
             now.max(self.next_read_at.get() + duration_at(rate_max))
         } else {
@@ -151,26 +151,21 @@ impl Pace<'_> {
         self.wait_until_due();
     }
 
-    /// The rate of the scrub, if it was not left at its default.
-    fn chosen_rate(&self) -> Option<u64> {
-        let config = &self.limiter.config;
-        let rate = config.scrub_bytes_per_second;
-        (config.is_scrub_rate_chosen || rate != DEFAULT_SCRUB_BYTES_PER_SECOND).then_some(rate)
-    }
-
-    /// Whether packing or compaction cannot afford the usual pause for these bytes. That also holds
-    /// for the other jobs of their thread, which they wait for.
+    /// Whether a job cannot afford the usual pause for these bytes. That also holds for the other
+    /// jobs of its thread, which it waits for.
     fn hurries(&self, read_bytes: u64) -> bool {
         if self.limiter.packing.is_urgent() {
             return true;
         }
-        self.limiter
-            .compaction
-            .due_job()
-            .is_some_and(|job| job.is_urgent() || self.spend_credit(read_bytes))
+        let compaction = self.limiter.compaction.due_job();
+        if compaction.as_ref().is_some_and(|job| job.is_urgent()) {
+            return true;
+        }
+        let reads = reads_per_appended_byte(self.limiter.backlog(), compaction.is_some());
+        read_bytes.checked_div(reads).is_some_and(|bytes| self.spend_credit(bytes))
     }
 
-    /// Returns false if the credit does not cover these bytes.
+    /// Spends the credit of so many appended bytes. Returns false if less is left.
     fn spend_credit(&self, bytes: u64) -> bool {
         let appended_bytes = self.limiter.counters.lock().batch_bytes;
         let spent = &self.limiter.spent_credit_bytes;
@@ -210,7 +205,7 @@ impl Pace<'_> {
 
 /// Paces the background jobs of one log.
 pub(crate) struct RateLimiter {
-    /// How much of the credit that appends have earned is used or has lapsed.
+    /// The appended bytes whose credit is used or has lapsed.
     spent_credit_bytes: AtomicU64,
     /// Rises while a reader of streams replays records from the disk.
     replayed_stretches: AtomicU64,
@@ -271,6 +266,17 @@ impl RateLimiter {
             last_activity: Cell::new(self.activity()),
             unpaced_bytes: Cell::new(0),
         }
+    }
+
+    /// The rate of the scrub, if it was not left at its default.
+    pub(super) fn chosen_rate(&self) -> Option<u64> {
+        let rate = self.config.scrub_bytes_per_second;
+        (self.config.is_scrub_rate_chosen || rate != DEFAULT_SCRUB_BYTES_PER_SECOND).then_some(rate)
+    }
+
+    /// The number of segments that wait for parity or for packing, whichever is greater.
+    fn backlog(&self) -> u64 {
+        self.reads.segments().unprotected_count().max(self.packing.backlog())
     }
 
     /// A number that rises while records are appended or replayed.
@@ -344,7 +350,7 @@ mod tests {
         let log = open(|_| ());
         log.append(&[7; 10_000]).unwrap();
         let pace = log.shared.rate_limiter.pace();
-        assert!(!pace.hurries(1), "compaction has no work");
+        assert!(!pace.hurries(12), "no job has work");
         let _job = start(&log, DueJob { is_urgent: false });
         assert!(pace.hurries(120_000));
         assert!(!pace.hurries(120_000));
@@ -352,6 +358,19 @@ mod tests {
         assert!(pace.hurries(120_000));
         let _job = start(&log, DueJob { is_urgent: true });
         assert!(pace.hurries(1 << 30));
+    }
+
+    #[test]
+    fn a_backlog_of_parity_spends_the_credit() {
+        let log = open(|config| config.scrub_bytes_per_second = 0);
+        while log.stats().segments < 6 {
+            log.append(&[7; 4000]).unwrap();
+        }
+        log.shared.seal_now().unwrap();
+        let pace = log.shared.rate_limiter.pace();
+        assert!(pace.hurries(10 << 20));
+        assert!(!pace.hurries(10 << 20));
+        assert!(log.shared.rate_limiter.needs_normal_priority());
     }
 
     #[test]
@@ -365,7 +384,7 @@ mod tests {
 
     #[test]
     fn only_a_chosen_rate_limits_compaction() {
-        let rate = |log: Log| log.shared.rate_limiter.pace().chosen_rate();
+        let rate = |log: Log| log.shared.rate_limiter.chosen_rate();
         assert_eq!(rate(open(|_| ())), None);
         assert_eq!(rate(open(|config| config.scrub_bytes_per_second = 5)), Some(5));
         assert_eq!(rate(open(|config| config.is_scrub_rate_chosen = true)), Some(64 << 20));

@@ -9,6 +9,8 @@ use crate::disk::priority::set_thread_nice;
 /// one that packs a short disk, keeps the normal one: on a busy machine, the thread would get too
 /// little time to free the disk. So does a log whose jobs a test awaits.
 const NICE: i32 = 19;
+/// With a backlog of so many segments, the lowest priority has proved too low.
+const BACKLOG_MAX: u64 = 4;
 
 thread_local! {
     /// Whether this is a scrub thread that has lowered its priority.
@@ -31,6 +33,7 @@ impl RateLimiter {
         self.compaction.is_on()
             || self.packing.is_space_short()
             || self.compaction.due_job().is_some()
+            || self.backlog() >= BACKLOG_MAX
             || self.jobs.are_awaited()
     }
 

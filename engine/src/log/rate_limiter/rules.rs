@@ -6,8 +6,8 @@
 pub(super) const BUSY_DIVISOR: u64 = 32;
 
 /// If this many segments wait for parity or packing, the scrub runs at its full rate even while
-/// records are appended. With half as many, it runs at half its rate. This lets the scrub keep up
-/// with any append load.
+/// records are appended. With half as many, it runs at half its rate. So an old backlog shrinks
+/// also beside light appends, which earn little credit.
 const BACKLOG_SEGMENTS: u64 = 256;
 
 /// Packing that nobody has asked for counts with at most this many segments, so that it does not
@@ -15,10 +15,15 @@ const BACKLOG_SEGMENTS: u64 = 256;
 const DEFAULT_PACKING_BACKLOG_MAX: u64 = 16;
 
 /// An appended byte is read up to seven times until it is compacted. The rest reduces a backlog.
-const CREDIT_PER_APPENDED_BYTE: u64 = 12;
+const READS_PER_APPENDED_BYTE_MAX: u64 = 12;
+/// Parity reads a byte once, and packing about two and a half times. With this many reads for each
+/// waiting segment, their backlog settles where they keep up, and their work is spread evenly.
+const READS_PER_WAITING_SEGMENT: u64 = 2;
+/// A shorter backlog earns no credit, so that a burst of appends is not delayed.
+const CREDITED_BACKLOG_MIN: u64 = 2;
 
-/// More credit lapses, so that a quiet day is not followed by a long burst.
-const CREDIT_BYTES_MAX: u64 = 512 << 20;
+/// The credit of more appended bytes lapses, so that a pause is not followed by a long burst.
+const CREDIT_BYTES_MAX: u64 = 4 << 20;
 
 /// What competes for the disk. Backlogs count segments.
 #[derive(Clone, Copy, Debug)]
@@ -49,13 +54,24 @@ pub(super) fn read_rate(full_rate: u64, load: Load) -> u64 {
     full_rate / BACKLOG_SEGMENTS * backlog.clamp(BACKLOG_SEGMENTS / BUSY_DIVISOR, BACKLOG_SEGMENTS)
 }
 
-/// The credit that is spent or has lapsed after a read of `bytes`. `None` if the credit that the
-/// appends have earned does not cover that read.
+/// How many bytes the jobs may read without a pause, for each appended byte. `backlog` is the
+/// longer one of parity and packing.
+pub(super) fn reads_per_appended_byte(backlog: u64, is_compaction_due: bool) -> u64 {
+    if is_compaction_due {
+        READS_PER_APPENDED_BYTE_MAX
+    } else if backlog < CREDITED_BACKLOG_MIN {
+        0
+    } else {
+        (backlog * READS_PER_WAITING_SEGMENT).min(READS_PER_APPENDED_BYTE_MAX)
+    }
+}
+
+/// The appended bytes whose credit is spent or has lapsed, after that of `bytes` more is spent.
+/// `None` if the appends have not earned so much.
 pub(super) fn credit_after(appended_bytes: u64, spent_bytes: u64, bytes: u64) -> Option<u64> {
-    let earned_bytes = appended_bytes.saturating_mul(CREDIT_PER_APPENDED_BYTE);
-    let lapsed_bytes = earned_bytes.saturating_sub(CREDIT_BYTES_MAX);
+    let lapsed_bytes = appended_bytes.saturating_sub(CREDIT_BYTES_MAX.max(bytes));
     let spent_bytes = spent_bytes.max(lapsed_bytes).saturating_add(bytes);
-    (spent_bytes <= earned_bytes).then_some(spent_bytes)
+    (spent_bytes <= appended_bytes).then_some(spent_bytes)
 }
 
 #[cfg(test)]
@@ -87,13 +103,28 @@ mod tests {
     }
 
     #[test]
+    fn a_longer_backlog_gets_more_for_its_credit() {
+        for (backlog, is_compaction_due, reads) in [
+            (0, false, 0),
+            (1, false, 0),
+            (2, false, 4),
+            (5, false, 10),
+            (99, false, 12),
+            (0, true, 12),
+        ] {
+            assert_eq!(reads_per_appended_byte(backlog, is_compaction_due), reads, "{backlog}");
+        }
+    }
+
+    #[test]
     fn appends_earn_a_limited_credit() {
         for (appended_mib, spent_mib, read_mib, expected_mib) in [
             (0, 0, 1, None),
-            (1, 0, 12, Some(12)),
-            (1, 12, 1, None),
-            (1000, 0, 512, Some(12_000)),
-            (1000, 0, 513, None),
+            (1, 0, 1, Some(1)),
+            (1, 1, 1, None),
+            (1000, 0, 1, Some(997)),
+            (1000, 997, 4, None),
+            (1000, 0, 16, Some(1000)),
         ] {
             let spent = credit_after(appended_mib * MIB, spent_mib * MIB, read_mib * MIB);
             assert_eq!(spent, expected_mib.map(|mib| mib * MIB), "{appended_mib} {read_mib}");

@@ -52,6 +52,18 @@ impl Scrubber {
         Ok(true)
     }
 
+    /// Takes the digest from the file that packing has just written, from batches that it has
+    /// verified (SCRUB-1). Does nothing if the segment has stayed plain.
+    pub(in crate::log) fn adopt_packed_digest(&self, segment: &Arc<Segment>) -> io::Result<()> {
+        if segment.packed_bytes().is_some()
+            && let Some(digest) = segment.digest_in_parity(&*self.disk)?
+        {
+            self.reads.segments().handle_protected(segment, digest, false);
+            self.counters.lock().segments_protected += 1;
+        }
+        Ok(())
+    }
+
     /// Rewrites a packed segment from a view that rebuilds its damaged units.
     pub(super) fn repair_packed(
         &self,

@@ -244,8 +244,9 @@ impl SegmentPool {
     ///
     /// Dropping or compacting short segments frees less space than the next segment needs, so a log
     /// whose retention suits its disk could still be full forever. So could a log that was trimmed
-    /// to its last segment, or one beside such logs. These are the only cases: any other log would fill the disk to its end,
-    /// and have a last segment with hardly any space for the deletions that free the disk again.
+    /// to its last segment, or one beside such logs. These are the only cases: any other log would
+    /// fill the disk to its end, and have a last segment with hardly any space for the deletions
+    /// that free the disk again.
     pub(super) fn may_shorten_to(&self, bytes: u64) -> bool {
         let totals = self.reads.segments().totals();
         let has_short_segment = totals.bytes < totals.segments * self.config.segment_bytes;
