@@ -4,6 +4,7 @@
 mod basins;
 mod many;
 mod receipts;
+mod replays;
 mod responses;
 
 use std::ops::ControlFlow;

@@ -16,7 +16,7 @@ use std::time::Duration;
 use cairnlog_engine::Epoch;
 use cairnlog_engine::streams::{StreamInfo, StreamUse};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -145,6 +145,12 @@ impl LogHandle {
     /// The node, for the rest of an operation that has begun.
     pub(super) fn node_even_if_stopping(&self) -> Result<Arc<LocalNode>, ClientError> {
         self.node.upgrade().ok_or_else(shutting_down)
+    }
+
+    /// Waits until the log may have one more read.
+    pub(super) async fn read_permit(&self) -> Option<OwnedSemaphorePermit> {
+        // The semaphore is never closed.
+        Arc::clone(&self.read_permits).acquire_owned().await.ok()
     }
 
     pub(super) fn watch(&self, info: &StreamInfo) -> StreamWatch {

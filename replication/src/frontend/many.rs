@@ -5,8 +5,7 @@
 //!      `many_streams_read_like_single_ones` in tests/node_streams.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::ops::{ControlFlow, Range};
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::{
@@ -21,6 +20,7 @@ use super::route::{Need, local_log, with_time_limit};
 use super::{NodeStreams, RecordView};
 use crate::client::error::ClientError;
 use crate::client::logs::log_numbers_for_prefix;
+use crate::node::read::replays::ReplayTurn;
 
 /// One step of a list of topics describes this many.
 const TOPICS_PER_STEP: usize = 256;
@@ -39,6 +39,21 @@ pub trait MergedVisitor: Send + 'static {
     /// Reports that no record of this stream is left before its end, besides the visited ones.
     #[doc(hidden)]
     fn reach_end(&mut self, _index: usize) {}
+
+    /// Whether a replay may end after any stored batch, to let other replays read.
+    #[doc(hidden)]
+    fn may_end_early(&self) -> bool {
+        false
+    }
+}
+
+/// What to read of one stream.
+struct Wanted {
+    /// Its index in the request.
+    index: usize,
+    name: String,
+    id: Lsn,
+    sequences: Range<u64>,
 }
 
 /// The progress of [`NodeStreams::read_many`].
@@ -48,6 +63,53 @@ struct Merge<V> {
 }
 
 impl<V: MergedVisitor> Merge<V> {
+    /// Reads from the replica of this node, and returns the streams that have failed. `None` if
+    /// nothing was read, because the read needs a turn.
+    fn read(
+        &mut self,
+        streams: &ReplicaStreams,
+        wanted: &[Wanted],
+        turn: Option<&ReplayTurn>,
+    ) -> Option<Vec<(usize, StreamError)>> {
+        let mut failed = Vec::new();
+        let mut readers = Vec::new();
+        let mut ends = Vec::new();
+        for Wanted { index, name, id, sequences } in wanted {
+            match streams.read_identified(name, *id, sequences.start) {
+                Ok(mut reader) => {
+                    reader.end_before(sequences.end);
+                    if turn.is_none() && reader.is_replay() {
+                        return None;
+                    }
+                    readers.push(reader);
+                    ends.push((*index, sequences.end));
+                }
+                Err(error) => failed.push((*index, error)),
+            }
+        }
+
+        let turn = turn.filter(|_| self.visitor.may_end_early());
+        let failed_readers = read_merged_batches(&mut readers, |reader, next, ends_batch| {
+            let (index, end) = ends[reader];
+            let step =
+                self.visit(index, end, RecordView::of(next.sequence, next.record.borrowed()));
+            if ends_batch && turn.is_some_and(ReplayTurn::is_over) {
+                return MergeStep::EndAll;
+            }
+            match step {
+                MergeStep::Continue if ends_batch => self.visitor.end_batch(index),
+                step => step,
+            }
+        });
+        for (reader, (index, end)) in readers.iter().zip(&ends) {
+            if reader.next_sequence() >= *end {
+                self.visitor.reach_end(*index);
+            }
+        }
+        failed.extend(failed_readers.into_iter().map(|(reader, error)| (ends[reader].0, error)));
+        Some(failed)
+    }
+
     /// Passes a record on, and ends its stream after the sequence number before `end`.
     fn visit(&mut self, index: usize, end: u64, record: RecordView<'_>) -> MergeStep {
         if record.sequence >= end {
@@ -251,44 +313,27 @@ impl LogHandle {
         let mut wanted = Vec::with_capacity(indices.len());
         for &index in indices {
             let (info, from) = reads[index];
-            wanted.push((index, info.name.clone(), info.id, from..info.sequences.end));
+            let sequences = from..info.sequences.end;
+            wanted.push(Wanted { index, name: info.name.clone(), id: info.id, sequences });
         }
 
-        let read_permit = Arc::clone(&self.read_permits).acquire_owned().await;
-        let read = replica.with_streams(move |streams: &ReplicaStreams| {
-            let _read_permit = read_permit;
-            streams.follow()?;
-            let mut failed: Vec<(usize, StreamError)> = Vec::new();
-            let mut readers = Vec::new();
-            let mut ends = Vec::new();
-            for (index, name, id, sequences) in wanted {
-                match streams.read_identified(&name, id, sequences.start) {
-                    Ok(mut reader) => {
-                        reader.end_before(sequences.end);
-                        readers.push(reader);
-                        ends.push((index, sequences.end));
-                    }
-                    Err(error) => failed.push((index, error)),
-                }
-            }
-            let failed_readers = read_merged_batches(&mut readers, |reader, next, ends_batch| {
-                let (index, end) = ends[reader];
-                match merge.visit(index, end, RecordView::of(next.sequence, next.record.borrowed()))
-                {
-                    MergeStep::Continue if ends_batch => merge.visitor.end_batch(index),
-                    step => step,
-                }
+        let mut is_replay = false;
+        let failed = loop {
+            let turn = replica.turn_if(is_replay).await;
+            let read_permit = self.read_permit().await;
+            let read = replica.with_streams(move |streams: &ReplicaStreams| {
+                let _read_permit = read_permit;
+                streams.follow()?;
+                let failed = merge.read(streams, &wanted, turn.as_ref());
+                Ok((merge, wanted, failed))
             });
-            for (reader, (index, end)) in readers.iter().zip(&ends) {
-                if reader.next_sequence() >= *end {
-                    merge.visitor.reach_end(*index);
-                }
+            let failed;
+            (merge, wanted, failed) = read.await?;
+            match failed {
+                Some(failed) => break failed,
+                None => is_replay = true,
             }
-            failed
-                .extend(failed_readers.into_iter().map(|(reader, error)| (ends[reader].0, error)));
-            Ok((merge, failed))
-        });
-        let (merge, failed) = read.await?;
+        };
         for (index, error) in failed {
             let error = if error.is_refusal() {
                 ClientError::Stream(error)

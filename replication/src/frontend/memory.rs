@@ -5,6 +5,8 @@
 //!      Test: `a_full_budget_refuses_after_a_wait`.
 //!  BUDGET-2. Reserved bytes return to the budget when their last clone is dropped.
 //!      Test: `bytes_hold_their_reservation`.
+//!  BUDGET-3. Readers with a backlog leave a quarter of a budget to all others, who never queue
+//!      behind them. Test: `backlogs_leave_memory_to_live_readers`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +36,19 @@ pub struct MemoryBudget {
     partial_share: Arc<Semaphore>,
     /// One permit for each request of unknown length that reserves its whole limit in advance.
     advances: Arc<Semaphore>,
+    /// The free bytes in the share of readers with a backlog (BUDGET-3).
+    backlog_share: Arc<Semaphore>,
+    /// Whether the reservations of this clone need that share too.
+    is_for_backlogs: bool,
     capacity_bytes: usize,
+}
+
+fn backlog_share_bytes(capacity_bytes: usize) -> usize {
+    capacity_bytes / 4 * 3
+}
+
+fn permits_for(bytes: usize) -> u32 {
+    u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
 impl MemoryBudget {
@@ -52,8 +66,23 @@ impl MemoryBudget {
             free: Arc::new(Semaphore::new(capacity_bytes)),
             partial_share: Arc::new(Semaphore::new(PARTIAL_BYTES_MAX.min(capacity_bytes / 2))),
             advances: Arc::new(Semaphore::new(ADVANCES_MAX)),
+            backlog_share: Arc::new(Semaphore::new(backlog_share_bytes(capacity_bytes))),
+            is_for_backlogs: false,
             capacity_bytes,
         }
+    }
+
+    /// A clone for the responses to a reader with a backlog, or to a slow one, if `has_backlog`.
+    /// Otherwise one for any other purpose.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_reader(&self, has_backlog: bool) -> MemoryBudget {
+        MemoryBudget { is_for_backlogs: has_backlog, ..self.clone() }
+    }
+
+    /// How much of the share of backlogs a reservation of this size needs.
+    fn share_bytes_for(&self, bytes: usize) -> usize {
+        if self.is_for_backlogs { bytes.min(backlog_share_bytes(self.capacity_bytes)) } else { 0 }
     }
 
     /// Reserves `bytes`. If they are not free, waits in a first-in, first-out queue.
@@ -73,12 +102,12 @@ impl MemoryBudget {
     /// # Errors
     /// The memory did not become free within 10 s.
     pub async fn reserve_counted(&self, bytes: usize) -> Result<Reservation, MemoryExhausted> {
-        let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
-        match timeout(WAIT_MAX, Arc::clone(&self.free).acquire_many_owned(permits)).await {
-            Ok(Ok(permit)) => Ok(Reservation(Some(permit))),
-            // The wait timed out. Acquiring cannot fail, because the semaphore is never closed.
-            _ => Err(MemoryExhausted { capacity_bytes: self.capacity_bytes }),
-        }
+        let reserve = async {
+            let share = take(&self.backlog_share, self.share_bytes_for(bytes)).await;
+            Reservation { total: take(&self.free, bytes).await, share }
+        };
+        let exhausted = MemoryExhausted { capacity_bytes: self.capacity_bytes };
+        timeout(WAIT_MAX, reserve).await.map_err(|_| exhausted)
     }
 
     /// Raises `reservation` to `bytes`, or to the whole budget if that is less. Returns false if
@@ -95,11 +124,10 @@ impl MemoryBudget {
         if bytes <= reservation.bytes().max(Self::UNCOUNTED_BYTES_MAX) {
             return true;
         }
-        let permits = u32::try_from(bytes - reservation.bytes()).unwrap_or(u32::MAX);
-        let Ok(permit) = Arc::clone(&self.free).try_acquire_many_owned(permits) else {
-            return false;
-        };
-        reservation.merge(Reservation(Some(permit)));
+        let share_bytes = self.share_bytes_for(bytes).saturating_sub(reservation.share.bytes());
+        let Some(share) = try_take(&self.backlog_share, share_bytes) else { return false };
+        let Some(total) = try_take(&self.free, bytes - reservation.bytes()) else { return false };
+        reservation.merge(Reservation { total, share });
         true
     }
 
@@ -119,8 +147,7 @@ impl MemoryBudget {
 
     /// Waits for `bytes` of the share of requests that have only a part of their memory.
     pub(super) async fn take_partial_share(&self, bytes: usize) -> Reservation {
-        let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
-        Reservation(Arc::clone(&self.partial_share).acquire_many_owned(permits).await.ok())
+        Reservation { total: take(&self.partial_share, bytes).await, share: Permits::default() }
     }
 
     /// Waits until a request of unknown length may reserve its whole limit.
@@ -152,6 +179,13 @@ impl MemoryBudget {
     pub fn is_scarce(&self) -> bool {
         self.free.available_permits() < self.capacity_bytes / 2
     }
+
+    /// Whether readers with a backlog are about to use up their share.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_very_scarce(&self) -> bool {
+        self.free.available_permits() < self.capacity_bytes / 8 * 3
+    }
 }
 
 impl Default for MemoryBudget {
@@ -163,7 +197,51 @@ impl Default for MemoryBudget {
 /// A part of a [`MemoryBudget`], which returns to the budget on drop. The default is empty.
 #[derive(Debug, Default)]
 #[must_use = "dropping a reservation releases its memory"]
-pub struct Reservation(Option<OwnedSemaphorePermit>);
+pub struct Reservation {
+    total: Permits,
+    /// The same bytes in the share of backlogs, if they belong there.
+    share: Permits,
+}
+
+/// Bytes of one semaphore.
+#[derive(Debug, Default)]
+struct Permits(Option<OwnedSemaphorePermit>);
+
+async fn take(semaphore: &Arc<Semaphore>, bytes: usize) -> Permits {
+    if bytes == 0 {
+        return Permits::default();
+    }
+    // Acquiring cannot fail, because the semaphore is never closed.
+    Permits(Arc::clone(semaphore).acquire_many_owned(permits_for(bytes)).await.ok())
+}
+
+fn try_take(semaphore: &Arc<Semaphore>, bytes: usize) -> Option<Permits> {
+    if bytes == 0 {
+        return Some(Permits::default());
+    }
+    let permit = Arc::clone(semaphore).try_acquire_many_owned(permits_for(bytes)).ok()?;
+    Some(Permits(Some(permit)))
+}
+
+impl Permits {
+    fn bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
+    }
+
+    fn shrink_to(&mut self, bytes: usize) {
+        if let Some(permit) = &mut self.0 {
+            drop(permit.split(permit.num_permits().saturating_sub(bytes)));
+        }
+    }
+
+    fn merge(&mut self, other: Permits) {
+        let Some(added) = other.0 else { return };
+        match &mut self.0 {
+            Some(permit) => permit.merge(added),
+            None => self.0 = Some(added),
+        }
+    }
+}
 
 impl Reservation {
     /// Turns `buffer` into bytes that keep this reservation until their last clone is dropped,
@@ -176,14 +254,13 @@ impl Reservation {
     /// The reserved bytes that count against the budget.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.0.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
+        self.total.bytes()
     }
 
     /// Returns all but `bytes` to the budget.
     pub fn shrink_to(&mut self, bytes: usize) {
-        if let Some(permit) = &mut self.0 {
-            drop(permit.split(permit.num_permits().saturating_sub(bytes)));
-        }
+        self.total.shrink_to(bytes);
+        self.share.shrink_to(bytes);
     }
 
     /// Adds `other` to this reservation.
@@ -191,11 +268,8 @@ impl Reservation {
     /// # Panics
     /// If the two reservations are from different budgets.
     pub fn merge(&mut self, other: Reservation) {
-        let Some(added) = other.0 else { return };
-        match &mut self.0 {
-            Some(permit) => permit.merge(added),
-            None => self.0 = Some(added),
-        }
+        self.total.merge(other.total);
+        self.share.merge(other.share);
     }
 }
 
@@ -249,6 +323,26 @@ mod tests {
 
         drop(reservation);
         drop(budget.reserve(2 * MIB).await.unwrap());
+    }
+
+    /// BUDGET-3.
+    #[tokio::test(start_paused = true)]
+    async fn backlogs_leave_memory_to_live_readers() {
+        let budget = MemoryBudget::new(4 * MIB);
+        let backlogs = budget.for_reader(true);
+        let mut slow = backlogs.reserve(3 * MIB).await.unwrap();
+        assert!(!backlogs.try_grow(&mut Reservation::default(), MIB));
+        let started = Instant::now();
+        let live = async {
+            drop(budget.reserve(MIB).await.unwrap());
+            started.elapsed()
+        };
+        let (waiting, live_wait) = tokio::join!(biased; backlogs.reserve(MIB), live);
+        assert!(waiting.is_err() && live_wait.is_zero());
+
+        slow.shrink_to(2 * MIB);
+        drop(backlogs.reserve(MIB).await.unwrap());
+        assert!(backlogs.try_grow(&mut slow, 4 * MIB), "a long record may exceed the share");
     }
 
     /// BUDGET-2.

@@ -363,13 +363,8 @@ impl LogHandle {
             ControlFlow::Break(()) => Visit::Stop,
         };
 
-        let read_permit = self.read_permits.acquire().await;
         let read = async {
-            let attempt = replica.try_read(open, visitor, visit).await?;
-            // Release the permit now: if the read was refused, `with_committed_refusal` may wait
-            // for a commit, and that wait must not block other reads.
-            drop(read_permit);
-            match attempt {
+            match replica.try_read(open, || self.read_permit(), visitor, visit).await? {
                 ReadAttempt::Failed { error, .. } if !replica.may_read_elsewhere(&error) => {
                     Err(error)
                 }

@@ -394,8 +394,8 @@ impl LogHandle {
                     *times = time_of.extract(record.time_ms, record.envelope(), record.bytes());
                     Visit::Stop
                 };
-                let _read_permit = self.read_permits.acquire().await;
-                let read = log.read(RecordCursor::of_log(lsn..lsn.next()), None, visit).await?;
+                let cursor = RecordCursor::of_log(lsn..lsn.next());
+                let read = log.read(cursor, || self.read_permit(), None, visit).await?;
                 Ok(read.state)
             }
             Route::Remote(client) => {

@@ -31,6 +31,7 @@ use tokio::task::JoinHandle;
 use super::append::Appends;
 use super::operator::backup::BackupState;
 use super::read::following::Following;
+use super::read::replays::ReplayTurns;
 use super::site::NO_LEADER;
 use super::work::LeaderClaims;
 use super::work::idle::IdleWorkers;
@@ -65,6 +66,7 @@ pub(crate) struct Log {
     pub(super) history: OnceLock<Arc<History>>,
     /// Whether this replica keeps up with its leader.
     pub(super) following: Mutex<Following>,
+    pub(super) replay_turns: ReplayTurns,
     /// The claims of workers. A thread may block on the disk while it holds this lock.
     pub(super) claims: Mutex<LeaderClaims>,
     pub(super) worker_turns: Turns,
@@ -104,6 +106,7 @@ impl Log {
             backup: Mutex::default(),
             compaction_refusal: Mutex::default(),
             usage_turn: Arc::default(),
+            replay_turns: ReplayTurns::new(),
             newest_member_request: AtomicU64::new(0),
             promoted_epoch: AtomicU64::new(0),
         });

@@ -507,14 +507,10 @@ async fn read_response(
     let records_max = usize::try_from(count_max).unwrap_or(usize::MAX).min(RESPONSE_RECORDS_MAX);
     let target_bytes = budget.response_bytes;
     let bytes_max = 2 * target_bytes;
-    let read_budget = client.read_budget().await;
     let first_number = cursor.next_number();
     let is_of_stream = cursor.is_of_stream();
 
     let add_record = move |content: &mut Content, sequence: u64, record: RecordRef<'_>| {
-        // Capture the permit in this closure, so that it is held until the disk read ends, even if
-        // the client disconnects.
-        let _read_budget = &read_budget;
         let prefix = form.prefix(record.envelope().encoded());
         let record_bytes = prefix.len() + record.len();
         if matches!(content, Content::Empty) {
@@ -537,7 +533,7 @@ async fn read_response(
         let is_full = record_count >= records_max || frame_bytes >= target_bytes;
         if is_full { Visit::Stop } else { Visit::Continue }
     };
-    let mut step = log.read(cursor, Content::Empty, add_record).await?;
+    let mut step = log.read(cursor, || client.read_budget(), Content::Empty, add_record).await?;
 
     // The range may end with a gap, or consist of one.
     let end_number = step.cursor.next_number();

@@ -103,7 +103,7 @@ fn is_worth_sharing(readers: &[StreamRecords], group: &[usize], lsn: Lsn) -> boo
 impl StreamRecords {
     /// Where the batch with the next record begins. If the index does not tell, the result is 0,
     /// and the next read finds out why.
-    fn next_batch_lsn(&mut self) -> u64 {
+    pub(super) fn next_batch_lsn(&mut self) -> u64 {
         if self.entries.is_empty()
             && let Ok(Some(end)) = self.unread_end()
         {

@@ -5,17 +5,52 @@
 
 use std::collections::VecDeque;
 
+use super::StreamRecords;
 use super::runs::is_cached;
-use crate::Lsn;
 use crate::format::bytes::{to_u64, to_usize};
 use crate::read::View;
 use crate::segment::batches::{PREFETCH_BYTES, PREFETCH_STEP_BYTES};
 use crate::streams::batch::StreamRecord;
 use crate::streams::index::Entry;
 use crate::streams::shared::Streams;
+use crate::{Log, Lsn, LsnRange};
 
 /// A reader is judged each time that it has read this much.
 const STRETCH_BYTES: usize = 512 << 10;
+
+/// A read of so few records is short, wherever they are.
+const SHORT_READ_RECORDS_MAX: u64 = 16;
+/// A reader that is further behind the end of the log replays it.
+const LIVE_BYTES_MAX: u64 = 64 << 20;
+
+impl Log {
+    /// Whether a read of these records is long, and far behind the end of the log.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_replay(&self, lsns: &LsnRange) -> bool {
+        let first_lsn = lsns.start.max(self.first_lsn());
+        lsns.end.get().saturating_sub(first_lsn.get()) > SHORT_READ_RECORDS_MAX
+            && self.shared().reads.segments().has_more_after(first_lsn, LIVE_BYTES_MAX)
+    }
+}
+
+impl StreamRecords {
+    /// Like [`Log::is_replay`], for the rest of this read. May search the index, which the read
+    /// then need not do.
+    #[doc(hidden)]
+    pub fn is_replay(&mut self) -> bool {
+        // The read itself reports an error.
+        let Ok(Some(end)) = self.unread_end() else { return false };
+        if end.sequence.min(self.end_sequence) - self.next_sequence <= SHORT_READ_RECORDS_MAX {
+            return false;
+        }
+        let lsn = match self.buffer.front() {
+            Some(next) => next.record.lsn,
+            None => Lsn::new(self.next_batch_lsn()),
+        };
+        self.streams.view().segments().has_more_after(lsn, LIVE_BYTES_MAX)
+    }
+}
 
 /// What one reader, or the readers of one merge, have read since they were last judged.
 #[derive(Debug, Default)]

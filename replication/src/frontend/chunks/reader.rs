@@ -25,6 +25,8 @@ use crate::protocol::history::UNKNOWN_LINEAGE;
 const PART_BYTES: usize = 1 << 20;
 /// The longest record in a shared read. If a record is longer, each reader reads it separately.
 const SHARED_RECORD_BYTES_MAX: usize = 1 << 20;
+/// A reader that begins further behind the end of its stream uses the memory for backlogs.
+const LIVE_BYTES_MAX: u64 = 256 << 10;
 /// A shared read checks a stream this often, even if no change is reported.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -93,11 +95,13 @@ impl<E: Encoder> ChunkReader<E> {
         encoder: E,
     ) -> ChunkReader<E> {
         let is_small_stream = info.bytes <= MemoryBudget::UNCOUNTED_BYTES_MAX as u64;
+        let record_bytes = info.bytes / info.kept_records().max(1);
+        let unread_bytes = info.sequences.end.saturating_sub(from).saturating_mul(record_bytes);
         ChunkReader {
             streams: streams.clone(),
             info: info.clone(),
             encoder,
-            memory: memory.clone(),
+            memory: memory.for_reader(unread_bytes > LIVE_BYTES_MAX),
             shared_reads: shared_reads.clone(),
             limits: ReadLimits::default(),
             splits_long_records: false,
@@ -303,6 +307,7 @@ impl<E: Encoder> ChunkReader<E> {
                 }
             } else if chunk.is_at_end {
                 self.longest_record_bytes = 0;
+                self.memory = self.memory.for_reader(false);
             }
 
             self.has_backlog = !chunk.is_at_end;

@@ -17,6 +17,7 @@ use cairnlog_engine::internals::ConsumerFilter;
 use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamRecord, StreamRecords};
 use cairnlog_engine::{Lsn, LsnRange, ReadError, RecordRef, Records};
 
+use super::replays::ReplayTurn;
 use super::visibility::out_of_range;
 use crate::node::error::RequestError;
 use crate::node::{Log, failure};
@@ -72,6 +73,15 @@ pub(crate) enum ReadAttempt<T> {
 pub struct RecordCursor {
     position: CursorPosition,
     source: Option<RecordSource>,
+    /// Whether the next read needs a turn.
+    is_replay: bool,
+}
+
+/// How one stretch of a read has ended.
+enum Stretch {
+    Ended(ReadEnd),
+    /// The read goes on with a new turn.
+    NeedsTurn,
 }
 
 #[derive(Debug)]
@@ -103,12 +113,12 @@ enum RecordSource {
 
 impl RecordCursor {
     pub(crate) fn of_log(range: LsnRange) -> RecordCursor {
-        RecordCursor { position: CursorPosition::Log { range, skips_gaps: false }, source: None }
+        RecordCursor::at(CursorPosition::Log { range, skips_gaps: false })
     }
 
     /// Like [`RecordCursor::of_log`], but skips the records that compaction has removed.
     pub(crate) fn of_log_skipping_gaps(range: LsnRange) -> RecordCursor {
-        RecordCursor { position: CursorPosition::Log { range, skips_gaps: true }, source: None }
+        RecordCursor::at(CursorPosition::Log { range, skips_gaps: true })
     }
 
     pub(crate) fn of_stream(name: &str, id: Lsn, from: u64, at_hole: AtGap) -> RecordCursor {
@@ -119,7 +129,11 @@ impl RecordCursor {
             skips_holes: at_hole != AtGap::Fail,
             is_stable: false,
         };
-        RecordCursor { position, source: None }
+        RecordCursor::at(position)
+    }
+
+    fn at(position: CursorPosition) -> RecordCursor {
+        RecordCursor { position, source: None, is_replay: false }
     }
 
     /// Sets the end offset for the following reads of a stream.
@@ -165,12 +179,14 @@ impl RecordCursor {
         matches!(self.position, CursorPosition::Stream { .. })
     }
 
-    /// Reads until `visit` stops or the records run out. May wait for the disk.
+    /// Reads one stretch, which a replay does only with a turn. May wait for the disk.
     fn read(
         &mut self,
         log: &Log,
+        turn: Option<&ReplayTurn>,
+        has_read: &mut bool,
         mut visit: impl FnMut(u64, RecordRef<'_>) -> Visit,
-    ) -> Result<ReadEnd, StreamError> {
+    ) -> Result<Stretch, StreamError> {
         if self.is_of_stream()
             && let Some(streams) = log.streams.get()
         {
@@ -181,9 +197,37 @@ impl RecordCursor {
             Some(source) => source,
             None => self.position.open(log)?,
         };
+        self.position.set_end_of(&mut source);
+        self.is_replay = match (&self.position, &mut source) {
+            (CursorPosition::Log { range, .. }, _) => log.engine().is_replay(range),
+            (_, RecordSource::Stream(records)) => records.is_replay(),
+            (_, RecordSource::Log(_)) => false,
+        };
+        if self.is_replay && turn.is_none() {
+            self.source = Some(source);
+            return Ok(Stretch::NeedsTurn);
+        }
+
+        let mut is_turn_over = false;
+        let end = self.read_from(log, source, has_read, |sequence, record| {
+            let decision = visit(sequence, record);
+            is_turn_over = decision == Visit::Continue && turn.is_some_and(ReplayTurn::is_over);
+            if is_turn_over { Visit::Stop } else { decision }
+        })?;
+        *has_read |= is_turn_over;
+        Ok(if is_turn_over { Stretch::NeedsTurn } else { Stretch::Ended(end) })
+    }
+
+    /// Reads until `visit` stops or the records run out. `has_read` is whether it has got a record.
+    fn read_from(
+        &mut self,
+        log: &Log,
+        mut source: RecordSource,
+        has_read: &mut bool,
+        mut visit: impl FnMut(u64, RecordRef<'_>) -> Visit,
+    ) -> Result<ReadEnd, StreamError> {
         let mut end_sequence = self.position.set_end_of(&mut source);
 
-        let mut has_read = false;
         let mut buffer = None;
         let end = loop {
             let (sequence, record) = match source.next(&mut buffer) {
@@ -201,9 +245,7 @@ impl RecordCursor {
                     }
                     break ReadEnd::Exhausted { closed_at: source.closed_at() };
                 }
-                // The visitor keeps its records, and the next read returns the error.
-                Err(_) if has_read => return Ok(ReadEnd::Paused),
-                Err(StreamError::Read(ReadError::Removed { range })) => {
+                Err(StreamError::Read(ReadError::Removed { range })) if !*has_read => {
                     return Err(ReadError::Removed { range: log.whole_gap(range) }.into());
                 }
                 Err(error) => return Err(error),
@@ -212,9 +254,6 @@ impl RecordCursor {
                 &self.position
                 && sequence > sequences.start
             {
-                if has_read {
-                    return Ok(ReadEnd::Paused);
-                }
                 return Err(log.hole_error(name, sequences.start..sequence));
             }
             let lsn = record.lsn;
@@ -228,7 +267,7 @@ impl RecordCursor {
             if decision == Visit::Stop {
                 break ReadEnd::Paused;
             }
-            has_read = true;
+            *has_read = true;
         };
         self.source = Some(source);
         Ok(end)
@@ -323,23 +362,26 @@ pub(crate) fn check_id(streams: &ReplicaStreams, name: &str, id: Lsn) -> Result<
 
 impl Log {
     /// Reads records in a thread that may wait for the disk. Calls `visit` with `state`, and with
-    /// each record and its sequence number.
-    pub(crate) async fn read<T: Send + 'static>(
+    /// each record and its sequence number. What `permit` returns is held only while that thread
+    /// reads, even if the caller gives up (REPLAYS-1).
+    pub(crate) async fn read<T: Send + 'static, P: Future<Output: Send + 'static>>(
         self: &Arc<Self>,
         cursor: RecordCursor,
+        permit: impl Fn() -> P,
         state: T,
         visit: impl FnMut(&mut T, u64, RecordRef<'_>) -> Visit + Send + 'static,
     ) -> Result<ReadStep<T>, RequestError> {
-        match self.try_read(cursor, state, visit).await? {
+        match self.try_read(cursor, permit, state, visit).await? {
             ReadAttempt::Read(step) => Ok(step),
             ReadAttempt::Failed { error, .. } => Err(error),
         }
     }
 
     /// Like [`Log::read`], but returns `state` after an error too, unless the thread has panicked.
-    pub(crate) async fn try_read<T: Send + 'static>(
+    pub(crate) async fn try_read<T: Send + 'static, P: Future<Output: Send + 'static>>(
         self: &Arc<Self>,
         mut cursor: RecordCursor,
+        permit: impl Fn() -> P,
         mut state: T,
         mut visit: impl FnMut(&mut T, u64, RecordRef<'_>) -> Visit + Send + 'static,
     ) -> Result<ReadAttempt<T>, Failure> {
@@ -347,17 +389,35 @@ impl Log {
         if is_of_stream && let Err(failure) = self.wait_until_streams_are_readable().await {
             return Ok(ReadAttempt::Failed { state, error: failure.into() });
         }
-        let read = self.run_blocking(move |log| {
-            let error = match cursor
-                .read(log, |sequence, record| visit(&mut state, sequence, record))
-            {
-                Ok(end) => return ReadAttempt::Read(ReadStep { cursor, state, end }),
-                Err(StreamError::Read(error)) if !is_of_stream => log.read_failure(&error).into(),
-                Err(error) => log.request_error(error),
-            };
-            ReadAttempt::Failed { state, error }
-        });
-        read.await
+
+        let mut has_read = false;
+        loop {
+            let turn = self.turn_if(cursor.is_replay).await;
+            let permit = permit().await;
+            let read = self.run_blocking(move |log| {
+                let _permit = permit;
+                let pass = |sequence, record: RecordRef<'_>| visit(&mut state, sequence, record);
+                let result = match cursor.read(log, turn.as_ref(), &mut has_read, pass) {
+                    Ok(stretch) => Ok(stretch),
+                    // The visitor keeps its records, and the next read returns the error.
+                    Err(_) if has_read => Ok(Stretch::Ended(ReadEnd::Paused)),
+                    Err(StreamError::Read(error)) if !is_of_stream => {
+                        Err(log.read_failure(&error).into())
+                    }
+                    Err(error) => Err(log.request_error(error)),
+                };
+                (cursor, state, visit, has_read, result)
+            });
+            let result;
+            (cursor, state, visit, has_read, result) = read.await?;
+            match result {
+                Ok(Stretch::NeedsTurn) => {}
+                Ok(Stretch::Ended(end)) => {
+                    return Ok(ReadAttempt::Read(ReadStep { cursor, state, end }));
+                }
+                Err(error) => return Ok(ReadAttempt::Failed { state, error }),
+            }
+        }
     }
 
     async fn wait_until_streams_are_readable(&self) -> Result<(), Failure> {

@@ -3,6 +3,7 @@
 //! | file | does |
 //! | --- | --- |
 //! | `cursor` | reads the records of the log or of one stream |
+//! | `replays` | lets the reads that are far behind take turns |
 //! | `visibility` | decides which records a reader may see, and how long it may wait here |
 //! | `following` | detects that this replica no longer follows its leader |
 //! | `history` | finds out whether a reader comes from another history of the log |
@@ -19,6 +20,7 @@ pub(super) mod following;
 mod history;
 mod listing;
 mod prefix;
+pub(crate) mod replays;
 mod view;
 pub(crate) mod visibility;
 pub(crate) mod watch;

@@ -77,7 +77,8 @@ impl Log {
         scan.records_max = scan.records_max.min(LOCATED_RECORDS_MAX);
         scan.bytes_max = scan.bytes_max.min(LOCATED_BYTES_MAX);
         let lineage = self.run_blocking(Log::lineage).await?;
-        let Some(scanned) = self.scan(scan, lineage, permit.await).await? else {
+        let permits = (self.turn_for_scan(scan.from).await, permit.await);
+        let Some(scanned) = self.scan(scan, lineage, permits).await? else {
             return Err(self.not_leading().into());
         };
 
