@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use super::cluster::{Address, Cluster, View, logs_of};
 use super::configs::Retention;
 use super::names::{partition_of_stream, topic_of_stream};
+use super::produce::Descriptions;
 use super::refusal::{Refusal, needs_operator};
 use super::topic_ids::KnownIds;
 use super::wire::ErrorCode;
@@ -98,6 +99,8 @@ pub(super) struct Broker {
     pub(super) guard_changes: AtomicU64,
     /// The number of the next connection.
     pub(super) next_connection: AtomicU64,
+    /// The partitions to which producers write.
+    pub(super) partitions: Descriptions,
     pub(super) known_ids: KnownIds,
     /// Held during a search for the names of topic ids.
     pub(super) id_search: AsyncMutex<()>,
@@ -121,6 +124,7 @@ impl Broker {
             descriptions: Semaphore::new(LARGE_RESPONSES_MAX),
             guard_changes: AtomicU64::new(0),
             next_connection: AtomicU64::new(0),
+            partitions: Descriptions::default(),
             known_ids: KnownIds::default(),
             id_search: AsyncMutex::new(()),
             warned: Mutex::default(),

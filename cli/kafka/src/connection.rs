@@ -13,6 +13,7 @@
 
 use std::fmt::Display;
 use std::io::{self, IoSlice};
+use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,13 +21,14 @@ use std::time::{Duration, Instant};
 use bytes::{BufMut, Bytes};
 use cairnlog_replication::frontend::{
     AccessPolicy, Caller, ClientAccount, ConnectionMeter, IncomingRequest, MemoryBudget,
-    Reservation, StartedRequests,
+    RequestKind, Reservation, StartedRequests,
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use super::broker::{Broker, Client, FrameMemory};
+use super::fetch::Fetches;
 use super::groups::Groups;
 use super::requests::{PendingReply, Reply, Session};
 use super::wire::ResponseFrame;
@@ -71,6 +73,8 @@ struct Queued {
     share: OwnedSemaphorePermit,
     account: Arc<ClientAccount>,
     started: StartedRequests,
+    /// Set for a Fetch.
+    fetches: Option<Arc<Mutex<Fetches>>>,
 }
 
 enum Frame {
@@ -88,6 +92,7 @@ pub(super) async fn serve(
     groups: Arc<Groups>,
 ) {
     let broker = Arc::clone(&client.broker);
+    let peer = client.peer;
     let (input, mut output) = tokio::io::split(socket);
     let mut input = BufReader::new(input);
     let (must_close, closing) = watch::channel(false);
@@ -95,7 +100,7 @@ pub(super) async fn serve(
     let (queue, replies) = mpsc::channel(REQUESTS_AHEAD_MAX);
 
     {
-        let mut answering = pin!(answer(&broker, replies, &mut output));
+        let mut answering = pin!(answer(&broker, peer, replies, &mut output));
         tokio::select! {
             _ = &mut answering => {}
             _ = read_requests(session, &mut input, queue, closing) => {
@@ -142,7 +147,8 @@ async fn read_requests(
         };
         let account = Arc::clone(session.meter.account());
         let started = account.start(session.kind, 1, bytes, arrived);
-        slot.send(Queued { reply, share, account, started });
+        let fetches = (session.kind == RequestKind::Read).then(|| Arc::clone(&session.fetches));
+        slot.send(Queued { reply, share, account, started, fetches });
     }
 }
 
@@ -283,10 +289,12 @@ async fn close_if_stranded(broker: &Broker, reply: PendingReply) -> Reply {
 /// Sends the replies in the order of their requests.
 async fn answer(
     broker: &Broker,
+    peer: IpAddr,
     mut replies: mpsc::Receiver<Queued>,
     output: &mut (impl AsyncWrite + Unpin),
 ) -> io::Result<()> {
-    while let Some(Queued { reply, share: _share, account, started }) = replies.recv().await {
+    while let Some(queued) = replies.recv().await {
+        let Queued { reply, share: _share, account, started, fetches } = queued;
         let reply = close_if_stranded(broker, reply).await;
         match &reply {
             Reply::Frame(frame, _) => {
@@ -305,7 +313,18 @@ async fn answer(
         let budget = broker.config.resources.response_memory();
         reserved.merge(budget.reserve(missing).await.map_err(io::Error::other)?);
 
-        timeout(TRANSFER_TIMEOUT, send(&frame, output)).await??;
+        let began = Instant::now();
+        let sent = timeout(TRANSFER_TIMEOUT, send(&frame, output)).await;
+        if let Some(fetches) = fetches
+            && fetches.lock().await.handle_sent(frame.len(), began.elapsed())
+        {
+            account.add_slow_response();
+            broker.warn(format!(
+                "a Kafka consumer at {peer} takes its responses slowly, and gets shorter ones: \
+                 `cairnlog clients` names it"
+            ));
+        }
+        sent??;
     }
     Ok(())
 }

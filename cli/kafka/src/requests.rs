@@ -15,7 +15,7 @@ use super::broker::{Broker, Client, FrameMemory};
 use super::fetch::{Fetches, fetch};
 use super::groups::Groups;
 use super::login::Login;
-use super::produce::{Submitted, Writers};
+use super::produce::{Producer, Submitted};
 use super::refusal::Refusal;
 use super::waking::Stage;
 use super::wire::messages::{ApiVersionsResponse, EndTxnRequest, ProduceRequest, ProduceResponse};
@@ -55,8 +55,8 @@ pub(super) struct Session {
     pub(super) stage: Stage,
     pub(super) groups: Arc<Groups>,
     login: Login,
-    writers: Writers,
-    fetches: Arc<Mutex<Fetches>>,
+    producer: Producer,
+    pub(super) fetches: Arc<Mutex<Fetches>>,
     must_close: watch::Sender<bool>,
 }
 
@@ -81,7 +81,7 @@ impl Session {
             stage: Stage::Other,
             groups,
             login,
-            writers: Writers::new(must_close.clone()),
+            producer: Producer::new(must_close.clone()),
             fetches: Arc::default(),
             must_close,
         }
@@ -117,7 +117,7 @@ impl Session {
         let immediate = match request {
             Request::Produce(request) => {
                 release_unused(&mut memory, &request);
-                return self.produce(header, request, frame_bytes).await;
+                return self.produce(header, request, frame_bytes, memory).await;
             }
             Request::Fetch(request) => {
                 let client = self.client.clone();
@@ -216,11 +216,19 @@ impl Session {
         header: RequestHeader,
         request: ProduceRequest,
         frame_bytes: usize,
+        memory: FrameMemory,
     ) -> PendingReply {
         let acks = request.acks;
         let submitted =
-            self.writers.submit(&self.client, header.version, request, frame_bytes).await;
-        reply_to_producer(header, acks, submitted)
+            self.producer.submit(&self.client, header.version, request, frame_bytes).await;
+        // The frame is gone, but its partitions take memory until the response (PRODUCE-2).
+        let [_, decoded, mut total] = memory;
+        total.shrink_to(decoded.bytes().min(submitted.partition_count() * PRODUCE_ENTRY_BYTES));
+        let reply = reply_to_producer(header, acks, submitted);
+        Box::pin(async move {
+            let _memory = total;
+            reply.await
+        })
     }
 }
 

@@ -32,6 +32,12 @@ pub(crate) fn run(args: &ClientsArgs) -> Result<(), Failure> {
     rows.extend(list.clients.iter().map(row));
     output::print_as(args.servers.format, &table(&rows), &json!(list))?;
 
+    for client in list.clients.iter().filter(|client| client.slow_responses > 0) {
+        print_message(format_args!(
+            "{:?} at {} is slow: it took over a second for each of {} responses",
+            client.client_id, client.address, client.slow_responses
+        ));
+    }
     if list.omitted > 0 {
         print_message(format_args!("{} more not listed: see --top", list.omitted));
     }

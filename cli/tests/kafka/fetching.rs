@@ -1,8 +1,12 @@
 //! How a Fetch divides its response among partitions, and compresses it.
 
-use cairnlog_kafka::wire::{Batch, UNPACKED_BYTES_MAX};
+use std::time::Duration;
 
-use super::client::{Connection, fetch_request, record, records_in};
+use cairnlog_kafka::wire::{Batch, UNPACKED_BYTES_MAX};
+use kafka_protocol::messages::FetchRequest;
+use serde_json::Value;
+
+use super::client::{Connection, fetch_request, record, records_in, text};
 use super::{Error, run, start};
 use crate::common::Scratch;
 
@@ -147,4 +151,32 @@ fn a_replay_notices_seeks_and_removals() {
     for partition in kafka.fetch(fetch_request("a", &[3; 2], 200_000).with_max_bytes(1 << 20)) {
         assert_eq!(partition.error_code, Error::OffsetOutOfRange.code());
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_slow_consumer_gets_shorter_responses_and_is_named() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 1, &[]), 0);
+    for _ in 0..90 {
+        assert_eq!(kafka.produce("a", 0, &record(&"x".repeat(100_000))).0, 0);
+    }
+    let request = || fetch_request("a", &[0], 16 << 20).with_max_bytes(16 << 20);
+
+    let mut slow = Connection::to(&node);
+    slow.client_id = text("snail");
+    slow.send(12, &[request()]);
+    slow.socket.peek(&mut [0]).unwrap();
+    std::thread::sleep(Duration::from_millis(1500));
+    let first = slow.receive::<FetchRequest>().unwrap().responses.remove(0).partitions;
+    assert!(records_in(&first[0]).len() > 80);
+    assert!((1..=10).contains(&records_in(&slow.fetch(request())[0]).len()));
+    assert!(records_in(&kafka.fetch(request())[0]).len() > 80, "others are not affected");
+
+    let list: Value = serde_json::from_str(&run(&node, "clients", &["--format", "json"])).unwrap();
+    let snail = list["clients"].as_array().unwrap().iter().find(|one| one["client_id"] == "snail");
+    assert!(snail.unwrap()["slow_responses"].as_u64() >= Some(1), "{list}");
+    node.wait_for_log(&["takes its responses slowly"]);
 }

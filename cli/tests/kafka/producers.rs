@@ -142,3 +142,39 @@ fn a_node_that_is_cut_off_holds_no_request() {
     assert_ne!(member.metadata(Some("a")).topics[0].partitions[0].leader_id.0, 1);
     assert!(cut.elapsed() < Duration::from_secs(10), "{:?}", cut.elapsed());
 }
+
+/// PRODUCE-2.
+#[test]
+fn a_wide_request_is_one_append() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 300, &[]), 0);
+    let id = new_producer(&mut kafka);
+    let mut produce = |sequence_in: &dyn Fn(i32) -> i32| {
+        let part =
+            |index| produce_request("a", index, batch_of(&record_of(id, sequence_in(index))));
+        let mut request = part(0);
+        for index in 1..300 {
+            let data = part(index).topic_data.remove(0).partition_data;
+            request.topic_data[0].partition_data.extend(data);
+        }
+        let partitions = kafka.call(9, request).responses.remove(0).partition_responses;
+        partitions.iter().map(|one| (one.error_code, one.base_offset)).collect::<Vec<_>>()
+    };
+    let batch_count = || {
+        let (_, metrics) = node.get("/metrics").unwrap();
+        let line = metrics.lines().find_map(|line| line.strip_prefix("cairnlog_batches_total "));
+        line.unwrap().parse::<u64>().unwrap()
+    };
+
+    assert_eq!(produce(&|_| 0), [(0, 0); 300]);
+    let before = batch_count();
+    assert_eq!(produce(&|_| 1), [(0, 1); 300]);
+    assert_eq!(batch_count(), before + 1);
+
+    // A retry, the next batch and one after a gap each get their own result.
+    let expected = [(0, 1), (0, 2), (Error::OutOfOrderSequenceNumber.code(), -1)];
+    assert_eq!(produce(&|index| 1 + index % 3), expected.repeat(100));
+    assert_eq!(produce(&|_| 2), [(0, 2); 300]);
+}

@@ -13,6 +13,8 @@
 //!
 //! Bounds: a group has about [`GROUP_BYTES_MAX`], and as much may wait behind it.
 
+mod together;
+
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::fmt;
@@ -248,6 +250,8 @@ type GroupResult = Result<Vec<PieceReceipt>, ClientError>;
 pub struct OrderedWriter {
     streams: NodeStreams,
     name: String,
+    /// The log in which the stream was last seen.
+    log: u32,
     /// `None` if any stream of that name takes the pieces.
     id: Option<Lsn>,
     ack: Ack,
@@ -273,6 +277,7 @@ impl OrderedWriter {
         OrderedWriter {
             streams: streams.clone(),
             name: info.name.clone(),
+            log: info.log,
             id: Some(info.id),
             ack,
             waiting: VecDeque::new(),
@@ -313,6 +318,10 @@ impl OrderedWriter {
     pub fn push(&mut self, piece: Piece) {
         if !self.has_failed {
             self.waiting_bytes += piece.memory_bytes();
+            if self.waiting.is_empty() {
+                // Most writers never have a second piece.
+                self.waiting.reserve_exact(1);
+            }
             self.waiting.push_back(piece);
         }
     }
@@ -345,23 +354,31 @@ impl OrderedWriter {
                 // Nothing was stored. The pieces before the one at fault can still succeed.
                 Err(error) if group.len() > 1 && error.outcome() == Outcome::Final => {
                     self.pieces_to_retry = group.len();
-                    for piece in group.into_iter().rev() {
-                        self.waiting_bytes += piece.memory_bytes();
-                        self.waiting.push_front(piece);
-                    }
+                    self.put_back(group);
                 }
                 Err(error) if self.outlives_refusals && is_refusal(&error) => return Err(error),
                 Err(error) => {
-                    self.has_failed = true;
-                    self.waiting = VecDeque::new();
-                    self.waiting_bytes = 0;
+                    self.fail();
                     return Err(error);
                 }
             }
         }
     }
 
-    fn start_append(&mut self) -> GroupAppend {
+    fn fail(&mut self) {
+        self.has_failed = true;
+        self.waiting = VecDeque::new();
+        self.waiting_bytes = 0;
+    }
+
+    fn put_back(&mut self, group: Vec<Piece>) {
+        for piece in group.into_iter().rev() {
+            self.waiting_bytes += piece.memory_bytes();
+            self.waiting.push_front(piece);
+        }
+    }
+
+    fn take_group(&mut self) -> Vec<Piece> {
         let count = if self.pieces_to_retry > 0 { 1 } else { group_length(&self.waiting) };
         self.pieces_to_retry = self.pieces_to_retry.saturating_sub(1);
         let group: Vec<Piece> = self.waiting.drain(..count).collect();
@@ -370,22 +387,29 @@ impl OrderedWriter {
             // An idle writer holds no buffer.
             self.waiting.shrink_to_fit();
         }
+        group
+    }
 
+    fn start_append(&mut self) -> GroupAppend {
+        let group = self.take_group();
         let streams = self.streams.clone();
         let name = self.name.clone();
         let id = self.id;
         let ack = self.ack;
         Box::pin(async move {
-            let empty = match id {
-                Some(id) => StreamAppend::to(&name).identified(id),
-                None => StreamAppend::to(&name),
-            };
-            let append = join(empty, &group);
+            let append = join(empty_part(&name, id), &group);
             let result = streams.append_with_receipt(&[append], ack).await.map(|receipt| {
                 receipt.parts.iter().flat_map(|part| split_receipt(part, &group)).collect()
             });
             (group, result)
         })
+    }
+}
+
+fn empty_part(name: &str, id: Option<Lsn>) -> StreamAppend<'_> {
+    match id {
+        Some(id) => StreamAppend::to(name).identified(id),
+        None => StreamAppend::to(name),
     }
 }
 

@@ -34,6 +34,7 @@ struct Usage {
     first_seen: Instant,
     last_seen: Instant,
     total: Amounts,
+    slow_responses: u64,
     /// The number of the current window, counted from `first_seen`.
     window: u64,
     /// The total at the start of the current window.
@@ -58,6 +59,7 @@ impl ClientAccount {
             first_seen: now,
             last_seen: now,
             total: Amounts::default(),
+            slow_responses: 0,
             window: 0,
             before_current: Amounts::default(),
             before_previous: Amounts::default(),
@@ -112,6 +114,11 @@ impl ClientAccount {
         self.usage.lock().total_at(Instant::now()).sent_bytes += bytes as u64;
     }
 
+    /// Counts a response that has held memory for long, because the client took it slowly.
+    pub fn add_slow_response(&self) {
+        self.usage.lock().slow_responses += 1;
+    }
+
     pub(super) fn connect(&self) {
         self.counters.connections.fetch_add(1, Relaxed);
         self.usage.lock().connections += 1;
@@ -147,6 +154,7 @@ impl ClientAccount {
             errors: total.errors,
             received_bytes: total.received_bytes,
             sent_bytes: total.sent_bytes,
+            slow_responses: usage.slow_responses,
             idle_ms: u64::try_from(idle.as_millis()).unwrap_or(u64::MAX),
         }
     }

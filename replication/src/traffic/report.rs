@@ -51,6 +51,9 @@ pub struct ClientReport {
     pub received_bytes: u64,
     /// What the node has sent to it.
     pub sent_bytes: u64,
+    /// The responses that it took more than a second to receive. Only Kafka's are counted.
+    #[serde(default)]
+    pub slow_responses: u64,
     /// The time since its last request or response.
     pub idle_ms: u64,
 }

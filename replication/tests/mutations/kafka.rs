@@ -9,6 +9,7 @@ const GROUPS: &str = "../kafka/src/groups/mod.rs";
 const METADATA: &str = "../kafka/src/metadata.rs";
 const POSITIONS: &str = "../kafka/src/groups/positions.rs";
 const PRODUCE: &str = "../kafka/src/produce/mod.rs";
+const WRITER: &str = "../kafka/src/produce/writer.rs";
 const DECODING: &str = "../kafka/src/produce/decoding.rs";
 const SUBSCRIPTION: &str = "../kafka/src/fetch/subscription.rs";
 const TOPICS: &str = "../kafka/src/topics.rs";
@@ -45,12 +46,12 @@ pub(super) const KAFKA: &[Mutation] = &[
     },
     Mutation {
         what: "kafka: a writer ends with its stream",
-        edits: &[(PRODUCE, ".following_name()", "")],
+        edits: &[(WRITER, ".following_name()", "")],
         test: "all::a_connection_writes_to_the_successor_of_a_deleted_topic",
     },
     Mutation {
         what: "kafka: a batch is acknowledged without a majority",
-        edits: &[(PRODUCE, "Ack::Quorum", "Ack::Local")],
+        edits: &[(WRITER, "Ack::Quorum", "Ack::Local")],
         test: "all::acks_1_waits_for_a_majority",
     },
     Mutation {
@@ -60,7 +61,7 @@ pub(super) const KAFKA: &[Mutation] = &[
     },
     Mutation {
         what: "kafka: a final refusal stops the later batches",
-        edits: &[(PRODUCE, ".outliving_refusals()", "")],
+        edits: &[(WRITER, ".outliving_refusals()", "")],
         test: "all::a_final_refusal_stops_only_its_batch",
     },
     Mutation {

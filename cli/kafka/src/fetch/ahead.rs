@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use super::answer::{Filled, Misses, Source, fill};
+use super::answer::{Consumer, Filled, Misses, Source, fill};
 use crate::broker::Client;
 use crate::refusal::Refusal;
 use crate::wire::batch::Codec;
@@ -34,6 +34,7 @@ const SOURCES_MAX: usize = 1024;
 /// Fills the answers of one connection.
 #[derive(Default)]
 pub(super) struct Filler {
+    pub(super) consumer: Consumer,
     misses: Misses,
     expected: Option<Expected>,
 }
@@ -77,8 +78,11 @@ impl Filler {
             self.misses = misses;
             filled
         } else {
-            fill(client, sources, bytes_max, &mut self.misses).await?
+            fill(client, self.consumer, sources, bytes_max, &mut self.misses).await?
         };
+        let mut partitions = sources.iter().zip(&filled.partitions);
+        self.consumer.is_caught_up =
+            partitions.all(|(source, partition)| partition.next >= source.info.sequences.end);
         if filled.bytes < ANSWER_BYTES_MIN || sources.len() > SOURCES_MAX {
             return Ok(filled);
         }
@@ -100,8 +104,11 @@ impl Filler {
             }
         }
         let has_memory = !client.broker.config.resources.response_memory().is_scarce();
-        let task = (was_expected && has_memory && !reads.is_empty())
-            .then(|| Task::start(client.clone(), next_sources, bytes_max, self.misses.clone()));
+        let reads_ahead =
+            was_expected && has_memory && !reads.is_empty() && !self.consumer.pace.is_slow();
+        let task = reads_ahead.then(|| {
+            Task::start(client.clone(), self.consumer, next_sources, bytes_max, self.misses.clone())
+        });
         self.expected = Some(Expected { reads, bytes_max, since: Instant::now(), task });
         Ok(filled)
     }
@@ -156,6 +163,7 @@ impl Expected {
 impl Task {
     fn start(
         client: Client,
+        consumer: Consumer,
         sources: Vec<Source<'static>>,
         bytes_max: usize,
         mut misses: Misses,
@@ -163,7 +171,7 @@ impl Task {
         let (claim, claimed) = oneshot::channel();
         let mut result = JoinSet::new();
         result.spawn(async move {
-            let filled = fill(&client, &sources, bytes_max, &mut misses).await.ok()?;
+            let filled = fill(&client, consumer, &sources, bytes_max, &mut misses).await.ok()?;
             timeout(KEEP_TIME, claimed).await.ok()?.ok()?;
             Some((filled, misses))
         });

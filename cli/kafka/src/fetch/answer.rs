@@ -6,7 +6,7 @@
 //!    of the answer, unless it has reached every partition by then.
 //! 3. Partitions that it has not reached, as [`choose`] decides.
 //!
-//! Bounds: [`ANSWER_BYTES_MAX`] before compression, or one longer record.
+//! Bounds: the limit of [`Pace`] before compression, or one longer record.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -18,15 +18,15 @@ use cairnlog_replication::frontend::{
 use cairnlog_replication::{ClientError, Lsn, StreamError, StreamInfo, TimestampMode};
 use tokio::task::spawn_blocking;
 
+use super::pace::{Pace, Scarcity};
 use super::turns::{Candidate, choose, share_of};
 use crate::broker::Client;
 use crate::refusal::Refusal;
 use crate::wire::ErrorCode;
 use crate::wire::batch::{BatchWriter, Codec, FetchedRecord, compress_batches};
 
-const ANSWER_BYTES_MAX: usize = 8 << 20;
-/// The limit while other responses hold much of the memory.
-const SCARCE_BYTES_MAX: usize = 1 << 20;
+/// A consumer that is further behind has a backlog, unless its last answer had all records.
+const LIVE_BYTES_MAX: usize = 256 << 10;
 /// The most that the encoding adds to the key, value and headers of a record that begins a batch.
 const RECORD_OVERHEAD_BYTES: usize = 96;
 /// A record is in memory twice while it is compressed, or while its buffer grows.
@@ -46,6 +46,14 @@ pub(super) type Batches = Result<Vec<u8>, ErrorCode>;
 /// answers in a row have done so.
 pub(super) type Misses = BTreeMap<(u32, Lsn), u32>;
 
+/// What the earlier answers have shown of a consumer.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Consumer {
+    pub(super) pace: Pace,
+    /// Whether its last answer had all records.
+    pub(super) is_caught_up: bool,
+}
+
 /// A partition that has records to send.
 pub(super) struct Source<'a> {
     pub(super) info: Cow<'a, StreamInfo>,
@@ -61,15 +69,24 @@ impl Source<'_> {
         (self.info.log, self.info.id)
     }
 
+    /// An estimate for one record in an answer.
+    fn record_bytes(&self) -> usize {
+        let bytes = usize::try_from(average_bytes(&self.info)).unwrap_or(usize::MAX);
+        bytes.saturating_add(RECORD_OVERHEAD_BYTES)
+    }
+
+    /// An estimate for the records that the answer should have.
+    fn wanted_bytes(&self) -> usize {
+        let records = usize::try_from(records_from(&self.info, self.from)).unwrap_or(usize::MAX);
+        records.saturating_mul(self.record_bytes()).min(self.bytes_max)
+    }
+
     fn candidate(&self, index: usize, misses: &Misses) -> Candidate {
-        let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
-        let record_bytes = size(average_bytes(&self.info)).saturating_add(RECORD_OVERHEAD_BYTES);
-        let unread_bytes = size(records_from(&self.info, self.from)).saturating_mul(record_bytes);
         Candidate {
             index,
             misses: misses.get(&self.key()).copied().unwrap_or(0),
-            record_bytes,
-            wanted_bytes: unread_bytes.min(self.bytes_max),
+            record_bytes: self.record_bytes(),
+            wanted_bytes: self.wanted_bytes(),
         }
     }
 }
@@ -101,11 +118,12 @@ pub(super) fn records_from(info: &StreamInfo, from: u64) -> u64 {
 
 pub(super) async fn fill(
     client: &Client,
+    consumer: Consumer,
     sources: &[Source<'_>],
     bytes_max: usize,
     misses: &mut Misses,
 ) -> Result<Filled, Refusal> {
-    let mut answer = Answer::reserve(client, sources, bytes_max).await?;
+    let mut answer = Answer::reserve(client, consumer, sources, bytes_max).await?;
     let mut candidates = Vec::new();
     for (index, source) in sources.iter().enumerate() {
         let candidate = source.candidate(index, misses);
@@ -231,22 +249,34 @@ impl PartitionAnswer {
 impl Answer {
     async fn reserve(
         client: &Client,
+        consumer: Consumer,
         sources: &[Source<'_>],
         bytes_max: usize,
     ) -> Result<Answer, Refusal> {
-        let memory = client.broker.config.resources.response_memory();
-        let limit = if memory.is_scarce() { SCARCE_BYTES_MAX } else { ANSWER_BYTES_MAX };
-        let bytes_max = bytes_max.min(limit);
+        let wanted_bytes = sources.iter().map(Source::wanted_bytes).fold(0, usize::saturating_add);
+        let has_backlog =
+            consumer.pace.is_slow() || (wanted_bytes > LIVE_BYTES_MAX && !consumer.is_caught_up);
+        let memory = client.broker.config.resources.response_memory().for_reader(has_backlog);
+        let scarcity = if memory.is_very_scarce() {
+            Scarcity::VeryScarce
+        } else if memory.is_scarce() {
+            Scarcity::Scarce
+        } else {
+            Scarcity::Plenty
+        };
+        let bytes_max = bytes_max.min(consumer.pace.answer_bytes_max(scarcity));
         let is_compressed = sources.iter().any(|source| source.codec.is_some());
         let codec_bytes = if is_compressed { CODEC_BYTES_MAX } else { 0 };
-        let reservation = memory.reserve(COPIES * bytes_max + codec_bytes).await?;
+        // The reservation grows if the records are longer than expected.
+        let reservation =
+            memory.reserve(COPIES * wanted_bytes.min(bytes_max) + codec_bytes).await?;
         Ok(Answer {
             partitions: sources.iter().map(PartitionAnswer::new).collect(),
             round: Round::default(),
             bytes: 0,
             bytes_max,
             codec_bytes,
-            memory: memory.clone(),
+            memory,
             reservation,
             lacking_bytes: None,
         })
@@ -365,6 +395,10 @@ impl MergedVisitor for Answer {
             partition.next = partition.end;
             partition.is_reached = true;
         }
+    }
+
+    fn may_end_early(&self) -> bool {
+        true
     }
 
     fn end_batch(&mut self, read: usize) -> MergeStep {

@@ -15,6 +15,7 @@
 
 mod ahead;
 mod answer;
+mod pace;
 mod subscription;
 mod turns;
 mod zones;
@@ -53,6 +54,13 @@ const TOPIC_ID_VERSION_MIN: i16 = 13;
 pub(super) struct Fetches {
     subscription: Subscription,
     filler: Filler,
+}
+
+impl Fetches {
+    /// Takes note of a response to a Fetch that was sent. Returns whether that was slow.
+    pub(super) fn handle_sent(&mut self, bytes: usize, took: Duration) -> bool {
+        self.filler.consumer.pace.handle_sent(bytes, took)
+    }
 }
 
 /// The name of each topic of a request. Since version 13, it has ids instead.

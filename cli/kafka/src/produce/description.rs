@@ -1,12 +1,17 @@
-//! What the writer of a partition knows of it, and when it looks the partition up again.
+//! What the producers of a node know of their partitions, and when they look them up again.
+//!
+//! Bounds: [`DESCRIPTIONS_MAX`], within the memory for requests.
 
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairnlog_replication::frontend::{PieceReceipt, StreamUse};
+use cairnlog_replication::frontend::{PieceReceipt, Reservation, StreamUse};
 use cairnlog_replication::{
     Ack, ClientError, OptionsChange, StreamError, StreamInfo, TimestampMode,
 };
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use crate::broker::Broker;
@@ -25,6 +30,9 @@ const SLOW_LOOKUP: Duration = Duration::from_secs(1);
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time without renewals after a slow lookup, which would otherwise delay every append.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(10);
+const DESCRIPTIONS_MAX: usize = 16_384;
+/// The memory for a description with a name and notes of the usual length.
+const DESCRIPTION_BYTES: usize = 1024;
 
 /// Where a batch was stored.
 pub(super) struct Stored {
@@ -35,46 +43,170 @@ pub(super) struct Stored {
 }
 
 /// A description of a partition, for its guards and for the responses.
+#[derive(Clone)]
 pub(super) struct Description {
     pub(super) info: StreamInfo,
     guards: Guards,
     /// These only cause a warning.
     old_guards: Guards,
-    /// When it was last looked up, or used during a pause.
+    /// When its lookup began.
     time: Instant,
-    paused_until: Instant,
-    /// [`Broker::guard_changes`] before the lookup.
+    /// [`Broker::guard_changes`] at that time.
     guard_changes: u64,
 }
 
-impl Description {
-    pub(super) async fn of(broker: &Broker, stream: &str) -> Result<Description, Refusal> {
-        let started = Instant::now();
+type Described = Result<Arc<Description>, Refusal>;
+
+/// The descriptions that all connections share.
+#[derive(Default)]
+pub(crate) struct Descriptions(Mutex<Cache>);
+
+#[derive(Default)]
+struct Cache {
+    by_stream: HashMap<String, Entry>,
+    memory: Reservation,
+    swept: Option<Instant>,
+}
+
+struct Entry {
+    description: Arc<Description>,
+    /// When its lookup ended, or when it was last used during a pause.
+    time: Instant,
+    paused_until: Instant,
+}
+
+impl Descriptions {
+    /// A description of each stream, which was looked up after `since`. While the producers of a
+    /// stream were quiet, it may have got other guards, or a successor that is being restored.
+    pub(super) async fn describe(
+        &self,
+        broker: &Broker,
+        streams: &[&str],
+        since: Instant,
+    ) -> Vec<Described> {
         let guard_changes = broker.guard_changes.load(Ordering::SeqCst);
-        let info = unless_restoring(broker.streams.look(stream, StreamUse::Look).await?)?;
-        Ok(Description {
-            guards: Guards::of(&info),
-            old_guards: Guards::not_in_force(&info),
-            info,
-            time: Instant::now(),
-            paused_until: end_of_pause(started),
-            guard_changes,
-        })
+        let now = Instant::now();
+        let is_current = |entry: &&Entry| {
+            now < entry.time + DESCRIPTION_AGE_MAX
+                && entry.description.time >= since
+                && entry.description.guard_changes == guard_changes
+        };
+        let known: Vec<Option<Arc<Description>>> = {
+            let cache = self.0.lock();
+            let entries = streams.iter().map(|name| cache.by_stream.get(*name).filter(is_current));
+            entries.map(|entry| Some(Arc::clone(&entry?.description))).collect()
+        };
+
+        let unknown = streams.iter().zip(&known).filter(|(_, known)| known.is_none());
+        let found = self.look_up(broker, unknown.map(|(name, _)| *name).collect()).await;
+        let with_found =
+            |(name, known): (&&str, Option<_>)| known.map_or_else(|| found[*name].clone(), Ok);
+        streams.iter().zip(known).map(with_found).collect()
     }
 
-    /// Whether a batch needs a new description first. While its producer was quiet, the stream may
-    /// have got other guards, or a successor that is being restored.
-    pub(super) fn is_outdated(&self, broker: &Broker, was_idle: bool) -> bool {
-        (was_idle && self.time.elapsed() >= DESCRIPTION_AGE_MAX)
-            || self.guard_changes != broker.guard_changes.load(Ordering::SeqCst)
+    /// Replaces the descriptions that may be stale. After an error, the old one stays: it must not
+    /// fail a batch that is stored.
+    pub(super) async fn renew(&self, broker: &Broker, mut stale: Vec<&mut Arc<Description>>) {
+        let started = Instant::now();
+        {
+            let mut cache = self.0.lock();
+            stale.retain(|description| !cache.use_if_paused(&description.info.name, started));
+        }
+        stale.retain(|description| !broker.streams.has_same_start_and_mode(&description.info));
+        if stale.is_empty() {
+            return;
+        }
+        let streams = stale.iter().map(|description| description.info.name.as_str()).collect();
+        let found = timeout(RENEWAL_TIMEOUT, self.look_up(broker, streams)).await;
+        let found = found.unwrap_or_default();
+        for description in stale {
+            if let Some(Ok(renewed)) = found.get(&description.info.name) {
+                *description = Arc::clone(renewed);
+            } else if let Some(entry) = self.0.lock().by_stream.get_mut(&description.info.name) {
+                entry.paused_until = end_of_pause(started);
+            }
+        }
     }
 
-    /// Applies the guards to a batch, and stores the note for its skew (SKEW-1).
+    async fn look_up(
+        &self,
+        broker: &Broker,
+        streams: BTreeSet<&str>,
+    ) -> HashMap<String, Described> {
+        if streams.is_empty() {
+            return HashMap::new();
+        }
+        let time = Instant::now();
+        let guard_changes = broker.guard_changes.load(Ordering::SeqCst);
+        let describe = move |info: StreamInfo| {
+            let info = unless_restoring(info)?;
+            let (guards, old_guards) = (Guards::of(&info), Guards::not_in_force(&info));
+            Ok(Arc::new(Description { info, guards, old_guards, time, guard_changes }))
+        };
+        let names: Vec<String> = streams.into_iter().map(str::to_owned).collect();
+        let results = broker.streams.look_many(&names, StreamUse::Look, describe).await;
+
+        let mut found = HashMap::with_capacity(names.len());
+        let mut cache = self.0.lock();
+        for (name, result) in names.into_iter().zip(results) {
+            let described: Described = result.unwrap_or_else(|error| Err(error.into()));
+            match &described {
+                Ok(description) => cache.insert(broker, description),
+                Err(_) => drop(cache.by_stream.remove(&name)),
+            }
+            found.insert(name, described);
+        }
+        found
+    }
+}
+
+impl Cache {
+    /// Keeps a description, if there is memory for it.
+    fn insert(&mut self, broker: &Broker, description: &Arc<Description>) {
+        let now = Instant::now();
+        if self.swept.is_none_or(|swept| now >= swept + RENEWAL_PAUSE) {
+            self.swept = Some(now);
+            self.by_stream.retain(|_, entry| now < entry.time + RENEWAL_PAUSE);
+            self.by_stream.shrink_to_fit();
+            self.memory.shrink_to(self.by_stream.len() * DESCRIPTION_BYTES);
+        }
+
+        let name = &description.info.name;
+        let paused_until = end_of_pause(description.time);
+        let entry = Entry { description: Arc::clone(description), time: now, paused_until };
+        let count = self.by_stream.len() + 1;
+        let budget = broker.config.resources.request_memory();
+        if let Some(known) = self.by_stream.get_mut(name) {
+            // Lookups can end in another order than they began.
+            if known.description.time <= description.time {
+                *known = entry;
+            }
+        } else if count <= DESCRIPTIONS_MAX
+            && budget.try_grow(&mut self.memory, count * DESCRIPTION_BYTES)
+        {
+            self.by_stream.insert(name.clone(), entry);
+        }
+    }
+
+    /// Returns whether the renewals of a stream are paused. Its description then stays current.
+    fn use_if_paused(&mut self, stream: &str, now: Instant) -> bool {
+        let Some(entry) = self.by_stream.get_mut(stream) else { return false };
+        let is_paused = now < entry.paused_until;
+        if is_paused {
+            entry.time = now;
+        }
+        is_paused
+    }
+}
+
+impl Description {
+    /// Applies the guards to a batch, and stores the note for its skew (SKEW-1). Returns the
+    /// description with that note.
     pub(super) async fn accept(
-        &mut self,
+        self: Arc<Self>,
         broker: &Broker,
         mut batch: BatchFacts,
-    ) -> Result<(), Refusal> {
+    ) -> Described {
         if self.info.options.timestamps == TimestampMode::Arrival {
             batch.timestamps = Timestamps::default();
         }
@@ -93,11 +225,11 @@ impl Description {
         }
         match skew::missing_note(&self.info, batch.timestamps.skew_ms) {
             Some(note) => Box::pin(self.note_skew(broker, note)).await,
-            None => Ok(()),
+            None => Ok(self),
         }
     }
 
-    async fn note_skew(&mut self, broker: &Broker, note: &str) -> Result<(), Refusal> {
+    async fn note_skew(&self, broker: &Broker, note: &str) -> Described {
         let stream = &self.info.name;
         let part =
             part_for(&self.info).configuring(OptionsChange::default().note(note, skew::NOTE_TEXT));
@@ -110,27 +242,15 @@ impl Description {
             )),
             Err(error) => return Err(broker.refusal_of_change(stream, error)),
         }
-        self.info.options.notes.insert(note.to_owned(), skew::NOTE_TEXT.to_owned());
-        Ok(())
-    }
-
-    /// After an error, the old description stays: it must not fail a batch that is stored.
-    pub(super) async fn renew_if_stale(&mut self, broker: &Broker) {
-        let started = Instant::now();
-        if started < self.paused_until {
-            self.time = started;
-            return;
+        let mut noted = self.clone();
+        noted.info.options.notes.insert(note.to_owned(), skew::NOTE_TEXT.to_owned());
+        let noted = Arc::new(noted);
+        if let Some(entry) = broker.partitions.0.lock().by_stream.get_mut(stream)
+            && entry.description.time == noted.time
+        {
+            entry.description = Arc::clone(&noted);
         }
-        let is_recent = self.time.elapsed() < DESCRIPTION_AGE_MAX;
-        if is_recent && broker.streams.has_same_start_and_mode(&self.info) {
-            return;
-        }
-        let renewed = timeout(RENEWAL_TIMEOUT, Description::of(broker, &self.info.name)).await;
-        if let Ok(Ok(renewed)) = renewed {
-            *self = renewed;
-        } else {
-            self.paused_until = end_of_pause(started);
-        }
+        Ok(noted)
     }
 
     pub(super) fn stored(&self, receipt: &PieceReceipt) -> Stored {

@@ -1,0 +1,88 @@
+//! Decides how long the answers to a consumer may be, so that a slow one holds little memory. No
+//! I/O or clock.
+//!
+//! An answer stays in memory until the socket has taken its last byte.
+
+use std::time::Duration;
+
+const ANSWER_BYTES_MAX: usize = 8 << 20;
+/// The limit while other responses hold much of the memory.
+const SCARCE_BYTES_MAX: usize = 1 << 20;
+/// The limit while they hold most of it, and the least that a slow consumer gets.
+const ANSWER_BYTES_MIN: usize = 64 << 10;
+/// A consumer is slow if a response waits longer than this for it.
+const SEND_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// How much of the memory for responses is in use.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Scarcity {
+    Plenty,
+    Scarce,
+    VeryScarce,
+}
+
+/// How fast a connection takes its responses.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Pace {
+    /// It is expected to take an answer of this length in time.
+    proven_bytes: usize,
+    /// Set from a slow response on, until it has proved that it takes long ones quickly.
+    is_slow: bool,
+}
+
+impl Pace {
+    /// Takes note of a response that was sent. Returns whether that was slow.
+    pub(super) fn handle_sent(&mut self, bytes: usize, took: Duration) -> bool {
+        if took <= SEND_TIME_MAX {
+            self.proven_bytes = self.proven_bytes.max(2 * bytes);
+            self.is_slow &= self.proven_bytes < SCARCE_BYTES_MAX;
+            return false;
+        }
+        let in_time = bytes as u128 * SEND_TIME_MAX.as_millis() / took.as_millis();
+        self.proven_bytes = usize::try_from(in_time).unwrap_or(bytes);
+        self.is_slow = true;
+        true
+    }
+
+    pub(super) fn is_slow(self) -> bool {
+        self.is_slow
+    }
+
+    /// The limit for the next answer.
+    pub(super) fn answer_bytes_max(self, scarcity: Scarcity) -> usize {
+        let proven_bytes = self.proven_bytes.clamp(ANSWER_BYTES_MIN, SCARCE_BYTES_MAX);
+        match scarcity {
+            _ if self.is_slow => proven_bytes,
+            Scarcity::Plenty => ANSWER_BYTES_MAX,
+            Scarcity::Scarce => SCARCE_BYTES_MAX,
+            Scarcity::VeryScarce => proven_bytes,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Scarcity::{Plenty, Scarce, VeryScarce};
+    use super::*;
+
+    fn limits_kib(pace: Pace) -> [usize; 3] {
+        [Plenty, Scarce, VeryScarce].map(|scarcity| pace.answer_bytes_max(scarcity) >> 10)
+    }
+
+    #[test]
+    fn an_answer_is_as_long_as_its_consumer_takes_in_time() {
+        let mut pace = Pace::default();
+        assert_eq!(limits_kib(pace), [8192, 1024, 64]);
+        for (sent_kib, took_ms, is_slow, limits) in [
+            (64, 1, false, [8192, 1024, 128]),
+            (8192, 10, false, [8192, 1024, 1024]),
+            (8192, 32_000, true, [256, 256, 256]),
+            (256, 8000, true, [64, 64, 64]),
+            (64, 1, false, [128, 128, 128]),
+            (512, 1, false, [8192, 1024, 1024]),
+        ] {
+            assert_eq!(pace.handle_sent(sent_kib << 10, Duration::from_millis(took_ms)), is_slow);
+            assert_eq!(limits_kib(pace), limits, "after {sent_kib} KiB in {took_ms} ms");
+        }
+    }
+}
