@@ -19,6 +19,7 @@
 //! | `append` | an append before and after its admission |
 //! | `admitter` | duplicates, conditions and LSNs |
 //! | `acknowledger` | the appends that wait for their write or their ack level |
+//! | `backpressure` | how fast a server appends while background work falls behind |
 //! | `level` | when an ack level is reached |
 //! | `rejection` | why an append is not acknowledged, and whether it may be stored anyway |
 //!
@@ -28,6 +29,7 @@
 mod acknowledger;
 mod admitter;
 mod append;
+pub(crate) mod backpressure;
 mod level;
 mod rejection;
 

@@ -72,6 +72,8 @@ pub(crate) struct NodeStatus {
     pub(crate) heard_ms: Option<u64>,
     /// Time since this node stopped leading. `None` on a leader, and if it has never led.
     pub(crate) led_ms: Option<u64>,
+    /// The position of the log's end in bytes, from which the lags below are counted.
+    pub(crate) end_bytes: u64,
     /// On the leader: its followers.
     pub(crate) followers: BTreeMap<NodeId, FollowerStatus>,
     /// On a leader: the lag of each connected node that is not a member, by its ID.

@@ -294,6 +294,7 @@ impl StatusSource {
             promised_to: node.promised().leader.node,
             heard_ms: self.silent_from_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
             led_ms: self.led_until_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
+            end_bytes: self.end_bytes(&end),
             followers,
             learners_behind_bytes,
             learners_catch_up_ms,
@@ -327,6 +328,11 @@ impl StatusSource {
         let segment_bytes =
             lengths.bytes_before(to.segment).saturating_sub(lengths.bytes_before(from.segment));
         segment_bytes.saturating_add(to.offset).saturating_sub(from_offset)
+    }
+
+    /// The length of a log that was never trimmed, and ends at this position.
+    fn end_bytes(&self, end: &LogPosition) -> u64 {
+        self.segment_lengths.bytes_before(end.segment).saturating_add(end.offset)
     }
 }
 

@@ -216,6 +216,12 @@ pub struct Status {
     pub dates_ahead_ms: u64,
     /// A sentence for the operator, if that is more than 10 seconds.
     pub dates_ahead_because: Option<String>,
+    /// The length of the sealed segments that have no parity yet.
+    pub(crate) parity_backlog_bytes: Option<u64>,
+    /// The rate to which a backlog has slowed the appends.
+    pub(crate) append_limit_bytes_per_second: Option<u64>,
+    /// Names the background work that does not keep up with the appends.
+    pub(crate) falls_behind_because: Option<String>,
     /// The length of a full segment.
     pub(crate) segment_bytes: Option<u64>,
     /// Identifies the log's file system.
@@ -371,6 +377,9 @@ impl Status {
         status["connected"] = self.links.iter().map(|link| link.node_id).collect();
         status["leader_heard_ms"] = json!(self.leader_heard_ms);
         status["survival"] = json!(self.survival);
+        status["parity_backlog_bytes"] = json!(self.parity_backlog_bytes);
+        status["append_limit_bytes_per_second"] = json!(self.append_limit_bytes_per_second);
+        status["falls_behind_because"] = json!(self.falls_behind_because);
         self.add_optional_fields(&mut status);
         status
     }

@@ -135,6 +135,8 @@ kinds! {
     CompactionFails: "compaction_fails", Attention, Node, DETAILS, COMPACTION;
     /// The backlog of compaction grows.
     CompactionBehind: "compaction_behind", Attention, Node, DETAILS, COMPACTION;
+    /// The backlog of parity, of compression or of a follower grows.
+    FallsBehind: "falls_behind", Attention, Node, DETAILS, "reference/storage.md#backlogs";
     /// Superseded records have waited for days to be removed.
     CleaningBehind: "cleaning_behind", Attention, Log, DETAILS, JOBS;
     /// A background job is due, but makes no progress.

@@ -221,6 +221,9 @@ impl Checker<'_> {
     }
 
     fn check_jobs(&mut self) {
+        if let Some(reason) = self.replica.status.falls_behind_because.as_deref() {
+            self.add(Kind::FallsBehind, reason);
+        }
         for job in &self.replica.status.jobs {
             let name = job.name.as_deref().unwrap_or_default();
             if job.overdue == Some(true) {
@@ -407,6 +410,7 @@ mod tests {
             "archive": {"error": "no space"}, "followers": [{"node_id": 2, "connected": false}],
             "survival": {"warning": "node 3 has a full disk", "critical_zones": ["east"]},
             "clients_refused_because": "too many", "dates_ahead_because": "a jump",
+            "falls_behind_because": "parity",
             "jobs": [{"name": "scrub", "overdue": true}, {"name": "index", "failing": true}],
             "compaction": {"waits_for": "space", "waits_because": "the disk is full",
                 "falls_behind": true},

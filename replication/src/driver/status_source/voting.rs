@@ -39,7 +39,7 @@ impl StatusSource {
         if !node.leads() {
             return;
         }
-        let end_bytes = self.segment_lengths.bytes_before(end.segment).saturating_add(end.offset);
+        let end_bytes = self.end_bytes(&end);
         for peer in node.peers() {
             let Some(acked) = peer.acked else { continue };
             let behind_bytes = self.bytes_between(&acked, &end);

@@ -9,6 +9,7 @@
 //! | `duplicates` | reads from the log what the first attempt of an append to streams did |
 //! | `full_disk` | names the way out when a full disk refuses a change that would free it |
 //! | `next_sequence` | finds the sequence number at which a producer continues |
+//! | `backlogs` | slows appends while background work falls behind |
 //! | `latencies` | measures how long appends take |
 //!
 //! Invariant APPEND-1. The epoch that this node leads is checked while the admitter is locked. So
@@ -18,6 +19,7 @@
 //! Bounds: writes in flight occupy at most half of `inflight_bytes_max`. An append waits at most
 //! [`WAIT_MAX`] for the tables or for an earlier attempt; then its client must retry.
 
+pub(super) mod backlogs;
 mod duplicates;
 mod full_disk;
 mod latencies;
@@ -37,6 +39,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{sleep, timeout_at};
 
+use self::backlogs::Backlogs;
 use self::latencies::Latencies;
 pub(crate) use self::latencies::Quantiles;
 use self::responder::ResponseSender;
@@ -72,6 +75,7 @@ pub(super) struct Appends {
     /// Allows one search of the whole log for a producer at a time.
     producer_search: Arc<Semaphore>,
     latencies: Latencies,
+    backlogs: Backlogs,
     /// The end of the records that were acknowledged below the level `quorum`.
     unreplicated_ack_lsn: AtomicU64,
 }
@@ -106,6 +110,7 @@ impl Appends {
             responder,
             producer_search: Arc::new(Semaphore::new(1)),
             latencies: Latencies::default(),
+            backlogs: Backlogs::new(),
             unreplicated_ack_lsn: AtomicU64::new(0),
         };
         (appends, task)
@@ -217,6 +222,7 @@ impl Log {
     ) -> Result<SubmittedAppend, Failure> {
         let arrived = Instant::now();
         keep_heap_for_append(append.bytes);
+        self.appends.backlogs.wait_for(append.bytes).await;
         // Do this before acquiring permits. It may query another log of the cluster, which can be
         // slow to respond, and the permits would be held all that time.
         let in_another_log = self.prepare_stream_creation(append.content).await?;

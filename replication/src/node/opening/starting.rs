@@ -17,6 +17,7 @@ use crate::driver::handle::Handle;
 use crate::driver::setup::Setup;
 use crate::driver::storage::Storage;
 use crate::lineage::random;
+use crate::node::append::backlogs;
 use crate::node::config::{Coordination, ServerConfig, in_ms};
 use crate::node::operator::{backup, enable_compaction, job_warnings};
 use crate::node::peers::handler::PeerHandler;
@@ -73,6 +74,7 @@ impl Opening {
         backup::spawn(&log)?;
         enable_compaction::spawn(&log);
         job_warnings::spawn(&log);
+        tokio::spawn(backlogs::watch(Arc::downgrade(&log)));
         self.node.set_log(log);
         tokio::spawn(work::passing::hand_over_on_leader_change(Arc::downgrade(&self.node)));
         self.monitor_responder(responder_task);

@@ -91,6 +91,9 @@ impl Log {
         let mut status = self.status_without_survival(&protocol);
         status.segment_bytes = Some(self.site.config.engine.segment_bytes);
         status.disk_id.clone_from(&self.disk_id);
+        status.parity_backlog_bytes = Some(self.engine().backlogs().parity.waiting_bytes);
+        status.append_limit_bytes_per_second = self.append_limit();
+        status.falls_behind_because = self.falls_behind_because();
         status.headroom_bytes = self.replica().headroom_bytes();
         status.survival = self.survival(&protocol, &status);
         if let Some(survival) = &status.survival {

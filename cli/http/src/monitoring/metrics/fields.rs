@@ -138,6 +138,11 @@ pub(super) const LOG_METRICS: &[Metric<ParsedStatus>] = &[
         help: "Whether compressing a segment has failed.",
     },
     Metric {
+        name: "parity_backlog_bytes",
+        source: Number(|log| log.parity_backlog_bytes),
+        help: "Bytes of sealed segments that have no parity yet.",
+    },
+    Metric {
         name: "clock_ahead_seconds",
         source: SignedMillis(|log| log.clock_ahead_ms),
         help: "Clock skew: how far this node's clock is ahead of the majority's; negative if \

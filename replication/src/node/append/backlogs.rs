@@ -1,0 +1,142 @@
+//! Measures the backlogs of a log for [`Backpressure`], delays appends as it decides, and describes
+//! both for operators.
+//!
+//! The backup has no part in this, so a slow store never delays an append.
+
+use std::sync::Weak;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use cairnlog_engine::internals::JobBacklog;
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+use crate::admission::backpressure::{Backlog, Backpressure, Work};
+use crate::events::{Event, EventKind};
+use crate::node::Log;
+use crate::ticks;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
+/// A backlog may grow by this much, so that bursts pass.
+const TOLERATED_BYTES: u64 = 1 << 30;
+/// The same for packing, while it has to keep the disk from filling.
+const TOLERATED_BYTES_ON_SHORT_DISK: u64 = 128 << 20;
+
+/// The backpressure of one log.
+pub(super) struct Backlogs {
+    backpressure: Mutex<Backpressure>,
+    /// Spares an append the lock.
+    has_limit: AtomicBool,
+    began: Instant,
+}
+
+impl Backlogs {
+    pub(super) fn new() -> Backlogs {
+        Backlogs {
+            backpressure: Mutex::default(),
+            has_limit: AtomicBool::new(false),
+            began: Instant::now(),
+        }
+    }
+
+    fn now_us(&self) -> u64 {
+        u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)
+    }
+
+    /// Waits until the limit admits records of this length.
+    pub(super) async fn wait_for(&self, bytes: usize) {
+        if self.has_limit.load(Ordering::Relaxed) {
+            let delay_us = self.backpressure.lock().delay_us(self.now_us(), bytes as u64);
+            if delay_us > 0 {
+                // Boxed, so that the timer does not enlarge the future of every append.
+                Box::pin(sleep(Duration::from_micros(delay_us))).await;
+            }
+        }
+    }
+}
+
+/// Samples the backlogs until the log closes.
+pub(in crate::node) async fn watch(log: Weak<Log>) {
+    loop {
+        tokio::time::sleep_until(ticks::next(SAMPLE_INTERVAL)).await;
+        let Some(log) = log.upgrade().filter(|log| !log.site.is_shutting_down()) else { return };
+        let was_behind = log.falls_behind_because().is_some();
+        log.sample_backlogs();
+        if !was_behind && let Some(reason) = log.falls_behind_because() {
+            log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", reason));
+        }
+    }
+}
+
+impl Log {
+    fn sample_backlogs(&self) {
+        let jobs = self.engine().backlogs();
+        let config = &self.site.config;
+        // An operator who limits a rate has accepted its backlog.
+        let of_job = |work, job: JobBacklog, tolerated_bytes, is_risk: bool| Backlog {
+            work,
+            waiting_bytes: job.waiting_bytes,
+            done_bytes: job.done_bytes,
+            tolerated_bytes,
+            is_risk: is_risk && !jobs.is_rate_chosen && self.leads(),
+        };
+        let mut backlogs = Vec::new();
+        if config.engine.scrub_bytes_per_second > 0 {
+            backlogs.push(of_job(Work::Parity, jobs.parity, TOLERATED_BYTES, config.engine.parity));
+            let tolerated_bytes =
+                if jobs.is_space_short { TOLERATED_BYTES_ON_SHORT_DISK } else { TOLERATED_BYTES };
+            backlogs.push(of_job(
+                Work::Packing,
+                jobs.packing,
+                tolerated_bytes,
+                jobs.is_space_short,
+            ));
+        }
+
+        // A new node is a learner until it has caught up, and the log lacks its copy meanwhile.
+        let status = self.protocol_status();
+        let followers = status.followers.values().filter(|follower| follower.connected);
+        let voters = followers.map(|follower| (follower.node_id, follower.behind_bytes));
+        let awaited = status.learners_behind_bytes.iter().map(|(id, bytes)| (*id, *bytes));
+        let awaited = awaited.filter(|(id, _)| status.awaited.iter().any(|node| node.get() == *id));
+        for (node_id, waiting_bytes) in voters.chain(awaited) {
+            backlogs.push(Backlog {
+                work: Work::CatchUp(node_id),
+                waiting_bytes,
+                done_bytes: status.end_bytes.saturating_sub(waiting_bytes),
+                tolerated_bytes: TOLERATED_BYTES,
+                is_risk: config.catch_up_bytes_per_second.is_none(),
+            });
+        }
+
+        let state = &self.appends.backlogs;
+        let mut backpressure = state.backpressure.lock();
+        backpressure.handle_sample(state.now_us() / 1000, jobs.appended_bytes, &backlogs);
+        state.has_limit.store(backpressure.limit_bytes_per_second().is_some(), Ordering::Relaxed);
+    }
+
+    /// The bytes of records that clients may append in a second, if a backlog limits that.
+    pub(in crate::node) fn append_limit(&self) -> Option<u64> {
+        self.appends.backlogs.backpressure.lock().limit_bytes_per_second()
+    }
+
+    /// Names the backlogs that have grown.
+    pub(in crate::node) fn falls_behind_because(&self) -> Option<String> {
+        let backpressure = self.appends.backlogs.backpressure.lock();
+        let grown: Vec<String> = backpressure.grown().map(describe).collect();
+        let effect = match backpressure.limit_bytes_per_second() {
+            Some(bytes) => format!("Appends are slowed to {} MiB/s", bytes >> 20),
+            None => "Lower the load, or raise any rate that you have set for that work".to_owned(),
+        };
+        (!grown.is_empty()).then(|| format!("{}. {effect}", grown.join(", and ")))
+    }
+}
+
+fn describe(backlog: &Backlog) -> String {
+    let work = match backlog.work {
+        Work::Parity => "parity".to_owned(),
+        Work::Packing => "compression".to_owned(),
+        Work::CatchUp(node_id) => format!("node {node_id}"),
+    };
+    format!("{work} does not keep up with the appends ({} MiB behind)", backlog.waiting_bytes >> 20)
+}
