@@ -7,7 +7,6 @@ Fails if any request is refused. Needs a JDK 17 or newer. "Aged transactions" in
 
 import argparse
 import contextlib
-import ctypes
 import json
 import signal
 import statistics
@@ -29,7 +28,7 @@ from beside_kafka import (
     print_progress,
     running_client,
 )
-from nodes import BROKERS, SERVERS, node_is_ready, wait_until
+from nodes import BROKERS, SERVERS, cpu_seconds, node_is_ready, wait_until
 
 # The producers that stay take turns with the ids that are used once, in steps of this many transactions.
 STEP_TRANSACTIONS = 10_000
@@ -55,14 +54,6 @@ ROWS = [
     ("new-ids", "cpu_us", "with a new id, server's CPU, µs"),
     ("new-ids", "peak_mib", "peak memory of the node, MiB"),
 ]
-
-
-def cpu_seconds(process_id: int) -> float:
-    """The times in /proc have steps of 10 ms, which is too coarse for a short turn."""
-    clock = ctypes.c_int()
-    if ctypes.CDLL(None).clock_getcpuclockid(process_id, ctypes.byref(clock)):
-        raise RuntimeError("the node has exited")
-    return time.clock_gettime(clock.value)
 
 
 @dataclass

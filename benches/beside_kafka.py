@@ -11,18 +11,17 @@ import itertools
 import json
 import os
 import signal
-import socket
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from nodes import BROKERS, NODES, running_nodes, running_servers, wait_until
+from nodes import BROKERS, NODES, listens, running_nodes, running_servers, wait_until
 
 TARGETS = {"cairnlog": "Cairnlog", "kafka": "Kafka", "kafka-fsync": "Kafka, fsync"}
 RATE_ROWS = {
@@ -62,6 +61,8 @@ process.roles=broker,controller
 controller.listener.names=CONTROLLER
 min.insync.replicas=2
 auto.create.topics.enable=false
+"""
+TURN_SETTINGS = """
 # The pause between two turns must not look like a failure.
 broker.session.timeout.ms=3600000
 controller.quorum.fetch.timeout.ms=3600000
@@ -111,28 +112,39 @@ class Topic:
 
 @dataclass
 class Client:
-    """The JVM that runs KafkaLoad.java or TransactionLoad.java."""
+    """A JVM that takes a command in each line, such as KafkaLoad.java."""
 
     process: subprocess.Popen[str]
 
-    def run(self, command: str, topic: Topic, **arguments: object) -> Figures:
+    def request(self, command: str, **arguments: object) -> str:
+        """Returns the response, which is JSON."""
         assert self.process.stdin and self.process.stdout
-        processes = ",".join(map(str, topic.process_ids))
-        arguments.update(command=command, topic=topic.name, brokers=topic.brokers, processes=processes)
-        print(*(f"{name}={value}" for name, value in arguments.items()), file=self.process.stdin, flush=True)
+        words = [f"{name}={value}" for name, value in arguments.items()]
+        print(f"command={command}", *words, file=self.process.stdin, flush=True)
         if not (response := self.process.stdout.readline()):
-            raise RuntimeError(f"the client failed in `{command}` on {topic.brokers}")
+            raise RuntimeError(f"the client failed in `{command}` with {' '.join(words)}")
+        return response
+
+    def run(self, command: str, topic: Topic, **arguments: object) -> Figures:
+        processes = ",".join(map(str, topic.process_ids))
+        response = self.request(command, topic=topic.name, brokers=topic.brokers, processes=processes, **arguments)
         figures: Figures = json.loads(response)
         return figures
 
 
 @contextlib.contextmanager
-def running_client(name: str, folder: Path, jars: Path | None = None) -> Iterator[Client]:
-    source = Path(__file__).with_name(f"{name}.java")
+def running_client(
+    name: str, folder: Path, jars: Path | None = None, heap: str = "1g", arguments: Sequence[str] = ()
+) -> Iterator[Client]:
+    """Compiles `name`.java, which is relative to this file, into `folder`, and runs it."""
+    benches = Path(__file__).parent
+    source = benches / f"{name}.java"
     class_path = f"{folder}:{jars}/*" if jars else str(folder)
-    subprocess.run(["javac", "-Xlint:all,-path", "-Werror", "-proc:none", "-cp", class_path, "-d", folder, source], check=True)
-    java = ["java", "-Xms1g", "-Xmx1g", "-XX:+AlwaysPreTouch", "-XX:+UseParallelGC", "-cp", class_path, name]
-    with subprocess.Popen(java, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+    javac = ["javac", "-Xlint:all,-path", "-Werror", "-proc:none", "-sourcepath", f"{source.parent}:{benches}"]
+    subprocess.run([*javac, "-cp", class_path, "-d", folder, source], check=True)
+    java = ["java", f"-Xms{heap}", f"-Xmx{heap}", "-XX:+AlwaysPreTouch", "-XX:+UseParallelGC", "-cp", class_path]
+    command = [*java, source.stem, *arguments]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         try:
             yield Client(process)
         finally:
@@ -140,32 +152,38 @@ def running_client(name: str, folder: Path, jars: Path | None = None) -> Iterato
 
 
 def broker_listens(node: int) -> bool:
-    with socket.socket() as connection:
-        return connection.connect_ex(("127.0.0.1", BROKER_PORTS[node])) == 0
+    return listens(BROKER_PORTS[node])
+
+
+def new_broker(jars: Path, folder: Path, node: int, settings: str, more_listeners: str = "") -> list[str]:
+    """Formats `folder`/broker-`node`, and returns the command that runs this broker."""
+    java = ["java", "-cp", f"{jars}/*"]
+    voters = ",".join(f"{voter}@127.0.0.1:{port}" for voter, port in CONTROLLER_PORTS.items())
+    listeners = f"PLAINTEXT://127.0.0.1:{BROKER_PORTS[node]},CONTROLLER://127.0.0.1:{CONTROLLER_PORTS[node]}"
+    file = folder / f"broker-{node}.properties"
+    file.write_text(
+        f"node.id={node}\nlog.dirs={folder}/broker-{node}\ncontroller.quorum.voters={voters}\n"
+        f"listeners={listeners}{more_listeners}{BROKER_SETTINGS}{settings}"
+    )
+    tool = [*java, "-XX:TieredStopAtLevel=1", "kafka.tools.StorageTool", "format", "-t", CLUSTER_ID]
+    formatted = subprocess.run([*tool, "-c", file], check=False, capture_output=True, text=True)
+    if formatted.returncode:
+        raise RuntimeError(f"cannot format broker {node}:\n{formatted.stdout}{formatted.stderr}")
+    return [*java, *BROKER_JVM, "kafka.Kafka", str(file)]
 
 
 def running_brokers(jars: Path, folder: Path) -> contextlib.AbstractContextManager[list[int]]:
-    java = ["java", "-cp", f"{jars}/*"]
-    voters = ",".join(f"{node}@127.0.0.1:{port}" for node, port in CONTROLLER_PORTS.items())
-    commands = []
-    for node in NODES:
-        settings = folder / f"broker-{node}.properties"
-        settings.write_text(
-            f"node.id={node}\nlog.dirs={folder}/broker-{node}\ncontroller.quorum.voters={voters}\n"
-            f"listeners=PLAINTEXT://127.0.0.1:{BROKER_PORTS[node]},CONTROLLER://127.0.0.1:{CONTROLLER_PORTS[node]}"
-            + BROKER_SETTINGS
-        )
-        tool = [*java, "-XX:TieredStopAtLevel=1", "kafka.tools.StorageTool", "format", "-t", CLUSTER_ID]
-        formatted = subprocess.run([*tool, "-c", settings], check=False, capture_output=True, text=True)
-        if formatted.returncode:
-            raise RuntimeError(f"cannot format broker {node}:\n{formatted.stdout}{formatted.stderr}")
-        commands.append([*java, *BROKER_JVM, "kafka.Kafka", str(settings)])
+    commands = [new_broker(jars, folder, node, TURN_SETTINGS) for node in NODES]
     return running_servers(commands, folder, broker_listens)
 
 
-def peak_mib(process_id: int) -> float:
+def memory_mib(process_id: int, name: str) -> float:
     status = Path(f"/proc/{process_id}/status").read_text()
-    return int(status.partition("VmHWM:")[2].split()[0]) / 1024
+    return int(status.partition(f"{name}:")[2].split()[0]) / 1024
+
+
+def peak_mib(process_id: int) -> float:
+    return memory_mib(process_id, "VmHWM")
 
 
 @dataclass

@@ -1,7 +1,9 @@
 """Runs three nodes on loopback, for the benchmarks of Kafka's clients."""
 
 import contextlib
+import ctypes
 import http.client
+import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -19,6 +21,19 @@ def wait_until(what: str, condition: Callable[[], bool]) -> None:
         if time.monotonic() > deadline:
             raise TimeoutError(f"waited {WAIT_SECONDS_MAX} s until {what}")
         time.sleep(0.02)
+
+
+def cpu_seconds(process_id: int) -> float:
+    """The times in /proc have steps of 10 ms, which is too coarse for a short turn."""
+    clock = ctypes.c_int()
+    if ctypes.CDLL(None).clock_getcpuclockid(process_id, ctypes.byref(clock)):
+        raise RuntimeError("the node has exited")
+    return time.clock_gettime(clock.value)
+
+
+def listens(port: int) -> bool:
+    with socket.socket() as connection:
+        return connection.connect_ex(("127.0.0.1", port)) == 0
 
 
 @contextlib.contextmanager
