@@ -9,6 +9,7 @@ mod full;
 mod keys;
 mod lacking;
 mod outdated;
+mod parallel;
 mod pruning;
 mod quota;
 mod restoring;
@@ -232,13 +233,14 @@ type Hook = dyn Fn(&str, &str, &mut [u8]) -> bool + Send + Sync;
 struct Hooked {
     store: Arc<dyn Store>,
     hook: Box<Hook>,
+    requests_max: usize,
 }
 
 fn hooked(
     store: &Arc<dyn Store>,
     hook: impl Fn(&str, &str, &mut [u8]) -> bool + Send + Sync + 'static,
 ) -> Arc<dyn Store> {
-    Arc::new(Hooked { store: Arc::clone(store), hook: Box::new(hook) })
+    Arc::new(Hooked { store: Arc::clone(store), hook: Box::new(hook), requests_max: 1 })
 }
 
 /// A store that fails from its write or deletion number `count` on. A failing read changes nothing,
@@ -300,5 +302,9 @@ impl Store for Hooked {
     fn delete(&self, name: &str) -> Result<(), StoreError> {
         self.call("delete", name, &mut [])?;
         self.store.delete(name)
+    }
+
+    fn requests_max(&self) -> usize {
+        self.requests_max
     }
 }
