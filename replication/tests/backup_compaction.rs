@@ -9,6 +9,7 @@ mod full;
 mod keys;
 mod lacking;
 mod outdated;
+mod paged;
 mod parallel;
 mod pruning;
 mod quota;

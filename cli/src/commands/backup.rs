@@ -11,8 +11,8 @@ use cairnlog_engine::internals::LackingStream;
 use cairnlog_replication::backup::recovery::Folders;
 use cairnlog_replication::backup::{
     BackupError, BackupPlace, BackupUrl, Copied, Copier, DirectorySource, Kept, LogPrune, LogStore,
-    Manifest, Source, SourceError, Store, first_record_ms, logs_in, open_store, prune_logs,
-    read_manifest, verify,
+    Manifest, Outline, RestoreError, Source, SourceError, Store, logs_in, open_store, prune_logs,
+    read_outline, verify,
 };
 use cairnlog_replication::lineage::StoppedLog;
 use serde_json::{Value, json};
@@ -188,12 +188,12 @@ fn list(args: &BackupListArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
     let store = open(url)?;
     let mut reports = Vec::new();
     for (log, store) in logs_in(&*store).map_err(|error| backup_failure(url, &error.into()))? {
-        let manifest = read_manifest(&store).map_err(|error| backup_failure(url, &error))?;
-        let mut fields = describe(&manifest);
-        let after_ms = restorable_after_ms(&store, &manifest)?;
+        let outline = read_outline(&store).map_err(|error| backup_failure(url, &error))?;
+        let mut fields = describe(&outline);
+        let after_ms = restorable_after_ms(&store, &outline)?;
         fields["restorable_after"] = after_ms.and_then(local_time).into();
         fields["restorable_after_ms"] = after_ms.into();
-        let lacking = lacking::warn_of_lacking_in(&store, &manifest, log, shortfalls);
+        let lacking = lacking::warn_of_lacking_in(&store, &outline, log, shortfalls);
         add_lacking(&mut fields, &lacking, args.format);
         reports.push(LogReport { log, fields });
     }
@@ -202,14 +202,15 @@ fn list(args: &BackupListArgs, shortfalls: &Shortfalls) -> Result<(), Failure> {
 
 /// The time after which the restore points of `--to-time` begin. `None` if there are none, or if
 /// it is unknown.
-fn restorable_after_ms(store: &dyn Store, manifest: &Manifest) -> Result<Option<u64>, Failure> {
+fn restorable_after_ms(store: &dyn Store, outline: &Outline) -> Result<Option<u64>, Failure> {
+    let manifest = outline.sparse();
     let oldest = manifest.spans.iter().find_map(|span| {
         let oldest = manifest.restorable_ranges(span).into_iter().next()?;
         Some((span, oldest.start))
     });
     let Some((span, start_lsn)) = oldest else { return Ok(None) };
     if start_lsn == Lsn::FIRST {
-        return known_first_record_ms(store);
+        return known_time(outline.first_record_ms(store));
     }
     let checkpoint = span.checkpoints.iter().find(|checkpoint| checkpoint.lsn >= start_lsn.get());
     Ok(checkpoint.map(|checkpoint| checkpoint.time_ms))
@@ -217,8 +218,10 @@ fn restorable_after_ms(store: &dyn Store, manifest: &Manifest) -> Result<Option<
 
 /// The time of the log's first record. Also `None` if its object is corrupt or in cold storage,
 /// which `backup verify` reports, and so does a restore that needs the object.
-pub(super) fn known_first_record_ms(store: &dyn Store) -> Result<Option<u64>, Failure> {
-    match first_record_ms(store) {
+pub(super) fn known_time(
+    first_record_ms: Result<Option<u64>, RestoreError>,
+) -> Result<Option<u64>, Failure> {
+    match first_record_ms {
         Err(error) if error.may_pass() => Err(error.to_string().into()),
         found => Ok(found.unwrap_or_default()),
     }
@@ -244,7 +247,8 @@ fn add_lacking(report: &mut Value, lacking: &[LackingStream], format: Format) {
     }
 }
 
-fn describe(manifest: &Manifest) -> Value {
+fn describe(outline: &Outline) -> Value {
+    let manifest = outline.sparse();
     let ranges = manifest.spans.iter().map(|span| {
         let last_ms = span.objects.last().map_or(0, |last| last.last_ms);
         let mut range = json!({
@@ -273,8 +277,8 @@ fn describe(manifest: &Manifest) -> Value {
         "complete_until": local_time(manifest.complete_ms),
         "complete_until_ms": manifest.complete_ms,
         "age_seconds": age_ms / 1000,
-        "objects": manifest.all().count(),
-        "bytes": manifest.all().map(|(_, bytes, _)| bytes).sum::<u64>(),
+        "objects": outline.object_count(),
+        "bytes": outline.bytes(),
     })
 }
 
@@ -374,7 +378,7 @@ fn report_dropped(log: &LogPrune, args: &BackupPruneArgs, shortfalls: &Shortfall
 fn prune_report(logs: &[LogPrune], args: &BackupPruneArgs) -> Value {
     let results = || logs.iter().map(|log| &log.pruned);
     let objects = || results().flat_map(|pruned| &pruned.objects);
-    let first_manifest = results().find_map(|pruned| pruned.manifest.as_ref());
+    let first_manifest = logs.first().map(|log| log.outline.sparse());
     let dropped: Vec<LackingStream> =
         logs.iter().flat_map(|log| log.dropped_streams.iter().flatten()).cloned().collect();
     let freed_bytes: u64 = results().map(|pruned| pruned.compaction_freed_bytes).sum();

@@ -6,7 +6,7 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::LOGS_DIRECTORY;
 use cairnlog_engine::internals::LackingStream;
 use cairnlog_replication::backup::{
-    BackupError, LogStore, Manifest, Store, lacking_records, read_manifest,
+    BackupError, LogStore, Outline, Store, lacking_records, read_outline,
 };
 use serde_json::{Value, json};
 
@@ -25,8 +25,8 @@ pub(super) fn warn_of_lacking_records(
     shortfalls: &Shortfalls,
 ) -> Vec<LackingStream> {
     let store = LogStore::new(store, log);
-    let found = read_manifest(&store).and_then(|manifest| {
-        let mut streams = lacking_records(&store, &manifest, end_lsn.unwrap_or(end_of(&manifest)))?;
+    let found = read_outline(&store).and_then(|outline| {
+        let mut streams = lacking_records(&store, &outline, end_lsn.unwrap_or(end_of(&outline)))?;
         streams.retain(|stream| is_wanted(&stream.name));
         Ok(streams)
     });
@@ -36,11 +36,11 @@ pub(super) fn warn_of_lacking_records(
 /// Like [`warn_of_lacking_records`], for all streams at the end of the backup of one log.
 pub(super) fn warn_of_lacking_in(
     store: &dyn Store,
-    manifest: &Manifest,
+    outline: &Outline,
     log: u32,
     shortfalls: &Shortfalls,
 ) -> Vec<LackingStream> {
-    warn(lacking_records(store, manifest, end_of(manifest)), log, shortfalls)
+    warn(lacking_records(store, outline, end_of(outline)), log, shortfalls)
 }
 
 pub(super) fn describe_absent_log(log: u32) -> String {
@@ -50,8 +50,8 @@ pub(super) fn describe_absent_log(log: u32) -> String {
     )
 }
 
-fn end_of(manifest: &Manifest) -> Lsn {
-    manifest.end_place().unwrap_or_default().lsn
+fn end_of(outline: &Outline) -> Lsn {
+    outline.sparse().end_place().unwrap_or_default().lsn
 }
 
 fn warn(

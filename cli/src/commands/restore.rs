@@ -30,14 +30,14 @@ use cairnlog_engine::disk::LOGS_DIRECTORY;
 use cairnlog_engine::errors::OpenError;
 use cairnlog_replication::backup::{
     BackupError, BackupPlace, BackupUrl, LogStore, RestoreError, RestoreOptions, Restored, Store,
-    Target, directory_of, logs_in, read_manifest, restore,
+    Target, directory_of, first_record_ms, logs_in, read_outline, restore,
 };
 use indicatif::BinaryBytes;
 use serde_json::{Value, json};
 
 use super::backup::{
-    LogReport, backup_failure, combine_reports, known_first_record_ms, local_time,
-    note_refused_listing, open_at,
+    LogReport, backup_failure, combine_reports, known_time, local_time, note_refused_listing,
+    open_at,
 };
 use super::facts;
 use super::lacking::{self, warn_of_lacking_records};
@@ -232,7 +232,7 @@ fn choose_target(args: &RestoreArgs, store: &dyn Store) -> Result<Target, Failur
     let Some(moment) = args.to_time else {
         return Ok(args.to_lsn.map_or(Target::End, Target::Lsn));
     };
-    if let Some(first_ms) = known_first_record_ms(store)?
+    if let Some(first_ms) = known_time(first_record_ms(store))?
         && moment.ms() <= first_ms
         && let Some(first) = local_time(first_ms)
     {
@@ -277,8 +277,8 @@ fn check_single_log_restore(
         )
         .into());
     }
-    match read_manifest(store) {
-        Ok(manifest) if manifest.log_id != log_id => Err(Failure::no(format!(
+    match read_outline(store) {
+        Ok(outline) if outline.sparse().log_id != log_id => Err(Failure::no(format!(
             "the backup of log {log} in {url} belongs to a different cluster than {node}: use \
              another --from"
         ))),

@@ -25,7 +25,7 @@
 //!      Test: `an_unreadable_object_holds_up_no_other`.
 //!
 //! Bounds: the living records of one checkpoint, a second table of streams while that is checked,
-//! the manifest, and a few copies of one object.
+//! the outline of the manifest, a stretch of the listing, and a few objects.
 //! Crash: leaves a backup that has each object in its old or its new form. The next round repeats
 //! the rest, and deletes what is not listed.
 
@@ -40,11 +40,16 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::format::living::LivingRecords;
 use cairnlog_engine::format::segment::SegmentHeader;
 use cairnlog_engine::internals::LivingStreams;
+use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::{Config, Lsn};
 
-use super::edit::{Edited, edit_manifest};
-use super::fetch::{if_usable, read_checkpoint, read_intact, read_manifest};
+use super::edit::{Change, edit_manifest};
+use super::elements::disk_order;
+use super::fetch::{if_usable, read_checkpoint, read_intact, read_outline};
 use super::manifest::{Checkpoint, FORMAT_COMPACTED, Manifest, ManifestError, Object, Span};
+use super::outline::Outline;
+use super::pages::PageCache;
+use super::parallel::{in_order, readers_of};
 use super::plan::Cut;
 use super::room::Room;
 use super::store::Store;
@@ -71,8 +76,10 @@ pub(super) struct Round<'a> {
     gain: Gain,
     /// The newest segment that the round covers; 0 for none.
     last_segment: u64,
-    /// The [`Object::range_name`] of each object to read.
-    ranges: BTreeSet<String>,
+    /// The start of the span that the round covers.
+    start: LogPosition,
+    /// The size of the objects to read.
+    total_bytes: u64,
     last_round: LastRound,
 }
 
@@ -81,8 +88,8 @@ pub(super) struct CheckedRound<'a>(Round<'a>);
 
 /// What a round has done.
 pub(super) struct Compacted {
-    /// The manifest after the round, and the objects that the cut has removed.
-    pub(super) edited: Edited,
+    /// The manifest after the round.
+    pub(super) outline: Outline,
     pub(super) objects: u64,
     /// By how much the stored size of these objects has shrunk.
     pub(super) freed_bytes: u64,
@@ -109,9 +116,9 @@ struct Postponed {
 }
 
 impl Work {
-    fn new(edited: Edited, total_bytes: u64) -> Work {
+    fn new(outline: Outline, total_bytes: u64) -> Work {
         let compacted =
-            Compacted { edited, objects: 0, freed_bytes: 0, skipped_objects: 0, obstacle: None };
+            Compacted { outline, objects: 0, freed_bytes: 0, skipped_objects: 0, obstacle: None };
         Work {
             compacted,
             pending: BTreeMap::new(),
@@ -134,15 +141,15 @@ impl CheckedRound<'_> {
         self.0.has_objects().then(|| self.0.living.horizon_lsn())
     }
 
-    /// Applies the cut, and compacts. `manifest` is the one before the cut.
+    /// Applies the cut, and compacts.
     pub(super) fn run(
         self,
-        manifest: &Manifest,
+        before_cut: &Outline,
         observer: &mut Observer<'_>,
     ) -> Result<Compacted, BackupError> {
         let CheckedRound(round) = self;
         let mut uploaded = Vec::new();
-        round.compact(manifest, &mut uploaded, observer).inspect_err(|_| {
+        round.compact(before_cut, &mut uploaded, observer).inspect_err(|_| {
             // The uploaded objects may hold records that a concurrent erasure has removed. If their
             // deletion fails, the next round deletes them.
             let _ = delete_late_uploads(round.store, uploaded);
@@ -155,7 +162,7 @@ impl<'a> Round<'a> {
     /// the checkpoint does not allow compaction.
     pub(super) fn routine(
         store: &'a Room<'a>,
-        after_cut: &Manifest,
+        after_cut: &Outline,
         cut: &'a Cut,
     ) -> Result<Option<Round<'a>>, BackupError> {
         let checkpoint = &cut.checkpoint;
@@ -164,41 +171,77 @@ impl<'a> Round<'a> {
         // After a restore, a consumer of the whole log must not miss a deletion.
         let end_lsn = Lsn::new(checkpoint.lsn).min(living.consumed_lsn);
         let last_round = LastRound::load(store)?;
-        let span = span_of_oldest_checkpoint(after_cut, checkpoint)?;
-        let last_segment = span.last_segment_before(end_lsn);
-        let objects = span.objects_through(last_segment).iter();
-        let due = objects.filter(|object| last_round.is_due(object, checkpoint));
-        let ranges = due.map(Object::range_name).collect();
-        let living = living.records;
-        Ok(Some(Round { store, cut, living, gain: Gain::Third, last_segment, ranges, last_round }))
+        let mut outline = after_cut.clone();
+        outline.expand_start(store, end_lsn)?;
+        let span = span_of_oldest_checkpoint(&outline.sparse, checkpoint)?;
+        let round = Round {
+            store,
+            cut,
+            living: living.records,
+            gain: Gain::Third,
+            last_segment: span.last_segment_before(end_lsn),
+            start: span.start_place(),
+            total_bytes: 0,
+            last_round,
+        };
+        round.measure(after_cut).map(Some)
     }
 
     /// The round of an erasure: it removes every dead record up to the end of `last_segment`.
     pub(super) fn erasure(
         store: &'a Room<'a>,
-        after_cut: &Manifest,
+        after_cut: &Outline,
         cut: &'a Cut,
         living: LivingRecords,
         last_segment: u64,
     ) -> Result<Round<'a>, BackupError> {
         let last_round = LastRound::load(store)?;
-        let span = span_of_oldest_checkpoint(after_cut, &cut.checkpoint)?;
+        let span = span_of_oldest_checkpoint(&after_cut.sparse, &cut.checkpoint)?;
         // The cut may remove all those segments, and an interrupted copy may have left later ones.
         let last_segment = last_segment.max(span.start_place().segment);
-        // The horizon of an object proves nothing here: a server may have compacted the segment
-        // while a copier was in the middle of the object.
-        let ranges = span.objects_through(last_segment).iter().map(Object::range_name).collect();
-        Ok(Round { store, cut, living, gain: Gain::Any, last_segment, ranges, last_round })
+        let start = span.start_place();
+        let gain = Gain::Any;
+        Round { store, cut, living, gain, last_segment, start, total_bytes: 0, last_round }
+            .measure(after_cut)
+    }
+
+    fn measure(mut self, outline: &Outline) -> Result<Round<'a>, BackupError> {
+        let mut total_bytes = 0_u64;
+        for run in self.objects_after(outline, self.start) {
+            total_bytes = run?.iter().map(|one| one.bytes).fold(total_bytes, u64::saturating_add);
+        }
+        self.total_bytes = total_bytes;
+        Ok(self)
+    }
+
+    /// The objects after a position that the round reads, about a page at a time.
+    fn objects_after(
+        &self,
+        outline: &Outline,
+        position: LogPosition,
+    ) -> impl Iterator<Item = Result<Vec<Object>, BackupError>> {
+        let last_segment = self.last_segment;
+        let runs = outline.runs(self.store, move |start, end| {
+            disk_order(end) > disk_order(position) && start.segment <= last_segment
+        });
+        // For an erasure, the horizon of an object proves nothing: a server may have compacted the
+        // segment while a copier was in the middle of the object.
+        let is_due = move |object: &Object| {
+            object.end.segment <= last_segment
+                && (self.gain == Gain::Any || self.last_round.is_due(object, &self.cut.checkpoint))
+        };
+        let due = runs.map(move |run| Ok(run?.into_iter().filter(is_due).collect::<Vec<_>>()));
+        due.filter(|run| !run.as_ref().is_ok_and(Vec::is_empty))
     }
 
     pub(super) fn has_objects(&self) -> bool {
-        !self.ranges.is_empty()
+        self.total_bytes > 0
     }
 
-    /// Checks the checkpoint, and changes nothing. `manifest` is the one before the cut.
+    /// Checks the checkpoint, and changes nothing.
     pub(super) fn check(
         self,
-        manifest: &Manifest,
+        before_cut: &Outline,
         observer: &mut Observer<'_>,
     ) -> Result<CheckedRound<'a>, BackupError> {
         let checkpoint = &self.cut.checkpoint;
@@ -206,46 +249,54 @@ impl<'a> Round<'a> {
         if self.living.horizon_lsn() != lsn {
             return Err(BackupError::TableDiffers(lsn));
         }
-        check::check_checkpoint(self.store, manifest, checkpoint, &self.last_round, observer)
-            .map_err(|error| busy_if_replaced(self.store, manifest, error))?;
+        check::check_checkpoint(self.store, before_cut, checkpoint, &self.last_round, observer)
+            .map_err(|error| busy_if_replaced(self.store, before_cut, error))?;
         Ok(CheckedRound(self))
     }
 
-    /// The steps of [`CheckedRound::run`]. Adds the name of each new object to `uploaded`.
+    /// The steps of [`CheckedRound::run`]. Keeps the names of the unlisted new objects in
+    /// `uploaded`.
     fn compact(
         &self,
-        manifest: &Manifest,
+        before_cut: &Outline,
         uploaded: &mut Vec<String>,
         observer: &mut Observer<'_>,
     ) -> Result<Compacted, BackupError> {
         let Round { store, cut, .. } = *self;
+        let cache = PageCache::knowing(before_cut);
         // The new format makes older programs refuse the backup before it has a compacted object.
         let edited =
-            edit_manifest(store, FORMAT_COMPACTED, &|current| current.cut(cut), &mut |_| ())?;
-        let block_bytes = read_block_bytes(store, &edited.manifest)
-            .map_err(|error| busy_if_replaced(store, manifest, error))?;
+            edit_manifest(store, cache, FORMAT_COMPACTED, &Change::of_cut(cut), &mut |_| ())?;
+        let block_bytes = read_block_bytes(store, &edited.outline.sparse)
+            .map_err(|error| busy_if_replaced(store, before_cut, error))?;
         let filter = Filter { living: &self.living, block_bytes };
-        let listed = edited.manifest.spans.iter().flat_map(|span| &span.objects);
-        let mut objects: Vec<_> =
-            listed.filter(|object| self.ranges.contains(&object.range_name())).cloned().collect();
 
-        let mut work = Work::new(edited, objects.iter().map(|object| object.bytes).sum());
-        while !objects.is_empty() {
-            let count_before = work.compacted.objects;
-            let postponed = self.rewrite_each(&objects, filter, &mut work, uploaded, observer)?;
-            self.commit(&mut work)?;
-            objects.clear();
-            for Postponed { object, error } in postponed {
-                if work.compacted.objects > count_before {
-                    // The other objects have made room.
-                    objects.push(object);
-                } else {
-                    work.skip(&object, error);
-                }
-            }
+        let mut work = Work::new(edited.outline, self.total_bytes);
+        let mut postponed = Vec::new();
+        let mut position = self.start;
+        loop {
+            // Each commit replaces pages, so the walk starts anew from the newest outline.
+            let listed = &work.compacted.outline;
+            let Some(objects) = self.objects_after(listed, position).next().transpose()? else {
+                break;
+            };
+            position = objects.last().expect("no run is empty").end;
+            postponed.extend(self.rewrite_each(&objects, filter, &mut work, uploaded, observer)?);
+        }
+        self.commit(&mut work, uploaded)?;
+        let mut count_before = 0;
+        // The other objects may have made room.
+        while !postponed.is_empty() && work.compacted.objects > count_before {
+            count_before = work.compacted.objects;
+            let objects: Vec<_> = postponed.into_iter().map(|one| one.object).collect();
+            postponed = self.rewrite_each(&objects, filter, &mut work, uploaded, observer)?;
+            self.commit(&mut work, uploaded)?;
+        }
+        for Postponed { object, error } in postponed {
+            work.skip(&object, error);
         }
 
-        unlisted::delete_unlisted(store, filter, self.last_segment)?;
+        unlisted::delete_unlisted(store, &work.compacted.outline, filter, self.last_segment)?;
         let last_round = LastRound::new(&cut.checkpoint, self.last_segment, work.skipped_segments);
         match last_round.save(store) {
             // Without it, the next round only reads more. An error would keep a prune from the
@@ -266,42 +317,48 @@ impl<'a> Round<'a> {
         observer: &mut Observer<'_>,
     ) -> Result<Vec<Postponed>, BackupError> {
         let mut postponed = Vec::new();
-        for old in objects {
-            let mut done_bytes = old.bytes;
-            match object::rewrite(self.store, old, filter, self.gain) {
-                Ok(Some(new)) => {
-                    uploaded.push(new.object.name());
-                    work.pending.insert(old.name(), new);
-                }
-                Ok(None) => {}
-                Err(BackupError::Store(error)) if error.is_full() => {
-                    postponed.push(Postponed { object: old.clone(), error: error.into() });
-                    done_bytes = 0;
-                }
-                Err(error)
-                    if unreadable_name(&error).is_some_and(|at| at.ends_with(&old.name())) =>
-                {
-                    if is_replaced(self.store, &error)? {
-                        return Err(BackupError::Busy);
+        let store = self.store;
+        let read = |old: &Object| read_intact(store, old.to_ref());
+        in_order(readers_of(store), objects, &read, |contents| {
+            for (old, content) in objects.iter().zip(contents) {
+                let mut done_bytes = old.bytes;
+                let rewrite =
+                    |content: Vec<u8>| object::rewrite(store, old, &content, filter, self.gain);
+                match content.and_then(rewrite) {
+                    Ok(Some(new)) => {
+                        uploaded.push(new.object.name());
+                        work.pending.insert(old.name(), new);
                     }
-                    work.skip(old, error);
+                    Ok(None) => {}
+                    Err(BackupError::Store(error)) if error.is_full() => {
+                        postponed.push(Postponed { object: old.clone(), error: error.into() });
+                        done_bytes = 0;
+                    }
+                    Err(error)
+                        if unreadable_name(&error).is_some_and(|at| at.ends_with(&old.name())) =>
+                    {
+                        if is_replaced(self.store, &error)? {
+                            return Err(BackupError::Busy);
+                        }
+                        work.skip(old, error);
+                    }
+                    Err(error) => return Err(error),
                 }
-                Err(error) => return Err(error),
+                let pending_bytes = work.pending.values().map(|new| new.object.bytes).sum();
+                if self.store.is_short(pending_bytes, work.compacted.freed_bytes)
+                    || work.committed_at.elapsed() > COMMIT_INTERVAL
+                {
+                    self.commit(work, uploaded)?;
+                }
+                work.progress.done_bytes += done_bytes;
+                observer(work.progress)?;
             }
-            let pending_bytes = work.pending.values().map(|new| new.object.bytes).sum();
-            if self.store.is_short(pending_bytes, work.compacted.freed_bytes)
-                || work.committed_at.elapsed() > COMMIT_INTERVAL
-            {
-                self.commit(work)?;
-            }
-            work.progress.done_bytes += done_bytes;
-            observer(work.progress)?;
-        }
-        Ok(postponed)
+            Ok(postponed)
+        })
     }
 
     /// Replaces old objects by the pending ones in the manifest, and deletes the old objects.
-    fn commit(&self, work: &mut Work) -> Result<(), BackupError> {
+    fn commit(&self, work: &mut Work, uploaded: &mut Vec<String>) -> Result<(), BackupError> {
         let rewritten = std::mem::take(&mut work.pending);
         if rewritten.is_empty() {
             return Ok(());
@@ -315,10 +372,14 @@ impl<'a> Round<'a> {
             }
             Ok(())
         };
-        let edited = edit_manifest(self.store, FORMAT_COMPACTED, &replace, &mut |_| ())?;
+        let change =
+            Change::new(rewritten.values().map(|new| new.object.start.lsn).collect(), replace);
+        let cache = PageCache::knowing(&work.compacted.outline);
+        let edited = edit_manifest(self.store, cache, FORMAT_COMPACTED, &change, &mut |_| ())?;
+        uploaded.retain(|name| !edited.outline.sparse.lists(name));
         work.committed_at = Instant::now();
         let compacted = &mut work.compacted;
-        compacted.edited.manifest = edited.manifest;
+        compacted.outline = edited.outline;
         compacted.objects += rewritten.len() as u64;
         compacted.freed_bytes += rewritten.values().map(|new| new.freed_bytes).sum::<u64>();
         Ok(())
@@ -349,12 +410,14 @@ pub(super) fn unreadable_name(error: &BackupError) -> Option<&str> {
 /// Whether an object only seems damaged, because another process has replaced or removed it.
 fn is_replaced(store: &dyn Store, error: &BackupError) -> Result<bool, BackupError> {
     let BackupError::Damaged { name, .. } = error else { return Ok(false) };
-    Ok(if_usable(read_manifest(store))?.is_some_and(|current| !current.lists(name)))
+    let is_listed = if_usable(read_outline(store).and_then(|current| current.lists(store, name)))?;
+    Ok(is_listed == Some(false))
 }
 
-/// The error to report for a failed read of an object that `manifest` lists.
-fn busy_if_replaced(store: &dyn Store, manifest: &Manifest, error: BackupError) -> BackupError {
-    if !unreadable_name(&error).is_some_and(|name| manifest.lists(name)) {
+/// The error to report for a failed read of an object that `outline` lists.
+fn busy_if_replaced(store: &dyn Store, outline: &Outline, error: BackupError) -> BackupError {
+    let may_be_listed = |name| outline.sparse.lists(name) || outline.sparse.omits(name);
+    if !unreadable_name(&error).is_some_and(may_be_listed) {
         return error;
     }
     match is_replaced(store, &error) {
@@ -395,11 +458,6 @@ impl Span {
         let begins_segment = |object: &&Object| object.end.segment > object.start.segment;
         let mut first_objects = self.objects.iter().filter(begins_segment);
         first_objects.rfind(|object| object.start.lsn <= lsn).map_or(0, |next| next.start.segment)
-    }
-
-    /// The objects of this segment and of all earlier ones.
-    fn objects_through(&self, segment: u64) -> &[Object] {
-        &self.objects[..self.objects.partition_point(|object| object.end.segment <= segment)]
     }
 }
 

@@ -7,14 +7,23 @@
 //!  EDIT-1. An object is deleted only after both manifests have stopped listing it. An edit gets
 //!          its [`Deleter`] from [`store_manifests`].
 //!          Test: `an_interrupted_prune_leaves_all_living_records` in tests/backup_compaction.rs.
+//!
+//! Bounds: an outline, the pages that change, and a name for every 100 unlisted objects.
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairnlog_engine::Lsn;
 
 use super::copy::REMOVED_MS;
 use super::deletion::Deleter;
-use super::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest, PageId};
-use super::pages::{Loaded, PageCache, PageWriter, delete_unlisted_pages, fold_unlisted};
+use super::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest, Object, PageId, SEGMENTS};
+use super::outline::{Outline, Page};
+use super::pages::{
+    Loaded, PageCache, PageWriter, delete_unlisted_pages, fold_unlisted, store_removal_lists,
+};
 use super::parallel::in_order;
+use super::plan::Cut;
 use super::store::{Store, StoreError, Version};
 use super::{BackupError, Progress};
 use crate::events::now_ms;
@@ -22,74 +31,206 @@ use crate::events::now_ms;
 /// The maximum number of attempts if other processes keep replacing the manifest.
 const ATTEMPTS_MAX: usize = 20;
 
+type Apply<'a> = dyn Fn(&mut Manifest) -> Result<(), BackupError> + 'a;
+
+/// A change of a manifest.
+pub(super) struct Change<'a> {
+    /// The objects with these records may change, or become the first ones of their span.
+    lsns: Vec<Lsn>,
+    /// Gets a sparse manifest that has those objects.
+    apply: Box<Apply<'a>>,
+}
+
+impl<'a> Change<'a> {
+    pub(super) fn new(
+        lsns: Vec<Lsn>,
+        apply: impl Fn(&mut Manifest) -> Result<(), BackupError> + 'a,
+    ) -> Change<'a> {
+        Change { lsns, apply: Box::new(apply) }
+    }
+
+    pub(super) fn of_cut(cut: &'a Cut) -> Change<'a> {
+        Change::new(Vec::from_iter(cut.first_lsn), |manifest| manifest.cut(cut))
+    }
+}
+
 /// A manifest after a change.
 #[derive(Clone, Debug)]
 pub(super) struct Edited {
-    pub(super) manifest: Manifest,
-    /// The name and size of each object that it no longer lists.
-    pub(super) unlisted: Vec<(String, u64)>,
+    pub(super) outline: Outline,
+    pub(super) unlisted: Unlisted,
+}
+
+/// The objects that a manifest no longer lists.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Unlisted {
+    /// The pages that were removed as a whole.
+    pages: Vec<Page>,
+    /// The name and size of each other object.
+    pub(super) others: Vec<(String, u64)>,
 }
 
 impl Edited {
     /// Applies a change in memory only.
     pub(super) fn of(
-        mut manifest: Manifest,
-        change: &dyn Fn(&mut Manifest) -> Result<(), BackupError>,
+        store: &dyn Store,
+        mut outline: Outline,
+        change: &Change<'_>,
     ) -> Result<Edited, BackupError> {
-        let mut unlisted: Vec<_> =
-            manifest.object_refs().map(|object| (object.name, object.bytes)).collect();
-        change(&mut manifest)?;
-        let listed: BTreeSet<_> = manifest.object_refs().map(|object| object.name).collect();
-        unlisted.retain(|(name, _)| !listed.contains(name));
-        Ok(Edited { manifest, unlisted })
+        for lsn in &change.lsns {
+            outline.expand_start(store, *lsn)?;
+        }
+        let mut others = outline.unabridged_names();
+        (change.apply)(&mut outline.sparse)?;
+        let pages = outline.settle();
+        let listed: BTreeSet<_> = outline.sparse.object_refs().map(|object| object.name).collect();
+        others.retain(|(name, _)| !listed.contains(name));
+        outline.abridge_unchanged();
+        Ok(Edited { outline, unlisted: Unlisted { pages, others } })
     }
 }
+
+impl Unlisted {
+    pub(super) fn is_empty(&self) -> bool {
+        self.pages.is_empty() && self.others.is_empty()
+    }
+
+    pub(super) fn has_batches(&self) -> bool {
+        !self.pages.is_empty() || self.others.iter().any(|(name, _)| name.starts_with(SEGMENTS))
+    }
+
+    fn bytes(&self) -> u64 {
+        let others = self.others.iter().map(|(_, bytes)| *bytes);
+        self.pages.iter().map(|page| page.bytes).chain(others).fold(0, u64::saturating_add)
+    }
+
+    /// The names and sizes after the first `skipped` ones, up to the end of a page. Empty after the
+    /// last one. The pages must still be stored.
+    pub(super) fn read_after(
+        &self,
+        store: &dyn Store,
+        mut skipped: usize,
+    ) -> Result<Vec<(String, u64)>, BackupError> {
+        for page in &self.pages {
+            if skipped < page.count {
+                let objects = page.read(store, MANIFEST)?.into_iter().skip(skipped);
+                return Ok(objects.map(|object| (object.name(), object.bytes)).collect());
+            }
+            skipped -= page.count;
+        }
+        Ok(self.others.iter().skip(skipped).cloned().collect())
+    }
+
+    /// All names and sizes.
+    pub(super) fn read_all(&self, store: &dyn Store) -> Result<Vec<(String, u64)>, BackupError> {
+        let mut all = Vec::new();
+        loop {
+            let mut next = self.read_after(store, all.len())?;
+            if next.is_empty() {
+                return Ok(all);
+            }
+            all.append(&mut next);
+        }
+    }
+
+    /// Stores the names in removal lists, and returns the entries for [`Manifest::removed`].
+    fn fold(
+        &self,
+        store: &dyn Store,
+        cache: &mut PageCache,
+        generation: u64,
+        folded_pages: &mut FoldedPages,
+    ) -> Result<Vec<String>, BackupError> {
+        let mut entries = Vec::new();
+        for page in &self.pages {
+            let lists = match folded_pages.entry((generation, page.id)) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(unknown) => {
+                    let objects = page.read(store, MANIFEST)?;
+                    let names: Vec<_> = objects.iter().map(Object::name).collect();
+                    unknown.insert(store_removal_lists(store, cache, generation, &names)?)
+                }
+            };
+            entries.extend_from_slice(lists);
+        }
+        entries.extend(fold_unlisted(store, cache, generation, &self.other_names())?);
+        Ok(entries)
+    }
+
+    fn other_names(&self) -> Vec<String> {
+        self.others.iter().map(|(name, _)| name.clone()).collect()
+    }
+
+    fn delete(
+        &self,
+        store: &dyn Store,
+        deleter: Deleter<'_>,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<(), BackupError> {
+        let mut current = Progress { done_bytes: 0, total_bytes: self.bytes() };
+        let delete = |(name, bytes): &(String, u64)| deleter.delete(name).map(|()| *bytes);
+        let mut count = 0;
+        loop {
+            let objects = self.read_after(store, count)?;
+            if objects.is_empty() {
+                return Ok(());
+            }
+            count += objects.len();
+            in_order(store.requests_max(), &objects, &delete, |deleted| {
+                for bytes in deleted {
+                    current.done_bytes = current.done_bytes.saturating_add(bytes?);
+                    progress(current);
+                }
+                Ok::<_, StoreError>(())
+            })?;
+        }
+    }
+}
+
+/// The removal lists that an edit has stored for each removed page, by their generation. An attempt
+/// that had to read these pages again could never overtake a copier.
+type FoldedPages = BTreeMap<(u64, PageId), Vec<String>>;
 
 /// Changes both manifests, and deletes the objects that they no longer list. Raises their format to
 /// at least `format_min`.
 pub(super) fn edit_manifest(
     store: &dyn Store,
+    mut cache: PageCache,
     format_min: u32,
-    change: &dyn Fn(&mut Manifest) -> Result<(), BackupError>,
+    change: &Change<'_>,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Edited, BackupError> {
-    let mut cache = PageCache::default();
+    let mut folded_pages = FoldedPages::new();
     for _ in 0..ATTEMPTS_MAX {
-        let Loaded { manifest, head: replaced, version } = cache.load(store, MANIFEST)?;
-        let mut edited = Edited::of(manifest, change)?;
+        let Loaded { outline, head: replaced, version } = cache.load(store, MANIFEST)?;
+        let mut edited = Edited::of(store, outline, change)?;
         let generation = replaced.generation.saturating_add(1);
-        let mut names: Vec<_> = edited.unlisted.iter().map(|(name, _)| name.clone()).collect();
-        if replaced.is_paged() {
-            names = fold_unlisted(store, &mut cache, generation, &names)?;
-        }
+        let mut names = if replaced.is_paged() {
+            edited.unlisted.fold(store, &mut cache, generation, &mut folded_pages)?
+        } else {
+            edited.unlisted.other_names()
+        };
 
         // Backdate the removal by the grace period, so that the objects are due for deletion now.
         // If this process is interrupted, the next copy then deletes them.
         let due_ms = now_ms().saturating_sub(REMOVED_MS);
         let removed = names.iter().map(|name| (name.clone(), due_ms));
-        edited.manifest.removed.extend(removed);
-        let mut head = Head::new(edited.manifest.clone(), replaced.format.max(format_min));
+        edited.outline.sparse.removed.extend(removed);
+        let Edited { outline, unlisted } = &edited;
+        let mut head = Head::new(outline.sparse.clone(), replaced.format.max(format_min));
         head.lease.clone_from(&replaced.lease);
         head.dates_ahead.clone_from(&replaced.dates_ahead);
         if head.is_paged() {
             head.generation = generation;
-            PageWriter::new(store, &mut cache).reusing(&replaced).shrink(&mut head, now_ms())?;
+            let writer = PageWriter::new(store, &mut cache);
+            writer.write_edit(&replaced, outline, &mut head, now_ms())?;
         }
-        let Some(deleter) = store_manifests(store, &head, &edited.manifest, &version)? else {
+        let Some(deleter) = store_manifests(store, &head, &outline.sparse, &version)? else {
             // Another process has replaced the manifest, so start over.
             continue;
         };
 
-        let total_bytes = edited.unlisted.iter().map(|(_, bytes)| bytes).sum();
-        let mut done_bytes = 0;
-        let delete = |(name, bytes): &(String, u64)| deleter.delete(name).map(|()| *bytes);
-        in_order(store.requests_max(), &edited.unlisted, &delete, |deleted| {
-            for bytes in deleted {
-                done_bytes += bytes?;
-                progress(Progress { done_bytes, total_bytes });
-            }
-            Ok::<_, StoreError>(())
-        })?;
+        unlisted.delete(store, deleter, progress)?;
         if head.is_paged() {
             // Without the lists, a copier does not repeat these deletions.
             names.retain(|name| PageId::of_removal_list(name).is_some());

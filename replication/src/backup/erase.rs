@@ -17,9 +17,9 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::{KeyFinder, LivingStreams};
 
 use super::compact::{Observer, Round};
-use super::edit::Edited;
-use super::fetch::{read_checkpoint, read_manifest};
-use super::lacking::each_batch;
+use super::edit::{Change, Edited, Unlisted};
+use super::fetch::{read_checkpoint, read_outline};
+use super::lacking::each_batch_of;
 use super::manifest::Manifest;
 use super::plan::Cut;
 use super::room::Room;
@@ -104,17 +104,16 @@ pub fn count_key(
     key: &[u8],
     end_lsn: Lsn,
 ) -> Result<u64, BackupError> {
-    let manifest = read_manifest(store)?;
-    let mut checkpoints = manifest.spans.iter().flat_map(|span| &span.checkpoints);
+    let outline = read_outline(store)?;
+    let mut checkpoints = outline.sparse.spans.iter().flat_map(|span| &span.checkpoints);
     let Some(checkpoint) = checkpoints.find(|checkpoint| checkpoint.lsn >= end_lsn.get()) else {
         return Err(BackupError::NoCheckpoint(end_lsn));
     };
     let finder = read_checkpoint(store, checkpoint, |table| KeyFinder::new(table, streams, key))?;
     let Some(finder) = finder else { return Ok(0) };
-    let objects = manifest.spans.iter().flat_map(|span| &span.objects);
     let mut count = 0;
-    for object in objects.take_while(|object| object.start.lsn < end_lsn) {
-        each_batch(store, object, &mut |header, batch| {
+    for run in outline.runs(store, |start, _| start.lsn < end_lsn) {
+        each_batch_of(store, &run?, &mut |header, batch| {
             if header.base_lsn < end_lsn {
                 count += finder.count_in(header, batch)?;
             }
@@ -145,8 +144,13 @@ fn erase_once(
     end_lsn: Lsn,
     observer: &mut Observer<'_>,
 ) -> Result<BackupErasure, BackupError> {
-    let manifest = read_manifest(store)?;
-    let (last_segment, lsn_min) = erasure_bounds(&manifest, end_lsn);
+    let mut outline = read_outline(store)?;
+    // The first pages tell the segment, and the second ones its end.
+    outline.expand(store, |start, end| (start.lsn..=end.lsn).contains(&end_lsn))?;
+    let (segment, _) = erasure_bounds(&outline.sparse, end_lsn);
+    outline.expand(store, |start, end| (start.segment..=end.segment).contains(&segment))?;
+    let manifest = &outline.sparse;
+    let (last_segment, lsn_min) = erasure_bounds(manifest, end_lsn);
     let checkpoints = manifest.spans.iter().flat_map(|span| &span.checkpoints);
     for checkpoint in checkpoints.filter(|checkpoint| checkpoint.lsn >= lsn_min.get()) {
         let lsn = Lsn::new(checkpoint.lsn);
@@ -156,19 +160,19 @@ fn erase_once(
                 continue;
             }
             // The log had no streams then, so no record was dead.
-            return Ok(erased(&manifest, lsn));
+            return Ok(erased(manifest, lsn));
         };
         let first_lsn = Lsn::new(checkpoint.first_lsn).min(lsn);
         let cut = Cut { checkpoint: checkpoint.clone(), first_lsn: Some(first_lsn) };
-        let mut planned = Edited::of(manifest.clone(), &|manifest| manifest.cut(&cut))?;
+        let mut planned = Edited::of(store, outline.clone(), &Change::of_cut(&cut))?;
         // No object goes before the cut is stored: a repeated erasure has to replay them all.
-        planned.unlisted.clear();
+        planned.unlisted = Unlisted::default();
         let room = Room::new(store, &planned);
-        let round = Round::erasure(&room, &planned.manifest, &cut, living.records, last_segment)?;
-        let compacted = round.check(&manifest, observer)?.run(&manifest, observer)?;
+        let round = Round::erasure(&room, &planned.outline, &cut, living.records, last_segment)?;
+        let compacted = round.check(&outline, observer)?.run(&outline, observer)?;
         return match compacted.obstacle {
             Some(error) => Err(error),
-            None => Ok(erased(&compacted.edited.manifest, lsn)),
+            None => Ok(erased(&compacted.outline.sparse, lsn)),
         };
     }
     Ok(BackupErasure::NeedsCheckpoint)

@@ -6,18 +6,34 @@ use cairnlog_engine::format::packed::{unpack_object, unpacked_bytes};
 
 use super::BackupError;
 use super::manifest::{Checkpoint, MANIFEST, MANIFEST_COPY, Manifest, ObjectRef, digest};
-use super::pages::{PageCache, salvage_pages};
+use super::outline::Outline;
+use super::pages::{ATTEMPTS_MAX, PageCache, salvage_pages};
 use super::parallel::{READERS_MAX, in_order};
 use super::store::{OBJECT_BYTES_MAX, Store, StoreError};
 
-/// Reads the manifest of a backup.
+/// Reads the manifest of a backup, with all its entries. That takes about 200 bytes of memory for
+/// each object.
 ///
 /// # Errors
 /// [`BackupError::Missing`] if the store contains no backup, and [`BackupError::Gone`] if only the
 /// spare copy of the manifest is left.
 pub fn read_manifest(store: &dyn Store) -> Result<Manifest, BackupError> {
+    for _ in 1..ATTEMPTS_MAX {
+        match read_outline(store)?.into_whole(store) {
+            Err(BackupError::Busy) => {}
+            result => return result,
+        }
+    }
+    read_outline(store)?.into_whole(store)
+}
+
+/// Reads and checks the manifest of a backup, and keeps only its outline.
+///
+/// # Errors
+/// As for [`read_manifest`].
+pub fn read_outline(store: &dyn Store) -> Result<Outline, BackupError> {
     match PageCache::default().load(store, MANIFEST) {
-        Ok(loaded) => Ok(loaded.manifest),
+        Ok(loaded) => Ok(loaded.outline),
         Err(BackupError::Missing) if store.head(MANIFEST_COPY)?.is_some() => Err(BackupError::Gone),
         Err(error) => Err(error),
     }
@@ -25,21 +41,21 @@ pub fn read_manifest(store: &dyn Store) -> Result<Manifest, BackupError> {
 
 /// Reads the manifest, or its older spare copy if the manifest is damaged or missing. Either may
 /// have lost pages.
-pub(super) fn salvage_manifest(store: &dyn Store) -> Result<Manifest, BackupError> {
-    let result = read_manifest(store);
+pub(super) fn salvage_outline(store: &dyn Store) -> Result<Outline, BackupError> {
+    let result = read_outline(store);
     if result.as_ref().is_err_and(is_damage) {
         for name in [MANIFEST, MANIFEST_COPY] {
-            if let Some(manifest) = if_usable(salvage_pages(store, name))? {
-                return Ok(manifest);
+            if let Some(outline) = if_usable(salvage_pages(store, name))? {
+                return Ok(outline);
             }
         }
     }
     result
 }
 
-/// Whether [`salvage_manifest`] has to do without the manifest as it is stored.
+/// Whether [`salvage_outline`] has to do without the manifest as it is stored.
 pub(super) fn is_manifest_damaged(store: &dyn Store) -> Result<bool, BackupError> {
-    match read_manifest(store) {
+    match read_outline(store) {
         Ok(_) => Ok(false),
         Err(error) if is_damage(&error) => Ok(true),
         Err(error) => Err(error),

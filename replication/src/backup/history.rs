@@ -25,8 +25,9 @@ use self::walk::{Piece, Visited, Walk};
 use super::elements::ElementCursor;
 use super::fetch::{is_manifest_damaged, read_checkpoint};
 use super::logs::{LogStore, logs_in};
-use super::manifest::{Checkpoint, Manifest, Object};
+use super::manifest::{Checkpoint, Manifest, Object, Span};
 use super::omitted::{Listing, load_listing};
+use super::outline::Outline;
 use super::restore::select::check_time;
 use super::source::Source;
 use super::store::Store;
@@ -41,14 +42,13 @@ const DAMAGED_RANGES_MAX: usize = 1024;
 pub struct LogBackup<'a> {
     /// The number of the log.
     pub log: u32,
-    /// Its manifest.
-    pub manifest: Manifest,
     /// Whether the manifest is corrupt, and was rebuilt or replaced by an older copy.
     pub is_manifest_salvaged: bool,
     /// The records in intact objects that an outdated manifest omits. They are read too.
     pub omitted_lsns: Option<LsnRange>,
     /// The store's error, if it refuses the listing that reveals an outdated manifest.
     pub refused_listing: Option<String>,
+    outline: Outline,
     store: LogStore<&'a dyn Store>,
 }
 
@@ -70,10 +70,10 @@ impl<'a> LogBackup<'a> {
     pub fn all(store: &'a dyn Store, salvages: bool) -> Result<Vec<LogBackup<'a>>, BackupError> {
         let mut backups = Vec::new();
         for (log, store) in logs_in(store)? {
-            let Listing { manifest, omitted, refusal } = load_listing(&store, salvages)?;
+            let Listing { outline, omitted, refusal } = load_listing(&store, salvages)?;
             backups.push(LogBackup {
                 log,
-                manifest,
+                outline,
                 is_manifest_salvaged: salvages && is_manifest_damaged(&store)?,
                 omitted_lsns: omitted.filter(|omitted| omitted.is_outdated).map(|one| one.lsns),
                 refused_listing: refusal.as_ref().map(ToString::to_string),
@@ -83,17 +83,25 @@ impl<'a> LogBackup<'a> {
         Ok(backups)
     }
 
+    /// Its manifest, without most of the old objects.
+    #[must_use]
+    pub fn manifest(&self) -> &Manifest {
+        &self.outline.sparse
+    }
+
     /// The LSN after the newest record.
     #[must_use]
     pub fn end_lsn(&self) -> Lsn {
-        self.manifest.end_place().map_or(Lsn::FIRST, |end| end.lsn)
+        self.outline.sparse.end_place().map_or(Lsn::FIRST, |end| end.lsn)
     }
 
     /// The latest time that can be a target. It includes the newest record.
     #[must_use]
     pub fn end_ms(&self) -> u64 {
         let newest = self.objects().next_back();
-        newest.map_or(0, |object| object.last_ms.saturating_add(1)).max(self.manifest.complete_ms)
+        newest
+            .map_or(0, |object| object.last_ms.saturating_add(1))
+            .max(self.outline.sparse.complete_ms)
     }
 
     /// Checks that a time can be mapped to a position.
@@ -101,21 +109,35 @@ impl<'a> LogBackup<'a> {
     /// # Errors
     /// Records that were dated ahead may have arrived before that time, or the store fails.
     pub fn check_time(&self, time_ms: u64) -> Result<(), RestoreError> {
-        check_time(&self.store, self.log, &self.manifest, time_ms)
+        check_time(&self.store, self.log, &self.outline, time_ms)
     }
 
     /// The uncompressed size of the objects.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.objects().map(|object| object.bytes).sum()
+        self.outline.estimate_bytes(|_, _| true)
     }
 
+    /// Only those of the outline.
     fn objects(&self) -> impl DoubleEndedIterator<Item = &Object> {
-        self.manifest.spans.iter().flat_map(|span| &span.objects)
+        self.outline.sparse.spans.iter().flat_map(|span| &span.objects)
     }
 
     fn checkpoints(&self) -> impl DoubleEndedIterator<Item = &Checkpoint> {
-        self.manifest.spans.iter().flat_map(|span| &span.checkpoints)
+        self.outline.sparse.spans.iter().flat_map(|span| &span.checkpoints)
+    }
+
+    /// The end of the last object before the one with this time; 0 if there is none.
+    fn end_lsn_before(&self, time_ms: u64) -> Result<Lsn, BackupError> {
+        let mut starts = self.manifest().spans.iter().map(Span::start_place);
+        if let Some(object) = self.outline.object_at(&self.store, time_ms)?
+            && starts.all(|start| start != object.start)
+        {
+            return Ok(object.start.lsn);
+        }
+        // The outline has both ends of each span.
+        let earlier = self.objects().take_while(|object| object.last_ms < time_ms);
+        Ok(earlier.last().map_or(Lsn::NONE, |object| object.end.lsn))
     }
 
     /// Starts with the newest intact checkpoint before the target. A replay from there is short,
@@ -131,10 +153,7 @@ impl<'a> LogBackup<'a> {
         let lsn_max = match target {
             Target::End => self.end_lsn(),
             Target::Lsn(lsn) => lsn,
-            Target::Time(time_ms) => {
-                let earlier = self.objects().take_while(|object| object.last_ms < time_ms);
-                earlier.last().map_or(Lsn::NONE, |object| object.end.lsn)
-            }
+            Target::Time(time_ms) => self.end_lsn_before(time_ms)?,
         };
         for checkpoint in self.checkpoints().rev().filter(|one| one.lsn <= lsn_max.get()) {
             let mut history = StreamHistory::new(is_watched.clone());
@@ -173,14 +192,14 @@ impl<'a> LogBackup<'a> {
             }
             Target::Time(time_ms) => {
                 replay.end_ms = time_ms;
-                let last = self.manifest.object_at(time_ms);
+                let last = self.outline.object_at(&self.store, time_ms)?;
                 walk_end_lsn = last.map_or(walk_end_lsn, |object| object.end.lsn);
             }
         }
         // The batch before the start has the time of the table.
         let lsns = Lsn::new(start_lsn.get().saturating_sub(1)).max(Lsn::FIRST)..walk_end_lsn;
         let visit = &mut |piece: Piece<'_>| replay.visit(piece);
-        Walk { store: &self.store, lsns, visit, progress }.run(&self.manifest)?;
+        Walk { store: &self.store, lsns, visit, progress }.run(&self.outline)?;
         if replay.end_ms >= self.end_ms() {
             replay.load_checkpoints_up_to(replay.end_lsn)?;
         }
@@ -199,7 +218,7 @@ impl<'a> LogBackup<'a> {
         progress: &mut dyn FnMut(Lsn, Lsn),
     ) -> Result<bool, RestoreError> {
         let commit_lsn = source.state().map_err(BackupError::from)?.commit_lsn;
-        let Some(mut position) = self.manifest.end_place() else { return Ok(false) };
+        let Some(mut position) = self.outline.sparse.end_place() else { return Ok(false) };
         // A log that ends before the backup has another history.
         if commit_lsn < position.lsn {
             return Ok(false);
@@ -253,13 +272,13 @@ impl<'a> LogBackup<'a> {
             }
             Ok(ControlFlow::Continue(()))
         };
-        Walk { store: &self.store, lsns, visit, progress }.run(&self.manifest)?;
+        Walk { store: &self.store, lsns, visit, progress }.run(&self.outline)?;
         Ok(extraction.finish())
     }
 
     /// Where a log begins that is restored up to `end_lsn`, and why it has no earlier records.
     fn start_of_log_at(&self, end_lsn: Lsn) -> Option<(Lsn, UnseenCause)> {
-        self.manifest.spans.iter().enumerate().rev().find_map(|(index, span)| {
+        self.outline.sparse.spans.iter().enumerate().rev().find_map(|(index, span)| {
             let checkpoint = span.checkpoints.iter().rfind(|one| one.lsn <= end_lsn.get())?;
             let first_lsn = Lsn::new(checkpoint.first_lsn.min(checkpoint.lsn));
             let follows_gap = index > 0 && first_lsn <= span.start_place().lsn;

@@ -9,11 +9,14 @@ use std::collections::BTreeMap;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::format::batch::BatchHeader;
 use cairnlog_engine::internals::{LackingSearch, LackingStream, ReplayedTable};
+use cairnlog_engine::replica::LogPosition;
 
 use super::BackupError;
-use super::elements::ElementCursor;
+use super::elements::{ElementCursor, disk_order};
 use super::fetch::{read_checkpoint, read_intact};
-use super::manifest::{Manifest, Object};
+use super::manifest::Object;
+use super::outline::Outline;
+use super::parallel::{in_order, readers_of};
 use super::plan::Plan;
 use super::store::Store;
 
@@ -24,12 +27,15 @@ use super::store::Store;
 /// An object that the search needs cannot be read.
 pub fn lacking_records(
     store: &dyn Store,
-    manifest: &Manifest,
+    outline: &Outline,
     end_lsn: Lsn,
 ) -> Result<Vec<LackingStream>, BackupError> {
+    let mut outline = outline.clone();
+    outline.expand_plan_start(store, end_lsn)?;
+    let manifest = &outline.sparse;
     match manifest.plan(end_lsn) {
         Some(plan) if manifest.spans.iter().any(|span| span.start == plan.start) => {
-            lacking_in_plan(store, &plan, end_lsn)
+            lacking_in_plan(store, &outline, &plan, end_lsn)
         }
         // A plan starts later than its span only where the log itself did.
         _ => Ok(Vec::new()),
@@ -37,21 +43,24 @@ pub fn lacking_records(
 }
 
 /// The living records that a restore of the whole backup has before a cut, and lacks after it.
+/// Both outlines must show where that restore starts.
 pub(super) fn dropped_by_cut(
     store: &dyn Store,
-    before: &Manifest,
-    after: &Manifest,
+    before: &Outline,
+    after: &Outline,
 ) -> Result<Vec<LackingStream>, BackupError> {
-    let end_lsn = before.end_place().unwrap_or_default().lsn;
-    let (Some(before), Some(after)) = (before.plan(end_lsn), after.plan(end_lsn)) else {
+    let end_lsn = before.sparse.end_place().unwrap_or_default().lsn;
+    let (Some(old_plan), Some(new_plan)) =
+        (before.sparse.plan(end_lsn), after.sparse.plan(end_lsn))
+    else {
         return Ok(Vec::new());
     };
-    if before.start == after.start {
+    if old_plan.start == new_plan.start {
         return Ok(Vec::new());
     }
-    let mut dropped = lacking_in_plan(store, &after, end_lsn)?;
+    let mut dropped = lacking_in_plan(store, after, &new_plan, end_lsn)?;
     if !dropped.is_empty() {
-        let earlier = lacking_in_plan(store, &before, end_lsn)?;
+        let earlier = lacking_in_plan(store, before, &old_plan, end_lsn)?;
         let earlier: BTreeMap<_, _> = earlier.iter().map(|stream| (stream.id, stream)).collect();
         for stream in &mut dropped {
             match earlier.get(&stream.id) {
@@ -69,6 +78,7 @@ pub(super) fn dropped_by_cut(
 
 fn lacking_in_plan(
     store: &dyn Store,
+    outline: &Outline,
     plan: &Plan<'_>,
     end_lsn: Lsn,
 ) -> Result<Vec<LackingStream>, BackupError> {
@@ -87,21 +97,28 @@ fn lacking_in_plan(
     let mut table = read_checkpoint(store, newest, |content| {
         ReplayedTable::from_checkpoint(content, newest_lsn, end_lsn)
     })?;
-    for object in plan.objects.iter().filter(|object| object.end.lsn > newest_lsn) {
-        each_batch(store, object, &mut |header, batch| {
+    for run in outline.runs(store, |from, to| to.lsn > newest_lsn && from.lsn < end_lsn) {
+        each_batch_of(store, &run?, &mut |header, batch| {
             table.add(header, batch).map_err(|error| BackupError::Checkpoint(error.to_string()))
         })?;
     }
 
     let mut search = LackingSearch::new(&table, first_lsn);
-    for object in plan.objects.iter().take_while(|object| object.start.lsn.get() < oldest.lsn) {
-        if !search.wants_batches() {
-            break;
+    let is_early = |from: LogPosition, to: LogPosition| {
+        disk_order(to) > disk_order(start.at) && from.lsn.get() < oldest.lsn
+    };
+    let mut runs = outline.runs(store, is_early);
+    while search.wants_batches()
+        && let Some(run) = runs.next()
+    {
+        for object in run? {
+            if search.wants_batches() {
+                each_batch_of(store, &[object], &mut |header, batch| {
+                    search.add(header, batch);
+                    Ok(())
+                })?;
+            }
         }
-        each_batch(store, object, &mut |header, batch| {
-            search.add(header, batch);
-            Ok(())
-        })?;
     }
     read_checkpoint(store, oldest, |content| search.end_with(content))?;
     Ok(search.finish())
@@ -110,18 +127,23 @@ fn lacking_in_plan(
 /// Receives the header and the bytes of a batch.
 type Visitor<'a> = dyn FnMut(&BatchHeader, &[u8]) -> Result<(), BackupError> + 'a;
 
-/// Reads an object, and visits its batches.
-pub(super) fn each_batch(
+/// Reads objects, and visits their batches in order.
+pub(super) fn each_batch_of(
     store: &dyn Store,
-    object: &Object,
+    objects: &[Object],
     visit: &mut Visitor<'_>,
 ) -> Result<(), BackupError> {
-    let content = read_intact(store, object.to_ref())?;
-    let mut cursor = ElementCursor::new(&content, object.start);
-    while let Some(element) = cursor.next()? {
-        if let Some(header) = &element.batch {
-            visit(header, &content[element.range])?;
+    let read = |object: &Object| read_intact(store, object.to_ref());
+    in_order(readers_of(store), objects, &read, |contents| {
+        for (object, content) in objects.iter().zip(contents) {
+            let content = content?;
+            let mut cursor = ElementCursor::new(&content, object.start);
+            while let Some(element) = cursor.next()? {
+                if let Some(header) = &element.batch {
+                    visit(header, &content[element.range])?;
+                }
+            }
         }
-    }
-    Ok(())
+        Ok(())
+    })
 }

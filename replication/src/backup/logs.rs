@@ -90,6 +90,15 @@ impl<S: Deref<Target: Store> + Send + Sync + fmt::Debug> Store for LogStore<S> {
     fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
         self.store.list(&self.path(folder))
     }
+
+    fn list_range(
+        &self,
+        folder: &str,
+        after: &str,
+        before: Option<&str>,
+    ) -> Result<Vec<String>, StoreError> {
+        self.store.list_range(&self.path(folder), after, before)
+    }
 }
 
 /// The logs of a backup with their numbers, log 1 first.

@@ -28,8 +28,8 @@ use cairnlog_engine::replica::{LogPosition, LogStart};
 use serde::{Deserialize, Serialize};
 
 pub(super) use encoding::{
-    PageTexts, StoredStart, checkpoint_in, checkpoint_lines, epoch_lines, is_object_name,
-    object_end_in, object_lines, objects_in,
+    CONTRADICTION, PageTexts, StoredStart, checkpoint_in, checkpoint_lines, epoch_lines,
+    first_object_in, is_object_name, object_end_in, object_lines, objects_in,
 };
 pub(super) use head::{Head, Lease, PageId, SpanPages};
 
@@ -153,6 +153,14 @@ impl Object {
         if self.start.segment == self.end.segment { self.start.offset } else { 0 }
     }
 
+    /// Whether the object ends later in the segment of its start, or in the next one (MANIFEST-1).
+    pub(super) fn advances(&self) -> bool {
+        let Object { start, end, .. } = self;
+        let is_in_same_segment = end.segment == start.segment && end.offset > start.offset;
+        let is_in_next_segment = start.segment.checked_add(1) == Some(end.segment);
+        (is_in_same_segment || is_in_next_segment) && end.lsn >= start.lsn
+    }
+
     pub(super) fn to_ref(&self) -> ObjectRef<'_> {
         ObjectRef { name: self.name(), bytes: self.bytes, digest: self.content_digest() }
     }
@@ -274,6 +282,13 @@ impl Span {
         later.take_while(|object| object.end.segment == segment).any(|object| object.name() == name)
     }
 
+    /// Whether an object with this segment and end offset would lie between two listed ones.
+    fn omits(&self, end: (u64, u64)) -> bool {
+        let place_of = |position: LogPosition| (position.segment, position.offset);
+        let index = self.objects.partition_point(|object| place_of(object.end) < end);
+        index > 0 && self.objects.get(index).is_some_and(|next| end <= place_of(next.start))
+    }
+
     /// Whether a part of the checkpoint at this LSN has this name.
     fn lists_part(&self, lsn: u64, name: &str) -> bool {
         // Decoding does not check that the checkpoints are in order.
@@ -325,6 +340,22 @@ impl Manifest {
             _ => false,
         }
     }
+
+    /// Whether this is the sparse manifest of an outline, and an abridged page may have the name.
+    pub(super) fn omits(&self, name: &str) -> bool {
+        let Some((SEGMENTS, rest)) = name.split_once('/') else { return false };
+        end_in(rest).is_some_and(|end| self.spans.iter().any(|span| span.omits(end)))
+    }
+}
+
+/// The segment in the name of an object of batches.
+pub(super) fn segment_in(name: &str) -> Option<u64> {
+    number_in(name.strip_prefix(SEGMENTS)?.strip_prefix('/')?)
+}
+
+/// The segment and the end offset in the name of an object, after its folder.
+pub(super) fn end_in(name: &str) -> Option<(u64, u64)> {
+    Some((number_in(name)?, name.split('-').nth(2)?.parse().ok()?))
 }
 
 /// The segment or the LSN with which a name begins, after its folder.

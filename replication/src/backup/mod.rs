@@ -23,9 +23,11 @@ mod fetch;
 mod folders;
 mod history;
 mod lacking;
+mod listing;
 mod logs;
 mod manifest;
 mod omitted;
+mod outline;
 mod pages;
 mod parallel;
 mod plan;
@@ -52,6 +54,8 @@ pub use erase::count_key;
 pub(crate) use erase::erase_copied;
 pub use erase::{BackupErasure, erase};
 pub use fetch::read_manifest;
+#[doc(hidden)]
+pub use fetch::read_outline;
 pub(crate) use folders::url_of_lineage;
 #[doc(hidden)]
 pub use history::{LogBackup, Replayed};
@@ -61,6 +65,8 @@ pub use logs::{LogStore, directories, directory_of, logs_in};
 pub(crate) use logs::{PACKING_FILE_NAME, allow_default_packing, has_log};
 pub(crate) use manifest::fuzzing;
 pub use manifest::{Checkpoint, Manifest, ManifestError, Object, Span};
+#[doc(hidden)]
+pub use outline::Outline;
 pub use plan::Restorable;
 pub(crate) use prune::prune_before;
 pub use prune::{Kept, Pruned, prune};

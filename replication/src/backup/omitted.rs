@@ -16,8 +16,8 @@
 //!  OMITTED-3. Only a refused listing ends the search without an error, and the caller is told.
 //!      Test: `a_refused_listing_is_reported` in tests/each_call.rs.
 //!
-//! Bounds: one listing of the objects, and one object in memory. Only unlisted objects that end
-//! after the manifest are read.
+//! Bounds: a listing from the newest segment on, and one object in memory. Only unlisted objects
+//! that end after the manifest are read.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,8 +29,10 @@ use cairnlog_engine::{Lsn, LsnRange};
 use super::BackupError;
 use super::copy::REMOVED_MS;
 use super::elements::{ElementCursor, disk_order};
-use super::fetch::{if_usable, read_manifest, salvage_manifest};
+use super::fetch::{if_usable, read_outline, salvage_outline};
+use super::listing::list_segments;
 use super::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest, Object, SEGMENTS, Span};
+use super::outline::Outline;
 use super::pages::{describe_object, read_head, salvage_pages};
 use super::store::{OBJECT_BYTES_MAX, Store, StoreError};
 use crate::events::now_ms;
@@ -43,7 +45,7 @@ const HANDOVER_MS: u64 = 1000;
 
 /// A manifest that includes the objects which the stored one omits.
 pub(super) struct Listing {
-    pub(super) manifest: Manifest,
+    pub(super) outline: Outline,
     pub(super) omitted: Option<Omitted>,
     /// Set if the store does not list its objects, so that omitted ones may be unknown.
     pub(super) refusal: Option<StoreError>,
@@ -59,21 +61,33 @@ pub(super) struct Omitted {
     pub(super) is_outdated: bool,
 }
 
+/// Whether the present manifest lists an object. `None` if it is too damaged to tell.
+pub(super) fn is_still_listed(
+    store: &dyn Store,
+    salvages: bool,
+    name: &str,
+) -> Result<Option<bool>, BackupError> {
+    if_usable(load_listing(store, salvages).and_then(|current| current.outline.lists(store, name)))
+}
+
 /// Reads the manifest, and adds what it omits. With `salvages`, a damaged manifest is replaced.
 pub(super) fn load_listing(store: &dyn Store, salvages: bool) -> Result<Listing, BackupError> {
-    let stored = if salvages { salvage_manifest(store)? } else { read_manifest(store)? };
+    let stored = if salvages { salvage_outline(store)? } else { read_outline(store)? };
     complete(store, &stored)
 }
 
 /// Adds the objects that `stored` omits.
-pub(super) fn complete(store: &dyn Store, stored: &Manifest) -> Result<Listing, BackupError> {
+pub(super) fn complete(store: &dyn Store, stored: &Outline) -> Result<Listing, BackupError> {
     let newer_copy = newer_spare_copy(store)?;
     let mut is_outdated = newer_copy.is_some();
-    let mut manifest = newer_copy.unwrap_or_else(|| stored.clone());
+    let mut outline = newer_copy.unwrap_or_else(|| stored.clone());
+    let stored = &stored.sparse;
+    let last_segment = outline.sparse.end_place().map_or(0, |end| end.segment);
+    outline.expand(store, |_, end| end.segment >= last_segment)?;
     let mut refusal = None;
-    match store.list(SEGMENTS) {
+    match list_segments(store, &(last_segment..u64::MAX)) {
         Ok(names) => {
-            if let Some(last) = add_unlisted_objects(store, &names, &mut manifest)? {
+            if let Some(last) = add_unlisted_objects(store, &names, &mut outline.sparse)? {
                 is_outdated = is_outdated || was_put_back(store, stored, &last)?;
             }
         }
@@ -83,15 +97,17 @@ pub(super) fn complete(store: &dyn Store, stored: &Manifest) -> Result<Listing, 
     }
 
     let stored_end = stored.end_place().unwrap_or(LogPosition::START);
-    let objects = manifest.spans.iter().flat_map(|span| &span.objects);
-    let objects = objects.filter(|object| disk_order(object.end) > disk_order(stored_end)).count();
-    let end_lsn = manifest.end_place().map_or(stored_end.lsn, |end| end.lsn);
+    let mut objects = 0;
+    for run in outline.runs(store, |_, end| disk_order(end) > disk_order(stored_end)) {
+        objects += run?.len();
+    }
+    let end_lsn = outline.sparse.end_place().map_or(stored_end.lsn, |end| end.lsn);
     let omitted = Omitted { objects: objects as u64, lsns: stored_end.lsn..end_lsn, is_outdated };
-    Ok(Listing { manifest, omitted: (is_outdated || objects > 0).then_some(omitted), refusal })
+    Ok(Listing { outline, omitted: (is_outdated || objects > 0).then_some(omitted), refusal })
 }
 
 /// The spare copy, if it is newer than the manifest. A damaged one proves nothing.
-fn newer_spare_copy(store: &dyn Store) -> Result<Option<Manifest>, BackupError> {
+fn newer_spare_copy(store: &dyn Store) -> Result<Option<Outline>, BackupError> {
     // In this order, a running copier cannot make the spare copy seem newer.
     let Some(spare) = if_usable(read_head(store, MANIFEST_COPY))? else { return Ok(None) };
     let Some(head) = if_usable(read_head(store, MANIFEST))? else { return Ok(None) };

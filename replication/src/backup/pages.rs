@@ -1,5 +1,5 @@
-//! Reads manifests with their pages. `writing` moves entries into pages, `removal` deletes pages,
-//! `salvage` does without lost ones, and `tail` reads only the newer ones.
+//! Reads the outlines of manifests. `writing` moves entries into pages, `removal` deletes pages,
+//! `salvage` does without lost ones, and `tail` reads only those after a cursor.
 //!
 //! Invariants, with their tests in pages/tests.rs
 //!  BACKUPPAGE-1. A page is stored before a head lists it, and never changes.
@@ -21,28 +21,35 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::BackupError;
-use super::manifest::{Head, Manifest, PageId, PageTexts};
+use super::elements::disk_order;
+use super::manifest::{CONTRADICTION, Head, PageId, PageTexts, objects_in};
+use super::outline::{Outline, Page, Pages};
 use super::parallel::in_order;
 use super::store::{Store, StoreError, Version};
-pub(super) use removal::{delete_removed, delete_unlisted_pages, fold_removed, fold_unlisted};
+pub(super) use removal::{
+    delete_removed, delete_unlisted_pages, fold_removed, fold_unlisted, store_removal_lists,
+};
 pub(super) use salvage::{describe_object, salvage_pages};
 pub(super) use tail::{Cursor, Tail};
 pub(super) use writing::PageWriter;
+use writing::count_mergeable_pages;
 
 /// The maximum number of attempts to read a manifest whose pages others keep replacing.
-const ATTEMPTS_MAX: usize = 20;
+pub(super) const ATTEMPTS_MAX: usize = 20;
 
 /// The pages that one operation has read or written. An operation that loses a race repeats only
 /// what has changed. Otherwise it could never overtake a copier on a slow store.
 #[derive(Debug, Default)]
 pub(super) struct PageCache {
     texts: PageTexts,
+    /// The pages of objects whose text is not kept.
+    abridged: BTreeMap<PageId, Page>,
     written: BTreeSet<PageId>,
 }
 
-/// A manifest with all its entries, and the stored head from which it was read.
+/// The outline of a manifest, and the stored head from which it was read.
 pub(super) struct Loaded {
-    pub(super) manifest: Manifest,
+    pub(super) outline: Outline,
     pub(super) head: Head,
     pub(super) version: Version,
 }
@@ -54,13 +61,23 @@ pub(super) enum FetchedPage {
 }
 
 impl PageCache {
+    /// A cache that has the pages of an earlier outline.
+    pub(super) fn knowing(outline: &Outline) -> PageCache {
+        let abridged = outline.known_pages().map(|page| (page.id, page.clone())).collect();
+        PageCache { abridged, ..PageCache::default() }
+    }
+
     /// Reads the manifest with this name. Fails with [`BackupError::Missing`] if there is none.
-    pub(super) fn load(&mut self, store: &dyn Store, name: &str) -> Result<Loaded, BackupError> {
+    pub(super) fn load(
+        &mut self,
+        store: &dyn Store,
+        name: &'static str,
+    ) -> Result<Loaded, BackupError> {
         for _ in 0..ATTEMPTS_MAX {
             let (bytes, version) = store.get(name)?.ok_or(BackupError::Missing)?;
             let head = Head::decode(&bytes)?;
-            match self.read_all(store, name, head.page_ids()) {
-                Ok(()) => return Ok(Loaded { manifest: head.join(&self.texts)?, head, version }),
+            match self.read_pages(store, name, &head, &mut |_, error| Err(error)) {
+                Ok(()) => return Ok(Loaded { outline: self.outline(&head, name)?, head, version }),
                 Err(BackupError::Busy) => {}
                 Err(error) => return Err(error),
             }
@@ -68,20 +85,50 @@ impl PageCache {
         Err(BackupError::Busy)
     }
 
-    /// Reads those of the pages that it does not have yet.
-    fn read_all(
+    /// Reads the pages of `head` that it does not have yet. `recover` gets each failed read, and
+    /// may return a text in its place.
+    fn read_pages(
         &mut self,
         store: &dyn Store,
         head_name: &str,
-        ids: impl Iterator<Item = PageId>,
+        head: &Head,
+        recover: &mut dyn FnMut(PageId, BackupError) -> Result<String, BackupError>,
     ) -> Result<(), BackupError> {
-        let ids: Vec<_> = ids.filter(|id| !self.texts.contains_key(id)).collect();
+        let mut abridgeable = BTreeSet::new();
+        for ids in head.pages.iter().map(|span| &span.objects) {
+            // A copier may merge and delete the newest pages while a long job needs them.
+            abridgeable.extend(ids[..ids.len() - count_mergeable_pages(ids)].iter().copied());
+        }
+        let is_known = |id: &PageId| {
+            self.texts.contains_key(id)
+                || (abridgeable.contains(id) && self.abridged.contains_key(id))
+        };
+        let ids: Vec<_> = head.page_ids().filter(|id| !is_known(id)).collect();
         in_order(store.requests_max(), &ids, &|id| read_page(store, head_name, *id), |texts| {
-            for (id, text) in ids.iter().zip(texts) {
-                self.texts.insert(*id, text?);
+            for (id, text) in ids.iter().copied().zip(texts) {
+                match text {
+                    Ok(text) if abridgeable.contains(&id) => {
+                        self.abridged.insert(id, Page::of(id, &text).ok_or(CONTRADICTION)?);
+                    }
+                    text => _ = self.texts.insert(id, text.or_else(|error| recover(id, error))?),
+                }
             }
             Ok(())
         })
+    }
+
+    /// Joins a head and its pages, which must have been read.
+    fn outline(&self, head: &Head, head_name: &'static str) -> Result<Outline, BackupError> {
+        let mut abridged = Pages::new();
+        let sparse = head.join(&self.texts, &mut |id, start| {
+            if let Some(text) = self.texts.get(&id) {
+                return objects_in(text, start);
+            }
+            let page = self.abridged.get(&id)?.starting_at(start)?;
+            let landmarks = page.landmarks.clone();
+            abridged.insert(disk_order(start), page).is_none().then_some(landmarks)
+        })?;
+        Ok(Outline::new(sparse, abridged, head_name))
     }
 
     fn read(

@@ -55,3 +55,19 @@ pub(super) fn try_each<T: Sync, E: Send>(
 ) -> Result<(), E> {
     in_order(store.requests_max(), items, request, |results| results.collect())
 }
+
+/// Like [`in_order`], for a test that lets the caller skip its own look at an item. No item passes
+/// if `width` is 1, because the test would then save no time.
+pub(super) fn screen<T: Sync, X>(
+    width: usize,
+    items: &[T],
+    passes: &(dyn Fn(&T) -> bool + Sync),
+    consume: impl FnOnce(&mut dyn Iterator<Item = bool>) -> X,
+) -> X {
+    in_order(width, items, &|item| width > 1 && passes(item), consume)
+}
+
+/// The number of threads with which the jobs of a server read whole objects from this store.
+pub(super) fn readers_of(store: &dyn Store) -> usize {
+    store.requests_max().clamp(1, READERS_MAX)
+}

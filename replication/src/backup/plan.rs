@@ -76,7 +76,8 @@ impl Span {
         let object = &self.objects[index];
         // A log starts with the header of a segment.
         let begins_segment = object.end.segment > object.start.segment;
-        if !begins_segment {
+        // In an outline, the previous object may be unknown.
+        if !begins_segment || self.objects[index - 1].end != object.start {
             return None;
         }
         let started = self.epoch_entry(object.start.epoch)?;
@@ -85,7 +86,7 @@ impl Span {
 
     /// The index of the last object at which a log can start and still contain `lsn`. Falls back to
     /// 0, because a log can always start at the first object.
-    fn start_index_for(&self, lsn: Lsn) -> usize {
+    pub(super) fn start_index_for(&self, lsn: Lsn) -> usize {
         let end = self.objects.partition_point(|object| object.start.lsn <= lsn);
         (1..end).rev().find(|index| self.start_at(*index).is_some()).unwrap_or(0)
     }
@@ -217,12 +218,6 @@ impl Manifest {
             checkpoints: &checkpoints[too_old_count..],
             epoch: start_epoch.max(end_epoch),
         })
-    }
-
-    /// The object with the first batch at or after a time; `None` if there is none.
-    pub(super) fn object_at(&self, time_ms: u64) -> Option<&Object> {
-        let mut objects = self.spans.iter().flat_map(|span| &span.objects);
-        objects.find(|object| object.last_ms >= time_ms)
     }
 
     /// The cut that keeps what is needed to restore to the newest `count` checkpoints or later, and

@@ -23,10 +23,11 @@ use cairnlog_engine::internals::LackingStream;
 use cairnlog_engine::{Lsn, LsnRange};
 
 use super::compact::{CheckedRound, Compacted, Observer, Round, unreadable_name};
-use super::edit::{Edited, edit_manifest};
+use super::edit::{Change, Edited, edit_manifest};
 use super::lacking::dropped_by_cut;
 use super::logs::logs_in;
-use super::manifest::{FORMAT_COMPACTED, Head, MANIFEST, Manifest, SEGMENTS};
+use super::manifest::{FORMAT_COMPACTED, Head, MANIFEST, Manifest};
+use super::outline::Outline;
 use super::pages::{Loaded, PageCache};
 use super::plan::Cut;
 use super::room::{Room, sweep_if_full};
@@ -58,20 +59,16 @@ pub struct Pruned {
     pub compaction_freed_bytes: u64,
 }
 
-impl From<Edited> for Pruned {
-    fn from(edited: Edited) -> Pruned {
-        Pruned { objects: edited.unlisted, manifest: Some(edited.manifest), ..Pruned::default() }
-    }
-}
-
 /// What a prune has done in the backup of one log, or would do.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct LogPrune {
     /// The number of the log.
     pub log: u32,
-    /// The objects have their names in the whole backup.
+    /// The objects have their names in the whole backup. It has no manifest.
     pub pruned: Pruned,
+    /// The manifest after these objects are removed.
+    pub outline: Outline,
     /// The records that a restore of the whole backup has before the prune, and lacks after it.
     pub dropped_lsns: LsnRange,
     /// The streams with living records among them, or why that is unknown.
@@ -130,15 +127,19 @@ pub fn prune(
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Pruned, BackupError> {
     let mut total = Pruned::default();
-    for LogPrune { pruned, unfinished, .. } in prune_logs(store, kept, is_confirmed, progress)? {
+    for LogPrune { pruned, outline, unfinished, .. } in
+        prune_logs(store, kept, is_confirmed, progress)?
+    {
         if let Some(unfinished) = unfinished {
             return Err(unfinished.cause);
         }
         total.objects.extend(pruned.objects);
         total.compacted_objects += pruned.compacted_objects;
         total.compaction_freed_bytes += pruned.compaction_freed_bytes;
-        // Log 1 comes first, so this keeps its manifest.
-        total.manifest = total.manifest.or(pruned.manifest);
+        // Log 1 comes first.
+        if total.manifest.is_none() {
+            total.manifest = Some(outline.into_whole(store)?);
+        }
     }
     Ok(total)
 }
@@ -182,7 +183,7 @@ pub fn prune_logs(
 
         // The other logs retain everything since log 1's oldest checkpoint, so that all logs can be
         // restored to the same points in time.
-        let spans = reports[0].pruned.manifest.iter().flat_map(|manifest| &manifest.spans);
+        let spans = reports[0].outline.sparse.spans.iter();
         if let Some(oldest) = spans.flat_map(|span| &span.checkpoints).next() {
             let since_ms = oldest.time_ms.min(since_ms.unwrap_or(u64::MAX));
             policy = Policy { checkpoints: 1, since_ms: Some(since_ms) };
@@ -198,7 +199,7 @@ pub(crate) fn prune_before(
     observer: &mut Observer<'_>,
 ) -> Result<Option<Unfinished>, BackupError> {
     let policy = Policy { checkpoints: 1, since_ms: Some(since_ms) };
-    Ok(prune_log(store, policy, Mode::Delete, observer)?.unfinished)
+    Ok(prune_log(store, policy, Mode::DeleteUnnamed, observer)?.unfinished)
 }
 
 /// [`Kept`] with a point in time, in milliseconds since 1970, instead of a period.
@@ -212,14 +213,17 @@ struct Policy {
 enum Mode {
     DryRun,
     Delete,
+    /// Leaves [`Pruned::objects`] empty, because the names of years would not fit into a server.
+    DeleteUnnamed,
 }
 
 impl LogPrune {
     /// The report of a prune that changes nothing.
-    fn unchanged(manifest: Manifest) -> LogPrune {
+    fn unchanged(outline: Outline) -> LogPrune {
         LogPrune {
             log: 1,
-            pruned: Pruned { manifest: Some(manifest), ..Pruned::default() },
+            pruned: Pruned::default(),
+            outline,
             dropped_lsns: Lsn::NONE..Lsn::NONE,
             dropped_streams: Ok(Vec::new()),
             horizon_lsn: None,
@@ -234,37 +238,29 @@ fn prune_log(
     mode: Mode,
     observer: &mut Observer<'_>,
 ) -> Result<LogPrune, BackupError> {
-    let Loaded { manifest, head: Head { format, .. }, .. } =
+    let Loaded { outline, head: Head { format, .. }, .. } =
         PageCache::default().load(store, MANIFEST)?;
-    if mode == Mode::Delete {
+    if mode != Mode::DryRun {
         sweep_if_full(store)?;
     }
-    let recent_lsn = policy.since_ms.map_or(Lsn::MAX, |ms| first_recent_end(&manifest, ms)).get();
-    let checkpoints = manifest.spans.iter().flat_map(|span| &span.checkpoints);
-    let recent_count = checkpoints.filter(|checkpoint| checkpoint.lsn >= recent_lsn).count();
-    let count = policy.checkpoints.max(recent_count + 1);
-    let Some(cut) = manifest.cut_for(policy.since_ms, count) else {
-        return Ok(LogPrune::unchanged(manifest));
+    let Some(PlannedCut { cut, is_old_enough }) = plan_cut(store, &outline, policy)? else {
+        return Ok(LogPrune::unchanged(outline));
     };
-    let apply_cut = |manifest: &mut Manifest| manifest.cut(&cut);
-    let planned = Edited::of(manifest.clone(), &apply_cut)?;
+    let change = Change::of_cut(&cut);
+    let planned = Edited::of(store, outline.clone(), &change)?;
     let room = Room::new(store, &planned);
 
-    // Compaction makes a restore to a time before the checkpoint impossible. In a young backup,
-    // even the oldest checkpoint is too recent for that (PRUNE-2).
-    let is_old_enough = policy.since_ms.is_none_or(|since_ms| cut.checkpoint.time_ms <= since_ms)
-        && cut.checkpoint.lsn < recent_lsn;
+    let mut report = LogPrune::unchanged(planned.outline.clone());
     let mut round = None;
-    let mut unfinished = None;
     // Turning compaction on raises the format, so a lower format means that compaction is off.
     if is_old_enough && format >= FORMAT_COMPACTED {
-        match checked_round(&room, &manifest, &planned, &cut, observer) {
+        match checked_round(&room, &outline, &planned, &cut, observer) {
             Ok(checked) => round = checked,
             Err(cause) if unreadable_name(&cause).is_some() => {
                 let cuts = cuts_without_check(&planned, &cut, &cause);
-                unfinished = Some(Unfinished { cause, objects: None });
+                report.unfinished = Some(Unfinished { cause, objects: None });
                 if !cuts {
-                    return Ok(LogPrune { unfinished, ..LogPrune::unchanged(manifest) });
+                    return Ok(LogPrune { outline, ..report });
                 }
             }
             Err(error) => return Err(error),
@@ -272,39 +268,75 @@ fn prune_log(
     }
 
     // With a period, the backup keeps all records that the log had.
-    let mut dropped_lsns = Lsn::NONE..Lsn::NONE;
-    let mut dropped_streams = Ok(Vec::new());
     if policy.since_ms.is_none() {
-        dropped_lsns = first_restored_lsn(&manifest)..first_restored_lsn(&planned.manifest);
-        dropped_streams = dropped_by_cut(store, &manifest, &planned.manifest);
+        let before = with_start_of_restore(store, &outline)?;
+        let after = with_start_of_restore(store, &planned.outline)?;
+        report.dropped_lsns = first_restored_lsn(&before)..first_restored_lsn(&after);
+        report.dropped_streams = dropped_by_cut(store, &before, &after);
+    }
+    if mode != Mode::DeleteUnnamed {
+        report.pruned.objects = planned.unlisted.read_all(store)?;
+    }
+    report.horizon_lsn = round.as_ref().and_then(CheckedRound::horizon_lsn);
+    if mode == Mode::DryRun {
+        return Ok(report);
     }
 
-    let horizon_lsn = round.as_ref().and_then(CheckedRound::horizon_lsn);
-    let pruned = if mode == Mode::DryRun || (round.is_none() && planned.unlisted.is_empty()) {
-        planned.clone().into()
-    } else if let Some(round) = round {
-        let Compacted { edited, objects, freed_bytes, skipped_objects, obstacle } =
-            round.run(&manifest, observer)?;
-        unfinished = obstacle.map(|cause| Unfinished { cause, objects: Some(skipped_objects) });
-        Pruned { compacted_objects: objects, compaction_freed_bytes: freed_bytes, ..edited.into() }
-    } else {
+    if let Some(round) = round {
+        let Compacted { outline, objects, freed_bytes, skipped_objects, obstacle } =
+            round.run(&outline, observer)?;
+        report.outline = outline;
+        report.pruned.compacted_objects = objects;
+        report.pruned.compaction_freed_bytes = freed_bytes;
+        report.unfinished =
+            obstacle.map(|cause| Unfinished { cause, objects: Some(skipped_objects) });
+    } else if !planned.unlisted.is_empty() {
         // The deletions are not interrupted, because the manifest has already changed.
-        edit_manifest(&room, format, &apply_cut, &mut |current| _ = observer(current))?.into()
+        let progress = &mut |current| _ = observer(current);
+        let cache = PageCache::knowing(&outline);
+        report.outline = edit_manifest(&room, cache, format, &change, progress)?.outline;
+    }
+    Ok(report)
+}
+
+struct PlannedCut {
+    cut: Cut,
+    /// Whether a prune may compact by its checkpoint.
+    is_old_enough: bool,
+}
+
+/// `None` if the backup has no checkpoint.
+fn plan_cut(
+    store: &dyn Store,
+    outline: &Outline,
+    policy: Policy,
+) -> Result<Option<PlannedCut>, BackupError> {
+    let recent_lsn = match policy.since_ms {
+        Some(since_ms) => first_recent_end(store, outline, since_ms)?.get(),
+        None => Lsn::MAX.get(),
     };
-    Ok(LogPrune { log: 1, pruned, dropped_lsns, dropped_streams, horizon_lsn, unfinished })
+    let checkpoints = outline.sparse.spans.iter().flat_map(|span| &span.checkpoints);
+    let recent_count = checkpoints.filter(|checkpoint| checkpoint.lsn >= recent_lsn).count();
+    let count = policy.checkpoints.max(recent_count + 1);
+    let Some(cut) = outline.sparse.cut_for(policy.since_ms, count) else { return Ok(None) };
+    // Compaction makes a restore to a time before the checkpoint impossible. In a young backup,
+    // even the oldest checkpoint is too recent for that (PRUNE-2).
+    let is_old_enough = policy.since_ms.is_none_or(|since_ms| cut.checkpoint.time_ms <= since_ms)
+        && cut.checkpoint.lsn < recent_lsn;
+    Ok(Some(PlannedCut { cut, is_old_enough }))
 }
 
 /// The compaction that goes with a cut. `None` if compaction is off, or nothing would change.
 fn checked_round<'a>(
     room: &'a Room<'a>,
-    manifest: &Manifest,
+    outline: &Outline,
     planned: &Edited,
     cut: &'a Cut,
     observer: &mut Observer<'_>,
 ) -> Result<Option<CheckedRound<'a>>, BackupError> {
-    let round = Round::routine(room, &planned.manifest, cut)?;
+    let round = Round::routine(room, &planned.outline, cut)?;
     let round = round.filter(|round| round.has_objects() || !planned.unlisted.is_empty());
-    round.map(|round| round.check(manifest, observer)).transpose()
+    round.map(|round| round.check(outline, observer)).transpose()
 }
 
 /// Whether to apply a cut whose checkpoint could not be checked (PRUNE-4). No later prune can make
@@ -317,20 +349,30 @@ fn cuts_without_check(planned: &Edited, cut: &Cut, cause: &BackupError) -> bool 
         return false;
     }
     let unreadable = unreadable_name(cause).unwrap_or_default();
-    let mut names = planned.unlisted.iter().map(|(name, _)| name);
-    names.any(|name| name.starts_with(SEGMENTS) || unreadable.ends_with(name.as_str()))
+    let mut names = planned.unlisted.others.iter().map(|(name, _)| name);
+    planned.unlisted.has_batches() || names.any(|name| unreadable.ends_with(name.as_str()))
+}
+
+/// A copy of the outline that shows where a restore of the whole backup starts.
+fn with_start_of_restore(store: &dyn Store, outline: &Outline) -> Result<Outline, BackupError> {
+    let mut copy = outline.clone();
+    copy.expand_plan_start(store, outline.sparse.end_place().unwrap_or_default().lsn)?;
+    Ok(copy)
 }
 
 /// The first record of a log that is restored from the whole backup.
-fn first_restored_lsn(manifest: &Manifest) -> Lsn {
-    let plan = manifest.plan(manifest.end_place().unwrap_or_default().lsn);
+fn first_restored_lsn(Outline { sparse, .. }: &Outline) -> Lsn {
+    let plan = sparse.plan(sparse.end_place().unwrap_or_default().lsn);
     plan.and_then(|plan| plan.start).map_or(Lsn::FIRST, |start| start.at.lsn)
 }
 
 /// The end of the first object whose last record is dated after `since_ms` (PRUNE-3). Timestamps in
 /// the future are ignored, because they would block all prunes until that time.
-fn first_recent_end(manifest: &Manifest, since_ms: u64) -> Lsn {
-    let kept_ms = since_ms.saturating_add(1)..=now_ms();
-    let mut objects = manifest.spans.iter().flat_map(|span| &span.objects);
-    objects.find(|object| kept_ms.contains(&object.last_ms)).map_or(Lsn::MAX, |first| first.end.lsn)
+fn first_recent_end(
+    store: &dyn Store,
+    outline: &Outline,
+    since_ms: u64,
+) -> Result<Lsn, BackupError> {
+    let first = outline.first_dated(store, since_ms.saturating_add(1)..=now_ms())?;
+    Ok(first.map_or(Lsn::MAX, |first| first.end.lsn))
 }

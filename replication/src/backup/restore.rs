@@ -49,10 +49,11 @@ use cairnlog_engine::replica::DirectoryReader;
 use cairnlog_engine::streams::LogList;
 use cairnlog_engine::{LogReader, Lsn, LsnRange};
 
-use super::fetch::{if_usable, is_manifest_damaged, read_intact, read_manifest, salvage_manifest};
+use super::fetch::{if_usable, is_manifest_damaged, read_intact, read_outline, salvage_outline};
 use super::logs::{LogStore, allow_default_packing, directories, directory_of, logs_in};
-use super::manifest::{Manifest, ObjectRef, Span};
+use super::manifest::{MANIFEST, Manifest, ObjectRef, Span};
 use super::omitted::load_listing;
+use super::outline::{Outline, Pages};
 use super::store::Store;
 use super::{BackupError, Progress};
 use crate::lineage::go_on_alone;
@@ -263,8 +264,8 @@ pub fn restore(
     options: RestoreOptions,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Restored, RestoreError> {
-    let load = if options.salvages { salvage_manifest } else { read_manifest };
-    let Manifest { log_id, cell, .. } = load(store)?;
+    let load = if options.salvages { salvage_outline } else { read_outline };
+    let Manifest { log_id, cell, .. } = load(store)?.sparse;
     let is_server = cell.is_none();
     let has_salvaged_manifest = options.salvages && has_damaged_manifest(store)?;
     let finished = directory.join(FINISHED);
@@ -326,8 +327,7 @@ fn recall(store: &dyn Store, options: RestoreOptions, log: u32) -> Result<Restor
     let Some(selection) = selected.iter().find(|selection| selection.log == log) else {
         return Ok(Restored::empty(log));
     };
-    let job =
-        Job::new(store, log, selection.manifest.clone(), selection.end_lsn, options.salvages)?;
+    let job = Job::new(store, log, &selection.outline, selection.end_lsn, options.salvages)?;
     // Only a salvage can end before its target. If the backup has grown since, the newer records
     // count as lost too.
     let end_lsn = if options.salvages { job.end_lsn } else { Lsn::NONE };
@@ -376,6 +376,12 @@ fn build_all(
                 layout = least;
                 continue;
             }
+            // A prune has replaced a page of the manifest.
+            Err(RestoreError::Backup(BackupError::Busy)) if attempts_left > 0 => {
+                reload_manifests(store, &mut selected, options, MANIFEST)?;
+                layout = least;
+                continue;
+            }
             Err(error) => return Err(error),
         }
         discard_unfinished(directory)?;
@@ -394,8 +400,8 @@ fn attempt(
     meter: &mut Meter<'_>,
 ) -> Result<Option<Vec<Restored>>, RestoreError> {
     let mut jobs = Vec::new();
-    for SelectedLog { log, manifest, end_lsn, .. } in selected {
-        jobs.push(Job::new(store, *log, manifest.clone(), *end_lsn, options.salvages)?);
+    for SelectedLog { log, outline, end_lsn, .. } in selected {
+        jobs.push(Job::new(store, *log, outline, *end_lsn, options.salvages)?);
     }
     meter.begin(&jobs);
     let free_bytes = usable_bytes(directory).into_iter().chain(options.free_bytes_max).min();
@@ -420,12 +426,16 @@ fn reload_manifests(
     name: &str,
 ) -> Result<bool, BackupError> {
     let mut was_replaced = false;
-    for SelectedLog { log, manifest, .. } in selected {
-        let listing = load_listing(&LogStore::new(store, *log), options.salvages);
-        if let Some(current) = if_usable(listing)? {
-            was_replaced |= manifest.lists(name) && !current.manifest.lists(name);
-            *manifest = current.manifest;
-        }
+    for SelectedLog { log, outline, .. } in selected {
+        let store = LogStore::new(store, *log);
+        let Some(current) = if_usable(load_listing(&store, options.salvages))? else { continue };
+        let was_listed = match outline.lists(&store, name) {
+            // The page that may have listed it is gone.
+            Err(BackupError::Busy) => true,
+            listed => listed?,
+        };
+        was_replaced |= was_listed && !current.outline.lists(&store, name)?;
+        *outline = current.outline;
     }
     Ok(was_replaced)
 }
@@ -471,7 +481,8 @@ fn build_empty_logs(
             continue;
         }
         let manifest = Manifest { spans: vec![Span::new(None)], ..Manifest::new(entry.log_id, 0) };
-        let job = Job::new(store, entry.number, manifest, Lsn::FIRST, false)?;
+        let outline = Outline::new(manifest, Pages::new(), MANIFEST);
+        let job = Job::new(store, entry.number, &outline, Lsn::FIRST, false)?;
         Builder::new(&job, Layout::Plain).build(&directory_of(folder, entry.number), meter)?;
         empty_logs.push(Restored::empty(entry.number));
     }

@@ -30,9 +30,11 @@ use super::BackupError;
 use super::copy::OBJECT_BYTES;
 use super::deletion::{Deleter, RESERVE, delete_reserve, delete_spare_manifest};
 use super::edit::Edited;
-use super::fetch::{if_usable, read_manifest};
+use super::fetch::{if_usable, read_outline};
+use super::listing::visit_stretches;
 use super::manifest::{
-    CHECKPOINTS, FORMAT_COMPACTED, MANIFEST, MANIFEST_COPY, Manifest, Object, SEGMENTS, number_in,
+    CHECKPOINTS, FORMAT_COMPACTED, MANIFEST, MANIFEST_COPY, Manifest, Object, SEGMENTS, end_in,
+    number_in,
 };
 use super::pages::PageCache;
 use super::store::{Replaced, Store, StoreError, Version};
@@ -255,26 +257,31 @@ impl<'a> Room<'a> {
         if may_take_spare && delete_spare_manifest(self.store)? {
             return Ok(true);
         }
-        Ok(self.delete_expired(&mut state.expired_count)?)
+        self.delete_expired(&mut state.expired_count)
     }
 
     /// Deletes the next objects that the cut removes, batches before checkpoints. Their number
     /// doubles with each call, because a store can take seconds to refuse a write.
-    fn delete_expired(&self, deleted_count: &mut usize) -> Result<bool, StoreError> {
-        let deleter = Deleter::new(self.store, &self.planned.manifest);
+    fn delete_expired(&self, deleted_count: &mut usize) -> Result<bool, BackupError> {
+        let deleter = Deleter::new(self.store, &self.planned.outline.sparse);
         let wanted_count = 2 * *deleted_count;
         let mut has_deleted = false;
-        for (name, _) in self.planned.unlisted.iter().skip(*deleted_count) {
-            if has_deleted && *deleted_count >= wanted_count {
-                break;
+        loop {
+            let objects = self.planned.unlisted.read_after(self.store, *deleted_count)?;
+            if objects.is_empty() {
+                return Ok(has_deleted);
             }
-            *deleted_count += 1;
-            if self.store.head(name)?.is_some() {
-                deleter.delete(name)?;
-                has_deleted = true;
+            for (name, _) in &objects {
+                if has_deleted && *deleted_count >= wanted_count {
+                    return Ok(true);
+                }
+                *deleted_count += 1;
+                if self.store.head(name)?.is_some() {
+                    deleter.delete(name)?;
+                    has_deleted = true;
+                }
             }
         }
-        Ok(has_deleted)
     }
 
     fn put_once(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
@@ -333,6 +340,15 @@ impl Store for Room<'_> {
         self.store.list(folder)
     }
 
+    fn list_range(
+        &self,
+        folder: &str,
+        after: &str,
+        before: Option<&str>,
+    ) -> Result<Vec<String>, StoreError> {
+        self.store.list_range(folder, after, before)
+    }
+
     fn requests_max(&self) -> usize {
         self.store.requests_max()
     }
@@ -352,24 +368,26 @@ enum RunningUploads {
 
 /// Deletes the objects that no manifest lists or can list later. Returns whether there were any.
 fn delete_leftovers(store: &dyn Store, uploads: RunningUploads) -> Result<bool, BackupError> {
-    let mut names = Vec::new();
-    for folder in [CHECKPOINTS, SEGMENTS] {
-        names.extend(store.list(folder)?.iter().map(|name| format!("{folder}/{name}")));
-    }
-    // Read the manifest after the names, so that an object added in between counts as listed.
-    let manifest = read_manifest(store)?;
-    names.retain(|name| {
-        let is_unfinished = uploads == RunningUploads::Fail && name.ends_with(".tmp");
-        !manifest.lists(name) && (is_unfinished || is_overtaken(&manifest, name))
-    });
-    // A damaged spare copy is of no use with or without its objects.
-    if let Some(spare) = if_usable(PageCache::default().load(store, MANIFEST_COPY))? {
-        // An interrupted prune may have cut only the first manifest.
-        names.retain(|name| !spare.manifest.lists(name) || is_cut_off(&manifest, name));
-    }
-    let deleter = Deleter::new(store, &manifest);
-    deleter.delete_all(&names)?;
-    Ok(!names.is_empty())
+    let known = read_outline(store)?;
+    let mut spare_cache = PageCache::default();
+    let mut has_deleted = false;
+    visit_stretches(store, &known, u64::MAX, &mut |mut names, outline| {
+        let manifest = &outline.sparse;
+        names.retain(|name| {
+            let is_unfinished = uploads == RunningUploads::Fail && name.ends_with(".tmp");
+            !manifest.lists(name) && (is_unfinished || is_overtaken(manifest, name))
+        });
+        // A damaged spare copy is of no use with or without its objects.
+        if let Some(spare) = if_usable(spare_cache.load(store, MANIFEST_COPY))? {
+            let asked = names.iter().map(String::as_str).collect();
+            let listed = spare.outline.listed_among(store, &asked)?;
+            // An interrupted prune may have cut only the first manifest.
+            names.retain(|name| !listed.contains(name) || is_cut_off(manifest, name));
+        }
+        has_deleted |= !names.is_empty();
+        Ok(Deleter::new(store, manifest).delete_all(&names)?)
+    })?;
+    Ok(has_deleted)
 }
 
 /// Whether no process can add this object to the manifest. A copier adds only what is newer than
@@ -398,15 +416,12 @@ fn is_cut_off(manifest: &Manifest, name: &str) -> bool {
     end_in(rest).is_some_and(|own| own <= (start.segment, start.offset))
 }
 
-/// The segment and the end offset in the name of an object, after its folder.
-fn end_in(name: &str) -> Option<(u64, u64)> {
-    Some((number_in(name)?, name.split('-').nth(2)?.parse().ok()?))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backup::edit::Unlisted;
     use crate::backup::manifest::tests::manifest;
+    use crate::backup::outline::{Outline, Pages};
     use crate::backup::store::LocalStore;
 
     #[test]
@@ -414,7 +429,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         // The free space of a missing directory is unknown, as is that under a quota.
         let store = LocalStore::new(&folder.path().join("missing"));
-        let planned = Edited { manifest: manifest(&[]), unlisted: Vec::new() };
+        let outline = Outline::new(manifest(&[]), Pages::new(), MANIFEST);
+        let planned = Edited { outline, unlisted: Unlisted::default() };
         let room = Room::new(&store, &planned);
         assert!(!room.is_short(AMPLE_BYTES, 0));
 

@@ -18,7 +18,7 @@
 //!  BACKUPSCRUB-4. An error that may pass is not recorded as damage, and causes no repair.
 //!      Test: `a_passing_error_is_no_damage`.
 //!
-//! Bounds: the manifest, the names in the store, and a few copies of one object.
+//! Bounds: the checkpoints, the entries and names of one stretch of the listing, and a few objects.
 //! Crash: the next leader repeats the round.
 
 mod entry;
@@ -30,14 +30,17 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::io::Read;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::replica::LogPosition;
 
 use super::BackupError;
 use super::fetch::{Fetched, fetch_object};
-use super::manifest::{CHECKPOINTS, Checkpoint, MANIFEST, Object, PAGES, SEGMENTS};
-use super::pages::{Cursor, PageCache, read_head};
+use super::listing::{STRETCH_OBJECTS, is_in_stretch, list_stretch};
+use super::manifest::{Checkpoint, MANIFEST, Object, PAGES};
+use super::pages::{Cursor, PageCache, Tail, read_head};
+use super::parallel::{readers_of, screen};
 use super::store::{Store, Version};
 use entry::{Entry, entries_of};
 #[cfg(test)]
@@ -48,6 +51,8 @@ pub(crate) use state::{ScrubSettings, ScrubState};
 
 /// The read-back and the pass each get this much of a round. Then a prune can take its turn.
 const READING_TIME_MAX: Duration = Duration::from_secs(60);
+/// The read-back and the pass take about this many entries from the manifest at a time.
+const READ_OBJECTS: usize = STRETCH_OBJECTS.div_ceil(25);
 /// The number of damaged objects that the state names.
 const DAMAGED_MAX: usize = 100;
 
@@ -179,48 +184,96 @@ impl<'a> Round<'a> {
     /// Finds the missing objects, and looks at the damaged ones again.
     fn check_listing(&mut self) -> Result<(), BackupError> {
         self.check_pages()?;
-        // The manifest is read first, so each of its objects was stored before the listing.
-        let tail = self.pages.tail(self.store, Cursor::default(), Cursor::END)?;
-        self.state.needed_segment = first_needed_segment(&tail.objects, tail.checkpoints.last());
-        let mut present = BTreeSet::new();
-        for folder in [CHECKPOINTS, SEGMENTS] {
-            present.extend(self.store.list(folder)?.iter().map(|name| format!("{folder}/{name}")));
+        let mut cursor = Cursor::default();
+        let mut first_segment = 0;
+        let mut newest_checkpoint = None;
+        let mut needed_segment = 0_u64;
+        loop {
+            // The manifest is read first, so each of its objects was stored before the listing.
+            let tail = self.pages.tail(self.store, cursor, Cursor::END, STRETCH_OBJECTS)?;
+            newest_checkpoint = newest_checkpoint.or_else(|| tail.checkpoints.last().cloned());
+            needed_segment =
+                needed_segment.max(first_needed_segment(&tail.objects, newest_checkpoint.as_ref()));
+            let end_segment = tail.last_segment.map_or(u64::MAX, |last| last.saturating_add(1));
+            self.check_stretch(&tail, &(first_segment..end_segment))?;
+            let Some(segment) = tail.last_segment else { break };
+            cursor = Cursor { segment, ..Cursor::END };
+            first_segment = end_segment;
         }
-        let names = entries_of(&tail).map(|entry| entry.stored.name);
+        self.state.needed_segment = needed_segment;
+        self.state.listed_ms = Some(self.host.now_ms());
+        Ok(())
+    }
+
+    /// Compares the entries of some segments with their names in the store.
+    fn check_stretch(&mut self, tail: &Tail, segments: &Range<u64>) -> Result<(), BackupError> {
+        let present = BTreeSet::from_iter(list_stretch(self.store, segments)?);
+        let names = entries_of(tail).map(|entry| entry.stored.name);
         let known: BTreeSet<_> =
             names.filter(|name| self.state.damaged.contains_key(name)).collect();
         // A page in cold storage may list any of the others.
         if self.state.cold_pages == 0 {
-            self.state.damaged.retain(|name, _| name.starts_with(PAGES) || known.contains(name));
+            self.state.damaged.retain(|name, _| {
+                name.starts_with(PAGES) || !is_in_stretch(name, segments) || known.contains(name)
+            });
         }
 
-        for entry in entries_of(&tail) {
+        for entry in entries_of(tail) {
             // Only a read shows that an object is missing: a mount that was away lists nothing.
             if !present.contains(&entry.stored.name) || known.contains(&entry.stored.name) {
                 self.check(&entry)?;
             }
         }
-        self.state.listed_ms = Some(self.host.now_ms());
         Ok(())
     }
 
     /// Reads objects, and moves the cursor of `pass` towards its end.
     fn read(&mut self, pass: &mut Pass) -> Result<Reading, BackupError> {
-        let tail = self.pages.tail(self.store, pass.cursor, pass.end)?;
-        let start = Instant::now();
-        let end = pass.end;
-        for entry in entries_of(&tail).filter(|entry| entry.is_before(end)) {
-            if self.check(&entry)? == Checked::InColdStorage {
-                pass.cold_objects = pass.cold_objects.saturating_add(1);
-            }
-            if let Some(cursor) = entry.cursor_after(pass.cursor) {
-                pass.cursor = cursor;
-                if start.elapsed() > READING_TIME_MAX {
-                    return Ok(Reading::Unfinished);
-                }
+        let deadline = Instant::now() + READING_TIME_MAX;
+        loop {
+            let tail = self.pages.tail(self.store, pass.cursor, pass.end, READ_OBJECTS)?;
+            let entries: Vec<_> = entries_of(&tail).filter(|one| one.is_before(pass.end)).collect();
+            let reading = self.read_entries(&entries, pass, deadline)?;
+            let has_more = tail.last_segment.is_some()
+                && tail.objects.last().is_some_and(|last| pass.end.has_reached(last.end));
+            if reading == Reading::Unfinished || !has_more {
+                return Ok(reading);
             }
         }
-        Ok(Reading::Finished)
+    }
+
+    fn read_entries(
+        &mut self,
+        entries: &[Entry<'_>],
+        pass: &mut Pass,
+        deadline: Instant,
+    ) -> Result<Reading, BackupError> {
+        let store = self.store;
+        let is_intact = |entry: &Entry<'_>| {
+            matches!(fetch_object(store, &entry.stored), Ok(Fetched::Intact(_)))
+        };
+        screen(readers_of(store), entries, &is_intact, |results| {
+            for (entry, is_intact) in entries.iter().zip(results) {
+                if is_intact {
+                    self.proceed()?;
+                    self.record_intact(&entry.stored.name);
+                } else if self.check(entry)? == Checked::InColdStorage {
+                    pass.cold_objects = pass.cold_objects.saturating_add(1);
+                }
+                if let Some(cursor) = entry.cursor_after(pass.cursor) {
+                    pass.cursor = cursor;
+                    if Instant::now() > deadline {
+                        return Ok(Reading::Unfinished);
+                    }
+                }
+            }
+            Ok(Reading::Finished)
+        })
+    }
+
+    fn record_intact(&mut self, name: &str) {
+        self.state.unreadable.take_if(|unreadable| unreadable.name == name);
+        self.state.damaged.remove(name);
     }
 
     /// Reads one object, and repairs or reports it if it is damaged.
@@ -251,7 +304,7 @@ impl<'a> Round<'a> {
         }
         let damage = match fetched {
             Ok(Fetched::Intact(_)) => {
-                self.state.damaged.remove(name);
+                self.record_intact(name);
                 return Ok(Checked::Done);
             }
             Ok(Fetched::Damaged { fault }) => Damage { version, ..Damage::new(fault) },

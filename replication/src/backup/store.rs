@@ -23,6 +23,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::manifest::{MANIFEST, MANIFEST_COPY};
 pub(super) use local::LocalStore;
 #[cfg(feature = "sim")]
 pub use memory::MemoryStore;
@@ -249,6 +250,19 @@ pub trait Store: Send + Sync + fmt::Debug {
         Err(StoreError::new("list", folder, NO_LISTING))
     }
 
+    /// Like [`Store::list`], for the names between two strings.
+    #[doc(hidden)]
+    fn list_range(
+        &self,
+        folder: &str,
+        after: &str,
+        before: Option<&str>,
+    ) -> Result<Vec<String>, StoreError> {
+        let mut names = self.list(folder)?;
+        names.retain(|name| is_between(name, after, before));
+        Ok(names)
+    }
+
     /// The free space of the store's disk. `None` if that is unknown, as for a bucket.
     #[doc(hidden)]
     fn free_bytes(&self) -> Option<u64> {
@@ -266,6 +280,17 @@ pub trait Store: Send + Sync + fmt::Debug {
     fn requests_max(&self) -> usize {
         1
     }
+}
+
+fn is_between(name: &str, after: &str, before: Option<&str>) -> bool {
+    name > after && before.is_none_or(|before| name < before)
+}
+
+/// The size limit for reading the object with this name. A manifest without pages grows with its
+/// backup, and its writer has no limit either.
+fn bytes_max_of(name: &str) -> u64 {
+    let file_name = name.rsplit('/').next().unwrap_or(name);
+    if [MANIFEST, MANIFEST_COPY].contains(&file_name) { u64::MAX } else { OBJECT_BYTES_MAX }
 }
 
 /// Lists a folder, for work that can do without. Empty if the store does not allow listing.

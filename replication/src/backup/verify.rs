@@ -3,16 +3,20 @@
 //! The store keeps a list of the objects that were verified, with their versions. An object is read
 //! again when its version changes, and in any case after [`REVERIFY_AFTER_MS`], because a disk may
 //! change bytes unnoticed.
+//!
+//! Bounds: the outline of the manifest, one object, and [`VERIFICATIONS_MAX`] entries of that list.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
-use super::fetch::{Fetched, fetch_object, read_manifest};
+use super::elements::disk_order;
+use super::fetch::{Fetched, fetch_object, read_outline};
 use super::history::LogBackup;
 use super::logs::{LogStore, logs_in};
-use super::manifest::{MANIFEST, Manifest, ManifestError, ObjectRef, Span};
+use super::manifest::{Checkpoint, MANIFEST, ManifestError, ObjectRef, Span};
 use super::omitted::{Listing, Omitted, complete};
+use super::outline::Outline;
 use super::pages::find_damaged_pages;
 use super::store::Store;
 use super::{BackupError, Progress};
@@ -24,6 +28,10 @@ const VERIFIED_LIST: &str = "verified.json";
 const REVERIFY_AFTER_MS: u64 = 7 * 24 * 3600 * 1000;
 /// The list is saved after this many bytes, so that an interrupted verification can resume.
 const SAVE_BYTES: u64 = 1 << 30;
+/// A long list is saved only after this many bytes for each of its entries.
+const SAVE_BYTES_PER_ENTRY: u64 = 64 << 10;
+/// The list has at most this many objects. Each verification reads the others again.
+const VERIFICATIONS_MAX: usize = 1_000_000;
 
 /// An object that cannot be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,8 +144,8 @@ fn verify_log(
     scope: Scope,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Verified, BackupError> {
-    let manifest = read_manifest(store)?;
-    let Listing { omitted, refusal, .. } = complete(store, &manifest)?;
+    let mut outline = read_outline(store)?;
+    let Listing { omitted, refusal, .. } = complete(store, &outline)?;
     let previous = match store.get(VERIFIED_LIST)? {
         Some((bytes, _)) if scope != Scope::All => {
             // An unreadable list only means that all objects are read again.
@@ -145,41 +153,42 @@ fn verify_log(
         }
         _ => Verifications::new(),
     };
-    let mut verifier =
-        LogVerifier { store, previous, current: Verifications::new(), result: Verified::default() };
-
-    let total_bytes = manifest.object_refs().map(|object| object.bytes).sum();
-    let mut done_bytes = 0;
-    let mut read_bytes_at_save = 0;
-    for object in manifest.object_refs() {
-        done_bytes += object.bytes;
-        if verifier.check(object)? == CheckOutcome::Skipped {
-            continue;
-        }
-        progress(Progress { done_bytes, total_bytes });
-        if verifier.result.read_bytes - read_bytes_at_save >= SAVE_BYTES {
-            read_bytes_at_save = verifier.result.read_bytes;
-            // The objects that this run has not reached yet keep their entries.
-            let mut merged = verifier.previous.clone();
-            merged.extend(verifier.current.clone());
-            save_verifications(store, &merged);
+    let mut verifier = LogVerifier {
+        store,
+        previous,
+        current: Verifications::new(),
+        result: Verified::default(),
+        progress: Progress { done_bytes: 0, total_bytes: outline.bytes() },
+        read_bytes_at_save: 0,
+        reached: (0, 0),
+    };
+    loop {
+        match verifier.check_batches(&outline, progress) {
+            // A prune has replaced the next page.
+            Err(BackupError::Busy) => outline = read_outline(store)?,
+            checked => break checked?,
         }
     }
-    save_verifications(store, &verifier.current);
+    let checkpoints = outline.sparse.spans.iter().flat_map(|span| &span.checkpoints);
+    for part in checkpoints.flat_map(Checkpoint::part_refs) {
+        verifier.advance(part, progress)?;
+    }
+    verifier.previous.clear();
+    verifier.save();
 
     let mut verified = verifier.result;
     verified.refused_listing = refusal.as_ref().map(ToString::to_string);
     let lacks_checkpoint =
-        |manifest: &Manifest| manifest.spans.last().is_some_and(Span::lacks_checkpoint);
+        |outline: &Outline| outline.sparse.spans.last().is_some_and(Span::lacks_checkpoint);
     if !verified.damaged.is_empty() {
         // An object that was replaced or pruned meanwhile is not damaged.
-        let names: BTreeSet<_> =
-            read_manifest(store)?.object_refs().map(|object| object.name).collect();
-        verified.damaged.retain(|damaged| names.contains(&damaged.name));
+        let names: BTreeSet<_> = verified.damaged.iter().map(|one| one.name.as_str()).collect();
+        let listed = read_outline(store)?.listed_among(store, &names)?;
+        verified.damaged.retain(|damaged| listed.contains(&damaged.name));
     }
     verified.damaged.extend(damaged_pages(store)?);
     // A running copy adds the checkpoint after the objects.
-    if lacks_checkpoint(&manifest) && lacks_checkpoint(&read_manifest(store)?) {
+    if lacks_checkpoint(&outline) && lacks_checkpoint(&read_outline(store)?) {
         let fault = "incomplete: the newest objects are compacted, and their checkpoint was not \
                      copied yet";
         verified.damaged.push(DamagedObject { name: MANIFEST.to_owned(), fault: fault.to_owned() });
@@ -209,11 +218,15 @@ fn outdated_manifest(Omitted { objects, lsns, .. }: &Omitted) -> DamagedObject {
 /// The state of one verification run over one log.
 struct LogVerifier<'a> {
     store: &'a dyn Store,
-    /// The list that earlier runs have saved.
+    /// The entries of earlier runs, for the objects that this run has not reached yet.
     previous: Verifications,
     /// The objects that this run has found intact, or has skipped.
     current: Verifications,
     result: Verified,
+    progress: Progress,
+    read_bytes_at_save: u64,
+    /// The [`disk_order`] of the end of the last checked object of batches.
+    reached: (u64, u64),
 }
 
 #[derive(PartialEq, Eq)]
@@ -224,8 +237,65 @@ enum CheckOutcome {
 }
 
 impl LogVerifier<'_> {
+    /// Checks the objects of batches that it has not reached yet.
+    fn check_batches(
+        &mut self,
+        outline: &Outline,
+        report: &mut dyn FnMut(Progress),
+    ) -> Result<(), BackupError> {
+        let reached = self.reached;
+        for run in outline.runs(self.store, |_, end| disk_order(end) > reached) {
+            for object in run? {
+                self.advance(object.to_ref(), report)?;
+                self.reached = disk_order(object.end);
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks an object, reports the progress, and saves the list if that is due.
+    fn advance(
+        &mut self,
+        object: ObjectRef<'_>,
+        report: &mut dyn FnMut(Progress),
+    ) -> Result<(), BackupError> {
+        let Progress { done_bytes, total_bytes } = self.progress;
+        self.progress.done_bytes = done_bytes.saturating_add(object.bytes).min(total_bytes);
+        if self.check(object)? == CheckOutcome::Skipped {
+            return Ok(());
+        }
+        report(self.progress);
+        let save_bytes = SAVE_BYTES.max(self.entry_count() as u64 * SAVE_BYTES_PER_ENTRY);
+        if self.result.read_bytes - self.read_bytes_at_save >= save_bytes {
+            self.read_bytes_at_save = self.result.read_bytes;
+            self.save();
+        }
+        Ok(())
+    }
+
+    fn entry_count(&self) -> usize {
+        self.previous.len() + self.current.len()
+    }
+
+    fn remember(&mut self, name: String, verification: Verification) {
+        if self.entry_count() < VERIFICATIONS_MAX {
+            self.current.insert(name, verification);
+        }
+    }
+
+    /// Saves the list. Errors are ignored, because the credentials may be read-only. The next run
+    /// then rereads more objects.
+    fn save(&self) {
+        let mut bytes = Vec::new();
+        let entries = self.current.iter().chain(&self.previous);
+        if serde_json::Serializer::new(&mut bytes).collect_map(entries).is_ok() {
+            let _ = self.store.put(VERIFIED_LIST, bytes);
+        }
+    }
+
     fn check(&mut self, object: ObjectRef<'_>) -> Result<CheckOutcome, BackupError> {
         self.result.objects += 1;
+        let previous = self.previous.remove(&object.name);
         let Some((stored_bytes, version)) = self.store.head(&object.name)? else {
             self.add_damaged(object.name, "missing");
             return Ok(CheckOutcome::Done);
@@ -233,16 +303,15 @@ impl LogVerifier<'_> {
         self.result.bytes += stored_bytes;
 
         let oldest_valid_ms = now_ms().saturating_sub(REVERIFY_AFTER_MS);
-        if let Some(previous @ Verification(verified_version, verified_ms)) =
-            self.previous.get(&object.name)
+        if let Some(Verification(verified_version, verified_ms)) = previous
             && verified_version == version.as_str()
-            && *verified_ms >= oldest_valid_ms
+            && verified_ms >= oldest_valid_ms
         {
             // Moving an object to cold storage keeps its version, so check that it is readable.
             if stored_bytes > 0 {
                 self.store.check_readable(&object.name)?;
             }
-            self.current.insert(object.name, previous.clone());
+            self.remember(object.name, Verification(verified_version, verified_ms));
             return Ok(CheckOutcome::Skipped);
         }
 
@@ -250,7 +319,7 @@ impl LogVerifier<'_> {
         match fetch_object(self.store, &object)? {
             Fetched::Intact(_) => {
                 let verification = Verification(version.as_str().to_owned(), now_ms());
-                self.current.insert(object.name, verification);
+                self.remember(object.name, verification);
             }
             Fetched::Damaged { fault } => self.add_damaged(object.name, fault),
         }
@@ -259,13 +328,5 @@ impl LogVerifier<'_> {
 
     fn add_damaged(&mut self, name: String, fault: &str) {
         self.result.damaged.push(DamagedObject { name, fault: fault.to_owned() });
-    }
-}
-
-/// Saves the list. Errors are ignored, because the credentials may be read-only. The next run then
-/// rereads more objects.
-fn save_verifications(store: &dyn Store, verifications: &Verifications) {
-    if let Ok(bytes) = serde_json::to_vec(verifications) {
-        let _ = store.put(VERIFIED_LIST, bytes);
     }
 }

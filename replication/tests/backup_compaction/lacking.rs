@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use cairnlog_engine::internals::LackingStream;
 use cairnlog_engine::streams::StreamAppend;
-use cairnlog_replication::backup::{Kept, RestoreOptions, lacking_records, prune_logs};
+use cairnlog_replication::backup::{
+    Kept, RestoreOptions, lacking_records, prune_logs, read_outline,
+};
 
 use super::{Fixture, Streams, streams_in};
 
@@ -49,7 +51,8 @@ fn a_prune_counts_exactly_what_a_restore_then_lacks() {
         let after = streams_in(&restored);
         assert!(!result.is_empty() && preview == result, "{preview:?} {result:?}");
         assert_eq!(result, difference(&before, &after));
-        let lacking = lacking_records(&*fixture.store, &fixture.manifest(), fixture.end_lsn());
+        let outline = read_outline(&*fixture.store).unwrap();
+        let lacking = lacking_records(&*fixture.store, &outline, fixture.end_lsn());
         assert_eq!(counts_of(&lacking.unwrap()), difference(&whole, &after));
         before = after;
     }

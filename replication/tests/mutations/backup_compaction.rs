@@ -68,7 +68,7 @@ pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
         edits: &[(
             "backup/compact/object.rs",
             "read_intact(store, object.to_ref())?",
-            "old_content.clone()",
+            "old_content.to_vec()",
         )],
         test: "all::an_object_that_changes_on_its_way_is_not_listed",
     },

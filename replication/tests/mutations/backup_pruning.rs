@@ -58,8 +58,8 @@ pub(super) const BACKUP_PRUNING: &[Mutation] = &[
         what: "backups: an erasure reads the objects that were listed before its cut",
         edits: &[(
             "backup/compact.rs",
-            "let listed = edited.manifest.spans",
-            "let listed = manifest.spans",
+            "let listed = &work.compacted.outline;",
+            "let listed = before_cut;",
         )],
         test: "all::an_erasure_follows_a_prune_that_overtakes_it",
     },

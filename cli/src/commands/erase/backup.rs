@@ -138,5 +138,5 @@ fn erase_log(
 fn lacks_log(whole: &dyn Store, log: u32) -> bool {
     let store = LogStore::new(whole, log);
     let is_empty = |folder| store.list(folder).is_ok_and(|names| names.is_empty());
-    backup::read_manifest(whole).is_ok() && is_empty("segments") && is_empty("checkpoints")
+    backup::read_outline(whole).is_ok() && is_empty("segments") && is_empty("checkpoints")
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::internals::{Fate, Generation};
 use cairnlog_http::health::replicas_of;
 use cairnlog_kafka::{RESTORING_TYPE, partition_of_stream};
-use cairnlog_replication::backup::{LogStore, RestoreError, Store, read_manifest};
+use cairnlog_replication::backup::{LogStore, RestoreError, Store, read_outline};
 use cairnlog_replication::{Client, ClientError, StreamError};
 use tokio::runtime::{Builder, Runtime};
 
@@ -51,12 +51,12 @@ pub(super) fn wait(args: &RestoreArgs, cluster: &Cluster) -> Result<(), Failure>
 
 /// `false` for a missing or corrupt manifest, which the restore reports.
 fn ends_before(store: &dyn Store, lsn: u64) -> Result<bool, Failure> {
-    let manifest = match read_manifest(store).map_err(RestoreError::from) {
-        Ok(manifest) => manifest,
+    let outline = match read_outline(store).map_err(RestoreError::from) {
+        Ok(outline) => outline,
         Err(error) if error.may_pass() => return Err(error.to_string().into()),
         Err(_) => return Ok(false),
     };
-    let newest = manifest.spans.last().and_then(|span| span.objects.last());
+    let newest = outline.sparse().spans.last().and_then(|span| span.objects.last());
     Ok(newest.map_or(1, |object| object.end.lsn.get()) < lsn)
 }
 
@@ -84,7 +84,7 @@ pub(super) fn add_later_records(
             let known: BTreeMap<_, _> =
                 of_log.map(|one| (one.generation.info.name.clone(), &one.generation)).collect();
             if !known.is_empty() {
-                let entry = list.logs.iter().find(|one| one.log_id == log.backup.manifest.log_id);
+                let entry = list.logs.iter().find(|one| one.log_id == log.backup.manifest().log_id);
                 let cluster = Cluster { log: entry.map(|entry| entry.number), ..cluster.clone() };
                 follow_log(runtime, &cluster, log, wanted, &known, losses)?;
             }
@@ -127,7 +127,7 @@ fn follow_log(
     let SearchedLog { backup, replayed } = log;
     let client = runtime.block_on(connecting::connect(cluster))?;
     let mut source = runtime.block_on(async { client.log_source() });
-    if source.state().is_ok_and(|state| state.log_id != backup.manifest.log_id) {
+    if source.state().is_ok_and(|state| state.log_id != backup.manifest().log_id) {
         runtime.block_on(client.close());
         return Ok(());
     }
@@ -167,7 +167,7 @@ fn follow_log(
         losses.missing(format!(
             "the backup is late: it lacks the deletion of {name:?}, so records after {} may be \
              missing",
-            time_of(backup.manifest.complete_ms)
+            time_of(backup.manifest().complete_ms)
         ));
     }
     Ok(())

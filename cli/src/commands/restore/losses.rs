@@ -195,7 +195,7 @@ impl Losses {
             self.missing.push(format!(
                 "log {number}: the backup is complete only up to {}, so later records may be \
                  missing",
-                time_of(backup.manifest.complete_ms)
+                time_of(backup.manifest().complete_ms)
             ));
         }
     }

@@ -187,7 +187,7 @@ impl<'a> Search<'a> {
 fn check_target(backups: &[LogBackup<'_>], target: Target) -> Result<(), RestoreError> {
     match target {
         Target::Time(time_ms) if backups.iter().all(|backup| backup.end_ms() < time_ms) => {
-            let times = backups.iter().map(|backup| backup.manifest.complete_ms);
+            let times = backups.iter().map(|backup| backup.manifest().complete_ms);
             Err(RestoreError::TooEarly { complete_ms: times.max().unwrap_or(0) })
         }
         Target::Lsn(lsn) if backups.iter().all(|backup| backup.end_lsn() < lsn) => {

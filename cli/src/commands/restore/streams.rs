@@ -67,7 +67,7 @@ pub(super) fn print_source_report(search: &Search<'_>, args: &RestoreArgs) -> Re
     }
     let mut reports = Vec::new();
     for SearchedLog { backup, replayed: Replayed { history, damaged, .. } } in &search.logs {
-        let first_lsn = backup.manifest.spans.first().map(|span| span.start_place().lsn);
+        let first_lsn = backup.manifest().spans.first().map(|span| span.start_place().lsn);
         let last_ms = history.time_ms();
         let mut lost = Vec::new();
         for (lsns, _) in damaged {

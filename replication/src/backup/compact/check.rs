@@ -3,25 +3,28 @@
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::ReplayedTable;
+use cairnlog_engine::replica::LogPosition;
 
 use super::Observer;
 use super::history::LastRound;
 use crate::backup::fetch::read_checkpoint;
-use crate::backup::lacking::each_batch;
-use crate::backup::manifest::{Checkpoint, Manifest, Object, Span};
+use crate::backup::lacking::each_batch_of;
+use crate::backup::manifest::{Checkpoint, Object, Span};
+use crate::backup::outline::Outline;
+use crate::backup::parallel::readers_of;
 use crate::backup::store::Store;
 use crate::backup::{BackupError, Progress};
 
 /// Fails if the records of the backup lead to another table than that in `checkpoint`.
 pub(super) fn check_checkpoint(
     store: &dyn Store,
-    manifest: &Manifest,
+    outline: &Outline,
     checkpoint: &Checkpoint,
     last_round: &LastRound,
     observer: &mut Observer<'_>,
 ) -> Result<(), BackupError> {
     let lsn = Lsn::new(checkpoint.lsn);
-    let span = manifest.spans.iter().find(|span| span.checkpoints.contains(checkpoint));
+    let span = outline.sparse.spans.iter().find(|span| span.checkpoints.contains(checkpoint));
     let span = span.ok_or(BackupError::Busy)?;
     let objects = &span.objects[..span.objects.partition_point(|object| object.start.lsn < lsn)];
     let horizon_lsn = objects.iter().map(Object::horizon_lsn).max().unwrap_or(Lsn::NONE);
@@ -32,15 +35,17 @@ pub(super) fn check_checkpoint(
     let start_lsn = span.start_place().lsn.max(horizon_lsn).max(checked_lsn);
     let Some(mut table) = table_from(store, span, start_lsn, lsn)? else { return Ok(()) };
 
-    let objects = &objects[objects.partition_point(|object| object.end.lsn <= table.end_lsn())..];
-    let total_bytes = objects.iter().map(|object| object.bytes).sum();
-    let mut done_bytes = 0;
-    for object in objects {
-        each_batch(store, object, &mut |header, batch| {
-            table.add(header, batch).map_err(|error| BackupError::Compaction(error.to_string()))
-        })?;
-        done_bytes += object.bytes;
-        observer(Progress { done_bytes, total_bytes })?;
+    let first_lsn = table.end_lsn();
+    let is_replayed = |start: LogPosition, end: LogPosition| end.lsn > first_lsn && start.lsn < lsn;
+    let mut progress = Progress { done_bytes: 0, total_bytes: outline.estimate_bytes(is_replayed) };
+    for run in outline.runs(store, is_replayed) {
+        for objects in run?.chunks(readers_of(store)) {
+            each_batch_of(store, objects, &mut |header, batch| {
+                table.add(header, batch).map_err(|error| BackupError::Compaction(error.to_string()))
+            })?;
+            progress.done_bytes += objects.iter().map(|object| object.bytes).sum::<u64>();
+            observer(progress)?;
+        }
     }
     if read_checkpoint(store, checkpoint, |content| table.confirms(content))? {
         return Ok(());

@@ -54,12 +54,12 @@ pub(in crate::backup) struct Filtered {
 pub(super) fn rewrite(
     store: &dyn Store,
     old: &Object,
+    old_content: &[u8],
     filter: Filter<'_>,
     gain: Gain,
 ) -> Result<Option<Rewritten>, BackupError> {
-    let old_content = read_intact(store, old.to_ref())?;
     let Filtered { content, horizon_lsn, removed_records } =
-        filter.apply(&old_content, old.start)?;
+        filter.apply(old_content, old.start)?;
     if removed_records == 0 {
         return Ok(None);
     }
@@ -80,7 +80,7 @@ pub(super) fn rewrite(
     store.put(&object.name(), stored)?;
     let new_content = read_intact(store, object.to_ref())?;
     let living = filter.living;
-    if summarize(&new_content, old.start, living)? != summarize(&old_content, old.start, living)? {
+    if summarize(&new_content, old.start, living)? != summarize(old_content, old.start, living)? {
         let name = old.name();
         return Err(BackupError::Compaction(format!("the new form of {name} has other records")));
     }

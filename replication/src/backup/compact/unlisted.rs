@@ -13,10 +13,12 @@ use cairnlog_engine::format::packed::{unpack_object, unpacked_bytes};
 use super::object::Filter;
 use crate::backup::BackupError;
 use crate::backup::deletion::Deleter;
-use crate::backup::fetch::read_manifest;
+use crate::backup::fetch::read_outline;
+use crate::backup::listing::visit_stretches;
 use crate::backup::manifest::{
     CHECKPOINTS, FORMAT_COMPACTED, MANIFEST, Manifest, Object, SEGMENTS, number_in,
 };
+use crate::backup::outline::Outline;
 use crate::backup::pages::read_head;
 use crate::backup::store::{OBJECT_BYTES_MAX, Store};
 
@@ -34,19 +36,16 @@ struct Settled<'a> {
 /// before that of `filter`, which must be the oldest one of the backup.
 pub(super) fn delete_unlisted(
     store: &dyn Store,
+    known: &Outline,
     filter: Filter<'_>,
     last_segment: u64,
 ) -> Result<(), BackupError> {
-    let mut names = Vec::new();
-    for folder in [CHECKPOINTS, SEGMENTS] {
-        names.extend(store.list(folder)?.iter().map(|name| format!("{folder}/{name}")));
-    }
-    // Read the manifest after the names, so that an object added in between counts as listed.
-    let manifest = &read_manifest(store)?;
-    let settled =
-        Settled { manifest, horizon_lsn: filter.living.horizon_lsn().get(), last_segment };
-    settled.delete_unlisted(store, names, &|name, listed| {
-        is_free_of_dead_records(store, name, listed, filter)
+    let horizon_lsn = filter.living.horizon_lsn().get();
+    visit_stretches(store, known, last_segment, &mut |names, outline| {
+        let settled = Settled { manifest: &outline.sparse, horizon_lsn, last_segment };
+        settled.delete_unlisted(store, names, &|name, listed| {
+            is_free_of_dead_records(store, name, listed, filter)
+        })
     })
 }
 
@@ -64,10 +63,14 @@ pub(in crate::backup) fn delete_late_uploads(
     if head.format < FORMAT_COMPACTED || !may_be_settled(&head.recent, &names) {
         return Ok(());
     }
-    let manifest = &read_manifest(store)?;
+    let mut outline = read_outline(store)?;
+    let oldest = outline.sparse.spans.iter().find_map(|span| span.checkpoints.first());
+    let Some(horizon_lsn) = oldest.map(|oldest| oldest.lsn) else { return Ok(()) };
+    outline.expand_start(store, Lsn::new(horizon_lsn))?;
+    outline.expand_for(store, &names)?;
+    let manifest = &outline.sparse;
     let span = manifest.spans.iter().find(|span| !span.checkpoints.is_empty());
     let Some(span) = span else { return Ok(()) };
-    let horizon_lsn = span.checkpoints[0].lsn;
     let last_segment =
         span.last_segment_before(Lsn::new(horizon_lsn)).max(span.start_place().segment);
     Settled { manifest, horizon_lsn, last_segment }.delete_unlisted(store, names, &|_, _| Ok(true))
@@ -101,7 +104,7 @@ impl Settled<'_> {
         let objects = self.manifest.spans.iter().flat_map(|span| &span.objects);
         let by_range: BTreeMap<_, _> =
             objects.map(|object| (object.range_name(), object)).collect();
-        let deleter = Deleter::new(store, self.manifest);
+        let mut unneeded = Vec::new();
         for name in names.into_iter().filter(|name| self.contains(name) && !listed.contains(name)) {
             // Another prune lists only the compacted form of a listed object, by a checkpoint that
             // the backup still has.
@@ -112,10 +115,10 @@ impl Settled<'_> {
                 _ => false,
             };
             if !is_awaited {
-                deleter.delete(&name)?;
+                unneeded.push(name);
             }
         }
-        Ok(())
+        Ok(Deleter::new(store, self.manifest).delete_all(&unneeded)?)
     }
 
     fn contains(self, name: &str) -> bool {

@@ -7,7 +7,7 @@
 use cairnlog_engine::streams::{LogEntry, LogList};
 
 use super::LogBackup;
-use crate::backup::fetch::read_manifest;
+use crate::backup::fetch::read_outline;
 use crate::backup::logs::{LogStore, logs_in};
 use crate::backup::store::{Store, StoreError};
 use crate::backup::{BackupError, RestoreError, Target};
@@ -31,7 +31,7 @@ impl LogBackup<'_> {
     #[must_use]
     pub fn absent_in<'l>(&self, list: &'l LogList, present: &[u32]) -> Vec<&'l LogEntry> {
         // Every log has a copy of the list, but only log 1 has the others below it.
-        if list.logs.iter().any(|entry| entry.log_id == self.manifest.log_id) {
+        if list.logs.iter().any(|entry| entry.log_id == self.manifest().log_id) {
             return Vec::new();
         }
         // A log gets no stream before it has its folder.
@@ -41,14 +41,14 @@ impl LogBackup<'_> {
 }
 
 fn find_absent_logs(store: &dyn Store) -> Result<Vec<u32>, RestoreError> {
-    let manifest = read_manifest(store)?;
+    let outline = read_outline(store)?;
     // An embedder has a single log.
-    if manifest.cell.is_some() {
+    if outline.sparse.cell.is_some() {
         return Ok(Vec::new());
     }
     let first = LogBackup {
         log: 1,
-        manifest,
+        outline,
         is_manifest_salvaged: false,
         omitted_lsns: None,
         refused_listing: None,

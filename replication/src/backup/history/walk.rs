@@ -3,18 +3,20 @@
 //!
 //! Invariant PIECES-1. The visited pieces cover the requested LSNs without a gap.
 //!
-//! Bounds: the objects that [`read_ahead`] holds.
+//! Bounds: an outline, the entries of one page, and the objects that [`read_ahead`] holds.
 
 use std::ops::ControlFlow;
 
 use cairnlog_engine::format::batch::BatchHeader;
 use cairnlog_engine::internals::UnseenCause;
+use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::{Lsn, LsnRange};
 
 use super::salvage::{intact_batches, read_damaged};
 use crate::backup::elements::ElementCursor;
-use crate::backup::fetch::{Fetched, fetch_object, if_usable, read_ahead, read_manifest};
-use crate::backup::manifest::{Manifest, Object};
+use crate::backup::fetch::{Fetched, fetch_object, if_usable, read_ahead, read_outline};
+use crate::backup::manifest::Object;
+use crate::backup::outline::Outline;
 use crate::backup::store::Store;
 use crate::backup::{BackupError, Progress, RestoreError};
 
@@ -41,49 +43,75 @@ pub(super) struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    pub(super) fn run(mut self, manifest: &Manifest) -> Result<(), RestoreError> {
-        let mut done_bytes = 0;
-        let mut newer = self.visit_objects(manifest, &mut done_bytes)?;
-        while let Some(manifest) = newer {
-            newer = self.visit_objects(&manifest, &mut done_bytes)?;
+    pub(super) fn run(mut self, outline: &Outline) -> Result<(), RestoreError> {
+        let mut progress = Progress::default();
+        let mut newer = self.visit_outline(outline, &mut progress)?;
+        while let Some(outline) = newer {
+            newer = self.visit_outline(&outline, &mut progress)?;
         }
         self.skip_to(self.lsns.end, UnseenCause::Gap)
     }
 
-    /// Returns the present manifest if a copier or a prune has replaced an object meanwhile.
-    fn visit_objects(
+    /// Returns the present outline if a copier or a prune has replaced an object or a page.
+    fn visit_outline(
         &mut self,
-        manifest: &Manifest,
-        done_bytes: &mut u64,
-    ) -> Result<Option<Manifest>, RestoreError> {
-        if *done_bytes == 0
-            && let Some(first) = manifest.spans.first()
+        outline: &Outline,
+        progress: &mut Progress,
+    ) -> Result<Option<Outline>, RestoreError> {
+        if progress.done_bytes == 0
+            && let Some(first) = outline.sparse.spans.first()
         {
             self.skip_to(first.start_place().lsn, UnseenCause::Dropped)?;
         }
-        let all = manifest.spans.iter().flat_map(|span| &span.objects);
-        let objects: Vec<&Object> = all
-            .filter(|object| {
-                object.start.lsn.max(self.lsns.start) < object.end.lsn.min(self.lsns.end)
-            })
-            .collect();
-        let total_bytes = *done_bytes + objects.iter().map(|object| object.bytes).sum::<u64>();
+        let lsns = self.lsns.clone();
+        let is_wanted = |start: LogPosition, end: LogPosition| {
+            start.lsn.max(lsns.start) < end.lsn.min(lsns.end)
+        };
+        progress.total_bytes =
+            progress.done_bytes.saturating_add(outline.estimate_bytes(is_wanted));
+        for run in outline.runs(self.store, is_wanted) {
+            let newer = match run {
+                Err(BackupError::Busy) => {
+                    let newer = Some(read_outline(self.store)?);
+                    Some(
+                        newer
+                            .filter(|newer| is_same_log(outline, newer))
+                            .ok_or(BackupError::Busy)?,
+                    )
+                }
+                run => self.visit_objects(outline, &run?, progress)?,
+            };
+            if newer.is_some() || self.lsns.is_empty() {
+                return Ok(newer);
+            }
+        }
+        Ok(None)
+    }
 
+    fn visit_objects(
+        &mut self,
+        outline: &Outline,
+        objects: &[Object],
+        progress: &mut Progress,
+    ) -> Result<Option<Outline>, RestoreError> {
         let store = self.store;
-        read_ahead(&objects, &|object| fetch_object(store, &object.to_ref()), |contents| {
+        read_ahead(objects, &|object| fetch_object(store, &object.to_ref()), |contents| {
             for (object, content) in objects.iter().zip(contents) {
                 self.skip_to(object.start.lsn, UnseenCause::Gap)?;
                 match content.map_err(BackupError::from)? {
                     Fetched::Intact(content) => self.visit_intact(object, &content)?,
-                    Fetched::Damaged { fault } => match if_usable(read_manifest(store))? {
-                        Some(newer) if is_replaced(object, manifest, &newer) => {
+                    Fetched::Damaged { fault } => match if_usable(read_outline(store))? {
+                        Some(newer)
+                            if is_same_log(outline, &newer)
+                                && !newer.lists(store, &object.name())? =>
+                        {
                             return Ok(Some(newer));
                         }
-                        _ => self.visit_damaged(object, fault, manifest.log_id)?,
+                        _ => self.visit_damaged(object, fault, outline.sparse.log_id)?,
                     },
                 }
-                *done_bytes += object.bytes;
-                (self.progress)(Progress { done_bytes: *done_bytes, total_bytes });
+                progress.done_bytes += object.bytes;
+                (self.progress)(*progress);
                 if self.lsns.is_empty() {
                     break;
                 }
@@ -143,7 +171,9 @@ impl Walk<'_> {
     }
 }
 
-fn is_replaced(object: &Object, manifest: &Manifest, newer: &Manifest) -> bool {
-    (newer.log_id, newer.lineage_id) == (manifest.log_id, manifest.lineage_id)
-        && !newer.lists(&object.name())
+fn is_same_log(
+    Outline { sparse: one, .. }: &Outline,
+    Outline { sparse: other, .. }: &Outline,
+) -> bool {
+    (one.log_id, one.lineage_id) == (other.log_id, other.lineage_id)
 }

@@ -20,9 +20,8 @@ use super::{
 };
 use crate::dates_ahead::NotedDates;
 
-/// The limit for the size of all pages of a manifest, which a reader holds in memory.
-const PAGES_BYTES_MAX: usize = 1 << 30;
-const CONTRADICTION: ManifestError = ManifestError::Damaged("its entries contradict each other");
+pub(in crate::backup) const CONTRADICTION: ManifestError =
+    ManifestError::Damaged("its entries contradict each other");
 
 /// The content of pages.
 pub(in crate::backup) type PageTexts = BTreeMap<PageId, String>;
@@ -90,34 +89,48 @@ impl Head {
         if !stored.removed.iter().all(|(name, _)| is_object_name(name)) {
             return Err(ManifestError::Damaged("it refers to objects outside the backup"));
         }
-        let head = stored.decode().ok_or(CONTRADICTION)?;
-        if head.page_ids().map(|id| id.bytes).fold(0, usize::saturating_add) > PAGES_BYTES_MAX {
-            return Err(ManifestError::Damaged("its pages are larger than 1 GiB"));
-        }
-        Ok(head)
+        stored.decode().ok_or(CONTRADICTION)
     }
 
-    /// The manifest with all entries: those of the pages, and then those of the head.
-    pub(in crate::backup) fn join(&self, texts: &PageTexts) -> Result<Manifest, ManifestError> {
+    /// The manifest with the entries of the pages, and then those of the head. `texts` has the
+    /// pages of checkpoints and epochs.
+    pub(in crate::backup) fn join(
+        &self,
+        texts: &PageTexts,
+        objects_of: &mut ObjectsOf<'_>,
+    ) -> Result<Manifest, ManifestError> {
         let mut manifest = self.recent.clone();
         for (span, pages) in manifest.spans.iter_mut().zip(&self.pages) {
-            *span = join_span(span, pages, texts).ok_or(CONTRADICTION)?;
+            *span = join_span(span, pages, texts, objects_of).ok_or(CONTRADICTION)?;
         }
         Ok(manifest)
     }
 }
 
+/// Returns the objects of a page that starts at this position, or at least the first and the last
+/// one. `None` if the page is invalid.
+type ObjectsOf<'a> = dyn FnMut(PageId, LogPosition) -> Option<Vec<Object>> + 'a;
+
 /// `None` if the pages are invalid, or do not end where the head continues.
-fn join_span(recent: &Span, pages: &SpanPages, texts: &PageTexts) -> Option<Span> {
+fn join_span(
+    recent: &Span,
+    pages: &SpanPages,
+    texts: &PageTexts,
+    objects_of: &mut ObjectsOf<'_>,
+) -> Option<Span> {
     let stored = StoredSpan {
         start: recent.start.as_ref().map(StoredStart::of),
         pages: None,
         pages_end: None,
-        objects: parse_lines(&pages.objects, texts)?,
+        objects: Vec::new(),
         checkpoints: parse_lines(&pages.checkpoints, texts)?,
         epochs: parse_lines(&pages.epochs, texts)?,
     };
     let mut span = stored.decode()?;
+    for id in &pages.objects {
+        let objects = objects_of(*id, span.end_place())?;
+        span.objects.extend(objects);
+    }
     if recent.objects.first().is_some_and(|first| first.start != span.end_place()) {
         return None;
     }
@@ -139,23 +152,22 @@ fn parse_lines<T: DeserializeOwned>(pages: &[PageId], texts: &PageTexts) -> Opti
 
 /// The end of the object that a line of a page describes.
 pub(in crate::backup) fn object_end_in(line: &str) -> Option<LogPosition> {
-    let StoredObject(end, ..) = serde_json::from_str::<StoredObject>(line).ok()?;
-    Some(end.decode())
+    first_object_in(line).map(|object| object.end)
+}
+
+/// The object that a line describes. Its start is unknown, and is set to the start of the log.
+pub(in crate::backup) fn first_object_in(line: &str) -> Option<Object> {
+    serde_json::from_str::<StoredObject>(line).ok()?.decode(LogPosition::START)
 }
 
 /// The objects that these lines describe, if the first one begins at `start`.
 pub(in crate::backup) fn objects_in(lines: &str, mut start: LogPosition) -> Option<Vec<Object>> {
     let mut objects = Vec::new();
     for line in lines.lines() {
-        let StoredObject(end, last_ms, bytes, digest, horizon_lsn) =
-            serde_json::from_str::<StoredObject>(line).ok()?;
-        if !is_digest(&digest) {
-            return None;
-        }
-        let end = end.decode();
-        let digest = digest_with_horizon(digest, horizon_lsn.unwrap_or(0));
-        objects.push(Object { start, end, last_ms, bytes, digest });
-        start = end;
+        let stored: StoredObject = serde_json::from_str(line).ok()?;
+        let object = stored.decode(start).filter(Object::advances)?;
+        start = object.end;
+        objects.push(object);
     }
     Some(objects)
 }
@@ -309,17 +321,9 @@ impl StoredSpan {
         }
 
         let first_start = self.pages_end.map_or(span.start_place(), StoredPosition::decode);
-        for StoredObject(end, last_ms, bytes, digest, horizon_lsn) in self.objects {
+        for stored in self.objects {
             let start = span.objects.last().map_or(first_start, |last| last.end);
-            let end = end.decode();
-            let is_in_same_segment = end.segment == start.segment && end.offset > start.offset;
-            let is_in_next_segment = start.segment.checked_add(1) == Some(end.segment);
-            let continues = is_in_same_segment || is_in_next_segment;
-            if !continues || end.lsn < start.lsn || !is_digest(&digest) {
-                return None;
-            }
-            let digest = digest_with_horizon(digest, horizon_lsn.unwrap_or(0));
-            span.objects.push(Object { start, end, last_ms, bytes, digest });
+            span.objects.push(stored.decode(start).filter(Object::advances)?);
         }
         Some(span)
     }
@@ -345,6 +349,16 @@ impl StoredObject {
             object.content_digest().to_owned(),
             object.is_compacted().then(|| object.horizon_lsn().get()),
         )
+    }
+
+    /// `None` if the digest is invalid.
+    fn decode(self, start: LogPosition) -> Option<Object> {
+        let StoredObject(end, last_ms, bytes, digest, horizon_lsn) = self;
+        if !is_digest(&digest) {
+            return None;
+        }
+        let digest = digest_with_horizon(digest, horizon_lsn.unwrap_or(0));
+        Some(Object { start, end: end.decode(), last_ms, bytes, digest })
     }
 }
 

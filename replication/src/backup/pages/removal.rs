@@ -62,22 +62,33 @@ pub(in crate::backup) fn fold_unlisted(
     names: &[String],
 ) -> Result<Vec<String>, StoreError> {
     let (listed, rest) = names.split_at(names.len() - names.len() % EDIT_LIST_NAMES);
-    let mut folded = Vec::new();
+    let mut folded = store_removal_lists(store, cache, generation, listed)?;
+    folded.extend_from_slice(rest);
+    Ok(folded)
+}
+
+/// Stores all these names in removal lists, and returns the names of the lists.
+pub(in crate::backup) fn store_removal_lists(
+    store: &dyn Store,
+    cache: &mut PageCache,
+    generation: u64,
+    names: &[String],
+) -> Result<Vec<String>, StoreError> {
+    let mut lists = Vec::new();
     let mut unwritten = Vec::new();
-    for chunk in listed.chunks(EDIT_LIST_NAMES) {
+    for chunk in names.chunks(EDIT_LIST_NAMES) {
         let text = chunk.join("\n") + "\n";
         let id = PageId::of(generation, text.as_bytes());
         if !cache.written.contains(&id) {
             unwritten.push((id, text));
         }
-        folded.push(id.removal_list_name());
+        lists.push(id.removal_list_name());
     }
     try_each(store, &unwritten, &|(id, text)| {
         store.put(&id.removal_list_name(), text.clone().into_bytes())
     })?;
     cache.written.extend(unwritten.iter().map(|(id, _)| *id));
-    folded.extend_from_slice(rest);
-    Ok(folded)
+    Ok(lists)
 }
 
 /// Deletes all objects for which an entry of `removed` stands. Those of a damaged removal list

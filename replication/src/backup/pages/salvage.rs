@@ -14,12 +14,14 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::format::packed::{unpack_object, unpacked_bytes};
 use cairnlog_engine::replica::LogPosition;
 
-use super::{read_head, read_page};
+use super::{PageCache, read_head};
 use crate::backup::BackupError;
 use crate::backup::elements::ElementCursor;
+use crate::backup::listing::list_segments;
 use crate::backup::manifest::{
-    Manifest, ManifestError, Object, PageId, PageTexts, SEGMENTS, Span, object_end_in, object_lines,
+    ManifestError, Object, PageId, SEGMENTS, Span, object_end_in, object_lines,
 };
+use crate::backup::outline::Outline;
 use crate::backup::store::{OBJECT_BYTES_MAX, Store};
 
 const NO_CHAIN: ManifestError = ManifestError::Damaged("the objects of a lost page are incomplete");
@@ -48,34 +50,36 @@ impl Place {
 /// Reads the manifest with this name, even if some of its pages are lost.
 pub(in crate::backup) fn salvage_pages(
     store: &dyn Store,
-    name: &str,
-) -> Result<Manifest, BackupError> {
+    name: &'static str,
+) -> Result<Outline, BackupError> {
     let head = read_head(store, name)?;
-    let mut texts = PageTexts::new();
-    for id in head.page_ids() {
-        let text = match read_page(store, name, id) {
-            Err(BackupError::Damaged { .. }) => String::new(),
-            text => text?,
-        };
-        texts.insert(id, text);
-    }
+    let mut cache = PageCache::default();
+    cache.read_pages(store, name, &head, &mut |_, error| match error {
+        BackupError::Damaged { .. } => Ok(String::new()),
+        error => Err(error),
+    })?;
     for (span, pages) in head.recent.spans.iter().zip(&head.pages) {
-        fill_gaps(store, span, &pages.objects, &mut texts)?;
+        fill_gaps(store, name, span, &pages.objects, &mut cache)?;
     }
-    Ok(head.join(&texts)?)
+    cache.outline(&head, name)
 }
 
-/// Adds the objects of the lost pages of one span to `texts`, in which these pages are empty.
+/// Adds the objects of the lost pages of one span to `cache`, in which their texts are empty.
 fn fill_gaps(
     store: &dyn Store,
+    head_name: &str,
     recent: &Span,
     pages: &[PageId],
-    texts: &mut PageTexts,
+    cache: &mut PageCache,
 ) -> Result<(), BackupError> {
     let mut known_end = recent.start_place();
     let mut lost_page = None;
     for id in pages {
-        let text = texts.entry(*id).or_default();
+        if let Some(page) = cache.abridged.get(id).filter(|_| lost_page.is_none()) {
+            known_end = page.end();
+            continue;
+        }
+        let mut text = cache.read(store, head_name, *id)?.to_owned();
         let Some((first_line, rest)) = text.split_once('\n') else {
             lost_page = Some(*id);
             continue;
@@ -83,13 +87,14 @@ fn fill_gaps(
         if lost_page.take().is_some() {
             // An entry does not have the start of its object, so the first one is rebuilt too.
             let end = object_end_in(first_line).ok_or(NO_CHAIN)?;
-            *text = object_lines(&find_chain(store, known_end, end)?) + rest;
+            text = object_lines(&find_chain(store, known_end, end)?) + rest;
         }
         known_end = text.lines().next_back().and_then(object_end_in).ok_or(NO_CHAIN)?;
+        cache.texts.insert(*id, text);
     }
     if let Some(id) = lost_page {
         let end = recent.objects.first().ok_or(NO_CHAIN)?.start;
-        texts.insert(id, object_lines(&find_chain(store, known_end, end)?));
+        cache.texts.insert(id, object_lines(&find_chain(store, known_end, end)?));
     }
     Ok(())
 }
@@ -102,7 +107,7 @@ fn find_chain(
     end: LogPosition,
 ) -> Result<Vec<Object>, BackupError> {
     let gap = Place::of(start)..Place::of(end);
-    let mut file_names = store.list(SEGMENTS)?;
+    let mut file_names = list_segments(store, &(start.segment..end.segment.saturating_add(1)))?;
     file_names.retain(|name| Place::start_in(name).is_some_and(|place| gap.contains(&place)));
     file_names.sort();
     file_names.sort_by_key(|name| Place::start_in(name));

@@ -6,15 +6,18 @@
 use cairnlog_engine::replica::LogPosition;
 use serde::{Deserialize, Serialize};
 
-use super::{PageCache, read_head};
+use super::{PageCache, read_head, read_page};
 use crate::backup::BackupError;
 use crate::backup::manifest::{
     Checkpoint, MANIFEST, ManifestError, Object, PageId, Span, checkpoint_in, object_end_in,
     objects_in,
 };
+use crate::backup::parallel::in_order;
 use crate::backup::store::Store;
 
 const INVALID: ManifestError = ManifestError::Damaged("a page has an invalid entry");
+/// The cache of pages is emptied when it exceeds this size.
+const CACHED_BYTES_MAX: usize = 4 << 20;
 
 /// A place in the objects of a backup, and one in its checkpoints. The default is before all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,67 +41,145 @@ impl Cursor {
 pub(in crate::backup) struct Tail {
     pub(in crate::backup) objects: Vec<Object>,
     pub(in crate::backup) checkpoints: Vec<Checkpoint>,
+    /// Set if `objects` end with this segment, because they would be too many otherwise.
+    pub(in crate::backup) last_segment: Option<u64>,
+}
+
+/// The objects that a tail has.
+#[derive(Clone, Copy)]
+struct Extent {
+    cursor: Cursor,
+    end: Cursor,
+    objects_max: usize,
+}
+
+impl Tail {
+    /// Adds objects. Returns false if no later ones are wanted.
+    fn add(&mut self, objects: Vec<Object>, extent: Extent) -> bool {
+        for object in objects.into_iter().filter(|object| !extent.cursor.has_reached(object.end)) {
+            if !extent.end.has_reached(object.start) {
+                return false;
+            }
+            if let Some(last) = self.objects.last()
+                && self.objects.len() >= extent.objects_max
+                && last.end.segment < object.end.segment
+            {
+                self.last_segment = Some(last.end.segment);
+                return false;
+            }
+            self.objects.push(object);
+        }
+        true
+    }
 }
 
 impl PageCache {
-    /// Reads the present manifest from `cursor` on. Objects that start after `end` may be left out.
+    /// Reads the present manifest from `cursor` on. Objects that start after `end` are left out,
+    /// and so are the segments after the first `objects_max` objects.
     pub(in crate::backup) fn tail(
         &mut self,
         store: &dyn Store,
         cursor: Cursor,
         end: Cursor,
+        objects_max: usize,
     ) -> Result<Tail, BackupError> {
+        if self.texts.values().map(String::len).sum::<usize>() > CACHED_BYTES_MAX {
+            self.texts.clear();
+        }
+        let extent = Extent { cursor, end, objects_max };
         let head = read_head(store, MANIFEST)?;
         let mut tail = Tail::default();
+        let mut wants_objects = true;
         for (index, span) in head.recent.spans.into_iter().enumerate() {
             if let Some(pages) = head.pages.get(index) {
-                tail.objects.extend(self.objects_after(
-                    store,
-                    &span,
-                    &pages.objects,
-                    cursor,
-                    end,
-                )?);
+                wants_objects = wants_objects
+                    && self.add_objects(store, &span, &pages.objects, extent, &mut tail)?;
                 let ids = &pages.checkpoints;
                 tail.checkpoints.extend(self.checkpoints_after(store, &span, ids, cursor)?);
             }
-            tail.objects.extend(span.objects);
+            wants_objects = wants_objects && tail.add(span.objects, extent);
             tail.checkpoints.extend(span.checkpoints);
         }
-        tail.objects.retain(|object| !cursor.has_reached(object.end));
         tail.checkpoints.retain(|checkpoint| checkpoint.lsn > cursor.checkpoint_lsn);
         Ok(tail)
     }
 
-    fn objects_after(
+    /// Adds the objects in the pages of one span. Returns false if no later ones are wanted.
+    fn add_objects(
+        &mut self,
+        store: &dyn Store,
+        recent: &Span,
+        ids: &[PageId],
+        extent: Extent,
+        tail: &mut Tail,
+    ) -> Result<bool, BackupError> {
+        if recent.objects.first().is_some_and(|first| extent.cursor.has_reached(first.start)) {
+            return Ok(true);
+        }
+        let first = self.search_page(store, recent, ids, extent.cursor)?;
+        let mut start = (first == 0).then(|| recent.start_place());
+        // Only the listing has no end, and reads many pages.
+        let width = if extent.end == Cursor::END { store.requests_max().max(1) } else { 1 };
+        for ids in ids[first..].chunks(width) {
+            self.prefetch(store, ids);
+            for id in ids {
+                let text = self.text_or_empty(store, *id)?;
+                let Some((first_line, rest)) = text.split_once('\n') else {
+                    start = None;
+                    continue;
+                };
+                let first_end = object_end_in(first_line).ok_or(INVALID)?;
+                let objects = match start {
+                    Some(start) => objects_in(text, start),
+                    None => objects_in(rest, first_end),
+                };
+                let objects = objects.ok_or(INVALID)?;
+                start = Some(objects.last().map_or(first_end, |last| last.end));
+                if !tail.add(objects, extent) {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// The index of the last page whose first object the cursor has passed, or else 0. Unreadable
+    /// pages can make it lower. The search begins at the newest pages.
+    fn search_page(
         &mut self,
         store: &dyn Store,
         recent: &Span,
         ids: &[PageId],
         cursor: Cursor,
-        end: Cursor,
-    ) -> Result<Vec<Object>, BackupError> {
-        if recent.objects.first().is_some_and(|first| cursor.has_reached(first.start)) {
-            return Ok(Vec::new());
+    ) -> Result<usize, BackupError> {
+        let start = recent.start_place();
+        if (cursor.segment, cursor.offset) <= (start.segment, start.offset) {
+            return Ok(0);
         }
-        let mut newest_first = Vec::new();
-        // The first entry of a page is decoded with the page before it.
-        let mut carried = String::new();
-        for id in ids.iter().rev() {
-            let next_line = std::mem::take(&mut carried);
-            let text = self.text_or_empty(store, *id)?;
-            let Some((first_line, rest)) = text.split_once('\n') else { continue };
-            let start = object_end_in(first_line).ok_or(INVALID)?;
-            if end.has_reached(start) {
-                newest_first.push(objects_in(&format!("{rest}{next_line}"), start).ok_or(INVALID)?);
+        let mut candidates = 0..ids.len();
+        let mut step = 1_usize;
+        while candidates.len() > 1 {
+            let index = candidates.end - step.min(candidates.len() / 2);
+            let first_line = self.text_or_empty(store, ids[index])?.lines().next();
+            if first_line.and_then(object_end_in).is_some_and(|end| cursor.has_reached(end)) {
+                candidates.start = index;
+            } else {
+                candidates.end = index;
             }
-            if cursor.has_reached(start) {
-                break;
-            }
-            carried.push_str(first_line);
+            step = step.saturating_mul(2);
         }
-        newest_first.push(objects_in(&carried, recent.start_place()).ok_or(INVALID)?);
-        Ok(newest_first.into_iter().rev().flatten().collect())
+        Ok(candidates.start)
+    }
+
+    /// Reads several pages at the same time. The next read of a page that fails reports why.
+    fn prefetch(&mut self, store: &dyn Store, ids: &[PageId]) {
+        let ids: Vec<_> = ids.iter().filter(|id| !self.texts.contains_key(id)).copied().collect();
+        if ids.len() > 1 {
+            in_order(ids.len(), &ids, &|id| read_page(store, MANIFEST, *id), |texts| {
+                let read = ids.iter().zip(texts).filter_map(|(id, text)| Some((*id, text.ok()?)));
+                self.texts.extend(read);
+            });
+        }
     }
 
     fn checkpoints_after(

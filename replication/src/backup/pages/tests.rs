@@ -8,14 +8,18 @@ use parking_lot::Mutex;
 
 use super::{PageCache, PageWriter, delete_removed, fold_removed, read_head};
 use crate::backup::copy::REMOVED_MS;
-use crate::backup::edit::edit_manifest;
+use crate::backup::deletion::Deleter;
+use crate::backup::edit::{Change, edit_manifest};
+use crate::backup::listing::visit_stretches;
 use crate::backup::manifest::tests::{manifest, position};
 use crate::backup::manifest::{
     Checkpoint, FORMAT_PAGED, Head, MANIFEST, MANIFEST_COPY, Manifest, Object, PAGES, PageId, Span,
     digest,
 };
 use crate::backup::store::{MemoryStore, Replaced, Store, StoreError, Version};
-use crate::backup::{BackupError, Copier, DirectorySource, Source, read_manifest, verify};
+use crate::backup::{
+    BackupError, Copier, DirectorySource, Source, read_manifest, read_outline, verify,
+};
 
 const START_MS: u64 = 1_800_000_000_000;
 
@@ -138,7 +142,9 @@ fn compact(store: &dyn Store, index: usize) -> Result<Manifest, BackupError> {
         *object = object.clone().with_content(b"living", Lsn::new(11));
         Ok(())
     };
-    Ok(edit_manifest(store, FORMAT_PAGED, &change, &mut |_| ())?.manifest)
+    let change = Change::new(Vec::new(), change);
+    let edited = edit_manifest(store, PageCache::default(), FORMAT_PAGED, &change, &mut |_| ())?;
+    edited.outline.into_whole(store)
 }
 
 fn page_ids(store: &dyn Store) -> Vec<PageId> {
@@ -288,7 +294,7 @@ fn an_interrupted_edit_leaves_both_manifests_readable() {
         assert_eq!(compact(&store, 0).is_ok(), changes == 7);
         for name in [MANIFEST, MANIFEST_COPY] {
             let loaded = PageCache::default().load(&store, name).unwrap();
-            assert!(allowed.contains(&loaded.manifest.spans), "{name} after {changes}");
+            assert!(allowed.contains(&loaded.outline.sparse.spans), "{name} after {changes}");
         }
     }
 }
@@ -360,7 +366,8 @@ fn a_large_prune_leaves_a_small_head_and_a_copier_can_finish_it() {
     };
     // The prune stops after its first deletion.
     let interrupt = &mut |_| store.inner.fail_after(Some(0));
-    assert!(edit_manifest(&store, FORMAT_PAGED, &change, interrupt).is_err());
+    let change = Change::new(Vec::new(), change);
+    assert!(edit_manifest(&store, PageCache::default(), FORMAT_PAGED, &change, interrupt).is_err());
     store.inner.fail_after(None);
 
     let head = read_head(&store, MANIFEST).unwrap();
@@ -369,4 +376,75 @@ fn a_large_prune_leaves_a_small_head_and_a_copier_can_finish_it() {
         delete_removed(&store, &head, name).unwrap();
     }
     assert!(names.iter().all(|name| store.head(name).unwrap().is_none()));
+}
+
+/// A backup with several full pages of objects.
+fn long_store() -> MeteredStore {
+    let store = MeteredStore::default();
+    save(&store, &mut Head::new(manifest_of(8000), FORMAT_PAGED), START_MS);
+    store
+}
+
+#[test]
+fn no_size_of_the_pages_is_damage() {
+    let mut head = read_head(&grown_store(3), MANIFEST).unwrap();
+    head.pages[0].objects[0].bytes = 1 << 31;
+    assert_eq!(Head::decode(&head.encode()), Ok(head));
+}
+
+#[test]
+fn an_edit_holds_and_writes_only_the_pages_that_it_changes() {
+    let store = long_store();
+    let outline = read_outline(&store).unwrap();
+    assert!(outline.sparse.spans[0].objects.len() < 2500);
+    let mut expected = manifest_of(8000);
+    let old = expected.spans[0].objects[3000].clone();
+    let new = old.clone().with_content(b"living", Lsn::new(11));
+    let replace = |manifest: &mut Manifest| {
+        let mut objects = manifest.spans[0].objects.iter_mut();
+        objects.find(|object| **object == old).unwrap().clone_from(&new);
+        Ok(())
+    };
+    replace(&mut expected).unwrap();
+
+    store.take_traffic();
+    let change = Change::new(vec![old.start.lsn], replace);
+    edit_manifest(&store, PageCache::knowing(&outline), 0, &change, &mut |_| ()).unwrap();
+    let traffic = store.take_traffic();
+    assert!(traffic.written_bytes < 400 << 10, "{traffic:?}");
+    assert_eq!(read_manifest(&store).unwrap().spans, expected.spans);
+    assert_eq!(read_head(&store, MANIFEST).unwrap().last_horizon_lsn(), Lsn::new(11));
+}
+
+#[test]
+#[should_panic(expected = "OUTLINE-1")]
+fn a_change_of_an_abridged_page_is_stopped() {
+    let _ = compact(&long_store(), 0);
+}
+
+#[test]
+#[should_panic(expected = "BACKUPDELETE-1")]
+fn the_deletion_of_an_object_in_an_abridged_page_is_stopped() {
+    let store = long_store();
+    let name = manifest_of(9).spans[0].objects[8].name();
+    let _ = Deleter::new(&store, &read_outline(&store).unwrap().sparse).delete(&name);
+}
+
+#[test]
+fn the_stretches_of_a_listing_have_each_name_once() {
+    let store = long_store();
+    let mut names: Vec<_> = manifest_of(8000).all().map(|(name, ..)| name).collect();
+    for name in &names {
+        store.put(name, Vec::new()).unwrap();
+    }
+    let mut visited = Vec::new();
+    visit_stretches(&store, &read_outline(&store).unwrap(), u64::MAX, &mut |found, outline| {
+        assert!(found.len() < 3000 && found.iter().all(|name| outline.sparse.lists(name)));
+        visited.extend(found);
+        Ok(())
+    })
+    .unwrap();
+    names.sort();
+    visited.sort();
+    assert!(visited == names);
 }

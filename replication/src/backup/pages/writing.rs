@@ -13,6 +13,7 @@ use crate::backup::copy::OBJECT_BYTES;
 use crate::backup::manifest::{
     Head, MANIFEST, Object, PageId, Span, SpanPages, checkpoint_lines, epoch_lines, object_lines,
 };
+use crate::backup::outline::{Outline, Part};
 use crate::backup::parallel::try_each;
 use crate::backup::store::Store;
 
@@ -31,21 +32,55 @@ pub(in crate::backup) struct PageWriter<'a> {
     reusable: BTreeMap<String, PageId>,
     /// The pages that were merged into larger ones.
     merged: Vec<PageId>,
+    /// False for an edit, which deletes the pages that it replaces at once.
+    merges: bool,
 }
 
 impl<'a> PageWriter<'a> {
     pub(in crate::backup) fn new(store: &'a dyn Store, cache: &'a mut PageCache) -> PageWriter<'a> {
-        PageWriter { store, cache, generation: 0, reusable: BTreeMap::new(), merged: Vec::new() }
+        PageWriter {
+            store,
+            cache,
+            generation: 0,
+            reusable: BTreeMap::new(),
+            merged: Vec::new(),
+            merges: true,
+        }
     }
 
-    /// Reuses the unchanged pages of the head that the new one replaces.
-    pub(in crate::backup) fn reusing(mut self, replaced: &Head) -> PageWriter<'a> {
+    /// Stores the pages for the result of an edit, and reuses the unchanged ones of the head that
+    /// it replaces. `head` has the sparse manifest of `outline`, and no pages yet.
+    pub(in crate::backup) fn write_edit(
+        mut self,
+        replaced: &Head,
+        outline: &Outline,
+        head: &mut Head,
+        now_ms: u64,
+    ) -> Result<(), BackupError> {
+        self.generation = head.generation;
+        self.merges = false;
         for id in replaced.page_ids() {
             if let Some(text) = self.cache.texts.get(&id) {
                 self.reusable.insert(first_line(text).to_owned(), id);
             }
         }
-        self
+        for (span, recent) in outline.sparse.spans.iter().zip(&mut head.recent.spans) {
+            let mut pages = SpanPages::default();
+            recent.objects.clear();
+            for part in outline.parts_of(span) {
+                match part {
+                    Part::Objects(objects) => recent.objects.extend_from_slice(objects),
+                    Part::Abridged(page) => {
+                        self.write_text(&mut pages.objects, &object_lines(&recent.objects))?;
+                        note_objects(&mut pages, span, &std::mem::take(&mut recent.objects));
+                        pages.objects.push(page.id);
+                        note_objects(&mut pages, span, &page.landmarks);
+                    }
+                }
+            }
+            head.pages.push(pages);
+        }
+        self.shrink(head, now_ms)
     }
 
     /// Moves finished entries into stored pages. After an error, `head` must not be saved.
@@ -66,14 +101,8 @@ impl<'a> PageWriter<'a> {
     fn shrink_span(&mut self, span: &mut Span, pages: &mut SpanPages) -> Result<(), BackupError> {
         let count = count_finished_objects(&span.objects);
         if self.append(&mut pages.objects, object_lines(&span.objects[..count]))? {
-            let checkpoint_lsn = span.checkpoints.last().map_or(0, |newest| newest.lsn);
-            for object in span.objects.drain(..count) {
-                pages.horizon_lsn = pages.horizon_lsn.max(object.horizon_lsn().get());
-                if object.end.lsn.get() > checkpoint_lsn {
-                    pages.bytes_after_checkpoint =
-                        pages.bytes_after_checkpoint.saturating_add(object.bytes);
-                }
-            }
+            note_objects(pages, span, &span.objects[..count]);
+            span.objects.drain(..count);
             span.objects.shrink_to_fit();
         }
 
@@ -94,10 +123,16 @@ impl<'a> PageWriter<'a> {
         if lines.len() < SMALL_PAGE_BYTES {
             return Ok(false);
         }
-        let mut text = self.take_pages_to_merge(pages, lines.len());
+        let mut text =
+            if self.merges { self.take_pages_to_merge(pages, lines.len()) } else { String::new() };
         text.push_str(&lines);
+        self.write_text(pages, &text)?;
+        Ok(true)
+    }
 
-        let mut rest = text.as_str();
+    /// Stores lines in pages, and adds those to a list.
+    fn write_text(&mut self, pages: &mut Vec<PageId>, text: &str) -> Result<(), BackupError> {
+        let mut rest = text;
         while !rest.is_empty() {
             let id = match self.reusable_page_at(rest) {
                 Some(id) => id,
@@ -106,7 +141,7 @@ impl<'a> PageWriter<'a> {
             pages.push(id);
             rest = &rest[id.bytes..];
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Removes the trailing pages that make a larger page together with `new_bytes`, and returns
@@ -159,6 +194,24 @@ impl<'a> PageWriter<'a> {
         }
         Ok(id)
     }
+}
+
+/// Updates what the head tells of its pages, which have got these objects of `span`.
+fn note_objects(pages: &mut SpanPages, span: &Span, objects: &[Object]) {
+    let checkpoint_lsn = span.checkpoints.last().map_or(0, |newest| newest.lsn);
+    for object in objects {
+        pages.horizon_lsn = pages.horizon_lsn.max(object.horizon_lsn().get());
+        if object.end.lsn.get() > checkpoint_lsn {
+            pages.bytes_after_checkpoint =
+                pages.bytes_after_checkpoint.saturating_add(object.bytes);
+        }
+    }
+}
+
+/// How many trailing pages of a list a copier may still merge.
+pub(super) fn count_mergeable_pages(pages: &[PageId]) -> usize {
+    let smaller = pages.iter().rev().take_while(|page| page.bytes < FULL_PAGE_BYTES);
+    count_pages_to_reach(FULL_PAGE_BYTES, pages, 0).unwrap_or_else(|| smaller.count())
 }
 
 fn first_line(text: &str) -> &str {

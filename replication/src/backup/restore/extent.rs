@@ -7,6 +7,7 @@ use cairnlog_engine::replica::LogPosition;
 
 use super::select::{SelectedLog, select_logs};
 use super::{RestoreError, RestoreOptions, Target, unavailable_error};
+use crate::backup::logs::LogStore;
 use crate::backup::store::Store;
 
 /// The records that a restore gives one log.
@@ -42,7 +43,11 @@ pub fn backup_extents(
 ) -> Result<BTreeMap<u32, BackupExtent>, RestoreError> {
     let mut extents = BTreeMap::new();
     let selected = select_logs(store, RestoreOptions::default().with_target(target))?;
-    for SelectedLog { log, end_lsn, manifest, refusal, .. } in selected {
+    for SelectedLog { log, end_lsn, mut outline, refusal, .. } in selected {
+        let store = LogStore::new(store, log);
+        outline.expand_plan_start(&store, end_lsn)?;
+        outline.expand_start(&store, end_lsn)?;
+        let manifest = outline.sparse;
         let plan = match manifest.plan(end_lsn) {
             None if end_lsn > Lsn::FIRST => return Err(unavailable_error(&manifest, end_lsn)),
             plan => plan,

@@ -1,5 +1,7 @@
 //! Everything that is known about the restore of one log before a byte is written: which objects
 //! and checkpoint it uses, and the geometry of its segments.
+//!
+//! Bounds: the entries of the objects to restore, and the outline of the others.
 
 use cairnlog_engine::format::living::LivingRecords;
 use cairnlog_engine::format::segment::SegmentHeader;
@@ -8,10 +10,10 @@ use cairnlog_engine::{Config, Lsn};
 
 use super::{RestoreError, read_object, unavailable_error};
 use crate::backup::BackupError;
-use crate::backup::fetch::if_usable;
 use crate::backup::logs::LogStore;
 use crate::backup::manifest::{Checkpoint, Manifest};
-use crate::backup::omitted::load_listing;
+use crate::backup::omitted::is_still_listed;
+use crate::backup::outline::Outline;
 use crate::backup::plan::Plan;
 use crate::backup::store::Store;
 
@@ -19,7 +21,8 @@ use crate::backup::store::Store;
 pub(super) struct Job<'a> {
     pub(super) log: u32,
     pub(super) store: LogStore<&'a dyn Store>,
-    /// Has a plan for `end_lsn`. It lacks the checkpoints that the restore passes over.
+    /// Has a plan for `end_lsn`, but may lack other objects. It lacks the checkpoints that the
+    /// restore passes over.
     pub(super) manifest: Manifest,
     /// The log ends before this record.
     pub(super) end_lsn: Lsn,
@@ -54,10 +57,11 @@ impl<'a> Job<'a> {
     pub(super) fn new(
         backup: &'a dyn Store,
         log: u32,
-        manifest: Manifest,
+        outline: &Outline,
         end_lsn: Lsn,
         salvages: bool,
     ) -> Result<Job<'a>, RestoreError> {
+        let manifest = outline.sparse.clone();
         if manifest.plan(end_lsn).is_none() {
             return Err(unavailable_error(&manifest, end_lsn));
         }
@@ -73,6 +77,11 @@ impl<'a> Job<'a> {
             thinning: None,
         };
         job.pass_over_damaged_checkpoints()?;
+        // The checkpoint decides which objects the plan has.
+        let mut outline = outline.clone();
+        outline.sparse = job.manifest;
+        outline.expand_plan(&job.store, end_lsn)?;
+        job.manifest = outline.sparse;
         job.adopt_geometry()?;
         Ok(job)
     }
@@ -88,8 +97,7 @@ impl<'a> Job<'a> {
 
     /// Whether a running copier or prune has replaced an object since the job began.
     pub(super) fn was_replaced(&self, name: &str) -> Result<bool, BackupError> {
-        let current = if_usable(load_listing(&self.store, self.salvages))?;
-        Ok(current.is_some_and(|current| !current.manifest.lists(name)))
+        Ok(is_still_listed(&self.store, self.salvages, name)? == Some(false))
     }
 
     /// Plans with the newest intact checkpoint. The records after an older one lead to the same

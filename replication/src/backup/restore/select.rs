@@ -9,11 +9,12 @@ use cairnlog_engine::format::batch::BatchHeader;
 use super::{RestoreError, RestoreOptions, Target, compacted_error, read_object};
 use crate::backup::BackupError;
 use crate::backup::elements::ElementCursor;
-use crate::backup::fetch::{if_usable, read_manifest};
+use crate::backup::fetch::{if_usable, read_outline};
 use crate::backup::history::salvage::{intact_batches, read_damaged};
 use crate::backup::logs::logs_in;
 use crate::backup::manifest::{MANIFEST, MANIFEST_COPY, Manifest, Object};
-use crate::backup::omitted::{Listing, Omitted, load_listing};
+use crate::backup::omitted::{Listing, Omitted, is_still_listed, load_listing};
+use crate::backup::outline::Outline;
 use crate::backup::pages::read_head;
 use crate::backup::store::{Store, StoreError};
 use crate::dates_ahead::DatesAhead;
@@ -26,7 +27,7 @@ pub(super) struct SelectedLog {
     /// The value for [`Restored::complete_ms`](super::Restored::complete_ms).
     pub(super) complete_ms: Option<u64>,
     /// The manifest, with the objects that the stored one omits.
-    pub(super) manifest: Manifest,
+    pub(super) outline: Outline,
     /// What the stored manifest omits, if the restore reaches beyond it.
     pub(super) omitted: Option<Omitted>,
     /// Set if the store does not list its objects.
@@ -46,11 +47,13 @@ pub(super) fn select_logs(
     }
     let listings = logs.iter().map(|(_, store)| load_listing(store, options.salvages));
     let listings = listings.collect::<Result<Vec<_>, _>>()?;
-    let newest_ms = listings.iter().map(|listing| listing.manifest.complete_ms).max().unwrap_or(0);
+    let newest_ms =
+        listings.iter().map(|listing| listing.outline.sparse.complete_ms).max().unwrap_or(0);
 
     let has_several_logs = logs.len() > 1;
     let mut selected = Vec::new();
-    for ((log, store), Listing { manifest, omitted, refusal }) in logs.into_iter().zip(listings) {
+    for ((log, store), Listing { outline, omitted, refusal }) in logs.into_iter().zip(listings) {
+        let manifest = &outline.sparse;
         // A log whose backup lags is restored to its end, so that it does not hold back the others.
         let (target, complete_ms) = match options.target {
             Target::Time(time_ms) if time_ms > newest_ms => {
@@ -59,13 +62,13 @@ pub(super) fn select_logs(
             Target::Time(time_ms) if time_ms > manifest.complete_ms => {
                 (Target::End, Some(manifest.complete_ms))
             }
-            Target::End if restorable_end(&manifest).is_some() => {
+            Target::End if restorable_end(manifest).is_some() => {
                 (Target::End, Some(manifest.complete_ms))
             }
             target => (target, None),
         };
         if let Target::Time(time_ms) = target {
-            check_time(&store, log, &manifest, time_ms).map_err(|error| match error {
+            check_time(&store, log, &outline, time_ms).map_err(|error| match error {
                 RestoreError::Unavailable(text) if has_several_logs => {
                     RestoreError::Unavailable(format!(
                         "{text}. With several logs, restore to the end, and then run `cairnlog \
@@ -75,7 +78,7 @@ pub(super) fn select_logs(
                 error => error,
             })?;
         }
-        let end_lsn = resolve_end_lsn(&store, &manifest, target, options.salvages)?;
+        let end_lsn = resolve_end_lsn(&store, &outline, target, options.salvages)?;
         let omitted =
             omitted.filter(|omitted| target == Target::End || end_lsn > omitted.lsns.start);
         if let Some(Omitted { lsns, is_outdated: true, .. }) = &omitted
@@ -86,7 +89,7 @@ pub(super) fn select_logs(
         // Skip an empty log other than log 1. The caller creates such a log later, if the server's
         // list of logs includes it.
         if log == 1 || end_lsn > Lsn::FIRST {
-            selected.push(SelectedLog { log, end_lsn, complete_ms, manifest, omitted, refusal });
+            selected.push(SelectedLog { log, end_lsn, complete_ms, outline, omitted, refusal });
         }
     }
     Ok(selected)
@@ -95,10 +98,11 @@ pub(super) fn select_logs(
 /// The LSN before which the restored log ends.
 fn resolve_end_lsn(
     store: &dyn Store,
-    manifest: &Manifest,
+    outline: &Outline,
     target: Target,
     salvages: bool,
 ) -> Result<Lsn, RestoreError> {
+    let manifest = &outline.sparse;
     let end_lsn = manifest.end_place().map_or(Lsn::FIRST, |end| end.lsn);
     let time_ms = match target {
         Target::End => return Ok(restorable_end(manifest).unwrap_or(end_lsn)),
@@ -106,8 +110,8 @@ fn resolve_end_lsn(
         Target::Time(time_ms) => time_ms,
     };
     // If no batch is as recent as the requested time, all records are restored.
-    let Some(object) = manifest.object_at(time_ms) else { return Ok(end_lsn) };
-    let batch = first_usable_batch_since(store, manifest, object, time_ms, salvages)?;
+    let Some(object) = outline.object_at(store, time_ms)? else { return Ok(end_lsn) };
+    let batch = first_usable_batch_since(store, manifest, &object, time_ms, salvages)?;
     let Some(batch) = batch else { return Ok(object.end.lsn) };
 
     if batch.is_compacted() {
@@ -135,7 +139,7 @@ fn first_usable_batch_since(
     salvages: bool,
 ) -> Result<Option<BatchHeader>, RestoreError> {
     let is_listed = |name: &str| -> Result<bool, BackupError> {
-        Ok(if_usable(load_listing(store, true))?.is_some_and(|now| now.manifest.lists(name)))
+        Ok(is_still_listed(store, true, name)? == Some(true))
     };
     match first_batch_since(store, object, time_ms) {
         // Damaged batches before the first later one count as lost, whatever their time was.
@@ -153,20 +157,21 @@ fn first_usable_batch_since(
 pub(in crate::backup) fn check_time(
     store: &dyn Store,
     log: u32,
-    manifest: &Manifest,
+    outline: &Outline,
     time_ms: u64,
 ) -> Result<(), RestoreError> {
+    let manifest = &outline.sparse;
     let head = match if_usable(read_head(store, MANIFEST))? {
         Some(head) => Some(head),
         None => if_usable(read_head(store, MANIFEST_COPY))?,
     };
     let noted = head.map(|head| head.dates_ahead).unwrap_or_default();
     let lsn_at_time = |ms: u64| -> Result<Lsn, RestoreError> {
-        let Some(object) = manifest.object_at(ms) else {
+        let Some(object) = outline.object_at(store, ms)? else {
             return Ok(manifest.end_place().map_or(Lsn::FIRST, |end| end.lsn));
         };
         // The restore may not need this object, so its damage is no error here.
-        let batch = first_usable_batch_since(store, manifest, object, ms, true)?;
+        let batch = first_usable_batch_since(store, manifest, &object, ms, true)?;
         Ok(batch.map_or(object.end.lsn, |batch| batch.base_lsn))
     };
     for ahead in noted.periods().chain([DatesAhead::of_clock(now_ms())]) {
@@ -191,15 +196,25 @@ fn restorable_end(manifest: &Manifest) -> Option<Lsn> {
 /// # Errors
 /// [`RestoreError`]
 pub fn first_record_ms(store: &dyn Store) -> Result<Option<u64>, RestoreError> {
-    let manifest = read_manifest(store)?;
-    let objects = match manifest.spans.first() {
-        Some(span) if span.start.is_none() => &span.objects,
-        _ => return Ok(None),
-    };
-    let Some(object) = objects.iter().find(|object| object.end.lsn > Lsn::FIRST) else {
-        return Ok(None);
-    };
-    Ok(first_batch_since(store, object, 0)?.map(|batch| batch.time_ms))
+    read_outline(store)?.first_record_ms(store)
+}
+
+impl Outline {
+    /// Like [`first_record_ms`], for the backup in `store` that this is the outline of.
+    ///
+    /// # Errors
+    /// [`RestoreError`]
+    pub fn first_record_ms(&self, store: &dyn Store) -> Result<Option<u64>, RestoreError> {
+        let first_span = self.sparse.spans.first();
+        if !first_span.is_some_and(|span| span.start.is_none() && span.end_place().lsn > Lsn::FIRST)
+        {
+            return Ok(None);
+        }
+        let Some(run) = self.runs(store, |_, end| end.lsn > Lsn::FIRST).next().transpose()? else {
+            return Ok(None);
+        };
+        Ok(first_batch_since(store, &run[0], 0)?.map(|batch| batch.time_ms))
+    }
 }
 
 /// Finds the first non-empty batch in `object` that was appended at or after `time_ms`, or that

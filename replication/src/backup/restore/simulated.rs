@@ -15,7 +15,7 @@ use super::select::select_logs;
 use super::space::{Layout, choose_layout};
 use super::{Meter, RestoreError, RestoreOptions, Restored, describe, to_log_error};
 use crate::backup::Progress;
-use crate::backup::fetch::read_manifest;
+use crate::backup::fetch::read_outline;
 use crate::backup::store::Store;
 
 /// Builds the log of a backup up to `end_lsn`. The caller starts its lineage.
@@ -24,7 +24,7 @@ pub(crate) fn restore_on(
     disk: &SimDisk,
     end_lsn: Lsn,
 ) -> Result<(), RestoreError> {
-    let job = Job::new(store, 1, read_manifest(store)?, end_lsn, false)?;
+    let job = Job::new(store, 1, &read_outline(store)?, end_lsn, false)?;
     build_on(disk, &job, Layout::Plain).map(drop)
 }
 
@@ -39,8 +39,7 @@ pub fn restore_first_log_on(
     options: RestoreOptions,
 ) -> Result<Restored, RestoreError> {
     let selection = select_logs(store, options)?.remove(0);
-    let mut job =
-        Job::new(store, 1, selection.manifest.clone(), selection.end_lsn, options.salvages)?;
+    let mut job = Job::new(store, 1, &selection.outline, selection.end_lsn, options.salvages)?;
     let layout = choose_layout(
         std::slice::from_mut(&mut job),
         Layout::Plain,

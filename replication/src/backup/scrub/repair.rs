@@ -19,6 +19,7 @@ use crate::backup::copy::Compression;
 use crate::backup::fetch::{Fetched, fetch_object};
 use crate::backup::manifest::{FORMAT_COMPRESSED, MANIFEST, ObjectRef, PAGES, PageId, digest, hex};
 use crate::backup::pages::{FetchedPage, fetch_page, read_head};
+use crate::backup::parallel::screen;
 use crate::backup::store::{StoreError, Version};
 use crate::lineage::random;
 
@@ -111,7 +112,7 @@ impl Round<'_> {
 
     fn is_listed(&mut self, entry: &Entry<'_>) -> Result<bool, BackupError> {
         let cursor = entry.cursor_before();
-        let tail = self.pages.tail(self.store, cursor, cursor)?;
+        let tail = self.pages.tail(self.store, cursor, cursor, usize::MAX)?;
         Ok(entries_of(&tail).any(|listed| listed.stored.name == entry.stored.name))
     }
 
@@ -120,18 +121,30 @@ impl Round<'_> {
         let head = read_head(self.store, MANIFEST)?;
         let mut lost = BTreeSet::new();
         let mut cold_pages = 0;
-        for id in head.page_ids() {
-            self.proceed()?;
-            match self.check_page(id) {
-                Ok(true) => {}
-                Ok(false) => {
-                    self.add_damage(&id.name(), Damage::new(LOST_PAGE));
-                    lost.insert(id.name());
+        let ids: Vec<_> = head.page_ids().collect();
+        let store = self.store;
+        let is_intact = |id: &PageId| {
+            let mut copies = id.names().into_iter().map(|name| fetch_page(store, &name, *id));
+            copies.all(|copy| matches!(copy, Ok(FetchedPage::Intact(_))))
+        };
+        screen(store.requests_max(), &ids, &is_intact, |results| {
+            for (id, is_intact) in ids.iter().copied().zip(results) {
+                self.proceed()?;
+                if is_intact {
+                    continue;
                 }
-                Err(BackupError::Store(error)) if error.is_cold_storage() => cold_pages += 1,
-                Err(error) => return Err(error),
+                match self.check_page(id) {
+                    Ok(true) => {}
+                    Ok(false) => {
+                        self.add_damage(&id.name(), Damage::new(LOST_PAGE));
+                        lost.insert(id.name());
+                    }
+                    Err(BackupError::Store(error)) if error.is_cold_storage() => cold_pages += 1,
+                    Err(error) => return Err(error),
+                }
             }
-        }
+            Ok(())
+        })?;
         self.state.damaged.retain(|name, _| !name.starts_with(PAGES) || lost.contains(name));
         self.state.cold_pages = cold_pages;
         Ok(())

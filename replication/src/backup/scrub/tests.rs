@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::{DAMAGED_MAX, Round, ScrubHost, ScrubSettings, ScrubState};
-use crate::backup::edit::edit_manifest;
+use crate::backup::edit::{Change, edit_manifest};
 use crate::backup::manifest::tests::{manifest, position};
 use crate::backup::manifest::{
     Checkpoint, FORMAT_PAGED, Head, MANIFEST, Manifest, Object, PAGES, SEGMENTS, digest,
@@ -147,7 +147,9 @@ impl Backup {
                 *object = object.clone().with_content(b"living", Lsn::FIRST);
                 self.inner.put(&object.name(), b"living".to_vec()).map_err(BackupError::from)
             };
-            edit_manifest(&self.inner, FORMAT_PAGED, &erase, &mut |_| ()).unwrap();
+            let erase = Change::new(Vec::new(), erase);
+            edit_manifest(&self.inner, PageCache::default(), FORMAT_PAGED, &erase, &mut |_| ())
+                .unwrap();
             self.is_erased.store(true, Ordering::Relaxed);
         }
         *left = left.and_then(|left| left.checked_sub(1));
@@ -351,7 +353,9 @@ fn a_repair_that_undoes_an_erasure_deletes_its_object() {
         manifest.spans[0].checkpoints[0].lsn = 21;
         Ok(())
     };
-    edit_manifest(&backup.inner, FORMAT_PAGED, &advance, &mut |_| ()).unwrap();
+    let advance = Change::new(Vec::new(), advance);
+    edit_manifest(&backup.inner, PageCache::default(), FORMAT_PAGED, &advance, &mut |_| ())
+        .unwrap();
     let name = backup.names().remove(0);
     backup.inner.put(&name, b"rotten".to_vec()).unwrap();
     assert_eq!(backup.scrub(&Host::default()).damage(), None);

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::internals::{disk_space, sync_directory};
 
-use super::{LOCK, OBJECT_BYTES_MAX, Replaced, Store, StoreError, Version};
+use super::{LOCK, Replaced, Store, StoreError, Version, bytes_max_of, is_between};
 use crate::backup::manifest::digest;
 use crate::lineage::random;
 
@@ -94,14 +94,19 @@ impl LocalStore {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             file => file?,
         };
-        let length = file.metadata()?.len().min(OBJECT_BYTES_MAX);
+        let length = file.metadata()?.len().min(bytes_max_of(name));
         // One spare byte lets `read_to_end` detect the end of the file without reallocating.
-        let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or_default() + 1);
-        file.take(OBJECT_BYTES_MAX).read_to_end(&mut bytes)?;
+        let mut bytes = Vec::new();
+        bytes.try_reserve_exact(usize::try_from(length).unwrap_or_default().saturating_add(1))?;
+        file.take(bytes_max_of(name)).read_to_end(&mut bytes)?;
         Ok(Some(bytes))
     }
 
-    fn file_names(&self, folder: &str) -> io::Result<Vec<String>> {
+    fn file_names(
+        &self,
+        folder: &str,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> io::Result<Vec<String>> {
         let entries = match std::fs::read_dir(self.root.join(folder)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?,
@@ -109,8 +114,9 @@ impl LocalStore {
         let mut names = Vec::new();
         for entry in entries {
             let entry = entry?;
-            if !entry.file_type()?.is_dir() {
-                names.push(entry.file_name().to_string_lossy().into_owned());
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if is_wanted(&name) && !entry.file_type()?.is_dir() {
+                names.push(name);
             }
         }
         Ok(names)
@@ -231,7 +237,17 @@ impl Store for LocalStore {
     }
 
     fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
-        self.file_names(folder).map_err(self.error("list", folder))
+        self.file_names(folder, |_| true).map_err(self.error("list", folder))
+    }
+
+    fn list_range(
+        &self,
+        folder: &str,
+        after: &str,
+        before: Option<&str>,
+    ) -> Result<Vec<String>, StoreError> {
+        let names = self.file_names(folder, |name| is_between(name, after, before));
+        names.map_err(self.error("list", folder))
     }
 
     fn free_bytes(&self) -> Option<u64> {

@@ -13,16 +13,17 @@ mod credentials;
 
 use std::time::Duration;
 
+use futures_util::TryStreamExt;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::path::Path;
 use object_store::{
-    BackoffConfig, ClientConfigKey, Error, ObjectStore, ObjectStoreExt, PutMode, PutPayload,
-    RetryConfig, UpdateVersion,
+    BackoffConfig, ClientConfigKey, Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode,
+    PutPayload, RetryConfig, UpdateVersion,
 };
 use tokio::runtime::{Builder, Runtime};
 
 use super::{
-    COLD_STORAGE, FULL_BUCKET, LOCK, OBJECT_BYTES_MAX, Replaced, Store, StoreError, Version,
+    COLD_STORAGE, FULL_BUCKET, LOCK, Replaced, Store, StoreError, Version, bytes_max_of, is_between,
 };
 
 /// The request timeout, unless `AWS_TIMEOUT` is set. Enough for an 8 MiB object at 0.6 Mbit/s.
@@ -31,6 +32,8 @@ const REQUEST_TIMEOUT: &str = "120s";
 const RETRIES_MAX: usize = 1000;
 /// With a latency of 100 ms, this deletes the objects of a day at 100 MB/s in under two hours.
 const REQUESTS_MAX: usize = 16;
+/// A listing counts as sorted after this many names in order. Some stores do not sort.
+const SORTED_NAMES_MIN: usize = 100;
 
 #[derive(Debug)]
 pub(super) struct S3Store {
@@ -192,7 +195,7 @@ impl Store for S3Store {
             };
             let version = Version(found.meta.e_tag.clone().unwrap_or_default());
             // An oversized object is returned as empty, so it counts as damaged.
-            if found.meta.size > OBJECT_BYTES_MAX {
+            if found.meta.size > bytes_max_of(name) {
                 return Ok(Some((Vec::new(), version)));
             }
             Ok(Some((found.bytes().await?.into(), version)))
@@ -265,6 +268,36 @@ impl Store for S3Store {
         let objects = listed.map_err(self.error("list", folder))?.objects;
         let names = objects.iter().filter_map(|object| object.location.filename());
         Ok(names.map(str::to_owned).collect())
+    }
+
+    fn list_range(
+        &self,
+        folder: &str,
+        after: &str,
+        before: Option<&str>,
+    ) -> Result<Vec<String>, StoreError> {
+        let path_of = |name: &str| self.path(&format!("{folder}/{name}"));
+        let list = async {
+            let mut objects =
+                self.store.list_with_offset(Some(&self.path(folder)), &path_of(after));
+            let mut names = Vec::new();
+            let mut previous = Path::default();
+            // The number of names so far, while they are in order.
+            let mut sorted_count = Some(0);
+            while let Some(ObjectMeta { location, .. }) = objects.try_next().await? {
+                sorted_count = sorted_count.filter(|_| previous < location).map(|count| count + 1);
+                if let Some(name) = location.filename().filter(|name| path_of(name) == location) {
+                    if is_between(name, after, before) {
+                        names.push(name.to_owned());
+                    } else if name > after && sorted_count >= Some(SORTED_NAMES_MIN) {
+                        break;
+                    }
+                }
+                previous = location;
+            }
+            Ok(names)
+        };
+        self.runtime.block_on(list).map_err(self.error("list", folder))
     }
 
     fn may_have_quota(&self) -> bool {
