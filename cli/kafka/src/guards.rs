@@ -24,6 +24,7 @@ const NOTE: &str = "kafka.guards";
 const NO_TIMESTAMP: i64 = -1;
 
 /// What a partition checks of a batch.
+#[derive(Clone, Copy)]
 pub(super) struct BatchFacts {
     /// Its length as it has arrived, which may be compressed.
     pub(super) bytes: u64,
@@ -31,7 +32,7 @@ pub(super) struct BatchFacts {
 }
 
 /// How far the timestamps of a batch are from its arrival.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Timestamps {
     has_negative: bool,
     before_ms: u64,

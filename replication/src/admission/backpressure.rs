@@ -108,10 +108,19 @@ impl Trend {
 
     /// BACKPRESSURE-2.
     fn limits_appends(&self, now_ms: u64) -> bool {
-        let stall_ms = self.last.work.stall_ms();
-        self.last.is_risk
-            && self.behind_since_ms.is_some()
-            && self.progress_ms.is_some_and(|progress_ms| now_ms < progress_ms + stall_ms)
+        self.last.is_risk && self.behind_since_ms.is_some() && self.is_progressing(now_ms)
+    }
+
+    fn is_progressing(&self, now_ms: u64) -> bool {
+        self.progress_ms.is_some_and(|progress_ms| now_ms < progress_ms + self.last.work.stall_ms())
+    }
+
+    /// A follower without progress has another cause than the load, and its own problem.
+    fn is_reported(&self, now_ms: u64) -> bool {
+        let is_lasting = self.behind_since_ms.is_some_and(|ms| now_ms >= ms + BURST_MS_MAX);
+        let is_stalled_follower =
+            matches!(self.last.work, Work::CatchUp(_)) && !self.is_progressing(now_ms);
+        self.limits_appends(now_ms) || (is_lasting && !is_stalled_follower)
     }
 }
 
@@ -156,17 +165,13 @@ impl Backpressure {
 
     /// The backlogs that an operator should know of.
     pub(crate) fn grown(&self) -> impl Iterator<Item = &Backlog> {
-        let now_ms = self.sampled_ms;
-        let grown = self.trends.values().filter(move |trend| {
-            trend.limits_appends(now_ms)
-                || trend.behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + BURST_MS_MAX)
-        });
+        let grown = self.trends.values().filter(|trend| trend.is_reported(self.sampled_ms));
         grown.map(|trend| &trend.last)
     }
 
     /// Counts an append, and returns how long it has to wait.
     pub(crate) fn delay_us(&mut self, now_us: u64, bytes: u64) -> u64 {
-        let Some(rate) = self.limit_bytes_per_second.filter(|_| bytes > 0) else { return 0 };
+        let Some(rate) = self.limit_bytes_per_second else { return 0 };
         let start_us =
             self.paid_until_us.clamp(now_us.saturating_sub(LATENESS_US_MAX), now_us + DELAY_US_MAX);
         self.paid_until_us = start_us + bytes.saturating_mul(1_000_000) / rate;
@@ -212,7 +217,9 @@ mod tests {
             samples.push((limit_mib, backlog.waiting_bytes / MIB));
         }
         let is_reported = backpressure.grown().next().is_some();
-        assert!(is_reported || backlog.waiting_bytes <= backlog.tolerated_bytes);
+        if backlog.waiting_bytes > backlog.tolerated_bytes {
+            assert_eq!(is_reported, done_mib(600) > 0);
+        }
         samples
     }
 
@@ -255,7 +262,7 @@ mod tests {
         let mut backpressure = Backpressure::default();
         assert_eq!(backpressure.delay_us(0, 100 * MIB), 0);
         backpressure.limit_bytes_per_second = Some(10 * MIB);
-        let delays = [MIB, MIB, 0, 100 * MIB, MIB].map(|bytes| backpressure.delay_us(0, bytes));
-        assert_eq!(delays, [0, 100_000, 0, 200_000, DELAY_US_MAX]);
+        let delays = [MIB, MIB, 100 * MIB, MIB].map(|bytes| backpressure.delay_us(0, bytes));
+        assert_eq!(delays, [0, 100_000, 200_000, DELAY_US_MAX]);
     }
 }

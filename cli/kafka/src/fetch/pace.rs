@@ -12,6 +12,8 @@ const SCARCE_BYTES_MAX: usize = 1 << 20;
 const ANSWER_BYTES_MIN: usize = 64 << 10;
 /// A consumer is slow if a response waits longer than this for it.
 const SEND_TIME_MAX: Duration = Duration::from_secs(1);
+/// It no longer is after so many quick responses in a row.
+const QUICK_RESPONSES_MIN: u32 = 16;
 
 /// How much of the memory for responses is in use.
 #[derive(Clone, Copy, Debug)]
@@ -26,8 +28,8 @@ pub(super) enum Scarcity {
 pub(super) struct Pace {
     /// It is expected to take an answer of this length in time.
     proven_bytes: usize,
-    /// Set from a slow response on, until it has proved that it takes long ones quickly.
-    is_slow: bool,
+    /// After a slow response: how many quick ones it still needs.
+    quick_responses_needed: u32,
 }
 
 impl Pace {
@@ -35,24 +37,24 @@ impl Pace {
     pub(super) fn handle_sent(&mut self, bytes: usize, took: Duration) -> bool {
         if took <= SEND_TIME_MAX {
             self.proven_bytes = self.proven_bytes.max(2 * bytes);
-            self.is_slow &= self.proven_bytes < SCARCE_BYTES_MAX;
+            self.quick_responses_needed = self.quick_responses_needed.saturating_sub(1);
             return false;
         }
         let in_time = bytes as u128 * SEND_TIME_MAX.as_millis() / took.as_millis();
         self.proven_bytes = usize::try_from(in_time).unwrap_or(bytes);
-        self.is_slow = true;
+        self.quick_responses_needed = QUICK_RESPONSES_MIN;
         true
     }
 
     pub(super) fn is_slow(self) -> bool {
-        self.is_slow
+        self.quick_responses_needed > 0
     }
 
     /// The limit for the next answer.
     pub(super) fn answer_bytes_max(self, scarcity: Scarcity) -> usize {
         let proven_bytes = self.proven_bytes.clamp(ANSWER_BYTES_MIN, SCARCE_BYTES_MAX);
         match scarcity {
-            _ if self.is_slow => proven_bytes,
+            _ if self.is_slow() => proven_bytes,
             Scarcity::Plenty => ANSWER_BYTES_MAX,
             Scarcity::Scarce => SCARCE_BYTES_MAX,
             Scarcity::VeryScarce => proven_bytes,
@@ -79,10 +81,15 @@ mod tests {
             (8192, 32_000, true, [256, 256, 256]),
             (256, 8000, true, [64, 64, 64]),
             (64, 1, false, [128, 128, 128]),
-            (512, 1, false, [8192, 1024, 1024]),
+            (4096, 1, false, [1024, 1024, 1024]),
         ] {
             assert_eq!(pace.handle_sent(sent_kib << 10, Duration::from_millis(took_ms)), is_slow);
             assert_eq!(limits_kib(pace), limits, "after {sent_kib} KiB in {took_ms} ms");
         }
+        for _ in 2..QUICK_RESPONSES_MIN {
+            assert!(pace.is_slow());
+            pace.handle_sent(100, Duration::ZERO);
+        }
+        assert_eq!(limits_kib(pace), [8192, 1024, 1024]);
     }
 }

@@ -11,6 +11,8 @@ use cairnlog_replication::frontend::{PieceReceipt, Reservation, StreamUse};
 use cairnlog_replication::{
     Ack, ClientError, OptionsChange, StreamError, StreamInfo, TimestampMode,
 };
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
@@ -30,6 +32,7 @@ const SLOW_LOOKUP: Duration = Duration::from_secs(1);
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time without renewals after a slow lookup, which would otherwise delay every append.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(10);
+const NOTES_AT_ONCE_MAX: usize = 64;
 const DESCRIPTIONS_MAX: usize = 16_384;
 /// The memory for a description with a name and notes of the usual length.
 const DESCRIPTION_BYTES: usize = 1024;
@@ -160,6 +163,36 @@ impl Descriptions {
     }
 }
 
+/// Stores the notes that these batches need, for many streams at once, and replaces their
+/// descriptions. A producer whose clock is ahead needs a note in each of its partitions.
+pub(super) async fn note_skews(broker: &Broker, facts: &[BatchFacts], described: &mut [Described]) {
+    let mut missing = HashMap::new();
+    for (batch, description) in facts.iter().zip(&*described) {
+        if let Ok(description) = description
+            && let Some(note) = description.missing_note(*batch)
+        {
+            missing.insert(description.info.name.clone(), (Arc::clone(description), note));
+        }
+    }
+    let mut waiting = missing.into_values();
+    let mut running = FuturesUnordered::new();
+    let mut noted = HashMap::new();
+    loop {
+        for (description, note) in waiting.by_ref().take(NOTES_AT_ONCE_MAX - running.len()) {
+            running.push(async move {
+                (description.info.name.clone(), description.note_skew(broker, note).await)
+            });
+        }
+        let Some((stream, result)) = running.next().await else { break };
+        noted.insert(stream, result);
+    }
+    for description in described {
+        if let Some(result) = description.as_ref().ok().and_then(|old| noted.get(&old.info.name)) {
+            *description = result.clone();
+        }
+    }
+}
+
 impl Cache {
     /// Keeps a description, if there is memory for it.
     fn insert(&mut self, broker: &Broker, description: &Arc<Description>) {
@@ -202,14 +235,8 @@ impl Cache {
 impl Description {
     /// Applies the guards to a batch, and stores the note for its skew (SKEW-1). Returns the
     /// description with that note.
-    pub(super) async fn accept(
-        self: Arc<Self>,
-        broker: &Broker,
-        mut batch: BatchFacts,
-    ) -> Described {
-        if self.info.options.timestamps == TimestampMode::Arrival {
-            batch.timestamps = Timestamps::default();
-        }
+    pub(super) async fn accept(self: Arc<Self>, broker: &Broker, batch: BatchFacts) -> Described {
+        let batch = self.as_stored(batch);
         let stream = &self.info.name;
         if let Err(refusal) = self.guards.check(&batch) {
             broker
@@ -227,6 +254,20 @@ impl Description {
             Some(note) => Box::pin(self.note_skew(broker, note)).await,
             None => Ok(self),
         }
+    }
+
+    fn as_stored(&self, mut batch: BatchFacts) -> BatchFacts {
+        if self.info.options.timestamps == TimestampMode::Arrival {
+            batch.timestamps = Timestamps::default();
+        }
+        batch
+    }
+
+    /// The note that [`Description::accept`] would store for a batch.
+    fn missing_note(&self, batch: BatchFacts) -> Option<&'static str> {
+        let batch = self.as_stored(batch);
+        let note = skew::missing_note(&self.info, batch.timestamps.skew_ms)?;
+        self.guards.check(&batch).is_ok().then_some(note)
     }
 
     async fn note_skew(&self, broker: &Broker, note: &str) -> Described {

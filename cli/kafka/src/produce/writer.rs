@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::decoding::Decoded;
-use super::description::{Description, Stored};
+use super::description::{Description, Stored, note_skews};
 use super::retries::{Checksum, Retries};
 use crate::broker::Broker;
 use crate::refusal::Refusal;
@@ -97,7 +97,12 @@ impl Writer {
         }
         let broker = Arc::clone(&self.broker);
         let streams: Vec<&str> = batches.iter().map(|batch| batch.stream.as_str()).collect();
-        let described = broker.partitions.describe(&broker, &streams, self.connected);
+        let facts: Vec<_> = batches.iter().map(|batch| batch.decoded.facts).collect();
+        let described = async {
+            let mut described = broker.partitions.describe(&broker, &streams, self.connected).await;
+            note_skews(&broker, &facts, &mut described).await;
+            described
+        };
         let descriptions = unless_stranded(&broker, ErrorCode::NOT_LEADER_OR_FOLLOWER, described)
             .await
             .unwrap_or_else(|refusal| vec![Err(refusal); streams.len()]);

@@ -244,7 +244,7 @@ impl<E: Encoder> ChunkReader<E> {
             let Ok(shared) = timeout_at(deadline, shared_read).await else { return Ok(None) };
             if let Some(chunk) = shared {
                 self.cursor = ReadCursor::at(chunk.next_sequence);
-                self.has_backlog = !chunk.is_at_end;
+                self.set_backlog(!chunk.is_at_end);
                 return Ok(Some(chunk));
             }
             // The shared read ended at a closed stream, a cutoff or an error, and does not report
@@ -277,6 +277,11 @@ impl<E: Encoder> ChunkReader<E> {
         }
     }
 
+    fn set_backlog(&mut self, has_backlog: bool) {
+        self.has_backlog = has_backlog;
+        self.memory = self.memory.for_reader(has_backlog);
+    }
+
     /// Completes a chunk, and releases the memory that only its encoding has needed.
     fn finish(&self, chunk: &mut Chunk) {
         self.encoder.finish(chunk);
@@ -307,10 +312,9 @@ impl<E: Encoder> ChunkReader<E> {
                 }
             } else if chunk.is_at_end {
                 self.longest_record_bytes = 0;
-                self.memory = self.memory.for_reader(false);
             }
 
-            self.has_backlog = !chunk.is_at_end;
+            self.set_backlog(!chunk.is_at_end);
             self.is_caught_up |= chunk.is_at_end;
             return Ok(chunk);
         }

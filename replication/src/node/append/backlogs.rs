@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::admission::backpressure::{Backlog, Backpressure, Work};
+use crate::admission::{Append, Content};
 use crate::events::{Event, EventKind};
 use crate::node::Log;
 use crate::ticks;
@@ -21,6 +22,9 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 const TOLERATED_BYTES: u64 = 1 << 30;
 /// The same for packing, while it has to keep the disk from filling.
 const TOLERATED_BYTES_ON_SHORT_DISK: u64 = 128 << 20;
+/// These amounts are for segments of this length. Jobs work on whole segments, so longer ones need
+/// more.
+const USUAL_SEGMENT_BYTES: u64 = 64 << 20;
 
 /// The backpressure of one log.
 pub(super) struct Backlogs {
@@ -43,16 +47,21 @@ impl Backlogs {
         u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// Waits until the limit admits records of this length.
-    pub(super) async fn wait_for(&self, bytes: usize) {
-        if self.has_limit.load(Ordering::Relaxed) {
-            let delay_us = self.backpressure.lock().delay_us(self.now_us(), bytes as u64);
+    /// Waits until the limit admits an append. One without records never waits.
+    pub(super) async fn wait_for(&self, append: &Append<'_>) {
+        if self.has_limit.load(Ordering::Relaxed) && has_records(append) {
+            let delay_us = self.backpressure.lock().delay_us(self.now_us(), append.bytes as u64);
             if delay_us > 0 {
                 // Boxed, so that the timer does not enlarge the future of every append.
                 Box::pin(sleep(Duration::from_micros(delay_us))).await;
             }
         }
     }
+}
+
+fn has_records(append: &Append<'_>) -> bool {
+    let Content::Streams(parts) = append.content else { return true };
+    parts.iter().any(|part| !part.record_bytes().is_empty())
 }
 
 /// Samples the backlogs until the log closes.
@@ -73,11 +82,12 @@ impl Log {
         let jobs = self.engine().backlogs();
         let config = &self.site.config;
         // An operator who limits a rate has accepted its backlog.
-        let of_job = |work, job: JobBacklog, tolerated_bytes, is_risk: bool| Backlog {
+        let of_job = |work, job: JobBacklog, tolerated_bytes: u64, is_risk: bool| Backlog {
             work,
             waiting_bytes: job.waiting_bytes,
             done_bytes: job.done_bytes,
-            tolerated_bytes,
+            tolerated_bytes: tolerated_bytes
+                * config.engine.segment_bytes.div_ceil(USUAL_SEGMENT_BYTES),
             is_risk: is_risk && !jobs.is_rate_chosen && self.leads(),
         };
         let mut backlogs = Vec::new();

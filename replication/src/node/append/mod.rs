@@ -222,7 +222,7 @@ impl Log {
     ) -> Result<SubmittedAppend, Failure> {
         let arrived = Instant::now();
         keep_heap_for_append(append.bytes);
-        self.appends.backlogs.wait_for(append.bytes).await;
+        self.appends.backlogs.wait_for(&append).await;
         // Do this before acquiring permits. It may query another log of the cluster, which can be
         // slow to respond, and the permits would be held all that time.
         let in_another_log = self.prepare_stream_creation(append.content).await?;

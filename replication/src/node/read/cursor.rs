@@ -204,7 +204,7 @@ impl RecordCursor {
             (_, RecordSource::Log(_)) => false,
         };
         if self.is_replay && turn.is_none() {
-            self.source = Some(source);
+            // No budget counts the buffers of a waiting read, so it keeps no source.
             return Ok(Stretch::NeedsTurn);
         }
 
@@ -214,8 +214,12 @@ impl RecordCursor {
             is_turn_over = decision == Visit::Continue && turn.is_some_and(ReplayTurn::is_over);
             if is_turn_over { Visit::Stop } else { decision }
         })?;
-        *has_read |= is_turn_over;
-        Ok(if is_turn_over { Stretch::NeedsTurn } else { Stretch::Ended(end) })
+        if !is_turn_over {
+            return Ok(Stretch::Ended(end));
+        }
+        *has_read = true;
+        self.close();
+        Ok(Stretch::NeedsTurn)
     }
 
     /// Reads until `visit` stops or the records run out. `has_read` is whether it has got a record.
