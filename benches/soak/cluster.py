@@ -205,17 +205,12 @@ class Cairnlog(Cluster):
             for follower in leader["followers"]
         )
 
-    def lacking_parity(self, node: int, status: Status) -> int:
-        """The status lacks this backlog. A packed segment contains its parity, and the newest one needs none."""
-        protected = status["archive"]["packed"] + sum(1 for _ in self.directory(node).glob("*.parity"))
-        return max(0, int(status["archive"]["segments"] - 1 - protected))
-
     def backlogs(self) -> tuple[dict[str, float], list[str]]:
         known = statuses()
         figures: dict[str, float] = {}
         if with_log := {node: status for node, status in known.items() if status["archive"] and status["compaction"]}:
             figures["packing"] = max(status["archive"]["waiting"] for status in with_log.values())
-            figures["parity"] = max(self.lacking_parity(node, status) for node, status in with_log.items())
+            figures["parity"] = max(status["parity_backlog_bytes"] / status["segment_bytes"] for status in with_log.values())
             figures["compaction"] = max(status["compaction"]["backlog_segments"] for status in with_log.values())
             figures["has_deleted"] = all(
                 status["first_lsn"] > 1 or status["compaction"]["freed_bytes"] > 0 for status in with_log.values()
