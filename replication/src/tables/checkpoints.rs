@@ -249,8 +249,13 @@ impl Tables {
                 return Some(Outcome::Postponed);
             }
             if node.now_ms > attempt.started_ms + COMMIT_WAIT_MS {
-                let error = "the newest records are not committed in time: check the followers";
-                Jobs::of(log).record_error(Job::Checkpoint, error);
+                if node.led.is_some() {
+                    let error = "the newest records are not committed in time: check the followers";
+                    Jobs::of(log).record_error(Job::Checkpoint, error);
+                } else {
+                    // A new follower has the leader's table before it has the records.
+                    Jobs::of(log).record_wait(Job::Checkpoint);
+                }
                 return Some(Outcome::Postponed);
             }
             return None;

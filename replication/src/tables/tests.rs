@@ -189,6 +189,21 @@ fn the_wait_for_a_commit_ends_after_a_second() {
 }
 
 #[test]
+fn only_a_leader_blames_the_followers_for_a_late_commit() {
+    for leads in [true, false] {
+        let (mut node, mut tables) = waiting_leader();
+        if !leads {
+            node.led = None;
+            tables.change_epoch(&node.replica, None).unwrap();
+        }
+        node.now_ms = 1001;
+        assert!(matches!(node.run(&mut tables), CheckpointStep::Idle { .. }));
+        let jobs = node.replica.log().jobs();
+        assert_eq!(jobs.iter().any(|job| job.last_error.is_some()), leads, "{jobs:?}");
+    }
+}
+
+#[test]
 fn the_wait_for_a_commit_ends_with_the_leadership() {
     let (mut leader, mut tables) = waiting_leader();
     leader.replica.follow();
