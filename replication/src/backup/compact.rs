@@ -45,7 +45,7 @@ use cairnlog_engine::{Config, Lsn};
 
 use super::edit::{Change, edit_manifest};
 use super::elements::disk_order;
-use super::fetch::{if_usable, read_checkpoint, read_intact, read_outline};
+use super::fetch::{if_usable, read_checkpoint, read_intact, read_outline, retry_if_busy};
 use super::manifest::{Checkpoint, FORMAT_COMPACTED, Manifest, ManifestError, Object, Span};
 use super::outline::Outline;
 use super::pages::PageCache;
@@ -410,7 +410,7 @@ pub(super) fn unreadable_name(error: &BackupError) -> Option<&str> {
 /// Whether an object only seems damaged, because another process has replaced or removed it.
 fn is_replaced(store: &dyn Store, error: &BackupError) -> Result<bool, BackupError> {
     let BackupError::Damaged { name, .. } = error else { return Ok(false) };
-    let is_listed = if_usable(read_outline(store).and_then(|current| current.lists(store, name)))?;
+    let is_listed = if_usable(retry_if_busy(|| read_outline(store)?.lists(store, name)))?;
     Ok(is_listed == Some(false))
 }
 

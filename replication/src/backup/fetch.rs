@@ -18,13 +18,20 @@ use super::store::{OBJECT_BYTES_MAX, Store, StoreError};
 /// [`BackupError::Missing`] if the store contains no backup, and [`BackupError::Gone`] if only the
 /// spare copy of the manifest is left.
 pub fn read_manifest(store: &dyn Store) -> Result<Manifest, BackupError> {
+    retry_if_busy(|| read_outline(store)?.into_whole(store))
+}
+
+/// Repeats a read of an outline and of its pages, if an edit replaces one of them meanwhile.
+pub(super) fn retry_if_busy<T>(
+    read: impl Fn() -> Result<T, BackupError>,
+) -> Result<T, BackupError> {
     for _ in 1..ATTEMPTS_MAX {
-        match read_outline(store)?.into_whole(store) {
+        match read() {
             Err(BackupError::Busy) => {}
             result => return result,
         }
     }
-    read_outline(store)?.into_whole(store)
+    read()
 }
 
 /// Reads and checks the manifest of a backup, and keeps only its outline.
@@ -72,6 +79,7 @@ pub(super) fn if_usable<T>(read: Result<T, BackupError>) -> Result<Option<T>, Ba
     match read {
         Ok(value) => Ok(Some(value)),
         Err(BackupError::Store(error)) if error.may_pass() => Err(error.into()),
+        Err(BackupError::Busy) => Err(BackupError::Busy),
         Err(_) => Ok(None),
     }
 }

@@ -29,7 +29,7 @@ use cairnlog_engine::{Lsn, LsnRange};
 use super::BackupError;
 use super::copy::REMOVED_MS;
 use super::elements::{ElementCursor, disk_order};
-use super::fetch::{if_usable, read_outline, salvage_outline};
+use super::fetch::{if_usable, read_outline, retry_if_busy, salvage_outline};
 use super::listing::list_segments;
 use super::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest, Object, SEGMENTS, Span};
 use super::outline::Outline;
@@ -67,7 +67,7 @@ pub(super) fn is_still_listed(
     salvages: bool,
     name: &str,
 ) -> Result<Option<bool>, BackupError> {
-    if_usable(load_listing(store, salvages).and_then(|current| current.outline.lists(store, name)))
+    if_usable(retry_if_busy(|| load_listing(store, salvages)?.outline.lists(store, name)))
 }
 
 /// Reads the manifest, and adds what it omits. With `salvages`, a damaged manifest is replaced.

@@ -434,7 +434,11 @@ fn reload_manifests(
             Err(BackupError::Busy) => true,
             listed => listed?,
         };
-        was_replaced |= was_listed && !current.outline.lists(&store, name)?;
+        was_replaced |= match current.outline.lists(&store, name) {
+            // The next attempt finds out.
+            Err(BackupError::Busy) => true,
+            is_listed => was_listed && !is_listed?,
+        };
         *outline = current.outline;
     }
     Ok(was_replaced)

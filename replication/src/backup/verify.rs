@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::elements::disk_order;
-use super::fetch::{Fetched, fetch_object, read_outline};
+use super::fetch::{Fetched, fetch_object, read_outline, retry_if_busy};
 use super::history::LogBackup;
 use super::logs::{LogStore, logs_in};
 use super::manifest::{Checkpoint, MANIFEST, ManifestError, ObjectRef, Span};
@@ -183,7 +183,7 @@ fn verify_log(
     if !verified.damaged.is_empty() {
         // An object that was replaced or pruned meanwhile is not damaged.
         let names: BTreeSet<_> = verified.damaged.iter().map(|one| one.name.as_str()).collect();
-        let listed = read_outline(store)?.listed_among(store, &names)?;
+        let listed = retry_if_busy(|| read_outline(store)?.listed_among(store, &names))?;
         verified.damaged.retain(|damaged| listed.contains(&damaged.name));
     }
     verified.damaged.extend(damaged_pages(store)?);

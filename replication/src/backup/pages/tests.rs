@@ -10,6 +10,7 @@ use super::{PageCache, PageWriter, delete_removed, fold_removed, read_head};
 use crate::backup::copy::REMOVED_MS;
 use crate::backup::deletion::Deleter;
 use crate::backup::edit::{Change, edit_manifest};
+use crate::backup::fetch::if_usable;
 use crate::backup::listing::visit_stretches;
 use crate::backup::manifest::tests::{manifest, position};
 use crate::backup::manifest::{
@@ -325,6 +326,14 @@ fn a_reader_follows_an_edit_that_overtakes_it() {
     *store.overtaking_edit.lock() = Some(0);
     assert!(read_manifest(&store).unwrap().spans[0].objects[0].is_compacted());
     assert_eq!(read_head(&store, MANIFEST).unwrap().last_horizon_lsn(), Lsn::new(11));
+}
+
+#[test]
+fn a_replaced_page_is_not_taken_for_damage() {
+    let store = grown_store(3);
+    let outline = read_outline(&store).unwrap();
+    compact(&store, 0).unwrap();
+    assert!(matches!(if_usable(outline.into_whole(&store)), Err(BackupError::Busy)));
 }
 
 #[test]

@@ -6,7 +6,7 @@
 use cairnlog_engine::Lsn;
 use cairnlog_engine::format::batch::BatchHeader;
 
-use super::{RestoreError, RestoreOptions, Target, compacted_error, read_object};
+use super::{ATTEMPTS_MAX, RestoreError, RestoreOptions, Target, compacted_error, read_object};
 use crate::backup::BackupError;
 use crate::backup::elements::ElementCursor;
 use crate::backup::fetch::{if_usable, read_outline};
@@ -36,6 +36,20 @@ pub(super) struct SelectedLog {
 
 /// Selects the logs to restore, and resolves the target to an end LSN for each.
 pub(super) fn select_logs(
+    store: &dyn Store,
+    options: RestoreOptions,
+) -> Result<Vec<SelectedLog>, RestoreError> {
+    for _ in 1..ATTEMPTS_MAX {
+        match try_select_logs(store, options) {
+            // An edit has replaced the page with the target.
+            Err(RestoreError::Backup(BackupError::Busy)) => {}
+            result => return result,
+        }
+    }
+    try_select_logs(store, options)
+}
+
+fn try_select_logs(
     store: &dyn Store,
     options: RestoreOptions,
 ) -> Result<Vec<SelectedLog>, RestoreError> {

@@ -278,8 +278,12 @@ impl Store for S3Store {
     ) -> Result<Vec<String>, StoreError> {
         let path_of = |name: &str| self.path(&format!("{folder}/{name}"));
         let list = async {
-            let mut objects =
-                self.store.list_with_offset(Some(&self.path(folder)), &path_of(after));
+            let prefix = self.path(folder);
+            // Some stores list nothing after a name that lies outside the prefix.
+            let mut objects = match after {
+                "" => self.store.list(Some(&prefix)),
+                _ => self.store.list_with_offset(Some(&prefix), &path_of(after)),
+            };
             let mut names = Vec::new();
             let mut previous = Path::default();
             // The number of names so far, while they are in order.
