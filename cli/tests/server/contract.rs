@@ -143,6 +143,10 @@ fn add_rare_fields(found: &mut BTreeMap<String, BTreeSet<&'static str>>) {
     fields(&with_backup_period(Some(1)), "", found);
     // `a_restart_during_an_outage_changes_no_figure` has a server that reports this.
     fields(&serde_json::json!({"lost_with_cluster": null}), "survival.", found);
+    // These need a backlog of 1 GiB.
+    let slowed =
+        serde_json::json!({"falls_behind_because": "", "append_limit_bytes_per_second": 1});
+    fields(&slowed, "", found);
 }
 
 /// Whether the leader reports what it estimates only while the log survives a failure.
