@@ -44,6 +44,14 @@ const SEGMENTS_PER_CYCLE: u64 = 16;
 /// The size of each read of the scrub.
 pub(super) const CHUNK_BYTES: usize = 32 << 10;
 
+/// The same for a job that has fallen behind. With short reads, the latency of the disk would limit
+/// the job, and so the appends.
+const LONG_CHUNK_BYTES: usize = 512 << 10;
+/// Shorter segments are always read in short chunks.
+const LONG_SEGMENT_BYTES_MIN: u64 = 8 << 20;
+/// With a backlog of so many segments, a job has fallen behind.
+const LONG_BACKLOG: u64 = 4;
+
 /// A pause is split into sleeps of at most this length. Between them, the scrub checks whether
 /// another thread is waiting for the scrub lock.
 const WAIT_MAX: Duration = Duration::from_millis(100);
@@ -279,6 +287,12 @@ impl RateLimiter {
         self.reads.segments().unprotected_count().max(self.packing.backlog())
     }
 
+    /// The size of each read for the parity of this segment.
+    pub(super) fn chunk_bytes_for(&self, segment: &Segment) -> usize {
+        let is_long = segment.header.segment_bytes >= LONG_SEGMENT_BYTES_MIN;
+        if is_long && self.backlog() >= LONG_BACKLOG { LONG_CHUNK_BYTES } else { CHUNK_BYTES }
+    }
+
     /// A number that rises while records are appended or replayed.
     fn activity(&self) -> u64 {
         self.counters.lock().batches + self.replayed_stretches.load(Ordering::Relaxed)
@@ -371,6 +385,27 @@ mod tests {
         assert!(pace.hurries(10 << 20));
         assert!(!pace.hurries(10 << 20));
         assert!(log.shared.rate_limiter.needs_normal_priority());
+    }
+
+    #[test]
+    fn a_backlog_of_parity_is_read_in_long_chunks() {
+        let log = open(|config| {
+            *config = Config::with_segment_bytes(LONG_SEGMENT_BYTES_MIN);
+            config.scrub_bytes_per_second = 0;
+        });
+        while log.stats().segments <= LONG_BACKLOG {
+            log.append(&vec![7; 900_000]).unwrap();
+        }
+        log.shared.seal_now().unwrap();
+        let first = log.shared.reads.segments().first().unwrap();
+        assert_eq!(log.shared.rate_limiter.chunk_bytes_for(&first), LONG_CHUNK_BYTES);
+
+        log.shared.scrubber.scrub_segment(&first);
+        assert!(first.has_parity());
+        assert_eq!(log.shared.rate_limiter.chunk_bytes_for(&first), CHUNK_BYTES);
+        // This compares short chunks with the parity of long ones.
+        log.shared.scrubber.scrub_segment(&first);
+        assert_eq!((log.stats().units_damaged, log.stats().segments_protected), (0, 1));
     }
 
     #[test]

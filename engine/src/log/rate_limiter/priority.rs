@@ -2,15 +2,13 @@
 
 use std::cell::Cell;
 
-use super::RateLimiter;
+use super::{LONG_BACKLOG, RateLimiter};
 use crate::disk::priority::set_thread_nice;
 
 /// The lowest priority, so that the scrub does not delay other threads. A log with compaction, or
 /// one that packs a short disk, keeps the normal one: on a busy machine, the thread would get too
-/// little time to free the disk. So does a log whose jobs a test awaits.
+/// little time to free the disk. So does a log with a long backlog, or whose jobs a test awaits.
 const NICE: i32 = 19;
-/// With a backlog of so many segments, the lowest priority has proved too low.
-const BACKLOG_MAX: u64 = 4;
 
 thread_local! {
     /// Whether this is a scrub thread that has lowered its priority.
@@ -33,7 +31,7 @@ impl RateLimiter {
         self.compaction.is_on()
             || self.packing.is_space_short()
             || self.compaction.due_job().is_some()
-            || self.backlog() >= BACKLOG_MAX
+            || self.backlog() >= LONG_BACKLOG
             || self.jobs.are_awaited()
     }
 

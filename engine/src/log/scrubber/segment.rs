@@ -195,8 +195,10 @@ impl Scrubber {
         let mut assembler = Assembler::new(segment);
         let layout = Layout::of(segment.header.segment_bytes);
         let paced = self.rate_limiter.paced(segment, &**file);
-        let mut chunk = Aligned::zeroed(CHUNK_BYTES);
-        for (offset, bytes) in (0..layout.slabs()).flat_map(|slab| slab_chunks(layout, slab)) {
+        let chunk_bytes = self.rate_limiter.chunk_bytes_for(segment);
+        let mut chunk = Aligned::zeroed(chunk_bytes);
+        let chunks_of = |slab| slab_chunks(layout, slab, chunk_bytes);
+        for (offset, bytes) in (0..layout.slabs()).flat_map(chunks_of) {
             if paced.read(&mut chunk, offset).is_err() {
                 // Retry once: the path to the disk may be failing over.
                 self.disk.pause(RETRY_PAUSE);
@@ -296,7 +298,7 @@ fn compare_with_parity(
     let mut chunk = Aligned::zeroed(CHUNK_BYTES);
     for slab in 0..parity.layout.slabs() {
         let mut is_intact = true;
-        for (offset, bytes) in slab_chunks(parity.layout, slab) {
+        for (offset, bytes) in slab_chunks(parity.layout, slab, CHUNK_BYTES) {
             let read = paced.read(&mut chunk, offset);
             is_intact &= read.is_ok() && parity.matches_at(offset, &chunk[..bytes]);
             if !paced.should_continue() {
@@ -314,9 +316,13 @@ fn compare_with_parity(
 }
 
 /// Offset and length of each chunk of a slab. Each chunk consists of complete units.
-fn slab_chunks(layout: Layout, slab: usize) -> impl Iterator<Item = (u64, usize)> {
+fn slab_chunks(
+    layout: Layout,
+    slab: usize,
+    chunk_bytes: usize,
+) -> impl Iterator<Item = (u64, usize)> {
     let start = to_u64(slab * SLAB_BYTES);
-    chunks(start..start + to_u64(layout.data_units(slab) * UNIT_BYTES), CHUNK_BYTES)
+    chunks(start..start + to_u64(layout.data_units(slab) * UNIT_BYTES), chunk_bytes)
 }
 
 /// The outcome for a segment whose records are valid, but are not those that were sealed.
