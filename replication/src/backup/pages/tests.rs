@@ -331,9 +331,10 @@ fn a_reader_follows_an_edit_that_overtakes_it() {
 #[test]
 fn a_replaced_page_is_not_taken_for_damage() {
     let store = grown_store(3);
-    let outline = read_outline(&store).unwrap();
+    let replaced = page_ids(&store)[0];
     compact(&store, 0).unwrap();
-    assert!(matches!(if_usable(outline.into_whole(&store)), Err(BackupError::Busy)));
+    let page = super::read_page(&store, MANIFEST, replaced);
+    assert!(matches!(if_usable(page), Err(BackupError::Busy)));
 }
 
 #[test]
