@@ -143,7 +143,8 @@ impl Descriptions {
         let guard_changes = broker.guard_changes.load(Ordering::SeqCst);
         let describe = move |info: StreamInfo| {
             let info = unless_restoring(info)?;
-            let (guards, old_guards) = (Guards::of(&info), Guards::not_in_force(&info));
+            let guards = Guards::of(&info);
+            let old_guards = Guards::not_in_force(&info);
             Ok(Arc::new(Description { info, guards, old_guards, time, guard_changes }))
         };
         let names: Vec<String> = streams.into_iter().map(str::to_owned).collect();
