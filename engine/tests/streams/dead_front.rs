@@ -347,6 +347,27 @@ fn records_return_from_a_fork_into_the_reserve() {
     assert_eq!(plain.end_lsn(), end_lsn);
 }
 
+/// The front is longer than what one pass reads.
+#[test]
+fn compaction_rewrites_no_segment_that_can_be_dropped() {
+    let disk = SimDisk::new(1);
+    let mut config = config_of(1 << 20);
+    config.undo_seconds = Some(3600);
+    config.scrub_bytes_per_second = 0;
+    let log = StreamLog::open_on(sim(&disk), config).unwrap();
+    create(&log, &["clock", "old"]);
+    fill(&log, "old", 2);
+    pass(&disk, &log, 2);
+    log.compact().unwrap();
+
+    fill(&log, "old", 50);
+    let end_lsn = log.log().durable_lsn();
+    log.delete("old").unwrap();
+    pass(&disk, &log, 5);
+    assert!(first_lsn(&log).plus(300) > end_lsn, "{} of {end_lsn}", first_lsn(&log));
+    assert_eq!(log.compaction().segments_compacted, 0);
+}
+
 #[test]
 fn a_stream_that_retention_has_emptied_keeps_nothing() {
     let disk = SimDisk::new(1);

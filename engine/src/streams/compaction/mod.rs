@@ -38,7 +38,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use self::backlog::BacklogTrend;
 use self::later::LaterScope;
 use self::planning::{History, ROUND_INTERVAL_MS};
-pub(super) use self::requests::TableInputs;
+pub(super) use self::requests::{ReclaimInputs, TableInputs};
 use self::round::{CheckpointLimits, Purpose, Round};
 pub use self::status::{CompactionStatus, CompactionWait, Erasure};
 use crate::Lsn;
@@ -88,6 +88,8 @@ struct Inputs {
     undo_checkpoint_lsn: Lsn,
     is_disk_full: bool,
     is_nearly_full: bool,
+    /// The oldest segments are dead, and `reclaim` has not got through them yet.
+    has_more_to_drop: bool,
     /// An operator wants the space of what was dead at this LSN now; 0 if none does.
     requested_lsn: Lsn,
     /// Whether a repair has discarded records, and no operator has accepted that loss.
@@ -147,6 +149,7 @@ impl Compactor {
                 inputs.erase_lsn,
                 inputs.undo_checkpoint_lsn,
                 inputs.is_disk_full,
+                inputs.has_more_to_drop,
                 inputs.requested_lsn,
             )
         };

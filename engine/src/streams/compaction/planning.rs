@@ -139,6 +139,9 @@ impl Compactor {
         let now_ms = self.shared.disk.elapsed_ms();
         let recent = history.last.filter(|last| now_ms < last.started_ms + ROUND_INTERVAL_MS);
         let recent = recent.filter(|last| Some(last.checkpoint_lsn) >= requested_lsn);
+        if recent.is_some() && self.yields_to_reclaim() {
+            return Ok(None);
+        }
         let is_known =
             recent.is_some_and(|last| lsn == last.checkpoint_lsn.max(history.dismissed_lsn));
         if !is_known {
@@ -161,6 +164,12 @@ impl Compactor {
         let Some(obstacle) = &history.obstacle else { return Ok(None) };
         let segments = self.segments_within(self.resume(obstacle, Purpose::Routine)?, lsn);
         Ok(Some(Round::new(Purpose::Routine, read_living()?, segments)))
+    }
+
+    /// Dropping a dead segment reads it once. A round would read it three times.
+    fn yields_to_reclaim(&self) -> bool {
+        let inputs = self.inputs.lock();
+        inputs.has_more_to_drop && !inputs.is_nearly_full
     }
 
     /// The LSN up to which a round that has ended has left out no segment and no deletion.

@@ -17,6 +17,13 @@ pub(in crate::streams) struct TableInputs {
     pub(in crate::streams) slowest_consumer: Option<(String, Lsn)>,
 }
 
+/// The part of the [`Inputs`](super::Inputs) that comes from a pass of `reclaim`.
+pub(in crate::streams) struct ReclaimInputs {
+    pub(in crate::streams) undo_checkpoint_lsn: Lsn,
+    pub(in crate::streams) is_disk_full: bool,
+    pub(in crate::streams) has_more_to_drop: bool,
+}
+
 impl Compactor {
     /// Stores the inputs. Returns the LSN that a checkpoint has to reach for an erasure or a
     /// request, or 0.
@@ -72,11 +79,12 @@ impl Compactor {
         shared.space.measure().headroom_bytes / FREE_UNDO_WINDOWS_MIN < appended_bytes
     }
 
-    /// Tells compaction the newest checkpoint whose deletions can no longer be undone.
-    pub(in crate::streams) fn set_undo_checkpoint(&self, lsn: Option<Lsn>, is_disk_full: bool) {
+    /// Stores what a pass of `reclaim` has found.
+    pub(in crate::streams) fn feed_from_reclaim(&self, pass: ReclaimInputs) {
         self.change_inputs(|inputs| {
-            inputs.undo_checkpoint_lsn = lsn.unwrap_or(Lsn::NONE);
-            inputs.is_disk_full = is_disk_full;
+            inputs.undo_checkpoint_lsn = pass.undo_checkpoint_lsn;
+            inputs.is_disk_full = pass.is_disk_full;
+            inputs.has_more_to_drop = pass.has_more_to_drop;
         });
     }
 

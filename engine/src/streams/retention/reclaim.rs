@@ -26,8 +26,8 @@
 //!     Test: `a_stalled_pass_does_not_delay_the_one_that_frees_the_disk`.
 //!
 //! Bounds: one pass reads [`SCAN_BYTES_MAX`] of the log. Passes of up to 3 s take at most
-//! 1/[`PAUSE_FACTOR`] of the time, unless the disk is full. A saved table is read without keeping
-//! it in memory.
+//! 1/[`PAUSE_FACTOR`] of the time, unless the disk is full, or the appends would outrun them. A
+//! saved table is read without keeping it in memory.
 //! Crash: nothing is stored. The next open starts again.
 
 use std::io::{self, BufReader};
@@ -41,6 +41,7 @@ use crate::jobs::Job;
 use crate::log::shared::LogShared;
 use crate::log::{DropReason, Retention};
 use crate::read::Records;
+use crate::streams::compaction::ReclaimInputs;
 use crate::streams::compaction::living::LivingStreams;
 use crate::streams::error::StreamError;
 use crate::streams::table::StreamTable;
@@ -82,6 +83,8 @@ pub(in crate::streams) struct ReclaimState {
     needed_key: NeededKey,
     /// All records before this LSN belong to streams.
     scanned_lsn: Lsn,
+    /// The last scan has ended only because of [`SCAN_BYTES_MAX`].
+    is_scan_unfinished: bool,
     /// The batch at this LSN has a record that belongs to no stream.
     plain_record_lsn: Option<Lsn>,
     /// The last LSN at which `checkpoint::earlier` found no checkpoint with names of deleted
@@ -112,6 +115,8 @@ struct LastPass {
     duration_ms: u64,
     /// Whether the pass advanced `scanned_lsn`. The next pass then continues without a fixed pause.
     made_progress: bool,
+    /// The bytes that the log had appended when the pass began.
+    batch_bytes: u64,
 }
 
 impl LastPass {
@@ -119,6 +124,11 @@ impl LastPass {
     fn pause_ms(&self, is_disk_full: bool) -> u64 {
         let pause_ms_max = if is_disk_full { FULL_DISK_PAUSE_MS_MAX } else { INTERVAL_MAX_MS };
         (PAUSE_FACTOR * self.duration_ms).min(pause_ms_max)
+    }
+
+    /// Whether appends end the pause. So the scan reads at least twice as much as is appended.
+    fn is_outrun(&self, batch_bytes: u64) -> bool {
+        self.made_progress && batch_bytes - self.batch_bytes >= SCAN_BYTES_MAX / 2
     }
 }
 
@@ -174,7 +184,8 @@ impl StreamRetention {
             checkpoint_interval_ms.clamp(INTERVAL_MIN_MS, INTERVAL_MAX_MS)
         };
         let pause_ms = fixed_pause_ms.max(state.last_pass.pause_ms(is_disk_full));
-        if now_ms >= state.last_pass.ended_ms + pause_ms {
+        let batch_bytes = shared.counters.lock().batch_bytes;
+        if now_ms >= state.last_pass.ended_ms + pause_ms || state.last_pass.is_outrun(batch_bytes) {
             let scanned_lsn = state.scanned_lsn;
             let result = self.run_pass(&mut state, &Pass { undo_ms, now_ms, is_disk_full });
             shared.jobs.record_round(Job::Reclaim, &result);
@@ -183,6 +194,7 @@ impl StreamRetention {
                 ended_ms,
                 duration_ms: ended_ms - now_ms,
                 made_progress: state.scanned_lsn > scanned_lsn,
+                batch_bytes,
             };
         }
         let wants_checkpoints = self.wants_checkpoints();
@@ -242,9 +254,26 @@ impl StreamRetention {
     }
 
     fn run_pass(&self, state: &mut ReclaimState, pass: &Pass) -> Result<(), StreamError> {
-        let shared = self.log.shared();
+        state.is_scan_unfinished = false;
         let checkpoint_lsn = self.update_undo_boundary(state, pass)?;
-        self.compactor.set_undo_checkpoint(checkpoint_lsn, pass.is_disk_full);
+        let result = self.drop_dead_by(checkpoint_lsn, state, pass);
+        // Compaction learns of the checkpoint only now, so that it rewrites nothing that can go.
+        self.compactor.feed_from_reclaim(ReclaimInputs {
+            undo_checkpoint_lsn: checkpoint_lsn.unwrap_or(Lsn::NONE),
+            is_disk_full: pass.is_disk_full,
+            has_more_to_drop: state.is_scan_unfinished,
+        });
+        result
+    }
+
+    /// Drops the oldest segments that are dead in a checkpoint.
+    fn drop_dead_by(
+        &self,
+        checkpoint_lsn: Option<Lsn>,
+        state: &mut ReclaimState,
+        pass: &Pass,
+    ) -> Result<(), StreamError> {
+        let shared = self.log.shared();
         self.drop_dead_by_later(state)?;
         let Some(checkpoint_lsn) = checkpoint_lsn else {
             return Ok(());
@@ -440,6 +469,7 @@ impl StreamRetention {
                 }
             }
         }
+        state.is_scan_unfinished = scanned_bytes >= SCAN_BYTES_MAX && state.scanned_lsn < end_lsn;
         Ok(())
     }
 

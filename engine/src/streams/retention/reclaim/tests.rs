@@ -26,6 +26,14 @@ fn a_stalled_pass_delays_the_next_one_by_a_minute() {
     assert_eq!(pause_ms(3_600_000), 60_000);
 }
 
+#[test]
+fn appends_end_the_pause_of_a_scan() {
+    let scan = LastPass { made_progress: true, batch_bytes: 1000, ..LastPass::default() };
+    assert!(!scan.is_outrun(SCAN_BYTES_MAX / 2));
+    assert!(scan.is_outrun(SCAN_BYTES_MAX / 2 + 1000));
+    assert!(!LastPass::default().is_outrun(u64::MAX), "there is nothing to scan");
+}
+
 /// RECLAIM-8.
 #[test]
 fn a_stalled_pass_does_not_delay_the_one_that_frees_the_disk() {
@@ -37,7 +45,7 @@ fn a_stalled_pass_does_not_delay_the_one_that_frees_the_disk() {
     let streams = log.replica_streams();
     let ended_ms = streams.log.shared().disk.elapsed_ms();
     streams.retention.reclaim.lock().last_pass =
-        LastPass { ended_ms, duration_ms: 3000, made_progress: false };
+        LastPass { ended_ms, duration_ms: 3000, ..LastPass::default() };
 
     disk.set_free_bytes(Some(0));
     while log.append("a", &[[7_u8; 4000]]).is_ok() {}
