@@ -46,6 +46,22 @@ struct ConsumerKey {
     consumer: String,
 }
 
+impl ConsumerKey {
+    fn describe_missed(&self, missed: &Range<u64>) -> String {
+        let source = match &self.stream {
+            Some(name) => format!("stream {name}"),
+            None => "the log".to_owned(),
+        };
+        let first = missed.start;
+        let last = missed.end - 1;
+        let consumer = &self.consumer;
+        format!(
+            "records {first} to {last} of {source} were removed before consumer {consumer} had \
+             processed them"
+        )
+    }
+}
+
 /// Totals over all streams, and the names of the streams and consumers that need attention.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -214,22 +230,22 @@ impl SummaryState {
         self.next_summary_ms = 0;
     }
 
+    /// A consumer gets one warning for all its streams: a group may have a thousand partitions.
     fn warn_about_missed_records(&mut self, warnings: &mut Vec<String>) {
+        let mut by_consumer: BTreeMap<&str, (String, usize)> = BTreeMap::new();
         for (key, missed) in &self.summary.missed {
-            if self.reported_missed.contains_key(key) {
-                continue;
+            if !self.reported_missed.contains_key(key) {
+                by_consumer
+                    .entry(&key.consumer)
+                    .and_modify(|(_, other_streams)| *other_streams += 1)
+                    .or_insert_with(|| (key.describe_missed(missed), 0));
             }
-            let source = match &key.stream {
-                Some(name) => format!("stream {name}"),
-                None => "the log".to_owned(),
-            };
-            let first = missed.start;
-            let last = missed.end - 1;
-            let consumer = &key.consumer;
-            warnings.push(format!(
-                "records {first} to {last} of {source} were removed before consumer {consumer} had \
-                 processed them"
-            ));
+        }
+        for (first, other_streams) in by_consumer.into_values() {
+            warnings.push(match other_streams {
+                0 => first,
+                count => format!("{first}. Further streams in which it missed records: {count}"),
+            });
         }
         self.reported_missed.clone_from(&self.summary.missed);
     }
@@ -554,4 +570,29 @@ fn format_seconds(seconds: u64) -> String {
         }
     }
     format!("{seconds} s")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_consumer_gets_one_warning_for_all_its_streams() {
+        let mut state = SummaryState::default();
+        for (stream, consumer) in [("a", "group"), ("b", "group"), ("b", "mail"), ("c", "group")] {
+            let key = ConsumerKey { stream: Some(stream.into()), consumer: consumer.into() };
+            state.summary.missed.insert(key, 3..5);
+        }
+        let mut warnings = Vec::new();
+        state.warn_about_missed_records(&mut warnings);
+        state.warn_about_missed_records(&mut warnings);
+        assert_eq!(
+            warnings,
+            [
+                "records 3 to 4 of stream a were removed before consumer group had processed \
+                 them. Further streams in which it missed records: 2",
+                "records 3 to 4 of stream b were removed before consumer mail had processed them",
+            ]
+        );
+    }
 }
