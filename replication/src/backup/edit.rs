@@ -20,7 +20,8 @@ use super::deletion::Deleter;
 use super::manifest::{Head, MANIFEST, MANIFEST_COPY, Manifest, Object, PageId, SEGMENTS};
 use super::outline::{Outline, Page};
 use super::pages::{
-    Loaded, PageCache, PageWriter, delete_unlisted_pages, fold_unlisted, store_removal_lists,
+    Loaded, PageCache, PageWriter, delete_removed, delete_unlisted_pages, fold_unlisted,
+    store_removal_lists,
 };
 use super::parallel::in_order;
 use super::plan::Cut;
@@ -230,7 +231,13 @@ pub(super) fn edit_manifest(
             continue;
         };
 
-        unlisted.delete(store, deleter, progress)?;
+        match unlisted.delete(store, deleter, progress) {
+            // A later edit has deleted the removed pages, but not their removal lists.
+            Err(BackupError::Busy) => {
+                names.iter().try_for_each(|name| delete_removed(store, &head, name))?;
+            }
+            deleted => deleted?,
+        }
         if head.is_paged() {
             // Without the lists, a copier does not repeat these deletions.
             names.retain(|name| PageId::of_removal_list(name).is_some());

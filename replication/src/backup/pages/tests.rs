@@ -396,6 +396,27 @@ fn long_store() -> MeteredStore {
 }
 
 #[test]
+fn a_prune_finishes_its_deletions_after_another_edit() {
+    let store = long_store();
+    let names: Vec<_> = manifest_of(8000).all().map(|(name, ..)| name).collect();
+    for name in &names {
+        store.put(name, Vec::new()).unwrap();
+    }
+    let prune = Change::new(Vec::new(), |manifest| {
+        manifest.spans = vec![Span::new(None)];
+        Ok(())
+    });
+    let mut other = Some(Change::new(Vec::new(), |_| Ok(())));
+    let overtake = &mut |_| {
+        if let Some(other) = other.take() {
+            edit_manifest(&store, PageCache::default(), 0, &other, &mut |_| ()).unwrap();
+        }
+    };
+    edit_manifest(&store, PageCache::default(), 0, &prune, overtake).unwrap();
+    assert!(names.iter().all(|name| store.head(name).unwrap().is_none()));
+}
+
+#[test]
 fn no_size_of_the_pages_is_damage() {
     let mut head = read_head(&grown_store(3), MANIFEST).unwrap();
     head.pages[0].objects[0].bytes = 1 << 31;
