@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::http::header::USER_AGENT;
@@ -22,6 +22,8 @@ use super::s2;
 /// A body up to this length counts with its announced length, which saves an allocation. Others are
 /// counted as they pass.
 const SHORT_BYTES_MAX: usize = 64 << 10;
+/// A client is slow if a frame of a response waits longer than this for it.
+const SEND_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Counts one connection. Its requests share it.
 pub(super) struct Meter {
@@ -61,7 +63,7 @@ impl Meter {
         connection.identify(frontend, permissions, agent.unwrap_or_default());
 
         let account = Arc::clone(connection.account());
-        let bytes = measure(request.body_mut(), &account, ClientAccount::add_received);
+        let bytes = measure(request.body_mut(), &account, Direction::Request);
         let started = account.start(kind_of(frontend, request), 1, bytes, Instant::now());
         Some(MeteredRequest { account, started, requester: connection.requester() })
     }
@@ -70,7 +72,7 @@ impl Meter {
 impl MeteredRequest {
     pub(super) fn finish(self, response: &mut Response<Body>) {
         let is_error = response.status().is_client_error() || response.status().is_server_error();
-        let bytes = measure(response.body_mut(), &self.account, ClientAccount::add_sent);
+        let bytes = measure(response.body_mut(), &self.account, Direction::Response);
         self.account.finish(self.started, usize::from(is_error), bytes);
     }
 }
@@ -91,21 +93,59 @@ fn kind_of(frontend: Frontend, request: &Request<Body>) -> RequestKind {
     }
 }
 
-/// Returns the length of a short body. For any other it returns 0, and calls `add` for each frame.
-fn measure(body: &mut Body, account: &Arc<ClientAccount>, add: fn(&ClientAccount, usize)) -> usize {
+#[derive(Clone, Copy)]
+enum Direction {
+    Request,
+    Response,
+}
+
+/// Returns the length of a short body. For any other it returns 0, and counts each frame.
+fn measure(body: &mut Body, account: &Arc<ClientAccount>, direction: Direction) -> usize {
     let length = body.size_hint().exact().and_then(|length| usize::try_from(length).ok());
     if let Some(length) = length.filter(|length| *length <= SHORT_BYTES_MAX) {
         return length;
     }
     let inner = std::mem::take(body);
-    *body = Body::new(CountedBody { inner, account: Arc::clone(account), add });
+    *body = Body::new(CountedBody {
+        inner,
+        account: Arc::clone(account),
+        direction,
+        sending_since: None,
+    });
     0
 }
 
 struct CountedBody {
     inner: Body,
     account: Arc<ClientAccount>,
-    add: fn(&ClientAccount, usize),
+    direction: Direction,
+    /// When the connection got the last frame of a response. It asks for more once that is sent.
+    sending_since: Option<Instant>,
+}
+
+impl CountedBody {
+    fn count_frame(&mut self, bytes: usize) {
+        match self.direction {
+            Direction::Request => self.account.add_received(bytes),
+            Direction::Response => {
+                self.account.add_sent(bytes);
+                self.sending_since = Some(Instant::now());
+            }
+        }
+    }
+
+    fn end_sending(&mut self) {
+        if self.sending_since.take().is_some_and(|since| since.elapsed() > SEND_TIME_MAX) {
+            self.account.add_slow_response();
+        }
+    }
+}
+
+impl Drop for CountedBody {
+    /// A client that has stalled is disconnected in the middle of a frame.
+    fn drop(&mut self) {
+        self.end_sending();
+    }
 }
 
 impl HttpBody for CountedBody {
@@ -116,9 +156,10 @@ impl HttpBody for CountedBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        self.end_sending();
         let frame = ready!(Pin::new(&mut self.inner).poll_frame(context));
         if let Some(Ok(frame)) = &frame {
-            (self.add)(&self.account, frame.data_ref().map_or(0, Bytes::len));
+            self.count_frame(frame.data_ref().map_or(0, Bytes::len));
         }
         Poll::Ready(frame.map(|frame| frame.map_err(axum::Error::into_inner)))
     }

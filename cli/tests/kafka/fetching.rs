@@ -1,5 +1,7 @@
 //! How a Fetch divides its response among partitions, and compresses it.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::time::Duration;
 
 use cairnlog_kafka::wire::{Batch, UNPACKED_BYTES_MAX};
@@ -9,6 +11,7 @@ use serde_json::Value;
 use super::client::{Connection, fetch_request, record, records_in, text};
 use super::{Error, run, start};
 use crate::common::Scratch;
+use crate::common::serving::Node;
 
 /// The byte of a batch that has the number of its codec.
 const CODEC_AT: usize = 22;
@@ -175,8 +178,33 @@ fn a_slow_consumer_gets_shorter_responses_and_is_named() {
     assert!((1..=10).contains(&records_in(&slow.fetch(request())[0]).len()));
     assert!(records_in(&kafka.fetch(request())[0]).len() > 80, "others are not affected");
 
-    let list: Value = serde_json::from_str(&run(&node, "clients", &["--format", "json"])).unwrap();
-    let snail = list["clients"].as_array().unwrap().iter().find(|one| one["client_id"] == "snail");
-    assert!(snail.unwrap()["slow_responses"].as_u64() >= Some(1), "{list}");
+    assert!(slow_responses_of(&node, "snail") >= 1);
     node.wait_for_log(&["takes its responses slowly"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_slow_http_client_is_named() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 1, &[]), 0);
+    for _ in 0..90 {
+        assert_eq!(kafka.produce("a", 0, &record(&"x".repeat(100_000))).0, 0);
+    }
+    let mut socket = TcpStream::connect(&node.http).unwrap();
+    let request = "GET /v1/streams/a/records?seq_num=0&count=90 HTTP/1.0\r\n\
+                   Accept: text/event-stream\r\nUser-Agent: slug\r\n\r\n";
+    socket.write_all(request.as_bytes()).unwrap();
+    socket.peek(&mut [0]).unwrap();
+    std::thread::sleep(Duration::from_secs(3));
+    assert!(socket.read_to_end(&mut Vec::new()).unwrap() > 9_000_000);
+    assert!(slow_responses_of(&node, "slug") >= 1);
+}
+
+fn slow_responses_of(node: &Node, client_id: &str) -> u64 {
+    let list: Value = serde_json::from_str(&run(node, "clients", &["--format", "json"])).unwrap();
+    let mut clients = list["clients"].as_array().unwrap().iter();
+    let client = clients.find(|one| one["client_id"] == client_id).unwrap();
+    client["slow_responses"].as_u64().unwrap()
 }

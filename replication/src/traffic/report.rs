@@ -51,7 +51,8 @@ pub struct ClientReport {
     pub received_bytes: u64,
     /// What the node has sent to it.
     pub sent_bytes: u64,
-    /// The responses that it took more than a second to receive. Only Kafka's are counted.
+    /// The responses, or parts of a long one, that it took more than a second to receive. Those to
+    /// the Rust client are not counted.
     #[serde(default)]
     pub slow_responses: u64,
     /// The time since its last request or response.
