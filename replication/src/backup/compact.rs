@@ -42,6 +42,7 @@ use cairnlog_engine::format::segment::SegmentHeader;
 use cairnlog_engine::internals::LivingStreams;
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::{Config, Lsn};
+use parking_lot::Mutex;
 
 use super::edit::{Change, edit_manifest};
 use super::elements::disk_order;
@@ -67,6 +68,9 @@ const NEWEST_HEADERS_MAX: usize = 8;
 
 /// Receives the progress of a round, and ends the round by returning an error.
 pub(crate) type Observer<'a> = dyn FnMut(Progress) -> Result<(), BackupError> + 'a;
+
+/// The names of the new objects that are not listed yet.
+type Uploaded = Mutex<Vec<String>>;
 
 /// A planned round of compaction.
 pub(super) struct Round<'a> {
@@ -148,11 +152,11 @@ impl CheckedRound<'_> {
         observer: &mut Observer<'_>,
     ) -> Result<Compacted, BackupError> {
         let CheckedRound(round) = self;
-        let mut uploaded = Vec::new();
-        round.compact(before_cut, &mut uploaded, observer).inspect_err(|_| {
+        let uploaded = Uploaded::default();
+        round.compact(before_cut, &uploaded, observer).inspect_err(|_| {
             // The uploaded objects may hold records that a concurrent erasure has removed. If their
             // deletion fails, the next round deletes them.
-            let _ = delete_late_uploads(round.store, uploaded);
+            let _ = delete_late_uploads(round.store, uploaded.into_inner());
         })
     }
 }
@@ -254,12 +258,11 @@ impl<'a> Round<'a> {
         Ok(CheckedRound(self))
     }
 
-    /// The steps of [`CheckedRound::run`]. Keeps the names of the unlisted new objects in
-    /// `uploaded`.
+    /// The steps of [`CheckedRound::run`].
     fn compact(
         &self,
         before_cut: &Outline,
-        uploaded: &mut Vec<String>,
+        uploaded: &Uploaded,
         observer: &mut Observer<'_>,
     ) -> Result<Compacted, BackupError> {
         let Round { store, cut, .. } = *self;
@@ -313,22 +316,23 @@ impl<'a> Round<'a> {
         objects: &[Object],
         filter: Filter<'_>,
         work: &mut Work,
-        uploaded: &mut Vec<String>,
+        uploaded: &Uploaded,
         observer: &mut Observer<'_>,
     ) -> Result<Vec<Postponed>, BackupError> {
         let mut postponed = Vec::new();
-        let store = self.store;
-        let read = |old: &Object| read_intact(store, old.to_ref());
-        in_order(readers_of(store), objects, &read, |contents| {
-            for (old, content) in objects.iter().zip(contents) {
+        let rewrite = |old: &Object| -> Result<_, BackupError> {
+            let new = object::rewrite(self.store, old, filter, self.gain)?;
+            uploaded.lock().extend(new.iter().map(|new| new.object.name()));
+            Ok(new)
+        };
+        // While space is short, each object needs the space that the previous one has freed.
+        let is_short = self.store.is_short(0, work.compacted.freed_bytes);
+        let width = if is_short { 1 } else { readers_of(self.store) };
+        in_order(width, objects, &rewrite, |results| {
+            for (old, result) in objects.iter().zip(results) {
                 let mut done_bytes = old.bytes;
-                let rewrite =
-                    |content: Vec<u8>| object::rewrite(store, old, &content, filter, self.gain);
-                match content.and_then(rewrite) {
-                    Ok(Some(new)) => {
-                        uploaded.push(new.object.name());
-                        work.pending.insert(old.name(), new);
-                    }
+                match result {
+                    Ok(Some(new)) => _ = work.pending.insert(old.name(), new),
                     Ok(None) => {}
                     Err(BackupError::Store(error)) if error.is_full() => {
                         postponed.push(Postponed { object: old.clone(), error: error.into() });
@@ -358,7 +362,7 @@ impl<'a> Round<'a> {
     }
 
     /// Replaces old objects by the pending ones in the manifest, and deletes the old objects.
-    fn commit(&self, work: &mut Work, uploaded: &mut Vec<String>) -> Result<(), BackupError> {
+    fn commit(&self, work: &mut Work, uploaded: &Uploaded) -> Result<(), BackupError> {
         let rewritten = std::mem::take(&mut work.pending);
         if rewritten.is_empty() {
             return Ok(());
@@ -376,7 +380,7 @@ impl<'a> Round<'a> {
             Change::new(rewritten.values().map(|new| new.object.start.lsn).collect(), replace);
         let cache = PageCache::knowing(&work.compacted.outline);
         let edited = edit_manifest(self.store, cache, FORMAT_COMPACTED, &change, &mut |_| ())?;
-        uploaded.retain(|name| !edited.outline.sparse.lists(name));
+        uploaded.lock().retain(|name| !edited.outline.sparse.lists(name));
         work.committed_at = Instant::now();
         let compacted = &mut work.compacted;
         compacted.outline = edited.outline;

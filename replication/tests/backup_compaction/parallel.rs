@@ -45,6 +45,14 @@ fn the_deletions_of_a_prune_overlap() {
 }
 
 #[test]
+fn the_rewrites_of_a_prune_overlap() {
+    let fixture = Fixture::with_deleted_stream();
+    let pruned = prune_all(&*gathering(&fixture.store, "write", 2)).unwrap();
+    assert!(pruned.compacted_objects >= 2, "{pruned:?}");
+    fixture.assert_restores(&*fixture.store);
+}
+
+#[test]
 fn the_deletions_of_a_copier_overlap() {
     let fixture = Fixture::with_deleted_stream();
     let mut manifest = fixture.manifest();

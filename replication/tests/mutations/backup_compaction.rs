@@ -65,11 +65,7 @@ pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
     },
     Mutation {
         what: "backups: a new object is not read back",
-        edits: &[(
-            "backup/compact/object.rs",
-            "read_intact(store, object.to_ref())?",
-            "old_content.to_vec()",
-        )],
+        edits: &[("backup/compact/object.rs", "!= old_summary {", "!= old_summary && false {")],
         test: "all::an_object_that_changes_on_its_way_is_not_listed",
     },
     Mutation {

@@ -54,15 +54,18 @@ pub(in crate::backup) struct Filtered {
 pub(super) fn rewrite(
     store: &dyn Store,
     old: &Object,
-    old_content: &[u8],
     filter: Filter<'_>,
     gain: Gain,
 ) -> Result<Option<Rewritten>, BackupError> {
+    let old_content = read_intact(store, old.to_ref())?;
     let Filtered { content, horizon_lsn, removed_records } =
-        filter.apply(old_content, old.start)?;
+        filter.apply(&old_content, old.start)?;
     if removed_records == 0 {
         return Ok(None);
     }
+    let old_summary = summarize(&old_content, old.start, filter.living)?;
+    // Several objects are rewritten at once, so each holds as little as it can.
+    drop(old_content);
     let object = old.clone().with_content(&content, horizon_lsn);
     // A batch fills a block however few records are left, so the padding must be compressed.
     let stored = Compression::On.apply(content);
@@ -79,8 +82,7 @@ pub(super) fn rewrite(
     }
     store.put(&object.name(), stored)?;
     let new_content = read_intact(store, object.to_ref())?;
-    let living = filter.living;
-    if summarize(&new_content, old.start, living)? != summarize(old_content, old.start, living)? {
+    if summarize(&new_content, old.start, filter.living)? != old_summary {
         let name = old.name();
         return Err(BackupError::Compaction(format!("the new form of {name} has other records")));
     }
