@@ -28,7 +28,7 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use super::broker::{Broker, Client, FrameMemory};
-use super::fetch::Fetches;
+use super::fetch::{Fetches, SEND_TIME_MAX};
 use super::groups::Groups;
 use super::requests::{PendingReply, Reply, Session};
 use super::wire::ResponseFrame;
@@ -314,17 +314,25 @@ async fn answer(
         reserved.merge(budget.reserve(missing).await.map_err(io::Error::other)?);
 
         let began = Instant::now();
-        let sent = timeout(TRANSFER_TIMEOUT, send(&frame, output)).await;
-        if let Some(fetches) = fetches
-            && fetches.lock().await.handle_sent(frame.len(), began.elapsed())
-        {
-            account.add_slow_response();
-            broker.warn(format!(
-                "a Kafka consumer at {peer} takes its responses slowly, and gets shorter ones: \
-                 `cairnlog clients` names it"
-            ));
-        }
+        let mut sending = pin!(timeout(TRANSFER_TIMEOUT, send(&frame, output)));
+        let sent = match timeout(SEND_TIME_MAX, &mut sending).await {
+            Ok(sent) => sent,
+            // The operator need not wait for the end of the response, which may take a minute.
+            Err(_elapsed) => {
+                account.add_slow_response();
+                if fetches.is_some() {
+                    broker.warn(format!(
+                        "a Kafka consumer at {peer} takes its responses slowly, and gets shorter \
+                         ones: `cairnlog clients` names it"
+                    ));
+                }
+                sending.await
+            }
+        };
         sent??;
+        if let Some(fetches) = fetches {
+            fetches.lock().await.handle_sent(frame.len(), began.elapsed());
+        }
     }
     Ok(())
 }

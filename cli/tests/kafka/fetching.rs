@@ -172,14 +172,13 @@ fn a_slow_consumer_gets_shorter_responses_and_is_named() {
     slow.client_id = text("snail");
     slow.send(12, &[request()]);
     slow.socket.peek(&mut [0]).unwrap();
-    std::thread::sleep(Duration::from_millis(1500));
+    // It is named while its first response still waits.
+    node.wait_for_log(&["takes its responses slowly"]);
+    assert_eq!(slow_responses_of(&node, "snail"), 1);
     let first = slow.receive::<FetchRequest>().unwrap().responses.remove(0).partitions;
     assert!(records_in(&first[0]).len() > 80);
     assert!((1..=10).contains(&records_in(&slow.fetch(request())[0]).len()));
     assert!(records_in(&kafka.fetch(request())[0]).len() > 80, "others are not affected");
-
-    assert!(slow_responses_of(&node, "snail") >= 1);
-    node.wait_for_log(&["takes its responses slowly"]);
 }
 
 #[test]

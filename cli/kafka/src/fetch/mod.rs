@@ -29,6 +29,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::ahead::Filler;
 use self::answer::{Batches, Source, average_bytes, records_from};
+pub(crate) use self::pace::SEND_TIME_MAX;
 use self::subscription::{Description, Subscription, TopicSlots};
 use self::zones::Location;
 use super::broker::Client;
@@ -57,9 +58,9 @@ pub(super) struct Fetches {
 }
 
 impl Fetches {
-    /// Takes note of a response to a Fetch that was sent. Returns whether that was slow.
-    pub(super) fn handle_sent(&mut self, bytes: usize, took: Duration) -> bool {
-        self.filler.consumer.pace.handle_sent(bytes, took)
+    /// Takes note of a response to a Fetch that was sent.
+    pub(super) fn handle_sent(&mut self, bytes: usize, took: Duration) {
+        self.filler.consumer.pace.handle_sent(bytes, took);
     }
 }
 

@@ -11,7 +11,7 @@ const SCARCE_BYTES_MAX: usize = 1 << 20;
 /// The limit while they hold most of it, and the least that a slow consumer gets.
 const ANSWER_BYTES_MIN: usize = 64 << 10;
 /// A consumer is slow if a response waits longer than this for it.
-const SEND_TIME_MAX: Duration = Duration::from_secs(1);
+pub(crate) const SEND_TIME_MAX: Duration = Duration::from_secs(1);
 /// It no longer is after so many quick responses in a row.
 const QUICK_RESPONSES_MIN: u32 = 16;
 
@@ -33,17 +33,16 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// Takes note of a response that was sent. Returns whether that was slow.
-    pub(super) fn handle_sent(&mut self, bytes: usize, took: Duration) -> bool {
+    /// Takes note of a response that was sent.
+    pub(super) fn handle_sent(&mut self, bytes: usize, took: Duration) {
         if took <= SEND_TIME_MAX {
             self.proven_bytes = self.proven_bytes.max(2 * bytes);
             self.quick_responses_needed = self.quick_responses_needed.saturating_sub(1);
-            return false;
+            return;
         }
         let in_time = bytes as u128 * SEND_TIME_MAX.as_millis() / took.as_millis();
         self.proven_bytes = usize::try_from(in_time).unwrap_or(bytes);
         self.quick_responses_needed = QUICK_RESPONSES_MIN;
-        true
     }
 
     pub(super) fn is_slow(self) -> bool {
@@ -75,15 +74,15 @@ mod tests {
     fn an_answer_is_as_long_as_its_consumer_takes_in_time() {
         let mut pace = Pace::default();
         assert_eq!(limits_kib(pace), [8192, 1024, 64]);
-        for (sent_kib, took_ms, is_slow, limits) in [
-            (64, 1, false, [8192, 1024, 128]),
-            (8192, 10, false, [8192, 1024, 1024]),
-            (8192, 32_000, true, [256, 256, 256]),
-            (256, 8000, true, [64, 64, 64]),
-            (64, 1, false, [128, 128, 128]),
-            (4096, 1, false, [1024, 1024, 1024]),
+        for (sent_kib, took_ms, limits) in [
+            (64, 1, [8192, 1024, 128]),
+            (8192, 10, [8192, 1024, 1024]),
+            (8192, 32_000, [256, 256, 256]),
+            (256, 8000, [64, 64, 64]),
+            (64, 1, [128, 128, 128]),
+            (4096, 1, [1024, 1024, 1024]),
         ] {
-            assert_eq!(pace.handle_sent(sent_kib << 10, Duration::from_millis(took_ms)), is_slow);
+            pace.handle_sent(sent_kib << 10, Duration::from_millis(took_ms));
             assert_eq!(limits_kib(pace), limits, "after {sent_kib} KiB in {took_ms} ms");
         }
         for _ in 2..QUICK_RESPONSES_MIN {
