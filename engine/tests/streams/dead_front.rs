@@ -355,17 +355,45 @@ fn compaction_rewrites_no_segment_that_can_be_dropped() {
     config.undo_seconds = Some(3600);
     config.scrub_bytes_per_second = 0;
     let log = StreamLog::open_on(sim(&disk), config).unwrap();
-    create(&log, &["clock", "old"]);
+    create(&log, &["clock", "old", "kept", "later"]);
     fill(&log, "old", 2);
     pass(&disk, &log, 2);
     log.compact().unwrap();
 
     fill(&log, "old", 50);
     let end_lsn = log.log().durable_lsn();
+    log.append("kept", &["stays"]).unwrap();
+    fill(&log, "later", 4);
     log.delete("old").unwrap();
+    log.delete("later").unwrap();
     pass(&disk, &log, 5);
     assert!(first_lsn(&log).plus(300) > end_lsn, "{} of {end_lsn}", first_lsn(&log));
-    assert_eq!(log.compaction().segments_compacted, 0);
+    let compacted = log.compaction().segments_compacted;
+    assert!((3..=5).contains(&compacted), "{compacted}: only those behind the living record");
+}
+
+#[test]
+fn records_that_go_with_the_front_make_no_round_of_compaction_due() {
+    let disk = SimDisk::new(1);
+    let mut config = config();
+    config.undo_seconds = Some(60);
+    config.scrub_bytes_per_second = 0;
+    let log = StreamLog::open_on(sim(&disk), config).unwrap();
+    create(&log, &["clock", "events"]);
+    fill(&log, "events", 20);
+    pass(&disk, &log, 1);
+    log.compact().unwrap();
+    let kept = log.info("events").unwrap().sequences.end;
+
+    let read_bytes = log.log().stats().scrubbed_bytes;
+    for _ in 0..15 {
+        fill(&log, "events", 3);
+        let end = log.info("events").unwrap().sequences.end;
+        log.trim("events", end - kept).unwrap();
+        pass(&disk, &log, 1);
+    }
+    assert!(log.log().stats().segments < 30);
+    assert_eq!(log.log().stats().scrubbed_bytes, read_bytes);
 }
 
 #[test]

@@ -21,6 +21,7 @@
 mod backlog;
 mod check;
 mod consumer_listing;
+mod dead_bytes;
 pub(super) mod lacking;
 mod later;
 pub(super) mod living;
@@ -88,8 +89,11 @@ struct Inputs {
     undo_checkpoint_lsn: Lsn,
     is_disk_full: bool,
     is_nearly_full: bool,
-    /// The oldest segments are dead, and `reclaim` has not got through them yet.
-    has_more_to_drop: bool,
+    /// The oldest segments are dead, and `reclaim` has not got through them yet. It reads each
+    /// once to drop it, whereas a routine round would read it three times.
+    yields_to_reclaim: bool,
+    /// The length of the segments that `reclaim` has dropped, without the compacted ones.
+    dropped_bytes: u64,
     /// An operator wants the space of what was dead at this LSN now; 0 if none does.
     requested_lsn: Lsn,
     /// Whether a repair has discarded records, and no operator has accepted that loss.
@@ -149,7 +153,7 @@ impl Compactor {
                 inputs.erase_lsn,
                 inputs.undo_checkpoint_lsn,
                 inputs.is_disk_full,
-                inputs.has_more_to_drop,
+                inputs.yields_to_reclaim,
                 inputs.requested_lsn,
             )
         };
@@ -222,8 +226,10 @@ impl Compactor {
             return true;
         }
         self.publish_backlog(CompactionBacklog::default(), &mut work.trend);
-        let visited_lsn = inputs.undo_checkpoint_lsn.get();
-        self.shared.compaction.visited_lsn.store(visited_lsn, Ordering::SeqCst);
+        if !inputs.yields_to_reclaim {
+            let visited_lsn = inputs.undo_checkpoint_lsn.get();
+            self.shared.compaction.visited_lsn.store(visited_lsn, Ordering::SeqCst);
+        }
         self.shared.horizon.pin_checkpoint(Lsn::NONE);
         self.pause(work.erasure_wait.clone(), result.err());
         // Inputs that have changed during the step may have made the next one due.

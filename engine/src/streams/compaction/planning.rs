@@ -4,9 +4,10 @@
 //! A routine round is due daily, and sooner when the newly dead bytes reach half of the living
 //! ones. So the disk holds about twice the living bytes, and reading the segments again costs a
 //! constant share of the appends. It is also due when they reach a quarter of the free space, and
-//! on request.
+//! on request. Bytes that were dropped with their segments do not count (`dead_bytes`).
 
 use super::consumer_listing::ConsumerListing;
+use super::dead_bytes::{DeadBytes, Usage};
 use super::living::LivingStreams;
 use super::round::{Obstacle, Purpose, Round, read_living};
 use super::status::CompactionWait;
@@ -27,8 +28,8 @@ pub(super) struct History {
     obstacle: Option<Obstacle>,
     /// The `end_lsn` of an unfinished erasure, and where it goes on.
     erasure_obstacle: Option<(Lsn, Obstacle)>,
-    /// The checkpoint that was read last, and found to free too little.
-    dismissed_lsn: Lsn,
+    /// What has died since the last routine round began.
+    dead_bytes: DeadBytes,
     /// The checkpoint of the last round that finished on a full disk.
     full_disk_lsn: Lsn,
     /// The checkpoint of the last round that could not finish on a full disk, and its obstacle.
@@ -38,7 +39,6 @@ pub(super) struct History {
 #[derive(Clone, Copy, Debug)]
 struct LastRound {
     checkpoint_lsn: Lsn,
-    living_bytes: u64,
     started_ms: u64,
 }
 
@@ -139,18 +139,19 @@ impl Compactor {
         let now_ms = self.shared.disk.elapsed_ms();
         let recent = history.last.filter(|last| now_ms < last.started_ms + ROUND_INTERVAL_MS);
         let recent = recent.filter(|last| Some(last.checkpoint_lsn) >= requested_lsn);
-        if recent.is_some() && self.yields_to_reclaim() {
+        if recent.is_some() && requested_lsn.is_none() && self.inputs.lock().yields_to_reclaim {
             return Ok(None);
         }
-        let is_known =
-            recent.is_some_and(|last| lsn == last.checkpoint_lsn.max(history.dismissed_lsn));
-        if !is_known {
+        if recent.is_none() || lsn != history.dead_bytes.checkpoint_lsn() {
             let living = read_living()?;
+            let dropped_bytes = self.inputs.lock().dropped_bytes;
+            let usage = Usage { checkpoint_lsn: lsn, living_bytes: living.bytes, dropped_bytes };
+            let appended_bytes = self.bytes_between(history.dead_bytes.checkpoint_lsn(), lsn);
+            let dead_bytes = history.dead_bytes.advance(usage, appended_bytes);
             let due_bytes = (living.bytes / 2).min(self.shared.space.measure().headroom_bytes / 4);
-            if recent.is_none_or(|last| self.newly_dead_bytes(last, &living) >= due_bytes) {
-                let living_bytes = living.bytes;
-                history.last =
-                    Some(LastRound { checkpoint_lsn: lsn, living_bytes, started_ms: now_ms });
+            if recent.is_none() || dead_bytes >= due_bytes {
+                history.last = Some(LastRound { checkpoint_lsn: lsn, started_ms: now_ms });
+                history.dead_bytes = DeadBytes::none_at(usage);
                 // If the round fails, it is resumed.
                 history.obstacle = Some(Obstacle { segment: 0, wait: CompactionWait::Checkpoint });
                 return Ok(Some(Round::new(
@@ -159,17 +160,10 @@ impl Compactor {
                     self.segments_within(0, lsn),
                 )));
             }
-            history.dismissed_lsn = lsn;
         }
         let Some(obstacle) = &history.obstacle else { return Ok(None) };
         let segments = self.segments_within(self.resume(obstacle, Purpose::Routine)?, lsn);
         Ok(Some(Round::new(Purpose::Routine, read_living()?, segments)))
-    }
-
-    /// Dropping a dead segment reads it once. A round would read it three times.
-    fn yields_to_reclaim(&self) -> bool {
-        let inputs = self.inputs.lock();
-        inputs.has_more_to_drop && !inputs.is_nearly_full
     }
 
     /// The LSN up to which a round that has ended has left out no segment and no deletion.
@@ -197,16 +191,12 @@ impl Compactor {
         }
     }
 
-    /// An upper estimate of the bytes that have died between two checkpoints. Operations and
-    /// padding count as dead.
-    fn newly_dead_bytes(&self, last: LastRound, living: &LivingStreams) -> u64 {
-        let new_segments = self.segments_within(0, living.records.horizon_lsn());
-        let extents = new_segments.iter().map(|segment| segment.extent());
-        let appended_bytes: u64 = extents
-            .filter(|extent| extent.end_lsn > last.checkpoint_lsn)
-            .map(|extent| extent.end_offset)
-            .sum();
-        (last.living_bytes + appended_bytes).saturating_sub(living.bytes)
+    /// The length of the batches in the segments that end between two checkpoints.
+    fn bytes_between(&self, earlier_lsn: Lsn, lsn: Lsn) -> u64 {
+        let first = self.shared.reads.segments().find(earlier_lsn);
+        let segments = self.segments_within(first.map_or(0, |first| first.number()), lsn);
+        let extents = segments.iter().map(|segment| segment.extent());
+        extents.filter(|extent| extent.end_lsn > earlier_lsn).map(|extent| extent.end_offset).sum()
     }
 
     /// The intact checkpoints that have only committed records of this log, newest first.

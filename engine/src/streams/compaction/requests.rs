@@ -21,7 +21,8 @@ pub(in crate::streams) struct TableInputs {
 pub(in crate::streams) struct ReclaimInputs {
     pub(in crate::streams) undo_checkpoint_lsn: Lsn,
     pub(in crate::streams) is_disk_full: bool,
-    pub(in crate::streams) has_more_to_drop: bool,
+    pub(in crate::streams) yields_to_reclaim: bool,
+    pub(in crate::streams) dropped_bytes: u64,
 }
 
 impl Compactor {
@@ -84,8 +85,14 @@ impl Compactor {
         self.change_inputs(|inputs| {
             inputs.undo_checkpoint_lsn = pass.undo_checkpoint_lsn;
             inputs.is_disk_full = pass.is_disk_full;
-            inputs.has_more_to_drop = pass.has_more_to_drop;
+            inputs.yields_to_reclaim = pass.yields_to_reclaim;
+            inputs.dropped_bytes = pass.dropped_bytes;
         });
+    }
+
+    /// Lets routine rounds begin again, after a pass of `reclaim` has failed.
+    pub(in crate::streams) fn stop_yielding(&self) {
+        self.change_inputs(|inputs| inputs.yields_to_reclaim = false);
     }
 
     /// In a log without threads, does the compaction that is due in the calling thread.

@@ -85,6 +85,8 @@ pub(in crate::streams) struct ReclaimState {
     scanned_lsn: Lsn,
     /// The last scan has ended only because of [`SCAN_BYTES_MAX`].
     is_scan_unfinished: bool,
+    /// The length of the batches in the dropped segments, without the compacted ones.
+    dropped_bytes: u64,
     /// The batch at this LSN has a record that belongs to no stream.
     plain_record_lsn: Option<Lsn>,
     /// The last LSN at which `checkpoint::earlier` found no checkpoint with names of deleted
@@ -255,13 +257,16 @@ impl StreamRetention {
 
     fn run_pass(&self, state: &mut ReclaimState, pass: &Pass) -> Result<(), StreamError> {
         state.is_scan_unfinished = false;
-        let checkpoint_lsn = self.update_undo_boundary(state, pass)?;
+        let checkpoint_lsn = self
+            .update_undo_boundary(state, pass)
+            .inspect_err(|_| self.compactor.stop_yielding())?;
         let result = self.drop_dead_by(checkpoint_lsn, state, pass);
         // Compaction learns of the checkpoint only now, so that it rewrites nothing that can go.
         self.compactor.feed_from_reclaim(ReclaimInputs {
             undo_checkpoint_lsn: checkpoint_lsn.unwrap_or(Lsn::NONE),
             is_disk_full: pass.is_disk_full,
-            has_more_to_drop: state.is_scan_unfinished,
+            yields_to_reclaim: state.is_scan_unfinished && !state.is_nearly_full,
+            dropped_bytes: state.dropped_bytes,
         });
         result
     }
@@ -320,7 +325,7 @@ impl StreamRetention {
         let consumed_lsn = self.streams.with_table(StreamTable::consumed_lsn);
         let dead_lsn = confirmed_lsn.min(consumed_lsn);
         state.assert_may_drop(dead_lsn);
-        self.drop_before(dead_lsn)
+        self.drop_before(state, dead_lsn)
     }
 
     /// On a full replica, drops the segments that are dead in its later checkpoint. The table of
@@ -336,13 +341,20 @@ impl StreamRetention {
         if let Err(error) = self.scan_for_plain_records(state, dead_lsn) {
             shared.jobs.record_error(Job::Reclaim, error);
         }
-        self.drop_before(dead_lsn.min(state.scanned_lsn))
+        self.drop_before(state, dead_lsn.min(state.scanned_lsn))
     }
 
     /// Drops the segments that end at or before `dead_lsn`.
-    fn drop_before(&self, dead_lsn: Lsn) -> Result<(), StreamError> {
+    fn drop_before(&self, state: &mut ReclaimState, dead_lsn: Lsn) -> Result<(), StreamError> {
         let shared = self.log.shared();
+        let uncompacted_bytes = || -> u64 {
+            let extents = shared.reads.segments().iter_from(0).map(|segment| segment.extent());
+            let dead = extents.take_while(|extent| extent.end_lsn <= dead_lsn);
+            dead.filter(|extent| !extent.is_compacted()).map(|extent| extent.end_offset).sum()
+        };
+        let bytes_before = uncompacted_bytes();
         shared.retention.trim(shared, dead_lsn, DropReason::Dead)?;
+        state.dropped_bytes += bytes_before.saturating_sub(uncompacted_bytes());
         if let Some(remaining) = shared.reads.segments().first()
             && remaining.extent().end_lsn <= dead_lsn
         {

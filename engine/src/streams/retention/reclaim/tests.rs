@@ -28,10 +28,26 @@ fn a_stalled_pass_delays_the_next_one_by_a_minute() {
 
 #[test]
 fn appends_end_the_pause_of_a_scan() {
-    let scan = LastPass { made_progress: true, batch_bytes: 1000, ..LastPass::default() };
-    assert!(!scan.is_outrun(SCAN_BYTES_MAX / 2));
-    assert!(scan.is_outrun(SCAN_BYTES_MAX / 2 + 1000));
-    assert!(!LastPass::default().is_outrun(u64::MAX), "there is nothing to scan");
+    for made_progress in [false, true] {
+        let mut config = Config::with_segment_bytes(16 << 20);
+        config.undo_seconds = Some(3600);
+        let log = StreamLog::open_on(Arc::new(SimDisk::new(1)), config).unwrap();
+        log.create("a", StreamSettings::default()).unwrap();
+        let streams = log.replica_streams();
+        let ended_ms = streams.log.shared().disk.elapsed_ms();
+        streams.retention.reclaim.lock().last_pass =
+            LastPass { ended_ms, duration_ms: 3000, made_progress, batch_bytes: 0 };
+
+        let has_run_after = |mib| {
+            for _ in 0..8 * mib {
+                log.append("a", &[vec![7_u8; 128 << 10]]).unwrap();
+            }
+            let _ = streams.drop_dead();
+            streams.retention.reclaim.lock().last_pass.batch_bytes > 0
+        };
+        assert!(!has_run_after(7));
+        assert_eq!(has_run_after(2), made_progress);
+    }
 }
 
 /// RECLAIM-8.
