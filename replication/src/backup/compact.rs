@@ -42,7 +42,6 @@ use cairnlog_engine::format::segment::SegmentHeader;
 use cairnlog_engine::internals::LivingStreams;
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::{Config, Lsn};
-use parking_lot::Mutex;
 
 use super::edit::{Change, edit_manifest};
 use super::elements::disk_order;
@@ -57,7 +56,7 @@ use super::store::Store;
 use super::{BackupError, Progress};
 use history::LastRound;
 pub(super) use object::{Filter, summarize};
-use object::{Gain, Rewritten};
+use object::{Gain, Rewritten, Uploaded};
 pub(super) use unlisted::delete_late_uploads;
 
 /// New objects are listed this often. Each change of the manifest makes a running copier repeat its
@@ -68,9 +67,6 @@ const NEWEST_HEADERS_MAX: usize = 8;
 
 /// Receives the progress of a round, and ends the round by returning an error.
 pub(crate) type Observer<'a> = dyn FnMut(Progress) -> Result<(), BackupError> + 'a;
-
-/// The names of the new objects that are not listed yet.
-type Uploaded = Mutex<Vec<String>>;
 
 /// A planned round of compaction.
 pub(super) struct Round<'a> {
@@ -108,6 +104,7 @@ struct Work {
     compacted: Compacted,
     /// The new objects that are not listed yet, by the names of the old ones.
     pending: BTreeMap<String, Rewritten>,
+    postponed: Vec<Postponed>,
     committed_at: Instant,
     skipped_segments: BTreeSet<u64>,
     progress: Progress,
@@ -126,6 +123,7 @@ impl Work {
         Work {
             compacted,
             pending: BTreeMap::new(),
+            postponed: Vec::new(),
             committed_at: Instant::now(),
             skipped_segments: BTreeSet::new(),
             progress: Progress { done_bytes: 0, total_bytes },
@@ -275,7 +273,6 @@ impl<'a> Round<'a> {
         let filter = Filter { living: &self.living, block_bytes };
 
         let mut work = Work::new(edited.outline, self.total_bytes);
-        let mut postponed = Vec::new();
         let mut position = self.start;
         loop {
             // Each commit replaces pages, so the walk starts anew from the newest outline.
@@ -284,18 +281,18 @@ impl<'a> Round<'a> {
                 break;
             };
             position = objects.last().expect("no run is empty").end;
-            postponed.extend(self.rewrite_each(&objects, filter, &mut work, uploaded, observer)?);
+            self.rewrite_each(&objects, filter, &mut work, uploaded, observer)?;
         }
         self.commit(&mut work, uploaded)?;
         let mut count_before = 0;
         // The other objects may have made room.
-        while !postponed.is_empty() && work.compacted.objects > count_before {
+        while !work.postponed.is_empty() && work.compacted.objects > count_before {
             count_before = work.compacted.objects;
-            let objects: Vec<_> = postponed.into_iter().map(|one| one.object).collect();
-            postponed = self.rewrite_each(&objects, filter, &mut work, uploaded, observer)?;
+            let objects: Vec<_> = work.postponed.drain(..).map(|one| one.object).collect();
+            self.rewrite_each(&objects, filter, &mut work, uploaded, observer)?;
             self.commit(&mut work, uploaded)?;
         }
-        for Postponed { object, error } in postponed {
+        for Postponed { object, error } in std::mem::take(&mut work.postponed) {
             work.skip(&object, error);
         }
 
@@ -310,7 +307,7 @@ impl<'a> Round<'a> {
         Ok(work.compacted)
     }
 
-    /// Rewrites the objects, and returns those that have found no space.
+    /// Rewrites several objects at once, and one at a time when space is short.
     fn rewrite_each(
         &self,
         objects: &[Object],
@@ -318,47 +315,66 @@ impl<'a> Round<'a> {
         work: &mut Work,
         uploaded: &Uploaded,
         observer: &mut Observer<'_>,
-    ) -> Result<Vec<Postponed>, BackupError> {
-        let mut postponed = Vec::new();
-        let rewrite = |old: &Object| -> Result<_, BackupError> {
-            let new = object::rewrite(self.store, old, filter, self.gain)?;
-            uploaded.lock().extend(new.iter().map(|new| new.object.name()));
-            Ok(new)
+    ) -> Result<(), BackupError> {
+        let rewrite = |store: &dyn Store, old: &Object| {
+            object::rewrite(store, old, filter, self.gain, uploaded)
         };
-        // While space is short, each object needs the space that the previous one has freed.
-        let is_short = self.store.is_short(0, work.compacted.freed_bytes);
-        let width = if is_short { 1 } else { readers_of(self.store) };
-        in_order(width, objects, &rewrite, |results| {
-            for (old, result) in objects.iter().zip(results) {
-                let mut done_bytes = old.bytes;
-                match result {
-                    Ok(Some(new)) => _ = work.pending.insert(old.name(), new),
-                    Ok(None) => {}
-                    Err(BackupError::Store(error)) if error.is_full() => {
-                        postponed.push(Postponed { object: old.clone(), error: error.into() });
-                        done_bytes = 0;
+        let mut done_count = 0;
+        let width = readers_of(self.store);
+        if width > 1 && !self.store.is_short(0, work.compacted.freed_bytes) {
+            // These uploads make no room: the reserve has space for only one of them.
+            let store = self.store.without_making_room();
+            in_order(width, objects, &|old| rewrite(store, old), |results| {
+                for (old, result) in objects.iter().zip(results) {
+                    if matches!(&result, Err(BackupError::Store(error)) if error.is_full()) {
+                        break;
                     }
-                    Err(error)
-                        if unreadable_name(&error).is_some_and(|at| at.ends_with(&old.name())) =>
-                    {
-                        if is_replaced(self.store, &error)? {
-                            return Err(BackupError::Busy);
-                        }
-                        work.skip(old, error);
-                    }
-                    Err(error) => return Err(error),
+                    self.handle_rewrite(old, result, work, uploaded)?;
+                    done_count += 1;
+                    observer(work.progress)?;
                 }
-                let pending_bytes = work.pending.values().map(|new| new.object.bytes).sum();
-                if self.store.is_short(pending_bytes, work.compacted.freed_bytes)
-                    || work.committed_at.elapsed() > COMMIT_INTERVAL
-                {
-                    self.commit(work, uploaded)?;
-                }
-                work.progress.done_bytes += done_bytes;
-                observer(work.progress)?;
+                Ok::<(), BackupError>(())
+            })?;
+        }
+        for old in &objects[done_count..] {
+            self.handle_rewrite(old, rewrite(self.store, old), work, uploaded)?;
+            observer(work.progress)?;
+        }
+        Ok(())
+    }
+
+    /// Takes note of what has become of an object, and commits if that is due.
+    fn handle_rewrite(
+        &self,
+        old: &Object,
+        result: Result<Option<Rewritten>, BackupError>,
+        work: &mut Work,
+        uploaded: &Uploaded,
+    ) -> Result<(), BackupError> {
+        let mut done_bytes = old.bytes;
+        match result {
+            Ok(Some(new)) => _ = work.pending.insert(old.name(), new),
+            Ok(None) => {}
+            Err(BackupError::Store(error)) if error.is_full() => {
+                work.postponed.push(Postponed { object: old.clone(), error: error.into() });
+                done_bytes = 0;
             }
-            Ok(postponed)
-        })
+            Err(error) if unreadable_name(&error).is_some_and(|at| at.ends_with(&old.name())) => {
+                if is_replaced(self.store, &error)? {
+                    return Err(BackupError::Busy);
+                }
+                work.skip(old, error);
+            }
+            Err(error) => return Err(error),
+        }
+        let pending_bytes = work.pending.values().map(|new| new.object.bytes).sum();
+        if self.store.is_short(pending_bytes, work.compacted.freed_bytes)
+            || work.committed_at.elapsed() > COMMIT_INTERVAL
+        {
+            self.commit(work, uploaded)?;
+        }
+        work.progress.done_bytes += done_bytes;
+        Ok(())
     }
 
     /// Replaces old objects by the pending ones in the manifest, and deletes the old objects.

@@ -197,6 +197,11 @@ impl<'a> Room<'a> {
         Room { store, planned, state: Mutex::default() }
     }
 
+    /// The store itself, in which a write without space just fails.
+    pub(super) fn without_making_room(&self) -> &'a dyn Store {
+        self.store
+    }
+
     /// Whether a round should free the old forms of its pending objects now. Each time costs a
     /// whole manifest, and makes a running copier repeat its step.
     pub(super) fn is_short(&self, pending_bytes: u64, freed_bytes: u64) -> bool {

@@ -1,7 +1,7 @@
 //! Erasures in a backup.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Once};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
@@ -242,6 +242,23 @@ fn a_late_prune_leaves_no_erased_text() {
     assert!(matches!(result, Err(BackupError::Busy)), "{result:?}");
     assert_eq!(files_with_marker(&fixture.backup()), [""; 0]);
     fixture.assert_restores(&*fixture.store);
+}
+
+#[test]
+fn a_late_prune_deletes_an_upload_that_it_cannot_read_back() {
+    let (fixture, end_lsn) = with_two_checkpoints();
+    let late =
+        overtaken(&fixture, ("write", "segments/"), move |fixture| erase_marker(fixture, end_lsn));
+    let written = OnceLock::new();
+    let store = hooked(&late, move |operation, name, _| {
+        if operation == "write" && name.starts_with("segments/") {
+            written.get_or_init(|| name.to_owned());
+        }
+        operation != "read" || written.get().is_none_or(|written| written != name)
+    });
+    let result = prune_by_first_checkpoint(&*store);
+    assert!(matches!(result, Err(BackupError::Store(_))), "{result:?}");
+    assert_eq!(files_with_marker(&fixture.backup()), [""; 0]);
 }
 
 #[test]

@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
 
 use cairnlog_replication::backup::{Replaced, Store, StoreError, Version, verify};
 
 use super::full::{used_bytes, with_dropped_front};
-use super::{Fixture, files_in, prune_all, store_at};
+use super::{Fixture, Hooked, files_in, prune_all, store_at};
 
 /// A directory that behaves like a bucket with a quota.
 #[derive(Debug)]
@@ -98,6 +99,32 @@ fn the_reserve_lets_a_full_bucket_be_compacted() {
     fixture.copy_to(bucket.clone(), true).unwrap();
     assert_whole(&*bucket);
     fixture.assert_restores(&*bucket);
+}
+
+/// The bucket has room for manifests, but for an object only in the place of the reserve.
+#[test]
+fn one_upload_at_a_time_uses_the_reserve() {
+    let fixture = Fixture::with_deleted_stream();
+    let bucket = Bucket::without_quota(&fixture.clone_backup());
+    fixture.fill("later", 12);
+    fixture.copy_to(bucket.clone(), false).unwrap();
+    let reserve = bucket.folder.join("reserve/space");
+    assert!(reserve.exists());
+
+    let pruning_thread = thread::current().id();
+    let store = bucket.clone();
+    let hook = move |operation: &str, name: &str, _: &mut [u8]| {
+        if operation != "write" {
+            return true;
+        }
+        let is_object = name.starts_with("segments/");
+        let quota_bytes = if is_object && reserve.exists() { 0 } else { u64::MAX };
+        bucket.quota_bytes.store(quota_bytes, Ordering::Relaxed);
+        !is_object || reserve.exists() || thread::current().id() == pruning_thread
+    };
+    let parallel = Hooked { store, hook: Box::new(hook), requests_max: 4 };
+    assert!(prune_all(&parallel).unwrap().compacted_objects >= 2);
+    assert_whole(&parallel);
 }
 
 #[test]

@@ -75,8 +75,8 @@ pub(super) const BACKUP_PRUNING: &[Mutation] = &[
     Mutation {
         what: "backups: a late prune leaves its objects",
         edits: &[(
-            "backup/compact.rs",
-            "uploaded.lock().extend(new.iter().map(|new| new.object.name()));",
+            "backup/compact/object.rs",
+            "uploaded.lock().push(object.name());",
             "uploaded.lock().clear();",
         )],
         test: "all::a_late_prune_leaves_no_erased_text",

@@ -13,6 +13,7 @@ use cairnlog_engine::format::compacted::{BatchCompactor, LivingDigest, OwnedBatc
 use cairnlog_engine::format::living::LivingRecords;
 use cairnlog_engine::format::version::Fault;
 use cairnlog_engine::replica::LogPosition;
+use parking_lot::Mutex;
 
 use crate::backup::BackupError;
 use crate::backup::copy::Compression;
@@ -29,6 +30,9 @@ pub(super) enum Gain {
     /// By one dead record.
     Any,
 }
+
+/// The names of the new objects that may be in the store, and are not listed yet.
+pub(super) type Uploaded = Mutex<Vec<String>>;
 
 /// An object that is in the store, and not yet in the manifest.
 pub(super) struct Rewritten {
@@ -56,6 +60,7 @@ pub(super) fn rewrite(
     old: &Object,
     filter: Filter<'_>,
     gain: Gain,
+    uploaded: &Uploaded,
 ) -> Result<Option<Rewritten>, BackupError> {
     let old_content = read_intact(store, old.to_ref())?;
     let Filtered { content, horizon_lsn, removed_records } =
@@ -80,6 +85,8 @@ pub(super) fn rewrite(
         let name = old.name();
         return Err(BackupError::Compaction(format!("the new form of {name} has the same name")));
     }
+    // An upload that fails may have arrived all the same.
+    uploaded.lock().push(object.name());
     store.put(&object.name(), stored)?;
     let new_content = read_intact(store, object.to_ref())?;
     if summarize(&new_content, old.start, filter.living)? != old_summary {
