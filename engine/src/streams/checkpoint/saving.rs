@@ -14,6 +14,9 @@ use crate::streams::table::StreamTable;
 
 /// The number of streams that are encoded each time the table is locked.
 const STREAMS_PER_CHUNK: u32 = 1024;
+/// A stream with a thousand producers or consumers is long. Appends wait for the lock, and a leader
+/// that waits for a few hundred milliseconds is replaced.
+const CHUNK_BYTES_MAX: usize = 128 << 10;
 /// A clean close may leave records to replay if the checkpoint before them is this many times as
 /// large, so that loading it takes most of the next open.
 const CHECKPOINT_BYTES_PER_REPLAYED_BYTE: u64 = 8;
@@ -91,7 +94,7 @@ impl SavedStreams<'_> {
         out.write_all(&head)?;
 
         loop {
-            let chunk = self.streams.lock().table.save_chunk(STREAMS_PER_CHUNK);
+            let chunk = self.streams.lock().table.save_chunk(STREAMS_PER_CHUNK, CHUNK_BYTES_MAX);
             let chunk = chunk.ok_or_else(rolled_back_error)?;
             out.write_all(&chunk.bytes)?;
             if chunk.is_last {
@@ -121,3 +124,6 @@ fn rolled_back_error() -> io::Error {
 pub fn skip_streams(input: &mut dyn BufRead) -> io::Result<()> {
     StreamTable::skip(input)
 }
+
+#[cfg(all(test, not(shuttle)))]
+mod tests;

@@ -130,24 +130,25 @@ impl StreamTable {
         Some(out)
     }
 
-    /// Encodes up to `streams_max` more streams. Returns `None` if a rollback has cancelled the
-    /// save.
-    pub(crate) fn save_chunk(&mut self, streams_max: u32) -> Option<Chunk> {
+    /// Encodes up to `streams_max` more streams, and none after the one that reaches `bytes_max`.
+    /// Returns `None` if a rollback has cancelled the save.
+    pub(crate) fn save_chunk(&mut self, streams_max: u32, bytes_max: usize) -> Option<Chunk> {
         let saving = self.saving.as_mut()?;
         assert!(saving.lsn <= self.end_lsn, "TABLE-3: saved records were rolled back");
         let end_slot = saving.slot_count.min(saving.next_slot.saturating_add(streams_max));
 
         let mut bytes = Vec::new();
-        for slot in saving.next_slot..end_slot {
+        while saving.next_slot < end_slot && bytes.len() < bytes_max {
+            let slot = saving.next_slot;
+            saving.next_slot += 1;
             let original = saving.originals.remove(&slot);
             let stream = original.as_ref().unwrap_or(&self.streams[slot as usize]);
             if !stream.is_deleted {
                 encode_stream(stream, &mut bytes);
             }
         }
-        saving.next_slot = end_slot;
 
-        let is_last = end_slot == saving.slot_count;
+        let is_last = saving.next_slot == saving.slot_count;
         if is_last {
             assert!(saving.originals.is_empty(), "TABLE-3: a stream was saved after its change");
             bytes.extend_from_slice(&END_MARKER);
@@ -165,7 +166,7 @@ impl StreamTable {
     pub(crate) fn into_saved(mut self, segment_lsn: Lsn) -> Vec<u8> {
         self.begin_saving();
         let head = self.save_head(segment_lsn).expect("saving has just begun");
-        let mut bytes = self.save_chunk(u32::MAX).expect("saving has just begun").bytes;
+        let mut bytes = self.save_chunk(u32::MAX, usize::MAX).expect("saving has just begun").bytes;
         bytes.splice(..0, head);
         bytes
     }

@@ -116,7 +116,7 @@ fn save(table: &mut StreamTable, mut between: impl FnMut(&mut StreamTable)) -> V
     let mut bytes = table.save_head(Lsn::FIRST).expect("nothing was taken back");
     loop {
         between(table);
-        let chunk = table.save_chunk(2).expect("nothing was taken back");
+        let chunk = table.save_chunk(2, usize::MAX).expect("nothing was taken back");
         bytes.extend(chunk.bytes);
         if chunk.is_last {
             return bytes;

@@ -157,7 +157,7 @@ fn a_settled_deletion_frees_the_holes_but_not_those_of_a_save() {
     table.settle(lsn.next());
     assert!(table.streams[0].holes().is_empty());
 
-    saved.extend(table.save_chunk(u32::MAX).unwrap().bytes);
+    saved.extend(table.save_chunk(u32::MAX, usize::MAX).unwrap().bytes);
     let loaded = StreamTable::read(&mut saved.as_slice()).unwrap().unwrap();
     assert_eq!(loaded.at(0).holes(), &hole(0..5));
 }

@@ -128,7 +128,7 @@ proptest! {
         table.begin_saving();
         meanwhile.iter().for_each(|choice| apply_choice(&mut table, *choice));
         let mut saved = table.save_head(Lsn::FIRST).unwrap();
-        saved.extend(table.save_chunk(u32::MAX).unwrap().bytes);
+        saved.extend(table.save_chunk(u32::MAX, usize::MAX).unwrap().bytes);
 
         let loaded = StreamTable::read(&mut saved.as_slice()).unwrap().unwrap();
         let expected = table_of(&before);
