@@ -232,19 +232,17 @@ impl SummaryState {
 
     /// A consumer gets one warning for all its streams: a group may have a thousand partitions.
     fn warn_about_missed_records(&mut self, warnings: &mut Vec<String>) {
-        let mut by_consumer: BTreeMap<&str, (String, usize)> = BTreeMap::new();
+        let mut by_consumer: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for (key, missed) in &self.summary.missed {
             if !self.reported_missed.contains_key(key) {
-                by_consumer
-                    .entry(&key.consumer)
-                    .and_modify(|(_, other_streams)| *other_streams += 1)
-                    .or_insert_with(|| (key.describe_missed(missed), 0));
+                by_consumer.entry(&key.consumer).or_default().push(key.describe_missed(missed));
             }
         }
-        for (first, other_streams) in by_consumer.into_values() {
-            warnings.push(match other_streams {
-                0 => first,
-                count => format!("{first}. Further streams in which it missed records: {count}"),
+        for texts in by_consumer.into_values() {
+            // The summary lists only `MISSING_MAX`, so there may be more.
+            warnings.push(match texts.len() {
+                1 => texts[0].clone(),
+                count => format!("{}. It missed records in at least {count} streams", texts[0]),
             });
         }
         self.reported_missed.clone_from(&self.summary.missed);
@@ -590,7 +588,7 @@ mod tests {
             warnings,
             [
                 "records 3 to 4 of stream a were removed before consumer group had processed \
-                 them. Further streams in which it missed records: 2",
+                 them. It missed records in at least 3 streams",
                 "records 3 to 4 of stream b were removed before consumer mail had processed them",
             ]
         );
