@@ -319,43 +319,88 @@ fn fill_stream(cluster: &Cluster<Loopback>, name: &str) {
     });
 }
 
-/// Fills and frees disks of these sizes three times, with the default segments. Node 1 leads first,
-/// and the nodes `older` run the last release.
-fn fill_and_free(disk_mib: [u64; 3], older: &[usize]) {
-    let scratches = [Scratch::new(), Scratch::new(), Scratch::new()];
-    let disks = [0, 1, 2].map(|at| Mounted::in_memory(scratches[at].path(), disk_mib[at] << 20));
-    let mut cluster = Cluster::prepared(Loopback, &["--compact", "on"]);
-    for (number, disk) in (1..).zip(&disks) {
-        fs::create_dir(disk.folder().join("log")).unwrap();
-        symlink(disk.folder().join("log"), cluster.directory(number)).unwrap();
-    }
-    cluster.programs.extend(older.iter().map(|number| (*number, released())));
-    cluster.start_all();
-    cluster.nodes.values().for_each(Node::wait_until_ready);
-    cluster.promote(1);
-
-    for name in ["first", "second", "third"] {
-        fill_stream(&cluster, name);
-        answer(cluster.client("stream delete", &[1, 2, 3]).arg(name));
-        answer(cluster.client("compact", &[1, 2, 3]).arg("--confirm").args(PATIENT));
-    }
-    let mut command = cluster.client("append", &[1, 2, 3]);
-    command.args(["--stream", "last", "--create"]).args(PATIENT);
-    assert_code(&feed(&mut command, b"a pear\n"), 0);
+/// A cluster with the default segments, on disks that are shorter than one of full length.
+struct SmallDisks {
+    cluster: Cluster<Loopback>,
+    _disks: [Mounted; 3],
+    _scratches: [Scratch; 3],
 }
 
-/// After the first deletion, the leader has room for a longer segment than its followers.
+impl SmallDisks {
+    /// Node 1 leads. After the first deletion, it has room for a longer segment than its followers.
+    /// The nodes `older` run the last release.
+    fn new(older: &[usize]) -> SmallDisks {
+        let disk_mib = [24, 19, 19];
+        let scratches = [Scratch::new(), Scratch::new(), Scratch::new()];
+        let disks =
+            [0, 1, 2].map(|at| Mounted::in_memory(scratches[at].path(), disk_mib[at] << 20));
+        let mut cluster = Cluster::prepared(Loopback, &["--compact", "on"]);
+        for (number, disk) in (1..).zip(&disks) {
+            fs::create_dir(disk.folder().join("log")).unwrap();
+            symlink(disk.folder().join("log"), cluster.directory(number)).unwrap();
+        }
+        cluster.programs.extend(older.iter().map(|number| (*number, released())));
+        cluster.start_all();
+        cluster.nodes.values().for_each(Node::wait_until_ready);
+        cluster.promote(1);
+        SmallDisks { cluster, _disks: disks, _scratches: scratches }
+    }
+
+    fn fill_and_delete(&self, name: &str) {
+        fill_stream(&self.cluster, name);
+        answer(self.cluster.client("stream delete", &[1, 2, 3]).arg(name));
+    }
+
+    fn compact(&self) {
+        answer(self.cluster.client("compact", &[1, 2, 3]).arg("--confirm").args(PATIENT));
+    }
+
+    fn fill_and_free(&self, names: &[&str]) {
+        for name in names {
+            self.fill_and_delete(name);
+            self.compact();
+        }
+    }
+
+    fn assert_takes_records(&self) {
+        let mut command = self.cluster.client("append", &[1, 2, 3]);
+        command.args(["--stream", "last", "--create"]).args(PATIENT);
+        assert_code(&feed(&mut command, b"a pear\n"), 0);
+    }
+}
+
 #[test]
 #[ignore = "needs root"]
 fn full_disks_take_deletions_with_default_segments() {
-    fill_and_free([24, 19, 19], &[]);
+    let disks = SmallDisks::new(&[]);
+    disks.fill_and_free(&["first", "second", "third"]);
+    disks.assert_takes_records();
 }
 
 #[test]
 #[ignore = "needs root and the last release"]
-fn full_disks_take_deletions_beside_the_last_release() {
-    fill_and_free([24, 19, 19], &[1]);
-    fill_and_free([24, 19, 19], &[2, 3]);
+fn full_followers_of_the_last_release_take_deletions() {
+    let disks = SmallDisks::new(&[2, 3]);
+    disks.fill_and_free(&["first", "second", "third"]);
+    disks.assert_takes_records();
+}
+
+/// Such a leader chooses the length of a segment by its own disk. For the second stream, that is
+/// 8 MiB, which followers take from their reserves. For the third one it may be 16 MiB, which
+/// nothing frees on their disks, so it is upgraded first.
+#[test]
+#[ignore = "needs root and the last release"]
+fn full_disks_take_deletions_while_the_leader_is_upgraded() {
+    let mut disks = SmallDisks::new(&[1]);
+    disks.fill_and_free(&["first"]);
+    disks.fill_and_delete("second");
+
+    disks.cluster.kill(1);
+    disks.cluster.programs.remove(&1);
+    disks.cluster.start(1);
+    disks.compact();
+    disks.fill_and_free(&["third"]);
+    disks.assert_takes_records();
 }
 
 /// The other logs have freed nothing themselves, and their next segments are too long by now.
