@@ -14,9 +14,10 @@ use kafka_protocol::records::Record;
 use super::client::{Connection, batch_of, fetch_request, numbered, produce_request, record, text};
 use super::{KAFKA, create_topic, run, start};
 use crate::common::mounted::Mounted;
+use crate::common::releases::released;
 use crate::common::replicas::{Cluster, Loopback};
-use crate::common::serving::{eventually, serve_directory};
-use crate::common::{NO_PACKING, Scratch};
+use crate::common::serving::{ANY_PORTS, Node, eventually, serve_directory};
+use crate::common::{NO_PACKING, Scratch, cairnlog, of_program};
 
 fn new_producer(kafka: &mut Connection) -> i64 {
     kafka.call(4, InitProducerIdRequest::default().with_transactional_id(None)).producer_id.0
@@ -52,6 +53,31 @@ fn a_retry_is_recognized_after_many_producers_and_a_failover() {
     assert_eq!(kafka.produce("a", 0, &record_of(new, 1)), out_of_order);
     assert_eq!(kafka.produce("a", 0, &record_of(quiet, 1)), (0, 1501));
     assert_eq!(kafka.metadata(None).topics.len(), 1);
+}
+
+/// The two versions save producers in different forms. Each stop writes a checkpoint.
+#[test]
+#[ignore = "needs the last release"]
+fn a_retry_is_recognized_after_a_downgrade_and_an_upgrade() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    create_topic(&node, "a");
+    let mut kafka = Connection::to(&node);
+    let id = new_producer(&mut kafka);
+    assert_eq!(kafka.produce("a", 0, &record_of(id, 0)), (0, 0));
+    node.stop();
+
+    let mut command = of_program(&released(), &cairnlog("serve", &scratch.log()));
+    let old = Node::start_ready(command.args(ANY_PORTS).args(KAFKA));
+    let mut kafka = Connection::to(&old);
+    assert_eq!(kafka.produce("a", 0, &record_of(id, 0)), (0, 0));
+    assert_eq!(kafka.produce("a", 0, &record_of(id, 1)), (0, 1));
+    old.stop();
+
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.produce("a", 0, &record_of(id, 1)), (0, 1));
+    assert_eq!(kafka.produce("a", 0, &record_of(id, 2)), (0, 2));
 }
 
 #[test]

@@ -11,12 +11,15 @@
 //! Bounds: [`PRODUCERS_MAX`] producers. At that limit, a new producer evicts the least recently
 //! active one, which the leader may save: see `append::overflow`.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod map;
+
 use std::ops::Range;
 use std::sync::Arc;
 
+use arrayvec::ArrayVec;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use self::map::{ProducerMap, RecentBatches, StoredBatch};
 use crate::streams::error::StreamError;
 use crate::streams::operation::ProducerBatch;
 
@@ -55,25 +58,6 @@ impl ProducerBatch {
     }
 }
 
-/// What a stream remembers of one producer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct RecentBatches {
-    epoch: u16,
-    time_ms: u64,
-    /// Oldest first.
-    batches: Vec<StoredBatch>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct StoredBatch {
-    number: u32,
-    records: u32,
-    #[serde(rename = "first")]
-    first_sequence: u64,
-}
-
 /// The producer that a stream evicts next.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::streams) struct Evicted {
@@ -94,31 +78,6 @@ pub(super) struct Replaced {
 /// The producers of a stream. Readers copy a stream often, so copies share them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::streams) struct BatchProducers(Option<Arc<ProducerMap>>);
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct ProducerMap {
-    by_id: BTreeMap<u64, RecentBatches>,
-    /// The time and the id of each producer, so that an eviction needs no search.
-    by_time: BTreeSet<(u64, u64)>,
-}
-
-impl ProducerMap {
-    fn insert(&mut self, producer: u64, recent: RecentBatches) -> Option<RecentBatches> {
-        let time_ms = recent.time_ms;
-        let before = self.by_id.insert(producer, recent);
-        if let Some(before) = &before {
-            self.by_time.remove(&(before.time_ms, producer));
-        }
-        self.by_time.insert((time_ms, producer));
-        before
-    }
-
-    fn remove(&mut self, producer: u64) -> Option<RecentBatches> {
-        let removed = self.by_id.remove(&producer)?;
-        self.by_time.remove(&(removed.time_ms, producer));
-        Some(removed)
-    }
-}
 
 impl BatchProducers {
     pub(super) fn is_empty(&self) -> bool {
@@ -188,8 +147,8 @@ impl BatchProducers {
         newcomer: u64,
     ) -> Option<u64> {
         let evicted_before = (self.len() + earlier_count).checked_sub(PRODUCERS_MAX)?;
-        let by_time = &self.0.as_ref().filter(|_| self.get(newcomer).is_none())?.by_time;
-        by_time.iter().nth(evicted_before).or(by_time.last()).map(|(time_ms, _)| *time_ms)
+        let by_time = self.0.as_ref().filter(|_| self.get(newcomer).is_none())?.by_time();
+        by_time.get(evicted_before).or(by_time.back()).map(|(time_ms, _)| *time_ms)
     }
 
     /// The producer that a batch of `newcomer` would evict.
@@ -207,7 +166,7 @@ impl BatchProducers {
         if !self.is_full() || self.get(newcomer).is_some() {
             return None;
         }
-        self.0.as_ref()?.by_time.first().map(|(_, id)| *id)
+        self.0.as_ref()?.by_time().front().map(|(_, id)| *id)
     }
 
     /// Remembers a batch. At the limit, a new producer evicts the least recently active one.
@@ -219,12 +178,12 @@ impl BatchProducers {
     ) -> Replaced {
         let oldest = self.id_evicted_by(batch.producer);
         let mut batches = match self.get(batch.producer) {
-            Some(recent) if recent.epoch == batch.epoch => {
-                recent.batches[recent.batches.len().saturating_sub(BATCHES_KEPT - 1)..].to_vec()
-            }
-            _ => Vec::new(),
+            Some(recent) if recent.epoch == batch.epoch => recent.batches.clone(),
+            _ => ArrayVec::new(),
         };
-        batches.reserve_exact(1);
+        if batches.is_full() {
+            batches.remove(0);
+        }
         batches.push(StoredBatch { number: batch.number, records: batch.records, first_sequence });
 
         let map = Arc::make_mut(self.0.get_or_insert_default());
@@ -243,38 +202,30 @@ impl BatchProducers {
         if let Some((producer, evicted)) = replaced.evicted {
             map.insert(producer, evicted);
         }
-        if map.by_id.is_empty() {
+        if map.len() == 0 {
             self.0 = None;
         }
     }
 
     fn len(&self) -> usize {
-        self.0.as_ref().map_or(0, |map| map.by_id.len())
+        self.0.as_ref().map_or(0, |map| map.len())
     }
 
     fn get(&self, producer: u64) -> Option<&RecentBatches> {
-        self.0.as_ref()?.by_id.get(&producer)
-    }
-
-    fn entries(&self) -> impl Iterator<Item = (&u64, &RecentBatches)> {
-        self.0.iter().flat_map(|map| map.by_id.iter())
+        self.0.as_ref()?.get(producer)
     }
 }
 
 impl Serialize for BatchProducers {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.entries())
+        serializer.collect_map(self.0.iter().flat_map(|map| map.entries()))
     }
 }
 
 impl<'de> Deserialize<'de> for BatchProducers {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<BatchProducers, D::Error> {
-        let by_id = BTreeMap::<u64, RecentBatches>::deserialize(deserializer)?;
-        if by_id.is_empty() {
-            return Ok(BatchProducers(None));
-        }
-        let by_time = by_id.iter().map(|(id, recent)| (recent.time_ms, *id)).collect();
-        Ok(BatchProducers(Some(Arc::new(ProducerMap { by_id, by_time }))))
+        let map = ProducerMap::deserialize(deserializer)?;
+        Ok(BatchProducers((map.len() > 0).then(|| Arc::new(map))))
     }
 }
 
@@ -309,5 +260,42 @@ mod tests {
         assert_eq!((producers.newest(0), producers.len()), (None, 1000));
         producers.revert(replaced);
         assert_eq!(producers, before);
+    }
+
+    #[test]
+    fn only_the_last_batches_are_kept() {
+        let mut producers = BatchProducers::default();
+        for number in 0..7 {
+            producers.insert(&batch(1, number, 1), (100 + number).into(), 1);
+        }
+        assert_eq!(producers.find(&batch(1, 1, 1)), None);
+        assert_eq!(producers.find(&batch(1, 2, 1)), Some(102..103));
+        assert_eq!(producers.newest(1), Some(batch(1, 6, 1)));
+    }
+
+    #[test]
+    fn producers_are_saved_as_arrays_and_also_read_as_objects() {
+        let mut producers = BatchProducers::default();
+        producers.insert(&batch(10, 0, 2), 30, 1000);
+        producers.insert(&batch(9, 0, 1), 32, 1001);
+        producers.insert(&batch(10, 2, 4), 33, 1002);
+        let arrays = r#"{"9":[0,1001,[[0,1,32]]],"10":[0,1002,[[0,2,30],[2,4,33]]]}"#;
+        let objects = r#"{
+            "10": {"epoch": 0, "time_ms": 1002, "batches": [
+                {"number": 0, "records": 2, "first": 30}, {"number": 2, "records": 4, "first": 33}
+            ]},
+            "9": {"epoch": 0, "time_ms": 1001, "batches": [{"number": 0, "records": 1, "first": 32}]}
+        }"#;
+        assert_eq!(serde_json::to_string(&producers).unwrap(), arrays);
+        for json in [arrays, objects] {
+            assert_eq!(serde_json::from_str::<BatchProducers>(json).unwrap(), producers);
+        }
+    }
+
+    #[test]
+    fn a_producer_that_is_saved_twice_is_refused() {
+        let json = r#"{"9":[0,1001,[[0,1,32]]],"9":[0,1002,[[0,2,30]]]}"#;
+        let error = serde_json::from_str::<BatchProducers>(json).unwrap_err();
+        assert!(error.to_string().contains("a producer is listed twice"), "{error}");
     }
 }
