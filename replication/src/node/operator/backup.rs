@@ -95,6 +95,8 @@ pub(in crate::node) struct BackupState {
     writer: String,
     /// The error of the last step, or else of the last prune.
     error: Option<String>,
+    /// See [`Pruner::is_late`].
+    pub(in crate::node) is_prune_late: bool,
     /// When a step is due because an operator waits for it.
     requested_step_at: Option<Instant>,
     /// The erasure that was requested last.
@@ -300,6 +302,7 @@ impl BackupThread {
                 pruner.handle_full_backup();
             }
             error = pruner.advance(log, store.clone());
+            log.backup.lock().is_prune_late = pruner.is_late(Instant::now());
         }
         let store = store.filter(|_| result.is_ok() && !self.is_pruning());
         self.verifier.advance(log, store);

@@ -35,11 +35,15 @@ const INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The longest pause after a prune that has left objects for an operator to retrieve or restore.
 const UNFINISHED_PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// A prune that ends within this time is never late, however short the period is.
+const LATE_MIN: Duration = Duration::from_secs(60);
 
 /// Decides when the backup of one log is pruned.
 pub(super) struct Pruner {
     period: Duration,
     due: Instant,
+    /// When the last prune began.
+    began_at: Instant,
     /// When the result of the last prune was taken.
     ended_at: Option<Instant>,
     thread: Option<JoinHandle<Outcome>>,
@@ -56,7 +60,8 @@ enum Outcome {
 
 impl Pruner {
     pub(super) fn new(period: Duration) -> Pruner {
-        Pruner { period, due: Instant::now(), ended_at: None, thread: None, error: None }
+        let now = Instant::now();
+        Pruner { period, due: now, began_at: now, ended_at: None, thread: None, error: None }
     }
 
     /// The pause between two prunes.
@@ -66,6 +71,12 @@ impl Pruner {
 
     pub(super) fn is_running(&self) -> bool {
         self.thread.as_ref().is_some_and(|thread| !thread.is_finished())
+    }
+
+    /// Whether a prune has run for longer than the period, so that the backup holds twice as much
+    /// as it should.
+    pub(super) fn is_late(&self, now: Instant) -> bool {
+        self.is_running() && now.duration_since(self.began_at) > self.period.max(LATE_MIN)
     }
 
     /// Shortens the pause, because only a prune lets the copy go on.
@@ -113,6 +124,7 @@ impl Pruner {
         let period_ms = u64::try_from(self.period.as_millis()).unwrap_or(u64::MAX);
         let since_ms = log.engine().trusted_time_ms().saturating_sub(period_ms);
         log.jobs().set_pause(Job::BackupPruning, 0);
+        self.began_at = Instant::now();
         let weak_log = Arc::downgrade(log);
         let thread = std::thread::Builder::new().name("cairnlog-prune".to_owned());
         match thread.spawn(move || prune(&weak_log, &*store, since_ms)) {
@@ -164,5 +176,29 @@ fn prune(log: &Weak<Log>, store: &dyn Store, since_ms: u64) -> Outcome {
         Ok(Some(rest)) => Outcome::Unfinished(rest),
         Err(_) if is_stopped => Outcome::Stopped,
         Err(error) => Outcome::Failed(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+
+    use super::*;
+
+    #[test]
+    fn a_prune_is_late_while_it_runs_for_longer_than_the_period() {
+        for (period_seconds, late_seconds) in [(1, 61), (3600, 3601)] {
+            let mut pruner = Pruner::new(Duration::from_secs(period_seconds));
+            let late = pruner.began_at + Duration::from_secs(late_seconds);
+            assert!(!pruner.is_late(late));
+
+            let (_running, ended) = channel::<()>();
+            pruner.thread = Some(std::thread::spawn(move || {
+                ended.recv().unwrap_err();
+                Outcome::Pruned
+            }));
+            assert!(!pruner.is_late(late - Duration::from_secs(1)));
+            assert!(pruner.is_late(late));
+        }
     }
 }
