@@ -144,4 +144,10 @@ impl CompactionControl {
     pub(super) fn is_about_to_visit(&self, segment: &Segment) -> bool {
         self.backlog.lock().numbers.contains(&segment.number())
     }
+
+    /// The numbers below `end` of all other segments.
+    pub(super) fn numbers_beside_backlog(&self, end: u64) -> [Range<u64>; 2] {
+        let numbers = self.backlog.lock().numbers.clone();
+        [0..numbers.start.min(end), numbers.end.max(numbers.start)..end]
+    }
 }

@@ -38,6 +38,8 @@ pub(super) struct Census {
     pub(super) totals: Totals,
     /// The sealed plain segments that are not known to compress poorly.
     pub(super) plain: BTreeSet<u64>,
+    /// Their length.
+    plain_bytes: u64,
     /// The sealed segments that are compacted but not packed.
     pub(super) plain_compacted: BTreeSet<u64>,
     shares: BTreeMap<u64, Share>,
@@ -80,6 +82,7 @@ impl Census {
         } else if segment.is_sealed() {
             if !segment.stays_plain() {
                 self.plain.insert(number);
+                self.plain_bytes += share.bytes;
             }
             if segment.extent().is_compacted() {
                 self.plain_compacted.insert(number);
@@ -101,8 +104,16 @@ impl Census {
             self.totals.packed_file_bytes -= packed_bytes;
             self.totals.packed_plain_bytes -= share.bytes;
         }
-        self.plain.remove(&number);
+        if self.plain.remove(&number) {
+            self.plain_bytes -= share.bytes;
+        }
         self.plain_compacted.remove(&number);
+    }
+
+    /// Visits the plain segments from `end` on.
+    pub(super) fn plain_bytes_before(&self, end: u64) -> u64 {
+        let later = self.plain.range(end..).map(|number| self.shares[number].bytes);
+        self.plain_bytes - later.sum::<u64>()
     }
 }
 
@@ -179,7 +190,8 @@ mod tests {
         }
         assert_eq!(segments.totals(), fresh.totals);
         assert_eq!(segments.count_plain_before(u64::MAX), fresh.plain.len());
-        assert!(segments.plain_before(u64::MAX).map(|one| one.number()).eq(fresh.plain));
+        assert_eq!(segments.plain_bytes_before(u64::MAX), fresh.plain_bytes);
+        assert!(segments.plain_in(0..u64::MAX).map(|one| one.number()).eq(fresh.plain));
         assert_eq!(segments.plain_compacted().len(), fresh.plain_compacted.len());
     }
 

@@ -13,6 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
+use std::ops::Range;
 
 use super::census::{Census, Totals};
 use super::{Index, ReadCache, Segment, Summary};
@@ -34,6 +35,9 @@ pub(crate) struct Segments {
     unsealed: Mutex<BTreeSet<u64>>,
     /// Sealed segments that may still lack a digest or parity.
     unprotected: Mutex<BTreeSet<u64>>,
+    /// The calls of [`Segments::get`], for tests of costs.
+    #[cfg(test)]
+    pub(crate) lookups: std::sync::atomic::AtomicU64,
     /// An LRU cache of indexes, most recently used first. Segments hold only weak references.
     indexes: Mutex<VecDeque<Arc<Index>>>,
     cache: Arc<ReadCache>,
@@ -203,10 +207,13 @@ impl Segments {
         }
     }
 
-    /// Sealed segments that need a digest or parity, oldest first.
-    pub(crate) fn unprotected(&self) -> Vec<Arc<Segment>> {
-        let numbers = self.unprotected.lock().clone();
-        numbers.into_iter().filter_map(|number| self.get(number)).collect()
+    /// The sealed segments with these numbers that need a digest or parity, oldest first.
+    pub(crate) fn unprotected_in(&self, numbers: Range<u64>) -> impl Iterator<Item = Arc<Segment>> {
+        self.walk(numbers, |rest| self.unprotected.lock().range(rest).next().copied())
+    }
+
+    pub(crate) fn is_unprotected(&self, segment: &Segment) -> bool {
+        self.unprotected.lock().contains(&segment.number())
     }
 
     pub(crate) fn unprotected_count(&self) -> u64 {
@@ -247,6 +254,8 @@ impl Segments {
     }
 
     pub(crate) fn get(&self, number: u64) -> Option<Arc<Segment>> {
+        #[cfg(test)]
+        self.lookups.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         self.table.read().get(&number).cloned()
     }
 
@@ -276,12 +285,26 @@ impl Segments {
         self.table.read().values().rfind(|segment| segment.is_sealed()).cloned()
     }
 
-    /// The plain segments with numbers below `end`, oldest first; see [`Census::plain`]. The set
+    /// The plain segments with these numbers, oldest first; see [`Census::plain`].
+    pub(crate) fn plain_in(&self, numbers: Range<u64>) -> impl Iterator<Item = Arc<Segment>> {
+        self.walk(numbers, |rest| self.census.lock().plain.range(rest).next().copied())
+    }
+
+    /// Goes through a set of segments, of which `first_in` finds the first one in a range. The set
     /// is not copied, and may change between two steps.
-    pub(crate) fn plain_before(&self, end: u64) -> impl Iterator<Item = Arc<Segment>> {
-        let first_from = move |from: u64| self.census.lock().plain.range(from..end).next().copied();
-        std::iter::successors(first_from(0), move |number| first_from(number + 1))
+    fn walk(
+        &self,
+        numbers: Range<u64>,
+        first_in: impl Fn(Range<u64>) -> Option<u64>,
+    ) -> impl Iterator<Item = Arc<Segment>> {
+        let first = first_in(numbers.start.min(numbers.end)..numbers.end);
+        std::iter::successors(first, move |number| first_in(number + 1..numbers.end))
             .filter_map(move |number| self.get(number))
+    }
+
+    /// The uncompressed length of the plain segments with numbers below `end`.
+    pub(crate) fn plain_bytes_before(&self, end: u64) -> u64 {
+        self.census.lock().plain_bytes_before(end)
     }
 
     pub(crate) fn count_plain_before(&self, end: u64) -> usize {

@@ -176,9 +176,8 @@ impl BackgroundJobs {
             || self
                 .reads
                 .segments()
-                .unprotected()
-                .iter()
-                .any(|segment| self.needs_parity_file(segment))
+                .unprotected_in(0..u64::MAX)
+                .any(|segment| self.needs_parity_file(&segment))
             || self.packing.next_segment().is_some()
     }
 
@@ -191,7 +190,10 @@ impl BackgroundJobs {
     fn advance_parity_round(&self, unprotected: &mut VecDeque<Arc<Segment>>) {
         self.jobs.set_pause(Job::Parity, self.rate_limiter.scrub_cycle_ms_max());
         if unprotected.is_empty() {
-            unprotected.extend(self.reads.segments().unprotected());
+            // During a long round of compaction, each cycle gets here.
+            for numbers in self.compaction.numbers_beside_backlog(u64::MAX) {
+                unprotected.extend(self.reads.segments().unprotected_in(numbers));
+            }
             unprotected.retain(|segment| self.needs_parity_file(segment));
         }
         let mut protected_count = 0;
@@ -213,8 +215,7 @@ impl BackgroundJobs {
     }
 
     fn finish_parity_round(&self) {
-        let unprotected = self.reads.segments().unprotected();
-        if self.space.is_full() || unprotected.iter().any(|one| self.packing.will_pack_soon(one)) {
+        if self.space.is_full() || self.packing.delays_parity() {
             self.jobs.record_wait(Job::Parity);
         } else {
             self.jobs.finish_round(Job::Parity);
@@ -343,3 +344,6 @@ impl BackgroundJobs {
         }
     }
 }
+
+#[cfg(all(test, not(shuttle)))]
+mod tests;

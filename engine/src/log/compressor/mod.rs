@@ -59,10 +59,26 @@ enum Speed {
     Full,
 }
 
+/// What packing saves, from samples of one segment.
+#[derive(Clone, Copy)]
+struct Savings {
+    segment: u64,
+    segment_bytes: u64,
+    saved_bytes: u64,
+}
+
+impl Savings {
+    /// What it would save of other segments with this total length.
+    fn of(self, bytes: u64) -> u64 {
+        let saved =
+            u128::from(bytes) * u128::from(self.saved_bytes) / u128::from(self.segment_bytes);
+        u64::try_from(saved).unwrap_or(bytes)
+    }
+}
+
 /// Packs, unpacks and compacts sealed segments.
 pub(crate) struct Compressor {
-    /// What packing saves, from samples of a segment: (segment number, saved bytes).
-    estimate: Mutex<Option<(u64, u64)>>,
+    estimate: Mutex<Option<Savings>>,
     is_estimate_due: AtomicBool,
 
     disk: Arc<dyn Disk>,
@@ -133,7 +149,7 @@ impl Compressor {
 
     /// Packs all sealed segments without pauses, ready or not.
     pub(crate) fn pack_sealed_segments(&self) -> Result<(), ChangeError> {
-        self.pack_all_at_once(self.reads.segments().plain_before(u64::MAX).collect())
+        self.pack_all_at_once(self.reads.segments().plain_in(0..u64::MAX).collect())
     }
 
     fn pack_all_at_once(&self, segments: Vec<Arc<Segment>>) -> Result<(), ChangeError> {
@@ -173,7 +189,7 @@ impl Compressor {
 
     /// The newest segment that is ready, unless the current estimate was made from it.
     fn segment_to_estimate(&self) -> Option<Arc<Segment>> {
-        let estimated = self.estimate.lock().map(|(number, _)| number);
+        let estimated = self.estimate.lock().map(|savings| savings.segment);
         let newest = self.reads.segments().last_plain_before(self.packing.ready_end());
         newest.filter(|segment| estimated != Some(segment.number()))
     }
@@ -181,8 +197,10 @@ impl Compressor {
     /// Estimates what packing saves, from the newest segment that is ready. Writes nothing.
     fn estimate_packing(&self) -> io::Result<()> {
         let Some(segment) = self.segment_to_estimate() else { return Ok(()) };
-        let saved = self.estimate_saved_bytes(&segment)?;
-        *self.estimate.lock() = Some((segment.number(), saved));
+        let saved_bytes = self.estimate_saved_bytes(&segment)?;
+        let segment_bytes = segment.header.segment_bytes;
+        *self.estimate.lock() =
+            Some(Savings { segment: segment.number(), segment_bytes, saved_bytes });
         Ok(())
     }
 
@@ -290,11 +308,12 @@ impl Compressor {
     /// See `Log::archive`.
     pub(super) fn archive(&self) -> Archive {
         let segments = &self.reads.segments();
-        let waiting = to_u64(segments.count_plain_before(self.packing.ready_end()));
+        let ready_end = self.packing.ready_end();
+        let waiting = to_u64(segments.count_plain_before(ready_end));
         let estimate = *self.estimate.lock();
         let error = self.packing.oldest_error();
         let could_save_bytes = match estimate {
-            Some((_, saved)) => Some(saved * waiting),
+            Some(savings) => Some(savings.of(segments.plain_bytes_before(ready_end))),
             None => (waiting == 0).then_some(0),
         };
 
@@ -410,6 +429,27 @@ mod tests {
         assert!(!is_left_to_packing(6), "the appends have ended");
         log.scrub().unwrap();
         assert!(log.damage().is_empty());
+    }
+
+    #[test]
+    fn the_estimate_follows_the_lengths_of_the_segments() {
+        let mut config = Config::with_segment_bytes(4 << 20);
+        config.starts_small = Some(true);
+        config.scrub_bytes_per_second = 0;
+        let (log, _) = Log::open_on(Arc::new(SimDisk::new(1)), config).unwrap();
+        while log.stats().segments < 7 {
+            log.append(&[7; 20_000]).unwrap();
+        }
+        log.append(&[7]).unwrap();
+        log.shared.seal_now().unwrap();
+        log.shared.compressor.estimate_packing().unwrap();
+
+        let archive = log.archive();
+        let waiting = log.shared.reads.segments().all().into_iter().take(5);
+        let waiting_bytes: u64 = waiting.map(|segment| segment.header.segment_bytes).sum();
+        assert_eq!(archive.waiting, 5);
+        let expected = waiting_bytes / 10 * 9..waiting_bytes;
+        assert!(expected.contains(&archive.could_save_bytes.unwrap()), "{archive:?} {expected:?}");
     }
 
     #[test]

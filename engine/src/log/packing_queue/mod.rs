@@ -117,16 +117,25 @@ impl PackingQueue {
         let now_ms = self.clock.now_ms();
         let age_ms = |segment: &Segment| now_ms.abs_diff(segment.extent().last_time_ms);
         let is_busy = self.reads.segments().last().is_some_and(|last| age_ms(&last) < QUIET_MS);
-        let mut next = self.reads.segments().plain_before(u64::MAX).take(ONE_PASS_SEGMENTS_MAX);
         self.config.packs()
             && !self.jobs.is_paused(Job::Packing)
             && !self.jobs.are_awaited()
             && self.can_protect_by_packing(segment)
-            && next.any(|next| next.number() == segment.number())
+            && self.next_for_one_pass().any(|next| next.number() == segment.number())
             && !self.awaits_undo_window(segment)
             && !self.is_postponed(segment, self.disk.elapsed_ms())
             && (segment.number() < self.ready_end()
                 || (is_busy && age_ms(segment) < ONE_PASS_WAIT_MS))
+    }
+
+    /// Whether any segment lacks its parity because it will be packed soon.
+    pub(super) fn delays_parity(&self) -> bool {
+        self.next_for_one_pass()
+            .any(|next| self.reads.segments().is_unprotected(&next) && self.will_pack_soon(&next))
+    }
+
+    fn next_for_one_pass(&self) -> impl Iterator<Item = Arc<Segment>> {
+        self.reads.segments().plain_in(0..u64::MAX).take(ONE_PASS_SEGMENTS_MAX)
     }
 
     /// Whether a segment has never had a digest, with which its records would have to be compared.
@@ -161,7 +170,7 @@ impl PackingQueue {
             segments.extend(
                 self.reads.segments().unsealed().into_iter().filter(|one| one.number() < end),
             );
-            segments.extend(self.reads.segments().plain_before(end));
+            segments.extend(self.reads.segments().plain_in(0..end));
         }
         let now_ms = self.disk.elapsed_ms();
         segments.retain(|segment| !self.is_postponed(segment, now_ms));
@@ -249,12 +258,13 @@ impl PackingQueue {
         let end = self.due_end();
         let count = self.reads.segments().count_plain_before(end);
         self.waiting.store(to_u64(count), Ordering::Relaxed);
-        let is_space_short = self.is_space_short();
-        self.reads
-            .segments()
-            .plain_before(end)
-            .filter(|segment| is_space_short || !self.compaction.is_about_to_visit(segment))
-            .find(|segment| !self.is_postponed(segment, now_ms))
+        let is_possible = |segment: &Arc<Segment>| !self.is_postponed(segment, now_ms);
+        let segments = self.reads.segments();
+        if self.is_space_short() {
+            return segments.plain_in(0..end).find(is_possible);
+        }
+        let ranges = self.compaction.numbers_beside_backlog(end);
+        ranges.into_iter().flat_map(|numbers| segments.plain_in(numbers)).find(is_possible)
     }
 
     /// Whether compaction may soon rewrite a segment, so that packing by default would be wasted.

@@ -167,7 +167,8 @@ impl Scrubber {
 
     /// Protects every sealed segment that is not protected yet, as far as that is possible.
     pub(super) fn protect_sealed_segments(&self) {
-        for segment in self.reads.segments().unprotected() {
+        let unprotected: Vec<_> = self.reads.segments().unprotected_in(0..u64::MAX).collect();
+        for segment in unprotected {
             if self.can_protect(&segment) {
                 self.scrub_segment_for(Job::Parity, &segment);
             }
