@@ -21,6 +21,8 @@ pub(super) struct DeadBytes {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Usage {
     pub(super) checkpoint_lsn: Lsn,
+    /// The start of the log.
+    pub(super) first_lsn: Lsn,
     pub(super) living_bytes: u64,
     /// Rises with each dead segment that is dropped without having been compacted.
     pub(super) dropped_bytes: u64,
@@ -29,7 +31,7 @@ pub(super) struct Usage {
 impl DeadBytes {
     /// The count at the beginning of a round.
     pub(super) fn none_at(usage: Usage) -> DeadBytes {
-        let Usage { checkpoint_lsn, living_bytes, dropped_bytes } = usage;
+        let Usage { checkpoint_lsn, living_bytes, dropped_bytes, .. } = usage;
         DeadBytes { checkpoint_lsn, stored_bytes: living_bytes, dropped_bytes }
     }
 
@@ -38,8 +40,13 @@ impl DeadBytes {
     }
 
     /// Moves on to a checkpoint, and returns the dead bytes. `appended_bytes` are those of the
-    /// segments that have ended since the previous one.
+    /// remaining segments that have ended since the previous one.
     pub(super) fn advance(&mut self, usage: Usage, appended_bytes: u64) -> u64 {
+        if self.checkpoint_lsn < usage.first_lsn {
+            // All that was counted is gone, and so are segments that were never counted.
+            self.stored_bytes = 0;
+            self.dropped_bytes = usage.dropped_bytes;
+        }
         self.stored_bytes += appended_bytes;
         let dead_bytes = self.stored_bytes.saturating_sub(usage.living_bytes);
         // What was dead before the round must not hide later deaths.
@@ -56,7 +63,7 @@ mod tests {
     use super::*;
 
     fn usage(living_bytes: u64, dropped_bytes: u64) -> Usage {
-        Usage { checkpoint_lsn: Lsn::FIRST, living_bytes, dropped_bytes }
+        Usage { checkpoint_lsn: Lsn::FIRST, first_lsn: Lsn::FIRST, living_bytes, dropped_bytes }
     }
 
     #[test]
@@ -67,5 +74,13 @@ mod tests {
         assert_eq!(dead.advance(usage(700, 130), 0), 430, "deleted");
         assert_eq!(dead.advance(usage(700, 9000), 0), 0, "dropped with older dead bytes");
         assert_eq!(dead.advance(usage(500, 9000), 0), 200);
+    }
+
+    #[test]
+    fn segments_that_came_and_went_hide_no_dead_bytes() {
+        let mut dead = DeadBytes::none_at(usage(1000, 0));
+        let later =
+            Usage { checkpoint_lsn: Lsn::new(90), first_lsn: Lsn::new(50), ..usage(100, 51_000) };
+        assert_eq!(dead.advance(later, 2100), 2000);
     }
 }

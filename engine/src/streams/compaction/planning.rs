@@ -145,7 +145,12 @@ impl Compactor {
         if recent.is_none() || lsn != history.dead_bytes.checkpoint_lsn() {
             let living = read_living()?;
             let dropped_bytes = self.inputs.lock().dropped_bytes;
-            let usage = Usage { checkpoint_lsn: lsn, living_bytes: living.bytes, dropped_bytes };
+            let usage = Usage {
+                checkpoint_lsn: lsn,
+                first_lsn: self.view.first_lsn(),
+                living_bytes: living.bytes,
+                dropped_bytes,
+            };
             let appended_bytes = self.bytes_between(history.dead_bytes.checkpoint_lsn(), lsn);
             let dead_bytes = history.dead_bytes.advance(usage, appended_bytes);
             let due_bytes = (living.bytes / 2).min(self.shared.space.measure().headroom_bytes / 4);

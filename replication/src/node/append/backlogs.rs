@@ -1,7 +1,7 @@
 //! Measures the backlogs of a log for [`Backpressure`], delays appends as it decides, and describes
 //! both for operators.
 //!
-//! A backlog of the backup is only described, so a slow store never delays an append.
+//! The backup has no part in this, so a slow store never delays an append.
 
 use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -132,12 +132,8 @@ impl Log {
 
     /// Names the backlogs that have grown.
     pub(in crate::node) fn falls_behind_because(&self) -> Option<String> {
-        let is_prune_late = self.backup.lock().is_prune_late;
         let backpressure = self.appends.backlogs.backpressure.lock();
-        let mut grown: Vec<String> = backpressure.grown().map(describe).collect();
-        if is_prune_late {
-            grown.push("a prune of the backup takes longer than the period that it keeps".into());
-        }
+        let grown: Vec<String> = backpressure.grown().map(describe).collect();
         let effect = match backpressure.limit_bytes_per_second() {
             Some(bytes) => format!("Appends are slowed to {} MiB/s", bytes >> 20),
             None => "Lower the load, or raise any rate that you have set for that work".to_owned(),
