@@ -95,8 +95,8 @@ pub(in crate::node) struct BackupState {
     writer: String,
     /// The error of the last step, or else of the last prune.
     error: Option<String>,
-    /// See [`Pruner::is_late`].
-    pub(in crate::node) is_prune_late: bool,
+    /// Set while a prune is late.
+    falls_behind_because: Option<&'static str>,
     /// When a step is due because an operator waits for it.
     requested_step_at: Option<Instant>,
     /// The erasure that was requested last.
@@ -222,6 +222,9 @@ impl BackupThread {
                     None => continue,
                 }
             }
+            if let Some(pruner) = &self.pruner {
+                pruner.report_if_late(&log);
+            }
             let leads = log.leads();
             let is_new_leader = leads && !led_at_last_step;
             // A prune or a verification stops when it sees the request.
@@ -302,7 +305,6 @@ impl BackupThread {
                 pruner.handle_full_backup();
             }
             error = pruner.advance(log, store.clone());
-            log.backup.lock().is_prune_late = pruner.is_late(Instant::now());
         }
         let store = store.filter(|_| result.is_ok() && !self.is_pruning());
         self.verifier.advance(log, store);
@@ -515,6 +517,10 @@ impl Log {
             None if backup.state_because.is_some() => Some(0),
             _ => Some(backup.end_lsn),
         }
+    }
+
+    pub(super) fn backup_falls_behind_because(&self) -> Option<&'static str> {
+        self.backup.lock().falls_behind_because
     }
 
     /// A restore lacks the records below this LSN. 0 until the first probe.

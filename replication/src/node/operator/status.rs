@@ -93,7 +93,10 @@ impl Log {
         status.disk_id.clone_from(&self.disk_id);
         status.parity_backlog_bytes = Some(self.engine().backlogs().parity.waiting_bytes);
         status.append_limit_bytes_per_second = self.append_limit();
-        status.falls_behind_because = self.falls_behind_because();
+        // A backlog that may slow appends comes first.
+        status.falls_behind_because = self
+            .falls_behind_because()
+            .or_else(|| self.backup_falls_behind_because().map(str::to_owned));
         status.headroom_bytes = self.replica().headroom_bytes();
         status.survival = self.survival(&protocol, &status);
         if let Some(survival) = &status.survival {

@@ -23,6 +23,7 @@ use cairnlog_engine::internals::{Job, set_thread_nice};
 
 use super::{NICE, record_progress};
 use crate::backup::{BackupError, Store, Unfinished, prune_before};
+use crate::events::{Event, EventKind};
 use crate::node::Log;
 
 /// The number of prunes in each period, if [`INTERVAL_MIN`] and [`INTERVAL_MAX`] allow it.
@@ -37,6 +38,8 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 const UNFINISHED_PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// A prune that ends within this time is never late, however short the period is.
 const LATE_MIN: Duration = Duration::from_secs(60);
+const LATE_REASON: &str = "a prune of the backup takes longer than the period that it keeps. Lower \
+                           the load, or raise backup_keep_for";
 
 /// Decides when the backup of one log is pruned.
 pub(super) struct Pruner {
@@ -75,8 +78,17 @@ impl Pruner {
 
     /// Whether a prune has run for longer than the period, so that the backup holds twice as much
     /// as it should.
-    pub(super) fn is_late(&self, now: Instant) -> bool {
+    fn is_late(&self, now: Instant) -> bool {
         self.is_running() && now.duration_since(self.began_at) > self.period.max(LATE_MIN)
+    }
+
+    /// Shows a late prune in the status, and warns once.
+    pub(super) fn report_if_late(&self, log: &Log) {
+        let reason = self.is_late(Instant::now()).then_some(LATE_REASON);
+        let earlier = std::mem::replace(&mut log.backup.lock().falls_behind_because, reason);
+        if let (None, Some(reason)) = (earlier, reason) {
+            log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", reason));
+        }
     }
 
     /// Shortens the pause, because only a prune lets the copy go on.
