@@ -23,6 +23,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from multiprocessing.connection import Connection
 from pathlib import Path
+from typing import Any
 
 from confluent_kafka import (
     OFFSET_BEGINNING,
@@ -43,8 +44,11 @@ RECORD = struct.Struct("d192x")
 WINDOW = 10_000
 # The pace of the replay in records per second, so that both clusters get the same work.
 REPLAY_RATE = 20_000
-# The generated log has no parity. Writing it would be work that an old log has done long ago.
-FLAGS = ["--scrub-bytes-per-second=0", "--compact=off"]
+# Scrub and parity are on by default. Compression is not, for a log that was created without it.
+FLAGS = ["--compact=on", "--pack=on"]
+# The generated log has no parity, and is mostly uncompressed. An old log has done that work long ago, so it is made up
+# for at full speed. A follower prepares files of this length, and discards those that its leader's do not fit.
+PREPARING_FLAGS = ["--scrub-bytes-per-second=100GB", "--segment-bytes=128KiB"]
 
 
 def wait_until(what: str, is_done: Callable[[], bool]) -> None:
@@ -69,11 +73,10 @@ class Cluster:
         return ",".join(self.address("kafka", node) for node in NODES)
 
     def start(
-        self, program: str, folder: Path, stack: contextlib.ExitStack, segment_bytes: str = "64MiB"
+        self, program: str, folder: Path, stack: contextlib.ExitStack, flags: list[str]
     ) -> None:
         for node in NODES:
-            command = [program, "serve", f"--dir={folder}/{self.name}-{node}", *FLAGS]
-            command += [f"--segment-bytes={segment_bytes}"]
+            command = [program, "serve", f"--dir={folder}/{self.name}-{node}", *FLAGS, *flags]
             command += [f"--node-id={node}", f"--tls-dir={folder}/tls/node-{node}"]
             command += [f"--{name}={self.address(name, node)}" for name in ["http", "kafka"]]
             command += [f"--peer={peer}={self.address('quic', peer)}" for peer in NODES]
@@ -81,18 +84,32 @@ class Cluster:
             stack.callback(process.kill)
             self.processes.append(process)
         wait_until("three voters", lambda: all(self.is_voter(node) for node in NODES))
-        wait_until("the end of background work", self.is_quiet)
+        wait_until("the end of the backlogs", lambda: all(map(self.is_level, NODES)))
 
-    def is_voter(self, node: int) -> bool:
+    def status(self, node: int) -> dict[str, Any] | None:
         if any(process.poll() is not None for process in self.processes):
             raise RuntimeError("a node has ended")
         try:
             url = f"http://{self.address('http', node)}/status"
             with urllib.request.urlopen(url, timeout=10) as response:
-                status = json.load(response)
+                status: dict[str, Any] = json.load(response)
         except OSError:
+            return None
+        return status
+
+    def is_voter(self, node: int) -> bool:
+        status = self.status(node)
+        return bool(status and status["ready"] and status["members"] == NODES)
+
+    def is_level(self, node: int) -> bool:
+        """Whether no segment waits for compression, parity or compaction."""
+        status = self.status(node)
+        if status is None:
             return False
-        return bool(status["ready"] and status["members"] == NODES)
+        # A log without streams has no compaction.
+        compaction = status["compaction"] or {}
+        waits = status["archive"]["waiting"] or status["parity_backlog_bytes"]
+        return not (waits or compaction.get("backlog_segments"))
 
     def bytes_read(self) -> int:
         counters = [Path(f"/proc/{process.pid}/io").read_text() for process in self.processes]
@@ -104,23 +121,21 @@ class Cluster:
         return self.bytes_read() - before < 100_000
 
 
-def catch_up_in(staging: str, cluster: Cluster, program: str, folder: Path) -> None:
-    """Fills the two empty nodes on a faster file system, and moves them to `folder`."""
+def prepare(cluster: Cluster, options: argparse.Namespace, folder: Path) -> None:
+    """Gives three nodes the aged log with its background work done, and moves them to `folder`."""
     with contextlib.ExitStack() as stack:
-        fast = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=staging)))
-        names = [f"{cluster.name}-{node}" for node in NODES[1:]]
-        for name in names:
-            (fast / name).mkdir()
-            (folder / name).symlink_to((fast / name).resolve())
-        # A follower prepares files of this length, and discards those that its leader's do not fit.
-        cluster.start(program, folder, stack, "128KiB")
+        staging = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=options.staging or folder)))
+        (staging / "tls").symlink_to((folder / "tls").resolve())
+        names = [f"{cluster.name}-{node}" for node in NODES]
+        subprocess.run(["cp", "-a", options.aged_log, staging / names[0]], check=True)
+        cluster.start(options.program, staging, stack, PREPARING_FLAGS)
+        wait_until("the end of background work", cluster.is_quiet)
         for process in cluster.processes:
             process.terminate()
         while cluster.processes:
             cluster.processes.pop().wait()
         for name in names:
-            (folder / name).unlink()
-            subprocess.run(["mv", fast / name, folder], check=True)
+            subprocess.run(["mv", staging / name, folder], check=True)
 
 
 def is_disk_calm(folder: Path) -> bool:
@@ -272,19 +287,18 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=2, help="the duration of each load")
     parser.add_argument("--rate", type=int, default=2000, help="records per second for the p99")
-    parser.add_argument("--staging", help="a tmpfs in which the empty nodes catch up")
+    parser.add_argument("--staging", help="a tmpfs in which the nodes are prepared")
     options = parser.parse_args()
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=options.folder)))
         certificates = [options.program, "cert", "dev", "--nodes=3", f"--out={folder}/tls"]
         subprocess.run(certificates, check=True, capture_output=True)
-        subprocess.run(["cp", "-a", options.aged_log, folder / "aged-1"], check=True)
         aged, new = Cluster("aged", 27500), Cluster("new", 27600)
-        if options.staging:
-            catch_up_in(options.staging, aged, options.program, folder)
+        print("preparing the nodes with the aged log", file=sys.stderr)
+        prepare(aged, options, folder)
         for cluster in aged, new:
             print(f"starting the nodes with the {cluster.name} log", file=sys.stderr)
-            cluster.start(options.program, folder, stack)
+            cluster.start(options.program, folder, stack, ["--segment-bytes=64MiB"])
         admin = AdminClient({"bootstrap.servers": new.brokers(), "log_level": 0})
         admin.create_topics([NewTopic(TOPIC, PARTITIONS)])[TOPIC].result()
         os.sync()

@@ -4,7 +4,7 @@
 #   benches/run.sh DIR
 #
 # DIR is a directory with 25 GB free on the disk to measure. The generated logs stay in DIR/aged-logs, and a later run reuses them.
-# The nodes with the aged log catch up in /dev/shm, where they need 11 GB. As root, the user `postgres` needs access to DIR.
+# The nodes with the aged log catch up in /dev/shm, where they need 15 GB. As root, the user `postgres` needs access to DIR.
 # DISK_CORE (default: 1) is the core that handles the disk's interrupts: see "Stalls of the host" in METHODS.md.
 set -euo pipefail
 dir=$(realpath -e "${1:?usage: benches/run.sh DIR}")
