@@ -53,6 +53,7 @@ fn the_engine_turns_on_only_known_features_of_other_crates() {
     always.sort();
     always.dedup();
     let expected = [
+        "arrayvec/serde",
         "blake3/std",
         "getrandom/std",
         "openraft/serde",
