@@ -115,7 +115,9 @@ fn n7_a_slow_follower_delays_no_append() {
             missed += 1;
         }
         looks += 1;
-        let is_behind = slow["behind_bytes"].as_u64().unwrap() >= BACKLOG_BYTES;
+        // A fast machine appends the backlog in less than a second.
+        let is_behind = slow["behind_bytes"].as_u64().unwrap() >= BACKLOG_BYTES
+            && slow["behind_ms"].as_u64().unwrap() > 1200;
         if is_behind { Ok(()) } else { Err(slow.to_string()) }
     });
     let records = producer.acknowledged() - before;
