@@ -145,7 +145,7 @@ impl CompactionControl {
         self.backlog.lock().numbers.contains(&segment.number())
     }
 
-    /// The numbers below `end` of all other segments.
+    /// The segment numbers below `end` that compaction is not about to look at.
     pub(super) fn numbers_beside_backlog(&self, end: u64) -> [Range<u64>; 2] {
         let numbers = self.backlog.lock().numbers.clone();
         [0..numbers.start.min(end), numbers.end.max(numbers.start)..end]

@@ -110,7 +110,7 @@ impl Census {
         self.plain_compacted.remove(&number);
     }
 
-    /// Visits the plain segments from `end` on.
+    /// The length of the plain segments below number `end`. Only the later ones are visited.
     pub(super) fn plain_bytes_before(&self, end: u64) -> u64 {
         let later = self.plain.range(end..).map(|number| self.shares[number].bytes);
         self.plain_bytes - later.sum::<u64>()

@@ -148,7 +148,7 @@ impl BatchProducers {
     ) -> Option<u64> {
         let evicted_before = (self.len() + earlier_count).checked_sub(PRODUCERS_MAX)?;
         let by_time = self.0.as_ref().filter(|_| self.get(newcomer).is_none())?.by_time();
-        by_time.get(evicted_before).or(by_time.back()).map(|(time_ms, _)| *time_ms)
+        by_time.get(evicted_before).or(by_time.back()).map(|activity| activity.time_ms)
     }
 
     /// The producer that a batch of `newcomer` would evict.
@@ -166,7 +166,7 @@ impl BatchProducers {
         if !self.is_full() || self.get(newcomer).is_some() {
             return None;
         }
-        self.0.as_ref()?.by_time().front().map(|(_, id)| *id)
+        self.0.as_ref()?.by_time().front().map(|activity| activity.producer)
     }
 
     /// Remembers a batch. At the limit, a new producer evicts the least recently active one.

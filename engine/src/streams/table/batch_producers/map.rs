@@ -2,7 +2,7 @@
 //!
 //! A thousand partitions can have a million entries, most of them idle. So an entry has no
 //! allocation of its own, and is saved without the names of its fields. The derived `Deserialize`
-//! of every version reads such arrays as well as objects.
+//! of older versions reads such arrays as well as objects.
 //!
 //! Both orders are sorted queues. Ids grow with time, so most changes are near their ends.
 
@@ -49,11 +49,18 @@ impl Serialize for StoredBatch {
     }
 }
 
+/// When a producer was last active. Sorts by time first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Activity {
+    pub(super) time_ms: u64,
+    pub(super) producer: u64,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ProducerMap {
     by_id: VecDeque<(u64, RecentBatches)>,
-    /// The time and the id of each producer, so that an eviction needs no search.
-    by_time: VecDeque<(u64, u64)>,
+    /// Spares an eviction the search.
+    by_time: VecDeque<Activity>,
 }
 
 impl ProducerMap {
@@ -70,14 +77,14 @@ impl ProducerMap {
         self.by_id.iter().map(|(id, recent)| (*id, recent))
     }
 
-    /// The time and the id of each producer, least recently active first.
-    pub(super) fn by_time(&self) -> &VecDeque<(u64, u64)> {
+    /// The least recently active producer is first.
+    pub(super) fn by_time(&self) -> &VecDeque<Activity> {
         &self.by_time
     }
 
     /// Returns the entry that was replaced.
     pub(super) fn insert(&mut self, producer: u64, recent: RecentBatches) -> Option<RecentBatches> {
-        let time = (recent.time_ms, producer);
+        let activity = Activity { time_ms: recent.time_ms, producer };
         let before = match self.search(producer) {
             Ok(index) => Some(std::mem::replace(&mut self.by_id[index].1, recent)),
             Err(index) => {
@@ -88,8 +95,8 @@ impl ProducerMap {
         if let Some(before) = &before {
             self.remove_time(before.time_ms, producer);
         }
-        let index = self.by_time.partition_point(|other| *other < time);
-        insert_tightly(&mut self.by_time, index, time);
+        let index = self.by_time.partition_point(|other| *other < activity);
+        insert_tightly(&mut self.by_time, index, activity);
         before
     }
 
@@ -100,7 +107,7 @@ impl ProducerMap {
     }
 
     fn remove_time(&mut self, time_ms: u64, producer: u64) {
-        let index = self.by_time.binary_search(&(time_ms, producer));
+        let index = self.by_time.binary_search(&Activity { time_ms, producer });
         self.by_time.remove(index.expect("each producer is in both orders"));
     }
 
@@ -141,7 +148,10 @@ impl<'de> Visitor<'de> for MapVisitor {
         if by_id.windows(2).any(|pair| pair[0].0 == pair[1].0) {
             return Err(de::Error::custom("a producer is listed twice"));
         }
-        let mut by_time: Vec<_> = by_id.iter().map(|(id, recent)| (recent.time_ms, *id)).collect();
+        let mut by_time: Vec<_> = by_id
+            .iter()
+            .map(|(id, recent)| Activity { time_ms: recent.time_ms, producer: *id })
+            .collect();
         by_time.sort_unstable();
         Ok(ProducerMap { by_id: by_id.into(), by_time: by_time.into() })
     }
